@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
-use crate::exit::CODES;
+use crate::exit::EXIT_CODES_HELP;
 use crate::time::parse_duration;
 
-const PLACES: &str = "\
+const CONNECTION_HELP: &str = "\
 Member addresses come from --endpoints, then CLUSTERCTL_ENDPOINTS, then the first existing file of
 ~/.config/clusterctl.toml and /etc/clusterd/clusterctl.toml, and default to localhost:8009. Any
 member accepts commands and forwards changes to the leader. Example file (all keys are optional):
@@ -28,7 +28,7 @@ Data goes to stdout, everything else to stderr.
     name = "clusterctl",
     version,
     about = "Inspect and manage a Matriarch high-availability PostgreSQL cluster",
-    after_help = format!("{PLACES}\n{CODES}"),
+    after_help = format!("{CONNECTION_HELP}\n{EXIT_CODES_HELP}"),
     max_term_width = 100,
     disable_help_subcommand = true
 )]
@@ -100,11 +100,11 @@ pub enum Command {
     /// List members with their role, state, timeline, LSNs and lag
     List(List),
     /// Show whether each member is consistent with the cluster, and if not, why
-    Overview(Watch),
+    Overview(WatchArgs),
     /// Show the replication topology as a tree
-    Topology(Watch),
+    Topology(WatchArgs),
     /// Show cluster health: primary, lease, fault tolerance and failover candidates
-    Status(Watch),
+    Status(WatchArgs),
     /// Check that the cluster is ready for a failover, and show how to fix each problem
     Doctor,
     /// Check every member's data for corruption (page checksums, amcheck)
@@ -127,13 +127,13 @@ pub enum Command {
     /// Restart PostgreSQL on members, one at a time
     Restart(Restart),
     /// Regenerate and reload the PostgreSQL configuration on members
-    Reload(OnMembers),
+    Reload(ReloadArgs),
     /// Reinitialize a standby from a fresh copy of the data
     Reinit(Reinit),
     /// Pause automatic failover and all other automatic actions
-    Pause(Change),
+    Pause(ChangeArgs),
     /// Resume automatic actions after a pause
-    Resume(Change),
+    Resume(ChangeArgs),
     /// Cancel a request that is in progress
     Cancel(Cancel),
     /// Cancel a scheduled switchover or restart
@@ -172,7 +172,7 @@ pub enum Command {
 
 /// The `--watch` option of read-only commands.
 #[derive(Clone, Copy, Debug, Args)]
-pub struct Watch {
+pub struct WatchArgs {
     /// Refresh at this interval until interrupted
     #[arg(
         short,
@@ -196,7 +196,7 @@ pub struct List {
     pub timestamp: bool,
     /// Refresh interval.
     #[command(flatten)]
-    pub watch: Watch,
+    pub watch: WatchArgs,
 }
 
 /// Arguments of `import-patroni`.
@@ -236,7 +236,7 @@ pub struct Dr {
 pub enum DrCommand {
     /// Show each recovery objective, its latest measurement, and whether and since when it is
     /// breached
-    Status(Watch),
+    Status(WatchArgs),
 }
 
 /// Arguments of `explain`.
@@ -247,7 +247,7 @@ pub struct Explain {
     pub member: Option<String>,
     /// Refresh interval.
     #[command(flatten)]
-    pub watch: Watch,
+    pub watch: WatchArgs,
 }
 
 /// Arguments of `events`.
@@ -286,12 +286,12 @@ pub struct History {
     pub limit: u32,
     /// Refresh interval.
     #[command(flatten)]
-    pub watch: Watch,
+    pub watch: WatchArgs,
 }
 
 /// Options shared by commands that change the cluster.
 #[derive(Clone, Debug, Args)]
-pub struct Change {
+pub struct ChangeArgs {
     /// Show what would happen without changing anything
     #[arg(long)]
     pub dry_run: bool,
@@ -302,7 +302,7 @@ pub struct Change {
 
 /// Options that control waiting for a request to finish.
 #[derive(Clone, Copy, Debug, Args)]
-pub struct Waiting {
+pub struct WaitOptions {
     /// Wait this long for the request to finish, e.g. 30, 30s, 5min
     #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "60s")]
     pub timeout: Duration,
@@ -325,10 +325,10 @@ pub struct Switchover {
     pub scheduled: Option<String>,
     /// Dry run and reason.
     #[command(flatten)]
-    pub change: Change,
+    pub change: ChangeArgs,
     /// Wait options.
     #[command(flatten)]
-    pub waiting: Waiting,
+    pub waiting: WaitOptions,
 }
 
 /// Arguments of `failover`.
@@ -339,10 +339,10 @@ pub struct Failover {
     pub to: String,
     /// Dry run and reason.
     #[command(flatten)]
-    pub change: Change,
+    pub change: ChangeArgs,
     /// Wait options.
     #[command(flatten)]
-    pub waiting: Waiting,
+    pub waiting: WaitOptions,
 }
 
 /// Arguments of `demote-cluster`.
@@ -354,7 +354,7 @@ pub struct DemoteCluster {
     pub to: String,
     /// Dry run and reason.
     #[command(flatten)]
-    pub change: Change,
+    pub change: ChangeArgs,
     /// Wait this long for the demotion to finish, e.g. 30, 30s, 5min
     #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "60s")]
     pub timeout: Duration,
@@ -365,7 +365,7 @@ pub struct DemoteCluster {
 pub struct PromoteCluster {
     /// Dry run and reason.
     #[command(flatten)]
-    pub change: Change,
+    pub change: ChangeArgs,
     /// Wait this long for a primary, e.g. 30, 30s, 5min
     #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "60s")]
     pub timeout: Duration,
@@ -373,7 +373,7 @@ pub struct PromoteCluster {
 
 /// Arguments of `reload`.
 #[derive(Clone, Debug, Args)]
-pub struct OnMembers {
+pub struct ReloadArgs {
     /// Reload these members (default: all except witnesses)
     #[arg(value_name = "MEMBER")]
     pub members: Vec<String>,
@@ -382,10 +382,10 @@ pub struct OnMembers {
     pub role: Option<String>,
     /// Dry run and reason.
     #[command(flatten)]
-    pub change: Change,
+    pub change: ChangeArgs,
     /// Wait options.
     #[command(flatten)]
-    pub waiting: Waiting,
+    pub waiting: WaitOptions,
 }
 
 /// Arguments of `flush`.
@@ -396,7 +396,7 @@ pub struct Flush {
     pub words: Vec<String>,
     /// Dry run and reason.
     #[command(flatten)]
-    pub change: Change,
+    pub change: ChangeArgs,
 }
 
 /// Arguments of `maintenance`.
@@ -431,10 +431,10 @@ pub struct MaintenanceOn {
     pub force: bool,
     /// Dry run and reason.
     #[command(flatten)]
-    pub change: Change,
+    pub change: ChangeArgs,
     /// Wait options.
     #[command(flatten)]
-    pub waiting: Waiting,
+    pub waiting: WaitOptions,
 }
 
 /// Arguments of `maintenance off`.
@@ -445,12 +445,12 @@ pub struct MaintenanceOff {
     pub member: String,
     /// Dry run and reason.
     #[command(flatten)]
-    pub change: Change,
+    pub change: ChangeArgs,
 }
 
 /// Conditions that a member must meet to be restarted.
 #[derive(Clone, Debug, Default, Args)]
-pub struct Conditions {
+pub struct RestartConditions {
     /// Restart only members with this role
     #[arg(
         short,
@@ -490,13 +490,13 @@ pub struct Restart {
     pub scheduled: Option<String>,
     /// Conditions, evaluated when the restart is due.
     #[command(flatten)]
-    pub conditions: Conditions,
+    pub conditions: RestartConditions,
     /// Fail a scheduled restart that takes longer than this
     #[arg(long, value_name = "TIME", value_parser = parse_duration, requires = "scheduled")]
     pub limit: Option<Duration>,
     /// Dry run and reason.
     #[command(flatten)]
-    pub change: Change,
+    pub change: ChangeArgs,
     /// Wait this long for the restart to finish, e.g. 10min, 1h
     #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "10min")]
     pub timeout: Duration,
@@ -522,7 +522,7 @@ pub struct Reinit {
     pub force: bool,
     /// Dry run and reason.
     #[command(flatten)]
-    pub change: Change,
+    pub change: ChangeArgs,
     /// Wait this long for the copy to finish, e.g. 30min, 6h
     #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "1h")]
     pub timeout: Duration,
@@ -560,7 +560,7 @@ pub enum SettingsCommand {
     Set(SetSettings),
     /// Edit all settings in an editor (VISUAL or EDITOR)
     #[command(after_help = SETTINGS_KEYS)]
-    Edit(Change),
+    Edit(ChangeArgs),
     /// Replace all settings with the contents of a file
     Apply(ApplySettings),
     /// Show the latest 20 revisions: who changed what, when and why
@@ -590,7 +590,7 @@ pub struct ApplySettings {
     pub file: PathBuf,
     /// Dry run and reason.
     #[command(flatten)]
-    pub change: Change,
+    pub change: ChangeArgs,
 }
 
 /// Arguments of `settings rollback`.
@@ -601,7 +601,7 @@ pub struct Rollback {
     pub revision: u64,
     /// Dry run and reason.
     #[command(flatten)]
-    pub change: Change,
+    pub change: ChangeArgs,
 }
 
 const SETTINGS_KEYS: &str = "\
@@ -686,7 +686,7 @@ pub struct SetSettings {
     pub expected_revision: Option<u64>,
     /// Dry run and reason.
     #[command(flatten)]
-    pub change: Change,
+    pub change: ChangeArgs,
 }
 
 /// Arguments of `members`.
@@ -724,7 +724,7 @@ pub struct Add {
     pub witness: bool,
     /// Dry run and reason.
     #[command(flatten)]
-    pub change: Change,
+    pub change: ChangeArgs,
 }
 
 /// Arguments of `members remove`.
@@ -738,7 +738,7 @@ pub struct Remove {
     pub force: bool,
     /// Dry run and reason.
     #[command(flatten)]
-    pub change: Change,
+    pub change: ChangeArgs,
 }
 
 /// Arguments of `members replace`.
@@ -752,7 +752,7 @@ pub struct Replace {
     pub peer: Option<String>,
     /// Dry run and reason.
     #[command(flatten)]
-    pub change: Change,
+    pub change: ChangeArgs,
 }
 
 /// Arguments of `wait`.
@@ -903,7 +903,7 @@ pub struct Restore {
     pub keep_for: Duration,
     /// Dry run and reason.
     #[command(flatten)]
-    pub change: Change,
+    pub change: ChangeArgs,
     /// Wait this long for the restored cluster to accept connections, e.g. 30min, 6h
     #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "24h")]
     pub timeout: Duration,
@@ -937,11 +937,11 @@ pub struct RestoreTarget {
 #[derive(Clone, Debug, Subcommand)]
 pub enum RestoreCommand {
     /// Show the progress of the restore and what it is waiting for
-    Status(Watch),
+    Status(WatchArgs),
     /// Keep the restored data and delete the pre-restore data directories
-    Confirm(Change),
+    Confirm(ChangeArgs),
     /// Cancel the restore, or revert to the pre-restore data directories
-    Undo(Change),
+    Undo(ChangeArgs),
 }
 
 /// Arguments of `snapshot`.
@@ -998,7 +998,7 @@ pub struct SnapshotStatus {
     pub uuid: String,
     /// Refresh interval.
     #[command(flatten)]
-    pub watch: Watch,
+    pub watch: WatchArgs,
 }
 
 /// Arguments of `snapshot restore`.

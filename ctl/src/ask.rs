@@ -10,19 +10,19 @@ use cluster_proto::v1::{AskProgress, AskRequest, RequestKind, RequestStep, reque
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use tokio::time::Instant;
 
-use crate::args::{Change, Waiting};
+use crate::args::{ChangeArgs, WaitOptions};
 use crate::client::{Client, is_broken_connection};
-use crate::exit::{Kind, Stop};
+use crate::exit::{ExitKind, CliError};
 use crate::output::Report;
-use crate::time::{bytes, length};
-use crate::view::step_word;
+use crate::time::{format_bytes, format_duration};
+use crate::view::step_name;
 
 /// Time allowed for recording a request, in addition to the time spent waiting for it to finish.
-const RECORD_LIMIT: Duration = Duration::from_secs(10);
-const PAUSE: Duration = Duration::from_millis(300);
+const RECORD_TIMEOUT: Duration = Duration::from_secs(10);
+const RETRY_INTERVAL: Duration = Duration::from_millis(300);
 
 /// Returns `user@host`, followed by the reason if there is one, for the history.
-pub fn by(reason: Option<&str>) -> String {
+pub fn requester(reason: Option<&str>) -> String {
     let user = nix::unistd::User::from_uid(nix::unistd::Uid::effective())
         .ok()
         .flatten();
@@ -35,11 +35,11 @@ pub fn by(reason: Option<&str>) -> String {
 }
 
 /// A request to submit.
-pub struct Asking {
+pub struct OperatorRequest {
     /// The operation, as sent to the member.
     pub kind: request_kind::Kind,
     /// A description for the operator, such as `switchover to n2`.
-    pub what: String,
+    pub description: String,
     /// The member that must be the primary; empty disables the check.
     pub expected_primary: String,
 }
@@ -48,12 +48,12 @@ pub struct Asking {
 ///
 /// # Errors
 /// The request is refused, fails, reaches no member or times out.
-pub async fn ask(
+pub async fn submit(
     client: &Client,
-    operation: Asking,
-    change: &Change,
-    waiting: Waiting,
-) -> Result<Report, Stop> {
+    operation: OperatorRequest,
+    change: &ChangeArgs,
+    waiting: WaitOptions,
+) -> Result<Report, CliError> {
     let timeout = if waiting.no_wait || change.dry_run {
         Duration::ZERO
     } else {
@@ -64,30 +64,30 @@ pub async fn ask(
         kind: Some(RequestKind {
             kind: Some(operation.kind),
         }),
-        by: by(change.reason.as_deref()),
+        by: requester(change.reason.as_deref()),
         dry_run: change.dry_run,
         wait_ms: u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX),
         expected_primary: operation.expected_primary,
     };
-    let mut attempt = Attempt {
+    let mut attempt = Submission {
         client,
-        deadline: Instant::now() + timeout + RECORD_LIMIT,
-        display: Display::new(&operation.what),
+        deadline: Instant::now() + timeout + RECORD_TIMEOUT,
+        display: ProgressDisplay::new(&operation.description),
         was_sent: false,
         last: None,
         request,
     };
-    let end = attempt.until_it_ends().await;
+    let end = attempt.run_to_completion().await;
     attempt.display.clear();
     let last = end?;
     match last.step() {
-        RequestStep::Failed => Err(Stop::new(
-            Kind::Failed,
-            format!("{}: {}", operation.what, last.text),
+        RequestStep::Failed => Err(CliError::new(
+            ExitKind::Failed,
+            format!("{}: {}", operation.description, last.text),
         )),
-        _ if change.dry_run => Ok(dry_run_report(&operation.what, &last)),
+        _ if change.dry_run => Ok(dry_run_report(&operation.description, &last)),
         _ => Ok(done_report(
-            &operation.what,
+            &operation.description,
             &attempt.request.request_id,
             &last,
         )),
@@ -112,7 +112,7 @@ fn dry_run_report(description: &str, last: &AskProgress) -> Report {
 }
 
 fn done_report(description: &str, id: &str, last: &AskProgress) -> Report {
-    let step = step_word(last.step());
+    let step = step_name(last.step());
     let human = match (last.step(), last.text.as_str()) {
         (RequestStep::Done, "") => format!("Done: {description}\n"),
         (RequestStep::Done, text) => format!("Done: {text}\n"),
@@ -137,56 +137,56 @@ fn done_report(description: &str, id: &str, last: &AskProgress) -> Report {
 }
 
 /// Resends one request until its outcome is known.
-struct Attempt<'a> {
+struct Submission<'a> {
     client: &'a Client,
     request: AskRequest,
     deadline: Instant,
-    display: Display,
+    display: ProgressDisplay,
     /// Whether the request may have been recorded.
     was_sent: bool,
     last: Option<AskProgress>,
 }
 
-impl Attempt<'_> {
-    async fn until_it_ends(&mut self) -> Result<AskProgress, Stop> {
+impl Submission<'_> {
+    async fn run_to_completion(&mut self) -> Result<AskProgress, CliError> {
         // Fail before contacting any member if the token is missing or invalid.
         self.client.authorised(())?;
         let mut attempt = 0;
         loop {
-            let response = tokio::time::timeout_at(self.deadline, self.once(attempt)).await;
+            let response = tokio::time::timeout_at(self.deadline, self.try_once(attempt)).await;
             attempt += 1;
             match response {
                 Ok(Ok(Some(last))) => return Ok(last),
                 // The stream ended early or no member could record the request. Retry with the same
                 // ID.
                 Ok(Ok(None)) => {}
-                Ok(Err(error)) if error.kind == Kind::Unreachable && !self.was_sent => {
-                    if self.deadline.saturating_duration_since(Instant::now()) < PAUSE
+                Ok(Err(error)) if error.kind == ExitKind::Unreachable && !self.was_sent => {
+                    if self.deadline.saturating_duration_since(Instant::now()) < RETRY_INTERVAL
                         || attempt >= 3
                     {
                         return Err(error);
                     }
                 }
-                Ok(Err(error)) if error.kind == Kind::Unreachable => {}
+                Ok(Err(error)) if error.kind == ExitKind::Unreachable => {}
                 Ok(Err(error)) => return Err(error),
-                Err(_) => return Err(self.unknown()),
+                Err(_) => return Err(self.timeout_error()),
             }
-            if self.deadline.saturating_duration_since(Instant::now()) < PAUSE {
-                return Err(self.unknown());
+            if self.deadline.saturating_duration_since(Instant::now()) < RETRY_INTERVAL {
+                return Err(self.timeout_error());
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(RETRY_INTERVAL).await;
         }
     }
 
-    fn unknown(&self) -> Stop {
+    fn timeout_error(&self) -> CliError {
         let id = &self.request.request_id;
         let progress = match &self.last {
-            Some(last) => format!("last step: {} {}", step_word(last.step()), last.text),
+            Some(last) => format!("last step: {} {}", step_name(last.step()), last.text),
             None if self.was_sent => "no progress was reported".to_owned(),
-            None => return Stop::new(Kind::Unreachable, "no member accepted the request"),
+            None => return CliError::new(ExitKind::Unreachable, "no member accepted the request"),
         };
-        Stop::new(
-            Kind::TimedOut,
+        CliError::new(
+            ExitKind::TimedOut,
             format!(
                 "request {id} has not finished ({}) and is still running; follow it with \
                  `clusterctl status` or cancel it with `clusterctl cancel {id}`",
@@ -196,13 +196,13 @@ impl Attempt<'_> {
     }
 
     /// Sends the request over one connection. Returns `None` if the connection ends first.
-    async fn once(&mut self, attempt: usize) -> Result<Option<AskProgress>, Stop> {
+    async fn try_once(&mut self, attempt: usize) -> Result<Option<AskProgress>, CliError> {
         let order = rotated(&self.client.best_first().await?, attempt);
-        let mut last_error = Stop::new(Kind::Unreachable, "no member responded");
+        let mut last_error = CliError::new(ExitKind::Unreachable, "no member responded");
         for address in &order {
             let mut admin = match self.client.connect(address).await {
                 Ok(admin) => admin,
-                Err(error) if error.kind == Kind::Unreachable => {
+                Err(error) if error.kind == ExitKind::Unreachable => {
                     last_error = error;
                     continue;
                 }
@@ -215,7 +215,7 @@ impl Attempt<'_> {
                     self.was_sent = true;
                     return Ok(None);
                 }
-                Err(status) => return Err(Stop::from_status(&status)),
+                Err(status) => return Err(CliError::from_status(&status)),
             };
             self.was_sent = true;
             loop {
@@ -235,9 +235,9 @@ impl Attempt<'_> {
                     Ok(None) => return Ok(None),
                     Err(status) if is_broken_connection(&status) => return Ok(None),
                     Err(status) => {
-                        let error = Stop::from_status(&status);
+                        let error = CliError::from_status(&status);
                         return match error.kind {
-                            Kind::TimedOut => Err(self.unknown()),
+                            ExitKind::TimedOut => Err(self.timeout_error()),
                             _ => Err(error),
                         };
                     }
@@ -259,12 +259,12 @@ fn rotated(endpoints: &[String], attempt: usize) -> Vec<String> {
 }
 
 /// Shows a spinner or progress bar on a terminal, and one line per step otherwise.
-struct Display {
+struct ProgressDisplay {
     bar: Option<ProgressBar>,
-    said: String,
+    last_line: String,
 }
 
-impl Display {
+impl ProgressDisplay {
     fn new(description: &str) -> Self {
         let bar = std::io::stderr().is_terminal().then(|| {
             let bar = ProgressBar::with_draw_target(None, ProgressDrawTarget::stderr());
@@ -275,19 +275,19 @@ impl Display {
         });
         Self {
             bar,
-            said: String::new(),
+            last_line: String::new(),
         }
     }
 
     fn show(&mut self, progress: &AskProgress) {
-        let mut line = step_word(progress.step()).to_owned();
+        let mut line = step_name(progress.step()).to_owned();
         if !progress.text.is_empty() {
             line = format!("{line}: {}", progress.text);
         }
         let Some(bar) = &self.bar else {
-            if line != self.said {
+            if line != self.last_line {
                 eprintln!("{line}");
-                self.said = line;
+                self.last_line = line;
             }
             return;
         };
@@ -297,9 +297,9 @@ impl Display {
                     bar.set_style(bytes_bar());
                     bar.set_length(total);
                     bar.set_position(done);
-                    line = format!("{} {} of {}", busy.with, bytes(done), bytes(total));
+                    line = format!("{} {} of {}", busy.with, format_bytes(done), format_bytes(total));
                 }
-                _ => line = format!("{} for {}", busy.with, length(busy.for_ms)),
+                _ => line = format!("{} for {}", busy.with, format_duration(busy.for_ms)),
             }
         } else {
             bar.set_style(spinner());

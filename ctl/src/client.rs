@@ -16,16 +16,16 @@ use tonic::metadata::{Ascii, MetadataValue};
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
 use tonic::{Code, Request, Status};
 
-use crate::exit::{Kind, Stop};
-use crate::places::Places;
+use crate::exit::{ExitKind, CliError};
+use crate::places::ClientConfig;
 use crate::quorum;
 
 /// Timeout for connecting to one member.
-const CONNECT_LIMIT: Duration = Duration::from_millis(1500);
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(1500);
 /// Timeout for a read from one member.
-const READ_LIMIT: Duration = Duration::from_secs(3);
+const READ_TIMEOUT: Duration = Duration::from_secs(3);
 /// Default timeout for a change.
-const CHANGE_LIMIT: Duration = Duration::from_secs(20);
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The generated admin client for one connection.
 pub type Admin = AdminClient<Channel>;
@@ -33,7 +33,7 @@ pub type Admin = AdminClient<Channel>;
 /// A client that reaches the cluster through any of its members.
 #[derive(Clone)]
 pub struct Client {
-    places: Places,
+    config: ClientConfig,
     route: Route,
     /// The last view was stale, and the warning has been printed.
     was_stale: Arc<AtomicBool>,
@@ -51,16 +51,16 @@ enum Route {
 
 impl Client {
     /// Creates a client without connecting.
-    pub fn new(config: Places) -> Self {
+    pub fn new(config: ClientConfig) -> Self {
         Self {
-            places: config,
+            config,
             route: Route::Cluster,
             was_stale: Arc::default(),
         }
     }
 
     /// Creates a client for one specific member.
-    pub fn direct(config: Places) -> Self {
+    pub fn direct(config: ClientConfig) -> Self {
         Self {
             route: Route::Direct,
             ..Self::new(config)
@@ -69,7 +69,7 @@ impl Client {
 
     /// Creates a client for the daemon that listens on this Unix socket.
     pub fn on_socket(path: &Path) -> Self {
-        let config = Places {
+        let config = ClientConfig {
             endpoints: vec![path.display().to_string()],
             token: None,
             tls: None,
@@ -81,7 +81,7 @@ impl Client {
     }
 
     /// Chooses a member, and warns on stderr when its view becomes stale.
-    async fn best(&self) -> Result<(String, v1::Status), Stop> {
+    async fn best(&self) -> Result<(String, v1::Status), CliError> {
         let (address, status) = quorum::best_member(self).await?;
         let is_stale = quorum::is_stale(&status);
         if !self.was_stale.swap(is_stale, Ordering::Relaxed) && is_stale {
@@ -97,7 +97,7 @@ impl Client {
     ///
     /// # Errors
     /// No member responds.
-    pub async fn status(&self) -> Result<v1::Status, Stop> {
+    pub async fn status(&self) -> Result<v1::Status, CliError> {
         Ok(self.best().await?.1)
     }
 
@@ -105,8 +105,8 @@ impl Client {
     ///
     /// # Errors
     /// No member responds.
-    pub async fn best_first(&self) -> Result<Vec<String>, Stop> {
-        let mut order = self.places.endpoints.clone();
+    pub async fn best_first(&self) -> Result<Vec<String>, CliError> {
+        let mut order = self.config.endpoints.clone();
         if self.route == Route::Cluster {
             let (best, _) = self.best().await?;
             order.sort_by_key(|address| *address != best);
@@ -114,26 +114,26 @@ impl Client {
         Ok(order)
     }
 
-    pub(crate) async fn status_of(&self, address: &str) -> Result<v1::Status, Stop> {
+    pub(crate) async fn status_of(&self, address: &str) -> Result<v1::Status, CliError> {
         let mut admin = self.connect(address).await?;
         bounded_read(address, admin.get_status(v1::GetStatusRequest {})).await
     }
 
     /// Returns the configured endpoints.
     pub fn endpoints(&self) -> &[String] {
-        &self.places.endpoints
+        &self.config.endpoints
     }
 
     /// Returns the admin token, so that callers can redact it from their output.
     pub fn token(&self) -> Option<&str> {
-        self.places.token.as_deref()
+        self.config.token.as_deref()
     }
 
     /// Connects to the admin service of one member.
     ///
     /// # Errors
     /// The member is unreachable or the TLS configuration is invalid.
-    pub async fn connect(&self, address: &str) -> Result<Admin, Stop> {
+    pub async fn connect(&self, address: &str) -> Result<Admin, CliError> {
         self.channel(address).await.map(AdminClient::new)
     }
 
@@ -141,23 +141,23 @@ impl Client {
     ///
     /// # Errors
     /// The member is unreachable or the TLS configuration is invalid.
-    pub async fn channel(&self, address: &str) -> Result<Channel, Stop> {
+    pub async fn channel(&self, address: &str) -> Result<Channel, CliError> {
         let unreachable =
-            |cause: String| Stop::new(Kind::Unreachable, format!("{address}: {cause}"));
+            |cause: String| CliError::new(ExitKind::Unreachable, format!("{address}: {cause}"));
         let scheme = if self.route == Route::Socket {
             "unix"
-        } else if self.places.tls.is_some() {
+        } else if self.config.tls.is_some() {
             "https"
         } else {
             "http"
         };
         let mut endpoint = Endpoint::from_shared(format!("{scheme}://{address}"))
-            .map_err(|error| Stop::new(Kind::Usage, format!("{address}: {error}")))?
-            .connect_timeout(CONNECT_LIMIT)
+            .map_err(|error| CliError::new(ExitKind::Usage, format!("{address}: {error}")))?
+            .connect_timeout(CONNECT_TIMEOUT)
             .tcp_nodelay(true)
             .http2_keep_alive_interval(Duration::from_secs(5))
             .keep_alive_timeout(Duration::from_secs(5));
-        if let Some(tls) = &self.places.tls {
+        if let Some(tls) = &self.config.tls {
             let mut config =
                 ClientTlsConfig::new().ca_certificate(Certificate::from_pem(&tls.authority));
             // The host of the URI would keep the brackets of an IPv6 address.
@@ -169,17 +169,17 @@ impl Client {
                 config = config.identity(Identity::from_pem(certificate, key));
             }
             endpoint = endpoint.tls_config(config).map_err(|error| {
-                Stop::new(
-                    Kind::Usage,
-                    format!("invalid TLS configuration: {}", chain(&error)),
+                CliError::new(
+                    ExitKind::Usage,
+                    format!("invalid TLS configuration: {}", error_chain(&error)),
                 )
             })?;
         }
         // The connect timeout covers TCP only; a frozen member would hang the TLS or HTTP/2
         // handshake.
-        match tokio::time::timeout(CONNECT_LIMIT * 2, endpoint.connect()).await {
+        match tokio::time::timeout(CONNECT_TIMEOUT * 2, endpoint.connect()).await {
             Ok(Ok(channel)) => Ok(channel),
-            Ok(Err(error)) => Err(unreachable(chain(&error))),
+            Ok(Err(error)) => Err(unreachable(error_chain(&error))),
             Err(_) => Err(unreachable("connection timed out".to_owned())),
         }
     }
@@ -188,20 +188,20 @@ impl Client {
     ///
     /// # Errors
     /// The token is missing or is not a valid header value.
-    pub fn authorised<T>(&self, message: T) -> Result<Request<T>, Stop> {
+    pub fn authorised<T>(&self, message: T) -> Result<Request<T>, CliError> {
         if self.route == Route::Socket {
             return Ok(Request::new(message));
         }
-        let Some(token) = &self.places.token else {
-            return Err(Stop::new(
-                Kind::NotAllowed,
+        let Some(token) = &self.config.token else {
+            return Err(CliError::new(
+                ExitKind::NotAllowed,
                 "this command requires the admin token (--token-file, CLUSTERCTL_TOKEN or \
                  token_file)",
             ));
         };
         let value: MetadataValue<Ascii> = format!("Bearer {token}")
             .parse()
-            .map_err(|_| Stop::new(Kind::Usage, "the admin token contains invalid characters"))?;
+            .map_err(|_| CliError::new(ExitKind::Usage, "the admin token contains invalid characters"))?;
         let mut request = Request::new(message);
         request.metadata_mut().insert("authorization", value);
         Ok(request)
@@ -211,7 +211,7 @@ impl Client {
     ///
     /// # Errors
     /// No member responds, or a member refuses the request.
-    pub async fn read<T, F, Answer>(&self, call: F) -> Result<T, Stop>
+    pub async fn read<T, F, Answer>(&self, call: F) -> Result<T, CliError>
     where
         F: Fn(Admin) -> Answer,
         Answer: Future<Output = Result<tonic::Response<T>, Status>>,
@@ -224,7 +224,7 @@ impl Client {
     ///
     /// # Errors
     /// No member responds, or a member refuses the request.
-    pub async fn read_on<T, F, Answer>(&self, call: F) -> Result<T, Stop>
+    pub async fn read_on<T, F, Answer>(&self, call: F) -> Result<T, CliError>
     where
         F: Fn(Channel) -> Answer,
         Answer: Future<Output = Result<tonic::Response<T>, Status>>,
@@ -233,18 +233,18 @@ impl Client {
         for address in &self.best_first().await? {
             let channel = match self.channel(address).await {
                 Ok(channel) => channel,
-                Err(error) if error.kind == Kind::Unreachable => {
-                    failures.push(error.text);
+                Err(error) if error.kind == ExitKind::Unreachable => {
+                    failures.push(error.message);
                     continue;
                 }
                 Err(error) => return Err(error),
             };
             match bounded_read(address, call(channel)).await {
-                Err(error) if error.kind == Kind::Unreachable => failures.push(error.text),
+                Err(error) if error.kind == ExitKind::Unreachable => failures.push(error.message),
                 response => return response,
             }
         }
-        Err(nobody(&failures))
+        Err(no_member_responded(&failures))
     }
 
     /// Sends a change, with the admin token, to the first member that can propose it.
@@ -259,7 +259,7 @@ impl Client {
         timeout: Option<Duration>,
         message: M,
         call: F,
-    ) -> Result<T, Stop>
+    ) -> Result<T, CliError>
     where
         M: Clone,
         F: Fn(Admin, Request<M>) -> Answer,
@@ -278,7 +278,7 @@ impl Client {
         timeout: Option<Duration>,
         message: M,
         call: F,
-    ) -> Result<T, Stop>
+    ) -> Result<T, CliError>
     where
         M: Clone,
         F: Fn(Channel, Request<M>) -> Answer,
@@ -286,14 +286,14 @@ impl Client {
     {
         // Fail before contacting any member if the token is missing.
         self.authorised(message.clone())?;
-        let timeout = timeout.unwrap_or(CHANGE_LIMIT);
-        let unknown = |text: String| Err(Stop::new(Kind::TimedOut, text));
+        let timeout = timeout.unwrap_or(CHANGE_TIMEOUT);
+        let unknown = |text: String| Err(CliError::new(ExitKind::TimedOut, text));
         let mut failures = Vec::new();
         for address in &self.best_first().await? {
             let channel = match self.channel(address).await {
                 Ok(channel) => channel,
-                Err(error) if error.kind == Kind::Unreachable => {
-                    failures.push(error.text);
+                Err(error) if error.kind == ExitKind::Unreachable => {
+                    failures.push(error.message);
                     continue;
                 }
                 Err(error) => return Err(error),
@@ -313,7 +313,7 @@ impl Client {
                 Ok(Err(status)) if status.code() == Code::Unavailable => {
                     failures.push(format!("{address}: {}", status.message()));
                 }
-                Ok(Err(status)) => return Err(Stop::from_status(&status)),
+                Ok(Err(status)) => return Err(CliError::from_status(&status)),
                 Err(_) => {
                     return unknown(format!(
                         "{address}: no response in time; the change may or may not have been \
@@ -322,7 +322,7 @@ impl Client {
                 }
             }
         }
-        Err(nobody(&failures))
+        Err(no_member_responded(&failures))
     }
 }
 
@@ -330,24 +330,24 @@ impl Client {
 async fn bounded_read<T>(
     address: &str,
     call: impl Future<Output = Result<tonic::Response<T>, Status>>,
-) -> Result<T, Stop> {
-    let cause = match tokio::time::timeout(READ_LIMIT, call).await {
+) -> Result<T, CliError> {
+    let cause = match tokio::time::timeout(READ_TIMEOUT, call).await {
         Ok(Ok(response)) => return Ok(response.into_inner()),
-        Ok(Err(status)) if is_elsewhere_better(&status) => status.message().to_owned(),
-        Ok(Err(status)) => return Err(Stop::from_status(&status)),
+        Ok(Err(status)) if should_try_next_member(&status) => status.message().to_owned(),
+        Ok(Err(status)) => return Err(CliError::from_status(&status)),
         Err(_) => "connected, but no response".to_owned(),
     };
-    Err(Stop::new(Kind::Unreachable, format!("{address}: {cause}")))
+    Err(CliError::new(ExitKind::Unreachable, format!("{address}: {cause}")))
 }
 
-pub(crate) fn nobody(failures: &[String]) -> Stop {
-    Stop::new(
-        Kind::Unreachable,
+pub(crate) fn no_member_responded(failures: &[String]) -> CliError {
+    CliError::new(
+        ExitKind::Unreachable,
         format!("no member responded ({})", failures.join("; ")),
     )
 }
 
-fn is_elsewhere_better(status: &Status) -> bool {
+fn should_try_next_member(status: &Status) -> bool {
     matches!(
         status.code(),
         Code::Unavailable | Code::Cancelled | Code::Unknown
@@ -360,7 +360,7 @@ pub fn is_broken_connection(status: &Status) -> bool {
 }
 
 /// Formats an error with its causes. The top-level transport error alone is uninformative.
-fn chain(error: &dyn std::error::Error) -> String {
+fn error_chain(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut next = error.source();
     while let Some(cause) = next {

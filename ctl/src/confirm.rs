@@ -2,19 +2,19 @@
 
 use std::io::{self, BufRead as _, IsTerminal as _, Write as _};
 
-use crate::exit::{Kind, Stop};
+use crate::exit::{ExitKind, CliError};
 
 /// Checks that a prompt is either possible or unnecessary. Call this before sending anything, so
 /// that a script without `--yes` fails the same way whatever the state of the cluster.
 ///
 /// # Errors
 /// There is no terminal and `--yes` was not given.
-pub fn possible(yes: bool, command: &str) -> Result<(), Stop> {
+pub fn require_terminal(yes: bool, command: &str) -> Result<(), CliError> {
     if yes || (io::stdin().is_terminal() && io::stderr().is_terminal()) {
         return Ok(());
     }
-    Err(Stop::new(
-        Kind::Usage,
+    Err(CliError::new(
+        ExitKind::Usage,
         format!(
             "{command} requires confirmation, but there is no terminal; repeat the command with --yes"
         ),
@@ -25,16 +25,16 @@ pub fn possible(yes: bool, command: &str) -> Result<(), Stop> {
 ///
 /// # Errors
 /// The answer is not yes.
-pub fn ask(question: &str) -> Result<(), Stop> {
+pub fn prompt(question: &str) -> Result<(), CliError> {
     eprint!("{question}\nContinue? [y/N] ");
-    io::stderr().flush().map_err(Stop::unexpected)?;
+    io::stderr().flush().map_err(CliError::unexpected)?;
     let mut answer = String::new();
     io::stdin()
         .lock()
         .read_line(&mut answer)
-        .map_err(Stop::unexpected)?;
+        .map_err(CliError::unexpected)?;
     match answer.trim().to_ascii_lowercase().as_str() {
         "y" | "yes" => Ok(()),
-        _ => Err(Stop::new(Kind::Usage, "not confirmed; nothing was changed")),
+        _ => Err(CliError::new(ExitKind::Usage, "not confirmed; nothing was changed")),
     }
 }

@@ -5,7 +5,7 @@ use std::fmt;
 use std::process::ExitCode;
 
 /// The exit code section of `--help`. A test checks that the documentation has the same text.
-pub const CODES: &str = "\
+pub const EXIT_CODES_HELP: &str = "\
 Exit codes:
   0  success
   1  unexpected: an internal or environment error
@@ -19,7 +19,7 @@ Exit codes:
 
 /// The kind of failure, which determines the exit code.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum ExitKind {
     /// An internal error, or an error in the environment.
     Unexpected,
     /// The command line or configuration is invalid.
@@ -38,66 +38,66 @@ pub enum Kind {
     NotReady,
 }
 
-impl Kind {
+impl ExitKind {
     /// Returns the exit code.
     pub fn code(self) -> u8 {
         match self {
-            Kind::Unexpected => 1,
-            Kind::Usage => 2,
-            Kind::Refused => 3,
-            Kind::Unreachable => 4,
-            Kind::TimedOut => 5,
-            Kind::NotAllowed => 6,
-            Kind::Failed => 7,
-            Kind::NotReady => 8,
+            ExitKind::Unexpected => 1,
+            ExitKind::Usage => 2,
+            ExitKind::Refused => 3,
+            ExitKind::Unreachable => 4,
+            ExitKind::TimedOut => 5,
+            ExitKind::NotAllowed => 6,
+            ExitKind::Failed => 7,
+            ExitKind::NotReady => 8,
         }
     }
 
     /// Returns the prefix of the error message.
-    fn word(self) -> &'static str {
+    fn as_str(self) -> &'static str {
         match self {
-            Kind::Unexpected => "unexpected",
-            Kind::Usage => "usage",
-            Kind::Refused => "refused",
-            Kind::Unreachable => "unreachable",
-            Kind::TimedOut => "timed out",
-            Kind::NotAllowed => "not allowed",
-            Kind::Failed => "failed",
-            Kind::NotReady => "not ready",
+            ExitKind::Unexpected => "unexpected",
+            ExitKind::Usage => "usage",
+            ExitKind::Refused => "refused",
+            ExitKind::Unreachable => "unreachable",
+            ExitKind::TimedOut => "timed out",
+            ExitKind::NotAllowed => "not allowed",
+            ExitKind::Failed => "failed",
+            ExitKind::NotReady => "not ready",
         }
     }
 }
 
 /// The error that ends a command.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Stop {
+pub struct CliError {
     /// The kind of failure.
-    pub kind: Kind,
+    pub kind: ExitKind,
     /// The message for the operator.
-    pub text: String,
+    pub message: String,
 }
 
-impl Stop {
+impl CliError {
     /// Creates an error of the given kind.
-    pub fn new(kind: Kind, text: impl Into<String>) -> Self {
+    pub fn new(kind: ExitKind, text: impl Into<String>) -> Self {
         Self {
             kind,
-            text: text.into(),
+            message: text.into(),
         }
     }
 
     /// Creates an error for an internal or environmental failure.
     pub fn unexpected(error: impl fmt::Display) -> Self {
-        Self::new(Kind::Unexpected, error.to_string())
+        Self::new(ExitKind::Unexpected, error.to_string())
     }
 
     /// Converts a member's gRPC status.
     pub fn from_status(status: &tonic::Status) -> Self {
         use tonic::Code;
         let kind = match status.code() {
-            Code::Unavailable => Kind::Unreachable,
-            Code::DeadlineExceeded | Code::Cancelled => Kind::TimedOut,
-            Code::Unauthenticated | Code::PermissionDenied => Kind::NotAllowed,
+            Code::Unavailable => ExitKind::Unreachable,
+            Code::DeadlineExceeded | Code::Cancelled => ExitKind::TimedOut,
+            Code::Unauthenticated | Code::PermissionDenied => ExitKind::NotAllowed,
             Code::FailedPrecondition
             | Code::InvalidArgument
             | Code::NotFound
@@ -105,8 +105,8 @@ impl Stop {
             | Code::Aborted
             | Code::OutOfRange
             | Code::ResourceExhausted
-            | Code::Unimplemented => Kind::Refused,
-            Code::Ok | Code::Unknown | Code::Internal | Code::DataLoss => Kind::Unexpected,
+            | Code::Unimplemented => ExitKind::Refused,
+            Code::Ok | Code::Unknown | Code::Internal | Code::DataLoss => ExitKind::Unexpected,
         };
         let text = match status.message() {
             "" => status.code().description().to_owned(),
@@ -116,16 +116,16 @@ impl Stop {
     }
 }
 
-impl fmt::Display for Stop {
+impl fmt::Display for CliError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {}", self.kind.word(), self.text)
+        write!(f, "{}: {}", self.kind.as_str(), self.message)
     }
 }
 
-impl std::error::Error for Stop {}
+impl std::error::Error for CliError {}
 
 /// Prints the error on stderr and returns its exit code.
-pub fn report(error: &Stop) -> ExitCode {
+pub fn report(error: &CliError) -> ExitCode {
     eprintln!("clusterctl: {error}");
     ExitCode::from(error.kind.code())
 }
@@ -137,19 +137,19 @@ mod tests {
     #[test]
     fn every_kind_has_a_code_of_its_own_that_the_help_names() {
         let kinds = [
-            Kind::Unexpected,
-            Kind::Usage,
-            Kind::Refused,
-            Kind::Unreachable,
-            Kind::TimedOut,
-            Kind::NotAllowed,
-            Kind::Failed,
-            Kind::NotReady,
+            ExitKind::Unexpected,
+            ExitKind::Usage,
+            ExitKind::Refused,
+            ExitKind::Unreachable,
+            ExitKind::TimedOut,
+            ExitKind::NotAllowed,
+            ExitKind::Failed,
+            ExitKind::NotReady,
         ];
         let codes: std::collections::BTreeSet<u8> = kinds.iter().map(|kind| kind.code()).collect();
         assert_eq!(codes.len(), kinds.len());
         for code in codes {
-            assert!(CODES.contains(&format!("\n  {code}  ")), "{code}");
+            assert!(EXIT_CODES_HELP.contains(&format!("\n  {code}  ")), "{code}");
         }
     }
 }

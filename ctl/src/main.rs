@@ -13,7 +13,7 @@ fn main() -> ExitCode {
         .build()
     {
         Ok(runtime) => runtime,
-        Err(error) => return exit::report(&exit::Stop::unexpected(error)),
+        Err(error) => return exit::report(&exit::CliError::unexpected(error)),
     };
     match runtime.block_on(commands::run(arguments)) {
         Ok(()) => ExitCode::SUCCESS,

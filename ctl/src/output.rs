@@ -8,7 +8,7 @@ use comfy_table::{Cell, CellAlignment, LineStyle, Row, Table};
 use console::Style;
 
 use crate::args::Format;
-use crate::exit::Stop;
+use crate::exit::CliError;
 
 /// The result of a command, in every output format.
 #[derive(Clone, Debug, PartialEq)]
@@ -35,11 +35,11 @@ impl Report {
     ///
     /// # Errors
     /// The data cannot be serialized as YAML.
-    pub fn text(&self, format: Format) -> Result<String, Stop> {
+    pub fn text(&self, format: Format) -> Result<String, CliError> {
         Ok(match format {
             Format::Table => self.human.clone(),
             Format::Json => format!("{:#}\n", self.data),
-            Format::Yaml => serde_yaml_ng::to_string(&self.data).map_err(Stop::unexpected)?,
+            Format::Yaml => serde_yaml_ng::to_string(&self.data).map_err(CliError::unexpected)?,
             Format::Tsv => {
                 let lines = self.rows.iter().map(|row| {
                     let cells: Vec<String> = row.iter().map(|cell| plain(cell)).collect();
@@ -54,24 +54,24 @@ impl Report {
     ///
     /// # Errors
     /// Writing fails for a reason other than a broken pipe.
-    pub fn write(&self, format: Format) -> Result<(), Stop> {
+    pub fn write(&self, format: Format) -> Result<(), CliError> {
         let text = self.text(format)?;
         match print(&text) {
-            Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(Stop::unexpected(error)),
+            Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(CliError::unexpected(error)),
             Ok(()) | Err(_) => Ok(()),
         }
     }
 }
 
-/// Writes one piece of a stream to stdout. Returns `Break` on a broken pipe.
+/// Writes one piece of a stream to stdout. Returns `ClockFault` on a broken pipe.
 ///
 /// # Errors
 /// Writing fails for any other reason.
-pub fn part(text: &str) -> Result<ControlFlow<()>, Stop> {
+pub fn write_chunk(text: &str) -> Result<ControlFlow<()>, CliError> {
     match print(text) {
         Ok(()) => Ok(ControlFlow::Continue(())),
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(ControlFlow::Break(())),
-        Err(error) => Err(Stop::unexpected(error)),
+        Err(error) => Err(CliError::unexpected(error)),
     }
 }
 
@@ -88,24 +88,24 @@ fn plain(cell: &str) -> String {
 /// Applies terminal colors if they are enabled.
 #[derive(Clone, Copy, Debug)]
 pub struct Paint {
-    is_on: bool,
+    is_enabled: bool,
 }
 
 impl Paint {
     /// Enables colors if stdout is a terminal and `NO_COLOR` is not set.
     pub fn for_stdout() -> Self {
         Self {
-            is_on: io::stdout().is_terminal() && std::env::var_os("NO_COLOR").is_none(),
+            is_enabled: io::stdout().is_terminal() && std::env::var_os("NO_COLOR").is_none(),
         }
     }
 
     /// Disables colors.
     pub fn plain() -> Self {
-        Self { is_on: false }
+        Self { is_enabled: false }
     }
 
     fn with(self, style: Style, text: &str) -> String {
-        style.force_styling(self.is_on).apply_to(text).to_string()
+        style.force_styling(self.is_enabled).apply_to(text).to_string()
     }
 
     /// Styles a heading.
@@ -144,7 +144,7 @@ pub fn table(title: &str, columns: &[(&str, Align)], rows: &[Vec<String>], paint
     let style = ASCII_FULL_CONDENSED.header_separator(LineStyle::new('+', '-', '+', '+'));
     let mut table = Table::new();
     table.load_style(style).force_no_tty();
-    if paint.is_on {
+    if paint.is_enabled {
         table.enforce_styling();
     }
     table.set_header(

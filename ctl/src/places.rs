@@ -7,15 +7,15 @@ use cluster_core::model::address::Address;
 use serde::Deserialize;
 
 use crate::args::Global;
-use crate::exit::{Kind, Stop};
+use crate::exit::{ExitKind, CliError};
 
 /// Default address of the member on this host.
-pub const LOCAL: &str = "localhost:8009";
+pub const DEFAULT_ENDPOINT: &str = "localhost:8009";
 
 /// The contents of `clusterctl.toml`.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-struct File {
+struct ConfigFile {
     endpoints: Vec<String>,
     token_file: Option<PathBuf>,
     tls_ca: Option<PathBuf>,
@@ -36,7 +36,7 @@ pub struct Tls {
 
 /// Everything needed to reach the cluster.
 #[derive(Clone)]
-pub struct Places {
+pub struct ClientConfig {
     /// Addresses as `host:port`, in the order in which they are tried. Never empty.
     pub endpoints: Vec<String>,
     /// The admin token, required for changes.
@@ -45,11 +45,11 @@ pub struct Places {
     pub tls: Option<Tls>,
 }
 
-fn usage(text: impl Into<String>) -> Stop {
-    Stop::new(Kind::Usage, text)
+fn usage(text: impl Into<String>) -> CliError {
+    CliError::new(ExitKind::Usage, text)
 }
 
-pub(crate) fn read(option: &str, path: &Path) -> Result<Vec<u8>, Stop> {
+pub(crate) fn read(option: &str, path: &Path) -> Result<Vec<u8>, CliError> {
     std::fs::read(path).map_err(|error| {
         usage(format!(
             "{option}: could not read {}: {error}",
@@ -58,38 +58,38 @@ pub(crate) fn read(option: &str, path: &Path) -> Result<Vec<u8>, Stop> {
     })
 }
 
-impl Places {
+impl ClientConfig {
     /// Combines flags, environment and configuration file.
     ///
     /// # Errors
     /// A specified file is unreadable or invalid.
-    pub fn find(global: &Global) -> Result<Self, Stop> {
+    pub fn load(global: &Global) -> Result<Self, CliError> {
         let variable = |name: &str| std::env::var(name).ok().filter(|text| !text.is_empty());
         let home = variable("HOME").map(|home| PathBuf::from(home).join(".config/clusterctl.toml"));
         let system = PathBuf::from("/etc/clusterd/clusterctl.toml");
         let files: Vec<PathBuf> = home.into_iter().chain([system]).collect();
-        Self::put_together(global, &files, variable("CLUSTERCTL_TOKEN"))
+        Self::from_sources(global, &files, variable("CLUSTERCTL_TOKEN"))
     }
 
     /// Like [`ClientConfig::load`], with the candidate files and the environment's token passed in.
     ///
     /// # Errors
     /// A specified file is unreadable or invalid.
-    pub fn put_together(
+    pub fn from_sources(
         global: &Global,
         files: &[PathBuf],
         token: Option<String>,
-    ) -> Result<Self, Stop> {
+    ) -> Result<Self, CliError> {
         let file = match files.iter().find(|path| path.is_file()) {
-            Some(path) => load(path)?,
-            None => File::default(),
+            Some(path) => read_config_file(path)?,
+            None => ConfigFile::default(),
         };
         let mut endpoints = global.endpoints.clone();
         if endpoints.is_empty() {
             endpoints = file.endpoints;
         }
         if endpoints.is_empty() {
-            endpoints = vec![LOCAL.to_owned()];
+            endpoints = vec![DEFAULT_ENDPOINT.to_owned()];
         }
         for endpoint in &endpoints {
             if endpoint.parse::<Address>().is_err() {
@@ -139,19 +139,19 @@ impl Places {
     pub fn local(mut self, global: &Global) -> Self {
         self.endpoints = match global.endpoints.first() {
             Some(endpoint) => vec![endpoint.clone()],
-            None => vec![LOCAL.to_owned()],
+            None => vec![DEFAULT_ENDPOINT.to_owned()],
         };
         self
     }
 }
 
-fn load(path: &Path) -> Result<File, Stop> {
+fn read_config_file(path: &Path) -> Result<ConfigFile, CliError> {
     let text = std::fs::read_to_string(path)
         .map_err(|error| usage(format!("could not read {}: {error}", path.display())))?;
     toml::from_str(&text).map_err(|error| usage(format!("{}: {error}", path.display())))
 }
 
-pub(crate) fn read_token(path: &Path) -> Result<String, Stop> {
+pub(crate) fn read_token(path: &Path) -> Result<String, CliError> {
     let bytes = read("--token-file", path)?;
     // Strip a byte order mark, as the members do.
     let text = String::from_utf8_lossy(&bytes);
@@ -184,13 +184,13 @@ mod tests {
         std::fs::write(&path, text).expect("written");
         let files = [dir.path().join("absent.toml"), path];
 
-        let config = Places::put_together(&global(&[]), &files, None).expect("found");
+        let config = ClientConfig::from_sources(&global(&[]), &files, None).expect("found");
         assert_eq!(config.endpoints, ["a:1", "b:2"]);
         assert_eq!(config.token.as_deref(), Some("from-file"));
 
         let args = ["--endpoints", "c:3,d:4"];
         let config =
-            Places::put_together(&global(&args), &files, Some("env".into())).expect("found");
+            ClientConfig::from_sources(&global(&args), &files, Some("env".into())).expect("found");
         assert_eq!(config.endpoints, ["c:3", "d:4"]);
         assert_eq!(config.token.as_deref(), Some("env"));
     }
@@ -205,10 +205,10 @@ mod tests {
             (vec!["--token-file", "/nonexistent/token"], vec![]),
             (vec![], vec![path]),
         ] {
-            let error = Places::put_together(&global(&args), &files, None)
+            let error = ClientConfig::from_sources(&global(&args), &files, None)
                 .err()
                 .expect("refused");
-            assert_eq!(error.kind, Kind::Usage, "{error}");
+            assert_eq!(error.kind, ExitKind::Usage, "{error}");
         }
     }
 }

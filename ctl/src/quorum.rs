@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use cluster_proto::v1;
 
-use crate::client::{Client, nobody};
-use crate::exit::{Kind, Stop};
+use crate::client::{Client, no_member_responded};
+use crate::exit::{ExitKind, CliError};
 
 /// Members report several times a second, so an older report suggests a broken link.
-const RECENT: Duration = Duration::from_secs(1);
+const MAX_REPORT_AGE: Duration = Duration::from_secs(1);
 
 /// Returns whether the responding member has been without a quorum for at least one lease duration.
 pub fn is_stale(status: &v1::Status) -> bool {
@@ -24,7 +24,7 @@ fn has_quorum(status: &v1::Status) -> bool {
 fn is_current(status: &v1::Status) -> bool {
     let voters = status.members.iter().filter(|member| member.is_voter);
     let ages = voters.filter_map(|member| member.report_age_ms);
-    let recent = ages.filter(|age| Duration::from_millis(*age) <= RECENT);
+    let recent = ages.filter(|age| Duration::from_millis(*age) <= MAX_REPORT_AGE);
     has_quorum(status) && recent.count() > status.voters_total as usize / 2
 }
 
@@ -34,7 +34,7 @@ fn is_current(status: &v1::Status) -> bool {
 ///
 /// # Errors
 /// No member responds.
-pub async fn best_member(client: &Client) -> Result<(String, v1::Status), Stop> {
+pub async fn best_member(client: &Client) -> Result<(String, v1::Status), CliError> {
     let query = |address: &String| {
         let (client, address) = (client.clone(), address.clone());
         tokio::spawn(async move {
@@ -47,10 +47,10 @@ pub async fn best_member(client: &Client) -> Result<(String, v1::Status), Stop> 
     let tasks: Vec<_> = client.endpoints().iter().map(query).collect();
     let (mut responses, mut failures) = (Vec::new(), Vec::new());
     for response in tasks {
-        match response.await.map_err(Stop::unexpected)? {
+        match response.await.map_err(CliError::unexpected)? {
             Ok(response) if is_current(&response.1) => return Ok(response),
             Ok(response) => responses.push(response),
-            Err(error) if error.kind == Kind::Unreachable => failures.push(error.text),
+            Err(error) if error.kind == ExitKind::Unreachable => failures.push(error.message),
             Err(error) if responses.is_empty() => return Err(error),
             Err(_) => {}
         }
@@ -58,5 +58,5 @@ pub async fn best_member(client: &Client) -> Result<(String, v1::Status), Stop> 
     let best = responses
         .into_iter()
         .min_by_key(|(_, status)| Reverse((has_quorum(status), status.applied_index)));
-    best.ok_or_else(|| nobody(&failures))
+    best.ok_or_else(|| no_member_responded(&failures))
 }

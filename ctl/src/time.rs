@@ -29,7 +29,7 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
 }
 
 /// Formats a duration: `250 ms`, `2.7 s`, `12 min`, `3 h 5 min`, `2 d 4 h`.
-pub fn length(ms: u64) -> String {
+pub fn format_duration(ms: u64) -> String {
     let seconds = ms / 1000;
     let pair = |big: u64, big_unit: &str, small: u64, small_unit: &str| match small {
         0 => format!("{big} {big_unit}"),
@@ -45,7 +45,7 @@ pub fn length(ms: u64) -> String {
 }
 
 /// Formats a timestamp: `2026-11-21 23:40:11 UTC`.
-pub fn moment(unix_ms: u64) -> String {
+pub fn format_timestamp(unix_ms: u64) -> String {
     let seconds = unix_ms / 1000;
     let (days, of_day) = (seconds / 86_400, seconds % 86_400);
     // Days to a civil date, counted in years that begin in March, so that the leap day is the last.
@@ -82,7 +82,7 @@ pub fn now_unix_ms() -> u64 {
 }
 
 /// Formats a size in powers of 1024, as PostgreSQL does: `17 kB`, `4 MB`, `1.5 GB`.
-pub fn bytes(count: u64) -> String {
+pub fn format_bytes(count: u64) -> String {
     let units = ["kB", "MB", "GB", "TB"];
     if count < 1024 {
         return format!("{count} B");
@@ -105,27 +105,27 @@ mod tests {
 
     #[test]
     fn moments_are_right_around_leap_days() {
-        assert_eq!(moment(0), "1970-01-01 00:00:00 UTC");
-        assert_eq!(moment(951_782_400_000), "2000-02-29 00:00:00 UTC");
-        assert_eq!(moment(1_709_251_199_999), "2024-02-29 23:59:59 UTC");
-        assert_eq!(moment(1_709_251_200_000), "2024-03-01 00:00:00 UTC");
-        assert_eq!(moment(4_102_444_800_000), "2100-01-01 00:00:00 UTC");
+        assert_eq!(format_timestamp(0), "1970-01-01 00:00:00 UTC");
+        assert_eq!(format_timestamp(951_782_400_000), "2000-02-29 00:00:00 UTC");
+        assert_eq!(format_timestamp(1_709_251_199_999), "2024-02-29 23:59:59 UTC");
+        assert_eq!(format_timestamp(1_709_251_200_000), "2024-03-01 00:00:00 UTC");
+        assert_eq!(format_timestamp(4_102_444_800_000), "2100-01-01 00:00:00 UTC");
     }
 
     #[test]
     fn lengths_are_short() {
-        assert_eq!(length(250), "250 ms");
-        assert_eq!(length(2749), "2.7 s");
-        assert_eq!(length(720_000), "12 min");
-        assert_eq!(length(11_100_000), "3 h 5 min");
-        assert_eq!(length(187_200_000), "2 d 4 h");
+        assert_eq!(format_duration(250), "250 ms");
+        assert_eq!(format_duration(2749), "2.7 s");
+        assert_eq!(format_duration(720_000), "12 min");
+        assert_eq!(format_duration(11_100_000), "3 h 5 min");
+        assert_eq!(format_duration(187_200_000), "2 d 4 h");
     }
 
     #[test]
     fn sizes_are_short() {
-        assert_eq!(bytes(17), "17 B");
-        assert_eq!(bytes(1 << 20), "1 MB");
-        assert_eq!(bytes(3 << 29), "1.5 GB");
+        assert_eq!(format_bytes(17), "17 B");
+        assert_eq!(format_bytes(1 << 20), "1 MB");
+        assert_eq!(format_bytes(3 << 29), "1.5 GB");
     }
 
     #[test]

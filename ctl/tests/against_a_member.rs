@@ -27,9 +27,9 @@ struct Fake {
     /// The responses to `Ask`, in order.
     scripts: Arc<Mutex<Vec<AskScript>>>,
     status: v1::Status,
-    is_deaf: bool,
+    hangs: bool,
     /// The member cannot reach a leader, so proposals fail.
-    is_alone: bool,
+    has_no_leader: bool,
 }
 
 impl Fake {
@@ -65,7 +65,7 @@ impl Admin for Fake {
         &self,
         _: Request<v1::GetStatusRequest>,
     ) -> Result<Response<v1::Status>, Status> {
-        if self.is_deaf {
+        if self.hangs {
             std::future::pending::<()>().await;
         }
         Ok(Response::new(self.status.clone()))
@@ -157,7 +157,7 @@ impl Admin for Fake {
         request: Request<v1::PauseRequest>,
     ) -> Result<Response<v1::ChangeReply>, Status> {
         match token(&request).as_str() {
-            _ if self.is_alone => Err(Status::unavailable("no leader can be reached")),
+            _ if self.has_no_leader => Err(Status::unavailable("no leader can be reached")),
             "Bearer right" => change("paused"),
             _ => Err(Status::permission_denied("wrong token")),
         }
@@ -362,7 +362,7 @@ async fn serve_with(mut server: tonic::transport::Server, fake: Fake) -> SocketA
 }
 
 /// Returns an address on which nothing listens.
-async fn nobody() -> SocketAddr {
+async fn unused_address() -> SocketAddr {
     TcpListener::bind("127.0.0.1:0")
         .await
         .expect("a free port")
@@ -398,7 +398,7 @@ fn step(step: v1::RequestStep, text: &str) -> Result<v1::AskProgress, Status> {
     })
 }
 
-fn assert_ended(output: &Output, code: i32, stderr: &str) {
+fn assert_exit(output: &Output, code: i32, stderr: &str) {
     let actual = String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.code(), Some(code), "{actual}");
     assert!(actual.contains(stderr), "`{stderr}` in `{actual}`");
@@ -415,7 +415,7 @@ async fn any_member_that_answers_will_do() {
         ..Default::default()
     };
     let deaf = serve(Fake {
-        is_deaf: true,
+        hangs: true,
         ..Fake::default()
     })
     .await;
@@ -424,8 +424,8 @@ async fn any_member_that_answers_will_do() {
         ..Fake::default()
     })
     .await;
-    let output = clusterctl(&[nobody().await, deaf, good], None, &["list", "-o", "tsv"]).await;
-    assert_ended(&output, 0, "");
+    let output = clusterctl(&[unused_address().await, deaf, good], None, &["list", "-o", "tsv"]).await;
+    assert_exit(&output, 0, "");
     assert!(
         stdout(&output).starts_with("Cluster\tMember\tHost\tRole"),
         "{}",
@@ -435,25 +435,25 @@ async fn any_member_that_answers_will_do() {
 
 #[tokio::test]
 async fn nobody_there_is_exit_code_4() {
-    let output = clusterctl(&[nobody().await], None, &["status"]).await;
-    assert_ended(&output, 4, "no member responded");
+    let output = clusterctl(&[unused_address().await], None, &["status"]).await;
+    assert_exit(&output, 4, "no member responded");
     assert!(output.stdout.is_empty());
 }
 
 #[tokio::test]
 async fn a_change_goes_to_the_next_member_when_one_cannot_propose_it() {
     let alone = serve(Fake {
-        is_alone: true,
+        has_no_leader: true,
         ..Fake::default()
     })
     .await;
     let good = serve(Fake::default()).await;
     let words = ["pause", "--yes"];
     let output = clusterctl(&[alone, good], Some("right"), &words).await;
-    assert_ended(&output, 0, "");
+    assert_exit(&output, 0, "");
     assert_eq!(stdout(&output), "paused\n");
     let output = clusterctl(&[alone], Some("right"), &words).await;
-    assert_ended(&output, 4, "no leader can be reached");
+    assert_exit(&output, 4, "no leader can be reached");
 }
 
 #[tokio::test]
@@ -469,8 +469,8 @@ async fn a_dangerous_verb_without_terminal_and_yes_is_a_usage_error() {
         vec!["local", "leave"],
     ] {
         // The endpoint is down, which shows that the confirmation comes before any request.
-        let output = clusterctl(&[nobody().await], Some("right"), &words).await;
-        assert_ended(&output, 2, "--yes");
+        let output = clusterctl(&[unused_address().await], Some("right"), &words).await;
+        assert_exit(&output, 2, "--yes");
     }
 }
 
@@ -483,7 +483,7 @@ async fn a_switchover_is_followed_to_its_end() {
     ]));
     let address = serve(fake.clone()).await;
     let output = clusterctl(&[address], Some("right"), &["switchover", "--yes"]).await;
-    assert_ended(&output, 0, "drain: waiting for n2");
+    assert_exit(&output, 0, "drain: waiting for n2");
     assert_eq!(stdout(&output), "Done: n2 is primary in epoch 5\n");
     assert_eq!(fake.asked()[0].1, "Bearer right");
 }
@@ -497,10 +497,10 @@ async fn a_time_makes_a_schedule_of_it_and_now_does_not() {
         clusterctl(&[address], Some("right"), &words).await
     };
     let now = run(&["switchover", "--scheduled", "now"]).await;
-    assert_ended(&now, 0, "");
+    assert_exit(&now, 0, "");
     let at = "2999-12-31T23:00:00+01:00";
     let then = run(&["switchover", "--candidate", "n2", "--scheduled", at]).await;
-    assert_ended(&then, 0, "");
+    assert_exit(&then, 0, "");
     assert!(
         stdout(&then).starts_with("Scheduled: what was asked at 2999-12-31T23:00:00+01:00\n"),
         "{}",
@@ -518,9 +518,9 @@ async fn a_time_makes_a_schedule_of_it_and_now_does_not() {
         "5min",
         "--dry-run",
     ];
-    assert_ended(&run(&restart).await, 0, "");
+    assert_exit(&run(&restart).await, 0, "");
     let bad = run(&["switchover", "--scheduled", "tomorrow"]).await;
-    assert_ended(&bad, 3, "unreadable");
+    assert_exit(&bad, 3, "unreadable");
     let asked = fake.asked();
     assert_eq!(asked.len(), 5, "{asked:?}");
     assert!(asked[1].0.contains(r#"to: "n2""#), "{}", asked[1].0);
@@ -543,13 +543,13 @@ async fn what_is_scheduled_is_flushed_in_either_order_of_words() {
     let address = serve(fake.clone()).await;
     for words in [["flush", "restart", "n2"], ["flush", "n2", "restart"]] {
         let output = clusterctl(&[address], Some("right"), &words).await;
-        assert_ended(&output, 0, "");
+        assert_exit(&output, 0, "");
         assert!(stdout(&output).starts_with("Cancelled"), "{words:?}");
     }
     let none = clusterctl(&[address], Some("right"), &["flush", "switchover"]).await;
-    assert_ended(&none, 3, "no switchover is scheduled");
+    assert_exit(&none, 3, "no switchover is scheduled");
     let usage = clusterctl(&[address], Some("right"), &["flush", "restart"]).await;
-    assert_ended(&usage, 2, "requires at least one member name");
+    assert_exit(&usage, 2, "requires at least one member name");
     assert_eq!(fake.asked().len(), 3);
 }
 
@@ -574,25 +574,25 @@ async fn maintenance_is_begun_when_no_rule_names_the_member_any_more() {
         clusterctl(&[address], Some("right"), &words).await
     };
     let spared = run(&["on", "n2", "--for", "2h", "--reason", "a new disk"]).await;
-    assert_ended(&spared, 0, "");
+    assert_exit(&spared, 0, "");
     assert!(
         stdout(&spared).starts_with("n2 is safe to stop until "),
         "{}",
         stdout(&spared)
     );
     let needed = run(&["on", "n3", "--timeout", "1s"]).await;
-    assert_ended(
+    assert_exit(
         &needed,
         5,
         "n3 may still acknowledge commits (sync quorum 4)",
     );
     let primary = run(&["on", "n1"]).await;
-    assert_ended(&primary, 3, "n1 is the primary");
+    assert_exit(&primary, 3, "n1 is the primary");
     let ended = run(&["off", "n2"]).await;
-    assert_ended(&ended, 0, "");
+    assert_exit(&ended, 0, "");
     assert_eq!(stdout(&ended), "Ended maintenance of n2\n");
     let dry = run(&["on", "n2", "--force", "--dry-run"]).await;
-    assert_ended(&dry, 0, "");
+    assert_exit(&dry, 0, "");
     assert!(stdout(&dry).contains("Nothing was changed"));
     let asked = fake.asked();
     assert_eq!(asked.len(), 5, "{asked:?}");
@@ -653,13 +653,13 @@ async fn members_that_are_not_as_wanted_are_left_out_of_a_restart() {
         let address = serve(fake.clone()).await;
         let words = [&all[..], conditions].concat();
         let output = clusterctl(&[address], Some("right"), &words).await;
-        assert_ended(&output, 0, left_out);
+        assert_exit(&output, 0, left_out);
         assert_eq!(fake.asked().len(), fits, "{conditions:?}");
     }
     let address = serve(Fake::default()).await;
     let words = [&all[..], &["--pg-version", "9.6"]].concat();
     let output = clusterctl(&[address], Some("right"), &words).await;
-    assert_ended(
+    assert_exit(
         &output,
         2,
         "--pg-version: Invalid PostgreSQL version format",
@@ -678,7 +678,7 @@ async fn an_answer_cut_short_is_asked_for_again_under_the_same_id() {
         &["switchover", "--yes", "-o", "json"],
     )
     .await;
-    assert_ended(&output, 0, "");
+    assert_exit(&output, 0, "");
     let asked = fake.asked();
     assert_eq!(asked.len(), 2);
     assert_eq!(asked[0].0, asked[1].0, "the same request");
@@ -701,7 +701,7 @@ async fn every_ending_has_its_code() {
         &["switchover", "--yes"],
     )
     .await;
-    assert_ended(&output, 7, "n1 stays primary");
+    assert_exit(&output, 7, "n1 stays primary");
 
     let refused = Fake::default().asks(Err(Status::failed_precondition("there is no standby")));
     let output = clusterctl(
@@ -710,7 +710,7 @@ async fn every_ending_has_its_code() {
         &["switchover", "--yes"],
     )
     .await;
-    assert_ended(&output, 3, "there is no standby");
+    assert_exit(&output, 3, "there is no standby");
 
     let open = || {
         Ok(vec![
@@ -725,26 +725,26 @@ async fn every_ending_has_its_code() {
         &["switchover", "--yes"],
     )
     .await;
-    assert_ended(&output, 5, "clusterctl cancel");
+    assert_exit(&output, 5, "clusterctl cancel");
 
     let address = serve(Fake::default()).await;
     let output = clusterctl(&[address], Some("wrong"), &["pause", "--yes"]).await;
-    assert_ended(&output, 6, "wrong token");
+    assert_exit(&output, 6, "wrong token");
     let output = clusterctl(&[address], None, &["pause", "--yes"]).await;
-    assert_ended(&output, 6, "--token-file");
+    assert_exit(&output, 6, "--token-file");
     let output = clusterctl(&[address], Some("right"), &["pause", "--yes"]).await;
-    assert_ended(&output, 0, "");
+    assert_exit(&output, 0, "");
     assert_eq!(stdout(&output), "paused\n");
     let output = clusterctl(&[address], Some("right"), &["resume"]).await;
-    assert_ended(&output, 5, "nobody knows yet");
+    assert_exit(&output, 5, "nobody knows yet");
     let output = clusterctl(&[address], None, &["local", "may-restart"]).await;
-    assert_ended(&output, 3, "n3 is down");
+    assert_exit(&output, 3, "n3 is down");
     let output = clusterctl(&[address], None, &["dsn", "--role", "primary"]).await;
-    assert_ended(&output, 3, "there is no primary now");
+    assert_exit(&output, 3, "there is no primary now");
     let output = clusterctl(&[address], None, &["wait", "--healthy", "--timeout", "1s"]).await;
-    assert_ended(&output, 5, "a primary that accepts writes");
+    assert_exit(&output, 5, "a primary that accepts writes");
     let output = clusterctl(&[address], None, &["wait"]).await;
-    assert_ended(&output, 2, "--healthy");
+    assert_exit(&output, 2, "--healthy");
 }
 
 #[tokio::test]
@@ -757,7 +757,7 @@ async fn a_dry_run_asks_nothing_of_the_operator_and_shows_the_notes() {
     let fake = Fake::default().asks(Ok(vec![Ok(progress)]));
     let words = ["switchover", "--dry-run"];
     let output = clusterctl(&[serve(fake).await], Some("right"), &words).await;
-    assert_ended(&output, 0, "");
+    assert_exit(&output, 0, "");
     let text = stdout(&output);
     assert!(
         text.contains("1 prepared transaction") && text.contains("Nothing was changed"),
@@ -800,7 +800,7 @@ async fn settings_that_lower_durability_need_a_yes_and_others_do_not() {
 #[tokio::test]
 async fn data_is_on_stdout_alone() {
     let output = clusterctl(&[serve(Fake::default()).await], None, &["dsn"]).await;
-    assert_ended(&output, 0, "");
+    assert_exit(&output, 0, "");
     assert_eq!(stdout(&output), "host=a,b\n");
     assert!(output.stderr.is_empty());
 }
@@ -808,8 +808,8 @@ async fn data_is_on_stdout_alone() {
 #[tokio::test]
 async fn a_unit_whose_daemon_is_gone_has_nothing_to_leave() {
     let words = ["local", "leave", "--unit", "clusterd.service"];
-    let output = clusterctl(&[nobody().await], None, &words).await;
-    assert_ended(&output, 0, "already exited; skipping the switchover");
+    let output = clusterctl(&[unused_address().await], None, &words).await;
+    assert_exit(&output, 0, "already exited; skipping the switchover");
 }
 
 #[tokio::test]
@@ -836,11 +836,11 @@ async fn tls_is_spoken_only_with_members_that_prove_who_they_are() {
         path("wrong.pem", other.cert.pem()),
     );
     let output = clusterctl(&[address], None, &["--tls-ca", &right, "dsn"]).await;
-    assert_ended(&output, 0, "");
+    assert_exit(&output, 0, "");
     let output = clusterctl(&[address], None, &["--tls-ca", &wrong, "dsn"]).await;
-    assert_ended(&output, 4, "no member responded");
+    assert_exit(&output, 4, "no member responded");
     let output = clusterctl(&[address], None, &["dsn"]).await;
-    assert_ended(&output, 4, "no member responded");
+    assert_exit(&output, 4, "no member responded");
 }
 
 /// Returns the path and contents of every file in a bundle.
@@ -861,7 +861,7 @@ fn unpacked(file: &std::path::Path) -> Vec<(String, String)> {
 #[tokio::test]
 async fn a_bundle_names_who_is_missing_and_is_made_without_a_token_too() {
     use std::os::unix::fs::PermissionsExt as _;
-    let gone = nobody().await;
+    let gone = unused_address().await;
     let member = |name: &str, peer: &str| v1::MemberStatus {
         name: name.to_owned(),
         addresses: Some(v1::Addresses {
@@ -889,7 +889,7 @@ async fn a_bundle_names_who_is_missing_and_is_made_without_a_token_too() {
     };
 
     let output = made(Some("right"), "one.tar.zst").await;
-    assert_ended(&output, 0, "n2 did not respond");
+    assert_exit(&output, 0, "n2 did not respond");
     let mode = std::fs::metadata(path("one.tar.zst"))
         .expect("there")
         .permissions();
@@ -914,7 +914,7 @@ async fn a_bundle_names_who_is_missing_and_is_made_without_a_token_too() {
     assert_eq!(found[6].1, "the token is ***, and it leaked");
 
     let output = made(None, "two.tar.zst").await;
-    assert_ended(
+    assert_exit(
         &output,
         0,
         "could not collect configuration, log and control data",
@@ -922,10 +922,10 @@ async fn a_bundle_names_who_is_missing_and_is_made_without_a_token_too() {
     assert_eq!(unpacked(&path("two.tar.zst")).len(), 5);
 
     let again = made(Some("right"), "one.tar.zst").await;
-    assert_ended(&again, 2, "already exists");
-    assert_ended(&made(None, "one.zip").await, 2, "must end in .tar.zst");
+    assert_exit(&again, 2, "already exists");
+    assert_exit(&made(None, "one.zip").await, 2, "must end in .tar.zst");
     let output = clusterctl(&[gone], None, &["bundle"]).await;
-    assert_ended(&output, 4, "no member responded");
+    assert_exit(&output, 4, "no member responded");
 }
 
 #[tokio::test]
@@ -990,6 +990,6 @@ async fn what_is_watched_is_shown_again_until_it_is_interrupted() {
 #[tokio::test]
 async fn doctor_does_not_pass_a_daemon_that_runs_no_checks() {
     let output = clusterctl(&[serve(Fake::default()).await], None, &["doctor"]).await;
-    assert_ended(&output, 8, "1 of 1 checks did not pass");
+    assert_exit(&output, 8, "1 of 1 checks did not pass");
     assert!(stdout(&output).contains("unknown"));
 }

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use clap::CommandFactory as _;
 use cluster_proto::v1;
-use clusterctl::args::{Arguments, Change, Diff, Format, SetSettings, Wait};
+use clusterctl::args::{Arguments, ChangeArgs, Diff, Format, SetSettings, Wait};
 use clusterctl::commands::settings::{edit, revisions};
 use clusterctl::commands::{
     doctor, dr, explain, history, list, members, overview, planned as scheduled, requests,
@@ -70,7 +70,7 @@ fn standby(name: &str, node_id: u64, host: &str, lag: u64) -> v1::MemberStatus {
     }
 }
 
-fn calm() -> v1::Status {
+fn healthy_cluster() -> v1::Status {
     let primary = v1::MemberStatus {
         role: v1::Role::Primary.into(),
         state: "running".to_owned(),
@@ -186,7 +186,7 @@ fn rule(id: u64, k: u32, members: &[&str]) -> v1::Rule {
 
 /// Mode sync: n2 is a synchronous standby, and n3 is in a proposed quorum that is not active yet.
 fn in_sync() -> v1::Status {
-    let mut status = calm();
+    let mut status = healthy_cluster();
     status.mode = "sync".to_owned();
     status.rules = vec![rule(9, 1, &["n2"]), rule(10, 1, &["n2", "n3"])];
     status.members[0].commit_overrides =
@@ -256,8 +256,8 @@ fn two_lost() -> v1::Status {
 
 /// The primary is lost, a switchover has failed, the cluster is paused, and a standby is being
 /// cloned.
-fn bad_night() -> v1::Status {
-    let mut status = calm();
+fn degraded_cluster() -> v1::Status {
+    let mut status = healthy_cluster();
     status.primary = String::new();
     status.lease_left_ms = None;
     status.fence_in_ms = None;
@@ -362,7 +362,7 @@ fn planned() -> v1::Status {
                 v1::schedule::Work::Restart(restart),
             ),
         ],
-        ..calm()
+        ..healthy_cluster()
     }
 }
 
@@ -394,7 +394,7 @@ fn every_help_text() {
 fn the_documentation_has_every_exit_code_and_command() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/reference/clusterctl.md");
     let text = std::fs::read_to_string(path).expect("docs/reference/clusterctl.md");
-    for line in clusterctl::exit::CODES.lines().skip(1) {
+    for line in clusterctl::exit::EXIT_CODES_HELP.lines().skip(1) {
         let (code, meaning) = line.trim().split_once("  ").expect("code and meaning");
         assert!(
             text.contains(&format!("| {code} | {meaning} |")),
@@ -426,7 +426,7 @@ fn collect_help(command: &mut clap::Command, text: &mut String) {
 
 #[test]
 fn list_in_every_format() {
-    let view = StatusView::from(&calm());
+    let view = StatusView::from(&healthy_cluster());
     assert_golden(
         "list.txt",
         &in_every_format(&list::list(&view, Paint::plain())),
@@ -435,7 +435,7 @@ fn list_in_every_format() {
 
 #[test]
 fn a_long_list_has_every_column_and_why_a_restart_is_pending() {
-    let mut status = calm();
+    let mut status = healthy_cluster();
     let short = list::list(&StatusView::from(&status), Paint::plain()).human;
     assert!(!short.contains("Scheduled restart"), "{short}");
     let member = &mut status.members[0];
@@ -454,7 +454,7 @@ fn a_long_list_has_every_column_and_why_a_restart_is_pending() {
 
 #[test]
 fn status_says_what_keeps_wal_from_the_repository_and_since_when() {
-    let mut status = calm();
+    let mut status = healthy_cluster();
     let archive = status.members[0]
         .archive
         .as_mut()
@@ -477,7 +477,7 @@ fn status_says_what_keeps_wal_from_the_repository_and_since_when() {
 #[test]
 fn status_says_how_scheduled_backups_stand_and_why_one_failed() {
     let line = |backups: v1::ScheduledBackups| {
-        let mut status = calm();
+        let mut status = healthy_cluster();
         status.backups = Some(backups);
         let text = status::render(&StatusView::from(&status), None, NOW, Paint::plain()).human;
         let line = text.lines().find(|line| line.starts_with("Backup"));
@@ -543,7 +543,7 @@ fn status_says_how_scheduled_backups_stand_and_why_one_failed() {
 
 #[test]
 fn list_on_a_bad_night() {
-    let view = StatusView::from(&bad_night());
+    let view = StatusView::from(&degraded_cluster());
     assert_golden(
         "list_bad_night.txt",
         &list::list(&view, Paint::plain()).human,
@@ -562,10 +562,10 @@ fn list_before_there_is_a_cluster() {
 #[test]
 fn overview_says_of_each_member_why_it_is_not_consistent() {
     let of = |status: v1::Status| overview::report(&StatusView::from(&status), Paint::plain());
-    let calm = of(calm());
+    let calm = of(healthy_cluster());
     assert_golden("overview.txt", &in_every_format(&calm));
     assert_eq!(calm.data["is_consistent"], true);
-    let others = [bad_night(), two_lost(), v1::Status::default()].map(of);
+    let others = [degraded_cluster(), two_lost(), v1::Status::default()].map(of);
     assert!(
         others
             .iter()
@@ -595,7 +595,7 @@ fn one_thing_wrong_is_enough_to_be_inconsistent() {
         }),
     ];
     for (expected, change) in changes {
-        let mut status = calm();
+        let mut status = healthy_cluster();
         let standbys = |member: &&mut v1::MemberStatus| member.role() == v1::Role::Standby;
         change(status.members.iter_mut().find(standbys).expect("a standby"));
         let report = overview::report(&StatusView::from(&status), Paint::plain());
@@ -627,7 +627,7 @@ fn objective(
 }
 
 /// All recovery objectives are met, and every scheduled job has run.
-fn proven() -> v1::Status {
+fn objectives_met() -> v1::Status {
     let found = v1::Verification {
         verdict: "SUCCESSFUL".to_owned(),
         level: "start".to_owned(),
@@ -716,18 +716,18 @@ fn proven() -> v1::Status {
             first_unix_ms: Some(NOW - 7_000_000),
             ..v1::ArchiveAudit::default()
         }),
-        ..calm()
+        ..healthy_cluster()
     }
 }
 
 #[test]
 fn dr_status_says_what_is_kept_what_is_not_and_since_when() {
     let of = |status: &v1::Status| dr::report(&StatusView::from(status), NOW, Paint::plain());
-    let good = of(&proven());
+    let good = of(&objectives_met());
     assert_golden("dr_status.txt", &in_every_format(&good));
     assert_eq!(good.data["is_kept"], true);
 
-    let mut bad = proven();
+    let mut bad = objectives_met();
     let late = &mut bad.objectives[3];
     late.measured_ms = Some(97_200_000);
     late.at_unix_ms = Some(NOW - 97_200_000);
@@ -765,7 +765,7 @@ fn dr_status_says_what_is_kept_what_is_not_and_since_when() {
         assert!(shown.contains(part), "{part}: {shown}");
     }
 
-    let nothing = of(&calm());
+    let nothing = of(&healthy_cluster());
     assert!(
         nothing.human.contains("No recovery objectives are set"),
         "{}",
@@ -846,26 +846,26 @@ fn snapshots_in_every_format() {
 
 #[test]
 fn topology_is_a_tree() {
-    let view = StatusView::from(&calm());
+    let view = StatusView::from(&healthy_cluster());
     assert_golden("topology.txt", &list::topology(&view, Paint::plain()).human);
 }
 
 #[test]
 fn members_in_every_format() {
-    let view = StatusView::from(&calm());
+    let view = StatusView::from(&healthy_cluster());
     assert_golden("members.txt", &members::list(&view, Paint::plain()).human);
 }
 
 #[test]
 fn status_in_every_format() {
-    let view = StatusView::from(&calm());
+    let view = StatusView::from(&healthy_cluster());
     let report = status::render(&view, Some(NOW - 11_100_000), NOW, Paint::plain());
     assert_golden("status.txt", &in_every_format(&report));
 }
 
 #[test]
 fn status_on_a_bad_night() {
-    let view = StatusView::from(&bad_night());
+    let view = StatusView::from(&degraded_cluster());
     let report = status::render(&view, None, NOW, Paint::plain());
     assert_golden("status_bad_night.txt", &report.human);
 }
@@ -971,7 +971,7 @@ fn settings_in_every_format() {
     assert_golden("settings_revisions.txt", &all.concat());
     let error = against(7, None).expect_err("not kept");
     assert_eq!(
-        error.text,
+        error.message,
         "revision 7 is not available (retained revisions: 0, 42)"
     );
     let text = edit::text(&reply);
@@ -1004,7 +1004,7 @@ fn assignments_are_keys_and_values_and_everything_else_is_told_at_once() {
         assignments: assignments.iter().map(|&text| text.to_owned()).collect(),
         member: Some("n2".to_owned()),
         expected_revision: None,
-        change: Change {
+        change: ChangeArgs {
             dry_run: false,
             reason: None,
         },
@@ -1016,9 +1016,9 @@ fn assignments_are_keys_and_values_and_everything_else_is_told_at_once() {
         .collect();
     assert_eq!(shown, [("sync_priority", "3", "n2"), ("nosync", "", "n2")]);
     let error = settings::assignments(&set(&["mode", "=sync", "k=1"])).expect_err("refused");
-    assert_eq!(error.kind, clusterctl::exit::Kind::Usage);
+    assert_eq!(error.kind, clusterctl::exit::ExitKind::Usage);
     assert_eq!(
-        error.text,
+        error.message,
         "`mode` is not KEY=VALUE; `=sync` is not KEY=VALUE"
     );
 }
@@ -1063,7 +1063,7 @@ fn explain_in_every_format() {
 
 #[test]
 fn a_failover_says_what_is_at_risk() {
-    let view = StatusView::from(&bad_night());
+    let view = StatusView::from(&degraded_cluster());
     let text = requests::at_risk(&view, "n2");
     assert!(
         text.contains("received all WAL") && text.contains("8.4 s ago"),
@@ -1082,10 +1082,10 @@ fn wait_knows_what_is_missing() {
         timeout: std::time::Duration::from_secs(1),
     };
     assert_eq!(
-        wait::unmet(&StatusView::from(&calm()), &healthy),
+        wait::unmet(&StatusView::from(&healthy_cluster()), &healthy),
         Vec::<String>::new()
     );
-    let missing = wait::unmet(&StatusView::from(&bad_night()), &healthy);
+    let missing = wait::unmet(&StatusView::from(&degraded_cluster()), &healthy);
     for part in [
         "a primary",
         "n1 streaming",
@@ -1099,7 +1099,7 @@ fn wait_knows_what_is_missing() {
         );
     }
     // A standby that still follows an older epoch does not count as streaming.
-    let mut stale = calm();
+    let mut stale = healthy_cluster();
     stale.members[1].follows_epoch = Some(3);
     let streaming = Wait {
         healthy: false,
@@ -1113,14 +1113,14 @@ fn wait_knows_what_is_missing() {
         ..healthy
     };
     assert_eq!(
-        wait::unmet(&StatusView::from(&calm()), &other),
+        wait::unmet(&StatusView::from(&healthy_cluster()), &other),
         ["n2 as primary (current primary: n1)".to_owned()]
     );
 }
 
 #[test]
 fn colours_are_only_added_never_needed() {
-    let view = StatusView::from(&calm());
+    let view = StatusView::from(&healthy_cluster());
     let plain = list::list(&view, Paint::plain()).human;
     assert!(!plain.contains('\u{1b}'));
     assert!(
@@ -1189,7 +1189,7 @@ fn doctor_shows_every_check_and_status_only_the_failed_ones() {
     });
     let view = StatusView::from(&v1::Status {
         checks: checks.to_vec(),
-        ..calm()
+        ..healthy_cluster()
     });
     assert_golden(
         "doctor.txt",
@@ -1208,7 +1208,7 @@ fn doctor_shows_every_check_and_status_only_the_failed_ones() {
 
 #[test]
 fn list_shows_an_ipv6_host_without_brackets() {
-    let mut status = calm();
+    let mut status = healthy_cluster();
     let addresses = status.members[0].addresses.as_mut().expect("addresses");
     addresses.postgres = "[fd00::1]:5432".to_owned();
     let report = list::list(&StatusView::from(&status), Paint::plain());

@@ -94,14 +94,14 @@ fn what_will_not_do_is_told_at_once_and_nothing_is_written() {
         "`port` is not a valid port",
     ] {
         assert!(
-            error.text.contains(expected),
+            error.message.contains(expected),
             "{expected} in {}",
-            error.text
+            error.message
         );
     }
     bad.members = ["db1", "a=", "b=h", "b=i"].map(str::to_owned).to_vec();
     bad.file = folder.path().join("nowhere.yml");
     let error = run(&bad).expect_err("every argument is invalid");
-    assert_eq!(error.text.lines().count(), 4, "{}", error.text);
+    assert_eq!(error.message.lines().count(), 4, "{}", error.message);
     assert!(!bad.folder.exists());
 }

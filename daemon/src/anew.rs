@@ -15,21 +15,21 @@ use anyhow::Context;
 use clusterd_guard::sys;
 
 /// Timeout for validating the files. Short, so that a stalled disk does not delay SIGTERM for long.
-const CHECK_LIMIT: Duration = Duration::from_secs(10);
+const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The command line to re-execute, and the state of the configuration files at startup.
 #[derive(Clone, Debug)]
-pub struct Anew {
-    program: PathBuf,
+pub struct Reexec {
+    executable: PathBuf,
     arguments: Vec<OsString>,
     sources: Vec<PathBuf>,
-    read: Vec<Option<Print>>,
+    fingerprints: Vec<Option<Fingerprint>>,
 }
 
 /// Identifies a version of a file: device, inode, size, mtime seconds and nanoseconds.
-type Print = (u64, u64, u64, i64, i64);
+type Fingerprint = (u64, u64, u64, i64, i64);
 
-fn prints(sources: &[PathBuf]) -> Vec<Option<Print>> {
+fn fingerprints(sources: &[PathBuf]) -> Vec<Option<Fingerprint>> {
     let fingerprint = |path: &PathBuf| {
         let metadata = std::fs::metadata(path).ok()?;
         let changed = (metadata.mtime(), metadata.mtime_nsec());
@@ -44,25 +44,25 @@ fn prints(sources: &[PathBuf]) -> Vec<Option<Print>> {
     sources.iter().map(fingerprint).collect()
 }
 
-impl Anew {
+impl Reexec {
     /// Records the command line and the current state of the configuration files. Call it after
     /// dropping privileges: a file that this user cannot stat never counts as changed.
     ///
     /// # Errors
     /// The path of the running executable is unknown.
-    pub fn remember(sources: Vec<PathBuf>) -> anyhow::Result<Anew> {
-        Ok(Anew {
-            program: std::env::current_exe()
+    pub fn capture(sources: Vec<PathBuf>) -> anyhow::Result<Reexec> {
+        Ok(Reexec {
+            executable: std::env::current_exe()
                 .context("could not determine the path of the clusterd executable")?,
             arguments: std::env::args_os().skip(1).collect(),
-            read: prints(&sources),
+            fingerprints: fingerprints(&sources),
             sources,
         })
     }
 
     /// Whether any of the files has changed since startup.
-    pub fn is_wanted(&self) -> bool {
-        prints(&self.sources) != self.read
+    pub fn files_changed(&self) -> bool {
+        fingerprints(&self.sources) != self.fingerprints
     }
 
     /// Validates the files by running the executable with `--check-config`.
@@ -70,7 +70,7 @@ impl Anew {
     /// # Errors
     /// A description of every problem found.
     pub async fn check(&self) -> Result<(), String> {
-        let mut command = tokio::process::Command::new(&self.program);
+        let mut command = tokio::process::Command::new(&self.executable);
         command
             .args(&self.arguments)
             .arg("--check-config")
@@ -78,12 +78,12 @@ impl Anew {
             .kill_on_drop(true);
         // Secret files may be readable only by root.
         sys::own_session_as_root(command.as_std_mut());
-        let output = tokio::time::timeout(CHECK_LIMIT, command.output()).await;
+        let output = tokio::time::timeout(CHECK_TIMEOUT, command.output()).await;
         let output = output
             .map_err(|_elapsed| {
-                format!("could not read the configuration files within {CHECK_LIMIT:?}")
+                format!("could not read the configuration files within {CHECK_TIMEOUT:?}")
             })?
-            .map_err(|error| format!("could not run {}: {error}", self.program.display()))?;
+            .map_err(|error| format!("could not run {}: {error}", self.executable.display()))?;
         match output.status.success() {
             true => Ok(()),
             false => {
@@ -96,12 +96,12 @@ impl Anew {
     /// Replaces this process with a new instance; PostgreSQL keeps running under the guard. If
     /// `exec` fails the process exits, because it may have regained root, and the service manager
     /// restarts it.
-    pub fn begin_or_end(&self) -> ! {
+    pub fn exec_or_exit(&self) -> ! {
         tracing::info!(
             "re-executing clusterd to reload the configuration; PostgreSQL keeps running \
              under the guard"
         );
-        let mut command = std::process::Command::new(&self.program);
+        let mut command = std::process::Command::new(&self.executable);
         command.args(&self.arguments);
         sys::in_place_as_root(&mut command);
         let error = command.exec();
@@ -120,13 +120,13 @@ mod tests {
         let path = dir.path().join("clusterd.toml");
         std::fs::write(&path, "one").expect("written");
         let missing = dir.path().join("missing");
-        let reexec = Anew::remember(vec![path.clone(), missing]).expect("executable path");
-        assert!(!reexec.is_wanted());
+        let reexec = Reexec::capture(vec![path.clone(), missing]).expect("executable path");
+        assert!(!reexec.files_changed());
         let other = dir.path().join("other");
         std::fs::write(&other, "two").expect("written");
         std::fs::rename(&other, &path).expect("replaced");
-        assert!(reexec.is_wanted());
+        assert!(reexec.files_changed());
         std::fs::remove_file(&path).expect("removed");
-        assert!(reexec.is_wanted());
+        assert!(reexec.files_changed());
     }
 }

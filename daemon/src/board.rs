@@ -9,19 +9,19 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use cluster_core::change::{Command, Rejected};
-use cluster_core::model::lease::{Holder, LeaseTimes, Moment};
-use cluster_core::model::view::{ClusterView, Seen};
+use cluster_core::model::lease::{Holder, LeaseTimes, BootTime};
+use cluster_core::model::view::{ClusterView, ReceivedReport};
 use cluster_core::model::{
     ArchiveAudit, ClusterState, MemberKind, MemberName, MemberReport, NodeId, PostgresStatus,
     Settings,
 };
 use clusterd_guard::mutants::{self, Mutant};
 
-use crate::callbacks::Told;
+use crate::callbacks::CallbackStats;
 
 /// This member's view of its Raft group.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct RaftBoard {
+pub struct RaftSummary {
     /// This member's node id; `None` before the group has formed or while waiting to be replaced.
     pub me: Option<NodeId>,
     /// Current term.
@@ -50,12 +50,12 @@ pub struct VerdictLine {
     /// Human-readable explanation.
     pub text: String,
     /// When the outcome last changed.
-    pub since: Moment,
+    pub since: BootTime,
 }
 
 /// A snapshot of everything that the APIs may report. Cheap to clone: large fields are in an `Arc`.
 #[derive(Clone, Debug)]
-pub struct Board {
+pub struct LocalStatus {
     /// This member's name.
     pub me: MemberName,
     /// The replicated cluster state as applied on this member.
@@ -65,17 +65,17 @@ pub struct Board {
     /// Lease timing in effect.
     pub times: LeaseTimes,
     /// State of the Raft group.
-    pub raft: RaftBoard,
+    pub raft: RaftSummary,
     /// This member's report, as last sent.
     pub own: MemberReport,
     /// When the member loop last ran; used by `/liveness`.
-    pub refreshed_at: Moment,
+    pub refreshed_at: BootTime,
     /// When PostgreSQL last answered a status query.
-    pub postgres_answered_at: Option<Moment>,
+    pub postgres_answered_at: Option<BootTime>,
     /// Every member's latest report as merged by the leader (ages as of `merged_at`).
-    pub reports: Arc<BTreeMap<MemberName, Seen>>,
+    pub reports: Arc<BTreeMap<MemberName, ReceivedReport>>,
     /// When `reports` was received.
-    pub merged_at: Moment,
+    pub merged_at: BootTime,
     /// The leader's verdicts, followed by this member's own as the last entry.
     pub verdicts: Vec<VerdictLine>,
     /// Resources that the host denied: real-time priority, locked memory, cgroup and so on.
@@ -85,7 +85,7 @@ pub struct Board {
     /// Failovers seen by this process, by reason code.
     pub failovers: BTreeMap<String, u64>,
     /// Results of this member's callbacks.
-    pub callbacks: Vec<Told>,
+    pub callbacks: Vec<CallbackStats>,
     /// Repository mirrors maintained by this member.
     pub copies: Vec<RepositoryCopy>,
     /// Hosts with an empty Raft store that have asked to join.
@@ -102,7 +102,7 @@ pub struct RepositoryCopy {
     /// The error of the latest attempt, if it failed.
     pub failure: Option<String>,
     /// Time of the latest attempt.
-    pub since: Moment,
+    pub since: BootTime,
 }
 
 /// A host that belongs to no cluster yet and is configured to join this one.
@@ -122,23 +122,23 @@ pub trait LeaseView: Send + Sync {
     /// The lease currently held.
     fn holder(&self) -> Holder;
     /// The current time on this host's boot clock.
-    fn now(&self) -> Moment;
+    fn now(&self) -> BootTime;
     /// Time from process start to the first confirmed renewal.
     fn first_renewal(&self) -> Option<Duration>;
 }
 
-impl Board {
+impl LocalStatus {
     /// Evaluates a core query against the cluster view at `now`.
-    pub fn look<T>(&self, now: Moment, query: impl FnOnce(&ClusterView) -> T) -> T {
+    pub fn with_view<T>(&self, now: BootTime, query: impl FnOnce(&ClusterView) -> T) -> T {
         let since_merged = now.since(self.merged_at);
         let reported = self.reports.iter().map(|(name, seen)| {
-            let seen = Seen {
+            let seen = ReceivedReport {
                 report: seen.report.clone(),
                 age: seen.age + since_merged,
             };
             (name.clone(), seen)
         });
-        let own = Seen {
+        let own = ReceivedReport {
             report: self.own.clone(),
             age: Duration::ZERO,
         };
@@ -156,7 +156,7 @@ impl Board {
     }
 
     /// Whether every member that has reported supports the backup catalog.
-    pub fn know_catalogue(&self) -> bool {
+    pub fn all_support_catalog(&self) -> bool {
         let mut reports = self.reports.values();
         reports.all(|seen| seen.report.health.knows_catalogue)
     }
@@ -223,18 +223,18 @@ pub enum ProposeError {
 
 /// Result of validating proposed settings against each member's PostgreSQL.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Tried {
+pub struct SettingsValidation {
     /// One message for each rejected value.
     pub problems: Vec<String>,
     /// The members that could not be asked, each with the cause.
-    pub not_tried: Vec<String>,
+    pub unchecked: Vec<String>,
 }
 
 /// Validates settings against every member's PostgreSQL before they are proposed.
 #[async_trait]
-pub trait TrySettings: Send + Sync {
+pub trait ValidateSettings: Send + Sync {
     /// Asks all members and waits for their answers; changes nothing.
-    async fn try_settings(&self, settings: &Settings) -> Tried;
+    async fn validate_settings(&self, settings: &Settings) -> SettingsValidation;
 }
 
 /// Proposes a command, forwarding it if this member is not the leader.
@@ -254,9 +254,9 @@ pub struct Candidate {
 }
 
 /// Predicts the outcome of a failover by running the real decision code.
-pub trait Foresight: Send + Sync {
+pub trait FailoverForecast: Send + Sync {
     /// What would happen if the primary failed now, as pairs of reason code and message.
-    fn explain(&self, status: &Board) -> Vec<(String, String)>;
+    fn explain(&self, status: &LocalStatus) -> Vec<(String, String)>;
     /// Every member that is not the primary, best candidate first.
-    fn candidates(&self, status: &Board) -> Vec<Candidate>;
+    fn candidates(&self, status: &LocalStatus) -> Vec<Candidate>;
 }

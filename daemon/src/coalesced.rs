@@ -12,11 +12,11 @@ use tokio::runtime::{Builder, Runtime};
 use tokio::time::{Instant, Interval, Sleep};
 
 /// Length of a slot in milliseconds. Source: tokio 1, `runtime/time/wheel`, 64 slots of 1 ms below the second level.
-const SLOT: u64 = 64;
+const SLOT_MS: u64 = 64;
 
 thread_local! {
     /// Start of the first timer slot of this thread's runtime.
-    static BEGIN: Cell<Option<Instant>> = const { Cell::new(None) };
+    static ORIGIN: Cell<Option<Instant>> = const { Cell::new(None) };
 }
 
 /// Builds a single-threaded runtime and returns it with the origin of its timer slots.
@@ -31,15 +31,15 @@ pub fn runtime() -> std::io::Result<(Runtime, Instant)> {
 
 /// Declares that this thread drives the runtime whose timer origin is `origin`. Without this call,
 /// waits are exact.
-pub fn count_from(origin: Instant) {
-    BEGIN.set(Some(origin));
+pub fn set_origin(origin: Instant) {
+    ORIGIN.set(Some(origin));
 }
 
 /// The deadline for a wait of about `wait`: up to 64 ms early so that it falls on a slot boundary,
 /// but after at least half of `wait`. For polling loops that tolerate an early wake-up.
 pub fn after(wait: Duration) -> Instant {
     let now = Instant::now();
-    let earlier = BEGIN.get().map(|origin| meeting(origin, now + wait));
+    let earlier = ORIGIN.get().map(|origin| slot_boundary(origin, now + wait));
     earlier
         .filter(|end| *end > now + wait / 2)
         .unwrap_or(now + wait)
@@ -54,7 +54,7 @@ pub fn sleep(wait: Duration) -> Sleep {
 /// half a second.
 pub fn interval(period: Duration) -> Interval {
     let whole = rounded(period);
-    let next = BEGIN.get().map_or_else(Instant::now, |origin| {
+    let next = ORIGIN.get().map_or_else(Instant::now, |origin| {
         let since = Instant::now().saturating_duration_since(origin);
         origin + whole * u32::try_from(since.as_millis() / whole.as_millis()).unwrap_or(0)
     });
@@ -62,16 +62,16 @@ pub fn interval(period: Duration) -> Interval {
 }
 
 /// The latest slot boundary at or before `deadline`.
-fn meeting(origin: Instant, deadline: Instant) -> Instant {
+fn slot_boundary(origin: Instant, deadline: Instant) -> Instant {
     let since = deadline.saturating_duration_since(origin).as_millis();
-    let slots = u64::try_from(since).unwrap_or(u64::MAX) / SLOT;
-    origin + Duration::from_millis(slots * SLOT)
+    let slots = u64::try_from(since).unwrap_or(u64::MAX) / SLOT_MS;
+    origin + Duration::from_millis(slots * SLOT_MS)
 }
 
 /// The nearest whole number of slots, at least one.
 fn rounded(period: Duration) -> Duration {
     let ms = u64::try_from(period.as_millis()).unwrap_or(u64::MAX / 2);
-    Duration::from_millis(((ms + SLOT / 2) / SLOT).max(1) * SLOT)
+    Duration::from_millis(((ms + SLOT_MS / 2) / SLOT_MS).max(1) * SLOT_MS)
 }
 
 #[cfg(test)]
@@ -86,7 +86,7 @@ mod tests {
     fn waits_end_where_slots_begin_and_never_later_than_asked() {
         let origin = Instant::now();
         for (asked, ends) in [(64, 64), (127, 64), (128, 128), (1_000, 960), (10, 0)] {
-            assert_eq!(meeting(origin, origin + ms(asked)), origin + ms(ends));
+            assert_eq!(slot_boundary(origin, origin + ms(asked)), origin + ms(ends));
         }
         assert_eq!(rounded(ms(500)), ms(512));
         assert_eq!(rounded(ms(1_000)), ms(1_024));
@@ -96,7 +96,7 @@ mod tests {
     #[test]
     fn waits_of_one_thread_end_together() {
         let (runtime, origin) = runtime().expect("a runtime");
-        count_from(origin);
+        set_origin(origin);
         let ends = runtime.block_on(async {
             let mut tick = interval(ms(256));
             tick.tick().await;

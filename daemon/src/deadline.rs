@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use cluster_core::model::Epoch;
-use cluster_core::model::lease::Moment;
+use cluster_core::model::lease::BootTime;
 use clusterd_guard::clock::nanoseconds;
 use clusterd_guard::protocol::{Arm, RefusalCode, Request, Status, StopMode};
 
@@ -14,7 +14,7 @@ use crate::guard_client::{ConnectionError, GuardConnection};
 use crate::lease::DeadlineGuard;
 
 /// Timeout for a guard call; short, so that renewals continue while the guard is slow.
-const LIMIT: Duration = Duration::from_millis(100);
+const CALL_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// A lazily opened connection to the guard.
 pub struct GuardDeadline {
@@ -34,13 +34,13 @@ impl GuardDeadline {
         }
     }
 
-    fn ask<T>(
+    fn with_connection<T>(
         &mut self,
         call: impl FnOnce(&mut GuardConnection) -> Result<T, ConnectionError>,
     ) -> Result<T, ConnectionError> {
         let mut connection = match self.connection.take() {
             Some(connection) => connection,
-            None => GuardConnection::connect(&self.socket, LIMIT)?,
+            None => GuardConnection::connect(&self.socket, CALL_TIMEOUT)?,
         };
         let answer = call(&mut connection);
         // After any other error, requests and answers may be out of step: drop the connection.
@@ -51,7 +51,7 @@ impl GuardDeadline {
     }
 
     fn status(&mut self) -> Result<Status, ConnectionError> {
-        self.ask(GuardConnection::status)
+        self.with_connection(GuardConnection::status)
     }
 
     fn running_set(&mut self) -> Result<Option<u64>, String> {
@@ -64,7 +64,7 @@ impl GuardDeadline {
 }
 
 impl DeadlineGuard for GuardDeadline {
-    fn arm(&mut self, epoch: Epoch, valid_until: Moment, kill_at: Moment) -> Result<(), String> {
+    fn arm(&mut self, epoch: Epoch, valid_until: BootTime, kill_at: BootTime) -> Result<(), String> {
         let mut is_retry = false;
         loop {
             let set_id = match self.set_id {
@@ -81,7 +81,7 @@ impl DeadlineGuard for GuardDeadline {
                 valid_until_ns: nanoseconds(valid_until.0),
                 kill_at_ns: nanoseconds(kill_at.0),
             };
-            match self.ask(|connection| connection.arm(arm)) {
+            match self.with_connection(|connection| connection.arm(arm)) {
                 Ok(_) => return Ok(()),
                 Err(ConnectionError::Refused(refusal))
                     if !is_retry
@@ -109,14 +109,14 @@ impl DeadlineGuard for GuardDeadline {
             set_id,
             mode: StopMode::Immediate,
         };
-        self.ask(|connection| connection.call(stop))
+        self.with_connection(|connection| connection.call(stop))
             .map(|_| ())
             .map_err(|error| chain(&error))
     }
 
-    fn armed(&mut self) -> Option<(Epoch, Moment)> {
+    fn armed(&mut self) -> Option<(Epoch, BootTime)> {
         let armed = self.status().ok()?.set?.armed?;
-        let until = Moment(Duration::from_nanos(armed.valid_until_ns));
+        let until = BootTime(Duration::from_nanos(armed.valid_until_ns));
         Some((Epoch(armed.epoch), until))
     }
 }

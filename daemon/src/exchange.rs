@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use cluster_core::change::Command;
-use cluster_core::model::lease::Moment;
-use cluster_core::model::view::Seen;
-use cluster_core::model::{Epoch, Incarnation, MemberName, MemberReport, RuleId, Settings};
+use cluster_core::model::lease::BootTime;
+use cluster_core::model::view::ReceivedReport;
+use cluster_core::model::{Epoch, Incarnation, MemberName, MemberReport, SyncQuorumId, Settings};
 
 use crate::board::{ProposeError, VerdictLine};
 
@@ -20,7 +20,7 @@ pub struct MergedView {
     /// The leader's Raft term.
     pub term: u64,
     /// Every member's latest report, with its age on the leader's clock at the time of sending.
-    pub reports: BTreeMap<MemberName, Seen>,
+    pub reports: BTreeMap<MemberName, ReceivedReport>,
     /// The leader's verdicts.
     pub verdicts: Vec<AgedVerdict>,
     /// Duration of the last failover, if this leader has seen one.
@@ -49,7 +49,7 @@ pub struct AgedVerdict {
 
 impl AgedVerdict {
     /// Converts `line` for sending at `now` on the sender's clock.
-    pub fn of(line: &VerdictLine, now: Moment) -> AgedVerdict {
+    pub fn of(line: &VerdictLine, now: BootTime) -> AgedVerdict {
         AgedVerdict {
             rule: line.rule.clone(),
             code: line.code.clone(),
@@ -59,7 +59,7 @@ impl AgedVerdict {
     }
 
     /// Converts a verdict received at `now` on the receiver's clock.
-    pub fn arrived(self, now: Moment) -> VerdictLine {
+    pub fn into_line(self, now: BootTime) -> VerdictLine {
         VerdictLine {
             rule: self.rule,
             code: self.code,
@@ -100,7 +100,7 @@ pub enum RenewAnswer {
         /// Lease duration. The holder counts it from just before it sent the request.
         lease: Duration,
         /// The id of the latest sync quorum.
-        newest_rule: RuleId,
+        newest_rule: SyncQuorumId,
     },
     /// The lease was not renewed.
     Refused {

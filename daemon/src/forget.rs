@@ -12,13 +12,13 @@ use anyhow::{Context, bail};
 use jiff::Timestamp;
 
 use crate::config::Config;
-use crate::postgres::OldServer;
+use crate::postgres::UnmanagedServer;
 
 /// Returns the path that the state directory would be renamed to. Changes nothing.
 ///
 /// # Errors
 /// A process of this member is still running, or the state directory does not exist.
-pub fn next_name(config: &Config) -> anyhow::Result<PathBuf> {
+pub fn renamed_state_dir(config: &Config) -> anyhow::Result<PathBuf> {
     let state = &config.state_dir;
     if !state.exists() {
         bail!(
@@ -44,7 +44,7 @@ pub fn next_name(config: &Config) -> anyhow::Result<PathBuf> {
 /// # Errors
 /// A process of this member is running, or the directory cannot be renamed.
 pub fn forget(config: &Config, target: &Path) -> anyhow::Result<()> {
-    next_name(config)?;
+    renamed_state_dir(config)?;
     std::fs::rename(&config.state_dir, target).with_context(|| {
         let (from, to) = (config.state_dir.display(), target.display());
         format!(
@@ -64,7 +64,7 @@ fn running(config: &Config) -> anyhow::Result<Vec<&'static str>> {
         found.push("clusterd-guard is running");
     }
     if let Some(postgres) = &config.postgres
-        && OldServer::find(&postgres.data_dir)?.is_some()
+        && UnmanagedServer::find(&postgres.data_dir)?.is_some()
     {
         found.push("PostgreSQL is running");
     }

@@ -11,7 +11,7 @@ use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::Pid;
 
 /// Signals forwarded to the daemon.
-const HANDED_ON: [Signal; 6] = [
+const FORWARDED_SIGNALS: [Signal; 6] = [
     Signal::SIGTERM,
     Signal::SIGINT,
     Signal::SIGHUP,
@@ -32,7 +32,7 @@ pub fn is_needed() -> bool {
 pub fn run() -> anyhow::Result<ExitCode> {
     let mut signals = SigSet::empty();
     signals.add(Signal::SIGCHLD);
-    signals.extend(HANDED_ON);
+    signals.extend(FORWARDED_SIGNALS);
     // Blocked signals are not lost between two waits. The child starts with an empty mask.
     signals.thread_block().context("could not block signals")?;
     let mut args = std::env::args_os();
@@ -47,7 +47,7 @@ pub fn run() -> anyhow::Result<ExitCode> {
     loop {
         match signals.wait().context("could not wait for a signal")? {
             Signal::SIGCHLD => {
-                if let Some(code) = bury(child)? {
+                if let Some(code) = reap(child)? {
                     return Ok(ExitCode::from(code));
                 }
             }
@@ -58,7 +58,7 @@ pub fn run() -> anyhow::Result<ExitCode> {
 }
 
 /// Reaps all exited children. Returns the daemon's exit code if it is among them.
-fn bury(daemon: Pid) -> anyhow::Result<Option<u8>> {
+fn reap(daemon: Pid) -> anyhow::Result<Option<u8>> {
     let mut code = None;
     loop {
         let ended = match waitpid(None, Some(WaitPidFlag::WNOHANG)) {

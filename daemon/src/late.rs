@@ -8,19 +8,19 @@ use async_trait::async_trait;
 use cluster_core::change::Command;
 use cluster_core::model::{MemberName, MemberReport, Settings};
 
-use crate::board::{Propose, ProposeError, Tried, TrySettings};
+use crate::board::{Propose, ProposeError, SettingsValidation, ValidateSettings};
 use crate::exchange::{MergedView, NotLeader, PeerBackend, RenewAnswer, RenewRequest};
 use crate::reconcile::backend::Backend;
 
-const NOT_YET: &str = "this member has not joined a cluster yet";
+const NOT_JOINED: &str = "this member has not joined a cluster yet";
 
 /// Forwards calls to the backend once it is set. Clones share the backend.
 #[derive(Clone, Default)]
-pub struct LateBackend {
+pub struct DeferredBackend {
     inner: Arc<OnceLock<Arc<Backend>>>,
 }
 
-impl LateBackend {
+impl DeferredBackend {
     /// Forwards all further calls to `backend`.
     pub fn set(&self, backend: Arc<Backend>) {
         // The runtime calls this once; a second call has no effect.
@@ -29,33 +29,33 @@ impl LateBackend {
 }
 
 #[async_trait]
-impl Propose for LateBackend {
+impl Propose for DeferredBackend {
     async fn propose(&self, command: Command) -> Result<(), ProposeError> {
         match self.inner.get() {
             Some(backend) => Propose::propose(backend.as_ref(), command).await,
-            None => Err(ProposeError::NoLeader(NOT_YET.to_owned())),
+            None => Err(ProposeError::NoLeader(NOT_JOINED.to_owned())),
         }
     }
 }
 
 #[async_trait]
-impl TrySettings for LateBackend {
-    async fn try_settings(&self, settings: &Settings) -> Tried {
+impl ValidateSettings for DeferredBackend {
+    async fn validate_settings(&self, settings: &Settings) -> SettingsValidation {
         match self.inner.get() {
-            Some(backend) => backend.try_settings(settings).await,
-            None => Tried::default(),
+            Some(backend) => backend.validate_settings(settings).await,
+            None => SettingsValidation::default(),
         }
     }
 }
 
 #[async_trait]
-impl PeerBackend for LateBackend {
+impl PeerBackend for DeferredBackend {
     async fn report(&self, report: MemberReport) -> Result<MergedView, NotLeader> {
         match self.inner.get() {
             Some(backend) => backend.report(report).await,
             None => Err(NotLeader {
                 leader: None,
-                why: NOT_YET.to_owned(),
+                why: NOT_JOINED.to_owned(),
             }),
         }
     }
@@ -63,7 +63,7 @@ impl PeerBackend for LateBackend {
     async fn propose(&self, from: MemberName, command: Command) -> Result<(), ProposeError> {
         match self.inner.get() {
             Some(backend) => PeerBackend::propose(backend.as_ref(), from, command).await,
-            None => Err(ProposeError::NoLeader(NOT_YET.to_owned())),
+            None => Err(ProposeError::NoLeader(NOT_JOINED.to_owned())),
         }
     }
 

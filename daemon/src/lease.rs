@@ -11,8 +11,8 @@ use std::sync::atomic::Ordering;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, SyncSender, channel, sync_channel};
 use std::time::Duration;
 
-use cluster_core::model::lease::{Holder, LeaseTimes, Moment};
-use cluster_core::model::{Epoch, Incarnation, RuleId};
+use cluster_core::model::lease::{Holder, LeaseTimes, BootTime};
+use cluster_core::model::{Epoch, Incarnation, SyncQuorumId};
 use clusterd_guard::clock;
 use tokio::sync::{mpsc, watch};
 
@@ -22,11 +22,11 @@ use crate::board::LeaseView;
 const IN_FLIGHT: usize = 32;
 /// Capacity of the queue to the runtime. A full queue means that the runtime has stalled; dropping
 /// an entry only loses one renewal.
-const ORDERS: usize = 8;
+const RENEWAL_QUEUE: usize = 8;
 
 /// Renewal stops unless the member loop repeats its request within this many lease durations. A
 /// primary that is no longer monitored must not keep its lease.
-const WISH_LASTS: u32 = 3;
+const REQUEST_LIFETIME_LEASES: u32 = 3;
 
 /// SCHED_FIFO priority of the thread, where permitted; below the guard's own.
 const PRIORITY: i32 = 10;
@@ -38,11 +38,11 @@ pub trait DeadlineGuard: Send {
     ///
     /// # Errors
     /// The guard was not armed. The lease remains valid, but the guard will refuse a promotion.
-    fn arm(&mut self, epoch: Epoch, valid_until: Moment, kill_at: Moment) -> Result<(), String>;
+    fn arm(&mut self, epoch: Epoch, valid_until: BootTime, kill_at: BootTime) -> Result<(), String>;
     /// Requests an immediate shutdown of the postmaster.
     fn stop_now(&mut self) -> Result<(), String>;
     /// The epoch and lease expiry that the running process set is armed with.
-    fn armed(&mut self) -> Option<(Epoch, Moment)>;
+    fn armed(&mut self) -> Option<(Epoch, BootTime)>;
 }
 
 /// One renewal to be sent by the runtime.
@@ -64,7 +64,7 @@ pub enum RenewOutcome {
         /// Lease duration granted by the leader.
         lease: Duration,
         /// The epoch's latest live sync quorum known to the leader.
-        newest_rule: RuleId,
+        newest_rule: SyncQuorumId,
     },
     /// A ready, confirmed leader answered that this member does not hold the epoch.
     Refused,
@@ -73,8 +73,8 @@ pub enum RenewOutcome {
 }
 
 enum Message {
-    Want(Option<(Epoch, Incarnation)>),
-    Soon,
+    SetWanted(Option<(Epoch, Incarnation)>),
+    RenewNow,
     Answer { attempt: u64, outcome: RenewOutcome },
     Times(LeaseTimes),
     Stop,
@@ -92,11 +92,11 @@ struct Shared {
     /// The epoch and incarnation last requested for renewal.
     wanted: std::sync::Mutex<Option<(Epoch, Incarnation)>>,
     /// Number of calls to `request_renewal`; the member loop's heartbeat.
-    wishes: std::sync::atomic::AtomicU64,
+    request_count: std::sync::atomic::AtomicU64,
     priority_refused: std::sync::OnceLock<String>,
     first_renewal: std::sync::OnceLock<Duration>,
     /// The latest sync quorum named by a confirmed renewal, with its epoch.
-    newest_rule: watch::Sender<(Epoch, RuleId)>,
+    newest_rule: watch::Sender<(Epoch, SyncQuorumId)>,
 }
 
 impl LeaseView for LeaseKeeper {
@@ -104,7 +104,7 @@ impl LeaseView for LeaseKeeper {
         *self.shared.holder.borrow()
     }
 
-    fn now(&self) -> Moment {
+    fn now(&self) -> BootTime {
         now()
     }
 
@@ -114,8 +114,8 @@ impl LeaseView for LeaseKeeper {
 }
 
 /// The current time on this host's `CLOCK_BOOTTIME`.
-pub fn now() -> Moment {
-    Moment(clock::boottime())
+pub fn now() -> BootTime {
+    BootTime(clock::boottime())
 }
 
 impl LeaseKeeper {
@@ -128,14 +128,14 @@ impl LeaseKeeper {
         times: LeaseTimes,
     ) -> std::io::Result<(LeaseKeeper, mpsc::Receiver<RenewOrder>)> {
         let (messages, inbox) = channel();
-        let (orders, order_inbox) = mpsc::channel(ORDERS);
+        let (orders, order_inbox) = mpsc::channel(RENEWAL_QUEUE);
         let shared = Arc::new(Shared {
             holder: watch::Sender::new(Holder::default()),
             wanted: std::sync::Mutex::default(),
-            wishes: std::sync::atomic::AtomicU64::default(),
+            request_count: std::sync::atomic::AtomicU64::default(),
             priority_refused: std::sync::OnceLock::new(),
             first_renewal: std::sync::OnceLock::new(),
-            newest_rule: watch::Sender::new((Epoch::NONE, RuleId::default())),
+            newest_rule: watch::Sender::new((Epoch::NONE, SyncQuorumId::default())),
         });
         let (ready, is_ready) = sync_channel(1);
         let keeper = LeaseKeeper {
@@ -157,8 +157,8 @@ impl LeaseKeeper {
     /// Starts renewing the given epoch immediately, or stops renewing on `None`. Call this on every
     /// iteration of the member loop: repeating a request is cheap, and one that is not repeated
     /// expires.
-    pub fn want(&self, wanted: Option<(Epoch, Incarnation)>) {
-        self.shared.wishes.fetch_add(1, Ordering::Relaxed);
+    pub fn request_renewal(&self, wanted: Option<(Epoch, Incarnation)>) {
+        self.shared.request_count.fetch_add(1, Ordering::Relaxed);
         let mut current = self
             .shared
             .wanted
@@ -166,13 +166,13 @@ impl LeaseKeeper {
             .unwrap_or_else(std::sync::PoisonError::into_inner);
         if *current != wanted {
             *current = wanted;
-            let _ = self.messages.send(Message::Want(wanted));
+            let _ = self.messages.send(Message::SetWanted(wanted));
         }
     }
 
     /// Renews now instead of at the next interval, for callers that wait for the leader's answer.
     pub fn renew_soon(&self) {
-        let _ = self.messages.send(Message::Soon);
+        let _ = self.messages.send(Message::RenewNow);
     }
 
     /// Reports the result of a renewal.
@@ -192,7 +192,7 @@ impl LeaseKeeper {
 
     /// The latest sync quorum of `epoch` named by a confirmed renewal; `None` if there was no such
     /// renewal or the lease has expired.
-    pub fn newest_rule(&self, epoch: Epoch) -> Option<RuleId> {
+    pub fn newest_rule(&self, epoch: Epoch) -> Option<SyncQuorumId> {
         let (rule_epoch, rule) = *self.shared.newest_rule.borrow();
         let holder = *self.shared.holder.borrow();
         let is_held = holder.epoch == epoch && now() < holder.valid_until;
@@ -200,7 +200,7 @@ impl LeaseKeeper {
     }
 
     /// Subscribes to the latest sync quorum named by a confirmed renewal.
-    pub fn watch_rule(&self) -> watch::Receiver<(Epoch, RuleId)> {
+    pub fn watch_rule(&self) -> watch::Receiver<(Epoch, SyncQuorumId)> {
         self.shared.newest_rule.subscribe()
     }
 
@@ -218,7 +218,7 @@ impl LeaseKeeper {
 /// An outstanding renewal.
 struct Pending {
     epoch: Epoch,
-    sent: Moment,
+    sent: BootTime,
     /// `REALTIME − BOOTTIME` at send time, in milliseconds; used to detect a paused host.
     shift_ms: i128,
 }
@@ -232,14 +232,14 @@ struct LeaseThread {
     wanted: Option<(Epoch, Incarnation)>,
     pending: BTreeMap<u64, Pending>,
     next_attempt: u64,
-    next_renewal: Moment,
+    next_renewal: BootTime,
     /// The lease expiry for which a shutdown has already been requested.
-    stopped_for: Option<Moment>,
+    stopped_for: Option<BootTime>,
     /// The request count at the last check, and how long it has been unchanged.
-    wishes_seen: u64,
-    unasked_for: Duration,
+    requests_seen: u64,
+    unrequested_for: Duration,
     /// Time of the last check.
-    counted_at: Moment,
+    counted_at: BootTime,
 }
 
 impl LeaseThread {
@@ -258,10 +258,10 @@ impl LeaseThread {
             wanted: None,
             pending: BTreeMap::new(),
             next_attempt: 1,
-            next_renewal: Moment::default(),
+            next_renewal: BootTime::default(),
             stopped_for: None,
-            wishes_seen: 0,
-            unasked_for: Duration::ZERO,
+            requests_seen: 0,
+            unrequested_for: Duration::ZERO,
             counted_at: now(),
         }
     }
@@ -274,7 +274,7 @@ impl LeaseThread {
             self.holder = Holder {
                 epoch,
                 valid_until,
-                renewed_at: Moment::default(),
+                renewed_at: BootTime::default(),
             };
             self.publish();
         }
@@ -282,9 +282,9 @@ impl LeaseThread {
         loop {
             self.renew_when_due();
             self.stop_when_due();
-            match inbox.recv_timeout(self.pause()) {
+            match inbox.recv_timeout(self.next_wakeup()) {
                 Ok(Message::Stop) | Err(RecvTimeoutError::Disconnected) => return,
-                Ok(message) => self.take(message),
+                Ok(message) => self.handle_message(message),
                 Err(RecvTimeoutError::Timeout) => {}
             }
         }
@@ -292,7 +292,7 @@ impl LeaseThread {
 
     /// Time until the next renewal or the soft stop, whichever is first. Timers do not run during
     /// suspend, so the clock is read again at each wake-up.
-    fn pause(&self) -> Duration {
+    fn next_wakeup(&self) -> Duration {
         let now = now();
         let mut until = Duration::from_millis(500);
         if self.wanted.is_some() {
@@ -305,17 +305,17 @@ impl LeaseThread {
         until.max(Duration::from_micros(200))
     }
 
-    fn take(&mut self, message: Message) {
+    fn handle_message(&mut self, message: Message) {
         match message {
-            Message::Want(wanted) => {
+            Message::SetWanted(wanted) => {
                 if wanted != self.wanted {
                     self.wanted = wanted;
                     self.next_renewal = now();
                 }
             }
-            Message::Soon => self.next_renewal = now(),
+            Message::RenewNow => self.next_renewal = now(),
             Message::Times(times) => self.times = times,
-            Message::Answer { attempt, outcome } => self.take_answer(attempt, outcome),
+            Message::Answer { attempt, outcome } => self.handle_answer(attempt, outcome),
             Message::Stop => {}
         }
     }
@@ -327,7 +327,7 @@ impl LeaseThread {
         if now() < self.next_renewal {
             return;
         }
-        if self.is_forgotten() {
+        if self.request_has_expired() {
             self.next_renewal = now().after(self.times.renew);
             return;
         }
@@ -359,26 +359,26 @@ impl LeaseThread {
 
     /// Whether the member loop has stalled and stopped requesting renewals. At most one renewal
     /// interval is counted between two checks, because a frozen host stops both threads.
-    fn is_forgotten(&mut self) -> bool {
-        let requests = self.shared.wishes.load(Ordering::Relaxed);
-        if requests != self.wishes_seen {
-            self.wishes_seen = requests;
-            self.unasked_for = Duration::ZERO;
+    fn request_has_expired(&mut self) -> bool {
+        let requests = self.shared.request_count.load(Ordering::Relaxed);
+        if requests != self.requests_seen {
+            self.requests_seen = requests;
+            self.unrequested_for = Duration::ZERO;
         }
         let at = now();
         let passed = at.since(self.counted_at).min(self.times.renew);
         self.counted_at = at;
-        let before = self.unasked_for;
-        self.unasked_for += passed;
-        let lifetime = self.times.lease * WISH_LASTS;
-        let has_expired = self.unasked_for > lifetime;
+        let before = self.unrequested_for;
+        self.unrequested_for += passed;
+        let lifetime = self.times.lease * REQUEST_LIFETIME_LEASES;
+        let has_expired = self.unrequested_for > lifetime;
         if has_expired && before <= lifetime {
             tracing::error!("the member loop has stalled; the lease is no longer renewed");
         }
         has_expired
     }
 
-    fn take_answer(&mut self, attempt: u64, outcome: RenewOutcome) {
+    fn handle_answer(&mut self, attempt: u64, outcome: RenewOutcome) {
         let Some(pending) = self.pending.remove(&attempt) else {
             return;
         };
@@ -407,7 +407,7 @@ impl LeaseThread {
         }
     }
 
-    fn confirmed(&mut self, epoch: Epoch, sent: Moment, lease: Duration) {
+    fn confirmed(&mut self, epoch: Epoch, sent: BootTime, lease: Duration) {
         if self.wanted.is_none_or(|(wanted, _)| wanted != epoch) {
             return;
         }
@@ -426,7 +426,7 @@ impl LeaseThread {
     }
 
     /// Answers may arrive out of order; sync quorum ids only increase within an epoch.
-    fn learn_rule(&self, epoch: Epoch, rule: RuleId) {
+    fn learn_rule(&self, epoch: Epoch, rule: SyncQuorumId) {
         self.shared.newest_rule.send_if_modified(|current| {
             let is_newer = (epoch, rule) > *current;
             if is_newer {
@@ -437,7 +437,7 @@ impl LeaseThread {
     }
 
     fn drop_lease(&mut self, reason: &str) {
-        if self.holder.valid_until == Moment::default() {
+        if self.holder.valid_until == BootTime::default() {
             return;
         }
         tracing::warn!(epoch = %self.holder.epoch, reason, "dropped the primary lease");
@@ -449,7 +449,7 @@ impl LeaseThread {
     /// 503. The guard kills PostgreSQL at `valid_until − stop_hard` regardless of the result.
     fn stop_when_due(&mut self) {
         let until = self.holder.valid_until;
-        if until == Moment::default() || self.stopped_for == Some(until) {
+        if until == BootTime::default() || self.stopped_for == Some(until) {
             return;
         }
         if now() < until.before(self.times.stop_soft) {
@@ -480,11 +480,11 @@ impl LeaseThread {
 
 /// Start time of this process, which the kernel keeps in hundredths of a second since boot
 /// (proc_pid_stat(5), field 22). Falls back to the current time.
-fn process_started() -> Moment {
+fn process_started() -> BootTime {
     let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
     let after_name = stat.rsplit_once(") ").map(|(_, rest)| rest);
     let ticks = after_name.and_then(|rest| rest.split(' ').nth(19)?.parse::<u64>().ok());
-    ticks.map_or_else(now, |ticks| Moment(Duration::from_millis(ticks * 10)))
+    ticks.map_or_else(now, |ticks| BootTime(Duration::from_millis(ticks * 10)))
 }
 
 fn clock_shift_ms() -> i128 {
@@ -499,15 +499,15 @@ mod tests {
     use super::*;
 
     #[derive(Default)]
-    struct Told {
-        armed: Vec<(Epoch, Moment, Moment)>,
+    struct GuardCalls {
+        armed: Vec<(Epoch, BootTime, BootTime)>,
         stops: u32,
     }
 
-    struct Recorder(Arc<Mutex<Told>>);
+    struct Recorder(Arc<Mutex<GuardCalls>>);
 
     impl DeadlineGuard for Recorder {
-        fn arm(&mut self, epoch: Epoch, until: Moment, kill: Moment) -> Result<(), String> {
+        fn arm(&mut self, epoch: Epoch, until: BootTime, kill: BootTime) -> Result<(), String> {
             self.0
                 .lock()
                 .expect("lock")
@@ -521,7 +521,7 @@ mod tests {
             Ok(())
         }
 
-        fn armed(&mut self) -> Option<(Epoch, Moment)> {
+        fn armed(&mut self) -> Option<(Epoch, BootTime)> {
             self.0
                 .lock()
                 .expect("lock")
@@ -534,7 +534,7 @@ mod tests {
     fn confirmed(lease: Duration) -> RenewOutcome {
         RenewOutcome::Confirmed {
             lease,
-            newest_rule: RuleId(4),
+            newest_rule: SyncQuorumId(4),
         }
     }
 
@@ -550,11 +550,11 @@ mod tests {
 
     #[tokio::test]
     async fn a_confirmed_renewal_arms_the_guard_from_the_time_before_it_was_sent() {
-        let calls = Arc::new(Mutex::new(Told::default()));
+        let calls = Arc::new(Mutex::new(GuardCalls::default()));
         let (keeper, mut orders) =
             LeaseKeeper::start(Box::new(Recorder(calls.clone())), quick()).expect("thread");
         let before = now();
-        keeper.want(Some((Epoch(3), Incarnation(1))));
+        keeper.request_renewal(Some((Epoch(3), Incarnation(1))));
         let order = orders.recv().await.expect("an order");
         let posted = now();
         let lease = Duration::from_secs(10);
@@ -578,11 +578,11 @@ mod tests {
 
     #[tokio::test]
     async fn a_wish_to_renew_that_is_not_repeated_runs_out() {
-        let calls = Arc::new(Mutex::new(Told::default()));
+        let calls = Arc::new(Mutex::new(GuardCalls::default()));
         let (keeper, mut orders) =
             LeaseKeeper::start(Box::new(Recorder(calls)), quick()).expect("thread");
         let request = Some((Epoch(1), Incarnation(1)));
-        keeper.want(request);
+        keeper.request_renewal(request);
         let silence = quick().renew * 10;
         let limit = now().after(Duration::from_secs(10));
         let mut count = 0;
@@ -591,7 +591,7 @@ mod tests {
             assert!(now() < limit, "renewals never stopped");
         }
         assert!(count > 0);
-        keeper.want(request);
+        keeper.request_renewal(request);
         let again = tokio::time::timeout(Duration::from_secs(5), orders.recv()).await;
         assert!(again.is_ok(), "a repeated request must resume renewals");
         keeper.stop();
@@ -599,10 +599,10 @@ mod tests {
 
     #[tokio::test]
     async fn the_soft_stop_is_asked_once_when_renewals_fail() {
-        let calls = Arc::new(Mutex::new(Told::default()));
+        let calls = Arc::new(Mutex::new(GuardCalls::default()));
         let (keeper, mut orders) =
             LeaseKeeper::start(Box::new(Recorder(calls.clone())), quick()).expect("thread");
-        keeper.want(Some((Epoch(1), Incarnation(1))));
+        keeper.request_renewal(Some((Epoch(1), Incarnation(1))));
         let order = orders.recv().await.expect("an order");
         let lease = Duration::from_millis(300);
         keeper.answer(order.attempt, confirmed(lease));
@@ -621,12 +621,12 @@ mod tests {
 
     #[tokio::test]
     async fn a_late_answer_for_an_unwanted_epoch_moves_nothing() {
-        let calls = Arc::new(Mutex::new(Told::default()));
+        let calls = Arc::new(Mutex::new(GuardCalls::default()));
         let (keeper, mut orders) =
             LeaseKeeper::start(Box::new(Recorder(calls.clone())), quick()).expect("thread");
-        keeper.want(Some((Epoch(1), Incarnation(1))));
+        keeper.request_renewal(Some((Epoch(1), Incarnation(1))));
         let old = orders.recv().await.expect("an order");
-        keeper.want(Some((Epoch(2), Incarnation(1))));
+        keeper.request_renewal(Some((Epoch(2), Incarnation(1))));
         let new = loop {
             let order = orders.recv().await.expect("an order");
             if order.epoch == Epoch(2) {

@@ -11,33 +11,33 @@ use cluster_core::model::{ClusterState, MemberName, RequestId, RequestKind, Requ
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
-use crate::api::{Collected, LocalControl};
-use crate::board::{Board, Propose};
+use crate::api::{Diagnostics, LocalControl};
+use crate::board::{LocalStatus, Propose};
 use crate::callbacks::Callbacks;
 use crate::postgres::Postgres;
-use crate::secret::Masks;
+use crate::secret::Redactor;
 use crate::telemetry::Telemetry;
 
 /// Time allowed for stopping a standby, or a former primary after its switchover.
 const STOP_BUDGET: Duration = Duration::from_secs(30);
 /// How long a stopping standby waits to be removed from the sync quorum. Enough for the five steps
 /// of a quorum change, and short enough that a stalled cluster does not block a host shutdown.
-const SPARED_LIMIT: Duration = Duration::from_secs(5);
+const LEAVE_QUORUM_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for `pg_controldata`, which hangs on a stalled disk.
-const CONTROL_LIMIT: Duration = Duration::from_secs(5);
+const CONTROL_DATA_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Implements the operations that affect only this member.
-pub struct Local {
+pub struct LocalOperations {
     /// This member's name.
     pub me: MemberName,
     /// The latest status.
-    pub board: watch::Receiver<Arc<Board>>,
+    pub status: watch::Receiver<Arc<LocalStatus>>,
     /// Proposes commands to the leader.
     pub propose: Arc<dyn Propose>,
     /// The local PostgreSQL; `None` on a witness.
     pub postgres: Option<Postgres>,
     /// The runtime for work that touches PostgreSQL or its files.
-    pub beside: Handle,
+    pub io_runtime: Handle,
     /// Set to stop the member loop from starting PostgreSQL again.
     pub leaving: watch::Sender<bool>,
     /// The configured callbacks.
@@ -47,7 +47,7 @@ pub struct Local {
     /// The effective configuration, with secrets masked.
     pub config: String,
     /// This member's secrets, to be redacted from diagnostics.
-    pub masks: Masks,
+    pub masks: Redactor,
 }
 
 fn is_primary(state: &ClusterState, me: &MemberName) -> bool {
@@ -56,9 +56,9 @@ fn is_primary(state: &ClusterState, me: &MemberName) -> bool {
         .is_some_and(|epoch_state| epoch_state.holder == *me)
 }
 
-impl Local {
+impl LocalOperations {
     /// Requests a switchover, waits for it to finish and returns its result message.
-    async fn hand_over(&self, by: &str, limit: Duration) -> Result<String, String> {
+    async fn switch_over(&self, by: &str, limit: Duration) -> Result<String, String> {
         let id = RequestId(format!("leave-{:016x}", rand::random::<u64>()));
         let kind = RequestKind::Switchover { to: None };
         let command = Command::Ask {
@@ -70,7 +70,7 @@ impl Local {
             .propose(command)
             .await
             .map_err(|error| error.to_string())?;
-        let mut status = self.board.clone();
+        let mut status = self.status.clone();
         let ended = status.wait_for(|status| {
             status
                 .state
@@ -90,26 +90,26 @@ impl Local {
     }
 }
 
-impl Local {
+impl LocalOperations {
     async fn control_data(&self, postgres: Postgres) -> Result<String, String> {
         let task = self
-            .beside
+            .io_runtime
             .spawn(async move { postgres.control_data_text().await });
-        match tokio::time::timeout(CONTROL_LIMIT, task).await {
+        match tokio::time::timeout(CONTROL_DATA_TIMEOUT, task).await {
             Ok(Ok(Ok(text))) => Ok(text),
             Ok(Ok(Err(error))) => Err(crate::telemetry::chain(&error)),
             Ok(Err(error)) => Err(error.to_string()),
             Err(_elapsed) => Err(format!(
-                "pg_controldata did not finish within {CONTROL_LIMIT:?}"
+                "pg_controldata did not finish within {CONTROL_DATA_TIMEOUT:?}"
             )),
         }
     }
 }
 
 #[async_trait]
-impl LocalControl for Local {
+impl LocalControl for LocalOperations {
     async fn leave(&self, by: &str, limit: Duration) -> Result<String, String> {
-        let state = Arc::clone(&self.board.borrow().state);
+        let state = Arc::clone(&self.status.borrow().state);
         if state.system_identifier.is_none() {
             // A server running here is not managed yet: it may be waiting to be taken over.
             return Ok("the cluster has not been bootstrapped yet".to_owned());
@@ -117,7 +117,7 @@ impl LocalControl for Local {
         let summary = if is_primary(&state, &self.me) {
             // A failed switchover must not block the host's shutdown. The stop below releases the
             // epoch, and the remaining members fail over.
-            match self.hand_over(by, limit).await {
+            match self.switch_over(by, limit).await {
                 Ok(text) => text,
                 Err(why) => format!("switchover failed ({why})"),
             }
@@ -128,13 +128,13 @@ impl LocalControl for Local {
         let Some(postgres) = self.postgres.clone() else {
             return Ok(summary);
         };
-        let mut status = self.board.clone();
-        let left_quorum = status.wait_for(|status| status.state.is_spared(&self.me));
+        let mut status = self.status.clone();
+        let left_quorum = status.wait_for(|status| status.state.can_stop_standby(&self.me));
         // Otherwise commits would wait until the leader notices that this standby is gone.
-        let _ = tokio::time::timeout(SPARED_LIMIT, left_quorum).await;
+        let _ = tokio::time::timeout(LEAVE_QUORUM_TIMEOUT, left_quorum).await;
         self.callbacks.before_stop().await;
         let stopping = async move { postgres.stop_budgeted(STOP_BUDGET).await };
-        let stopped = self.beside.spawn(stopping).await;
+        let stopped = self.io_runtime.spawn(stopping).await;
         match stopped.map_err(|error| error.to_string())? {
             Ok(_) => Ok(format!(
                 "{summary}; PostgreSQL is stopped until clusterd starts again"
@@ -149,8 +149,8 @@ impl LocalControl for Local {
             .map_err(|error| error.to_string())
     }
 
-    async fn collect(&self, extra_files: Vec<(String, String)>) -> Collected {
-        let mut collected = Collected {
+    async fn collect(&self, extra_files: Vec<(String, String)>) -> Diagnostics {
+        let mut collected = Diagnostics {
             files: extra_files,
             problems: Vec::new(),
         };
@@ -168,7 +168,7 @@ impl LocalControl for Local {
             add("pg_controldata.txt", self.control_data(postgres).await);
         }
         for (_, text) in &mut collected.files {
-            *text = self.masks.over(text);
+            *text = self.masks.redact(text);
         }
         collected
     }

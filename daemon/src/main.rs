@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::Parser;
-use clusterd::anew::Anew;
+use clusterd::anew::Reexec;
 use clusterd::config::{self, Config, LogFormat};
 use clusterd::postgres::mounts;
 use clusterd::takeover::{self, Mode};
@@ -62,24 +62,24 @@ struct Flags {
 
 /// Whether the operator asked to take over a running server.
 #[derive(Clone, Copy)]
-enum Wish {
+enum TakeoverRequest {
     None,
     DryRun,
     TakeOver { is_confirmed: bool },
 }
 
 impl Flags {
-    fn wish(&self) -> Wish {
+    fn takeover_request(&self) -> TakeoverRequest {
         // Under a service manager it is hard to add a flag for a single start.
         let by_environment =
             config::process_environment("CLUSTERD_TAKE_OVER").is_some_and(|value| value == "yes");
         match (self.take_over, self.dry_run) {
-            (_, true) => Wish::DryRun,
-            (true, false) => Wish::TakeOver {
+            (_, true) => TakeoverRequest::DryRun,
+            (true, false) => TakeoverRequest::TakeOver {
                 is_confirmed: self.yes || by_environment,
             },
-            (false, false) if by_environment => Wish::TakeOver { is_confirmed: true },
-            (false, false) => Wish::None,
+            (false, false) if by_environment => TakeoverRequest::TakeOver { is_confirmed: true },
+            (false, false) => TakeoverRequest::None,
         }
     }
 }
@@ -93,7 +93,7 @@ fn main() -> ExitCode {
         });
     }
     if let Some(data_dir) = &flags.generate_config {
-        return ended(takeover::sample(data_dir).map(|text| print!("{text}")));
+        return exit_code(takeover::sample(data_dir).map(|text| print!("{text}")));
     }
     let environment = |name: &str| match name {
         "CLUSTERD_ACCEPT_NO_FAILOVER" if flags.accept_no_failover => Some("1".to_owned()),
@@ -114,12 +114,12 @@ fn main() -> ExitCode {
         return check_config(&config, &flags.config);
     }
     if flags.forget_cluster {
-        return ended(forget_cluster(&config, &flags));
+        return exit_code(forget_cluster(&config, &flags));
     }
-    let takeover_request = flags.wish();
+    let takeover_request = flags.takeover_request();
     let result = match takeover_request {
-        Wish::DryRun => as_postgres_user(&config, takeover::dry_run(&config)),
-        Wish::None | Wish::TakeOver { .. } => {
+        TakeoverRequest::DryRun => as_postgres_user(&config, takeover::dry_run(&config)),
+        TakeoverRequest::None | TakeoverRequest::TakeOver { .. } => {
             serve(config, &flags.config, takeover_request).map(|()| true)
         }
     };
@@ -140,7 +140,7 @@ fn main() -> ExitCode {
 }
 
 /// Exit code for a command that does not run the daemon.
-fn ended(result: anyhow::Result<()>) -> ExitCode {
+fn exit_code(result: anyhow::Result<()>) -> ExitCode {
     match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
@@ -151,7 +151,7 @@ fn ended(result: anyhow::Result<()>) -> ExitCode {
 }
 
 fn forget_cluster(config: &Config, flags: &Flags) -> anyhow::Result<()> {
-    let target = forget::next_name(config)?;
+    let target = forget::renamed_state_dir(config)?;
     let (state, next) = (config.state_dir.display(), target.display());
     println!(
         "{state} will be renamed to {next}; rename it back to undo this. The PostgreSQL data \
@@ -193,7 +193,7 @@ fn as_postgres_user<T>(
     if let Some(postgres) = &config.postgres
         && nix::unistd::Uid::effective().is_root()
     {
-        privileges::drop_to(&Account::of_name(&postgres.os_user)?)?;
+        privileges::drop_to(&Account::by_name(&postgres.os_user)?)?;
     }
     coalesced::runtime()?.0.block_on(work)
 }
@@ -231,7 +231,7 @@ fn outlive_rollback() -> std::io::Result<()> {
     })
 }
 
-fn serve(config: Config, path: &Path, takeover_request: Wish) -> anyhow::Result<()> {
+fn serve(config: Config, path: &Path, takeover_request: TakeoverRequest) -> anyhow::Result<()> {
     let style = match config.log.format {
         LogFormat::Text => Style::Text,
         LogFormat::Json => Style::Json,
@@ -242,36 +242,36 @@ fn serve(config: Config, path: &Path, takeover_request: Wish) -> anyhow::Result<
     // installed.
     let _ = rustls::crypto::ring::default_provider().install_default();
     let mode = match takeover_request {
-        Wish::TakeOver { .. } => takeover::mode(&config)?,
-        Wish::None | Wish::DryRun => Mode::Ordinary,
+        TakeoverRequest::TakeOver { .. } => takeover::mode(&config)?,
+        TakeoverRequest::None | TakeoverRequest::DryRun => Mode::Ordinary,
     };
     claim_fresh_mounts(&config);
     let prepared = startup::prepare(&config, mode)?;
     if let Some(directory) = &config.log.directory {
         telemetry.write_files(directory, config.log.keep)?;
     }
-    let reexec = Anew::remember(config.sources(path))?;
+    let reexec = Reexec::capture(config.sources(path))?;
     // One thread runs Raft, lease renewals and the APIs; another handles PostgreSQL and its files,
     // which may stall. A thread pool would wake a worker for every other message, which costs as
     // much as the work itself.
     let (runtime, origin) = coalesced::runtime()?;
-    coalesced::count_from(origin);
-    let (io_runtime, keep_alive) = beside()?;
+    coalesced::set_origin(origin);
+    let (io_runtime, keep_alive) = spawn_io_runtime()?;
     let result = runtime.block_on(async {
         let take_over = match (mode, takeover_request) {
-            (Mode::TakeOver, Wish::TakeOver { is_confirmed }) => {
+            (Mode::TakeOver, TakeoverRequest::TakeOver { is_confirmed }) => {
                 let start_guard: takeover::StartGuard =
-                    |config| Box::pin(async move { startup::reach_guard(config).await.map(drop) });
+                    |config| Box::pin(async move { startup::connect_guard(config).await.map(drop) });
                 Some(takeover::prepare(&config, is_confirmed, start_guard).await?)
             }
             (Mode::TakeOver | Mode::Ordinary, _) => None,
         };
-        let inputs = runtime::Given {
+        let inputs = runtime::Inputs {
             config,
             prepared,
             telemetry,
             take_over,
-            anew: reexec,
+            reexec,
         };
         Box::pin(runtime::run(inputs, io_runtime)).await
     });
@@ -281,14 +281,14 @@ fn serve(config: Config, path: &Path, takeover_request: Wish) -> anyhow::Result<
 }
 
 /// Starts the I/O runtime on its own thread. It stops when the returned sender is dropped.
-fn beside() -> std::io::Result<(Handle, oneshot::Sender<Infallible>)> {
+fn spawn_io_runtime() -> std::io::Result<(Handle, oneshot::Sender<Infallible>)> {
     let (runtime, origin) = coalesced::runtime()?;
     let handle = runtime.handle().clone();
     let (keep_alive, stopped) = oneshot::channel();
     std::thread::Builder::new()
         .name("clusterd-pg".to_owned())
         .spawn(move || {
-            coalesced::count_from(origin);
+            coalesced::set_origin(origin);
             // Nothing is ever sent, so this returns an error when the sender is dropped.
             let _ = runtime.block_on(stopped);
             // A stalled disk must not delay the exit.

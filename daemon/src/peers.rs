@@ -22,7 +22,7 @@ use crate::wire;
 
 /// Connect timeout and keep-alive interval; a dead connection is dropped after twice this. Short
 /// compared with any lease, so that a host that returns is reached again promptly.
-const CONNECTION_LIMIT: Duration = Duration::from_millis(500);
+const CONNECTION_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Why a call to another member failed.
 #[derive(Debug, thiserror::Error)]
@@ -113,15 +113,15 @@ impl Peers {
             report: Some(wire::encode_report(report)),
         };
         let (mut client, request) = self.prepare(to, "Peer/Report", body)?;
-        let reply = bounded(to, limit, client.report(request)).await?;
+        let reply = with_timeout(to, limit, client.report(request)).await?;
         match reply.answer {
             Some(v1::report_reply::Answer::View(view)) => {
-                wire::decode_view(view).map_err(|source| unreadable(to, source))
+                wire::decode_view(view).map_err(|source| decode_error(to, source))
             }
             Some(v1::report_reply::Answer::NotLeader(not_leader)) => {
                 Err(Error::NotLeader(wire::decode_not_leader(not_leader)))
             }
-            None => Err(unreadable(to, wire::Error::Missing("answer"))),
+            None => Err(decode_error(to, wire::Error::Missing("answer"))),
         }
     }
 
@@ -145,7 +145,7 @@ impl Peers {
         let (mut client, request) = self
             .prepare(to, "Peer/Propose", body)
             .map_err(|error| ProposeError::NoLeader(error.to_string()))?;
-        let answer = bounded(to, limit, client.propose(request)).await;
+        let answer = with_timeout(to, limit, client.propose(request)).await;
         match answer.map(|reply| reply.answer) {
             Ok(Some(v1::propose_reply::Answer::Applied(_))) => Ok(()),
             Ok(Some(v1::propose_reply::Answer::Rejected(message))) => {
@@ -183,9 +183,9 @@ impl Peers {
             attempt: renewal.attempt.clone(),
         };
         let (mut client, request) = self.prepare(to, "Peer/Renew", body)?;
-        let reply = bounded(to, limit, client.renew(request)).await?;
+        let reply = with_timeout(to, limit, client.renew(request)).await?;
         wire::decode_renewal_answer(&renewal.attempt, reply)
-            .map_err(|source| unreadable(to, source))
+            .map_err(|source| decode_error(to, source))
     }
 
     /// Returns the problems that the member's PostgreSQL finds in the parameters.
@@ -198,14 +198,14 @@ impl Peers {
         settings: &Settings,
         limit: Duration,
     ) -> Result<Vec<String>, Error> {
-        let (version, settings) = wire::encode_tried(settings);
+        let (version, settings) = wire::encode_for_validation(settings);
         let body = v1::TryParametersRequest {
             header: Some(self.header(to)),
             version,
             settings,
         };
         let (mut client, request) = self.prepare(to, "Peer/TryParameters", body)?;
-        let reply = bounded(to, limit, client.try_parameters(request)).await?;
+        let reply = with_timeout(to, limit, client.try_parameters(request)).await?;
         Ok(reply.problems)
     }
 
@@ -264,10 +264,10 @@ fn connect_lazily(
     let scheme = if tls.is_some() { "https" } else { "http" };
     let mut endpoint = Endpoint::from_shared(format!("{scheme}://{address}"))?
         .tcp_nodelay(true)
-        .connect_timeout(CONNECTION_LIMIT)
+        .connect_timeout(CONNECTION_TIMEOUT)
         .tcp_keepalive(Some(Duration::from_secs(5)))
-        .http2_keep_alive_interval(CONNECTION_LIMIT)
-        .keep_alive_timeout(CONNECTION_LIMIT)
+        .http2_keep_alive_interval(CONNECTION_TIMEOUT)
+        .keep_alive_timeout(CONNECTION_TIMEOUT)
         .keep_alive_while_idle(false);
     if let Some(tls) = tls {
         // The host of the URI would keep the brackets of an IPv6 address.
@@ -277,7 +277,7 @@ fn connect_lazily(
     Ok(endpoint.connect_lazy())
 }
 
-async fn bounded<T>(
+async fn with_timeout<T>(
     to: Target<'_>,
     limit: Duration,
     call: impl Future<Output = Result<tonic::Response<T>, tonic::Status>>,
@@ -288,13 +288,13 @@ async fn bounded<T>(
             limit,
         }),
         Ok(Ok(reply)) => Ok(reply.into_inner()),
-        Ok(Err(status)) => Err(failed(to, &status)),
+        Ok(Err(status)) => Err(classify_status(to, &status)),
     }
 }
 
 /// Classifies a gRPC status: codes that the peer sets are rejections, all others are transport
 /// failures.
-fn failed(to: Target<'_>, status: &tonic::Status) -> Error {
+fn classify_status(to: Target<'_>, status: &tonic::Status) -> Error {
     use tonic::Code;
     let name = to.name.clone();
     match status.code() {
@@ -340,7 +340,7 @@ fn chain(error: &dyn std::error::Error) -> String {
     text
 }
 
-fn unreadable(to: Target<'_>, source: wire::Error) -> Error {
+fn decode_error(to: Target<'_>, source: wire::Error) -> Error {
     Error::Wire {
         to: to.name.clone(),
         source,

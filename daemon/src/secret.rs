@@ -17,10 +17,10 @@ use tokio::time::Instant;
 pub const PROOF_KEY: &str = "clusterd-proof";
 
 /// Minimum length of a secret in bytes.
-pub const SECRET_LEAST: usize = 16;
+pub const MIN_SECRET_LEN: usize = 16;
 
 /// Limits log volume: a member with the wrong secret calls many times a second.
-const LOG_MISMATCH_EVERY: Duration = Duration::from_secs(60);
+const MISMATCH_LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The secret shared by all members.
 #[derive(Clone)]
@@ -70,7 +70,7 @@ impl ClusterSecret {
     }
 
     /// Verifies the HMAC for `call` in constant time, and logs a mismatch.
-    pub fn is_proven(&self, call: &Call<'_>, proof: &str) -> bool {
+    pub fn verify(&self, call: &Call<'_>, proof: &str) -> bool {
         let bytes: Option<Vec<u8>> = (0..proof.len())
             .step_by(2)
             .map(|at| {
@@ -92,7 +92,7 @@ impl ClusterSecret {
             .mismatch_logged
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
-        if logged.is_some_and(|at| at.elapsed() < LOG_MISMATCH_EVERY) {
+        if logged.is_some_and(|at| at.elapsed() < MISMATCH_LOG_INTERVAL) {
             return;
         }
         *logged = Some(Instant::now());
@@ -154,7 +154,7 @@ impl AdminToken {
     }
 
     /// Whether the token is accepted from a client at this address.
-    pub fn counts_from(&self, address: Option<IpAddr>) -> bool {
+    pub fn is_allowed_from(&self, address: Option<IpAddr>) -> bool {
         // An IPv4 client of a listener on `[::]` has an IPv4-mapped IPv6 address.
         let address = address.map(|address| address.to_canonical());
         let is_in = |network: &IpNet| address.is_some_and(|address| network.contains(&address));
@@ -162,7 +162,7 @@ impl AdminToken {
     }
 
     /// Whether `given` is the token.
-    pub fn is(&self, given: &str) -> bool {
+    pub fn matches(&self, given: &str) -> bool {
         hmac::verify(&self.key, given.trim().as_bytes(), &self.expected).is_ok()
     }
 }
@@ -171,38 +171,38 @@ impl AdminToken {
 const MASK: &str = "***";
 
 /// Shorter secrets are not redacted, because they would match parts of other words.
-const MASKED_LEAST: usize = 4;
+const MIN_MASKED_LEN: usize = 4;
 
 /// Redacts secrets from text that leaves this member.
 #[derive(Clone)]
-pub struct Masks {
+pub struct Redactor {
     /// Longest first, so that a secret contained in another does not leave the longer one partly
     /// visible.
     texts: Vec<String>,
 }
 
-impl fmt::Debug for Masks {
+impl fmt::Debug for Redactor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Masks(..)")
     }
 }
 
-impl Masks {
+impl Redactor {
     /// Redacts these secrets, both verbatim and escaped as in a quoted string.
-    pub fn new(secrets: Vec<String>) -> Masks {
+    pub fn new(secrets: Vec<String>) -> Redactor {
         let quoted = |text: &String| {
             let quoted = format!("{text:?}");
             quoted[1..quoted.len() - 1].to_owned()
         };
         let both = secrets.iter().flat_map(|text| [text.clone(), quoted(text)]);
-        let mut texts: Vec<String> = both.filter(|text| text.len() >= MASKED_LEAST).collect();
+        let mut texts: Vec<String> = both.filter(|text| text.len() >= MIN_MASKED_LEN).collect();
         texts.sort_by_key(|text| std::cmp::Reverse(text.len()));
         texts.dedup();
-        Masks { texts }
+        Redactor { texts }
     }
 
     /// Returns `text` with every secret replaced.
-    pub fn over(&self, text: &str) -> String {
+    pub fn redact(&self, text: &str) -> String {
         let mut redacted = text.to_owned();
         for secret in &self.texts {
             redacted = redacted.replace(secret, MASK);
@@ -229,29 +229,29 @@ mod tests {
     fn a_proof_holds_for_its_call_and_its_secret_only() {
         let secret = ClusterSecret::new(b"0123456789abcdef");
         let proof = secret.proof(&call("1", "Vote"));
-        assert!(secret.is_proven(&call("1", "Vote"), &proof));
-        assert!(!secret.is_proven(&call("3", "Vote"), &proof));
-        assert!(!secret.is_proven(&call("1", "AppendEntries"), &proof));
-        assert!(!ClusterSecret::new(b"another").is_proven(&call("1", "Vote"), &proof));
+        assert!(secret.verify(&call("1", "Vote"), &proof));
+        assert!(!secret.verify(&call("3", "Vote"), &proof));
+        assert!(!secret.verify(&call("1", "AppendEntries"), &proof));
+        assert!(!ClusterSecret::new(b"another").verify(&call("1", "Vote"), &proof));
         for bad in ["", "zz", "é", &proof[1..]] {
-            assert!(!secret.is_proven(&call("1", "Vote"), bad), "{bad}");
+            assert!(!secret.verify(&call("1", "Vote"), bad), "{bad}");
         }
     }
 
     #[test]
     fn a_token_is_the_whole_token() {
         let token = AdminToken::new("open sesame\n");
-        assert!(token.is("open sesame"));
+        assert!(token.matches("open sesame"));
         for bad in ["", "open", "open sesame!", "Open sesame"] {
-            assert!(!token.is(bad), "{bad}");
+            assert!(!token.matches(bad), "{bad}");
         }
     }
 
     #[test]
     fn a_secret_is_taken_out_wherever_it_stands() {
-        let masks = Masks::new(vec!["pass\"word".into(), "pass".into(), "abc".into()]);
+        let masks = Redactor::new(vec!["pass\"word".into(), "pass".into(), "abc".into()]);
         let text = "a = \"pass\\\"word\", b=pass\"word, pass, abc";
-        assert_eq!(masks.over(text), "a = \"***\", b=***, ***, abc");
+        assert_eq!(masks.redact(text), "a = \"***\", b=***, ***, abc");
         assert_eq!(format!("{masks:?}"), "Masks(..)");
     }
 }

@@ -22,7 +22,7 @@ use crate::reconcile::durable::FILE as DURABLE_RECORD;
 use crate::takeover::{self, Mode};
 
 /// A new guard first kills any processes left by the previous one, which can be slow.
-const GUARD_LIMIT: Duration = Duration::from_secs(30);
+const GUARD_START_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The result of privileged startup.
 pub struct Prepared {
@@ -43,8 +43,8 @@ impl DeadlineGuard for NoGuard {
     fn arm(
         &mut self,
         _: cluster_core::model::Epoch,
-        _: cluster_core::model::lease::Moment,
-        _: cluster_core::model::lease::Moment,
+        _: cluster_core::model::lease::BootTime,
+        _: cluster_core::model::lease::BootTime,
     ) -> Result<(), String> {
         Ok(())
     }
@@ -57,7 +57,7 @@ impl DeadlineGuard for NoGuard {
         &mut self,
     ) -> Option<(
         cluster_core::model::Epoch,
-        cluster_core::model::lease::Moment,
+        cluster_core::model::lease::BootTime,
     )> {
         None
     }
@@ -99,10 +99,10 @@ pub fn prepare(config: &Config, mode: Mode) -> anyhow::Result<Prepared> {
     check_ports(config)?;
     if mode == Mode::Ordinary {
         // Check before starting the guard, which kills any server running in its data directory.
-        takeover::refuse_stranger(config)?;
+        takeover::ensure_no_unmanaged_server(config)?;
     }
     let account = match &config.postgres {
-        Some(postgres) => Some(Account::of_name(&postgres.os_user)?),
+        Some(postgres) => Some(Account::by_name(&postgres.os_user)?),
         None => None,
     };
     let is_root = nix::unistd::Uid::effective().is_root();
@@ -113,7 +113,7 @@ pub fn prepare(config: &Config, mode: Mode) -> anyhow::Result<Prepared> {
     )?;
     if let Some(account) = account.as_ref().filter(|_| is_root) {
         // A service manager may have created the directory, owned by root.
-        give(&config.state_dir, account)?;
+        set_owner(&config.state_dir, account)?;
     }
     if let Some(postgres) = &config.postgres {
         let owner = account.as_ref().filter(|_| is_root);
@@ -129,7 +129,7 @@ pub fn prepare(config: &Config, mode: Mode) -> anyhow::Result<Prepared> {
         make_directory(directory, 0o750, owner)?;
     }
     let guard = match (&config.postgres, mode) {
-        (Some(_), Mode::Ordinary) => Some(reach_guard_alone(config)?),
+        (Some(_), Mode::Ordinary) => Some(connect_guard_blocking(config)?),
         (Some(_), Mode::TakeOver) | (None, _) => None,
     };
     // Threads inherit the priority, so set it before any is spawned. The guard sets its own.
@@ -141,8 +141,8 @@ pub fn prepare(config: &Config, mode: Mode) -> anyhow::Result<Prepared> {
     };
     let (lease, orders) =
         LeaseKeeper::start(deadline, times).context("could not start the lease thread")?;
-    let mut not_granted = guard.as_ref().map(missing).unwrap_or_default();
-    not_granted.extend(guard.as_ref().and_then(|hello| slow_kill(hello, &times)));
+    let mut not_granted = guard.as_ref().map(denied_resources).unwrap_or_default();
+    not_granted.extend(guard.as_ref().and_then(|hello| slow_kill_warning(hello, &times)));
     if let Some(error) = lease.priority_refused() {
         not_granted.push(format!("lease thread: real-time priority: {error}"));
     }
@@ -167,12 +167,12 @@ pub fn prepare(config: &Config, mode: Mode) -> anyhow::Result<Prepared> {
 
 /// Runs `connect_guard` in a temporary runtime. The main runtime must not have any threads yet when
 /// the guard is started as root and privileges are dropped.
-fn reach_guard_alone(config: &Config) -> anyhow::Result<Hello> {
+fn connect_guard_blocking(config: &Config) -> anyhow::Result<Hello> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
         .context("could not start an async runtime")?;
-    runtime.block_on(reach_guard(config))
+    runtime.block_on(connect_guard(config))
 }
 
 /// Starts the guard or waits for it. Also works after privileges were dropped, because root remains
@@ -180,7 +180,7 @@ fn reach_guard_alone(config: &Config) -> anyhow::Result<Hello> {
 ///
 /// # Errors
 /// The guard does not answer.
-pub async fn reach_guard(config: &Config) -> anyhow::Result<Hello> {
+pub async fn connect_guard(config: &Config) -> anyhow::Result<Hello> {
     let postgres = config.postgres.as_ref().context("a witness has no guard")?;
     let options = GuardOptions {
         program: config.guard.binary.clone(),
@@ -195,7 +195,7 @@ pub async fn reach_guard(config: &Config) -> anyhow::Result<Hello> {
             (device, u32::try_from(seconds).unwrap_or(u32::MAX))
         }),
         log: config.state_dir.join("guard.log"),
-        limit: GUARD_LIMIT,
+        limit: GUARD_START_TIMEOUT,
     };
     match config.guard.started_by {
         GuardStarter::Daemon => spawn_guard(&options)
@@ -212,7 +212,7 @@ fn can_be_root() -> bool {
 
 /// Waits for a guard that the service manager starts.
 async fn wait_for_guard(options: &GuardOptions) -> anyhow::Result<Hello> {
-    let guard = crate::guard_client::Guard::connect(options.socket.clone(), GUARD_LIMIT);
+    let guard = crate::guard_client::Guard::connect(options.socket.clone(), GUARD_START_TIMEOUT);
     guard.hello().await.with_context(|| {
         format!(
             "could not connect to the guard at {} (is clusterd-guard.service running?)",
@@ -222,7 +222,7 @@ async fn wait_for_guard(options: &GuardOptions) -> anyhow::Result<Hello> {
 }
 
 /// One message for each resource that the host denied to the guard.
-pub fn missing(hello: &Hello) -> Vec<String> {
+pub fn denied_resources(hello: &Hello) -> Vec<String> {
     [
         ("real-time priority", &hello.real_time_priority),
         ("locked memory", &hello.memory_lock),
@@ -270,7 +270,7 @@ fn lock_memory() -> std::io::Result<()> {
 
 /// Warns if the kill latency that the guard measured for one process leaves too little margin in
 /// `stop_hard`. Killing all of PostgreSQL takes several times as long.
-fn slow_kill(hello: &Hello, times: &LeaseTimes) -> Option<String> {
+fn slow_kill_warning(hello: &Hello, times: &LeaseTimes) -> Option<String> {
     let took = Duration::from_micros(hello.kill_latency_us?);
     (took * 4 > times.stop_hard).then(|| {
         format!(
@@ -289,10 +289,10 @@ fn make_directory(path: &Path, mode: u32, owner: Option<&Account>) -> anyhow::Re
         .with_context(|| format!("could not create directory {}", path.display()))?;
     std::fs::set_permissions(path, std::fs::Permissions::from_mode(mode))
         .with_context(|| format!("could not set the permissions of {}", path.display()))?;
-    owner.map_or(Ok(()), |account| give(path, account))
+    owner.map_or(Ok(()), |account| set_owner(path, account))
 }
 
-fn give(path: &Path, account: &Account) -> anyhow::Result<()> {
+fn set_owner(path: &Path, account: &Account) -> anyhow::Result<()> {
     chown(path, Some(account.uid.as_raw()), Some(account.gid.as_raw())).with_context(|| {
         format!(
             "could not change the owner of {} to {}",

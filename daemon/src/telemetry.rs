@@ -28,7 +28,7 @@ use tracing_subscriber::{EnvFilter, Registry, reload};
 const QUIET: &str = "openraft=off,sled=warn,h2=warn,hyper=warn,tonic=warn,tower=warn,rustls=warn";
 
 /// Bytes of recent log lines kept in memory for `clusterctl bundle`.
-const REMEMBERED: usize = 512 * 1024;
+const RECENT_BYTES: usize = 512 * 1024;
 
 /// Log line format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -86,10 +86,10 @@ impl std::io::Write for Files {
 /// Buffer of recent lines. The lease thread also logs, so writers never block: a line that finds
 /// the buffer locked is not added to it.
 #[derive(Clone, Default)]
-struct Recent(Arc<Mutex<Remembered>>);
+struct Recent(Arc<Mutex<LineBuffer>>);
 
 #[derive(Default)]
-struct Remembered {
+struct LineBuffer {
     lines: VecDeque<Vec<u8>>,
     bytes: usize,
 }
@@ -112,7 +112,7 @@ impl std::io::Write for Recent {
         if let Ok(mut buffer) = self.0.try_lock() {
             buffer.lines.push_back(line.to_vec());
             buffer.bytes += line.len();
-            while buffer.bytes > REMEMBERED {
+            while buffer.bytes > RECENT_BYTES {
                 let Some(oldest) = buffer.lines.pop_front() else {
                     break;
                 };
@@ -146,10 +146,10 @@ impl Telemetry {
     ) -> Result<Self, Error> {
         let epoch = Arc::new(AtomicU64::new(0));
         let (filter, handle) = reload::Layer::new(parse_level(level)?);
-        let lines = Lines {
+        let lines = LineFormatter {
             style,
             member: member.to_owned(),
-            more: fields.clone().into_iter().collect(),
+            extra_fields: fields.clone().into_iter().collect(),
             epoch: Arc::clone(&epoch),
         };
         let (recent, files) = (Recent::default(), Files::default());
@@ -249,10 +249,10 @@ pub fn chain(error: &(dyn std::error::Error + 'static)) -> String {
 }
 
 /// Formats one event.
-struct Lines {
+struct LineFormatter {
     style: Style,
     member: String,
-    more: Vec<(String, String)>,
+    extra_fields: Vec<(String, String)>,
     epoch: Arc<AtomicU64>,
 }
 
@@ -300,7 +300,7 @@ impl Visit for Fields {
     }
 }
 
-impl<S, N> FormatEvent<S, N> for Lines
+impl<S, N> FormatEvent<S, N> for LineFormatter
 where
     S: Subscriber + for<'span> LookupSpan<'span>,
     N: for<'writer> FormatFields<'writer> + 'static,
@@ -321,7 +321,7 @@ where
         if !has_field("epoch") {
             context_fields.push(("epoch", self.epoch.load(Ordering::Relaxed).into()));
         }
-        for (name, value) in self.more.iter().filter(|(name, _)| !has_field(name)) {
+        for (name, value) in self.extra_fields.iter().filter(|(name, _)| !has_field(name)) {
             context_fields.push((name, value.as_str().into()));
         }
         let spans = spans_of(context);
@@ -453,10 +453,10 @@ mod tests {
         let (filter, handle) = reload::Layer::new(parse_level("info").expect("a level"));
         let writer = sink.clone();
         let layer = tracing_subscriber::fmt::layer()
-            .event_format(Lines {
+            .event_format(LineFormatter {
                 style,
                 member: "n1".into(),
-                more: vec![("site".into(), "east".into())],
+                extra_fields: vec![("site".into(), "east".into())],
                 epoch: Arc::clone(&epoch),
             })
             .with_writer(move || writer.clone());
@@ -527,7 +527,7 @@ mod tests {
             recent.write_all(&line).expect("never fails");
         }
         let text = recent.text().expect("buffer is not locked");
-        assert!(text.len() <= REMEMBERED && text.len() > REMEMBERED - 2000);
+        assert!(text.len() <= RECENT_BYTES && text.len() > RECENT_BYTES - 2000);
         assert!(
             text.lines()
                 .last()

@@ -14,7 +14,7 @@ use cluster_proto::v1;
 use cluster_proto::v1::admin_client::AdminClient;
 use cluster_proto::v1::events_client::EventsClient;
 use cluster_proto::v1::follow_events_reply::Told;
-use clusterd::api::events::{Followers, MOST_FOLLOWERS, Start};
+use clusterd::api::events::{Subscribers, MAX_SUBSCRIBERS, Start};
 use edges::*;
 use futures_util::StreamExt as _;
 use serde_json::Value;
@@ -31,7 +31,7 @@ async fn channel(running: &Running) -> Channel {
 }
 
 /// Appends `count` events to the history of `world`, one per log entry.
-fn happen(world: &World, count: usize) {
+fn add_events(world: &World, count: usize) {
     let mut board = (*world.now()).clone();
     let mut state = (*board.state).clone();
     for _ in 0..count {
@@ -103,7 +103,7 @@ async fn a_follower_goes_on_where_it_was_without_gap_or_twin() {
     assert_eq!(seen, wanted[2..]);
 
     // New events are pushed, and name their actor.
-    happen(&world, 2);
+    add_events(&world, 2);
     let who = async |stream: &mut _| match next(stream).await {
         Some(Told::Event(event)) => (event.what, event.who),
         other => panic!("{other:?}"),
@@ -117,11 +117,11 @@ async fn a_follower_goes_on_where_it_was_without_gap_or_twin() {
 #[tokio::test]
 async fn what_is_forgotten_is_said() {
     let world = World::new(board("a", primary()));
-    happen(&world, HISTORY_KEPT + 10);
-    let followers = Followers::new(world.board.subscribe());
+    add_events(&world, HISTORY_KEPT + 10);
+    let followers = Subscribers::new(world.board.subscribe());
     let oldest = world.now().state.history[0].index;
     let events = async |start| {
-        let stream = followers.follow(start, true).expect("a free follower slot");
+        let stream = followers.subscribe(start, true).expect("a free follower slot");
         let events: Vec<_> = stream.collect().await;
         events
             .into_iter()
@@ -142,23 +142,23 @@ async fn what_is_forgotten_is_said() {
 #[tokio::test]
 async fn places_are_bounded_and_a_slow_reader_loses_its_own_with_a_sentence() {
     let world = World::new(board("a", primary()));
-    happen(&world, 200);
+    add_events(&world, 200);
     let timeout = Duration::from_millis(50);
-    let followers = Followers::new(world.board.subscribe()).with_patience(timeout);
-    let mut slow: Vec<_> = (0..MOST_FOLLOWERS)
+    let followers = Subscribers::new(world.board.subscribe()).with_send_timeout(timeout);
+    let mut slow: Vec<_> = (0..MAX_SUBSCRIBERS)
         .map(|_| {
             followers
-                .follow(Start::After(0), false)
+                .subscribe(Start::After(0), false)
                 .expect("a free follower slot")
         })
         .collect();
-    let full = followers.follow(Start::After(0), false).err();
+    let full = followers.subscribe(Start::After(0), false).err();
     let full = full.expect("all follower slots are taken");
     assert!(full.contains("limit of 64 event subscribers"), "{full}");
     // No follower reads, so all are disconnected and a slot becomes free.
     let free = async {
         loop {
-            match followers.follow(Start::Newest(1), false) {
+            match followers.subscribe(Start::Newest(1), false) {
                 Ok(stream) => break stream,
                 Err(_) => tokio::task::yield_now().await,
             }
@@ -183,7 +183,7 @@ async fn grpc_says_when_all_places_are_taken() {
     let mut client = EventsClient::new(channel(&running).await);
     let request = v1::FollowEventsRequest::default();
     let mut held = Vec::new();
-    for _ in 0..MOST_FOLLOWERS {
+    for _ in 0..MAX_SUBSCRIBERS {
         held.push(client.follow(request).await.expect("a free follower slot"));
     }
     let error = client
@@ -224,7 +224,7 @@ async fn server_sent_events_carry_their_index_and_go_on_after_the_last_one() {
     assert!(seen.contains("x-clusterd-epoch: 1"), "{seen}");
     assert!(!seen.contains(&format!("id: {}\n", before.index)), "{seen}");
 
-    happen(&world, 1);
+    add_events(&world, 1);
     let header = format!("Last-Event-ID: {}\r\n", before.index);
     let seen = read_until(running.http, "/events?limit=9", &header, "\"paused\"").await;
     let ids: Vec<&str> = seen

@@ -9,7 +9,7 @@ use std::time::Duration;
 use cluster_core::change::{Command, Rejected};
 use cluster_core::model::member::SealReport;
 use cluster_core::model::{
-    ClusterId, Epoch, Generation, Incarnation, Lsn, MemberKind, MemberName, RequestKind, RuleId,
+    ClusterId, Epoch, Generation, Incarnation, Lsn, MemberKind, MemberName, RequestKind, SyncQuorumId,
     TimelineId,
 };
 use cluster_proto::v1;
@@ -817,7 +817,7 @@ async fn members_report_propose_and_renew() {
         confirmed,
         RenewAnswer::Confirmed {
             lease,
-            newest_rule: RuleId(1)
+            newest_rule: SyncQuorumId(1)
         }
     );
     let refused = peers.renew(to, &renewal(9), LIMIT).await.expect("answered");

@@ -35,7 +35,7 @@ fn guard_program() -> PathBuf {
 }
 
 fn account() -> Account {
-    Account::of_name("postgres").expect("the tests run as root and need the user postgres")
+    Account::by_name("postgres").expect("the tests run as root and need the user postgres")
 }
 
 /// Returns a scratch directory owned by `postgres`, and guard options that use it.
@@ -168,7 +168,7 @@ async fn the_handle_starts_arms_and_kills_and_sees_events() {
         .expect("the state shows an empty process set");
     let again = guard.kill("nothing to do").await.expect("killed");
     assert_eq!(again.killed, 0);
-    end(hello.pid).await;
+    terminate_guard(hello.pid).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -196,7 +196,7 @@ async fn a_tool_is_waited_for_and_a_lost_guard_is_noticed() {
     let id = guard.run_tool(tool("sleep 100")).await.expect("started");
     guard.stop_tool(id, ToolStop::Kill).await.expect("killed");
     assert_eq!(
-        guard.tool_end(id, hello.pid).await.expect("the tool exits"),
+        guard.wait_for_tool(id, hello.pid).await.expect("the tool exits"),
         Exit::Signal(9)
     );
     let id = guard.run_tool(tool("sleep 100")).await.expect("started");
@@ -216,12 +216,12 @@ async fn a_tool_is_waited_for_and_a_lost_guard_is_noticed() {
     ));
     let new = spawn_guard(&options).await.expect("a new guard");
     assert_ne!(new.pid, hello.pid);
-    match guard.tool_end(id, hello.pid).await {
+    match guard.wait_for_tool(id, hello.pid).await {
         Err(Error::GuardReplaced) => {}
         other => panic!("{other:?}"),
     }
     assert!(guard.status().await.expect("the client reconnects").empty);
-    end(new.pid).await;
+    terminate_guard(new.pid).await;
 }
 
 /// Not a test: the child process of the next test, a daemon that drops root.
@@ -327,10 +327,10 @@ async fn a_daemon_without_root_starts_a_guard_with_root_and_kills_when_it_is_gon
     // Start a new guard, which removes the cgroup when it exits.
     let new = spawn_guard(&options).await.expect("a new guard");
     assert!(new.status.empty);
-    end(new.pid).await;
+    terminate_guard(new.pid).await;
 }
 
-async fn end(pid: i32) {
+async fn terminate_guard(pid: i32) {
     signal(pid, "TERM");
     wait_until("the guard exits", || processes::read(pid).is_none()).await;
 }

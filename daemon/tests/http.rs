@@ -8,27 +8,27 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_core::change::Command;
-use cluster_core::model::member::{ArchiveReport, Pending, PendingRestart};
-use cluster_core::model::schedule::Work;
+use cluster_core::model::member::{ArchiveReport, PendingRestartReport, PendingRestart};
+use cluster_core::model::schedule::ScheduledAction;
 use cluster_core::model::snapshot::{MemberPart, SnapshotFile};
 use cluster_core::model::{
     Addresses, Lsn, MemberKind, NodeId, PostgresStatus, RequestKind, TimelineId,
 };
-use clusterd::board::{Board, Propose};
+use clusterd::board::{LocalStatus, Propose};
 use clusterd::secret::AdminToken;
 use edges::*;
 use serde_json::Value;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-struct Answer {
+struct HttpResponse {
     line: String,
     code: u16,
     head: String,
     body: String,
 }
 
-impl Answer {
+impl HttpResponse {
     fn header(&self, wanted: &str) -> Option<&str> {
         let mut lines = self.head.lines().filter_map(|line| line.split_once(": "));
         lines
@@ -41,7 +41,7 @@ impl Answer {
     }
 }
 
-async fn send(to: SocketAddr, text: &str) -> Answer {
+async fn send(to: SocketAddr, text: &str) -> HttpResponse {
     let mut stream = TcpStream::connect(to).await.expect("listening");
     stream.write_all(text.as_bytes()).await.expect("sent");
     let mut bytes = Vec::new();
@@ -58,7 +58,7 @@ async fn send(to: SocketAddr, text: &str) -> Answer {
         .nth(1)
         .and_then(|code| code.parse().ok())
         .expect("a code");
-    Answer {
+    HttpResponse {
         code,
         line,
         head: head.to_owned(),
@@ -66,7 +66,7 @@ async fn send(to: SocketAddr, text: &str) -> Answer {
     }
 }
 
-async fn ask(to: SocketAddr, method: &str, version: &str, path: &str) -> Answer {
+async fn ask(to: SocketAddr, method: &str, version: &str, path: &str) -> HttpResponse {
     let host = if version == "1.0" {
         ""
     } else {
@@ -75,11 +75,11 @@ async fn ask(to: SocketAddr, method: &str, version: &str, path: &str) -> Answer 
     send(to, &format!("{method} {path} HTTP/{version}\r\n{host}\r\n")).await
 }
 
-async fn get(to: SocketAddr, path: &str) -> Answer {
+async fn get(to: SocketAddr, path: &str) -> HttpResponse {
     ask(to, "GET", "1.1", path).await
 }
 
-async fn post(to: SocketAddr, path: &str, token: Option<&str>, body: &str) -> Answer {
+async fn post(to: SocketAddr, path: &str, token: Option<&str>, body: &str) -> HttpResponse {
     send_body(to, "POST", path, token, body).await
 }
 
@@ -89,7 +89,7 @@ async fn send_body(
     path: &str,
     token: Option<&str>,
     body: &str,
-) -> Answer {
+) -> HttpResponse {
     let token = match token {
         Some(token) if token.starts_with("Basic ") => format!("Authorization: {token}\r\n"),
         Some(token) => format!("Authorization: Bearer {token}\r\n"),
@@ -104,7 +104,7 @@ async fn send_body(
 
 /// Returns the states of member a, each with its letter in the tables below and its remaining
 /// lease.
-fn conditions() -> Vec<(char, Board, Duration)> {
+fn conditions() -> Vec<(char, LocalStatus, Duration)> {
     let held = Duration::from_secs(2);
     let replayed = 0x3ff_0000;
     let mut closed = board("a", primary());
@@ -468,7 +468,7 @@ async fn the_settings_are_one_document_that_is_changed_in_parts() {
 }
 
 /// Sends `PUT /config` with `If-Match: revision`.
-async fn put_if(to: SocketAddr, revision: &str, body: &str) -> Answer {
+async fn put_if(to: SocketAddr, revision: &str, body: &str) -> HttpResponse {
     let length = body.len();
     let text = format!(
         "PUT /config HTTP/1.1\r\nHost: x\r\nConnection: close\r\nAuthorization: Bearer {TOKEN}\r\n\
@@ -562,7 +562,7 @@ async fn what_waits_for_a_restart_is_told_with_old_and_new_value() {
     let PostgresStatus::Primary(primary) = &board.own.postgres else {
         panic!("a primary")
     };
-    let pending = |of_unix_ms| Pending {
+    let pending = |of_unix_ms| PendingRestartReport {
         of_unix_ms,
         what: vec![PendingRestart {
             name: "shared_buffers".to_owned(),
@@ -570,7 +570,7 @@ async fn what_waits_for_a_restart_is_told_with_old_and_new_value() {
             to: "1GB".to_owned(),
             is_held: false,
         }],
-        ..Pending::default()
+        ..PendingRestartReport::default()
     };
     let started = primary.started_unix_ms;
     board.own.health.pending_restart = Some(pending(started));
@@ -992,7 +992,7 @@ async fn restart_reload_and_reinitialize_concern_the_member_that_is_asked() {
 const FUTURE: &str = "2999-12-31T23:00:00+01:00";
 
 /// Runs each case against a fresh server of member a, the primary.
-async fn answers(path: &str, cases: &[(&str, u16, &str)]) {
+async fn assert_responses(path: &str, cases: &[(&str, u16, &str)]) {
     for (body, code, text) in cases {
         let world = World::new(board("a", primary()));
         let running = serve(&world, Some(TOKEN), None).await;
@@ -1012,7 +1012,7 @@ async fn answers(path: &str, cases: &[(&str, u16, &str)]) {
 async fn a_scheduled_switchover_answers_with_patronis_codes_and_sentences() {
     let unreadable = "Unable to parse scheduled timestamp. It should be in an unambiguous format, e.g. ISO \
                       8601";
-    answers(
+    assert_responses(
         "/switchover",
         &[
             (
@@ -1061,7 +1061,7 @@ async fn a_scheduled_switchover_answers_with_patronis_codes_and_sentences() {
         ],
     )
     .await;
-    answers(
+    assert_responses(
         "/failover",
         &[(
             r#"{"leader":"a","candidate":"b","scheduled_at":"2999-12-31T23:00:00+01:00"}"#,
@@ -1105,7 +1105,7 @@ async fn a_scheduled_switchover_is_shown_replaced_and_deleted() {
 #[tokio::test]
 async fn a_scheduled_restart_answers_with_patronis_codes_and_sentences() {
     let role = "PostgreSQL role should be either primary, standby_leader, or replica";
-    answers(
+    assert_responses(
         "/restart",
         &[
             (
@@ -1192,7 +1192,7 @@ async fn a_scheduled_restart_is_one_a_member_shown_and_deleted() {
         (409, "Another restart is already scheduled")
     );
     let work = &world.now().state.schedules[0].work;
-    let Work::Restart { conditions, .. } = work else {
+    let ScheduledAction::Restart { conditions, .. } = work else {
         panic!("{work:?}");
     };
     assert_eq!(
@@ -1262,7 +1262,7 @@ async fn liveness_fails_when_the_loop_hangs_and_not_while_paused() {
 #[tokio::test]
 async fn a_member_without_data_says_so() {
     let mut empty = board("b", PostgresStatus::Empty);
-    empty.own.busy = Some(cluster_core::model::member::Busy {
+    empty.own.busy = Some(cluster_core::model::member::LongOperation {
         with: "clone".to_owned(),
         for_ms: 1000,
         bytes: None,

@@ -5,7 +5,7 @@ mod edges;
 
 use cluster_core::change::Command;
 use cluster_core::model::PostgresStatus;
-use cluster_core::model::schedule::{Conditions, Role, Slot, Work};
+use cluster_core::model::schedule::{Conditions, Role, ScheduleSlot, ScheduledAction};
 use cluster_proto::v1;
 use cluster_proto::v1::admin_client::AdminClient;
 use cluster_proto::v1::planned_client::PlannedClient;
@@ -156,7 +156,7 @@ async fn a_restart_is_scheduled_with_its_conditions_and_what_is_against_them_now
             "b currently has no pending restart"
         ]
     );
-    let slot = Slot::Restart(name("b"));
+    let slot = ScheduleSlot::Restart(name("b"));
     let known = world.now().state.scheduled(&slot).cloned().expect("it");
     let conditions = Conditions {
         role: Some(Role::Primary),
@@ -166,7 +166,7 @@ async fn a_restart_is_scheduled_with_its_conditions_and_what_is_against_them_now
         of_unix_ms: Some(1_795_304_110_123),
     };
     let member = name("b");
-    assert_eq!(known.work, Work::Restart { member, conditions });
+    assert_eq!(known.work, ScheduledAction::Restart { member, conditions });
     let of = |member: &str| v1::unschedule_request::What::RestartOf(member.to_owned());
     let none = client.unschedule(with_token(unschedule(of("a")))).await;
     let none = none.expect_err("the restart is scheduled for b, not a");
@@ -327,5 +327,5 @@ async fn a_member_that_is_not_running_is_bound_to_no_server() {
     let work = world.now().state.schedules[0].work.clone();
     let conditions = Conditions::default();
     let member = name("a");
-    assert_eq!(work, Work::Restart { member, conditions });
+    assert_eq!(work, ScheduledAction::Restart { member, conditions });
 }

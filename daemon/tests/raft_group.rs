@@ -16,7 +16,7 @@ use cluster_core::model::member::SealReport;
 use cluster_core::model::settings::Mode;
 use cluster_core::model::state::Identity as ClusterIdentity;
 use cluster_core::model::{
-    ClusterId, Epoch, Generation, Incarnation, Lsn, MemberKind, MemberName, NodeId, Rule, RuleId,
+    ClusterId, Epoch, Generation, Incarnation, Lsn, MemberKind, MemberName, NodeId, SyncQuorum, SyncQuorumId,
     Settings, TimelineId,
 };
 use clusterd::api;
@@ -324,7 +324,7 @@ async fn grant_to_a(leader: &ClusterStore) {
     let members = leader
         .nodes()
         .into_iter()
-        .map(|(node, peer)| cluster_core::change::command::Founder {
+        .map(|(node, peer)| cluster_core::change::command::InitialMember {
             name: name(&peer.name),
             node: NodeId(node),
             kind: MemberKind::Database,
@@ -384,8 +384,8 @@ fn first_grant() -> Grant {
         timeline: TimelineId(2),
         parent: TimelineId(1),
         start: Lsn(100),
-        first_rule: Rule {
-            id: RuleId(1),
+        first_rule: SyncQuorum {
+            id: SyncQuorumId(1),
             epoch: Epoch(1),
             k: 0,
             set: BTreeMap::new(),
@@ -450,7 +450,7 @@ async fn a_leader_confirms_a_renewal_only_to_the_holder_of_the_epoch() {
         .unwrap();
     // The lease duration is a cluster setting, independent of the Raft timers.
     assert_eq!(answer.lease, Preset::Lan.times().lease);
-    assert_eq!(answer.newest_rule, RuleId(1));
+    assert_eq!(answer.newest_rule, SyncQuorumId(1));
     assert!(!leader.granter(|granter, _| granter.lease_waited_out()));
     for (member, epoch, incarnation) in [("b", 1, 1), ("a", 2, 1), ("a", 0, 1), ("a", 1, 2)] {
         let refused = leader
@@ -857,7 +857,7 @@ async fn a_wiped_member_is_let_in_under_a_new_id_and_never_votes_under_the_old_o
     let new = NodeId(store.write(command).await.unwrap().index);
     for _again in 0..2 {
         store
-            .let_in(&member, &joiners[0].address, Some(NodeId(old)), new, LIMIT)
+            .admit_node(&member, &joiners[0].address, Some(NodeId(old)), new, LIMIT)
             .await
             .unwrap();
     }
@@ -939,7 +939,7 @@ async fn a_stranger_without_the_secret_is_not_answered() {
     let index = group.leader().await;
     let inbox = Inbox::new(ClusterSecret::new(b"another secret altogether"));
     let host = &group.hosts[index];
-    let handler = host.running.as_ref().unwrap().inbox.door().unwrap();
+    let handler = host.running.as_ref().unwrap().inbox.join_handler().unwrap();
     let call = clusterd::raft::handshake::Call {
         cluster_id: "",
         generation: 0,
@@ -948,9 +948,9 @@ async fn a_stranger_without_the_secret_is_not_answered() {
         method: "Probe",
     };
     let proof = inbox.secret().proof(&call);
-    assert!(handler.probed("b", host.name.as_str(), &proof).is_err());
+    assert!(handler.handle_probe("b", host.name.as_str(), &proof).is_err());
     let proof = ClusterSecret::new(SECRET).proof(&call);
-    assert!(handler.probed("b", host.name.as_str(), &proof).is_ok());
+    assert!(handler.handle_probe("b", host.name.as_str(), &proof).is_ok());
 }
 
 /// Sends a vote request for `term`, authenticated with the cluster secret.
@@ -1103,7 +1103,7 @@ async fn an_identity_is_taken_once_and_only_for_the_process_that_was_asked() {
     let handler = {
         let inbox = group.hosts[1].running.as_ref().unwrap().inbox.clone();
         wait_until("the join handler is available", || {
-            inbox.door().ok_or("closed")
+            inbox.join_handler().ok_or("closed")
         })
         .await
     };
@@ -1118,8 +1118,8 @@ async fn an_identity_is_taken_once_and_only_for_the_process_that_was_asked() {
         };
         secret.proof(&call)
     };
-    let probe = handler.probed("a", "b", &proof("Probe")).unwrap();
-    let offer = raft::group::Offer {
+    let probe = handler.handle_probe("a", "b", &proof("Probe")).unwrap();
+    let offer = raft::group::IdentityOffer {
         from: "a".to_owned(),
         nonce: probe.nonce,
         identity: raft::Identity {
@@ -1137,7 +1137,7 @@ async fn an_identity_is_taken_once_and_only_for_the_process_that_was_asked() {
     for offer in refused {
         assert!(
             handler
-                .offered(offer.clone(), "b", &proof("Adopt"))
+                .handle_adopt(offer.clone(), "b", &proof("Adopt"))
                 .await
                 .is_err(),
             "{offer:?}"
@@ -1145,21 +1145,21 @@ async fn an_identity_is_taken_once_and_only_for_the_process_that_was_asked() {
     }
     assert!(
         handler
-            .offered(offer.clone(), "c", &proof("Adopt"))
+            .handle_adopt(offer.clone(), "c", &proof("Adopt"))
             .await
             .is_err()
     );
     handler
-        .offered(offer.clone(), "b", &proof("Adopt"))
+        .handle_adopt(offer.clone(), "b", &proof("Adopt"))
         .await
         .unwrap();
     handler
-        .offered(offer.clone(), "b", &proof("Adopt"))
+        .handle_adopt(offer.clone(), "b", &proof("Adopt"))
         .await
         .unwrap();
     let mut other = offer;
     other.identity.cluster_id = "beef".to_owned();
-    assert!(handler.offered(other, "b", &proof("Adopt")).await.is_err());
+    assert!(handler.handle_adopt(other, "b", &proof("Adopt")).await.is_err());
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -17,12 +17,12 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::Duration;
 
-use cluster_core::change::Stamp;
+use cluster_core::change::StampedCommand;
 use cluster_core::change::command::{COMMAND_VERSION, Command as Change};
 use cluster_core::model::NodeId;
 use clusterd::raft::failure::Failure;
 use clusterd::raft::log_store::LogStore;
-use clusterd::raft::machine::Machine;
+use clusterd::raft::machine::StateMachine;
 use clusterd::raft::store_open::StoreError;
 use clusterd::raft::types::{Entry, LogId, StorageError, TypeConfig, Vote};
 use nix::sys::signal::{Signal, kill};
@@ -36,7 +36,7 @@ use images::{Mounted, cut_power, make_image, need_root};
 
 const SIGKILL_ROUNDS: u32 = 200;
 const POWER_CUTS: u32 = 50;
-const MAKING_ROUNDS: u32 = 60;
+const CREATION_ROUNDS: u32 = 60;
 const FOLDER: &str = "RAFT_TORTURE_FOLDER";
 
 fn failure() -> Failure {
@@ -75,7 +75,7 @@ fn entry(term: u64, index: u64, text: &str) -> Entry {
         by: NodeId(term),
         start: text.to_owned(),
     };
-    let stamp = Stamp {
+    let stamp = StampedCommand {
         version: COMMAND_VERSION,
         at_unix_ms: index,
         command,
@@ -114,11 +114,11 @@ fn filled(folder: &Path, last: u64) {
 
 struct Builder;
 
-impl StoreBuilder<TypeConfig, LogStore, Machine, TempDir> for Builder {
-    async fn build(&self) -> Result<(TempDir, LogStore, Machine), StorageError> {
+impl StoreBuilder<TypeConfig, LogStore, StateMachine, TempDir> for Builder {
+    async fn build(&self) -> Result<(TempDir, LogStore, StateMachine), StorageError> {
         let folder = tempfile::tempdir().unwrap();
         let store = open(folder.path()).unwrap();
-        let machine = Machine::open(folder.path(), "c", failure()).unwrap();
+        let machine = StateMachine::open(folder.path(), "c", failure()).unwrap();
         Ok((folder, store, machine))
     }
 }
@@ -181,7 +181,7 @@ fn refusal(folder: &Path) -> String {
     }
 }
 
-fn assert_way_out(text: &str, folder: &Path) {
+fn assert_names_remedy(text: &str, folder: &Path) {
     assert!(
         text.contains(folder.to_str().unwrap()),
         "the error must name the directory: {text}"
@@ -207,7 +207,7 @@ fn a_log_put_back_from_a_copy_is_refused() {
     copy(&saved, &live.join("log"));
     let text = refusal(&live);
     assert!(text.contains("rolled back"), "{text}");
-    assert_way_out(&text, &live);
+    assert_names_remedy(&text, &live);
 }
 
 #[test]
@@ -215,7 +215,7 @@ fn a_log_that_is_gone_is_refused() {
     let folder = tempfile::tempdir().unwrap();
     filled(folder.path(), 5);
     fs::remove_dir_all(folder.path().join("log")).unwrap();
-    assert_way_out(&refusal(folder.path()), folder.path());
+    assert_names_remedy(&refusal(folder.path()), folder.path());
 }
 
 #[test]
@@ -223,9 +223,9 @@ fn a_mark_that_is_gone_or_spoilt_is_refused() {
     let folder = tempfile::tempdir().unwrap();
     filled(folder.path(), 5);
     fs::write(folder.path().join("mark"), vec![7u8; 1024]).unwrap();
-    assert_way_out(&refusal(folder.path()), folder.path());
+    assert_names_remedy(&refusal(folder.path()), folder.path());
     fs::remove_file(folder.path().join("mark")).unwrap();
-    assert_way_out(&refusal(folder.path()), folder.path());
+    assert_names_remedy(&refusal(folder.path()), folder.path());
 }
 
 /// Flips bytes across the log file. Each time, the store must either refuse to open or be intact.
@@ -246,7 +246,7 @@ fn a_flipped_byte_is_never_taken_for_the_truth() {
         let mut bytes = fs::read(&path).unwrap();
         bytes[usize::try_from(at).unwrap()] ^= 0xff;
         fs::write(&path, bytes).unwrap();
-        refused += u32::from(!is_whole_or_refused(&damaged, 30, &format!("byte {at}")));
+        refused += u32::from(!is_intact_or_refused(&damaged, 30, &format!("byte {at}")));
         fs::remove_dir_all(&damaged).unwrap();
     }
     assert!(
@@ -271,7 +271,7 @@ fn a_cut_file_is_never_taken_for_the_truth() {
             .unwrap();
         file.set_len(written * step / 16).unwrap();
         drop(file);
-        refused += u32::from(!is_whole_or_refused(&cut, 30, &format!("cut {step}")));
+        refused += u32::from(!is_intact_or_refused(&cut, 30, &format!("cut {step}")));
         fs::remove_dir_all(&cut).unwrap();
     }
     assert!(
@@ -288,7 +288,7 @@ fn written_until(path: &Path) -> u64 {
 
 /// Returns `true` if all entries up to `last` are intact, `false` if opening fails with an error
 /// that names the directory.
-fn is_whole_or_refused(folder: &Path, last: u64, what: &str) -> bool {
+fn is_intact_or_refused(folder: &Path, last: u64, what: &str) -> bool {
     match open(folder) {
         Err(error) => {
             let text = error.to_string();
@@ -321,7 +321,7 @@ fn an_unfinished_snapshot_of_the_engine_is_swept() {
     let draft = folder.path().join("log/snap.7FFFFFFFFFFFFFFF.generating");
     for half in [&b""[..], b"half a snapsh", &[7; 400]] {
         fs::write(&draft, half).unwrap();
-        assert!(is_whole_or_refused(folder.path(), 30, "half a snapshot"));
+        assert!(is_intact_or_refused(folder.path(), 30, "half a snapshot"));
         assert!(!draft.exists());
     }
 }
@@ -330,10 +330,10 @@ fn an_unfinished_snapshot_of_the_engine_is_swept() {
 fn a_spoilt_snapshot_is_refused() {
     let folder = tempfile::tempdir().unwrap();
     fs::write(folder.path().join("snapshot"), b"half a snapsh").unwrap();
-    let refused = Machine::open(folder.path(), "c", failure())
+    let refused = StateMachine::open(folder.path(), "c", failure())
         .err()
         .expect("refused");
-    assert_way_out(&refused.to_string(), folder.path());
+    assert_names_remedy(&refused.to_string(), folder.path());
 }
 
 // Torture tests: a child process appends until it is killed.
@@ -407,19 +407,19 @@ fn torture_worker() {
 
 /// The writes that the store has acknowledged to the worker as durable.
 #[derive(Debug, Default)]
-struct Told {
-    heard: u64,
+struct Acknowledged {
+    line_count: u64,
     voted: u64,
     voting: u64,
     terms: BTreeMap<u64, u64>,
 }
 
-impl Told {
-    fn hear(&mut self, line: &str) {
+impl Acknowledged {
+    fn record_line(&mut self, line: &str) {
         let Some(line) = line.split("T ").nth(1) else {
             return;
         };
-        self.heard += 1;
+        self.line_count += 1;
         let words: Vec<&str> = line.split_whitespace().collect();
         let number = |at: usize| words[at].parse::<u64>().unwrap();
         match words[0] {
@@ -466,12 +466,12 @@ impl Told {
 
 struct Worker {
     child: Child,
-    told: Arc<Mutex<Told>>,
+    acknowledged: Arc<Mutex<Acknowledged>>,
     reader: Option<thread::JoinHandle<()>>,
 }
 
 impl Worker {
-    fn start(folder: &Path, acknowledged: Told) -> Worker {
+    fn start(folder: &Path, acknowledged: Acknowledged) -> Worker {
         let mut child = Command::new(std::env::current_exe().unwrap())
             .args([
                 "--exact",
@@ -494,23 +494,23 @@ impl Worker {
             let mut line = String::new();
             while lines.read_line(&mut line).unwrap() > 0 {
                 if line.ends_with('\n') {
-                    shared.lock().unwrap().hear(&line);
+                    shared.lock().unwrap().record_line(&line);
                 }
                 line.clear();
             }
         });
         Worker {
             child,
-            told: acknowledged,
+            acknowledged,
             reader: Some(reader),
         }
     }
 
     /// Waits until the worker prints another line.
-    fn wait_for_a_word(&self) {
-        let before = self.told.lock().unwrap().heard;
+    fn wait_for_output(&self) {
+        let before = self.acknowledged.lock().unwrap().line_count;
         for _ in 0..10_000 {
-            if self.told.lock().unwrap().heard > before {
+            if self.acknowledged.lock().unwrap().line_count > before {
                 return;
             }
             thread::sleep(Duration::from_millis(1));
@@ -518,11 +518,11 @@ impl Worker {
         panic!("the worker prints nothing");
     }
 
-    fn kill(mut self) -> Told {
+    fn kill(mut self) -> Acknowledged {
         self.child.kill().unwrap();
         self.child.wait().unwrap();
         self.reader.take().unwrap().join().unwrap();
-        std::mem::take(&mut *self.told.lock().unwrap())
+        std::mem::take(&mut *self.acknowledged.lock().unwrap())
     }
 }
 
@@ -536,19 +536,19 @@ impl Drop for Worker {
 #[test]
 fn killed_at_any_moment_it_has_everything_it_answered() {
     let mut folder = tempfile::tempdir().unwrap();
-    let mut acknowledged = Told::default();
+    let mut acknowledged = Acknowledged::default();
     let mut votes = 0;
     for round in 0..SIGKILL_ROUNDS {
         if round % 25 == 0 {
             // Start a fresh store regularly, because opening a large one dominates the round.
             votes += acknowledged.voted;
-            acknowledged = Told::default();
+            acknowledged = Acknowledged::default();
             folder = tempfile::tempdir().unwrap();
         }
         let worker = Worker::start(folder.path(), acknowledged);
         // Every fifth worker is killed while it opens the store, the others while they write.
         if round % 5 > 0 {
-            worker.wait_for_a_word();
+            worker.wait_for_output();
         }
         // This sleep randomizes the time of the kill. It is not a synchronization.
         thread::sleep(Duration::from_millis(u64::from(rand::random::<u8>() / 4)));
@@ -574,10 +574,10 @@ fn killed_at_any_moment_it_has_everything_it_answered() {
 #[test]
 fn killed_while_it_is_made_it_can_be_opened() {
     let mut unfinished = 0;
-    for round in 0..MAKING_ROUNDS {
+    for round in 0..CREATION_ROUNDS {
         let folder = tempfile::tempdir().unwrap();
         for _ in 0..2 {
-            let worker = Worker::start(folder.path(), Told::default());
+            let worker = Worker::start(folder.path(), Acknowledged::default());
             // Even rounds kill at a random time. Odd rounds kill as soon as sled's first file
             // appears, because sled rejects that file if it is incomplete.
             let first = ["log.new/conf", "log/conf"].map(|file| folder.path().join(file));
@@ -598,7 +598,7 @@ fn killed_while_it_is_made_it_can_be_opened() {
     }
     assert!(
         unfinished > 2,
-        "only {unfinished} of {MAKING_ROUNDS} were killed before the store was created"
+        "only {unfinished} of {CREATION_ROUNDS} were killed before the store was created"
     );
 }
 
@@ -613,7 +613,7 @@ fn what_an_unfinished_making_left_is_swept() {
     fs::write(path.join("mark.new"), vec![7u8; 2000]).unwrap();
     filled(&path, 3);
     assert!(!path.join("log.new").exists() && !path.join("mark.new").exists());
-    assert!(is_whole_or_refused(&path, 3, "made again"));
+    assert!(is_intact_or_refused(&path, 3, "made again"));
 }
 
 /// Waits until all output of a stopped worker has been read from its pipe.
@@ -622,7 +622,7 @@ fn wait_until_read(worker: &Worker) {
     let mut before = u64::MAX;
     for _ in 0..400 {
         thread::sleep(Duration::from_millis(1));
-        let now = worker.told.lock().unwrap().heard;
+        let now = worker.acknowledged.lock().unwrap().line_count;
         if now == before {
             return;
         }
@@ -641,9 +641,9 @@ fn a_power_cut_at_any_moment_loses_nothing_that_was_answered() {
         make_image(&disk, 64 * 1024 * 1024);
         let mounted = Mounted::image(&disk, &folder.path().join("live"));
         let store = mounted.0.join("raft");
-        let worker = Worker::start(&store, Told::default());
+        let worker = Worker::start(&store, Acknowledged::default());
         for _ in 0..10 {
-            worker.wait_for_a_word();
+            worker.wait_for_output();
             thread::sleep(Duration::from_millis(
                 15 + u64::from(rand::random::<u8>() / 2),
             ));
@@ -651,8 +651,8 @@ fn a_power_cut_at_any_moment_loses_nothing_that_was_answered() {
             kill(pid, Signal::SIGSTOP).unwrap();
             wait_until_read(&worker);
             let mut acknowledged = {
-                let acknowledged = worker.told.lock().unwrap();
-                Told {
+                let acknowledged = worker.acknowledged.lock().unwrap();
+                Acknowledged {
                     terms: acknowledged.terms.clone(),
                     ..*acknowledged
                 }

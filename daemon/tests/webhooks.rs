@@ -11,7 +11,7 @@ use axum::body::Bytes;
 use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode};
 use cluster_core::change::command::COMMAND_VERSION;
-use cluster_core::change::{Command, Stamp, apply};
+use cluster_core::change::{Command, StampedCommand, apply};
 use clusterd::config::{WebhookConfig, WebhookFormat};
 use clusterd::webhooks;
 use clusterd::webhooks::payload::Severity;
@@ -30,7 +30,7 @@ impl Endpoint {
     async fn open(answers: &[StatusCode]) -> (Endpoint, String) {
         let endpoint = Endpoint::default();
         *lock(&endpoint.answers) = answers.to_vec();
-        let routes = Router::new().fallback(take).with_state(endpoint.clone());
+        let routes = Router::new().fallback(handle_request).with_state(endpoint.clone());
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let address = listener.local_addr().expect("an address");
         tokio::spawn(async move { axum::serve(listener, routes).await });
@@ -50,7 +50,7 @@ impl Endpoint {
     }
 }
 
-async fn take(State(endpoint): State<Endpoint>, headers: HeaderMap, body: Bytes) -> StatusCode {
+async fn handle_request(State(endpoint): State<Endpoint>, headers: HeaderMap, body: Bytes) -> StatusCode {
     let token = headers.get("authorization");
     let token = token
         .and_then(|value| value.to_str().ok())
@@ -71,25 +71,25 @@ fn hook(url: String, least: Severity) -> WebhookConfig {
         format: WebhookFormat::Json,
         url,
         key: Some(clusterd::config::Secret::new("known")),
-        least,
+        min_severity: least,
     }
 }
 
 /// Sets whether this member is the Raft leader.
-fn lead(world: &World, leads: bool) {
+fn set_leader(world: &World, leads: bool) {
     let mut board = (*world.now()).clone();
     board.raft.is_ready_leader = leads;
     world.show(board);
 }
 
-fn happen(world: &World, command: Command) -> u64 {
+fn apply_command(world: &World, command: Command) -> u64 {
     let mut board = (*world.now()).clone();
     let mut state = (*board.state).clone();
     board.applied_index += 1;
     let now = SystemTime::now()
         .duration_since(UNIX_EPOCH)
         .expect("after 1970");
-    let stamp = Stamp {
+    let stamp = StampedCommand {
         version: COMMAND_VERSION,
         at_unix_ms: u64::try_from(now.as_millis()).expect("it fits"),
         command,
@@ -123,10 +123,10 @@ async fn the_leader_tells_every_event_once_and_again_until_it_is_taken() {
     let busy = StatusCode::SERVICE_UNAVAILABLE;
     let (endpoint, url) = Endpoint::open(&[busy, StatusCode::OK]).await;
     let world = World::new(board("a", primary()));
-    lead(&world, true);
+    set_leader(&world, true);
     webhooks::start(&[hook(url, Severity::Info)], &world.board.subscribe()).expect("a client");
-    let first = happen(&world, pause());
-    let second = happen(&world, resume());
+    let first = apply_command(&world, pause());
+    let second = apply_command(&world, resume());
     let arrived = endpoint.arrived(3).await;
     assert_eq!(indexes(&arrived), [first, first, second]);
     let (token, body) = &arrived[0];
@@ -144,18 +144,18 @@ async fn the_leader_tells_every_event_once_and_again_until_it_is_taken() {
 async fn whoever_does_not_lead_is_silent_and_a_new_leader_tells_what_just_happened() {
     let (endpoint, url) = Endpoint::open(&[]).await;
     let world = World::new(board("a", primary()));
-    lead(&world, false);
+    set_leader(&world, false);
     webhooks::start(&[hook(url, Severity::Info)], &world.board.subscribe()).expect("a client");
-    let before = happen(&world, pause());
-    lead(&world, true);
+    let before = apply_command(&world, pause());
+    set_leader(&world, true);
     assert_eq!(indexes(&endpoint.arrived(1).await), [before]);
-    lead(&world, false);
-    let meanwhile = happen(&world, resume());
+    set_leader(&world, false);
+    let meanwhile = apply_command(&world, resume());
     // The runtime has one thread, so yield to let the webhook task see the change.
     for _ in 0..10 {
         tokio::task::yield_now().await;
     }
-    lead(&world, true);
+    set_leader(&world, true);
     // The events of the last minute are sent again, with the same ids.
     let arrived = endpoint.arrived(3).await;
     assert_eq!(indexes(&arrived), [before, before, meanwhile]);
@@ -166,18 +166,18 @@ async fn what_is_refused_is_not_sent_again_and_what_is_not_grave_is_not_sent() {
     let (endpoint, url) = Endpoint::open(&[StatusCode::BAD_REQUEST]).await;
     let (severe, severe_url) = Endpoint::open(&[]).await;
     let world = World::new(board("a", primary()));
-    lead(&world, true);
+    set_leader(&world, true);
     let hooks = [
         hook(url, Severity::Info),
         hook(severe_url, Severity::Warning),
     ];
     webhooks::start(&hooks, &world.board.subscribe()).expect("a client");
-    let first = happen(&world, pause());
-    let second = happen(&world, resume());
+    let first = apply_command(&world, pause());
+    let second = apply_command(&world, resume());
     assert_eq!(indexes(&endpoint.arrived(2).await), [first, second]);
     let epoch = world.now().state.epoch();
     let reason = "primary-silent".to_owned();
-    let lost = happen(&world, Command::Revoke { epoch, reason });
+    let lost = apply_command(&world, Command::Revoke { epoch, reason });
     assert_eq!(indexes(&severe.arrived(1).await), [lost]);
     assert_eq!(severe.arrived(1).await[0].1["severity"], "critical");
 }

@@ -26,21 +26,21 @@ pub fn check(application: Application, cluster: &Cluster, mode: Mode) -> Verdict
     let progress = application.wait_progress(cluster);
     match application.audit(cluster) {
         Ok(audit) => {
-            verdict.looked_at = audit.summary;
+            verdict.summary = audit.summary;
             if !audit.lost.is_empty() {
-                verdict.note("lost transactions", audit.lost);
+                verdict.add_violation("lost transactions", audit.lost);
             }
             if mode == Mode::Async {
-                verdict = verdict.forgiven();
+                verdict = verdict.allow_all();
             }
             if !audit.partial.is_empty() {
-                verdict.note("partial transactions", audit.partial);
+                verdict.add_violation("partial transactions", audit.partial);
             }
         }
         Err(error) => verdict.unknown.push(format!("{error:#}")),
     }
     if let Err(error) = progress {
-        verdict.note("a client did not resume", [format!("{error:#}")]);
+        verdict.add_violation("a client did not resume", [format!("{error:#}")]);
     }
     verdict
 }

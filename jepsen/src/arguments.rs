@@ -5,15 +5,15 @@ use std::time::Duration;
 
 use clap::{Parser, ValueEnum};
 use cluster_tests::production::Profile;
-use cluster_tests::{Control, Wanted};
+use cluster_tests::{Baseline, ClusterBuilder};
 
 use crate::checker::Mode;
-use crate::coverage::{Asked, Least};
+use crate::coverage::{Requested, Minimums};
 use crate::nemesis::{Class, Fault, Menu};
-use crate::workload::{Choice, Manner};
+use crate::workload::{WorkloadKind, WorkloadOptions};
 
 /// Size of each host's disk, in megabytes.
-const DISK: u32 = 1500;
+const DISK_SIZE_MB: u32 = 1500;
 
 /// Inject random faults into a cluster under load and check the results.
 #[derive(Debug, Parser)]
@@ -59,7 +59,7 @@ pub struct Arguments {
     /// Select the workload. The `set` writers always run, and there are more of them when they run
     /// alone.
     #[arg(long, value_enum, default_value = "set")]
-    pub workload: Choice,
+    pub workload: WorkloadKind,
     /// Limit how long a standby may lack an acknowledged write while no fault is active.
     #[arg(long, default_value_t = 5000)]
     pub stale_bound_ms: u64,
@@ -78,7 +78,7 @@ pub struct Arguments {
     pub check: Option<PathBuf>,
     /// Test a control system with known results instead of Matriarch.
     #[arg(long = "control", value_enum)]
-    pub instead: Option<Instead>,
+    pub instead: Option<ControlSystem>,
     /// Select the set of faults to choose from.
     #[arg(
         long,
@@ -99,8 +99,8 @@ impl Arguments {
     }
 
     /// The options shared by all workloads.
-    pub fn manner(&self) -> Manner {
-        Manner {
+    pub fn workload_options(&self) -> WorkloadOptions {
+        WorkloadOptions {
             seed: self.seed,
             pause: Duration::from_millis(self.pause_ms),
             has_router: self.router,
@@ -108,16 +108,16 @@ impl Arguments {
     }
 
     /// The control system that replaces Matriarch, if any.
-    pub fn control(&self) -> Option<Control> {
+    pub fn control(&self) -> Option<Baseline> {
         self.instead.map(|instead| match (instead, self.mode) {
-            (Instead::Plain, _) => Control::Plain,
-            (Instead::Patroni, Mode::Async) => Control::Patroni,
-            (Instead::Patroni, _) => Control::PatroniSync,
+            (ControlSystem::Plain, _) => Baseline::Plain,
+            (ControlSystem::Patroni, Mode::Async) => Baseline::Patroni,
+            (ControlSystem::Patroni, _) => Baseline::PatroniSync,
         })
     }
 
     /// The command line that reproduces this run.
-    pub fn repeat(&self) -> String {
+    pub fn repeat_command(&self) -> String {
         let Arguments {
             seed,
             seconds,
@@ -137,7 +137,7 @@ impl Arguments {
         let mut text = format!(
             "cargo xtask chaos --seed {seed} {length} --preset {preset} --mode {} --k {k} --k-min {k_min} \
          --members {members} --witnesses {witnesses}",
-            mode.word()
+            mode.as_str()
         );
         if *pause_ms != 5 {
             text.push_str(&format!(" --pause-ms {pause_ms}"));
@@ -151,40 +151,40 @@ impl Arguments {
         if self.router {
             text.push_str(" --router");
         }
-        if self.workload != Choice::Set {
-            text.push_str(&format!(" --workload {}", word(&self.workload)));
+        if self.workload != WorkloadKind::Set {
+            text.push_str(&format!(" --workload {}", cli_name(&self.workload)));
         }
         if let Some(instead) = &self.instead {
-            text.push_str(&format!(" --control {}", word(instead)));
+            text.push_str(&format!(" --control {}", cli_name(instead)));
         }
-        text.push_str(&format!(" --menu {}", word(&self.menu)));
+        text.push_str(&format!(" --menu {}", cli_name(&self.menu)));
         for fault in &self.fault {
-            text.push_str(&format!(" --fault {}", word(fault)));
+            text.push_str(&format!(" --fault {}", cli_name(fault)));
         }
         if let Some(mode) = self.judge_as {
-            text.push_str(&format!(" --judge-as {}", mode.word()));
+            text.push_str(&format!(" --judge-as {}", mode.as_str()));
         }
         text
     }
 
     /// The cluster to start, with the facilities that the selected faults need.
-    pub fn wanted(&self) -> Wanted {
-        let mut spec = Wanted::new("chaos")
+    pub fn cluster_spec(&self) -> ClusterBuilder {
+        let mut spec = ClusterBuilder::new("chaos")
             .preset(&self.preset)
             .members(self.members, self.witnesses)
-            .mode(self.mode.word());
+            .mode(self.mode.as_str());
         spec.major = self.major;
         match self.control() {
-            Some(Control::Plain) => return spec.members(1, 0).control(Control::Plain),
-            Some(control) => return spec.control(control),
+            Some(Baseline::Plain) => return spec.members(1, 0).baseline(Baseline::Plain),
+            Some(control) => return spec.baseline(control),
             None => {}
         }
         for class in self.menu().iter().map(|fault| fault.class()) {
             spec = match class {
-                Class::Disk | Class::Power => spec.host_disks(DISK),
+                Class::Disk | Class::Power => spec.host_disks(DISK_SIZE_MB),
                 Class::Archive => spec.repository_disk(),
                 Class::Store => spec.object_store(),
-                Class::Clock => spec.own_clocks(),
+                Class::Clock => spec.fake_clocks(),
                 _ => spec,
             };
         }
@@ -212,35 +212,35 @@ impl Arguments {
     }
 
     /// The minimum activity required for the run to pass.
-    pub fn least(&self) -> Least {
+    pub fn minimums(&self) -> Minimums {
         let mut minimums = match self.rounds {
-            Some(rounds) => Least::of_rounds(rounds as usize),
-            None => Least::of_time(),
+            Some(rounds) => Minimums::for_rounds(rounds as usize),
+            None => Minimums::for_timed_run(),
         };
-        minimums.asked = match self.fault.is_empty() {
-            true => Asked::Menu(self.menu()),
-            false => Asked::Named(self.fault.clone()),
+        minimums.requested = match self.fault.is_empty() {
+            true => Requested::Menu(self.menu()),
+            false => Requested::Named(self.fault.clone()),
         };
         if self.instead.is_some() {
             minimums.changes = 0;
         }
         match self.workload {
-            Choice::Set if !self.production => minimums,
-            _ => minimums.with_others(),
+            WorkloadKind::Set if !self.production => minimums,
+            _ => minimums.with_other_workloads(),
         }
     }
 }
 
 /// A system tested instead of Matriarch, to validate the suite itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum Instead {
+pub enum ControlSystem {
     /// A single PostgreSQL server, restarted after each fault.
     Plain,
     /// Patroni with etcd. In `async` mode the run must detect lost rows and split-brain.
     Patroni,
 }
 
-impl Instead {
+impl ControlSystem {
     fn faults(self) -> Vec<Fault> {
         let plain = [
             Fault::KillPostgres,
@@ -251,14 +251,14 @@ impl Instead {
         ];
         let managed = [Fault::KillDaemon, Fault::PauseDaemon, Fault::Isolate];
         match self {
-            Instead::Plain => plain.to_vec(),
-            Instead::Patroni => [&managed[..], &plain[..]].concat(),
+            ControlSystem::Plain => plain.to_vec(),
+            ControlSystem::Patroni => [&managed[..], &plain[..]].concat(),
         }
     }
 }
 
 /// The value's name on the command line.
-pub fn word(value: &impl ValueEnum) -> String {
+pub fn cli_name(value: &impl ValueEnum) -> String {
     let possible = value.to_possible_value();
     possible.map_or_else(String::new, |value| value.get_name().to_owned())
 }

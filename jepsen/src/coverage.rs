@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use crate::nemesis::{Blow, Fault};
+use crate::nemesis::{Injection, Fault};
 
 /// The minimum activity required for a run to pass.
 #[derive(Clone, Debug, Default)]
-pub struct Least {
+pub struct Minimums {
     /// Injected faults.
     pub faults: usize,
     /// Acknowledged rows.
@@ -16,12 +16,12 @@ pub struct Least {
     /// Successful operations in each workload other than `set`.
     pub operations: usize,
     /// Faults that must occur.
-    pub asked: Asked,
+    pub requested: Requested,
 }
 
 /// The faults requested on the command line.
 #[derive(Clone, Debug, Default)]
-pub enum Asked {
+pub enum Requested {
     /// No particular fault is required.
     #[default]
     Any,
@@ -31,51 +31,51 @@ pub enum Asked {
     Named(Vec<Fault>),
 }
 
-impl Least {
+impl Minimums {
     /// The minimums for a time-limited run.
-    pub fn of_time() -> Self {
+    pub fn for_timed_run() -> Self {
         Self {
             faults: 3,
             rows: 1000,
             changes: 0,
             operations: 100,
-            asked: Asked::Any,
+            requested: Requested::Any,
         }
     }
 
     /// The minimums for a run of `rounds` faults: 500 rows per round and a primary change every
     /// third round.
-    pub fn of_rounds(rounds: usize) -> Self {
+    pub fn for_rounds(rounds: usize) -> Self {
         Self {
             faults: rounds,
             rows: 500 * rounds,
             changes: rounds / 3,
             operations: 50 * rounds,
-            asked: Asked::Any,
+            requested: Requested::Any,
         }
     }
 
     /// Lowers the row minimum for runs in which fewer `set` writers share the machine with other
     /// clients.
-    pub fn with_others(mut self) -> Self {
+    pub fn with_other_workloads(mut self) -> Self {
         self.rows /= 5;
         self
     }
 }
 
-impl Asked {
+impl Requested {
     /// Lists the requested faults or classes that did not occur. If the run had fewer faults than
     /// the menu has classes, it is enough that each fault was of a different class.
-    pub fn missing(&self, injections: &[Blow]) -> Vec<String> {
-        let hit = || injections.iter().filter(|injection| injection.has_hit());
+    pub fn missing(&self, injections: &[Injection]) -> Vec<String> {
+        let hit = || injections.iter().filter(|injection| injection.took_effect());
         match self {
-            Asked::Any => Vec::new(),
-            Asked::Named(faults) => {
+            Requested::Any => Vec::new(),
+            Requested::Named(faults) => {
                 let has_hit = |fault: &&Fault| hit().any(|injection| injection.fault == **fault);
                 let missing = faults.iter().filter(|fault| !has_hit(fault));
                 missing.map(|fault| format!("{fault:?}")).collect()
             }
-            Asked::Menu(faults) => {
+            Requested::Menu(faults) => {
                 let classes: BTreeSet<_> = faults.iter().map(|fault| fault.class()).collect();
                 let seen: BTreeSet<_> = hit().map(|injection| injection.fault.class()).collect();
                 if seen.len() >= classes.len().min(injections.len()) {
@@ -94,8 +94,8 @@ mod tests {
 
     use super::*;
 
-    fn blow(fault: Fault, missed: Option<&str>) -> Blow {
-        Blow {
+    fn injection(fault: Fault, missed: Option<&str>) -> Injection {
+        Injection {
             at: Duration::ZERO,
             fault,
             member: "m1".to_owned(),
@@ -110,25 +110,25 @@ mod tests {
 
     #[test]
     fn a_fault_that_missed_is_none() {
-        let requested = Asked::Named(vec![Fault::KillHost, Fault::Mute]);
-        let hit = [blow(Fault::KillHost, None), blow(Fault::Mute, None)];
+        let requested = Requested::Named(vec![Fault::KillHost, Fault::Mute]);
+        let hit = [injection(Fault::KillHost, None), injection(Fault::Mute, None)];
         assert!(requested.missing(&hit).is_empty());
         let missed = [
-            blow(Fault::KillHost, None),
-            blow(Fault::Mute, Some("no packet")),
+            injection(Fault::KillHost, None),
+            injection(Fault::Mute, Some("no packet")),
         ];
         assert_eq!(requested.missing(&missed), ["Mute"]);
     }
 
     #[test]
     fn each_class_of_a_menu_has_to_occur_as_far_as_there_were_faults() {
-        let requested = Asked::Menu(vec![Fault::KillHost, Fault::KillGuard, Fault::Mute]);
-        let kill = || blow(Fault::KillHost, None);
+        let requested = Requested::Menu(vec![Fault::KillHost, Fault::KillGuard, Fault::Mute]);
+        let kill = || injection(Fault::KillHost, None);
         assert!(requested.missing(&[kill()]).is_empty());
         assert_eq!(requested.missing(&[kill(), kill()]), ["Cut"]);
         assert!(
             requested
-                .missing(&[kill(), blow(Fault::Mute, None)])
+                .missing(&[kill(), injection(Fault::Mute, None)])
                 .is_empty()
         );
     }

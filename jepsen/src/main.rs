@@ -26,22 +26,22 @@ use anyhow::{Context, Result};
 use clap::Parser;
 use cluster_tests::production::Application;
 use cluster_tests::writer::clock;
-use cluster_tests::{Cluster, Control, wait_until};
+use cluster_tests::{Cluster, Baseline, wait_until};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 
 use crate::arguments::Arguments;
 use crate::checker::{Mode, Staleness};
-use crate::nemesis::{Blow, Deck, Round};
+use crate::nemesis::{Injection, FaultQueue, Round};
 use crate::page::Page;
 use crate::report::Report;
-use crate::soak::Soak;
+use crate::soak::ResourceUsage;
 use crate::workload::Workloads;
 
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
     if let Some(folder) = &arguments.check {
-        return results::check_again(folder, arguments.stale_bound());
+        return results::recheck(folder, arguments.stale_bound());
     }
     match run(&arguments) {
         Ok(report) => {
@@ -54,43 +54,43 @@ fn main() -> ExitCode {
         }
         // A harness failure is never a pass; see OUTCOMES.md.
         Err(error) => {
-            eprintln!("harness failure: {error:#}\nrepeat: {}", arguments.repeat());
+            eprintln!("harness failure: {error:#}\nrepeat: {}", arguments.repeat_command());
             ExitCode::from(2)
         }
     }
 }
 
 /// The results of the fault injection phase.
-struct Done {
-    blows: Vec<Blow>,
+struct FaultPhase {
+    injections: Vec<Injection>,
     /// Violations observed during the rounds.
-    seen: Vec<String>,
-    soak: Soak,
+    violations: Vec<String>,
+    usage: ResourceUsage,
 }
 
 /// Runs rounds of faults until the time or round limit is reached.
-fn break_things(
+fn inject_faults(
     arguments: &Arguments,
     cluster: &mut Cluster,
     workload: &Workloads,
     application: Option<&Application>,
-) -> Result<Done> {
+) -> Result<FaultPhase> {
     let mut rng = StdRng::seed_from_u64(arguments.seed);
-    let mut queue = Deck::new(arguments.menu());
+    let mut queue = FaultQueue::new(arguments.menu());
     let round = Round {
         mode: arguments.mode,
         k: arguments.k,
         workload,
         control: arguments.control(),
     };
-    let mut usage = Soak::begin(cluster);
+    let mut usage = ResourceUsage::begin(cluster);
     let (began, mut injections, mut violations) = (clock(), Vec::new(), Vec::new());
     let is_over = |injections: usize| match arguments.rounds {
         Some(rounds) => injections >= rounds as usize,
         None => clock() - began >= Duration::from_secs(arguments.seconds),
     };
     while !is_over(injections.len()) {
-        let (done, found) = nemesis::strike(cluster, &round, &mut queue, &mut rng)?;
+        let (done, found) = nemesis::run_round(cluster, &round, &mut queue, &mut rng)?;
         for injection in done {
             let (at, number) = ((injection.at - began).as_secs_f64(), injections.len() + 1);
             eprintln!(
@@ -103,31 +103,31 @@ fn break_things(
             eprintln!("           {text}");
         }
         violations.extend(found);
-        usage.look(cluster);
+        usage.sample(cluster);
         if let Some(Err(error)) = application.map(|running| running.replace_lost_slot(cluster)) {
             // The next round retries, and the final check requires a working consumer.
             eprintln!("           could not check the logical slot: {error:#}");
         }
     }
-    Ok(Done {
-        blows: injections,
-        seen: violations,
-        soak: usage,
+    Ok(FaultPhase {
+        injections,
+        violations,
+        usage,
     })
 }
 
 fn run(arguments: &Arguments) -> Result<Report> {
     let mut cluster = arguments
-        .wanted()
+        .cluster_spec()
         .start()
         .context("could not start the cluster")?;
     let versions = results::versions(&cluster, arguments.control())?;
     let application = application::start(&cluster)?;
-    let workload = Workloads::start(&cluster, arguments.workload, arguments.manner())?;
+    let workload = Workloads::start(&cluster, arguments.workload, arguments.workload_options())?;
     wait_until(
         "the workloads to warm up",
         Duration::from_secs(60),
-        || match (workload.count(), workload.least_ok()) {
+        || match (workload.count(), workload.min_ok()) {
             (rows, least) if rows > 500 && least.is_none_or(|count| count > 20) => Ok(()),
             (rows, least) => Err(format!("{rows} rows, {least:?} operations")),
         },
@@ -137,11 +137,11 @@ fn run(arguments: &Arguments) -> Result<Report> {
         cluster.ctl(&["backup", "create"])?;
     }
     let warmed_up = clock();
-    let Done {
-        blows: injections,
-        seen: violations,
-        soak: usage,
-    } = break_things(arguments, &mut cluster, &workload, application.as_ref())?;
+    let FaultPhase {
+        injections,
+        violations,
+        usage,
+    } = inject_faults(arguments, &mut cluster, &workload, application.as_ref())?;
     let broken_for = clock() - warmed_up;
     nemesis::heal_all(&mut cluster)?;
     let healed = clock();
@@ -149,7 +149,7 @@ fn run(arguments: &Arguments) -> Result<Report> {
     let recovery = clock() - healed;
     let mode = arguments.judge_as.unwrap_or(arguments.mode);
     let audited = application.map(|running| application::check(running, &cluster, mode));
-    let least_ok = workload.least_ok();
+    let least_ok = workload.min_ok();
     let recorded = workload.stop(&cluster, primary.as_ref().ok().copied())?;
     let nemesis: Vec<_> = injections
         .iter()
@@ -157,15 +157,15 @@ fn run(arguments: &Arguments) -> Result<Report> {
         .collect();
     let folder = results::folder(arguments)?;
     folder.write_histories(&recorded.histories, &nemesis)?;
-    let (set, least) = (&recorded.set, arguments.least());
-    let mut report = Report::new(arguments.repeat(), injections, set, recovery, least);
+    let (set, least) = (&recorded.set, arguments.minimums());
+    let mut report = Report::new(arguments.repeat_command(), injections, set, recovery, least);
     report.operations = least_ok;
-    report.broken_for = broken_for;
-    report.must_fail = arguments.control() == Some(Control::Patroni);
+    report.fault_time = broken_for;
+    report.must_fail = arguments.control() == Some(Baseline::Patroni);
     if arguments.instead.is_none() {
         let (summary, excess) = usage.end();
         report.note(summary.clone());
-        report.held = summary;
+        report.usage = summary;
         excess.into_iter().for_each(|text| report.violation(text));
     }
     violations
@@ -175,7 +175,7 @@ fn run(arguments: &Arguments) -> Result<Report> {
         report.add(verdict);
         report.note(format!("{profile:?}"));
     }
-    checker::judge_reigns(&cluster, set, &mut report);
+    checker::check_single_primary(&cluster, set, &mut report);
     match primary {
         Err(error) => {
             report.violation(format!(
@@ -187,17 +187,17 @@ fn run(arguments: &Arguments) -> Result<Report> {
                 report.missing = cluster.missing(sole, set)?.len();
             }
         }
-        Ok(primary) => checker::judge_members(mode, &cluster, primary, set, &mut report)?,
+        Ok(primary) => checker::check_members(mode, &cluster, primary, set, &mut report)?,
     }
     if has_archive && mode != Mode::Async {
         report.add(archive::check(&cluster, set)?);
     }
     let staleness = Staleness::outside(arguments.stale_bound(), warmed_up, healed + recovery);
     for (name, events) in &recorded.histories {
-        let verdict = checker::judge_history(name, events, &staleness);
-        let is_forgiven = checker::is_forgiven(mode, name, set.timelines().len());
+        let verdict = checker::check_history(name, events, &staleness);
+        let is_forgiven = checker::is_loss_allowed(mode, name, set.timelines().len());
         match verdict {
-            Some(verdict) if is_forgiven => report.add(verdict.forgiven()),
+            Some(verdict) if is_forgiven => report.add(verdict.allow_all()),
             Some(verdict) => report.add(verdict),
             None => {}
         }

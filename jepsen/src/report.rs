@@ -8,22 +8,22 @@ use cluster_tests::History;
 use serde_json::{Value, json};
 
 use crate::checker::Verdict;
-use crate::coverage::Least;
-use crate::nemesis::Blow;
+use crate::coverage::Minimums;
+use crate::nemesis::Injection;
 
 /// The results of a run.
 #[derive(Debug)]
 pub struct Report {
     repeat: String,
-    blows: Vec<Blow>,
+    injections: Vec<Injection>,
     /// The outage after each fault; see [`outages`].
     outages: Vec<Duration>,
     rows: usize,
     unknown: usize,
     cancelled: u64,
-    reigns: usize,
+    epochs: usize,
     changes: usize,
-    least: Least,
+    minimums: Minimums,
     recovery: Duration,
     longest_outage: Duration,
     /// The number of acknowledged rows that were lost.
@@ -31,9 +31,9 @@ pub struct Report {
     /// The longest time during which two primaries acknowledged writes.
     pub overlap: Duration,
     /// The duration of the fault injection phase.
-    pub broken_for: Duration,
+    pub fault_time: Duration,
     /// A summary of the daemons' peak resource usage.
-    pub held: String,
+    pub usage: String,
     /// The successful operations of the least active workload other than `set`, if there is one.
     pub operations: Option<usize>,
     /// Whether a control system is being tested that must show lost rows and split-brain.
@@ -47,10 +47,10 @@ impl Report {
     /// Creates the report of a finished run.
     pub fn new(
         repeat: String,
-        injections: Vec<Blow>,
+        injections: Vec<Injection>,
         history: &History,
         recovery: Duration,
-        minimums: Least,
+        minimums: Minimums,
     ) -> Self {
         let ends = history.rows.first().zip(history.rows.last());
         let outage =
@@ -58,19 +58,19 @@ impl Report {
         Self {
             repeat,
             outages: outages(&injections, history),
-            blows: injections,
+            injections,
             rows: history.rows.len(),
             unknown: history.unknown.len(),
             cancelled: history.cancelled,
-            reigns: history.timelines().len(),
+            epochs: history.timelines().len(),
             changes: history.changes_of_primary(),
-            least: minimums,
+            minimums,
             recovery,
             longest_outage: outage.unwrap_or_default(),
             missing: 0,
             overlap: Duration::ZERO,
-            broken_for: Duration::ZERO,
-            held: String::new(),
+            fault_time: Duration::ZERO,
+            usage: String::new(),
             operations: None,
             must_fail: false,
             verdicts: Vec::new(),
@@ -85,13 +85,13 @@ impl Report {
     }
 
     /// The injected faults.
-    pub fn blows(&self) -> &[Blow] {
-        &self.blows
+    pub fn injections(&self) -> &[Injection] {
+        &self.injections
     }
 
     /// The injected faults, each with the longest write outage that followed it.
-    pub fn outages(&self) -> impl Iterator<Item = (&Blow, Duration)> {
-        self.blows.iter().zip(self.outages.iter().copied())
+    pub fn outages(&self) -> impl Iterator<Item = (&Injection, Duration)> {
+        self.injections.iter().zip(self.outages.iter().copied())
     }
 
     /// Violations and notes that belong to no single property.
@@ -101,7 +101,7 @@ impl Report {
             .iter()
             .map(|text| ("violation", text.clone()));
         let notes = self.notes.iter().map(|text| ("note", text.clone()));
-        let coverage = (!self.is_covered()).then(|| ("coverage", self.demanded()));
+        let coverage = (!self.is_covered()).then(|| ("coverage", self.coverage_message()));
         violations.chain(coverage).chain(notes).collect()
     }
 
@@ -118,16 +118,16 @@ impl Report {
     }
 
     /// The main statistics as text.
-    pub fn facts(&self) -> Vec<String> {
+    pub fn summary(&self) -> Vec<String> {
         let on_primary = self
-            .blows
+            .injections
             .iter()
             .filter(|injection| injection.was_primary)
             .count();
         vec![
             format!(
                 "{} faults, {on_primary} of them on a primary",
-                self.blows.len()
+                self.injections.len()
             ),
             format!("{} primary changes", self.changes),
             format!("{} acknowledged rows, {} missing", self.rows, self.missing),
@@ -140,10 +140,10 @@ impl Report {
     }
 
     /// The statistics as JSON.
-    pub fn figures(&self) -> Value {
-        let hit: Vec<(&Blow, Duration)> = self
+    pub fn statistics(&self) -> Value {
+        let hit: Vec<(&Injection, Duration)> = self
             .outages()
-            .filter(|(entry, _)| entry.has_hit())
+            .filter(|(entry, _)| entry.took_effect())
             .collect();
         let mut outages: BTreeMap<String, Vec<f64>> = BTreeMap::new();
         for (injection, outage) in &hit {
@@ -152,7 +152,7 @@ impl Report {
         }
         let kinds: BTreeSet<&String> = outages.keys().collect();
         json!({
-            "seconds": self.broken_for.as_secs(),
+            "seconds": self.fault_time.as_secs(),
             "faults": hit.len(),
             "kinds": kinds,
             "changes_of_primary": self.changes,
@@ -161,13 +161,13 @@ impl Report {
             "two_primaries_ms": u64::try_from(self.overlap.as_millis()).unwrap_or(u64::MAX),
             "longest_outage_s": in_hundredths(self.longest_outage),
             "outages_s": outages,
-            "held": self.held,
+            "held": self.usage,
         })
     }
 
-    fn demanded(&self) -> String {
-        let minimums = &self.least;
-        let missing = match &self.never_done()[..] {
+    fn coverage_message(&self) -> String {
+        let minimums = &self.minimums;
+        let missing = match &self.never_injected()[..] {
             [] => String::new(),
             faults => format!("; never injected: {}", faults.join(", ")),
         };
@@ -200,42 +200,42 @@ impl Report {
 
     /// One line per kind of fault, with its count, targets and misses.
     fn coverage(&self) -> Vec<String> {
-        let mut kinds: BTreeMap<String, Vec<&Blow>> = BTreeMap::new();
-        for injection in &self.blows {
+        let mut kinds: BTreeMap<String, Vec<&Injection>> = BTreeMap::new();
+        for injection in &self.injections {
             let kind = format!("{:?}", injection.fault);
             kinds.entry(kind).or_default().push(injection);
         }
-        let line = |(kind, injections): (String, Vec<&Blow>)| {
-            let count = |predicate: fn(&Blow) -> bool| {
+        let line = |(kind, injections): (String, Vec<&Injection>)| {
+            let count = |predicate: fn(&Injection) -> bool| {
                 injections.iter().filter(|entry| predicate(entry)).count()
             };
             format!(
                 "{kind:<20} {:>3} times, {} on the primary, {} on the leader, {} held, {} \
                  overlapping, {} missed",
-                count(Blow::has_hit),
+                count(Injection::took_effect),
                 count(|entry| entry.was_primary),
                 count(|entry| entry.was_leader),
                 count(|entry| entry.was_held),
                 count(|entry| entry.was_second),
-                count(|entry| !entry.has_hit())
+                count(|entry| !entry.took_effect())
             )
         };
         kinds.into_iter().map(line).collect()
     }
 
     /// The requested faults that did not occur.
-    pub fn never_done(&self) -> Vec<String> {
-        self.least.asked.missing(&self.blows)
+    pub fn never_injected(&self) -> Vec<String> {
+        self.minimums.requested.missing(&self.injections)
     }
 
     fn is_covered(&self) -> bool {
-        let minimums = &self.least;
+        let minimums = &self.minimums;
         let is_busy = self
             .operations
             .is_none_or(|count| count >= minimums.operations);
         let has_enough_faults =
-            self.blows.len() >= minimums.faults && self.changes >= minimums.changes;
-        is_busy && has_enough_faults && self.rows >= minimums.rows && self.never_done().is_empty()
+            self.injections.len() >= minimums.faults && self.changes >= minimums.changes;
+        is_busy && has_enough_faults && self.rows >= minimums.rows && self.never_injected().is_empty()
     }
 
     /// Whether the run passed: no violations, no inconclusive checks and sufficient coverage. A
@@ -250,8 +250,8 @@ impl Report {
 }
 
 /// For each fault, the longest gap between acknowledged rows from its start until the next fault.
-fn outages(injections: &[Blow], history: &History) -> Vec<Duration> {
-    let outage_after = |injection: &Blow| {
+fn outages(injections: &[Injection], history: &History) -> Vec<Duration> {
+    let outage_after = |injection: &Injection| {
         let later = injections.iter().map(|entry| entry.at);
         let next = later.filter(|at| *at > injection.at).min();
         let last = history.rows.last().map(|row| row.acknowledged);
@@ -268,12 +268,12 @@ fn in_hundredths(time: Duration) -> f64 {
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let on_primary = self
-            .blows
+            .injections
             .iter()
             .filter(|injection| injection.was_primary)
             .count();
         let held = self
-            .blows
+            .injections
             .iter()
             .filter(|injection| injection.was_held)
             .count();
@@ -281,8 +281,8 @@ impl fmt::Display for Report {
             f,
             "faults: {} ({on_primary} on a primary, {held} held until writes resumed), \
              epochs: {}, primary changes: {}",
-            self.blows.len(),
-            self.reigns,
+            self.injections.len(),
+            self.epochs,
             self.changes
         )?;
         writeln!(
@@ -323,7 +323,7 @@ impl fmt::Display for Report {
             writeln!(
                 f,
                 "{}",
-                self.demanded()
+                self.coverage_message()
                     .replacen("insufficient coverage", "INSUFFICIENT COVERAGE", 1)
             )?;
         }
@@ -339,7 +339,7 @@ mod tests {
     #[test]
     fn what_must_fail_and_does_not_is_not_good() {
         let history = History::default();
-        let minimums = Least::of_rounds(0);
+        let minimums = Minimums::for_rounds(0);
         let mut report = Report::new(
             String::new(),
             Vec::new(),
@@ -367,10 +367,10 @@ mod tests {
                 minimums,
             )
         };
-        assert!(report(Least::of_rounds(0)).is_good());
-        let minimums = Least {
+        assert!(report(Minimums::for_rounds(0)).is_good());
+        let minimums = Minimums {
             changes: 1,
-            ..Least::of_rounds(0)
+            ..Minimums::for_rounds(0)
         };
         let report = report(minimums);
         assert!(!report.is_good() && report.to_string().contains("INSUFFICIENT COVERAGE"));
@@ -380,7 +380,7 @@ mod tests {
     fn a_violated_and_an_unknown_property_are_not_good() {
         let history = History::default();
         let report_with = |verdict| {
-            let minimums = Least::of_rounds(0);
+            let minimums = Minimums::for_rounds(0);
             let mut report = Report::new(
                 String::new(),
                 Vec::new(),
@@ -394,14 +394,14 @@ mod tests {
         assert!(report_with(Verdict::new("bank", String::new())).is_good());
         let mut violated = Verdict::new("bank", String::new());
         violated.violations.push(Finding::new("wrong-total", []));
-        assert!(report_with(violated.clone().forgiven()).is_good());
+        assert!(report_with(violated.clone().allow_all()).is_good());
         let report = report_with(violated);
         assert!(!report.is_good() && report.to_string().contains("bank: VIOLATED"));
         let mut unknown = Verdict::new("register", String::new());
         unknown.unknown.push("too long".to_owned());
         assert!(!report_with(unknown.clone()).is_good());
         assert!(
-            report_with(unknown.forgiven()).is_good(),
+            report_with(unknown.allow_all()).is_good(),
             "the property is not guaranteed"
         );
     }

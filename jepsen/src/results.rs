@@ -6,12 +6,12 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use cluster_tests::programs::{ours, target_folder};
-use cluster_tests::{Cluster, Control};
+use cluster_tests::programs::{binary_path, target_folder};
+use cluster_tests::{Cluster, Baseline};
 use serde_json::{Value, json};
 
-use crate::arguments::{Arguments, word};
-use crate::checker::{Staleness, Verdict, judge_history};
+use crate::arguments::{Arguments, cli_name};
+use crate::checker::{Staleness, Verdict, check_history};
 use crate::history::{Event, Folder};
 use crate::page::Page;
 
@@ -24,9 +24,9 @@ pub fn folder(arguments: &Arguments) -> Result<Folder> {
         "{}{}-{}-{}",
         arguments
             .instead
-            .map_or(String::new(), |control| format!("{}-", word(&control))),
-        arguments.mode.word(),
-        word(&arguments.workload),
+            .map_or(String::new(), |control| format!("{}-", cli_name(&control))),
+        arguments.mode.as_str(),
+        cli_name(&arguments.workload),
         arguments.seed
     );
     if arguments.production {
@@ -36,20 +36,20 @@ pub fn folder(arguments: &Arguments) -> Result<Folder> {
         name.push_str(&format!("-pg{major}"));
     }
     let given = arguments.folder.clone();
-    Folder::make(&given.unwrap_or_else(|| target_folder().join("chaos").join(name)))
+    Folder::create(&given.unwrap_or_else(|| target_folder().join("chaos").join(name)))
 }
 
 /// Returns the versions of the tested software.
 ///
 /// # Errors
 /// A version could not be queried.
-pub fn versions(cluster: &Cluster, control: Option<Control>) -> Result<Value> {
-    let primary = cluster.wait_primary(cluster_tests::PATIENCE)?;
+pub fn versions(cluster: &Cluster, control: Option<Baseline>) -> Result<Value> {
+    let primary = cluster.wait_primary(cluster_tests::WAIT_TIMEOUT)?;
     let postgres = cluster.sql(primary, "SELECT version()")?.concat();
     if let Some(control) = control {
         return Ok(json!({ "instead of us": control.version()?, "postgresql": postgres }));
     }
-    let program = ours("clusterd")?;
+    let program = binary_path("clusterd")?;
     let output = std::process::Command::new(program)
         .arg("--version")
         .output();
@@ -70,7 +70,7 @@ pub fn write(folder: &Folder, page: &Page) -> Result<()> {
         json!({
             "property": result.property,
             "holds": result.is_good(),
-            "looked_at": result.looked_at,
+            "looked_at": result.summary,
             "violations": result.violations.iter().map(ToString::to_string).collect::<Vec<_>>(),
             "allowed": result.allowed.iter().map(ToString::to_string).collect::<Vec<_>>(),
             "unknown": result.unknown,
@@ -81,7 +81,7 @@ pub fn write(folder: &Folder, page: &Page) -> Result<()> {
         "repeat": report.repeat(),
         "versions": page.versions,
         "is_good": report.is_good(),
-        "figures": report.figures(),
+        "figures": report.statistics(),
         "verdicts": report.verdicts().iter().map(verdict).collect::<Vec<_>>(),
     });
     folder.write("run.json", &format!("{run:#}\n"))?;
@@ -92,8 +92,8 @@ pub fn write(folder: &Folder, page: &Page) -> Result<()> {
 }
 
 /// Checks the histories in `folder` against the guarantees of `sync` mode.
-pub fn check_again(folder: &Path, bound: Duration) -> ExitCode {
-    match judge_folder(folder, bound) {
+pub fn recheck(folder: &Path, bound: Duration) -> ExitCode {
+    match check_folder(folder, bound) {
         Ok(verdicts) => {
             verdicts.iter().for_each(|verdict| println!("{verdict}"));
             let is_good = !verdicts.is_empty() && verdicts.iter().all(Verdict::is_good);
@@ -106,11 +106,11 @@ pub fn check_again(folder: &Path, bound: Duration) -> ExitCode {
     }
 }
 
-fn judge_folder(folder: &Path, bound: Duration) -> Result<Vec<Verdict>> {
+fn check_folder(folder: &Path, bound: Duration) -> Result<Vec<Verdict>> {
     // Client histories do not record the fault-free periods, so staleness is not rechecked.
     let staleness = Staleness {
         bound,
-        calm: Vec::new(),
+        fault_free: Vec::new(),
     };
     let mut verdicts = Vec::new();
     let entries =
@@ -124,7 +124,7 @@ fn judge_folder(folder: &Path, bound: Duration) -> Result<Vec<Verdict>> {
         };
         let text = fs::read_to_string(&path).with_context(|| format!("could not read {file}"))?;
         let events = Event::parse_all(&text).with_context(|| format!("could not parse {file}"))?;
-        verdicts.extend(judge_history(name, &events, &staleness));
+        verdicts.extend(check_history(name, &events, &staleness));
     }
     verdicts.sort_by(|one, other| one.property.cmp(&other.property));
     Ok(verdicts)

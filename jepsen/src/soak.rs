@@ -5,7 +5,7 @@ use cluster_tests::footprint::Footprint;
 
 /// The limit for a member's daemon and guard together. A debug build used 92 MiB and 48 file
 /// descriptors over 14 faults.
-const MOST: Footprint = Footprint {
+const LIMIT: Footprint = Footprint {
     memory: if cfg!(debug_assertions) { 192 } else { 96 } << 20,
     descriptors: 400,
     disk: 64 << 20,
@@ -13,43 +13,43 @@ const MOST: Footprint = Footprint {
 
 /// Extra memory allowed for archiving, in bytes: a WAL segment, its compressed copy and the
 /// compressor's state.
-const OF_ARCHIVE: u64 = 64 << 20;
+const ARCHIVE_MEMORY: u64 = 64 << 20;
 
 /// The initial and peak resource usage of each member.
 #[derive(Debug)]
-pub struct Soak {
-    may: Footprint,
+pub struct ResourceUsage {
+    limit: Footprint,
     first: Vec<Option<Footprint>>,
-    most: Vec<Footprint>,
+    peak: Vec<Footprint>,
     samples: usize,
 }
 
-impl Soak {
+impl ResourceUsage {
     /// Takes the first sample, before any fault.
     pub fn begin(cluster: &Cluster) -> Self {
         let archive_memory = match cluster.has_repository() {
-            true => OF_ARCHIVE,
+            true => ARCHIVE_MEMORY,
             false => 0,
         };
         let mut usage = Self {
-            may: Footprint {
-                memory: MOST.memory + archive_memory,
-                ..MOST
+            limit: Footprint {
+                memory: LIMIT.memory + archive_memory,
+                ..LIMIT
             },
             first: vec![None; cluster.members.len()],
-            most: vec![Footprint::default(); cluster.members.len()],
+            peak: vec![Footprint::default(); cluster.members.len()],
             samples: 0,
         };
-        usage.look(cluster);
+        usage.sample(cluster);
         usage
     }
 
     /// Samples every member.
-    pub fn look(&mut self, cluster: &Cluster) {
+    pub fn sample(&mut self, cluster: &Cluster) {
         for (index, member) in cluster.members.iter().enumerate() {
             if let Some(now) = Footprint::of(member) {
                 self.first[index].get_or_insert(now);
-                self.most[index] = self.most[index].max(now);
+                self.peak[index] = self.peak[index].max(now);
                 self.samples += 1;
             }
         }
@@ -61,15 +61,15 @@ impl Soak {
             all.fold(Footprint::default(), Footprint::max)
         };
         let first = max_of(&mut self.first.iter().flatten().copied());
-        let peak = max_of(&mut self.most.iter().copied());
+        let peak = max_of(&mut self.peak.iter().copied());
         let summary = format!(
             "peak daemon resource usage: {peak}; initially {first} ({} samples)",
             self.samples
         );
         let violation = format!(
             "a daemon used {peak}, which exceeds the limit of {}",
-            self.may
+            self.limit
         );
-        (summary, (!peak.is_within(self.may)).then_some(violation))
+        (summary, (!peak.is_within(self.limit)).then_some(violation))
     }
 }

@@ -8,9 +8,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use cluster_tests::host::Host;
-use cluster_tests::member::give_to_postgres;
+use cluster_tests::member::chown_to_postgres;
 
-use crate::room::Room;
+use crate::room::Fixture;
 use crate::tool::{self, Tool};
 
 /// Rows per statement; about 25 MB of WAL.
@@ -21,28 +21,28 @@ const STATEMENTS: u32 = 40;
 const ASLEEP: Duration = Duration::from_secs(6);
 
 /// Timeout for archiving the backlog.
-const PATIENCE: Duration = Duration::from_secs(600);
+const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// An unmanaged server that archives with pgBackRest.
 pub struct Plain<'a> {
-    room: &'a Room,
+    fixture: &'a Fixture,
     folder: PathBuf,
     processes: u32,
 }
 
 impl Plain<'_> {
     /// Starts the server with archiving blocked, and creates the stanza.
-    pub fn start(fixture: &Room, processes: u32) -> Result<Plain<'_>> {
+    pub fn start(fixture: &Fixture, processes: u32) -> Result<Plain<'_>> {
         let folder = fixture.folder().join("plain");
         let plain = Plain {
-            room: fixture,
+            fixture,
             folder,
             processes,
         };
         for name in ["", "repository", "spool", "lock"] {
             let folder = plain.folder.join(name);
             std::fs::create_dir(&folder)?;
-            give_to_postgres(&folder)?;
+            chown_to_postgres(&folder)?;
         }
         let member = fixture.member();
         let mut make = member.host.command_as_postgres(&member.bin.join("initdb"));
@@ -88,28 +88,28 @@ impl Plain<'_> {
         let config = self.config();
         let set = |command: &str| {
             let set = format!("ALTER SYSTEM SET archive_command = '{command}'");
-            self.room.psql(&self.data(), &set)?;
-            self.room.psql(&self.data(), "SELECT pg_reload_conf()")
+            self.fixture.psql(&self.data(), &set)?;
+            self.fixture.psql(&self.data(), "SELECT pg_reload_conf()")
         };
         set("false")?;
-        self.room.write(&self.data())?;
+        self.fixture.write(&self.data())?;
         set(&format!(
             "{} --config={} --stanza=bench archive-push %p",
             tool::PGBACKREST,
             config.display()
         ))?;
         let repository = self.folder.join("repository");
-        self.room
+        self.fixture
             .until_archived(&self.data(), &self.data(), &repository)
     }
 
     /// Stops the server. Its files are removed with the cluster.
     pub fn stop(self) -> Result<()> {
-        self.room.stop(&self.data())
+        self.fixture.stop(&self.data())
     }
 }
 
-impl Room {
+impl Fixture {
     /// Measures Matriarch's archiving rate, in MB/s.
     pub fn run_archive(&self) -> Result<f64> {
         let repository = self.repository();
@@ -156,7 +156,7 @@ impl Room {
         self.psql(socket, "SELECT pg_switch_wal()")?;
         while !waiting()?.is_empty() {
             ensure!(
-                began.elapsed() < PATIENCE,
+                began.elapsed() < ARCHIVE_TIMEOUT,
                 "{:?} are still not archived",
                 waiting()?
             );

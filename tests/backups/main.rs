@@ -14,7 +14,7 @@ mod tool;
 use anyhow::{Result, ensure};
 use clap::Parser;
 
-use room::Room;
+use room::Fixture;
 use tool::Tool;
 
 /// Compare backup and restore performance with other tools.
@@ -69,7 +69,7 @@ fn main() -> Result<()> {
         true => Tool::ALL.to_vec(),
         false => arguments.tool.clone(),
     };
-    let fixture = Room::fill(&arguments)?;
+    let fixture = Fixture::fill(&arguments)?;
     if arguments.incremental {
         let (heading, text) = incremental::compare(&fixture, &arguments)?;
         println!("{text}");

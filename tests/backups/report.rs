@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use anyhow::Result;
 use cluster_tests::benchmarks;
 
-use crate::room::Room;
+use crate::room::Fixture;
 use crate::tool::{LEVEL, Tool};
 use crate::{Arguments, Campaign, Run};
 
@@ -14,7 +14,7 @@ const HEADING: &str = "## Backup and restore\n";
 /// Renders the section.
 pub fn text(
     arguments: &Arguments,
-    fixture: &Room,
+    fixture: &Fixture,
     campaigns: &[Campaign],
     archives: &[(Tool, Vec<f64>)],
 ) -> Result<String> {

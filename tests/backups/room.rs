@@ -5,8 +5,8 @@ use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
 use cluster_tests::host::Host;
-use cluster_tests::member::give_to_postgres;
-use cluster_tests::{Cluster, Member, Wanted};
+use cluster_tests::member::chown_to_postgres;
+use cluster_tests::{Cluster, Member, ClusterBuilder};
 
 use crate::tool::{self, Tool};
 use crate::{Arguments, Run};
@@ -17,10 +17,10 @@ const ROW: u64 = 250;
 const ROWS: u64 = 100_000;
 /// The required disk space as a multiple of the data: a staged copy, the repository, the restored
 /// copy and WAL.
-const ROOM: u64 = 6;
+const SPACE_FACTOR: u64 = 6;
 
 /// A single-member cluster with data, and a working directory.
-pub struct Room {
+pub struct Fixture {
     /// The cluster.
     pub cluster: Cluster,
     folder: PathBuf,
@@ -28,22 +28,22 @@ pub struct Room {
     pub bytes: u64,
 }
 
-impl Room {
+impl Fixture {
     /// Starts the cluster and loads text that compresses to about half, like typical tables.
-    pub fn fill(arguments: &Arguments) -> Result<Room> {
-        let builder = Wanted::new("bench-backup").members(1, 0);
+    pub fn fill(arguments: &Arguments) -> Result<Fixture> {
+        let builder = ClusterBuilder::new("bench-backup").members(1, 0);
         let cluster = builder.repository().mode("async").start()?;
         let folder = cluster.folder.join("bench");
         std::fs::create_dir(&folder)?;
-        give_to_postgres(&folder)?;
+        chown_to_postgres(&folder)?;
         let volume = rustix::fs::statvfs(&folder)?;
         let free = (volume.f_bavail * volume.f_frsize) >> 20;
         ensure!(
-            free > ROOM * arguments.size,
+            free > SPACE_FACTOR * arguments.size,
             "{} has {free} MB free, but {} MB are needed (set MATRIARCH_SCRATCH to use \
              another volume)",
             folder.display(),
-            ROOM * arguments.size
+            SPACE_FACTOR * arguments.size
         );
         cluster.sql(
             0,
@@ -61,7 +61,7 @@ impl Room {
             )?;
         }
         // These statements can be slow, so they run through psql without a timeout.
-        let mut fixture = Room {
+        let mut fixture = Fixture {
             cluster,
             folder,
             bytes: 0,
@@ -128,7 +128,7 @@ impl Room {
         self.cluster.wait_archived()?;
         let began = Instant::now();
         self.restore(tool, &repository, &copy, arguments)?;
-        let result = self.ask(&copy)?;
+        let result = self.query_copy(&copy)?;
         let restore = began.elapsed().as_secs_f64();
         ensure!(
             result.trim() == "t",
@@ -151,7 +151,7 @@ impl Room {
     pub fn prepare(&self, tool: Tool, repository: &Path, arguments: &Arguments) -> Result<()> {
         if tool == Tool::PgBackRest {
             std::fs::create_dir(repository)?;
-            give_to_postgres(repository)?;
+            chown_to_postgres(repository)?;
             let mut create = self.pgbackrest(repository, &self.member().data_dir(), arguments);
             create.args(["--no-online", "stanza-create"]);
             Host::run(create)?;
@@ -203,12 +203,12 @@ impl Room {
             }
             Tool::PgBackRest => {
                 std::fs::create_dir(copy)?;
-                give_to_postgres(copy)?;
+                chown_to_postgres(copy)?;
                 let mut command = self.pgbackrest(repository, copy, arguments);
                 command.arg("--type=default");
                 command.arg(format!(
                     "--recovery-option=restore_command={}",
-                    self.fetch()?
+                    self.restore_command()?
                 ));
                 command.arg("restore");
                 Host::run(command)?;
@@ -229,7 +229,7 @@ impl Room {
     }
 
     /// A `restore_command` that reads Matriarch's archive.
-    fn fetch(&self) -> Result<String> {
+    fn restore_command(&self) -> Result<String> {
         let database = "SELECT system_identifier::text FROM pg_control_system()";
         Ok(format!(
             "{} fetch --repository {} --database {} %f %p",
@@ -245,7 +245,7 @@ impl Room {
     }
 
     /// Queries the restored copy for its data.
-    fn ask(&self, copy: &Path) -> Result<String> {
+    fn query_copy(&self, copy: &Path) -> Result<String> {
         let member = self.member();
         let mut command = member.host.command_as_postgres(&member.bin.join("psql"));
         command.args(["-XAtc", "SELECT max(number) > 0 FROM filler"]);

@@ -9,7 +9,7 @@ use anyhow::{Context, Result};
 use cluster_tests::config::PASSWORD;
 use cluster_tests::host::{Host, log_file};
 use cluster_tests::writer::clock;
-use cluster_tests::{Cluster, PATIENCE};
+use cluster_tests::{Cluster, WAIT_TIMEOUT};
 
 use crate::Arguments;
 
@@ -18,8 +18,8 @@ const BUSY_LOOPS: usize = 4;
 
 /// Runs the load for `time` and returns a summary line.
 pub fn measure(arguments: &Arguments, time: Duration) -> Result<String> {
-    let mut cluster = arguments.wanted("bench-calm").start()?;
-    let primary = cluster.wait_primary(PATIENCE)?;
+    let mut cluster = arguments.builder("bench-calm").start()?;
+    let primary = cluster.wait_primary(WAIT_TIMEOUT)?;
     let writers = cluster.start_writers(2)?;
     let from = clock();
     let mut load = start_load(&cluster, primary, time)?;

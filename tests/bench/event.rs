@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use clap::ValueEnum;
-use cluster_tests::{Cluster, PATIENCE};
+use cluster_tests::{Cluster, WAIT_TIMEOUT};
 
 /// A way to lose the primary, or a standby that every commit waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -45,12 +45,12 @@ impl Event {
     /// The events for a durability mode, in table order. Standby events do not apply to `async`.
     pub fn all(mode: &str) -> Vec<Event> {
         let all = Event::value_variants().iter().copied();
-        all.filter(|event| mode != "async" || !event.is_of_standby())
+        all.filter(|event| mode != "async" || !event.affects_standby())
             .collect()
     }
 
     /// Whether the event affects a standby. Such events run with `k = 2`.
-    pub fn is_of_standby(self) -> bool {
+    pub fn affects_standby(self) -> bool {
         matches!(
             self,
             Event::StandbyPostgresKilled
@@ -62,7 +62,7 @@ impl Event {
 
     /// The index of the affected member.
     pub fn victim(self, cluster: &Cluster, primary: usize) -> usize {
-        match self.is_of_standby() {
+        match self.affects_standby() {
             true => (primary + 1) % cluster.members.len(),
             false => primary,
         }
@@ -89,7 +89,7 @@ impl Event {
     }
 
     /// Injects the fault.
-    pub fn strike(self, cluster: &mut Cluster, victim: usize) -> Result<()> {
+    pub fn inject(self, cluster: &mut Cluster, victim: usize) -> Result<()> {
         let member = &mut cluster.members[victim];
         match self {
             Event::HostLost | Event::StandbyHostLost => member.kill_host(),
@@ -102,7 +102,7 @@ impl Event {
             Event::DaemonFrozen => member.stop_daemon(),
             Event::GuardKilled => {
                 member.kill_guard()?;
-                member.restart_when_it_ends(PATIENCE)
+                member.restart_after_exit(WAIT_TIMEOUT)
             }
             Event::BothKilled => {
                 member.kill_guard()?;
@@ -135,13 +135,13 @@ impl Event {
             | Event::SwitchoverPgbench => {}
         }
         cluster
-            .wait_healthy(PATIENCE)
+            .wait_healthy(WAIT_TIMEOUT)
             .context("the cluster did not become healthy again")?;
         Ok(())
     }
 
     /// The time from injection to repair.
-    pub fn lasts(self, lease: Duration) -> Duration {
+    pub fn duration(self, lease: Duration) -> Duration {
         match self {
             Event::HostFrozen
             | Event::DaemonFrozen

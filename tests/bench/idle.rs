@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::Result;
-use cluster_tests::cost::{self, Cost};
+use cluster_tests::cost::{self, ResourceUsage};
 use cluster_tests::writer::clock;
-use cluster_tests::{Cluster, PATIENCE};
+use cluster_tests::{Cluster, WAIT_TIMEOUT};
 
 /// Returns a summary line with each member's CPU share and memory.
 pub fn measure(cluster: &Cluster, time: Duration) -> Result<String> {
-    cluster.wait_healthy(PATIENCE)?;
+    cluster.wait_healthy(WAIT_TIMEOUT)?;
     let before = costs(cluster)?;
     let from = clock();
     std::thread::sleep(time);
@@ -19,8 +19,8 @@ pub fn measure(cluster: &Cluster, time: Duration) -> Result<String> {
     let mut shares = Vec::new();
     for (name, usage) in &after {
         let spent = usage
-            .busy
-            .saturating_sub(before.get(name).copied().unwrap_or_default().busy);
+            .cpu_time
+            .saturating_sub(before.get(name).copied().unwrap_or_default().cpu_time);
         shares.push(format!(
             "{name} {:.2} % of a core, {} MiB",
             100.0 * spent.as_secs_f64() / span.as_secs_f64(),
@@ -34,7 +34,7 @@ pub fn measure(cluster: &Cluster, time: Duration) -> Result<String> {
     ))
 }
 
-fn costs(cluster: &Cluster) -> Result<BTreeMap<String, Cost>> {
+fn costs(cluster: &Cluster) -> Result<BTreeMap<String, ResourceUsage>> {
     let mut all = BTreeMap::new();
     for (index, member) in cluster.members.iter().enumerate() {
         let role = if cluster.primaries().contains(&index) {
@@ -42,7 +42,7 @@ fn costs(cluster: &Cluster) -> Result<BTreeMap<String, Cost>> {
         } else {
             "standby"
         };
-        let sum = cost::of_host(&member.host, cost::OURS)?;
+        let sum = cost::of_host(&member.host, cost::DAEMON_PROCESSES)?;
         all.insert(format!("{} ({role})", member.name), sum);
     }
     Ok(all)

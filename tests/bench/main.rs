@@ -16,7 +16,7 @@ use std::time::Duration;
 use anyhow::Result;
 use clap::Parser;
 use cluster_tests::huge_pages::HugePages;
-use cluster_tests::{Cluster, PATIENCE, Wanted};
+use cluster_tests::{Cluster, WAIT_TIMEOUT, ClusterBuilder};
 
 use crate::event::Event;
 use crate::measure::Measured;
@@ -85,17 +85,17 @@ impl Arguments {
 
     /// Waits until the cluster is ready for the next fault, and returns the primary. Except in
     /// `async` mode, one standby must be synchronous, or both for a standby event.
-    fn wait_whole(&self, event: Event, cluster: &Cluster) -> Result<usize> {
+    fn wait_ready(&self, event: Event, cluster: &Cluster) -> Result<usize> {
         match self.mode.as_str() {
-            "async" => cluster.wait_healthy(PATIENCE),
+            "async" => cluster.wait_healthy(WAIT_TIMEOUT),
             // A returning standby rejoins the sync quorum within 30 seconds.
-            _ if event.is_of_standby() => cluster.wait_settled(2, 2, 2 * PATIENCE),
-            _ => cluster.wait_confirmed(1, 1, PATIENCE),
+            _ if event.affects_standby() => cluster.wait_stable_quorum(2, 2, 2 * WAIT_TIMEOUT),
+            _ => cluster.wait_synchronous(1, 1, WAIT_TIMEOUT),
         }
     }
 
     /// The configuration of the cluster under test.
-    fn wanted(&self, name: &str) -> Wanted {
+    fn builder(&self, name: &str) -> ClusterBuilder {
         let mut guard = String::from("\n[guard]\n");
         if self.no_cgroup {
             guard.push_str("cgroup = \"none\"\n");
@@ -103,7 +103,7 @@ impl Arguments {
         if self.no_realtime {
             guard.push_str("realtime_priority = 0\n");
         }
-        let mut builder = Wanted::new(name).preset(&self.preset).mode(&self.mode);
+        let mut builder = ClusterBuilder::new(name).preset(&self.preset).mode(&self.mode);
         builder.major = self.major;
         match self.variant() {
             "" => builder,
@@ -147,7 +147,7 @@ fn main() -> Result<()> {
                 all.push((
                     event,
                     Measured {
-                        trouble: failure,
+                        failure,
                         ..Measured::default()
                     },
                 ));
@@ -167,7 +167,7 @@ fn main() -> Result<()> {
 }
 
 fn watch_idle(arguments: &Arguments, time: Duration) -> Result<String> {
-    let mut cluster = arguments.wanted("bench-idle").start()?;
+    let mut cluster = arguments.builder("bench-idle").start()?;
     let line = idle::measure(&cluster, time)?;
     cluster.expect_error("");
     cluster.finish()?;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use cluster_tests::proxy::{Proxy, WRITE_PORT};
 use cluster_tests::writer::{TABLE, WriterOptions, clock, require_no_overlap};
-use cluster_tests::{Cluster, History, PATIENCE, wait_until};
+use cluster_tests::{Cluster, History, WAIT_TIMEOUT, wait_until};
 
 use crate::Arguments;
 use crate::calm;
@@ -44,7 +44,7 @@ pub struct Measured {
     /// From the start of three empty hosts to a primary with two streaming standbys.
     pub bootstrap: Duration,
     /// The error that ended the rounds early.
-    pub trouble: Option<String>,
+    pub failure: Option<String>,
 }
 
 /// The documented lease duration of a preset.
@@ -58,15 +58,15 @@ fn lease_of(preset: &str) -> Duration {
 
 /// Runs all rounds of an event. Rounds completed before a failure are kept.
 pub fn measure(event: Event, arguments: &Arguments) -> Result<Measured> {
-    let mut builder = arguments.wanted("bench");
-    if event.is_of_standby() {
+    let mut builder = arguments.builder("bench");
+    if event.affects_standby() {
         builder = builder.setting("k = 2");
     }
     let mut cluster = builder.make()?;
     let from = clock();
     cluster.start_all()?;
     cluster
-        .wait_healthy(PATIENCE)
+        .wait_healthy(WAIT_TIMEOUT)
         .context("start the cluster")?;
     let mut measured = Measured {
         bootstrap: clock() - from,
@@ -82,7 +82,7 @@ pub fn measure(event: Event, arguments: &Arguments) -> Result<Measured> {
             Err(error) => {
                 eprintln!("{event:?} {number}: {error:#}");
                 let message = error.to_string();
-                measured.trouble = Some(format!(
+                measured.failure = Some(format!(
                     "round {number}: {}",
                     &message[..message.len().min(80)]
                 ));
@@ -99,7 +99,7 @@ pub fn measure(event: Event, arguments: &Arguments) -> Result<Measured> {
 }
 
 fn one_round(event: Event, arguments: &Arguments, cluster: &mut Cluster) -> Result<Round> {
-    let primary = arguments.wait_whole(event, cluster)?;
+    let primary = arguments.wait_ready(event, cluster)?;
     let victim = event.victim(cluster, primary);
     cluster.sql(primary, "DROP TABLE IF EXISTS written")?;
     let is_under_load = event == Event::SwitchoverPgbench;
@@ -111,7 +111,7 @@ fn one_round(event: Event, arguments: &Arguments, cluster: &mut Cluster) -> Resu
         false => cluster.start_writers(arguments.writers)?,
     };
     let mut options = cluster.writer_options(arguments.writers);
-    options.places = vec![("127.0.0.1".to_owned(), WRITE_PORT)];
+    options.servers = vec![("127.0.0.1".to_owned(), WRITE_PORT)];
     options.first = 500;
     // With `--direct-only` or under pgbench, only the direct writers run.
     let (proxied_count, pinned_count) = match arguments.direct_only || is_under_load {
@@ -121,10 +121,10 @@ fn one_round(event: Event, arguments: &Arguments, cluster: &mut Cluster) -> Resu
     options.writers = proxied_count;
     let proxied = cluster.writers(&options);
     let pinned: Vec<_> = (0..pinned_count)
-        .map(|member| cluster.faithful_writers(member, 1))
+        .map(|member| cluster.pinned_writers(member, 1))
         .collect();
     let busy = clock();
-    wait_until("the writers to warm up", PATIENCE, || {
+    wait_until("the writers to warm up", WAIT_TIMEOUT, || {
         let (one, two) = (direct.count(), proxied.count());
         let is_warm = one > 200
             && (two > 200 || proxied_count == 0)
@@ -145,8 +145,8 @@ fn one_round(event: Event, arguments: &Arguments, cluster: &mut Cluster) -> Resu
         false => None,
     };
     let from = clock();
-    event.strike(cluster, victim)?;
-    let over = from + event.lasts(lease_of(&arguments.preset));
+    event.inject(cluster, victim)?;
+    let over = from + event.duration(lease_of(&arguments.preset));
     wait_until("direct and proxied writes after the fault", HORIZON, || {
         // The fault's duration has passed, and both groups have written within the last 500 ms.
         let settled = clock()
@@ -158,7 +158,7 @@ fn one_round(event: Event, arguments: &Arguments, cluster: &mut Cluster) -> Resu
             && (proxied_count == 0 || is_back(proxied.newest_after(settled)))
         {
             true => Ok(()),
-            false => Err(cluster.seen()),
+            false => Err(cluster.describe()),
         }
     })?;
     let repaired = clock();
@@ -188,7 +188,7 @@ fn one_round(event: Event, arguments: &Arguments, cluster: &mut Cluster) -> Resu
     for group in pinned {
         all.merge(group.stop());
     }
-    let primary = cluster.wait_healthy(PATIENCE)?;
+    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
     round.missing = cluster.missing(primary, &all)?.len();
     let (overlap, late) = all.overlap();
     (round.overlap, round.late) = (overlap, late.len());
@@ -201,8 +201,8 @@ fn one_round(event: Event, arguments: &Arguments, cluster: &mut Cluster) -> Resu
 /// One client with a multi-host connection string that retries after 10 ms.
 fn like_an_application(cluster: &Cluster) -> WriterOptions {
     WriterOptions {
-        at_once: true,
-        try_again: Duration::from_millis(10),
+        multi_host: true,
+        retry_delay: Duration::from_millis(10),
         pause: Duration::from_millis(1),
         ..cluster.writer_options(1)
     }

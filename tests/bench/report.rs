@@ -27,7 +27,7 @@ fn line(event: Event, measured: &Measured) -> String {
         0 => "0 ms".to_owned(),
         rows => format!("**{} ms**, {rows} rows", overlap.as_millis()),
     };
-    let failure = measured.trouble.as_ref().map(|error| {
+    let failure = measured.failure.as_ref().map(|error| {
         // A table cell cannot contain pipes or newlines.
         format!(" (stopped: {})", error.replace(['|', '\n'], " "))
     });

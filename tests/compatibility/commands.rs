@@ -1,7 +1,7 @@
 //! Members of two releases apply the same Raft log, so they must agree on every command.
 
 use anyhow::{Result, ensure};
-use cluster_core::change::{Applied, Stamp, apply};
+use cluster_core::change::{Applied, StampedCommand, apply};
 use cluster_core::model::ClusterState;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -12,7 +12,7 @@ use crate::{fixtures, formats, samples};
 const RELEASED_FEATURE_VERSION: u32 = 1;
 
 /// A log in which a cluster forms, fails over and handles requests.
-pub fn log() -> Result<Vec<Stamp>> {
+pub fn log() -> Result<Vec<StampedCommand>> {
     let lines = include_str!("../../daemon/core/tests/stored/commands-1.jsonl").lines();
     lines.map(|line| Ok(serde_json::from_str(line)?)).collect()
 }
@@ -25,7 +25,7 @@ fn released<T: Serialize + DeserializeOwned>(name: &str) -> Result<Vec<T>> {
         .collect()
 }
 
-fn variant(stamp: &Stamp) -> Result<String> {
+fn variant(stamp: &StampedCommand) -> Result<String> {
     Ok(match serde_json::to_value(&stamp.command)? {
         Value::Object(tagged) => tagged.keys().cloned().collect(),
         unit => serde_json::from_value(unit)?,
@@ -43,7 +43,7 @@ fn commands_are_accepted_and_rejected_as_released() -> Result<()> {
         }
     }
     let mut rows = Vec::new();
-    for stamp in released::<Stamp>("command")?.iter().chain(&log()?) {
+    for stamp in released::<StampedCommand>("command")?.iter().chain(&log()?) {
         let outcome = |state: &ClusterState| match apply(&mut state.clone(), 100, stamp) {
             Ok(Applied::Changed) => 'C',
             Ok(Applied::Unchanged) => 'u',
@@ -82,14 +82,14 @@ fn names(value: Value) -> Vec<String> {
 #[test]
 fn every_command_has_a_released_fixture_or_a_newer_feature_version() -> Result<()> {
     let mut known = fixtures::Names::new();
-    for stamp in released::<Stamp>("command")? {
+    for stamp in released::<StampedCommand>("command")? {
         ensure!(
             stamp.command.feature_version() <= RELEASED_FEATURE_VERSION,
             "a mixed cluster would refuse {stamp:?}"
         );
         known.extend(names(serde_json::to_value(stamp)?));
     }
-    for stamp in samples::of::<Stamp>()?.values {
+    for stamp in samples::of::<StampedCommand>()?.values {
         let mut unknown = names(serde_json::to_value(&stamp)?);
         unknown.retain(|name| !known.contains(name));
         ensure!(

@@ -84,7 +84,7 @@ macro_rules! formats {
 }
 
 formats! {
-    command: change::Stamp, Exact;
+    command: change::StampedCommand, Exact;
     cluster_state: model::ClusterState, Exact;
     member_report: model::MemberReport, Extensible;
     raft_identity: raft::Identity, Exact;
@@ -94,29 +94,29 @@ formats! {
     guard_request: guard::RequestLine, Exact;
     guard_reply: guard::GuardLine, Extensible;
 
-    config_file: config::file::File, Extensible;
-    member_record: model::view::Durable, Extensible;
-    known_slot: model::slots::KnownSlot, Extensible;
+    config_file: config::file::ConfigFile, Extensible;
+    member_record: model::view::DurableState, Extensible;
+    known_slot: model::slots::SlotRecord, Extensible;
     restored_note: model::snapshot::RestoredNote, Extensible;
     postgres_access: postgres::AccessLines, Extensible;
     postgres_config_inputs: postgres::ConfigInputs, Extensible;
     postgres_imported: postgres::Imported, Extensible;
 
     backup_manifest: backup::Manifest, Extensible;
-    backup_unfinished: backup::pieces::Unfinished, Extensible;
+    backup_unfinished: backup::pieces::BackupUpload, Extensible;
     backup_pin: backup::holds::Pin, Extensible;
     backup_lease: backup::holds::Lease, Extensible;
     backup_prune_record: backup::prune::Record, Extensible;
     backup_verify_report: backup::verify::Report, Extensible;
-    backup_audit: backup::survey::Survey, Extensible;
+    backup_audit: backup::survey::AuditReport, Extensible;
     backup_copy_report: backup::copy::Copied, Extensible;
-    backup_rebuild_progress: backup::rebuilt::Said, Extensible;
+    backup_rebuild_progress: backup::rebuilt::RestoreMessage, Extensible;
     snapshot_document: backup::snapshot::Document, Extensible;
 }
 
 #[test]
 fn feature_version_3() -> Result<()> {
-    check::<change::Stamp>("feature-3/command", Policy::Exact)?;
+    check::<change::StampedCommand>("feature-3/command", Policy::Exact)?;
     check::<model::ClusterState>("feature-3/cluster_state", Policy::Exact)?;
     check::<model::MemberReport>("feature-3/member_report", Policy::Extensible)?;
     check::<model::integrity::IntegrityReport>("feature-3/integrity", Policy::Extensible)

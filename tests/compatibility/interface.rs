@@ -62,7 +62,7 @@ fn from_clap(command: &clap::Command, path: &str, names: &mut Names) {
 
 /// For binaries whose argument types are not in a library.
 fn from_help(words: &[&str], names: &mut Names) -> Result<()> {
-    let mut command = Command::new(programs::ours(words[0])?);
+    let mut command = Command::new(programs::binary_path(words[0])?);
     command.args(&words[1..]).arg("-h");
     let (help, path) = (Host::run(command)?, words.join(" "));
     let mut section = "";

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use anyhow::Result;
 use cluster_tests::host::Host;
 use clusterd::raft::log_store::LogStore;
-use clusterd::raft::machine::Machine;
+use clusterd::raft::machine::StateMachine;
 use clusterd::raft::types::{Entry, Founder, LogId, Vote};
 use clusterd::raft::{Failure, Identity, PeerNode};
 use openraft::storage::{RaftLogStorage, RaftLogStorageExt, RaftStateMachine};
@@ -19,11 +19,11 @@ use crate::{commands, fixtures};
 /// The last entry that the snapshot covers.
 const SNAPSHOT_INDEX: usize = 8;
 
-fn open(folder: &Path) -> Result<(LogStore, Machine)> {
+fn open(folder: &Path) -> Result<(LogStore, StateMachine)> {
     let failure = Failure::new(Arc::new(|_| {}));
     Ok((
         LogStore::open(folder, "a", failure.clone())?,
-        Machine::open(folder, "a", failure)?,
+        StateMachine::open(folder, "a", failure)?,
     ))
 }
 

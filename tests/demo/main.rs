@@ -12,7 +12,7 @@ use clap::Parser;
 use cluster_tests::config::{PASSWORD, TOKEN};
 use cluster_tests::programs;
 use cluster_tests::writer::clock;
-use cluster_tests::{Cluster, PATIENCE, Wanted, wait_until};
+use cluster_tests::{Cluster, WAIT_TIMEOUT, ClusterBuilder, wait_until};
 
 /// First of the members' addresses, `127.0.0.11`.
 const FIRST_ADDRESS: u8 = 11;
@@ -37,7 +37,7 @@ struct Arguments {
 
 fn main() -> Result<()> {
     let arguments = Arguments::parse();
-    let mut builder = Wanted::new("demo")
+    let mut builder = ClusterBuilder::new("demo")
         .preset(&arguments.preset)
         .on_loopback(FIRST_ADDRESS);
     builder.major = arguments.major;
@@ -86,7 +86,7 @@ fn explain(cluster: &Cluster) {
 
 /// Prints the commands for a backup and a point-in-time restore.
 fn explain_backups(cluster: &Cluster) -> Result<()> {
-    let clusterctl = programs::ours("clusterctl")?;
+    let clusterctl = programs::binary_path("clusterctl")?;
     println!("Take a backup:");
     println!(
         "  CLUSTERCTL_TOKEN={TOKEN} {} --endpoints {} backup create\n",
@@ -107,28 +107,28 @@ fn explain_backups(cluster: &Cluster) -> Result<()> {
 
 fn kill_primary(cluster: &mut Cluster) -> Result<()> {
     let writers = cluster.start_writers(4)?;
-    wait_until("the writers to warm up", PATIENCE, || {
+    wait_until("the writers to warm up", WAIT_TIMEOUT, || {
         match writers.count() {
             rows if rows > 200 => Ok(()),
             rows => Err(format!("{rows} rows")),
         }
     })?;
-    let old = cluster.wait_primary(PATIENCE)?;
+    let old = cluster.wait_primary(WAIT_TIMEOUT)?;
     println!(
         "4 writers are running. Killing every process of {} …",
         cluster.members[old].name
     );
     let killed_at = clock();
     cluster.members[old].kill_host()?;
-    let new = cluster.wait_other_primary(old, PATIENCE)?;
-    wait_until("writes to resume", PATIENCE, || {
+    let new = cluster.wait_other_primary(old, WAIT_TIMEOUT)?;
+    wait_until("writes to resume", WAIT_TIMEOUT, || {
         let settled = clock()
             .saturating_sub(Duration::from_millis(300))
             .max(killed_at);
         writers
             .newest_after(settled)
             .map(drop)
-            .ok_or_else(|| cluster.seen())
+            .ok_or_else(|| cluster.describe())
     })?;
     println!("{} is primary.", cluster.members[new].name);
     std::thread::sleep(Duration::from_millis(500));
@@ -136,7 +136,7 @@ fn kill_primary(cluster: &mut Cluster) -> Result<()> {
     println!("Restarting {} …", cluster.members[old].name);
     let back = Instant::now();
     cluster.members[old].start()?;
-    cluster.wait_healthy(PATIENCE)?;
+    cluster.wait_healthy(WAIT_TIMEOUT)?;
     println!(
         "It rejoined as a streaming standby after {:.1} s.\n",
         seconds(back.elapsed())

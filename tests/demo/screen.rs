@@ -43,7 +43,7 @@ pub fn show_until_interrupted(cluster: &mut Cluster) -> Result<()> {
     println!("Press Ctrl-C to stop the cluster and remove its data.\n");
     let mut last = String::new();
     while !is_interrupted.load(Ordering::SeqCst) {
-        let now = picture(cluster);
+        let now = render_members(cluster);
         if now != last {
             println!("{now}");
             last = now;
@@ -55,7 +55,7 @@ pub fn show_until_interrupted(cluster: &mut Cluster) -> Result<()> {
 }
 
 /// One line per member, without the values that change constantly.
-fn picture(cluster: &Cluster) -> String {
+fn render_members(cluster: &Cluster) -> String {
     let status = (0..cluster.members.len()).find_map(|member| {
         let answer = cluster.get(member, "/cluster").ok()?.json();
         (!members_of(&answer).is_empty()).then_some(answer)

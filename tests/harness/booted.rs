@@ -23,7 +23,7 @@ pub const STATE_DIR: &str = "/var/lib/clusterd";
 /// The data directory.
 pub const DATA_DIR: &str = "/var/lib/postgresql/main";
 
-const OURS: [&str; 3] = ["clusterd", "clusterd-guard", "clusterctl"];
+const BINARIES: [&str; 3] = ["clusterd", "clusterd-guard", "clusterctl"];
 /// Installed and enabled. The guard's unit does not start on a member without guard.env.
 const UNITS: [&str; 2] = ["clusterd-guard.service", "clusterd.service"];
 /// Not needed in a container without logins, a console or devices.
@@ -38,13 +38,13 @@ const MASKED: [&str; 6] = [
 
 /// A systemd-nspawn container.
 #[derive(Clone, Debug)]
-pub struct Booted {
+pub struct SystemdContainer {
     root: PathBuf,
     host: Host,
     machine: String,
 }
 
-impl Booted {
+impl SystemdContainer {
     /// Creates the root directory of the container `machine` below `folder`, without booting it.
     pub fn install(
         folder: &Path,
@@ -107,7 +107,7 @@ impl Booted {
         install.args(["-d", "-o", "postgres", "-g", "postgres", "-m", "0755"]);
         install.arg(self.root.join("var/lib/postgresql"));
         Host::run(install)?;
-        for name in OURS {
+        for name in BINARIES {
             let stub = self.layer().join("bin").join(name);
             fs::create_dir_all(stub.parent().context("the path has no parent")?)?;
             fs::write(&stub, "").with_context(|| format!("create {}", stub.display()))?;
@@ -178,8 +178,8 @@ impl Booted {
         command.arg(format!("--directory={}", self.root.display()));
         command.arg(format!("--machine={}", self.machine));
         command.arg(format!("--overlay-ro=/usr:{}:/usr", self.layer().display()));
-        for name in OURS {
-            let program = programs::ours(name)?;
+        for name in BINARIES {
+            let program = programs::binary_path(name)?;
             let program = program
                 .canonicalize()
                 .context("resolve the binary's path")?;
@@ -201,7 +201,7 @@ impl Booted {
     }
 
     /// The PID of the container's init process, as seen from outside.
-    fn first_process(&self) -> Result<i32> {
+    fn init_pid(&self) -> Result<i32> {
         let is_first = |pid: i32| {
             let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
             let line = status.lines().find(|line| line.starts_with("NSpid:"));
@@ -222,7 +222,7 @@ impl Booted {
     /// Runs a command in the container and returns its output.
     pub fn run(&self, arguments: &[&str]) -> Result<String> {
         let mut command = Command::new("nsenter");
-        command.args(["--target", &self.first_process()?.to_string()]);
+        command.args(["--target", &self.init_pid()?.to_string()]);
         command.args(["--mount", "--uts", "--ipc", "--net", "--pid", "--cgroup"]);
         command.args(["--root", "--wdns=/", "--"]).args(arguments);
         Host::run(command)

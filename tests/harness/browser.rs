@@ -16,7 +16,7 @@ use crate::cluster::Cluster;
 use crate::host::log_file;
 
 /// Timeout of one DevTools request.
-const ANSWER_LIMIT: Duration = Duration::from_secs(30);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Chromium expects the pipes on file descriptors 3 and 4, which a shell can arrange.
 const WITH_PIPES: &str = "exec \"$0\" \"$@\" 3<&0 4>&1 </dev/null >&2";
@@ -25,16 +25,16 @@ const WITH_PIPES: &str = "exec \"$0\" \"$@\" 3<&0 4>&1 </dev/null >&2";
 #[derive(Debug)]
 pub struct Browser {
     child: Child,
-    orders: ChildStdin,
-    answers: Receiver<Value>,
+    requests: ChildStdin,
+    responses: Receiver<Value>,
     session: String,
-    number: u64,
-    said: VecDeque<Value>,
+    last_id: u64,
+    events: VecDeque<Value>,
 }
 
 /// The size and color scheme of a screenshot.
 #[derive(Clone, Copy, Debug)]
-pub struct Look {
+pub struct Viewport {
     /// Width in CSS pixels.
     pub width: u32,
     /// Height in CSS pixels; `None` captures the whole page.
@@ -83,11 +83,11 @@ impl Browser {
         });
         let mut browser = Self {
             child,
-            orders: requests,
-            answers: responses,
+            requests,
+            responses,
             session: String::new(),
-            number: 0,
-            said: VecDeque::new(),
+            last_id: 0,
+            events: VecDeque::new(),
         };
         browser.attach()?;
         Ok(browser)
@@ -107,25 +107,25 @@ impl Browser {
 
     /// Sends a DevTools request and returns its result.
     pub fn call(&mut self, method: &str, params: &Value) -> Result<Value> {
-        self.number += 1;
-        let mut request = json!({ "id": self.number, "method": method, "params": params });
+        self.last_id += 1;
+        let mut request = json!({ "id": self.last_id, "method": method, "params": params });
         if !self.session.is_empty() {
             request["sessionId"] = json!(self.session);
         }
         let mut bytes = request.to_string().into_bytes();
         bytes.push(0);
-        self.orders
+        self.requests
             .write_all(&bytes)
             .context("write to the browser")?;
-        self.orders.flush().context("write to the browser")?;
-        let deadline = Instant::now() + ANSWER_LIMIT;
+        self.requests.flush().context("write to the browser")?;
+        let deadline = Instant::now() + RESPONSE_TIMEOUT;
         loop {
             let left = deadline.saturating_duration_since(Instant::now());
-            let message = self.answers.recv_timeout(left);
+            let message = self.responses.recv_timeout(left);
             let message =
                 message.with_context(|| format!("wait for the browser's response to {method}"))?;
-            if message["id"] != json!(self.number) {
-                self.said.push_back(message);
+            if message["id"] != json!(self.last_id) {
+                self.events.push_back(message);
                 continue;
             }
             if message["error"].is_object() {
@@ -142,7 +142,7 @@ impl Browser {
             bail!("{url}: {error}");
         }
         let is_loaded = "document.readyState === 'complete' && location.href !== 'about:blank'";
-        crate::wait_until(&format!("{url} is loaded"), ANSWER_LIMIT, || {
+        crate::wait_until(&format!("{url} is loaded"), RESPONSE_TIMEOUT, || {
             match self.evaluate(is_loaded) {
                 Ok(Value::Bool(true)) => Ok(()),
                 other => Err(format!("{other:?}")),
@@ -180,14 +180,14 @@ impl Browser {
             Some("Log.entryAdded") => message["params"]["entry"]["level"] == "error",
             Some(_) | None => false,
         };
-        let errors = self.said.iter().filter(is_error);
+        let errors = self.events.iter().filter(is_error);
         Ok(errors
             .map(|message| message["params"].to_string())
             .collect())
     }
 
     /// Saves a screenshot as PNG.
-    pub fn picture(&mut self, viewport: Look, file: &PathBuf) -> Result<()> {
+    pub fn screenshot(&mut self, viewport: Viewport, file: &PathBuf) -> Result<()> {
         let scheme = if viewport.is_dark { "dark" } else { "light" };
         let media = json!({ "features": [{ "name": "prefers-color-scheme", "value": scheme }] });
         self.call("Emulation.setEmulatedMedia", &media)?;

@@ -13,7 +13,7 @@ use crate::member::Member;
 
 /// The deviation of a daemon's clock from the real time.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Wrong {
+pub struct ClockSkew {
     /// Offset of the wall clock, in seconds.
     pub wall: i64,
     /// Offset of the monotonic clocks.
@@ -24,9 +24,9 @@ pub struct Wrong {
 
 impl Member {
     /// Preloads the clock library from the daemon's next start, initially without skew.
-    pub(crate) fn own_clock(&mut self, library: &Path) -> Result<()> {
-        self.write_clock(Wrong::default())?;
-        self.through = vec![
+    pub(crate) fn install_fake_clock(&mut self, library: &Path) -> Result<()> {
+        self.write_clock(ClockSkew::default())?;
+        self.wrapper = vec![
             "env".to_owned(),
             format!("LD_PRELOAD={}", library.display()),
             format!("WRONG_CLOCK={}", self.clock().display()),
@@ -35,13 +35,13 @@ impl Member {
     }
 
     /// Skews the daemon's clock immediately. Requires [`crate::ClusterBuilder::fake_clocks`].
-    pub fn set_clock(&self, skew: Wrong) -> Result<()> {
+    pub fn set_clock(&self, skew: ClockSkew) -> Result<()> {
         anyhow::ensure!(self.has_clock(), "{} has no fake clock", self.name);
         self.write_clock(skew)
     }
 
     /// Whether the daemon's clock is currently skewed.
-    pub fn has_wrong_clock(&self) -> bool {
+    pub fn has_skewed_clock(&self) -> bool {
         fs::read(self.clock()).is_ok_and(|bytes| bytes.iter().any(|byte| *byte != 0))
     }
 
@@ -55,7 +55,7 @@ impl Member {
 
     /// Writes the four integers that `wrong_clock.c` reads. Uses a single write, because the daemon
     /// reads concurrently.
-    fn write_clock(&self, skew: Wrong) -> Result<()> {
+    fn write_clock(&self, skew: ClockSkew) -> Result<()> {
         let nanoseconds = |time: Duration| i64::try_from(time.as_nanos()).unwrap_or(i64::MAX);
         let now = Duration::try_from(clock_gettime(ClockId::Monotonic)).unwrap_or_default();
         let since = if skew.faster == 0 {

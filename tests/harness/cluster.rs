@@ -14,14 +14,14 @@ use nix::sched::{CloneFlags, setns};
 use serde_json::Value;
 use tokio::runtime::Runtime;
 
-use crate::booted::{self, Booted};
+use crate::booted::{self, SystemdContainer};
 use crate::config::{self, ConfigOptions};
-use crate::control::Control;
+use crate::control::Baseline;
 use crate::disk::Disk;
 use crate::host::Host;
-use crate::http::{Answer, Endpoint};
+use crate::http::{HttpReply, Endpoint};
 use crate::logs;
-use crate::member::{GRPC_PORT, Member, POSTGRES_PORT, give_to_postgres};
+use crate::member::{GRPC_PORT, Member, POSTGRES_PORT, chown_to_postgres};
 use crate::native::{Program, compile};
 use crate::network::{Cut, Network};
 use crate::orphans;
@@ -34,9 +34,9 @@ use crate::wait::wait_until;
 use crate::writer::{self, History, WriterOptions, Writers};
 
 /// Timeout for operations that normally take seconds; generous for busy machines.
-pub const PATIENCE: Duration = Duration::from_secs(60);
+pub const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout of one HTTP GET request.
-const ASK_LIMIT: Duration = Duration::from_millis(500);
+const HTTP_TIMEOUT: Duration = Duration::from_millis(500);
 /// Size of a host's sparse disk in the production-like fixture, in megabytes.
 const PRODUCTION_DISK: u32 = 4000;
 
@@ -45,7 +45,7 @@ const STANZA: &str = "pgbackrest:main";
 
 /// The configuration of a test cluster.
 #[derive(Clone, Debug)]
-pub struct Wanted {
+pub struct ClusterBuilder {
     /// The cluster name; also names the logs kept after a failure.
     pub name: String,
     /// The number of members with PostgreSQL.
@@ -61,11 +61,11 @@ pub struct Wanted {
     /// The storage behind each member's volume; `None` uses the machine's disk.
     pub disk: Option<Disk>,
     /// The index of a member that runs in a systemd container.
-    pub booted: Option<usize>,
+    pub systemd_member: Option<usize>,
     /// The directory of the members' binaries; `None` uses those built with this test.
     pub programs: Option<PathBuf>,
     /// Additional configuration for every member.
-    pub more_config: String,
+    pub extra_config: String,
     /// Lines of `[settings]`, which apply at bootstrap.
     pub settings: String,
     /// The members archive to a repository in the cluster's directory.
@@ -77,18 +77,18 @@ pub struct Wanted {
     /// Additional lines of `[backup]`.
     pub backup_config: String,
     /// A baseline that runs on the hosts instead of Matriarch.
-    pub control: Option<Control>,
+    pub baseline: Option<Baseline>,
     /// Each daemon has a clock that can be skewed.
-    pub own_clocks: bool,
+    pub fake_clocks: bool,
     /// The repository has its own disk.
     pub has_repository_disk: bool,
     /// The number of members, counted from the last, that are not among the founding members.
-    pub later: usize,
+    pub joining_later: usize,
     /// The variant of the production-like fixture, if that is used.
     pub production: Option<Profile>,
 }
 
-impl Wanted {
+impl ClusterBuilder {
     /// Three members in network namespaces, with the preset `lan` and the distribution's
     /// PostgreSQL.
     pub fn new(name: &str) -> Self {
@@ -100,18 +100,18 @@ impl Wanted {
             major: None,
             loopback: None,
             disk: None,
-            booted: None,
+            systemd_member: None,
             programs: None,
-            more_config: String::new(),
+            extra_config: String::new(),
             settings: String::new(),
             has_repository: false,
             has_pgbackrest: false,
             has_object_store: false,
             backup_config: String::new(),
-            control: None,
-            own_clocks: false,
+            baseline: None,
+            fake_clocks: false,
             has_repository_disk: false,
-            later: 0,
+            joining_later: 0,
             production: None,
         }
     }
@@ -123,8 +123,8 @@ impl Wanted {
     }
 
     /// Runs a baseline instead of Matriarch.
-    pub fn control(mut self, control: Control) -> Self {
-        self.control = Some(control);
+    pub fn baseline(mut self, control: Baseline) -> Self {
+        self.baseline = Some(control);
         self
     }
 
@@ -202,20 +202,20 @@ impl Wanted {
     }
 
     /// Leaves the last `members` out of the founding members, so that the test can add them.
-    pub fn later(mut self, members: usize) -> Self {
-        self.later = members;
+    pub fn joining_later(mut self, members: usize) -> Self {
+        self.joining_later = members;
         self
     }
 
     /// Gives each daemon a clock that can be skewed.
-    pub fn own_clocks(mut self) -> Self {
-        self.own_clocks = true;
+    pub fn fake_clocks(mut self) -> Self {
+        self.fake_clocks = true;
         self
     }
 
     /// Runs the member with this index in a systemd container, installed as from a package.
     pub fn under_systemd(mut self, index: usize) -> Self {
-        self.booted = Some(index);
+        self.systemd_member = Some(index);
         self
     }
 
@@ -227,7 +227,7 @@ impl Wanted {
 
     /// Appends TOML tables to every member's configuration.
     pub fn config(mut self, text: &str) -> Self {
-        self.more_config.push_str(text);
+        self.extra_config.push_str(text);
         self
     }
 
@@ -251,14 +251,14 @@ impl Wanted {
 
     /// Creates the cluster, starts all members and waits until every standby streams.
     pub fn start(self) -> Result<Cluster> {
-        let control = self.control;
+        let control = self.baseline;
         let mut cluster = self.make()?;
         match (control, cluster.profile().cloned()) {
             (None, None) => cluster.start_all()?,
             (None, Some(profile)) => production::adopt(&mut cluster, &profile)?,
-            (Some(control), _) => control.begin(&mut cluster)?,
+            (Some(control), _) => control.bootstrap(&mut cluster)?,
         }
-        cluster.wait_healthy(PATIENCE)?;
+        cluster.wait_healthy(WAIT_TIMEOUT)?;
         Ok(cluster)
     }
 }
@@ -272,10 +272,10 @@ pub struct Cluster {
     pub folder: PathBuf,
     /// The clients' host.
     pub clients: Host,
-    wanted: Wanted,
+    builder: ClusterBuilder,
     runtime: Option<Runtime>,
     pub(crate) store: Option<Store>,
-    announced: Vec<String>,
+    expected_errors: Vec<String>,
     prefix: String,
     is_finished: bool,
     tls: Option<Arc<rustls::ClientConfig>>,
@@ -285,7 +285,7 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    fn make(builder: Wanted) -> Result<Self> {
+    fn make(builder: ClusterBuilder) -> Result<Self> {
         static NUMBER: AtomicU32 = AtomicU32::new(1);
         sweep()?;
         orphans::adopt();
@@ -319,7 +319,7 @@ impl Cluster {
                 address,
                 namespace,
                 mounts: None,
-                group,
+                cgroup: group,
             })
         };
         let mut members = Vec::new();
@@ -330,13 +330,13 @@ impl Cluster {
                 folder: folder.join(&name),
                 bin: programs::postgres_bin(builder.major)?,
                 is_witness: number > builder.databases,
-                through: Vec::new(),
+                wrapper: Vec::new(),
                 program: match &builder.programs {
                     Some(folder) => folder.join("clusterd"),
-                    None => programs::ours("clusterd")?,
+                    None => programs::binary_path("clusterd")?,
                 },
-                booted: None,
-                control: builder.control,
+                container: None,
+                baseline: builder.baseline,
                 daemon: None,
                 name,
             });
@@ -350,7 +350,7 @@ impl Cluster {
                 .map_or("127.0.0.1".to_owned(), Network::client_address),
             namespace: network.as_ref().map(Network::hub),
             mounts: None,
-            group: clients_group,
+            cgroup: clients_group,
         };
         let runtime = runtime_in(clients.namespace.clone())?;
         let store = match builder.has_object_store {
@@ -361,10 +361,10 @@ impl Cluster {
             members,
             folder,
             clients,
-            wanted: builder,
+            builder,
             runtime: Some(runtime),
             store,
-            announced: Vec::new(),
+            expected_errors: Vec::new(),
             prefix,
             is_finished: false,
             tls: None,
@@ -375,11 +375,11 @@ impl Cluster {
             cluster.name_and_certify_hosts()?;
         }
         cluster.write_configs(&cluster.range(network.as_ref()))?;
-        if cluster.wanted.own_clocks {
+        if cluster.builder.fake_clocks {
             let library = cluster.folder.join("wrong_clock.so");
             compile(Program::WrongClock, &library)?;
             for member in &mut cluster.members {
-                member.own_clock(&library)?;
+                member.install_fake_clock(&library)?;
             }
         }
         Ok(cluster)
@@ -387,7 +387,7 @@ impl Cluster {
 
     fn name_and_certify_hosts(&mut self) -> Result<()> {
         anyhow::ensure!(
-            self.wanted.loopback.is_none(),
+            self.builder.loopback.is_none(),
             "the production-like fixture needs namespaces"
         );
         let members = self.members.iter_mut().map(|member| &mut member.host);
@@ -400,7 +400,7 @@ impl Cluster {
 
     /// The variant of the production-like fixture, if that is used.
     pub fn profile(&self) -> Option<&Profile> {
-        self.wanted.production.as_ref()
+        self.builder.production.as_ref()
     }
 
     /// The name or address under which other hosts reach a member.
@@ -437,23 +437,23 @@ impl Cluster {
     }
 
     fn make_repository(&self) -> Result<String> {
-        if !self.wanted.has_repository {
+        if !self.builder.has_repository {
             return Ok(String::new());
         }
         let (repository, program) = (self.repository(), self.backup_program());
         fs::create_dir(&repository).context("create the repository")?;
-        if self.wanted.has_repository_disk {
+        if self.builder.has_repository_disk {
             self.mount_repository()?;
         }
-        give_to_postgres(&repository)?;
-        let built = match &self.wanted.programs {
+        chown_to_postgres(&repository)?;
+        let built = match &self.builder.programs {
             Some(folder) => folder.join("clusterd-backup"),
-            None => programs::ours("clusterd-backup")?,
+            None => programs::binary_path("clusterd-backup")?,
         };
         fs::copy(built, &program).context("copy clusterd-backup")?;
         fs::set_permissions(&program, fs::Permissions::from_mode(0o755))?;
         let mut location = format!("repository = \"{}\"", repository.display());
-        if self.wanted.has_pgbackrest {
+        if self.builder.has_pgbackrest {
             let file = self.folder.join("pgbackrest.conf");
             let lines = format!(
                 "[global]\nrepo1-path={0}\nlock-path={0}/lock\nrepo1-retention-full=9\n",
@@ -471,14 +471,14 @@ impl Cluster {
         Ok(format!(
             "\n[backup]\n{location}\nbinary = \"{}\"\n{}",
             program.display(),
-            self.wanted.backup_config
+            self.builder.backup_config
         ))
     }
 
     /// The `clusterd-backup` arguments that select the cluster's repository.
     pub fn repository_arguments(&self) -> Vec<String> {
-        let (location, file) = match (&self.store, self.wanted.has_pgbackrest) {
-            (Some(_), _) => (Cluster::store_place(), Some(self.store_credentials())),
+        let (location, file) = match (&self.store, self.builder.has_pgbackrest) {
+            (Some(_), _) => (Cluster::store_url(), Some(self.store_credentials())),
             (None, true) => (STANZA.to_owned(), Some(self.folder.join("pgbackrest.conf"))),
             (None, false) => (self.repository().display().to_string(), None),
         };
@@ -492,7 +492,7 @@ impl Cluster {
 
     /// Whether the cluster has a repository.
     pub fn has_repository(&self) -> bool {
-        self.wanted.has_repository
+        self.builder.has_repository
     }
 
     fn write_configs(&mut self, clients: &str) -> Result<()> {
@@ -512,26 +512,26 @@ impl Cluster {
             .profile()
             .map(production::security_config)
             .unwrap_or_default();
-        let access = match (self.profile(), self.wanted.loopback) {
+        let access = match (self.profile(), self.builder.loopback) {
             (Some(_), _) => production::postgres_config(),
             (None, Some(_)) => format!("hba = [\"host all all {clients} scram-sha-256\"]"),
             // In an unoptimized build, SCRAM would dominate the time that clients take to reconnect.
             (None, None) => format!("hba = [\"host all all {clients} trust\"]"),
         };
-        let founders = members.len() - self.wanted.later;
+        let founders = members.len() - self.builder.joining_later;
         for (index, member) in self.members.iter_mut().enumerate() {
             fs::create_dir_all(&member.folder).context("create a member's directory")?;
             member.make_folders()?;
-            let is_booted = self.wanted.booted == Some(index);
+            let is_booted = self.builder.systemd_member == Some(index);
             let (state_dir, data_dir) = match is_booted {
                 true => (booted::STATE_DIR.into(), booted::DATA_DIR.into()),
                 false => (member.state_dir(), member.data_dir()),
             };
-            if let Some(disk) = self.wanted.disk {
+            if let Some(disk) = self.builder.disk {
                 member.mount_disk(disk)?;
             }
             let text = config::clusterd_toml(&ConfigOptions {
-                cluster: &self.wanted.name,
+                cluster: &self.builder.name,
                 member: &member.name,
                 address: &member.host.address,
                 members: if index < founders {
@@ -540,7 +540,7 @@ impl Cluster {
                     &members
                 },
                 witnesses: &witnesses,
-                preset: &self.wanted.preset,
+                preset: &self.builder.preset,
                 listen: match is_booted {
                     // As in a real installation, so that clusterctl finds the local member.
                     true => "0.0.0.0",
@@ -553,15 +553,15 @@ impl Cluster {
                 security: &security,
                 access: &access,
             });
-            let mut text = format!("{text}{}{repository}", self.wanted.more_config);
-            if !self.wanted.settings.is_empty() {
-                text.push_str(&format!("\n[settings]\n{}", self.wanted.settings));
+            let mut text = format!("{text}{}{repository}", self.builder.extra_config);
+            if !self.builder.settings.is_empty() {
+                text.push_str(&format!("\n[settings]\n{}", self.builder.settings));
             }
             write_private(&member.config_file(), &text)?;
             if is_booted {
                 let machine = format!("{}-{}", self.prefix, member.name);
                 let (folder, host) = (&member.folder, &member.host);
-                member.booted = Some(Booted::install(
+                member.container = Some(SystemdContainer::install(
                     folder,
                     host,
                     &machine,
@@ -585,7 +585,7 @@ impl Cluster {
 
     /// Allows ERROR log lines that contain `text`, which would otherwise fail [`Self::finish`].
     pub fn expect_error(&mut self, text: &str) {
-        self.announced.push(text.to_owned());
+        self.expected_errors.push(text.to_owned());
     }
 
     /// Runs a future in the clients' network namespace.
@@ -608,13 +608,13 @@ impl Cluster {
     }
 
     /// Sends a GET request to a member.
-    pub fn get(&self, member: usize, path: &str) -> Result<Answer> {
+    pub fn get(&self, member: usize, path: &str) -> Result<HttpReply> {
         let (endpoint, path) = (self.endpoint(member), path.to_owned());
-        self.run(async move { endpoint.send("GET", &path, "", ASK_LIMIT).await })
+        self.run(async move { endpoint.send("GET", &path, "", HTTP_TIMEOUT).await })
     }
 
     /// Sends a request with the admin token to a member.
-    pub fn send(&self, member: usize, method: &str, path: &str, body: &str) -> Result<Answer> {
+    pub fn send(&self, member: usize, method: &str, path: &str, body: &str) -> Result<HttpReply> {
         let endpoint = self.endpoint(member);
         let (method, path) = (method.to_owned(), path.to_owned());
         let rest = format!(
@@ -622,14 +622,14 @@ impl Cluster {
             config::TOKEN,
             body.len()
         );
-        self.run(async move { endpoint.send(&method, &path, &rest, PATIENCE).await })
+        self.run(async move { endpoint.send(&method, &path, &rest, WAIT_TIMEOUT).await })
     }
 
     /// The members that report themselves as primary.
     pub fn primaries(&self) -> Vec<usize> {
-        let is_primary = |member: &usize| match self.wanted.control {
+        let is_primary = |member: &usize| match self.builder.baseline {
             // A plain server has no HTTP API and no other candidate.
-            Some(Control::Plain) => self.sql(*member, "SELECT 1").is_ok(),
+            Some(Baseline::Plain) => self.sql(*member, "SELECT 1").is_ok(),
             _ => {
                 !self.members[*member].is_witness
                     && self
@@ -644,7 +644,7 @@ impl Cluster {
     pub fn wait_primary(&self, limit: Duration) -> Result<usize> {
         wait_until("one primary", limit, || match self.primaries()[..] {
             [primary] => Ok(primary),
-            _ => Err(self.seen()),
+            _ => Err(self.describe()),
         })
     }
 
@@ -652,13 +652,13 @@ impl Cluster {
     pub fn wait_other_primary(&self, old: usize, limit: Duration) -> Result<usize> {
         wait_until("another primary", limit, || match self.primaries()[..] {
             [primary] if primary != old => Ok(primary),
-            _ => Err(self.seen()),
+            _ => Err(self.describe()),
         })
     }
 
     /// Waits until there is one primary and all standbys stream. Returns the primary.
     pub fn wait_healthy(&self, limit: Duration) -> Result<usize> {
-        self.wait_streaming(usize::from(self.wanted.databases) - 1, limit)
+        self.wait_streaming(usize::from(self.builder.databases) - 1, limit)
     }
 
     /// Waits until there is one primary, `standbys` standbys stream, and replication is synchronous
@@ -668,7 +668,7 @@ impl Cluster {
         let what = format!("one primary and {standbys} streaming standbys");
         wait_until(&what, limit, || {
             let [primary] = self.primaries()[..] else {
-                return Err(self.seen());
+                return Err(self.describe());
             };
             let status = self.get(primary, "/cluster").map(|answer| answer.json());
             let status = status.unwrap_or(Value::Null);
@@ -684,8 +684,8 @@ impl Cluster {
                 })
                 .count();
             let is_confirmed = standbys == 0
-                || self.wanted.control.is_some()
-                || is_confirmed(&status["durability"]);
+                || self.builder.baseline.is_some()
+                || is_durability_established(&status["durability"]);
             match streaming == standbys && ready == standbys && is_confirmed {
                 true => Ok(primary),
                 false => Err(format!("{ready} ready standbys, {status}")),
@@ -694,7 +694,7 @@ impl Cluster {
     }
 
     /// Each member's own status, for failure messages.
-    pub fn seen(&self) -> String {
+    pub fn describe(&self) -> String {
         let mut statuses = BTreeMap::new();
         for (index, member) in self.members.iter().enumerate() {
             let answer = match self.get(index, "/patroni") {
@@ -751,7 +751,7 @@ impl Cluster {
 
     /// A `clusterctl` command on the clients' host, with the token and all endpoints set.
     pub fn ctl_command(&self, arguments: &[&str]) -> Result<std::process::Command> {
-        let mut command = self.clients.command(&programs::ours("clusterctl")?);
+        let mut command = self.clients.command(&programs::binary_path("clusterctl")?);
         let endpoint = |member| format!("{}:{GRPC_PORT}", self.host_name(member));
         let endpoints: Vec<String> = self.members.iter().map(endpoint).collect();
         if self.tls.is_some() {
@@ -798,7 +798,7 @@ impl Cluster {
     /// Creates the writers' table on the primary.
     pub fn make_table(&self) -> Result<()> {
         let [primary] = self.primaries()[..] else {
-            bail!("no primary: {}", self.seen())
+            bail!("no primary: {}", self.describe())
         };
         self.sql(primary, writer::TABLE).map(drop)
     }
@@ -807,28 +807,28 @@ impl Cluster {
     pub fn writer_options(&self, writers: u32) -> WriterOptions {
         let databases = self.members.iter().filter(|member| !member.is_witness);
         WriterOptions {
-            places: databases
+            servers: databases
                 .map(|m| (m.host.address.clone(), POSTGRES_PORT))
                 .collect(),
-            at_once: false,
-            try_again: Duration::from_millis(50),
+            multi_host: false,
+            retry_delay: Duration::from_millis(50),
             login: self.login(),
             writers,
             first: 0,
-            connect_limit: Duration::from_millis(400),
-            statement_limit: Duration::from_secs(1),
+            connect_timeout: Duration::from_millis(400),
+            statement_timeout: Duration::from_secs(1),
             pause: Duration::from_millis(5),
-            stays: false,
+            stays_on_standby: false,
         }
     }
 
     /// Starts writers that use only one member and wait for slow statements. They keep their
     /// sessions through a fault, so they detect a split-brain.
-    pub fn faithful_writers(&self, member: usize, writers: u32) -> Writers {
+    pub fn pinned_writers(&self, member: usize, writers: u32) -> Writers {
         let mut options = self.writer_options(writers);
-        options.places = vec![(self.members[member].host.address.clone(), POSTGRES_PORT)];
+        options.servers = vec![(self.members[member].host.address.clone(), POSTGRES_PORT)];
         options.first = 1000 * (u32::try_from(member).unwrap_or(0) + 1);
-        options.statement_limit = Duration::from_secs(120);
+        options.statement_timeout = Duration::from_secs(120);
         self.writers(&options)
     }
 
@@ -836,11 +836,11 @@ impl Cluster {
     /// standby, to detect a split-brain.
     pub fn canary(&self, member: usize) -> Writers {
         let mut options = self.writer_options(1);
-        options.places = vec![(self.members[member].host.address.clone(), POSTGRES_PORT)];
+        options.servers = vec![(self.members[member].host.address.clone(), POSTGRES_PORT)];
         options.first = 1000 * (u32::try_from(member).unwrap_or(0) + 1);
-        options.statement_limit = Duration::from_secs(120);
+        options.statement_timeout = Duration::from_secs(120);
         options.pause = Duration::from_millis(20);
-        options.stays = true;
+        options.stays_on_standby = true;
         self.writers(&options)
     }
 
@@ -869,7 +869,7 @@ impl Cluster {
     pub fn unexpected_errors(&self) -> Vec<String> {
         let of_member = |member: &Member| -> Vec<String> {
             member.collect_log();
-            let lines = logs::unexpected_errors(&member.log(), &self.announced);
+            let lines = logs::unexpected_errors(&member.log(), &self.expected_errors);
             lines
                 .into_iter()
                 .map(|line| format!("{}: {line}", member.name))
@@ -894,7 +894,7 @@ impl Drop for Cluster {
             self.members.iter().for_each(Member::collect_log);
             let kept = logs::keep(
                 &self.folder,
-                &format!("{}-{}", self.wanted.name, self.prefix),
+                &format!("{}-{}", self.builder.name, self.prefix),
             );
             for member in &self.members {
                 eprintln!(
@@ -927,7 +927,7 @@ pub fn write_private(path: &std::path::Path, text: &str) -> Result<()> {
 }
 
 /// Whether the mode is `async`, or a single sync quorum applies and has a synchronous standby.
-fn is_confirmed(durability: &Value) -> bool {
+fn is_durability_established(durability: &Value) -> bool {
     let count = |key: &str| durability[key].as_array().map_or(0, Vec::len);
     durability["mode"] == "async"
         || durability["k"].as_u64().is_some_and(|k| k > 0)

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
-use crate::cluster::{Cluster, PATIENCE};
+use crate::cluster::{Cluster, WAIT_TIMEOUT};
 use crate::member::Member;
 use crate::wait::wait_until;
 use crate::writer::{History, Row};
@@ -67,7 +67,7 @@ impl Cluster {
     }
 
     /// Waits until every standby has replayed up to the primary's current flush LSN.
-    pub fn wait_level(&self, primary: usize, limit: Duration) -> Result<()> {
+    pub fn wait_replayed(&self, primary: usize, limit: Duration) -> Result<()> {
         let end = self.sql(primary, "SELECT pg_current_wal_flush_lsn()::text")?;
         let end = end.concat();
         let query = format!("SELECT (pg_last_wal_replay_lsn() >= '{end}')::text");
@@ -91,7 +91,7 @@ impl Cluster {
             .sql(primary, crate::sql::SWITCH_WAL)
             .context("switch the WAL segment")?
             .concat();
-        self.wait_level(primary, PATIENCE)?;
+        self.wait_replayed(primary, WAIT_TIMEOUT)?;
         let expected = self.rows_of(primary)?;
         let mut found = Comparison {
             rows: expected.len(),
@@ -122,7 +122,7 @@ impl Cluster {
 
     /// Fails unless all members are identical and have every acknowledged row.
     pub fn require_complete(&self, history: &History) -> Result<Comparison> {
-        let primary = self.wait_healthy(PATIENCE)?;
+        let primary = self.wait_healthy(WAIT_TIMEOUT)?;
         let found = self.compare(primary, history)?;
         ensure!(
             found.is_equal(),

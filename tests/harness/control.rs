@@ -11,13 +11,13 @@ use anyhow::{Context, Result};
 
 use crate::cluster::{Cluster, write_private};
 use crate::host::{Host, log_file};
-use crate::member::{Member, POSTGRES_PORT, give_to_postgres};
+use crate::member::{Member, POSTGRES_PORT, chown_to_postgres};
 use crate::programs;
 use crate::{orphans, patroni};
 
 /// What runs on the hosts instead of Matriarch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Control {
+pub enum Baseline {
     /// A single PostgreSQL server, which the test must restart itself.
     Plain,
     /// Patroni with etcd on each host, its shortest timings and asynchronous replication.
@@ -27,11 +27,11 @@ pub enum Control {
 }
 
 /// Timeout for Patroni's bootstrap and for cloning. Its loop runs at most once a second.
-const BEGIN_LIMIT: Duration = Duration::from_secs(180);
+const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// Additional lines of Patroni's `postgresql` section. Killed servers must not leak shared memory,
 /// and writers reconnect often.
-const OWN: &str = "  parameters:
+const POSTGRESQL_SECTION: &str = "  parameters:
     unix_socket_directories: '..'
     dynamic_shared_memory_type: mmap
   pg_hba:
@@ -39,21 +39,21 @@ const OWN: &str = "  parameters:
   - host replication replicator 0.0.0.0/0 trust
   - host all all 0.0.0.0/0 trust";
 
-impl Control {
+impl Baseline {
     /// How long a primary keeps its role after its manager fails. No failover happens earlier.
     pub fn lease(self) -> Duration {
         match self {
-            Control::Plain => Duration::ZERO,
+            Baseline::Plain => Duration::ZERO,
             // The minimum `ttl` that Patroni accepts.
-            Control::Patroni | Control::PatroniSync => Duration::from_secs(20),
+            Baseline::Patroni | Baseline::PatroniSync => Duration::from_secs(20),
         }
     }
 
     /// The baseline's name and version.
     pub fn version(self) -> Result<String> {
         match self {
-            Control::Plain => Ok("plain PostgreSQL".to_owned()),
-            Control::Patroni | Control::PatroniSync => {
+            Baseline::Plain => Ok("plain PostgreSQL".to_owned()),
+            Baseline::Patroni | Baseline::PatroniSync => {
                 let mut command = Command::new(program()?);
                 command.arg("--version");
                 Ok(Host::run(command)?.trim().to_owned())
@@ -62,8 +62,8 @@ impl Control {
     }
 
     /// Creates the database and starts all members.
-    pub(crate) fn begin(self, cluster: &mut Cluster) -> Result<()> {
-        if self == Control::Plain {
+    pub(crate) fn bootstrap(self, cluster: &mut Cluster) -> Result<()> {
+        if self == Baseline::Plain {
             make_database(&cluster.members[0])?;
             return cluster.start_all();
         }
@@ -71,28 +71,28 @@ impl Control {
             "    ttl: {}\n    loop_wait: 1\n    retry_timeout: 3\n    synchronous_mode: {}\n    \
              postgresql:\n      use_pg_rewind: true\n      use_slots: true",
             self.lease().as_secs(),
-            self == Control::PatroniSync
+            self == Baseline::PatroniSync
         );
         for index in 0..cluster.members.len() {
-            patroni::write_files(cluster, index, &dynamic, OWN)?;
+            patroni::write_files(cluster, index, &dynamic, POSTGRESQL_SECTION)?;
         }
         cluster.members.iter().try_for_each(start_etcd)?;
         cluster.members[0].start()?;
-        cluster.wait_primary(BEGIN_LIMIT)?;
+        cluster.wait_primary(BOOTSTRAP_TIMEOUT)?;
         cluster.start_all()?;
-        cluster.wait_healthy(BEGIN_LIMIT).map(drop)
+        cluster.wait_healthy(BOOTSTRAP_TIMEOUT).map(drop)
     }
 
     /// Starts the process that takes the daemon's place on a member.
     pub(crate) fn start_on(self, member: &Member) -> Result<Child> {
         let mut command = match self {
-            Control::Plain => {
+            Baseline::Plain => {
                 let program = member.bin.join("postgres");
                 let mut postgres = member.host.command_as_postgres(&program);
                 postgres.arg("-D").arg(member.data_dir());
                 postgres
             }
-            Control::Patroni | Control::PatroniSync => {
+            Baseline::Patroni | Baseline::PatroniSync => {
                 start_etcd(member)?;
                 patroni::command(&program()?, &member.host, &patroni::file(member))
             }
@@ -125,7 +125,7 @@ fn start_etcd(member: &Member) -> Result<()> {
     let mut shell = member.host.command(Path::new("sh"));
     shell.args(["-c", "\"$@\" >>\"$0\" 2>&1 </dev/null &"]);
     shell.arg(member.folder.join("etcd.log"));
-    shell.args(patroni::etcd_words(member));
+    shell.args(patroni::etcd_command_line(member));
     Host::run(shell).map(drop).context("start etcd")
 }
 
@@ -144,7 +144,7 @@ fn make_database(member: &Member) -> Result<()> {
     for (file, text) in [("pg_hba.conf", rules), ("postgresql.conf", &configuration)] {
         let file = member.data_dir().join(file);
         write_private(&file, text)?;
-        give_to_postgres(&file)?;
+        chown_to_postgres(&file)?;
     }
     Ok(())
 }

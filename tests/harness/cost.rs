@@ -7,32 +7,32 @@ use anyhow::{Context, Result};
 use crate::host::Host;
 
 /// The names of a member's Matriarch processes.
-pub const OURS: &[&str] = &["clusterd", "clusterd-guard"];
+pub const DAEMON_PROCESSES: &[&str] = &["clusterd", "clusterd-guard"];
 
 /// The total resource usage of a set of processes.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Cost {
+pub struct ResourceUsage {
     /// CPU time.
-    pub busy: Duration,
+    pub cpu_time: Duration,
     /// Resident memory, in bytes.
     pub resident: u64,
 }
 
 /// The usage so far of the processes with these names. Fails if one exits meanwhile.
-pub fn of_host(host: &Host, names: &[&str]) -> Result<Cost> {
-    let mut sum = Cost::default();
+pub fn of_host(host: &Host, names: &[&str]) -> Result<ResourceUsage> {
+    let mut sum = ResourceUsage::default();
     for (pid, name) in host.processes() {
         if names.contains(&name.as_str()) {
             let usage =
                 of_process(pid).with_context(|| format!("read the resource usage of {name}"))?;
-            sum.busy += usage.busy;
+            sum.cpu_time += usage.cpu_time;
             sum.resident += usage.resident;
         }
     }
     Ok(sum)
 }
 
-fn of_process(pid: i32) -> Result<Cost> {
+fn of_process(pid: i32) -> Result<ResourceUsage> {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat"))?;
     let fields: Vec<&str> = stat
         .rsplit_once(')')
@@ -47,8 +47,8 @@ fn of_process(pid: i32) -> Result<Cost> {
         .map(|(user, system)| user + system)
         .context("times")?;
     let pages = number(21).context("resident pages")?;
-    Ok(Cost {
-        busy: Duration::from_millis(10 * ticks),
+    Ok(ResourceUsage {
+        cpu_time: Duration::from_millis(10 * ticks),
         resident: 4096 * pages,
     })
 }

@@ -11,7 +11,7 @@ use anyhow::{Context, Result, bail};
 
 use crate::cluster::Cluster;
 use crate::host::Host;
-use crate::member::{Member, give_to_postgres};
+use crate::member::{Member, chown_to_postgres};
 use crate::native::{Program, compile};
 use crate::wait::wait_until;
 
@@ -21,7 +21,7 @@ const BALLAST: &str = "ballast";
 /// The error that a file system returns after it was shut down.
 const EIO: i32 = 5;
 /// A killed process may keep its files open briefly.
-const LET_GO: Duration = Duration::from_secs(10);
+const UNMOUNT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The storage behind a member's volume. Sizes are in megabytes.
 #[derive(Clone, Copy, Debug)]
@@ -43,7 +43,7 @@ impl Cluster {
             .try_for_each(|member| member.host.freeze())?;
         self.members.iter().try_for_each(Member::fail_disk)?;
         for member in &mut self.members {
-            member.mend_disk()?;
+            member.remount_disk()?;
             member.host.thaw()?;
         }
         Ok(())
@@ -54,7 +54,7 @@ impl Member {
     /// Fills the volume completely and returns the path of the filler file. Requires
     /// [`crate::ClusterBuilder::small_disks`].
     pub fn fill_disk(&self) -> Result<PathBuf> {
-        let volume = self.own_volume()?;
+        let volume = self.mounted_volume()?;
         let ballast = volume.join(BALLAST);
         let file = fs::File::create(&ballast).context("create a file on the volume")?;
         let block = [0_u8; 4096];
@@ -90,7 +90,7 @@ impl Member {
     /// disk. Requires [`crate::ClusterBuilder::host_disks`].
     pub fn cut_power(&mut self) -> Result<()> {
         self.fail_disk()?;
-        self.mend_disk()
+        self.remount_disk()
     }
 
     /// Makes all I/O on the disk fail until it is remounted. Requires
@@ -100,7 +100,7 @@ impl Member {
         if !program.exists() {
             compile(Program::CutPower, &program)?;
         }
-        self.own_volume()?;
+        self.mounted_volume()?;
         let mut cut = Command::new(program);
         cut.arg(self.host_disk());
         Host::run(cut).map(drop)
@@ -114,10 +114,10 @@ impl Member {
     }
 
     /// Kills the host's processes and remounts its disk, which keeps only the flushed data.
-    pub fn mend_disk(&mut self) -> Result<()> {
+    pub fn remount_disk(&mut self) -> Result<()> {
         self.kill_host()?;
         for mount_point in [self.state_dir(), self.volume(), self.host_disk()] {
-            wait_until("the disk to be unmounted", LET_GO, || {
+            wait_until("the disk to be unmounted", UNMOUNT_TIMEOUT, || {
                 let mut unmount = Command::new("umount");
                 unmount.arg(&mount_point);
                 Host::run(unmount).map_err(|error| format!("{error:#}"))
@@ -160,12 +160,12 @@ impl Member {
 
     fn fsfreeze(&self, flag: &str) -> Result<()> {
         let mut fsfreeze = Command::new("fsfreeze");
-        fsfreeze.arg(flag).arg(self.own_volume()?);
+        fsfreeze.arg(flag).arg(self.mounted_volume()?);
         Host::run(fsfreeze).map(drop)
     }
 
     /// The volume's path. Fails unless it is a separate mount.
-    fn own_volume(&self) -> Result<PathBuf> {
+    fn mounted_volume(&self) -> Result<PathBuf> {
         let mounts = fs::read_to_string("/proc/mounts").context("read mounts")?;
         let volume = self.volume();
         if !mounts.contains(&format!(" {} ", volume.display())) {
@@ -189,7 +189,7 @@ impl Member {
                 let disk = self.folder.join("disk");
                 make_disk(&disk, megabytes)?;
                 mount_file(&disk, &self.volume())?;
-                give_to_postgres(&self.volume())
+                chown_to_postgres(&self.volume())
             }
             Disk::Host(megabytes) => self.mount_host_disk(megabytes),
         }
@@ -208,7 +208,7 @@ fn mount_tmpfs(mount_point: &Path, megabytes: u32) -> Result<()> {
     ]);
     mount.arg(mount_point);
     Host::run(mount)?;
-    give_to_postgres(mount_point)
+    chown_to_postgres(mount_point)
 }
 
 /// Creates an ext4 disk image.

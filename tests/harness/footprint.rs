@@ -22,11 +22,11 @@ impl Footprint {
     /// Samples a member. Returns `None` if one of its processes exits meanwhile.
     pub fn of(member: &Member) -> Option<Self> {
         let ours = member.host.processes().into_iter();
-        let ours = ours.filter(|(_, name)| cost::OURS.contains(&name.as_str()));
+        let ours = ours.filter(|(_, name)| cost::DAEMON_PROCESSES.contains(&name.as_str()));
         let descriptors = |pid: i32| fs::read_dir(format!("/proc/{pid}/fd")).map(Iterator::count);
         let open: Result<Vec<usize>, _> = ours.map(|(pid, _)| descriptors(pid)).collect();
         Some(Self {
-            memory: cost::of_host(&member.host, cost::OURS).ok()?.resident,
+            memory: cost::of_host(&member.host, cost::DAEMON_PROCESSES).ok()?.resident,
             descriptors: open.ok()?.iter().sum::<usize>() as u64,
             disk: size_of(&member.state_dir()),
         })

@@ -23,7 +23,7 @@ pub struct Host {
     /// The path of the mount namespace, if the host has its own.
     pub mounts: Option<String>,
     /// The path of the cgroup.
-    pub group: PathBuf,
+    pub cgroup: PathBuf,
 }
 
 impl Host {
@@ -32,7 +32,7 @@ impl Host {
         let mut command = Command::new("sh");
         command
             .args(["-c", "echo 0 >\"$0/cgroup.procs\" && exec \"$@\""])
-            .arg(&self.group);
+            .arg(&self.cgroup);
         if let Some(namespace) = &self.namespace {
             command
                 .arg("nsenter")
@@ -105,7 +105,7 @@ impl Host {
             Duration::from_secs(10),
             || {
                 let events =
-                    fs::read_to_string(self.group.join("cgroup.events")).unwrap_or_default();
+                    fs::read_to_string(self.cgroup.join("cgroup.events")).unwrap_or_default();
                 if events.contains("frozen 1") {
                     Ok(())
                 } else {
@@ -123,17 +123,17 @@ impl Host {
     /// The PID and name of every process on this host.
     pub fn processes(&self) -> Vec<(i32, String)> {
         let mut found = Vec::new();
-        collect(&self.group, &mut found);
+        collect(&self.cgroup, &mut found);
         found
     }
 
     fn has_processes(&self) -> bool {
-        fs::read_to_string(self.group.join("cgroup.events"))
+        fs::read_to_string(self.cgroup.join("cgroup.events"))
             .is_ok_and(|events| events.contains("populated 1"))
     }
 
     fn write(&self, file: &str, text: &str) -> Result<()> {
-        let path = self.group.join(file);
+        let path = self.cgroup.join(file);
         fs::write(&path, text).with_context(|| format!("write {}", path.display()))
     }
 }

@@ -12,7 +12,7 @@ use tokio_rustls::TlsConnector;
 
 /// An HTTP response.
 #[derive(Clone, Debug)]
-pub struct Answer {
+pub struct HttpReply {
     /// The status code.
     pub status: u16,
     /// The status line and headers.
@@ -21,7 +21,7 @@ pub struct Answer {
     pub body: String,
 }
 
-impl Answer {
+impl HttpReply {
     /// The body as JSON, or null if it is not valid JSON.
     pub fn json(&self) -> Value {
         serde_json::from_str(&self.body).unwrap_or(Value::Null)
@@ -29,12 +29,12 @@ impl Answer {
 }
 
 /// Sends a GET request.
-pub async fn get(address: &str, path: &str, timeout: Duration) -> Result<Answer> {
+pub async fn get(address: &str, path: &str, timeout: Duration) -> Result<HttpReply> {
     request("GET", address, path, timeout).await
 }
 
 /// Sends a request without a body.
-pub async fn request(method: &str, address: &str, path: &str, timeout: Duration) -> Result<Answer> {
+pub async fn request(method: &str, address: &str, path: &str, timeout: Duration) -> Result<HttpReply> {
     send(method, address, path, "", timeout).await
 }
 
@@ -45,7 +45,7 @@ pub async fn send(
     path: &str,
     rest: &str,
     timeout: Duration,
-) -> Result<Answer> {
+) -> Result<HttpReply> {
     let endpoint = Endpoint {
         address: address.to_owned(),
         tls: None,
@@ -69,7 +69,7 @@ impl Endpoint {
         path: &str,
         rest: &str,
         timeout: Duration,
-    ) -> Result<Answer> {
+    ) -> Result<HttpReply> {
         let Self { address, tls } = self;
         let rest = if rest.is_empty() { "\r\n" } else { rest };
         let text = format!("{method} {path} HTTP/1.0\r\nHost: {address}\r\n{rest}");
@@ -91,7 +91,7 @@ impl Endpoint {
 async fn exchange(
     mut stream: impl AsyncRead + AsyncWrite + Unpin,
     request: &str,
-) -> Result<Answer> {
+) -> Result<HttpReply> {
     stream.write_all(request.as_bytes()).await.context("send")?;
     stream.flush().await.context("send")?;
     let mut response = Vec::new();
@@ -99,7 +99,7 @@ async fn exchange(
     parse(&String::from_utf8_lossy(&response))
 }
 
-fn parse(text: &str) -> Result<Answer> {
+fn parse(text: &str) -> Result<HttpReply> {
     let status = text
         .split(' ')
         .nth(1)
@@ -109,7 +109,7 @@ fn parse(text: &str) -> Result<Answer> {
         .parse()
         .with_context(|| format!("invalid HTTP response: {text:?}"))?;
     let (head, body) = text.split_once("\r\n\r\n").unwrap_or((text, ""));
-    Ok(Answer {
+    Ok(HttpReply {
         status,
         head: head.to_owned(),
         body: body.to_owned(),

@@ -40,10 +40,10 @@ pub mod vip;
 pub mod wait;
 pub mod writer;
 
-pub use cluster::{Cluster, PATIENCE, Wanted};
-pub use control::Control;
+pub use cluster::{Cluster, WAIT_TIMEOUT, ClusterBuilder};
+pub use control::Baseline;
 pub use member::Member;
 pub use network::Cut;
-pub use rule::RuleSeen;
-pub use wait::{stays, wait_until};
+pub use rule::SyncStandbyNames;
+pub use wait::{holds_for, wait_until};
 pub use writer::{History, Writers};

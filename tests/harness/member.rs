@@ -11,8 +11,8 @@ use anyhow::{Context, Result, bail};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use crate::booted::Booted;
-use crate::control::Control;
+use crate::booted::SystemdContainer;
+use crate::control::Baseline;
 use crate::host::{Host, log_file};
 use crate::network::{self, Cut};
 use crate::programs;
@@ -23,7 +23,7 @@ pub const HTTP_PORT: u16 = 8008;
 /// gRPC port.
 pub const GRPC_PORT: u16 = 8009;
 /// How long a container may take to boot.
-const BOOT_LIMIT: Duration = Duration::from_secs(60);
+const BOOT_TIMEOUT: Duration = Duration::from_secs(60);
 /// PostgreSQL's port.
 pub const POSTGRES_PORT: u16 = 5432;
 
@@ -41,11 +41,11 @@ pub struct Member {
     /// Whether it is a witness, which votes but runs no PostgreSQL.
     pub is_witness: bool,
     /// Its systemd container; without one, the test starts the daemon directly.
-    pub booted: Option<Booted>,
+    pub container: Option<SystemdContainer>,
     /// The baseline that runs instead of the daemon.
-    pub control: Option<Control>,
+    pub baseline: Option<Baseline>,
     /// A command prefix for starting the daemon, such as `env`.
-    pub through: Vec<String>,
+    pub wrapper: Vec<String>,
     pub(crate) program: PathBuf,
     /// The process of the daemon or the container.
     pub(crate) daemon: Option<Child>,
@@ -97,10 +97,10 @@ impl Member {
         if self.is_running() {
             bail!("{} is already running", self.name);
         }
-        if let Some(booted) = self.booted.clone() {
+        if let Some(booted) = self.container.clone() {
             return self.boot(&booted);
         }
-        if let Some(baseline) = self.control {
+        if let Some(baseline) = self.baseline {
             self.daemon = Some(baseline.start_on(self)?);
             return Ok(());
         }
@@ -108,7 +108,7 @@ impl Member {
         // Linux shares CPU time between sessions, and each PostgreSQL process has its own. In the test's
         // session, all daemons together would get the share of one backend.
         let mut command = self.host.command(Path::new("setsid"));
-        command.args(&self.through).arg(&self.program);
+        command.args(&self.wrapper).arg(&self.program);
         command.arg("--config").arg(self.config_file());
         command.args(arguments);
         command
@@ -139,7 +139,7 @@ impl Member {
         Ok((output.status.success(), text))
     }
 
-    fn boot(&mut self, booted: &Booted) -> Result<()> {
+    fn boot(&mut self, booted: &SystemdContainer) -> Result<()> {
         let console = self.folder.join("console.log");
         let output = log_file(&console)?;
         let mut command = booted.command()?;
@@ -150,7 +150,7 @@ impl Member {
             .stderr(output);
         let child = command.spawn().context("start systemd-nspawn")?;
         self.daemon = Some(child);
-        let booted = wait_until("systemd to boot", BOOT_LIMIT, || match booted.is_up() {
+        let booted = wait_until("systemd to boot", BOOT_TIMEOUT, || match booted.is_up() {
             Ok(()) => Ok(Ok(())),
             Err(_) if !self.is_running() => Ok(Err(anyhow::anyhow!("systemd-nspawn exited"))),
             Err(state) => Err(state),
@@ -167,16 +167,16 @@ impl Member {
     /// Shuts the container down with `systemctl poweroff` and waits for it to exit.
     pub fn power_off(&mut self, limit: Duration) -> Result<()> {
         let booted = self
-            .booted
+            .container
             .as_ref()
             .context("the member does not run under systemd")?;
         booted.run(&["systemctl", "--no-block", "poweroff"])?;
-        self.wait_for_end(limit).map(drop)
+        self.wait_for_exit(limit).map(drop)
     }
 
     /// Copies the container's journal, if any, to [`Self::log`].
     pub(crate) fn collect_log(&self) {
-        if let Some(booted) = &self.booted {
+        if let Some(booted) = &self.container {
             // If the journal cannot be read, write the error instead.
             let text = booted
                 .journal()
@@ -195,7 +195,7 @@ impl Member {
 
     /// The PID of the daemon.
     pub fn daemon_pid(&self) -> Result<i32> {
-        if self.booted.is_some() {
+        if self.container.is_some() {
             return self.pid_of("clusterd");
         }
         let child = self
@@ -320,13 +320,13 @@ impl Member {
 
     /// Restarts the daemon with the binary built with this test. The guard keeps running.
     pub fn upgrade(&mut self) -> Result<()> {
-        self.program = programs::ours("clusterd")?;
+        self.program = programs::binary_path("clusterd")?;
         self.terminate_daemon()?;
         self.start()
     }
 
     /// Waits for the daemon to exit by itself, and returns its exit code.
-    pub fn wait_for_end(&mut self, limit: Duration) -> Result<i32> {
+    pub fn wait_for_exit(&mut self, limit: Duration) -> Result<i32> {
         let name = self.name.clone();
         let child = self.daemon.as_mut().context("no daemon")?;
         let status = wait_until(&format!("{name}: daemon exited"), limit, || {
@@ -347,8 +347,8 @@ impl Member {
 
     /// Waits for the daemon to exit and restarts it, as a service manager would. A daemon that
     /// loses its guard kills PostgreSQL and exits, because a new guard is created only at startup.
-    pub fn restart_when_it_ends(&mut self, limit: Duration) -> Result<()> {
-        self.wait_for_end(limit)?;
+    pub fn restart_after_exit(&mut self, limit: Duration) -> Result<()> {
+        self.wait_for_exit(limit)?;
         self.start()
     }
 
@@ -426,7 +426,7 @@ impl Member {
 }
 
 /// Changes the owner of a path to `postgres`.
-pub fn give_to_postgres(path: &Path) -> Result<()> {
+pub fn chown_to_postgres(path: &Path) -> Result<()> {
     let mut chown = std::process::Command::new("chown");
     chown.arg("postgres:postgres").arg(path);
     Host::run(chown).map(drop)

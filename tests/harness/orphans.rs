@@ -27,18 +27,18 @@ const ORPHANS: &[&str] = &[
 
 /// Children that their caller waits for, by PID and start time, because PIDs are reused. Locked
 /// while spawning, so that no child is reaped before it is registered.
-static OWN: Mutex<BTreeSet<(i32, String)>> = Mutex::new(BTreeSet::new());
+static CHILDREN: Mutex<BTreeSet<(i32, String)>> = Mutex::new(BTreeSet::new());
 
-fn own() -> MutexGuard<'static, BTreeSet<(i32, String)>> {
-    OWN.lock().unwrap_or_else(PoisonError::into_inner)
+fn registered_children() -> MutexGuard<'static, BTreeSet<(i32, String)>> {
+    CHILDREN.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Like [`Command::spawn`], but the child is left for the caller to wait for.
 pub fn spawn(command: &mut Command) -> io::Result<Child> {
-    let mut own = own();
+    let mut own = registered_children();
     let child = command.spawn()?;
     let pid = i32::try_from(child.id()).unwrap_or_default();
-    own.insert((pid, started(pid)));
+    own.insert((pid, start_time(pid)));
     Ok(child)
 }
 
@@ -47,7 +47,7 @@ pub fn output(command: &mut Command) -> io::Result<Output> {
     let child = spawn(command.stdout(Stdio::piped()).stderr(Stdio::piped()))?;
     let pid = i32::try_from(child.id()).unwrap_or_default();
     let output = child.wait_with_output();
-    own().retain(|(own, _)| *own != pid);
+    registered_children().retain(|(own, _)| *own != pid);
     output
 }
 
@@ -59,7 +59,7 @@ pub fn adopt() {
         if rustix::process::set_child_subreaper(Some(me)).is_ok() {
             std::thread::spawn(|| {
                 loop {
-                    bury();
+                    reap_orphans();
                     std::thread::sleep(Duration::from_millis(20));
                 }
             });
@@ -67,8 +67,8 @@ pub fn adopt() {
     });
 }
 
-fn bury() {
-    let own = own();
+fn reap_orphans() {
+    let own = registered_children();
     for task in fs::read_dir("/proc/self/task")
         .into_iter()
         .flatten()
@@ -79,7 +79,7 @@ fn bury() {
             .split_whitespace()
             .filter_map(|word| word.parse::<i32>().ok())
         {
-            if is_dead_orphan(pid) && !own.contains(&(pid, started(pid))) {
+            if is_dead_orphan(pid) && !own.contains(&(pid, start_time(pid))) {
                 // The process may have been reaped meanwhile.
                 let _ = waitpid(Pid::from_raw(pid), Some(WaitPidFlag::WNOHANG));
             }
@@ -88,7 +88,7 @@ fn bury() {
 }
 
 /// The start time of a process, in clock ticks since boot.
-fn started(pid: i32) -> String {
+fn start_time(pid: i32) -> String {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     // Field 22 of proc(5). The process name before it may contain any character.
     let after_name = stat.rsplit_once(')').map_or("", |(_, rest)| rest);

@@ -9,10 +9,10 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use nix::sys::signal::Signal;
 
-use crate::cluster::{Cluster, PATIENCE, write_private};
+use crate::cluster::{Cluster, WAIT_TIMEOUT, write_private};
 use crate::config::PASSWORD;
 use crate::host::{Host, log_file};
-use crate::member::{HTTP_PORT, Member, POSTGRES_PORT, give_to_postgres, signal};
+use crate::member::{HTTP_PORT, Member, POSTGRES_PORT, chown_to_postgres, signal};
 use crate::orphans;
 use crate::wait::wait_until;
 
@@ -20,19 +20,19 @@ const PATRONI: &str = "/usr/bin/patroni";
 const PATRONICTL: &str = "/usr/bin/patronictl";
 const ETCD: &str = "/usr/bin/etcd";
 /// How long Patroni may take to exit.
-const STOP_LIMIT: Duration = Duration::from_secs(30);
+const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A Patroni cluster on the hosts of a [`Cluster`] that has not been started. Must be dropped
 /// before it.
 #[derive(Debug)]
 pub struct Patroni {
-    hosts: Vec<Place>,
+    hosts: Vec<PatroniHost>,
     etcds: Vec<Child>,
     daemons: Vec<Option<Child>>,
 }
 
 #[derive(Debug)]
-struct Place {
+struct PatroniHost {
     host: Host,
     file: PathBuf,
     log: PathBuf,
@@ -54,7 +54,7 @@ impl Patroni {
             write_files(cluster, index, dynamic, local)?;
             let (host, log) = (member.host.clone(), member.folder.join("patroni.log"));
             let file = file(member);
-            anyhow::Ok(Place { host, file, log })
+            anyhow::Ok(PatroniHost { host, file, log })
         });
         let mut patroni = Patroni {
             hosts: hosts.collect::<Result<_>>()?,
@@ -65,7 +65,7 @@ impl Patroni {
             patroni.etcds.push(start_etcd(member)?);
         }
         patroni.start_on(0)?;
-        wait_until("Patroni's first primary", PATIENCE, || {
+        wait_until("Patroni's first primary", WAIT_TIMEOUT, || {
             match cluster.get(0, "/primary") {
                 Ok(answer) if answer.status == 200 => Ok(()),
                 other => Err(format!("{other:?}")),
@@ -81,9 +81,9 @@ impl Patroni {
     /// Waits until Patroni has one primary and all standbys stream. Returns the primary.
     pub fn wait_streaming(&self, cluster: &Cluster) -> Result<usize> {
         let expected = cluster.members.len() - 1;
-        wait_until("Patroni's standbys stream", PATIENCE, || {
+        wait_until("Patroni's standbys stream", WAIT_TIMEOUT, || {
             let [primary] = cluster.primaries()[..] else {
-                return Err(cluster.seen());
+                return Err(cluster.describe());
             };
             let sql = "SELECT application_name FROM pg_stat_replication WHERE state = 'streaming'";
             match cluster.sql(primary, sql) {
@@ -95,7 +95,7 @@ impl Patroni {
 
     /// Starts Patroni on a host.
     pub fn start_on(&mut self, index: usize) -> Result<()> {
-        let Place { host, file, log } = &self.hosts[index];
+        let PatroniHost { host, file, log } = &self.hosts[index];
         let output = log_file(log)?;
         let mut command = command(Path::new(PATRONI), host, file);
         command.stdin(Stdio::null());
@@ -110,7 +110,7 @@ impl Patroni {
             .as_mut()
             .context("Patroni is not running")?;
         signal(i32::try_from(child.id())?, Signal::SIGTERM)?;
-        wait_until("Patroni to exit", STOP_LIMIT, || match child.try_wait() {
+        wait_until("Patroni to exit", STOP_TIMEOUT, || match child.try_wait() {
             Ok(Some(_)) => Ok(()),
             other => Err(format!("{other:?}")),
         })?;
@@ -129,7 +129,7 @@ impl Patroni {
 
     /// Runs `patronictl` on the first host and returns its output.
     pub fn ctl(&self, arguments: &[&str]) -> Result<String> {
-        let Place { host, file, .. } = &self.hosts[0];
+        let PatroniHost { host, file, .. } = &self.hosts[0];
         let mut command = host.command_as_postgres(Path::new(PATRONICTL));
         command.arg("-c").arg(file).args(arguments);
         // Its argument parser refuses to run without a locale.
@@ -180,7 +180,7 @@ pub(crate) fn write_files(
     let member = &cluster.members[index];
     write_private(&file(member), &patroni_yml(cluster, index, dynamic, local))?;
     write_private(&etcd_file(member), &etcd_yml(cluster, member))?;
-    give_to_postgres(&file(member))
+    chown_to_postgres(&file(member))
 }
 
 /// The command that runs Patroni in the foreground.
@@ -194,7 +194,7 @@ pub(crate) fn command(program: &Path, host: &Host, file: &Path) -> Command {
 }
 
 /// The command line of a member's etcd.
-pub(crate) fn etcd_words(member: &Member) -> [OsString; 3] {
+pub(crate) fn etcd_command_line(member: &Member) -> [OsString; 3] {
     [
         ETCD.into(),
         "--config-file".into(),
@@ -208,7 +208,7 @@ fn etcd_file(member: &Member) -> PathBuf {
 
 fn start_etcd(member: &Member) -> Result<Child> {
     let output = log_file(&member.folder.join("etcd.log"))?;
-    let [program, rest @ ..] = etcd_words(member);
+    let [program, rest @ ..] = etcd_command_line(member);
     let mut etcd: Command = member.host.command(Path::new(&program));
     etcd.args(rest).stdin(Stdio::null());
     etcd.stdout(output.try_clone()?).stderr(output);

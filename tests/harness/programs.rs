@@ -6,7 +6,7 @@ use anyhow::{Context, Result, bail};
 
 /// The path of one of our binaries: in `MATRIARCH_PROGRAMS`, next to the running executable, or one
 /// directory above it for a test executable.
-pub fn ours(name: &str) -> Result<PathBuf> {
+pub fn binary_path(name: &str) -> Result<PathBuf> {
     if let Some(folder) = std::env::var_os("MATRIARCH_PROGRAMS") {
         return existing(PathBuf::from(folder).join(name));
     }

@@ -9,17 +9,17 @@ use anyhow::{Context, Result, ensure};
 use crate::cluster::Cluster;
 use crate::disk::{make_disk, mount_file};
 use crate::host::Host;
-use crate::store::Line;
+use crate::store::StoreFault;
 
 /// The size of the repository's disk, in megabytes.
-const DISK: u32 = 4096;
+const DISK_MEGABYTES: u32 = 4096;
 /// The normal permissions: access for `postgres` only.
-const OPEN: u32 = 0o700;
+const NORMAL_MODE: u32 = 0o700;
 
 impl Cluster {
     /// Denies all access to the repository.
     pub fn close_repository(&self) -> Result<()> {
-        self.let_in(0)
+        self.set_repository_mode(0)
     }
 
     /// Freezes the repository's disk, so that writers block and cannot be killed. Requires
@@ -35,21 +35,21 @@ impl Cluster {
     /// Clears all repository faults, if there is a repository.
     pub fn open_repository(&self) -> Result<()> {
         if self.store.is_some() {
-            return self.spoil_store(Line::Whole);
+            return self.set_store_fault(StoreFault::Healthy);
         }
         if self.has_repository_disk() {
             // Fails if the disk is not frozen, which is the usual case.
             let _ = self.fsfreeze_repository("--unfreeze");
         }
         match self.repository().exists() {
-            true => self.let_in(OPEN),
+            true => self.set_repository_mode(NORMAL_MODE),
             false => Ok(()),
         }
     }
 
     pub(crate) fn mount_repository(&self) -> Result<()> {
         let disk = self.repository_disk();
-        make_disk(&disk, DISK)?;
+        make_disk(&disk, DISK_MEGABYTES)?;
         mount_file(&disk, &self.repository())?;
         // `postgres` cannot read lost+found, which would make listing the repository fail.
         fs::remove_dir(self.repository().join("lost+found")).context("empty the repository")
@@ -63,7 +63,7 @@ impl Cluster {
         self.repository_disk().exists()
     }
 
-    fn let_in(&self, mode: u32) -> Result<()> {
+    fn set_repository_mode(&self, mode: u32) -> Result<()> {
         let path = self.repository();
         fs::set_permissions(&path, Permissions::from_mode(mode))
             .context("set the repository's permissions")

@@ -5,9 +5,9 @@ use std::path::PathBuf;
 use anyhow::{Context, Result};
 
 use crate::host::Host;
-use crate::member::give_to_postgres;
+use crate::member::chown_to_postgres;
 use crate::wait::wait_until;
-use crate::{Cluster, PATIENCE};
+use crate::{Cluster, WAIT_TIMEOUT};
 
 /// A standalone restored server, running on the clients' host.
 #[derive(Debug)]
@@ -24,7 +24,7 @@ impl Cluster {
     pub fn restore(&self, name: &str, target: &[&str]) -> Result<Restored<'_>> {
         let home = self.folder.join("restored");
         std::fs::create_dir_all(&home)?;
-        give_to_postgres(&home)?;
+        chown_to_postgres(&home)?;
         let folder = home.join(name);
         let mut command = self.clients.command_as_postgres(&self.backup_program());
         command.arg("restore").args(self.repository_arguments());
@@ -44,7 +44,7 @@ impl Cluster {
     /// because PostgreSQL archives in order.
     pub fn wait_archived(&self) -> Result<()> {
         let query_one = |sql: &str| {
-            let primary = self.wait_primary(PATIENCE)?;
+            let primary = self.wait_primary(WAIT_TIMEOUT)?;
             let rows = self.sql(primary, sql)?;
             rows.into_iter().next().context("expected one row")
         };
@@ -55,7 +55,7 @@ impl Cluster {
              (SELECT FROM pg_ls_archive_statusdir() WHERE name = '{segment}.ready') \
              THEN '{segment}' ELSE coalesce(last_archived_wal, '') END FROM pg_stat_archiver"
         );
-        wait_until("the segment in the repository", PATIENCE, || {
+        wait_until("the segment in the repository", WAIT_TIMEOUT, || {
             let newest = query_one(&archived).map_err(|error| error.to_string())?;
             match newest >= segment {
                 true => Ok(()),

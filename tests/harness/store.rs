@@ -10,9 +10,9 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Runtime;
 use tokio::sync::watch;
 
-use crate::cluster::{Cluster, PATIENCE, write_private};
+use crate::cluster::{Cluster, WAIT_TIMEOUT, write_private};
 use crate::host::Host;
-use crate::member::give_to_postgres;
+use crate::member::chown_to_postgres;
 use crate::{http, programs, wait_until};
 
 /// The ports of the server and of the proxy.
@@ -23,21 +23,21 @@ const BROKEN_AFTER: usize = 100_000;
 
 /// The fault that the proxy injects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Line {
+pub enum StoreFault {
     /// No fault.
-    Whole,
+    Healthy,
     /// Responds with 503 Slow Down.
-    Fails,
+    Overloaded,
     /// Closes the connection in the middle of an upload.
-    Breaks,
+    Disconnects,
     /// Accepts requests and does not respond.
-    IsSilent,
+    Hangs,
     /// Closes every connection.
     Refuses,
     /// Acknowledges PUT requests without storing the object.
-    Lies,
+    DropsWrites,
     /// Rejects the cluster's original credentials as expired.
-    Expires,
+    ExpiredCredentials,
 }
 
 const BUSY: &str = "HTTP/1.1 503 Slow Down\r\nContent-Length: 0\r\nConnection: close\r\n\r\n";
@@ -53,7 +53,7 @@ const USERS: [&str; 2] = ["anybody", "renewed"];
 #[derive(Debug)]
 pub struct Store {
     server: Child,
-    line: watch::Sender<Line>,
+    fault: watch::Sender<StoreFault>,
     address: SocketAddr,
 }
 
@@ -74,14 +74,14 @@ impl Store {
         command.env("INITIAL_NO_AUTH_ACTION_COUNT", "inf");
         command.stdin(Stdio::null()).stdout(Stdio::null());
         let child = command.stderr(Stdio::null()).spawn();
-        let (fault_sender, fault_receiver) = watch::channel(Line::Whole);
+        let (fault_sender, fault_receiver) = watch::channel(StoreFault::Healthy);
         let store = Store {
             server: child.context("start the object store")?,
-            line: fault_sender,
+            fault: fault_sender,
             address: proxy_address.parse()?,
         };
-        wait_until("the object store answers", PATIENCE, || {
-            let (server, limit) = (server.clone(), PATIENCE);
+        wait_until("the object store answers", WAIT_TIMEOUT, || {
+            let (server, limit) = (server.clone(), WAIT_TIMEOUT);
             let path = format!("/{BUCKET}");
             let create_bucket = async move { http::request("PUT", &server, &path, limit).await };
             match runtime.block_on(runtime.spawn(create_bucket)) {
@@ -96,16 +96,16 @@ impl Store {
     }
 }
 
-async fn serve(listener: TcpListener, server: String, fault: watch::Receiver<Line>) {
+async fn serve(listener: TcpListener, server: String, fault: watch::Receiver<StoreFault>) {
     while let Ok((client, _)) = listener.accept().await {
-        if *fault.borrow() != Line::Refuses {
-            tokio::spawn(pass(client, server.clone(), fault.clone()));
+        if *fault.borrow() != StoreFault::Refuses {
+            tokio::spawn(forward(client, server.clone(), fault.clone()));
         }
     }
 }
 
 /// Forwards one connection until either side closes it or a fault ends it.
-async fn pass(client: TcpStream, server: String, mut fault: watch::Receiver<Line>) {
+async fn forward(client: TcpStream, server: String, mut fault: watch::Receiver<StoreFault>) {
     let Ok(server) = TcpStream::connect(server).await else {
         return;
     };
@@ -122,7 +122,7 @@ async fn pass(client: TcpStream, server: String, mut fault: watch::Receiver<Line
             // A stalled request continues when the fault is cleared, if the client is still
             // waiting.
             if fault
-                .wait_for(|fault| *fault != Line::IsSilent)
+                .wait_for(|fault| *fault != StoreFault::Hangs)
                 .await
                 .is_err()
             {
@@ -131,18 +131,18 @@ async fn pass(client: TcpStream, server: String, mut fault: watch::Receiver<Line
             let now = *fault.borrow();
             let request = &buffer[..read];
             match now {
-                Line::Breaks => since_broken += read,
-                Line::Fails => return Some(BUSY),
-                Line::Refuses => return None,
-                Line::Lies if request.starts_with(b"PUT ") => {
-                    swallow(&mut from_client, request.to_vec()).await;
+                StoreFault::Disconnects => since_broken += read,
+                StoreFault::Overloaded => return Some(BUSY),
+                StoreFault::Refuses => return None,
+                StoreFault::DropsWrites if request.starts_with(b"PUT ") => {
+                    discard_request(&mut from_client, request.to_vec()).await;
                     return Some(STORED);
                 }
-                Line::Expires if has(request, &format!("Credential={}/", USERS[0])) => {
-                    swallow(&mut from_client, request.to_vec()).await;
+                StoreFault::ExpiredCredentials if contains_text(request, &format!("Credential={}/", USERS[0])) => {
+                    discard_request(&mut from_client, request.to_vec()).await;
                     return Some(EXPIRED);
                 }
-                Line::Whole | Line::IsSilent | Line::Lies | Line::Expires => since_broken = 0,
+                StoreFault::Healthy | StoreFault::Hangs | StoreFault::DropsWrites | StoreFault::ExpiredCredentials => since_broken = 0,
             }
             if since_broken > BROKEN_AFTER || to_server.write_all(request).await.is_err() {
                 return None;
@@ -162,15 +162,15 @@ async fn pass(client: TcpStream, server: String, mut fault: watch::Receiver<Line
     }
 }
 
-fn has(text: &[u8], word: &str) -> bool {
+fn contains_text(text: &[u8], word: &str) -> bool {
     text.windows(word.len())
         .any(|window| window == word.as_bytes())
 }
 
 /// Reads and discards the rest of a request.
-async fn swallow(from: &mut OwnedReadHalf, mut request: Vec<u8>) {
+async fn discard_request(from: &mut OwnedReadHalf, mut request: Vec<u8>) {
     let mut buffer = vec![0; 64 << 10];
-    while !is_whole(&request) {
+    while !is_complete_request(&request) {
         match from.read(&mut buffer).await {
             Ok(read @ 1..) => request.extend_from_slice(&buffer[..read]),
             _ => return,
@@ -178,7 +178,7 @@ async fn swallow(from: &mut OwnedReadHalf, mut request: Vec<u8>) {
     }
 }
 
-fn is_whole(request: &[u8]) -> bool {
+fn is_complete_request(request: &[u8]) -> bool {
     const END: &[u8] = b"\r\n\r\n";
     let Some(head) = request.windows(END.len()).position(|window| window == END) else {
         return false;
@@ -198,7 +198,7 @@ impl Cluster {
     pub(crate) fn store_config(&self, store: &Store) -> Result<String> {
         let file = self.store_credentials();
         self.write_credentials(store, USERS[0])?;
-        let url = Cluster::store_place();
+        let url = Cluster::store_url();
         Ok(format!(
             "repository = \"{url}\"\ncredentials = \"{}\"",
             file.display()
@@ -213,7 +213,7 @@ impl Cluster {
             store.address
         );
         write_private(&file, &text)?;
-        give_to_postgres(&file)
+        chown_to_postgres(&file)
     }
 
     /// Writes valid credentials to the file that all members read.
@@ -222,7 +222,7 @@ impl Cluster {
         self.write_credentials(store, USERS[1])
     }
 
-    pub(crate) fn store_place() -> String {
+    pub(crate) fn store_url() -> String {
         format!("s3://{BUCKET}/chaos")
     }
 
@@ -231,9 +231,9 @@ impl Cluster {
     }
 
     /// Sets the fault for all requests to the object store from now on.
-    pub fn spoil_store(&self, fault: Line) -> Result<()> {
+    pub fn set_store_fault(&self, fault: StoreFault) -> Result<()> {
         let store = self.store.as_ref().context("there is no object store")?;
-        store.line.send_replace(fault);
+        store.fault.send_replace(fault);
         Ok(())
     }
 }

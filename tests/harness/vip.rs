@@ -14,11 +14,11 @@ pub const ADDRESS: &str = "10.77.0.100";
 
 /// One keepalived process on each host.
 #[derive(Debug)]
-pub struct MovingAddress {
+pub struct Keepalived {
     children: Vec<Child>,
 }
 
-impl MovingAddress {
+impl Keepalived {
     /// Starts keepalived on every host with `config/keepalived.conf` and [`ADDRESS`].
     pub fn start(cluster: &Cluster) -> Result<Self> {
         let shipped = Path::new(env!("CARGO_MANIFEST_DIR")).join("../config/keepalived.conf");
@@ -51,7 +51,7 @@ impl MovingAddress {
     }
 }
 
-impl Drop for MovingAddress {
+impl Drop for Keepalived {
     fn drop(&mut self) {
         for child in &mut self.children {
             // On failure, it is killed with the cluster.

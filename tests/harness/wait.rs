@@ -5,12 +5,12 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, bail};
 
 /// The minimum polling interval.
-const STEP: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Backs off after slow checks and during long waits, so that polling does not starve the cluster.
-fn rest(started: Instant, check_started: Instant) {
+fn back_off(started: Instant, check_started: Instant) {
     let pause = (2 * check_started.elapsed()).max(started.elapsed() / 20);
-    std::thread::sleep(pause.clamp(STEP, 10 * STEP));
+    std::thread::sleep(pause.clamp(POLL_INTERVAL, 10 * POLL_INTERVAL));
 }
 
 /// Polls `check` until it returns `Ok`. After `timeout`, fails with `what` and the last error.
@@ -27,14 +27,14 @@ pub fn wait_until<T>(
             Err(observed) if started.elapsed() >= timeout => {
                 bail!("waited {timeout:?} for: {what}; last seen: {observed}")
             }
-            Err(_) => rest(started, check_started),
+            Err(_) => back_off(started, check_started),
         }
     }
 }
 
 /// Polls `check` for the duration `time`, and fails as soon as it does. Asserts that something does
 /// not happen.
-pub fn stays(
+pub fn holds_for(
     what: &str,
     time: Duration,
     mut check: impl FnMut() -> Result<(), String>,
@@ -47,7 +47,7 @@ pub fn stays(
                 started.elapsed()
             );
         }
-        std::thread::sleep(STEP);
+        std::thread::sleep(POLL_INTERVAL);
     }
     Ok(())
 }

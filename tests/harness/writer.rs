@@ -36,12 +36,12 @@ pub const CANCELLED: &str = "canceling";
 #[derive(Clone, Debug)]
 pub struct WriterOptions {
     /// The addresses and ports to try in turn.
-    pub places: Vec<(String, u16)>,
+    pub servers: Vec<(String, u16)>,
     /// Pass all servers to each connection attempt, as with the output of `clusterctl dsn`.
-    pub at_once: bool,
+    pub multi_host: bool,
     /// The delay after a failed connection attempt. Each attempt forks a backend, so without it the
     /// writers would starve the failover that they measure.
-    pub try_again: Duration,
+    pub retry_delay: Duration,
     /// The credentials.
     pub login: Login,
     /// The number of writers.
@@ -49,13 +49,13 @@ pub struct WriterOptions {
     /// The ID of the first writer, so that several groups can share the table.
     pub first: u32,
     /// How long one connection attempt may take.
-    pub connect_limit: Duration,
+    pub connect_timeout: Duration,
     /// How long one insert may take before the writer drops the connection.
-    pub statement_limit: Duration,
+    pub statement_timeout: Duration,
     /// Pause between rows.
     pub pause: Duration,
     /// Keep trying on a read-only server, to notice immediately if it wrongly accepts writes.
-    pub stays: bool,
+    pub stays_on_standby: bool,
 }
 
 /// One acknowledged row.
@@ -99,12 +99,12 @@ pub struct Writers {
 
 #[derive(Debug)]
 struct Shared {
-    is_over: AtomicBool,
+    is_stopped: AtomicBool,
     history: Mutex<History>,
 }
 
 impl Shared {
-    fn note(&self, change: impl FnOnce(&mut History)) {
+    fn record(&self, change: impl FnOnce(&mut History)) {
         change(&mut self.history.lock().expect("history lock poisoned"));
     }
 }
@@ -113,7 +113,7 @@ impl Writers {
     /// Starts the writers on `runtime`.
     pub fn start(runtime: &tokio::runtime::Handle, options: &WriterOptions) -> Self {
         let shared = Arc::new(Shared {
-            is_over: AtomicBool::new(false),
+            is_stopped: AtomicBool::new(false),
             history: Mutex::new(History::default()),
         });
         let tasks = (options.first..options.first + options.writers)
@@ -150,7 +150,7 @@ impl Writers {
 
     /// Stops the writers and returns their history.
     pub fn stop(self) -> History {
-        self.shared.is_over.store(true, Ordering::SeqCst);
+        self.shared.is_stopped.store(true, Ordering::SeqCst);
         let limit = Instant::now() + Duration::from_secs(2);
         while Instant::now() < limit && self.tasks.iter().any(|task| !task.is_finished()) {
             std::thread::sleep(Duration::from_millis(10));
@@ -167,32 +167,32 @@ impl Writers {
 
 async fn write(writer: u32, options: WriterOptions, shared: Arc<Shared>) {
     let mut number = 0;
-    let mut index = writer as usize % options.places.len();
-    while !shared.is_over.load(Ordering::SeqCst) {
-        let (address, port) = &options.places[index];
+    let mut index = writer as usize % options.servers.len();
+    while !shared.is_stopped.load(Ordering::SeqCst) {
+        let (address, port) = &options.servers[index];
         let mut config = options.login.config(address, *port);
-        if options.at_once {
+        if options.multi_host {
             let others = options
-                .places
+                .servers
                 .iter()
-                .filter(|other| *other != &options.places[index]);
+                .filter(|other| *other != &options.servers[index]);
             for (address, port) in others {
                 config.host(address).port(*port);
             }
         }
-        config.target_session_attrs(match options.stays {
+        config.target_session_attrs(match options.stays_on_standby {
             true => TargetSessionAttrs::Any,
             false => TargetSessionAttrs::ReadWrite,
         });
         let opened = async {
-            let (client, notices) = sql::connect_and_listen(&config, options.connect_limit).await?;
-            if options.stays {
+            let (client, notices) = sql::connect_and_listen(&config, options.connect_timeout).await?;
+            if options.stays_on_standby {
                 // Fifty errors a second would flood the server's log.
                 let quiet = "SET log_min_messages = panic";
-                sql::column(&client, quiet, options.connect_limit).await?;
+                sql::column(&client, quiet, options.connect_timeout).await?;
             }
             let server = "SELECT host(inet_server_addr())";
-            let server = sql::column(&client, server, options.connect_limit).await?;
+            let server = sql::column(&client, server, options.connect_timeout).await?;
             let server = server.into_iter().next().unwrap_or_default();
             anyhow::Ok(Session {
                 client,
@@ -203,14 +203,14 @@ async fn write(writer: u32, options: WriterOptions, shared: Arc<Shared>) {
         match opened.await {
             Ok(session) => {
                 write_on(&session, writer, &mut number, &options, &shared).await;
-                shared.note(|history| history.lost_connections += 1);
+                shared.record(|history| history.lost_connections += 1);
                 // All writers lose their connections together. Spread them over the servers, or all
                 // would reach the new primary equally late.
-                index = (index + writer as usize) % options.places.len();
+                index = (index + writer as usize) % options.servers.len();
             }
             Err(_) => {
-                index = (index + 1) % options.places.len();
-                tokio::time::sleep(options.try_again).await;
+                index = (index + 1) % options.servers.len();
+                tokio::time::sleep(options.retry_delay).await;
             }
         }
     }
@@ -232,7 +232,7 @@ async fn write_on(
     shared: &Shared,
 ) {
     let client = &session.client;
-    while !shared.is_over.load(Ordering::SeqCst) {
+    while !shared.is_stopped.load(Ordering::SeqCst) {
         *number += 1;
         let sql = format!(
             "INSERT INTO written VALUES ({writer}, {number}) \
@@ -240,12 +240,12 @@ async fn write_on(
         );
         let invoked = clock();
         let key = (writer, *number);
-        let result = tokio::time::timeout(options.statement_limit, client.simple_query(&sql)).await;
+        let result = tokio::time::timeout(options.statement_timeout, client.simple_query(&sql)).await;
         let acknowledged = clock();
         let notices = session.notices.take();
         match result {
             Ok(Ok(_)) if notices.iter().any(|text| text.starts_with(CANCELLED)) => {
-                shared.note(|history| {
+                shared.record(|history| {
                     history.unknown.insert(key, invoked);
                     history.cancelled += 1;
                 });
@@ -264,17 +264,17 @@ async fn write_on(
                     invoked,
                     acknowledged,
                 };
-                shared.note(|history| history.rows.push(row));
+                shared.record(|history| history.rows.push(row));
             }
             Ok(Err(error)) if error.as_db_error().is_some() && !client.is_closed() => {
-                shared.note(|history| history.refused += 1);
+                shared.record(|history| history.refused += 1);
                 let is_standby = error.code() == Some(&SqlState::READ_ONLY_SQL_TRANSACTION);
-                if !(options.stays && is_standby) {
+                if !(options.stays_on_standby && is_standby) {
                     return;
                 }
             }
             Ok(Err(_)) | Err(_) => {
-                shared.note(|history| {
+                shared.record(|history| {
                     history.unknown.insert(key, invoked);
                 });
                 return;

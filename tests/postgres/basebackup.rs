@@ -3,7 +3,7 @@
 
 use anyhow::Result;
 use cluster_core::model::TimelineId;
-use clusterd::postgres::{CopyOf, Error, Progress, Upstream};
+use clusterd::postgres::{ExpectedSource, Error, Progress, Upstream};
 use tokio::sync::watch;
 
 use crate::place::{LIMIT, Server, on_every_major};
@@ -114,7 +114,7 @@ fn a_clone_from_another_database_is_refused_before_anything_is_touched() {
             .postgres
             .clone_from(&upstream, Some(of(wanted, 2)), progress)
             .await;
-        let Err(Error::WrongDatabase { .. }) = &result else {
+        let Err(Error::WrongSystemIdentifier { .. }) = &result else {
             panic!("{result:?}");
         };
         let message = result.err().map(|error| error.to_string());
@@ -132,8 +132,8 @@ fn a_clone_from_another_database_is_refused_before_anything_is_touched() {
     });
 }
 
-fn of(database: u64, timeline: u32) -> CopyOf {
-    CopyOf {
+fn of(database: u64, timeline: u32) -> ExpectedSource {
+    ExpectedSource {
         database,
         timeline: TimelineId(timeline),
     }
@@ -216,7 +216,7 @@ fn a_clone_that_does_not_fit_says_how_much_is_missing_and_leaves_what_was_there(
             .postgres
             .clone_from(&a.upstream(&b, 1), None, progress)
             .await;
-        let Err(Error::NoRoom { .. }) = &result else {
+        let Err(Error::NoSpace { .. }) = &result else {
             panic!("{result:?}");
         };
         assert_eq!(b.postgres.control_data().await?.system_identifier, before);
@@ -252,18 +252,18 @@ fn a_clone_in_place_fits_where_two_copies_do_not_and_is_refused_where_not_even_o
             .postgres
             .clone_from(&upstream, None, progress.clone())
             .await;
-        let Err(Error::NoRoom { needs_bytes, .. }) = &result else {
+        let Err(Error::NoSpace { needs_bytes, .. }) = &result else {
             panic!("{result:?}");
         };
-        let too_much = b.postgres.require_room_in_place(10 * needs_bytes);
-        assert!(matches!(too_much, Err(Error::NoRoom { .. })));
-        b.postgres.require_room_in_place(*needs_bytes)?;
+        let too_much = b.postgres.require_space_in_place(10 * needs_bytes);
+        assert!(matches!(too_much, Err(Error::NoSpace { .. })));
+        b.postgres.require_space_in_place(*needs_bytes)?;
         // An unreachable source must not destroy the existing data.
         let unreachable = Upstream {
             port: 1,
             ..upstream.clone()
         };
-        let of = CopyOf {
+        let of = ExpectedSource {
             database: a.postgres.control_data().await?.system_identifier,
             timeline: a.primary().await?.timeline,
         };

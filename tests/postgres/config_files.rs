@@ -46,7 +46,7 @@ fn a_foreign_value_is_found_and_removed() {
     on_every_major(|bin| async move {
         let a = Server::new(&bin, "a").await?;
         a.bootstrap().await?;
-        assert!(a.postgres.take_foreign_settings().await?.is_empty());
+        assert!(a.postgres.remove_foreign_settings().await?.is_empty());
         let statement = "ALTER SYSTEM SET synchronous_standby_names = 'nobody'";
         if a.run(statement).await.is_err() {
             // From version 17 on, ALTER SYSTEM is disabled, but the file can still be edited.
@@ -62,7 +62,7 @@ fn a_foreign_value_is_found_and_removed() {
             _ => None,
         })
         .await?;
-        let found = a.postgres.take_foreign_settings().await?;
+        let found = a.postgres.remove_foreign_settings().await?;
         assert_eq!(found, ["synchronous_standby_names"]);
         assert_eq!(a.primary().await?.sync_names, "");
         Ok(())

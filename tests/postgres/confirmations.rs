@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use cluster_core::model::RuleId;
+use cluster_core::model::SyncQuorumId;
 use cluster_core::model::postgres::Sender;
 use clusterd::postgres::{CommitOverrides, ConfigInputs, Error};
 use tokio::time::{Instant, sleep};
@@ -18,27 +18,27 @@ fn a_rule_is_given_in_order_and_the_server_says_which() {
     on_every_major(|bin| async move {
         let a = Server::new(&bin, "a").await?;
         a.bootstrap().await?;
-        assert_eq!(a.postgres.rule_given().await?.rule, RuleId(0));
-        a.postgres.set_rule(RuleId(3), "").await?;
-        assert_eq!(a.postgres.rule_given().await?.rule, RuleId(3));
-        a.postgres.set_rule(RuleId(3), "").await?;
-        for (rule, names) in [(RuleId(2), ""), (RuleId(3), NAMES)] {
-            match a.postgres.set_rule(rule, names).await {
-                Err(Error::OldRule { newest, .. }) => assert_eq!(newest, RuleId(3)),
+        assert_eq!(a.postgres.loaded_sync_quorum().await?.rule, SyncQuorumId(0));
+        a.postgres.set_sync_quorum(SyncQuorumId(3), "").await?;
+        assert_eq!(a.postgres.loaded_sync_quorum().await?.rule, SyncQuorumId(3));
+        a.postgres.set_sync_quorum(SyncQuorumId(3), "").await?;
+        for (rule, names) in [(SyncQuorumId(2), ""), (SyncQuorumId(3), NAMES)] {
+            match a.postgres.set_sync_quorum(rule, names).await {
+                Err(Error::StaleSyncQuorum { newest, .. }) => assert_eq!(newest, SyncQuorumId(3)),
                 other => anyhow::bail!("{other:?}"),
             }
         }
         // A quorum that is written but not reloaded does not count as applied.
         let ahead = ConfigInputs {
-            rule: RuleId(9),
+            rule: SyncQuorumId(9),
             ..a.postgres.inputs()
         };
         a.postgres.write_config(&ahead)?;
-        assert_eq!(a.postgres.rule_given().await?.rule, RuleId(3));
+        assert_eq!(a.postgres.loaded_sync_quorum().await?.rule, SyncQuorumId(3));
         // A new postmaster starts without a quorum.
         a.crash().await?;
         a.start().await?;
-        assert_eq!(a.postgres.rule_given().await?.rule, RuleId(0));
+        assert_eq!(a.postgres.loaded_sync_quorum().await?.rule, SyncQuorumId(0));
         Ok(())
     });
 }
@@ -48,7 +48,7 @@ fn a_commit_is_seen_waiting_behind_the_fence_and_passing_without_it() {
     on_every_major(|bin| async move {
         let a = Server::new(&bin, "a").await?;
         a.bootstrap().await?;
-        a.postgres.set_rule(RuleId(1), "").await?;
+        a.postgres.set_sync_quorum(SyncQuorumId(1), "").await?;
         ensure!(
             !a.postgres.canary_waits(LIMIT).await?,
             "the canary commit must not wait without a quorum"
@@ -59,7 +59,7 @@ fn a_commit_is_seen_waiting_behind_the_fence_and_passing_without_it() {
             ensure!(begin.elapsed() < LIMIT, "commits pass the fence");
         }
         // The daemon's own commits do not wait, and no canary session remains.
-        a.postgres.nudge().await?;
+        a.postgres.emit_empty_commit().await?;
         let waiting = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'SyncRep'";
         while a.number(waiting).await? > 0 {
             ensure!(
@@ -77,8 +77,8 @@ fn walsenders_take_a_new_rule_and_one_that_is_ended_comes_back_with_it() {
         let (a, b) = (Server::new(&bin, "a").await?, Server::new(&bin, "b").await?);
         a.bootstrap().await?;
         b.follow_by_clone(&a, 1).await?;
-        a.postgres.set_rule(RuleId(1), NAMES).await?;
-        let loaded = a.postgres.rule_given().await?.loaded_unix_ms;
+        a.postgres.set_sync_quorum(SyncQuorumId(1), NAMES).await?;
+        let loaded = a.postgres.loaded_sync_quorum().await?.loaded_unix_ms;
         let before = sender(&a, |walsender| walsender.sync_priority > 0).await?;
         assert!(before.started_unix_ms <= loaded);
         a.postgres
@@ -102,7 +102,7 @@ fn what_is_fetched_from_a_sealed_member_comes_under_no_members_name() {
         b.postgres.detach(LIMIT).await?;
         a.run("CREATE TABLE more (i int)").await?;
         let until = a.flushed().await?;
-        a.postgres.set_rule(RuleId(1), NAMES).await?;
+        a.postgres.set_sync_quorum(SyncQuorumId(1), NAMES).await?;
         let mut upstream = a.upstream(&b, 2);
         upstream.is_forward = true;
         upstream.slot = None;
@@ -112,7 +112,7 @@ fn what_is_fetched_from_a_sealed_member_comes_under_no_members_name() {
         assert_eq!(seen.application_name, "_forward~b~2");
         assert_eq!(seen.sync_priority, 0);
         b.postgres.detach(LIMIT).await?;
-        assert!(b.wait_end_of_wal().await?.proven_end() >= until);
+        assert!(b.wait_end_of_wal().await?.verified_end() >= until);
         Ok(())
     });
 }
@@ -140,14 +140,14 @@ fn roles_and_databases_that_do_not_wait_are_named() {
         .await?;
         let found = a.postgres.commit_overrides().await?;
         assert_eq!(
-            found.lasting,
+            found.persistent,
             [
                 "everybody in postgres: synchronous_commit=local",
                 "function public.hasty() in postgres: synchronous_commit=off",
                 "role quick: synchronous_commit=off"
             ]
         );
-        assert!(found.momentary.is_empty(), "{found:?}");
+        assert!(found.transient.is_empty(), "{found:?}");
         Ok(())
     });
 }
@@ -167,8 +167,8 @@ fn a_server_that_does_not_wait_is_named_and_so_is_a_session_by_its_last_statemen
         let file = a.data_dir().join("postgresql.auto.conf");
         std::fs::write(&file, "synchronous_commit = remote_write\n")?;
         let found = a.postgres.commit_overrides().await?;
-        assert_eq!(found.lasting.len(), 1, "{found:?}");
-        let line = &found.lasting[0];
+        assert_eq!(found.persistent.len(), 1, "{found:?}");
+        let line = &found.persistent[0];
         assert!(line.starts_with("every session (") && line.contains("postgresql.auto.conf"));
         assert!(line.ends_with("synchronous_commit=remote_write"), "{line}");
         std::fs::write(&file, "synchronous_commit = on\n")?;
@@ -182,16 +182,16 @@ fn a_server_that_does_not_wait_is_named_and_so_is_a_session_by_its_last_statemen
             .await?;
         let found = a.postgres.commit_overrides().await?;
         assert_eq!(
-            found.momentary,
+            found.transient,
             ["a session of postgres in postgres: synchronous_commit=off"]
         );
-        assert!(found.lasting.is_empty(), "{found:?}");
+        assert!(found.persistent.is_empty(), "{found:?}");
         session
             .batch_execute("SELECT set_config('synchronous_commit', 'local', false)")
             .await?;
         let found = a.postgres.commit_overrides().await?;
         assert_eq!(
-            found.momentary,
+            found.transient,
             ["a session of postgres in postgres: synchronous_commit=local"]
         );
         Ok(())

@@ -8,7 +8,7 @@ use cluster_core::model::{Lsn, PostgresStatus, TimelineId};
 use clusterd::postgres::Error;
 use tokio::time::Instant;
 
-use crate::place::{LIMIT, Server, hand_over, on_every_major};
+use crate::place::{LIMIT, Server, chown_to_server_user, on_every_major};
 
 /// A seal that takes longer than this would hold up a failover.
 const SOON: Duration = Duration::from_secs(8);
@@ -56,9 +56,9 @@ async fn wait_received(b: &Server, written: Lsn) -> Result<()> {
 
 /// Resumes replay and returns the position where recovery ends.
 async fn end_of_recovery(b: &Server) -> Result<(TimelineId, Lsn)> {
-    b.postgres.replay_everything().await?;
+    b.postgres.unblock_replay().await?;
     let standby = b.wait_end_of_wal().await?;
-    Ok((standby.timeline, standby.proven_end()))
+    Ok((standby.timeline, standby.verified_end()))
 }
 
 /// The upstream is alive and could send more WAL, so the standby is sealed only once its receiver
@@ -67,7 +67,7 @@ async fn seals(bin: std::path::PathBuf, delay: Option<&'static str>) -> Result<(
     let (a, b, written) = held(&bin, delay).await?;
     ensure!(
         matches!(
-            b.postgres.end_of_held_wal().await,
+            b.postgres.end_of_unreplayed_wal().await,
             Err(Error::NotSealed { .. })
         ),
         "the end of WAL was read while the standby could still receive WAL"
@@ -85,7 +85,7 @@ async fn seals(bin: std::path::PathBuf, delay: Option<&'static str>) -> Result<(
         "{standby:?}"
     );
     ensure!(b.number("SELECT count(*) FROM t").await? == 0);
-    let read = b.postgres.end_of_held_wal().await?;
+    let read = b.postgres.end_of_unreplayed_wal().await?;
     ensure!(
         read.1 >= written,
         "{read:?} is before the acknowledged position {written}"
@@ -123,7 +123,7 @@ fn a_delayed_standby_that_crashed_tells_from_its_files_what_it_had_before() {
         wait_received(&b, switched).await?;
         a.crash().await?;
         b.postgres.detach(LIMIT).await?;
-        let before = b.postgres.end_of_held_wal().await?;
+        let before = b.postgres.end_of_unreplayed_wal().await?;
         ensure!(before.1 >= written, "{before:?}");
         b.crash().await?;
         b.start().await?;
@@ -133,7 +133,7 @@ fn a_delayed_standby_that_crashed_tells_from_its_files_what_it_had_before() {
         })
         .await?;
         ensure!(b.number("SELECT count(*) FROM t").await? == 0);
-        assert_eq!(b.postgres.end_of_held_wal().await?, before);
+        assert_eq!(b.postgres.end_of_unreplayed_wal().await?, before);
         assert_eq!(end_of_recovery(&b).await?, before);
         assert_eq!(b.number("SELECT count(*) FROM t").await?, 1000);
         Ok(())
@@ -157,7 +157,7 @@ fn the_end_of_held_wal_is_on_the_timeline_that_recovery_would_go_over_to() {
             if name.to_string_lossy().starts_with("00000003") {
                 let copy = b.data_dir().join("pg_wal").join(&name);
                 std::fs::copy(a.data_dir().join("pg_wal").join(&name), &copy)?;
-                hand_over(&copy)?;
+                chown_to_server_user(&copy)?;
             }
         }
         b.start().await?;
@@ -166,7 +166,7 @@ fn the_end_of_held_wal_is_on_the_timeline_that_recovery_would_go_over_to() {
             _ => None,
         })
         .await?;
-        let read = b.postgres.end_of_held_wal().await?;
+        let read = b.postgres.end_of_unreplayed_wal().await?;
         assert_eq!(read.0, TimelineId(3));
         assert_eq!(end_of_recovery(&b).await?, read);
         Ok(())

@@ -9,7 +9,7 @@ use clusterd::postgres::ConfigInputs;
 use crate::interrupted::HeldTool;
 use crate::place::{LIMIT, Server, on_every_major};
 
-fn wants(server: &Server, name: &str, value: &str) -> ConfigInputs {
+fn inputs_with(server: &Server, name: &str, value: &str) -> ConfigInputs {
     let mut inputs = server.inputs();
     inputs.parameters.insert(name.to_owned(), value.to_owned());
     inputs
@@ -18,8 +18,8 @@ fn wants(server: &Server, name: &str, value: &str) -> ConfigInputs {
 /// Starts the server as a sealed standby and returns its end of WAL.
 async fn start_sealed(server: &Server, inputs: &ConfigInputs) -> Result<Lsn> {
     server.postgres.start_standby(inputs).await?;
-    server.postgres.wait_answering(LIMIT).await?;
-    Ok(server.wait_end_of_wal().await?.proven_end())
+    server.postgres.wait_until_responding(LIMIT).await?;
+    Ok(server.wait_end_of_wal().await?.verified_end())
 }
 
 /// Stops a primary cleanly and returns its end of WAL.
@@ -32,7 +32,7 @@ async fn stop_cleanly(server: &Server, timeline: TimelineId) -> Result<Lsn> {
     Ok(end.await?)
 }
 
-async fn waits(server: &Server, name: &str) -> Result<Option<PendingRestart>> {
+async fn pending_change(server: &Server, name: &str) -> Result<Option<PendingRestart>> {
     let found = server.postgres.pending_restart().await?;
     Ok(found.what.into_iter().find(|pending| pending.name == name))
 }
@@ -56,9 +56,9 @@ fn lower_values_are_recorded_by_the_primary_and_followed_by_its_standby() {
         let stamp = "SELECT count(pg_xact_commit_timestamp(xmin)) FROM t";
         assert_eq!(a.number(stamp).await?, 1);
         let name = "max_connections";
-        let (lower, of_b) = (wants(&a, name, "40"), wants(&b, name, "40"));
+        let (lower, of_b) = (inputs_with(&a, name, "40"), inputs_with(&b, name, "40"));
         a.postgres.apply_config(&lower).await?;
-        let held = waits(&a, name).await?.context("a restart is pending")?;
+        let held = pending_change(&a, name).await?.context("a restart is pending")?;
         assert_eq!(held.to_string(), "max_connections 100 -> 40");
         assert!(held.is_held, "a plain restart cannot lower the value");
 
@@ -87,7 +87,7 @@ fn lower_values_are_recorded_by_the_primary_and_followed_by_its_standby() {
         let promotion = a.promote(2, 3).await?;
         assert_eq!((promotion.timeline, promotion.fork), (TimelineId(3), end));
         assert_eq!(a.number(stamp).await?, 1, "timestamps are kept");
-        assert!(waits(&a, name).await?.is_none());
+        assert!(pending_change(&a, name).await?.is_none());
 
         let follows = ConfigInputs {
             upstream: Some(a.upstream(&b, 2)),
@@ -97,14 +97,14 @@ fn lower_values_are_recorded_by_the_primary_and_followed_by_its_standby() {
         a.run("CREATE TABLE later (i int)").await?;
         b.wait_replayed(a.flushed().await?).await?;
         assert_eq!(b.text("SHOW max_connections").await?, "100");
-        let free = waits(&b, name).await?.context("a restart is pending")?;
+        let free = pending_change(&b, name).await?.context("a restart is pending")?;
         assert!(
             !free.is_held,
             "after replaying the record, a plain restart lowers the value"
         );
         b.stop().await?;
         b.postgres.start_standby(&follows).await?;
-        b.postgres.wait_answering(LIMIT).await?;
+        b.postgres.wait_until_responding(LIMIT).await?;
         b.wait_replayed(a.flushed().await?).await?;
         assert_eq!(b.text("SHOW max_connections").await?, "40");
         Ok(())
@@ -124,7 +124,7 @@ fn a_standby_that_crashed_starts_with_what_it_had_until_it_ends_cleanly() {
         let b = Server::with(&bin, "b", prepared).await?;
         a.bootstrap().await?;
         b.follow_by_clone(&a, 1).await?;
-        assert_eq!(waits(&b, "max_connections").await?, None);
+        assert_eq!(pending_change(&b, "max_connections").await?, None);
         a.run("CREATE TABLE t (i int)").await?;
         a.run("BEGIN; INSERT INTO t VALUES (1); PREPARE TRANSACTION 'x'")
             .await?;
@@ -155,7 +155,7 @@ fn a_standby_that_crashed_starts_with_what_it_had_until_it_ends_cleanly() {
         assert_eq!(recorded["max_prepared_transactions"], 0);
         for expected in ["5", "0"] {
             b.postgres.start_standby(&follows).await?;
-            b.postgres.wait_answering(LIMIT).await?;
+            b.postgres.wait_until_responding(LIMIT).await?;
             b.wait_replayed(a.flushed().await?).await?;
             assert_eq!(b.text("SHOW max_prepared_transactions").await?, expected);
             b.stop().await?;
@@ -172,7 +172,7 @@ fn a_run_that_is_killed_leaves_a_server_that_starts_as_ever() {
         let tool = HeldTool::new(&bin, "postgres", "--single")?;
         let a = Server::new(tool.bin(), "a").await?;
         a.bootstrap().await?;
-        let lower = wants(&a, "max_connections", "40");
+        let lower = inputs_with(&a, "max_connections", "40");
         a.postgres.apply_config(&lower).await?;
         let start = stop_cleanly(&a, TimelineId(2)).await?;
         let control = a.data_dir().join("global/pg_control");
@@ -207,14 +207,14 @@ fn a_value_that_the_run_refuses_is_taken_back() {
         let a = Server::new(&bin, "a").await?;
         a.bootstrap().await?;
         a.stop().await?;
-        start_sealed(&a, &wants(&a, name, "5")).await?;
+        start_sealed(&a, &inputs_with(&a, name, "5")).await?;
         a.promote(2, 3).await?;
         a.run("BEGIN; CREATE TABLE t (i int); PREPARE TRANSACTION 'x'")
             .await?;
-        let lower = wants(&a, name, "0");
+        let lower = inputs_with(&a, name, "0");
         a.postgres.apply_config(&lower).await?;
         assert!(
-            waits(&a, name)
+            pending_change(&a, name)
                 .await?
                 .context("a restart is pending")?
                 .is_held

@@ -93,14 +93,14 @@ pub struct Server {
     pub postgres: Postgres,
     pub port: u16,
     pub supervisor: Arc<GuardSupervisor>,
-    guard: Guarding,
-    place: TempDir,
+    guard: GuardProcess,
+    dir: TempDir,
 }
 
 /// Kills the guard on drop, also if a test fails before its `Server` is constructed.
-struct Guarding(Child);
+struct GuardProcess(Child);
 
-impl Drop for Guarding {
+impl Drop for GuardProcess {
     fn drop(&mut self) {
         let _ = self.0.kill();
         let _ = self.0.wait();
@@ -169,7 +169,7 @@ pub fn os_user() -> String {
 }
 
 /// Changes the owner of a path to the user that servers run as.
-pub fn hand_over(path: &Path) -> Result<()> {
+pub fn chown_to_server_user(path: &Path) -> Result<()> {
     let user =
         nix::unistd::User::from_name(&os_user())?.context("the server's OS user does not exist")?;
     Ok(nix::unistd::chown(path, Some(user.uid), Some(user.gid))?)
@@ -190,7 +190,7 @@ impl Server {
         let dir = tempfile::Builder::new()
             .prefix("mfacade-")
             .tempdir_in(cluster_tests::reaper::scratch())?;
-        hand_over(dir.path())?;
+        chown_to_server_user(dir.path())?;
         let port = free_port()?;
         let role = |name: &str| Role {
             name: name.to_owned(),
@@ -223,7 +223,7 @@ impl Server {
             .insert("log_connections".into(), "on".into());
         change(&mut options);
         let socket = dir.path().join("guard.socket");
-        let guard = Guarding(
+        let guard = GuardProcess(
             Command::new(guard_program()?)
                 .arg("--socket")
                 .arg(&socket)
@@ -251,7 +251,7 @@ impl Server {
             port,
             supervisor,
             guard,
-            place: dir,
+            dir,
         })
     }
 
@@ -273,11 +273,11 @@ impl Server {
     pub fn make_ours(&self, path: &Path) -> Result<()> {
         use std::os::unix::fs::PermissionsExt;
         std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o700))?;
-        hand_over(path)
+        chown_to_server_user(path)
     }
 
     pub fn path(&self) -> &Path {
-        self.place.path()
+        self.dir.path()
     }
 
     /// Returns the default test configuration: members on loopback, client gate closed.
@@ -359,7 +359,7 @@ impl Server {
     /// Starts as a sealed standby and waits until it answers.
     pub async fn start(&self) -> Result<()> {
         self.postgres.start_standby(&self.inputs()).await?;
-        Ok(self.postgres.wait_answering(LIMIT).await?)
+        Ok(self.postgres.wait_until_responding(LIMIT).await?)
     }
 
     /// Clones `primary` with a base backup and starts as its streaming standby.
@@ -378,7 +378,7 @@ impl Server {
         };
         primary.postgres.apply_slots(&[wanted]).await?;
         let (progress, _) = tokio::sync::watch::channel(Default::default());
-        let of = clusterd::postgres::CopyOf {
+        let of = clusterd::postgres::ExpectedSource {
             database: primary.postgres.control_data().await?.system_identifier,
             timeline: primary.primary().await?.timeline,
         };
@@ -390,7 +390,7 @@ impl Server {
             ..self.inputs()
         };
         self.postgres.start_standby(&inputs).await?;
-        self.postgres.wait_answering(LIMIT).await?;
+        self.postgres.wait_until_responding(LIMIT).await?;
         self.wait_replayed(primary.flushed().await?).await
     }
 

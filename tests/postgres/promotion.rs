@@ -97,7 +97,7 @@ fn x23_a_running_standby_with_less_than_the_primary_is_seen_paused_and_cured_by_
         more.member_parameters.insert(name, "60".to_owned());
         a.stop().await?;
         a.postgres.start_standby(&more).await?;
-        a.postgres.wait_answering(LIMIT).await?;
+        a.postgres.wait_until_responding(LIMIT).await?;
         a.wait_end_of_wal().await?;
         a.promote(2, 3).await?;
         b.postgres.attach(a.upstream(&b, 2)).await?;
@@ -112,7 +112,7 @@ fn x23_a_running_standby_with_less_than_the_primary_is_seen_paused_and_cured_by_
             ..b.inputs()
         };
         b.postgres.start_standby(&inputs).await?;
-        b.postgres.wait_answering(LIMIT).await?;
+        b.postgres.wait_until_responding(LIMIT).await?;
         a.run("CREATE TABLE after_the_cure (i int)").await?;
         b.wait_replayed(a.flushed().await?).await?;
         assert_eq!(b.text("SHOW max_connections").await?, "60");

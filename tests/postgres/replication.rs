@@ -4,7 +4,7 @@ use std::time::Duration;
 
 #[cfg(target_arch = "x86_64")]
 use anyhow::ensure;
-use cluster_core::model::{Epoch, PostgresStatus, RuleId, TimelineId};
+use cluster_core::model::{Epoch, PostgresStatus, SyncQuorumId, TimelineId};
 use clusterd::postgres::Error;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -65,7 +65,7 @@ fn x1_a_restarted_standby_proves_its_end_of_wal_before_its_position_counts() {
         a.bootstrap().await?;
         b.follow_by_clone(&a, 1).await?;
         a.postgres
-            .set_rule(RuleId(1), "ANY 1 (\"b~00000001~1\")")
+            .set_sync_quorum(SyncQuorumId(1), "ANY 1 (\"b~00000001~1\")")
             .await?;
         b.run("SELECT pg_wal_replay_pause()").await?;
         a.run("CREATE TABLE t AS SELECT repeat('x', 500) AS v FROM generate_series(1, 40000)")
@@ -121,8 +121,8 @@ fn a_detach_does_not_depend_on_when_the_postmaster_tells_the_startup_process() {
         let detaching = tokio::spawn(async move { postgres.detach(LIMIT).await });
         tokio::task::spawn_blocking(move || is_held.recv_timeout(LIMIT)).await??;
         detaching.await??;
-        ensure!(is_over(receiver), "the WAL receiver outlived the detach");
-        let end = b.wait_end_of_wal().await?.proven_end();
+        ensure!(has_exited(receiver), "the WAL receiver outlived the detach");
+        let end = b.wait_end_of_wal().await?.verified_end();
         a.run("CREATE TABLE unseen ()").await?;
         go.send(())?;
         holder.await??;
@@ -130,7 +130,7 @@ fn a_detach_does_not_depend_on_when_the_postmaster_tells_the_startup_process() {
         sleep(Duration::from_millis(300)).await;
         let seen = b.wait_end_of_wal().await?;
         ensure!(
-            seen.receiver.is_none() && seen.proven_end() == end,
+            seen.receiver.is_none() && seen.verified_end() == end,
             "{seen:?}"
         );
         Ok(())
@@ -140,7 +140,7 @@ fn a_detach_does_not_depend_on_when_the_postmaster_tells_the_startup_process() {
 /// Returns whether a process can no longer run. An exiting process releases its memory, and with it
 /// its command line, before it disappears.
 #[cfg(target_arch = "x86_64")]
-fn is_over(pid: i32) -> bool {
+fn has_exited(pid: i32) -> bool {
     let arguments = std::fs::read(format!("/proc/{pid}/cmdline"));
     arguments.unwrap_or_default().is_empty()
 }
@@ -227,7 +227,7 @@ fn members_stream_and_rewind_over_tls_when_it_is_configured() {
             .output()?;
         anyhow::ensure!(made.status.success(), "openssl: {made:?}");
         std::fs::set_permissions(&key, std::os::unix::fs::PermissionsExt::from_mode(0o600))?;
-        crate::place::hand_over(&key)?;
+        crate::place::chown_to_server_user(&key)?;
         let with_tls = |options: &mut clusterd::postgres::PostgresOptions| {
             options.parameters.insert("ssl".into(), "on".into());
             options

@@ -1,9 +1,9 @@
 //! Tests rejoining an old primary, and impossible or interrupted rewinds.
 
 use anyhow::{Context, Result, ensure};
-use cluster_core::decide::rule_setter::{SetterStep, SetterView, rule_step};
+use cluster_core::decide::rule_setter::{SetterStep, SetterView, next_step};
 use cluster_core::model::postgres::Primary;
-use cluster_core::model::{ClusterState, Epoch, PostgresStatus, RuleId, TimelineId};
+use cluster_core::model::{ClusterState, Epoch, PostgresStatus, SyncQuorumId, TimelineId};
 use clusterd::postgres::{ConfigInputs, Error, Postgres, Promotion, Supervisor, WantedSlot};
 
 use tokio::time::Instant;
@@ -90,7 +90,7 @@ fn a_crashed_primary_that_carries_the_signal_is_recovered_rewound_and_follows() 
             ..a.inputs()
         };
         a.postgres.start_standby(&inputs).await?;
-        a.postgres.wait_answering(LIMIT).await?;
+        a.postgres.wait_until_responding(LIMIT).await?;
         a.wait_replayed(b.flushed().await?).await?;
         assert_eq!(a.standby().await?.timeline, TimelineId(3));
         assert_eq!(
@@ -123,16 +123,16 @@ fn x28_a_diverged_old_primary_under_a_sync_name_is_seen_as_poison() {
             }])
             .await?;
         b.postgres
-            .set_rule(RuleId(1), "ANY 1 (\"a~00000001~2\")")
+            .set_sync_quorum(SyncQuorumId(1), "ANY 1 (\"a~00000001~2\")")
             .await?;
         let state = ClusterState::default();
         let step = |primary: &Primary| {
-            rule_step(&SetterView {
+            next_step(&SetterView {
                 state: &state,
                 epoch: Epoch(2),
                 confirmed_newest: None,
                 primary,
-                given: RuleId(1),
+                given: SyncQuorumId(1),
                 reloaded_unix_ms: None,
                 canary_waited: false,
             })
@@ -228,7 +228,7 @@ fn a_rewound_server_that_is_not_consistent_is_told_from_one_that_starts_or_is_st
             ..a.inputs()
         };
         a.postgres.start_standby(&inputs).await?;
-        a.postgres.wait_answering(LIMIT).await?;
+        a.postgres.wait_until_responding(LIMIT).await?;
         a.postgres.observe().await;
         a.stop().await?;
         let seen = a.postgres.observe().await;
@@ -297,7 +297,7 @@ fn an_interrupted_rewind_is_never_started_and_a_clone_cures_it() {
 fn x18_a_rewind_killed_in_the_middle_is_never_started() {
     on_every_major(|bin| async move {
         let tool = HeldTool::new(&bin, "pg_rewind", "--no-ensure-shutdown")?;
-        for moment in ["copying", "copied"] {
+        for stage in ["copying", "copied"] {
             let (a, b, promotion) = diverged(tool.bin()).await?;
             a.start().await?;
             a.wait_end_of_wal().await?;
@@ -305,7 +305,7 @@ fn x18_a_rewind_killed_in_the_middle_is_never_started() {
             let data = a.data_dir();
             let copied = data.join("postgresql.auto.conf");
             let before = copied.metadata()?.modified()?;
-            let killer = tool.kill_next_run(move || match moment {
+            let killer = tool.kill_next_run(move || match stage {
                 "copying" => copied
                     .metadata()
                     .and_then(|it| it.modified())
@@ -364,7 +364,7 @@ fn x19_a_rewound_directory_has_its_signal_and_starts_read_only() {
             ..a.inputs()
         };
         a.postgres.start_standby(&inputs).await?;
-        a.postgres.wait_answering(LIMIT).await?;
+        a.postgres.wait_until_responding(LIMIT).await?;
         assert!(
             a.run("INSERT INTO t VALUES (3)").await.is_err(),
             "no second primary"

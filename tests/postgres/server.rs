@@ -72,7 +72,7 @@ fn a_new_database_has_the_locale_and_encoding_it_was_asked_for() {
 fn an_option_of_initdb_and_a_program_in_its_place_make_the_first_data() {
     on_every_major(|bin| async move {
         let a = Server::with(&bin, "a", |options| {
-            options.first.initdb_options = vec!["--lc-collate=C".to_owned()];
+            options.bootstrap.initdb_options = vec!["--lc-collate=C".to_owned()];
         })
         .await?;
         a.bootstrap().await?;
@@ -94,9 +94,9 @@ fn an_option_of_initdb_and_a_program_in_its_place_make_the_first_data() {
             std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o777))?;
         }
         let b = Server::with(&bin, "b", |options| {
-            options.first.command = vec![program.display().to_string(), "of-mine".to_owned()];
-            options.first.time_limit = LIMIT;
-            options.first.cluster = "main".to_owned();
+            options.bootstrap.command = vec![program.display().to_string(), "of-mine".to_owned()];
+            options.bootstrap.time_limit = LIMIT;
+            options.bootstrap.cluster = "main".to_owned();
         })
         .await?;
         let refused = b.postgres.initdb().await.expect_err("there is no data");

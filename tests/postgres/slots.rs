@@ -72,7 +72,7 @@ fn a_slot_whose_consumer_would_miss_changes_is_dropped_while_it_is_used() {
         let noted = ["feed".to_owned(), "never_made".to_owned()];
         server
             .postgres
-            .note_logical_slots(&BTreeMap::new(), &noted)?;
+            .stage_logical_slots(&BTreeMap::new(), &noted)?;
         server.postgres.drop_unfinished_slots().await?;
         let left = "SELECT count(*) FROM pg_replication_slots";
         assert_eq!(server.number(left).await?, 0);

@@ -1,7 +1,7 @@
 //! Tests that every `PostgresStatus` is observed on a real server.
 
 use anyhow::Result;
-use cluster_core::model::RuleId;
+use cluster_core::model::SyncQuorumId;
 use cluster_core::model::{PostgresStatus, TimelineId};
 use clusterd::postgres::{ConfigInputs, DataDirKind, FENCE};
 use nix::sys::signal::{Signal, kill};
@@ -47,14 +47,14 @@ fn every_condition_of_a_server_is_seen() {
         assert_eq!(standby.timeline, TimelineId(1));
         a.promote(1, 2).await?;
         a.primary().await?;
-        stop_everything(pid, Signal::SIGSTOP)?;
+        signal_all(pid, Signal::SIGSTOP)?;
         let hung = a
             .wait_status("unresponsive", |status| match status {
                 PostgresStatus::Unresponsive { was_primary, .. } => Some(*was_primary),
                 _ => None,
             })
             .await;
-        stop_everything(pid, Signal::SIGCONT)?;
+        signal_all(pid, Signal::SIGCONT)?;
         assert!(
             hung?,
             "the hung server must be reported as a former primary"
@@ -85,7 +85,7 @@ fn a_server_that_is_told_to_stop_is_seen_stopping() {
             .next()
             .unwrap_or("0")
             .parse()?;
-        stop_everything(pid, Signal::SIGSTOP)?;
+        signal_all(pid, Signal::SIGSTOP)?;
         let stopping = tokio::spawn({
             let postgres = a.postgres.clone();
             async move {
@@ -99,7 +99,7 @@ fn a_server_that_is_told_to_stop_is_seen_stopping() {
                 matches!(status, PostgresStatus::Stopping).then_some(())
             })
             .await;
-        stop_everything(pid, Signal::SIGCONT)?;
+        signal_all(pid, Signal::SIGCONT)?;
         seen?;
         stopping.await??;
         assert!(matches!(
@@ -136,7 +136,7 @@ fn x21_a_fence_set_on_a_standby_holds_the_first_commit_after_its_promotion() {
             ..a.inputs()
         };
         a.postgres.start_standby(&inputs).await?;
-        a.postgres.wait_answering(crate::place::LIMIT).await?;
+        a.postgres.wait_until_responding(crate::place::LIMIT).await?;
         a.wait_end_of_wal().await?;
         a.promote(1, 2).await?;
         // The daemon's own sessions do not wait for standbys.
@@ -156,14 +156,14 @@ fn x21_a_fence_set_on_a_standby_holds_the_first_commit_after_its_promotion() {
             );
         }
         assert!(!waiting.is_finished());
-        a.postgres.set_rule(RuleId(1), "").await?;
+        a.postgres.set_sync_quorum(SyncQuorumId(1), "").await?;
         waiting.await??;
         Ok(())
     });
 }
 
 /// Sends a signal to the postmaster and its children.
-fn stop_everything(postmaster: i32, signal: Signal) -> Result<()> {
+fn signal_all(postmaster: i32, signal: Signal) -> Result<()> {
     let children =
         std::fs::read_to_string(format!("/proc/{postmaster}/task/{postmaster}/children"))?;
     kill(Pid::from_raw(postmaster), signal)?;

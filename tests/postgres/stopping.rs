@@ -13,14 +13,14 @@ use tokio::time::Instant;
 use crate::place::{Server, on_every_major};
 
 /// An unblocked fast stop finishes within this time.
-const PATIENT: Duration = Duration::from_secs(3);
+const FAST_STOP_TIMEOUT: Duration = Duration::from_secs(3);
 /// The total time allowed for a stop.
 const BUDGET: Duration = Duration::from_secs(5);
 
 /// Asserts that a fast stop hangs although the control file says `shut down`, and that a budgeted
 /// stop finishes.
 async fn is_held_up_and_ends_within_its_budget(server: &Server) -> Result<()> {
-    let held_up = server.postgres.stop(StopMode::Fast, PATIENT).await;
+    let held_up = server.postgres.stop(StopMode::Fast, FAST_STOP_TIMEOUT).await;
     ensure!(
         matches!(held_up, Err(Error::TimedOut { .. })),
         "test setup failed: the fast stop was not blocked: {held_up:?}"
@@ -47,7 +47,7 @@ async fn is_held_up_and_ends_within_its_budget(server: &Server) -> Result<()> {
 fn x13_a_frozen_standby_does_not_hold_up_a_stop_beyond_its_budget() {
     on_every_major(|bin| async move {
         let no_timeout = |options: &mut clusterd::postgres::PostgresOptions| {
-            let conninfo = &mut options.replication_tls.more;
+            let conninfo = &mut options.replication_tls.extra;
             conninfo.insert("options".into(), "-c wal_sender_timeout=0".into());
         };
         let a = Server::new(&bin, "a").await?;

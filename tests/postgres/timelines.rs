@@ -165,7 +165,7 @@ fn x15_x16_two_standbys_of_one_primary_promoted_one_after_the_other_are_told_apa
             ..a.inputs()
         };
         a.postgres.start_standby(&inputs).await?;
-        a.postgres.wait_answering(LIMIT).await?;
+        a.postgres.wait_until_responding(LIMIT).await?;
         a.wait_replayed(b.flushed().await?).await?;
         assert_eq!(
             a.text("SELECT string_agg(who, ',') FROM t").await?,
@@ -229,7 +229,7 @@ fn a_standby_that_missed_two_promotions_within_one_segment_still_follows() {
             names.any(is_renamed),
             "test setup failed: no segment was renamed"
         );
-        a.postgres.keep_parent(TimelineId(4)).await?;
+        a.postgres.spawn_parent_segment_copy(TimelineId(4)).await?;
         b.postgres.attach(a.upstream(&b, 3)).await?;
         a.run("CREATE TABLE after_both (i int)").await?;
         b.wait_replayed(a.flushed().await?).await?;

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use cluster_tests::member::POSTGRES_PORT;
-use cluster_tests::{Cluster, PATIENCE, Wanted, sql, wait_until};
+use cluster_tests::{Cluster, WAIT_TIMEOUT, ClusterBuilder, sql, wait_until};
 
 /// Tries to connect to a member's PostgreSQL as `reader`.
-fn comes_in(cluster: &Cluster, member: usize) -> Result<(), String> {
+fn connect_as_reader(cluster: &Cluster, member: usize) -> Result<(), String> {
     let mut login = cluster.login();
     login.user = "reader".to_owned();
     let config = login.config(&cluster.members[member].host.address, POSTGRES_PORT);
@@ -20,13 +20,13 @@ fn comes_in(cluster: &Cluster, member: usize) -> Result<(), String> {
     cluster.run(asked).map_err(|error| format!("{error:#}"))
 }
 
-fn wait_let_in(cluster: &Cluster, member: usize) -> Result<()> {
-    wait_until("reader can connect", PATIENCE, || comes_in(cluster, member))
+fn wait_accepted(cluster: &Cluster, member: usize) -> Result<()> {
+    wait_until("reader can connect", WAIT_TIMEOUT, || connect_as_reader(cluster, member))
 }
 
-fn wait_kept_out(cluster: &Cluster, member: usize) -> Result<()> {
-    wait_until("reader is rejected", PATIENCE, || {
-        match comes_in(cluster, member) {
+fn wait_rejected(cluster: &Cluster, member: usize) -> Result<()> {
+    wait_until("reader is rejected", WAIT_TIMEOUT, || {
+        match connect_as_reader(cluster, member) {
             Err(message) if message.contains("reject") => Ok(()),
             other => Err(format!("{other:?}")),
         }
@@ -35,11 +35,11 @@ fn wait_kept_out(cluster: &Cluster, member: usize) -> Result<()> {
 
 #[test]
 fn lines_of_access_follow_the_role_and_can_keep_no_member_out() -> Result<()> {
-    let mut cluster = Wanted::new("access").start()?;
-    let old = cluster.wait_healthy(PATIENCE)?;
+    let mut cluster = ClusterBuilder::new("access").start()?;
+    let old = cluster.wait_healthy(WAIT_TIMEOUT)?;
     cluster.sql(old, "CREATE ROLE reader LOGIN")?;
     let standby = (old + 1) % 3;
-    wait_let_in(&cluster, standby)?;
+    wait_accepted(&cluster, standby)?;
     cluster.ctl(&[
         "settings",
         "set",
@@ -48,8 +48,8 @@ fn lines_of_access_follow_the_role_and_can_keep_no_member_out() -> Result<()> {
         "hba.10=local all all reject",
         "hba.20=host replication all all reject",
     ])?;
-    wait_kept_out(&cluster, old)?;
-    wait_let_in(&cluster, standby)?;
+    wait_rejected(&cluster, old)?;
+    wait_accepted(&cluster, standby)?;
 
     let before = cluster.ctl(&["settings", "show", "-o", "tsv"])?;
     let bad = [
@@ -73,12 +73,12 @@ fn lines_of_access_follow_the_role_and_can_keep_no_member_out() -> Result<()> {
 
     // The next primary rejects `reader` too, and the old one rejoins as a standby.
     cluster.members[old].kill_host()?;
-    let new = cluster.wait_other_primary(old, PATIENCE)?;
-    wait_kept_out(&cluster, new)?;
+    let new = cluster.wait_other_primary(old, WAIT_TIMEOUT)?;
+    wait_rejected(&cluster, new)?;
     cluster.members[old].start()?;
-    cluster.wait_healthy(2 * PATIENCE)?;
-    wait_let_in(&cluster, old)?;
+    cluster.wait_healthy(2 * WAIT_TIMEOUT)?;
+    wait_accepted(&cluster, old)?;
     cluster.ctl(&["settings", "set", "primary.hba="])?;
-    wait_let_in(&cluster, new)?;
+    wait_accepted(&cluster, new)?;
     cluster.finish()
 }

@@ -6,8 +6,8 @@ use std::path::PathBuf;
 
 use anyhow::{Context, Result, ensure};
 use cluster_tests::host::Host;
-use cluster_tests::store::Line;
-use cluster_tests::{Cluster, PATIENCE, Wanted, wait_until};
+use cluster_tests::store::StoreFault;
+use cluster_tests::{Cluster, WAIT_TIMEOUT, ClusterBuilder, wait_until};
 
 /// Sizes in megabytes of each host's disk, and of a table that fits on it only once.
 const DISK: u32 = 1200;
@@ -17,7 +17,7 @@ const LEFT: u32 = 100;
 
 /// Waits until `status` reports that archiving fails for this cause.
 fn wait_failing(cluster: &Cluster, cause: &str) -> Result<()> {
-    wait_until(cause, PATIENCE, || {
+    wait_until(cause, WAIT_TIMEOUT, || {
         let status = cluster.status().map_err(|error| format!("{error:#}"))?;
         match status.contains("FAILING for") && status.contains(cause) {
             true => Ok(()),
@@ -27,7 +27,7 @@ fn wait_failing(cluster: &Cluster, cause: &str) -> Result<()> {
 }
 
 fn insert(cluster: &Cluster, from: u32, to: u32) -> Result<()> {
-    let primary = cluster.wait_primary(PATIENCE)?;
+    let primary = cluster.wait_primary(WAIT_TIMEOUT)?;
     let rows = format!("INSERT INTO kept SELECT generate_series({from}, {to})");
     cluster.sql(primary, &rows)?;
     cluster.sql(primary, "SELECT pg_switch_wal()").map(drop)
@@ -35,21 +35,21 @@ fn insert(cluster: &Cluster, from: u32, to: u32) -> Result<()> {
 
 #[test]
 fn a_store_that_lies_and_credentials_that_expire_lose_nothing_and_are_told() -> Result<()> {
-    let cluster = Wanted::new("false-store")
+    let cluster = ClusterBuilder::new("false-store")
         .repository()
         .object_store()
         .start()?;
-    let primary = cluster.wait_primary(PATIENCE)?;
+    let primary = cluster.wait_primary(WAIT_TIMEOUT)?;
     cluster.sql(primary, "CREATE TABLE kept (number int PRIMARY KEY)")?;
     cluster.ctl(&["backup", "create"])?;
 
-    cluster.spoil_store(Line::Lies)?;
+    cluster.set_store_fault(StoreFault::DropsWrites)?;
     insert(&cluster, 1, 100)?;
     wait_failing(&cluster, "`, but it does not exist")?;
-    cluster.spoil_store(Line::Whole)?;
+    cluster.set_store_fault(StoreFault::Healthy)?;
     cluster.wait_archived()?;
 
-    cluster.spoil_store(Line::Expires)?;
+    cluster.set_store_fault(StoreFault::ExpiredCredentials)?;
     insert(&cluster, 101, 200)?;
     wait_failing(&cluster, "ExpiredToken")?;
     // Updating the credentials file is enough; no restart or reload is needed.
@@ -65,20 +65,20 @@ fn a_store_that_lies_and_credentials_that_expire_lose_nothing_and_are_told() -> 
 
 #[test]
 fn a_backup_without_room_for_its_copy_says_so_and_leaves_nothing() -> Result<()> {
-    let cluster = Wanted::new("no-room")
+    let cluster = ClusterBuilder::new("no-room")
         .repository()
         .host_disks(DISK)
         .start()?;
-    let primary = cluster.wait_primary(PATIENCE)?;
+    let primary = cluster.wait_primary(WAIT_TIMEOUT)?;
     cluster.sql(primary, "CREATE TABLE large (text text)")?;
     cluster.sql(primary, "ALTER TABLE large ALTER text SET STORAGE EXTERNAL")?;
     let row = "SELECT string_agg(md5(it::text), '') FROM generate_series(1, 32768) AS it";
     let rows = format!("INSERT INTO large SELECT ({row}) FROM generate_series(1, {TABLE})");
     cluster.sql(primary, &rows)?;
-    let primary = cluster.wait_healthy(PATIENCE)?;
+    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
     let standby = (primary + 1) % 3;
     let member = &cluster.members[standby];
-    let ballast = leave(&member.volume(), LEFT)?;
+    let ballast = fill_volume(&member.volume(), LEFT)?;
     let name = member.name.clone();
     let create = ["backup", "create", "--member", &name];
     let refused = cluster.ctl(&create);
@@ -91,7 +91,7 @@ fn a_backup_without_room_for_its_copy_says_so_and_leaves_nothing() -> Result<()>
     let spool = member.state_dir().join("postgres/backup-spool");
     ensure!(!spool.exists(), "{} is left", spool.display());
     ensure!(
-        cluster.wait_healthy(PATIENCE)? == primary,
+        cluster.wait_healthy(WAIT_TIMEOUT)? == primary,
         "the primary changed"
     );
     std::fs::remove_file(ballast)?;
@@ -101,7 +101,7 @@ fn a_backup_without_room_for_its_copy_says_so_and_leaves_nothing() -> Result<()>
 }
 
 /// Fills a volume until `megabytes` remain free. Returns the ballast file.
-fn leave(volume: &std::path::Path, megabytes: u32) -> Result<PathBuf> {
+fn fill_volume(volume: &std::path::Path, megabytes: u32) -> Result<PathBuf> {
     let mut free = std::process::Command::new("df");
     free.args(["-BM", "--output=avail"]).arg(volume);
     let text = Host::run(free)?;

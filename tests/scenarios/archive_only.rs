@@ -1,7 +1,7 @@
 //! A standby tagged `nostream` replays from the archive only.
 
 use anyhow::{Result, ensure};
-use cluster_tests::{Cluster, PATIENCE, Wanted, wait_until};
+use cluster_tests::{Cluster, WAIT_TIMEOUT, ClusterBuilder, wait_until};
 
 /// Writes a row, switches the segment, and waits until the standby has it from the archive.
 fn wait_rows(cluster: &Cluster, primary: usize, standby: usize) -> Result<()> {
@@ -10,7 +10,7 @@ fn wait_rows(cluster: &Cluster, primary: usize, standby: usize) -> Result<()> {
     cluster.sql(primary, "SELECT pg_switch_wal()")?;
     wait_until(
         "the standby replays the rows from the archive",
-        2 * PATIENCE,
+        2 * WAIT_TIMEOUT,
         || {
             let copied = cluster.sql(standby, "SELECT count(*) FROM t");
             match copied.map_err(|error| error.to_string())? {
@@ -26,7 +26,7 @@ fn wait_streams(cluster: &Cluster, standby: usize, wanted: bool) -> Result<()> {
     let name = &cluster.members[standby].name;
     let ask =
         format!("SELECT count(*) FROM pg_stat_replication WHERE application_name LIKE '{name}~%'");
-    wait_until("the standby's streaming state", 2 * PATIENCE, || {
+    wait_until("the standby's streaming state", 2 * WAIT_TIMEOUT, || {
         let others = (0..3).filter(|member| *member != standby);
         let senders = others
             .filter_map(|member| cluster.sql(member, &ask).ok())
@@ -41,8 +41,8 @@ fn wait_streams(cluster: &Cluster, standby: usize, wanted: bool) -> Result<()> {
 #[test]
 fn a_standby_lives_on_the_archive_alone_through_a_failover_until_its_tag_is_taken_away()
 -> Result<()> {
-    let mut cluster = Wanted::new("archive-only").repository().start()?;
-    let primary = cluster.wait_healthy(PATIENCE)?;
+    let mut cluster = ClusterBuilder::new("archive-only").repository().start()?;
+    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
     let (other, standby) = ((primary + 1) % 3, (primary + 2) % 3);
     let name = cluster.members[standby].name.clone();
     let set = |cluster: &Cluster, what: &str| {
@@ -58,7 +58,7 @@ fn a_standby_lives_on_the_archive_alone_through_a_failover_until_its_tag_is_take
 
     cluster.members[primary].kill_host()?;
     ensure!(
-        cluster.wait_other_primary(primary, PATIENCE)? == other,
+        cluster.wait_other_primary(primary, WAIT_TIMEOUT)? == other,
         "the lagging standby was promoted"
     );
     wait_rows(&cluster, other, standby)?;
@@ -67,6 +67,6 @@ fn a_standby_lives_on_the_archive_alone_through_a_failover_until_its_tag_is_take
     set(&cluster, "nostream=")?;
     wait_streams(&cluster, standby, true)?;
     cluster.members[primary].start()?;
-    cluster.wait_healthy(2 * PATIENCE)?;
+    cluster.wait_healthy(2 * WAIT_TIMEOUT)?;
     cluster.finish()
 }

@@ -8,24 +8,24 @@ use std::time::{Duration, UNIX_EPOCH};
 use anyhow::{Context, Result, ensure};
 use cluster_tests::cluster::write_private;
 use cluster_tests::host::Host;
-use cluster_tests::member::give_to_postgres;
-use cluster_tests::{Cluster, PATIENCE, Wanted, orphans, wait_until};
+use cluster_tests::member::chown_to_postgres;
+use cluster_tests::{Cluster, WAIT_TIMEOUT, ClusterBuilder, orphans, wait_until};
 use serde_json::Value;
 
 /// A cluster with a repository and a test table.
-struct Room {
+struct Fixture {
     cluster: Cluster,
     restored: u32,
 }
 
-impl Room {
-    fn new(name: &str) -> Result<Room> {
-        Room::of(Wanted::new(name).repository())
+impl Fixture {
+    fn new(name: &str) -> Result<Fixture> {
+        Fixture::of(ClusterBuilder::new(name).repository())
     }
 
-    fn of(wanted: Wanted) -> Result<Room> {
+    fn of(wanted: ClusterBuilder) -> Result<Fixture> {
         let cluster = wanted.start()?;
-        let fixture = Room {
+        let fixture = Fixture {
             cluster,
             restored: 0,
         };
@@ -34,7 +34,7 @@ impl Room {
     }
 
     fn run(&self, sql: &str) -> Result<Vec<String>> {
-        let primary = self.cluster.wait_primary(PATIENCE)?;
+        let primary = self.cluster.wait_primary(WAIT_TIMEOUT)?;
         self.cluster.sql(primary, sql)
     }
 
@@ -55,7 +55,7 @@ impl Room {
 
     /// A metric of the primary.
     fn metric(&self, name: &str) -> Result<Option<f64>> {
-        let primary = self.cluster.wait_primary(PATIENCE)?;
+        let primary = self.cluster.wait_primary(WAIT_TIMEOUT)?;
         let text = self.cluster.get(primary, "/metrics")?.body;
         let line = text.lines().find(|line| line.starts_with(name));
         let value = line.and_then(|line| line.rsplit(' ').next());
@@ -63,17 +63,17 @@ impl Room {
     }
 
     fn kill_primary(&mut self) -> Result<()> {
-        let old = self.cluster.wait_primary(PATIENCE)?;
+        let old = self.cluster.wait_primary(WAIT_TIMEOUT)?;
         self.cluster.members[old].kill_host()?;
-        self.cluster.wait_other_primary(old, PATIENCE)?;
+        self.cluster.wait_other_primary(old, WAIT_TIMEOUT)?;
         self.cluster.members[old].start()?;
-        self.cluster.wait_healthy(PATIENCE)?;
+        self.cluster.wait_healthy(WAIT_TIMEOUT)?;
         Ok(())
     }
 
     fn wait_everything(&self, primary: usize, standby: usize) -> Result<()> {
         let count = "SELECT count(*) || ' ' || sum(number) FROM kept";
-        wait_until("the standby has all rows", PATIENCE, || {
+        wait_until("the standby has all rows", WAIT_TIMEOUT, || {
             let all = [primary, standby].map(|member| self.cluster.sql(member, count));
             let [of_primary, own] = all.map(|result| result.map_err(|error| format!("{error:#}")));
             match (of_primary?, own?) {
@@ -84,11 +84,11 @@ impl Room {
     }
 
     /// The parent directory of restored copies, owned by the PostgreSQL user.
-    fn home(&self) -> Result<PathBuf> {
+    fn restore_root(&self) -> Result<PathBuf> {
         let home = self.cluster.folder.join("restored");
         if !home.exists() {
             std::fs::create_dir(&home)?;
-            give_to_postgres(&home)?;
+            chown_to_postgres(&home)?;
         }
         Ok(home)
     }
@@ -105,7 +105,7 @@ impl Room {
     /// A verification of the newest backup.
     fn verify(&self, arguments: &[&str]) -> Result<Command> {
         let mut command = self.tool("verify", arguments);
-        command.arg("--scratch").arg(self.home()?);
+        command.arg("--scratch").arg(self.restore_root()?);
         command.arg("--bin-dir").arg(&self.cluster.members[0].bin);
         Ok(command)
     }
@@ -124,20 +124,20 @@ impl Room {
 /// Backup, inserts, failover, inserts, DELETE: every point in between can be restored.
 #[test]
 fn a_mistaken_delete_is_undone_by_a_restore_to_the_moment_before_across_a_failover() -> Result<()> {
-    undo_a_mistaken_delete(Room::new("backup")?)
+    undo_a_mistaken_delete(Fixture::new("backup")?)
 }
 
 /// The same with pgBackRest instead of the built-in repository.
 #[test]
 fn pgbackrest_behind_the_same_commands_undoes_a_mistaken_delete_too() -> Result<()> {
-    undo_a_mistaken_delete(Room::of(Wanted::new("pgbackrest").pgbackrest())?)
+    undo_a_mistaken_delete(Fixture::of(ClusterBuilder::new("pgbackrest").pgbackrest())?)
 }
 
 /// The remaining commands on a stanza: incremental backup, verification, gap audit, expiry and
 /// in-place restore.
 #[test]
 fn a_stanza_is_proven_looked_at_and_the_running_cluster_is_put_back_from_it() -> Result<()> {
-    let fixture = Room::of(Wanted::new("stanza").pgbackrest())?;
+    let fixture = Fixture::of(ClusterBuilder::new("stanza").pgbackrest())?;
     fixture
         .cluster
         .ctl(&["settings", "set", "incrementals=3"])?;
@@ -158,21 +158,21 @@ fn a_stanza_is_proven_looked_at_and_the_running_cluster_is_put_back_from_it() ->
     );
     let restore = ["restore", "--lsn", &lsn, "--reason", "a mistake", "--yes"];
     fixture.cluster.ctl(&restore)?;
-    fixture.cluster.wait_healthy(PATIENCE)?;
+    fixture.cluster.wait_healthy(WAIT_TIMEOUT)?;
     let found = fixture.one("SELECT count(*) FROM kept")?;
     ensure!(found == "200", "{found}");
     fixture.cluster.ctl(&["restore", "confirm", "--yes"])?;
     let output = Host::run(fixture.tool("prune", &["--keep-window", "1d", "--yes"]))?;
     ensure!(output.contains("Deleted by pgBackRest"), "{output}");
     let damaged = fixture.tool("verify", &["--level", "files"]);
-    spoil(&fixture.cluster.repository().join("backup"))?;
+    corrupt_largest_file(&fixture.cluster.repository().join("backup"))?;
     let output = format!("{:#}", Host::run(damaged).expect_err("a file is damaged"));
     ensure!(output.contains("checksum invalid"), "{output}");
     fixture.cluster.finish()
 }
 
 /// Flips one byte in the largest file.
-fn spoil(folder: &Path) -> Result<()> {
+fn corrupt_largest_file(folder: &Path) -> Result<()> {
     let mut folders = vec![folder.to_owned()];
     let mut largest = (0, PathBuf::new());
     while let Some(folder) = folders.pop() {
@@ -194,7 +194,7 @@ fn spoil(folder: &Path) -> Result<()> {
     Ok(std::fs::write(path, content)?)
 }
 
-fn undo_a_mistaken_delete(mut fixture: Room) -> Result<()> {
+fn undo_a_mistaken_delete(mut fixture: Fixture) -> Result<()> {
     fixture.fill(1, 100)?;
     let output = fixture.cluster.ctl(&["backup", "create"])?;
     ensure!(output.contains(" completed ("), "{output}");
@@ -207,7 +207,7 @@ fn undo_a_mistaken_delete(mut fixture: Room) -> Result<()> {
     // pgBackRest reports times in whole seconds.
     wait_until(
         "the backup is complete by any clock",
-        PATIENCE,
+        WAIT_TIMEOUT,
         || match complete.elapsed() {
             Ok(_) => Ok(()),
             Err(ahead) => Err(ahead.to_string()),
@@ -239,9 +239,9 @@ fn undo_a_mistaken_delete(mut fixture: Room) -> Result<()> {
 /// The primary dies with unarchived segments. Its successor archives them, so there is no WAL gap.
 #[test]
 fn segments_that_the_lost_primary_had_not_archived_are_archived_by_the_next_one() -> Result<()> {
-    let mut fixture = Room::new("hole")?;
+    let mut fixture = Fixture::new("hole")?;
     fixture.cluster.ctl(&["backup", "create"])?;
-    let old = fixture.cluster.wait_primary(PATIENCE)?;
+    let old = fixture.cluster.wait_primary(WAIT_TIMEOUT)?;
     // Archiving fails from here on.
     let aside = fixture.cluster.folder.join("aside");
     let program = fixture.cluster.backup_program();
@@ -259,13 +259,13 @@ fn segments_that_the_lost_primary_had_not_archived_are_archived_by_the_next_one(
     ensure!(is_waiting, "inconclusive: everything was already archived");
     fixture.cluster.members[old].kill_host()?;
     std::fs::rename(&aside, &program)?;
-    fixture.cluster.wait_other_primary(old, PATIENCE)?;
+    fixture.cluster.wait_other_primary(old, WAIT_TIMEOUT)?;
     let (lsn, _) = fixture.fill(301, 400)?;
     fixture.cluster.wait_archived()?;
     let found = fixture.restore(&["--lsn", &lsn])?;
     ensure!(found == ["1 400 400"], "{found:?}");
     fixture.cluster.members[old].start()?;
-    fixture.cluster.wait_healthy(PATIENCE)?;
+    fixture.cluster.wait_healthy(WAIT_TIMEOUT)?;
     fixture.cluster.finish()
 }
 
@@ -273,16 +273,16 @@ fn segments_that_the_lost_primary_had_not_archived_are_archived_by_the_next_one(
 /// it is back.
 #[test]
 fn a_repository_that_is_away_stops_neither_daemon_nor_commits() -> Result<()> {
-    let mut fixture = Room::new("away")?;
+    let mut fixture = Fixture::new("away")?;
     fixture.fill(1, 100)?;
     let repository = fixture.cluster.repository();
     let aside = fixture.cluster.folder.join("aside");
     // The PostgreSQL user has no permission to recreate it.
     std::fs::rename(&repository, &aside)?;
-    let primary = fixture.cluster.wait_primary(PATIENCE)?;
+    let primary = fixture.cluster.wait_primary(WAIT_TIMEOUT)?;
     fixture.cluster.members[primary].kill_daemon()?;
     fixture.cluster.members[primary].start()?;
-    fixture.cluster.wait_healthy(PATIENCE)?;
+    fixture.cluster.wait_healthy(WAIT_TIMEOUT)?;
     fixture.fill(101, 200)?;
     fixture.run("SELECT pg_switch_wal()")?;
     let refused = fixture.cluster.ctl(&["backup", "create"]);
@@ -291,14 +291,14 @@ fn a_repository_that_is_away_stops_neither_daemon_nor_commits() -> Result<()> {
         message.contains("invalid repository") || message.contains("could not"),
         "{message}"
     );
-    wait_until("PostgreSQL sees that it cannot archive", PATIENCE, || {
+    wait_until("PostgreSQL sees that it cannot archive", WAIT_TIMEOUT, || {
         let failed = fixture.one("SELECT failed_count::text FROM pg_stat_archiver");
         match failed.map_err(|error| error.to_string())?.as_str() {
             "0" => Err("no failure".to_owned()),
             _ => Ok(()),
         }
     })?;
-    wait_until("status reports the failure", PATIENCE, || {
+    wait_until("status reports the failure", WAIT_TIMEOUT, || {
         let status = fixture
             .cluster
             .status()
@@ -310,7 +310,7 @@ fn a_repository_that_is_away_stops_neither_daemon_nor_commits() -> Result<()> {
     })?;
     std::fs::rename(&aside, &repository)?;
     fixture.cluster.wait_archived()?;
-    wait_until("status reports that archiving resumed", PATIENCE, || {
+    wait_until("status reports that archiving resumed", WAIT_TIMEOUT, || {
         // Segments archived before this daemon's first poll do not count as a success.
         fixture
             .run("SELECT pg_switch_wal()")
@@ -334,7 +334,7 @@ fn a_repository_that_is_away_stops_neither_daemon_nor_commits() -> Result<()> {
 /// reload.
 #[test]
 fn archiving_is_switched_on_while_the_cluster_runs() -> Result<()> {
-    let mut cluster = Wanted::new("switched-on").repository().make()?;
+    let mut cluster = ClusterBuilder::new("switched-on").repository().make()?;
     let files: Vec<_> = cluster.members.iter().map(|it| it.config_file()).collect();
     let mut whole = Vec::new();
     for file in &files {
@@ -344,11 +344,11 @@ fn archiving_is_switched_on_while_the_cluster_runs() -> Result<()> {
         whole.push(text);
     }
     cluster.start_all()?;
-    let mut fixture = Room {
+    let mut fixture = Fixture {
         cluster,
         restored: 0,
     };
-    fixture.cluster.wait_healthy(PATIENCE)?;
+    fixture.cluster.wait_healthy(WAIT_TIMEOUT)?;
     fixture.run("CREATE TABLE kept (number int PRIMARY KEY)")?;
     let refused = fixture.cluster.ctl(&["backup", "create"]);
     let message = format!("{:#}", refused.expect_err("there is no repository"));
@@ -357,7 +357,7 @@ fn archiving_is_switched_on_while_the_cluster_runs() -> Result<()> {
         write_private(&files[index], text)?;
         fixture.cluster.members[index].kill_daemon()?;
         fixture.cluster.members[index].start()?;
-        fixture.cluster.wait_healthy(PATIENCE)?;
+        fixture.cluster.wait_healthy(WAIT_TIMEOUT)?;
         let name = fixture.cluster.members[index].name.clone();
         fixture.cluster.ctl(&["reload", &name, "--yes"])?;
     }
@@ -365,7 +365,7 @@ fn archiving_is_switched_on_while_the_cluster_runs() -> Result<()> {
     fixture.fill(1, 100)?;
     let filled = fixture.one("SELECT extract(epoch FROM clock_timestamp())::text")?;
     let filled: f64 = filled.parse()?;
-    wait_until("the metric covers the rows", PATIENCE, || {
+    wait_until("the metric covers the rows", WAIT_TIMEOUT, || {
         fixture
             .run("SELECT pg_switch_wal()")
             .map_err(|error| error.to_string())?;
@@ -383,9 +383,9 @@ fn archiving_is_switched_on_while_the_cluster_runs() -> Result<()> {
 /// Verification of an intact, a damaged and a pruned repository.
 #[test]
 fn a_backup_is_proven_and_pruning_leaves_what_a_restore_needs() -> Result<()> {
-    let mut fixture = Room::new("proven")?;
+    let mut fixture = Fixture::new("proven")?;
     let copies =
-        |fixture: &Room| -> Result<usize> { Ok(std::fs::read_dir(fixture.home()?)?.count()) };
+        |fixture: &Fixture| -> Result<usize> { Ok(std::fs::read_dir(fixture.restore_root()?)?.count()) };
     fixture.fill(1, 100)?;
     fixture.cluster.ctl(&["backup", "create"])?;
     fixture.fill(101, 200)?;
@@ -422,7 +422,7 @@ fn a_backup_is_proven_and_pruning_leaves_what_a_restore_needs() -> Result<()> {
     let running = orphans::spawn(running.stdout(std::process::Stdio::piped()))?;
     wait_until(
         "a copy in the scratch directory",
-        PATIENCE,
+        WAIT_TIMEOUT,
         || match copies(&fixture).map_err(|error| error.to_string())? {
             0 => Err("none".to_owned()),
             _ => Ok(()),
@@ -479,8 +479,8 @@ fn a_backup_is_proven_and_pruning_leaves_what_a_restore_needs() -> Result<()> {
 /// any other. Its WAL must not end up in the repository next to the cluster's.
 #[test]
 fn a_server_without_an_epoch_archives_nothing() -> Result<()> {
-    let cluster = Wanted::new("no-epoch").repository().start()?;
-    let primary = cluster.wait_healthy(PATIENCE)?;
+    let cluster = ClusterBuilder::new("no-epoch").repository().start()?;
+    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
     let standby = &cluster.members[(primary + 1) % 3];
     let wal = std::fs::read_dir(standby.data_dir().join("pg_wal"))?;
     let mut names = wal.filter_map(|entry| entry.ok()?.file_name().into_string().ok());
@@ -502,23 +502,23 @@ fn a_server_without_an_epoch_archives_nothing() -> Result<()> {
 /// repository error fails the request and leaves the standby as it was.
 #[test]
 fn a_standby_is_made_anew_of_the_repository() -> Result<()> {
-    let mut fixture = Room::new("from-backup")?;
+    let mut fixture = Fixture::new("from-backup")?;
     fixture.fill(1, 1000)?;
-    let primary = fixture.cluster.wait_healthy(PATIENCE)?;
+    let primary = fixture.cluster.wait_healthy(WAIT_TIMEOUT)?;
     let standby = (primary + 1) % 3;
     let name = fixture.cluster.members[standby].name.clone();
     let reinit = ["reinit", &name, "--from-backup", "--yes"];
     let too_early = fixture.cluster.ctl(&reinit);
     let message = format!("{:#}", too_early.expect_err("there is no backup"));
     ensure!(message.contains("backup"), "{message}");
-    fixture.cluster.wait_healthy(PATIENCE)?;
+    fixture.cluster.wait_healthy(WAIT_TIMEOUT)?;
 
     fixture.cluster.ctl(&["backup", "create"])?;
     fixture.kill_primary()?;
     fixture.fill(1001, 5000)?;
     fixture.cluster.wait_archived()?;
     fixture.fill(5001, 6000)?;
-    let primary = fixture.cluster.wait_healthy(PATIENCE)?;
+    let primary = fixture.cluster.wait_healthy(WAIT_TIMEOUT)?;
     let standby = (0..3).find(|it| *it != primary).context("a standby")?;
     let name = fixture.cluster.members[standby].name.clone();
     let before = fixture.cluster.members[standby]
@@ -529,7 +529,7 @@ fn a_standby_is_made_anew_of_the_repository() -> Result<()> {
         .cluster
         .ctl(&["reinit", &name, "--from-backup", "--yes"])?;
     ensure!(
-        fixture.cluster.wait_healthy(2 * PATIENCE)? == primary,
+        fixture.cluster.wait_healthy(2 * WAIT_TIMEOUT)? == primary,
         "the primary changed"
     );
     let after = fixture.cluster.members[standby]
@@ -552,7 +552,7 @@ fn a_standby_whose_disk_is_new_is_made_of_the_repository_first_when_its_file_say
 {
     let methods =
         "clone_methods = [\"repository\", \"basebackup\"]\nclone_compression = \"zstd\"\n";
-    let mut cluster = Wanted::new("methods").repository().make()?;
+    let mut cluster = ClusterBuilder::new("methods").repository().make()?;
     for member in &cluster.members {
         let file = member.config_file();
         let text = std::fs::read_to_string(&file)?;
@@ -560,16 +560,16 @@ fn a_standby_whose_disk_is_new_is_made_of_the_repository_first_when_its_file_say
         std::fs::write(file, text)?;
     }
     cluster.start_all()?;
-    cluster.wait_healthy(PATIENCE)?;
-    let fixture = Room {
+    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    let fixture = Fixture {
         cluster,
         restored: 0,
     };
     fixture.run("CREATE TABLE kept (number int PRIMARY KEY)")?;
     fixture.fill(1, 1000)?;
-    let primary = fixture.cluster.wait_healthy(PATIENCE)?;
+    let primary = fixture.cluster.wait_healthy(WAIT_TIMEOUT)?;
     let standby = (primary + 1) % 3;
-    let log = |fixture: &Room| std::fs::read_to_string(fixture.cluster.members[standby].log());
+    let log = |fixture: &Fixture| std::fs::read_to_string(fixture.cluster.members[standby].log());
     ensure!(
         !log(&fixture)?.contains("finished building the standby's data directory"),
         "cloned from the repository before any backup existed"
@@ -580,7 +580,7 @@ fn a_standby_whose_disk_is_new_is_made_of_the_repository_first_when_its_file_say
     let name = fixture.cluster.members[standby].name.clone();
     fixture.cluster.ctl(&["reinit", &name, "--yes"])?;
     ensure!(
-        fixture.cluster.wait_healthy(2 * PATIENCE)? == primary,
+        fixture.cluster.wait_healthy(2 * WAIT_TIMEOUT)? == primary,
         "the primary changed"
     );
     ensure!(
@@ -594,14 +594,14 @@ fn a_standby_whose_disk_is_new_is_made_of_the_repository_first_when_its_file_say
 /// Compares a restored copy with a standby at the same LSN while clients write.
 #[test]
 fn a_backup_is_proven_by_what_a_running_standby_holds() -> Result<()> {
-    let fixture = Room::new("counted")?;
+    let fixture = Fixture::new("counted")?;
     fixture.fill(1, 1000)?;
     fixture.cluster.ctl(&["backup", "create"])?;
     fixture.run("CREATE DATABASE other")?;
     fixture
         .run("CREATE TABLE texts AS SELECT now() AS at, 1.5::float8 AS x, repeat('é', 9) AS t")?;
     let writers = fixture.cluster.start_writers(4)?;
-    let primary = fixture.cluster.wait_healthy(PATIENCE)?;
+    let primary = fixture.cluster.wait_healthy(WAIT_TIMEOUT)?;
     let standby = &fixture.cluster.members[(primary + 1) % 3];
     let against = |member: &cluster_tests::member::Member| {
         let socket = member.state_dir().join("socket");
@@ -635,19 +635,19 @@ fn a_backup_is_proven_by_what_a_running_standby_holds() -> Result<()> {
 fn a_copy_has_its_tablespaces_for_itself_and_cannot_write_into_those_of_the_live_server()
 -> Result<()> {
     // One member only: members on one machine would share the directory.
-    let cluster = Wanted::new("tablespaces")
+    let cluster = ClusterBuilder::new("tablespaces")
         .members(1, 0)
         .repository()
         .start()?;
-    cluster.wait_primary(PATIENCE)?;
-    let fixture = Room {
+    cluster.wait_primary(WAIT_TIMEOUT)?;
+    let fixture = Fixture {
         cluster,
         restored: 0,
     };
     let make_dir = |name: &str| -> Result<PathBuf> {
         let path = fixture.cluster.folder.join(name);
         std::fs::create_dir(&path)?;
-        give_to_postgres(&path)?;
+        chown_to_postgres(&path)?;
         Ok(path)
     };
     let (fast, late) = (make_dir("fast")?, make_dir("late")?);

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::process::Stdio;
 
 use anyhow::{Context, Result, ensure};
-use cluster_tests::{Cluster, PATIENCE, Wanted, wait_until};
+use cluster_tests::{Cluster, WAIT_TIMEOUT, ClusterBuilder, wait_until};
 use serde_json::Value;
 
 /// Slow enough to kill the daemon between two chunks.
@@ -45,8 +45,8 @@ fn listed(cluster: &Cluster) -> Result<Vec<String>> {
 
 #[test]
 fn a_backup_whose_daemon_died_goes_on_with_the_pieces_that_are_missing() -> Result<()> {
-    let mut cluster = Wanted::new("interrupted").repository_with(SLOW).start()?;
-    let primary = cluster.wait_healthy(PATIENCE)?;
+    let mut cluster = ClusterBuilder::new("interrupted").repository_with(SLOW).start()?;
+    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
     cluster.sql(primary, ROWS)?;
     let source = (primary + 1) % 3;
     let name = cluster.members[source].name.clone();
@@ -56,7 +56,7 @@ fn a_backup_whose_daemon_died_goes_on_with_the_pieces_that_are_missing() -> Resu
     // Chunks are also uploaded while pg_basebackup runs, but only a complete copy can be resumed.
     let state_dir = cluster.members[source].state_dir();
     let progress = state_dir.join("postgres/backup-spool/clusterd-upload.json");
-    wait_until("some chunks are stored", PATIENCE, || {
+    wait_until("some chunks are stored", WAIT_TIMEOUT, || {
         match pieces(&cluster).len() {
             _ if !progress.exists() => Err("pg_basebackup is still running".to_owned()),
             few @ 0..3 => Err(format!("{few}")),
@@ -72,7 +72,7 @@ fn a_backup_whose_daemon_died_goes_on_with_the_pieces_that_are_missing() -> Resu
     ensure!(listed(&cluster)?.is_empty(), "there is a manifest");
 
     cluster.members[source].start()?;
-    cluster.wait_healthy(PATIENCE)?;
+    cluster.wait_healthy(WAIT_TIMEOUT)?;
     let output = cluster.ctl(&create)?;
     ensure!(output.contains("completed (full)"), "{output}");
     let all = pieces(&cluster);
@@ -101,7 +101,7 @@ fn the_cluster_knows_it_without_the_repository(cluster: &Cluster) -> Result<()> 
     let there = listed(cluster)?;
     ensure!(there.len() == 1, "{there:?}");
     cluster.close_repository()?;
-    wait_until("the catalog lists the backup", PATIENCE, || {
+    wait_until("the catalog lists the backup", WAIT_TIMEOUT, || {
         match listed(cluster) {
             Ok(known) if known == there => Ok(()),
             other => Err(format!("{other:?}")),

@@ -4,7 +4,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result, ensure};
 use cluster_tests::cluster::write_private;
-use cluster_tests::{Cluster, PATIENCE, Wanted, wait_until};
+use cluster_tests::{Cluster, WAIT_TIMEOUT, ClusterBuilder, wait_until};
 use serde_json::Value;
 
 /// Slow enough for a leader election to complete during the backup.
@@ -13,7 +13,7 @@ const ROWS: &str =
     "CREATE TABLE filler AS SELECT md5(random()::text) FROM generate_series(1, 200000)";
 
 fn slow_cluster() -> Result<Cluster> {
-    let mut cluster = Wanted::new("backup-schedule").repository().make()?;
+    let mut cluster = ClusterBuilder::new("backup-schedule").repository().make()?;
     for member in &cluster.members {
         let file = member.config_file();
         let text = std::fs::read_to_string(&file)?;
@@ -21,11 +21,11 @@ fn slow_cluster() -> Result<Cluster> {
         write_private(&file, &format!("{before}{RATE}{after}"))?;
     }
     cluster.start_all()?;
-    cluster.wait_healthy(PATIENCE)?;
-    let primary = cluster.wait_primary(PATIENCE)?;
+    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    let primary = cluster.wait_primary(WAIT_TIMEOUT)?;
     cluster.sql(primary, ROWS)?;
     // Losing the leader must not also cause a failover.
-    wait_until("a leader that is not the primary", PATIENCE, || {
+    wait_until("a leader that is not the primary", WAIT_TIMEOUT, || {
         let found = status(&cluster).map_err(|error| format!("{error:#}"))?;
         let (leader, primary) = (found["raft_leader"].as_str(), found["primary"].as_str());
         match leader.is_some() && primary.is_some() && leader != primary {
@@ -49,7 +49,7 @@ fn text(value: &Value) -> Result<String> {
     Ok(text.to_owned())
 }
 
-fn place(cluster: &Cluster, name: &str) -> Result<usize> {
+fn member_index(cluster: &Cluster, name: &str) -> Result<usize> {
     let found = cluster.members.iter().position(|it| it.name == name);
     found.with_context(|| format!("no member {name}"))
 }
@@ -95,7 +95,7 @@ fn a_scheduled_backup_outlives_its_leader_and_is_taken_once() -> Result<()> {
 
     let schedule = format!("backup_schedule={}", far_away()?);
     cluster.ctl(&["settings", "set", &schedule, "--yes"])?;
-    let begun = wait_run(&cluster, "a backup to begin", PATIENCE, is_open)?;
+    let begun = wait_run(&cluster, "a backup to begin", WAIT_TIMEOUT, is_open)?;
     let runner = text(&begun["backups"]["newest"]["member"])?;
     let leader = text(&begun["raft_leader"])?;
     ensure!(runner != leader, "{runner} leads");
@@ -104,9 +104,9 @@ fn a_scheduled_backup_outlives_its_leader_and_is_taken_once() -> Result<()> {
         "{runner} is the primary"
     );
 
-    let lost = place(&cluster, &leader)?;
+    let lost = member_index(&cluster, &leader)?;
     cluster.members[lost].kill_daemon()?;
-    let other = wait_until("another leader", PATIENCE, || {
+    let other = wait_until("another leader", WAIT_TIMEOUT, || {
         let found = status(&cluster).map_err(|error| format!("{error:#}"))?;
         match found["raft_leader"].as_str() {
             Some(name) if name != leader => Ok(found),
@@ -120,7 +120,7 @@ fn a_scheduled_backup_outlives_its_leader_and_is_taken_once() -> Result<()> {
     );
     cluster.members[lost].start()?;
 
-    let ended = wait_run(&cluster, "the backup ends", 2 * PATIENCE, is_over)?;
+    let ended = wait_run(&cluster, "the backup ends", 2 * WAIT_TIMEOUT, is_over)?;
     let run = &ended["backups"]["newest"];
     ensure!(run["failure"].is_null() && run["attempt"] == 1, "{run}");
     ensure!(run["member"] == runner.as_str(), "{run}");
@@ -139,14 +139,14 @@ fn a_scheduled_backup_outlives_its_leader_and_is_taken_once() -> Result<()> {
     ensure!(shown.contains(&text(&run["id"])?), "{shown}");
     let history = cluster.ctl(&["history"])?;
     println!("{shown}\n{history}");
-    cluster.wait_healthy(PATIENCE)?;
+    cluster.wait_healthy(WAIT_TIMEOUT)?;
 
     // The daemon that runs the next backup dies; after a restart it reports the failure.
     cluster.ctl(&["settings", "set", "backup_schedule=* * * * *", "--yes"])?;
     let second = wait_run(
         &cluster,
         "the next scheduled backup",
-        2 * PATIENCE,
+        2 * WAIT_TIMEOUT,
         |next| is_open(next) && next["due_unix_ms"] != run["due_unix_ms"],
     )?;
     ensure!(second["backups"]["schedule"] == "* * * * *", "{second}");
@@ -156,14 +156,14 @@ fn a_scheduled_backup_outlives_its_leader_and_is_taken_once() -> Result<()> {
         due.is_some_and(|due| due % 60_000 == 0) && next == due.map(|due| due + 60_000),
         "{second}"
     );
-    let runner = place(&cluster, &text(&second["backups"]["newest"]["member"])?)?;
+    let runner = member_index(&cluster, &text(&second["backups"]["newest"]["member"])?)?;
     cluster.ctl(&["settings", "set", "backup_schedule=off", "--yes"])?;
     cluster.members[runner].kill_daemon()?;
     cluster.members[runner].start()?;
-    let failed = wait_run(&cluster, "the backup fails", PATIENCE, is_over)?;
+    let failed = wait_run(&cluster, "the backup fails", WAIT_TIMEOUT, is_over)?;
     let message = text(&failed["backups"]["newest"]["failure"])?;
     ensure!(message.contains("stopped during the run"), "{message}");
     ensure!(failed["backups"]["newest_stored"] == *run, "{failed}");
-    cluster.wait_healthy(PATIENCE)?;
+    cluster.wait_healthy(WAIT_TIMEOUT)?;
     cluster.finish()
 }

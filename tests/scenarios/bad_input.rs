@@ -8,7 +8,7 @@ use cluster_tests::cluster::write_private;
 use cluster_tests::host::Host;
 use cluster_tests::logs::tail;
 use cluster_tests::member::fingerprint;
-use cluster_tests::{Cluster, PATIENCE, Wanted, wait_until};
+use cluster_tests::{Cluster, WAIT_TIMEOUT, ClusterBuilder, wait_until};
 
 /// Text to replace in the config file, its replacement, and what the error must mention.
 const CONFIGS: &[(&str, &str, &str)] = &[
@@ -34,9 +34,9 @@ const CONFIGS: &[(&str, &str, &str)] = &[
 
 #[test]
 fn bad_configurations_are_refused_and_change_nothing() -> Result<()> {
-    let mut cluster = Wanted::new("bad-config").make()?;
+    let mut cluster = ClusterBuilder::new("bad-config").make()?;
     let good = std::fs::read_to_string(cluster.members[0].config_file())?;
-    let before = prints(&cluster)?;
+    let before = fingerprints(&cluster)?;
     for (from, to, expected) in CONFIGS {
         ensure!(good.contains(from), "the configuration has no {from:?}");
         write_private(
@@ -44,7 +44,7 @@ fn bad_configurations_are_refused_and_change_nothing() -> Result<()> {
             &good.replacen(from, to, 1),
         )?;
         cluster.members[0].start()?;
-        let code = cluster.members[0].wait_for_end(PATIENCE)?;
+        let code = cluster.members[0].wait_for_exit(WAIT_TIMEOUT)?;
         let log = tail(&cluster.members[0].log(), 30);
         ensure!(code == 2 || code == 1, "{to}: ended with {code}");
         ensure!(
@@ -52,12 +52,12 @@ fn bad_configurations_are_refused_and_change_nothing() -> Result<()> {
             "{to}: nothing about {expected}: {log}"
         );
         std::fs::remove_file(cluster.members[0].log())?;
-        ensure!(prints(&cluster)? == before, "{to}: a directory changed");
+        ensure!(fingerprints(&cluster)? == before, "{to}: a directory changed");
     }
     cluster.finish()
 }
 
-fn prints(cluster: &Cluster) -> Result<(String, String)> {
+fn fingerprints(cluster: &Cluster) -> Result<(String, String)> {
     let member = &cluster.members[0];
     Ok((
         fingerprint(&member.state_dir())?,
@@ -67,7 +67,7 @@ fn prints(cluster: &Cluster) -> Result<(String, String)> {
 
 #[test]
 fn member_with_another_secret_is_kept_out() -> Result<()> {
-    let mut cluster = Wanted::new("bad-secret").make()?;
+    let mut cluster = ClusterBuilder::new("bad-secret").make()?;
     let file = cluster.members[2].config_file();
     let text = std::fs::read_to_string(&file)?;
     let secret = cluster_tests::config::SECRET;
@@ -76,7 +76,7 @@ fn member_with_another_secret_is_kept_out() -> Result<()> {
         &text.replace(secret, "another-secret-of-the-tests-0123456789"),
     )?;
     cluster.start_all()?;
-    cluster_tests::stays(
+    cluster_tests::holds_for(
         "no cluster forms",
         Duration::from_secs(4),
         || match cluster.primaries()[..] {
@@ -84,7 +84,7 @@ fn member_with_another_secret_is_kept_out() -> Result<()> {
             ref some => Err(format!("{some:?}")),
         },
     )?;
-    wait_until("a message about the secret", PATIENCE, || {
+    wait_until("a message about the secret", WAIT_TIMEOUT, || {
         let logs: Vec<String> = cluster
             .members
             .iter()
@@ -103,8 +103,8 @@ fn member_with_another_secret_is_kept_out() -> Result<()> {
 
 #[test]
 fn port_in_use_is_said_and_changes_nothing() -> Result<()> {
-    let mut cluster = Wanted::new("port-in-use").make()?;
-    let before = prints(&cluster)?;
+    let mut cluster = ClusterBuilder::new("port-in-use").make()?;
+    let before = fingerprints(&cluster)?;
     let member = &cluster.members[0];
     let address = format!("{}:8008", member.host.address);
     let script = format!(
@@ -116,27 +116,27 @@ fn port_in_use_is_said_and_changes_nothing() -> Result<()> {
         .command(std::path::Path::new("python3"))
         .args(["-c", &script])
         .spawn()?;
-    wait_until("the port is taken", PATIENCE, || {
+    wait_until("the port is taken", WAIT_TIMEOUT, || {
         let address = address.clone();
         let asked = async move { tokio::net::TcpStream::connect(address).await.map(drop) };
         cluster.run(asked).map_err(|error| error.to_string())
     })?;
     cluster.members[0].start()?;
-    let code = cluster.members[0].wait_for_end(PATIENCE)?;
+    let code = cluster.members[0].wait_for_exit(WAIT_TIMEOUT)?;
     let log = tail(&cluster.members[0].log(), 20);
     squatter.kill()?;
     squatter.wait()?;
     ensure!(code != 0, "the daemon exited successfully");
     ensure!(log.contains("8008"), "nothing about the port: {log}");
-    ensure!(prints(&cluster)? == before, "a directory changed");
+    ensure!(fingerprints(&cluster)? == before, "a directory changed");
     cluster.expect_error("8008");
     cluster.finish()
 }
 
 #[test]
 fn changes_without_the_token_are_refused() -> Result<()> {
-    let cluster = Wanted::new("no-token").start()?;
-    let primary = cluster.wait_primary(PATIENCE)?;
+    let cluster = ClusterBuilder::new("no-token").start()?;
+    let primary = cluster.wait_primary(WAIT_TIMEOUT)?;
     for token in [None, Some("wrong-token-0123456789")] {
         let mut command = cluster.ctl_command(&["switchover", "--yes"])?;
         match token {
@@ -152,7 +152,7 @@ fn changes_without_the_token_are_refused() -> Result<()> {
         );
     }
     ensure!(
-        cluster.wait_healthy(PATIENCE)? == primary,
+        cluster.wait_healthy(WAIT_TIMEOUT)? == primary,
         "the primary changed"
     );
     cluster.finish()
@@ -160,8 +160,8 @@ fn changes_without_the_token_are_refused() -> Result<()> {
 
 #[test]
 fn requests_to_members_that_do_not_exist_or_are_not_there_change_nothing() -> Result<()> {
-    let mut cluster = Wanted::new("no-such-member").start()?;
-    let primary = cluster.wait_primary(PATIENCE)?;
+    let mut cluster = ClusterBuilder::new("no-such-member").start()?;
+    let primary = cluster.wait_primary(WAIT_TIMEOUT)?;
     let epoch =
         |cluster: &Cluster| cluster.sql(primary, "SELECT timeline_id FROM pg_control_checkpoint()");
     let before = epoch(&cluster)?;
@@ -189,24 +189,24 @@ fn requests_to_members_that_do_not_exist_or_are_not_there_change_nothing() -> Re
     cluster.members[gone].kill_host()?;
     let volume = cluster.members[gone].volume();
     let files = fingerprint(&volume)?;
-    wait_until("the member is reported unreachable", PATIENCE, || {
+    wait_until("the member is reported unreachable", WAIT_TIMEOUT, || {
         refused(&cluster, &["switchover", "--to", &name, "--yes"], &name)
             .map_err(|error| format!("{error:#}"))
     })?;
     ensure!(fingerprint(&volume)? == files, "its files changed");
     // A request accepted before the member counted as unreachable has fenced the writers; wait
     // until the primary serves again.
-    let after = wait_until("the primary serves as before", PATIENCE, || {
+    let after = wait_until("the primary serves as before", WAIT_TIMEOUT, || {
         match epoch(&cluster) {
             Ok(now) if cluster.primaries() == [primary] => Ok(now),
-            Ok(_) => Err(cluster.seen()),
+            Ok(_) => Err(cluster.describe()),
             Err(error) => Err(format!("{error:#}")),
         }
     })?;
     ensure!(after == before, "there was a promotion");
     cluster.members[gone].start()?;
     ensure!(
-        cluster.wait_healthy(PATIENCE)? == primary,
+        cluster.wait_healthy(WAIT_TIMEOUT)? == primary,
         "the primary changed"
     );
     cluster.finish()
@@ -223,17 +223,17 @@ fn member_with_the_store_of_another_cluster_is_refused_by_both_sides() -> Result
         copy.arg("-a").arg(from).arg(to);
         Host::run(copy).map(drop)
     };
-    let mut other = Wanted::new("other-cluster").start()?;
+    let mut other = ClusterBuilder::new("other-cluster").start()?;
     other.members[2].kill_host()?;
     copy(&other.members[2].state_dir().join("raft"), &store)?;
     other.finish()?;
-    let mut cluster = Wanted::new("this-cluster").start()?;
+    let mut cluster = ClusterBuilder::new("this-cluster").start()?;
     // m3 must be a standby, so that the others continue without it.
-    while cluster.wait_healthy(PATIENCE)? == 2 {
+    while cluster.wait_healthy(WAIT_TIMEOUT)? == 2 {
         cluster.ctl(&["switchover", "--to", "m1", "--yes"])?;
-        cluster.wait_other_primary(2, PATIENCE)?;
+        cluster.wait_other_primary(2, WAIT_TIMEOUT)?;
     }
-    let primary = cluster.wait_healthy(PATIENCE)?;
+    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
     cluster.members[2].kill_host()?;
     let raft = cluster.members[2].state_dir().join("raft");
     std::fs::remove_dir_all(&raft)?;
@@ -245,7 +245,7 @@ fn member_with_the_store_of_another_cluster_is_refused_by_both_sides() -> Result
     };
     let (before, history) = (files(&cluster)?, cluster.get(primary, "/history")?.body);
     cluster.members[2].start()?;
-    wait_until("both sides log the rejection", PATIENCE, || {
+    wait_until("both sides log the rejection", WAIT_TIMEOUT, || {
         let silent: Vec<String> = [primary, 2]
             .into_iter()
             .map(|index| tail(&cluster.members[index].log(), 200))
@@ -256,12 +256,12 @@ fn member_with_the_store_of_another_cluster_is_refused_by_both_sides() -> Result
             false => Err(silent.concat()),
         }
     })?;
-    cluster_tests::stays("the cluster is unaffected", Duration::from_secs(5), || {
+    cluster_tests::holds_for("the cluster is unaffected", Duration::from_secs(5), || {
         let is_same = cluster.primaries() == [primary]
             && cluster
                 .get(primary, "/history")
                 .is_ok_and(|answer| answer.body == history);
-        if is_same { Ok(()) } else { Err(cluster.seen()) }
+        if is_same { Ok(()) } else { Err(cluster.describe()) }
     })?;
     ensure!(
         files(&cluster)? == before,
@@ -276,7 +276,7 @@ fn member_with_the_store_of_another_cluster_is_refused_by_both_sides() -> Result
 /// own.
 #[test]
 fn data_directory_of_another_major_is_refused_and_left_alone() -> Result<()> {
-    let mut cluster = Wanted::new("other-major").make()?;
+    let mut cluster = ClusterBuilder::new("other-major").make()?;
     let foreign = cluster_tests::programs::postgres_bin(Some(16))?;
     let initdb = |cluster: &Cluster| {
         let member = &cluster.members[1];
@@ -290,7 +290,7 @@ fn data_directory_of_another_major_is_refused_and_left_alone() -> Result<()> {
     let before = fingerprint(&cluster.members[1].volume())?;
     cluster.expect_error("the data directory cannot be used");
     cluster.start_all()?;
-    wait_until("a message about the version", PATIENCE, || {
+    wait_until("a message about the version", WAIT_TIMEOUT, || {
         let log = tail(&cluster.members[1].log(), 50);
         if log.contains(sentence) {
             Ok(())
@@ -298,7 +298,7 @@ fn data_directory_of_another_major_is_refused_and_left_alone() -> Result<()> {
             Err(log)
         }
     })?;
-    cluster_tests::stays(
+    cluster_tests::holds_for(
         "no cluster forms",
         Duration::from_secs(3),
         || match cluster.primaries()[..] {
@@ -313,18 +313,18 @@ fn data_directory_of_another_major_is_refused_and_left_alone() -> Result<()> {
     // Without that directory the cluster forms; then it replaces the member's own.
     cluster.members[1].wipe_disk()?;
     cluster.members[1].start()?;
-    let primary = cluster.wait_healthy(PATIENCE)?;
+    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
     if primary == 1 {
         cluster.ctl(&["switchover", "--yes"])?;
-        cluster.wait_other_primary(1, PATIENCE)?;
-        cluster.wait_healthy(PATIENCE)?;
+        cluster.wait_other_primary(1, WAIT_TIMEOUT)?;
+        cluster.wait_healthy(WAIT_TIMEOUT)?;
     }
     cluster.members[1].kill_host()?;
     std::fs::remove_dir_all(cluster.members[1].data_dir())?;
     initdb(&cluster)?;
     let before = fingerprint(&cluster.members[1].volume())?;
     cluster.members[1].start()?;
-    wait_until("status reports the cause", PATIENCE, || {
+    wait_until("status reports the cause", WAIT_TIMEOUT, || {
         match cluster.ctl(&["status"]) {
             Ok(expected) if expected.contains(sentence) => Ok(()),
             seen => Err(format!("{seen:?}")),
@@ -334,6 +334,6 @@ fn data_directory_of_another_major_is_refused_and_left_alone() -> Result<()> {
         fingerprint(&cluster.members[1].volume())? == before,
         "the directory changed"
     );
-    cluster.wait_streaming(1, PATIENCE)?;
+    cluster.wait_streaming(1, WAIT_TIMEOUT)?;
     cluster.finish()
 }

@@ -5,21 +5,21 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use cluster_tests::{PATIENCE, Wanted, stays, wait_until};
+use cluster_tests::{WAIT_TIMEOUT, ClusterBuilder, holds_for, wait_until};
 
 #[test]
 fn members_start_in_any_order_and_form_one_cluster() -> Result<()> {
-    let mut cluster = Wanted::new("any-order").make()?;
+    let mut cluster = ClusterBuilder::new("any-order").make()?;
     for late in [2, 0] {
         cluster.members[late].start()?;
-        wait_until("the daemon answers", PATIENCE, || {
+        wait_until("the daemon answers", WAIT_TIMEOUT, || {
             cluster
                 .get(late, "/liveness")
                 .map(drop)
                 .map_err(|error| format!("{error:#}"))
         })?;
     }
-    stays(
+    holds_for(
         "no primary while a listed member is missing",
         Duration::from_secs(2),
         || match cluster.primaries()[..] {
@@ -28,7 +28,7 @@ fn members_start_in_any_order_and_form_one_cluster() -> Result<()> {
         },
     )?;
     cluster.members[1].start()?;
-    let primary = cluster.wait_healthy(PATIENCE)?;
+    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
     let identifier = "SELECT system_identifier FROM pg_control_system()";
     let wanted = cluster.sql(primary, identifier)?;
     for member in 0..3 {
@@ -42,12 +42,12 @@ fn members_start_in_any_order_and_form_one_cluster() -> Result<()> {
 
 #[test]
 fn second_start_keeps_cluster_and_data() -> Result<()> {
-    let mut cluster = Wanted::new("second-start").start()?;
-    let primary = cluster.wait_primary(PATIENCE)?;
+    let mut cluster = ClusterBuilder::new("second-start").start()?;
+    let primary = cluster.wait_primary(WAIT_TIMEOUT)?;
     cluster.sql(primary, "CREATE TABLE kept AS SELECT 42 AS answer")?;
     let identifier = "SELECT system_identifier FROM pg_control_system()";
     let before = cluster.sql(primary, identifier)?;
-    wait_until("all members have the table", PATIENCE, || {
+    wait_until("all members have the table", WAIT_TIMEOUT, || {
         let found = |member| cluster.sql(member, "SELECT answer FROM kept").is_ok();
         if (0..3).all(found) {
             Ok(())
@@ -59,7 +59,7 @@ fn second_start_keeps_cluster_and_data() -> Result<()> {
         member.kill_host()?;
     }
     cluster.start_all()?;
-    let primary = cluster.wait_healthy(PATIENCE)?;
+    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
     ensure!(
         cluster.sql(primary, identifier)? == before,
         "another database"
@@ -75,11 +75,11 @@ fn second_start_keeps_cluster_and_data() -> Result<()> {
 /// is 0.
 #[test]
 fn a_member_in_a_process_namespace_of_its_own_joins() -> Result<()> {
-    let mut cluster = Wanted::new("process-namespace").make()?;
+    let mut cluster = ClusterBuilder::new("process-namespace").make()?;
     let words = ["unshare", "--pid", "--fork", "--mount-proc", "--kill-child"];
-    cluster.members[2].through = words.map(str::to_owned).to_vec();
+    cluster.members[2].wrapper = words.map(str::to_owned).to_vec();
     cluster.start_all()?;
-    cluster.wait_healthy(PATIENCE)?;
+    cluster.wait_healthy(WAIT_TIMEOUT)?;
     // The daemon is PID 1 there, so it inherits orphans and must reap them.
     let outside = cluster.members[2].daemon_pid()?;
     let children = fs::read_to_string(format!("/proc/{outside}/task/{outside}/children"))?;
@@ -97,7 +97,7 @@ fn a_member_in_a_process_namespace_of_its_own_joins() -> Result<()> {
         Ok::<_, String>(seen.lines().filter(|line| line.contains("sleep")).count())
     };
     for wanted in [1, 0] {
-        wait_until("children of process 1", PATIENCE, || match orphans()? {
+        wait_until("children of process 1", WAIT_TIMEOUT, || match orphans()? {
             found if found == wanted => Ok(()),
             found => Err(format!("{found}, not {wanted}")),
         })?;
@@ -130,7 +130,7 @@ fn a_new_cluster_lets_clients_in_when_its_own_sql_and_program_are_done_whoever_i
     let config = format!(
         "\n[bootstrap]\npost_sql = [\"{here}/first.sql\"]\npost_command = [\"{here}/program\"]\n"
     );
-    let mut cluster = Wanted::new("first-steps").config(&config).make()?;
+    let mut cluster = ClusterBuilder::new("first-steps").config(&config).make()?;
     cluster.start_all()?;
     let at = |member: usize, sql: &str| {
         let member = &cluster.members[member];
@@ -147,7 +147,7 @@ fn a_new_cluster_lets_clients_in_when_its_own_sql_and_program_are_done_whoever_i
     let mut first = None;
     wait_until(
         "every member has the row of post_command",
-        2 * PATIENCE,
+        2 * WAIT_TIMEOUT,
         || {
             first = (0..3)
                 .find(|member| at(*member, "SELECT pg_is_in_recovery()").is_ok_and(|it| it == "f"));
@@ -159,7 +159,7 @@ fn a_new_cluster_lets_clients_in_when_its_own_sql_and_program_are_done_whoever_i
     )?;
     let first = first.context("a primary")?;
     // Until the sync quorum is verified, no standby can be promoted.
-    wait_until("both standbys are synchronous", PATIENCE, || {
+    wait_until("both standbys are synchronous", WAIT_TIMEOUT, || {
         let status = cluster.ctl(&["status", "-o", "json"]);
         let status = status.map_err(|error| format!("{error:#}"))?;
         let status: serde_json::Value =
@@ -174,7 +174,7 @@ fn a_new_cluster_lets_clients_in_when_its_own_sql_and_program_are_done_whoever_i
         "clients were admitted before post_command ended"
     );
     cluster.members[first].kill_host()?;
-    stays(
+    holds_for(
         "the next primary does not admit clients either",
         Duration::from_secs(4),
         || match (0..3).find(|member| cluster.sql(*member, "CREATE TABLE too_soon ()").is_ok()) {
@@ -183,16 +183,16 @@ fn a_new_cluster_lets_clients_in_when_its_own_sql_and_program_are_done_whoever_i
         },
     )?;
     fs::remove_file(path("hold"))?;
-    let second = cluster.wait_other_primary(first, PATIENCE)?;
+    let second = cluster.wait_other_primary(first, WAIT_TIMEOUT)?;
     let rows = cluster.sql(second, "SELECT count(*) FROM first")?;
     ensure!(
         rows == ["2"],
         "the program ran once for each primary: {rows:?}"
     );
     cluster.members[first].start()?;
-    let primary = cluster.wait_healthy(PATIENCE)?;
+    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
     cluster.ctl(&["switchover", "--yes"])?;
-    let third = cluster.wait_other_primary(primary, PATIENCE)?;
+    let third = cluster.wait_other_primary(primary, WAIT_TIMEOUT)?;
     let rows = cluster.sql(third, "SELECT count(*) FROM first")?;
     ensure!(rows == ["2"], "it ran again: {rows:?}");
     cluster.finish()
@@ -213,7 +213,7 @@ exec BIN/pg_basebackup --pgdata="$place" --dbname="$source" --checkpoint=fast --
 
 #[test]
 fn a_program_of_the_operators_makes_the_copy_and_a_server_does_where_it_fails() -> Result<()> {
-    let mut cluster = Wanted::new("own-clone").make()?;
+    let mut cluster = ClusterBuilder::new("own-clone").make()?;
     let dir = tempfile::tempdir()?;
     let here = dir.path();
     let program = here.join("clone");
@@ -231,13 +231,13 @@ fn a_program_of_the_operators_makes_the_copy_and_a_server_does_where_it_fails() 
     let text = fs::read_to_string(&file)?.replace("[postgres]\n", &lines);
     fs::write(file, text)?;
     cluster.start_all()?;
-    let primary = cluster.wait_healthy(PATIENCE)?;
+    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
     ensure!(primary != 2, "m3 bootstrapped the cluster");
     let called = || fs::read_to_string(here.join("called"));
     ensure!(called()?.lines().count() == 1, "{}", called()?);
     cluster.sql(primary, "CREATE TABLE t AS SELECT 42 AS answer")?;
     cluster.ctl(&["reinit", "m3", "--yes"])?;
-    cluster.wait_healthy(PATIENCE)?;
+    cluster.wait_healthy(WAIT_TIMEOUT)?;
     let last = called()?.lines().last().unwrap_or_default().to_owned();
     for word in [
         "--fast --scope=",

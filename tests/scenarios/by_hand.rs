@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use anyhow::{Result, ensure};
 use cluster_tests::host::Host;
 use cluster_tests::logs::tail;
-use cluster_tests::{Cluster, PATIENCE, Wanted, wait_until};
+use cluster_tests::{Cluster, WAIT_TIMEOUT, ClusterBuilder, wait_until};
 
 /// Runs `pg_ctl promote` on a member.
 fn promote_by_hand(cluster: &Cluster, member: usize) -> Result<()> {
@@ -25,16 +25,16 @@ fn mark(cluster: &Cluster, member: usize) -> Result<PathBuf> {
     Ok(marker)
 }
 
-fn said(cluster: &Cluster, member: usize, text: &str) -> Result<()> {
-    wait_until(&format!("{text} in its log"), PATIENCE, || {
+fn wait_logged(cluster: &Cluster, member: usize, text: &str) -> Result<()> {
+    wait_until(&format!("{text} in its log"), WAIT_TIMEOUT, || {
         let log = tail(&cluster.members[member].log(), 400);
         if log.contains(text) { Ok(()) } else { Err(log) }
     })
 }
 
 /// Retries a statement until the member runs it successfully.
-fn in_the_end(cluster: &Cluster, member: usize, sql: &str) -> Result<Vec<String>> {
-    wait_until(sql, PATIENCE, || {
+fn retry_sql(cluster: &Cluster, member: usize, sql: &str) -> Result<Vec<String>> {
+    wait_until(sql, WAIT_TIMEOUT, || {
         cluster
             .sql(member, sql)
             .map_err(|error| format!("{error:#}"))
@@ -43,21 +43,21 @@ fn in_the_end(cluster: &Cluster, member: usize, sql: &str) -> Result<Vec<String>
 
 #[test]
 fn standby_promoted_by_hand_is_killed_and_cloned_anew() -> Result<()> {
-    let cluster = Wanted::new("by-hand").start()?;
-    let primary = cluster.wait_healthy(PATIENCE)?;
+    let cluster = ClusterBuilder::new("by-hand").start()?;
+    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
     let standby = (primary + 1) % 3;
     let marker = mark(&cluster, standby)?;
     promote_by_hand(&cluster, standby)?;
-    said(&cluster, standby, "primary-without-grant")?;
-    wait_until("a new copy", PATIENCE, || {
+    wait_logged(&cluster, standby, "primary-without-grant")?;
+    wait_until("a new copy", WAIT_TIMEOUT, || {
         if marker.exists() {
-            Err(cluster.seen())
+            Err(cluster.describe())
         } else {
             Ok(())
         }
     })?;
     ensure!(
-        cluster.wait_healthy(PATIENCE)? == primary,
+        cluster.wait_healthy(WAIT_TIMEOUT)? == primary,
         "the primary changed"
     );
     cluster.finish()
@@ -67,8 +67,8 @@ fn standby_promoted_by_hand_is_killed_and_cloned_anew() -> Result<()> {
 /// switchover then picks the same timeline ID as the manual promotion.
 #[test]
 fn standby_promoted_by_hand_while_nobody_looked_never_follows_with_its_own_rows() -> Result<()> {
-    let mut cluster = Wanted::new("by-hand-unseen").start()?;
-    let primary = cluster.wait_healthy(PATIENCE)?;
+    let mut cluster = ClusterBuilder::new("by-hand-unseen").start()?;
+    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
     let (standby, third) = ((primary + 1) % 3, (primary + 2) % 3);
     cluster.sql(primary, "CREATE TABLE who (name text)")?;
     let marker = mark(&cluster, standby)?;
@@ -77,25 +77,25 @@ fn standby_promoted_by_hand_while_nobody_looked_never_follows_with_its_own_rows(
     promote_by_hand(&cluster, standby)?;
     // Without the SET this would wait forever: no standby has the fence's name.
     let write = "SET synchronous_commit = local; INSERT INTO who VALUES ('by hand')";
-    in_the_end(&cluster, standby, write)?;
-    let by_hand = in_the_end(&cluster, standby, timeline)?;
+    retry_sql(&cluster, standby, write)?;
+    let by_hand = retry_sql(&cluster, standby, timeline)?;
     cluster.members[standby].kill_host()?;
     let name = cluster.members[third].name.clone();
     cluster.ctl(&["switchover", "--to", &name, "--yes"])?;
-    let new = cluster.wait_other_primary(primary, PATIENCE)?;
+    let new = cluster.wait_other_primary(primary, WAIT_TIMEOUT)?;
     ensure!(
-        in_the_end(&cluster, new, timeline)? == by_hand,
+        retry_sql(&cluster, new, timeline)? == by_hand,
         "inconclusive: the timeline IDs differ"
     );
-    in_the_end(&cluster, new, "INSERT INTO who VALUES ('granted')")?;
+    retry_sql(&cluster, new, "INSERT INTO who VALUES ('granted')")?;
     cluster.members[standby].start()?;
-    said(&cluster, standby, "strayed")?;
+    wait_logged(&cluster, standby, "strayed")?;
     ensure!(
-        cluster.wait_healthy(PATIENCE)? == new,
+        cluster.wait_healthy(WAIT_TIMEOUT)? == new,
         "the primary changed"
     );
     ensure!(!marker.exists(), "it was not cloned");
-    wait_until("only the granted primary's row", PATIENCE, || match cluster
+    wait_until("only the granted primary's row", WAIT_TIMEOUT, || match cluster
         .sql(standby, "SELECT string_agg(name, ',') FROM who")
     {
         Ok(rows) if rows == ["granted"] => Ok(()),

@@ -1,7 +1,7 @@
 //! Cascading replication with the `replicatefrom` tag.
 
 use anyhow::{Result, ensure};
-use cluster_tests::{Cluster, PATIENCE, Wanted, wait_until};
+use cluster_tests::{Cluster, WAIT_TIMEOUT, ClusterBuilder, wait_until};
 
 /// Waits until `standby` streams from `member`.
 fn wait_streams(cluster: &Cluster, standby: usize, member: usize) -> Result<()> {
@@ -10,7 +10,7 @@ fn wait_streams(cluster: &Cluster, standby: usize, member: usize) -> Result<()> 
         "SELECT count(*) FROM pg_stat_replication WHERE state = 'streaming' AND application_name LIKE '{name}~%'"
     );
     let what = format!("{name} streams from {}", cluster.members[member].name);
-    wait_until(&what, 2 * PATIENCE, || match cluster.sql(member, &ask) {
+    wait_until(&what, 2 * WAIT_TIMEOUT, || match cluster.sql(member, &ask) {
         Ok(found) if found == ["1"] => Ok(()),
         other => Err(format!("{other:?}")),
     })
@@ -19,8 +19,8 @@ fn wait_streams(cluster: &Cluster, standby: usize, member: usize) -> Result<()> 
 #[test]
 fn a_standby_streams_from_the_one_its_tag_names_and_from_the_primary_when_that_one_is_gone()
 -> Result<()> {
-    let mut cluster = Wanted::new("cascade").start()?;
-    let primary = cluster.wait_healthy(PATIENCE)?;
+    let mut cluster = ClusterBuilder::new("cascade").start()?;
+    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
     let (middle, last) = ((primary + 1) % 3, (primary + 2) % 3);
     let names: Vec<String> = cluster.members.iter().map(|it| it.name.clone()).collect();
     let from = |member: usize| format!("replicatefrom={}", names[member]);
@@ -38,7 +38,7 @@ fn a_standby_streams_from_the_one_its_tag_names_and_from_the_primary_when_that_o
     let has_row = |cluster: &Cluster| {
         wait_until(
             "the row on the cascaded standby",
-            PATIENCE,
+            WAIT_TIMEOUT,
             || match cluster.sql(last, "SELECT answer FROM t") {
                 Ok(found) if found == ["42"] => Ok(()),
                 other => Err(format!("{other:?}")),
@@ -50,15 +50,15 @@ fn a_standby_streams_from_the_one_its_tag_names_and_from_the_primary_when_that_o
     cluster.members[middle].kill_host()?;
     wait_streams(&cluster, last, primary)?;
     cluster.members[middle].start()?;
-    cluster.wait_healthy(2 * PATIENCE)?;
+    cluster.wait_healthy(2 * WAIT_TIMEOUT)?;
 
     // Whichever standby is promoted, the other follows it and nothing is lost.
     cluster.members[primary].kill_host()?;
-    let new = cluster.wait_other_primary(primary, PATIENCE)?;
+    let new = cluster.wait_other_primary(primary, WAIT_TIMEOUT)?;
     let other = if new == middle { last } else { middle };
     wait_streams(&cluster, other, new)?;
     has_row(&cluster)?;
     cluster.members[primary].start()?;
-    cluster.wait_healthy(2 * PATIENCE)?;
+    cluster.wait_healthy(2 * WAIT_TIMEOUT)?;
     cluster.finish()
 }

@@ -7,11 +7,11 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
-use cluster_tests::{PATIENCE, Wanted, wait_until};
+use cluster_tests::{WAIT_TIMEOUT, ClusterBuilder, wait_until};
 
 /// The ICU function that returns a collation's version. The symbol name ends with the library
 /// version.
-const TELLS: &[u8] = b"ucol_getVersion_";
+const VERSION_SYMBOL: &[u8] = b"ucol_getVersion_";
 
 /// Creates a copy of `bin` whose server sees another ICU version.
 fn other_icu(bin: &Path, folder: &Path) -> Result<PathBuf> {
@@ -22,7 +22,7 @@ fn other_icu(bin: &Path, folder: &Path) -> Result<PathBuf> {
     }
     let server = bin.join("postgres").canonicalize()?;
     let bytes = fs::read(&server)?;
-    let at = bytes.windows(TELLS.len()).position(|it| it == TELLS);
+    let at = bytes.windows(VERSION_SYMBOL.len()).position(|it| it == VERSION_SYMBOL);
     let name = &bytes[at.context("this PostgreSQL has no ICU")?..];
     let end = name.iter().position(|byte| *byte == 0).context("a name")?;
     let name = std::str::from_utf8(&name[..end])?;
@@ -46,8 +46,8 @@ fn other_icu(bin: &Path, folder: &Path) -> Result<PathBuf> {
 
 #[test]
 fn l4_a_member_that_sorts_text_otherwise_is_promoted_only_with_permission() -> Result<()> {
-    let mut cluster = Wanted::new("collations").start()?;
-    let primary = cluster.wait_healthy(PATIENCE)?;
+    let mut cluster = ClusterBuilder::new("collations").start()?;
+    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
     let (other, upgraded) = ((primary + 1) % 3, (primary + 2) % 3);
     let names: Vec<String> = cluster.members.iter().map(|it| it.name.clone()).collect();
     cluster.sql(
@@ -60,13 +60,13 @@ fn l4_a_member_that_sorts_text_otherwise_is_promoted_only_with_permission() -> R
     let quoted = |path: &Path| format!("bin_dir = \"{}\"", path.display());
     cluster.edit_config(upgraded, &quoted(&bin), &quoted(&own))?;
     cluster.members[upgraded].start()?;
-    cluster.wait_streaming(2, PATIENCE)?;
+    cluster.wait_streaming(2, WAIT_TIMEOUT)?;
 
     let wait_mismatch =
         |cluster: &cluster_tests::Cluster, (member, version): (usize, &str), wanted: bool| {
             let what = format!("{} has a collation mismatch: {wanted}", names[member]);
             let by = format!("has collation version {version}");
-            wait_until(&what, PATIENCE, || {
+            wait_until(&what, WAIT_TIMEOUT, || {
                 let output = cluster.ctl(&["explain", &names[member]]);
                 let output = output.map_err(|error| format!("{error:#}"))?;
                 let is_reported = output.contains(&by) && output.contains("for locale ICU de,");
@@ -95,15 +95,15 @@ fn l4_a_member_that_sorts_text_otherwise_is_promoted_only_with_permission() -> R
     cluster.members[upgraded].kill_daemon()?;
     cluster.members[primary].kill_host()?;
     cluster.members[upgraded].start()?;
-    let new = cluster.wait_other_primary(primary, 2 * PATIENCE)?;
+    let new = cluster.wait_other_primary(primary, 2 * WAIT_TIMEOUT)?;
     ensure!(new == other, "{} was promoted", names[new]);
     cluster.members[primary].start()?;
-    cluster.wait_healthy(2 * PATIENCE)?;
+    cluster.wait_healthy(2 * WAIT_TIMEOUT)?;
 
     cluster.ctl(&["settings", "set", "accept_other_collations=true", "--yes"])?;
     wait_mismatch(&cluster, (upgraded, "9.8 "), false)?;
     moved(&cluster)?;
-    let new = cluster.wait_healthy(2 * PATIENCE)?;
+    let new = cluster.wait_healthy(2 * WAIT_TIMEOUT)?;
     ensure!(new == upgraded, "{} is the primary", names[new]);
     // Now the other members have the mismatch.
     cluster.ctl(&["settings", "set", "accept_other_collations=", "--yes"])?;

@@ -5,8 +5,8 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Result, ensure};
-use cluster_tests::member::give_to_postgres;
-use cluster_tests::{Cluster, PATIENCE, Wanted, orphans, wait_until};
+use cluster_tests::member::chown_to_postgres;
+use cluster_tests::{Cluster, WAIT_TIMEOUT, ClusterBuilder, orphans, wait_until};
 
 /// The relative paths of all objects below a directory.
 fn objects(folder: &Path) -> BTreeSet<String> {
@@ -35,13 +35,13 @@ fn tool(cluster: &Cluster, verb: &str, repository: &Path) -> Command {
 #[test]
 fn when_the_repository_is_lost_its_copy_has_every_backup_and_all_wal() -> Result<()> {
     let far = tempfile::tempdir()?;
-    give_to_postgres(far.path())?;
+    chown_to_postgres(far.path())?;
     let config = format!(
         "[[backup.copies]]\nrepository = \"{}\"\ninterval = \"1s\"\n",
         far.path().display()
     );
-    let cluster = Wanted::new("copies").repository_with(&config).start()?;
-    let primary = cluster.wait_healthy(PATIENCE)?;
+    let cluster = ClusterBuilder::new("copies").repository_with(&config).start()?;
+    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
     cluster.sql(
         primary,
         "CREATE TABLE t AS SELECT generate_series(1, 1000) i",
@@ -62,7 +62,7 @@ fn when_the_repository_is_lost_its_copy_has_every_backup_and_all_wal() -> Result
         wanted.iter().any(|name| name.ends_with("manifest.json")),
         "{wanted:?}"
     );
-    wait_until("everything is in the copy", PATIENCE, || {
+    wait_until("everything is in the copy", WAIT_TIMEOUT, || {
         let there = objects(far.path());
         match wanted.difference(&there).next() {
             None => Ok(()),
@@ -72,7 +72,7 @@ fn when_the_repository_is_lost_its_copy_has_every_backup_and_all_wal() -> Result
 
     let aside = cluster.folder.join("lost");
     std::fs::rename(&near, &aside)?;
-    wait_until("a member reports that mirroring fails", PATIENCE, || {
+    wait_until("a member reports that mirroring fails", WAIT_TIMEOUT, || {
         let is_failing = |index: usize| -> Result<bool> {
             let text = cluster.get(index, "/metrics")?.body;
             let mut lines = text.lines();
@@ -87,7 +87,7 @@ fn when_the_repository_is_lost_its_copy_has_every_backup_and_all_wal() -> Result
     })?;
     let scratch = cluster.folder.join("scratch");
     std::fs::create_dir(&scratch)?;
-    give_to_postgres(&scratch)?;
+    chown_to_postgres(&scratch)?;
     let mut verify = tool(&cluster, "verify", far.path());
     verify.args(["--level", "start", "--bin-dir"]);
     verify

@@ -5,7 +5,7 @@ use std::os::unix::fs::FileExt as _;
 
 use anyhow::{Context as _, Result, ensure};
 use cluster_tests::production::{Application, Profile};
-use cluster_tests::{Cluster, PATIENCE, Wanted, orphans, wait_until};
+use cluster_tests::{Cluster, WAIT_TIMEOUT, ClusterBuilder, orphans, wait_until};
 use serde_json::Value;
 
 use crate::drill::Drill;
@@ -14,7 +14,7 @@ const SUM: &str = "SELECT sum(i) FROM cold";
 
 /// Waits until the text contains `expected`, and returns it.
 fn wait_text(expected: &str, read: impl Fn() -> Result<String>) -> Result<String> {
-    wait_until(expected, 2 * PATIENCE, || match read() {
+    wait_until(expected, 2 * WAIT_TIMEOUT, || match read() {
         Ok(text) if text.contains(expected) => Ok(text),
         Ok(text) => Err(text),
         Err(error) => Err(format!("{error:#}")),
@@ -34,7 +34,7 @@ fn set(cluster: &Cluster, settings: &[&str]) -> Result<()> {
 
 /// Creates a table that nothing writes to, and flushes it on every member. Returns the primary.
 fn create_cold_table(cluster: &Cluster) -> Result<usize> {
-    let primary = cluster.wait_healthy(PATIENCE)?;
+    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
     cluster.sql(
         primary,
         "CREATE TABLE cold WITH (autovacuum_enabled = off) AS SELECT generate_series(1, 1000) i",
@@ -86,7 +86,7 @@ fn a_standby_and_then_the_primary_are_repaired_under_load() -> Result<()> {
         long_seconds: 2,
         ..Profile::from_seed(15)
     };
-    let cluster = Wanted::new("repair").production(profile).start()?;
+    let cluster = ClusterBuilder::new("repair").production(profile).start()?;
     let primary = create_cold_table(&cluster)?;
     cluster.sql(primary, "CREATE EXTENSION amcheck")?;
     let drill = Drill::begin(&cluster)?;
@@ -102,12 +102,12 @@ fn a_standby_and_then_the_primary_are_repaired_under_load() -> Result<()> {
         ],
     )?;
     wait_event(&cluster, "corruption-cleared", standby)?;
-    ensure!(cluster.wait_healthy(PATIENCE)? == primary);
+    ensure!(cluster.wait_healthy(WAIT_TIMEOUT)? == primary);
 
     damage_page(&cluster, primary)?;
     cluster.ctl(&["scrub", "--no-wait"])?;
     wait_event(&cluster, "corruption-cleared", primary)?;
-    ensure!(cluster.wait_healthy(PATIENCE)? != primary);
+    ensure!(cluster.wait_healthy(WAIT_TIMEOUT)? != primary);
 
     let history = cluster.ctl(&["history"])?;
     ensure!(
@@ -129,7 +129,7 @@ fn a_standby_and_then_the_primary_are_repaired_under_load() -> Result<()> {
 #[test]
 fn a_failed_query_marks_the_member_and_its_copy_is_kept_until_the_new_one_is_verified() -> Result<()>
 {
-    let mut cluster = Wanted::new("bad-query").start()?;
+    let mut cluster = ClusterBuilder::new("bad-query").start()?;
     let standby = (create_cold_table(&cluster)? + 1) % 3;
     let name = cluster.members[standby].name.clone();
     ensure!(scrub(&cluster, &["--status"])? == (Some(8), vec!["unknown".into(); 3]));
@@ -144,7 +144,7 @@ fn a_failed_query_marks_the_member_and_its_copy_is_kept_until_the_new_one_is_ver
     set(&cluster, &["scrub_rate=1MB"])?;
     cluster.members[standby].kill_host()?;
     cluster.members[standby].start()?;
-    cluster.wait_healthy(PATIENCE)?;
+    cluster.wait_healthy(WAIT_TIMEOUT)?;
     let status = wait_text("corruption_policy is alert", || cluster.status())?;
     ensure!(status.contains("block 1 of file base/"), "{status}");
 
@@ -171,7 +171,7 @@ fn a_failed_query_marks_the_member_and_its_copy_is_kept_until_the_new_one_is_ver
 
 #[test]
 fn backups_avoid_corrupt_members_and_the_verified_one_is_named_when_all_are() -> Result<()> {
-    let cluster = Wanted::new("bad-backup").repository().start()?;
+    let cluster = ClusterBuilder::new("bad-backup").repository().start()?;
     let primary = create_cold_table(&cluster)?;
     let standbys = [(primary + 1) % 3, (primary + 2) % 3];
     for standby in standbys {

@@ -2,8 +2,8 @@
 
 use anyhow::{Context, Result, ensure};
 use cluster_tests::host::Host;
-use cluster_tests::member::{fingerprint, give_to_postgres};
-use cluster_tests::{Cluster, PATIENCE, Wanted, wait_until};
+use cluster_tests::member::{fingerprint, chown_to_postgres};
+use cluster_tests::{Cluster, WAIT_TIMEOUT, ClusterBuilder, wait_until};
 
 /// Runs a binary as the PostgreSQL user.
 fn run(cluster: &Cluster, program: &std::path::Path, arguments: &[&str]) -> Result<String> {
@@ -14,14 +14,14 @@ fn run(cluster: &Cluster, program: &std::path::Path, arguments: &[&str]) -> Resu
 
 #[test]
 fn a_cluster_is_made_of_the_repository_when_every_host_is_lost() -> Result<()> {
-    let mut cluster = Wanted::new("lost-site").repository().start()?;
-    let primary = cluster.wait_primary(PATIENCE)?;
+    let mut cluster = ClusterBuilder::new("lost-site").repository().start()?;
+    let primary = cluster.wait_primary(WAIT_TIMEOUT)?;
     cluster.sql(primary, "CREATE TABLE kept (number int PRIMARY KEY)")?;
     cluster.sql(primary, "INSERT INTO kept SELECT generate_series(1, 100)")?;
     cluster.ctl(&["backup", "create"])?;
     // Creates a second timeline, and rows that are in no backup.
     cluster.members[primary].kill_host()?;
-    let primary = cluster.wait_other_primary(primary, PATIENCE)?;
+    let primary = cluster.wait_other_primary(primary, WAIT_TIMEOUT)?;
     cluster.sql(primary, "INSERT INTO kept SELECT generate_series(101, 200)")?;
     cluster.wait_archived()?;
     for member in &mut cluster.members {
@@ -51,7 +51,7 @@ fn a_cluster_is_made_of_the_repository_when_every_host_is_lost() -> Result<()> {
     let before = files()?;
     let new = cluster.folder.join("repository-2");
     std::fs::create_dir(&new)?;
-    give_to_postgres(&new)?;
+    chown_to_postgres(&new)?;
     for member in 0..3 {
         let words = format!("repository = \"{old}\"");
         let own = format!("repository = \"{}\"", new.display());
@@ -62,13 +62,13 @@ fn a_cluster_is_made_of_the_repository_when_every_host_is_lost() -> Result<()> {
 
     // Step 4: one member restores.
     cluster.start_all()?;
-    let primary = cluster.wait_healthy(PATIENCE * 2)?;
+    let primary = cluster.wait_healthy(WAIT_TIMEOUT * 2)?;
     let count = "SELECT count(*) FROM kept";
     let rows = cluster.sql(primary, count)?;
     ensure!(rows == ["200"], "{rows:?}");
     cluster.sql(primary, "INSERT INTO kept VALUES (201)")?;
     for standby in [1, 2] {
-        wait_until("the rows on a standby", PATIENCE, || {
+        wait_until("the rows on a standby", WAIT_TIMEOUT, || {
             let rows = cluster.sql(standby, count);
             match rows {
                 Ok(rows) if rows == ["201"] => Ok(()),
@@ -93,7 +93,7 @@ fn a_cluster_is_made_of_the_repository_when_every_host_is_lost() -> Result<()> {
 }
 
 /// Queries a sandbox that a member restores; it is removed when it stops.
-fn look_into_a_sandbox(cluster: &Cluster, time: &str) -> Result<()> {
+fn check_sandbox(cluster: &Cluster, time: &str) -> Result<()> {
     let start = ["restore", "--sandbox", "--to", time, "--keep-for"];
     let output = cluster.ctl(&[&start[..], &["1h", "-o", "json"]].concat())?;
     let output = output.get(output.find('{').context("a document")?..);
@@ -117,7 +117,7 @@ fn look_into_a_sandbox(cluster: &Cluster, time: &str) -> Result<()> {
     Host::run(stop)?;
     wait_until(
         "the copy removed itself",
-        PATIENCE,
+        WAIT_TIMEOUT,
         || match std::path::Path::new(folder).exists() {
             true => Err(format!("{folder} is there")),
             false => Ok(()),
@@ -127,8 +127,8 @@ fn look_into_a_sandbox(cluster: &Cluster, time: &str) -> Result<()> {
 
 #[test]
 fn what_a_mistaken_delete_took_is_brought_back_into_the_running_cluster() -> Result<()> {
-    let cluster = Wanted::new("mistake").repository().start()?;
-    let primary = cluster.wait_primary(PATIENCE)?;
+    let cluster = ClusterBuilder::new("mistake").repository().start()?;
+    let primary = cluster.wait_primary(WAIT_TIMEOUT)?;
     cluster.sql(
         primary,
         "CREATE TABLE kept (number int PRIMARY KEY, note text)",
@@ -144,13 +144,13 @@ fn what_a_mistaken_delete_took_is_brought_back_into_the_running_cluster() -> Res
     cluster.sql(primary, "DELETE FROM kept WHERE number < 50")?;
     cluster.sql(primary, "INSERT INTO kept VALUES (101, 'after')")?;
     cluster.wait_archived()?;
-    look_into_a_sandbox(&cluster, &time)?;
+    check_sandbox(&cluster, &time)?;
 
     let repository = cluster.repository();
     let repository = repository.to_str().context("a path")?;
     let home = cluster.folder.join("restored");
     std::fs::create_dir(&home)?;
-    give_to_postgres(&home)?;
+    chown_to_postgres(&home)?;
     let copy = home.join("copy");
     let into = copy.to_str().context("a path")?;
     let bin = cluster.members[0].bin.clone();
@@ -184,6 +184,6 @@ fn what_a_mistaken_delete_took_is_brought_back_into_the_running_cluster() -> Res
     let notes = "SELECT note FROM kept WHERE number IN (7, 101) ORDER BY number";
     let found = cluster.sql(primary, notes)?;
     ensure!(found == ["newer", "after"], "{found:?}");
-    cluster.wait_healthy(PATIENCE)?;
+    cluster.wait_healthy(WAIT_TIMEOUT)?;
     cluster.finish()
 }

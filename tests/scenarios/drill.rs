@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use cluster_tests::writer::{clock, require_no_overlap};
-use cluster_tests::{Cluster, History, PATIENCE, Writers, wait_until};
+use cluster_tests::{Cluster, History, WAIT_TIMEOUT, Writers, wait_until};
 
 /// Length of a lease in preset `lan`.
 pub const LEASE: Duration = Duration::from_secs(3);
@@ -35,7 +35,7 @@ pub struct Drill {
 impl Drill {
     /// Starts the writers, including the pinned ones, and waits until they write.
     pub fn begin(cluster: &Cluster) -> Result<Self> {
-        let primary = cluster.wait_healthy(PATIENCE)?;
+        let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
         Self::begin_on(cluster, primary)
     }
 
@@ -43,7 +43,7 @@ impl Drill {
     /// commit.
     pub fn begin_confirmed(cluster: &Cluster, confirmations: u32, standbys: usize) -> Result<Self> {
         // A standby that is not needed joins the sync quorum only after 30 seconds.
-        let primary = cluster.wait_settled(confirmations, standbys, 2 * PATIENCE)?;
+        let primary = cluster.wait_stable_quorum(confirmations, standbys, 2 * WAIT_TIMEOUT)?;
         Self::begin_on(cluster, primary)
     }
 
@@ -55,7 +55,7 @@ impl Drill {
         let databases =
             (0..cluster.members.len()).filter(|index| !cluster.members[*index].is_witness);
         let canaries = databases.map(|member| cluster.canary(member)).collect();
-        wait_until("the writers are writing", PATIENCE, || {
+        wait_until("the writers are writing", WAIT_TIMEOUT, || {
             match following.count() {
                 rows if rows >= 100 => Ok(()),
                 rows => Err(format!("{rows} rows")),
@@ -71,9 +71,9 @@ impl Drill {
 
     /// Waits until the writers use another primary, and returns it.
     pub fn wait_takeover(&self, cluster: &Cluster) -> Result<usize> {
-        let new = cluster.wait_other_primary(self.primary, PATIENCE)?;
+        let new = cluster.wait_other_primary(self.primary, WAIT_TIMEOUT)?;
         let address = cluster.members[new].host.address.clone();
-        wait_until("writers found the new primary", PATIENCE, || {
+        wait_until("writers found the new primary", WAIT_TIMEOUT, || {
             match self.following.newest_after(self.began) {
                 Some(row) if row.server == address => Ok(()),
                 newest => Err(format!("{newest:?}")),
@@ -84,7 +84,7 @@ impl Drill {
 
     /// Waits until a row is acknowledged after `since`.
     pub fn wait_writing(&self, since: Duration) -> Result<()> {
-        wait_until("the writers resume", PATIENCE, || {
+        wait_until("the writers resume", WAIT_TIMEOUT, || {
             self.following
                 .newest_after(since)
                 .map(drop)
@@ -123,7 +123,7 @@ impl Drill {
             history.merge(group.stop());
         }
         require_no_overlap(&history)?;
-        let primary = cluster.wait_healthy(PATIENCE)?;
+        let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
         let missing = cluster.missing(primary, &history)?;
         let newest = history.timelines().into_iter().max().unwrap_or_default();
         let lost = missing.iter().find(|row| row.timeline == newest);

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use cluster_tests::writer::clock;
-use cluster_tests::{Cluster, PATIENCE, Wanted};
+use cluster_tests::{Cluster, WAIT_TIMEOUT, ClusterBuilder};
 
 use crate::drill::{Drill, LONGEST_OUTAGE, NO_FAILOVER};
 
@@ -34,7 +34,7 @@ impl Drop for Frozen<'_> {
 /// the primary's fault.
 #[test]
 fn the_disk_of_the_last_standby_stands_still_and_the_primary_stays_and_goes_on() -> Result<()> {
-    let mut cluster = Wanted::new("disk-last")
+    let mut cluster = ClusterBuilder::new("disk-last")
         .members(2, 1)
         .block_disks(DISK)
         .mode("sync")
@@ -43,7 +43,7 @@ fn the_disk_of_the_last_standby_stands_still_and_the_primary_stays_and_goes_on()
     let (primary, standby) = (drill.primary, 1 - drill.primary);
     let fault_at = clock();
     let frozen = Frozen::new(&cluster, standby)?;
-    cluster.wait_rule(primary, "the sync quorum is empty", PATIENCE, |rule| {
+    cluster.wait_sync_quorum(primary, "the sync quorum is empty", WAIT_TIMEOUT, |rule| {
         rule.is_degraded()
     })?;
     drill.wait_writing(clock() + Duration::from_secs(2))?;
@@ -54,13 +54,13 @@ fn the_disk_of_the_last_standby_stands_still_and_the_primary_stays_and_goes_on()
     // Once it is synchronous again it has all rows acknowledged without it, so the primary may
     // fail.
     ensure!(
-        cluster.wait_settled(1, 1, 2 * PATIENCE)? == primary,
+        cluster.wait_stable_quorum(1, 1, 2 * WAIT_TIMEOUT)? == primary,
         "there was a failover"
     );
     cluster.members[primary].kill_host()?;
     drill.wait_takeover(&cluster)?;
     cluster.members[primary].start()?;
-    cluster.wait_healthy(PATIENCE)?;
+    cluster.wait_healthy(WAIT_TIMEOUT)?;
     let (history, _) = drill.end_complete(&cluster)?;
     ensure!(history.timelines().len() == 2, "{:?}", history.timelines());
     cluster.finish()
@@ -69,7 +69,7 @@ fn the_disk_of_the_last_standby_stands_still_and_the_primary_stays_and_goes_on()
 #[test]
 fn the_disk_of_one_of_two_standbys_stands_still_it_leaves_the_rule_and_no_commit_waits()
 -> Result<()> {
-    let cluster = Wanted::new("disk-one")
+    let cluster = ClusterBuilder::new("disk-one")
         .block_disks(DISK)
         .mode("sync")
         .start()?;
@@ -78,17 +78,17 @@ fn the_disk_of_one_of_two_standbys_stands_still_it_leaves_the_rule_and_no_commit
     let name = cluster.members[standby].name.clone();
     let fault_at = clock();
     let frozen = Frozen::new(&cluster, standby)?;
-    cluster.wait_rule(
+    cluster.wait_sync_quorum(
         primary,
         "the standby leaves the sync quorum",
-        PATIENCE,
-        |rule| rule.confirmations == 1 && !rule.members.contains(&name),
+        WAIT_TIMEOUT,
+        |rule| rule.num_sync == 1 && !rule.members.contains(&name),
     )?;
     drill.wait_writing(clock() + Duration::from_secs(4))?;
     let outage = drill.outage_since(fault_at);
     ensure!(outage < NO_FAILOVER, "commits waited for it: {outage:?}");
     drop(frozen);
-    cluster.wait_healthy(PATIENCE)?;
+    cluster.wait_healthy(WAIT_TIMEOUT)?;
     let (history, _) = drill.end_complete(&cluster)?;
     ensure!(history.timelines().len() == 1, "there was a failover");
     cluster.finish()

@@ -4,7 +4,7 @@
 use anyhow::{Context, Result, bail, ensure};
 use cluster_tests::host::Host;
 use cluster_tests::writer::clock;
-use cluster_tests::{Cluster, Cut, PATIENCE, Wanted, stays, wait_until};
+use cluster_tests::{Cluster, Cut, WAIT_TIMEOUT, ClusterBuilder, holds_for, wait_until};
 use std::time::Duration;
 
 use crate::drill::{Drill, LEASE, LONGEST_OUTAGE};
@@ -13,21 +13,21 @@ use crate::drill::{Drill, LEASE, LONGEST_OUTAGE};
 type Step = fn(&mut Cluster, usize) -> Result<()>;
 
 /// A fault of the primary and its repair.
-struct Blow {
+struct Fault {
     what: &'static str,
-    blow: Step,
+    inject: Step,
     repair: Step,
 }
 
-const HOST_LOST: Blow = Blow {
+const HOST_LOST: Fault = Fault {
     what: "its host is lost",
-    blow: |cluster, primary| cluster.members[primary].kill_host(),
+    inject: |cluster, primary| cluster.members[primary].kill_host(),
     repair: |cluster, old| cluster.members[old].start(),
 };
 
-const FROZEN: Blow = Blow {
+const FROZEN: Fault = Fault {
     what: "its host is frozen for three leases",
-    blow: |cluster, primary| {
+    inject: |cluster, primary| {
         cluster.members[primary].host.freeze()?;
         std::thread::sleep(3 * LEASE);
         Ok(())
@@ -35,16 +35,16 @@ const FROZEN: Blow = Blow {
     repair: |cluster, old| cluster.members[old].host.thaw(),
 };
 
-const CUT_OFF: Blow = Blow {
+const CUT_OFF: Fault = Fault {
     what: "it is cut off from all members",
-    blow: |cluster, primary| cluster.isolate(primary),
+    inject: |cluster, primary| cluster.isolate(primary),
     repair: |cluster, old| cluster.members[old].heal(),
 };
 
 /// Standbys that are about to be sealed acknowledge its writes until the lease ends.
-const WITHOUT_PEERS: Blow = Blow {
+const WITHOUT_PEERS: Fault = Fault {
     what: "it is cut off from its peers while replication continues",
-    blow: |cluster, primary| {
+    inject: |cluster, primary| {
         cluster.members[primary].cut(&Cut::Port(cluster_tests::member::GRPC_PORT))
     },
     repair: |cluster, old| cluster.members[old].heal(),
@@ -52,15 +52,15 @@ const WITHOUT_PEERS: Blow = Blow {
 
 /// For each fault in turn: breaks the primary under load, waits for the failover, repairs and
 /// compares.
-fn loses_nothing(name: &str, mode: &str, faults: &[Blow]) -> Result<()> {
-    let mut cluster = Wanted::new(name).mode(mode).start()?;
-    for Blow { what, blow, repair } in faults {
+fn loses_nothing(name: &str, mode: &str, faults: &[Fault]) -> Result<()> {
+    let mut cluster = ClusterBuilder::new(name).mode(mode).start()?;
+    for Fault { what, inject: blow, repair } in faults {
         let drill = Drill::begin_confirmed(&cluster, 1, 1)?;
         let old = drill.primary;
         blow(&mut cluster, old)?;
         drill.wait_takeover(&cluster).context(*what)?;
         repair(&mut cluster, old)?;
-        cluster.wait_healthy(PATIENCE).context(*what)?;
+        cluster.wait_healthy(WAIT_TIMEOUT).context(*what)?;
         let (history, outage) = drill.end_complete(&cluster).context(*what)?;
         ensure!(outage < LONGEST_OUTAGE, "{what}: {outage:?}");
         let changes = history.changes_of_primary();
@@ -83,7 +83,7 @@ fn in_strict_a_lost_primary_host_under_load_loses_no_acknowledged_row() -> Resul
 /// Every commit waits for both standbys, so either one has all acknowledged rows.
 #[test]
 fn with_two_confirmations_primary_and_standby_may_be_lost_one_after_the_other() -> Result<()> {
-    let mut cluster = Wanted::new("sync-two-lost")
+    let mut cluster = ClusterBuilder::new("sync-two-lost")
         .members(3, 2)
         .mode("sync")
         .setting("k = 2")
@@ -95,7 +95,7 @@ fn with_two_confirmations_primary_and_standby_may_be_lost_one_after_the_other() 
     cluster.members[other].kill_host()?;
     drill.wait_takeover(&cluster)?;
     cluster.start_all()?;
-    cluster.wait_healthy(PATIENCE)?;
+    cluster.wait_healthy(WAIT_TIMEOUT)?;
     drill.end_complete(&cluster)?;
     cluster.finish()
 }
@@ -105,13 +105,13 @@ fn with_two_confirmations_primary_and_standby_may_be_lost_one_after_the_other() 
 #[test]
 fn with_one_confirmation_primary_and_confirming_standby_lost_together_nobody_is_promoted()
 -> Result<()> {
-    let mut cluster = Wanted::new("sync-two-at-once")
+    let mut cluster = ClusterBuilder::new("sync-two-at-once")
         .members(3, 2)
         .mode("sync")
         .start()?;
     let drill = Drill::begin_confirmed(&cluster, 1, 1)?;
     let old = drill.primary;
-    let rule = cluster.rule_on(old)?;
+    let rule = cluster.sync_standby_names(old)?;
     let places: Vec<usize> = (0..3).filter(|index| *index != old).collect();
     let lost = places
         .iter()
@@ -120,13 +120,13 @@ fn with_one_confirmation_primary_and_confirming_standby_lost_together_nobody_is_
         .unwrap_or(places[0]);
     cluster.members[old].kill_host()?;
     cluster.members[lost].kill_host()?;
-    wait_until("the epoch has ended", PATIENCE, || {
+    wait_until("the epoch has ended", WAIT_TIMEOUT, || {
         match cluster.primaries()[..] {
             [] => Ok(()),
             ref some => Err(format!("{some:?}")),
         }
     })?;
-    stays("no member is promoted", 4 * LEASE, || {
+    holds_for("no member is promoted", 4 * LEASE, || {
         match cluster.primaries()[..] {
             [] => Ok(()),
             ref some => Err(format!("{some:?}")),
@@ -143,9 +143,9 @@ fn with_one_confirmation_primary_and_confirming_standby_lost_together_nobody_is_
     }
     // One of the two is enough: the survivors then intersect every set that may have acknowledged.
     cluster.members[lost].start()?;
-    cluster.wait_other_primary(old, PATIENCE)?;
+    cluster.wait_other_primary(old, WAIT_TIMEOUT)?;
     cluster.members[old].start()?;
-    cluster.wait_healthy(PATIENCE)?;
+    cluster.wait_healthy(WAIT_TIMEOUT)?;
     drill.end_complete(&cluster)?;
     cluster.finish()
 }
@@ -153,24 +153,24 @@ fn with_one_confirmation_primary_and_confirming_standby_lost_together_nobody_is_
 /// pgconsul #199: the old primary returns during the election.
 #[test]
 fn in_sync_an_old_primary_that_returns_in_the_middle_of_the_election_loses_nothing() -> Result<()> {
-    let mut cluster = Wanted::new("sync-returns").mode("sync").start()?;
+    let mut cluster = ClusterBuilder::new("sync-returns").mode("sync").start()?;
     let drill = Drill::begin_confirmed(&cluster, 1, 1)?;
     let old = drill.primary;
     cluster.members[old].kill_host()?;
-    wait_until("the epoch is revoked", PATIENCE, || {
+    wait_until("the epoch is revoked", WAIT_TIMEOUT, || {
         let is_logged = |index: &usize| {
             let log = cluster_tests::logs::tail(&cluster.members[*index].log(), 200);
             *index != old && log.contains("primary-silent")
         };
         match (0..3).any(|index| is_logged(&index)) {
             true => Ok(()),
-            false => Err(cluster.seen()),
+            false => Err(cluster.describe()),
         }
     })?;
     cluster.members[old].start()?;
     let back = clock();
     drill.wait_writing(back)?;
-    cluster.wait_healthy(PATIENCE)?;
+    cluster.wait_healthy(WAIT_TIMEOUT)?;
     drill.end_complete(&cluster)?;
     cluster.finish()
 }
@@ -178,19 +178,19 @@ fn in_sync_an_old_primary_that_returns_in_the_middle_of_the_election_loses_nothi
 /// Patroni #3703: unreplicated WAL without commits (a checkpoint, a segment switch) is not lag.
 #[test]
 fn in_sync_an_idle_primary_with_wal_of_its_own_is_replaced_at_once() -> Result<()> {
-    let mut cluster = Wanted::new("sync-idle").mode("sync").start()?;
-    let old = cluster.wait_settled(1, 1, 2 * PATIENCE)?;
+    let mut cluster = ClusterBuilder::new("sync-idle").mode("sync").start()?;
+    let old = cluster.wait_stable_quorum(1, 1, 2 * WAIT_TIMEOUT)?;
     cluster.sql(old, "CREATE TABLE kept AS SELECT 1 AS x")?;
     cluster.members[old].cut(&Cut::PeersPort(cluster.peers_of(old), 5432))?;
     // No checkpoint here, so that the test does not depend on disk speed.
     let own = "SELECT pg_logical_emit_message(false, 'own', 'x')::text, pg_switch_wal()";
     cluster.sql(old, own)?;
     cluster.members[old].kill_host()?;
-    let new = cluster.wait_other_primary(old, PATIENCE)?;
+    let new = cluster.wait_other_primary(old, WAIT_TIMEOUT)?;
     ensure!(cluster.sql(new, "SELECT count(*)::text FROM kept")? == ["1"]);
     cluster.members[old].heal()?;
     cluster.members[old].start()?;
-    cluster.wait_healthy(PATIENCE)?;
+    cluster.wait_healthy(WAIT_TIMEOUT)?;
     cluster.finish()
 }
 
@@ -198,10 +198,10 @@ fn in_sync_an_idle_primary_with_wal_of_its_own_is_replaced_at_once() -> Result<(
 /// that only the other standby had acknowledged.
 #[test]
 fn in_sync_switchovers_under_load_lose_nothing_whoever_confirmed() -> Result<()> {
-    let cluster = Wanted::new("sync-switchover").mode("sync").start()?;
+    let cluster = ClusterBuilder::new("sync-switchover").mode("sync").start()?;
     let drill = Drill::begin_confirmed(&cluster, 1, 1)?;
     for turn in 0..3 {
-        let primary = cluster.wait_settled(1, 1, PATIENCE)?;
+        let primary = cluster.wait_stable_quorum(1, 1, WAIT_TIMEOUT)?;
         let target = (primary + 1 + turn % 2) % 3;
         // Stop the target's WAL receiver briefly, so that the other standby acknowledges.
         let receiver = cluster.members[target].postgres_process("walreceiver")?;
@@ -224,13 +224,13 @@ fn in_sync_switchovers_under_load_lose_nothing_whoever_confirmed() -> Result<()>
 /// that too, or the old primary is ahead of it and remains primary.
 #[test]
 fn in_sync_every_switchover_under_load_reaches_its_target() -> Result<()> {
-    let cluster = Wanted::new("sync-switchovers").mode("sync").start()?;
+    let cluster = ClusterBuilder::new("sync-switchovers").mode("sync").start()?;
     let drill = Drill::begin_confirmed(&cluster, 1, 1)?;
     for _ in 0..4 {
-        let old = cluster.wait_settled(1, 1, PATIENCE)?;
+        let old = cluster.wait_stable_quorum(1, 1, WAIT_TIMEOUT)?;
         cluster.ctl(&["switchover", "--yes"])?;
         drill.wait_writing(clock())?;
-        ensure!(cluster.wait_settled(1, 1, PATIENCE)? != old);
+        ensure!(cluster.wait_stable_quorum(1, 1, WAIT_TIMEOUT)? != old);
     }
     drill.end_complete(&cluster)?;
     cluster.finish()
@@ -241,7 +241,7 @@ fn in_sync_every_switchover_under_load_reaches_its_target() -> Result<()> {
 #[test]
 fn in_sync_a_standby_that_left_the_rule_and_came_back_behind_is_not_promoted_as_it_is() -> Result<()>
 {
-    let mut cluster = Wanted::new("sync-left-behind")
+    let mut cluster = ClusterBuilder::new("sync-left-behind")
         .mode("sync")
         .setting("k = 2")
         .start()?;
@@ -250,11 +250,11 @@ fn in_sync_a_standby_that_left_the_rule_and_came_back_behind_is_not_promoted_as_
     let behind = (old + 1) % 3;
     let name = cluster.members[behind].name.clone();
     cluster.members[behind].stop_postgres()?;
-    cluster.wait_rule(
+    cluster.wait_sync_quorum(
         old,
         "the standby leaves the sync quorum",
-        PATIENCE,
-        |rule| rule.confirmations == 1 && !rule.members.contains(&name),
+        WAIT_TIMEOUT,
+        |rule| rule.num_sync == 1 && !rule.members.contains(&name),
     )?;
     let without = clock();
     drill.wait_writing(without + Duration::from_millis(500))?;
@@ -262,7 +262,7 @@ fn in_sync_a_standby_that_left_the_rule_and_came_back_behind_is_not_promoted_as_
     cluster.members[behind].continue_postgres();
     drill.wait_takeover(&cluster)?;
     cluster.members[old].start()?;
-    cluster.wait_healthy(PATIENCE)?;
+    cluster.wait_healthy(WAIT_TIMEOUT)?;
     drill.end_complete(&cluster)?;
     cluster.finish()
 }
@@ -271,7 +271,7 @@ fn in_sync_a_standby_that_left_the_rule_and_came_back_behind_is_not_promoted_as_
 /// would make PostgreSQL acknowledge commits that no standby has.
 #[test]
 fn x28_a_diverged_old_primary_never_counts_before_it_was_rewound() -> Result<()> {
-    let cluster = Wanted::new("sync-diverged").mode("sync").start()?;
+    let cluster = ClusterBuilder::new("sync-diverged").mode("sync").start()?;
     let drill = Drill::begin_confirmed(&cluster, 1, 1)?;
     let old = drill.primary;
     cluster.isolate(old)?;
@@ -294,7 +294,7 @@ fn x28_a_diverged_old_primary_never_counts_before_it_was_rewound() -> Result<()>
          WHERE application_name LIKE '{name}~%' AND sync_priority > 0 \
          AND flush_lsn > pg_current_wal_flush_lsn()"
     );
-    wait_until("it streams again", PATIENCE, || {
+    wait_until("it streams again", WAIT_TIMEOUT, || {
         // One hit may be a race between two reads; the same hit twice is not.
         let twice = [cluster.sql(new, &beyond), cluster.sql(new, &beyond)];
         match twice {

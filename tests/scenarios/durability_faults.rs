@@ -8,7 +8,7 @@ use anyhow::{Context, Result, ensure};
 use cluster_tests::host::Host;
 use cluster_tests::member::{GRPC_PORT, signal};
 use cluster_tests::writer::clock;
-use cluster_tests::{Cluster, Cut, PATIENCE, Wanted, stays, wait_until};
+use cluster_tests::{Cluster, Cut, WAIT_TIMEOUT, ClusterBuilder, holds_for, wait_until};
 use nix::sys::signal::Signal;
 
 use crate::drill::{Drill, LEASE};
@@ -27,31 +27,31 @@ pub fn walsender_of(cluster: &Cluster, primary: usize, standby: usize) -> Result
 /// counts.
 #[test]
 fn x2_a_rule_that_the_checkpointer_holds_up_is_not_counted_on() -> Result<()> {
-    let mut cluster = Wanted::new("checkpointer")
+    let mut cluster = ClusterBuilder::new("checkpointer")
         .members(2, 1)
         .mode("sync")
         .start()?;
     let drill = Drill::begin_confirmed(&cluster, 1, 1)?;
     let (primary, standby) = (drill.primary, 1 - drill.primary);
     cluster.members[standby].stop_postgres()?;
-    cluster.wait_rule(primary, "the sync quorum is empty", PATIENCE, |rule| {
+    cluster.wait_sync_quorum(primary, "the sync quorum is empty", WAIT_TIMEOUT, |rule| {
         rule.is_degraded()
     })?;
     let checkpointer = cluster.members[primary].postgres_process("checkpointer")?;
     signal(checkpointer, Signal::SIGSTOP)?;
     cluster.members[standby].continue_postgres();
-    cluster.wait_rule(primary, "the fence is set", PATIENCE, |rule| {
+    cluster.wait_sync_quorum(primary, "the fence is set", WAIT_TIMEOUT, |rule| {
         !rule.is_degraded()
     })?;
     // Commits continue: the sync quorum is configured but not in force.
     drill.wait_writing(clock() + Duration::from_millis(500))?;
-    let rule = cluster.rule_on(primary)?;
+    let rule = cluster.sync_standby_names(primary)?;
     ensure!(
         rule.members.is_empty(),
         "standby names were set before verification: {rule:?}"
     );
     cluster.members[primary].kill_host()?;
-    stays("no member is promoted", 3 * LEASE, || {
+    holds_for("no member is promoted", 3 * LEASE, || {
         match cluster.primaries()[..] {
             [] => Ok(()),
             [one] if one == primary => Ok(()),
@@ -59,7 +59,7 @@ fn x2_a_rule_that_the_checkpointer_holds_up_is_not_counted_on() -> Result<()> {
         }
     })?;
     cluster.members[primary].start()?;
-    cluster.wait_healthy(PATIENCE)?;
+    cluster.wait_healthy(WAIT_TIMEOUT)?;
     drill.end_complete(&cluster)?;
     cluster.finish()
 }
@@ -68,7 +68,7 @@ fn x2_a_rule_that_the_checkpointer_holds_up_is_not_counted_on() -> Result<()> {
 /// stop it hangs. Its position cannot be used as a seal.
 #[test]
 fn x10_standbys_whose_startup_process_stands_still_lose_nothing() -> Result<()> {
-    let cluster = Wanted::new("startup").mode("sync").start()?;
+    let cluster = ClusterBuilder::new("startup").mode("sync").start()?;
     let drill = Drill::begin_confirmed(&cluster, 1, 1)?;
     let old = drill.primary;
     let mut stopped = Vec::new();
@@ -79,7 +79,7 @@ fn x10_standbys_whose_startup_process_stands_still_lose_nothing() -> Result<()> 
     }
     // Replication continues while the other members revoke the primary.
     cluster.members[old].cut(&Cut::Port(GRPC_PORT))?;
-    stays(
+    holds_for(
         "no standby is promoted while its position may advance",
         2 * LEASE,
         || match cluster.primaries()[..] {
@@ -94,7 +94,7 @@ fn x10_standbys_whose_startup_process_stands_still_lose_nothing() -> Result<()> 
     }
     drill.wait_takeover(&cluster)?;
     cluster.members[old].heal()?;
-    cluster.wait_healthy(PATIENCE)?;
+    cluster.wait_healthy(WAIT_TIMEOUT)?;
     drill.end_complete(&cluster)?;
     cluster.finish()
 }
@@ -103,7 +103,7 @@ fn x10_standbys_whose_startup_process_stands_still_lose_nothing() -> Result<()> 
 /// count both. A slot per standby prevents the second connection.
 #[test]
 fn x9_a_standby_that_reconnects_is_not_counted_twice() -> Result<()> {
-    let mut cluster = Wanted::new("twice-counted")
+    let mut cluster = ClusterBuilder::new("twice-counted")
         .mode("strict")
         .setting("k = 2")
         .setting("k_min = 2")
@@ -121,7 +121,7 @@ fn x9_a_standby_that_reconnects_is_not_counted_twice() -> Result<()> {
     let rows = drill.count();
     let twice = "SELECT count(*)::text FROM pg_stat_replication WHERE sync_priority > 0 \
                  GROUP BY application_name HAVING count(*) > 1";
-    stays("one standby does not count twice", 2 * LEASE, || {
+    holds_for("one standby does not count twice", 2 * LEASE, || {
         if drill.count() > rows {
             return Err(format!("{} rows, there were {rows}", drill.count()));
         }
@@ -142,7 +142,7 @@ fn x9_a_standby_that_reconnects_is_not_counted_twice() -> Result<()> {
 /// all.
 #[test]
 fn x7_a_stranger_with_a_standbys_name_is_not_let_in_to_confirm() -> Result<()> {
-    let mut cluster = Wanted::new("stranger")
+    let mut cluster = ClusterBuilder::new("stranger")
         .members(2, 1)
         .mode("strict")
         .start()?;
@@ -179,7 +179,7 @@ fn x7_a_stranger_with_a_standbys_name_is_not_let_in_to_confirm() -> Result<()> {
 /// member's slot.
 #[test]
 fn x7_a_stranger_on_a_members_own_host_is_ended_and_counted() -> Result<()> {
-    let mut cluster = Wanted::new("stranger-inside")
+    let mut cluster = ClusterBuilder::new("stranger-inside")
         .members(2, 1)
         .mode("strict")
         .start()?;
@@ -206,7 +206,7 @@ fn x7_a_stranger_on_a_members_own_host_is_ended_and_counted() -> Result<()> {
         ended.is_err() && output.contains("terminating connection"),
         "{output}"
     );
-    wait_until("status reports the terminated client", PATIENCE, || {
+    wait_until("status reports the terminated client", WAIT_TIMEOUT, || {
         let screen = cluster.status().map_err(|error| format!("{error:#}"))?;
         let is_reported = screen.contains("under a member's name and were terminated");
         if is_reported { Ok(()) } else { Err(screen) }
@@ -220,11 +220,11 @@ fn x7_a_stranger_on_a_members_own_host_is_ended_and_counted() -> Result<()> {
 /// it.
 #[test]
 fn x3_a_cancelled_wait_is_told() -> Result<()> {
-    let mut cluster = Wanted::new("cancelled")
+    let mut cluster = ClusterBuilder::new("cancelled")
         .members(2, 1)
         .mode("strict")
         .start()?;
-    let primary = cluster.wait_settled(1, 1, 2 * PATIENCE)?;
+    let primary = cluster.wait_stable_quorum(1, 1, 2 * WAIT_TIMEOUT)?;
     cluster.sql(primary, "CREATE TABLE kept (x int)")?;
     cluster.members[1 - primary].kill_host()?;
     let config = cluster
@@ -233,7 +233,7 @@ fn x3_a_cancelled_wait_is_told() -> Result<()> {
     let (sender, receiver) = std::sync::mpsc::channel();
     cluster.start_task(async move {
         if let Ok((client, notices)) =
-            cluster_tests::sql::connect_and_listen(&config, PATIENCE).await
+            cluster_tests::sql::connect_and_listen(&config, WAIT_TIMEOUT).await
         {
             let answer = client.simple_query("INSERT INTO kept VALUES (1)").await;
             // The test may be over.
@@ -242,13 +242,13 @@ fn x3_a_cancelled_wait_is_told() -> Result<()> {
     });
     let cancel = "SELECT count(pg_cancel_backend(pid))::text FROM pg_stat_activity \
                   WHERE wait_event = 'SyncRep' AND query LIKE 'INSERT INTO kept%'";
-    wait_until("a wait is cancelled", PATIENCE, || {
+    wait_until("a wait is cancelled", WAIT_TIMEOUT, || {
         match cluster.sql(primary, cancel) {
             Ok(found) if found == ["1"] => Ok(()),
             seen => Err(format!("{seen:?}")),
         }
     })?;
-    let (acknowledged, notices) = receiver.recv_timeout(PATIENCE)?;
+    let (acknowledged, notices) = receiver.recv_timeout(WAIT_TIMEOUT)?;
     ensure!(
         acknowledged,
         "PostgreSQL refuses it now: the documentation is out of date"
@@ -258,7 +258,7 @@ fn x3_a_cancelled_wait_is_told() -> Result<()> {
         "{notices:?}"
     );
     let name = "clusterd_sync_cancelled_waits_total";
-    wait_until("the daemon counted it", PATIENCE, || {
+    wait_until("the daemon counted it", WAIT_TIMEOUT, || {
         let metrics = cluster.get(primary, "/metrics").map(|answer| answer.body);
         let metrics = metrics.map_err(|error| format!("{error:#}"))?;
         let line = metrics.lines().find(|line| line.starts_with(name));
@@ -267,7 +267,7 @@ fn x3_a_cancelled_wait_is_told() -> Result<()> {
             _ => Err(format!("{line:?}")),
         }
     })?;
-    wait_until("the history records it", PATIENCE, || {
+    wait_until("the history records it", WAIT_TIMEOUT, || {
         let history = cluster.ctl(&["history"]);
         match history.map_err(|error| format!("{error:#}"))? {
             sender if sender.contains("waits-cancelled") => Ok(()),
@@ -281,11 +281,11 @@ fn x3_a_cancelled_wait_is_told() -> Result<()> {
 /// row that was never acknowledged.
 #[test]
 fn x4_x5_no_timeout_ends_a_wait_and_a_terminated_one_is_not_acknowledged() -> Result<()> {
-    let mut cluster = Wanted::new("terminated")
+    let mut cluster = ClusterBuilder::new("terminated")
         .members(2, 1)
         .mode("strict")
         .start()?;
-    let primary = cluster.wait_settled(1, 1, 2 * PATIENCE)?;
+    let primary = cluster.wait_stable_quorum(1, 1, 2 * WAIT_TIMEOUT)?;
     let standby = 1 - primary;
     cluster.sql(primary, "CREATE TABLE kept (x int)")?;
     cluster.members[standby].kill_host()?;
@@ -294,7 +294,7 @@ fn x4_x5_no_timeout_ends_a_wait_and_a_terminated_one_is_not_acknowledged() -> Re
         .config(&cluster.members[primary].host.address, 5432);
     let (sender, receiver) = std::sync::mpsc::channel();
     cluster.start_task(async move {
-        if let Ok(client) = cluster_tests::sql::connect(&config, PATIENCE).await {
+        if let Ok(client) = cluster_tests::sql::connect(&config, WAIT_TIMEOUT).await {
             // The test may be over.
             let _ = client.simple_query("SET statement_timeout = '300ms'").await;
             let answer = client.simple_query("INSERT INTO kept VALUES (1)").await;
@@ -306,7 +306,7 @@ fn x4_x5_no_timeout_ends_a_wait_and_a_terminated_one_is_not_acknowledged() -> Re
     let count = format!("SELECT count(*)::text {waiting}");
     wait_until(
         "it waits for far longer than its timeout",
-        PATIENCE,
+        WAIT_TIMEOUT,
         || match cluster.sql(primary, &count) {
             Ok(found) if found == ["1"] => Ok(()),
             seen => Err(format!("{seen:?}")),
@@ -317,12 +317,12 @@ fn x4_x5_no_timeout_ends_a_wait_and_a_terminated_one_is_not_acknowledged() -> Re
         &format!("SELECT pg_terminate_backend(pid)::text {waiting}"),
     )?;
     ensure!(
-        !receiver.recv_timeout(PATIENCE)?,
+        !receiver.recv_timeout(WAIT_TIMEOUT)?,
         "a terminated wait was acknowledged"
     );
     ensure!(cluster.sql(primary, "SELECT count(*)::text FROM kept")? == ["1"]);
     cluster.members[standby].start()?;
-    cluster.wait_settled(1, 1, PATIENCE)?;
+    cluster.wait_stable_quorum(1, 1, WAIT_TIMEOUT)?;
     cluster.finish()
 }
 
@@ -330,7 +330,7 @@ fn x4_x5_no_timeout_ends_a_wait_and_a_terminated_one_is_not_acknowledged() -> Re
 /// meanwhile are only on the other standby.
 #[test]
 fn a_switchover_whose_targets_receiver_stands_still_loses_nothing() -> Result<()> {
-    let cluster = Wanted::new("frozen-target").mode("sync").start()?;
+    let cluster = ClusterBuilder::new("frozen-target").mode("sync").start()?;
     let drill = Drill::begin_confirmed(&cluster, 1, 2)?;
     let target = (drill.primary + 1) % 3;
     let name = cluster.members[target].name.clone();
@@ -340,8 +340,8 @@ fn a_switchover_whose_targets_receiver_stands_still_loses_nothing() -> Result<()
     // It may be refused, aborted, or completed after fetching all WAL, but nothing may be lost.
     let answer = cluster.ctl(&["switchover", "--to", &name, "--yes"]);
     let _ = signal(receiver, Signal::SIGCONT);
-    cluster.wait_healthy(PATIENCE)?;
-    let primary = cluster.wait_primary(PATIENCE)?;
+    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    let primary = cluster.wait_primary(WAIT_TIMEOUT)?;
     ensure!(
         answer.is_err() || primary == target,
         "the switchover succeeded, but {} is the primary: {answer:?}",
@@ -357,7 +357,7 @@ fn a_switchover_whose_targets_receiver_stands_still_loses_nothing() -> Result<()
 #[test]
 fn an_old_primary_that_returns_to_standbys_whose_startup_stands_still_loses_nothing() -> Result<()>
 {
-    let cluster = Wanted::new("returning").mode("sync").start()?;
+    let cluster = ClusterBuilder::new("returning").mode("sync").start()?;
     let drill = Drill::begin_confirmed(&cluster, 1, 1)?;
     let old = drill.primary;
     let mut stopped = Vec::new();
@@ -369,7 +369,7 @@ fn an_old_primary_that_returns_to_standbys_whose_startup_stands_still_loses_noth
     cluster.members[old].cut(&Cut::Port(GRPC_PORT))?;
     wait_until(
         "the old primary has stopped serving",
-        PATIENCE,
+        WAIT_TIMEOUT,
         || match cluster.primaries()[..] {
             [] => Ok(()),
             ref some => Err(format!("{some:?}")),
@@ -378,7 +378,7 @@ fn an_old_primary_that_returns_to_standbys_whose_startup_stands_still_loses_noth
     cluster.members[old].heal()?;
     // The old primary has all rows and may be granted again; no standby may while a WAL receiver
     // runs.
-    stays("no other member is promoted", 2 * LEASE, || {
+    holds_for("no other member is promoted", 2 * LEASE, || {
         match cluster.primaries()[..] {
             [] => Ok(()),
             [one] if one == old => Ok(()),
@@ -388,7 +388,7 @@ fn an_old_primary_that_returns_to_standbys_whose_startup_stands_still_loses_noth
     for startup in stopped {
         let _ = signal(startup, Signal::SIGCONT);
     }
-    cluster.wait_healthy(PATIENCE)?;
+    cluster.wait_healthy(WAIT_TIMEOUT)?;
     drill.end_complete(&cluster)?;
     cluster.finish()
 }

@@ -4,7 +4,7 @@
 use anyhow::{Result, ensure};
 use cluster_tests::member::signal;
 use cluster_tests::writer::clock;
-use cluster_tests::{Cluster, PATIENCE, Wanted, wait_until};
+use cluster_tests::{Cluster, WAIT_TIMEOUT, ClusterBuilder, wait_until};
 use nix::sys::signal::Signal;
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -14,7 +14,7 @@ use crate::drill::{Drill, LONGEST_OUTAGE};
 
 fn pause(cluster: &Cluster, index: usize) -> Result<()> {
     cluster.sql(index, "SELECT pg_wal_replay_pause()::text")?;
-    wait_until("replay is paused", PATIENCE, || {
+    wait_until("replay is paused", WAIT_TIMEOUT, || {
         match cluster.sql(index, "SELECT pg_get_wal_replay_pause_state()") {
             Ok(state) if state == ["paused"] => Ok(()),
             other => Err(format!("{other:?}")),
@@ -23,7 +23,7 @@ fn pause(cluster: &Cluster, index: usize) -> Result<()> {
 }
 
 /// Removes any apply delay and resumes replay.
-fn go_on(cluster: &Cluster, index: usize) -> Result<()> {
+fn resume_replay(cluster: &Cluster, index: usize) -> Result<()> {
     cluster.sql(index, "ALTER SYSTEM RESET recovery_min_apply_delay")?;
     cluster.sql(index, "SELECT pg_reload_conf()::text")?;
     cluster.sql(index, "SELECT pg_wal_replay_resume()::text")?;
@@ -35,7 +35,7 @@ fn go_on(cluster: &Cluster, index: usize) -> Result<()> {
 #[test]
 fn in_sync_a_primary_lost_with_one_standby_paused_and_one_delayed_loses_no_acknowledged_row()
 -> Result<()> {
-    let mut cluster = Wanted::new("held-both").mode("sync").start()?;
+    let mut cluster = ClusterBuilder::new("held-both").mode("sync").start()?;
     let drill = Drill::begin_confirmed(&cluster, 1, 1)?;
     let old = drill.primary;
     let (paused, delayed) = ((old + 1) % 3, (old + 2) % 3);
@@ -50,9 +50,9 @@ fn in_sync_a_primary_lost_with_one_standby_paused_and_one_delayed_loses_no_ackno
     let new = drill.wait_takeover(&cluster)?;
     ensure!(new == paused || new == delayed, "{new}");
     let other = if new == paused { delayed } else { paused };
-    go_on(&cluster, other)?;
+    resume_replay(&cluster, other)?;
     cluster.members[old].start()?;
-    cluster.wait_healthy(2 * PATIENCE)?;
+    cluster.wait_healthy(2 * WAIT_TIMEOUT)?;
     let (history, outage) = drill.end_complete(&cluster)?;
     ensure!(outage < LONGEST_OUTAGE, "{outage:?}");
     ensure!(history.changes_of_primary() > 0, "no other primary");
@@ -64,7 +64,7 @@ fn in_sync_a_primary_lost_with_one_standby_paused_and_one_delayed_loses_no_ackno
 /// delay that would take an hour.
 #[test]
 fn x1_a_confirming_standby_that_dies_with_the_primary_is_not_read_as_behind() -> Result<()> {
-    let mut cluster = Wanted::new("held-killed").mode("sync").start()?;
+    let mut cluster = ClusterBuilder::new("held-killed").mode("sync").start()?;
     let drill = Drill::begin_confirmed(&cluster, 1, 2)?;
     let old = drill.primary;
     let (confirms, behind) = ((old + 1) % 3, (old + 2) % 3);
@@ -75,10 +75,10 @@ fn x1_a_confirming_standby_that_dies_with_the_primary_is_not_read_as_behind() ->
     let receiver = cluster.members[behind].postgres_process("walreceiver")?;
     signal(receiver, Signal::SIGSTOP)?;
     let name = cluster.members[behind].name.clone();
-    cluster.wait_rule(
+    cluster.wait_sync_quorum(
         old,
         "the standby leaves the sync quorum",
-        PATIENCE,
+        WAIT_TIMEOUT,
         |rule| !rule.members.contains(&name),
     )?;
     drill.wait_writing(clock() + Duration::from_millis(500))?;
@@ -87,10 +87,10 @@ fn x1_a_confirming_standby_that_dies_with_the_primary_is_not_read_as_behind() ->
     signal(receiver, Signal::SIGCONT)?;
     let new = drill.wait_takeover(&cluster)?;
     if new != confirms {
-        go_on(&cluster, confirms)?;
+        resume_replay(&cluster, confirms)?;
     }
     cluster.members[old].start()?;
-    cluster.wait_healthy(2 * PATIENCE)?;
+    cluster.wait_healthy(2 * WAIT_TIMEOUT)?;
     let (history, outage) = drill.end_complete(&cluster)?;
     ensure!(outage < LONGEST_OUTAGE, "{outage:?}");
     ensure!(history.changes_of_primary() > 0, "no other primary");
@@ -99,7 +99,7 @@ fn x1_a_confirming_standby_that_dies_with_the_primary_is_not_read_as_behind() ->
 
 #[test]
 fn a_paused_standby_seals_after_a_transient_wal_read_error() -> Result<()> {
-    let mut cluster = Wanted::new("held-unreadable").members(2, 1).start()?;
+    let mut cluster = ClusterBuilder::new("held-unreadable").members(2, 1).start()?;
     let drill = Drill::begin_confirmed(&cluster, 1, 1)?;
     let (old, paused) = (drill.primary, 1 - drill.primary);
     pause(&cluster, paused)?;
@@ -116,7 +116,7 @@ fn a_paused_standby_seals_after_a_transient_wal_read_error() -> Result<()> {
     };
     cluster.members[old].kill_host()?;
     set_segment_modes(0o200)?;
-    wait_until("a failed read", PATIENCE, || {
+    wait_until("a failed read", WAIT_TIMEOUT, || {
         let log = fs::read_to_string(cluster.members[paused].log()).unwrap_or_default();
         log.contains("could not read the end of WAL")
             .then_some(())
@@ -133,7 +133,7 @@ fn a_paused_standby_seals_after_a_transient_wal_read_error() -> Result<()> {
 /// is kept.
 #[test]
 fn in_sync_a_paused_standby_hands_what_it_has_to_the_one_that_is_promoted() -> Result<()> {
-    let mut cluster = Wanted::new("held-source").mode("sync").start()?;
+    let mut cluster = ClusterBuilder::new("held-source").mode("sync").start()?;
     let drill = Drill::begin_confirmed(&cluster, 1, 2)?;
     let old = drill.primary;
     let (paused, behind) = ((old + 1) % 3, (old + 2) % 3);
@@ -141,10 +141,10 @@ fn in_sync_a_paused_standby_hands_what_it_has_to_the_one_that_is_promoted() -> R
     let receiver = cluster.members[behind].postgres_process("walreceiver")?;
     signal(receiver, Signal::SIGSTOP)?;
     let name = cluster.members[behind].name.clone();
-    cluster.wait_rule(
+    cluster.wait_sync_quorum(
         old,
         "the standby leaves the sync quorum",
-        PATIENCE,
+        WAIT_TIMEOUT,
         |rule| !rule.members.contains(&name),
     )?;
     drill.wait_writing(clock() + Duration::from_millis(500))?;
@@ -154,9 +154,9 @@ fn in_sync_a_paused_standby_hands_what_it_has_to_the_one_that_is_promoted() -> R
     ensure!(new == behind, "{new} and not {behind}");
     let is_paused = cluster.sql(paused, "SELECT pg_is_wal_replay_paused()::text")?;
     ensure!(is_paused == ["true"], "{is_paused:?}");
-    go_on(&cluster, paused)?;
+    resume_replay(&cluster, paused)?;
     cluster.members[old].start()?;
-    cluster.wait_healthy(2 * PATIENCE)?;
+    cluster.wait_healthy(2 * WAIT_TIMEOUT)?;
     let (_, outage) = drill.end_complete(&cluster)?;
     ensure!(outage < LONGEST_OUTAGE, "{outage:?}");
     cluster.finish()
@@ -166,15 +166,15 @@ fn in_sync_a_paused_standby_hands_what_it_has_to_the_one_that_is_promoted() -> R
 #[test]
 fn a_standby_that_is_late_on_purpose_still_has_what_was_deleted_and_is_not_promoted() -> Result<()>
 {
-    let mut cluster = Wanted::new("late-on-purpose").start()?;
-    let primary = cluster.wait_healthy(PATIENCE)?;
+    let mut cluster = ClusterBuilder::new("late-on-purpose").start()?;
+    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
     let (late, other) = ((primary + 1) % 3, (primary + 2) % 3);
     let name = cluster.members[late].name.clone();
     cluster.sql(
         primary,
         "CREATE TABLE kept AS SELECT generate_series(1, 10)",
     )?;
-    has(&cluster, late, "10")?;
+    wait_rows(&cluster, late, "10")?;
     cluster.ctl(&[
         "settings",
         "set",
@@ -183,18 +183,18 @@ fn a_standby_that_is_late_on_purpose_still_has_what_was_deleted_and_is_not_promo
         "apply_delay=1h",
         "--yes",
     ])?;
-    wait_until("the delay is applied", PATIENCE, || {
+    wait_until("the delay is applied", WAIT_TIMEOUT, || {
         match cluster.sql(late, "SHOW recovery_min_apply_delay") {
             Ok(delay) if delay == ["1h"] => Ok(()),
             other => Err(format!("{other:?}")),
         }
     })?;
-    let names_it = |rule: &cluster_tests::rule::RuleSeen| rule.members.contains(&name);
-    cluster.wait_rule(primary, "no commit waits for it", 2 * PATIENCE, |rule| {
+    let names_it = |rule: &cluster_tests::rule::SyncStandbyNames| rule.members.contains(&name);
+    cluster.wait_sync_quorum(primary, "no commit waits for it", 2 * WAIT_TIMEOUT, |rule| {
         !names_it(rule)
     })?;
     cluster.sql(primary, "DELETE FROM kept")?;
-    has(&cluster, other, "0")?;
+    wait_rows(&cluster, other, "0")?;
     ensure!(
         rows(&cluster, late).is_ok_and(|rows| rows == ["10"]),
         "the standby is not delayed"
@@ -206,7 +206,7 @@ fn a_standby_that_is_late_on_purpose_still_has_what_was_deleted_and_is_not_promo
     );
     cluster.members[primary].kill_host()?;
     ensure!(
-        cluster.wait_other_primary(primary, PATIENCE)? == other,
+        cluster.wait_other_primary(primary, WAIT_TIMEOUT)? == other,
         "the delayed standby was promoted"
     );
     ensure!(
@@ -222,8 +222,8 @@ fn a_standby_that_is_late_on_purpose_still_has_what_was_deleted_and_is_not_promo
         "apply_delay=",
         "--yes",
     ])?;
-    has(&cluster, late, "0")?;
-    cluster.wait_healthy(2 * PATIENCE)?;
+    wait_rows(&cluster, late, "0")?;
+    cluster.wait_healthy(2 * WAIT_TIMEOUT)?;
     cluster.finish()
 }
 
@@ -232,8 +232,8 @@ fn rows(cluster: &Cluster, member: usize) -> Result<Vec<String>, String> {
     found.map_err(|error| error.to_string())
 }
 
-fn has(cluster: &Cluster, member: usize, wanted: &str) -> Result<()> {
-    wait_until("the rows", PATIENCE, || match rows(cluster, member)? {
+fn wait_rows(cluster: &Cluster, member: usize, wanted: &str) -> Result<()> {
+    wait_until("the rows", WAIT_TIMEOUT, || match rows(cluster, member)? {
         found if found == [wanted] => Ok(()),
         other => Err(format!("{other:?}")),
     })

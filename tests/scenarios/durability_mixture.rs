@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::{Result, bail, ensure};
 use cluster_tests::member::signal;
 use cluster_tests::writer::clock;
-use cluster_tests::{Cluster, Cut, PATIENCE, Wanted, stays, wait_until};
+use cluster_tests::{Cluster, Cut, WAIT_TIMEOUT, ClusterBuilder, holds_for, wait_until};
 use nix::sys::signal::Signal;
 
 use crate::drill::{Drill, LEASE};
@@ -24,7 +24,7 @@ const ATTEMPTS: u32 = 5;
 /// The primary fails in the middle.
 #[test]
 fn x27_a_walsender_frozen_while_k_shrinks_and_the_primary_lost_lose_nothing() -> Result<()> {
-    let mut cluster = Wanted::new("mixture")
+    let mut cluster = ClusterBuilder::new("mixture")
         .mode("sync")
         .setting("k = 2")
         .start()?;
@@ -32,12 +32,12 @@ fn x27_a_walsender_frozen_while_k_shrinks_and_the_primary_lost_lose_nothing() ->
     let old = drill.primary;
     let frozen = (old + 1) % 3;
     let sender = walsender_of(&cluster, old, frozen)?;
-    let before = cluster.rule_on(old)?;
+    let before = cluster.sync_standby_names(old)?;
     // Stop its standby too, so that it leaves the quorum. The change can be configured but not
     // verified, because the stopped walsender cannot load it.
     signal(sender, Signal::SIGSTOP)?;
     cluster.members[frozen].stop_postgres()?;
-    cluster.wait_rule(old, "the sync quorum shrinks", PATIENCE, |rule| {
+    cluster.wait_sync_quorum(old, "the sync quorum shrinks", WAIT_TIMEOUT, |rule| {
         rule.text != before.text
     })?;
     let shrunk = clock();
@@ -46,7 +46,7 @@ fn x27_a_walsender_frozen_while_k_shrinks_and_the_primary_lost_lose_nothing() ->
     cluster.members[frozen].continue_postgres();
     drill.wait_takeover(&cluster)?;
     cluster.members[old].start()?;
-    cluster.wait_healthy(PATIENCE)?;
+    cluster.wait_healthy(WAIT_TIMEOUT)?;
     drill.end_complete(&cluster)?;
     cluster.finish()
 }
@@ -58,7 +58,7 @@ fn insert_and_wait(cluster: &Cluster, primary: usize, row: u32) -> Receiver<bool
     let (sender, acknowledged) = channel();
     cluster.start_task(async move {
         if let Ok((client, notices)) =
-            cluster_tests::sql::connect_and_listen(&config, PATIENCE).await
+            cluster_tests::sql::connect_and_listen(&config, WAIT_TIMEOUT).await
         {
             let insert = format!("INSERT INTO kept VALUES ({row})");
             let answer = client.simple_query(&insert).await;
@@ -107,7 +107,7 @@ fn is_mixed(
     cluster.members[left].cut(&Cut::PeersPort(primary, 5432))?;
     cluster.ctl(&set_nosync(cluster, gone, "nosync=true"))?;
     let name = cluster.members[left].name.clone();
-    cluster.wait_rule(old, "only one synchronous standby is left", SOON, |rule| {
+    cluster.wait_sync_quorum(old, "only one synchronous standby is left", SOON, |rule| {
         rule.is(1, &[name.as_str()])
     })?;
     signal(to_left, Signal::SIGCONT)?;
@@ -123,7 +123,7 @@ fn set_nosync<'a>(cluster: &'a Cluster, member: usize, tag: &'a str) -> [&'a str
 /// must not be promoted alone.
 #[test]
 fn x27_a_row_that_only_the_mixture_of_two_rules_acknowledged_is_not_lost() -> Result<()> {
-    let mut cluster = Wanted::new("mixture-forced")
+    let mut cluster = ClusterBuilder::new("mixture-forced")
         .members(3, 2)
         .mode("sync")
         .setting("k = 2")
@@ -133,7 +133,7 @@ fn x27_a_row_that_only_the_mixture_of_two_rules_acknowledged_is_not_lost() -> Re
     let mut row = 0;
     let [old, gone, left] = loop {
         row += 1;
-        let old = cluster.wait_confirmed(2, 2, 2 * PATIENCE)?;
+        let old = cluster.wait_synchronous(2, 2, 2 * WAIT_TIMEOUT)?;
         let all = [old, (old + 1) % 3, (old + 2) % 3];
         let mut stopped = Vec::new();
         match is_mixed(&cluster, all, &mut stopped, row) {
@@ -155,7 +155,7 @@ fn x27_a_row_that_only_the_mixture_of_two_rules_acknowledged_is_not_lost() -> Re
     ensure!(live.len() > 1, "{live:?}");
     cluster.members[old].kill_host()?;
     cluster.members[gone].kill_host()?;
-    let is_waited_for = wait_until("one of both is waited for", PATIENCE, || {
+    let is_waited_for = wait_until("one of both is waited for", WAIT_TIMEOUT, || {
         if cluster.primaries().iter().any(|one| *one != old) {
             return Ok(false);
         }
@@ -164,7 +164,7 @@ fn x27_a_row_that_only_the_mixture_of_two_rules_acknowledged_is_not_lost() -> Re
         if is_reported { Ok(true) } else { Err(status) }
     })?;
     ensure!(is_waited_for, "the one that lacks the row was promoted");
-    stays(
+    holds_for(
         "the one that lacks the row is not promoted",
         2 * LEASE,
         || match cluster.primaries()[..] {
@@ -179,7 +179,7 @@ fn x27_a_row_that_only_the_mixture_of_two_rules_acknowledged_is_not_lost() -> Re
     let kept = format!("SELECT count(*)::text FROM kept WHERE x = {row}");
     ensure!(cluster.sql(new, &kept)? == ["1"], "the row is lost");
     cluster.members[old].start()?;
-    cluster.wait_healthy(PATIENCE)?;
+    cluster.wait_healthy(WAIT_TIMEOUT)?;
     drill.end_complete(&cluster)?;
     cluster.finish()
 }

@@ -7,7 +7,7 @@ use anyhow::{Result, ensure};
 use cluster_tests::host::Host;
 use cluster_tests::logs::tail;
 use cluster_tests::writer::clock;
-use cluster_tests::{PATIENCE, Wanted, stays, wait_until};
+use cluster_tests::{WAIT_TIMEOUT, ClusterBuilder, holds_for, wait_until};
 
 use crate::drill::{Drill, LEASE};
 
@@ -15,7 +15,7 @@ use crate::drill::{Drill, LEASE};
 /// survivor of the sync quorum and would claim to have everything.
 #[test]
 fn a14_a_standby_put_back_to_an_older_state_is_not_promoted() -> Result<()> {
-    let mut cluster = Wanted::new("put-back").members(2, 1).mode("sync").start()?;
+    let mut cluster = ClusterBuilder::new("put-back").members(2, 1).mode("sync").start()?;
     let drill = Drill::begin_confirmed(&cluster, 1, 1)?;
     let (primary, standby) = (drill.primary, 1 - drill.primary);
     let data = cluster.members[standby].data_dir();
@@ -28,7 +28,7 @@ fn a14_a_standby_put_back_to_an_older_state_is_not_promoted() -> Result<()> {
     cluster.members[standby].kill_host()?;
     copy(&data, &older)?;
     cluster.members[standby].start()?;
-    cluster.wait_settled(1, 1, PATIENCE)?;
+    cluster.wait_stable_quorum(1, 1, WAIT_TIMEOUT)?;
     let mark = cluster.members[standby]
         .state_dir()
         .join("flush-marks.json");
@@ -36,7 +36,7 @@ fn a14_a_standby_put_back_to_an_older_state_is_not_promoted() -> Result<()> {
     drill.wait_writing(clock())?;
     wait_until(
         "its flush mark advances",
-        PATIENCE,
+        WAIT_TIMEOUT,
         || match std::fs::read_to_string(&mark) {
             Ok(now) if now != before => Ok(()),
             seen => Err(format!("{seen:?}")),
@@ -47,7 +47,7 @@ fn a14_a_standby_put_back_to_an_older_state_is_not_promoted() -> Result<()> {
     std::fs::rename(&data, cluster.folder.join("newer"))?;
     copy(&older, &data)?;
     cluster.members[standby].start()?;
-    wait_until("the rollback is logged", PATIENCE, || {
+    wait_until("the rollback is logged", WAIT_TIMEOUT, || {
         let log = std::fs::read_to_string(cluster.members[standby].log());
         let log = log.map_err(|error| error.to_string())?;
         let is_logged = log.contains("reason=rolled-back");
@@ -57,7 +57,7 @@ fn a14_a_standby_put_back_to_an_older_state_is_not_promoted() -> Result<()> {
             Err(tail(&cluster.members[standby].log(), 20))
         }
     })?;
-    stays("no member is promoted", 3 * LEASE, || {
+    holds_for("no member is promoted", 3 * LEASE, || {
         let others = cluster.primaries();
         if others.is_empty() {
             Ok(())
@@ -68,7 +68,7 @@ fn a14_a_standby_put_back_to_an_older_state_is_not_promoted() -> Result<()> {
     let status = cluster.status()?;
     ensure!(status.contains("missing-members"), "{status}");
     cluster.members[primary].start()?;
-    cluster.wait_healthy(PATIENCE)?;
+    cluster.wait_healthy(WAIT_TIMEOUT)?;
     drill.wait_writing(clock())?;
     drill.end_complete(&cluster)?;
     cluster.finish()

@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use cluster_tests::member::signal;
 use cluster_tests::writer::clock;
-use cluster_tests::{Cluster, Cut, PATIENCE, Wanted, stays, wait_until};
+use cluster_tests::{Cluster, Cut, WAIT_TIMEOUT, ClusterBuilder, holds_for, wait_until};
 use nix::sys::signal::Signal;
 
 use crate::drill::{Drill, LEASE, LONGEST_OUTAGE, NO_FAILOVER};
@@ -18,7 +18,7 @@ use crate::drill::{Drill, LEASE, LONGEST_OUTAGE, NO_FAILOVER};
 const SLOW: Duration = Duration::from_millis(2500);
 
 /// Waits until the other standby is the whole quorum and writes resume. Returns the outage.
-fn goes_on_without(
+fn wait_removed_from_quorum(
     cluster: &Cluster,
     drill: &Drill,
     standby: usize,
@@ -27,10 +27,10 @@ fn goes_on_without(
     let primary = drill.primary;
     let other = 3 - primary - standby;
     let rest = cluster.members[other].name.clone();
-    cluster.wait_rule(
+    cluster.wait_sync_quorum(
         primary,
         "the standby leaves the sync quorum",
-        PATIENCE,
+        WAIT_TIMEOUT,
         |rule| rule.is(1, &[rest.as_str()]),
     )?;
     drill.wait_writing(clock())?;
@@ -44,7 +44,7 @@ fn goes_on_without(
 /// The quorum is then below k, so a returning standby rejoins right after verification.
 #[test]
 fn a_standby_that_cannot_confirm_leaves_the_rule_and_comes_back_without_a_failover() -> Result<()> {
-    let wanted = Wanted::new("standby-lost").mode("sync").setting("k = 2");
+    let wanted = ClusterBuilder::new("standby-lost").mode("sync").setting("k = 2");
     let mut cluster = wanted.start()?;
     let drill = Drill::begin_confirmed(&cluster, 2, 2)?;
     let [one, other] = [1, 2].map(|it| (drill.primary + it) % 3);
@@ -54,35 +54,35 @@ fn a_standby_that_cannot_confirm_leaves_the_rule_and_comes_back_without_a_failov
     // Its daemon restarts it, so the smaller quorum may exist only briefly.
     drill.wait_writing(fault_at + Duration::from_millis(200))?;
     eprintln!("its PostgreSQL killed: {:?}", drill.outage_since(fault_at));
-    cluster.wait_settled(2, 2, 2 * PATIENCE)?;
+    cluster.wait_stable_quorum(2, 2, 2 * WAIT_TIMEOUT)?;
 
     let fault_at = clock();
     cluster.members[other].kill_host()?;
-    goes_on_without(&cluster, &drill, other, fault_at).context("its host lost")?;
+    wait_removed_from_quorum(&cluster, &drill, other, fault_at).context("its host lost")?;
     cluster.members[other].start()?;
-    cluster.wait_settled(2, 2, 2 * PATIENCE)?;
+    cluster.wait_stable_quorum(2, 2, 2 * WAIT_TIMEOUT)?;
 
     let fault_at = clock();
     cluster.isolate(one)?;
-    goes_on_without(&cluster, &drill, one, fault_at).context("cut off")?;
+    wait_removed_from_quorum(&cluster, &drill, one, fault_at).context("cut off")?;
     cluster.members[one].heal()?;
-    cluster.wait_settled(2, 2, 2 * PATIENCE)?;
+    cluster.wait_stable_quorum(2, 2, 2 * WAIT_TIMEOUT)?;
 
     // Its daemon, connection and host are fine, but PostgreSQL never answers.
     let fault_at = clock();
     cluster.members[other].stop_postgres()?;
-    goes_on_without(&cluster, &drill, other, fault_at).context("gray")?;
+    wait_removed_from_quorum(&cluster, &drill, other, fault_at).context("gray")?;
     cluster.members[other].continue_postgres();
-    cluster.wait_settled(2, 2, 2 * PATIENCE)?;
+    cluster.wait_stable_quorum(2, 2, 2 * WAIT_TIMEOUT)?;
 
     // Only the WAL receiver hangs, so the standby's own daemon detects nothing.
     let receiver = cluster.members[one].postgres_process("walreceiver")?;
     let fault_at = clock();
     signal(receiver, Signal::SIGSTOP)?;
-    goes_on_without(&cluster, &drill, one, fault_at).context("its receiver frozen")?;
+    wait_removed_from_quorum(&cluster, &drill, one, fault_at).context("its receiver frozen")?;
     // It may have been ended by its own daemon.
     let _ = signal(receiver, Signal::SIGCONT);
-    cluster.wait_settled(2, 2, 2 * PATIENCE)?;
+    cluster.wait_stable_quorum(2, 2, 2 * WAIT_TIMEOUT)?;
 
     let (history, outage) = drill.end_complete(&cluster)?;
     ensure!(outage < LONGEST_OUTAGE, "{outage:?}");
@@ -93,7 +93,7 @@ fn a_standby_that_cannot_confirm_leaves_the_rule_and_comes_back_without_a_failov
 /// Its PostgreSQL crashes as soon as it needs a new file, and again after every start.
 #[test]
 fn standby_with_a_full_disk_leaves_the_rule_and_comes_back_with_room() -> Result<()> {
-    let mut cluster = Wanted::new("standby-full")
+    let mut cluster = ClusterBuilder::new("standby-full")
         .small_disks(300)
         .mode("sync")
         .setting("k = 2")
@@ -104,18 +104,18 @@ fn standby_with_a_full_disk_leaves_the_rule_and_comes_back_with_room() -> Result
     let ballast = cluster.members[standby].fill_disk()?;
     cluster.expect_error("No space left");
     // Existing segments can still be filled; each switch uses one up.
-    wait_until("the standby leaves the sync quorum", PATIENCE, || {
+    wait_until("the standby leaves the sync quorum", WAIT_TIMEOUT, || {
         cluster
             .sql(primary, "SELECT pg_switch_wal()::text")
             .map_err(|error| error.to_string())?;
-        match cluster.rule_on(primary) {
+        match cluster.sync_standby_names(primary) {
             Ok(rule) if rule.is(1, &[rest.as_str()]) => Ok(()),
             other => Err(format!("{other:?}")),
         }
     })?;
     drill.wait_writing(clock())?;
     std::fs::remove_file(ballast)?;
-    cluster.wait_settled(2, 2, 2 * PATIENCE)?;
+    cluster.wait_stable_quorum(2, 2, 2 * WAIT_TIMEOUT)?;
     let (history, outage) = drill.end_complete(&cluster)?;
     ensure!(outage < LONGEST_OUTAGE, "{outage:?}");
     ensure!(history.timelines().len() == 1, "there was a failover");
@@ -126,7 +126,7 @@ fn standby_with_a_full_disk_leaves_the_rule_and_comes_back_with_room() -> Result
 /// between two replies.
 #[test]
 fn slow_standby_leaves_the_rule_and_stays_out_as_long_as_it_is_slow() -> Result<()> {
-    let cluster = Wanted::new("standby-slow").mode("sync").start()?;
+    let cluster = ClusterBuilder::new("standby-slow").mode("sync").start()?;
     let drill = Drill::begin_confirmed(&cluster, 1, 2)?;
     let (primary, standby) = (drill.primary, (drill.primary + 1) % 3);
     let name = cluster.members[standby].name.clone();
@@ -138,19 +138,19 @@ fn slow_standby_leaves_the_rule_and_stays_out_as_long_as_it_is_slow() -> Result<
             std::thread::sleep(SLOW);
             let _ = signal(receiver, Signal::SIGCONT);
         }
-        let rule = cluster.rule_on(primary).map_err(to_text)?;
-        Ok(rule.confirmations == 1 && !rule.members.contains(&name))
+        let rule = cluster.sync_standby_names(primary).map_err(to_text)?;
+        Ok(rule.num_sync == 1 && !rule.members.contains(&name))
     };
     let fault_at = clock();
     wait_until(
         "the standby leaves the sync quorum",
-        PATIENCE,
+        WAIT_TIMEOUT,
         || match crawl()? {
             true => Ok(()),
             false => Err("it is in the sync quorum".to_owned()),
         },
     )?;
-    stays(
+    holds_for(
         "it does not rejoin",
         Duration::from_secs(15),
         || match crawl()? {
@@ -160,7 +160,7 @@ fn slow_standby_leaves_the_rule_and_stays_out_as_long_as_it_is_slow() -> Result<
     )?;
     let outage = drill.outage_since(fault_at);
     ensure!(outage < NO_FAILOVER, "commits waited for it: {outage:?}");
-    cluster.wait_settled(1, 2, 2 * PATIENCE)?;
+    cluster.wait_stable_quorum(1, 2, 2 * WAIT_TIMEOUT)?;
     let (history, _) = drill.end_complete(&cluster)?;
     ensure!(history.timelines().len() == 1, "there was a failover");
     cluster.finish()
@@ -170,30 +170,30 @@ fn slow_standby_leaves_the_rule_and_stays_out_as_long_as_it_is_slow() -> Result<
 /// rejoins.
 #[test]
 fn gray_standby_that_is_not_needed_comes_back_only_after_half_a_minute() -> Result<()> {
-    let cluster = Wanted::new("standby-not-needed").mode("sync").start()?;
+    let cluster = ClusterBuilder::new("standby-not-needed").mode("sync").start()?;
     let drill = Drill::begin_confirmed(&cluster, 1, 2)?;
     let (primary, standby) = (drill.primary, (drill.primary + 1) % 3);
     let name = cluster.members[standby].name.clone();
     let fault_at = clock();
     cluster.members[standby].stop_postgres()?;
-    cluster.wait_rule(
+    cluster.wait_sync_quorum(
         primary,
         "the standby leaves the sync quorum",
-        PATIENCE,
-        |rule| rule.confirmations == 1 && !rule.members.contains(&name),
+        WAIT_TIMEOUT,
+        |rule| rule.num_sync == 1 && !rule.members.contains(&name),
     )?;
     let outage = drill.outage_since(fault_at);
     ensure!(outage < NO_FAILOVER, "commits waited for it: {outage:?}");
     cluster.members[standby].continue_postgres();
-    stays(
+    holds_for(
         "it is not back early",
         Duration::from_secs(20),
-        || match cluster.rule_on(primary) {
+        || match cluster.sync_standby_names(primary) {
             Ok(rule) if rule.members.contains(&name) => Err(format!("{rule:?}")),
             _ => Ok(()),
         },
     )?;
-    cluster.wait_rule(primary, "it is back", PATIENCE, |rule| {
+    cluster.wait_sync_quorum(primary, "it is back", WAIT_TIMEOUT, |rule| {
         rule.members.contains(&name)
     })?;
     drill.end_complete(&cluster)?;
@@ -202,7 +202,7 @@ fn gray_standby_that_is_not_needed_comes_back_only_after_half_a_minute() -> Resu
 
 #[test]
 fn the_last_standby_lost_commits_go_on_and_wait_for_it_again_when_it_is_back() -> Result<()> {
-    let mut cluster = Wanted::new("last-standby")
+    let mut cluster = ClusterBuilder::new("last-standby")
         .members(2, 1)
         .mode("sync")
         .start()?;
@@ -210,7 +210,7 @@ fn the_last_standby_lost_commits_go_on_and_wait_for_it_again_when_it_is_back() -
     let (primary, standby) = (drill.primary, 1 - drill.primary);
     let fault_at = clock();
     cluster.members[standby].kill_host()?;
-    cluster.wait_rule(primary, "the sync quorum is empty", PATIENCE, |rule| {
+    cluster.wait_sync_quorum(primary, "the sync quorum is empty", WAIT_TIMEOUT, |rule| {
         rule.is_degraded()
     })?;
     drill.wait_writing(clock())?;
@@ -219,12 +219,12 @@ fn the_last_standby_lost_commits_go_on_and_wait_for_it_again_when_it_is_back() -
         drill.outage_since(fault_at)
     );
     cluster.members[standby].start()?;
-    cluster.wait_settled(1, 1, 2 * PATIENCE)?;
+    cluster.wait_stable_quorum(1, 1, 2 * WAIT_TIMEOUT)?;
     // Rows acknowledged without a standby have been replicated, so the primary may fail now.
     cluster.members[primary].kill_host()?;
     drill.wait_takeover(&cluster)?;
     cluster.members[primary].start()?;
-    cluster.wait_healthy(PATIENCE)?;
+    cluster.wait_healthy(WAIT_TIMEOUT)?;
     let (history, _) = drill.end_complete(&cluster)?;
     ensure!(
         history.changes_of_primary() == 1,
@@ -237,7 +237,7 @@ fn the_last_standby_lost_commits_go_on_and_wait_for_it_again_when_it_is_back() -
 /// Rows acknowledged by the primary alone may exist nowhere else.
 #[test]
 fn while_nobody_confirms_a_lost_primary_is_waited_for_and_nothing_is_lost() -> Result<()> {
-    let mut cluster = Wanted::new("degraded-lost")
+    let mut cluster = ClusterBuilder::new("degraded-lost")
         .members(2, 1)
         .mode("sync")
         .start()?;
@@ -245,13 +245,13 @@ fn while_nobody_confirms_a_lost_primary_is_waited_for_and_nothing_is_lost() -> R
     let (primary, standby) = (drill.primary, 1 - drill.primary);
     // Stop only its PostgreSQL, so that both hosts keep voting.
     cluster.members[standby].stop_postgres()?;
-    cluster.wait_rule(primary, "the sync quorum is empty", PATIENCE, |rule| {
+    cluster.wait_sync_quorum(primary, "the sync quorum is empty", WAIT_TIMEOUT, |rule| {
         rule.is_degraded()
     })?;
     drill.wait_writing(clock())?;
     cluster.members[primary].kill_host()?;
     cluster.members[standby].continue_postgres();
-    stays("no member is promoted", 4 * LEASE, || {
+    holds_for("no member is promoted", 4 * LEASE, || {
         match cluster.primaries()[..] {
             [] => Ok(()),
             [one] if one == primary => Ok(()),
@@ -261,7 +261,7 @@ fn while_nobody_confirms_a_lost_primary_is_waited_for_and_nothing_is_lost() -> R
     let status = cluster.status()?;
     ensure!(status.contains("missing-members"), "{status}");
     cluster.members[primary].start()?;
-    cluster.wait_healthy(PATIENCE)?;
+    cluster.wait_healthy(WAIT_TIMEOUT)?;
     drill.end_complete(&cluster)?;
     cluster.finish()
 }
@@ -270,25 +270,25 @@ fn while_nobody_confirms_a_lost_primary_is_waited_for_and_nothing_is_lost() -> R
 /// degrade to asynchronous commits.
 #[test]
 fn primary_cut_from_its_standbys_only_is_replaced_and_nothing_is_degraded() -> Result<()> {
-    let cluster = Wanted::new("cut-from-standbys").mode("sync").start()?;
+    let cluster = ClusterBuilder::new("cut-from-standbys").mode("sync").start()?;
     let drill = Drill::begin_confirmed(&cluster, 1, 1)?;
     let old = drill.primary;
     cluster.members[old].cut(&Cut::PeersPort(cluster.peers_of(old), 5432))?;
-    let new = wait_until("another primary", PATIENCE, || {
-        if let Ok(rule) = cluster.rule_on(old)
+    let new = wait_until("another primary", WAIT_TIMEOUT, || {
+        if let Ok(rule) = cluster.sync_standby_names(old)
             && rule.is_degraded()
         {
             return Ok(Err(rule));
         }
         match cluster.primaries()[..] {
             [primary] if primary != old => Ok(Ok(primary)),
-            _ => Err(cluster.seen()),
+            _ => Err(cluster.describe()),
         }
     })?;
     ensure!(new.is_ok(), "the primary degraded its sync quorum: {new:?}");
     drill.wait_takeover(&cluster)?;
     cluster.members[old].heal()?;
-    cluster.wait_healthy(PATIENCE)?;
+    cluster.wait_healthy(WAIT_TIMEOUT)?;
     let (_, outage) = drill.end_complete(&cluster)?;
     ensure!(outage < LONGEST_OUTAGE, "{outage:?}");
     cluster.finish()
@@ -298,18 +298,18 @@ fn primary_cut_from_its_standbys_only_is_replaced_and_nothing_is_degraded() -> R
 /// the quorum.
 #[test]
 fn standby_that_flaps_and_a_primary_lost_at_each_return_lose_nothing() -> Result<()> {
-    let mut cluster = Wanted::new("flapping").members(2, 1).mode("sync").start()?;
+    let mut cluster = ClusterBuilder::new("flapping").members(2, 1).mode("sync").start()?;
     for _ in 0..3 {
         let drill = Drill::begin_confirmed(&cluster, 1, 1)?;
         let (primary, standby) = (drill.primary, 1 - drill.primary);
         cluster.members[standby].cut(&Cut::Peers(cluster.peers_of(standby)))?;
-        cluster.wait_rule(primary, "the sync quorum is empty", PATIENCE, |rule| {
+        cluster.wait_sync_quorum(primary, "the sync quorum is empty", WAIT_TIMEOUT, |rule| {
             rule.is_degraded()
         })?;
         drill.wait_writing(clock() + Duration::from_millis(300))?;
         cluster.members[standby].heal()?;
         let name = cluster.members[standby].name.clone();
-        cluster.wait_rule(primary, "it is named again", PATIENCE, |rule| {
+        cluster.wait_sync_quorum(primary, "it is named again", WAIT_TIMEOUT, |rule| {
             rule.members.contains(&name)
         })?;
         cluster.members[primary].kill_host()?;
@@ -317,7 +317,7 @@ fn standby_that_flaps_and_a_primary_lost_at_each_return_lose_nothing() -> Result
         // the primary.
         std::thread::sleep(2 * LEASE);
         cluster.members[primary].start()?;
-        cluster.wait_healthy(PATIENCE)?;
+        cluster.wait_healthy(WAIT_TIMEOUT)?;
         drill.end_complete(&cluster)?;
     }
     cluster.finish()
@@ -328,37 +328,37 @@ fn standby_that_flaps_and_a_primary_lost_at_each_return_lose_nothing() -> Result
 #[test]
 fn x22_on_an_idle_cluster_the_rule_goes_down_and_up_again_without_a_write_of_anybody() -> Result<()>
 {
-    let mut cluster = Wanted::new("idle-rule")
+    let mut cluster = ClusterBuilder::new("idle-rule")
         .members(2, 1)
         .mode("sync")
         .start()?;
-    let primary = cluster.wait_settled(1, 1, 2 * PATIENCE)?;
+    let primary = cluster.wait_stable_quorum(1, 1, 2 * WAIT_TIMEOUT)?;
     let standby = 1 - primary;
     let began = clock();
     cluster.members[standby].kill_host()?;
-    cluster.wait_rule(primary, "the sync quorum is empty", PATIENCE, |rule| {
+    cluster.wait_sync_quorum(primary, "the sync quorum is empty", WAIT_TIMEOUT, |rule| {
         rule.is_degraded()
     })?;
     eprintln!("down after {:?}", clock() - began);
     cluster.members[standby].start()?;
-    cluster.wait_healthy(PATIENCE)?;
+    cluster.wait_healthy(WAIT_TIMEOUT)?;
     let streaming = clock();
-    cluster.wait_confirmed(1, 1, PATIENCE)?;
+    cluster.wait_synchronous(1, 1, WAIT_TIMEOUT)?;
     eprintln!("up {:?} after it streamed", clock() - streaming);
-    cluster.wait_settled(1, 1, PATIENCE)?;
+    cluster.wait_stable_quorum(1, 1, WAIT_TIMEOUT)?;
     cluster.sql(primary, "CREATE TABLE kept AS SELECT 1 AS x")?;
     cluster.members[primary].kill_host()?;
-    let new = cluster.wait_other_primary(primary, PATIENCE)?;
+    let new = cluster.wait_other_primary(primary, WAIT_TIMEOUT)?;
     ensure!(cluster.sql(new, "SELECT count(*)::text FROM kept")? == ["1"]);
     cluster.members[primary].start()?;
-    cluster.wait_healthy(PATIENCE)?;
+    cluster.wait_healthy(WAIT_TIMEOUT)?;
     cluster.finish()
 }
 
 /// Settings changes use the same protocol as the loss of a standby, here under write load.
 #[test]
 fn settings_say_on_a_running_cluster_who_confirms() -> Result<()> {
-    let cluster = Wanted::new("who-confirms").mode("sync").start()?;
+    let cluster = ClusterBuilder::new("who-confirms").mode("sync").start()?;
     let drill = Drill::begin_confirmed(&cluster, 1, 2)?;
     let primary = drill.primary;
     let [own, near, far] = [0, 1, 2].map(|step| cluster.members[(primary + step) % 3].name.clone());
@@ -384,8 +384,8 @@ fn settings_say_on_a_running_cluster_who_confirms() -> Result<()> {
         command.extend(change.iter().map(String::as_str));
         command.push("--yes");
         cluster.ctl(&command)?;
-        cluster.wait_rule(primary, &change.join(" "), PATIENCE, |rule| {
-            rule.confirmations == confirmations && rule.members == *members
+        cluster.wait_sync_quorum(primary, &change.join(" "), WAIT_TIMEOUT, |rule| {
+            rule.num_sync == confirmations && rule.members == *members
         })?;
         drill.wait_writing(clock())?;
     }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use cluster_tests::member::{Member, signal};
 use cluster_tests::writer::clock;
-use cluster_tests::{Cluster, Cut, PATIENCE, Wanted, wait_until};
+use cluster_tests::{Cluster, Cut, WAIT_TIMEOUT, ClusterBuilder, wait_until};
 use nix::sys::signal::Signal;
 use serde_json::Value;
 
@@ -58,7 +58,7 @@ pub fn live_rules(cluster: &Cluster, member: usize) -> Result<Vec<u64>> {
 }
 
 fn wait_raft_leader(cluster: &Cluster, primary: usize) -> Result<usize> {
-    wait_until("a Raft leader that is not the primary", PATIENCE, || {
+    wait_until("a Raft leader that is not the primary", WAIT_TIMEOUT, || {
         let output = cluster.ctl(&["status", "-o", "json"]);
         let output = output.map_err(|error| format!("{error:#}"))?;
         let status: Value = serde_json::from_str(&output).map_err(|error| error.to_string())?;
@@ -97,12 +97,12 @@ impl Round<'_> {
     /// Holds the change at this step, kills the victim, and releases the change. Fails if the step
     /// had already passed, which can happen on a busy machine.
     fn crash_at(&mut self, step: Step) -> Result<()> {
-        let before = self.cluster.rule_on(self.primary)?.text;
+        let before = self.cluster.sync_standby_names(self.primary)?.text;
         match step {
             Step::Proposed => {
                 self.cluster.members[self.primary].stop_daemon()?;
                 let done = self.crash_when("the quorum is proposed but not set", |round, _| {
-                    let rule = round.cluster.rule_on(round.primary);
+                    let rule = round.cluster.sync_standby_names(round.primary);
                     rule.is_ok_and(|rule| rule.text == before)
                 });
                 // It may be the one that was killed.
@@ -113,7 +113,7 @@ impl Round<'_> {
                 let sender = walsender_of(self.cluster, self.primary, self.third)?;
                 signal(sender, Signal::SIGSTOP)?;
                 let done = self.crash_when("the quorum is set but not active", |round, _| {
-                    let rule = round.cluster.rule_on(round.primary);
+                    let rule = round.cluster.sync_standby_names(round.primary);
                     rule.is_ok_and(|rule| rule.text != before)
                 });
                 // Its server may have ended it meanwhile.
@@ -192,7 +192,7 @@ fn crash_in_time(
     (from, to): (u32, u32),
 ) -> Result<usize> {
     for tried in 1..=TRIES {
-        let primary = cluster.wait_confirmed(from, 2, 2 * PATIENCE)?;
+        let primary = cluster.wait_synchronous(from, 2, 2 * WAIT_TIMEOUT)?;
         let leader = wait_raft_leader(cluster, primary)?;
         let victim = match victim {
             Victim::Primary => primary,
@@ -221,13 +221,13 @@ fn crash_in_time(
 
 /// Runs each round's crash followed by a failover, then checks that no member lacks a row.
 fn each_loses_nothing(name: &str, rounds: [(Step, Victim); 4]) -> Result<()> {
-    let mut cluster = Wanted::new(name).mode("sync").start()?;
+    let mut cluster = ClusterBuilder::new(name).mode("sync").start()?;
     let mut drill = Drill::begin_confirmed(&cluster, 1, 2)?;
     for (number, (step, victim)) in rounds.into_iter().enumerate() {
         let (from, to) = if number % 2 == 0 { UP } else { DOWN };
         let primary = crash_in_time(&mut cluster, step, victim, (from, to))?;
         let crashed = clock();
-        let now = cluster.wait_confirmed(to, 2, 2 * PATIENCE)?;
+        let now = cluster.wait_synchronous(to, 2, 2 * WAIT_TIMEOUT)?;
         drill.wait_writing(clock())?;
         eprintln!(
             "{step:?}, {victim:?}, to k = {to}: ended {:?}, m{} then m{}",
@@ -240,7 +240,7 @@ fn each_loses_nothing(name: &str, rounds: [(Step, Victim); 4]) -> Result<()> {
         drill.wait_takeover(&cluster)?;
         cluster.members[now].start()?;
     }
-    cluster.wait_healthy(PATIENCE)?;
+    cluster.wait_healthy(WAIT_TIMEOUT)?;
     let (history, _) = drill.end_complete(&cluster)?;
     ensure!(
         history.changes_of_primary() >= 4,

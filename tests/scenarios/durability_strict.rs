@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use cluster_tests::writer::clock;
-use cluster_tests::{Cluster, PATIENCE, Wanted, stays, wait_until};
+use cluster_tests::{Cluster, WAIT_TIMEOUT, ClusterBuilder, holds_for, wait_until};
 
 use crate::drill::{Drill, LEASE};
 
 /// Two databases and a witness, so there is only one standby.
 fn pair(name: &str) -> Result<(Cluster, Drill, usize)> {
-    let cluster = Wanted::new(name).members(2, 1).mode("strict").start()?;
+    let cluster = ClusterBuilder::new(name).members(2, 1).mode("strict").start()?;
     let drill = Drill::begin_confirmed(&cluster, 1, 1)?;
     let standby = 1 - drill.primary;
     Ok((cluster, drill, standby))
@@ -21,7 +21,7 @@ fn pair(name: &str) -> Result<(Cluster, Drill, usize)> {
 fn writes_wait(cluster: &Cluster, drill: &Drill, time: Duration) -> Result<()> {
     // An acknowledgement that was in flight may still arrive.
     let mut last = drill.count();
-    wait_until("no row any more", PATIENCE, || {
+    wait_until("no row any more", WAIT_TIMEOUT, || {
         std::thread::sleep(Duration::from_millis(300));
         let (now, before) = (drill.count(), last);
         last = now;
@@ -30,11 +30,11 @@ fn writes_wait(cluster: &Cluster, drill: &Drill, time: Duration) -> Result<()> {
             false => Err(format!("{now} rows")),
         }
     })?;
-    stays("writes wait", time, || {
+    holds_for("writes wait", time, || {
         if drill.count() != last {
             return Err(format!("{} rows, there were {last}", drill.count()));
         }
-        match cluster.rule_on(drill.primary) {
+        match cluster.sync_standby_names(drill.primary) {
             Ok(rule) if rule.is_degraded() => Err(format!("{rule:?}")),
             _ => Ok(()),
         }
@@ -58,7 +58,7 @@ fn without_its_standby_a_strict_primary_lets_writes_wait_and_goes_on_with_it() -
 /// The primary answers only reads, but is healthy and remains primary.
 #[test]
 fn with_two_required_one_standby_is_not_enough() -> Result<()> {
-    let mut cluster = Wanted::new("strict-two")
+    let mut cluster = ClusterBuilder::new("strict-two")
         .mode("strict")
         .setting("k = 2")
         .setting("k_min = 2")
@@ -84,7 +84,7 @@ fn a_strict_primary_lost_while_writes_wait_is_replaced_and_nothing_is_lost() -> 
     cluster.members[primary].kill_host()?;
     cluster.members[standby].continue_postgres();
     // It has every acknowledged row, so it may be promoted, but must not accept writes alone.
-    wait_until("the standby is granted", PATIENCE, || {
+    wait_until("the standby is granted", WAIT_TIMEOUT, || {
         let ask = "SELECT pg_is_in_recovery()::text";
         let seen = cluster.status().unwrap_or_default();
         match cluster.sql(standby, ask) {
@@ -93,7 +93,7 @@ fn a_strict_primary_lost_while_writes_wait_is_replaced_and_nothing_is_lost() -> 
         }
     })?;
     cluster.members[primary].start()?;
-    cluster.wait_healthy(PATIENCE)?;
+    cluster.wait_healthy(WAIT_TIMEOUT)?;
     drill.end_complete(&cluster)?;
     cluster.finish()
 }
@@ -112,14 +112,14 @@ fn x6_a_row_that_waited_when_the_server_crashed_is_shown_to_nobody_before_a_stan
     let address = cluster.members[primary].host.address.clone();
     cluster.start_task(async move {
         let config = login.config(&address, cluster_tests::member::POSTGRES_PORT);
-        if let Ok(client) = cluster_tests::sql::connect(&config, PATIENCE).await {
+        if let Ok(client) = cluster_tests::sql::connect(&config, WAIT_TIMEOUT).await {
             // It waits until the server dies.
             let _ = client.simple_query("INSERT INTO seen VALUES (1)").await;
         }
     });
     let waiting = "SELECT count(*)::text FROM pg_stat_activity \
                    WHERE wait_event = 'SyncRep' AND query LIKE 'INSERT INTO seen%'";
-    wait_until("a row that waits", PATIENCE, || {
+    wait_until("a row that waits", WAIT_TIMEOUT, || {
         match cluster.sql(primary, waiting) {
             Ok(found) if found == ["1"] => Ok(()),
             seen => Err(format!("{seen:?}")),
@@ -130,14 +130,14 @@ fn x6_a_row_that_waited_when_the_server_crashed_is_shown_to_nobody_before_a_stan
         "it is visible while it waits"
     );
     cluster.members[primary].kill_postmaster()?;
-    stays("the row is not visible", 3 * LEASE, || {
+    holds_for("the row is not visible", 3 * LEASE, || {
         match cluster.sql(primary, "SELECT count(*)::text FROM seen") {
             Ok(found) if found == ["1"] => Err(format!("{found:?}")),
             _ => Ok(()),
         }
     })?;
     cluster.members[standby].start()?;
-    wait_until("it is on both", PATIENCE, || {
+    wait_until("it is on both", WAIT_TIMEOUT, || {
         match cluster.sql(primary, "SELECT count(*)::text FROM seen") {
             Ok(found) if found == ["1"] => Ok(()),
             seen => Err(format!("{seen:?}")),

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 use anyhow::{Context, Result, ensure};
 use cluster_tests::config::{PASSWORD, SECRET, TOKEN};
 use cluster_tests::host::Host;
-use cluster_tests::{Cluster, PATIENCE, Wanted, wait_until};
+use cluster_tests::{Cluster, WAIT_TIMEOUT, ClusterBuilder, wait_until};
 use serde_json::Value;
 
 /// `clusterctl events --follow`, read line by line.
@@ -66,24 +66,24 @@ fn up_to_pause(mut events: Vec<Value>) -> Option<Vec<Value>> {
 
 #[test]
 fn events_are_followed_over_a_lost_member_without_gap_or_twin() -> Result<()> {
-    let mut cluster = Wanted::new("events").start()?;
-    let primary = cluster.wait_healthy(PATIENCE)?;
+    let mut cluster = ClusterBuilder::new("events").start()?;
+    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
     let others: Vec<usize> = (0..3).filter(|it| *it != primary).collect();
     // One follows the primary until it fails, the other a member that stays up.
     let moved = Follower::start(&cluster, &[primary, others[0], others[1]])?;
     let stayed = Follower::start(&cluster, &[others[0]])?;
-    wait_until("both have begun", PATIENCE, || {
+    wait_until("both have begun", WAIT_TIMEOUT, || {
         match (moved.events().len(), stayed.events().len()) {
             (one, other) if one > 0 && other > 0 => Ok(()),
             seen => Err(format!("{seen:?}")),
         }
     })?;
     cluster.members[primary].kill_host()?;
-    cluster.wait_other_primary(primary, PATIENCE)?;
+    cluster.wait_other_primary(primary, WAIT_TIMEOUT)?;
     cluster.members[primary].start()?;
-    cluster.wait_healthy(PATIENCE)?;
+    cluster.wait_healthy(WAIT_TIMEOUT)?;
     cluster.ctl(&["pause", "--yes", "--reason", "the end"])?;
-    wait_until("both have seen the end", PATIENCE, || {
+    wait_until("both have seen the end", WAIT_TIMEOUT, || {
         match [&moved, &stayed].map(|it| up_to_pause(it.events())) {
             [Some(_), Some(_)] => Ok(()),
             [one, other] => Err(format!("{one:?}, {other:?}")),
@@ -114,13 +114,13 @@ fn events_are_followed_over_a_lost_member_without_gap_or_twin() -> Result<()> {
 
 #[test]
 fn a_member_explains_why_it_is_not_promotable_and_not_in_sync() -> Result<()> {
-    let mut cluster = Wanted::new("explain").start()?;
-    let primary = cluster.wait_healthy(PATIENCE)?;
+    let mut cluster = ClusterBuilder::new("explain").start()?;
+    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
     let index = (primary + 1) % 3;
     let standby = cluster.members[index].name.clone();
     let primary_name = cluster.members[primary].name.clone();
     let wait_explained = |cluster: &Cluster, member: &str, wanted: &[&str]| {
-        wait_until(&format!("{member}: {wanted:?}"), PATIENCE, || {
+        wait_until(&format!("{member}: {wanted:?}"), WAIT_TIMEOUT, || {
             let output = cluster
                 .ctl(&["explain", member])
                 .map_err(|it| format!("{it:#}"))?;
@@ -166,7 +166,7 @@ fn a_member_explains_why_it_is_not_promotable_and_not_in_sync() -> Result<()> {
         &["(not-heard)", "is not a failover candidate: is unreachable"],
     )?;
     cluster.members[index].start()?;
-    cluster.wait_healthy(PATIENCE)?;
+    cluster.wait_healthy(WAIT_TIMEOUT)?;
     cluster.finish()
 }
 
@@ -189,8 +189,8 @@ fn unpacked(file: &Path, into: &Path) -> Result<String> {
 
 #[test]
 fn a_bundle_holds_every_member_that_answers_and_no_secret() -> Result<()> {
-    let mut cluster = Wanted::new("bundle").start()?;
-    let primary = cluster.wait_healthy(PATIENCE)?;
+    let mut cluster = ClusterBuilder::new("bundle").start()?;
+    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
     let lost = (primary + 1) % 3;
     let lost_name = cluster.members[lost].name.clone();
     // A secret that an operator types by mistake ends up in the history and in every member's log.
@@ -239,6 +239,6 @@ fn a_bundle_holds_every_member_that_answers_and_no_secret() -> Result<()> {
     let message = again.err().map(|it| format!("{it:#}")).unwrap_or_default();
     ensure!(message.contains("already exists"), "{message}");
     cluster.members[lost].start()?;
-    cluster.wait_healthy(PATIENCE)?;
+    cluster.wait_healthy(WAIT_TIMEOUT)?;
     cluster.finish()
 }

@@ -4,20 +4,20 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use cluster_tests::writer::clock;
-use cluster_tests::{PATIENCE, Wanted};
+use cluster_tests::{WAIT_TIMEOUT, ClusterBuilder};
 
 use crate::drill::{Drill, LONGEST_OUTAGE, NO_FAILOVER};
 
 #[test]
 fn primary_host_killed_standby_takes_over_and_it_rejoins_and_so_the_second_time() -> Result<()> {
-    let mut cluster = Wanted::new("host-killed").start()?;
+    let mut cluster = ClusterBuilder::new("host-killed").start()?;
     for _ in 0..2 {
         let drill = Drill::begin(&cluster)?;
         let old = drill.primary;
         cluster.members[old].kill_host()?;
         drill.wait_takeover(&cluster)?;
         cluster.members[old].start()?;
-        cluster.wait_healthy(PATIENCE)?;
+        cluster.wait_healthy(WAIT_TIMEOUT)?;
         let (_, outage) = drill.end(&cluster)?;
         ensure!(outage < LONGEST_OUTAGE, "{outage:?}");
         ensure!(
@@ -30,12 +30,12 @@ fn primary_host_killed_standby_takes_over_and_it_rejoins_and_so_the_second_time(
 
 #[test]
 fn postmaster_killed_writes_go_on_soon() -> Result<()> {
-    let cluster = Wanted::new("postmaster-killed").start()?;
+    let cluster = ClusterBuilder::new("postmaster-killed").start()?;
     let drill = Drill::begin(&cluster)?;
     let fault_at = clock();
     cluster.members[drill.primary].kill_postmaster()?;
     drill.wait_writing(fault_at + Duration::from_millis(300))?;
-    cluster.wait_healthy(PATIENCE)?;
+    cluster.wait_healthy(WAIT_TIMEOUT)?;
     let (_, outage) = drill.end(&cluster)?;
     ensure!(outage < LONGEST_OUTAGE, "{outage:?}");
     cluster.finish()
@@ -43,7 +43,7 @@ fn postmaster_killed_writes_go_on_soon() -> Result<()> {
 
 #[test]
 fn daemon_killed_and_back_in_time_interrupts_nobody() -> Result<()> {
-    let mut cluster = Wanted::new("daemon-killed").start()?;
+    let mut cluster = ClusterBuilder::new("daemon-killed").start()?;
     let drill = Drill::begin(&cluster)?;
     cluster.members[drill.primary].kill_daemon()?;
     cluster.members[drill.primary].start()?;
@@ -52,7 +52,7 @@ fn daemon_killed_and_back_in_time_interrupts_nobody() -> Result<()> {
     let primary = drill.primary;
     let (history, outage) = drill.end(&cluster)?;
     ensure!(
-        cluster.wait_primary(PATIENCE)? == primary,
+        cluster.wait_primary(WAIT_TIMEOUT)? == primary,
         "it is no longer primary"
     );
     ensure!(history.timelines().len() == 1, "there was a failover");
@@ -67,7 +67,7 @@ fn daemon_killed_and_back_in_time_interrupts_nobody() -> Result<()> {
 
 #[test]
 fn any_member_but_the_primary_killed_disturbs_nobody() -> Result<()> {
-    let mut cluster = Wanted::new("others-killed").start()?;
+    let mut cluster = ClusterBuilder::new("others-killed").start()?;
     let drill = Drill::begin(&cluster)?;
     let primary = drill.primary;
     // Kill each in turn, because either may be the Raft leader.
@@ -76,7 +76,7 @@ fn any_member_but_the_primary_killed_disturbs_nobody() -> Result<()> {
         let after = clock() + Duration::from_secs(4);
         drill.wait_writing(after)?;
         cluster.members[other].start()?;
-        cluster.wait_healthy(PATIENCE)?;
+        cluster.wait_healthy(WAIT_TIMEOUT)?;
     }
     let (history, outage) = drill.end(&cluster)?;
     ensure!(history.timelines().len() == 1, "there was a failover");
@@ -86,14 +86,14 @@ fn any_member_but_the_primary_killed_disturbs_nobody() -> Result<()> {
 
 #[test]
 fn primary_with_a_full_disk_is_replaced_and_comes_back_with_room() -> Result<()> {
-    let mut cluster = Wanted::new("disk-full").small_disks(300).start()?;
+    let mut cluster = ClusterBuilder::new("disk-full").small_disks(300).start()?;
     let drill = Drill::begin(&cluster)?;
     let old = drill.primary;
     let ballast = cluster.members[old].fill_disk()?;
     cluster.expect_error("No space left");
     drill.wait_takeover(&cluster)?;
     std::fs::remove_file(ballast)?;
-    cluster.wait_healthy(PATIENCE)?;
+    cluster.wait_healthy(WAIT_TIMEOUT)?;
     drill.end(&cluster)?;
     cluster.finish()
 }
@@ -102,7 +102,7 @@ fn primary_with_a_full_disk_is_replaced_and_comes_back_with_room() -> Result<()>
 /// the last commit.
 #[test]
 fn a_primary_whose_postgres_stands_still_is_replaced_after_the_probe_limit() -> Result<()> {
-    let cluster = Wanted::new("stands-still").mode("sync").start()?;
+    let cluster = ClusterBuilder::new("stands-still").mode("sync").start()?;
     let drill = Drill::begin_confirmed(&cluster, 1, 2)?;
     let old = drill.primary;
     let fault_at = clock();
@@ -115,7 +115,7 @@ fn a_primary_whose_postgres_stands_still_is_replaced_after_the_probe_limit() -> 
         "{history}"
     );
     cluster.members[old].continue_postgres();
-    cluster.wait_healthy(PATIENCE)?;
+    cluster.wait_healthy(WAIT_TIMEOUT)?;
     drill.end_complete(&cluster)?;
     cluster.finish()
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use cluster_tests::host::Host;
-use cluster_tests::{Cluster, PATIENCE, Wanted, wait_until};
+use cluster_tests::{Cluster, WAIT_TIMEOUT, ClusterBuilder, wait_until};
 
 use crate::drill::{Drill, LEASE, LONGEST_OUTAGE};
 
@@ -21,7 +21,7 @@ fn replaced(cluster: &mut Cluster, inject: Step, repair: Step) -> Result<()> {
     inject(cluster, drill.primary)?;
     drill.wait_takeover(cluster)?;
     repair(cluster, drill.primary)?;
-    cluster.wait_healthy(PATIENCE)?;
+    cluster.wait_healthy(WAIT_TIMEOUT)?;
     let (_, outage) = drill.end(cluster)?;
     ensure!(outage < LONGEST_OUTAGE, "{outage:?}");
     Ok(())
@@ -29,7 +29,7 @@ fn replaced(cluster: &mut Cluster, inject: Step, repair: Step) -> Result<()> {
 
 #[test]
 fn daemon_stopped_for_long_guard_ends_the_reign() -> Result<()> {
-    let mut cluster = Wanted::new("daemon-stopped").mode("async").start()?;
+    let mut cluster = ClusterBuilder::new("daemon-stopped").mode("async").start()?;
     replaced(
         &mut cluster,
         |cluster, primary| cluster.members[primary].stop_daemon(),
@@ -40,14 +40,14 @@ fn daemon_stopped_for_long_guard_ends_the_reign() -> Result<()> {
 
 #[test]
 fn guard_killed_postgres_dies_with_it() -> Result<()> {
-    let mut cluster = Wanted::new("guard-killed").start()?;
+    let mut cluster = ClusterBuilder::new("guard-killed").start()?;
     let drill = Drill::begin(&cluster)?;
     let fault_at = cluster_tests::writer::clock();
     cluster.expect_error("the guard has died");
     cluster.members[drill.primary].kill_guard()?;
-    cluster.members[drill.primary].restart_when_it_ends(PATIENCE)?;
+    cluster.members[drill.primary].restart_after_exit(WAIT_TIMEOUT)?;
     drill.wait_writing(fault_at + Duration::from_millis(500))?;
-    cluster.wait_healthy(PATIENCE)?;
+    cluster.wait_healthy(WAIT_TIMEOUT)?;
     let (_, outage) = drill.end(&cluster)?;
     ensure!(outage < LONGEST_OUTAGE, "{outage:?}");
     cluster.finish()
@@ -56,7 +56,7 @@ fn guard_killed_postgres_dies_with_it() -> Result<()> {
 #[test]
 fn an_old_primary_whose_daemon_guard_or_host_fails_never_acknowledges_beside_its_successor()
 -> Result<()> {
-    let mut cluster = Wanted::new("old-primaries").mode("async").start()?;
+    let mut cluster = ClusterBuilder::new("old-primaries").mode("async").start()?;
     let faults: [(&str, Step, Step); 3] = [
         (
             "its daemon is killed for good, and the guard ends the epoch",
@@ -90,7 +90,7 @@ fn an_old_primary_whose_daemon_guard_or_host_fails_never_acknowledges_beside_its
 /// When it resumes, all its timeouts have expired and the leader's heartbeats are still unread.
 #[test]
 fn a_member_that_was_stopped_for_a_while_calls_no_election_when_it_goes_on() -> Result<()> {
-    let cluster = Wanted::new("thawed-follower").start()?;
+    let cluster = ClusterBuilder::new("thawed-follower").start()?;
     let drill = Drill::begin(&cluster)?;
     let terms = |cluster: &Cluster| -> Result<Vec<String>> {
         let of = |index| -> Result<String> {
@@ -111,7 +111,7 @@ fn a_member_that_was_stopped_for_a_while_calls_no_election_when_it_goes_on() -> 
     let primary = cluster.members[drill.primary].name.clone();
     wait_until(
         "all members know a leader that is not the primary",
-        PATIENCE,
+        WAIT_TIMEOUT,
         || {
             let known = leader(&cluster).map_err(|error| format!("{error:#}"))?;
             let terms = terms(&cluster).map_err(|error| format!("{error:#}"))?;
@@ -131,7 +131,7 @@ fn a_member_that_was_stopped_for_a_while_calls_no_election_when_it_goes_on() -> 
         cluster.members[third].stop_daemon()?;
         std::thread::sleep(LEASE / 2);
         cluster.members[third].continue_daemon()?;
-        cluster.wait_healthy(PATIENCE)?;
+        cluster.wait_healthy(WAIT_TIMEOUT)?;
         ensure!(
             terms(&cluster)? == before,
             "{before:?} {:?}",
@@ -145,7 +145,7 @@ fn a_member_that_was_stopped_for_a_while_calls_no_election_when_it_goes_on() -> 
 
 #[test]
 fn foreign_start_of_an_old_primary_is_read_only() -> Result<()> {
-    let mut cluster = Wanted::new("foreign-start").start()?;
+    let mut cluster = ClusterBuilder::new("foreign-start").start()?;
     let drill = Drill::begin(&cluster)?;
     cluster.members[drill.primary].kill_host()?;
     drill.wait_takeover(&cluster)?;
@@ -186,7 +186,7 @@ fn foreign_start_of_an_old_primary_is_read_only() -> Result<()> {
         .args(["-m", "immediate", "stop"]);
     Host::run(stop)?;
     cluster.members[drill.primary].start()?;
-    cluster.wait_healthy(PATIENCE)?;
+    cluster.wait_healthy(WAIT_TIMEOUT)?;
     drill.end(&cluster)?;
     cluster.finish()
 }

@@ -1,11 +1,11 @@
 //! A new cluster bootstraps from another cluster's repository, up to a recovery target.
 
 use anyhow::{Context, Result, ensure};
-use cluster_tests::{PATIENCE, Wanted, wait_until};
+use cluster_tests::{WAIT_TIMEOUT, ClusterBuilder, wait_until};
 
 #[test]
 fn a_new_cluster_begins_with_what_another_one_had_at_a_moment() -> Result<()> {
-    let old = Wanted::new("old-one").members(1, 0).repository().start()?;
+    let old = ClusterBuilder::new("old-one").members(1, 0).repository().start()?;
     old.sql(
         0,
         "CREATE TABLE kept AS SELECT generate_series(1, 100) number",
@@ -19,7 +19,7 @@ fn a_new_cluster_begins_with_what_another_one_had_at_a_moment() -> Result<()> {
         .next()
         .context("no timestamp")?;
     old.sql(0, "DELETE FROM kept")?;
-    wait_until("the mistake in the archive", PATIENCE, || {
+    wait_until("the mistake in the archive", WAIT_TIMEOUT, || {
         let switched = old.sql(0, "SELECT pg_walfile_name(pg_switch_wal())");
         let archived = "SELECT count(*)::text FROM pg_stat_archiver WHERE last_archived_time > now() - interval '1 s'";
         switched.map_err(|error| format!("{error:#}"))?;
@@ -34,13 +34,13 @@ fn a_new_cluster_begins_with_what_another_one_had_at_a_moment() -> Result<()> {
         "[bootstrap.restore]\nrepository = \"{}\"\nto = \"{time}\"\n",
         repository.display()
     );
-    let new = Wanted::new("new-one")
+    let new = ClusterBuilder::new("new-one")
         .repository()
         .config(&restore)
         .start()?;
-    let primary = new.wait_healthy(PATIENCE)?;
+    let primary = new.wait_healthy(WAIT_TIMEOUT)?;
     for member in 0..3 {
-        wait_until("the rows at the recovery target", PATIENCE, || {
+        wait_until("the rows at the recovery target", WAIT_TIMEOUT, || {
             let found = new.sql(member, "SELECT count(*) || ' ' || max(number) FROM kept");
             match found.map_err(|error| format!("{error:#}"))? {
                 found if found == ["101 101"] => Ok(()),

@@ -8,7 +8,7 @@ use anyhow::{Result, ensure};
 use cluster_tests::host::Host;
 use cluster_tests::reaper::cgroup_root;
 use cluster_tests::writer::{TABLE, clock};
-use cluster_tests::{Cut, PATIENCE, Wanted, wait_until};
+use cluster_tests::{Cut, WAIT_TIMEOUT, ClusterBuilder, wait_until};
 
 fn reaches(from: &Host, to: &Host) -> bool {
     let script = format!("timeout 0.5 bash -c 'exec 3<>/dev/tcp/{}/7'", to.address);
@@ -21,7 +21,7 @@ fn reaches(from: &Host, to: &Host) -> bool {
 
 #[test]
 fn cut_hosts_are_silent_and_healed_hosts_answer() -> Result<()> {
-    let cluster = Wanted::new("cuts").make()?;
+    let cluster = ClusterBuilder::new("cuts").make()?;
     let [first, second, third] = &cluster.members[..] else {
         panic!("three members")
     };
@@ -45,7 +45,7 @@ fn cut_hosts_are_silent_and_healed_hosts_answer() -> Result<()> {
 
 #[test]
 fn killed_host_has_no_process_and_frozen_host_stands_still() -> Result<()> {
-    let cluster = Wanted::new("hosts").make()?;
+    let cluster = ClusterBuilder::new("hosts").make()?;
     let host = &cluster.members[0].host;
     let file = cluster.folder.join("ticks");
     let script = format!("while :; do echo x >>{}; sleep 0.02; done", file.display());
@@ -81,9 +81,9 @@ fn killed_host_has_no_process_and_frozen_host_stands_still() -> Result<()> {
 
 #[test]
 fn nothing_is_left_behind() -> Result<()> {
-    let cluster = Wanted::new("gone").make()?;
+    let cluster = ClusterBuilder::new("gone").make()?;
     let (folder, space) = (cluster.folder.clone(), cluster.clients.namespace.clone());
-    let group = cluster.members[0].host.group.clone();
+    let group = cluster.members[0].host.cgroup.clone();
     let mut child = cluster.members[0]
         .host
         .command(Path::new("sleep"))
@@ -111,7 +111,7 @@ fn nothing_is_left_behind() -> Result<()> {
 /// Checks the writers' measurements against an unmanaged server.
 #[test]
 fn writers_measure_the_outage_of_a_plain_server_and_lose_nothing() -> Result<()> {
-    let cluster = Wanted::new("plain").members(1, 0).make()?;
+    let cluster = ClusterBuilder::new("plain").members(1, 0).make()?;
     let member = &cluster.members[0];
     let run = |program: &str, arguments: &str| {
         let mut command = member.host.command_as_postgres(Path::new("sh"));
@@ -138,9 +138,9 @@ fn writers_measure_the_outage_of_a_plain_server_and_lose_nothing() -> Result<()>
     run("pg_ctl", &start)?;
     cluster.sql(0, TABLE)?;
     let following = cluster.writers(&cluster.writer_options(2));
-    let faithful = cluster.faithful_writers(0, 1);
+    let faithful = cluster.pinned_writers(0, 1);
     let busy = |what: &str, since| {
-        wait_until(what, PATIENCE, || {
+        wait_until(what, WAIT_TIMEOUT, || {
             following
                 .newest_after(since)
                 .map(drop)
@@ -150,7 +150,7 @@ fn writers_measure_the_outage_of_a_plain_server_and_lose_nothing() -> Result<()>
     busy("rows", clock())?;
     let from = clock();
     member.kill_postmaster()?;
-    wait_until("no process of PostgreSQL", PATIENCE, || {
+    wait_until("no process of PostgreSQL", WAIT_TIMEOUT, || {
         if member.host.processes().is_empty() {
             Ok(())
         } else {

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use cluster_tests::writer::clock;
-use cluster_tests::{Cluster, PATIENCE, Wanted, wait_until};
+use cluster_tests::{Cluster, WAIT_TIMEOUT, ClusterBuilder, wait_until};
 
 use crate::drill::{Drill, LONGEST_OUTAGE};
 
@@ -24,16 +24,16 @@ fi
 "#;
 
 /// The directory with the callback script and its records.
-struct Notes(tempfile::TempDir);
+struct Recorder(tempfile::TempDir);
 
-impl Notes {
-    fn new() -> Result<Notes> {
+impl Recorder {
+    fn new() -> Result<Recorder> {
         let dir = tempfile::tempdir()?;
         fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o777))?;
         let program = dir.path().join("program");
         fs::write(&program, PROGRAM)?;
         fs::set_permissions(&program, fs::Permissions::from_mode(0o755))?;
-        Ok(Notes(dir))
+        Ok(Recorder(dir))
     }
 
     fn config(&self) -> String {
@@ -62,7 +62,7 @@ impl Notes {
     }
 
     /// The action and role of every callback on this member.
-    fn told(&self, cluster: &Cluster, member: usize) -> Vec<String> {
+    fn calls(&self, cluster: &Cluster, member: usize) -> Vec<String> {
         let lines = self.read(&format!("told-{}", cluster.members[member].name));
         let short = lines.iter().map(|line| {
             let words: Vec<&str> = line.split(' ').take(2).collect();
@@ -73,8 +73,8 @@ impl Notes {
 
     /// Waits until the calls from index `from` include all of these.
     fn wait(&self, cluster: &Cluster, member: usize, from: usize, all: &[&str]) -> Result<()> {
-        wait_until("the callbacks are called", PATIENCE, || {
-            let calls = self.told(cluster, member);
+        wait_until("the callbacks are called", WAIT_TIMEOUT, || {
+            let calls = self.calls(cluster, member);
             let new = calls.get(from..).unwrap_or_default();
             match all.iter().all(|one| new.iter().any(|it| it == one)) {
                 true => Ok(()),
@@ -132,8 +132,8 @@ fn metric(cluster: &Cluster, member: usize, callback: &str, outcome: &str) -> Re
 #[test]
 fn programs_are_told_of_start_switchover_and_failover_and_one_that_hangs_delays_nothing()
 -> Result<()> {
-    let recorder = Notes::new()?;
-    let mut cluster = Wanted::new("callbacks")
+    let recorder = Recorder::new()?;
+    let mut cluster = ClusterBuilder::new("callbacks")
         .config(&recorder.config())
         .start()?;
     let drill = Drill::begin(&cluster)?;
@@ -155,7 +155,7 @@ fn programs_are_told_of_start_switchover_and_failover_and_one_that_hangs_delays_
         "{line}"
     );
 
-    let from = recorder.told(&cluster, third).len();
+    let from = recorder.calls(&cluster, third).len();
     cluster.ctl(&["restart", &names[third], "--yes"])?;
     cluster.ctl(&["reload", &names[third], "--yes"])?;
     let restarted = [
@@ -164,16 +164,16 @@ fn programs_are_told_of_start_switchover_and_failover_and_one_that_hangs_delays_
         "on_reload replica",
     ];
     recorder.wait(&cluster, third, from, &restarted)?;
-    let calls = recorder.told(&cluster, third);
+    let calls = recorder.calls(&cluster, third);
     ensure!(
         !calls[from..].iter().any(|it| it.starts_with("on_st")),
         "a restart is neither stop nor start: {calls:?}"
     );
-    cluster.wait_healthy(PATIENCE)?;
+    cluster.wait_healthy(WAIT_TIMEOUT)?;
 
     // The old primary's `on_stop` callback hangs.
     recorder.hang("on_stop-primary")?;
-    let from = [first, second].map(|member| recorder.told(&cluster, member).len());
+    let from = [first, second].map(|member| recorder.calls(&cluster, member).len());
     cluster.ctl(&["switchover", "--to", &names[second], "--yes"])?;
     ensure!(drill.wait_takeover(&cluster)? == second);
     let became = ["on_role_change primary", "post_activate primary"];
@@ -184,7 +184,7 @@ fn programs_are_told_of_start_switchover_and_failover_and_one_that_hangs_delays_
         "on_role_change replica",
     ];
     recorder.wait(&cluster, first, from[0], &ceased)?;
-    wait_until("it is killed at its limit", PATIENCE, || {
+    wait_until("it is killed at its limit", WAIT_TIMEOUT, || {
         match metric(&cluster, first, "on_stop", "timed_out") {
             Ok(1.0) => Ok(()),
             other => Err(format!("{other:?}")),
@@ -192,7 +192,7 @@ fn programs_are_told_of_start_switchover_and_failover_and_one_that_hangs_delays_
     })?;
     let pids = recorder.read("pids");
     ensure!(!pids.is_empty(), "it did not hang");
-    wait_until("its children too", PATIENCE, || {
+    wait_until("its children too", WAIT_TIMEOUT, || {
         match pids.iter().find_map(|pid| alive(pid)) {
             Some(stat) => Err(stat),
             None => Ok(()),
@@ -208,26 +208,26 @@ fn programs_are_told_of_start_switchover_and_failover_and_one_that_hangs_delays_
         ensure!(shown.contains(wanted), "{shown}");
     }
     recorder.heal("on_stop-primary")?;
-    cluster.wait_healthy(PATIENCE)?;
+    cluster.wait_healthy(WAIT_TIMEOUT)?;
 
     // A blocking callback is awaited only until its time limit.
     recorder.hang("before_stop-primary")?;
     cluster.ctl(&["switchover", "--to", &names[first], "--yes"])?;
-    ensure!(cluster.wait_other_primary(second, PATIENCE)? == first);
+    ensure!(cluster.wait_other_primary(second, WAIT_TIMEOUT)? == first);
     ensure!(metric(&cluster, second, "before_stop", "timed_out")? == 1.0);
     recorder.heal("before_stop-primary")?;
-    cluster.wait_healthy(PATIENCE)?;
+    cluster.wait_healthy(WAIT_TIMEOUT)?;
 
     // A failed host runs no callbacks. The new primary's callback hangs, and it serves anyway.
     recorder.hang("on_role_change-primary")?;
-    let from = [0, 1, 2].map(|member| recorder.told(&cluster, member).len());
+    let from = [0, 1, 2].map(|member| recorder.calls(&cluster, member).len());
     cluster.members[first].kill_host()?;
-    let new = cluster.wait_other_primary(first, PATIENCE)?;
+    let new = cluster.wait_other_primary(first, WAIT_TIMEOUT)?;
     recorder.wait(&cluster, new, from[new], &became)?;
-    ensure!(recorder.told(&cluster, first).len() == from[first]);
+    ensure!(recorder.calls(&cluster, first).len() == from[first]);
     cluster.members[first].start()?;
     recorder.wait(&cluster, first, from[first], &["on_start replica"])?;
-    cluster.wait_healthy(PATIENCE)?;
+    cluster.wait_healthy(WAIT_TIMEOUT)?;
     let (history, outage) = drill.end(&cluster)?;
     ensure!(outage < LONGEST_OUTAGE, "{outage:?}");
     let missing = cluster.missing(new, &history)?;
@@ -242,13 +242,13 @@ const REFUSING: &str = "test ! -e \"$0/refuse-$CLUSTERD_MEMBER\"";
 /// is no primary until it accepts one.
 #[test]
 fn a_member_whose_program_refuses_is_passed_over() -> Result<()> {
-    let recorder = Notes::new()?;
+    let recorder = Recorder::new()?;
     let here = recorder.0.path();
     let config = format!(
         "\n[callbacks.pre_promote]\ncommand = [\"/bin/sh\", \"-c\", '{REFUSING}', \"{}\"]\n",
         here.display()
     );
-    let mut cluster = Wanted::new("refuses").config(&config).start()?;
+    let mut cluster = ClusterBuilder::new("refuses").config(&config).start()?;
     let drill = Drill::begin(&cluster)?;
     let first = drill.primary;
     let names: Vec<String> = cluster.members.iter().map(|it| it.name.clone()).collect();
@@ -259,11 +259,11 @@ fn a_member_whose_program_refuses_is_passed_over() -> Result<()> {
     cluster.members[first].kill_host()?;
     ensure!(drill.wait_takeover(&cluster)? == right);
     cluster.members[first].start()?;
-    cluster.wait_healthy(PATIENCE)?;
+    cluster.wait_healthy(WAIT_TIMEOUT)?;
 
     refuse(first)?;
     cluster.members[right].kill_host()?;
-    wait_until("both have refused", PATIENCE, || {
+    wait_until("both have refused", WAIT_TIMEOUT, || {
         let history = cluster
             .ctl(&["history"])
             .map_err(|error| format!("{error:#}"))?;
@@ -272,9 +272,9 @@ fn a_member_whose_program_refuses_is_passed_over() -> Result<()> {
             _ => Err(history),
         }
     })?;
-    ensure!(cluster.primaries().is_empty(), "{}", cluster.seen());
+    ensure!(cluster.primaries().is_empty(), "{}", cluster.describe());
     allow(left)?;
-    ensure!(cluster.wait_other_primary(right, PATIENCE)? == left);
+    ensure!(cluster.wait_other_primary(right, WAIT_TIMEOUT)? == left);
     cluster.members[right].start()?;
     drill.end_complete(&cluster)?;
     cluster.finish()
@@ -285,10 +285,10 @@ fn a_member_whose_program_refuses_is_passed_over() -> Result<()> {
 #[test]
 fn a_planned_stop_that_is_prepared_for_long_is_no_failover() -> Result<()> {
     let config = "\n[callbacks.before_stop]\ncommand = [\"/bin/sh\", \"-c\", \"sleep 7\"]\ntime_limit = \"15s\"\n";
-    let cluster = Wanted::new("long-stop").config(config).start()?;
-    let primary = cluster.wait_primary(PATIENCE)?;
+    let cluster = ClusterBuilder::new("long-stop").config(config).start()?;
+    let primary = cluster.wait_primary(WAIT_TIMEOUT)?;
     let target = cluster.members[(primary + 1) % 3].name.clone();
-    cluster.wait_healthy(PATIENCE)?;
+    cluster.wait_healthy(WAIT_TIMEOUT)?;
     let begin = clock();
     cluster.ctl(&["switchover", "--to", &target, "--yes"])?;
     let took = clock() - begin;
@@ -296,7 +296,7 @@ fn a_planned_stop_that_is_prepared_for_long_is_no_failover() -> Result<()> {
         took > Duration::from_secs(7),
         "{took:?}: it was not prepared"
     );
-    ensure!(cluster.wait_healthy(PATIENCE)? == (primary + 1) % 3);
+    ensure!(cluster.wait_healthy(WAIT_TIMEOUT)? == (primary + 1) % 3);
     let history = cluster.ctl(&["history"])?;
     ensure!(!history.contains("does not work"), "{history}");
     cluster.finish()

@@ -4,8 +4,8 @@ use std::os::unix::fs::FileExt;
 
 use anyhow::{Context, Result, ensure};
 use cluster_tests::host::Host;
-use cluster_tests::member::give_to_postgres;
-use cluster_tests::{Cluster, PATIENCE, Wanted, wait_until};
+use cluster_tests::member::chown_to_postgres;
+use cluster_tests::{Cluster, WAIT_TIMEOUT, ClusterBuilder, wait_until};
 use serde_json::Value;
 
 const FILLER: &str =
@@ -26,11 +26,11 @@ fn create(cluster: &Cluster, member: usize, flags: &[&str], ancestors: &[&str]) 
 
 /// Runs statements and a checkpoint, so that the next backup cannot take their effects from WAL.
 fn change(cluster: &Cluster, statements: &[&str]) -> Result<()> {
-    let primary = cluster.wait_primary(PATIENCE)?;
+    let primary = cluster.wait_primary(WAIT_TIMEOUT)?;
     for statement in statements.iter().chain(&["CHECKPOINT"]) {
         cluster.sql(primary, statement)?;
     }
-    cluster.wait_level(primary, PATIENCE).map(drop)
+    cluster.wait_replayed(primary, WAIT_TIMEOUT).map(drop)
 }
 
 fn tool(cluster: &Cluster, verb: &str, arguments: &[&str]) -> Result<String> {
@@ -47,7 +47,7 @@ fn tool(cluster: &Cluster, verb: &str, arguments: &[&str]) -> Result<String> {
 fn private_folder(cluster: &Cluster, name: &str) -> Result<String> {
     let folder = cluster.folder.join(name);
     std::fs::create_dir_all(&folder)?;
-    give_to_postgres(&folder)?;
+    chown_to_postgres(&folder)?;
     Ok(folder.display().to_string())
 }
 
@@ -71,7 +71,7 @@ fn require_restores(cluster: &Cluster, arguments: &[&str]) -> Result<()> {
     let copy = cluster.restore("copy", arguments)?;
     assert_eq!(
         copy.sql(DIGEST)?,
-        cluster.sql(cluster.wait_primary(PATIENCE)?, DIGEST)?
+        cluster.sql(cluster.wait_primary(WAIT_TIMEOUT)?, DIGEST)?
     );
     copy.remove()
 }
@@ -94,7 +94,7 @@ fn a_chain_of_backups_is_restored_proven_and_pruned_as_a_whole() -> Result<()> {
 }
 
 fn chain_of(major: u32) -> Result<()> {
-    let wanted = Wanted::new(&format!("incremental-{major}")).major(major);
+    let wanted = ClusterBuilder::new(&format!("incremental-{major}")).major(major);
     // Small pieces are uploaded and freed while the full backup is being indexed.
     let cluster = wanted
         .members(1, 0)
@@ -198,8 +198,8 @@ fn chain_of(major: u32) -> Result<()> {
 
 #[test]
 fn a_chain_continues_on_standbys_after_a_switchover_and_after_a_restore() -> Result<()> {
-    let cluster = Wanted::new("incremental-moves").repository().start()?;
-    let primary = cluster.wait_healthy(PATIENCE)?;
+    let cluster = ClusterBuilder::new("incremental-moves").repository().start()?;
+    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
     let (next, standby) = ((primary + 1) % 3, (primary + 2) % 3);
     change(&cluster, &[FILLER])?;
     let full = create(&cluster, primary, &[], &[])?;
@@ -208,7 +208,7 @@ fn a_chain_continues_on_standbys_after_a_switchover_and_after_a_restore() -> Res
     let first = create(&cluster, standby, &["--incremental"], &[&full])?;
     drop(writers.stop());
     cluster.ctl(&["switchover", "--to", &cluster.members[next].name, "--yes"])?;
-    cluster.wait_healthy(PATIENCE)?;
+    cluster.wait_healthy(WAIT_TIMEOUT)?;
     // Without a checkpoint, this one may start on the old timeline.
     cluster.sql(next, "DELETE FROM filler WHERE n % 11 = 0")?;
     let second = create(&cluster, standby, &["--incremental"], &[&full, &first])?;
@@ -229,7 +229,7 @@ fn a_chain_continues_on_standbys_after_a_switchover_and_after_a_restore() -> Res
     )?;
     cluster.wait_archived()?;
     cluster.ctl(&["restore", "--lsn", &lsn, "--reason", "a mistake", "--yes"])?;
-    let primary = cluster.wait_healthy(2 * PATIENCE)?;
+    let primary = cluster.wait_healthy(2 * WAIT_TIMEOUT)?;
     assert_eq!(cluster.sql(primary, DIGEST)?, expected);
     cluster.ctl(&["restore", "confirm", "--yes"])?;
     // Its pages are older than those of its parent.
@@ -251,7 +251,7 @@ fn a_chain_continues_on_standbys_after_a_switchover_and_after_a_restore() -> Res
 
 #[test]
 fn an_encrypted_chain_is_scheduled_without_the_key_and_a_damaged_page_fails_it() -> Result<()> {
-    let mut cluster = Wanted::new("incremental-key")
+    let mut cluster = ClusterBuilder::new("incremental-key")
         .members(1, 0)
         .mode("async")
         .repository()
@@ -277,7 +277,7 @@ fn an_encrypted_chain_is_scheduled_without_the_key_and_a_damaged_page_fails_it()
     cluster.ctl(&["settings", "set", "backup_schedule=0 0 1 * *", "--yes"])?;
     wait_until(
         "a scheduled incremental backup",
-        2 * PATIENCE,
+        2 * WAIT_TIMEOUT,
         || match cluster.ctl(&["backup", "list"]) {
             Ok(listed) if listed.contains(&format!("since {full}")) => Ok(()),
             other => Err(format!("{other:?}")),

@@ -4,12 +4,12 @@
 use std::path::PathBuf;
 
 use anyhow::{Result, ensure};
-use cluster_tests::{Cluster, PATIENCE, Wanted, wait_until};
+use cluster_tests::{Cluster, WAIT_TIMEOUT, ClusterBuilder, wait_until};
 
 /// Isolates a standby until the primary has removed WAL that it needs. Returns the primary, the
 /// still isolated standby and a marker file in the standby's data directory.
 fn fall_behind(cluster: &Cluster) -> Result<(usize, usize, PathBuf)> {
-    let primary = cluster.wait_healthy(PATIENCE)?;
+    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
     let standby = (primary + 1) % 3;
     let keeps_little = [
         "parameters.max_slot_wal_keep_size=4MB",
@@ -25,7 +25,7 @@ fn fall_behind(cluster: &Cluster) -> Result<(usize, usize, PathBuf)> {
     cluster.isolate(standby)?;
     wait_until(
         "WAL that the standby lacks is dropped",
-        2 * PATIENCE,
+        2 * WAIT_TIMEOUT,
         || {
             let more = "INSERT INTO t SELECT i, repeat('x', 500) FROM generate_series(1, 4000) i";
             for sql in [more, "SELECT pg_switch_wal()", "CHECKPOINT"] {
@@ -48,7 +48,7 @@ fn fall_behind(cluster: &Cluster) -> Result<(usize, usize, PathBuf)> {
 
 fn wait_rows(cluster: &Cluster, primary: usize, standby: usize) -> Result<()> {
     let rows = cluster.sql(primary, "SELECT count(*) FROM t")?;
-    wait_until("its rows on the standby", 2 * PATIENCE, || {
+    wait_until("its rows on the standby", 2 * WAIT_TIMEOUT, || {
         let copied = cluster.sql(standby, "SELECT count(*) FROM t");
         let copied = copied.map_err(|error| error.to_string())?;
         match copied == rows {
@@ -60,17 +60,17 @@ fn wait_rows(cluster: &Cluster, primary: usize, standby: usize) -> Result<()> {
 
 #[test]
 fn a_standby_whose_wal_the_primary_has_dropped_is_cloned_anew_by_itself() -> Result<()> {
-    let cluster = Wanted::new("lost-wal").mode("sync").start()?;
+    let cluster = ClusterBuilder::new("lost-wal").mode("sync").start()?;
     let (primary, standby, old_copy) = fall_behind(&cluster)?;
     let name = cluster.members[standby].name.clone();
     cluster.members[standby].heal()?;
-    wait_until("a new copy", 2 * PATIENCE, || match old_copy.exists() {
+    wait_until("a new copy", 2 * WAIT_TIMEOUT, || match old_copy.exists() {
         true => Err(format!("{name} has the old one")),
         false => Ok(()),
     })?;
-    cluster.wait_healthy(2 * PATIENCE)?;
+    cluster.wait_healthy(2 * WAIT_TIMEOUT)?;
     ensure!(
-        cluster.wait_primary(PATIENCE)? == primary,
+        cluster.wait_primary(WAIT_TIMEOUT)? == primary,
         "the primary changed"
     );
     wait_rows(&cluster, primary, standby)?;
@@ -79,14 +79,14 @@ fn a_standby_whose_wal_the_primary_has_dropped_is_cloned_anew_by_itself() -> Res
 
 #[test]
 fn a_standby_gets_from_the_archive_what_the_primary_has_dropped() -> Result<()> {
-    let cluster = Wanted::new("archived-wal").repository().start()?;
+    let cluster = ClusterBuilder::new("archived-wal").repository().start()?;
     let (primary, standby, old_copy) = fall_behind(&cluster)?;
     cluster.members[standby].heal()?;
     wait_rows(&cluster, primary, standby)?;
-    cluster.wait_healthy(2 * PATIENCE)?;
+    cluster.wait_healthy(2 * WAIT_TIMEOUT)?;
     ensure!(old_copy.exists(), "it was cloned");
     let asks = "SELECT current_setting('restore_command') = ''";
-    wait_until("restore_command is cleared", PATIENCE, || {
+    wait_until("restore_command is cleared", WAIT_TIMEOUT, || {
         let found = cluster
             .sql(standby, asks)
             .map_err(|error| error.to_string())?;
@@ -99,9 +99,9 @@ fn a_standby_gets_from_the_archive_what_the_primary_has_dropped() -> Result<()> 
     let name = cluster.members[standby].name.clone();
     cluster.ctl(&["switchover", "--to", &name, "--yes"])?;
     ensure!(
-        cluster.wait_other_primary(primary, PATIENCE)? == standby,
+        cluster.wait_other_primary(primary, WAIT_TIMEOUT)? == standby,
         "a different member was promoted"
     );
-    cluster.wait_healthy(PATIENCE)?;
+    cluster.wait_healthy(WAIT_TIMEOUT)?;
     cluster.finish()
 }

@@ -4,7 +4,7 @@
 use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
-use cluster_tests::{Cluster, PATIENCE, Wanted, wait_until};
+use cluster_tests::{Cluster, WAIT_TIMEOUT, ClusterBuilder, wait_until};
 use serde_json::Value;
 
 use crate::drill::{Drill, LONGEST_OUTAGE};
@@ -21,7 +21,7 @@ fn shown(cluster: &Cluster, member: usize) -> Result<String, String> {
 /// Waits until every member reports the old and the new value.
 fn wait_pending(cluster: &Cluster) -> Result<()> {
     for member in 0..cluster.members.len() {
-        wait_until("a restart is pending", PATIENCE, || {
+        wait_until("a restart is pending", WAIT_TIMEOUT, || {
             let answer = cluster.get(member, "/patroni");
             let answer = answer.map_err(|error| format!("{error:#}"))?.json();
             let values = &answer["pending_restart_reason"]["max_connections"];
@@ -34,7 +34,7 @@ fn wait_pending(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-fn lives(cluster: &Cluster) -> Result<Vec<String>> {
+fn incarnations(cluster: &Cluster) -> Result<Vec<String>> {
     let status: Value = serde_json::from_str(&cluster.ctl(&["status", "-o", "json"])?)?;
     let members = status["members"].as_array().context("members")?;
     Ok(members
@@ -45,9 +45,9 @@ fn lives(cluster: &Cluster) -> Result<Vec<String>> {
 
 #[test]
 fn a_lower_value_reaches_every_member_while_clients_write() -> Result<()> {
-    let cluster = Wanted::new("lowering").mode("sync").start()?;
+    let cluster = ClusterBuilder::new("lowering").mode("sync").start()?;
     let drill = Drill::begin_confirmed(&cluster, 1, 2)?;
-    let (primary, before) = (drill.primary, lives(&cluster)?);
+    let (primary, before) = (drill.primary, incarnations(&cluster)?);
     let lower = format!("parameters.max_connections={WANTED}");
     cluster.ctl(&["settings", "set", &lower])?;
     wait_pending(&cluster)?;
@@ -58,10 +58,10 @@ fn a_lower_value_reaches_every_member_while_clients_write() -> Result<()> {
         ensure!(shown(&cluster, member).as_deref() == Ok(WANTED), "{output}");
     }
     ensure!(
-        cluster.wait_healthy(PATIENCE)? == primary,
+        cluster.wait_healthy(WAIT_TIMEOUT)? == primary,
         "in place: {output}"
     );
-    ensure!(lives(&cluster)? == before, "a member was cloned or rewound");
+    ensure!(incarnations(&cluster)? == before, "a member was cloned or rewound");
     let history = cluster.ctl(&["history", "-o", "json"])?;
     ensure!(
         history.contains("lowers max_connections 100 -> 60"),
@@ -93,13 +93,13 @@ fn recording(data_dir: &Path) -> bool {
 /// is a primary again, nothing is lost, and a second request completes.
 #[test]
 fn a_daemon_that_dies_while_values_are_recorded_leaves_a_healthy_cluster() -> Result<()> {
-    let mut cluster = Wanted::new("lowering-killed").mode("sync").start()?;
+    let mut cluster = ClusterBuilder::new("lowering-killed").mode("sync").start()?;
     let drill = Drill::begin_confirmed(&cluster, 1, 2)?;
     let primary = drill.primary;
     let lower = format!("parameters.max_connections={WANTED}");
     cluster.ctl(&["settings", "set", &lower])?;
     wait_pending(&cluster)?;
-    let before = lives(&cluster)?;
+    let before = incarnations(&cluster)?;
     let mut roll = cluster.ctl_command(&["restart", "--pending", "--yes", "--no-wait"])?;
     roll.output()?;
     let data_dir = cluster.members[primary].data_dir();
@@ -112,14 +112,14 @@ fn a_daemon_that_dies_while_values_are_recorded_leaves_a_healthy_cluster() -> Re
     };
     let begin = std::time::Instant::now();
     while !has_begun() {
-        ensure!(begin.elapsed() < PATIENCE, "it never ran");
+        ensure!(begin.elapsed() < WAIT_TIMEOUT, "it never ran");
         std::thread::yield_now();
     }
     cluster.members[primary].kill_daemon()?;
     cluster.members[primary].start()?;
-    cluster.wait_healthy(PATIENCE)?;
-    ensure!(lives(&cluster)? == before, "a member was cloned or rewound");
-    wait_until("every member has the lower value", 4 * PATIENCE, || {
+    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    ensure!(incarnations(&cluster)? == before, "a member was cloned or rewound");
+    wait_until("every member has the lower value", 4 * WAIT_TIMEOUT, || {
         let all: Result<Vec<String>, String> = (0..3).map(|it| shown(&cluster, it)).collect();
         match all? {
             all if all.iter().all(|it| it == WANTED) => Ok(()),

@@ -6,10 +6,10 @@ use anyhow::{Context, Result, ensure};
 use cluster_tests::host::Host;
 use cluster_tests::member::Member;
 use cluster_tests::programs::postgres_bin;
-use cluster_tests::{Cluster, PATIENCE, Wanted, wait_until};
+use cluster_tests::{Cluster, WAIT_TIMEOUT, ClusterBuilder, wait_until};
 
 /// A member's binary and data directories.
-struct Places {
+struct Paths {
     bin: PathBuf,
     data: PathBuf,
 }
@@ -71,8 +71,8 @@ fn count(cluster: &Cluster, member: usize) -> Result<Vec<String>> {
 
 #[test]
 fn a_cluster_goes_to_another_major_and_back() -> Result<()> {
-    let mut cluster = Wanted::new("major-upgrade").repository().start()?;
-    let primary = cluster.wait_healthy(PATIENCE)?;
+    let mut cluster = ClusterBuilder::new("major-upgrade").repository().start()?;
+    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
     cluster.sql(
         primary,
         "CREATE TABLE t AS SELECT i, repeat('x', 100) AS filler FROM generate_series(1, 50000) i",
@@ -80,11 +80,11 @@ fn a_cluster_goes_to_another_major_and_back() -> Result<()> {
     cluster.ctl(&["settings", "set", "parameters.work_mem=7MB"])?;
     let before = count(&cluster, primary)?;
     let settings = cluster.ctl(&["settings", "show", "-o", "tsv"])?;
-    let old = Places {
+    let old = Paths {
         bin: postgres_bin(None)?,
         data: cluster.members[primary].data_dir(),
     };
-    let new = Places {
+    let new = Paths {
         bin: postgres_bin(Some(17))?,
         data: old.data.with_file_name("upgraded"),
     };
@@ -141,11 +141,11 @@ fn a_cluster_goes_to_another_major_and_back() -> Result<()> {
     set_aside(&cluster, "15")?;
     std::fs::rename(&new.data, &old.data)?;
     start_with(&mut cluster, &old.bin, &new.bin)?;
-    ensure!(cluster.wait_healthy(2 * PATIENCE)? == primary);
+    ensure!(cluster.wait_healthy(2 * WAIT_TIMEOUT)? == primary);
     let version = cluster.sql(primary, "SHOW server_version_num")?;
     ensure!(version[0].starts_with("17"), "{version:?}");
     for standby in &standbys {
-        wait_until("the rows", PATIENCE, || match count(&cluster, *standby) {
+        wait_until("the rows", WAIT_TIMEOUT, || match count(&cluster, *standby) {
             Ok(found) if found == before => Ok(()),
             other => Err(format!("{other:?}")),
         })?;
@@ -166,14 +166,14 @@ fn a_cluster_goes_to_another_major_and_back() -> Result<()> {
         std::fs::rename(forgotten(member)?, member.state_dir())?;
     }
     start_with(&mut cluster, &new.bin, &old.bin)?;
-    ensure!(cluster.wait_primary(2 * PATIENCE)? == primary);
+    ensure!(cluster.wait_primary(2 * WAIT_TIMEOUT)? == primary);
     let version = cluster.sql(primary, "SHOW server_version_num")?;
     ensure!(version[0].starts_with("15"), "{version:?}");
     ensure!(count(&cluster, primary)? == before);
     // Remove the `nofailover` tags.
     cluster.ctl(&["settings", "apply", &text(&file), "--yes"])?;
-    cluster.wait_healthy(2 * PATIENCE)?;
+    cluster.wait_healthy(2 * WAIT_TIMEOUT)?;
     cluster.ctl(&["switchover", "--yes"])?;
-    ensure!(standbys.contains(&cluster.wait_other_primary(primary, PATIENCE)?));
+    ensure!(standbys.contains(&cluster.wait_other_primary(primary, WAIT_TIMEOUT)?));
     cluster.finish()
 }

@@ -5,23 +5,23 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use cluster_tests::writer::clock;
-use cluster_tests::{PATIENCE, Wanted};
+use cluster_tests::{WAIT_TIMEOUT, ClusterBuilder};
 
 use crate::drill::{Drill, LONGEST_OUTAGE};
 
 #[test]
 fn postgres_16_fails_over_rewinds_and_switches_over() -> Result<()> {
-    life_on(16)
+    lifecycle_on(16)
 }
 
 #[test]
 fn postgres_17_fails_over_rewinds_and_switches_over() -> Result<()> {
-    life_on(17)
+    lifecycle_on(17)
 }
 
 #[test]
 fn postgres_18_fails_over_rewinds_and_switches_over() -> Result<()> {
-    life_on(18)
+    lifecycle_on(18)
 }
 
 /// For majors without a complete package (13, 14), with binaries in `target/postgres/N/bin`. If
@@ -29,17 +29,17 @@ fn postgres_18_fails_over_rewinds_and_switches_over() -> Result<()> {
 #[test]
 #[ignore = "MATRIARCH_MAJOR names a major with binaries in target/postgres/N/bin"]
 fn a_major_from_elsewhere_fails_over_and_switches_over() -> Result<()> {
-    life(std::env::var("MATRIARCH_MAJOR")?.parse()?, false)
+    lifecycle(std::env::var("MATRIARCH_MAJOR")?.parse()?, false)
 }
 
-fn life_on(major: u32) -> Result<()> {
-    life(major, true)
+fn lifecycle_on(major: u32) -> Result<()> {
+    lifecycle(major, true)
 }
 
-fn life(major: u32, rewinds: bool) -> Result<()> {
+fn lifecycle(major: u32, rewinds: bool) -> Result<()> {
     // With the default `seal_patience` of one second, a busy machine can make the target too slow
     // to seal, and it is skipped.
-    let wanted = Wanted::new(&format!("major-{major}"))
+    let wanted = ClusterBuilder::new(&format!("major-{major}"))
         .major(major)
         .config("\n[settings]\nseal_patience = \"5s\"\n");
     let mut cluster = wanted.start()?;
@@ -55,7 +55,7 @@ fn life(major: u32, rewinds: bool) -> Result<()> {
     drill.wait_takeover(&cluster)?;
     cluster.members[old].heal()?;
     cluster.members[old].start()?;
-    cluster.wait_healthy(PATIENCE)?;
+    cluster.wait_healthy(WAIT_TIMEOUT)?;
     let log = std::fs::read_to_string(cluster.members[old].log())?;
     ensure!(
         log.contains("reason=rewind ") || !rewinds,
@@ -64,7 +64,7 @@ fn life(major: u32, rewinds: bool) -> Result<()> {
 
     let name = cluster.members[old].name.clone();
     cluster.ctl(&["switchover", "--to", &name, "--yes"])?;
-    ensure!(cluster.wait_healthy(PATIENCE)? == old, "asked for {name}");
+    ensure!(cluster.wait_healthy(WAIT_TIMEOUT)? == old, "asked for {name}");
     let (history, outage) = drill.end(&cluster)?;
     ensure!(outage < LONGEST_OUTAGE, "{outage:?}");
     ensure!(history.timelines().len() == 3, "{:?}", history.timelines());

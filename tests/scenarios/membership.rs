@@ -1,18 +1,18 @@
 //! Witnesses, replaced hosts, and adding and removing members.
 
 use anyhow::{Context, Result, ensure};
-use cluster_tests::{Cluster, PATIENCE, Wanted, stays, wait_until};
+use cluster_tests::{Cluster, WAIT_TIMEOUT, ClusterBuilder, holds_for, wait_until};
 
 use crate::drill::{Drill, LONGEST_OUTAGE};
 
 #[test]
 fn two_databases_and_a_witness_fail_over() -> Result<()> {
-    let mut cluster = Wanted::new("witness").members(2, 1).start()?;
+    let mut cluster = ClusterBuilder::new("witness").members(2, 1).start()?;
     let drill = Drill::begin(&cluster)?;
     cluster.members[drill.primary].kill_host()?;
     drill.wait_takeover(&cluster)?;
     cluster.members[drill.primary].start()?;
-    cluster.wait_healthy(PATIENCE)?;
+    cluster.wait_healthy(WAIT_TIMEOUT)?;
     let (_, outage) = drill.end(&cluster)?;
     ensure!(outage < LONGEST_OUTAGE, "{outage:?}");
     cluster.finish()
@@ -20,29 +20,29 @@ fn two_databases_and_a_witness_fail_over() -> Result<()> {
 
 #[test]
 fn member_with_an_empty_disk_is_replaced_under_its_name() -> Result<()> {
-    let mut cluster = Wanted::new("replace").start()?;
-    let primary = cluster.wait_primary(PATIENCE)?;
+    let mut cluster = ClusterBuilder::new("replace").start()?;
+    let primary = cluster.wait_primary(WAIT_TIMEOUT)?;
     let lost = (primary + 1) % 3;
     let name = cluster.members[lost].name.clone();
     cluster.members[lost].wipe_disk()?;
     cluster.members[lost].start()?;
     // This is refused while the others still consider the lost member their leader.
-    wait_until("the replacement is recorded", PATIENCE, || {
+    wait_until("the replacement is recorded", WAIT_TIMEOUT, || {
         let asked = cluster.ctl(&["members", "replace", &name, "--yes"]);
         asked.map(drop).map_err(|error| format!("{error:#}"))
     })?;
     ensure!(
-        cluster.wait_healthy(PATIENCE)? == primary,
+        cluster.wait_healthy(WAIT_TIMEOUT)? == primary,
         "the primary changed"
     );
     // It votes again: with the third member down, it and the primary are a majority.
     let third = (primary + 2) % 3;
     cluster.members[third].kill_host()?;
-    stays("writes continue", 2 * crate::drill::LEASE, || {
+    holds_for("writes continue", 2 * crate::drill::LEASE, || {
         if cluster.primaries() == [primary] {
             Ok(())
         } else {
-            Err(cluster.seen())
+            Err(cluster.describe())
         }
     })?;
     cluster.finish()
@@ -51,7 +51,7 @@ fn member_with_an_empty_disk_is_replaced_under_its_name() -> Result<()> {
 /// Retries a membership change, because a sync quorum may depend on the member for a few more
 /// seconds.
 fn change(cluster: &Cluster, words: &[&str]) -> Result<String> {
-    wait_until(&words.join(" "), PATIENCE, || {
+    wait_until(&words.join(" "), WAIT_TIMEOUT, || {
         let output = cluster.ctl(&[&["members"], words, &["--yes"]].concat());
         output.map_err(|error| format!("{error:#}"))
     })
@@ -60,15 +60,15 @@ fn change(cluster: &Cluster, words: &[&str]) -> Result<String> {
 /// Grows from three to four members under load. One fails, is removed, and rejoins as a new member.
 #[test]
 fn a_host_joins_and_one_that_is_gone_is_forgotten() -> Result<()> {
-    let mut cluster = Wanted::new("joins")
+    let mut cluster = ClusterBuilder::new("joins")
         .members(4, 0)
-        .later(1)
+        .joining_later(1)
         .mode("sync")
         .make()?;
     for member in &mut cluster.members[..3] {
         member.start()?;
     }
-    cluster.wait_streaming(2, PATIENCE)?;
+    cluster.wait_streaming(2, WAIT_TIMEOUT)?;
     let too_early = cluster.ctl(&["members", "add", "m4"]);
     let message = format!("{:#}", too_early.expect_err("m4 has not requested to join"));
     ensure!(
@@ -76,7 +76,7 @@ fn a_host_joins_and_one_that_is_gone_is_forgotten() -> Result<()> {
         "{message}"
     );
     cluster.members[3].start()?;
-    wait_until("status shows the join request", PATIENCE, || {
+    wait_until("status shows the join request", WAIT_TIMEOUT, || {
         let output = cluster.status().map_err(|error| error.to_string())?;
         match output.contains("clusterctl members add m4") {
             true => Ok(()),
@@ -102,7 +102,7 @@ fn a_host_joins_and_one_that_is_gone_is_forgotten() -> Result<()> {
         output.contains("has 3 voters and tolerates the loss of 1"),
         "{output}"
     );
-    wait_until("its slot is dropped", PATIENCE, || {
+    wait_until("its slot is dropped", WAIT_TIMEOUT, || {
         let slots = cluster.sql(new, "SELECT slot_name::text FROM pg_replication_slots");
         match slots.map_err(|error| format!("{error:#}"))? {
             slots if slots.len() == 2 => Ok(()),
@@ -114,16 +114,16 @@ fn a_host_joins_and_one_that_is_gone_is_forgotten() -> Result<()> {
     let other = other.context("four members")?;
     cluster.members[other].kill_host()?;
     let writes_go_on = |cluster: &Cluster| {
-        stays("writes continue", 2 * crate::drill::LEASE, || {
+        holds_for("writes continue", 2 * crate::drill::LEASE, || {
             match cluster.primaries()[..] == [new] {
                 true => Ok(()),
-                false => Err(cluster.seen()),
+                false => Err(cluster.describe()),
             }
         })
     };
     writes_go_on(&cluster)?;
     cluster.members[other].start()?;
-    cluster.wait_streaming(2, PATIENCE)?;
+    cluster.wait_streaming(2, WAIT_TIMEOUT)?;
 
     // With its old Raft store it is ignored; with an empty one it joins as a new host.
     cluster.members[lost].start()?;

@@ -11,7 +11,7 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
 use cluster_tests::host::Host;
-use cluster_tests::{Cluster, PATIENCE, Wanted, programs, wait_until};
+use cluster_tests::{Cluster, WAIT_TIMEOUT, ClusterBuilder, programs, wait_until};
 use serde_json::{Value, json};
 
 /// Metrics that are served only in some states, with the reason.
@@ -74,7 +74,7 @@ fn rules() -> Result<String> {
 }
 
 /// The value of every line that starts with this key.
-fn told(text: &str, key: &str) -> Vec<String> {
+fn values_of(text: &str, key: &str) -> Vec<String> {
     let lines = text
         .lines()
         .filter_map(|line| line.trim().strip_prefix(key));
@@ -173,7 +173,7 @@ fn served(cluster: &Cluster, index: usize) -> Result<(Series, BTreeMap<String, S
 fn promtool_takes_the_alerts_and_the_scrape() -> Result<()> {
     let folder = repository("config/prometheus");
     let output = promtool(&folder, &["check", "rules", "alerts.yml"])?;
-    let alerts = told(&rules()?, "- alert:").len();
+    let alerts = values_of(&rules()?, "- alert:").len();
     ensure!(
         output.contains(&format!("{alerts} rules found")),
         "{output}"
@@ -185,7 +185,7 @@ fn promtool_takes_the_alerts_and_the_scrape() -> Result<()> {
 #[test]
 fn each_alert_fires_when_it_must_and_none_when_all_is_well() -> Result<()> {
     let cases = read("config/prometheus/alerts_test.yml")?;
-    for alert in told(&rules()?, "- alert:") {
+    for alert in values_of(&rules()?, "- alert:") {
         let expected = format!("alertname=\"{alert}\"");
         ensure!(
             cases.contains(&expected),
@@ -341,7 +341,7 @@ fn metrics_alerts_and_runbooks_are_documented_and_nothing_else_is() -> Result<()
         .collect();
     ensure!(idle.is_empty(), "special, and not used: {idle:?}");
     let (page, rules) = (read("docs/reference/metrics.md")?, rules()?);
-    let (alerts, runbooks) = (told(&rules, "- alert:"), told(&rules, "runbook_url:"));
+    let (alerts, runbooks) = (values_of(&rules, "- alert:"), values_of(&rules, "runbook_url:"));
     ensure!(
         !alerts.is_empty() && alerts.len() == runbooks.len(),
         "{alerts:?}, {runbooks:?}"
@@ -365,15 +365,15 @@ fn metrics_alerts_and_runbooks_are_documented_and_nothing_else_is() -> Result<()
 /// in use.
 #[test]
 fn members_serve_every_metric_that_alerts_dashboard_and_documentation_name() -> Result<()> {
-    let cluster = Wanted::new("monitoring")
+    let cluster = ClusterBuilder::new("monitoring")
         .members(2, 1)
         .repository()
         .start()?;
-    let primary = cluster.wait_primary(PATIENCE)?;
+    let primary = cluster.wait_primary(WAIT_TIMEOUT)?;
     let (used, documented) = (used()?, documented()?);
     let promised = ["settings", "set", "--yes", "rto=10min", "rpo=10min"];
     cluster.ctl(&promised)?;
-    let found = wait_until("all that is used is served", PATIENCE, || {
+    let found = wait_until("all that is used is served", WAIT_TIMEOUT, || {
         // The position of the archive is known once a segment has ended.
         let ended = cluster.sql(primary, "SELECT pg_switch_wal()");
         ended.map_err(|error| format!("{error:#}"))?;

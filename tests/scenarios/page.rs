@@ -4,8 +4,8 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
-use cluster_tests::browser::{Browser, Look};
-use cluster_tests::{Cluster, PATIENCE, Wanted, wait_until};
+use cluster_tests::browser::{Browser, Viewport};
+use cluster_tests::{Cluster, WAIT_TIMEOUT, ClusterBuilder, wait_until};
 use serde_json::Value;
 
 /// How soon the page must show its member's state.
@@ -72,7 +72,7 @@ fn headline(browser: &mut Browser) -> String {
 fn wait_headline(browser: &mut Browser, wanted: &str) -> Result<()> {
     wait_until(
         &format!("headline `{wanted}`"),
-        PATIENCE,
+        WAIT_TIMEOUT,
         || match headline(browser) {
             seen if seen.contains(wanted) => Ok(()),
             seen => Err(seen),
@@ -81,11 +81,11 @@ fn wait_headline(browser: &mut Browser, wanted: &str) -> Result<()> {
 }
 
 /// Takes a screenshot for docs/, only if `MATRIARCH_PICTURES` names a directory.
-fn picture(browser: &mut Browser, name: &str, look: Look) -> Result<()> {
+fn picture(browser: &mut Browser, name: &str, look: Viewport) -> Result<()> {
     let Some(folder) = std::env::var_os("MATRIARCH_PICTURES") else {
         return Ok(());
     };
-    browser.picture(look, &PathBuf::from(folder).join(format!("{name}.png")))
+    browser.screenshot(look, &PathBuf::from(folder).join(format!("{name}.png")))
 }
 
 fn pictures(browser: &mut Browser, name: &str) -> Result<()> {
@@ -96,7 +96,7 @@ fn pictures(browser: &mut Browser, name: &str) -> Result<()> {
     ];
     for (word, width, is_dark) in looks {
         let height = None;
-        let look = Look {
+        let look = Viewport {
             width,
             height,
             is_dark,
@@ -115,8 +115,8 @@ fn first_seen(seen: &mut Option<Instant>, holds: bool) {
 
 #[test]
 fn page_shows_the_cluster_and_a_failover_within_a_second() -> Result<()> {
-    let mut cluster = Wanted::new("page").members(3, 0).start()?;
-    let old = cluster.wait_healthy(PATIENCE)?;
+    let mut cluster = ClusterBuilder::new("page").members(3, 0).start()?;
+    let old = cluster.wait_healthy(WAIT_TIMEOUT)?;
     let (watched, old_name) = ((old + 1) % 3, cluster.members[old].name.clone());
     let mut browser = Browser::start(&cluster)?;
     browser.resize(1100, 900)?;
@@ -129,7 +129,7 @@ fn page_shows_the_cluster_and_a_failover_within_a_second() -> Result<()> {
     let loaded = timing[1].as_f64().unwrap_or(f64::MAX);
     ensure!(loaded < LOADED_WITHIN_MS, "loaded after {loaded} ms");
     let role = format!("[data-member={old_name}] [data-what=role]");
-    wait_until("the primary in the table", PATIENCE, || {
+    wait_until("the primary in the table", WAIT_TIMEOUT, || {
         match browser.text(&role) {
             Ok(seen) if seen.starts_with("primary") => Ok(()),
             seen => Err(format!("{seen:?}")),
@@ -143,7 +143,7 @@ fn page_shows_the_cluster_and_a_failover_within_a_second() -> Result<()> {
     // The daemon and the page are polled in turn, so each delay is overstated by at most one round.
     let (mut known, mut shown, mut open) = (None, None, None);
     let shows = format!("document.body.textContent.includes('Epoch {}')", epoch + 1);
-    wait_until("the failover on the page", PATIENCE, || {
+    wait_until("the failover on the page", WAIT_TIMEOUT, || {
         let now = state(&cluster, watched);
         first_seen(&mut known, now["epoch"].as_u64().unwrap_or(0) > epoch);
         let is_shown = browser.evaluate(&shows).is_ok_and(|it| it == true);
@@ -163,7 +163,7 @@ fn page_shows_the_cluster_and_a_failover_within_a_second() -> Result<()> {
     let headed = Instant::now();
     let later = |one: Option<Instant>, other: Option<Instant>| match (one, other) {
         (Some(one), Some(other)) => other.saturating_duration_since(one),
-        _ => PATIENCE,
+        _ => WAIT_TIMEOUT,
     };
     let (event, head) = (later(known, shown), later(open, Some(headed)));
     println!(
@@ -189,7 +189,7 @@ fn page_shows_the_cluster_and_a_failover_within_a_second() -> Result<()> {
         "not noticed: {spoilt}"
     );
     cluster.members[old].start()?;
-    let new = cluster.wait_healthy(PATIENCE)?;
+    let new = cluster.wait_healthy(WAIT_TIMEOUT)?;
     let new_name = cluster.members[new].name.clone();
 
     // Operator input is always rendered as text.
@@ -210,8 +210,8 @@ fn page_shows_the_cluster_and_a_failover_within_a_second() -> Result<()> {
 
 #[test]
 fn page_says_when_its_member_is_cut_off_and_when_it_is_gone() -> Result<()> {
-    let mut cluster = Wanted::new("page-old").members(3, 0).start()?;
-    let primary = cluster.wait_healthy(PATIENCE)?;
+    let mut cluster = ClusterBuilder::new("page-old").members(3, 0).start()?;
+    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
     let watched = (primary + 1) % 3;
     let name = cluster.members[watched].name.clone();
     let mut browser = Browser::start(&cluster)?;
@@ -219,7 +219,7 @@ fn page_says_when_its_member_is_cut_off_and_when_it_is_gone() -> Result<()> {
     wait_headline(&mut browser, "takes writes.")?;
     ensure!(browser.text("#banner")?.is_empty(), "nothing is wrong yet");
     let mut wait_banner = |cluster: &Cluster, wanted: &str| {
-        wait_until(&format!("banner `{wanted}`"), PATIENCE, || {
+        wait_until(&format!("banner `{wanted}`"), WAIT_TIMEOUT, || {
             let seen = browser.text("#banner").unwrap_or_default();
             match (seen.is_empty(), seen.contains(wanted)) {
                 (true, _) if wanted.is_empty() => Ok(()),

@@ -2,7 +2,7 @@
 
 use anyhow::{Result, ensure};
 use cluster_tests::storm::{self, Storm};
-use cluster_tests::{Cluster, PATIENCE, Wanted, wait_until};
+use cluster_tests::{Cluster, WAIT_TIMEOUT, ClusterBuilder, wait_until};
 use serde_json::Value;
 
 use crate::drill::{Drill, LONGEST_OUTAGE};
@@ -18,7 +18,7 @@ fn shown(cluster: &Cluster, member: usize, parameter: &str) -> Result<String, St
 
 fn wait_shown(cluster: &Cluster, member: usize, parameter: &str, wanted: &str) -> Result<()> {
     let what = format!("{parameter} = {wanted} on {member}");
-    wait_until(&what, PATIENCE, || {
+    wait_until(&what, WAIT_TIMEOUT, || {
         match shown(cluster, member, parameter)? {
             is if is == wanted => Ok(()),
             is => Err(is),
@@ -43,8 +43,8 @@ fn refused(cluster: &Cluster, words: &[&str]) -> Result<String> {
 
 #[test]
 fn parameters_follow_the_settings_and_bad_ones_change_nothing() -> Result<()> {
-    let cluster = Wanted::new("parameters").start()?;
-    let primary = cluster.wait_primary(PATIENCE)?;
+    let cluster = ClusterBuilder::new("parameters").start()?;
+    let primary = cluster.wait_primary(WAIT_TIMEOUT)?;
     let standby = (primary + 1) % 3;
     let name = cluster.members[standby].name.clone();
     cluster.ctl(&[
@@ -105,7 +105,7 @@ fn parameters_follow_the_settings_and_bad_ones_change_nothing() -> Result<()> {
     cluster.ctl(&["switchover", "--to", &name, "--yes"])?;
     wait_shown(&cluster, standby, "checkpoint_timeout", "9min")?;
     wait_shown(&cluster, standby, "max_standby_streaming_delay", "30s")?;
-    cluster.wait_healthy(PATIENCE)?;
+    cluster.wait_healthy(WAIT_TIMEOUT)?;
     wait_shown(&cluster, primary, "checkpoint_timeout", "5min")?;
     wait_shown(&cluster, primary, "max_standby_streaming_delay", "7s")?;
     // Roll back all changes at once.
@@ -127,7 +127,7 @@ fn parameters_follow_the_settings_and_bad_ones_change_nothing() -> Result<()> {
 
 #[test]
 fn what_waits_for_a_restart_is_rolled_through_while_clients_write() -> Result<()> {
-    let cluster = Wanted::new("rolling").start()?;
+    let cluster = ClusterBuilder::new("rolling").start()?;
     let drill = Drill::begin(&cluster)?;
     let first = drill.primary;
     cluster.ctl(&[
@@ -137,7 +137,7 @@ fn what_waits_for_a_restart_is_rolled_through_while_clients_write() -> Result<()
         "parameters.shared_buffers=144MB",
     ])?;
     for member in 0..3 {
-        wait_until("a restart is pending", PATIENCE, || {
+        wait_until("a restart is pending", WAIT_TIMEOUT, || {
             match pending(&cluster, member)? {
                 it if it["shared_buffers"]["new_value"] == "144MB"
                     && it["max_connections"]["new_value"] == "120" =>
@@ -152,18 +152,18 @@ fn what_waits_for_a_restart_is_rolled_through_while_clients_write() -> Result<()
     ensure!(would.contains("shared_buffers"), "{would}");
     let output = cluster.ctl(&["restart", "--pending", "--yes", "--timeout", ROLL_PATIENCE])?;
     ensure!(output.contains("switched over"), "{output}");
-    ensure!(cluster.wait_primary(PATIENCE)? != first, "{output}");
+    ensure!(cluster.wait_primary(WAIT_TIMEOUT)? != first, "{output}");
     for member in 0..3 {
         wait_shown(&cluster, member, "shared_buffers", "144MB")?;
         wait_shown(&cluster, member, "max_connections", "120")?;
     }
     let again = cluster.ctl(&["restart", "--pending", "--yes"])?;
     ensure!(again.contains("no member has a pending restart"), "{again}");
-    cluster.wait_healthy(PATIENCE)?;
+    cluster.wait_healthy(WAIT_TIMEOUT)?;
     let (history, outage) = drill.end(&cluster)?;
     println!("longest outage {outage:?}");
     ensure!(outage < LONGEST_OUTAGE, "{outage:?}");
-    let primary = cluster.wait_primary(PATIENCE)?;
+    let primary = cluster.wait_primary(WAIT_TIMEOUT)?;
     let missing = cluster.missing(primary, &history)?;
     ensure!(
         missing.is_empty(),
@@ -176,8 +176,8 @@ fn what_waits_for_a_restart_is_rolled_through_while_clients_write() -> Result<()
 /// old value, and the setting is reverted before it reaches another member.
 #[test]
 fn a_parameter_that_keeps_postgresql_from_starting_is_taken_back() -> Result<()> {
-    let cluster = Wanted::new("too-much").start()?;
-    let primary = cluster.wait_healthy(PATIENCE)?;
+    let cluster = ClusterBuilder::new("too-much").start()?;
+    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
     let started = "SELECT pg_postmaster_start_time()::text";
     let before = cluster.sql(primary, started)?;
     cluster.ctl(&[
@@ -186,7 +186,7 @@ fn a_parameter_that_keeps_postgresql_from_starting_is_taken_back() -> Result<()>
         "parameters.shared_buffers=7TB",
         "parameters.work_mem=8MB",
     ])?;
-    wait_until("a restart is pending", PATIENCE, || {
+    wait_until("a restart is pending", WAIT_TIMEOUT, || {
         match pending(&cluster, primary)? {
             it if it["shared_buffers"]["new_value"] == "7TB" => Ok(()),
             it => Err(it.to_string()),
@@ -200,7 +200,7 @@ fn a_parameter_that_keeps_postgresql_from_starting_is_taken_back() -> Result<()>
         output.contains("could not start with shared_buffers = 7TB"),
         "{output}"
     );
-    wait_until("the setting is reverted", PATIENCE, || {
+    wait_until("the setting is reverted", WAIT_TIMEOUT, || {
         let shown = cluster.ctl(&["settings", "show", "-o", "tsv"]);
         let shown = shown.map_err(|error| format!("{error:#}"))?;
         if shown.contains("7TB") {
@@ -214,11 +214,11 @@ fn a_parameter_that_keeps_postgresql_from_starting_is_taken_back() -> Result<()>
         history.contains("could not start with the new parameters"),
         "{history}"
     );
-    cluster.wait_healthy(PATIENCE)?;
+    cluster.wait_healthy(WAIT_TIMEOUT)?;
     for member in 0..3 {
         wait_shown(&cluster, member, "shared_buffers", "128MB")?;
         wait_shown(&cluster, member, "work_mem", "8MB")?;
-        wait_until("nothing waits any more", PATIENCE, || {
+        wait_until("nothing waits any more", WAIT_TIMEOUT, || {
             match pending(&cluster, member)? {
                 Value::Null => Ok(()),
                 it => Err(it.to_string()),
@@ -236,8 +236,8 @@ fn a_parameter_that_keeps_postgresql_from_starting_is_taken_back() -> Result<()>
 /// here.
 #[test]
 fn what_the_primary_could_not_start_with_is_taken_back_too() -> Result<()> {
-    let cluster = Wanted::new("too-much-primary").start()?;
-    let primary = cluster.wait_healthy(PATIENCE)?;
+    let cluster = ClusterBuilder::new("too-much-primary").start()?;
+    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
     let changes = [
         "primary.parameters.checkpoint_timeout=9min",
         "standby.parameters.checkpoint_timeout=7min",
@@ -245,7 +245,7 @@ fn what_the_primary_could_not_start_with_is_taken_back_too() -> Result<()> {
         "parameters.shared_buffers=7TB",
     ];
     cluster.ctl(&[&["settings", "set"], &changes[..]].concat())?;
-    wait_until("a restart is pending", PATIENCE, || {
+    wait_until("a restart is pending", WAIT_TIMEOUT, || {
         match pending(&cluster, primary)? {
             it if it["shared_buffers"]["new_value"] == "7TB" => Ok(()),
             it => Err(it.to_string()),
@@ -257,14 +257,14 @@ fn what_the_primary_could_not_start_with_is_taken_back_too() -> Result<()> {
         output.contains("could not start with max_connections = 80, shared_buffers = 7TB"),
         "{output}"
     );
-    wait_until("the setting is reverted", PATIENCE, || {
+    wait_until("the setting is reverted", WAIT_TIMEOUT, || {
         let shown = cluster.ctl(&["settings", "show", "-o", "tsv"]);
         match shown.map_err(|error| format!("{error:#}"))? {
             shown if shown.contains("7TB") || !shown.contains("7min") => Err(shown),
             _ => Ok(()),
         }
     })?;
-    cluster.wait_healthy(PATIENCE)?;
+    cluster.wait_healthy(WAIT_TIMEOUT)?;
     cluster.finish()
 }
 
@@ -278,7 +278,7 @@ fn a_storm_of_settings_leaves_a_healthy_cluster() -> Result<()> {
     };
     let seen = storm::run("storm", &storm, &|line| println!("{line}"))?;
     println!("{seen:?}");
-    ensure!(seen.taken >= 15 && seen.refused >= 5, "{seen:?}");
+    ensure!(seen.accepted >= 15 && seen.refused >= 5, "{seen:?}");
     Ok(())
 }
 
@@ -286,24 +286,24 @@ fn a_storm_of_settings_leaves_a_healthy_cluster() -> Result<()> {
 /// automatically. A value that was raised and later unset does not prevent any start.
 #[test]
 fn standbys_with_less_than_a_new_primary_start_anew_by_themselves() -> Result<()> {
-    let cluster = Wanted::new("too-little").start()?;
-    let old = cluster.wait_healthy(PATIENCE)?;
+    let cluster = ClusterBuilder::new("too-little").start()?;
+    let old = cluster.wait_healthy(WAIT_TIMEOUT)?;
     let [first, last] = [(old + 1) % 3, (old + 2) % 3];
     let name = |member: usize| cluster.members[member].name.clone();
     cluster.ctl(&["settings", "set", "parameters.max_connections=150"])?;
     cluster.ctl(&["restart", &name(first), "--yes"])?;
     wait_shown(&cluster, first, "max_connections", "150")?;
-    cluster.wait_healthy(PATIENCE)?;
+    cluster.wait_healthy(WAIT_TIMEOUT)?;
     cluster.ctl(&["switchover", "--to", &name(first), "--yes"])?;
     for member in [old, last] {
         wait_shown(&cluster, member, "max_connections", "150")?;
     }
-    cluster.wait_healthy(PATIENCE)?;
+    cluster.wait_healthy(WAIT_TIMEOUT)?;
     cluster.ctl(&["settings", "set", "parameters.max_connections="])?;
     // A standby cannot lower the value alone; the primary does so when it restarts.
     for (member, value) in [(last, "150"), (first, "100"), (last, "100")] {
         cluster.ctl(&["restart", &name(member), "--yes"])?;
-        cluster.wait_healthy(PATIENCE)?;
+        cluster.wait_healthy(WAIT_TIMEOUT)?;
         wait_shown(&cluster, member, "max_connections", value)?;
     }
     cluster.finish()

@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use cluster_tests::member::GRPC_PORT;
 use cluster_tests::writer::clock;
-use cluster_tests::{Cut, PATIENCE, Wanted};
+use cluster_tests::{Cut, WAIT_TIMEOUT, ClusterBuilder};
 
 use crate::drill::{Drill, LONGEST_OUTAGE, NO_FAILOVER};
 
@@ -17,7 +17,7 @@ type MakeCut = fn(Vec<String>) -> Cut;
 /// Uses mode `async`, where only the lease stops an old primary.
 #[test]
 fn a_primary_cut_off_in_any_way_never_acknowledges_beside_its_successor() -> Result<()> {
-    let cluster = Wanted::new("cuts").mode("async").start()?;
+    let cluster = ClusterBuilder::new("cuts").mode("async").start()?;
     let cuts: [(&str, MakeCut); 4] = [
         ("cut off both ways", Cut::Peers),
         ("cannot send to the others", Cut::To),
@@ -32,7 +32,7 @@ fn a_primary_cut_off_in_any_way_never_acknowledges_beside_its_successor() -> Res
         cluster.members[old].cut(&cut(cluster.peers_of(old)))?;
         drill.wait_takeover(&cluster).context(what)?;
         cluster.members[old].heal()?;
-        cluster.wait_healthy(PATIENCE).context(what)?;
+        cluster.wait_healthy(WAIT_TIMEOUT).context(what)?;
         let (_, outage) = drill.end(&cluster).context(what)?;
         ensure!(outage < LONGEST_OUTAGE, "{what}: {outage:?}");
     }
@@ -41,7 +41,7 @@ fn a_primary_cut_off_in_any_way_never_acknowledges_beside_its_successor() -> Res
 
 #[test]
 fn standby_cut_off_disturbs_nobody() -> Result<()> {
-    let cluster = Wanted::new("cut-standby").start()?;
+    let cluster = ClusterBuilder::new("cut-standby").start()?;
     let drill = Drill::begin_confirmed(&cluster, 1, 2)?;
     let primary = drill.primary;
     let standbys = (0..3).filter(|index| *index != primary);
@@ -59,7 +59,7 @@ fn standby_cut_off_disturbs_nobody() -> Result<()> {
         };
         ensure!(outage < limit, "cut {cuts}: {outage:?}");
         cluster.members[other].heal()?;
-        cluster.wait_healthy(PATIENCE)?;
+        cluster.wait_healthy(WAIT_TIMEOUT)?;
     }
     let (history, _) = drill.end(&cluster)?;
     ensure!(history.timelines().len() == 1, "there was a failover");
@@ -68,21 +68,21 @@ fn standby_cut_off_disturbs_nobody() -> Result<()> {
 
 #[test]
 fn nobody_writes_without_a_majority_and_all_goes_on_after_it() -> Result<()> {
-    let mut cluster = Wanted::new("no-majority").start()?;
+    let mut cluster = ClusterBuilder::new("no-majority").start()?;
     let drill = Drill::begin(&cluster)?;
     let primary = drill.primary;
     let others: Vec<usize> = (0..3).filter(|index| *index != primary).collect();
     for other in &others {
         cluster.members[*other].kill_host()?;
     }
-    cluster_tests::wait_until("the primary stops", PATIENCE, || {
+    cluster_tests::wait_until("the primary stops", WAIT_TIMEOUT, || {
         match cluster.primaries()[..] {
             [] => Ok(()),
             ref some => Err(format!("{some:?}")),
         }
     })?;
     cluster.start_all()?;
-    cluster.wait_healthy(PATIENCE)?;
+    cluster.wait_healthy(WAIT_TIMEOUT)?;
     drill.end(&cluster)?;
     cluster.finish()
 }

@@ -13,12 +13,12 @@ use cluster_tests::host::{Host, log_file};
 use cluster_tests::member::signal;
 use cluster_tests::patroni::{Patroni, name};
 use cluster_tests::writer::{self, Writers, clock, require_no_overlap};
-use cluster_tests::{Cluster, Member, PATIENCE, Wanted, orphans, programs, wait_until};
+use cluster_tests::{Cluster, Member, WAIT_TIMEOUT, ClusterBuilder, orphans, programs, wait_until};
 use nix::sys::signal::Signal;
 use std::time::Duration;
 
 use crate::drill::LONGEST_OUTAGE;
-use crate::takeover::{LONG, told_gap};
+use crate::takeover::{LONG, reported_outage};
 
 /// A marker file that a clone of the data directory would lack.
 const MARK: &str = "only-here";
@@ -93,7 +93,7 @@ fn codes(cluster: &Cluster) -> Result<Codes> {
 /// The status codes once Patroni, which polls every few seconds, sees that its standbys have caught
 /// up.
 fn settled(cluster: &Cluster) -> Result<Codes> {
-    wait_until("Patroni's standbys have caught up", PATIENCE, || {
+    wait_until("Patroni's standbys have caught up", WAIT_TIMEOUT, || {
         let found = codes(cluster).map_err(|error| format!("{error:#}"))?;
         let places = 0..cluster.members.len();
         let is_in_time = |index: &usize| found[&(*index, "/replica?lag=10MB")] == 200;
@@ -105,7 +105,7 @@ fn settled(cluster: &Cluster) -> Result<Codes> {
 }
 
 /// The inode and marker of a data directory, which the migration must preserve.
-fn print_of(member: &Member) -> Result<(u64, String)> {
+fn identity_of(member: &Member) -> Result<(u64, String)> {
     let mark = fs::read_to_string(member.data_dir().join(MARK))?;
     Ok((member.data_dir().metadata()?.ino(), mark))
 }
@@ -122,7 +122,7 @@ fn make_configs(cluster: &Cluster, patroni: &Patroni) -> Result<Vec<String>> {
     let mut left = Vec::new();
     for (index, member) in cluster.members.iter().enumerate() {
         let output = member.folder.join("clusterd-config");
-        let mut import = member.host.command(&programs::ours("clusterctl")?);
+        let mut import = member.host.command(&programs::binary_path("clusterctl")?);
         import.arg("import-patroni").arg(patroni.file(index));
         import.arg("--dynamic").arg(&dynamic);
         import.args(["--members", &all.join(",")]);
@@ -167,7 +167,7 @@ fn put_files(member: &Member) -> Result<()> {
 /// Starts the guard as its unit would; it waits until there is a server to guard.
 fn start_guard(member: &Member) -> Result<Child> {
     let log = log_file(&member.folder.join("guard.log"))?;
-    let mut guard = member.host.command(&programs::ours("clusterd-guard")?);
+    let mut guard = member.host.command(&programs::binary_path("clusterd-guard")?);
     guard.arg("--socket").arg(member.folder.join("guard.sock"));
     guard.arg("--data-dir").arg(member.data_dir());
     let record = member.state_dir().join("member.json");
@@ -177,7 +177,7 @@ fn start_guard(member: &Member) -> Result<Child> {
 }
 
 /// Step 4: a paused Patroni leaves PostgreSQL running when it exits. The primary's stops last.
-fn let_go(cluster: &Cluster, patroni: &mut Patroni, order: &[usize]) -> Result<()> {
+fn detach_patroni(cluster: &Cluster, patroni: &mut Patroni, order: &[usize]) -> Result<()> {
     let before = postmasters(cluster)?;
     patroni.ctl(&["pause", "--wait"])?;
     for index in order {
@@ -195,9 +195,9 @@ fn postmasters(cluster: &Cluster) -> Result<Vec<i32>> {
     cluster.members.iter().map(Member::postmaster_pid).collect()
 }
 
-fn at_work(writers: &Writers) -> Result<()> {
+fn wait_writing(writers: &Writers) -> Result<()> {
     let since = clock();
-    wait_until("the writers are writing", PATIENCE, || {
+    wait_until("the writers are writing", WAIT_TIMEOUT, || {
         let newest = writers.newest_after(since);
         newest.map(drop).ok_or_else(|| "no row since".to_owned())
     })
@@ -215,19 +215,19 @@ fn fill(cluster: &Cluster, patroni: &Patroni) -> Result<usize> {
     let changed = "postgresql.parameters.work_mem=9MB";
     patroni.ctl(&["edit-config", "--force", "-q", "--set", changed])?;
     // Only the synchronous standby can be the candidate.
-    let next = wait_until("a synchronous standby", PATIENCE, || {
+    let next = wait_until("a synchronous standby", WAIT_TIMEOUT, || {
         let is_it = |index: &usize| {
             cluster
                 .get(*index, "/sync")
                 .is_ok_and(|it| it.status == 200)
         };
-        (1..3).find(is_it).ok_or_else(|| cluster.seen())
+        (1..3).find(is_it).ok_or_else(|| cluster.describe())
     })?;
     let (from, to) = (name(0), name(next));
     let words = ["switchover", "--leader", &from, "--candidate", &to];
     let output = patroni.ctl(&[&words[..], &["--force"]].concat())?;
     ensure!(output.contains("Successfully switched over"), "{output}");
-    cluster.wait_other_primary(0, PATIENCE)?;
+    cluster.wait_other_primary(0, WAIT_TIMEOUT)?;
     let primary = patroni.wait_streaming(cluster)?;
     for index in 0..cluster.members.len() {
         shows(cluster, index, "SHOW work_mem", "9MB")?;
@@ -238,7 +238,7 @@ fn fill(cluster: &Cluster, patroni: &Patroni) -> Result<usize> {
 }
 
 fn shows(cluster: &Cluster, index: usize, sql: &str, wanted: &str) -> Result<()> {
-    wait_until(sql, PATIENCE, || match cluster.sql(index, sql) {
+    wait_until(sql, WAIT_TIMEOUT, || match cluster.sql(index, sql) {
         Ok(found) if found == [wanted] => Ok(()),
         other => Err(format!("on member {index}: {other:?}")),
     })
@@ -266,7 +266,7 @@ fn has_everything(cluster: &Cluster, index: usize) -> Result<()> {
 
 #[test]
 fn a_running_patroni_cluster_is_moved_over_by_the_documented_steps() -> Result<()> {
-    let mut cluster = Wanted::new("patroni").make()?;
+    let mut cluster = ClusterBuilder::new("patroni").make()?;
     let mut patroni = Patroni::start(&cluster, DYNAMIC, OWN)?;
     let primary = fill(&cluster, &patroni)?;
     let order: Vec<usize> = (0..3)
@@ -277,14 +277,14 @@ fn a_running_patroni_cluster_is_moved_over_by_the_documented_steps() -> Result<(
     cluster.sql(primary, writer::TABLE)?;
     let mut options = cluster.writer_options(2);
     // Password authentication is slow in unoptimized builds.
-    options.connect_limit = Duration::from_secs(2);
+    options.connect_timeout = Duration::from_secs(2);
     let writers = cluster.writers(&options);
-    at_work(&writers)?;
+    wait_writing(&writers)?;
     let (theirs, servers) = (settled(&cluster)?, postmasters(&cluster)?);
     let identities: Vec<_> = cluster
         .members
         .iter()
-        .map(print_of)
+        .map(identity_of)
         .collect::<Result<_>>()?;
 
     // Steps 1 and 2: write the files while Patroni runs.
@@ -311,11 +311,11 @@ fn a_running_patroni_cluster_is_moved_over_by_the_documented_steps() -> Result<(
         ensure!(output.contains("max_worker_processes = '9'"), "{output}");
     }
     // Step 4, its rollback, and step 4 again.
-    let_go(&cluster, &mut patroni, &order)?;
+    detach_patroni(&cluster, &mut patroni, &order)?;
     for index in 0..3 {
         patroni.start_on(index)?;
     }
-    wait_until("Patroni answers again", PATIENCE, || {
+    wait_until("Patroni answers again", WAIT_TIMEOUT, || {
         let answers = (0..3).map(|index| cluster.get(index, "/patroni"));
         answers
             .collect::<Result<Vec<_>>>()
@@ -326,7 +326,7 @@ fn a_running_patroni_cluster_is_moved_over_by_the_documented_steps() -> Result<(
         patroni.wait_streaming(&cluster)? == primary,
         "the primary changed"
     );
-    wait_until("Patroni's answers", PATIENCE, || {
+    wait_until("Patroni's answers", WAIT_TIMEOUT, || {
         let now = codes(&cluster).map_err(|error| format!("{error:#}"))?;
         if now == theirs {
             Ok(())
@@ -334,12 +334,12 @@ fn a_running_patroni_cluster_is_moved_over_by_the_documented_steps() -> Result<(
             Err(format!("{now:?}, not {theirs:?}"))
         }
     })?;
-    let_go(&cluster, &mut patroni, &order)?;
+    detach_patroni(&cluster, &mut patroni, &order)?;
     ensure!(
         postmasters(&cluster)? == servers,
         "PostgreSQL was restarted"
     );
-    at_work(&writers)?;
+    wait_writing(&writers)?;
 
     // Step 5: the standbys first, the primary last.
     let began = clock();
@@ -353,15 +353,15 @@ fn a_running_patroni_cluster_is_moved_over_by_the_documented_steps() -> Result<(
         "the primary changed"
     );
     cluster.ctl(&["wait", "--healthy", "--timeout", "1min"])?;
-    at_work(&writers)?;
+    wait_writing(&writers)?;
     patroni.stop_etcd()?;
-    at_work(&writers)?;
+    wait_writing(&writers)?;
     let until = clock();
     let history = writers.stop();
     require_no_overlap(&history)?;
 
     let (reported_gap, outage) = (
-        told_gap(&cluster.members[primary])?,
+        reported_outage(&cluster.members[primary])?,
         history.outage(began, until),
     );
     let gaps = history.gaps(began, until, reported_gap.mul_f64(0.9));
@@ -382,13 +382,13 @@ fn a_running_patroni_cluster_is_moved_over_by_the_documented_steps() -> Result<(
     // The same directories, started once by clusterd, with the imported settings.
     for (index, before) in identities.iter().enumerate() {
         let member = &cluster.members[index];
-        ensure!(print_of(member)? == *before, "another directory");
+        ensure!(identity_of(member)? == *before, "another directory");
         let log = fs::read_to_string(member.state_dir().join("postgres/postgresql.log"))?;
         let starts = log.matches("starting PostgreSQL").count();
         ensure!(starts == 1, "{} was started {starts} times", member.name);
         has_everything(&cluster, index)?;
     }
-    wait_until("Patroni's answers, from us", PATIENCE, || {
+    wait_until("Patroni's answers, from us", WAIT_TIMEOUT, || {
         let ours = codes(&cluster).map_err(|error| format!("{error:#}"))?;
         let differ: Vec<_> = theirs
             .iter()

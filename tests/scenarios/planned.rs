@@ -3,7 +3,7 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context as _, Result, ensure};
-use cluster_tests::{Cluster, PATIENCE, Wanted, stays, wait_until};
+use cluster_tests::{Cluster, WAIT_TIMEOUT, ClusterBuilder, holds_for, wait_until};
 use jiff::Timestamp;
 use jiff::tz::Offset;
 use serde_json::{Value, json};
@@ -47,7 +47,7 @@ fn events(cluster: &Cluster, what: &str) -> Result<Vec<(Duration, String)>> {
 }
 
 fn wait_past(deadline: Duration) -> Result<()> {
-    let limit = SOON + PAST + PATIENCE;
+    let limit = SOON + PAST + WAIT_TIMEOUT;
     wait_until("the time", limit, || match wall() {
         now if now > deadline => Ok(()),
         now => Err(format!("{:?} to go", deadline.saturating_sub(now))),
@@ -58,7 +58,7 @@ fn wait_past(deadline: Duration) -> Result<()> {
 /// earlier. Another one is cancelled and does not run.
 #[test]
 fn a_scheduled_switchover_takes_place_at_its_time_and_one_taken_back_does_not() -> Result<()> {
-    let cluster = Wanted::new("scheduled").start()?;
+    let cluster = ClusterBuilder::new("scheduled").start()?;
     let drill = Drill::begin(&cluster)?;
     let first = drill.primary;
     let to = (first + 1) % 3;
@@ -73,7 +73,7 @@ fn a_scheduled_switchover_takes_place_at_its_time_and_one_taken_back_does_not() 
     ensure!(dry.contains("Nothing was changed"), "{dry}");
     cluster.ctl(&ask)?;
     for member in 0..3 {
-        wait_until("it is shown by every member", PATIENCE, || {
+        wait_until("it is shown by every member", WAIT_TIMEOUT, || {
             let shown = cluster
                 .get(member, "/cluster")
                 .map_err(|it| it.to_string())?;
@@ -104,7 +104,7 @@ fn a_scheduled_switchover_takes_place_at_its_time_and_one_taken_back_does_not() 
         "{:?} late",
         *when - due
     );
-    cluster.wait_healthy(PATIENCE)?;
+    cluster.wait_healthy(WAIT_TIMEOUT)?;
 
     let (due, at) = in_a_while(SOON)?;
     cluster.ctl(&["switchover", "--scheduled", &at, "--yes"])?;
@@ -113,7 +113,7 @@ fn a_scheduled_switchover_takes_place_at_its_time_and_one_taken_back_does_not() 
     let again = cluster.ctl(&["flush", "switchover"]);
     ensure!(again.is_err(), "there is nothing to cancel");
     wait_past(due)?;
-    stays("the primary does not change", PAST, || {
+    holds_for("the primary does not change", PAST, || {
         match cluster.primaries() {
             all if all == [to] => Ok(()),
             all => Err(format!("{all:?}")),
@@ -137,10 +137,10 @@ fn a_scheduled_switchover_takes_place_at_its_time_and_one_taken_back_does_not() 
 /// survives.
 #[test]
 fn a_scheduled_switchover_survives_the_loss_of_the_raft_leader() -> Result<()> {
-    let mut cluster = Wanted::new("schedlead").start()?;
+    let mut cluster = ClusterBuilder::new("schedlead").start()?;
     let drill = Drill::begin(&cluster)?;
     let first = drill.primary;
-    let leader = wait_until("a leader that is not the primary", PATIENCE, || {
+    let leader = wait_until("a leader that is not the primary", WAIT_TIMEOUT, || {
         let status = ctl_json(&cluster, &["status"]).map_err(|message| format!("{message:#}"))?;
         let leader = status["raft_leader"]
             .as_str()
@@ -161,7 +161,7 @@ fn a_scheduled_switchover_survives_the_loss_of_the_raft_leader() -> Result<()> {
     let (when, text) = begun.last().context("a request")?;
     ensure!(text.contains("(scheduled for") && *when >= due, "{text}");
     cluster.members[leader].start()?;
-    cluster.wait_healthy(PATIENCE)?;
+    cluster.wait_healthy(WAIT_TIMEOUT)?;
     let (history, _) = drill.end(&cluster)?;
     let missing = cluster.missing(to, &history)?;
     ensure!(missing.is_empty(), "rows are lost: {missing:?}");
@@ -172,8 +172,8 @@ fn a_scheduled_switchover_survives_the_loss_of_the_raft_leader() -> Result<()> {
 /// is deleted.
 #[test]
 fn restarts_are_scheduled_over_http_and_bound_to_their_conditions() -> Result<()> {
-    let cluster = Wanted::new("schedrestart").start()?;
-    let primary = cluster.wait_healthy(PATIENCE)?;
+    let cluster = ClusterBuilder::new("schedrestart").start()?;
+    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
     let [bound, free] = [(primary + 1) % 3, (primary + 2) % 3];
     let started = "SELECT pg_postmaster_start_time()::text";
     let before = [cluster.sql(bound, started)?, cluster.sql(free, started)?];
@@ -202,14 +202,14 @@ fn restarts_are_scheduled_over_http_and_bound_to_their_conditions() -> Result<()
     let list = cluster.ctl(&["list"])?;
     ensure!(list.contains("Scheduled restart"), "{list}");
 
-    wait_until("another postmaster", SOON + PATIENCE, || {
+    wait_until("another postmaster", SOON + WAIT_TIMEOUT, || {
         match cluster.sql(free, started) {
             Ok(now) if now != before[1] => Ok(()),
             seen => Err(format!("{seen:?}")),
         }
     })?;
     ensure!(wall() >= due, "the restart ran early");
-    wait_until("the other one is dropped", PATIENCE, || {
+    wait_until("the other one is dropped", WAIT_TIMEOUT, || {
         let dropped =
             events(&cluster, "schedule-dropped").map_err(|message| format!("{message:#}"))?;
         match dropped.as_slice() {
@@ -221,7 +221,7 @@ fn restarts_are_scheduled_over_http_and_bound_to_their_conditions() -> Result<()
         cluster.sql(bound, started)? == before[0],
         "the member was restarted"
     );
-    ensure!(cluster.wait_healthy(PATIENCE)? == primary);
+    ensure!(cluster.wait_healthy(WAIT_TIMEOUT)? == primary);
     cluster.finish()
 }
 
@@ -229,7 +229,7 @@ fn restarts_are_scheduled_over_http_and_bound_to_their_conditions() -> Result<()
 /// when the primary fails. Maintenance expires automatically.
 #[test]
 fn a_member_in_maintenance_is_missed_by_nobody_and_not_promoted() -> Result<()> {
-    let mut cluster = Wanted::new("maintained").start()?;
+    let mut cluster = ClusterBuilder::new("maintained").start()?;
     let drill = Drill::begin(&cluster)?;
     let first = drill.primary;
     let [second, third] = [(first + 1) % 3, (first + 2) % 3];
@@ -262,7 +262,7 @@ fn a_member_in_maintenance_is_missed_by_nobody_and_not_promoted() -> Result<()> 
     ensure!(begun.len() == 1, "{begun:?}");
 
     // Load balancers stop sending it reads.
-    wait_until("its replica check fails", PATIENCE, || {
+    wait_until("its replica check fails", WAIT_TIMEOUT, || {
         let answer = cluster.get(third, "/replica");
         match answer.map(|it| it.status) {
             Ok(503) => Ok(()),
@@ -283,7 +283,7 @@ fn a_member_in_maintenance_is_missed_by_nobody_and_not_promoted() -> Result<()> 
     // Repeating the command changes the end time and needs no `--force`, because no standby is lost
     // by it.
     cluster.ctl(&["maintenance", "on", &taken, "--for", "2s", "--no-wait"])?;
-    wait_until("maintenance expires", SOON + PATIENCE, || {
+    wait_until("maintenance expires", SOON + WAIT_TIMEOUT, || {
         let ended = events(&cluster, "maintenance-ended").map_err(|error| error.to_string())?;
         match ended.as_slice() {
             [(_, message)] if message.contains("its time is up") => Ok(()),
@@ -291,9 +291,9 @@ fn a_member_in_maintenance_is_missed_by_nobody_and_not_promoted() -> Result<()> 
         }
     })?;
     cluster.members[first].start()?;
-    ensure!(cluster.wait_healthy(PATIENCE)? == second);
+    ensure!(cluster.wait_healthy(WAIT_TIMEOUT)? == second);
     // A standby that is not needed joins the sync quorum only after 30 seconds.
-    wait_until("the standby is synchronous again", 2 * PATIENCE, || {
+    wait_until("the standby is synchronous again", 2 * WAIT_TIMEOUT, || {
         let status = ctl_json(&cluster, &["status"]).map_err(|error| error.to_string())?;
         match status["rules"].as_array() {
             Some(rules) if rules.iter().any(|rule| names(rule, &taken)) => Ok(()),

@@ -9,10 +9,10 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use cluster_tests::config::PASSWORD;
 use cluster_tests::host::{Host, log_file};
-use cluster_tests::member::{give_to_postgres, signal};
+use cluster_tests::member::{chown_to_postgres, signal};
 use cluster_tests::proxy::Proxy;
 use cluster_tests::writer::clock;
-use cluster_tests::{Cluster, PATIENCE, Wanted, wait_until};
+use cluster_tests::{Cluster, WAIT_TIMEOUT, ClusterBuilder, wait_until};
 use nix::sys::signal::Signal;
 
 const ADMIN_PASSWORD: &str = "told-to-pause";
@@ -25,8 +25,8 @@ const HAPROXY: &str = "[databases]\n; Route every database through the HAProxy o
 const SCRIPT: &str = "\\set row random(1, 1000)\nBEGIN;\nUPDATE counted SET n = n + 1 WHERE id = :row;\n\
      SELECT n FROM counted WHERE id = :row;\nEND;\n";
 
-fn wanted(name: &str, limit: &str) -> Wanted {
-    Wanted::new(name).config(&format!(
+fn wanted(name: &str, limit: &str) -> ClusterBuilder {
+    ClusterBuilder::new(name).config(&format!(
         "\n[pgbouncer]\naddresses = [\"{ADDRESS}\"]\nuser = \"clusterd\"\npassword = \"{ADMIN_PASSWORD}\"\n\
          pause_limit = \"{limit}\"\n"
     ))
@@ -43,7 +43,7 @@ impl Pooler {
         let folder = cluster.folder.join("pgbouncer");
         fs::create_dir(&folder)?;
         let pooler = Pooler::start_on(&cluster.clients, folder, pool_mode, HAPROXY)?;
-        wait_until("PgBouncer leads to the primary", PATIENCE, || {
+        wait_until("PgBouncer leads to the primary", WAIT_TIMEOUT, || {
             psql(cluster, "postgres", "SELECT 1")
                 .map(drop)
                 .map_err(|error| format!("{error:#}"))
@@ -129,7 +129,7 @@ struct Load {
 
 impl Load {
     fn start(cluster: &Cluster, host: &str, seconds: u32) -> Result<Load> {
-        let primary = cluster.wait_primary(PATIENCE)?;
+        let primary = cluster.wait_primary(WAIT_TIMEOUT)?;
         cluster.sql(primary, "CREATE TABLE counted (id int PRIMARY KEY, n int)")?;
         cluster.sql(
             primary,
@@ -160,7 +160,7 @@ impl Load {
             .stderr(output);
         let child = command.spawn().context("start pgbench")?;
         let load = Load { child, folder };
-        wait_until("transactions", PATIENCE, || match counted(cluster, host) {
+        wait_until("transactions", WAIT_TIMEOUT, || match counted(cluster, host) {
             Ok(some) if some > 0 => Ok(()),
             other => Err(format!("{other:?}")),
         })?;
@@ -213,7 +213,7 @@ fn log(cluster: &Cluster, member: usize) -> String {
 #[test]
 fn clients_of_a_paused_pgbouncer_notice_no_switchover() -> Result<()> {
     let cluster = wanted("pooled", "3s").start()?;
-    cluster.wait_healthy(PATIENCE)?;
+    cluster.wait_healthy(WAIT_TIMEOUT)?;
     let proxy = Proxy::start(&cluster)?;
     let pooler = Pooler::start(&cluster, "transaction")?;
     switch_over_under_load(&cluster, "127.0.0.1")?;
@@ -230,11 +230,11 @@ fn a_pgbouncer_on_a_database_host_leads_to_the_primary_and_its_clients_notice_no
     let dir = tempfile::tempdir()?;
     let file = dir.path().join("primary.ini");
     fs::write(&file, "")?;
-    give_to_postgres(dir.path())?;
+    chown_to_postgres(dir.path())?;
     let others = format!(
         "\n[pgbouncer]\naddresses = [\"{host}:{PORT}\"]\nuser = \"clusterd\"\npassword = \"{ADMIN_PASSWORD}\"\n"
     );
-    let mut cluster = Wanted::new("pooled-here").config(&others).make()?;
+    let mut cluster = ClusterBuilder::new("pooled-here").config(&others).make()?;
     ensure!(
         cluster.members[0].host.address == host,
         "{}",
@@ -255,8 +255,8 @@ fn a_pgbouncer_on_a_database_host_leads_to_the_primary_and_its_clients_notice_no
     let include = format!("%include {}\n", file.display());
     let pooler = Pooler::start_on(&cluster.members[0].host, folder, "transaction", &include)?;
     cluster.start_all()?;
-    cluster.wait_healthy(PATIENCE)?;
-    wait_until("PgBouncer leads to the primary", PATIENCE, || {
+    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    wait_until("PgBouncer leads to the primary", WAIT_TIMEOUT, || {
         psql_at(&cluster, host, "postgres", "SELECT 1")
             .map(drop)
             .map_err(|error| format!("{error:#}"))
@@ -264,19 +264,19 @@ fn a_pgbouncer_on_a_database_host_leads_to_the_primary_and_its_clients_notice_no
     switch_over_under_load(&cluster, host)?;
 
     // After a failover, the surviving member repoints PgBouncer.
-    let old = cluster.wait_healthy(PATIENCE)?;
+    let old = cluster.wait_healthy(WAIT_TIMEOUT)?;
     if old != 0 {
         cluster.members[old].kill_host()?;
-        let new = cluster.wait_other_primary(old, PATIENCE)?;
+        let new = cluster.wait_other_primary(old, WAIT_TIMEOUT)?;
         let address = "SELECT host(inet_server_addr())";
-        wait_until("it leads to the next primary", PATIENCE, || {
+        wait_until("it leads to the next primary", WAIT_TIMEOUT, || {
             match psql_at(&cluster, host, "postgres", address) {
                 Ok(found) if found == cluster.members[new].host.address => Ok(()),
                 other => Err(format!("{other:?}")),
             }
         })?;
         cluster.members[old].start()?;
-        cluster.wait_healthy(PATIENCE)?;
+        cluster.wait_healthy(WAIT_TIMEOUT)?;
     }
     drop(pooler);
     cluster.finish()
@@ -288,13 +288,13 @@ fn switch_over_under_load(cluster: &Cluster, host: &str) -> Result<()> {
         .map_or(Ok(4), |it| it.parse())?;
     let load = Load::start(cluster, host, 8 + rounds * 4)?;
     for round in 0..rounds {
-        let old = cluster.wait_healthy(PATIENCE)?;
+        let old = cluster.wait_healthy(WAIT_TIMEOUT)?;
         let begin = clock();
         cluster.ctl(&["switchover", "--yes"])?;
-        let new = cluster.wait_other_primary(old, PATIENCE)?;
+        let new = cluster.wait_other_primary(old, WAIT_TIMEOUT)?;
         // New clients are served immediately, so PgBouncer was not resumed too early.
         let before = counted(cluster, host)?;
-        wait_until("transactions on the new primary", PATIENCE, || {
+        wait_until("transactions on the new primary", WAIT_TIMEOUT, || {
             let address = psql_at(cluster, host, "postgres", "SELECT host(inet_server_addr())");
             match (address, counted(cluster, host)) {
                 (Ok(address), Ok(now))
@@ -323,7 +323,7 @@ fn switch_over_under_load(cluster: &Cluster, host: &str) -> Result<()> {
 #[test]
 fn a_pgbouncer_is_resumed_whatever_happens() -> Result<()> {
     let mut cluster = wanted("resumed", "2s").start()?;
-    let first = cluster.wait_healthy(PATIENCE)?;
+    let first = cluster.wait_healthy(WAIT_TIMEOUT)?;
     let proxy = Proxy::start(&cluster)?;
     let pooler = Pooler::start(&cluster, "transaction")?;
     pooler.signal(Signal::SIGSTOP)?;
@@ -334,7 +334,7 @@ fn a_pgbouncer_is_resumed_whatever_happens() -> Result<()> {
     ensure!(log(&cluster, first).contains("could not pause PgBouncer before the switchover"));
     pooler.signal(Signal::SIGCONT)?;
     let wait_resumed = |cluster: &Cluster| {
-        wait_until("PgBouncer is resumed", PATIENCE, || {
+        wait_until("PgBouncer is resumed", WAIT_TIMEOUT, || {
             match (is_paused(cluster), psql(cluster, "postgres", "SELECT 1")) {
                 (Ok(false), Ok(_)) => Ok(()),
                 other => Err(format!("{other:?}")),
@@ -346,7 +346,7 @@ fn a_pgbouncer_is_resumed_whatever_happens() -> Result<()> {
         let note = cluster.members[member]
             .state_dir()
             .join("pgbouncers-paused");
-        wait_until("the marker file is gone", PATIENCE, || {
+        wait_until("the marker file is gone", WAIT_TIMEOUT, || {
             match note.exists() {
                 true => Err(format!("{}", note.display())),
                 false => Ok(()),
@@ -356,7 +356,7 @@ fn a_pgbouncer_is_resumed_whatever_happens() -> Result<()> {
     note(&cluster, first)?;
 
     // The daemon dies between PAUSE and RESUME, leaving its marker file.
-    let second = cluster.wait_healthy(PATIENCE)?;
+    let second = cluster.wait_healthy(WAIT_TIMEOUT)?;
     psql(&cluster, "pgbouncer", "PAUSE")?;
     ensure!(is_paused(&cluster)?);
     cluster.members[second].kill_daemon()?;
@@ -367,17 +367,17 @@ fn a_pgbouncer_is_resumed_whatever_happens() -> Result<()> {
     cluster.members[second].start()?;
     wait_resumed(&cluster)?;
     note(&cluster, second)?;
-    cluster.wait_healthy(PATIENCE)?;
+    cluster.wait_healthy(WAIT_TIMEOUT)?;
     ensure!(!pooler.log().is_empty());
     // The old primary's host dies while PgBouncer is paused.
-    let third = cluster.wait_healthy(PATIENCE)?;
+    let third = cluster.wait_healthy(WAIT_TIMEOUT)?;
     psql(&cluster, "pgbouncer", "PAUSE")?;
     ensure!(is_paused(&cluster)?);
     cluster.members[third].kill_host()?;
-    cluster.wait_other_primary(third, PATIENCE)?;
+    cluster.wait_other_primary(third, WAIT_TIMEOUT)?;
     wait_resumed(&cluster)?;
     cluster.members[third].start()?;
-    cluster.wait_healthy(PATIENCE)?;
+    cluster.wait_healthy(WAIT_TIMEOUT)?;
     drop((pooler, proxy));
     cluster.finish()
 }
@@ -394,10 +394,10 @@ fn session_pooling_is_refused_whether_or_not_a_database_is_listed() -> Result<()
         let folder = cluster.folder.join(default);
         fs::create_dir(&folder)?;
         let _pooler = Pooler::start_on(&cluster.clients, folder, default, databases)?;
-        wait_until("the admin console", PATIENCE, || {
+        wait_until("the admin console", WAIT_TIMEOUT, || {
             psql(&cluster, "pgbouncer", "SHOW DATABASES").map_err(|error| format!("{error:#}"))
         })?;
-        let old = cluster.wait_healthy(PATIENCE)?;
+        let old = cluster.wait_healthy(WAIT_TIMEOUT)?;
         cluster.ctl(&["switchover", "--yes"])?;
         let refusal = format!("pool_mode is session {scope}");
         ensure!(

@@ -7,8 +7,8 @@ use anyhow::{Result, ensure};
 use cluster_tests::config::PASSWORD;
 use cluster_tests::host::Host;
 use cluster_tests::proxy::{Proxy, READ_PORT, WRITE_PORT};
-use cluster_tests::vip::{ADDRESS, MovingAddress};
-use cluster_tests::{Cluster, PATIENCE, Wanted, wait_until};
+use cluster_tests::vip::{ADDRESS, Keepalived};
+use cluster_tests::{Cluster, WAIT_TIMEOUT, ClusterBuilder, wait_until};
 
 /// Runs a query with a connection string, as an application would.
 fn psql(cluster: &Cluster, conninfo: &str, sql: &str) -> Result<String> {
@@ -21,19 +21,19 @@ fn psql(cluster: &Cluster, conninfo: &str, sql: &str) -> Result<String> {
 
 #[test]
 fn haproxy_sends_writes_to_the_primary_and_reads_to_standbys() -> Result<()> {
-    let mut cluster = Wanted::new("haproxy").start()?;
+    let mut cluster = ClusterBuilder::new("haproxy").start()?;
     let proxy = Proxy::start(&cluster)?;
     let server = "SELECT host(inet_server_addr())";
     let (write, read) = (
         format!("host=127.0.0.1 port={WRITE_PORT}"),
         format!("host=127.0.0.1 port={READ_PORT}"),
     );
-    let primary = cluster.wait_primary(PATIENCE)?;
+    let primary = cluster.wait_primary(WAIT_TIMEOUT)?;
     let goes_to_primary = |primary: usize, cluster: &Cluster| {
         let address = cluster.members[primary].host.address.clone();
         wait_until(
             "the write port leads to the primary",
-            PATIENCE,
+            WAIT_TIMEOUT,
             || match psql(cluster, &write, server) {
                 Ok(found) if found == address => Ok(()),
                 seen => Err(format!("{seen:?}")),
@@ -41,7 +41,7 @@ fn haproxy_sends_writes_to_the_primary_and_reads_to_standbys() -> Result<()> {
         )
     };
     goes_to_primary(primary, &cluster)?;
-    wait_until("the read port leads to standbys", PATIENCE, || {
+    wait_until("the read port leads to standbys", WAIT_TIMEOUT, || {
         let seen = psql(&cluster, &read, "SELECT pg_is_in_recovery()");
         if seen.as_ref().is_ok_and(|text| text == "t") {
             Ok(())
@@ -50,7 +50,7 @@ fn haproxy_sends_writes_to_the_primary_and_reads_to_standbys() -> Result<()> {
         }
     })?;
     cluster.members[primary].kill_host()?;
-    let new = cluster.wait_other_primary(primary, PATIENCE)?;
+    let new = cluster.wait_other_primary(primary, WAIT_TIMEOUT)?;
     goes_to_primary(new, &cluster)?;
     drop(proxy);
     cluster.finish()
@@ -70,8 +70,8 @@ const CHECKS_OF_PATRONI: [(u16, &str, bool); 6] = [
 
 #[test]
 fn haproxy_goes_on_with_the_checks_that_patroni_answered() -> Result<()> {
-    let cluster = Wanted::new("haproxy-patroni").start()?;
-    cluster.wait_healthy(PATIENCE)?;
+    let cluster = ClusterBuilder::new("haproxy-patroni").start()?;
+    cluster.wait_healthy(WAIT_TIMEOUT)?;
     let mut text = "defaults\n    mode tcp\n    timeout connect 4s\n    timeout client 30m\n    timeout server 30m\n\
                     timeout check 5s\n"
         .to_owned();
@@ -89,7 +89,7 @@ fn haproxy_goes_on_with_the_checks_that_patroni_answered() -> Result<()> {
             let wanted = if to_primary { "f" } else { "t" };
             wait_until(
                 &format!("`{check}` selects the right members"),
-                PATIENCE,
+                WAIT_TIMEOUT,
                 || match psql(&cluster, &conninfo, "SELECT pg_is_in_recovery()") {
                     Ok(found) if found == wanted => Ok(()),
                     seen => Err(format!("{seen:?}")),
@@ -99,10 +99,10 @@ fn haproxy_goes_on_with_the_checks_that_patroni_answered() -> Result<()> {
         Ok(())
     };
     all_lead_right()?;
-    let old = cluster.wait_primary(PATIENCE)?;
+    let old = cluster.wait_primary(WAIT_TIMEOUT)?;
     cluster.ctl(&["switchover", "--yes"])?;
-    cluster.wait_other_primary(old, PATIENCE)?;
-    cluster.wait_healthy(PATIENCE)?;
+    cluster.wait_other_primary(old, WAIT_TIMEOUT)?;
+    cluster.wait_healthy(WAIT_TIMEOUT)?;
     all_lead_right()?;
     drop(proxy);
     cluster.finish()
@@ -110,7 +110,7 @@ fn haproxy_goes_on_with_the_checks_that_patroni_answered() -> Result<()> {
 
 #[test]
 fn libpq_with_several_hosts_finds_the_primary() -> Result<()> {
-    let mut cluster = Wanted::new("libpq").start()?;
+    let mut cluster = ClusterBuilder::new("libpq").start()?;
     let hosts: Vec<&str> = cluster
         .members
         .iter()
@@ -120,12 +120,12 @@ fn libpq_with_several_hosts_finds_the_primary() -> Result<()> {
         "host={} port=5432 target_session_attrs=read-write",
         hosts.join(",")
     );
-    let old = cluster.wait_primary(PATIENCE)?;
+    let old = cluster.wait_primary(WAIT_TIMEOUT)?;
     let server = "SELECT host(inet_server_addr())";
     ensure!(psql(&cluster, &conninfo, server)? == cluster.members[old].host.address);
     cluster.members[old].kill_host()?;
-    let new = cluster.wait_other_primary(old, PATIENCE)?;
-    wait_until("libpq finds the new primary", PATIENCE, || {
+    let new = cluster.wait_other_primary(old, WAIT_TIMEOUT)?;
+    wait_until("libpq finds the new primary", WAIT_TIMEOUT, || {
         match psql(&cluster, &conninfo, server) {
             Ok(found) if found == cluster.members[new].host.address => Ok(()),
             seen => Err(format!("{seen:?}")),
@@ -136,34 +136,34 @@ fn libpq_with_several_hosts_finds_the_primary() -> Result<()> {
 
 #[test]
 fn an_address_that_moves_leads_to_the_primary_after_a_switchover_and_a_partition() -> Result<()> {
-    let mut cluster = Wanted::new("moving-address").make()?;
+    let mut cluster = ClusterBuilder::new("moving-address").make()?;
     for (index, member) in cluster.members.iter().enumerate() {
         let own = format!("listen = [\"{}\"]", member.host.address);
         cluster.edit_config(index, &own, "listen = [\"*\"]")?;
     }
     cluster.start_all()?;
-    let addresses = MovingAddress::start(&cluster)?;
+    let addresses = Keepalived::start(&cluster)?;
     let conninfo = format!("host={ADDRESS} port=5432 target_session_attrs=read-write");
     let leads_to = |member: usize| {
         let name = &cluster.members[member].name;
-        wait_until("the address is the primary's", PATIENCE, || {
+        wait_until("the address is the primary's", WAIT_TIMEOUT, || {
             match psql(&cluster, &conninfo, "SHOW cluster_name") {
                 Ok(found) if found == *name => Ok(()),
                 seen => Err(format!("{seen:?}, not {name}")),
             }
         })
     };
-    let first = cluster.wait_healthy(PATIENCE)?;
+    let first = cluster.wait_healthy(WAIT_TIMEOUT)?;
     leads_to(first)?;
     cluster.ctl(&["switchover", "--yes"])?;
-    let second = cluster.wait_other_primary(first, PATIENCE)?;
+    let second = cluster.wait_other_primary(first, WAIT_TIMEOUT)?;
     leads_to(second)?;
-    cluster.wait_healthy(PATIENCE)?;
+    cluster.wait_healthy(WAIT_TIMEOUT)?;
     cluster.isolate(second)?;
-    let third = cluster.wait_other_primary(second, PATIENCE)?;
+    let third = cluster.wait_other_primary(second, WAIT_TIMEOUT)?;
     leads_to(third)?;
     cluster.members[second].heal()?;
-    cluster.wait_healthy(2 * PATIENCE)?;
+    cluster.wait_healthy(2 * WAIT_TIMEOUT)?;
     leads_to(third)?;
     drop(addresses);
     cluster.finish()

@@ -4,13 +4,13 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result, ensure};
 use cluster_tests::cluster::write_private;
-use cluster_tests::{Cluster, PATIENCE, Wanted, wait_until};
+use cluster_tests::{Cluster, WAIT_TIMEOUT, ClusterBuilder, wait_until};
 use serde_json::Value;
 
 use crate::backup_schedule::far_away;
 
 /// A verification starts on the minute and takes a few seconds; this allows for two.
-const LIMIT: std::time::Duration = PATIENCE.saturating_mul(3);
+const LIMIT: std::time::Duration = WAIT_TIMEOUT.saturating_mul(3);
 
 fn recovery(cluster: &Cluster) -> Result<Value> {
     let text = cluster.ctl(&["dr", "status", "-o", "json"])?;
@@ -86,7 +86,7 @@ fn audit_often(cluster: &Cluster) -> Result<()> {
 
 /// Waits until the archive audit result matches.
 fn wait_audit(cluster: &Cluster, what: &str, is_wanted: impl Fn(&Value) -> bool) -> Result<Value> {
-    wait_until(what, PATIENCE, || {
+    wait_until(what, WAIT_TIMEOUT, || {
         let found = recovery(cluster).map_err(|error| format!("{error:#}"))?;
         match is_wanted(&found["audit"]) {
             true => Ok(found["audit"].clone()),
@@ -96,8 +96,8 @@ fn wait_audit(cluster: &Cluster, what: &str, is_wanted: impl Fn(&Value) -> bool)
 }
 
 /// Deletes a segment after the only backup, takes another backup, and puts the segment back.
-fn a_hole_is_told(cluster: &Cluster, backup: &str) -> Result<()> {
-    let primary = cluster.wait_primary(PATIENCE)?;
+fn check_wal_gap_is_reported(cluster: &Cluster, backup: &str) -> Result<()> {
+    let primary = cluster.wait_primary(WAIT_TIMEOUT)?;
     let whole = wait_audit(cluster, "an archive without a gap", |audit| {
         audit["missing"] == 0 && audit["first_backup"] == backup
     })?;
@@ -115,7 +115,7 @@ fn a_hole_is_told(cluster: &Cluster, backup: &str) -> Result<()> {
     }
     cluster.sql(primary, "SELECT pg_switch_wal()::text")?;
     let aside = cluster.repository().join("aside");
-    wait_until("the segment in the archive", PATIENCE, || {
+    wait_until("the segment in the archive", WAIT_TIMEOUT, || {
         let archived = std::fs::read_dir(wal.join(&lost[..8]));
         let archived = archived.map_err(|error| error.to_string())?;
         let names = archived.flatten().map(|it| it.file_name());
@@ -162,11 +162,11 @@ fn a_hole_is_told(cluster: &Cluster, backup: &str) -> Result<()> {
 
 #[test]
 fn the_schedule_prunes_and_verifies_and_a_damaged_backup_is_told() -> Result<()> {
-    let mut cluster = Wanted::new("recovery").repository().make()?;
+    let mut cluster = ClusterBuilder::new("recovery").repository().make()?;
     audit_often(&cluster)?;
     cluster.start_all()?;
-    cluster.wait_healthy(PATIENCE)?;
-    let primary = cluster.wait_primary(PATIENCE)?;
+    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    let primary = cluster.wait_primary(WAIT_TIMEOUT)?;
     cluster.sql(
         primary,
         "CREATE TABLE kept AS SELECT generate_series(1, 1000) AS number",
@@ -227,12 +227,12 @@ fn the_schedule_prunes_and_verifies_and_a_damaged_backup_is_told() -> Result<()>
         .position(|it| verification["member"] == *it.name);
     let verifier = verifier.context("its member")?;
     ensure!(
-        verifier != cluster.wait_primary(PATIENCE)?,
+        verifier != cluster.wait_primary(WAIT_TIMEOUT)?,
         "{verification}"
     );
     // The archive position is known only after the first segment.
     cluster.sql(primary, "SELECT pg_switch_wal()::text")?;
-    let kept = wait_until("every objective is met", PATIENCE, || {
+    let kept = wait_until("every objective is met", WAIT_TIMEOUT, || {
         let found = recovery(&cluster).map_err(|error| format!("{error:#}"))?;
         for name in [
             "rto-restore",
@@ -306,7 +306,7 @@ fn the_schedule_prunes_and_verifies_and_a_damaged_backup_is_told() -> Result<()>
         ensure!(history.contains(word), "{word}: {history}");
     }
 
-    a_hole_is_told(&cluster, &id)?;
+    check_wal_gap_is_reported(&cluster, &id)?;
 
     // No scratch copy is left.
     for member in &cluster.members {
@@ -316,6 +316,6 @@ fn the_schedule_prunes_and_verifies_and_a_damaged_backup_is_told() -> Result<()>
             ensure!(left == 0, "{left} in {}", scratch.display());
         }
     }
-    cluster.wait_healthy(PATIENCE)?;
+    cluster.wait_healthy(WAIT_TIMEOUT)?;
     cluster.finish()
 }

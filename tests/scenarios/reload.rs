@@ -8,7 +8,7 @@ use anyhow::{Context, Result, ensure};
 use cluster_tests::cluster::write_private;
 use cluster_tests::host::Host;
 use cluster_tests::member::{POSTGRES_PORT, signal};
-use cluster_tests::{Cluster, PATIENCE, Wanted, sql, wait_until, writer};
+use cluster_tests::{Cluster, WAIT_TIMEOUT, ClusterBuilder, sql, wait_until, writer};
 use nix::sys::signal::Signal;
 
 fn site(cluster: &Cluster, member: usize) -> Result<Option<String>, String> {
@@ -19,7 +19,7 @@ fn site(cluster: &Cluster, member: usize) -> Result<Option<String>, String> {
 
 fn wait_site(cluster: &Cluster, member: usize, wanted: &str) -> Result<()> {
     let what = format!("the tag site={wanted}");
-    wait_until(&what, PATIENCE, || match site(cluster, member)? {
+    wait_until(&what, WAIT_TIMEOUT, || match site(cluster, member)? {
         Some(found) if found == wanted => Ok(()),
         found => Err(format!("{found:?}")),
     })
@@ -27,16 +27,16 @@ fn wait_site(cluster: &Cluster, member: usize, wanted: &str) -> Result<()> {
 
 #[test]
 fn a_reload_reads_the_files_again_in_place_and_interrupts_nobody() -> Result<()> {
-    let mut cluster = Wanted::new("reload").start()?;
-    let primary = cluster.wait_healthy(PATIENCE)?;
+    let mut cluster = ClusterBuilder::new("reload").start()?;
+    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
     let name = cluster.members[primary].name.clone();
     let address = cluster.members[primary].host.address.clone();
     let login = cluster.login().config(&address, POSTGRES_PORT);
-    let session = cluster.run(async move { sql::connect(&login, PATIENCE).await })?;
+    let session = cluster.run(async move { sql::connect(&login, WAIT_TIMEOUT).await })?;
     let session = std::sync::Arc::new(session);
     let ask = |sql: &'static str| {
         let session = session.clone();
-        let asked = async move { sql::column(&session, sql, PATIENCE).await };
+        let asked = async move { sql::column(&session, sql, WAIT_TIMEOUT).await };
         let answer = cluster.run(asked)?;
         answer.into_iter().next().context("a row")
     };
@@ -60,7 +60,7 @@ fn a_reload_reads_the_files_again_in_place_and_interrupts_nobody() -> Result<()>
     cluster.edit_config(primary, parameters, more)?;
     cluster.ctl(&["reload", &name, "--yes"])?;
     wait_site(&cluster, primary, "east")?;
-    wait_until("work_mem of the file", PATIENCE, || {
+    wait_until("work_mem of the file", WAIT_TIMEOUT, || {
         match ask("SHOW work_mem").map_err(|error| format!("{error:#}"))? {
             found if found == "9MB" => Ok(()),
             found => Err(found),
@@ -83,7 +83,7 @@ fn a_reload_reads_the_files_again_in_place_and_interrupts_nobody() -> Result<()>
     ensure!(message.contains("colour"), "{message}");
     signal(cluster.members[primary].daemon_pid()?, Signal::SIGHUP)?;
     let log = cluster.members[primary].log();
-    wait_until("the problem in the log", PATIENCE, || {
+    wait_until("the problem in the log", WAIT_TIMEOUT, || {
         let text = std::fs::read_to_string(&log).map_err(|error| error.to_string())?;
         match text.contains("invalid configuration; keeping the current one") {
             true => Ok(()),
@@ -181,7 +181,7 @@ impl Authority<'_> {
 /// TLS between members and to clients, with the CA replaced under load.
 #[test]
 fn certificates_and_their_authority_are_renewed_by_reloads_under_writes() -> Result<()> {
-    let mut cluster = Wanted::new("renewed").make()?;
+    let mut cluster = ClusterBuilder::new("renewed").make()?;
     let folder = cluster.folder.join("tls");
     std::fs::create_dir(&folder)?;
     let old = Authority::new(&folder, "old")?;
@@ -207,7 +207,7 @@ fn certificates_and_their_authority_are_renewed_by_reloads_under_writes() -> Res
     let ctl = |cluster: &Cluster, words: &[&str]| {
         cluster.ctl(&[&["--tls-ca", authority.as_str()], words].concat())
     };
-    wait_until("a healthy cluster", 2 * PATIENCE, || {
+    wait_until("a healthy cluster", 2 * WAIT_TIMEOUT, || {
         let waited = ctl(
             &cluster,
             &["wait", "--healthy", "--streaming", "--timeout", "5s"],

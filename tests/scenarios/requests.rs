@@ -3,28 +3,28 @@
 use anyhow::{Context, Result, ensure};
 use cluster_tests::member::POSTGRES_PORT;
 use cluster_tests::network::Cut;
-use cluster_tests::{Cluster, PATIENCE, Wanted, stays, wait_until};
+use cluster_tests::{Cluster, WAIT_TIMEOUT, ClusterBuilder, holds_for, wait_until};
 use serde_json::Value;
 
 use crate::drill::{Drill, LEASE, LONGEST_OUTAGE};
 
 #[test]
 fn switchover_to_the_best_and_back_to_a_named_one() -> Result<()> {
-    let cluster = Wanted::new("switchover").start()?;
+    let cluster = ClusterBuilder::new("switchover").start()?;
     let drill = Drill::begin(&cluster)?;
     let first = drill.primary;
     cluster.ctl(&["switchover", "--yes"])?;
-    let second = cluster.wait_other_primary(first, PATIENCE)?;
-    cluster.wait_healthy(PATIENCE)?;
+    let second = cluster.wait_other_primary(first, WAIT_TIMEOUT)?;
+    cluster.wait_healthy(WAIT_TIMEOUT)?;
     let name = cluster.members[first].name.clone();
     cluster.ctl(&["switchover", "--to", &name, "--yes"])?;
-    let third = cluster.wait_other_primary(second, PATIENCE)?;
+    let third = cluster.wait_other_primary(second, WAIT_TIMEOUT)?;
     ensure!(third == first, "asked for {name}");
-    cluster.wait_healthy(PATIENCE)?;
+    cluster.wait_healthy(WAIT_TIMEOUT)?;
     let (history, outage) = drill.end(&cluster)?;
     ensure!(outage < LONGEST_OUTAGE, "{outage:?}");
     ensure!(history.timelines().len() == 3, "{:?}", history.timelines());
-    let primary = cluster.wait_primary(PATIENCE)?;
+    let primary = cluster.wait_primary(WAIT_TIMEOUT)?;
     let missing = cluster.missing(primary, &history)?;
     ensure!(missing.is_empty(), "a switchover lost rows: {missing:?}");
     cluster.finish()
@@ -32,36 +32,36 @@ fn switchover_to_the_best_and_back_to_a_named_one() -> Result<()> {
 
 #[test]
 fn restart_of_standby_and_primary() -> Result<()> {
-    let cluster = Wanted::new("restart").start()?;
-    let primary = cluster.wait_primary(PATIENCE)?;
+    let cluster = ClusterBuilder::new("restart").start()?;
+    let primary = cluster.wait_primary(WAIT_TIMEOUT)?;
     let standby = (primary + 1) % 3;
     let started = "SELECT pg_postmaster_start_time()::text";
     for member in [standby, primary] {
         let before = cluster.sql(member, started)?;
         let name = cluster.members[member].name.clone();
         cluster.ctl(&["restart", &name, "--yes"])?;
-        wait_until("another postmaster", PATIENCE, || {
+        wait_until("another postmaster", WAIT_TIMEOUT, || {
             match cluster.sql(member, started) {
                 Ok(now) if now != before => Ok(()),
                 seen => Err(format!("{seen:?}")),
             }
         })?;
-        cluster.wait_healthy(PATIENCE)?;
+        cluster.wait_healthy(WAIT_TIMEOUT)?;
     }
     cluster.finish()
 }
 
 #[test]
 fn reinit_clones_a_standby_anew() -> Result<()> {
-    let cluster = Wanted::new("reinit").start()?;
-    let primary = cluster.wait_primary(PATIENCE)?;
+    let cluster = ClusterBuilder::new("reinit").start()?;
+    let primary = cluster.wait_primary(WAIT_TIMEOUT)?;
     let standby = (primary + 1) % 3;
     let marker = cluster.members[standby].data_dir().join("old_copy");
     std::fs::write(&marker, "a clone does not have this")?;
     let replaced = cluster.members[standby].data_dir().with_extension("old-1");
     let name = cluster.members[standby].name.clone();
     cluster.ctl(&["reinit", &name, "--yes"])?;
-    wait_until("a new copy", PATIENCE, || {
+    wait_until("a new copy", WAIT_TIMEOUT, || {
         if marker.exists() {
             Err("the old one".to_owned())
         } else {
@@ -72,10 +72,10 @@ fn reinit_clones_a_standby_anew() -> Result<()> {
         replaced.join("old_copy").exists(),
         "the old copy is gone at once"
     );
-    cluster.wait_healthy(PATIENCE)?;
+    cluster.wait_healthy(WAIT_TIMEOUT)?;
     wait_until(
         "the replaced copy to be removed",
-        PATIENCE,
+        WAIT_TIMEOUT,
         || match replaced.exists() {
             true => Err("it is there".to_owned()),
             false => Ok(()),
@@ -87,7 +87,7 @@ fn reinit_clones_a_standby_anew() -> Result<()> {
 /// At this rate a clone would take 15 minutes.
 #[test]
 fn a_copy_under_way_is_given_up_for_another_one_or_taken_back() -> Result<()> {
-    let mut cluster = Wanted::new("given-up").make()?;
+    let mut cluster = ClusterBuilder::new("given-up").make()?;
     for member in 0..3 {
         let slow = "[postgres]\nclone_rate_limit = \"32kB\"\n";
         cluster.edit_config(member, "[postgres]\n", slow)?;
@@ -102,7 +102,7 @@ fn a_copy_under_way_is_given_up_for_another_one_or_taken_back() -> Result<()> {
     };
     fast(&cluster, true)?;
     cluster.start_all()?;
-    let primary = cluster.wait_healthy(PATIENCE)?;
+    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
     fast(&cluster, false)?;
     cluster.ctl(&["reload", "--yes"])?;
     let standby = (primary + 1) % 3;
@@ -116,7 +116,7 @@ fn a_copy_under_way_is_given_up_for_another_one_or_taken_back() -> Result<()> {
         let before = copying();
         let words = ["reinit", &name, "--yes", "--no-wait"];
         cluster.ctl(&[&words[..], more].concat())?;
-        wait_until("only a new clone runs", PATIENCE, || match copying() {
+        wait_until("only a new clone runs", WAIT_TIMEOUT, || match copying() {
             now if !now.is_empty() && now.iter().all(|pid| !before.contains(pid)) => Ok(now),
             now => Err(format!("{before:?}, then {now:?}")),
         })
@@ -134,11 +134,11 @@ fn a_copy_under_way_is_given_up_for_another_one_or_taken_back() -> Result<()> {
     };
     let id = open["id"].as_str().context("its id")?;
     cluster.ctl(&["cancel", id, "--yes"])?;
-    wait_until("no copy under way", PATIENCE, || match copying() {
+    wait_until("no copy under way", WAIT_TIMEOUT, || match copying() {
         none if none.is_empty() => Ok(()),
         some => Err(format!("{some:?}")),
     })?;
-    ensure!(cluster.wait_healthy(PATIENCE)? == primary);
+    ensure!(cluster.wait_healthy(WAIT_TIMEOUT)? == primary);
     ensure!(old.exists(), "the old data directory was not kept");
     cluster.finish()
 }
@@ -146,8 +146,8 @@ fn a_copy_under_way_is_given_up_for_another_one_or_taken_back() -> Result<()> {
 /// A `clonefrom` standby takes the load off the primary. An unreachable one costs one attempt.
 #[test]
 fn a_standby_with_the_tag_is_cloned_from_and_the_primary_when_that_fails() -> Result<()> {
-    let cluster = Wanted::new("donor").start()?;
-    let primary = cluster.wait_healthy(PATIENCE)?;
+    let cluster = ClusterBuilder::new("donor").start()?;
+    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
     let [standby, donor] = [(primary + 1) % 3, (primary + 2) % 3];
     let name = |member: usize| cluster.members[member].name.clone();
     let set = ["settings", "set", "clonefrom=true", "--yes", "--member"];
@@ -159,11 +159,11 @@ fn a_standby_with_the_tag_is_cloned_from_and_the_primary_when_that_fails() -> Re
         cluster.ctl(&["reinit", &name(standby), "--yes"])?;
         let after = log(standby)?.matches(&pattern).count();
         ensure!(after > before, "no attempt to clone {pattern}");
-        cluster.wait_healthy(PATIENCE)?;
+        cluster.wait_healthy(WAIT_TIMEOUT)?;
         Ok(())
     };
     // A standby is used as the source only after the epoch's first checkpoint.
-    wait_until("a clone of the donor", PATIENCE, || {
+    wait_until("a clone of the donor", WAIT_TIMEOUT, || {
         cloned(donor).map_err(|error| format!("{error:#}"))
     })?;
     let address = cluster.members[donor].host.address.clone();
@@ -178,7 +178,7 @@ fn a_standby_with_the_tag_is_cloned_from_and_the_primary_when_that_fails() -> Re
         "the donor was not tried"
     );
     cluster.members[standby].heal()?;
-    ensure!(cluster.wait_healthy(PATIENCE)? == primary);
+    ensure!(cluster.wait_healthy(WAIT_TIMEOUT)? == primary);
     cluster.finish()
 }
 
@@ -186,7 +186,7 @@ fn a_standby_with_the_tag_is_cloned_from_and_the_primary_when_that_fails() -> Re
 /// change has no effect.
 #[test]
 fn settings_are_changed_through_any_member() -> Result<()> {
-    let cluster = Wanted::new("settings").preset("fast").start()?;
+    let cluster = ClusterBuilder::new("settings").preset("fast").start()?;
     let through = |member: usize, words: &[&str]| {
         let endpoint = cluster.members[member].grpc();
         cluster.ctl(&[&["--endpoints", &endpoint], words].concat())
@@ -199,7 +199,7 @@ fn settings_are_changed_through_any_member() -> Result<()> {
             &["settings", "set", &k, "--yes", "--reason", &reason],
         )?;
         for other in 0..3 {
-            wait_until("the change everywhere", PATIENCE, || {
+            wait_until("the change everywhere", WAIT_TIMEOUT, || {
                 let shown = cluster
                     .get(other, "/config")
                     .map_err(|error| error.to_string())?;
@@ -264,15 +264,15 @@ fn settings_are_changed_through_any_member() -> Result<()> {
 /// before and after, and the suggested command.
 #[test]
 fn status_tells_who_confirms_what_is_missing_and_what_overrides_it() -> Result<()> {
-    let mut cluster = Wanted::new("confirming").members(3, 2).start()?;
-    let primary = cluster.wait_primary(PATIENCE)?;
+    let mut cluster = ClusterBuilder::new("confirming").members(3, 2).start()?;
+    let primary = cluster.wait_primary(WAIT_TIMEOUT)?;
     let status = |cluster: &Cluster| -> Result<Value, String> {
         let text = cluster.ctl(&["status", "-o", "json"]);
         let text = text.map_err(|error| format!("{error:#}"))?;
         serde_json::from_str(&text).map_err(|error| error.to_string())
     };
     let until = |cluster: &Cluster, what: &str, good: &dyn Fn(&Value) -> bool| {
-        wait_until(what, PATIENCE, || match status(cluster)? {
+        wait_until(what, WAIT_TIMEOUT, || match status(cluster)? {
             seen if good(&seen) => Ok(seen),
             seen => Err(seen["confirming"].to_string()),
         })
@@ -296,12 +296,12 @@ fn status_tells_who_confirms_what_is_missing_and_what_overrides_it() -> Result<(
         confirms(seen, 1)
     })?;
     // Members apply the change at different times.
-    wait_until("status shows the reason", PATIENCE, || {
+    wait_until("status shows the reason", WAIT_TIMEOUT, || {
         let screen = cluster.status().map_err(|error| format!("{error:#}"))?;
         let is_reported = screen.contains("not synchronous: is tagged nosync");
         if is_reported { Ok(()) } else { Err(screen) }
     })?;
-    wait_until("the primary knows its sync standby", PATIENCE, || {
+    wait_until("the primary knows its sync standby", WAIT_TIMEOUT, || {
         let roles = cluster
             .get(primary, "/cluster")
             .map_err(|e| e.to_string())?;
@@ -322,7 +322,7 @@ fn status_tells_who_confirms_what_is_missing_and_what_overrides_it() -> Result<(
     ensure!(command.starts_with(&expected), "{blocked}");
     let screen = cluster.ctl(&["status"])?;
     ensure!(screen.contains(&command), "{screen}");
-    wait_until("the history records the missing members", PATIENCE, || {
+    wait_until("the history records the missing members", WAIT_TIMEOUT, || {
         let history = cluster.ctl(&["history"]);
         match history.map_err(|error| format!("{error:#}"))? {
             output if output.contains("members-missing") => Ok(()),
@@ -337,7 +337,7 @@ fn status_tells_who_confirms_what_is_missing_and_what_overrides_it() -> Result<(
         "both are burnt",
         "--yes",
     ])?;
-    cluster.wait_other_primary(primary, PATIENCE)?;
+    cluster.wait_other_primary(primary, WAIT_TIMEOUT)?;
     let history = cluster.ctl(&["history"])?;
     for words in ["forced by ", "both are burnt", "after 0/", " in epoch "] {
         ensure!(history.contains(words), "{words:?} is not in: {history}");
@@ -347,11 +347,11 @@ fn status_tells_who_confirms_what_is_missing_and_what_overrides_it() -> Result<(
 
 #[test]
 fn paused_cluster_promotes_nobody_until_resumed() -> Result<()> {
-    let mut cluster = Wanted::new("pause").start()?;
-    let old = cluster.wait_primary(PATIENCE)?;
+    let mut cluster = ClusterBuilder::new("pause").start()?;
+    let old = cluster.wait_primary(WAIT_TIMEOUT)?;
     cluster.ctl(&["pause", "--yes"])?;
     cluster.members[old].kill_host()?;
-    stays("no primary while paused", 3 * LEASE, || {
+    holds_for("no primary while paused", 3 * LEASE, || {
         match cluster
             .primaries()
             .into_iter()
@@ -362,6 +362,6 @@ fn paused_cluster_promotes_nobody_until_resumed() -> Result<()> {
         }
     })?;
     cluster.ctl(&["resume", "--yes"])?;
-    cluster.wait_other_primary(old, PATIENCE)?;
+    cluster.wait_other_primary(old, WAIT_TIMEOUT)?;
     cluster.finish()
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use cluster_tests::host::Host;
-use cluster_tests::{Cluster, PATIENCE, Wanted, wait_until};
+use cluster_tests::{Cluster, WAIT_TIMEOUT, ClusterBuilder, wait_until};
 
 /// Restoring a backup, replaying WAL and promoting are slow on a busy machine.
 const LONG: &str = "10min";
@@ -15,7 +15,7 @@ const COUNT: &str = "SELECT count(*) || ' ' || coalesce(max(number), 0) FROM kep
 /// Writes rows 1 to 100 before a backup and 101 to 200 after it, then deletes some. Returns the
 /// time before the deletion.
 fn make_a_mistake(cluster: &Cluster) -> Result<String> {
-    let primary = cluster.wait_primary(PATIENCE)?;
+    let primary = cluster.wait_primary(WAIT_TIMEOUT)?;
     cluster.sql(primary, "CREATE TABLE kept (number int PRIMARY KEY)")?;
     cluster.sql(primary, "INSERT INTO kept SELECT generate_series(1, 100)")?;
     cluster.ctl(&["backup", "create"])?;
@@ -32,7 +32,7 @@ fn make_a_mistake(cluster: &Cluster) -> Result<String> {
 fn wait_rows(cluster: &Cluster, rows: &str) -> Result<()> {
     for (index, member) in cluster.members.iter().enumerate() {
         let what = format!("{rows} on {}", member.name);
-        wait_until(&what, PATIENCE, || match cluster.sql(index, COUNT) {
+        wait_until(&what, WAIT_TIMEOUT, || match cluster.sql(index, COUNT) {
             Ok(found) if found == [rows] => Ok(()),
             other => Err(format!("{other:?}")),
         })?;
@@ -41,7 +41,7 @@ fn wait_rows(cluster: &Cluster, rows: &str) -> Result<()> {
 }
 
 /// The directories that a restore has left next to the data directories.
-fn kept_beside(cluster: &Cluster) -> Vec<String> {
+fn restore_leftovers(cluster: &Cluster) -> Vec<String> {
     let all = cluster.members.iter().flat_map(|member| {
         let beside = member.data_dir().parent().map(std::fs::read_dir);
         let names = beside.and_then(Result::ok).into_iter().flatten().flatten();
@@ -71,7 +71,7 @@ fn audit(cluster: &Cluster) -> Result<()> {
 
 #[test]
 fn a_cluster_that_is_put_back_has_what_was_then_and_goes_on() -> Result<()> {
-    let mut cluster = Wanted::new("put-back").repository().start()?;
+    let mut cluster = ClusterBuilder::new("put-back").repository().start()?;
     let time = make_a_mistake(&cluster)?;
 
     // Neither a dry run nor an unreachable target changes anything.
@@ -89,16 +89,16 @@ fn a_cluster_that_is_put_back_has_what_was_then_and_goes_on() -> Result<()> {
     }
     let status = cluster.ctl(&["restore", "status"])?;
     ensure!(status.contains("has never been restored"), "{status}");
-    ensure!(cluster.sql(cluster.wait_primary(PATIENCE)?, COUNT)? == ["52 1000"]);
+    ensure!(cluster.sql(cluster.wait_primary(WAIT_TIMEOUT)?, COUNT)? == ["52 1000"]);
 
     let reason = ["--reason", "a DELETE too many", "--timeout", LONG];
     let restore = ["restore", "--yes", "--to", &time];
     let output = cluster.ctl(&[&restore[..], &reason].concat())?;
     println!("{output}");
     ensure!(output.contains("a DELETE too many"), "{output}");
-    let primary = cluster.wait_healthy(PATIENCE * 2)?;
+    let primary = cluster.wait_healthy(WAIT_TIMEOUT * 2)?;
     wait_rows(&cluster, "200 200")?;
-    let aside = kept_beside(&cluster);
+    let aside = restore_leftovers(&cluster);
     ensure!(aside.len() == 3, "{aside:?}");
 
     // The restored cluster works normally: writes, a backup, and no gap in the archive.
@@ -109,9 +109,9 @@ fn a_cluster_that_is_put_back_has_what_was_then_and_goes_on() -> Result<()> {
     cluster.ctl(&["restore", "confirm", "--yes"])?;
     wait_until(
         "the pre-restore data directories are removed",
-        PATIENCE,
+        WAIT_TIMEOUT,
         || {
-            let aside = kept_beside(&cluster);
+            let aside = restore_leftovers(&cluster);
             match aside.is_empty() {
                 true => Ok(()),
                 false => Err(format!("{aside:?}")),
@@ -119,10 +119,10 @@ fn a_cluster_that_is_put_back_has_what_was_then_and_goes_on() -> Result<()> {
         },
     )?;
     cluster.members[primary].kill_host()?;
-    let next = cluster.wait_other_primary(primary, PATIENCE)?;
+    let next = cluster.wait_other_primary(primary, WAIT_TIMEOUT)?;
     cluster.sql(next, "INSERT INTO kept VALUES (202)")?;
     cluster.members[primary].start()?;
-    cluster.wait_healthy(PATIENCE)?;
+    cluster.wait_healthy(WAIT_TIMEOUT)?;
     wait_rows(&cluster, "202 202")?;
     cluster.wait_archived()?;
     audit(&cluster)?;
@@ -137,20 +137,20 @@ fn a_cluster_that_is_put_back_has_what_was_then_and_goes_on() -> Result<()> {
 
 #[test]
 fn a_restore_is_taken_back_with_everything_that_was_there_before() -> Result<()> {
-    let cluster = Wanted::new("taken-back").repository().start()?;
+    let cluster = ClusterBuilder::new("taken-back").repository().start()?;
     let time = make_a_mistake(&cluster)?;
     let restore = ["restore", "--yes", "--to", &time, "--timeout", LONG];
     cluster.ctl(&restore)?;
-    let primary = cluster.wait_primary(PATIENCE)?;
+    let primary = cluster.wait_primary(WAIT_TIMEOUT)?;
     cluster.sql(primary, "INSERT INTO kept VALUES (201)")?;
     cluster.wait_archived()?;
 
     println!("{}", cluster.ctl(&["restore", "undo", "--yes"])?);
-    let primary = cluster.wait_healthy(PATIENCE * 2)?;
+    let primary = cluster.wait_healthy(WAIT_TIMEOUT * 2)?;
     wait_rows(&cluster, "52 1000")?;
     cluster.sql(primary, "INSERT INTO kept VALUES (1001)")?;
     wait_rows(&cluster, "53 1001")?;
-    let aside = kept_beside(&cluster);
+    let aside = restore_leftovers(&cluster);
     ensure!(aside.is_empty(), "{aside:?}");
     cluster.wait_archived()?;
     audit(&cluster)?;
@@ -159,14 +159,14 @@ fn a_restore_is_taken_back_with_everything_that_was_there_before() -> Result<()>
 
     // Restore again: both earlier histories are in the archive, and neither interferes.
     cluster.ctl(&restore)?;
-    cluster.wait_healthy(PATIENCE * 2)?;
+    cluster.wait_healthy(WAIT_TIMEOUT * 2)?;
     wait_rows(&cluster, "200 200")?;
     cluster.finish()
 }
 
 #[test]
 fn a_restore_goes_on_whichever_daemon_dies_in_it() -> Result<()> {
-    let mut cluster = Wanted::new("put-back-killed").repository().start()?;
+    let mut cluster = ClusterBuilder::new("put-back-killed").repository().start()?;
     let time = make_a_mistake(&cluster)?;
     let restore = ["restore", "--yes", "--to", &time, "--no-wait"];
     let output = cluster.ctl(&restore)?;
@@ -180,13 +180,13 @@ fn a_restore_goes_on_whichever_daemon_dies_in_it() -> Result<()> {
     }
     wait_until(
         "the restored cluster to be open",
-        PATIENCE * 4,
+        WAIT_TIMEOUT * 4,
         || match cluster.ctl(&["restore", "status"]) {
             Ok(output) if output.contains(": open") => Ok(()),
             other => Err(format!("{other:?}")),
         },
     )?;
-    cluster.wait_healthy(PATIENCE * 2)?;
+    cluster.wait_healthy(WAIT_TIMEOUT * 2)?;
     wait_rows(&cluster, "200 200")?;
     cluster.finish()
 }

@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail, ensure};
 use cluster_tests::cluster::write_private;
-use cluster_tests::member::give_to_postgres;
-use cluster_tests::{Cluster, PATIENCE, Wanted, orphans, wait_until};
+use cluster_tests::member::chown_to_postgres;
+use cluster_tests::{Cluster, WAIT_TIMEOUT, ClusterBuilder, orphans, wait_until};
 
 /// Runs `clusterd-backup` as the PostgreSQL user. Returns whether it succeeded, and all its output.
 fn tool(cluster: &Cluster, arguments: &[&str]) -> Result<(bool, String)> {
@@ -19,7 +19,7 @@ fn tool(cluster: &Cluster, arguments: &[&str]) -> Result<(bool, String)> {
     Ok((output.status.success(), text))
 }
 
-fn done(cluster: &Cluster, arguments: &[&str]) -> Result<String> {
+fn run_tool(cluster: &Cluster, arguments: &[&str]) -> Result<String> {
     match tool(cluster, arguments)? {
         (true, output) => Ok(output),
         (false, output) => bail!("{arguments:?}: {output}"),
@@ -30,7 +30,7 @@ fn done(cluster: &Cluster, arguments: &[&str]) -> Result<String> {
 fn folder(cluster: &Cluster, name: &str) -> Result<PathBuf> {
     let folder = cluster.folder.join(name);
     fs::create_dir(&folder)?;
-    give_to_postgres(&folder)?;
+    chown_to_postgres(&folder)?;
     Ok(folder)
 }
 
@@ -43,7 +43,7 @@ fn reconfigure(cluster: &mut Cluster, from: &str, to: &str) -> Result<()> {
         write_private(&file, &text.replace(from, to))?;
         member.upgrade()?;
     }
-    cluster.wait_healthy(PATIENCE).map(drop)
+    cluster.wait_healthy(WAIT_TIMEOUT).map(drop)
 }
 
 fn path(path: &Path) -> Result<&str> {
@@ -54,11 +54,11 @@ fn path(path: &Path) -> Result<&str> {
 fn damage(cluster: &Cluster, member: usize) -> Result<()> {
     // Flush the page, so that the restart reads it from disk. A standby flushes only after
     // replaying a checkpoint.
-    let primary = cluster.wait_healthy(PATIENCE)?;
+    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
     cluster.sql(primary, "CHECKPOINT")?;
     let is_replayed =
         "SELECT NOT pg_is_in_recovery() OR pg_last_wal_replay_lsn() >= pg_last_wal_receive_lsn()";
-    wait_until("the checkpoint is replayed", PATIENCE, || {
+    wait_until("the checkpoint is replayed", WAIT_TIMEOUT, || {
         match cluster.sql(member, is_replayed) {
             Ok(found) if found == ["t"] => Ok(()),
             other => Err(format!("{other:?}")),
@@ -72,7 +72,7 @@ fn damage(cluster: &Cluster, member: usize) -> Result<()> {
     file.sync_all()?;
     let name = cluster.members[member].name.clone();
     cluster.ctl(&["restart", &name, "--yes"])?;
-    cluster.wait_healthy(PATIENCE)?;
+    cluster.wait_healthy(WAIT_TIMEOUT)?;
     let read = cluster.sql(member, "SELECT sum(length(note)) FROM kept");
     let read = format!("{read:?}");
     ensure!(read.contains("invalid page"), "{read}");
@@ -81,7 +81,7 @@ fn damage(cluster: &Cluster, member: usize) -> Result<()> {
 
 fn wait_whole(cluster: &Cluster) -> Result<()> {
     for member in 0..cluster.members.len() {
-        wait_until("the table is read everywhere", PATIENCE, || {
+        wait_until("the table is read everywhere", WAIT_TIMEOUT, || {
             match cluster.sql(member, "SELECT sum(length(note)) FROM kept") {
                 Ok(found) if found == ["100000"] => Ok(()),
                 other => Err(format!("{member}: {other:?}")),
@@ -93,8 +93,8 @@ fn wait_whole(cluster: &Cluster) -> Result<()> {
 
 #[test]
 fn a_member_with_a_damaged_page_is_cloned_anew_the_primary_after_a_switchover() -> Result<()> {
-    let cluster = Wanted::new("damaged").start()?;
-    let primary = cluster.wait_healthy(PATIENCE)?;
+    let cluster = ClusterBuilder::new("damaged").start()?;
+    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
     let fill = "CREATE TABLE kept AS SELECT it, repeat('x', 100) AS note FROM generate_series(1, 1000) AS it";
     cluster.sql(primary, fill)?;
     wait_whole(&cluster)?;
@@ -104,17 +104,17 @@ fn a_member_with_a_damaged_page_is_cloned_anew_the_primary_after_a_switchover() 
     damage(&cluster, standby)?;
     cluster.ctl(&["reinit", &name(standby), "--yes"])?;
     ensure!(
-        cluster.wait_healthy(PATIENCE)? == primary,
+        cluster.wait_healthy(WAIT_TIMEOUT)? == primary,
         "the primary changed"
     );
     wait_whole(&cluster)?;
 
     damage(&cluster, primary)?;
     cluster.ctl(&["switchover", "--to", &name(standby), "--yes"])?;
-    cluster.wait_healthy(PATIENCE)?;
+    cluster.wait_healthy(WAIT_TIMEOUT)?;
     cluster.ctl(&["reinit", &name(primary), "--yes"])?;
     ensure!(
-        cluster.wait_healthy(PATIENCE)? == standby,
+        cluster.wait_healthy(WAIT_TIMEOUT)? == standby,
         "the primary changed"
     );
     wait_whole(&cluster)?;
@@ -123,7 +123,7 @@ fn a_member_with_a_damaged_page_is_cloned_anew_the_primary_after_a_switchover() 
 
 /// Generates a key pair in a new file and returns the public key.
 fn key(cluster: &Cluster, file: &Path) -> Result<String> {
-    let output = done(cluster, &["key", "generate", path(file)?])?;
+    let output = run_tool(cluster, &["key", "generate", path(file)?])?;
     let mut words = output.split_whitespace();
     let found = words.find(|word| word.starts_with("age1"));
     Ok(found.context(output.clone())?.to_owned())
@@ -131,7 +131,7 @@ fn key(cluster: &Cluster, file: &Path) -> Result<String> {
 
 #[test]
 fn a_lost_key_is_replaced_by_what_another_opens_and_by_a_new_one_when_none_does() -> Result<()> {
-    let mut cluster = Wanted::new("lost-key").repository().start()?;
+    let mut cluster = ClusterBuilder::new("lost-key").repository().start()?;
     let keys = folder(&cluster, "keys")?;
     let (lost, other, new) = (keys.join("lost"), keys.join("other"), keys.join("new"));
     let (lost_half, other_half) = (key(&cluster, &lost)?, key(&cluster, &other)?);
@@ -173,7 +173,7 @@ fn a_lost_key_is_replaced_by_what_another_opens_and_by_a_new_one_when_none_does(
     let add = |cluster: &Cluster| {
         let arguments = ["key", "add", "--repository", &repository, "--identity"];
         let more = [path(&other)?, "--recipient", &new_half];
-        done(cluster, &[&arguments[..], &more].concat())
+        run_tool(cluster, &[&arguments[..], &more].concat())
     };
     add(&cluster)?;
     ensure!(check(&cluster, &new)?.0, "{:?}", check(&cluster, &new)?);
@@ -222,8 +222,8 @@ fn files(folder: &Path, ending: &str) -> Result<Vec<PathBuf>> {
 
 #[test]
 fn a_ransomed_repository_is_replaced_at_once_and_says_what_it_is_worth() -> Result<()> {
-    let mut cluster = Wanted::new("ransom").repository().start()?;
-    let primary = cluster.wait_healthy(PATIENCE)?;
+    let mut cluster = ClusterBuilder::new("ransom").repository().start()?;
+    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
     cluster.sql(
         primary,
         "CREATE TABLE kept AS SELECT generate_series(1, 1000) AS it",
@@ -268,7 +268,7 @@ fn a_ransomed_repository_is_replaced_at_once_and_says_what_it_is_worth() -> Resu
     let stored = cluster.ctl(&["backup", "create"])?;
     ensure!(stored.contains(" completed ("), "{stored}");
     cluster.wait_archived()?;
-    let audited = done(&cluster, &["audit", "--repository", path(&new)?])?;
+    let audited = run_tool(&cluster, &["audit", "--repository", path(&new)?])?;
     ensure!(
         audited.starts_with("Point-in-time recovery is possible"),
         "{audited}"
@@ -276,7 +276,7 @@ fn a_ransomed_repository_is_replaced_at_once_and_says_what_it_is_worth() -> Resu
     cluster.ctl(&["dr", "status"])?;
 
     // Step 3: assess the old repository.
-    done(&cluster, &["list", "--repository", &old_name])?;
+    run_tool(&cluster, &["list", "--repository", &old_name])?;
     let (is_whole, output) = tool(&cluster, &["audit", "--repository", &old_name])?;
     ensure!(!is_whole, "the audit found no gap: {output}");
     let verify = ["verify", "--repository", &old_name, "--level", "archive"];
@@ -286,12 +286,12 @@ fn a_ransomed_repository_is_replaced_at_once_and_says_what_it_is_worth() -> Resu
     // Step 4: restore the object store's earlier versions under the same names.
     fs::write(base, was)?;
     fs::write(&deleted, deleted_was)?;
-    give_to_postgres(&deleted)?;
-    let audited = done(&cluster, &["audit", "--repository", &old_name])?;
+    chown_to_postgres(&deleted)?;
+    let audited = run_tool(&cluster, &["audit", "--repository", &old_name])?;
     ensure!(
         audited.starts_with("Point-in-time recovery is possible"),
         "{audited}"
     );
-    done(&cluster, &verify)?;
+    run_tool(&cluster, &verify)?;
     cluster.finish()
 }

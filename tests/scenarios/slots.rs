@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use anyhow::{Result, ensure};
-use cluster_tests::{Cluster, PATIENCE, Wanted, wait_until};
+use cluster_tests::{Cluster, WAIT_TIMEOUT, ClusterBuilder, wait_until};
 use serde_json::Value;
 
 /// A logical decoding consumer of table `t`.
@@ -57,7 +57,7 @@ fn begin_with_slots(cluster: &Cluster) -> Result<bool> {
 
 /// Slot copies are usable once the consumer has advanced past the standby's position.
 fn wait_ready(cluster: &Cluster, primary: usize, consumer: &mut Consumer) -> Result<()> {
-    wait_until("every member has both slots", 2 * PATIENCE, || {
+    wait_until("every member has both slots", 2 * WAIT_TIMEOUT, || {
         let mut poll = || -> Result<usize> {
             insert(cluster, primary, 1)?;
             consumer.take(cluster, primary, None)?;
@@ -84,11 +84,11 @@ fn consumers_go_on_before_postgresql_17_too() -> Result<()> {
 
 fn consumers_go_on(major: u32) -> Result<()> {
     let name = format!("slots-{major}");
-    let mut cluster = Wanted::new(&name)
+    let mut cluster = ClusterBuilder::new(&name)
         .major(major)
         .setting("parameters = { wal_level = \"logical\" }")
         .start()?;
-    let old = cluster.wait_healthy(PATIENCE)?;
+    let old = cluster.wait_healthy(WAIT_TIMEOUT)?;
     cluster.sql(old, "CREATE TABLE t (i bigserial PRIMARY KEY)")?;
     cluster.ctl(&[
         "settings",
@@ -97,7 +97,7 @@ fn consumers_go_on(major: u32) -> Result<()> {
         "slots.receiver=physical",
     ])?;
     let mut consumer = Consumer::default();
-    wait_until("the slot is there", PATIENCE, || {
+    wait_until("the slot is there", WAIT_TIMEOUT, || {
         consumer
             .take(&cluster, old, None)
             .map_err(|error| format!("{error:#}"))
@@ -105,7 +105,7 @@ fn consumers_go_on(major: u32) -> Result<()> {
     if major < 17 {
         wait_until(
             "standbys wait for a start",
-            PATIENCE,
+            WAIT_TIMEOUT,
             || match begin_with_slots(&cluster) {
                 Ok(true) => Ok(()),
                 other => Err(format!("{other:?}")),
@@ -117,7 +117,7 @@ fn consumers_go_on(major: u32) -> Result<()> {
     insert(&cluster, old, 50)?;
     consumer.take(&cluster, old, Some(20))?;
     cluster.members[old].kill_host()?;
-    let new = cluster.wait_other_primary(old, PATIENCE)?;
+    let new = cluster.wait_other_primary(old, WAIT_TIMEOUT)?;
     insert(&cluster, new, 10)?;
     consumer.take(&cluster, new, None)?;
     let rows = cluster.sql(new, "SELECT i FROM t")?;
@@ -131,12 +131,12 @@ fn consumers_go_on(major: u32) -> Result<()> {
 
     // The old primary's leftover slots are replaced by copies.
     cluster.members[old].start()?;
-    cluster.wait_healthy(2 * PATIENCE)?;
+    cluster.wait_healthy(2 * WAIT_TIMEOUT)?;
     wait_ready(&cluster, new, &mut consumer)?;
     cluster.ctl(&["settings", "set", "slots.cdc=", "slots.receiver="])?;
     for member in 0..3 {
         let left = "SELECT slot_name FROM pg_replication_slots WHERE slot_name !~ '^clusterd_'";
-        wait_until("the slots are gone", PATIENCE, || {
+        wait_until("the slots are gone", WAIT_TIMEOUT, || {
             match cluster.sql(member, left) {
                 Ok(none) if none.is_empty() => Ok(()),
                 other => Err(format!("{other:?}")),
@@ -148,7 +148,7 @@ fn consumers_go_on(major: u32) -> Result<()> {
 
 #[test]
 fn a_logical_slot_is_refused_where_a_failover_would_lose_it() -> Result<()> {
-    let cluster = Wanted::new("slots-refused").start()?;
+    let cluster = ClusterBuilder::new("slots-refused").start()?;
     let ask = [
         "settings",
         "set",

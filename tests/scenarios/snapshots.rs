@@ -12,8 +12,8 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use cluster_tests::cluster::write_private;
 use cluster_tests::host::Host;
-use cluster_tests::member::{POSTGRES_PORT, fingerprint, give_to_postgres, signal};
-use cluster_tests::{Cluster, PATIENCE, Wanted, orphans, programs, sql, wait_until};
+use cluster_tests::member::{POSTGRES_PORT, fingerprint, chown_to_postgres, signal};
+use cluster_tests::{Cluster, WAIT_TIMEOUT, ClusterBuilder, orphans, programs, sql, wait_until};
 use nix::sys::signal::Signal;
 use serde_json::Value;
 
@@ -33,7 +33,7 @@ struct Writing {
 
 impl Writing {
     fn begin(cluster: &Cluster) -> Result<Writing> {
-        let primary = cluster.wait_primary(PATIENCE)?;
+        let primary = cluster.wait_primary(WAIT_TIMEOUT)?;
         cluster.sql(primary, TABLES)?;
         let address = cluster.members[primary].host.address.clone();
         let config = cluster.login().config(&address, POSTGRES_PORT);
@@ -43,7 +43,7 @@ impl Writing {
         };
         let (stop, count) = (Arc::clone(&writing.stop), Arc::clone(&writing.acknowledged));
         cluster.start_task(async move {
-            let Ok(client) = sql::connect(&config, PATIENCE).await else {
+            let Ok(client) = sql::connect(&config, WAIT_TIMEOUT).await else {
                 return;
             };
             while !stop.load(Ordering::SeqCst) && client.batch_execute(ONE_MORE).await.is_ok() {
@@ -51,7 +51,7 @@ impl Writing {
             }
         });
         let rows = Arc::clone(&writing.acknowledged);
-        wait_until("some rows", PATIENCE, || {
+        wait_until("some rows", WAIT_TIMEOUT, || {
             match rows.load(Ordering::SeqCst) {
                 0..20 => Err("few".to_owned()),
                 _ => Ok(()),
@@ -66,24 +66,24 @@ impl Writing {
 }
 
 /// A directory for files and binaries that outlive a cluster, accessible to user postgres.
-struct Luggage {
-    place: tempfile::TempDir,
+struct Staging {
+    dir: tempfile::TempDir,
 }
 
-impl Luggage {
-    fn new() -> Result<Luggage> {
+impl Staging {
+    fn new() -> Result<Staging> {
         let place = tempfile::tempdir_in(cluster_tests::reaper::scratch())?;
         std::fs::set_permissions(place.path(), std::fs::Permissions::from_mode(0o755))?;
         for name in ["clusterctl", "clusterd-backup"] {
             let to = place.path().join(name);
-            std::fs::copy(programs::ours(name)?, &to)?;
+            std::fs::copy(programs::binary_path(name)?, &to)?;
             std::fs::set_permissions(&to, std::fs::Permissions::from_mode(0o755))?;
         }
-        Ok(Luggage { place })
+        Ok(Staging { dir: place })
     }
 
     fn path(&self, name: &str) -> PathBuf {
-        self.place.path().join(name)
+        self.dir.path().join(name)
     }
 
     /// Runs `clusterctl snapshot restore FILE --into …` as a user would.
@@ -121,7 +121,7 @@ fn status(cluster: &Cluster, uuid: &str) -> Result<Value> {
 
 /// Waits until the snapshot is no longer processing, and returns its status.
 fn ended(cluster: &Cluster, uuid: &str) -> Result<Value> {
-    wait_until("the snapshot's end", 2 * PATIENCE, || {
+    wait_until("the snapshot's end", 2 * WAIT_TIMEOUT, || {
         let found = status(cluster, uuid).map_err(|error| format!("{error:#}"))?;
         match found["status"].as_str() {
             Some("processing") | None => Err(found.to_string()),
@@ -131,7 +131,7 @@ fn ended(cluster: &Cluster, uuid: &str) -> Result<Value> {
 }
 
 /// A member's status and reason in a snapshot.
-fn part(status: &Value, member: &str) -> (String, String) {
+fn member_status(status: &Value, member: &str) -> (String, String) {
     let all = status["members"].as_array().cloned().unwrap_or_default();
     let found = all.into_iter().find(|it| it["name"] == member);
     let found = found.unwrap_or(Value::Null);
@@ -146,7 +146,7 @@ fn overview(cluster: &Cluster) -> Result<Value> {
 }
 
 fn wait_consistent(cluster: &Cluster) -> Result<Value> {
-    wait_until("every member is consistent", 2 * PATIENCE, || {
+    wait_until("every member is consistent", 2 * WAIT_TIMEOUT, || {
         let found = overview(cluster).map_err(|error| format!("{error:#}"))?;
         match found["is_consistent"] == true {
             true => Ok(found),
@@ -174,8 +174,8 @@ fn failing(command: Command) -> Result<(Option<i32>, String)> {
 /// From three members under load to one file, and from that file to three empty hosts.
 #[test]
 fn a_snapshot_taken_under_writes_comes_back_on_three_empty_hosts() -> Result<()> {
-    let staging = Luggage::new()?;
-    let old = Wanted::new("snapshot").repository().start()?;
+    let staging = Staging::new()?;
+    let old = ClusterBuilder::new("snapshot").repository().start()?;
     old.ctl(&["settings", "set", "zones.m1=east", "zones.m2=west", "--yes"])?;
     let writing = Writing::begin(&old)?;
     let before = writing.acknowledged();
@@ -183,7 +183,7 @@ fn a_snapshot_taken_under_writes_comes_back_on_three_empty_hosts() -> Result<()>
     let tar = format!("/snapshot/{uuid}.tar");
     // There is no file while the snapshot is processing.
     let mut polls = 0;
-    let done = wait_until("it is complete", 2 * PATIENCE, || {
+    let done = wait_until("it is complete", 2 * WAIT_TIMEOUT, || {
         let asked = || -> Result<(u16, Value)> {
             let answer = old.send(0, "GET", &tar, "")?;
             Ok((answer.status, status(&old, &uuid)?))
@@ -210,12 +210,12 @@ fn a_snapshot_taken_under_writes_comes_back_on_three_empty_hosts() -> Result<()>
     println!("{done:#}");
     for member in ["m1", "m2", "m3"] {
         ensure!(
-            part(&done, member) == ("completed".to_owned(), String::new()),
+            member_status(&done, member) == ("completed".to_owned(), String::new()),
             "{done}"
         );
     }
     let holder = done["member"].as_str().context("who has it")?.to_owned();
-    let primary = old.wait_primary(PATIENCE)?;
+    let primary = old.wait_primary(WAIT_TIMEOUT)?;
     ensure!(
         old.members[primary].name != holder,
         "a standby is preferred"
@@ -263,7 +263,7 @@ fn a_snapshot_taken_under_writes_comes_back_on_three_empty_hosts() -> Result<()>
         repository.display(),
         staging.path("clusterd-backup").display()
     );
-    let mut new = Wanted::new("restored").config(&more).make()?;
+    let mut new = ClusterBuilder::new("restored").config(&more).make()?;
     let into = new.members[1].data_dir();
     let (bad, cut) = (staging.path("flipped.tar"), staging.path("cut.tar"));
     flipped(&file, &bad)?;
@@ -281,7 +281,7 @@ fn a_snapshot_taken_under_writes_comes_back_on_three_empty_hosts() -> Result<()>
     let full = staging.path("full");
     std::fs::create_dir(&full)?;
     std::fs::write(full.join("mine"), "mine")?;
-    give_to_postgres(&full)?;
+    chown_to_postgres(&full)?;
     let (code, output) = failing(staging.restore(&new, &file, &full))?;
     ensure!(
         code == Some(3) && output.contains("is not empty"),
@@ -320,7 +320,7 @@ fn a_snapshot_taken_under_writes_comes_back_on_three_empty_hosts() -> Result<()>
         write_private(&member.config_file(), &text)?;
     }
     new.start_all()?;
-    new.wait_healthy(2 * PATIENCE)?;
+    new.wait_healthy(2 * WAIT_TIMEOUT)?;
     let seen = wait_consistent(&new)?;
     println!("{}", new.ctl(&["overview"])?);
     ensure!(
@@ -367,7 +367,7 @@ fn a_snapshot_taken_under_writes_comes_back_on_three_empty_hosts() -> Result<()>
     ensure!(history.contains("restored"), "{history}");
 
     // The new cluster accepts writes but never archives to the old cluster's repository.
-    let primary = new.wait_primary(PATIENCE)?;
+    let primary = new.wait_primary(WAIT_TIMEOUT)?;
     new.sql(primary, ONE_MORE)?;
     new.sql(primary, "SELECT pg_switch_wal()")?;
     let refused = new.ctl(&["backup", "create"]);
@@ -376,7 +376,7 @@ fn a_snapshot_taken_under_writes_comes_back_on_three_empty_hosts() -> Result<()>
         message.contains("configure a different [backup] repository"),
         "{message}"
     );
-    wait_until("status reports the failure", PATIENCE, || {
+    wait_until("status reports the failure", WAIT_TIMEOUT, || {
         let output = new.status().map_err(|error| error.to_string())?;
         match output.contains("FAILING for")
             && output.contains("configure a different [backup] repository")
@@ -391,7 +391,7 @@ fn a_snapshot_taken_under_writes_comes_back_on_three_empty_hosts() -> Result<()>
 
 /// Stops the snapshot's pg_basebackup once it runs.
 fn hold(cluster: &Cluster, member: usize) -> Result<i32> {
-    let pid = wait_until("a copy", PATIENCE, || {
+    let pid = wait_until("a copy", WAIT_TIMEOUT, || {
         let all = cluster.members[member].host.processes();
         let copy = all.iter().find(|(_, name)| name == "pg_basebackup");
         copy.map(|(pid, _)| *pid).ok_or_else(|| format!("{all:?}"))
@@ -401,7 +401,7 @@ fn hold(cluster: &Cluster, member: usize) -> Result<i32> {
 }
 
 fn standbys(cluster: &Cluster) -> Result<(usize, usize)> {
-    let primary = cluster.wait_primary(PATIENCE)?;
+    let primary = cluster.wait_primary(WAIT_TIMEOUT)?;
     Ok(((primary + 1) % 3, (primary + 2) % 3))
 }
 
@@ -409,7 +409,7 @@ fn standbys(cluster: &Cluster) -> Result<(usize, usize)> {
 #[test]
 fn a_snapshot_is_refused_for_what_is_wrong_and_completes_without_a_member_that_is_away()
 -> Result<()> {
-    let mut cluster = Wanted::new("snapshot-bad").start()?;
+    let mut cluster = ClusterBuilder::new("snapshot-bad").start()?;
     let none = "00000000-0000-4000-8000-000000000000";
     for (arguments, code, words) in [
         (&["status", none][..], 3, "000000000000 does not exist"),
@@ -447,7 +447,7 @@ fn a_snapshot_is_refused_for_what_is_wrong_and_completes_without_a_member_that_i
     }
     let open = cluster.members[0].http();
     let open = cluster.run(async move {
-        cluster_tests::http::request("POST", &open, "/snapshot", PATIENCE).await
+        cluster_tests::http::request("POST", &open, "/snapshot", WAIT_TIMEOUT).await
     })?;
     ensure!(open.status == 401, "{}", open.status);
     let no_options = cluster.send(0, "POST", "/snapshot", "")?;
@@ -462,7 +462,7 @@ fn a_snapshot_is_refused_for_what_is_wrong_and_completes_without_a_member_that_i
     let (source, away) = standbys(&cluster)?;
     cluster.members[away].kill_host()?;
     let name = cluster.members[away].name.clone();
-    wait_until("the member is reported inconsistent", PATIENCE, || {
+    wait_until("the member is reported inconsistent", WAIT_TIMEOUT, || {
         let seen = overview(&cluster).map_err(|error| format!("{error:#}"))?;
         let all = seen["members"].as_array().cloned().unwrap_or_default();
         let gone = all.iter().find(|it| it["name"] == name.as_str());
@@ -477,7 +477,7 @@ fn a_snapshot_is_refused_for_what_is_wrong_and_completes_without_a_member_that_i
     ensure!(begun.json()["status"] == "processing", "{}", begun.body);
     let found = ended(&cluster, &uuid)?;
     ensure!(found["status"] == "completed", "{found}");
-    let (word, message) = part(&found, &name);
+    let (word, message) = member_status(&found, &name);
     ensure!(
         word == "missing" && message.contains("was unreachable"),
         "{found}"
@@ -491,7 +491,7 @@ fn a_snapshot_is_refused_for_what_is_wrong_and_completes_without_a_member_that_i
         .find(|it| it.name == holder)
         .context("a member")?;
     std::fs::remove_file(holder.state_dir().join(format!("snapshots/{uuid}.tar")))?;
-    wait_until("it is missing", PATIENCE, || {
+    wait_until("it is missing", WAIT_TIMEOUT, || {
         let found = status(&cluster, &uuid).map_err(|error| format!("{error:#}"))?;
         match found["status"] == "missing" && found.to_string().contains("its file is missing on") {
             true => Ok(()),
@@ -507,7 +507,7 @@ fn a_snapshot_is_refused_for_what_is_wrong_and_completes_without_a_member_that_i
 }
 
 fn wait_no_copy(cluster: &Cluster, member: usize) -> Result<()> {
-    wait_until("the copy has ended", PATIENCE, || {
+    wait_until("the copy has ended", WAIT_TIMEOUT, || {
         let all = cluster.members[member].host.processes();
         match all.iter().any(|(_, name)| name == "pg_basebackup") {
             true => Err(format!("{all:?}")),
@@ -520,8 +520,8 @@ fn wait_no_copy(cluster: &Cluster, member: usize) -> Result<()> {
 /// has no disk space.
 #[test]
 fn a_snapshot_whose_taker_fails_is_failed_with_the_reason() -> Result<()> {
-    let mut cluster = Wanted::new("snapshot-lost").start()?;
-    let primary = cluster.wait_primary(PATIENCE)?;
+    let mut cluster = ClusterBuilder::new("snapshot-lost").start()?;
+    let primary = cluster.wait_primary(WAIT_TIMEOUT)?;
     cluster.sql(primary, "CREATE TABLE large AS SELECT g, repeat(md5(g::text), 30) FROM generate_series(1, 100000) g")?;
     let (first, second) = standbys(&cluster)?;
     let name = |cluster: &Cluster, index: usize| cluster.members[index].name.clone();
@@ -534,7 +534,7 @@ fn a_snapshot_whose_taker_fails_is_failed_with_the_reason() -> Result<()> {
     println!("{found:#}");
     ensure!(found["status"] == "failed", "{found}");
     ensure!(
-        part(&found, &small).1.contains("not enough disk space"),
+        member_status(&found, &small).1.contains("not enough disk space"),
         "{found}"
     );
     let left = std::fs::read_dir(cluster.members[second].state_dir().join("snapshots"))?;
@@ -556,13 +556,13 @@ fn a_snapshot_whose_taker_fails_is_failed_with_the_reason() -> Result<()> {
     println!("{found:#}");
     ensure!(found["status"] == "failed", "{found}");
     ensure!(
-        part(&found, &source)
+        member_status(&found, &source)
             .1
             .contains("stopped while taking the snapshot"),
         "{found}"
     );
     let _ = signal(copy, Signal::SIGCONT);
-    cluster.wait_healthy(PATIENCE)?;
+    cluster.wait_healthy(WAIT_TIMEOUT)?;
     // The guard's child outlives the daemon; wait for it, so that the next `hold` does not pick it.
     wait_no_copy(&cluster, first)?;
 
@@ -574,17 +574,17 @@ fn a_snapshot_whose_taker_fails_is_failed_with_the_reason() -> Result<()> {
     println!("{found:#}");
     ensure!(found["status"] == "failed", "{found}");
     ensure!(
-        part(&found, &source)
+        member_status(&found, &source)
             .1
             .contains("began while the snapshot of epoch"),
         "{found}"
     );
     let _ = signal(copy, Signal::SIGCONT);
-    cluster.wait_healthy(PATIENCE)?;
+    cluster.wait_healthy(WAIT_TIMEOUT)?;
     wait_no_copy(&cluster, first)?;
 
     // Its host is lost for good.
-    let uuid = wait_until("it can begin", PATIENCE, || {
+    let uuid = wait_until("it can begin", WAIT_TIMEOUT, || {
         create(&cluster, &["--plain", "--member", &source]).map_err(|error| format!("{error:#}"))
     })?;
     hold(&cluster, first)?;
@@ -593,11 +593,11 @@ fn a_snapshot_whose_taker_fails_is_failed_with_the_reason() -> Result<()> {
     println!("{found:#}");
     ensure!(found["status"] == "failed", "{found}");
     ensure!(
-        part(&found, &source).1.contains("became unreachable"),
+        member_status(&found, &source).1.contains("became unreachable"),
         "{found}"
     );
     cluster.members[first].start()?;
-    cluster.wait_healthy(2 * PATIENCE)?;
+    cluster.wait_healthy(2 * WAIT_TIMEOUT)?;
     // The next snapshot succeeds, and nothing remains of the failed ones.
     let uuid = wait_until("it can begin", Duration::from_secs(30), || {
         create(&cluster, &["--plain", "--member", &source]).map_err(|error| format!("{error:#}"))
@@ -605,7 +605,7 @@ fn a_snapshot_whose_taker_fails_is_failed_with_the_reason() -> Result<()> {
     let found = ended(&cluster, &uuid)?;
     ensure!(found["status"] == "completed", "{found}");
     let snapshot_dir = cluster.members[first].state_dir().join("snapshots");
-    wait_until("only its file is left", PATIENCE, || {
+    wait_until("only its file is left", WAIT_TIMEOUT, || {
         let left = std::fs::read_dir(&snapshot_dir).map_err(|error| error.to_string())?;
         let names: Vec<String> = left
             .flatten()
@@ -622,18 +622,18 @@ fn a_snapshot_whose_taker_fails_is_failed_with_the_reason() -> Result<()> {
 /// Uses a key that is on no host, and a witness, which also contributes to the snapshot.
 #[test]
 fn an_encrypted_snapshot_of_a_cluster_with_a_witness_comes_back_with_its_key_only() -> Result<()> {
-    let staging = Luggage::new()?;
+    let staging = Staging::new()?;
     let keys = staging.path("keys");
     std::fs::create_dir(&keys)?;
-    give_to_postgres(&keys)?;
-    let old = Wanted::new("snapshot-key").members(2, 1).start()?;
+    chown_to_postgres(&keys)?;
+    let old = ClusterBuilder::new("snapshot-key").members(2, 1).start()?;
     let key = keys.join("own.key");
     let mut generate = old
         .clients
         .command_as_postgres(&staging.path("clusterd-backup"));
     generate.args(["key", "generate"]).arg(&key);
     let reader = Host::run(generate)?.trim().to_owned();
-    let primary = old.wait_primary(PATIENCE)?;
+    let primary = old.wait_primary(WAIT_TIMEOUT)?;
     old.sql(
         primary,
         "CREATE TABLE secret AS SELECT 'hush-'||g AS word FROM generate_series(1, 500) g",
@@ -641,7 +641,7 @@ fn an_encrypted_snapshot_of_a_cluster_with_a_witness_comes_back_with_its_key_onl
     let uuid = create(&old, &["--recipient", &reader])?;
     let found = ended(&old, &uuid)?;
     for member in ["m1", "m2", "m3"] {
-        ensure!(part(&found, member).0 == "completed", "{found}");
+        ensure!(member_status(&found, member).0 == "completed", "{found}");
     }
     let file = staging.path("snapshot.tar");
     let mut download = old.ctl_command(&["snapshot", "download", &uuid])?;
@@ -649,7 +649,7 @@ fn an_encrypted_snapshot_of_a_cluster_with_a_witness_comes_back_with_its_key_onl
     ensure!(answer.status.success(), "{answer:?}");
     old.finish()?;
 
-    let mut new = Wanted::new("key-restored").members(2, 1).make()?;
+    let mut new = ClusterBuilder::new("key-restored").members(2, 1).make()?;
     let into = new.members[0].data_dir();
     let (code, output) = failing(staging.restore(&new, &file, &into))?;
     ensure!(
@@ -663,7 +663,7 @@ fn an_encrypted_snapshot_of_a_cluster_with_a_witness_comes_back_with_its_key_onl
         restore
     })?;
     new.start_all()?;
-    new.wait_healthy(2 * PATIENCE)?;
+    new.wait_healthy(2 * WAIT_TIMEOUT)?;
     let seen = wait_consistent(&new)?;
     ensure!(seen.to_string().contains("Witness"), "{seen}");
     for index in 0..2 {

@@ -3,12 +3,12 @@
 
 use anyhow::{Context, Result, ensure};
 use cluster_tests::proxy::{Proxy, WRITE_PORT};
-use cluster_tests::{Cluster, PATIENCE, Wanted, wait_until};
+use cluster_tests::{Cluster, WAIT_TIMEOUT, ClusterBuilder, wait_until};
 
 /// Waits until exactly one member answers 200 on `/standby-leader` and all stream. Returns that
 /// member.
 fn wait_standby_leader(cluster: &Cluster, among: &[usize]) -> Result<usize> {
-    wait_until("one standby leader, all stream", 2 * PATIENCE, || {
+    wait_until("one standby leader, all stream", 2 * WAIT_TIMEOUT, || {
         let leads = |member: &usize| {
             let answer = cluster.get(*member, "/standby-leader");
             answer.is_ok_and(|answer| answer.status == 200)
@@ -26,7 +26,7 @@ fn wait_standby_leader(cluster: &Cluster, among: &[usize]) -> Result<usize> {
 }
 
 fn wait_rows(cluster: &Cluster, members: &[usize], rows: &str) -> Result<()> {
-    wait_until(&format!("{rows} rows everywhere"), PATIENCE, || {
+    wait_until(&format!("{rows} rows everywhere"), WAIT_TIMEOUT, || {
         for member in members {
             match cluster.sql(*member, "SELECT count(*) FROM t") {
                 Ok(found) if found == [rows] => {}
@@ -39,8 +39,8 @@ fn wait_rows(cluster: &Cluster, members: &[usize], rows: &str) -> Result<()> {
 
 #[test]
 fn a_standby_cluster_follows_through_failovers_on_both_sides_and_is_promoted() -> Result<()> {
-    let mut active = Wanted::new("active").on_loopback(21).start()?;
-    let primary = active.wait_healthy(PATIENCE)?;
+    let mut active = ClusterBuilder::new("active").on_loopback(21).start()?;
+    let primary = active.wait_healthy(WAIT_TIMEOUT)?;
     active.sql(primary, "CREATE TABLE t AS SELECT 1 AS n")?;
     let lets_in = "hba.10=host replication replicator 10.2.0.0/16 scram-sha-256";
     active.ctl(&["settings", "set", lets_in, "slots.site_b=physical", "--yes"])?;
@@ -51,7 +51,7 @@ fn a_standby_cluster_follows_through_failovers_on_both_sides_and_is_promoted() -
         .collect();
     let upstream = format!("{}:5432 slot=site_b", hosts.join(","));
 
-    let passive = Wanted::new("passive").on_loopback(31);
+    let passive = ClusterBuilder::new("passive").on_loopback(31);
     let setting = format!("standby_cluster = \"{upstream}\"");
     let mut passive = passive.setting(&setting).make()?;
     passive.start_all()?;
@@ -87,7 +87,7 @@ fn a_standby_cluster_follows_through_failovers_on_both_sides_and_is_promoted() -
 
     // The active cluster fails over to a new timeline.
     active.members[primary].kill_host()?;
-    let second = active.wait_other_primary(primary, PATIENCE)?;
+    let second = active.wait_other_primary(primary, WAIT_TIMEOUT)?;
     active.sql(second, "INSERT INTO t VALUES (2)")?;
     wait_rows(&passive, &all, "2")?;
 
@@ -111,7 +111,7 @@ fn a_standby_cluster_follows_through_failovers_on_both_sides_and_is_promoted() -
     let dry = passive.ctl(&["promote-cluster", "--dry-run"])?;
     ensure!(dry.contains("both will accept writes"), "{dry}");
     let promoted = passive.ctl(&["promote-cluster", "--yes", "--reason", "site A burns"])?;
-    let primary = passive.wait_healthy(PATIENCE).context(promoted)?;
+    let primary = passive.wait_healthy(WAIT_TIMEOUT).context(promoted)?;
     passive.sql(primary, "INSERT INTO t VALUES (4)")?;
     wait_rows(&passive, &all, "4")?;
     let again = passive.ctl(&["promote-cluster", "--yes"]);
@@ -119,10 +119,10 @@ fn a_standby_cluster_follows_through_failovers_on_both_sides_and_is_promoted() -
 
     // It fails over like any other.
     passive.members[primary].kill_host()?;
-    let last = passive.wait_other_primary(primary, PATIENCE)?;
+    let last = passive.wait_other_primary(primary, WAIT_TIMEOUT)?;
     passive.sql(last, "INSERT INTO t VALUES (5)")?;
     passive.members[primary].start()?;
-    passive.wait_healthy(2 * PATIENCE)?;
+    passive.wait_healthy(2 * WAIT_TIMEOUT)?;
     wait_rows(&passive, &all, "5")?;
     passive.finish()?;
     drop(active);
@@ -130,7 +130,7 @@ fn a_standby_cluster_follows_through_failovers_on_both_sides_and_is_promoted() -
 }
 
 /// The members' incarnations, which change when a member is cloned.
-fn lives(cluster: &Cluster) -> Result<Vec<String>> {
+fn incarnations(cluster: &Cluster) -> Result<Vec<String>> {
     let listed = cluster.ctl(&["members", "list", "-o", "json"])?;
     let listed: serde_json::Value = serde_json::from_str(&listed)?;
     let all = listed.as_array().context("no list")?.iter();
@@ -144,10 +144,10 @@ fn two_clusters_change_places_without_a_copy_and_what_went_apart_is_copied() -> 
         let hosts: Vec<&str> = members.map(|it| it.host.address.as_str()).collect();
         format!("{}:5432", hosts.join(","))
     };
-    let one = Wanted::new("one").on_loopback(41).start()?;
-    let primary = one.wait_healthy(PATIENCE)?;
+    let one = ClusterBuilder::new("one").on_loopback(41).start()?;
+    let primary = one.wait_healthy(WAIT_TIMEOUT)?;
     one.sql(primary, "CREATE TABLE t AS SELECT 1 AS n")?;
-    let two = Wanted::new("two").on_loopback(51);
+    let two = ClusterBuilder::new("two").on_loopback(51);
     let setting = format!("standby_cluster = \"{}\"", upstream(&one));
     let mut two = two.setting(&setting).make()?;
     two.start_all()?;
@@ -157,15 +157,15 @@ fn two_clusters_change_places_without_a_copy_and_what_went_apart_is_copied() -> 
 
     // A planned role swap loses nothing and clones no member.
     let writers = one.start_writers(2)?;
-    wait_until("some rows", PATIENCE, || match writers.count() {
+    wait_until("some rows", WAIT_TIMEOUT, || match writers.count() {
         rows if rows > 100 => Ok(()),
         rows => Err(rows.to_string()),
     })?;
-    let before = lives(&one)?;
+    let before = incarnations(&one)?;
     one.ctl(&["demote-cluster", "--to", &upstream(&two), "--yes"])?;
     let history = writers.stop();
     two.ctl(&["promote-cluster", "--yes"])?;
-    let primary = two.wait_healthy(PATIENCE)?;
+    let primary = two.wait_healthy(WAIT_TIMEOUT)?;
     let missing = two.missing(primary, &history)?;
     ensure!(
         missing.is_empty(),
@@ -176,12 +176,12 @@ fn two_clusters_change_places_without_a_copy_and_what_went_apart_is_copied() -> 
     wait_standby_leader(&one, &all)?;
     one.ctl(&["wait", "--healthy"])?;
     wait_rows(&one, &all, "2")?;
-    ensure!(lives(&one)? == before, "a member was cloned");
+    ensure!(incarnations(&one)? == before, "a member was cloned");
 
     // Unplanned: the first cluster is promoted while the second still takes writes. The second then
     // discards its diverged rows.
     one.ctl(&["promote-cluster", "--yes"])?;
-    let own = one.wait_healthy(PATIENCE)?;
+    let own = one.wait_healthy(WAIT_TIMEOUT)?;
     one.sql(own, "INSERT INTO t VALUES (3), (4), (5)")?;
     two.sql(primary, "INSERT INTO t VALUES (666)")?;
     let dry = two.ctl(&["demote-cluster", "--to", &upstream(&one), "--dry-run"])?;
@@ -196,11 +196,11 @@ fn two_clusters_change_places_without_a_copy_and_what_went_apart_is_copied() -> 
 #[test]
 fn without_a_line_a_standby_cluster_is_made_of_the_other_ones_repository_and_goes_on_with_it()
 -> Result<()> {
-    let mut active = Wanted::new("archiving")
+    let mut active = ClusterBuilder::new("archiving")
         .on_loopback(61)
         .repository()
         .start()?;
-    let primary = active.wait_healthy(PATIENCE)?;
+    let primary = active.wait_healthy(WAIT_TIMEOUT)?;
     active.sql(primary, "CREATE TABLE t AS SELECT 1 AS n")?;
     active.ctl(&["backup", "create"])?;
     let table = format!(
@@ -208,7 +208,7 @@ fn without_a_line_a_standby_cluster_is_made_of_the_other_ones_repository_and_goe
         active.repository().display()
     );
     let setting = format!("standby_cluster = \"127.0.0.1:{WRITE_PORT}\"");
-    let passive = Wanted::new("fetching").on_loopback(71).config(&table);
+    let passive = ClusterBuilder::new("fetching").on_loopback(71).config(&table);
     let mut passive = passive.setting(&setting).make()?;
     passive.start_all()?;
     let all = [0, 1, 2];
@@ -220,21 +220,21 @@ fn without_a_line_a_standby_cluster_is_made_of_the_other_ones_repository_and_goe
     drop(line);
     // With six members on one machine, an unprovoked failover is possible and irrelevant here.
     let write = |active: &Cluster, row: &str| {
-        let member = active.wait_primary(PATIENCE)?;
+        let member = active.wait_primary(WAIT_TIMEOUT)?;
         active.sql(member, &format!("INSERT INTO t VALUES ({row})"))?;
         active.sql(member, "SELECT pg_switch_wal()")
     };
     write(&active, "2")?;
     wait_rows(&passive, &all, "2")?;
     // The archive is also followed onto a new timeline.
-    let primary = active.wait_primary(PATIENCE)?;
+    let primary = active.wait_primary(WAIT_TIMEOUT)?;
     active.members[primary].kill_host()?;
-    active.wait_other_primary(primary, PATIENCE)?;
+    active.wait_other_primary(primary, WAIT_TIMEOUT)?;
     write(&active, "3")?;
     wait_rows(&passive, &all, "3")?;
     wait_until(
         "the leader reports that it reads the archive",
-        PATIENCE,
+        WAIT_TIMEOUT,
         || {
             let output = passive.ctl(&["explain", &passive.members[leader].name]);
             let output = output.map_err(|error| format!("{error:#}"))?;
@@ -257,7 +257,7 @@ fn without_a_line_a_standby_cluster_is_made_of_the_other_ones_repository_and_goe
     }
     wait_rows(&passive, &all, "5")?;
     passive.ctl(&["promote-cluster", "--reason", "lost", "--yes"])?;
-    let new = passive.wait_healthy(PATIENCE)?;
+    let new = passive.wait_healthy(WAIT_TIMEOUT)?;
     passive.sql(new, "INSERT INTO t VALUES (6)")?;
     wait_rows(&passive, &all, "6")?;
     let fetches = passive.sql(new, "SHOW restore_command")?;

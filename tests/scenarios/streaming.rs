@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use cluster_tests::writer::clock;
-use cluster_tests::{Cluster, PATIENCE, Wanted, wait_until};
+use cluster_tests::{Cluster, WAIT_TIMEOUT, ClusterBuilder, wait_until};
 
 /// The guaranteed maximum loss with an interval of 250 ms.
 const LAG: Duration = Duration::from_secs(1);
@@ -15,14 +15,14 @@ const ROUNDS: u32 = 3;
 
 #[test]
 fn with_all_hosts_less_than_the_last_second_is_lost_when_wal_is_streamed() -> Result<()> {
-    let wanted = Wanted::new("streaming").repository_with("stream_interval = \"250ms\"\n");
+    let wanted = ClusterBuilder::new("streaming").repository_with("stream_interval = \"250ms\"\n");
     let mut cluster = wanted.start()?;
     cluster.ctl(&["backup", "create"])?;
     let mut lost = Vec::new();
     for round in 1..=ROUNDS {
         lost.push(lose_all(&mut cluster, round)?);
         cluster.start_all()?;
-        cluster.wait_healthy(PATIENCE)?;
+        cluster.wait_healthy(WAIT_TIMEOUT)?;
     }
     println!("acknowledged before the loss, and not in the repository: {lost:?}");
     ensure!(lost.iter().all(|it| *it < LAG), "{lost:?}");
@@ -35,7 +35,7 @@ fn lose_all(cluster: &mut Cluster, round: u32) -> Result<Duration> {
     let writers = cluster.start_writers(4)?;
     cluster.wait_archived()?;
     let begun = clock();
-    wait_until("writes for a while", PATIENCE, || match clock() - begun {
+    wait_until("writes for a while", WAIT_TIMEOUT, || match clock() - begun {
         passed if passed > WRITES => Ok(()),
         passed => Err(format!("{passed:?}")),
     })?;

@@ -6,11 +6,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use cluster_tests::booted::Booted;
+use cluster_tests::booted::SystemdContainer;
 use cluster_tests::host::Host;
 use cluster_tests::member::{POSTGRES_PORT, signal};
 use cluster_tests::writer::clock;
-use cluster_tests::{Cluster, PATIENCE, Wanted, sql, wait_until};
+use cluster_tests::{Cluster, WAIT_TIMEOUT, ClusterBuilder, sql, wait_until};
 use nix::sys::signal::Signal;
 
 use crate::drill::{Drill, LONGEST_OUTAGE};
@@ -23,24 +23,24 @@ const LEASE_OF_WAN: Duration = Duration::from_secs(12);
 
 /// A healthy cluster whose primary is the member under systemd.
 fn primary_under_systemd(name: &str) -> Result<Cluster> {
-    let cluster = Wanted::new(name).under_systemd(BOOTED).start()?;
+    let cluster = ClusterBuilder::new(name).under_systemd(BOOTED).start()?;
     make_primary(&cluster)?;
     Ok(cluster)
 }
 
 fn make_primary(cluster: &Cluster) -> Result<()> {
-    if cluster.wait_healthy(PATIENCE)? != BOOTED {
+    if cluster.wait_healthy(WAIT_TIMEOUT)? != BOOTED {
         cluster.ctl(&["switchover", "--to", &cluster.members[BOOTED].name, "--yes"])?;
     }
     ensure!(
-        cluster.wait_healthy(PATIENCE)? == BOOTED,
+        cluster.wait_healthy(WAIT_TIMEOUT)? == BOOTED,
         "it was not switched over"
     );
     Ok(())
 }
 
-fn systemd(cluster: &Cluster, index: usize) -> &Booted {
-    let booted = cluster.members[index].booted.as_ref();
+fn systemd(cluster: &Cluster, index: usize) -> &SystemdContainer {
+    let booted = cluster.members[index].container.as_ref();
     booted.expect("this member was made with a service manager")
 }
 
@@ -192,7 +192,7 @@ fn units_get_all_they_ask_for() -> Result<()> {
 // machine restarts the daemon.
 #[test]
 fn restarted_or_crashed_daemon_unit_interrupts_nobody() -> Result<()> {
-    let wanted = Wanted::new("unit-restart").preset("wan");
+    let wanted = ClusterBuilder::new("unit-restart").preset("wan");
     let cluster = wanted.under_systemd(BOOTED).start()?;
     make_primary(&cluster)?;
     let booted = systemd(&cluster, BOOTED);
@@ -202,12 +202,12 @@ fn restarted_or_crashed_daemon_unit_interrupts_nobody() -> Result<()> {
     booted.run(&["systemctl", "restart", "clusterd"])?;
     let second = cluster.members[BOOTED].daemon_pid()?;
     ensure!(first != second, "it was not restarted");
-    ensure!(cluster.wait_healthy(PATIENCE)? == BOOTED, "handed over");
+    ensure!(cluster.wait_healthy(WAIT_TIMEOUT)? == BOOTED, "handed over");
     session.require_the_same(&cluster)?;
 
     signal(second, Signal::SIGKILL)?;
     drill.wait_writing(clock() + LEASE_OF_WAN)?;
-    ensure!(cluster.wait_healthy(PATIENCE)? == BOOTED, "failed over");
+    ensure!(cluster.wait_healthy(WAIT_TIMEOUT)? == BOOTED, "failed over");
     session.require_the_same(&cluster)?;
     ensure!(booted.property("clusterd", "NRestarts")? == "1");
 
@@ -235,7 +235,7 @@ fn crashed_guard_unit_takes_postgres_with_it_and_both_come_back() -> Result<()> 
         },
     )?;
     drill.wait_writing(fault_at + Duration::from_millis(500))?;
-    cluster.wait_healthy(PATIENCE)?;
+    cluster.wait_healthy(WAIT_TIMEOUT)?;
     let (history, outage) = drill.end(&cluster)?;
     ensure!(outage < LONGEST_OUTAGE, "{outage:?}");
     ensure!(history.timelines().len() == 2, "{:?}", history.timelines());
@@ -259,11 +259,11 @@ fn stopped_daemon_unit_and_a_host_shut_down_hand_over() -> Result<()> {
     systemd(&cluster, BOOTED).run(&["systemctl", "start", "clusterd"])?;
     make_primary(&cluster)?;
     let before = clock();
-    cluster.members[BOOTED].power_off(PATIENCE)?;
-    cluster.wait_other_primary(BOOTED, PATIENCE)?;
+    cluster.members[BOOTED].power_off(WAIT_TIMEOUT)?;
+    cluster.wait_other_primary(BOOTED, WAIT_TIMEOUT)?;
     drill.wait_writing(before)?;
     cluster.members[BOOTED].start()?;
-    let primary = cluster.wait_healthy(PATIENCE)?;
+    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
     let (history, outage) = drill.end(&cluster)?;
     ensure!(outage < LONGEST_OUTAGE, "{outage:?}");
     let missing = cluster.missing(primary, &history)?;
@@ -274,7 +274,7 @@ fn stopped_daemon_unit_and_a_host_shut_down_hand_over() -> Result<()> {
 #[test]
 fn witness_unit_starts_no_guard() -> Result<()> {
     let witness = 2;
-    let cluster = Wanted::new("unit-witness")
+    let cluster = ClusterBuilder::new("unit-witness")
         .members(2, 1)
         .under_systemd(witness)
         .start()?;
@@ -284,6 +284,6 @@ fn witness_unit_starts_no_guard() -> Result<()> {
     ensure!(booted.property("clusterd-guard", "ActiveState")? == "inactive");
     ensure!(booted.property("clusterd-guard", "ConditionResult")? == "no");
     ensure!(cluster.members[witness].guard_pid().is_err());
-    cluster.wait_healthy(PATIENCE)?;
+    cluster.wait_healthy(WAIT_TIMEOUT)?;
     cluster.finish()
 }

@@ -8,8 +8,8 @@ use std::process::Command;
 use anyhow::{Context, Result, ensure};
 use cluster_tests::config::PASSWORD;
 use cluster_tests::host::Host;
-use cluster_tests::member::{Member, fingerprint, give_to_postgres};
-use cluster_tests::{Cluster, PATIENCE, Wanted, wait_until};
+use cluster_tests::member::{Member, fingerprint, chown_to_postgres};
+use cluster_tests::{Cluster, WAIT_TIMEOUT, ClusterBuilder, wait_until};
 
 const LONG: &str = "10min";
 
@@ -24,7 +24,7 @@ const NOW: &str =
 
 const WAITS: &str = "waiting for the primary's next checkpoint";
 
-struct Room {
+struct Fixture {
     cluster: Cluster,
     /// The common mount point, backed by a different volume on each host.
     shared: PathBuf,
@@ -36,38 +36,38 @@ fn volume(member: &Member) -> PathBuf {
 
 /// Creates PostgreSQL-owned directories inside a root-owned one, as after `mkfs`, `mount` and
 /// `chown`.
-fn make_places(member: &Member) -> Result<()> {
+fn make_locations(member: &Member) -> Result<()> {
     for name in ["fast", "late"] {
         let location = volume(member).join(name);
         let mut folders = std::fs::DirBuilder::new();
         folders.recursive(true).mode(0o755).create(&location)?;
         std::fs::create_dir_all(location.join("lost+found"))?;
-        give_to_postgres(&location)?;
+        chown_to_postgres(&location)?;
     }
     Ok(())
 }
 
-impl Room {
-    fn new(wanted: Wanted, config: &str) -> Result<Room> {
+impl Fixture {
+    fn new(wanted: ClusterBuilder, config: &str) -> Result<Fixture> {
         let mut cluster = wanted.make()?;
         let shared = cluster.folder.join("mnt");
         std::fs::create_dir(&shared)?;
         for index in 0..cluster.members.len() {
-            make_places(&cluster.members[index])?;
+            make_locations(&cluster.members[index])?;
             cluster.edit_config(index, "[postgres]\n", &format!("[postgres]\n{config}"))?;
             let member = &mut cluster.members[index];
             let (own, shared) = (volume(member), shared.display().to_string());
             let own = own.display().to_string();
             let words = ["unshare", "--mount", "sh", "-c", MOUNT, &own, &shared];
-            member.through = words.map(str::to_owned).to_vec();
+            member.wrapper = words.map(str::to_owned).to_vec();
         }
         cluster.start_all()?;
-        cluster.wait_healthy(PATIENCE)?;
-        Ok(Room { cluster, shared })
+        cluster.wait_healthy(WAIT_TIMEOUT)?;
+        Ok(Fixture { cluster, shared })
     }
 
     fn run(&self, sql: &str) -> Result<Vec<String>> {
-        self.cluster.sql(self.cluster.wait_primary(PATIENCE)?, sql)
+        self.cluster.sql(self.cluster.wait_primary(WAIT_TIMEOUT)?, sql)
     }
 
     /// Backs up a standby, which waits for the next checkpoint because the backup must start after
@@ -81,7 +81,7 @@ impl Room {
         };
         std::thread::scope(|scope| {
             let backup = scope.spawn(|| self.cluster.ctl(&["backup", "create"]));
-            wait_until("the backup to wait", PATIENCE, || match waits() {
+            wait_until("the backup to wait", WAIT_TIMEOUT, || match waits() {
                 true => Ok(()),
                 false => Err("it does not".to_owned()),
             })?;
@@ -111,7 +111,7 @@ impl Room {
             let ask = |sql: &str| self.cluster.sql(index, sql);
             wait_until(
                 &format!("{rows} rows on {}", member.name),
-                PATIENCE,
+                WAIT_TIMEOUT,
                 || match (ask(WHERE), ask("SELECT count(*)::text FROM in_fast")) {
                     (Ok(there), Ok(found)) if there == [&*places] && found == [rows] => Ok(()),
                     other => Err(format!("{other:?}")),
@@ -153,7 +153,7 @@ impl Room {
 
 #[test]
 fn a_cluster_is_put_back_with_its_tablespaces_and_taken_back_after_a_failover() -> Result<()> {
-    let fixture = Room::new(Wanted::new("spaces-put-back").repository(), "")?;
+    let fixture = Fixture::new(ClusterBuilder::new("spaces-put-back").repository(), "")?;
     fixture.create("fast")?;
     fixture.back_up_a_new_one()?;
     fixture.run("INSERT INTO in_fast SELECT generate_series(1001, 1500)")?;
@@ -164,21 +164,21 @@ fn a_cluster_is_put_back_with_its_tablespaces_and_taken_back_after_a_failover() 
 
     let restore = ["restore", "--yes", "--to", &time, "--timeout", LONG];
     println!("{}", fixture.cluster.ctl(&restore)?);
-    fixture.cluster.wait_healthy(PATIENCE * 2)?;
+    fixture.cluster.wait_healthy(WAIT_TIMEOUT * 2)?;
     fixture.wait_for(&["fast"], "1500")?;
 
     // An old primary returns with diverged WAL. pg_rewind would remove the pre-restore data in
     // those directories.
-    let primary = fixture.cluster.wait_primary(PATIENCE)?;
+    let primary = fixture.cluster.wait_primary(WAIT_TIMEOUT)?;
     fixture.run("INSERT INTO in_fast VALUES (0)")?;
     let aside = volume(&fixture.cluster.members[primary]).join("fast/pgsql_tmp_clusterd_aside");
     let kept = fingerprint(&aside)?;
     fixture.cluster.isolate(primary)?;
     let _ = Host::run(fixture.write_a_tail(primary));
-    fixture.cluster.wait_other_primary(primary, PATIENCE)?;
+    fixture.cluster.wait_other_primary(primary, WAIT_TIMEOUT)?;
     fixture.run("INSERT INTO in_fast VALUES (0)")?;
     fixture.cluster.members[primary].heal()?;
-    fixture.cluster.wait_healthy(PATIENCE * 2)?;
+    fixture.cluster.wait_healthy(WAIT_TIMEOUT * 2)?;
     fixture.wait_for(&["fast"], "1502")?;
 
     ensure!(fingerprint(&aside)? == kept, "the pre-restore data changed");
@@ -189,17 +189,17 @@ fn a_cluster_is_put_back_with_its_tablespaces_and_taken_back_after_a_failover() 
     );
 
     println!("{}", fixture.cluster.ctl(&["restore", "undo", "--yes"])?);
-    fixture.cluster.wait_healthy(PATIENCE * 2)?;
+    fixture.cluster.wait_healthy(WAIT_TIMEOUT * 2)?;
     fixture.wait_for(&["fast", "late"], "10")?;
     ensure!(fixture.run("SELECT count(*)::text FROM in_late")? == ["1000"]);
 
     fixture.cluster.ctl(&restore)?;
-    fixture.cluster.wait_healthy(PATIENCE * 2)?;
+    fixture.cluster.wait_healthy(WAIT_TIMEOUT * 2)?;
     fixture.wait_for(&["fast"], "1500")?;
     fixture.cluster.ctl(&["restore", "confirm", "--yes"])?;
     wait_until(
         "the pre-restore data is removed",
-        PATIENCE,
+        WAIT_TIMEOUT,
         || match fixture.left() {
             left if left.is_empty() => Ok(()),
             left => Err(format!("{left:?}")),
@@ -211,7 +211,7 @@ fn a_cluster_is_put_back_with_its_tablespaces_and_taken_back_after_a_failover() 
 
 #[test]
 fn a_backup_of_pgbackrest_has_them_as_well() -> Result<()> {
-    let fixture = Room::new(Wanted::new("spaces-pgbackrest").pgbackrest(), "")?;
+    let fixture = Fixture::new(ClusterBuilder::new("spaces-pgbackrest").pgbackrest(), "")?;
     fixture.create("fast")?;
     fixture.cluster.ctl(&["backup", "create"])?;
     // pgBackRest reports the end of a backup in whole seconds.
@@ -228,7 +228,7 @@ fn a_backup_of_pgbackrest_has_them_as_well() -> Result<()> {
     fixture
         .cluster
         .ctl(&["restore", "--yes", "--to", &time, "--timeout", LONG])?;
-    fixture.cluster.wait_healthy(PATIENCE * 2)?;
+    fixture.cluster.wait_healthy(WAIT_TIMEOUT * 2)?;
     fixture.wait_for(&["fast"], "1500")?;
     fixture.cluster.finish()
 }
@@ -240,12 +240,12 @@ fn run(cluster: &Cluster, program: &Path, arguments: &[&str]) -> Result<String> 
 }
 
 /// Restores on the clients' host, where the volume is not mounted.
-fn restore_a_snapshot(fixture: &Room) -> Result<()> {
+fn restore_a_snapshot(fixture: &Fixture) -> Result<()> {
     let cluster = &fixture.cluster;
     let output = cluster.ctl(&["snapshot", "create", "--plain"])?;
     let uuid = output.lines().find_map(|line| line.strip_prefix("uuid = "));
     let uuid = uuid.context("its name")?;
-    wait_until("the snapshot", PATIENCE, || {
+    wait_until("the snapshot", WAIT_TIMEOUT, || {
         match cluster.ctl(&["snapshot", "status", uuid]) {
             Ok(output) if output.contains("status = completed") => Ok(()),
             other => Err(format!("{other:?}")),
@@ -258,7 +258,7 @@ fn restore_a_snapshot(fixture: &Room) -> Result<()> {
 
     let home = cluster.folder.join("of-snapshot");
     std::fs::create_dir(&home)?;
-    give_to_postgres(&home)?;
+    chown_to_postgres(&home)?;
     let (data, fast) = (home.join("data"), home.join("fast"));
     let path = |path: &Path| path.display().to_string();
     let (file, into) = (path(&file), path(&data));
@@ -290,9 +290,9 @@ fn restore_a_snapshot(fixture: &Room) -> Result<()> {
 
 #[test]
 fn members_and_clusters_are_made_of_incremental_backups_with_their_tablespaces() -> Result<()> {
-    let wanted = Wanted::new("spaces-copied").major(17).repository();
+    let wanted = ClusterBuilder::new("spaces-copied").major(17).repository();
     let methods = "clone_methods = [\"repository\", \"basebackup\"]\n";
-    let mut fixture = Room::new(wanted, methods)?;
+    let mut fixture = Fixture::new(wanted, methods)?;
     fixture
         .cluster
         .ctl(&["settings", "set", "incrementals=2", "--yes"])?;
@@ -308,12 +308,12 @@ fn members_and_clusters_are_made_of_incremental_backups_with_their_tablespaces()
     fixture.cluster.wait_archived()?;
 
     // Re-clone a standby over its existing data.
-    let primary = fixture.cluster.wait_healthy(PATIENCE)?;
+    let primary = fixture.cluster.wait_healthy(WAIT_TIMEOUT)?;
     let standby = (primary + 1) % 3;
     let name = fixture.cluster.members[standby].name.clone();
     fixture.cluster.ctl(&["reinit", &name, "--yes"])?;
     ensure!(
-        fixture.cluster.wait_healthy(PATIENCE * 2)? == primary,
+        fixture.cluster.wait_healthy(WAIT_TIMEOUT * 2)? == primary,
         "the primary changed"
     );
     let log = std::fs::read_to_string(fixture.cluster.members[standby].log())?;
@@ -337,12 +337,12 @@ fn members_and_clusters_are_made_of_incremental_backups_with_their_tablespaces()
     for member in &mut fixture.cluster.members {
         member.wipe_disk()?;
         std::fs::remove_dir_all(volume(member))?;
-        make_places(member)?;
+        make_locations(member)?;
     }
     let old = fixture.cluster.repository();
     let new = fixture.cluster.folder.join("repository-2");
     std::fs::create_dir(&new)?;
-    give_to_postgres(&new)?;
+    chown_to_postgres(&new)?;
     for member in 0..3 {
         let words = format!("repository = \"{}\"", old.display());
         let own = format!("repository = \"{}\"", new.display());
@@ -351,7 +351,7 @@ fn members_and_clusters_are_made_of_incremental_backups_with_their_tablespaces()
         fixture.cluster.edit_config(member, "[[members]]", &first)?;
     }
     fixture.cluster.start_all()?;
-    fixture.cluster.wait_healthy(PATIENCE * 2)?;
+    fixture.cluster.wait_healthy(WAIT_TIMEOUT * 2)?;
     fixture.wait_for(&["fast", "late"], "1501")?;
     ensure!(fixture.run("SELECT count(*)::text FROM in_late")? == ["1000"]);
     ensure!(fixture.left().is_empty(), "{:?}", fixture.left());

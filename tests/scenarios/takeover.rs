@@ -10,7 +10,7 @@ use cluster_tests::cluster::write_private;
 use cluster_tests::host::{Host, log_file};
 use cluster_tests::member::signal;
 use cluster_tests::writer::{self, clock, require_no_overlap};
-use cluster_tests::{Cluster, Member, PATIENCE, Wanted, orphans, programs, wait_until};
+use cluster_tests::{Cluster, Member, WAIT_TIMEOUT, ClusterBuilder, orphans, programs, wait_until};
 use nix::sys::signal::Signal;
 
 /// Enough for a clone on a busy machine.
@@ -20,14 +20,14 @@ pub(crate) const LONG: Duration = Duration::from_secs(120);
 const OWN_RULE: &str = "host all app_reader 192.0.2.0/24 scram-sha-256";
 
 /// A server in the data directory of a member, started by hand.
-pub(crate) struct Old {
+pub(crate) struct UnmanagedServer {
     pub(crate) log: PathBuf,
     pub(crate) pid: i32,
 }
 
-impl Old {
+impl UnmanagedServer {
     /// Runs `initdb` with these arguments, appends the configuration, and starts the server.
-    pub(crate) fn start(member: &Member, initdb: &[&str], configuration: &str) -> Result<Old> {
+    pub(crate) fn start(member: &Member, initdb: &[&str], configuration: &str) -> Result<UnmanagedServer> {
         let data = member.data_dir();
         let mut make = tool(member, "initdb");
         make.arg("-D")
@@ -53,24 +53,24 @@ impl Old {
             "pg_hba.conf",
             &format!("host all,replication all all trust\n{OWN_RULE}\n"),
         )?;
-        Old::start_again(member)
+        UnmanagedServer::start_again(member)
     }
 
     /// Starts the existing data directory by hand.
-    pub(crate) fn start_again(member: &Member) -> Result<Old> {
+    pub(crate) fn start_again(member: &Member) -> Result<UnmanagedServer> {
         let (data, log) = (member.data_dir(), member.volume().join("old.log"));
         let mut start = tool(member, "pg_ctl");
         start.arg("-D").arg(&data).arg("-l").arg(&log);
         start.args(["-w", "-o", "-c track_counts=off", "start"]);
         Host::run(start)?;
-        Old::found(member)
+        UnmanagedServer::found(member)
     }
 
     /// Describes the server that is running.
-    pub(crate) fn found(member: &Member) -> Result<Old> {
+    pub(crate) fn found(member: &Member) -> Result<UnmanagedServer> {
         let log = member.volume().join("old.log");
         let pid = member.postmaster_pid()?;
-        Ok(Old { log, pid })
+        Ok(UnmanagedServer { log, pid })
     }
 
     pub(crate) fn starts(&self) -> Result<usize> {
@@ -99,7 +99,7 @@ pub(crate) fn fill(cluster: &Cluster) -> Result<()> {
 
 /// All file names, and the contents of the top-level files, which hold configuration, signals and
 /// state. Tables are excluded because a running server writes hint bits and statistics.
-pub(crate) fn print_of(folder: &Path) -> Result<String> {
+pub(crate) fn fingerprint_of(folder: &Path) -> Result<String> {
     let mut find = std::process::Command::new("sh");
     find.args([
         "-c",
@@ -111,27 +111,27 @@ pub(crate) fn print_of(folder: &Path) -> Result<String> {
 }
 
 /// Checks that the old server still runs and its directory is unchanged.
-pub(crate) fn is_untouched(member: &Member, old: &Old, before: &str) -> Result<()> {
+pub(crate) fn is_untouched(member: &Member, old: &UnmanagedServer, before: &str) -> Result<()> {
     ensure!(
         member.postmaster_pid()? == old.pid,
         "the server was restarted"
     );
     ensure!(member.guard_pid().is_err(), "a guard was started");
-    let after = print_of(&member.data_dir())?;
+    let after = fingerprint_of(&member.data_dir())?;
     ensure!(after == before, "it changed: {before} {after}");
     Ok(())
 }
 
 #[test]
 fn a_strangers_server_is_never_touched_by_an_ordinary_start_or_a_dry_run() -> Result<()> {
-    let mut cluster = Wanted::new("take-over-dry").make()?;
-    let old = Old::start(&cluster.members[0], &["--data-checksums"], "")?;
+    let mut cluster = ClusterBuilder::new("take-over-dry").make()?;
+    let old = UnmanagedServer::start(&cluster.members[0], &["--data-checksums"], "")?;
     fill(&cluster)?;
     cluster.sql(0, "CHECKPOINT")?;
     let member = &cluster.members[0];
     // One dry run first, because a new session may write catalog caches.
     member.run_daemon(&["--take-over", "--dry-run"])?;
-    let before = print_of(&member.data_dir())?;
+    let before = fingerprint_of(&member.data_dir())?;
     let (is_possible, output) = member.run_daemon(&["--take-over", "--dry-run"])?;
     for word in [
         "work_mem = '7168'",
@@ -166,7 +166,7 @@ fn a_strangers_server_is_never_touched_by_an_ordinary_start_or_a_dry_run() -> Re
         );
     }
     cluster.members[0].start()?;
-    let code = cluster.members[0].wait_for_end(PATIENCE)?;
+    let code = cluster.members[0].wait_for_exit(WAIT_TIMEOUT)?;
     let log = fs::read_to_string(cluster.members[0].log())?;
     ensure!(code != 0, "the daemon started next to an unmanaged server");
     ensure!(
@@ -181,8 +181,8 @@ fn a_strangers_server_is_never_touched_by_an_ordinary_start_or_a_dry_run() -> Re
 
 #[test]
 fn what_cannot_be_taken_over_is_refused_all_at_once_with_the_cures() -> Result<()> {
-    let cluster = Wanted::new("take-over-refused").make()?;
-    let old = Old::start(
+    let cluster = ClusterBuilder::new("take-over-refused").make()?;
+    let old = UnmanagedServer::start(
         &cluster.members[0],
         &[],
         "wal_level = minimal\nmax_wal_senders = 0",
@@ -215,8 +215,8 @@ fn what_cannot_be_taken_over_is_refused_all_at_once_with_the_cures() -> Result<(
 }
 
 /// Starts the old server on the first member, the daemons of the others, and takes it over.
-fn take_over(cluster: &mut Cluster) -> Result<Old> {
-    let old = Old::start(&cluster.members[0], &["--data-checksums"], "")?;
+fn take_over(cluster: &mut Cluster) -> Result<UnmanagedServer> {
+    let old = UnmanagedServer::start(&cluster.members[0], &["--data-checksums"], "")?;
     fill(cluster)?;
     for other in &mut cluster.members[1..] {
         other.start()?;
@@ -226,7 +226,7 @@ fn take_over(cluster: &mut Cluster) -> Result<Old> {
 }
 
 /// The outage that the daemon measured, from its log.
-pub(crate) fn told_gap(member: &Member) -> Result<Duration> {
+pub(crate) fn reported_outage(member: &Member) -> Result<Duration> {
     let text = fs::read_to_string(member.log())?;
     let line = text
         .lines()
@@ -240,8 +240,8 @@ pub(crate) fn told_gap(member: &Member) -> Result<Duration> {
 
 #[test]
 fn a_running_server_is_taken_over_with_one_measured_restart() -> Result<()> {
-    let mut cluster = Wanted::new("take-over").make()?;
-    let old = Old::start(&cluster.members[0], &["--data-checksums"], "")?;
+    let mut cluster = ClusterBuilder::new("take-over").make()?;
+    let old = UnmanagedServer::start(&cluster.members[0], &["--data-checksums"], "")?;
     fill(&cluster)?;
     cluster.sql(0, writer::TABLE)?;
     let began = clock();
@@ -249,7 +249,7 @@ fn a_running_server_is_taken_over_with_one_measured_restart() -> Result<()> {
     for other in &mut cluster.members[1..] {
         other.start()?;
     }
-    wait_until("the writers are writing", PATIENCE, || {
+    wait_until("the writers are writing", WAIT_TIMEOUT, || {
         match writers.count() {
             rows if rows >= 100 => Ok(()),
             rows => Err(format!("{rows} rows")),
@@ -259,14 +259,14 @@ fn a_running_server_is_taken_over_with_one_measured_restart() -> Result<()> {
     let primary = cluster.wait_healthy(LONG)?;
     ensure!(primary == 0, "{primary} is primary");
     let until = clock();
-    wait_until("the writers resume", PATIENCE, || {
+    wait_until("the writers resume", WAIT_TIMEOUT, || {
         let newest = writers.newest_after(until);
         newest.map(drop).ok_or_else(|| "no row since".to_owned())
     })?;
     let history = writers.stop();
     require_no_overlap(&history)?;
     ensure!(cluster.missing(0, &history)?.is_empty(), "rows are lost");
-    let (gap, outage) = (told_gap(&cluster.members[0])?, history.outage(began, until));
+    let (gap, outage) = (reported_outage(&cluster.members[0])?, history.outage(began, until));
     eprintln!("reported outage {gap:?}, outage seen by writers {outage:?}");
     ensure!(
         outage + Duration::from_millis(300) > gap,
@@ -301,7 +301,7 @@ fn a_running_server_is_taken_over_with_one_measured_restart() -> Result<()> {
         "the slot is gone"
     );
     cluster.members[0].kill_host()?;
-    let next = cluster.wait_other_primary(0, PATIENCE)?;
+    let next = cluster.wait_other_primary(0, WAIT_TIMEOUT)?;
     wait_for_everything(&cluster, next)?;
     cluster.sql(next, "INSERT INTO kept VALUES (1001)")?;
     cluster.finish()
@@ -309,7 +309,7 @@ fn a_running_server_is_taken_over_with_one_measured_restart() -> Result<()> {
 
 /// Retries, because the server may open its gate slightly after the file on disk does.
 pub(crate) fn wait_for_everything(cluster: &Cluster, member: usize) -> Result<()> {
-    wait_until("all of the old server is there", PATIENCE, || {
+    wait_until("all of the old server is there", WAIT_TIMEOUT, || {
         has_everything(cluster, member).map_err(|error| format!("{error:#}"))
     })
 }
@@ -335,7 +335,7 @@ pub(crate) fn has_everything(cluster: &Cluster, member: usize) -> Result<()> {
 
 #[test]
 fn the_printed_way_back_leads_to_the_old_server_with_everything_written_since() -> Result<()> {
-    let mut cluster = Wanted::new("take-over-back").make()?;
+    let mut cluster = ClusterBuilder::new("take-over-back").make()?;
     take_over(&mut cluster)?;
     cluster.wait_healthy(LONG)?;
     cluster.sql(0, "INSERT INTO kept VALUES (1001)")?;
@@ -349,7 +349,7 @@ fn the_printed_way_back_leads_to_the_old_server_with_everything_written_since() 
         }
     }
     let member = &cluster.members[0];
-    wait_until("no process is left", PATIENCE, || {
+    wait_until("no process is left", WAIT_TIMEOUT, || {
         match member.host.processes()[..] {
             [] => Ok(()),
             ref left => Err(format!("{left:?}")),
@@ -385,15 +385,15 @@ fn the_printed_way_back_leads_to_the_old_server_with_everything_written_since() 
 
 #[test]
 fn a_take_over_that_waits_for_the_group_can_be_ended_without_a_trace() -> Result<()> {
-    let mut cluster = Wanted::new("take-over-waits").make()?;
-    let old = Old::start(&cluster.members[0], &["--data-checksums"], "")?;
+    let mut cluster = ClusterBuilder::new("take-over-waits").make()?;
+    let old = UnmanagedServer::start(&cluster.members[0], &["--data-checksums"], "")?;
     fill(&cluster)?;
     cluster.sql(0, "CHECKPOINT")?;
     cluster.members[0].run_daemon(&["--take-over", "--dry-run"])?;
-    let before = print_of(&cluster.members[0].data_dir())?;
+    let before = fingerprint_of(&cluster.members[0].data_dir())?;
     cluster.members[0].start_with(&["--take-over", "--yes"])?;
     let log = cluster.members[0].log();
-    wait_until("it waits for the others", PATIENCE, || {
+    wait_until("it waits for the others", WAIT_TIMEOUT, || {
         let output = fs::read_to_string(&log).unwrap_or_default();
         match output.contains("waiting for m2") {
             true => Ok(()),
@@ -408,15 +408,15 @@ fn a_take_over_that_waits_for_the_group_can_be_ended_without_a_trace() -> Result
 
 #[test]
 fn a_guard_of_the_service_manager_waits_for_a_strangers_server_and_serves_after_it() -> Result<()> {
-    let mut cluster = Wanted::new("take-over-unit").members(1, 0).make()?;
+    let mut cluster = ClusterBuilder::new("take-over-unit").members(1, 0).make()?;
     let member = &cluster.members[0];
-    let old = Old::start(member, &["--data-checksums"], "")?;
+    let old = UnmanagedServer::start(member, &["--data-checksums"], "")?;
     let file = member.config_file();
     let text = fs::read_to_string(&file)? + "\n[guard]\nstarted_by = \"service\"\n";
     write_private(&file, &text)?;
     fill(&cluster)?;
     let log = member.folder.join("guard.log");
-    let mut guard = member.host.command(&programs::ours("clusterd-guard")?);
+    let mut guard = member.host.command(&programs::binary_path("clusterd-guard")?);
     guard
         .arg("--socket")
         .arg(member.state_dir().join("guard.sock"));
@@ -426,7 +426,7 @@ fn a_guard_of_the_service_manager_waits_for_a_strangers_server_and_serves_after_
         .arg(member.state_dir().join("member.json"));
     guard.args(["--user", "postgres"]);
     let mut guard = orphans::spawn(guard.stderr(log_file(&log)?)).context("a guard")?;
-    wait_until("the guard waits", PATIENCE, || {
+    wait_until("the guard waits", WAIT_TIMEOUT, || {
         let output = fs::read_to_string(&log).unwrap_or_default();
         match output.contains("the guard will not kill it") {
             true => Ok(()),
@@ -435,7 +435,7 @@ fn a_guard_of_the_service_manager_waits_for_a_strangers_server_and_serves_after_
     })?;
     ensure!(member.postmaster_pid()? == old.pid, "it was touched");
     cluster.members[0].start_with(&["--take-over", "--yes"])?;
-    cluster.wait_primary(PATIENCE)?;
+    cluster.wait_primary(WAIT_TIMEOUT)?;
     wait_for_everything(&cluster, 0)?;
     ensure!(
         i64::from(cluster.members[0].guard_pid()?) == i64::from(guard.id()),
@@ -450,13 +450,13 @@ fn a_guard_of_the_service_manager_waits_for_a_strangers_server_and_serves_after_
 #[test]
 fn newer_majors_are_taken_over_too() -> Result<()> {
     for major in [16, 17, 18] {
-        let wanted = Wanted::new(&format!("take-over-{major}")).members(1, 0);
+        let wanted = ClusterBuilder::new(&format!("take-over-{major}")).members(1, 0);
         let mut cluster = wanted.major(major).make()?;
         take_over(&mut cluster)?;
-        cluster.wait_primary(PATIENCE)?;
+        cluster.wait_primary(WAIT_TIMEOUT)?;
         wait_for_everything(&cluster, 0).with_context(|| format!("on {major}"))?;
-        wait_until("the outage is logged", PATIENCE, || {
-            told_gap(&cluster.members[0]).map_err(|error| format!("{error:#}"))
+        wait_until("the outage is logged", WAIT_TIMEOUT, || {
+            reported_outage(&cluster.members[0]).map_err(|error| format!("{error:#}"))
         })?;
         cluster.finish()?;
     }

@@ -11,11 +11,11 @@ use cluster_tests::cluster::write_private;
 use cluster_tests::host::Host;
 use cluster_tests::member::signal;
 use cluster_tests::writer::{self, clock, require_no_overlap};
-use cluster_tests::{Cluster, Member, PATIENCE, Wanted, wait_until};
+use cluster_tests::{Cluster, Member, WAIT_TIMEOUT, ClusterBuilder, wait_until};
 use nix::sys::signal::Signal;
 
 use crate::takeover::{
-    LONG, Old, fill, has_everything, is_untouched, print_of, told_gap, tool, wait_for_everything,
+    LONG, UnmanagedServer, fill, has_everything, is_untouched, fingerprint_of, reported_outage, tool, wait_for_everything,
 };
 
 /// A marker file that a clone of the primary would lack.
@@ -23,7 +23,7 @@ const MARK: &str = "only-here";
 
 /// Clones one member's old primary to another member, with extra arguments, and starts it as a
 /// standby.
-fn standby_of(cluster: &Cluster, from: usize, index: usize, more: &[String]) -> Result<Old> {
+fn standby_of(cluster: &Cluster, from: usize, index: usize, more: &[String]) -> Result<UnmanagedServer> {
     let member = &cluster.members[index];
     let mut copy = tool(member, "pg_basebackup");
     copy.args(["-h", &cluster.members[from].host.address, "-U", "postgres"]);
@@ -37,7 +37,7 @@ fn standby_of(cluster: &Cluster, from: usize, index: usize, more: &[String]) -> 
     let text = fs::read_to_string(&config)? + &format!("unix_socket_directories = '{socket}'\n");
     fs::write(&config, text)?;
     fs::write(member.data_dir().join(MARK), "kept")?;
-    let old = Old::start_again(member)?;
+    let old = UnmanagedServer::start_again(member)?;
     streams(cluster, index)?;
     Ok(old)
 }
@@ -49,7 +49,7 @@ fn ctl(member: &Member, words: &[&str]) -> Result<()> {
 }
 
 fn streams(cluster: &Cluster, index: usize) -> Result<()> {
-    wait_until("the old standby streams", PATIENCE, || {
+    wait_until("the old standby streams", WAIT_TIMEOUT, || {
         let found = cluster.sql(index, "SELECT status FROM pg_stat_wal_receiver");
         match found.as_deref() {
             Ok([status]) if status == "streaming" => Ok(()),
@@ -59,16 +59,16 @@ fn streams(cluster: &Cluster, index: usize) -> Result<()> {
 }
 
 /// The old primary on the first member, its standby on the second, and nothing on the third.
-fn old_pair(cluster: &Cluster) -> Result<(Old, Old)> {
-    let primary = Old::start(&cluster.members[0], &["--data-checksums"], "")?;
+fn old_pair(cluster: &Cluster) -> Result<(UnmanagedServer, UnmanagedServer)> {
+    let primary = UnmanagedServer::start(&cluster.members[0], &["--data-checksums"], "")?;
     fill(cluster)?;
     let standby = standby_of(cluster, 0, 1, &[])?;
     Ok((primary, standby))
 }
 
-fn says(member: &Member, word: &str) -> Result<()> {
+fn wait_logged(member: &Member, word: &str) -> Result<()> {
     let log = member.log();
-    wait_until(word, PATIENCE, || {
+    wait_until(word, WAIT_TIMEOUT, || {
         let output = fs::read_to_string(&log).unwrap_or_default();
         match output.contains(word) {
             true => Ok(()),
@@ -79,7 +79,7 @@ fn says(member: &Member, word: &str) -> Result<()> {
 
 #[test]
 fn an_old_standby_is_taken_over_with_its_data_after_its_primary() -> Result<()> {
-    let mut cluster = Wanted::new("take-over-standby").make()?;
+    let mut cluster = ClusterBuilder::new("take-over-standby").make()?;
     let (_primary, standby) = old_pair(&cluster)?;
     let member = &cluster.members[1];
     let (is_possible, output) = member.run_daemon(&["--take-over", "--dry-run"])?;
@@ -108,18 +108,18 @@ fn an_old_standby_is_taken_over_with_its_data_after_its_primary() -> Result<()> 
     let writers = cluster.writers(&cluster.writer_options(2));
     cluster.members[2].start()?;
     cluster.members[1].start_with(&["--take-over", "--yes"])?;
-    says(&cluster.members[1], "waiting for m1")?;
+    wait_logged(&cluster.members[1], "waiting for m1")?;
     cluster.members[0].start_with(&["--take-over", "--yes"])?;
     let primary = cluster.wait_healthy(LONG)?;
     ensure!(primary == 0, "{primary} is primary");
     let until = clock();
-    wait_until("the writers resume", PATIENCE, || {
+    wait_until("the writers resume", WAIT_TIMEOUT, || {
         let newest = writers.newest_after(until);
         newest.map(drop).ok_or_else(|| "no row since".to_owned())
     })?;
     let history = writers.stop();
     require_no_overlap(&history)?;
-    let (gap, outage) = (told_gap(&cluster.members[0])?, history.outage(began, until));
+    let (gap, outage) = (reported_outage(&cluster.members[0])?, history.outage(began, until));
     let gaps = history.gaps(began, until, gap.mul_f64(0.6));
     eprintln!("reported outage {gap:?}, observed {outage:?}, gaps of that size {gaps:?}");
     ensure!(gaps.len() == 1, "not one gap: {gaps:?}");
@@ -139,7 +139,7 @@ fn an_old_standby_is_taken_over_with_its_data_after_its_primary() -> Result<()> 
     );
     for member in 0..3 {
         wait_for_everything(&cluster, member)?;
-        wait_until("every row", PATIENCE, || {
+        wait_until("every row", WAIT_TIMEOUT, || {
             match cluster.missing(member, &history) {
                 Ok(rows) if rows.is_empty() => Ok(()),
                 other => Err(format!("{member}: {other:?}")),
@@ -158,8 +158,8 @@ fn an_old_standby_is_taken_over_with_its_data_after_its_primary() -> Result<()> 
 /// the same path, so none is made here.
 #[test]
 fn an_old_pair_with_a_tablespace_is_taken_over_beside_a_witness() -> Result<()> {
-    let mut cluster = Wanted::new("take-over-space").members(2, 1).make()?;
-    Old::start(&cluster.members[0], &["--data-checksums"], "")?;
+    let mut cluster = ClusterBuilder::new("take-over-space").members(2, 1).make()?;
+    UnmanagedServer::start(&cluster.members[0], &["--data-checksums"], "")?;
     fill(&cluster)?;
     let spaces = [0, 1].map(|index: usize| cluster.members[index].volume().join("space"));
     for (index, space) in spaces.iter().enumerate() {
@@ -197,7 +197,7 @@ fn an_old_pair_with_a_tablespace_is_taken_over_beside_a_witness() -> Result<()> 
 
 #[test]
 fn the_printed_way_back_of_a_standby_leads_to_the_old_one() -> Result<()> {
-    let mut cluster = Wanted::new("take-over-standby-back").members(2, 1).make()?;
+    let mut cluster = ClusterBuilder::new("take-over-standby-back").members(2, 1).make()?;
     old_pair(&cluster)?;
     let wanted = cluster.sql(1, "SHOW primary_conninfo")?;
     cluster.members[2].start()?;
@@ -208,7 +208,7 @@ fn the_printed_way_back_of_a_standby_leads_to_the_old_one() -> Result<()> {
     cluster.members[1].terminate_daemon()?;
     signal(guard, Signal::SIGTERM)?;
     let member = &cluster.members[1];
-    wait_until("no process is left", PATIENCE, || {
+    wait_until("no process is left", WAIT_TIMEOUT, || {
         match member.host.processes()[..] {
             [] => Ok(()),
             ref left => Err(format!("{left:?}")),
@@ -231,10 +231,10 @@ fn the_printed_way_back_of_a_standby_leads_to_the_old_one() -> Result<()> {
 
 #[test]
 fn a_standby_of_another_database_is_refused_and_nothing_is_touched() -> Result<()> {
-    let mut cluster = Wanted::new("take-over-stranger").make()?;
-    let primary = Old::start(&cluster.members[0], &["--data-checksums"], "")?;
+    let mut cluster = ClusterBuilder::new("take-over-stranger").make()?;
+    let primary = UnmanagedServer::start(&cluster.members[0], &["--data-checksums"], "")?;
     fill(&cluster)?;
-    Old::start(&cluster.members[2], &["--data-checksums"], "")?;
+    UnmanagedServer::start(&cluster.members[2], &["--data-checksums"], "")?;
     let standby = standby_of(&cluster, 2, 1, &[])?;
     // The member on the unrelated server's host gets its own empty directory.
     let file = cluster.members[2].config_file();
@@ -248,7 +248,7 @@ fn a_standby_of_another_database_is_refused_and_nothing_is_touched() -> Result<(
             cluster.members[index].run_daemon(&["--take-over", "--dry-run"])?;
         ensure!(is_possible, "each server alone should pass: {output}");
     }
-    let before = [0, 1].map(|index: usize| print_of(&cluster.members[index].data_dir()));
+    let before = [0, 1].map(|index: usize| fingerprint_of(&cluster.members[index].data_dir()));
     let [Ok(of_primary), Ok(of_standby)] = before else {
         bail!("{before:?}");
     };
@@ -256,7 +256,7 @@ fn a_standby_of_another_database_is_refused_and_nothing_is_touched() -> Result<(
     cluster.members[1].start_with(&["--take-over", "--yes"])?;
     cluster.members[0].start_with(&["--take-over", "--yes"])?;
     for index in [0, 1] {
-        says(
+        wait_logged(
             &cluster.members[index],
             "is not a standby of the database on m1",
         )?;
@@ -271,13 +271,13 @@ fn a_standby_of_another_database_is_refused_and_nothing_is_touched() -> Result<(
 
 #[test]
 fn an_old_standby_that_has_followed_the_new_primary_by_itself_keeps_its_data() -> Result<()> {
-    let mut cluster = Wanted::new("take-over-followed").make()?;
+    let mut cluster = ClusterBuilder::new("take-over-followed").make()?;
     let (_primary, standby) = old_pair(&cluster)?;
     let before = cluster.members[1].data_dir().metadata()?.ino();
     cluster.members[2].start()?;
     cluster.members[1].start_with(&["--take-over", "--yes"])?;
     cluster.members[0].start_with(&["--take-over", "--yes"])?;
-    says(&cluster.members[1], "keeps running until its primary")?;
+    wait_logged(&cluster.members[1], "keeps running until its primary")?;
     cluster.members[1].stop_daemon()?;
     wait_until("it follows", LONG, || {
         let found = cluster.sql(1, "SELECT received_tli::text FROM pg_stat_wal_receiver");
@@ -303,17 +303,17 @@ fn an_old_standby_that_has_followed_the_new_primary_by_itself_keeps_its_data() -
 /// The worst case while it waits: it gets the same timeline ID as the cluster's first primary.
 #[test]
 fn a_standby_that_somebody_promotes_while_it_waits_is_left_alone() -> Result<()> {
-    let mut cluster = Wanted::new("take-over-promoted").make()?;
+    let mut cluster = ClusterBuilder::new("take-over-promoted").make()?;
     let (_primary, standby) = old_pair(&cluster)?;
     cluster.members[2].start()?;
     cluster.members[1].start_with(&["--take-over", "--yes"])?;
-    says(&cluster.members[1], "waiting for m1")?;
+    wait_logged(&cluster.members[1], "waiting for m1")?;
     ctl(&cluster.members[1], &["-w", "promote"])?;
     cluster.sql(1, "INSERT INTO kept VALUES (-1)")?;
     cluster.members[0].start_with(&["--take-over", "--yes"])?;
-    let code = cluster.members[1].wait_for_end(PATIENCE)?;
+    let code = cluster.members[1].wait_for_exit(WAIT_TIMEOUT)?;
     ensure!(code != 0, "the daemon exited successfully");
-    says(&cluster.members[1], "it has been promoted")?;
+    wait_logged(&cluster.members[1], "it has been promoted")?;
     cluster.expect_error("it has been promoted");
     ensure!(cluster.wait_streaming(1, LONG)? == 0, "the primary changed");
     let member = &cluster.members[1];
@@ -327,7 +327,7 @@ fn a_standby_that_somebody_promotes_while_it_waits_is_left_alone() -> Result<()>
 
 #[test]
 fn a_standby_that_was_run_out_of_recovery_is_refused_because_it_cannot_stream() -> Result<()> {
-    let mut cluster = Wanted::new("take-over-strayed").make()?;
+    let mut cluster = ClusterBuilder::new("take-over-strayed").make()?;
     old_pair(&cluster)?;
     let member = &cluster.members[1];
     let file = member.data_dir().join("standby.signal");
@@ -339,16 +339,16 @@ fn a_standby_that_was_run_out_of_recovery_is_refused_because_it_cannot_stream() 
     cluster.sql(0, "INSERT INTO kept SELECT generate_series(1001, 2000)")?;
     ctl(member, &["-m", "fast", "stop"])?;
     fs::rename(member.volume().join("signal"), &file)?;
-    let old = Old::start_again(member)?;
+    let old = UnmanagedServer::start_again(member)?;
     // One dry run first, because a new session may write catalog caches.
     cluster.members[1].run_daemon(&["--take-over", "--dry-run"])?;
-    let before = print_of(&cluster.members[1].data_dir())?;
+    let before = fingerprint_of(&cluster.members[1].data_dir())?;
     // It may stream briefly, until it reads a record that does not fit.
-    wait_until("it is refused", PATIENCE, || {
+    wait_until("it is refused", WAIT_TIMEOUT, || {
         let member = &mut cluster.members[1];
         let ended = member
             .start_with(&["--take-over", "--yes"])
-            .and_then(|()| member.wait_for_end(Duration::from_secs(10)));
+            .and_then(|()| member.wait_for_exit(Duration::from_secs(10)));
         let output = fs::read_to_string(member.log()).unwrap_or_default();
         match ended {
             Ok(code)

@@ -37,11 +37,11 @@ fn main() -> Result<ExitCode> {
         Ok(counts) => println!(
             "accepted: {}, rejected: {}, outcome unknown: {}, rolling restarts: {}, \
              reverted: {}, rows acknowledged: {}, missing: 0",
-            counts.taken,
+            counts.accepted,
             counts.refused,
             counts.unknown,
             counts.rolls,
-            counts.taken_back,
+            counts.reverted,
             counts.rows
         ),
         Err(error) => println!("error: {error:#}"),

@@ -10,7 +10,7 @@ mod statistics;
 
 use anyhow::{Result, ensure};
 use clap::{Parser, ValueEnum};
-use cluster_tests::Wanted;
+use cluster_tests::ClusterBuilder;
 
 /// The durability mode to compare.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -23,7 +23,7 @@ pub enum Mode {
 
 impl Mode {
     /// The value of the `mode` setting.
-    pub fn word(self) -> &'static str {
+    pub fn as_str(self) -> &'static str {
         match self {
             Mode::Async => "async",
             Mode::Sync => "sync",
@@ -79,8 +79,8 @@ pub struct Arguments {
 
 impl Arguments {
     /// The cluster configuration that both sides share.
-    fn wanted(&self, name: &str) -> Wanted {
-        let mut builder = Wanted::new(name).preset(&self.preset);
+    fn builder(&self, name: &str) -> ClusterBuilder {
+        let mut builder = ClusterBuilder::new(name).preset(&self.preset);
         builder.major = self.major;
         builder
     }
@@ -99,7 +99,7 @@ impl Arguments {
     }
 
     /// The number of standbys that a commit waits for.
-    fn confirmations(&self, mode: Mode) -> u32 {
+    fn num_sync(&self, mode: Mode) -> u32 {
         match mode {
             Mode::Async => 0,
             Mode::Sync => self.k,

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use cluster_tests::cost::{self, OURS};
+use cluster_tests::cost::{self, DAEMON_PROCESSES};
 use cluster_tests::host::Host;
 use cluster_tests::writer::clock;
-use cluster_tests::{Cluster, PATIENCE, benchmarks};
+use cluster_tests::{Cluster, WAIT_TIMEOUT, benchmarks};
 
 use crate::plain::Plain;
 use crate::{Arguments, Mode};
@@ -78,8 +78,8 @@ struct Sides<'a> {
 
 /// Creates both clusters and measures all pairs of a mode.
 pub fn run(mode: Mode, arguments: &Arguments) -> Result<Campaign> {
-    let k = arguments.confirmations(mode);
-    let builder = arguments.wanted("bench-ours").mode(mode.word());
+    let k = arguments.num_sync(mode);
+    let builder = arguments.builder("bench-ours").mode(mode.as_str());
     let builder = match mode {
         Mode::Async => builder,
         Mode::Sync => builder.setting(&format!("k = {k}")),
@@ -90,7 +90,7 @@ pub fn run(mode: Mode, arguments: &Arguments) -> Result<Campaign> {
     let mut campaign = Campaign {
         mode,
         pairs: Vec::new(),
-        names: ours.rule_on(primary)?.text,
+        names: ours.sync_standby_names(primary)?.text,
         parameters: plain.parameters.len(),
         idle_share: 0.0,
         volume: volume_of(&ours)?,
@@ -113,7 +113,7 @@ pub fn run(mode: Mode, arguments: &Arguments) -> Result<Campaign> {
     }
     for number in 0..arguments.pairs {
         let pair = sides.pair(number % 2 == 1)?;
-        let (mode_name, total) = (mode.word(), arguments.pairs);
+        let (mode_name, total) = (mode.as_str(), arguments.pairs);
         eprintln!("{mode_name} {}/{total}: {pair:?}", number + 1);
         campaign.pairs.push(pair);
     }
@@ -128,9 +128,9 @@ pub fn run(mode: Mode, arguments: &Arguments) -> Result<Campaign> {
 /// joins after 30 seconds. Returns the primary.
 fn wait_ready(mode: Mode, arguments: &Arguments, ours: &Cluster) -> Result<usize> {
     let standbys = ours.database_count() - 1;
-    match arguments.confirmations(mode) {
-        0 => ours.wait_healthy(PATIENCE),
-        k => ours.wait_confirmed(k, standbys, 2 * PATIENCE),
+    match arguments.num_sync(mode) {
+        0 => ours.wait_healthy(WAIT_TIMEOUT),
+        k => ours.wait_synchronous(k, standbys, 2 * WAIT_TIMEOUT),
     }
 }
 
@@ -173,16 +173,16 @@ impl Sides<'_> {
     /// `synchronous_standby_names`.
     fn ready(&self) -> Result<(usize, String)> {
         let primary = wait_ready(self.mode, self.arguments, &self.ours)?;
-        Ok((primary, self.ours.rule_on(primary)?.text))
+        Ok((primary, self.ours.sync_standby_names(primary)?.text))
     }
 
     /// A change of primary or sync quorum would invalidate the measurement.
     fn require_unchanged(&self, before: &(usize, String)) -> Result<()> {
-        let now = self.ours.rule_on(before.0)?.text;
+        let now = self.ours.sync_standby_names(before.0)?.text;
         ensure!(
             self.ours.primaries() == [before.0] && now == before.1,
             "the primary or the sync quorum changed: {now:?}, {}",
-            self.ours.seen()
+            self.ours.describe()
         );
         Ok(())
     }
@@ -190,7 +190,7 @@ impl Sides<'_> {
     fn on_plain(&mut self) -> Result<Run> {
         if self.arguments.alone {
             self.plain
-                .start_again(self.arguments.confirmations(self.mode))?;
+                .start_again(self.arguments.num_sync(self.mode))?;
             measure(&self.plain.hosts, 0, self.arguments, self.arguments.warm)?;
             checkpoint(&self.plain.hosts, 0)?;
         }
@@ -269,8 +269,8 @@ fn parse(output: &str) -> Result<Run> {
 
 /// The total CPU time of the daemons and guards so far.
 fn busy(ours: &Cluster) -> Result<Duration> {
-    let costs = ours.members.iter().map(|m| cost::of_host(&m.host, OURS));
-    costs.map(|cost| Ok(cost?.busy)).sum()
+    let costs = ours.members.iter().map(|m| cost::of_host(&m.host, DAEMON_PROCESSES));
+    costs.map(|cost| Ok(cost?.cpu_time)).sum()
 }
 
 fn volume_of(ours: &Cluster) -> Result<String> {

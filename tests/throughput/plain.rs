@@ -7,12 +7,12 @@ use std::fmt::Write as _;
 use anyhow::{Context, Result, ensure};
 use cluster_tests::cluster::write_private;
 use cluster_tests::host::Host;
-use cluster_tests::{Cluster, Member, PATIENCE, wait_until};
+use cluster_tests::{Cluster, Member, WAIT_TIMEOUT, wait_until};
 
 use crate::Arguments;
 
 /// Parameters that are not copied: paths, names, and those that only a cluster manager needs.
-const OWN: &[&str] = &[
+const NOT_COPIED: &[&str] = &[
     "cluster_name",
     "config_file",
     "data_directory",
@@ -46,12 +46,12 @@ pub struct Plain {
 impl Plain {
     /// Creates and starts the cluster with the configuration of `ours`.
     pub fn start(arguments: &Arguments, ours: &Cluster, primary: usize, k: u32) -> Result<Self> {
-        let hosts = arguments.wanted("bench-plain").make()?;
+        let hosts = arguments.builder("bench-plain").make()?;
         let mut parameters = BTreeMap::new();
         for line in ours.sql(primary, SET)? {
             let (name, value) = line.split_once('=').context("expected name=value")?;
             // Names with a dot are clusterd's own markers.
-            if !OWN.contains(&name) && !name.contains('.') {
+            if !NOT_COPIED.contains(&name) && !name.contains('.') {
                 parameters.insert(name.to_owned(), value.to_owned());
             }
         }
@@ -60,7 +60,7 @@ impl Plain {
         for index in 1..plain.hosts.members.len() {
             plain.make_standby(index)?;
         }
-        plain.confirm_by(k)?;
+        plain.set_sync_quorum(k)?;
         Ok(plain)
     }
 
@@ -73,7 +73,7 @@ impl Plain {
     /// Restarts the servers and waits until commits wait for `k` standbys again.
     pub fn start_again(&self, k: u32) -> Result<()> {
         self.hosts.members.iter().try_for_each(start)?;
-        self.confirm_by(k)
+        self.set_sync_quorum(k)
     }
 
     fn make_primary(&self, ours: &Cluster, primary: usize) -> Result<()> {
@@ -134,12 +134,12 @@ impl Plain {
         );
         self.configure(member, &follow)?;
         write_private(&member.data_dir().join("standby.signal"), "")?;
-        own(member)?;
+        chown_data_dir(member)?;
         start(member)
     }
 
     /// Waits until both standbys stream, then makes commits wait for `k` of them.
-    fn confirm_by(&self, k: u32) -> Result<()> {
+    fn set_sync_quorum(&self, k: u32) -> Result<()> {
         let names: Vec<String> = self.hosts.members[1..]
             .iter()
             .map(|member| format!("\"{}\"", member.name))
@@ -161,7 +161,7 @@ impl Plain {
     }
 
     fn wait_for(&self, sql: &str, expected: &str) -> Result<()> {
-        wait_until(sql, PATIENCE, || match self.hosts.sql(0, sql) {
+        wait_until(sql, WAIT_TIMEOUT, || match self.hosts.sql(0, sql) {
             Ok(found) if found.concat() == expected => Ok(()),
             other => Err(format!("{other:?}")),
         })
@@ -181,7 +181,7 @@ impl Plain {
         );
         text.push_str(more);
         write_private(&member.data_dir().join("postgresql.conf"), &text)?;
-        own(member)
+        chown_data_dir(member)
     }
 }
 
@@ -190,7 +190,7 @@ fn names_count(hosts: &Cluster) -> String {
 }
 
 /// Changes the owner of the files that root wrote to `postgres`.
-fn own(member: &Member) -> Result<()> {
+fn chown_data_dir(member: &Member) -> Result<()> {
     let mut chown = std::process::Command::new("chown");
     chown
         .args(["-R", "postgres:postgres"])

@@ -61,7 +61,7 @@ fn line(campaign: &Campaign) -> String {
     let of = |value: &dyn Fn(&Pair) -> f64| estimate(&pairs.iter().map(value).collect::<Vec<_>>());
     format!(
         "| `{}` | {} | {} | {} | {} | {} |",
-        campaign.mode.word(),
+        campaign.mode.as_str(),
         pairs.len(),
         whole(of(&|pair| pair.plain.tps)),
         whole(of(&|pair| pair.ours.tps)),
@@ -113,7 +113,7 @@ fn notes(campaign: &Campaign) -> String {
          used {:.1} % of one core, which favours the ratio by at most that much. Load \
          average before each pair: {}. Transactions per second, plain/Matriarch, ← where \
          Matriarch ran first: {}.",
-        campaign.mode.word(),
+        campaign.mode.as_str(),
         campaign.parameters,
         campaign.volume,
         100.0 * campaign.idle_share,

@@ -1,7 +1,7 @@
 //! A running cluster still has the routes, JSON keys, TSV columns, exit codes and metrics of the previous release.
 
 use anyhow::{Context, Result};
-use cluster_tests::{Cluster, PATIENCE, Wanted, orphans, wait_until};
+use cluster_tests::{Cluster, WAIT_TIMEOUT, ClusterBuilder, orphans, wait_until};
 use serde_json::Value;
 
 use crate::fixtures::{Names, require_no_removals};
@@ -166,7 +166,7 @@ impl Survey<'_> {
 
 #[test]
 fn released_routes_keys_columns_exit_codes_and_metrics_remain() -> Result<()> {
-    let cluster = Wanted::new("outputs").preset("wan").repository().start()?;
+    let cluster = ClusterBuilder::new("outputs").preset("wan").repository().start()?;
     cluster.ctl(&[
         "settings",
         "set",
@@ -175,16 +175,16 @@ fn released_routes_keys_columns_exit_codes_and_metrics_remain() -> Result<()> {
         "rpo=1h",
     ])?;
     cluster.ctl(&["switchover", "--yes"])?;
-    cluster.wait_healthy(PATIENCE)?;
+    cluster.wait_healthy(WAIT_TIMEOUT)?;
     cluster.ctl(&["backup", "create"])?;
     let mut survey = Survey {
         cluster: &cluster,
         snapshot: take_snapshot(&cluster)?,
-        primary: cluster.wait_settled(1, 2, 2 * PATIENCE)?,
+        primary: cluster.wait_stable_quorum(1, 2, 2 * WAIT_TIMEOUT)?,
         names: Names::new(),
     };
     // Some values appear only after a background task has run once.
-    wait_until("every released name", PATIENCE, || {
+    wait_until("every released name", WAIT_TIMEOUT, || {
         survey.compare().map_err(|error| format!("{error:#}"))
     })?;
     cluster.finish()

@@ -13,7 +13,7 @@ pub fn folder() -> Result<PathBuf> {
         .context("MATRIARCH_EARLIER_PROGRAMS is not set: run `cargo xtask test --only upgrade`")?;
     let folder = fs::canonicalize(folder).context("resolve MATRIARCH_EARLIER_PROGRAMS")?;
     ensure!(
-        folder.join("clusterd").canonicalize()? != programs::ours("clusterd")?.canonicalize()?,
+        folder.join("clusterd").canonicalize()? != programs::binary_path("clusterd")?.canonicalize()?,
         "MATRIARCH_EARLIER_PROGRAMS names the binaries under test"
     );
     Ok(folder)

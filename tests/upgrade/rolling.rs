@@ -2,7 +2,7 @@
 
 use anyhow::{Result, ensure};
 use cluster_tests::writer::clock;
-use cluster_tests::{Cluster, PATIENCE, Wanted, wait_until};
+use cluster_tests::{Cluster, WAIT_TIMEOUT, ClusterBuilder, wait_until};
 
 use crate::drill::Drill;
 use crate::release;
@@ -10,7 +10,7 @@ use crate::release;
 /// Restarts a member's daemon on the current binary, and checks the cluster with both versions of `clusterctl`.
 fn upgrade(cluster: &mut Cluster, member: usize, drill: &Drill) -> Result<()> {
     cluster.members[member].upgrade()?;
-    cluster.wait_healthy(PATIENCE)?;
+    cluster.wait_healthy(WAIT_TIMEOUT)?;
     let wait = ["wait", "--healthy", "--timeout", "90s"];
     cluster.ctl(&wait)?;
     release::ctl(cluster, &wait)?;
@@ -20,7 +20,7 @@ fn upgrade(cluster: &mut Cluster, member: usize, drill: &Drill) -> Result<()> {
 
 fn wait_work_mem(cluster: &Cluster, expected: &str) -> Result<()> {
     (0..3).try_for_each(|member| {
-        wait_until("the new work_mem", PATIENCE, || {
+        wait_until("the new work_mem", WAIT_TIMEOUT, || {
             match cluster.sql(member, "SHOW work_mem") {
                 Ok(value) if value == [expected] => Ok(()),
                 other => Err(format!("{other:?}")),
@@ -32,7 +32,7 @@ fn wait_work_mem(cluster: &Cluster, expected: &str) -> Result<()> {
 #[test]
 fn rolling_upgrade_under_load_loses_nothing_and_causes_no_failover() -> Result<()> {
     // The long lease of `wan` keeps a slow daemon restart on a busy machine from causing a failover.
-    let wanted = Wanted::new("upgrade").preset("wan").mode("sync");
+    let wanted = ClusterBuilder::new("upgrade").preset("wan").mode("sync");
     let mut cluster = wanted.programs(release::folder()?).start()?;
     let drill = Drill::begin(&cluster)?;
     let [primary, first, second] = [0, 1, 2].map(|offset| (drill.primary + offset) % 3);
@@ -50,7 +50,7 @@ fn rolling_upgrade_under_load_loses_nothing_and_causes_no_failover() -> Result<(
     let name = cluster.members[first].name.clone();
     release::ctl(&cluster, &["switchover", "--to", &name, "--yes"])?;
     ensure!(
-        cluster.wait_healthy(PATIENCE)? == first,
+        cluster.wait_healthy(WAIT_TIMEOUT)? == first,
         "{name} is not the primary"
     );
     upgrade(&mut cluster, primary, &drill)?;
@@ -58,7 +58,7 @@ fn rolling_upgrade_under_load_loses_nothing_and_causes_no_failover() -> Result<(
     // The guard is replaced only when it restarts.
     cluster.members[primary].kill_host()?;
     cluster.members[primary].start()?;
-    cluster.wait_healthy(PATIENCE)?;
+    cluster.wait_healthy(WAIT_TIMEOUT)?;
     release::require_running(&cluster.members[primary], &[])?;
 
     let (history, _) = drill.end_complete(&cluster)?;
@@ -68,21 +68,21 @@ fn rolling_upgrade_under_load_loses_nothing_and_causes_no_failover() -> Result<(
 
 #[test]
 fn mixed_cluster_fails_over_in_both_directions_without_loss() -> Result<()> {
-    let wanted = Wanted::new("upgrade-mixed").members(2, 1).mode("sync");
+    let wanted = ClusterBuilder::new("upgrade-mixed").members(2, 1).mode("sync");
     let mut cluster = wanted.programs(release::folder()?).start()?;
     let drill = Drill::begin(&cluster)?;
     let (old, new) = (drill.primary, 1 - drill.primary);
     upgrade(&mut cluster, new, &drill)?;
     for lost in [old, new] {
         ensure!(
-            cluster.wait_settled(1, 1, PATIENCE)? == lost,
+            cluster.wait_stable_quorum(1, 1, WAIT_TIMEOUT)? == lost,
             "unexpected failover"
         );
         cluster.members[lost].kill_host()?;
-        cluster.wait_other_primary(lost, PATIENCE)?;
+        cluster.wait_other_primary(lost, WAIT_TIMEOUT)?;
         drill.wait_writing(clock())?;
         cluster.members[lost].start()?;
-        cluster.wait_healthy(PATIENCE)?;
+        cluster.wait_healthy(WAIT_TIMEOUT)?;
     }
     release::require_running(&cluster.members[old], &["daemon", "guard"])?;
     release::require_running(&cluster.members[new], &[])?;

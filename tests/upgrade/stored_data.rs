@@ -7,8 +7,8 @@ use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
 use cluster_tests::host::Host;
-use cluster_tests::member::give_to_postgres;
-use cluster_tests::{Cluster, PATIENCE, Wanted, programs, wait_until};
+use cluster_tests::member::chown_to_postgres;
+use cluster_tests::{Cluster, WAIT_TIMEOUT, ClusterBuilder, programs, wait_until};
 
 use crate::release;
 
@@ -33,14 +33,14 @@ fn create_objects(cluster: &Cluster, primary: usize) -> Result<()> {
 /// Renames, as a package manager does: the old binary may be running.
 fn upgrade_backup_tool(cluster: &Cluster) -> Result<()> {
     let staged = cluster.folder.join("clusterd-backup.new");
-    fs::copy(programs::ours("clusterd-backup")?, &staged)?;
+    fs::copy(programs::binary_path("clusterd-backup")?, &staged)?;
     Ok(fs::rename(staged, cluster.backup_program())?)
 }
 
 /// Takes a snapshot and returns its UUID once it is complete.
 pub fn take_snapshot(cluster: &Cluster) -> Result<String> {
     // The request is refused until a member reports that it can take the snapshot.
-    let reply = wait_until("an accepted snapshot", PATIENCE, || {
+    let reply = wait_until("an accepted snapshot", WAIT_TIMEOUT, || {
         match cluster.send(0, "POST", "/snapshot", r#"{"plain":true}"#) {
             Ok(answer) if answer.status == 200 => Ok(answer.json()),
             other => Err(format!("{other:?}")),
@@ -49,7 +49,7 @@ pub fn take_snapshot(cluster: &Cluster) -> Result<String> {
     let uuid = reply["uuid"]
         .as_str()
         .with_context(|| format!("no uuid in {reply}"))?;
-    wait_until("a complete snapshot", 2 * PATIENCE, || {
+    wait_until("a complete snapshot", 2 * WAIT_TIMEOUT, || {
         match cluster
             .get(0, &format!("/snapshot/{uuid}"))
             .map(|answer| answer.json())
@@ -77,7 +77,7 @@ fn text(path: &Path) -> Result<&str> {
 fn encrypt_repository(cluster: &Cluster) -> Result<String> {
     let keys = cluster.folder.join("keys");
     fs::create_dir(&keys)?;
-    give_to_postgres(&keys)?;
+    chown_to_postgres(&keys)?;
     let key = format!("{}/backup.key", text(&keys)?);
     let recipient = backup_tool(cluster, &["key", "generate", &key])?;
     let table = format!("[backup]\nrecipients = [\"{}\"]", recipient.trim());
@@ -91,7 +91,7 @@ fn encrypt_repository(cluster: &Cluster) -> Result<String> {
 fn wait_settings(cluster: &Cluster, member: usize) -> Result<()> {
     let query = "SELECT current_setting('work_mem') FROM pg_replication_slots, pg_hba_file_rules \
         WHERE slot_name = 'feed' AND user_name = '{guest}'";
-    wait_until("the settings", PATIENCE, || {
+    wait_until("the settings", WAIT_TIMEOUT, || {
         match cluster.sql(member, query) {
             Ok(rows) if rows == ["7MB"] => Ok(()),
             other => Err(format!("{other:?}")),
@@ -101,11 +101,11 @@ fn wait_settings(cluster: &Cluster, member: usize) -> Result<()> {
 
 #[test]
 fn released_state_directories_and_encrypted_repository_survive_an_upgrade() -> Result<()> {
-    let wanted = Wanted::new("upgrade-stored").preset("wan").repository();
+    let wanted = ClusterBuilder::new("upgrade-stored").preset("wan").repository();
     let mut cluster = wanted.programs(release::folder()?).make()?;
     let key = encrypt_repository(&cluster)?;
     cluster.start_all()?;
-    let primary = cluster.wait_healthy(PATIENCE)?;
+    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
     let settings = [
         "parameters.work_mem=7MB",
         "slots.feed=physical",
@@ -126,7 +126,7 @@ fn released_state_directories_and_encrypted_repository_survive_an_upgrade() -> R
         let postmaster = cluster.members[member].postmaster_pid()?;
         cluster.members[member].upgrade()?;
         ensure!(
-            cluster.wait_healthy(PATIENCE)? == primary,
+            cluster.wait_healthy(WAIT_TIMEOUT)? == primary,
             "unexpected failover"
         );
         ensure!(
@@ -151,12 +151,12 @@ fn released_state_directories_and_encrypted_repository_survive_an_upgrade() -> R
 
 #[test]
 fn released_incremental_backups_restore_and_the_release_leaves_new_ones_alone() -> Result<()> {
-    let wanted = Wanted::new("upgrade-chain")
+    let wanted = ClusterBuilder::new("upgrade-chain")
         .preset("wan")
         .major(17)
         .members(2, 1);
     let mut cluster = wanted.repository().programs(release::folder()?).start()?;
-    let primary = cluster.wait_healthy(PATIENCE)?;
+    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
     let name = cluster.members[primary].name.clone();
     let back_up = |cluster: &Cluster, flags: &[&str], kind: &str| {
         cluster.sql(primary, "UPDATE wide SET body = md5(body) WHERE n % 7 = 0")?;
@@ -173,14 +173,14 @@ fn released_incremental_backups_restore_and_the_release_leaves_new_ones_alone() 
     fs::copy(cluster.backup_program(), &old_tool)?;
     upgrade_backup_tool(&cluster)?;
     cluster.members[primary].upgrade()?;
-    cluster.wait_healthy(PATIENCE)?;
+    cluster.wait_healthy(WAIT_TIMEOUT)?;
     back_up(&cluster, &[], "must be upgraded")?;
     for member in [2, 1 - primary] {
         cluster.members[member].upgrade()?;
-        cluster.wait_healthy(PATIENCE)?;
+        cluster.wait_healthy(WAIT_TIMEOUT)?;
     }
     // The new versions take a moment to be reported.
-    let blocks = wait_until("a block-level backup", 2 * PATIENCE, || {
+    let blocks = wait_until("a block-level backup", 2 * WAIT_TIMEOUT, || {
         back_up(&cluster, &["--differential"], "(since ").map_err(|error| error.to_string())
     })?;
     cluster.wait_archived()?;
@@ -200,16 +200,16 @@ fn released_incremental_backups_restore_and_the_release_leaves_new_ones_alone() 
 
 #[test]
 fn released_snapshot_starts_a_current_cluster() -> Result<()> {
-    let wanted = Wanted::new("upgrade-snapshot").members(2, 1);
+    let wanted = ClusterBuilder::new("upgrade-snapshot").members(2, 1);
     let old = wanted.programs(release::folder()?).start()?;
-    let primary = old.wait_primary(PATIENCE)?;
+    let primary = old.wait_primary(WAIT_TIMEOUT)?;
     old.sql(primary, "CREATE TABLE kept AS SELECT 1 AS n")?;
     create_objects(&old, primary)?;
     let expected = old.sql(primary, DIGEST)?;
-    old.wait_level(primary, PATIENCE)?;
+    old.wait_replayed(primary, WAIT_TIMEOUT)?;
     let uuid = take_snapshot(&old)?;
 
-    let mut new = Wanted::new("upgrade-restored").members(2, 1).make()?;
+    let mut new = ClusterBuilder::new("upgrade-restored").members(2, 1).make()?;
     let file = new.folder.join("snapshot.tar");
     let mut download = old.ctl_command(&["snapshot", "download", &uuid])?;
     ensure!(
@@ -218,7 +218,7 @@ fn released_snapshot_starts_a_current_cluster() -> Result<()> {
     );
     old.finish()?;
 
-    fs::copy(programs::ours("clusterd-backup")?, new.backup_program())?;
+    fs::copy(programs::binary_path("clusterd-backup")?, new.backup_program())?;
     let (into, bin) = (new.members[0].data_dir(), &new.members[0].bin);
     backup_tool(
         &new,
@@ -233,7 +233,7 @@ fn released_snapshot_starts_a_current_cluster() -> Result<()> {
         ],
     )?;
     new.start_all()?;
-    let primary = new.wait_healthy(2 * PATIENCE)?;
+    let primary = new.wait_healthy(2 * WAIT_TIMEOUT)?;
     assert_eq!(new.sql(primary, ROWS)?, ["1"]);
     assert_eq!(new.sql(primary, DIGEST)?, expected);
     new.finish()

@@ -163,7 +163,7 @@ fn checksums(stage: &Path) -> Result<String> {
 fn sha256(folder: &Path, name: &str) -> Result<String> {
     let mut command = Command::new("sha256sum");
     command.arg(name).current_dir(folder);
-    answer(command)
+    capture_stdout(command)
 }
 
 /// Creates the tarball with a fixed order, owner and time, and no name or time in the gzip header.
@@ -185,7 +185,7 @@ fn pack(folder: &Path, name: &str, file: &Path, time: &str) -> Result<()> {
 fn host() -> Result<String> {
     let mut rustc = Command::new("rustc");
     rustc.arg("-vV");
-    let version = answer(rustc)?;
+    let version = capture_stdout(rustc)?;
     let host = version.lines().find_map(|line| line.strip_prefix("host: "));
     host.map(str::to_owned)
         .context("`rustc -vV` did not print the host triple")
@@ -194,10 +194,10 @@ fn host() -> Result<String> {
 fn git(arguments: &[&str]) -> Result<String> {
     let mut git = Command::new("git");
     git.args(arguments).current_dir(repository());
-    Ok(answer(git)?.trim().to_owned())
+    Ok(capture_stdout(git)?.trim().to_owned())
 }
 
-fn answer(mut command: Command) -> Result<String> {
+fn capture_stdout(mut command: Command) -> Result<String> {
     let shown = crate::run::show(&command);
     let output = command
         .output()

@@ -68,7 +68,7 @@ enum Command {
         allow_changes: bool,
     },
     /// Disable each safety rule in turn and check that a test fails.
-    Mutants(mutants::Wanted),
+    Mutants(mutants::Options),
     /// Restore to random targets in a seeded history, and check every result and rejection.
     Restores {
         /// Pass arguments to the tool, such as `--points 100 --rounds 2 --seed 7`.
@@ -82,7 +82,7 @@ enum Command {
         arguments: Vec<String>,
     },
     /// Run chaos tests across all profiles and record the results in docs/proof.
-    Campaign(campaign::Wanted),
+    Campaign(campaign::Options),
     /// Inject random faults into a cluster under load.
     Chaos {
         /// Pass arguments to `cluster-jepsen`, such as `--seed 7 --seconds 120`.

@@ -38,7 +38,7 @@ pub fn binaries() -> Result<PathBuf> {
         "the upgrade tests need commit {RELEASE}: run `git fetch --unshallow`, \
          or set {VARIABLE} to a directory with that release's binaries"
     );
-    take_out(RELEASE, &work)?;
+    export_source(RELEASE, &work)?;
     seed(&work.join("build"));
     compile(&work)?;
     fs::create_dir_all(&programs)
@@ -58,7 +58,7 @@ fn git(arguments: &[&str]) -> Command {
     command
 }
 
-fn take_out(commit: &str, folder: &Path) -> Result<()> {
+fn export_source(commit: &str, folder: &Path) -> Result<()> {
     let (source, archive) = (folder.join("source"), folder.join("source.tar"));
     if source.exists() {
         fs::remove_dir_all(&source)

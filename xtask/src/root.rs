@@ -47,7 +47,7 @@ pub fn command(program: &str) -> Command {
 }
 
 /// Free tmpfs space needed for the clusters of one test suite, in bytes.
-const ROOM: u64 = 4 << 30;
+const MIN_TMPFS_SPACE: u64 = 4 << 30;
 
 /// Makes cargo build as the current user but run the tests as root.
 ///
@@ -67,13 +67,13 @@ pub fn run_tests_as_root(cargo: &mut Command) {
 /// Puts data directories on tmpfs if it has enough space.
 pub fn use_memory(command: &mut Command) {
     if std::env::var_os(SCRATCH).is_none()
-        && let Some(memory) = room_in_memory()
+        && let Some(memory) = usable_tmpfs()
     {
         command.env(SCRATCH, memory);
     }
 }
 
-fn room_in_memory() -> Option<&'static str> {
+fn usable_tmpfs() -> Option<&'static str> {
     let path = "/dev/shm";
     let listed = Command::new("stat")
         .args(["--file-system", "--format=%T %a %S", path])
@@ -83,7 +83,7 @@ fn room_in_memory() -> Option<&'static str> {
     let mut fields = text.split_whitespace();
     let kind = fields.next()?;
     let (free, block): (u64, u64) = (fields.next()?.parse().ok()?, fields.next()?.parse().ok()?);
-    (kind == "tmpfs" && free.saturating_mul(block) >= ROOM).then_some(path)
+    (kind == "tmpfs" && free.saturating_mul(block) >= MIN_TMPFS_SPACE).then_some(path)
 }
 
 fn target_triple() -> String {

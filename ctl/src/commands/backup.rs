@@ -7,58 +7,58 @@ use cluster_proto::v1;
 
 use super::Context;
 use crate::args::{BackupCommand, CreateBackup};
-use crate::ask::{BytesBar, by};
-use crate::exit::{Kind, Stop};
+use crate::ask::{BytesBar, requester};
+use crate::exit::{ExitKind, CliError};
 use crate::output::{Align, Report, table};
-use crate::time::{length, moment};
+use crate::time::{format_duration, format_timestamp};
 use crate::view::{MemberView, StatusView};
 
 /// Generous, because a base backup of a large database can take hours.
-const LIMIT: Duration = Duration::from_secs(24 * 3600);
+const BACKUP_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 
 /// Metadata key in a refusal that names the only member able to take the backup. Must match
 /// `clusterd`.
-const ONLY_MEMBER: &str = "clusterd-only-member";
+const ONLY_MEMBER_KEY: &str = "clusterd-only-member";
 
 /// Runs a `backup` subcommand.
 ///
 /// # Errors
 /// No member can take the backup, the backup fails, or no member responds.
-pub async fn run(context: &Context, command: &BackupCommand) -> Result<(), Stop> {
+pub async fn run(context: &Context, command: &BackupCommand) -> Result<(), CliError> {
     match command {
         BackupCommand::Create(args) => create(context, args).await,
         BackupCommand::List => list(context).await,
     }
 }
 
-async fn create(context: &Context, args: &CreateBackup) -> Result<(), Stop> {
+async fn create(context: &Context, args: &CreateBackup) -> Result<(), CliError> {
     let status = context.status().await?;
-    let member = choose(&status, args.member.as_deref())?;
+    let member = choose_member(&status, args.member.as_deref())?;
     let message = v1::CreateBackupRequest {
-        by: by(args.reason.as_deref()),
+        by: requester(args.reason.as_deref()),
         full: args.full,
         differential: args.differential,
         incremental: args.incremental,
     };
     eprintln!("Taking a base backup on {} …", member.name);
-    let mut response = ask(context, member, message.clone()).await?;
+    let mut response = request_backup(context, member, message.clone()).await?;
     if let Err(refused) = &response
         && args.member.is_none()
         && let Some(Ok(only)) = refused
             .metadata()
-            .get(ONLY_MEMBER)
+            .get(ONLY_MEMBER_KEY)
             .map(|value| value.to_str())
         && only != member.name
     {
-        let member = choose(&status, Some(only))?;
+        let member = choose_member(&status, Some(only))?;
         eprintln!(
             "{}; taking the backup on {} instead …",
             refused.message(),
             member.name
         );
-        response = ask(context, member, message).await?;
+        response = request_backup(context, member, message).await?;
     }
-    let backup = response.map_err(|status| Stop::from_status(&status))?;
+    let backup = response.map_err(|status| CliError::from_status(&status))?;
     let mut report = Report::single(
         "text",
         &format!(
@@ -67,20 +67,20 @@ async fn create(context: &Context, args: &CreateBackup) -> Result<(), Stop> {
             backup.kind,
             backup.bytes,
             backup.end,
-            length(u64::try_from(backup.ended_unix_ms - backup.began_unix_ms).unwrap_or(0))
+            format_duration(u64::try_from(backup.ended_unix_ms - backup.began_unix_ms).unwrap_or(0))
         ),
     );
-    report.data = document(&backup);
+    report.data = to_json(&backup);
     context.write(&report)
 }
 
 /// Requests a backup from `member`. A refusal is returned as the inner error for the caller to
 /// inspect.
-async fn ask(
+async fn request_backup(
     context: &Context,
     member: &MemberView,
     message: v1::CreateBackupRequest,
-) -> Result<Result<v1::Backup, tonic::Status>, Stop> {
+) -> Result<Result<v1::Backup, tonic::Status>, CliError> {
     let mut admin = context.client.connect(&member.peer).await?;
     let request = context.client.authorised(message)?;
     let bar = BytesBar::new("stored");
@@ -97,17 +97,17 @@ async fn ask(
              data already stored",
         ))
     };
-    let response = tokio::time::timeout(LIMIT, completion).await;
-    response.map_err(|_| Stop::new(Kind::TimedOut, "the backup did not finish within a day"))
+    let response = tokio::time::timeout(BACKUP_TIMEOUT, completion).await;
+    response.map_err(|_| CliError::new(ExitKind::TimedOut, "the backup did not finish within a day"))
 }
 
 /// Chooses the member to back up. Prefers a streaming standby to keep the load off the primary.
-fn choose<'a>(status: &'a StatusView, wanted: Option<&str>) -> Result<&'a MemberView, Stop> {
+fn choose_member<'a>(status: &'a StatusView, wanted: Option<&str>) -> Result<&'a MemberView, CliError> {
     if let Some(name) = wanted {
         let found = status.members.iter().find(|member| member.name == name);
         return found.ok_or_else(|| {
-            Stop::new(
-                Kind::Usage,
+            CliError::new(
+                ExitKind::Usage,
                 format!("{name} is not a member of the cluster"),
             )
         });
@@ -124,10 +124,10 @@ fn choose<'a>(status: &'a StatusView, wanted: Option<&str>) -> Result<&'a Member
     members
         .find(healthy_in_state("streaming"))
         .or_else(|| status.members.iter().find(healthy_in_state("running")))
-        .ok_or_else(|| Stop::new(Kind::Refused, "no member is available for a backup"))
+        .ok_or_else(|| CliError::new(ExitKind::Refused, "no member is available for a backup"))
 }
 
-async fn list(context: &Context) -> Result<(), Stop> {
+async fn list(context: &Context) -> Result<(), CliError> {
     let response = context
         .client
         .read(|mut admin| async move { admin.list_backups(v1::ListBackupsRequest {}).await })
@@ -156,7 +156,7 @@ async fn list(context: &Context) -> Result<(), Stop> {
                 backup.member.clone(),
                 backup.epoch.to_string(),
                 backup.timeline.to_string(),
-                moment(u64::try_from(backup.ended_unix_ms).unwrap_or(0)),
+                format_timestamp(u64::try_from(backup.ended_unix_ms).unwrap_or(0)),
                 backup.end.clone(),
                 backup.bytes.to_string(),
                 backup.major.to_string(),
@@ -166,7 +166,7 @@ async fn list(context: &Context) -> Result<(), Stop> {
         .collect();
     let mut rows = vec![columns.iter().map(|(name, _)| (*name).to_owned()).collect()];
     rows.extend(cells.clone());
-    let data: Vec<serde_json::Value> = response.backups.iter().map(document).collect();
+    let data: Vec<serde_json::Value> = response.backups.iter().map(to_json).collect();
     context.write(&Report {
         human: table(
             &format!("Backups in {}", response.repository),
@@ -179,7 +179,7 @@ async fn list(context: &Context) -> Result<(), Stop> {
     })
 }
 
-fn document(backup: &v1::Backup) -> serde_json::Value {
+fn to_json(backup: &v1::Backup) -> serde_json::Value {
     serde_json::json!({
         "id": backup.id,
         "member": backup.member,

@@ -16,15 +16,15 @@ use serde::Serialize;
 use super::Context;
 use crate::args::Bundle;
 use crate::client::Admin;
-use crate::exit::{Kind, Stop};
+use crate::exit::{ExitKind, CliError};
 use crate::output::Report;
-use crate::time::{moment, now_unix_ms};
+use crate::time::{format_timestamp, now_unix_ms};
 use crate::view::{HistoryView, SettingsView, StatusView};
 
 /// Timeout for one call to one member.
-const ASK_LIMIT: Duration = Duration::from_secs(10);
+const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum number of addresses to contact.
-const MOST_PLACES: usize = 100;
+const MAX_ENDPOINTS: usize = 100;
 
 /// The contents of the bundle.
 #[derive(Debug, Default)]
@@ -42,7 +42,7 @@ struct Collection {
 ///
 /// # Errors
 /// No member responds, or the file cannot be written.
-pub async fn run(context: &Context, args: &Bundle) -> Result<(), Stop> {
+pub async fn run(context: &Context, args: &Bundle) -> Result<(), CliError> {
     if let Some(path) = &args.file {
         check_name(path)?;
     }
@@ -55,7 +55,7 @@ pub async fn run(context: &Context, args: &Bundle) -> Result<(), Stop> {
     let secret = context.client.token();
     write(&path, &collection, secret).map_err(|error| {
         let text = format!("could not write {}: {error}", path.display());
-        Stop::new(Kind::Usage, text)
+        CliError::new(ExitKind::Usage, text)
     })?;
     for problem in &collection.problems {
         eprintln!("clusterctl: {problem}");
@@ -70,19 +70,19 @@ pub async fn run(context: &Context, args: &Bundle) -> Result<(), Stop> {
     context.write(&report)
 }
 
-fn check_name(path: &Path) -> Result<(), Stop> {
+fn check_name(path: &Path) -> Result<(), CliError> {
     let has_extension = path.to_string_lossy().ends_with(".tar.zst");
     let text = match (has_extension, path.exists()) {
         (true, false) => return Ok(()),
         (false, _) => format!("{}: the file name must end in .tar.zst", path.display()),
         (true, true) => format!("{} already exists", path.display()),
     };
-    Err(Stop::new(Kind::Usage, text))
+    Err(CliError::new(ExitKind::Usage, text))
 }
 
 fn default_name(collection: &Collection) -> PathBuf {
     let digits = |c: char| c.is_ascii_digit();
-    let when: String = moment(now_unix_ms())
+    let when: String = format_timestamp(now_unix_ms())
         .chars()
         .filter(|c| digits(*c))
         .collect();
@@ -94,19 +94,19 @@ fn default_name(collection: &Collection) -> PathBuf {
 }
 
 /// Contacts every configured endpoint and every member that they list.
-async fn collect(context: &Context) -> Result<Collection, Stop> {
+async fn collect(context: &Context) -> Result<Collection, CliError> {
     let mut collection = Collection::default();
     let mut endpoints: Vec<String> = context.client.endpoints().to_vec();
     let (mut named, mut unreached) = (BTreeSet::new(), Vec::new());
     let mut next = 0;
-    while let Some(endpoint) = endpoints.get(next).filter(|_| next < MOST_PLACES).cloned() {
+    while let Some(endpoint) = endpoints.get(next).filter(|_| next < MAX_ENDPOINTS).cloned() {
         next += 1;
         let response = match context.client.connect(&endpoint).await {
-            Ok(mut admin) => ask(admin.get_status(v1::GetStatusRequest {}))
+            Ok(mut admin) => with_timeout(admin.get_status(v1::GetStatusRequest {}))
                 .await
                 .map(|status| (admin, status)),
-            Err(failure) if failure.kind == Kind::Usage => return Err(failure),
-            Err(failure) => Err(failure.text),
+            Err(failure) if failure.kind == ExitKind::Usage => return Err(failure),
+            Err(failure) => Err(failure.message),
         };
         let (admin, status) = match response {
             Ok(response) => response,
@@ -126,12 +126,12 @@ async fn collect(context: &Context) -> Result<Collection, Stop> {
         }
         if collection.members.insert(status.answered_by.clone()) {
             collection.cluster.clone_from(&status.cluster);
-            of_member(context, admin, &status, &mut collection).await;
+            collect_member(context, admin, &status, &mut collection).await;
         }
     }
     if collection.members.is_empty() {
         let text = format!("no member responded ({})", unreached.join("; "));
-        return Err(Stop::new(Kind::Unreachable, text));
+        return Err(CliError::new(ExitKind::Unreachable, text));
     }
     let missing = named.difference(&collection.members);
     let mut problems: Vec<String> = missing
@@ -140,7 +140,7 @@ async fn collect(context: &Context) -> Result<Collection, Stop> {
     problems.extend(unreached);
     problems.append(&mut collection.problems);
     collection.problems = problems;
-    let readme_text = about(&collection);
+    let readme_text = readme(&collection);
     collection
         .files
         .insert(0, ("README.txt".to_owned(), readme_text));
@@ -148,33 +148,33 @@ async fn collect(context: &Context) -> Result<Collection, Stop> {
 }
 
 /// Awaits one call with a timeout.
-async fn ask<T>(
+async fn with_timeout<T>(
     call: impl Future<Output = Result<tonic::Response<T>, tonic::Status>>,
 ) -> Result<T, String> {
-    match tokio::time::timeout(ASK_LIMIT, call).await {
+    match tokio::time::timeout(CALL_TIMEOUT, call).await {
         Ok(Ok(response)) => Ok(response.into_inner()),
-        Ok(Err(status)) => Err(Stop::from_status(&status).text),
+        Ok(Err(status)) => Err(CliError::from_status(&status).message),
         Err(_) => Err("no response in time".to_owned()),
     }
 }
 
 /// Collects all files from one member.
-async fn of_member(
+async fn collect_member(
     context: &Context,
     mut admin: Admin,
     status: &v1::Status,
     collection: &mut Collection,
 ) {
     let member = &status.answered_by;
-    let (texts, mut problems) = told(&mut admin, status).await;
+    let (texts, mut problems) = public_files(&mut admin, status).await;
     // Have the member redact its public responses too: an operator may have typed a secret into
     // them.
     let request = v1::LocalCollectRequest {
         also: texts.clone(),
     };
     let collected = match context.client.authorised(request) {
-        Ok(request) => ask(admin.local_collect(request)).await,
-        Err(failure) => Err(failure.text),
+        Ok(request) => with_timeout(admin.local_collect(request)).await,
+        Err(failure) => Err(failure.message),
     };
     let files = match collected {
         Ok(collected) => {
@@ -202,8 +202,8 @@ async fn of_member(
 }
 
 /// Returns the files that need no admin token, and an error for each one that is missing.
-async fn told(admin: &mut Admin, status: &v1::Status) -> (Vec<v1::CollectedFile>, Vec<String>) {
-    let history = ask(admin.get_history(v1::GetHistoryRequest { limit: 0 })).await;
+async fn public_files(admin: &mut Admin, status: &v1::Status) -> (Vec<v1::CollectedFile>, Vec<String>) {
+    let history = with_timeout(admin.get_history(v1::GetHistoryRequest { limit: 0 })).await;
     let history = history.map(|reply| {
         reply
             .entries
@@ -211,13 +211,13 @@ async fn told(admin: &mut Admin, status: &v1::Status) -> (Vec<v1::CollectedFile>
             .map(HistoryView::from)
             .collect::<Vec<_>>()
     });
-    let settings = ask(admin.get_settings(v1::GetSettingsRequest {})).await;
+    let settings = with_timeout(admin.get_settings(v1::GetSettingsRequest {})).await;
     let settings = settings.map(|reply| SettingsView::from(&reply));
     let all = [
         ("status.json", json(Ok(StatusView::from(status)))),
         ("history.json", json(history)),
         ("settings.json", json(settings)),
-        ("explain.txt", Ok(decisions(admin, status).await)),
+        ("explain.txt", Ok(explanations(admin, status).await)),
     ];
     let (mut files, mut problems) = (Vec::new(), Vec::new());
     for (name, text) in all {
@@ -237,7 +237,7 @@ fn json(data: Result<impl Serialize, String>) -> Result<String, String> {
 }
 
 /// Returns the `explain` output for the loss of the primary and for each member.
-async fn decisions(admin: &mut Admin, status: &v1::Status) -> String {
+async fn explanations(admin: &mut Admin, status: &v1::Status) -> String {
     let mut text = String::new();
     let members = status.members.iter().map(|member| member.name.clone());
     for member in std::iter::once(String::new()).chain(members) {
@@ -246,7 +246,7 @@ async fn decisions(admin: &mut Admin, status: &v1::Status) -> String {
             name => name,
         };
         let _ = writeln!(text, "{heading}:");
-        match ask(admin.explain(v1::ExplainRequest { member })).await {
+        match with_timeout(admin.explain(v1::ExplainRequest { member })).await {
             Ok(response) => {
                 for line in response.lines {
                     let _ = writeln!(text, "  {} ({})", line.text, line.code);
@@ -261,11 +261,11 @@ async fn decisions(admin: &mut Admin, status: &v1::Status) -> String {
 }
 
 /// Returns the bundle's README.
-fn about(collection: &Collection) -> String {
+fn readme(collection: &Collection) -> String {
     let mut text = format!(
         "Cluster {}, collected {} by clusterctl {}.\n\nMembers that responded: {}\n",
         collection.cluster,
-        moment(now_unix_ms()),
+        format_timestamp(now_unix_ms()),
         env!("CARGO_PKG_VERSION"),
         collection
             .members

@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use cluster_proto::v1;
 
 use super::Context;
-use crate::exit::{Kind, Stop};
+use crate::exit::{ExitKind, CliError};
 use crate::output::{Paint, Report};
 use crate::view::{CheckView, StatusView};
 
@@ -13,7 +13,7 @@ use crate::view::{CheckView, StatusView};
 ///
 /// # Errors
 /// No member responds, or a check does not pass.
-pub async fn run(context: &Context) -> Result<(), Stop> {
+pub async fn run(context: &Context) -> Result<(), CliError> {
     let mut status = context.status().await?;
     if status.checks.is_empty() {
         status.checks.push(CheckView::from(&v1::Check {
@@ -28,8 +28,8 @@ pub async fn run(context: &Context) -> Result<(), Stop> {
     let all = &status.checks;
     match all.iter().filter(|check| !check.has_passed()).count() {
         0 => Ok(()),
-        count => Err(Stop::new(
-            Kind::NotReady,
+        count => Err(CliError::new(
+            ExitKind::NotReady,
             format!("{count} of {} checks did not pass", all.len()),
         )),
     }

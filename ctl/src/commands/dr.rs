@@ -6,8 +6,8 @@ use std::fmt::Write as _;
 use serde_json::json;
 
 use crate::output::{Align, Paint, Report, table};
-use crate::time::{bytes, length, moment};
-use crate::view::{AuditView, BackupRunView, BackupsView, ObjectiveView, StatusView};
+use crate::time::{format_bytes, format_duration, format_timestamp};
+use crate::view::{AuditView, BackupRunView, ScheduledJobView, ObjectiveView, StatusView};
 
 const COLUMNS: [(&str, Align); 6] = [
     ("Objective", Align::Left),
@@ -24,14 +24,14 @@ pub fn report(status: &StatusView, now: u64, paint: Paint) -> Report {
     let mut rows = vec![COLUMNS.iter().map(|(name, _)| (*name).to_owned()).collect()];
     rows.extend(cells.clone());
     let mut human = table("", &COLUMNS, &cells, paint);
-    let (is_met, text) = sentence(&status.objectives, now);
+    let (is_met, text) = summarize_objectives(&status.objectives, now);
     human.push_str(&match is_met {
         true => paint.good(&text),
         false => paint.bad(&text),
     });
     human.push('\n');
     if let Some(audit) = &status.audit {
-        let (is_good, text) = restorable(audit, now);
+        let (is_good, text) = describe_recovery_window(audit, now);
         let line = match is_good {
             true => text,
             false => paint.bad(&text),
@@ -39,7 +39,7 @@ pub fn report(status: &StatusView, now: u64, paint: Paint) -> Report {
         let _ = writeln!(human, "{:<13}{line}", "Restorable");
     }
     for (name, job) in schedules(status) {
-        let (is_good, text) = newest(name, job, now);
+        let (is_good, text) = describe_job(name, job, now);
         let line = match is_good {
             true => text,
             false => paint.bad(&text),
@@ -62,13 +62,13 @@ pub fn report(status: &StatusView, now: u64, paint: Paint) -> Report {
 }
 
 /// Returns whether the WAL archive audit is clean, and a description of the recovery window.
-pub fn restorable(audit: &AuditView, now: u64) -> (bool, String) {
-    let age = |at: u64| length(now.saturating_sub(at));
+pub fn describe_recovery_window(audit: &AuditView, now: u64) -> (bool, String) {
+    let age = |at: u64| format_duration(now.saturating_sub(at));
     let mut parts = Vec::new();
     if let Some(audited_at) = audit.found_unix_ms {
         parts.push(match (&audit.first_backup, audit.first_unix_ms) {
             (Some(backup), Some(at)) => {
-                format!("any point since {} (backup {backup})", moment(at))
+                format!("any point since {} (backup {backup})", format_timestamp(at))
             }
             _ if audit.backups == 0 => "nothing: no backup exists".to_owned(),
             _ => "nothing after the WAL gap: take a new backup".to_owned(),
@@ -113,7 +113,7 @@ pub fn restorable(audit: &AuditView, now: u64) -> (bool, String) {
 }
 
 /// Returns the scheduled jobs (backup, verification, pruning) with their labels.
-pub fn schedules(status: &StatusView) -> Vec<(&'static str, &BackupsView)> {
+pub fn schedules(status: &StatusView) -> Vec<(&'static str, &ScheduledJobView)> {
     [
         ("Backup", &status.backups),
         ("Verification", &status.verifications),
@@ -125,7 +125,7 @@ pub fn schedules(status: &StatusView) -> Vec<(&'static str, &BackupsView)> {
 }
 
 /// Returns whether no objective is breached, and a one-line summary of all objectives.
-pub fn sentence(objectives: &[ObjectiveView], now: u64) -> (bool, String) {
+pub fn summarize_objectives(objectives: &[ObjectiveView], now: u64) -> (bool, String) {
     let named = |verdict: &str| -> Vec<&ObjectiveView> {
         let all = objectives.iter();
         all.filter(|objective| objective.verdict == verdict)
@@ -153,8 +153,8 @@ pub fn sentence(objectives: &[ObjectiveView], now: u64) -> (bool, String) {
             Some(at) => format!(
                 "BREACHED: {} since {} ({})",
                 objective.name,
-                moment(at),
-                length(now.saturating_sub(at))
+                format_timestamp(at),
+                format_duration(now.saturating_sub(at))
             ),
             None => format!("BREACHED: {}, never met: {}", objective.name, objective.of),
         });
@@ -169,12 +169,12 @@ pub fn sentence(objectives: &[ObjectiveView], now: u64) -> (bool, String) {
 }
 
 fn cells(objective: &ObjectiveView) -> Vec<String> {
-    let time = |ms: Option<u64>| ms.map(length).unwrap_or_default();
+    let time = |ms: Option<u64>| ms.map(format_duration).unwrap_or_default();
     vec![
         objective.name.clone(),
         time(objective.limit_ms),
         time(objective.measured_ms),
-        objective.at_unix_ms.map(moment).unwrap_or_default(),
+        objective.at_unix_ms.map(format_timestamp).unwrap_or_default(),
         objective.verdict.clone(),
         objective.of.clone(),
     ]
@@ -182,12 +182,12 @@ fn cells(objective: &ObjectiveView) -> Vec<String> {
 
 /// Describes a scheduled job: its last success, its schedule and its latest run. The flag is false
 /// if the latest run failed.
-pub fn newest(name: &str, job: &BackupsView, now: u64) -> (bool, String) {
-    let age = |at: u64| length(now.saturating_sub(at));
+pub fn describe_job(name: &str, job: &ScheduledJobView, now: u64) -> (bool, String) {
+    let age = |at: u64| format_duration(now.saturating_sub(at));
     let mut text = match &job.newest_stored {
         Some(run) => format!(
             "{} {} ago by {}{}",
-            came_to(run),
+            describe_result(run),
             age(run.ended_unix_ms.unwrap_or(now)),
             run.member,
             size(run)
@@ -197,7 +197,7 @@ pub fn newest(name: &str, job: &BackupsView, now: u64) -> (bool, String) {
     };
     let _ = write!(text, "; schedule {}", job.schedule);
     if let Some(at) = job.next_unix_ms {
-        let _ = write!(text, ", next {}", moment(at));
+        let _ = write!(text, ", next {}", format_timestamp(at));
     }
     let Some(run) = &job.newest else {
         return (true, text);
@@ -228,17 +228,17 @@ pub fn newest(name: &str, job: &BackupsView, now: u64) -> (bool, String) {
 }
 
 /// Describes the result of a successful run.
-fn came_to(run: &BackupRunView) -> String {
+fn describe_result(run: &BackupRunView) -> String {
     match (&run.verification, &run.pruned) {
         (Some(verification), _) => {
             let backup = verification.backup.as_deref().unwrap_or_default();
-            let rto = verification.rto_ms.map(length);
+            let rto = verification.rto_ms.map(format_duration);
             let rto = rto.map(|duration| format!(", first query after {duration}"));
             format!(
                 "{} {backup}, level {}, {}{},",
                 verification.verdict,
                 verification.level,
-                bytes(verification.bytes),
+                format_bytes(verification.bytes),
                 rto.unwrap_or_default()
             )
         }

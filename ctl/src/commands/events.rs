@@ -13,14 +13,14 @@ use tonic::{Code, Status, Streaming};
 
 use super::Context;
 use crate::args::{Events, Format};
-use crate::exit::{Kind, Stop};
-use crate::output::{Align, Report, part, table};
+use crate::exit::{ExitKind, CliError};
+use crate::output::{Align, Report, write_chunk, table};
 use crate::view::EventView;
 
 /// Delay before reconnecting.
-const PAUSE: Duration = Duration::from_secs(1);
+const RECONNECT_INTERVAL: Duration = Duration::from_secs(1);
 /// Timeout for a member to open the stream and, without `--follow`, to send each event.
-const BEGIN_LIMIT: Duration = Duration::from_secs(3);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 
 const COLUMNS: [(&str, Align); 9] = [
     ("Index", Align::Right),
@@ -38,18 +38,18 @@ const COLUMNS: [(&str, Align); 9] = [
 ///
 /// # Errors
 /// No member responds. With `--follow`, only the first connection can fail this way.
-pub async fn run(context: &Context, args: Events) -> Result<(), Stop> {
+pub async fn run(context: &Context, args: Events) -> Result<(), CliError> {
     let mut reader = Reader {
         context,
         args,
         seen: args.after,
-        heading: true,
+        needs_header: true,
     };
     if !args.follow {
-        return reader.once().await;
+        return reader.print_existing().await;
     }
     // Retry only after a first successful connection.
-    let mut connection = Ok(reader.any().await?);
+    let mut connection = Ok(reader.open_any().await?);
     loop {
         let error = match connection {
             Ok((address, stream)) => match reader.follow(&address, stream).await? {
@@ -60,10 +60,10 @@ pub async fn run(context: &Context, args: Events) -> Result<(), Stop> {
         };
         eprintln!(
             "clusterctl: {}; reconnecting to resume after the last event",
-            error.text
+            error.message
         );
-        tokio::time::sleep(PAUSE).await;
-        connection = reader.any().await;
+        tokio::time::sleep(RECONNECT_INTERVAL).await;
+        connection = reader.open_any().await;
     }
 }
 
@@ -90,19 +90,19 @@ struct Reader<'a> {
     /// Index of the last event shown.
     seen: Option<u64>,
     /// Whether the header row has yet to be written.
-    heading: bool,
+    needs_header: bool,
 }
 
 impl Reader<'_> {
     /// Prints the existing events as one document.
-    async fn once(&mut self) -> Result<(), Stop> {
-        let (_, mut stream) = self.any().await?;
+    async fn print_existing(&mut self) -> Result<(), CliError> {
+        let (_, mut stream) = self.open_any().await?;
         let mut events = Vec::new();
         loop {
-            let next = tokio::time::timeout(BEGIN_LIMIT, stream.message()).await;
+            let next = tokio::time::timeout(RESPONSE_TIMEOUT, stream.message()).await;
             let next =
-                next.map_err(|_| Stop::new(Kind::TimedOut, "the member stopped responding"))?;
-            match next.map_err(|status| Stop::from_status(&status))? {
+                next.map_err(|_| CliError::new(ExitKind::TimedOut, "the member stopped responding"))?;
+            match next.map_err(|status| CliError::from_status(&status))? {
                 Some(reply) => events.extend(self.take(reply)),
                 None => break,
             }
@@ -118,12 +118,12 @@ impl Reader<'_> {
     }
 
     /// Prints events until the stream ends (`Continue`, with the cause) or stdout is closed
-    /// (`Break`).
+    /// (`ClockFault`).
     async fn follow(
         &mut self,
         address: &str,
         mut stream: Streaming<v1::FollowEventsReply>,
-    ) -> Result<ControlFlow<(), Stop>, Stop> {
+    ) -> Result<ControlFlow<(), CliError>, CliError> {
         let ended = |error| Ok(ControlFlow::Continue(error));
         loop {
             match stream.message().await {
@@ -136,11 +136,11 @@ impl Reader<'_> {
                 }
                 Ok(None) => {
                     let text = format!("{address} closed the stream");
-                    return ended(Stop::new(Kind::Unreachable, text));
+                    return ended(CliError::new(ExitKind::Unreachable, text));
                 }
                 Err(status) => {
-                    let error = Stop::from_status(&status);
-                    return ended(Stop::new(error.kind, format!("{address}: {}", error.text)));
+                    let error = CliError::from_status(&status);
+                    return ended(CliError::new(error.kind, format!("{address}: {}", error.message)));
                 }
             }
         }
@@ -165,48 +165,48 @@ impl Reader<'_> {
         }
     }
 
-    fn write(&mut self, event: &EventView) -> Result<ControlFlow<()>, Stop> {
+    fn write(&mut self, event: &EventView) -> Result<ControlFlow<()>, CliError> {
         let format = self.context.global.output;
         let cells = cells(event);
         let names = COLUMNS.iter().map(|(name, _)| (*name).to_owned()).collect();
-        let rows = match std::mem::take(&mut self.heading) {
+        let rows = match std::mem::take(&mut self.needs_header) {
             true => vec![names, cells],
             false => vec![cells],
         };
         let data = serde_json::to_value(event).unwrap_or_default();
         match format {
-            Format::Table => part(&human(event)),
+            Format::Table => write_chunk(&format_line(event)),
             // One object per line, because an endless stream cannot be a single document.
-            Format::Json => part(&format!("{data}\n")),
+            Format::Json => write_chunk(&format!("{data}\n")),
             Format::Yaml => {
-                let text = serde_yaml_ng::to_string(&data).map_err(Stop::unexpected)?;
-                part(&format!("---\n{text}"))
+                let text = serde_yaml_ng::to_string(&data).map_err(CliError::unexpected)?;
+                write_chunk(&format!("---\n{text}"))
             }
             Format::Tsv => {
                 let human = String::new();
-                part(&Report { human, data, rows }.text(format)?)
+                write_chunk(&Report { human, data, rows }.text(format)?)
             }
         }
     }
 
     /// Opens the stream on the first member that accepts it.
-    async fn any(&self) -> Result<(String, Streaming<v1::FollowEventsReply>), Stop> {
+    async fn open_any(&self) -> Result<(String, Streaming<v1::FollowEventsReply>), CliError> {
         let mut failures = Vec::new();
         for address in &self.context.client.best_first().await? {
-            match self.ask(address).await {
+            match self.open_stream(address).await {
                 Ok(stream) => return Ok((address.clone(), stream)),
-                Err(error) if error.kind == Kind::Usage => return Err(error),
-                Err(error) => failures.push(error.text),
+                Err(error) if error.kind == ExitKind::Usage => return Err(error),
+                Err(error) => failures.push(error.message),
             }
         }
         let text = format!(
             "could not stream events from any member ({})",
             failures.join("; ")
         );
-        Err(Stop::new(Kind::Unreachable, text))
+        Err(CliError::new(ExitKind::Unreachable, text))
     }
 
-    async fn ask(&self, address: &str) -> Result<Streaming<v1::FollowEventsReply>, Stop> {
+    async fn open_stream(&self, address: &str) -> Result<Streaming<v1::FollowEventsReply>, CliError> {
         let channel = self.context.client.channel(address).await?;
         let request = v1::FollowEventsRequest {
             after: self.seen,
@@ -214,25 +214,25 @@ impl Reader<'_> {
             stops_at_end: !self.args.follow,
         };
         let mut client = EventsClient::new(channel);
-        let opened = tokio::time::timeout(BEGIN_LIMIT, client.follow(request)).await;
-        let unreachable = |text: &str| Stop::new(Kind::Unreachable, format!("{address}: {text}"));
+        let opened = tokio::time::timeout(RESPONSE_TIMEOUT, client.follow(request)).await;
+        let unreachable = |text: &str| CliError::new(ExitKind::Unreachable, format!("{address}: {text}"));
         match opened {
             Ok(Ok(response)) => Ok(response.into_inner()),
-            Ok(Err(status)) => Err(unreachable(&said(&status))),
+            Ok(Err(status)) => Err(unreachable(&error_message(&status))),
             Err(_) => Err(unreachable("connected, but no response")),
         }
     }
 }
 
-fn said(status: &Status) -> String {
+fn error_message(status: &Status) -> String {
     match status.code() {
         Code::Unimplemented => "this version of clusterd does not support events".to_owned(),
-        _ => Stop::from_status(status).text,
+        _ => CliError::from_status(status).message,
     }
 }
 
 /// Formats an event as one line. Column widths of a table cannot be computed for a stream.
-fn human(event: &EventView) -> String {
+fn format_line(event: &EventView) -> String {
     let by = match event.who.as_str() {
         "cluster" => String::new(),
         who if event.reason.contains(who) => String::new(),

@@ -4,14 +4,14 @@
 use cluster_proto::v1;
 
 use super::Context;
-use crate::exit::Stop;
+use crate::exit::CliError;
 use crate::output::{Paint, Report};
 
 /// Explains `member`, or the loss of the primary if `member` is empty.
 ///
 /// # Errors
 /// No member responds, or `member` does not exist.
-pub async fn report(context: &Context, member: &str) -> Result<Report, Stop> {
+pub async fn report(context: &Context, member: &str) -> Result<Report, CliError> {
     let response = context
         .client
         .read(|mut admin| async move {

@@ -3,7 +3,7 @@
 use cluster_proto::v1;
 
 use super::Context;
-use crate::exit::Stop;
+use crate::exit::CliError;
 use crate::output::{Align, Paint, Report, table};
 use crate::view::HistoryView;
 
@@ -11,7 +11,7 @@ use crate::view::HistoryView;
 ///
 /// # Errors
 /// No member responds.
-pub async fn report(context: &Context, limit: u32) -> Result<Report, Stop> {
+pub async fn report(context: &Context, limit: u32) -> Result<Report, CliError> {
     let response = context
         .client
         .read(|mut admin| async move { admin.get_history(v1::GetHistoryRequest { limit }).await })

@@ -84,7 +84,7 @@ const COLUMNS: [Column; 14] = [
     },
     Column {
         title: "Pending restart reason",
-        name: REASON,
+        name: RESTART_REASON_COLUMN,
         align: Align::Left,
         cell: |m, _| text(&m.pending_text()),
     },
@@ -103,22 +103,22 @@ const COLUMNS: [Column; 14] = [
 ];
 
 /// Number of columns that are always shown. The others need a non-empty cell or `--extended`.
-const ALWAYS: usize = 10;
+const FIXED_COLUMNS: usize = 10;
 
 /// The column that is shown only with `--extended`.
-const REASON: &str = "Pending restart reason";
+const RESTART_REASON_COLUMN: &str = "Pending restart reason";
 
 /// Renders `list`.
 pub fn list(status: &StatusView, paint: Paint) -> Report {
-    listed(status, false, paint)
+    render_members(status, false, paint)
 }
 
 /// Renders `list --extended`.
 pub fn extended(status: &StatusView, paint: Paint) -> Report {
-    listed(status, true, paint)
+    render_members(status, true, paint)
 }
 
-fn listed(status: &StatusView, show_all: bool, paint: Paint) -> Report {
+fn render_members(status: &StatusView, show_all: bool, paint: Paint) -> Report {
     let members: Vec<(String, &MemberView)> = status
         .members
         .iter()
@@ -164,7 +164,7 @@ fn report(
         .map(|(index, column)| (index, column, cells(column)))
         .filter(|(index, column, cells)| {
             let has_value = || cells.iter().any(|cell| !plain(cell).is_empty());
-            show_all || *index < ALWAYS || column.name != REASON && has_value()
+            show_all || *index < FIXED_COLUMNS || column.name != RESTART_REASON_COLUMN && has_value()
         })
         .map(|(_, column, cells)| (column, cells))
         .collect();

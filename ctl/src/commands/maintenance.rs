@@ -9,23 +9,23 @@ use tokio::time::Instant;
 
 use super::Context;
 use crate::args::{MaintenanceOff, MaintenanceOn};
-use crate::ask::by;
-use crate::exit::{Kind, Stop};
+use crate::ask::requester;
+use crate::exit::{ExitKind, CliError};
 use crate::output::Report;
 use crate::view::{MaintenanceView, StatusView};
 
-const PAUSE: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Runs `maintenance on`.
 ///
 /// # Errors
 /// The request is refused, reaches no member, or commits still depend on the member at the timeout.
-pub async fn on(context: &Context, args: &MaintenanceOn) -> Result<(), Stop> {
+pub async fn on(context: &Context, args: &MaintenanceOn) -> Result<(), CliError> {
     let message = v1::BeginMaintenanceRequest {
         member: args.member.clone(),
         for_s: args.length.as_secs(),
         force: args.force,
-        by: by(args.change.reason.as_deref()),
+        by: requester(args.change.reason.as_deref()),
         dry_run: args.change.dry_run,
     };
     let reply = context
@@ -50,7 +50,7 @@ pub async fn on(context: &Context, args: &MaintenanceOn) -> Result<(), Stop> {
         );
         return context.write(&report(&view, human, false));
     }
-    wait_until_spared(context, args).await?;
+    wait_until_safe_to_stop(context, args).await?;
     let human = format!(
         "{} is safe to stop until {}: no commit waits for it and it will not be promoted\n",
         view.member, view.until
@@ -59,31 +59,31 @@ pub async fn on(context: &Context, args: &MaintenanceOn) -> Result<(), Stop> {
 }
 
 /// Waits until the member is in no sync quorum.
-async fn wait_until_spared(context: &Context, args: &MaintenanceOn) -> Result<(), Stop> {
+async fn wait_until_safe_to_stop(context: &Context, args: &MaintenanceOn) -> Result<(), CliError> {
     let deadline = Instant::now() + args.waiting.timeout;
     loop {
         let reason = match tokio::time::timeout_at(deadline, context.status()).await {
-            Ok(Ok(status)) => match needed(&status, &args.member) {
+            Ok(Ok(status)) => match still_needed_reason(&status, &args.member) {
                 None => return Ok(()),
                 Some(reason) => reason,
             },
-            Ok(Err(error)) if error.kind == Kind::Unreachable => error.text,
+            Ok(Err(error)) if error.kind == ExitKind::Unreachable => error.message,
             Ok(Err(error)) => return Err(error),
             Err(_) => "no member responded".to_owned(),
         };
-        if Instant::now() + PAUSE >= deadline {
+        if Instant::now() + POLL_INTERVAL >= deadline {
             let text = format!(
                 "maintenance has started, but the member is not safe to stop yet: {reason}; see \
                  `clusterctl status`"
             );
-            return Err(Stop::new(Kind::TimedOut, text));
+            return Err(CliError::new(ExitKind::TimedOut, text));
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 /// Returns why the member is not safe to stop yet, if there is a reason.
-fn needed(status: &StatusView, member: &str) -> Option<String> {
+fn still_needed_reason(status: &StatusView, member: &str) -> Option<String> {
     if !status
         .maintenance
         .iter()
@@ -95,7 +95,7 @@ fn needed(status: &StatusView, member: &str) -> Option<String> {
         ));
     }
     let includes_member =
-        |quorum: &&crate::view::RuleView| quorum.members.iter().any(|name| name == member);
+        |quorum: &&crate::view::SyncQuorumView| quorum.members.iter().any(|name| name == member);
     let sync_quorum = status.rules.iter().find(includes_member)?;
     Some(format!(
         "{member} may still acknowledge commits (sync quorum {})",
@@ -107,10 +107,10 @@ fn needed(status: &StatusView, member: &str) -> Option<String> {
 ///
 /// # Errors
 /// The request is refused, reaches no member or times out.
-pub async fn off(context: &Context, args: &MaintenanceOff) -> Result<(), Stop> {
+pub async fn off(context: &Context, args: &MaintenanceOff) -> Result<(), CliError> {
     let message = v1::EndMaintenanceRequest {
         member: args.member.clone(),
-        by: by(args.change.reason.as_deref()),
+        by: requester(args.change.reason.as_deref()),
         dry_run: args.change.dry_run,
     };
     let reply = context

@@ -4,11 +4,11 @@ use cluster_proto::v1;
 
 use super::Context;
 use crate::args::{Add, Remove, Replace};
-use crate::ask::by;
+use crate::ask::requester;
 use crate::confirm;
-use crate::exit::Stop;
+use crate::exit::CliError;
 use crate::output::{Align, Paint, Report, table};
-use crate::time::length;
+use crate::time::format_duration;
 use crate::view::StatusView;
 
 /// Renders `members list`.
@@ -50,7 +50,7 @@ pub fn list(status: &StatusView, paint: Paint) -> Report {
                 member.incarnation.clone(),
                 member
                     .report_age_ms
-                    .map_or("never".to_owned(), |age| format!("{} ago", length(age))),
+                    .map_or("never".to_owned(), |age| format!("{} ago", format_duration(age))),
             ]
         })
         .collect();
@@ -75,12 +75,12 @@ pub fn server_version(number: u32) -> String {
 ///
 /// # Errors
 /// The request is refused, reaches no member or times out.
-pub async fn add(context: &Context, args: &Add) -> Result<(), Stop> {
+pub async fn add(context: &Context, args: &Add) -> Result<(), CliError> {
     let message = v1::AddMemberRequest {
         member: args.member.clone(),
         peer: args.peer.clone().unwrap_or_default(),
         is_witness: args.witness,
-        by: by(args.change.reason.as_deref()),
+        by: requester(args.change.reason.as_deref()),
         dry_run: args.change.dry_run,
     };
     let response = context
@@ -96,12 +96,12 @@ pub async fn add(context: &Context, args: &Add) -> Result<(), Stop> {
 ///
 /// # Errors
 /// The operator declines, or the request is refused, fails, reaches no member or times out.
-pub async fn remove(context: &Context, args: &Remove) -> Result<(), Stop> {
+pub async fn remove(context: &Context, args: &Remove) -> Result<(), CliError> {
     let member = &args.member;
     if !args.change.dry_run {
-        confirm::possible(context.global.yes, "members remove")?;
+        confirm::require_terminal(context.global.yes, "members remove")?;
         if !context.global.yes {
-            confirm::ask(&format!(
+            confirm::prompt(&format!(
                 "{member} permanently loses its vote, its replication slots and its \
                  settings. Its data directory is kept but stops replicating."
             ))?;
@@ -110,7 +110,7 @@ pub async fn remove(context: &Context, args: &Remove) -> Result<(), Stop> {
     let message = v1::RemoveMemberRequest {
         member: member.clone(),
         force: args.force,
-        by: by(args.change.reason.as_deref()),
+        by: requester(args.change.reason.as_deref()),
         dry_run: args.change.dry_run,
     };
     let response = context
@@ -126,12 +126,12 @@ pub async fn remove(context: &Context, args: &Remove) -> Result<(), Stop> {
 ///
 /// # Errors
 /// The operator declines, or the request is refused, fails, reaches no member or times out.
-pub async fn replace(context: &Context, args: &Replace) -> Result<(), Stop> {
+pub async fn replace(context: &Context, args: &Replace) -> Result<(), CliError> {
     let member = &args.member;
     if !args.change.dry_run {
-        confirm::possible(context.global.yes, "members replace")?;
+        confirm::require_terminal(context.global.yes, "members replace")?;
         if !context.global.yes {
-            confirm::ask(&format!(
+            confirm::prompt(&format!(
                 "{member} permanently loses its Raft ID and rejoins under a new one; the old \
                  Raft store of {member} can never vote again. Do this only if its disk is \
                  lost."
@@ -141,7 +141,7 @@ pub async fn replace(context: &Context, args: &Replace) -> Result<(), Stop> {
     let message = v1::ReplaceMemberRequest {
         member: member.clone(),
         peer: args.peer.clone().unwrap_or_default(),
-        by: by(args.change.reason.as_deref()),
+        by: requester(args.change.reason.as_deref()),
         dry_run: args.change.dry_run,
     };
     let response = context

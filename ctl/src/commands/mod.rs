@@ -31,13 +31,13 @@ use std::time::Duration;
 
 use crate::args::{
     Arguments, Command, DrCommand, Format, Global, MaintenanceCommand, MembersCommand, Snapshot,
-    SnapshotCommand, Watch,
+    SnapshotCommand, WatchArgs,
 };
 use crate::client::Client;
-use crate::exit::Stop;
+use crate::exit::CliError;
 use crate::output::{Paint, Report};
-use crate::places::Places;
-use crate::time::{moment, now_unix_ms};
+use crate::places::ClientConfig;
+use crate::time::{format_timestamp, now_unix_ms};
 use crate::view::StatusView;
 
 /// State shared by all commands.
@@ -51,8 +51,8 @@ pub struct Context {
 }
 
 impl Context {
-    fn new(global: Global) -> Result<Self, Stop> {
-        let client = Client::new(Places::find(&global)?);
+    fn new(global: Global) -> Result<Self, CliError> {
+        let client = Client::new(ClientConfig::load(&global)?);
         Ok(Self {
             client,
             global,
@@ -61,18 +61,18 @@ impl Context {
     }
 
     /// The cluster as seen by a member that has a quorum, if there is one.
-    pub(crate) async fn status(&self) -> Result<StatusView, Stop> {
+    pub(crate) async fn status(&self) -> Result<StatusView, CliError> {
         Ok(StatusView::from(&self.client.status().await?))
     }
 
-    fn write(&self, report: &Report) -> Result<(), Stop> {
+    fn write(&self, report: &Report) -> Result<(), CliError> {
         report.write(self.global.output)
     }
 
     /// Shows a report once, or repeatedly with `--watch`.
-    async fn show<F>(&self, watch: Watch, report: F) -> Result<(), Stop>
+    async fn show<F>(&self, watch: WatchArgs, report: F) -> Result<(), CliError>
     where
-        F: AsyncFn(&Self) -> Result<Report, Stop>,
+        F: AsyncFn(&Self) -> Result<Report, CliError>,
     {
         let Some(seconds) = watch.watch else {
             return self.write(&report(self).await?);
@@ -97,7 +97,7 @@ impl Context {
 ///
 /// # Errors
 /// The command fails. The error determines the exit code.
-pub async fn run(arguments: Arguments) -> Result<(), Stop> {
+pub async fn run(arguments: Arguments) -> Result<(), CliError> {
     if let Command::Demo = arguments.command {
         return other::demo().write(arguments.global.output);
     }
@@ -124,7 +124,7 @@ pub async fn run(arguments: Arguments) -> Result<(), Stop> {
                         false => list::list(&status, context.paint),
                     };
                     if args.timestamp {
-                        report.human = format!("{}\n{}", moment(now_unix_ms()), report.human);
+                        report.human = format!("{}\n{}", format_timestamp(now_unix_ms()), report.human);
                     }
                     Ok(report)
                 })

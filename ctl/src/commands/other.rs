@@ -5,15 +5,15 @@ use cluster_proto::v1;
 use super::Context;
 use super::members::server_version;
 use crate::args::{Dsn, DsnRole};
-use crate::exit::Stop;
+use crate::exit::CliError;
 use crate::output::{Align, Report, table};
 
 /// Runs `dsn`.
 ///
 /// # Errors
 /// No member responds, or no member currently has the role.
-pub async fn dsn(context: &Context, args: Dsn) -> Result<(), Stop> {
-    let response = leading_to(context, args.role).await?;
+pub async fn dsn(context: &Context, args: Dsn) -> Result<(), CliError> {
+    let response = dsn_for_role(context, args.role).await?;
     let mut report = Report::single("dsn", &response.dsn);
     report.data = serde_json::json!({ "dsn": response.dsn, "epoch": response.epoch });
     context.write(&report)
@@ -23,7 +23,7 @@ pub async fn dsn(context: &Context, args: Dsn) -> Result<(), Stop> {
 ///
 /// # Errors
 /// No member responds, or no member currently has the role.
-pub async fn leading_to(context: &Context, role: DsnRole) -> Result<v1::Dsn, Stop> {
+pub async fn dsn_for_role(context: &Context, role: DsnRole) -> Result<v1::Dsn, CliError> {
     let role = match role {
         DsnRole::Any => "any",
         DsnRole::Primary => "primary",
@@ -45,7 +45,7 @@ pub async fn leading_to(context: &Context, role: DsnRole) -> Result<v1::Dsn, Sto
 ///
 /// # Errors
 /// Writing to stdout fails.
-pub async fn version(context: &Context) -> Result<(), Stop> {
+pub async fn version(context: &Context) -> Result<(), CliError> {
     let own_version = env!("CARGO_PKG_VERSION");
     let mut cells = vec![vec![
         "clusterctl".to_owned(),

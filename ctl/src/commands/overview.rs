@@ -17,14 +17,14 @@ const COLUMNS: [(&str, Align); 8] = [
 ];
 
 /// Older reports are not trusted. Based on the lease of the slowest preset.
-const OLD_MS: u64 = 10_000;
+const MAX_REPORT_AGE_MS: u64 = 10_000;
 
 /// Renders the overview.
 pub fn report(status: &StatusView, paint: Paint) -> Report {
     let results: Vec<(&MemberView, Option<String>)> = status
         .members
         .iter()
-        .map(|member| (member, doubt(status, member)))
+        .map(|member| (member, inconsistency(status, member)))
         .collect();
     let cells: Vec<Vec<String>> = results
         .iter()
@@ -47,7 +47,7 @@ pub fn report(status: &StatusView, paint: Paint) -> Report {
         true => paint.good(&summary),
         false => paint.bad(&summary),
     });
-    human.push_str(&place(status));
+    human.push_str(&summary_suffix(status));
     human.push('\n');
     let members = results.iter().map(|(member, problem)| {
         json!({
@@ -76,7 +76,7 @@ pub fn report(status: &StatusView, paint: Paint) -> Report {
     }
 }
 
-fn place(status: &StatusView) -> String {
+fn summary_suffix(status: &StatusView) -> String {
     match (&status.standby_cluster, &status.reign) {
         (Some(remote), _) => format!(" with the cluster of {remote}"),
         (None, Some(epoch)) => format!(": epoch {}, timeline {}", status.epoch, epoch.timeline),
@@ -111,11 +111,11 @@ fn cells(member: &MemberView, problem: &Option<String>) -> Vec<String> {
 ///
 /// The primary must hold the current epoch and accept clients. A standby must stream on the
 /// primary's timeline and in its epoch. A witness must be reachable.
-fn doubt(status: &StatusView, member: &MemberView) -> Option<String> {
+fn inconsistency(status: &StatusView, member: &MemberView) -> Option<String> {
     let Some(age) = member.report_age_ms else {
         return Some("has not reported yet".to_owned());
     };
-    if age > OLD_MS || member.state == "unknown" {
+    if age > MAX_REPORT_AGE_MS || member.state == "unknown" {
         return Some(format!("last seen {} s ago", age / 1000));
     }
     if !member.is_voter {

@@ -7,13 +7,13 @@ use cluster_proto::v1::unschedule_request::What;
 
 use super::Context;
 use crate::args::{Flush, Restart, Switchover};
-use crate::ask::by;
-use crate::exit::{Kind, Stop};
+use crate::ask::requester;
+use crate::exit::{ExitKind, CliError};
 use crate::output::Report;
 use crate::view::{MemberView, ScheduleView, StatusView};
 
 /// Returns the time given with `--scheduled`, or `None` if it is absent or `now`.
-pub fn at(scheduled: Option<&String>) -> Option<&str> {
+pub fn scheduled_time(scheduled: Option<&String>) -> Option<&str> {
     scheduled.map(String::as_str).filter(|at| *at != "now")
 }
 
@@ -21,7 +21,7 @@ pub fn at(scheduled: Option<&String>) -> Option<&str> {
 ///
 /// # Errors
 /// The request is refused, reaches no member or times out.
-pub async fn switchover(context: &Context, args: &Switchover, at: &str) -> Result<(), Stop> {
+pub async fn switchover(context: &Context, args: &Switchover, at: &str) -> Result<(), CliError> {
     let work = Work::Switchover(v1::ScheduledSwitchover {
         from: args.from.clone().unwrap_or_default(),
         to: args.to.clone().unwrap_or_default(),
@@ -34,7 +34,7 @@ pub async fn switchover(context: &Context, args: &Switchover, at: &str) -> Resul
 ///
 /// # Errors
 /// A request is refused, reaches no member or times out. Earlier members stay scheduled.
-pub async fn restart(context: &Context, args: &Restart, at: &str) -> Result<(), Stop> {
+pub async fn restart(context: &Context, args: &Restart, at: &str) -> Result<(), CliError> {
     for member in &args.members {
         let limit = args.limit.unwrap_or_default();
         let work = Work::Restart(v1::ScheduledRestart {
@@ -56,12 +56,12 @@ async fn schedule(
     at: &str,
     reason: Option<&str>,
     dry_run: bool,
-) -> Result<(), Stop> {
+) -> Result<(), CliError> {
     let message = v1::ScheduleRequest {
         request_id: format!("{:016x}", rand::random::<u64>()),
         work: Some(work),
         at: at.to_owned(),
-        by: by(reason),
+        by: requester(reason),
         dry_run,
         replaces: false,
     };
@@ -105,11 +105,11 @@ pub fn scheduled_report(scheduled: &v1::Schedule, notes: &[String], dry_run: boo
 ///
 /// # Errors
 /// Nothing is scheduled, or the request is refused, reaches no member or times out.
-pub async fn flush(context: &Context, args: &Flush) -> Result<(), Stop> {
-    for what in named(&args.words)? {
+pub async fn flush(context: &Context, args: &Flush) -> Result<(), CliError> {
+    for what in parse_flush_targets(&args.words)? {
         let message = v1::UnscheduleRequest {
             what: Some(what),
-            by: by(args.change.reason.as_deref()),
+            by: requester(args.change.reason.as_deref()),
             dry_run: args.change.dry_run,
         };
         let reply = context
@@ -138,8 +138,8 @@ fn flushed_report(cancelled: &v1::Schedule, dry_run: bool) -> Report {
 }
 
 /// Parses `switchover`, or `restart` with member names before or after it.
-fn named(words: &[String]) -> Result<Vec<What>, Stop> {
-    let usage_error = |reason: &str| Err(Stop::new(Kind::Usage, format!("flush: {reason}")));
+fn parse_flush_targets(words: &[String]) -> Result<Vec<What>, CliError> {
+    let usage_error = |reason: &str| Err(CliError::new(ExitKind::Usage, format!("flush: {reason}")));
     let is_operation = |word: &String| word == "switchover" || word == "restart";
     let (what, members): (Vec<&String>, Vec<&String>) =
         words.iter().partition(|word| is_operation(word));
@@ -161,7 +161,7 @@ fn named(words: &[String]) -> Result<Vec<What>, Stop> {
 ///
 /// # Errors
 /// A condition is invalid, a member does not exist, or no member responds.
-pub async fn fitting(context: &Context, args: &Restart) -> Result<Vec<String>, Stop> {
+pub async fn matching_members(context: &Context, args: &Restart) -> Result<Vec<String>, CliError> {
     let conditions = &args.conditions;
     let is_unconditional =
         conditions.role.is_none() && conditions.pg_version.is_none() && !conditions.if_pending;
@@ -171,20 +171,20 @@ pub async fn fitting(context: &Context, args: &Restart) -> Result<Vec<String>, S
     let older_than = match &conditions.pg_version {
         Some(text) => Some(
             cluster_core::model::schedule::version_number(text)
-                .map_err(|reason| Stop::new(Kind::Usage, format!("--pg-version: {reason}")))?,
+                .map_err(|reason| CliError::new(ExitKind::Usage, format!("--pg-version: {reason}")))?,
         ),
         None => None,
     };
     let status = context.status().await?;
     let mut fitting = Vec::new();
-    for name in &or_everybody(&args.members, &status) {
+    for name in &members_or_all(&args.members, &status) {
         let Some(member) = status.member(name) else {
-            return Err(Stop::new(
-                Kind::Refused,
+            return Err(CliError::new(
+                ExitKind::Refused,
                 format!("member `{name}` does not exist (see `clusterctl list`)"),
             ));
         };
-        match unfit(member, args, older_than) {
+        match unmet_condition(member, args, older_than) {
             None => fitting.push(name.clone()),
             Some(reason) => eprintln!("skipped: {name} {reason}"),
         }
@@ -196,7 +196,7 @@ pub async fn fitting(context: &Context, args: &Restart) -> Result<Vec<String>, S
 }
 
 /// Returns `members`, or all members except witnesses if it is empty.
-pub fn or_everybody(members: &[String], status: &StatusView) -> Vec<String> {
+pub fn members_or_all(members: &[String], status: &StatusView) -> Vec<String> {
     if !members.is_empty() {
         return members.to_vec();
     }
@@ -204,7 +204,7 @@ pub fn or_everybody(members: &[String], status: &StatusView) -> Vec<String> {
     databases.map(|member| member.name.clone()).collect()
 }
 
-fn unfit(member: &MemberView, args: &Restart, older_than: Option<u32>) -> Option<String> {
+fn unmet_condition(member: &MemberView, args: &Restart, older_than: Option<u32>) -> Option<String> {
     let conditions = &args.conditions;
     if let Some(role) = &conditions.role {
         let actual = if member.is_primary() {
@@ -234,7 +234,7 @@ mod tests {
 
     fn flushes(words: &[&str]) -> Result<Vec<What>, String> {
         let words: Vec<String> = words.iter().map(|word| (*word).to_owned()).collect();
-        named(&words).map_err(|error| error.text)
+        parse_flush_targets(&words).map_err(|error| error.message)
     }
 
     #[test]
@@ -258,8 +258,8 @@ mod tests {
 
     #[test]
     fn now_is_no_time() {
-        assert_eq!(at(Some(&"now".to_owned())), None);
-        assert_eq!(at(Some(&"then".to_owned())), Some("then"));
-        assert_eq!(at(None), None);
+        assert_eq!(scheduled_time(Some(&"now".to_owned())), None);
+        assert_eq!(scheduled_time(Some(&"then".to_owned())), Some("then"));
+        assert_eq!(scheduled_time(None), None);
     }
 }

@@ -8,16 +8,16 @@ use cluster_core::model::address::Address;
 
 use super::{Context, other};
 use crate::args::{Format, Query};
-use crate::exit::{Kind, Stop};
+use crate::exit::{ExitKind, CliError};
 
 /// Replaces this process with psql. Returns only on failure.
 ///
 /// # Errors
 /// No member responds, the member does not exist, or psql is not installed.
-pub async fn run(context: &Context, args: &Query) -> Result<(), Stop> {
+pub async fn run(context: &Context, args: &Query) -> Result<(), CliError> {
     let conninfo = match &args.member {
-        Some(name) => place_of(context, name).await?,
-        None => other::leading_to(context, args.role).await?.dsn,
+        Some(name) => member_conninfo(context, name).await?,
+        None => other::dsn_for_role(context, args.role).await?.dsn,
     };
     let mut psql = Command::new("psql");
     match context.global.output {
@@ -26,7 +26,7 @@ pub async fn run(context: &Context, args: &Query) -> Result<(), Stop> {
         Format::Json | Format::Yaml => {
             let message = "query supports only the table and tsv formats, because psql cannot write JSON \
              or YAML";
-            return Err(Stop::new(Kind::Usage, message));
+            return Err(CliError::new(ExitKind::Usage, message));
         }
     }
     if let Some(sql) = &args.command {
@@ -38,8 +38,8 @@ pub async fn run(context: &Context, args: &Query) -> Result<(), Stop> {
     // The last value of a parameter wins, in psql as in libpq.
     psql.arg("--dbname").arg(connection(&conninfo, args));
     let error = psql.exec();
-    Err(Stop::new(
-        Kind::Usage,
+    Err(CliError::new(
+        ExitKind::Usage,
         format!("could not run psql ({error}); install the PostgreSQL client"),
     ))
 }
@@ -55,14 +55,14 @@ fn connection(conninfo: &str, args: &Query) -> String {
     )
 }
 
-async fn place_of(context: &Context, name: &str) -> Result<String, Stop> {
+async fn member_conninfo(context: &Context, name: &str) -> Result<String, CliError> {
     let status = context.status().await?;
     let member = status.member(name);
     let address = member.and_then(|member| member.postgres.parse::<Address>().ok());
     match address {
         Some(address) => Ok(format!("host={} port={}", address.host(), address.port())),
-        None => Err(Stop::new(
-            Kind::Refused,
+        None => Err(CliError::new(
+            ExitKind::Refused,
             format!(
                 "member `{name}` does not exist or does not run PostgreSQL (see `clusterctl list`)"
             ),

@@ -5,12 +5,12 @@ use cluster_proto::v1::{self, request_kind::Kind as RequestKind};
 
 use super::Context;
 use super::planned;
-use crate::args::{Cancel, Change, Failover, OnMembers, Reinit, Restart, Switchover, Waiting};
-use crate::ask::{self, Asking, by};
+use crate::args::{Cancel, ChangeArgs, Failover, ReloadArgs, Reinit, Restart, Switchover, WaitOptions};
+use crate::ask::{self, OperatorRequest, requester};
 use crate::confirm;
-use crate::exit::Stop;
+use crate::exit::CliError;
 use crate::output::Report;
-use crate::time::{bytes, length};
+use crate::time::{format_bytes, format_duration};
 use crate::view::StatusView;
 
 /// Side effects of every restart of the primary, shown before the prompt.
@@ -22,35 +22,35 @@ impl Context {
     async fn confirm(
         &self,
         verb: &str,
-        change: &Change,
+        change: &ChangeArgs,
         question: impl FnOnce(&StatusView) -> String,
-    ) -> Result<(), Stop> {
+    ) -> Result<(), CliError> {
         if change.dry_run || self.global.yes {
             return Ok(());
         }
-        confirm::possible(self.global.yes, verb)?;
+        confirm::require_terminal(self.global.yes, verb)?;
         let status = self.status().await?;
         eprint!(
             "{}",
             super::list::list(&status, crate::output::Paint::plain()).human
         );
-        confirm::ask(&question(&status))
+        confirm::prompt(&question(&status))
     }
 
-    async fn ask(
+    async fn submit(
         &self,
         kind: RequestKind,
         description: String,
         expected_primary: Option<&String>,
-        change: &Change,
-        waiting: Waiting,
-    ) -> Result<(), Stop> {
-        let operation = Asking {
+        change: &ChangeArgs,
+        waiting: WaitOptions,
+    ) -> Result<(), CliError> {
+        let operation = OperatorRequest {
             kind,
-            what: description,
+            description,
             expected_primary: expected_primary.cloned().unwrap_or_default(),
         };
-        let report = ask::ask(&self.client, operation, change, waiting).await?;
+        let report = ask::submit(&self.client, operation, change, waiting).await?;
         self.write(&report)
     }
 }
@@ -59,9 +59,9 @@ impl Context {
 ///
 /// # Errors
 /// The operator declines, or the request is refused, fails, reaches no member or times out.
-pub async fn switchover(context: &Context, args: &Switchover) -> Result<(), Stop> {
+pub async fn switchover(context: &Context, args: &Switchover) -> Result<(), CliError> {
     let to = args.to.as_deref().unwrap_or("the best standby");
-    let at = planned::at(args.scheduled.as_ref());
+    let at = planned::scheduled_time(args.scheduled.as_ref());
     context
         .confirm("switchover", &args.change, |status| {
             let primary = status.primary.as_deref().unwrap_or("(no primary)");
@@ -84,7 +84,7 @@ pub async fn switchover(context: &Context, args: &Switchover) -> Result<(), Stop
     });
     let description = format!("switchover to {to}");
     context
-        .ask(
+        .submit(
             kind,
             description,
             args.from.as_ref(),
@@ -98,7 +98,7 @@ pub async fn switchover(context: &Context, args: &Switchover) -> Result<(), Stop
 ///
 /// # Errors
 /// The operator declines, or the request is refused, fails, reaches no member or times out.
-pub async fn failover(context: &Context, args: &Failover) -> Result<(), Stop> {
+pub async fn failover(context: &Context, args: &Failover) -> Result<(), CliError> {
     let to = &args.to;
     context
         .confirm("failover", &args.change, |status| {
@@ -111,7 +111,7 @@ pub async fn failover(context: &Context, args: &Failover) -> Result<(), Stop> {
         .await?;
     let kind = RequestKind::Failover(v1::Failover { to: to.clone() });
     context
-        .ask(
+        .submit(
             kind,
             format!("failover to {to}"),
             None,
@@ -130,7 +130,7 @@ pub fn at_risk(status: &StatusView, to: &str) -> String {
         Some(0) => "It had received all WAL up to the primary's last reported position.".to_owned(),
         Some(lag) => format!(
             "It is {} of WAL behind the primary's last reported position.",
-            bytes(lag)
+            format_bytes(lag)
         ),
         None => "Its replication lag is unknown.".to_owned(),
     };
@@ -139,7 +139,7 @@ pub fn at_risk(status: &StatusView, to: &str) -> String {
         .as_ref()
         .and_then(|epoch| status.member(&epoch.holder));
     let last_seen = match holder.and_then(|holder| holder.report_age_ms) {
-        Some(age) => format!("The primary was last seen {} ago.", length(age)),
+        Some(age) => format!("The primary was last seen {} ago.", format_duration(age)),
         None => "The primary has not been seen.".to_owned(),
     };
     let blocked = match &status.blocked {
@@ -156,15 +156,15 @@ pub fn at_risk(status: &StatusView, to: &str) -> String {
 ///
 /// # Errors
 /// The operator declines, or the request is refused, fails, reaches no member or times out.
-pub async fn restart(context: &Context, args: &Restart) -> Result<(), Stop> {
+pub async fn restart(context: &Context, args: &Restart) -> Result<(), CliError> {
     if args.pending {
         return restart_pending(context, args).await;
     }
-    let at = planned::at(args.scheduled.as_ref());
+    let at = planned::scheduled_time(args.scheduled.as_ref());
     let members = match at {
-        Some(_) if args.members.is_empty() => planned::or_everybody(&[], &context.status().await?),
+        Some(_) if args.members.is_empty() => planned::members_or_all(&[], &context.status().await?),
         Some(_) => args.members.clone(),
-        None => planned::fitting(context, args).await?,
+        None => planned::matching_members(context, args).await?,
     };
     if members.is_empty() {
         return context.write(&Report::single(
@@ -188,20 +188,20 @@ pub async fn restart(context: &Context, args: &Restart) -> Result<(), Stop> {
     if let Some(at) = at {
         return planned::restart(context, args, at).await;
     }
-    let waiting = waiting_of(args);
+    let waiting = wait_options(args);
     for member in &members {
         let kind = RequestKind::Restart(v1::OnMember {
             member: member.clone(),
         });
         let description = format!("restart of PostgreSQL on {member}");
         context
-            .ask(kind, description, None, &args.change, waiting)
+            .submit(kind, description, None, &args.change, waiting)
             .await?;
     }
     Ok(())
 }
 
-async fn restart_pending(context: &Context, args: &Restart) -> Result<(), Stop> {
+async fn restart_pending(context: &Context, args: &Restart) -> Result<(), CliError> {
     context
         .confirm("restart --pending", &args.change, |status| {
             let pending = status
@@ -233,16 +233,16 @@ async fn restart_pending(context: &Context, args: &Restart) -> Result<(), Stop> 
             )
         })
         .await?;
-    let waiting = waiting_of(args);
+    let waiting = wait_options(args);
     let kind = RequestKind::RestartPending(v1::Everybody {});
     let description = "rolling restart of members with a pending restart".to_owned();
     context
-        .ask(kind, description, None, &args.change, waiting)
+        .submit(kind, description, None, &args.change, waiting)
         .await
 }
 
-fn waiting_of(args: &Restart) -> Waiting {
-    Waiting {
+fn wait_options(args: &Restart) -> WaitOptions {
+    WaitOptions {
         timeout: args.timeout,
         no_wait: args.no_wait,
     }
@@ -252,11 +252,11 @@ fn waiting_of(args: &Restart) -> Waiting {
 ///
 /// # Errors
 /// The request is refused, fails, reaches no member or times out.
-pub async fn reload(context: &Context, args: &OnMembers) -> Result<(), Stop> {
+pub async fn reload(context: &Context, args: &ReloadArgs) -> Result<(), CliError> {
     let mut members = args.members.clone();
     if members.is_empty() || args.role.is_some() {
         let status = context.status().await?;
-        members = planned::or_everybody(&members, &status);
+        members = planned::members_or_all(&members, &status);
         if let Some(role) = &args.role {
             let is_primary = |name: &String| {
                 status
@@ -272,7 +272,7 @@ pub async fn reload(context: &Context, args: &OnMembers) -> Result<(), Stop> {
         });
         let description = format!("reload on {member}");
         context
-            .ask(kind, description, None, &args.change, args.waiting)
+            .submit(kind, description, None, &args.change, args.waiting)
             .await?;
     }
     Ok(())
@@ -282,7 +282,7 @@ pub async fn reload(context: &Context, args: &OnMembers) -> Result<(), Stop> {
 ///
 /// # Errors
 /// The operator declines, or the request is refused, fails, reaches no member or times out.
-pub async fn reinit(context: &Context, args: &Reinit) -> Result<(), Stop> {
+pub async fn reinit(context: &Context, args: &Reinit) -> Result<(), CliError> {
     let member = &args.member;
     context
         .confirm("reinit", &args.change, |_| {
@@ -306,12 +306,12 @@ pub async fn reinit(context: &Context, args: &Reinit) -> Result<(), Stop> {
         from_primary: args.from_primary,
         force: args.force,
     });
-    let waiting = Waiting {
+    let waiting = WaitOptions {
         timeout: args.timeout,
         no_wait: args.no_wait,
     };
     context
-        .ask(
+        .submit(
             kind,
             format!("reinit of {member}"),
             None,
@@ -325,7 +325,7 @@ pub async fn reinit(context: &Context, args: &Reinit) -> Result<(), Stop> {
 ///
 /// # Errors
 /// The operator declines, or the request is refused, fails, reaches no member or times out.
-pub async fn pause(context: &Context, change: &Change) -> Result<(), Stop> {
+pub async fn pause(context: &Context, change: &ChangeArgs) -> Result<(), CliError> {
     context
         .confirm("pause", change, |_| {
             "While the cluster is paused, there is no automatic failover. A primary that \
@@ -334,7 +334,7 @@ pub async fn pause(context: &Context, change: &Change) -> Result<(), Stop> {
         })
         .await?;
     let message = v1::PauseRequest {
-        by: by(change.reason.as_deref()),
+        by: requester(change.reason.as_deref()),
         dry_run: change.dry_run,
     };
     let response = context
@@ -350,9 +350,9 @@ pub async fn pause(context: &Context, change: &Change) -> Result<(), Stop> {
 ///
 /// # Errors
 /// The request is refused, reaches no member or times out.
-pub async fn resume(context: &Context, change: &Change) -> Result<(), Stop> {
+pub async fn resume(context: &Context, change: &ChangeArgs) -> Result<(), CliError> {
     let message = v1::ResumeRequest {
-        by: by(change.reason.as_deref()),
+        by: requester(change.reason.as_deref()),
         dry_run: change.dry_run,
     };
     let response = context
@@ -368,10 +368,10 @@ pub async fn resume(context: &Context, change: &Change) -> Result<(), Stop> {
 ///
 /// # Errors
 /// The request is refused, reaches no member or times out.
-pub async fn cancel(context: &Context, args: &Cancel) -> Result<(), Stop> {
+pub async fn cancel(context: &Context, args: &Cancel) -> Result<(), CliError> {
     let message = v1::CancelRequestRequest {
         request_id: args.request.clone(),
-        by: by(args.reason.as_deref()),
+        by: requester(args.reason.as_deref()),
     };
     let response = context
         .client

@@ -11,27 +11,27 @@ use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
 use super::{Context, sandbox};
-use crate::args::{Change, Restore, RestoreCommand, RestoreTarget};
-use crate::ask::by;
+use crate::args::{ChangeArgs, Restore, RestoreCommand, RestoreTarget};
+use crate::ask::requester;
 use crate::confirm;
-use crate::exit::{Kind, Stop};
+use crate::exit::{ExitKind, CliError};
 use crate::output::Report;
-use crate::time::{bytes, length, moment, now_unix_ms};
+use crate::time::{format_bytes, format_duration, format_timestamp, now_unix_ms};
 use crate::view::StatusView;
 
 /// Long, because the member may have to search the WAL archive for a transaction.
-const PLAN_LIMIT: Duration = Duration::from_secs(660);
+const PLAN_TIMEOUT: Duration = Duration::from_secs(660);
 /// Timeout for `confirm` and `undo`. Members revert by renaming directories, which is fast.
-const END_LIMIT: Duration = Duration::from_secs(120);
-const PAUSE: Duration = Duration::from_millis(500);
+const FINISH_TIMEOUT: Duration = Duration::from_secs(120);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Time allowed for a member to learn of a restore that the leader has accepted.
-const HEARD_LIMIT: Duration = Duration::from_secs(10);
+const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Runs `restore` or one of its subcommands.
 ///
 /// # Errors
 /// The operator declines, or the request is refused, fails, reaches no member or times out.
-pub async fn run(context: &Context, args: &Restore) -> Result<(), Stop> {
+pub async fn run(context: &Context, args: &Restore) -> Result<(), CliError> {
     match &args.command {
         None if args.sandbox => sandbox::start(context, args).await,
         None => begin(context, args).await,
@@ -45,12 +45,12 @@ pub async fn run(context: &Context, args: &Restore) -> Result<(), Stop> {
         Some(RestoreCommand::Confirm(change)) => {
             let question = "Keep the restored cluster. The pre-restore data directory of every member is \
              deleted permanently.";
-            end(context, change, question, true).await
+            confirm_or_undo(context, change, question, true).await
         }
         Some(RestoreCommand::Undo(change)) => {
             let question = "Revert to the state before the restore. Everything written since the restore is \
              discarded, sessions are terminated and writes pause for a few seconds.";
-            end(context, change, question, false).await
+            confirm_or_undo(context, change, question, false).await
         }
     }
 }
@@ -66,19 +66,19 @@ pub(super) fn target(args: &RestoreTarget) -> v1::RestoreTarget {
     }
 }
 
-async fn begin(context: &Context, args: &Restore) -> Result<(), Stop> {
+async fn begin(context: &Context, args: &Restore) -> Result<(), CliError> {
     let yes = context.global.yes || args.change.dry_run;
-    confirm::possible(yes, "restore")?;
+    confirm::require_terminal(yes, "restore")?;
     let status = context.status().await?;
     let plan = plan(context, args, &status).await?;
-    let text = tell(&plan, &status);
+    let text = describe_plan(&plan, &status);
     if args.change.dry_run {
         let human = format!("{text}Nothing was changed.\n");
-        return context.write(&planned(&plan, human));
+        return context.write(&plan_report(&plan, human));
     }
     if !context.global.yes {
         eprint!("{text}");
-        confirm::ask(&format!(
+        confirm::prompt(&format!(
             "Restore the whole cluster {} to {}.",
             status.cluster, plan.target
         ))?;
@@ -93,7 +93,7 @@ async fn begin(context: &Context, args: &Restore) -> Result<(), Stop> {
         target: Some(confirmed),
         backup: plan.backup.clone(),
         member: plan.member.clone(),
-        by: by(args.change.reason.as_deref()),
+        by: requester(args.change.reason.as_deref()),
     };
     let id = message.request_id.clone();
     context
@@ -107,7 +107,7 @@ async fn begin(context: &Context, args: &Restore) -> Result<(), Stop> {
     };
     // Even with --no-wait, the polled member may learn of the restore slightly later.
     let timeout = match args.no_wait {
-        true => HEARD_LIMIT,
+        true => PROPAGATION_TIMEOUT,
         false => args.timeout,
     };
     follow(context, timeout, is_over).await
@@ -117,25 +117,25 @@ async fn plan(
     context: &Context,
     args: &Restore,
     status: &StatusView,
-) -> Result<v1::RestorePlan, Stop> {
+) -> Result<v1::RestorePlan, CliError> {
     let message = v1::PlanRestoreRequest {
         target: Some(target(&args.target)),
         backup: args.backup.clone().unwrap_or_default(),
     };
     let call = async |mut client: RestoresClient<Channel>, request| client.plan(request).await;
-    first_that_can(context, args, status, PLAN_LIMIT, message, call).await
+    call_first_capable_member(context, args, status, PLAN_TIMEOUT, message, call).await
 }
 
 /// Sends `message` to each eligible member until one accepts it. Standbys come first, to keep the
 /// load off the primary.
-pub(super) async fn first_that_can<M: Clone, T>(
+pub(super) async fn call_first_capable_member<M: Clone, T>(
     context: &Context,
     args: &Restore,
     status: &StatusView,
     timeout: Duration,
     message: M,
     call: impl AsyncFn(RestoresClient<Channel>, Request<M>) -> Result<Response<T>, Status>,
-) -> Result<T, Stop> {
+) -> Result<T, CliError> {
     let is_wanted = |name: &str| args.member.as_deref().is_none_or(|wanted| wanted == name);
     let mut members: Vec<_> = status.members.iter().collect();
     members.retain(|member| is_wanted(&member.name) && member.role != "witness");
@@ -145,7 +145,7 @@ pub(super) async fn first_that_can<M: Clone, T>(
         let channel = match context.client.channel(&member.peer).await {
             Ok(channel) => channel,
             Err(error) => {
-                refused.push(error.text);
+                refused.push(error.message);
                 continue;
             }
         };
@@ -154,7 +154,7 @@ pub(super) async fn first_that_can<M: Clone, T>(
         match tokio::time::timeout(timeout, response).await {
             Ok(Ok(response)) => return Ok(response.into_inner()),
             Ok(Err(status)) if status.code() != tonic::Code::FailedPrecondition => {
-                return Err(Stop::from_status(&status));
+                return Err(CliError::from_status(&status));
             }
             Ok(Err(status)) => refused.push(status.message().to_owned()),
             Err(_) => refused.push(format!("{} did not respond in time", member.name)),
@@ -165,10 +165,10 @@ pub(super) async fn first_that_can<M: Clone, T>(
         [] => "no matching member runs PostgreSQL".to_owned(),
         reason => reason.join("\n"),
     };
-    Err(Stop::new(Kind::Refused, reason))
+    Err(CliError::new(ExitKind::Refused, reason))
 }
 
-fn tell(plan: &v1::RestorePlan, status: &StatusView) -> String {
+fn describe_plan(plan: &v1::RestorePlan, status: &StatusView) -> String {
     let complete = u64::try_from(plan.complete_unix_ms).unwrap_or(0);
     let mut text = format!(
         "Restore plan for cluster {}, target {}\n  - {} restores backup {} (completed {}, \
@@ -177,8 +177,8 @@ fn tell(plan: &v1::RestorePlan, status: &StatusView) -> String {
         plan.target,
         plan.member,
         plan.backup,
-        moment(complete),
-        bytes(plan.bytes),
+        format_timestamp(complete),
+        format_bytes(plan.bytes),
         plan.timeline
     );
     let verified = status.verifications.as_ref();
@@ -188,8 +188,8 @@ fn tell(plan: &v1::RestorePlan, status: &StatusView) -> String {
     {
         text.push_str(&format!(
             "  - the latest verification restored {} in {}\n",
-            bytes(result.bytes),
-            length(rto)
+            format_bytes(result.bytes),
+            format_duration(rto)
         ));
     }
     for note in &plan.notes {
@@ -198,7 +198,7 @@ fn tell(plan: &v1::RestorePlan, status: &StatusView) -> String {
     text
 }
 
-fn planned(plan: &v1::RestorePlan, human: String) -> Report {
+fn plan_report(plan: &v1::RestorePlan, human: String) -> Report {
     let columns = ["member", "target", "backup", "timeline", "bytes"];
     let cells = [
         plan.member.clone(),
@@ -218,7 +218,7 @@ fn planned(plan: &v1::RestorePlan, human: String) -> Report {
     }
 }
 
-async fn get(context: &Context) -> Result<Option<v1::Restore>, Stop> {
+async fn get(context: &Context) -> Result<Option<v1::Restore>, CliError> {
     let reply = context
         .client
         .read_on(|channel| async move {
@@ -234,19 +234,19 @@ async fn follow(
     context: &Context,
     timeout: Duration,
     is_over: impl Fn(&v1::Restore) -> bool,
-) -> Result<(), Stop> {
+) -> Result<(), CliError> {
     let deadline = Instant::now() + timeout;
     let mut last_line = String::new();
     loop {
         let restore = match get(context).await {
             Ok(restore) => restore,
             // Members may be briefly unreachable while the primary is being stopped.
-            Err(error) if error.kind == Kind::Unreachable && Instant::now() < deadline => None,
+            Err(error) if error.kind == ExitKind::Unreachable && Instant::now() < deadline => None,
             Err(error) => return Err(error),
         };
         if let Some(restore) = &restore {
             if restore.stage == "failed" && is_over(restore) {
-                return Err(Stop::new(Kind::Failed, restore.text.clone()));
+                return Err(CliError::new(ExitKind::Failed, restore.text.clone()));
             }
             if is_over(restore) {
                 return context.write(&report(Some(restore)));
@@ -257,32 +257,32 @@ async fn follow(
                 last_line = line;
             }
         }
-        if Instant::now() + PAUSE >= deadline {
+        if Instant::now() + POLL_INTERVAL >= deadline {
             let text = format!(
                 "the restore has not finished ({last_line}) and is still running; follow it with \
                  `clusterctl restore status`"
             );
-            return Err(Stop::new(Kind::TimedOut, text));
+            return Err(CliError::new(ExitKind::TimedOut, text));
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-async fn end(
+async fn confirm_or_undo(
     context: &Context,
-    change: &Change,
+    change: &ChangeArgs,
     question: &str,
     should_keep: bool,
-) -> Result<(), Stop> {
+) -> Result<(), CliError> {
     if !change.dry_run && !context.global.yes {
-        confirm::possible(false, "restore")?;
+        confirm::require_terminal(false, "restore")?;
         if let Some(restore) = get(context).await? {
             eprint!("{}", report(Some(&restore)).human);
         }
-        confirm::ask(question)?;
+        confirm::prompt(question)?;
     }
     let message = v1::EndRestoreRequest {
-        by: by(change.reason.as_deref()),
+        by: requester(change.reason.as_deref()),
         dry_run: change.dry_run,
     };
     let response = context
@@ -302,11 +302,11 @@ async fn end(
     let is_over = |restore: &v1::Restore| {
         ended.contains(&restore.stage.as_str()) && restore.id == response.id
     };
-    match follow(context, END_LIMIT, is_over).await {
+    match follow(context, FINISH_TIMEOUT, is_over).await {
         // An undo before anything was changed ends in stage `failed`, which is the requested
         // outcome.
-        Err(error) if error.kind == Kind::Failed && !should_keep => {
-            context.write(&Report::single("text", &error.text))
+        Err(error) if error.kind == ExitKind::Failed && !should_keep => {
+            context.write(&Report::single("text", &error.message))
         }
         ended => ended,
     }
@@ -322,13 +322,13 @@ pub fn report(restore: Option<&v1::Restore>) -> Report {
         restore.target,
         restore.stage,
         restore.text,
-        moment(restore.at_unix_ms),
-        length(now_unix_ms().saturating_sub(restore.at_unix_ms)),
+        format_timestamp(restore.at_unix_ms),
+        format_duration(now_unix_ms().saturating_sub(restore.at_unix_ms)),
         restore.by
     );
     if !restore.end.is_empty() {
         let newest = restore.newest_commit_unix_ms;
-        let newest = newest.map(|at| format!("; last commit at {}", moment(at)));
+        let newest = newest.map(|at| format!("; last commit at {}", format_timestamp(at)));
         human.push_str(&format!(
             "restored on {} from backup {}, up to {} on timeline {}{}\n",
             restore.member,

@@ -6,34 +6,34 @@ use cluster_proto::v1::restores_client::RestoresClient;
 use tonic::transport::Channel;
 
 use super::Context;
-use super::restore::{first_that_can, target};
+use super::restore::{call_first_capable_member, target};
 use crate::args::Restore;
-use crate::ask::by;
-use crate::exit::Stop;
+use crate::ask::requester;
+use crate::exit::CliError;
 use crate::output::Report;
-use crate::time::moment;
+use crate::time::format_timestamp;
 
 /// Starts the sandbox and prints how to connect to it.
 ///
 /// # Errors
 /// No member can start the sandbox. The error lists each member's reason.
-pub async fn start(context: &Context, args: &Restore) -> Result<(), Stop> {
+pub async fn start(context: &Context, args: &Restore) -> Result<(), CliError> {
     let status = context.status().await?;
     let message = v1::StartSandboxRequest {
         target: Some(target(&args.target)),
         backup: args.backup.clone().unwrap_or_default(),
         keep_ms: u64::try_from(args.keep_for.as_millis()).unwrap_or(u64::MAX),
-        by: by(args.change.reason.as_deref()),
+        by: requester(args.change.reason.as_deref()),
     };
     eprintln!("Creating the sandbox; this takes as long as a restore …");
     let call =
         async |mut client: RestoresClient<Channel>, request| client.start_sandbox(request).await;
-    let sandbox = first_that_can(context, args, &status, args.timeout, message, call).await?;
+    let sandbox = call_first_capable_member(context, args, &status, args.timeout, message, call).await?;
     context.write(&report(&sandbox))
 }
 
 fn report(sandbox: &v1::Sandbox) -> Report {
-    let at = |unix_ms: i64| moment(u64::try_from(unix_ms).unwrap_or(0));
+    let at = |unix_ms: i64| format_timestamp(u64::try_from(unix_ms).unwrap_or(0));
     let newest = match sandbox.newest_commit_unix_ms {
         Some(commit) => format!("last commit at {}", at(commit)),
         None => "state as of the backup".to_owned(),

@@ -7,10 +7,10 @@ use serde_json::json;
 
 use super::Context;
 use crate::args::Scrub;
-use crate::ask::by;
-use crate::exit::{Kind, Stop};
+use crate::ask::requester;
+use crate::exit::{ExitKind, CliError};
 use crate::output::{Align, Paint, Report, table};
-use crate::time::{bytes, moment};
+use crate::time::{format_bytes, format_timestamp};
 
 const POLL_EVERY: Duration = Duration::from_millis(500);
 
@@ -18,7 +18,7 @@ const POLL_EVERY: Duration = Duration::from_millis(500);
 ///
 /// # Errors
 /// The request failed or timed out, or a member's result is not `clean`.
-pub async fn run(context: &Context, args: &Scrub) -> Result<(), Stop> {
+pub async fn run(context: &Context, args: &Scrub) -> Result<(), CliError> {
     let since_index = if args.status {
         0
     } else {
@@ -31,8 +31,8 @@ pub async fn run(context: &Context, args: &Scrub) -> Result<(), Stop> {
     let members = tokio::time::timeout(args.timeout, results(context, since_index))
         .await
         .map_err(|_| {
-            Stop::new(
-                Kind::TimedOut,
+            CliError::new(
+                ExitKind::TimedOut,
                 "the scrub is still running; see `clusterctl scrub --status`",
             )
         })??;
@@ -43,21 +43,21 @@ pub async fn run(context: &Context, args: &Scrub) -> Result<(), Stop> {
         .count();
     if clean == 0 || clean < members.len() {
         let text = format!("{clean} of {} members passed a scrub", members.len());
-        return Err(Stop::new(Kind::NotReady, text));
+        return Err(CliError::new(ExitKind::NotReady, text));
     }
     Ok(())
 }
 
-async fn start(context: &Context, args: &Scrub) -> Result<u64, Stop> {
+async fn start(context: &Context, args: &Scrub) -> Result<u64, CliError> {
     let message = v1::StartScrubRequest {
-        by: by(args.reason.as_deref()),
+        by: requester(args.reason.as_deref()),
     };
     let call =
         |channel, request| async move { ScrubsClient::new(channel).start_scrub(request).await };
     Ok(context.client.change_on(None, message, call).await?.index)
 }
 
-async fn results(context: &Context, since_index: u64) -> Result<Vec<v1::MemberScrub>, Stop> {
+async fn results(context: &Context, since_index: u64) -> Result<Vec<v1::MemberScrub>, CliError> {
     let request = v1::ListScrubsRequest { since_index };
     let call = |channel| async move { ScrubsClient::new(channel).list_scrubs(request).await };
     loop {
@@ -114,8 +114,8 @@ fn cells(member: &v1::MemberScrub) -> Vec<String> {
             member.amcheck_databases, member.databases
         );
         [
-            moment(ended),
-            bytes(member.bytes),
+            format_timestamp(ended),
+            format_bytes(member.bytes),
             pages.to_owned(),
             amcheck,
         ]

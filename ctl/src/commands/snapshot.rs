@@ -10,19 +10,19 @@ use cluster_proto::v1::snapshots_client::SnapshotsClient;
 
 use super::Context;
 use crate::args::{CreateSnapshot, RestoreSnapshot, SnapshotCommand};
-use crate::ask::by;
-use crate::exit::{Kind, Stop};
+use crate::ask::requester;
+use crate::exit::{ExitKind, CliError};
 use crate::output::{Align, Paint, Report, table};
-use crate::time::moment;
+use crate::time::format_timestamp;
 
 /// Timeout for each chunk of a download.
-const CHUNK_LIMIT: Duration = Duration::from_secs(60);
+const CHUNK_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Runs a `snapshot` subcommand.
 ///
 /// # Errors
 /// The request is refused, fails or reaches no member.
-pub async fn run(context: &Context, command: &SnapshotCommand) -> Result<(), Stop> {
+pub async fn run(context: &Context, command: &SnapshotCommand) -> Result<(), CliError> {
     match command {
         SnapshotCommand::Create(args) => create(context, args).await,
         SnapshotCommand::Status(args) => {
@@ -49,7 +49,7 @@ pub async fn run(context: &Context, command: &SnapshotCommand) -> Result<(), Sto
 
 /// Replaces this process with `clusterd-backup snapshot restore`, which needs no cluster. Returns
 /// only if that cannot be started.
-pub fn restore(args: &RestoreSnapshot) -> Stop {
+pub fn restore(args: &RestoreSnapshot) -> CliError {
     let sibling = std::env::current_exe().map(|own| own.with_file_name("clusterd-backup"));
     let program = sibling
         .ok()
@@ -67,12 +67,12 @@ pub fn restore(args: &RestoreSnapshot) -> Stop {
     }
     let error = command.exec();
     let text = format!("could not start {}: {error}", program.display());
-    Stop::new(Kind::Usage, text)
+    CliError::new(ExitKind::Usage, text)
 }
 
-async fn create(context: &Context, args: &CreateSnapshot) -> Result<(), Stop> {
+async fn create(context: &Context, args: &CreateSnapshot) -> Result<(), CliError> {
     let message = v1::CreateSnapshotRequest {
-        by: by(args.reason.as_deref()),
+        by: requester(args.reason.as_deref()),
         member: args.member.clone().unwrap_or_default(),
         recipients: args.recipients.clone(),
         plain: args.plain,
@@ -86,7 +86,7 @@ async fn create(context: &Context, args: &CreateSnapshot) -> Result<(), Stop> {
     let (uuid, status) = (snapshot.id.clone(), snapshot.status.clone());
     context.write(&Report {
         human: format!("uuid = {uuid}\nstatus = {status}\n"),
-        data: document(&snapshot),
+        data: to_json(&snapshot),
         rows: vec![
             vec!["uuid".to_owned(), "status".to_owned()],
             vec![uuid, status],
@@ -94,7 +94,7 @@ async fn create(context: &Context, args: &CreateSnapshot) -> Result<(), Stop> {
     })
 }
 
-async fn get(context: &Context, uuid: &str) -> Result<v1::Snapshot, Stop> {
+async fn get(context: &Context, uuid: &str) -> Result<v1::Snapshot, CliError> {
     let message = v1::GetSnapshotRequest {
         id: uuid.to_owned(),
     };
@@ -138,7 +138,7 @@ pub fn status(snapshot: &v1::Snapshot, paint: Paint) -> Report {
     human.push_str(&table("", &columns, &cells, paint));
     Report {
         human,
-        data: document(snapshot),
+        data: to_json(snapshot),
         rows,
     }
 }
@@ -171,7 +171,7 @@ pub fn list(reply: &v1::ListSnapshotsReply, paint: Paint) -> Report {
                 snapshot.id.clone(),
                 snapshot.status.clone(),
                 snapshot.taker.clone(),
-                moment(snapshot.at_unix_ms),
+                format_timestamp(snapshot.at_unix_ms),
                 snapshot.epoch.to_string(),
                 file.end,
                 bytes.unwrap_or_default(),
@@ -190,7 +190,7 @@ pub fn list(reply: &v1::ListSnapshotsReply, paint: Paint) -> Report {
             origin.snapshot, origin.cluster_id, origin.epoch, origin.end, origin.timeline
         ));
     }
-    let snapshots: Vec<serde_json::Value> = reply.snapshots.iter().map(document).collect();
+    let snapshots: Vec<serde_json::Value> = reply.snapshots.iter().map(to_json).collect();
     let origin = origin.map(|source| {
         serde_json::json!({
             "snapshot": source.snapshot,
@@ -208,7 +208,7 @@ pub fn list(reply: &v1::ListSnapshotsReply, paint: Paint) -> Report {
     }
 }
 
-fn document(snapshot: &v1::Snapshot) -> serde_json::Value {
+fn to_json(snapshot: &v1::Snapshot) -> serde_json::Value {
     let members = snapshot
         .members
         .iter()
@@ -238,13 +238,13 @@ fn document(snapshot: &v1::Snapshot) -> serde_json::Value {
     })
 }
 
-async fn download(context: &Context, uuid: &str) -> Result<(), Stop> {
+async fn download(context: &Context, uuid: &str) -> Result<(), CliError> {
     if std::io::stdout().is_terminal() {
         let text = format!(
             "refusing to write a snapshot to a terminal; use `clusterctl snapshot download \
              {uuid} > snapshot-{uuid}.tar`"
         );
-        return Err(Stop::new(Kind::Usage, text));
+        return Err(CliError::new(ExitKind::Usage, text));
     }
     let snapshot = get(context, uuid).await?;
     let Some(file) = &snapshot.file else {
@@ -256,7 +256,7 @@ async fn download(context: &Context, uuid: &str) -> Result<(), Stop> {
             "snapshot {uuid} is {}{reason}; there is no file to download",
             snapshot.status
         );
-        return Err(Stop::new(Kind::Refused, text));
+        return Err(CliError::new(ExitKind::Refused, text));
     };
     let message = v1::DownloadSnapshotRequest {
         id: uuid.to_owned(),
@@ -265,7 +265,7 @@ async fn download(context: &Context, uuid: &str) -> Result<(), Stop> {
     let channel = context.client.channel(&snapshot.taker_peer).await?;
     let response = SnapshotsClient::new(channel).download(request).await;
     let mut chunks = response
-        .map_err(|status| Stop::from_status(&status))?
+        .map_err(|status| CliError::from_status(&status))?
         .into_inner();
     let mut digest = ring::digest::Context::new(&ring::digest::SHA256);
     let mut out = std::io::stdout().lock();
@@ -276,10 +276,10 @@ async fn download(context: &Context, uuid: &str) -> Result<(), Stop> {
              snapshot",
             file.bytes
         );
-        Stop::new(Kind::Failed, text)
+        CliError::new(ExitKind::Failed, text)
     };
     loop {
-        let next = tokio::time::timeout(CHUNK_LIMIT, chunks.message()).await;
+        let next = tokio::time::timeout(CHUNK_TIMEOUT, chunks.message()).await;
         let next = next.map_err(|_| download_error(bytes, "timed out waiting for data"))?;
         let Some(chunk) = next.map_err(|status| download_error(bytes, status.message()))? else {
             break;

@@ -4,25 +4,25 @@
 use cluster_proto::v1;
 
 use super::{Context, settings, wait};
-use crate::args::{Change, DemoteCluster, PromoteCluster, Wait};
-use crate::ask::by;
-use crate::exit::{Kind, Stop};
+use crate::args::{ChangeArgs, DemoteCluster, PromoteCluster, Wait};
+use crate::ask::requester;
+use crate::exit::{ExitKind, CliError};
 use crate::output::Report;
 
 /// Stops following the other cluster and waits until a member accepts writes.
 ///
 /// # Errors
 /// This is not a standby cluster, no member responds, or there is no primary before the timeout.
-pub async fn promote(context: &Context, args: &PromoteCluster) -> Result<(), Stop> {
+pub async fn promote(context: &Context, args: &PromoteCluster) -> Result<(), CliError> {
     let current = settings::settings(context).await?;
-    if follows(&current).is_none() {
-        return Err(Stop::new(
-            Kind::Refused,
+    if upstream_cluster(&current).is_none() {
+        return Err(CliError::new(
+            ExitKind::Refused,
             "this is not a standby cluster, so it chooses its primary automatically (see \
              `clusterctl status`)",
         ));
     }
-    if !set(context, &current, "", &args.change, "promote-cluster").await? {
+    if !set_upstream_cluster(context, &current, "", &args.change, "promote-cluster").await? {
         return Ok(());
     }
     let wanted = Wait {
@@ -40,13 +40,13 @@ pub async fn promote(context: &Context, args: &PromoteCluster) -> Result<(), Sto
 /// # Errors
 /// This is already a standby cluster, no member responds, or there is no standby leader before the
 /// timeout.
-pub async fn demote(context: &Context, args: &DemoteCluster) -> Result<(), Stop> {
+pub async fn demote(context: &Context, args: &DemoteCluster) -> Result<(), CliError> {
     let current = settings::settings(context).await?;
-    if let Some(other) = follows(&current) {
+    if let Some(other) = upstream_cluster(&current) {
         let text = format!("this is already a standby cluster of {other}");
-        return Err(Stop::new(Kind::Refused, text));
+        return Err(CliError::new(ExitKind::Refused, text));
     }
-    if !set(context, &current, &args.to, &args.change, "demote-cluster").await? {
+    if !set_upstream_cluster(context, &current, &args.to, &args.change, "demote-cluster").await? {
         return Ok(());
     }
     let status = wait::until(context, args.timeout, |status| {
@@ -62,25 +62,25 @@ pub async fn demote(context: &Context, args: &DemoteCluster) -> Result<(), Stop>
     context.write(&Report::single("standby_leader", leader))
 }
 
-fn follows(current: &v1::SettingsReply) -> Option<&String> {
+fn upstream_cluster(current: &v1::SettingsReply) -> Option<&String> {
     current.settings.as_ref()?.standby_cluster.as_ref()
 }
 
 /// Sets `standby_cluster`. Returns false for a dry run.
-async fn set(
+async fn set_upstream_cluster(
     context: &Context,
     current: &v1::SettingsReply,
     to: &str,
-    change: &Change,
+    change: &ChangeArgs,
     verb: &str,
-) -> Result<bool, Stop> {
+) -> Result<bool, CliError> {
     let message = v1::ChangeSettingsRequest {
         assignments: vec![v1::Assignment {
             key: "standby_cluster".to_owned(),
             value: to.to_owned(),
             member: String::new(),
         }],
-        by: by(change.reason.as_deref()),
+        by: requester(change.reason.as_deref()),
         dry_run: change.dry_run,
         expected_revision: Some(current.revision),
         ..v1::ChangeSettingsRequest::default()

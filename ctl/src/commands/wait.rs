@@ -6,18 +6,18 @@ use tokio::time::Instant;
 
 use super::Context;
 use crate::args::Wait;
-use crate::exit::{Kind, Stop};
+use crate::exit::{ExitKind, CliError};
 use crate::output::Report;
 use crate::quorum::best_member;
 use crate::view::{MemberView, StatusView};
 
-const PAUSE: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Waits until all conditions hold, then prints the name of the primary.
 ///
 /// # Errors
 /// See [`until`].
-pub async fn run(context: &Context, wanted: &Wait) -> Result<(), Stop> {
+pub async fn run(context: &Context, wanted: &Wait) -> Result<(), CliError> {
     let status = until(context, wanted.timeout, |status| unmet(status, wanted)).await?;
     let primary = status.primary.as_deref().unwrap_or("");
     context.write(&Report::single("primary", primary))
@@ -31,7 +31,7 @@ pub async fn until(
     context: &Context,
     timeout: Duration,
     unmet: impl Fn(&StatusView) -> Vec<String>,
-) -> Result<StatusView, Stop> {
+) -> Result<StatusView, CliError> {
     let deadline = Instant::now() + timeout;
     let mut missing = Vec::new();
     let mut last_error = None;
@@ -46,21 +46,21 @@ pub async fn until(
                     return Ok(status);
                 }
             }
-            Ok(Err(error)) if error.kind == Kind::Unreachable => last_error = Some(error),
+            Ok(Err(error)) if error.kind == ExitKind::Unreachable => last_error = Some(error),
             Ok(Err(error)) => return Err(error),
             Err(_) => {}
         }
-        if Instant::now() + PAUSE >= deadline {
+        if Instant::now() + POLL_INTERVAL >= deadline {
             return Err(match last_error {
                 Some(error) if missing.is_empty() => error,
-                Some(error) => Stop::new(Kind::TimedOut, error.text),
-                None => Stop::new(
-                    Kind::TimedOut,
+                Some(error) => CliError::new(ExitKind::TimedOut, error.message),
+                None => CliError::new(
+                    ExitKind::TimedOut,
                     format!("still waiting for: {}", missing.join("; ")),
                 ),
             });
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 

@@ -4,19 +4,19 @@
 use cluster_proto::v1;
 use serde::Serialize;
 
-use super::some;
+use super::non_empty;
 
 /// The schedule and latest runs of backups, verifications or prunings.
 #[derive(Clone, Debug, Serialize)]
 #[allow(missing_docs)]
-pub struct BackupsView {
+pub struct ScheduledJobView {
     pub schedule: String,
     pub next_unix_ms: Option<u64>,
     pub newest: Option<BackupRunView>,
     pub newest_stored: Option<BackupRunView>,
 }
 
-impl From<&v1::ScheduledBackups> for BackupsView {
+impl From<&v1::ScheduledBackups> for ScheduledJobView {
     fn from(message: &v1::ScheduledBackups) -> Self {
         Self {
             schedule: message.schedule.clone(),
@@ -46,7 +46,7 @@ pub struct BackupRunView {
 
 impl From<&v1::BackupRun> for BackupRunView {
     fn from(run: &v1::BackupRun) -> Self {
-        let id = some(&run.id);
+        let id = non_empty(&run.id);
         Self {
             member: run.member.clone(),
             due_unix_ms: run.due_unix_ms,
@@ -55,9 +55,9 @@ impl From<&v1::BackupRun> for BackupRunView {
             ended_unix_ms: run.ended_unix_ms,
             bytes: id.is_some().then_some(run.bytes),
             id,
-            failure: some(&run.failure),
+            failure: non_empty(&run.failure),
             verification: run.verification.as_ref().map(VerificationView::from),
-            pruned: some(&run.pruned),
+            pruned: non_empty(&run.pruned),
         }
     }
 }
@@ -84,13 +84,13 @@ impl From<&v1::Verification> for VerificationView {
         Self {
             verdict: message.verdict.clone(),
             level: message.level.clone(),
-            backup: some(&message.backup),
+            backup: non_empty(&message.backup),
             bytes: message.bytes,
             rto_ms: message.rto_ms,
             rpo_ms: message.rpo_ms,
             host: message.host.clone(),
             version: message.version.clone(),
-            postgres: some(&message.postgres),
+            postgres: non_empty(&message.postgres),
             by: message.by.clone(),
             problems: message.problems.clone(),
         }
@@ -146,11 +146,11 @@ impl From<&v1::ArchiveAudit> for AuditView {
         Self {
             member: audit.member.clone(),
             looked_unix_ms: audit.looked_unix_ms,
-            failure: some(&audit.failure),
+            failure: non_empty(&audit.failure),
             found_unix_ms: audit.found_unix_ms,
             backups: audit.backups,
             segments: audit.segments,
-            first_backup: some(&audit.first_backup),
+            first_backup: non_empty(&audit.first_backup),
             first_unix_ms: audit.first_unix_ms,
             missing: audit.missing,
             missing_names: audit.missing_names.clone(),

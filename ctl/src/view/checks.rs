@@ -3,7 +3,7 @@
 use cluster_proto::v1;
 use serde::Serialize;
 
-use super::some;
+use super::non_empty;
 
 /// One check of the cluster or of a member.
 #[derive(Clone, Debug, Serialize)]
@@ -32,16 +32,16 @@ impl CheckView {
 
     /// Whether it ran and found no problem.
     pub fn has_passed(&self) -> bool {
-        self.result == result_word(v1::CheckResult::Passed)
+        self.result == result_name(v1::CheckResult::Passed)
     }
 
     /// Whether something is broken.
     pub fn has_failed(&self) -> bool {
-        self.result == result_word(v1::CheckResult::Failed)
+        self.result == result_name(v1::CheckResult::Failed)
     }
 }
 
-fn result_word(result: v1::CheckResult) -> &'static str {
+fn result_name(result: v1::CheckResult) -> &'static str {
     match result {
         v1::CheckResult::Unknown => "unknown",
         v1::CheckResult::Passed => "passed",
@@ -54,10 +54,10 @@ impl From<&v1::Check> for CheckView {
     fn from(check: &v1::Check) -> Self {
         Self {
             name: check.name.clone(),
-            member: some(&check.member),
-            result: result_word(check.result()),
-            message: some(&check.message),
-            remedy: some(&check.remedy),
+            member: non_empty(&check.member),
+            result: result_name(check.result()),
+            message: non_empty(&check.message),
+            remedy: non_empty(&check.remedy),
         }
     }
 }

@@ -3,7 +3,7 @@
 use cluster_proto::v1;
 use serde::Serialize;
 
-use super::{lsn, some};
+use super::{lsn, non_empty};
 
 /// One history entry.
 #[derive(Clone, Debug, Serialize)]
@@ -24,11 +24,11 @@ impl From<&v1::HistoryEntry> for HistoryView {
     fn from(entry: &v1::HistoryEntry) -> Self {
         Self {
             index: entry.index,
-            at: crate::time::moment(entry.at_unix_ms),
+            at: crate::time::format_timestamp(entry.at_unix_ms),
             at_unix_ms: entry.at_unix_ms,
             epoch: entry.epoch,
             what: entry.what.clone(),
-            member: some(&entry.member),
+            member: non_empty(&entry.member),
             timeline: entry.timeline,
             lsn: entry.lsn.map(lsn),
             reason: entry.reason.clone(),
@@ -56,11 +56,11 @@ impl From<&v1::Event> for EventView {
     fn from(event: &v1::Event) -> Self {
         Self {
             index: event.index,
-            at: crate::time::moment(event.at_unix_ms),
+            at: crate::time::format_timestamp(event.at_unix_ms),
             at_unix_ms: event.at_unix_ms,
             epoch: event.epoch,
             what: event.what.clone(),
-            member: some(&event.member),
+            member: non_empty(&event.member),
             timeline: event.timeline,
             lsn: event.lsn.map(lsn),
             reason: event.reason.clone(),

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use cluster_proto::v1;
 use serde::Serialize;
 
-use super::{lsn, some};
+use super::{lsn, non_empty};
 
 #[derive(Clone, Debug, Serialize)]
 #[allow(missing_docs)]
@@ -26,7 +26,7 @@ pub struct MemberView {
     pub replay_delay_ms: Option<u64>,
     pub tags: BTreeMap<String, String>,
     pub pending_restart: bool,
-    pub pending_restart_reason: Vec<PendingView>,
+    pub pending_restart_reason: Vec<PendingRestartView>,
     pub parameters_refused: Option<String>,
     pub busy: Option<BusyView>,
     pub probes: Vec<ProbeView>,
@@ -71,7 +71,7 @@ impl MemberView {
         Self {
             name: member.name.clone(),
             node_id: member.node_id,
-            role: role_word(member.role()).to_owned(),
+            role: role_name(member.role()).to_owned(),
             state: member.state.clone(),
             peer: addresses.peer,
             http: addresses.http,
@@ -85,8 +85,8 @@ impl MemberView {
             replay_delay_ms: member.replay_delay_ms,
             tags: tags(member.tags.as_ref()),
             pending_restart: member.pending_restart,
-            pending_restart_reason: member.pending.iter().map(PendingView::from).collect(),
-            parameters_refused: some(&member.parameters_refused),
+            pending_restart_reason: member.pending.iter().map(PendingRestartView::from).collect(),
+            parameters_refused: non_empty(&member.parameters_refused),
             busy: member.busy.as_ref().map(|busy| BusyView {
                 with: busy.with.clone(),
                 for_ms: busy.for_ms,
@@ -105,7 +105,7 @@ impl MemberView {
             verdict: member.verdict.clone(),
             free_bytes: member.free_bytes,
             confirms: member.confirms,
-            why_not_confirming: some(&member.why_not_confirming),
+            why_not_confirming: non_empty(&member.why_not_confirming),
             receive_delay_ms: member.receive_delay_ms,
             commit_overrides: member.commit_overrides.clone(),
             cancelled_waits: member.cancelled_waits,
@@ -114,7 +114,7 @@ impl MemberView {
                 newest: archive.newest.clone(),
                 recoverable_unix_ms: archive.recoverable_unix_ms,
                 waiting: archive.waiting,
-                failure: some(&archive.failure),
+                failure: non_empty(&archive.failure),
                 failing_since_unix_ms: archive.failing_since_unix_ms,
             }),
             slots: member.slots.iter().map(SlotView::from).collect(),
@@ -123,17 +123,17 @@ impl MemberView {
 
     /// Whether this member has no PostgreSQL.
     pub fn is_witness(&self) -> bool {
-        self.role == role_word(v1::Role::Witness)
+        self.role == role_name(v1::Role::Witness)
     }
 
     /// Whether this member streams from the upstream cluster on behalf of a standby cluster.
     pub fn is_standby_leader(&self) -> bool {
-        self.role == role_word(v1::Role::StandbyLeader)
+        self.role == role_name(v1::Role::StandbyLeader)
     }
 
     /// Whether this member is the primary.
     pub fn is_primary(&self) -> bool {
-        self.role == role_word(v1::Role::Primary)
+        self.role == role_name(v1::Role::Primary)
     }
 
     /// Tags on one line: `nofailover, zone=a`.
@@ -164,7 +164,7 @@ impl From<&v1::ReplicationSlot> for SlotView {
             is_permanent: slot.is_permanent,
             is_active: slot.is_active,
             kept_bytes: slot.kept_bytes,
-            trouble: some(&slot.trouble),
+            trouble: non_empty(&slot.trouble),
         }
     }
 }
@@ -184,8 +184,8 @@ impl From<&v1::Maintenance> for MaintenanceView {
     fn from(maintenance: &v1::Maintenance) -> Self {
         Self {
             member: maintenance.member.clone(),
-            since: crate::time::moment(maintenance.since_unix_ms),
-            until: crate::time::moment(maintenance.until_unix_ms),
+            since: crate::time::format_timestamp(maintenance.since_unix_ms),
+            until: crate::time::format_timestamp(maintenance.until_unix_ms),
             until_unix_ms: maintenance.until_unix_ms,
             by: maintenance.by.clone(),
         }
@@ -195,7 +195,7 @@ impl From<&v1::Maintenance> for MaintenanceView {
 /// A change that takes effect at the next start of a member's PostgreSQL.
 #[derive(Clone, Debug, Serialize)]
 #[allow(missing_docs)]
-pub struct PendingView {
+pub struct PendingRestartView {
     pub name: String,
     pub from: String,
     pub to: String,
@@ -204,7 +204,7 @@ pub struct PendingView {
     pub held: bool,
 }
 
-impl From<&v1::PendingRestart> for PendingView {
+impl From<&v1::PendingRestart> for PendingRestartView {
     fn from(pending: &v1::PendingRestart) -> Self {
         Self {
             name: pending.name.clone(),
@@ -256,7 +256,7 @@ impl From<&v1::Probe> for ProbeView {
     }
 }
 
-fn role_word(role: v1::Role) -> &'static str {
+fn role_name(role: v1::Role) -> &'static str {
     match role {
         v1::Role::Unspecified => "",
         v1::Role::Primary => "Primary",

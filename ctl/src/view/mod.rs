@@ -11,19 +11,19 @@ mod status;
 
 use cluster_core::model::Lsn;
 
-pub use backups::{AuditView, BackupRunView, BackupsView, ObjectiveView, VerificationView};
+pub use backups::{AuditView, BackupRunView, ScheduledJobView, ObjectiveView, VerificationView};
 pub use checks::CheckView;
 pub use history::{EventView, HistoryView};
-pub use members::{ArchiveView, BusyView, MaintenanceView, MemberView, PendingView, ProbeView};
-pub use requests::{RequestView, ScheduleView, step_word};
+pub use members::{ArchiveView, BusyView, MaintenanceView, MemberView, PendingRestartView, ProbeView};
+pub use requests::{RequestView, ScheduleView, step_name};
 pub use settings::{SettingsRowView, SettingsView, SyncPriorityView};
 pub use status::{
-    BlockedView, CandidateView, ConfirmingView, JoinerView, MissingView, PauseView, ReignView,
-    RuleView, StatusView, VerdictView,
+    BlockedView, CandidateView, SyncReplicationView, JoinerView, MissingView, PauseView, EpochView,
+    SyncQuorumView, StatusView, VerdictView,
 };
 
 /// Returns `None` for an empty string.
-pub fn some(text: &str) -> Option<String> {
+pub fn non_empty(text: &str) -> Option<String> {
     (!text.is_empty()).then(|| text.to_owned())
 }
 

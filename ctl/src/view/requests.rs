@@ -3,7 +3,7 @@
 use cluster_proto::v1;
 use serde::Serialize;
 
-use super::some;
+use super::non_empty;
 
 /// A scheduled switchover or restart.
 #[derive(Clone, Debug, Serialize)]
@@ -34,10 +34,10 @@ impl From<&v1::Schedule> for ScheduleView {
         Self {
             id: schedule.id.clone(),
             what: schedule.text.clone(),
-            member: some(&restart.member),
-            from: some(&switchover.from),
-            to: some(&switchover.to),
-            older_than: some(&restart.older_than),
+            member: non_empty(&restart.member),
+            from: non_empty(&switchover.from),
+            to: non_empty(&switchover.to),
+            older_than: non_empty(&restart.older_than),
             due: schedule.due.clone(),
             due_unix_ms: schedule.due_unix_ms,
             by: schedule.by.clone(),
@@ -74,14 +74,14 @@ impl From<&v1::Request> for RequestView {
         Self {
             id: request.id.clone(),
             verb: verb.to_owned(),
-            member: some(if request.to.is_empty() {
+            member: non_empty(if request.to.is_empty() {
                 member
             } else {
                 &request.to
             }),
             by: request.by.clone(),
-            at: crate::time::moment(request.at_unix_ms),
-            step: step_word(step).to_owned(),
+            at: crate::time::format_timestamp(request.at_unix_ms),
+            step: step_name(step).to_owned(),
             is_open: !matches!(step, v1::RequestStep::Done | v1::RequestStep::Failed),
             text: request.text.clone(),
         }
@@ -89,7 +89,7 @@ impl From<&v1::Request> for RequestView {
 }
 
 /// Returns the name of a request step.
-pub fn step_word(step: v1::RequestStep) -> &'static str {
+pub fn step_name(step: v1::RequestStep) -> &'static str {
     match step {
         v1::RequestStep::Unspecified => "unknown",
         v1::RequestStep::Accepted => "accepted",

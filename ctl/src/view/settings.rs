@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use cluster_proto::v1;
 use serde::Serialize;
 
-use super::some;
+use super::non_empty;
 
 /// The cluster settings.
 #[derive(Clone, Debug, Default, Serialize)]
@@ -58,7 +58,7 @@ impl From<&v1::SettingsReply> for SettingsView {
             probe_limit_ms: settings.probe_limit_ms,
             keep_standby_sessions: settings.keep_standby_sessions,
             standby_cluster: settings.standby_cluster.clone(),
-            backup_schedule: some(&settings.backup_schedule),
+            backup_schedule: non_empty(&settings.backup_schedule),
             parameters: settings.parameters.clone().into_iter().collect(),
             primary_parameters: settings.primary_parameters.clone().into_iter().collect(),
             standby_parameters: settings.standby_parameters.clone().into_iter().collect(),
@@ -99,7 +99,7 @@ pub struct SyncPriorityView {
 
 impl SyncPriorityView {
     /// Formats the run-time overrides in brackets, or returns an empty string if there are none.
-    pub fn set_text(&self) -> String {
+    pub fn overrides_text(&self) -> String {
         let nosync = self.nosync_set.map(|value| format!("nosync={value}"));
         let priority = self
             .sync_priority_set

@@ -3,11 +3,11 @@
 use cluster_proto::v1;
 use serde::Serialize;
 
-use super::backups::{AuditView, BackupsView, ObjectiveView};
+use super::backups::{AuditView, ScheduledJobView, ObjectiveView};
 use super::checks::CheckView;
 use super::members::{MaintenanceView, MemberView};
 use super::requests::{RequestView, ScheduleView};
-use super::{lsn, some};
+use super::{lsn, non_empty};
 
 /// The cluster status.
 #[derive(Clone, Debug, Serialize)]
@@ -19,7 +19,7 @@ pub struct StatusView {
     pub system_identifier: Option<u64>,
     pub answered_by: String,
     pub epoch: u64,
-    pub reign: Option<ReignView>,
+    pub reign: Option<EpochView>,
     pub primary: Option<String>,
     pub lease_left_ms: Option<u64>,
     pub lease_ms: u64,
@@ -36,7 +36,7 @@ pub struct StatusView {
     pub schedules: Vec<ScheduleView>,
     pub maintenance: Vec<MaintenanceView>,
     pub members: Vec<MemberView>,
-    pub rules: Vec<RuleView>,
+    pub rules: Vec<SyncQuorumView>,
     pub candidates: Vec<CandidateView>,
     pub verdicts: Vec<VerdictView>,
     pub requests: Vec<RequestView>,
@@ -44,11 +44,11 @@ pub struct StatusView {
     pub applied_index: u64,
     pub initializer: Option<String>,
     pub last_failover_ms: Option<u64>,
-    pub confirming: ConfirmingView,
+    pub confirming: SyncReplicationView,
     pub blocked: Option<BlockedView>,
-    pub backups: Option<BackupsView>,
-    pub verifications: Option<BackupsView>,
-    pub prunings: Option<BackupsView>,
+    pub backups: Option<ScheduledJobView>,
+    pub verifications: Option<ScheduledJobView>,
+    pub prunings: Option<ScheduledJobView>,
     pub objectives: Vec<ObjectiveView>,
     pub audit: Option<AuditView>,
     pub joiners: Vec<JoinerView>,
@@ -68,8 +68,8 @@ impl From<&v1::Status> for StatusView {
             system_identifier: (status.system_identifier != 0).then_some(status.system_identifier),
             answered_by: status.answered_by.clone(),
             epoch: status.epoch,
-            reign: epoch.map(ReignView::from),
-            primary: some(&status.primary),
+            reign: epoch.map(EpochView::from),
+            primary: non_empty(&status.primary),
             lease_left_ms: status.lease_left_ms,
             lease_ms: status.lease_ms,
             fence_in_ms: status.fence_in_ms,
@@ -77,7 +77,7 @@ impl From<&v1::Status> for StatusView {
             mode: status.mode.clone(),
             maximum_lag_on_failover_bytes: status.maximum_lag_on_failover_bytes,
             term: status.term,
-            raft_leader: some(&status.raft_leader),
+            raft_leader: non_empty(&status.raft_leader),
             voters_up: status.voters_up,
             voters_total: status.voters_total,
             failure_tolerance: status.failure_tolerance.clone(),
@@ -89,30 +89,30 @@ impl From<&v1::Status> for StatusView {
                 .collect(),
             pause: status.pause.as_ref().map(|pause| PauseView {
                 by: pause.by.clone(),
-                at: crate::time::moment(pause.at_unix_ms),
+                at: crate::time::format_timestamp(pause.at_unix_ms),
             }),
             members: status
                 .members
                 .iter()
                 .map(|member| MemberView::new(member, epoch))
                 .collect(),
-            rules: status.rules.iter().map(RuleView::from).collect(),
+            rules: status.rules.iter().map(SyncQuorumView::from).collect(),
             candidates: status.candidates.iter().map(CandidateView::from).collect(),
             verdicts: status.verdicts.iter().map(VerdictView::from).collect(),
             requests: status.requests.iter().map(RequestView::from).collect(),
             not_granted: status.not_granted.clone(),
             applied_index: status.applied_index,
-            initializer: some(&status.initializer),
+            initializer: non_empty(&status.initializer),
             last_failover_ms: status.last_failover_ms,
             confirming: status
                 .confirming
                 .as_ref()
-                .map(ConfirmingView::from)
+                .map(SyncReplicationView::from)
                 .unwrap_or_default(),
             blocked: status.blocked.as_ref().map(BlockedView::from),
-            backups: status.backups.as_ref().map(BackupsView::from),
-            verifications: status.verifications.as_ref().map(BackupsView::from),
-            prunings: status.prunings.as_ref().map(BackupsView::from),
+            backups: status.backups.as_ref().map(ScheduledJobView::from),
+            verifications: status.verifications.as_ref().map(ScheduledJobView::from),
+            prunings: status.prunings.as_ref().map(ScheduledJobView::from),
             objectives: status.objectives.iter().map(ObjectiveView::from).collect(),
             audit: status.audit.as_ref().map(AuditView::from),
             standby_cluster: status.standby_cluster.clone(),
@@ -166,9 +166,9 @@ impl StatusView {
 /// The current state of synchronous replication.
 #[derive(Clone, Debug, Default, Serialize)]
 #[allow(missing_docs)]
-pub struct ConfirmingView {
+pub struct SyncReplicationView {
     pub wanted_k: u32,
-    pub in_force: Option<RuleView>,
+    pub in_force: Option<SyncQuorumView>,
     pub is_proven: bool,
     pub proposed: Option<u64>,
     pub members: Vec<String>,
@@ -180,11 +180,11 @@ pub struct ConfirmingView {
     pub survivable_with_primary_text: String,
 }
 
-impl From<&v1::Confirming> for ConfirmingView {
+impl From<&v1::Confirming> for SyncReplicationView {
     fn from(message: &v1::Confirming) -> Self {
         Self {
             wanted_k: message.wanted_k,
-            in_force: message.in_force.as_ref().map(RuleView::from),
+            in_force: message.in_force.as_ref().map(SyncQuorumView::from),
             is_proven: message.is_proven,
             proposed: message.proposed,
             members: message.members.clone(),
@@ -217,8 +217,8 @@ impl From<&v1::Blocked> for BlockedView {
         Self {
             missing: missing.collect(),
             at_risk: message.at_risk.clone(),
-            to: some(&message.to),
-            command: some(&message.command),
+            to: non_empty(&message.to),
+            command: non_empty(&message.command),
         }
     }
 }
@@ -239,7 +239,7 @@ pub struct PauseView {
 
 #[derive(Clone, Debug, Serialize)]
 #[allow(missing_docs)]
-pub struct ReignView {
+pub struct EpochView {
     pub epoch: u64,
     pub holder: String,
     pub phase: String,
@@ -251,7 +251,7 @@ pub struct ReignView {
     pub ended_because: Option<String>,
 }
 
-impl From<&v1::Reign> for ReignView {
+impl From<&v1::Reign> for EpochView {
     fn from(epoch: &v1::Reign) -> Self {
         Self {
             epoch: epoch.epoch,
@@ -269,14 +269,14 @@ impl From<&v1::Reign> for ReignView {
 
 #[derive(Clone, Debug, Serialize)]
 #[allow(missing_docs)]
-pub struct RuleView {
+pub struct SyncQuorumView {
     pub id: u64,
     pub epoch: u64,
     pub k: u32,
     pub members: Vec<String>,
 }
 
-impl From<&v1::Rule> for RuleView {
+impl From<&v1::Rule> for SyncQuorumView {
     fn from(quorum: &v1::Rule) -> Self {
         Self {
             id: quorum.id,

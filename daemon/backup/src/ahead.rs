@@ -15,23 +15,23 @@ use anyhow::{Context, Result};
 use clap::Args;
 use cluster_backup::lineage::{Segment, SegmentSize};
 use cluster_backup::names::WalName;
-use cluster_backup::restore::AHEAD;
+use cluster_backup::restore::PREFETCH_DIR;
 use cluster_backup::{Repository, wal};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use rustix::fs::{FlockOperation, flock};
 
-use crate::fetch_command::Archive;
+use crate::fetch_command::ArchiveArgs;
 
 /// At a replay rate of 100 MB/s this covers a one-second stall of the object store.
-const ROOM: u64 = 128 << 20;
+const MAX_PREFETCH_BYTES: u64 = 128 << 20;
 /// Small segments are fetched faster than recovery requests them, so their number is capped too.
-const MOST: u64 = 32;
-const AT_ONCE: usize = 4;
+const MAX_PREFETCH_SEGMENTS: u64 = 32;
+const CONCURRENCY: usize = 4;
 /// Prefetching is skipped unless the volume has this multiple of the prefetch size free.
-const SPARE: u64 = 4;
+const FREE_SPACE_FACTOR: u64 = 4;
 /// How often to check for a segment that is being downloaded.
-const LOOK: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The lock file that the prefetch process holds.
 const LOCK: &str = "lock";
@@ -42,7 +42,7 @@ const ASKED: &str = "asked";
 #[derive(Args)]
 pub struct Flags {
     #[command(flatten)]
-    archive: Archive,
+    archive: ArchiveArgs,
     /// Set the WAL segment size, in bytes.
     #[arg(long)]
     segment: u64,
@@ -51,13 +51,13 @@ pub struct Flags {
 }
 
 /// The directory of prefetched segments.
-pub struct Ahead(PathBuf);
+pub struct PrefetchDir(PathBuf);
 
-impl Ahead {
+impl PrefetchDir {
     /// Uses a directory next to `path`, the file that recovery waits for, so both are on one
     /// volume.
-    pub fn beside(path: &Path) -> Ahead {
-        Ahead(path.with_file_name(AHEAD))
+    pub fn next_to(path: &Path) -> PrefetchDir {
+        PrefetchDir(path.with_file_name(PREFETCH_DIR))
     }
 
     /// Moves a prefetched segment to `to`, waiting if it is being downloaded. Returns false if the
@@ -65,20 +65,20 @@ impl Ahead {
     pub fn take(&self, name: &WalName, to: &Path) -> bool {
         let file = self.0.join(name.as_str());
         loop {
-            let is_downloading = wal::unfinished(&file).exists() && self.lock().is_none();
+            let is_downloading = wal::temporary_path(&file).exists() && self.lock().is_none();
             if fs::rename(&file, to).is_ok() {
                 return true;
             }
             if !is_downloading {
                 return false;
             }
-            std::thread::sleep(LOOK);
+            std::thread::sleep(POLL_INTERVAL);
         }
     }
 
     /// Records the progress of recovery and starts a prefetch process if one is needed. `path`
     /// holds the requested segment.
-    pub fn go_on(&self, archive: &Archive, name: &WalName, path: &Path) -> Result<()> {
+    pub fn advance(&self, archive: &ArchiveArgs, name: &WalName, path: &Path) -> Result<()> {
         let bytes = fs::metadata(path)
             .context("could not stat the WAL segment")?
             .len();
@@ -87,13 +87,13 @@ impl Ahead {
         let temporary = self.0.join(format!("{ASKED}.new"));
         fs::write(&temporary, name.as_str()).context("could not record recovery progress")?;
         fs::rename(&temporary, self.0.join(ASKED)).context("could not record recovery progress")?;
-        let ready = self.ready(name)?;
+        let ready = self.count_ready(name)?;
         if ready > depth(size) / 2 || self.lock().is_none() {
             return Ok(());
         }
         let mut command = Command::new(std::env::current_exe()?);
         command.arg("ahead");
-        command.args(crate::passed_on(&archive.repository, &archive.unlock)?);
+        command.args(crate::repository_arguments(&archive.repository, &archive.unlock)?);
         command.args(["--database", &archive.database.to_string()]);
         command.args(["--segment", &size.bytes().to_string()]);
         command.arg(&self.0).stdin(Stdio::null());
@@ -106,7 +106,7 @@ impl Ahead {
     }
 
     /// Counts the prefetched segments, and removes those that recovery has passed.
-    fn ready(&self, requested: &WalName) -> Result<u64> {
+    fn count_ready(&self, requested: &WalName) -> Result<u64> {
         let mut count = 0;
         for entry in fs::read_dir(&self.0).context("could not read the prefetch directory")? {
             let name = entry?.file_name().to_string_lossy().into_owned();
@@ -126,7 +126,7 @@ impl Ahead {
         locked.is_ok().then_some(file)
     }
 
-    fn asked(&self, size: SegmentSize) -> Option<Segment> {
+    fn last_requested(&self, size: SegmentSize) -> Option<Segment> {
         let name = fs::read_to_string(self.0.join(ASKED)).ok()?;
         size.segment(&WalName::parse(&name).ok()?)
     }
@@ -137,8 +137,8 @@ impl Ahead {
         let mut in_flight = FuturesUnordered::new();
         let mut is_done = false;
         let mut newest: Option<Segment> = None;
-        while let Some(requested) = self.asked(size) {
-            while !is_done && in_flight.len() < AT_ONCE {
+        while let Some(requested) = self.last_requested(size) {
+            while !is_done && in_flight.len() < CONCURRENCY {
                 let Some(next) = next(requested, newest, depth(size)) else {
                     break;
                 };
@@ -151,14 +151,14 @@ impl Ahead {
                     continue;
                 }
                 // The temporary file makes a request for this segment wait for the download.
-                if File::create(wal::unfinished(&file)).is_err() {
+                if File::create(wal::temporary_path(&file)).is_err() {
                     return;
                 }
                 in_flight.push(async move {
                     let fetched = wal::fetch(repository, database, &name, &file).await;
                     let is_fetched = matches!(fetched, Ok(true));
                     if !is_fetched {
-                        let _ = fs::remove_file(wal::unfinished(&file));
+                        let _ = fs::remove_file(wal::temporary_path(&file));
                     }
                     is_fetched
                 });
@@ -173,7 +173,7 @@ impl Ahead {
 
 /// Removes the prefetched segments of a stopped server, after its prefetcher has exited.
 pub fn discard(data: &Path) -> std::io::Result<()> {
-    let dir = data.join("pg_wal").join(AHEAD);
+    let dir = data.join("pg_wal").join(PREFETCH_DIR);
     if !dir.try_exists()? {
         return Ok(());
     }
@@ -187,7 +187,7 @@ pub fn discard(data: &Path) -> std::io::Result<()> {
 
 /// The maximum number of prefetched segments.
 fn depth(size: SegmentSize) -> u64 {
-    (ROOM / size.bytes()).clamp(1, MOST)
+    (MAX_PREFETCH_BYTES / size.bytes()).clamp(1, MAX_PREFETCH_SEGMENTS)
 }
 
 /// The segment to fetch after `newest`, or `None` if that is more than `depth` ahead of recovery.
@@ -202,14 +202,14 @@ fn next(requested: Segment, newest: Option<Segment>, depth: u64) -> Option<Segme
 
 /// Runs the prefetch process.
 pub async fn run(flags: &Flags) -> Result<()> {
-    let ahead = Ahead(flags.folder.clone());
+    let ahead = PrefetchDir(flags.folder.clone());
     let size = SegmentSize::new(flags.segment).context("invalid WAL segment size")?;
     let Some(_lock) = ahead.lock() else {
         return Ok(());
     };
     let volume = rustix::fs::statvfs(&ahead.0).context("could not determine free disk space")?;
     let free = volume.f_bavail.saturating_mul(volume.f_frsize);
-    if free < SPARE * depth(size) * size.bytes() {
+    if free < FREE_SPACE_FACTOR * depth(size) * size.bytes() {
         return Ok(());
     }
     let archive = &flags.archive;

@@ -95,8 +95,8 @@ impl Archive {
                     texts.insert(text);
                     read.insert(hash);
                 }
-                Err(error @ Error::Locked { .. }) => locked.push((hash, chain(&error))),
-                Err(error) => self.problems.push(chain(&error)),
+                Err(error @ Error::Locked { .. }) => locked.push((hash, error_chain(&error))),
+                Err(error) => self.problems.push(error_chain(&error)),
             }
         }
         // After a key is lost, the same content may be archived again under another key.
@@ -114,7 +114,7 @@ impl Archive {
                 timeline.history_file(),
                 objects.join(", ")
             )),
-            _ => self.problems.push(chain(&Error::TwoContents {
+            _ => self.problems.push(error_chain(&Error::ConflictingWal {
                 name: timeline.history_file(),
                 objects: objects.to_vec(),
             })),
@@ -153,10 +153,10 @@ impl Archive {
     }
 
     /// The newest timeline that has been used.
-    pub fn main_line(&self, backups: &[Manifest]) -> TimelineId {
+    pub fn newest_timeline(&self, backups: &[Manifest]) -> TimelineId {
         let archived = self.objects.keys().filter(|name| name.is_segment());
         let real = self.histories.iter();
-        let real = real.filter(|(_, lines)| lineage::is_real(lines));
+        let real = real.filter(|(_, lines)| lineage::was_used(lines));
         archived
             .filter_map(timeline_of)
             .chain(real.map(|(timeline, _)| *timeline))
@@ -195,10 +195,10 @@ impl Archive {
         repository: &Repository,
     ) -> Result<Option<SegmentSize>, Error> {
         /// Damage is rare, so a few samples are enough.
-        const TRIES: usize = 5;
+        const SAMPLES: usize = 5;
         let segments = self.objects.iter().filter(|(name, _)| name.is_segment());
-        let samples: Vec<_> = (segments.clone().rev().take(TRIES))
-            .chain(segments.take(TRIES))
+        let samples: Vec<_> = (segments.clone().rev().take(SAMPLES))
+            .chain(segments.take(SAMPLES))
             .collect();
         let mut last = Ok(None);
         for (_, objects) in samples {
@@ -260,7 +260,7 @@ pub fn timeline_of(name: &WalName) -> Option<TimelineId> {
 
 pub(crate) async fn read_text(repository: &Repository, object: &str) -> Result<String, Error> {
     let expected_hash = names::hash_of(object).unwrap_or_default().to_owned();
-    let failed = streams::broken("read", object);
+    let failed = streams::stream_error("read", object);
     let text = streams::read_object(repository, object, Some(&expected_hash), move |content| {
         // A timeline history may name a restore point in any encoding.
         let mut bytes = Vec::new();
@@ -274,7 +274,7 @@ pub(crate) async fn read_header(
     repository: &Repository,
     object: &str,
 ) -> Result<Option<SegmentHeader>, Error> {
-    let failed = streams::broken("read", object);
+    let failed = streams::stream_error("read", object);
     let head = streams::read_beginning(repository, object, move |content| {
         let mut head = Vec::new();
         let limit = SegmentHeader::BYTES as u64;
@@ -285,7 +285,7 @@ pub(crate) async fn read_header(
 }
 
 /// Formats an error and its causes on one line.
-pub fn chain(error: &dyn std::error::Error) -> String {
+pub fn error_chain(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();
     while let Some(inner) = cause {

@@ -9,7 +9,7 @@ use crate::names::WalName;
 
 /// The range of WAL to check.
 #[derive(Clone, Copy, Debug)]
-pub struct Question<'a> {
+pub struct ContinuityQuery<'a> {
     /// The backup that recovery starts from.
     pub backup: &'a Manifest,
     /// The target LSN. `None` checks up to the newest segment.
@@ -39,15 +39,15 @@ pub struct Continuity {
 }
 
 /// Follows the timelines from the end of the backup's own WAL, and reports a gap as a problem.
-pub fn follow(archive: &Archive, query: Question) -> Continuity {
+pub fn follow(archive: &Archive, query: ContinuityQuery) -> Continuity {
     let mut result = trace(archive, query);
-    result.problems.extend(hole(&result.missing));
+    result.problems.extend(describe_gap(&result.missing));
     result
 }
 
 /// Like [`follow`], but reports a gap only in [`Continuity::missing`].
-pub fn trace(archive: &Archive, query: Question) -> Continuity {
-    let Question {
+pub fn trace(archive: &Archive, query: ContinuityQuery) -> Continuity {
+    let ContinuityQuery {
         backup,
         until,
         archived,
@@ -125,12 +125,12 @@ pub fn trace(archive: &Archive, query: Question) -> Continuity {
 }
 
 /// Describes a gap, truncating a long list of segments.
-fn hole(missing: &[WalName]) -> Option<String> {
-    const NAMED: usize = 20;
+fn describe_gap(missing: &[WalName]) -> Option<String> {
+    const MAX_NAMES: usize = 20;
     if missing.is_empty() {
         return None;
     }
-    let names: Vec<&str> = missing.iter().map(WalName::as_str).take(NAMED).collect();
+    let names: Vec<&str> = missing.iter().map(WalName::as_str).take(MAX_NAMES).collect();
     let more = match missing.len() - names.len() {
         0 => String::new(),
         more => format!(" and {more} more"),
@@ -200,10 +200,10 @@ mod tests {
         archive.objects.entry(name).or_default().push(object);
     }
 
-    fn asked(archive: &Archive, until: Option<Lsn>) -> Continuity {
+    fn check_until(archive: &Archive, until: Option<Lsn>) -> Continuity {
         let backup = backup();
         let size = SegmentSize::new(MIB16).expect("a size");
-        let query = Question {
+        let query = ContinuityQuery {
             backup: &backup,
             until,
             archived: None,
@@ -214,7 +214,7 @@ mod tests {
 
     #[test]
     fn the_way_goes_along_the_newest_timeline_to_the_newest_segment() {
-        let found = asked(&archive(), None);
+        let found = check_until(&archive(), None);
         assert_eq!(found.problems, Vec::<String>::new());
         assert_eq!(found.timeline, TimelineId(3));
         assert_eq!(found.segments.len(), 5);
@@ -225,12 +225,12 @@ mod tests {
     fn a_hole_is_told_by_name_and_only_before_the_target() {
         let mut archive = archive();
         archive.objects.remove(&name(3, 6));
-        let found = asked(&archive, None);
+        let found = check_until(&archive, None);
         assert_eq!(found.problems.len(), 1);
         assert!(found.problems[0].contains(name(3, 6).as_str()));
         assert_eq!(found.last, Lsn(6 * MIB16));
-        assert!(asked(&archive, Some(Lsn(5 * MIB16))).problems.is_empty());
-        let beyond = asked(&archive, Some(Lsn(9 * MIB16)));
+        assert!(check_until(&archive, Some(Lsn(5 * MIB16))).problems.is_empty());
+        let beyond = check_until(&archive, Some(Lsn(9 * MIB16)));
         assert!(
             beyond.problems[0].contains("after the end"),
             "{:?}",
@@ -252,7 +252,7 @@ mod tests {
         };
         let size = SegmentSize::new(MIB16).expect("a size");
         let ask = |backup: &Manifest| {
-            let query = Question {
+            let query = ContinuityQuery {
                 backup,
                 until: None,
                 archived: None,
@@ -270,18 +270,18 @@ mod tests {
     fn two_contents_and_a_lost_history_are_told() {
         let mut archive = archive();
         add(&mut archive, 3, 6, "00000002-aaaaaaaaaaaaaaaa");
-        assert!(asked(&archive, None).problems.is_empty());
+        assert!(check_until(&archive, None).problems.is_empty());
         add(&mut archive, 3, 6, "00000002-bbbbbbbbbbbbbbbb");
-        assert!(asked(&archive, None).problems[0].contains("different contents"));
+        assert!(check_until(&archive, None).problems[0].contains("different contents"));
         archive.histories.clear();
-        let found = asked(&archive, None);
+        let found = check_until(&archive, None);
         assert_eq!(found.timeline, TimelineId(1));
         assert!(found.problems[0].contains("00000003.history"));
     }
 
     #[test]
     fn a_backup_of_which_nothing_was_archived_yet_ends_where_it_is_consistent() {
-        let found = asked(&Archive::default(), None);
+        let found = check_until(&Archive::default(), None);
         assert!(found.problems.is_empty());
         assert_eq!((found.first, found.last), (backup().end, backup().end));
     }

@@ -5,17 +5,17 @@ use std::process::ExitCode;
 use anyhow::Result;
 use clap::Args;
 use cluster_backup::names::WalName;
-use cluster_backup::restore::moment;
-use cluster_backup::survey::{self, Survey};
+use cluster_backup::restore::format_time;
+use cluster_backup::survey::{self, AuditReport};
 
-use crate::{Place, Unlock};
+use crate::{RepositoryArgs, IdentityArgs};
 
 #[derive(Args)]
 pub struct Flags {
     #[command(flatten)]
-    repository: Place,
+    repository: RepositoryArgs,
     #[command(flatten)]
-    unlock: Unlock,
+    unlock: IdentityArgs,
     /// Audit the database with this system identifier. Required if the repository has several.
     #[arg(long)]
     database: Option<u64>,
@@ -32,10 +32,10 @@ pub async fn audit(flags: &Flags) -> Result<ExitCode> {
     let repository = flags.repository.open(&flags.unlock).await?;
     let archived = flags.archived.as_deref().map(WalName::parse).transpose()?;
     let database = crate::database_of(&repository, flags.database).await?;
-    let report = survey::look(&repository, database, archived.as_ref()).await?;
+    let report = survey::audit_archive(&repository, database, archived.as_ref()).await?;
     match flags.json {
         true => println!("{}", serde_json::to_string_pretty(&report)?),
-        false => print!("{}", text(&report)),
+        false => print!("{}", render(&report)),
     }
     Ok(match report.is_good() {
         true => ExitCode::SUCCESS,
@@ -43,12 +43,12 @@ pub async fn audit(flags: &Flags) -> Result<ExitCode> {
     })
 }
 
-fn text(report: &Survey) -> String {
+fn render(report: &AuditReport) -> String {
     let mut text = match (&report.first, report.last) {
         (Some(first), Some(last)) => format!(
             "Point-in-time recovery is possible from {} (backup {}, {}) to {last}: {} \
              segments, {} backups.\n",
-            moment(first.at_unix_ms),
+            format_time(first.at_unix_ms),
             first.backup,
             first.lsn,
             report.segments,

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::manifest::{Listed, Manifest};
+use crate::manifest::{BackupListing, Manifest};
 use crate::{Error, Repository, names};
 
 /// Whether a backup is full or incremental.
@@ -92,7 +92,7 @@ impl Manifest {
 ///
 /// # Errors
 /// Returns the ID of the first missing ancestor.
-pub fn of<'a>(backups: &'a [Manifest], last: &'a Manifest) -> Result<Vec<&'a Manifest>, &'a str> {
+pub fn resolve<'a>(backups: &'a [Manifest], last: &'a Manifest) -> Result<Vec<&'a Manifest>, &'a str> {
     let found = last.builds_on().iter().map(|id| {
         let mut all = backups.iter();
         let found = all.find(|backup| backup.id == *id && backup.database == last.database);
@@ -102,19 +102,19 @@ pub fn of<'a>(backups: &'a [Manifest], last: &'a Manifest) -> Result<Vec<&'a Man
 }
 
 /// Moves backups with a missing ancestor from `backups` to `damaged`.
-pub fn whole_ones(listed: Listed) -> Listed {
-    let Listed {
+pub fn retain_restorable(listed: BackupListing) -> BackupListing {
+    let BackupListing {
         backups,
         mut damaged,
     } = listed;
     let broken = backups.iter().filter_map(|backup| {
-        let missing = of(&backups, backup).err()?;
-        Some(Error::Refused(broken(&backup.id, missing)))
+        let missing = resolve(&backups, backup).err()?;
+        Some(Error::Refused(missing_ancestor(&backup.id, missing)))
     });
     damaged.extend(broken.collect::<Vec<_>>());
-    let is_complete = |backup: &&Manifest| of(&backups, backup).is_ok();
+    let is_complete = |backup: &&Manifest| resolve(&backups, backup).is_ok();
     let backups = backups.iter().filter(is_complete).cloned().collect();
-    Listed { backups, damaged }
+    BackupListing { backups, damaged }
 }
 
 /// Checks that a block-level backup, stored through `writer`, could be restored on top of `chain`.
@@ -152,7 +152,7 @@ pub async fn require_extensible(
 }
 
 /// The error message for a backup whose ancestor is missing.
-pub fn broken(id: &str, missing: &str) -> String {
+pub fn missing_ancestor(id: &str, missing: &str) -> String {
     format!("backup {id} depends on backup {missing}, which is missing")
 }
 
@@ -193,11 +193,11 @@ mod tests {
             backup("c", since(&["a", "b"])),
             backup("d", since(&["x"])),
         ];
-        let needed = of(&backups, &backups[2]).expect("whole");
+        let needed = resolve(&backups, &backups[2]).expect("whole");
         let ids: Vec<&str> = needed.iter().map(|backup| backup.id.as_str()).collect();
         assert_eq!(ids, ["a", "b", "c"]);
         let damaged = Vec::new();
-        let listed = whole_ones(Listed { backups, damaged });
+        let listed = retain_restorable(BackupListing { backups, damaged });
         assert_eq!(listed.backups.len(), 3);
         assert_eq!(
             listed.damaged[0].to_string(),

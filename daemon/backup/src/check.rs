@@ -4,7 +4,7 @@ use std::io::Write as _;
 
 use bytes::Bytes;
 
-use crate::archive::chain;
+use crate::archive::error_chain;
 use crate::repository::Put;
 use crate::{Error, Repository, upload};
 
@@ -16,46 +16,46 @@ const LARGE: usize = 9 << 20;
 
 /// The result of one operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Tried {
+pub struct ProbeStep {
     /// A short description of the operation.
-    pub what: &'static str,
+    pub operation: &'static str,
     /// The error, or `None` if the operation succeeded.
     pub problem: Option<String>,
 }
 
 /// The results of a probe.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Check {
+pub struct ProbeReport {
     /// The operations, in the order they were attempted.
-    pub tried: Vec<Tried>,
+    pub steps: Vec<ProbeStep>,
     /// The store overwrote an existing object, so archiving to it could destroy data.
     pub is_overwritten: bool,
 }
 
 const PUT: &str = "store an object";
-const AGAIN: &str = "refuse to overwrite an object";
-const PARTS: &str = "store a multipart object";
+const NO_OVERWRITE: &str = "refuse to overwrite an object";
+const MULTIPART: &str = "store a multipart object";
 const READ: &str = "read";
 const LIST: &str = "list";
 const DELETE: &str = "delete";
 
-impl Check {
+impl ProbeReport {
     /// Whether a member can archive WAL and take backups with these credentials.
-    pub fn can_be_written(&self) -> bool {
+    pub fn is_writable(&self) -> bool {
         let can = |operation: &str| {
-            let tried = self.tried.iter().find(|step| step.what == operation);
+            let tried = self.steps.iter().find(|step| step.operation == operation);
             tried.is_some_and(|step| step.problem.is_none())
         };
-        can(PUT) && can(AGAIN) && can(PARTS) && !self.is_overwritten
+        can(PUT) && can(NO_OVERWRITE) && can(MULTIPART) && !self.is_overwritten
     }
 
-    fn note<T>(&mut self, operation: &'static str, outcome: Result<T, Error>) -> Option<T> {
+    fn record<T>(&mut self, operation: &'static str, outcome: Result<T, Error>) -> Option<T> {
         let (found, problem) = match outcome {
             Ok(found) => (Some(found), None),
-            Err(error) => (None, Some(chain(&error))),
+            Err(error) => (None, Some(error_chain(&error))),
         };
-        self.tried.push(Tried {
-            what: operation,
+        self.steps.push(ProbeStep {
+            operation,
             problem,
         });
         found
@@ -66,38 +66,38 @@ impl Check {
 ///
 /// # Errors
 /// Fails if the repository is managed by pgBackRest or is of a read-only kind.
-pub async fn check(repository: &Repository, run_id: &str) -> Result<Check, Error> {
+pub async fn check(repository: &Repository, run_id: &str) -> Result<ProbeReport, Error> {
     repository.require_writable()?;
     let name = |of: &str| format!("{FOLDER}/{run_id}/{of}");
     let (small, large) = (name("small"), name("large"));
-    let mut check = Check::default();
+    let mut check = ProbeReport::default();
     let put = repository.put_new(&small, Bytes::from_static(b"first"));
-    if check.note(PUT, put.await).is_none() {
+    if check.record(PUT, put.await).is_none() {
         // No test object exists, so only the permissions can be checked.
-        check.note(READ, repository.get(&small).await);
-        check.note(LIST, repository.list(FOLDER).await);
+        check.record(READ, repository.get(&small).await);
+        check.record(LIST, repository.list(FOLDER).await);
         return Ok(check);
     }
     let again = repository.put_new(&small, Bytes::from_static(b"second"));
     let again = again.await.and_then(|put| match put {
-        Put::WasThere => Ok(()),
+        Put::AlreadyExists => Ok(()),
         Put::Stored => Err(overwrites()),
     });
     check.is_overwritten = matches!(again, Err(Error::Refused(_)));
-    check.note(AGAIN, again);
+    check.record(NO_OVERWRITE, again);
     let stored = upload::upload(repository, &large, LARGE as u64, |mut parts| {
         let written = parts
             .write_all(&vec![7; LARGE])
             .and_then(|()| parts.finish());
-        written.map_err(|_| Error::GivenUp("an upload"))
+        written.map_err(|_| Error::Aborted("an upload"))
     });
-    check.note(PARTS, stored.await);
+    check.record(MULTIPART, stored.await);
     let read = repository.get(&small).await.and_then(|found| match found {
         Some(text) if text == "first" => Ok(()),
         Some(_) => Err(overwrites()),
         None => Err(Error::Refused("the test object is missing".to_owned())),
     });
-    check.note(READ, read);
+    check.record(READ, read);
     let listed = repository.list(&format!("{FOLDER}/{run_id}")).await;
     let listed = listed.and_then(|names| match names.contains(&small) {
         true => Ok(()),
@@ -105,12 +105,12 @@ pub async fn check(repository: &Repository, run_id: &str) -> Result<Check, Error
             "{small} is missing from the listing"
         ))),
     });
-    check.note(LIST, listed);
+    check.record(LIST, listed);
     let mut deleted = Ok(());
     for name in [&small, &large] {
         deleted = deleted.and(repository.delete(name).await);
     }
-    check.note(DELETE, deleted);
+    check.record(DELETE, deleted);
     Ok(check)
 }
 
@@ -128,9 +128,9 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let repository = Repository::open(&dir.path().display().to_string()).expect("opens");
         let found = check(&repository, "1").await.expect("tried");
-        assert!(found.can_be_written(), "{found:?}");
+        assert!(found.is_writable(), "{found:?}");
         assert!(
-            found.tried.iter().all(|step| step.problem.is_none()),
+            found.steps.iter().all(|step| step.problem.is_none()),
             "{found:?}"
         );
         assert_eq!(

@@ -6,20 +6,20 @@ use anyhow::Result;
 use cluster_backup::check;
 use cluster_backup::holds::now_unix_ms;
 
-use crate::{Place, Unlock};
+use crate::{RepositoryArgs, IdentityArgs};
 
 /// Exits with 0 only if a member can archive WAL and take backups in this store.
-pub async fn run(args: &Place) -> Result<ExitCode> {
-    let repository = args.open_unchecked(&Unlock { identity: None })?;
+pub async fn run(args: &RepositoryArgs) -> Result<ExitCode> {
+    let repository = args.open_unchecked(&IdentityArgs { identity: None })?;
     let run_id = format!("{}-{}", now_unix_ms(), std::process::id());
     let report = check::check(&repository, &run_id).await?;
-    for step in &report.tried {
+    for step in &report.steps {
         match &step.problem {
-            None => println!("{:32} yes", step.what),
-            Some(reason) => println!("{:32} NO: {reason}", step.what),
+            None => println!("{:32} yes", step.operation),
+            Some(reason) => println!("{:32} NO: {reason}", step.operation),
         }
     }
-    let can_be_written = report.can_be_written();
+    let can_be_written = report.is_writable();
     println!(
         "{}",
         match can_be_written {

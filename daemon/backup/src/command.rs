@@ -2,7 +2,7 @@
 //! expansion and then a shell.
 
 /// Quotes `text` so that the command receives it unchanged, as one argument.
-pub fn word(text: &str) -> String {
+pub fn quote(text: &str) -> String {
     let text = text.replace('%', "%%").replace('\'', "'\\''");
     format!("'{text}'")
 }
@@ -13,8 +13,8 @@ mod tests {
 
     #[test]
     fn nothing_in_a_path_is_read_by_the_shell_or_by_postgresql() {
-        assert_eq!(word("/srv/a b"), "'/srv/a b'");
-        assert_eq!(word("/srv/100%"), "'/srv/100%%'");
-        assert_eq!(word("/it's/$HOME"), "'/it'\\''s/$HOME'");
+        assert_eq!(quote("/srv/a b"), "'/srv/a b'");
+        assert_eq!(quote("/srv/100%"), "'/srv/100%%'");
+        assert_eq!(quote("/it's/$HOME"), "'/it'\\''s/$HOME'");
     }
 }

@@ -18,43 +18,43 @@ pub(crate) const LEVEL: i32 = 3;
 const FAST: i32 = 1;
 
 /// The default level must save this many percent over the fast one.
-const WORTH: usize = 3;
+const MIN_GAIN_PERCENT: usize = 3;
 
 /// Both levels are compared once in this many frames.
-const TRIED_EVERY: u32 = 16;
+const SAMPLE_INTERVAL: u32 = 16;
 
 /// At this size, frame boundaries cost less than 0.1% of compression, and memory use is low.
 const FRAME: usize = 4 << 20;
 
 /// A writer that compresses its input.
-pub(crate) struct Frames<W> {
+pub(crate) struct FrameWriter<W> {
     to: W,
     compressor: Compressor<'static>,
     frame: Vec<u8>,
     compressed: Vec<u8>,
     /// Whether the level adapts to the content.
-    may_choose: bool,
+    is_adaptive: bool,
     frames: u32,
 }
 
-impl<W: Write> Frames<W> {
-    pub fn begin(to: W) -> io::Result<Frames<W>> {
-        Ok(Frames {
+impl<W: Write> FrameWriter<W> {
+    pub fn begin(to: W) -> io::Result<FrameWriter<W>> {
+        Ok(FrameWriter {
             to,
             compressor: Compressor::new(LEVEL)?,
             frame: Vec::new(),
             compressed: Vec::new(),
-            may_choose: false,
+            is_adaptive: false,
             frames: 0,
         })
     }
 
     /// Adapts the level to the content. Meant for large inputs whose neighboring frames are
     /// similar.
-    pub fn choosing(to: W) -> io::Result<Frames<W>> {
-        let frames = Frames::begin(to)?;
-        Ok(Frames {
-            may_choose: true,
+    pub fn adaptive(to: W) -> io::Result<FrameWriter<W>> {
+        let frames = FrameWriter::begin(to)?;
+        Ok(FrameWriter {
+            is_adaptive: true,
             ..frames
         })
     }
@@ -69,10 +69,10 @@ impl<W: Write> Frames<W> {
     }
 
     fn end_frame(&mut self) -> io::Result<()> {
-        let is_sample = self.may_choose && self.frames.is_multiple_of(TRIED_EVERY);
+        let is_sample = self.is_adaptive && self.frames.is_multiple_of(SAMPLE_INTERVAL);
         self.frames += 1;
         match is_sample && self.frame.len() == FRAME {
-            true => self.choose()?,
+            true => self.choose_level()?,
             false => self.compress()?,
         }
         self.frame.clear();
@@ -80,13 +80,13 @@ impl<W: Write> Frames<W> {
     }
 
     /// Compresses at both levels and keeps the level that pays off.
-    fn choose(&mut self) -> io::Result<()> {
+    fn choose_level(&mut self) -> io::Result<()> {
         self.compressor.set_compression_level(FAST)?;
         self.compress()?;
         let fast = std::mem::take(&mut self.compressed);
         self.compressor.set_compression_level(LEVEL)?;
         self.compress()?;
-        if self.compressed.len() * 100 > fast.len() * (100 - WORTH) {
+        if self.compressed.len() * 100 > fast.len() * (100 - MIN_GAIN_PERCENT) {
             self.compressor.set_compression_level(FAST)?;
             self.compressed = fast;
         }
@@ -104,7 +104,7 @@ impl<W: Write> Frames<W> {
     }
 }
 
-impl<W: Write> Write for Frames<W> {
+impl<W: Write> Write for FrameWriter<W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let taken = bytes.len().min(FRAME - self.frame.len());
         self.frame.extend_from_slice(&bytes[..taken]);
@@ -122,7 +122,7 @@ impl<W: Write> Write for Frames<W> {
 
 /// Compresses a buffer.
 pub(crate) fn compress(content: &[u8]) -> io::Result<Vec<u8>> {
-    let mut frames = Frames::begin(Vec::new())?;
+    let mut frames = FrameWriter::begin(Vec::new())?;
     frames.write_all(content)?;
     frames.finish()
 }
@@ -174,13 +174,13 @@ mod tests {
             .map(|_| b"0123456789abcdef"[random() % 16])
             .collect();
         for (content, is_fast) in [(text, false), (digits, true)] {
-            let mut frames = Frames::choosing(Vec::new()).expect("begun");
+            let mut frames = FrameWriter::adaptive(Vec::new()).expect("begun");
             frames.write_all(&content).expect("written");
             let chosen = frames.finish().expect("finished");
             assert!(read(&chosen) == content);
             let usual = compress(&content).expect("compressed");
             assert_eq!(chosen != usual, is_fast);
-            assert!(chosen.len() * 100 <= usual.len() * (100 + WORTH + 1));
+            assert!(chosen.len() * 100 <= usual.len() * (100 + MIN_GAIN_PERCENT + 1));
         }
     }
 }

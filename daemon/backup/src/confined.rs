@@ -20,7 +20,7 @@ use landlock::{
 
 /// Always writable. `/dev/shm` is not, because it may hold other data; a restored server keeps its
 /// dynamic shared memory in its own files.
-const ALWAYS: &str = "/dev/null";
+const ALWAYS_WRITABLE: &str = "/dev/null";
 
 #[derive(Args)]
 pub struct Flags {
@@ -40,11 +40,11 @@ pub struct Flags {
 }
 
 /// Applies the restrictions and executes the command in place of this process.
-pub fn become_it(flags: &Flags) -> Result<Infallible> {
+pub fn exec_confined(flags: &Flags) -> Result<Infallible> {
     // ABI version 3 added truncation. An older kernel still enforces the other rights.
     let writing = AccessFs::from_write(ABI::V3);
     let allowed = flags.below.iter().map(PathBuf::as_path);
-    let allowed = allowed.chain([Path::new(ALWAYS)]);
+    let allowed = allowed.chain([Path::new(ALWAYS_WRITABLE)]);
     let mut ruleset = Ruleset::default().handle_access(writing)?;
     if flags.offline {
         ruleset = ruleset.handle_access(AccessNet::ConnectTcp)?;

@@ -14,7 +14,7 @@ use crate::names::MANIFEST;
 use crate::{Error, Repository, stream, streams, upload};
 
 /// Enough concurrent copies to fill a link on which each takes 100 ms.
-const AT_ONCE: usize = 8;
+const CONCURRENCY: usize = 8;
 
 /// The totals of one run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -31,11 +31,11 @@ enum Rank {
     /// Needed to decrypt everything else.
     Key,
     Wal,
-    OfBackup,
+    BackupFile,
     /// Makes a backup visible.
     Manifest,
     /// Pins and verification reports.
-    Note,
+    Metadata,
 }
 
 /// Copies the objects of a database that `to` lacks.
@@ -60,8 +60,8 @@ pub async fn copy(from: &Repository, to: &Repository, database: u64) -> Result<C
             .iter()
             .map(|(_, name)| *name)
             .filter(|name| backup_of(name).is_none_or(|backup| !pruned.contains(backup)));
-        let work = wanted.map(|name| async move { Ok((name, one(from, to, name).await?)) });
-        let work = futures_util::stream::iter(work).buffer_unordered(AT_ONCE);
+        let work = wanted.map(|name| async move { Ok((name, copy_object(from, to, name).await?)) });
+        let work = futures_util::stream::iter(work).buffer_unordered(CONCURRENCY);
         let done: Vec<(&String, Option<u64>)> = work.try_collect().await?;
         for (name, bytes) in done {
             match bytes {
@@ -77,7 +77,7 @@ pub async fn copy(from: &Repository, to: &Repository, database: u64) -> Result<C
 }
 
 /// Copies one object and returns its size, or `None` if it no longer exists.
-async fn one(from: &Repository, to: &Repository, name: &str) -> Result<Option<u64>, Error> {
+async fn copy_object(from: &Repository, to: &Repository, name: &str) -> Result<Option<u64>, Error> {
     let Some(size) = from.size(name).await? else {
         return Ok(None);
     };
@@ -85,7 +85,7 @@ async fn one(from: &Repository, to: &Repository, name: &str) -> Result<Option<u6
     let object = name.to_owned();
     let stored = upload::upload(to, name, size, move |mut parts| {
         let mut reader = reader;
-        let failed = streams::broken("copy", &object);
+        let failed = streams::stream_error("copy", &object);
         let bytes = std::io::copy(&mut reader, &mut parts).map_err(&failed)?;
         if bytes != size {
             let reason = format!("{object} ended after {bytes} of {size} bytes");
@@ -103,8 +103,8 @@ fn rank(name: &str) -> Option<Rank> {
         "keys" => Some(Rank::Key),
         "wal" | "stream" => Some(Rank::Wal),
         "backup" if name.ends_with(MANIFEST) => Some(Rank::Manifest),
-        "backup" => Some(Rank::OfBackup),
-        "pin" | "verification" => Some(Rank::Note),
+        "backup" => Some(Rank::BackupFile),
+        "pin" | "verification" => Some(Rank::Metadata),
         _ => None,
     }
 }

@@ -6,12 +6,12 @@ use anyhow::Result;
 use clap::Args;
 use cluster_backup::{Options, Repository, copy};
 
-use crate::Place;
+use crate::RepositoryArgs;
 
 #[derive(Args)]
 pub struct Flags {
     #[command(flatten)]
-    repository: Place,
+    repository: RepositoryArgs,
     /// Copy to this repository: the absolute path of a directory, or the URL of an object store.
     #[arg(long)]
     to: String,

@@ -9,14 +9,14 @@ use cluster_core::model::Lsn;
 use tokio_postgres::{CancelToken, Client, Config, NoTls};
 
 /// Replay pauses at the next record, which can take a while after a large one.
-const LOOK: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The wait for the pause lasts about ten seconds.
-const LOOKS: u32 = 500;
+const MAX_POLLS: u32 = 500;
 /// The sleep, in seconds, outlasts that wait.
 const PAUSE: &str = "DO $$ BEGIN PERFORM pg_wal_replay_pause(); PERFORM pg_sleep(15); \
     PERFORM pg_wal_replay_resume(); END $$";
 /// The number of differences that are listed individually.
-const TOLD: usize = 20;
+const MAX_DIFFERENCES: usize = 20;
 
 /// Fixes the text representation of values.
 const SETTINGS: &str = "SET TimeZone = 'UTC'; SET DateStyle = 'ISO'; SET IntervalStyle = 'postgres'; \
@@ -42,7 +42,7 @@ pub struct Table {
 
 /// The digests of all tables at one LSN.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Counted {
+pub struct TableDigests {
     /// The digests include every record before this LSN, and none from it on.
     pub at: Lsn,
     /// By database and table name.
@@ -51,18 +51,18 @@ pub struct Counted {
 
 /// Digests a standby. Replay is paused only while the snapshots are taken, not while the tables are
 /// read.
-pub async fn of_standby(conninfo: &str) -> Result<Counted> {
+pub async fn of_standby(conninfo: &str) -> Result<TableDigests> {
     let config: Config = conninfo.parse().context("--against")?;
     let first = connect(&config, None).await?;
-    let is_standby: bool = one(&first, "SELECT pg_is_in_recovery()").await?;
+    let is_standby: bool = query_value(&first, "SELECT pg_is_in_recovery()").await?;
     ensure!(
         is_standby,
         "--against must name a standby, because a primary cannot be paused at an LSN"
     );
-    let version: i32 = one(&first, "SELECT current_setting('server_version_num')::int").await?;
+    let version: i32 = query_value(&first, "SELECT current_setting('server_version_num')::int").await?;
     let sessions = sessions(&config, &first).await?;
     let is_paused = "SELECT pg_is_wal_replay_paused()";
-    let was_paused: bool = one(&first, is_paused).await?;
+    let was_paused: bool = query_value(&first, is_paused).await?;
     // Since PostgreSQL 14, a requested pause differs from an effective one.
     let has_paused = match version >= 140_000 {
         true => "SELECT pg_get_wal_replay_pause_state() = 'paused'",
@@ -72,7 +72,7 @@ pub async fn of_standby(conninfo: &str) -> Result<Counted> {
         true => None,
         false => Some(pause(&config, version).await?),
     };
-    let held = hold(&first, &sessions, has_paused).await;
+    let held = take_snapshots(&first, &sessions, has_paused).await;
     if let Some(pausing) = pausing {
         first.batch_execute("SELECT pg_wal_replay_resume()").await?;
         pausing.cancel_query(NoTls).await?;
@@ -94,7 +94,7 @@ async fn pause(config: &Config, version: i32) -> Result<CancelToken> {
 }
 
 /// Digests a server on which nothing changes.
-pub async fn of_copy(config: &Config, at: Lsn) -> Result<Counted> {
+pub async fn of_copy(config: &Config, at: Lsn) -> Result<TableDigests> {
     count(at, &sessions(config, &connect(config, None).await?).await?).await
 }
 
@@ -132,7 +132,7 @@ pub async fn connect(config: &Config, database: Option<&str>) -> Result<Client> 
     Ok(client)
 }
 
-pub async fn one<T: for<'a> tokio_postgres::types::FromSql<'a>>(
+pub async fn query_value<T: for<'a> tokio_postgres::types::FromSql<'a>>(
     client: &Client,
     sql: &str,
 ) -> Result<T> {
@@ -140,16 +140,16 @@ pub async fn one<T: for<'a> tokio_postgres::types::FromSql<'a>>(
 }
 
 async fn replayed(client: &Client) -> Result<Lsn> {
-    let text: String = one(client, "SELECT pg_last_wal_replay_lsn()::text").await?;
+    let text: String = query_value(client, "SELECT pg_last_wal_replay_lsn()::text").await?;
     text.parse().map_err(anyhow::Error::msg)
 }
 
 /// Gives every session a snapshot at the same LSN.
-async fn hold(first: &Client, sessions: &[(String, Client)], has_paused: &str) -> Result<Lsn> {
+async fn take_snapshots(first: &Client, sessions: &[(String, Client)], has_paused: &str) -> Result<Lsn> {
     const SNAPSHOT: &str = "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY; SELECT 1";
-    for _ in 0..LOOKS {
-        if !one::<bool>(first, has_paused).await? {
-            tokio::time::sleep(LOOK).await;
+    for _ in 0..MAX_POLLS {
+        if !query_value::<bool>(first, has_paused).await? {
+            tokio::time::sleep(POLL_INTERVAL).await;
             continue;
         }
         let at = replayed(first).await?;
@@ -166,7 +166,7 @@ async fn hold(first: &Client, sessions: &[(String, Client)], has_paused: &str) -
     bail!("WAL replay did not pause on the standby")
 }
 
-async fn count(at: Lsn, sessions: &[(String, Client)]) -> Result<Counted> {
+async fn count(at: Lsn, sessions: &[(String, Client)]) -> Result<TableDigests> {
     let mut tables = BTreeMap::new();
     for (database, session) in sessions {
         for row in session.query(TABLES, &[]).await? {
@@ -181,18 +181,18 @@ async fn count(at: Lsn, sessions: &[(String, Client)]) -> Result<Counted> {
             tables.insert(format!("{database}: {name}"), Table { rows, hash });
         }
     }
-    Ok(Counted { at, tables })
+    Ok(TableDigests { at, tables })
 }
 
-impl Counted {
+impl TableDigests {
     /// Summarizes the number of tables and rows.
-    pub fn text(&self) -> String {
+    pub fn summary(&self) -> String {
         let rows: i64 = self.tables.values().map(|table| table.rows).sum();
         format!("{} tables with {rows} rows", self.tables.len())
     }
 
     /// Describes each way in which `copy` differs.
-    pub fn differences(&self, copy: &Counted) -> Vec<String> {
+    pub fn differences(&self, copy: &TableDigests) -> Vec<String> {
         let mut found: Vec<String> = Vec::new();
         for (name, expected) in &self.tables {
             match copy.tables.get(name) {
@@ -215,8 +215,8 @@ impl Counted {
             .keys()
             .filter(|name| !self.tables.contains_key(*name));
         found.extend(more.map(|name| format!("{name} does not exist on the standby")));
-        let omitted = found.len().saturating_sub(TOLD);
-        found.truncate(TOLD);
+        let omitted = found.len().saturating_sub(MAX_DIFFERENCES);
+        found.truncate(MAX_DIFFERENCES);
         if omitted > 0 {
             found.push(format!("and {omitted} more"));
         }
@@ -228,12 +228,12 @@ impl Counted {
 mod tests {
     use super::*;
 
-    fn counted(tables: &[(&str, i64, &str)]) -> Counted {
+    fn counted(tables: &[(&str, i64, &str)]) -> TableDigests {
         let table = |(name, rows, hash): &(&str, i64, &str)| {
             let (rows, hash) = (*rows, (*hash).to_owned());
             ((*name).to_owned(), Table { rows, hash })
         };
-        Counted {
+        TableDigests {
             at: Lsn(7),
             tables: tables.iter().map(table).collect(),
         }

@@ -87,12 +87,12 @@ impl Credentials {
         }
         match problems.is_empty() {
             true => Ok(known),
-            false => Err(self.bad(problems)),
+            false => Err(self.invalid(problems)),
         }
     }
 
     /// Builds an error for problems with this file.
-    pub fn bad(&self, problems: Vec<String>) -> Error {
+    pub fn invalid(&self, problems: Vec<String>) -> Error {
         Error::BadCredentials {
             path: self.path.clone(),
             problems,

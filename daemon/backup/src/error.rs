@@ -7,7 +7,7 @@ use std::path::PathBuf;
 pub enum Error {
     /// The repository location is invalid.
     #[error("invalid repository `{location}`: {reason}")]
-    BadPlace {
+    BadLocation {
         /// The path or URL as it was given.
         location: String,
         /// The cause, and what was expected.
@@ -29,7 +29,7 @@ pub enum Error {
     ReadOnly(String),
     /// The repository is managed by pgBackRest.
     #[error("only pgBackRest can write to repository `{0}`")]
-    OfPgBackRest(String),
+    ManagedByPgBackRest(String),
     /// A private key file is invalid.
     #[error("invalid identity file {}: {reason}", path.display())]
     BadIdentity {
@@ -108,7 +108,7 @@ pub enum Error {
         "{name} is in the repository with different contents ({}): two servers have written it",
         objects.join(", ")
     )]
-    TwoContents {
+    ConflictingWal {
         /// The WAL file.
         name: String,
         /// The conflicting objects.
@@ -184,7 +184,7 @@ pub enum Error {
     NotInitialized,
     /// A worker thread panicked or was cancelled.
     #[error("{0} was aborted")]
-    GivenUp(&'static str),
+    Aborted(&'static str),
 }
 
 impl Error {

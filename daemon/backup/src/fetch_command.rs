@@ -9,8 +9,8 @@ use cluster_backup::names::WalName;
 use cluster_backup::{command, identity, stream};
 use cluster_core::model::TimelineId;
 
-use crate::ahead::Ahead;
-use crate::{Place, Unlock};
+use crate::ahead::PrefetchDir;
+use crate::{RepositoryArgs, IdentityArgs};
 
 /// A standby falls back to streaming if the archive does not respond within this time.
 const STANDBY_LIMIT: Duration = Duration::from_secs(30);
@@ -19,7 +19,7 @@ const STANDBY_LIMIT: Duration = Duration::from_secs(30);
 #[derive(Args)]
 pub struct Flags {
     #[command(flatten)]
-    archive: Archive,
+    archive: ArchiveArgs,
     /// Follow this timeline, ignoring WAL that its ancestors wrote after the fork.
     #[arg(long)]
     timeline: Option<u32>,
@@ -45,11 +45,11 @@ pub struct Flags {
 
 /// The WAL archive to fetch from.
 #[derive(Args)]
-pub struct Archive {
+pub struct ArchiveArgs {
     #[command(flatten)]
-    pub repository: Place,
+    pub repository: RepositoryArgs,
     #[command(flatten)]
-    pub unlock: Unlock,
+    pub unlock: IdentityArgs,
     /// Select the database by its system identifier.
     #[arg(long)]
     pub database: u64,
@@ -61,7 +61,7 @@ pub async fn fetch(flags: &Flags) -> Result<bool> {
     if let Some(timeline) = flags.timeline.filter(|_| flags.standby) {
         return Ok(fetch_for_standby(flags, &name, TimelineId(timeline)).await);
     }
-    let ahead = (flags.ahead && name.is_segment()).then(|| Ahead::beside(&flags.path));
+    let ahead = (flags.ahead && name.is_segment()).then(|| PrefetchDir::next_to(&flags.path));
     let was_prefetched = ahead
         .as_ref()
         .is_some_and(|prefetched| prefetched.take(&name, &flags.path));
@@ -85,7 +85,7 @@ pub async fn fetch(flags: &Flags) -> Result<bool> {
     }
     if let Some(ahead) = ahead {
         // Without prefetching, recovery is slower but still correct.
-        if let Err(error) = ahead.go_on(&flags.archive, &name, &flags.path) {
+        if let Err(error) = ahead.advance(&flags.archive, &name, &flags.path) {
             eprintln!("clusterd-backup: could not prefetch WAL: {error:#}");
         }
     }
@@ -132,18 +132,18 @@ async fn fetch_now(flags: &Flags, name: &WalName) -> Result<bool> {
 
 /// Builds `restore_command` without `%f` and `%p`. PostgreSQL runs it in the data directory.
 pub fn command_line(
-    repository: &Place,
-    unlock: &Unlock,
+    repository: &RepositoryArgs,
+    unlock: &IdentityArgs,
     database: u64,
     timeline: TimelineId,
 ) -> Result<String> {
     let binary = std::env::current_exe()?;
     let mut arguments = vec![
-        command::word(&binary.display().to_string()),
+        command::quote(&binary.display().to_string()),
         "fetch".to_owned(),
     ];
-    for argument in crate::passed_on(repository, unlock)? {
-        arguments.push(command::word(&argument));
+    for argument in crate::repository_arguments(repository, unlock)? {
+        arguments.push(command::quote(&argument));
     }
     arguments.push(format!(
         "--database {database} --timeline {} --ahead",

@@ -12,13 +12,13 @@ use std::time::Duration;
 pub(crate) const LARGE: u64 = 16 << 20;
 
 /// How often the file that is being written is synced.
-const AGAIN: Duration = Duration::from_millis(250);
+const SYNC_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Files in the order they are written. The last one is still growing.
 #[derive(Default)]
 struct Files {
     paths: VecDeque<PathBuf>,
-    is_over: bool,
+    is_stopped: bool,
 }
 
 #[derive(Default)]
@@ -45,14 +45,14 @@ impl Flush {
     }
 
     /// Registers a large file that is about to be written.
-    pub fn begins(&self, path: PathBuf) {
+    pub fn add_file(&self, path: PathBuf) {
         self.shared.change(|files| files.paths.push_back(path));
     }
 }
 
 impl Drop for Flush {
     fn drop(&mut self) {
-        self.shared.change(|files| files.is_over = true);
+        self.shared.change(|files| files.is_stopped = true);
         if let Some(thread) = self.thread.take() {
             let _ = thread.join();
         }
@@ -67,7 +67,7 @@ impl Shared {
 
     fn run(&self) {
         while let Some(path) = self.next() {
-            send(&path);
+            sync_file(&path);
         }
     }
 
@@ -75,16 +75,16 @@ impl Shared {
     fn next(&self) -> Option<PathBuf> {
         let mut files = self.files.lock().unwrap_or_else(PoisonError::into_inner);
         loop {
-            if files.is_over {
+            if files.is_stopped {
                 return None;
             }
             if files.paths.len() > 1 {
                 return files.paths.pop_front();
             }
-            let waited = self.changed.wait_timeout(files, AGAIN);
+            let waited = self.changed.wait_timeout(files, SYNC_INTERVAL);
             let (locked, timeout) = waited.unwrap_or_else(PoisonError::into_inner);
             files = locked;
-            if timeout.timed_out() && !files.is_over && files.paths.len() == 1 {
+            if timeout.timed_out() && !files.is_stopped && files.paths.len() == 1 {
                 return files.paths.front().cloned();
             }
         }
@@ -92,7 +92,7 @@ impl Shared {
 }
 
 /// Errors are ignored: the path may be a directory, a link or already removed.
-fn send(path: &Path) {
+fn sync_file(path: &Path) {
     if let Ok(file) = File::open(path) {
         let _ = file.sync_data();
     }
@@ -113,7 +113,7 @@ mod tests {
             [next(), next(), next(), next()],
             ["one", "two", "three", "three"]
         );
-        shared.change(|files| files.is_over = true);
+        shared.change(|files| files.is_stopped = true);
         assert_eq!(shared.next(), None);
     }
 }

@@ -62,7 +62,7 @@ pub async fn pin(repository: &Repository, database: u64, pin: &Pin) -> Result<()
     let name = pin_name(database, &pin.backup);
     match put(repository, &name, pin).await? {
         Put::Stored => Ok(()),
-        Put::WasThere => {
+        Put::AlreadyExists => {
             let existing: Option<Pin> = get(repository, &name).await?;
             let existing =
                 existing.map_or_else(String::new, |pin| format!(" by {}: {}", pin.by, pin.why));
@@ -92,7 +92,7 @@ pub async fn unpin(repository: &Repository, database: u64, backup: &str) -> Resu
 /// Fails on a store error or an unreadable pin, because the backup that it protects is then
 /// unknown.
 pub async fn pins(repository: &Repository, database: u64) -> Result<Vec<Pin>, Error> {
-    all(repository, &format!("{database}/pin")).await
+    read_all(repository, &format!("{database}/pin")).await
 }
 
 /// Lists the leases of a database, including expired ones.
@@ -100,7 +100,7 @@ pub async fn pins(repository: &Repository, database: u64) -> Result<Vec<Pin>, Er
 /// # Errors
 /// Fails on a store error or an unreadable lease.
 pub async fn leases(repository: &Repository, database: u64) -> Result<Vec<Lease>, Error> {
-    all(repository, &format!("{database}/lease")).await
+    read_all(repository, &format!("{database}/lease")).await
 }
 
 /// Takes a lease, then checks that the backup still exists.
@@ -112,7 +112,7 @@ pub async fn take(repository: &Repository, backup: &Manifest, lease: &Lease) -> 
     match crate::manifest::read(repository, backup.database, &backup.id).await? {
         Some(_) => Ok(()),
         None => {
-            give_back(repository, backup.database, &lease.id).await;
+            release(repository, backup.database, &lease.id).await;
             Err(Error::Refused(format!(
                 "backup {} has just been pruned",
                 backup.id
@@ -122,7 +122,7 @@ pub async fn take(repository: &Repository, backup: &Manifest, lease: &Lease) -> 
 }
 
 /// Releases a lease. One that cannot be deleted is left to expire.
-pub async fn give_back(repository: &Repository, database: u64, id: &str) {
+pub async fn release(repository: &Repository, database: u64, id: &str) {
     if let Err(error) = repository.delete(&lease_name(database, id)).await {
         tracing::debug!(%error, id, "could not release the backup lease; it will expire");
     }
@@ -133,17 +133,17 @@ async fn put<T: Serialize>(
     name: &str,
     document: &T,
 ) -> Result<Put, Error> {
-    let text = serde_json::to_vec_pretty(document).map_err(|error| bad(name)(error))?;
+    let text = serde_json::to_vec_pretty(document).map_err(|error| document_error(name)(error))?;
     repository.put_new(name, text.into()).await
 }
 
 async fn get<T: DeserializeOwned>(repository: &Repository, name: &str) -> Result<Option<T>, Error> {
     let text = repository.get(name).await?;
-    text.map(|text| serde_json::from_slice(&text).map_err(bad(name)))
+    text.map(|text| serde_json::from_slice(&text).map_err(document_error(name)))
         .transpose()
 }
 
-async fn all<T: DeserializeOwned>(repository: &Repository, folder: &str) -> Result<Vec<T>, Error> {
+async fn read_all<T: DeserializeOwned>(repository: &Repository, folder: &str) -> Result<Vec<T>, Error> {
     let mut found = Vec::new();
     for name in repository.list(folder).await? {
         // A hold may have been removed since the listing.
@@ -152,7 +152,7 @@ async fn all<T: DeserializeOwned>(repository: &Repository, folder: &str) -> Resu
     Ok(found)
 }
 
-fn bad(name: &str) -> impl Fn(serde_json::Error) -> Error + use<> {
+fn document_error(name: &str) -> impl Fn(serde_json::Error) -> Error + use<> {
     let name = name.to_owned();
     move |error| Error::BadDocument {
         name: name.clone(),

@@ -2,10 +2,10 @@
 
 use cluster_backup::identity;
 
-use crate::{Place, Unlock};
+use crate::{RepositoryArgs, IdentityArgs};
 
-pub async fn run(args: &Place, requested_id: Option<String>) -> anyhow::Result<()> {
-    let repository = args.open_unchecked(&Unlock { identity: None })?;
+pub async fn run(args: &RepositoryArgs, requested_id: Option<String>) -> anyhow::Result<()> {
+    let repository = args.open_unchecked(&IdentityArgs { identity: None })?;
     let id = identity::create(&repository, requested_id.clone()).await?;
     identity::require(&repository, requested_id.as_ref().unwrap_or(&id)).await?;
     println!("Repository {} has identifier {id}.", args.repository);

@@ -3,10 +3,10 @@
 use std::path::PathBuf;
 
 use clap::Subcommand;
-use cluster_backup::keys::{self, Checked};
+use cluster_backup::keys::{self, KeyCheck};
 use cluster_backup::{Put, Recipient};
 
-use crate::{Place, Unlock, run};
+use crate::{RepositoryArgs, IdentityArgs, run};
 
 /// Subcommands of `key`.
 #[derive(Subcommand)]
@@ -19,16 +19,16 @@ pub enum KeyCommand {
     /// Check that every data key in the repository can be decrypted.
     Check {
         #[command(flatten)]
-        repository: Place,
+        repository: RepositoryArgs,
         #[command(flatten)]
-        unlock: Unlock,
+        unlock: IdentityArgs,
     },
     /// Give another private key access to the whole repository, without re-encrypting any content.
     Add {
         #[command(flatten)]
-        repository: Place,
+        repository: RepositoryArgs,
         #[command(flatten)]
-        unlock: Unlock,
+        unlock: IdentityArgs,
         /// Add this public key.
         #[arg(long)]
         recipient: Recipient,
@@ -56,9 +56,9 @@ pub fn key(command: KeyCommand) -> anyhow::Result<()> {
     }
 }
 
-async fn check(args: Place, unlock: Unlock) -> anyhow::Result<()> {
+async fn check(args: RepositoryArgs, unlock: IdentityArgs) -> anyhow::Result<()> {
     let checked = keys::check(&args.open(&unlock).await?).await?;
-    let failed = closed(checked.iter());
+    let failed = report_failures(checked.iter());
     println!(
         "{} of {} data keys can be decrypted.",
         checked.len() - failed,
@@ -72,9 +72,9 @@ async fn check(args: Place, unlock: Unlock) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn add(args: Place, unlock: Unlock, recipient: Recipient) -> anyhow::Result<()> {
+async fn add(args: RepositoryArgs, unlock: IdentityArgs, recipient: Recipient) -> anyhow::Result<()> {
     let results = keys::add(&args.open(&unlock).await?, &recipient).await?;
-    let failed = closed(results.iter().map(|(checked, _)| checked));
+    let failed = report_failures(results.iter().map(|(checked, _)| checked));
     let added = results
         .iter()
         .filter(|(_, put)| *put == Put::Stored)
@@ -92,7 +92,7 @@ async fn add(args: Place, unlock: Unlock, recipient: Recipient) -> anyhow::Resul
 }
 
 /// Prints the error of each key that could not be decrypted, and returns their number.
-fn closed<'a>(checked: impl Iterator<Item = &'a Checked>) -> usize {
+fn report_failures<'a>(checked: impl Iterator<Item = &'a KeyCheck>) -> usize {
     let mut count = 0;
     for key in checked {
         if let Err(error) = &key.opened {

@@ -79,7 +79,7 @@ pub type Histories = BTreeMap<TimelineId, Vec<HistoryLine>>;
 
 /// The part of a recovery path that is on one timeline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Stretch {
+pub struct TimelineSpan {
     /// The timeline.
     pub timeline: TimelineId,
     /// Where the next timeline forks. `None` for the last span.
@@ -88,13 +88,13 @@ pub struct Stretch {
 
 /// The timelines that recovery passes through to reach `timeline`. A timeline without a history
 /// file is treated as having no ancestors.
-pub fn path(histories: &Histories, timeline: TimelineId) -> Vec<Stretch> {
+pub fn path(histories: &Histories, timeline: TimelineId) -> Vec<TimelineSpan> {
     let lines = histories.get(&timeline).map_or(&[][..], Vec::as_slice);
-    let before = lines.iter().map(|line| Stretch {
+    let before = lines.iter().map(|line| TimelineSpan {
         timeline: line.parent,
         until: Some(line.end),
     });
-    let own = Stretch {
+    let own = TimelineSpan {
         timeline,
         until: None,
     };
@@ -103,7 +103,7 @@ pub fn path(histories: &Histories, timeline: TimelineId) -> Vec<Stretch> {
 
 /// Whether a timeline was used. One that was allocated but never promoted to has a placeholder
 /// history that ends at 0/0.
-pub fn is_real(lines: &[HistoryLine]) -> bool {
+pub fn was_used(lines: &[HistoryLine]) -> bool {
     lines.iter().all(|line| line.end != Lsn::ZERO)
 }
 
@@ -118,13 +118,13 @@ pub fn reaches(histories: &Histories, on: TimelineId, from: Lsn, timeline: Timel
 pub fn newest(histories: &Histories, on: TimelineId, from: Lsn) -> TimelineId {
     let mut known = histories.iter().rev();
     known
-        .find(|(timeline, lines)| is_real(lines) && reaches(histories, on, from, **timeline))
+        .find(|(timeline, lines)| was_used(lines) && reaches(histories, on, from, **timeline))
         .map_or(on, |(timeline, _)| (*timeline).max(on))
 }
 
 /// The timeline from which recovery reads a segment: the newest on the path that starts in or
 /// before it, as in PostgreSQL's `XLogFileReadAnyTLI`.
-pub fn timeline_of(path: &[Stretch], size: SegmentSize, number: u64) -> Option<TimelineId> {
+pub fn timeline_of(path: &[TimelineSpan], size: SegmentSize, number: u64) -> Option<TimelineId> {
     let mut first_segment = Some(0);
     let mut found = None;
     for span in path {

@@ -1,13 +1,13 @@
 //! `clusterd-backup list`: prints the backups in a repository.
 
-use cluster_backup::archive::chain;
+use cluster_backup::archive::error_chain;
 use cluster_backup::manifest;
-use cluster_backup::restore::moment;
+use cluster_backup::restore::format_time;
 
-use crate::{Place, Unlock};
+use crate::{RepositoryArgs, IdentityArgs};
 
-pub async fn run(args: &Place, json: bool) -> anyhow::Result<()> {
-    let listed = manifest::read_all(&args.open(&Unlock { identity: None }).await?).await?;
+pub async fn run(args: &RepositoryArgs, json: bool) -> anyhow::Result<()> {
+    let listed = manifest::read_all(&args.open(&IdentityArgs { identity: None }).await?).await?;
     let backups = listed.backups;
     if json {
         println!("{}", serde_json::to_string_pretty(&backups)?);
@@ -22,7 +22,7 @@ pub async fn run(args: &Place, json: bool) -> anyhow::Result<()> {
             backup.major,
             backup.member,
             backup.epoch,
-            moment(backup.ended_unix_ms),
+            format_time(backup.ended_unix_ms),
             backup.end,
             backup.kind(),
         );
@@ -33,7 +33,7 @@ pub async fn run(args: &Place, json: bool) -> anyhow::Result<()> {
     match listed.damaged.as_slice() {
         [] => Ok(()),
         damaged => {
-            let damaged: Vec<String> = damaged.iter().map(|error| chain(error)).collect();
+            let damaged: Vec<String> = damaged.iter().map(|error| error_chain(error)).collect();
             anyhow::bail!("{}", damaged.join("; "))
         }
     }

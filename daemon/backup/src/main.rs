@@ -77,7 +77,7 @@ enum Command {
     /// Initialize a directory or bucket as a repository. A new cluster does this automatically.
     Init {
         #[command(flatten)]
-        repository: Place,
+        repository: RepositoryArgs,
         /// Use this identifier, which the cluster expects, to replace a lost repository.
         #[arg(long)]
         id: Option<String>,
@@ -85,7 +85,7 @@ enum Command {
     /// List the backups in a repository.
     List {
         #[command(flatten)]
-        repository: Place,
+        repository: RepositoryArgs,
         /// Print JSON.
         #[arg(long)]
         json: bool,
@@ -114,13 +114,13 @@ enum Command {
     /// Return a pinned backup to the retention policy.
     Unpin {
         #[command(flatten)]
-        repository: Place,
+        repository: RepositoryArgs,
         /// Unpin the backup with this ID.
         id: String,
     },
     /// Test whether a store can serve as a repository, and what the credentials allow. Writes
     /// temporary objects.
-    Check(Place),
+    Check(RepositoryArgs),
     /// Check the WAL archive for gaps since the oldest backup. Exits with 0 only if it finds no
     /// problem.
     Audit(audit_command::Flags),
@@ -129,7 +129,7 @@ enum Command {
     /// List the stored verification results.
     Verifications {
         #[command(flatten)]
-        repository: Place,
+        repository: RepositoryArgs,
         /// Print JSON.
         #[arg(long)]
         json: bool,
@@ -137,7 +137,7 @@ enum Command {
 }
 
 #[derive(Args)]
-struct Place {
+struct RepositoryArgs {
     /// Use this repository: the absolute path of a directory, or the URL of an object store.
     #[arg(long, env = "CLUSTERD_REPOSITORY")]
     repository: String,
@@ -148,21 +148,21 @@ struct Place {
 }
 
 #[derive(Args)]
-struct Unlock {
+struct IdentityArgs {
     /// Decrypt the repository with the private key in this file, which only its owner may access.
     #[arg(long, value_name = "FILE", env = "CLUSTERD_BACKUP_IDENTITY")]
     identity: Option<PathBuf>,
 }
 
-impl Place {
+impl RepositoryArgs {
     /// Opens a repository that must exist.
-    async fn open(&self, unlock: &Unlock) -> anyhow::Result<Repository> {
+    async fn open(&self, unlock: &IdentityArgs) -> anyhow::Result<Repository> {
         let repository = self.open_unchecked(unlock)?;
         identity::require_present(&repository).await?;
         Ok(repository)
     }
 
-    fn open_unchecked(&self, unlock: &Unlock) -> anyhow::Result<Repository> {
+    fn open_unchecked(&self, unlock: &IdentityArgs) -> anyhow::Result<Repository> {
         let options = Options {
             credentials: self.credentials.clone(),
             identity: unlock.identity.clone(),
@@ -180,7 +180,7 @@ async fn database_of(repository: &Repository, named: Option<u64>) -> anyhow::Res
     let all = identity::databases(repository).await?;
     match all.as_slice() {
         [one] => Ok(*one),
-        [] => anyhow::bail!("repository {} is empty", repository.place()),
+        [] => anyhow::bail!("repository {} is empty", repository.location()),
         _ => anyhow::bail!(
             "the repository contains several databases ({}): select one with --database",
             all.iter()
@@ -192,7 +192,7 @@ async fn database_of(repository: &Repository, named: Option<u64>) -> anyhow::Res
 }
 
 /// The arguments with which a child process opens the same repository.
-fn passed_on(args: &Place, unlock: &Unlock) -> anyhow::Result<Vec<String>> {
+fn repository_arguments(args: &RepositoryArgs, unlock: &IdentityArgs) -> anyhow::Result<Vec<String>> {
     let mut arguments = vec!["--repository".to_owned(), args.repository.clone()];
     for (flag, file) in [
         ("--credentials", &args.credentials),
@@ -245,7 +245,7 @@ fn main() -> ExitCode {
         },
         Command::External(command) => external::run(command),
         Command::Ahead(flags) => run(ahead::run(&flags)).map(|()| ExitCode::SUCCESS),
-        Command::Confined(flags) => match confined::become_it(&flags) {
+        Command::Confined(flags) => match confined::exec_confined(&flags) {
             Ok(never) => match never {},
             Err(error) => Err(error),
         },

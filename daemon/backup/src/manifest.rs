@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::chain::Extent;
 use crate::names;
-use crate::pieces::Unfinished;
+use crate::pieces::BackupUpload;
 use crate::{Error, Repository, streams};
 
 /// The file name of a manifest.
@@ -30,13 +30,13 @@ pub struct StoredFile {
     pub sha256: String,
     /// The chunks in order, one object each. Empty if the file is a single object.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub pieces: Vec<Piece>,
+    pub pieces: Vec<FileChunk>,
 }
 
 /// A chunk of a large file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Piece {
+pub struct FileChunk {
     /// The uncompressed size in bytes.
     pub bytes: u64,
     /// The SHA-256 of the uncompressed content.
@@ -45,7 +45,7 @@ pub struct Piece {
 
 impl StoredFile {
     /// Describes a file that was stored as these chunks.
-    pub(crate) fn of(name: &str, pieces: Vec<Piece>) -> StoredFile {
+    pub(crate) fn of(name: &str, pieces: Vec<FileChunk>) -> StoredFile {
         let hashes: String = pieces.iter().map(|piece| piece.sha256.as_str()).collect();
         let bytes = pieces.iter().map(|piece| piece.bytes).sum();
         let (sha256, pieces) = match pieces.len() {
@@ -178,7 +178,7 @@ impl Manifest {
             pieces => (0..)
                 .zip(pieces)
                 .map(|(number, piece)| {
-                    let object = self.object(&names::piece(&file.name, number));
+                    let object = self.object(&names::chunk_name(&file.name, number));
                     (object, piece.sha256.clone())
                 })
                 .collect(),
@@ -189,7 +189,7 @@ impl Manifest {
     pub fn object(&self, file: &str) -> String {
         let plain = names::of_backup(self.database, &self.id, &format!("{file}.zst"));
         match &self.key {
-            Some(key) => names::sealed(&plain, key),
+            Some(key) => names::encrypted(&plain, key),
             None => plain,
         }
     }
@@ -199,7 +199,7 @@ impl Manifest {
 /// started in the same second. IDs sort by time.
 pub fn id_of(began_unix_ms: i64, member: &MemberName, number: u16) -> String {
     let second = began_unix_ms - began_unix_ms.rem_euclid(1000);
-    let timestamp = crate::restore::moment(second).replace(['-', ':'], "");
+    let timestamp = crate::restore::format_time(second).replace(['-', ':'], "");
     format!("{timestamp}-{member}-{number:04x}")
 }
 
@@ -213,14 +213,14 @@ pub async fn store(
     dir: &std::path::Path,
     files: &[String],
 ) -> Result<Manifest, Error> {
-    let mut upload = Unfinished::begin(repository, template.clone(), 0).await?;
+    let mut upload = BackupUpload::begin(repository, template.clone(), 0).await?;
     upload.describe(template, files, dir);
     upload.store(repository, dir).await
 }
 
 /// The manifests in a repository.
 #[derive(Debug, Default)]
-pub struct Listed {
+pub struct BackupListing {
     /// Every complete backup of every database, oldest first.
     pub backups: Vec<Manifest>,
     /// The errors for unreadable manifests, which must not prevent the use of other backups.
@@ -231,8 +231,8 @@ pub struct Listed {
 ///
 /// # Errors
 /// Fails on a store error.
-pub async fn read_all(repository: &Repository) -> Result<Listed, Error> {
-    let mut listed = Listed::default();
+pub async fn read_all(repository: &Repository) -> Result<BackupListing, Error> {
+    let mut listed = BackupListing::default();
     for database in repository.folders("").await? {
         let Ok(database) = database.parse() else {
             continue;

@@ -4,8 +4,8 @@
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use cluster_backup::tablespaces::{self, Own};
-use cluster_core::model::tablespace::read_mapping;
+use cluster_backup::tablespaces::{self, MemberLayout};
+use cluster_core::model::tablespace::parse_mapping;
 
 /// With these arguments, tablespaces are restored to their original locations. Otherwise they go
 /// below `--into`.
@@ -26,9 +26,9 @@ pub struct MemberFlags {
 
 impl MemberFlags {
     /// The member's tablespace layout, or `None` for a standalone restore.
-    pub fn own(&self) -> Option<Own> {
-        Some(Own {
-            word: self.within.clone()?,
+    pub fn tablespace_layout(&self) -> Option<MemberLayout> {
+        Some(MemberLayout {
+            label: self.within.clone()?,
             map: self.tablespace_mapping.clone(),
             replaces: self.replaces.clone()?,
         })
@@ -36,7 +36,7 @@ impl MemberFlags {
 
     /// Whether the data directory to be replaced has tablespaces, which recovery must not write
     /// into.
-    pub fn is_beside_tablespaces(&self, into: &Path) -> bool {
+    pub fn has_live_tablespaces(&self, into: &Path) -> bool {
         let replaced = self.replaces.as_deref().filter(|dir| *dir != into);
         replaced.is_some_and(|dir| !tablespaces::linked(dir).is_empty())
     }
@@ -45,7 +45,7 @@ impl MemberFlags {
     /// for lack of it. This is allowed only on a host without a data directory, where it cannot
     /// belong to another server.
     pub fn may_create(&self, into: &Path, location: PathBuf) -> Option<PathBuf> {
-        if self.replaces.as_deref() != Some(into) || tablespaces::cannot_take(&location).is_some() {
+        if self.replaces.as_deref() != Some(into) || tablespaces::location_problem(&location).is_some() {
             return None;
         }
         std::fs::create_dir_all(&location).ok()?;

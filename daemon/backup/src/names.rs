@@ -63,7 +63,7 @@ impl WalName {
     }
 
     /// The prefix of the chunks that are uploaded before the segment is complete.
-    pub fn pieces(&self, database: u64) -> String {
+    pub fn partial_folder(&self, database: u64) -> String {
         format!("{}/{}/{}", stream(database), &self.0[..8], self.0)
     }
 
@@ -79,7 +79,7 @@ impl WalName {
 }
 
 /// The name of a chunk of a backup file. Chunks are numbered from 0 and sort in order.
-pub fn piece(file: &str, number: u64) -> String {
+pub fn chunk_name(file: &str, number: u64) -> String {
     format!("{file}.{number:04}")
 }
 
@@ -94,7 +94,7 @@ pub fn hash_of(object: &str) -> Option<&str> {
     let (_, rest) = file.split_once('-')?;
     match data_key(object) {
         Some(key) => rest
-            .strip_suffix(SEALED)?
+            .strip_suffix(ENCRYPTED)?
             .strip_suffix(key)?
             .strip_suffix('.'),
         None => rest.strip_suffix(PLAIN),
@@ -102,17 +102,17 @@ pub fn hash_of(object: &str) -> Option<&str> {
 }
 
 const PLAIN: &str = ".zst";
-const SEALED: &str = ".zst.age";
+const ENCRYPTED: &str = ".zst.age";
 
 /// Converts an unencrypted object name to the name of the object encrypted to a data key.
-pub fn sealed(plain: &str, data: &str) -> String {
+pub fn encrypted(plain: &str, data: &str) -> String {
     let stem = plain.strip_suffix(PLAIN).unwrap_or(plain);
-    format!("{stem}.{data}{SEALED}")
+    format!("{stem}.{data}{ENCRYPTED}")
 }
 
 /// The data key of an object, or `None` if it is not encrypted.
 pub fn data_key(object: &str) -> Option<&str> {
-    let (_, key) = object.strip_suffix(SEALED)?.rsplit_once('.')?;
+    let (_, key) = object.strip_suffix(ENCRYPTED)?.rsplit_once('.')?;
     key.starts_with("age1").then_some(key)
 }
 
@@ -146,7 +146,7 @@ pub fn reader_of(object: &str) -> Option<&str> {
 pub const CHECKED_ELSEWHERE: char = 'x';
 
 /// Whether a full hash matches the truncated one in an object name.
-pub fn agrees(full_hash: &str, in_name: &str) -> bool {
+pub fn hash_matches(full_hash: &str, in_name: &str) -> bool {
     !in_name.is_empty()
         && (full_hash.starts_with(in_name) || in_name.starts_with(CHECKED_ELSEWHERE))
 }
@@ -234,8 +234,8 @@ mod tests {
             "7/wal/00000001/000000010000000000000003/00000012-0123456789abcdef.zst"
         );
         let hash = hash_of(&object).expect("it has one");
-        assert!(agrees("0123456789abcdef0123", hash));
-        assert!(!agrees("1123456789abcdef0123", hash) && !agrees("0123", ""));
+        assert!(hash_matches("0123456789abcdef0123", hash));
+        assert!(!hash_matches("1123456789abcdef0123", hash) && !hash_matches("0123", ""));
         assert_eq!(data_key(&object), None);
     }
 
@@ -243,7 +243,7 @@ mod tests {
     fn the_data_key_is_found_in_the_name() {
         let name = WalName::parse("000000010000000000000003.00000028.backup").expect("good");
         let plain = name.object(7, Epoch(12), "0123456789abcdef0123");
-        let object = sealed(&plain, "age1qqq");
+        let object = encrypted(&plain, "age1qqq");
         assert_eq!(
             object,
             "7/wal/00000001/000000010000000000000003.00000028.backup/00000012-0123456789abcdef.age1qqq.zst.age"
@@ -251,7 +251,7 @@ mod tests {
         assert_eq!(data_key(&object), Some("age1qqq"));
         assert_eq!(hash_of(&object), Some("0123456789abcdef"));
         assert_eq!(database_of(&object), Some(7));
-        let file = sealed(&of_backup(7, "x", "base.tar.zst"), "age1qqq");
+        let file = encrypted(&of_backup(7, "x", "base.tar.zst"), "age1qqq");
         assert_eq!(file, "7/backup/x/base.tar.age1qqq.zst.age");
         assert_eq!(data_key(&file), Some("age1qqq"));
         let key = wrapped_key(7, "age1qqq", "age1www");

@@ -5,14 +5,14 @@ use clap::Args;
 use cluster_backup::holds::{self, Pin, now_unix_ms};
 use cluster_backup::{identity, manifest};
 
-use crate::{Place, Unlock, who};
+use crate::{RepositoryArgs, IdentityArgs, who};
 
 #[derive(Args)]
 pub struct PinFlags {
     #[command(flatten)]
-    repository: Place,
+    repository: RepositoryArgs,
     #[command(flatten)]
-    unlock: Unlock,
+    unlock: IdentityArgs,
     /// Pin the backup with this ID.
     id: String,
     /// Record this reason with the pin.
@@ -41,8 +41,8 @@ pub async fn pin(flags: &PinFlags) -> Result<()> {
 }
 
 /// Removes a pin.
-pub async fn unpin(args: &Place, id: &str) -> Result<()> {
-    let repository = args.open(&Unlock { identity: None }).await?;
+pub async fn unpin(args: &RepositoryArgs, id: &str) -> Result<()> {
+    let repository = args.open(&IdentityArgs { identity: None }).await?;
     for database in identity::databases(&repository).await? {
         let pins = holds::pins(&repository, database).await?;
         if pins.iter().any(|pin| pin.backup == id) {

@@ -7,8 +7,8 @@ use cluster_core::model::TimelineId;
 use jiff::Timestamp;
 
 use crate::archive;
-use crate::manifest::{self, Listed, Manifest};
-use crate::tablespaces::{self, Homes, Places};
+use crate::manifest::{self, BackupListing, Manifest};
+use crate::tablespaces::{self, TablespaceLayout, TablespaceDirs};
 use crate::target::{self, Route, Target};
 use crate::{Error, Repository, chain, room};
 
@@ -24,16 +24,16 @@ pub struct Plan {
     /// The destination data directory.
     pub into: PathBuf,
     /// The destination of each tablespace.
-    pub tablespaces: Places,
+    pub tablespaces: TablespaceDirs,
     /// The disk space that unpacking needs, in bytes.
     pub bytes: u64,
     /// Why other backups and timelines are not used.
-    pub passed_over: Vec<String>,
+    pub skipped: Vec<String>,
 }
 
 /// The parameters of a restore.
 #[derive(Clone, Debug)]
-pub struct Wanted<'a> {
+pub struct RestoreRequest<'a> {
     /// The recovery target.
     pub target: Target,
     /// The system identifier. If `None`, the repository must contain only one database.
@@ -47,17 +47,17 @@ pub struct Wanted<'a> {
     /// The directory of `pg_combinebackup`.
     pub bin_dir: Option<&'a Path>,
     /// Where to restore tablespaces.
-    pub homes: Homes<'a>,
+    pub tablespace_layout: TablespaceLayout<'a>,
 }
 
 /// Chooses the backup, and validates the target and the destination.
 ///
 /// # Errors
 /// Returns [`Error::Refused`] with the reason and, where possible, a remedy.
-pub async fn plan(repository: &Repository, request: Wanted<'_>) -> Result<Plan, Error> {
+pub async fn plan(repository: &Repository, request: RestoreRequest<'_>) -> Result<Plan, Error> {
     let (listed, route) = choose(repository, &request).await?;
     let chosen = &route.backup;
-    let (builds_on, combine, bytes) = parts(&listed, chosen, request.bin_dir)?;
+    let (builds_on, combine, bytes) = chain_requirements(&listed, chosen, request.bin_dir)?;
     for backup in builds_on.iter().chain([chosen]) {
         if let Some(key) = &backup.key {
             // Fail before anything is written.
@@ -65,13 +65,13 @@ pub async fn plan(repository: &Repository, request: Wanted<'_>) -> Result<Plan, 
         }
     }
     require_empty(request.into)?;
-    let tablespaces = tablespaces::places(repository, chosen, request.into, request.homes).await?;
+    let tablespaces = tablespaces::destinations(repository, chosen, request.into, request.tablespace_layout).await?;
     let all = builds_on
         .iter()
         .filter(|_| combine.is_some())
         .chain([chosen]);
-    require_room(request.into, bytes, all, &tablespaces)?;
-    let damaged = listed.damaged.iter().map(|error| archive::chain(error));
+    require_disk_space(request.into, bytes, all, &tablespaces)?;
+    let damaged = listed.damaged.iter().map(|error| archive::error_chain(error));
     let passed_over = damaged.chain(route.alternatives.clone()).collect();
     Ok(Plan {
         tablespaces,
@@ -80,17 +80,17 @@ pub async fn plan(repository: &Repository, request: Wanted<'_>) -> Result<Plan, 
         combine,
         into: request.into.to_owned(),
         bytes,
-        passed_over,
+        skipped: passed_over,
     })
 }
 
 /// Chooses only the backup and the timeline.
-pub async fn route(repository: &Repository, request: Wanted<'_>) -> Result<Route, Error> {
+pub async fn route(repository: &Repository, request: RestoreRequest<'_>) -> Result<Route, Error> {
     Ok(choose(repository, &request).await?.1)
 }
 
-async fn choose(repository: &Repository, request: &Wanted<'_>) -> Result<(Listed, Route), Error> {
-    let mut listed = chain::whole_ones(manifest::read_all(repository).await?);
+async fn choose(repository: &Repository, request: &RestoreRequest<'_>) -> Result<(BackupListing, Route), Error> {
+    let mut listed = chain::retain_restorable(manifest::read_all(repository).await?);
     let is_wanted = |backup: &Manifest| {
         request
             .database
@@ -111,13 +111,13 @@ async fn choose(repository: &Repository, request: &Wanted<'_>) -> Result<(Listed
 }
 
 /// Returns the backup's ancestors, `pg_combinebackup` if it is needed, and the required disk space.
-fn parts(
-    listed: &Listed,
+fn chain_requirements(
+    listed: &BackupListing,
     chosen: &Manifest,
     bin_dir: Option<&Path>,
 ) -> Result<(Vec<Manifest>, Option<PathBuf>, u64), Error> {
-    let needed = chain::of(&listed.backups, chosen)
-        .map_err(|missing| Error::Refused(chain::broken(&chosen.id, missing)))?;
+    let needed = chain::resolve(&listed.backups, chosen)
+        .map_err(|missing| Error::Refused(chain::missing_ancestor(&chosen.id, missing)))?;
     let files = needed.iter().flat_map(|backup| &backup.files);
     let bytes: u64 = files.map(|file| file.bytes).sum();
     let before = needed.iter().filter(|backup| backup.id != chosen.id);
@@ -149,11 +149,11 @@ fn combine_program(backup: &Manifest, bin_dir: Option<&Path>) -> Result<PathBuf,
 /// The candidate backups: the named one, or all of the only database. Never empty.
 fn of_one_database(
     repository: &Repository,
-    listed: &Listed,
+    listed: &BackupListing,
     wanted: Option<&str>,
 ) -> Result<Vec<Manifest>, Error> {
     let damaged = listed.damaged.iter();
-    let damaged: Vec<String> = damaged.map(|error| archive::chain(error)).collect();
+    let damaged: Vec<String> = damaged.map(|error| archive::error_chain(error)).collect();
     let refused = |reason: String| {
         let reason = [&[reason][..], &damaged].concat().join("; ");
         Err(Error::Refused(reason))
@@ -169,7 +169,7 @@ fn of_one_database(
     }
     let databases: BTreeSet<u64> = backups.iter().map(|backup| backup.database).collect();
     match databases.len() {
-        0 => refused(format!("there is no backup in {}", repository.place())),
+        0 => refused(format!("there is no backup in {}", repository.location())),
         1 => Ok(backups.clone()),
         _ => refused(format!(
             "the repository contains backups of several databases ({}): select \
@@ -185,11 +185,11 @@ fn of_one_database(
 
 /// Checks the free space on each destination volume. `bytes` is the total, including the output of
 /// `pg_combinebackup`.
-fn require_room<'a>(
+fn require_disk_space<'a>(
     into: &Path,
     bytes: u64,
     backups: impl Iterator<Item = &'a Manifest>,
-    tablespaces: &Places,
+    tablespaces: &TablespaceDirs,
 ) -> Result<(), Error> {
     let elsewhere = |number: &str| tablespaces.get(number).filter(|dir| !dir.starts_with(into));
     let files = backups.flat_map(Manifest::restored_sizes);
@@ -204,7 +204,7 @@ fn require_room<'a>(
         return Ok(());
     }
     let own = bytes.saturating_sub(outside.iter().map(|(_, bytes)| bytes).sum());
-    let shortfalls = room::missing(outside.into_iter().chain([(into, own)]));
+    let shortfalls = room::shortfalls(outside.into_iter().chain([(into, own)]));
     match shortfalls.is_empty() {
         true => Ok(()),
         false => Err(Error::Refused(shortfalls.join("; "))),
@@ -230,7 +230,7 @@ fn require_empty(into: &Path) -> Result<(), Error> {
 }
 
 /// Formats Unix milliseconds as an RFC 3339 timestamp.
-pub fn moment(unix_ms: i64) -> String {
+pub fn format_time(unix_ms: i64) -> String {
     Timestamp::from_millisecond(unix_ms).map_or_else(|_| unix_ms.to_string(), |at| at.to_string())
 }
 
@@ -267,15 +267,15 @@ mod tests {
         }
     }
 
-    fn asked<'a>(target: Target, backup: Option<&'a str>, into: &'a Path) -> Wanted<'a> {
-        Wanted {
+    fn request_for<'a>(target: Target, backup: Option<&'a str>, into: &'a Path) -> RestoreRequest<'a> {
+        RestoreRequest {
             target,
             database: None,
             backup,
             into,
             timeline: None,
             bin_dir: None,
-            homes: Homes::Inside,
+            tablespace_layout: TablespaceLayout::Standalone,
         }
     }
 
@@ -305,7 +305,7 @@ mod tests {
             (Target::Lsn(Lsn(1999)), "a"),
             (Target::Lsn(Lsn(2000)), "b"),
         ] {
-            let found = plan(&repository, asked(target.clone(), None, &into)).await;
+            let found = plan(&repository, request_for(target.clone(), None, &into)).await;
             assert_eq!(found.expect("a plan").route.backup.id, chosen, "{target:?}");
         }
     }
@@ -317,7 +317,7 @@ mod tests {
         let into = dir.path().join("new");
         let at = |unix| Target::Time(Timestamp::from_second(unix).expect("a moment"));
         let reason = async |target, wanted, into: &Path| {
-            let refused = plan(&repository, asked(target, wanted, into)).await;
+            let refused = plan(&repository, request_for(target, wanted, into)).await;
             refused.expect_err("refused").to_string()
         };
         assert!(
@@ -352,7 +352,7 @@ mod tests {
         let nothing = Repository::open(&empty.path().display().to_string()).expect("opens");
         let refused = plan(
             &nothing,
-            asked(Target::Latest, None, &empty.path().join("x")),
+            request_for(Target::Latest, None, &empty.path().join("x")),
         )
         .await;
         assert!(
@@ -378,7 +378,7 @@ mod tests {
         };
         let newest = async || {
             let into = dir.path().join("new");
-            let found = plan(&repository, asked(Target::Latest, None, &into)).await;
+            let found = plan(&repository, request_for(Target::Latest, None, &into)).await;
             found.expect("a plan").route.timeline
         };
         assert_eq!(newest().await, TimelineId(2));
@@ -390,13 +390,13 @@ mod tests {
         store(6, "1\t0/100\tno\n2\t0/10\tno\n").await;
         store(7, "1\t0/0\tnobody used it\n").await;
         let into = dir.path().join("new");
-        let left = plan(&repository, asked(Target::Latest, None, &into)).await;
+        let left = plan(&repository, request_for(Target::Latest, None, &into)).await;
         let reason = left.expect_err("refused").to_string();
         assert!(
             reason.contains("leads to timeline 6") && reason.contains("(the newest is b)"),
             "{reason}"
         );
-        let named = plan(&repository, asked(Target::Latest, Some("b"), &into)).await;
+        let named = plan(&repository, request_for(Target::Latest, Some("b"), &into)).await;
         assert_eq!(named.expect("a plan").route.timeline, TimelineId(5));
     }
 
@@ -411,7 +411,7 @@ mod tests {
         let stored = wal::push(&repository, 7, Epoch(9), &name, &file).await;
         stored.expect("stored");
         let into = dir.path().join("new");
-        let found = plan(&repository, asked(Target::Latest, None, &into)).await;
+        let found = plan(&repository, request_for(Target::Latest, None, &into)).await;
         let found = found.expect("a plan");
         assert_eq!(
             (found.route.backup.id.as_str(), found.route.timeline),
@@ -426,15 +426,15 @@ mod tests {
         let name = names::of_backup(7, "b", names::MANIFEST);
         std::fs::write(dir.path().join(name), "{").expect("damaged");
         let into = dir.path().join("new");
-        let found = plan(&repository, asked(Target::Latest, None, &into)).await;
+        let found = plan(&repository, request_for(Target::Latest, None, &into)).await;
         let found = found.expect("a plan");
         assert_eq!(found.route.backup.id, "a");
         assert!(
-            found.passed_over[0].contains("/b/"),
+            found.skipped[0].contains("/b/"),
             "{:?}",
-            found.passed_over
+            found.skipped
         );
-        let named = plan(&repository, asked(Target::Latest, Some("b"), &into)).await;
+        let named = plan(&repository, request_for(Target::Latest, Some("b"), &into)).await;
         let reason = named.expect_err("refused").to_string();
         assert!(
             reason.contains("no backup named b") && reason.contains("could not parse"),

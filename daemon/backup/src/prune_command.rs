@@ -6,17 +6,17 @@ use anyhow::{Result, bail, ensure};
 use clap::Args;
 use cluster_backup::holds::{Pin, now_unix_ms};
 use cluster_backup::pgbackrest::Stanza;
-use cluster_backup::retention::{self, Plan, Policy, Stock};
+use cluster_backup::retention::{self, Plan, Policy, Inventory};
 use cluster_backup::{Repository, prune};
 
-use crate::{Place, Unlock, who};
+use crate::{RepositoryArgs, IdentityArgs, who};
 
 #[derive(Args)]
 pub struct Flags {
     #[command(flatten)]
-    repository: Place,
+    repository: RepositoryArgs,
     #[command(flatten)]
-    unlock: Unlock,
+    unlock: IdentityArgs,
     /// Keep point-in-time recovery possible this far back ("7d", "36h").
     #[arg(long, value_parser = who::duration)]
     keep_window: Duration,
@@ -60,7 +60,7 @@ pub async fn prune(flags: &Flags) -> Result<()> {
     let mut databases = databases(&repository).await?;
     databases.retain(|database| flags.database.is_none_or(|selected| selected == *database));
     for database in databases {
-        let mut inventory = prune::stock(&repository, database).await?;
+        let mut inventory = prune::read_inventory(&repository, database).await?;
         let now = now_unix_ms();
         inventory.pins.extend(flags.pin.iter().map(|id| Pin {
             backup: id.clone(),
@@ -69,7 +69,7 @@ pub async fn prune(flags: &Flags) -> Result<()> {
             at_unix_ms: now,
         }));
         let plan = retention::plan(&inventory, policy, now)?;
-        tell(database, &inventory, &plan);
+        print_plan(database, &inventory, &plan);
         plans.push((database, inventory, plan, now));
     }
     let known = |id: &String| {
@@ -116,7 +116,7 @@ async fn expire(flags: &Flags, stanza: &Stanza) -> Result<()> {
     Ok(())
 }
 
-fn tell(database: u64, inventory: &Stock, plan: &Plan) {
+fn print_plan(database: u64, inventory: &Inventory, plan: &Plan) {
     println!("Database {database}:");
     for (id, reasons) in &plan.keep {
         println!("  keep    {id}  ({})", reasons.join("; "));
@@ -124,17 +124,17 @@ fn tell(database: u64, inventory: &Stock, plan: &Plan) {
     for id in &plan.backups {
         println!("  delete  {id}");
     }
-    for id in &plan.parts {
+    for id in &plan.aborted {
         println!("  delete  {id}  (files of an aborted backup)");
     }
     for (timeline, first, last, count) in prune::ranges(&plan.wal) {
         let (first, last) = (first.as_str(), last.as_str());
         println!("  delete  {count} WAL files of timeline {timeline}, {first} to {last}");
     }
-    if !plan.pieces.is_empty() {
+    if !plan.partial_wal.is_empty() {
         println!(
             "  delete  {} partial WAL chunks of archived or deleted segments",
-            plan.pieces.len()
+            plan.partial_wal.len()
         );
     }
     if !plan.keys.is_empty() {

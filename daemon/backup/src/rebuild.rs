@@ -10,33 +10,33 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use clap::Args;
 use cluster_backup::folders::{bytes_below, clear};
-use cluster_backup::rebuilt::{Planned, Rebuilt, Said};
-use cluster_backup::restore::{self, Plan, Target, Wanted};
-use cluster_backup::tablespaces::{self, Homes};
+use cluster_backup::rebuilt::{Planned, Rebuilt, RestoreMessage};
+use cluster_backup::restore::{self, Plan, Target, RestoreRequest};
+use cluster_backup::tablespaces::{self, TablespaceLayout};
 use cluster_backup::{Error, Repository, holds, settle};
 use cluster_core::model::Lsn;
-use cluster_core::model::restore::READY;
+use cluster_core::model::restore::READY_FILE;
 use serde::{Deserialize, Serialize};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::Instant;
 
 use crate::member_flags::MemberFlags;
 use crate::recovery::{self, AtTarget, Prepared, config};
-use crate::verify_command::orphaned;
-use crate::{Place, TargetFlags, Unlock, who};
+use crate::verify_command::stdin_closed;
+use crate::{RepositoryArgs, TargetFlags, IdentityArgs, who};
 
 /// How often progress is reported, and the archive is checked for a target that it does not have yet.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The state file, present from when the backup is unpacked until recovery ends.
-const BEGUN: &str = "clusterd-rebuild.json";
+const STATE_FILE: &str = "clusterd-rebuild.json";
 
 #[derive(Args)]
 pub struct Flags {
     #[command(flatten)]
-    pub repository: Place,
+    pub repository: RepositoryArgs,
     #[command(flatten)]
-    pub unlock: Unlock,
+    pub unlock: IdentityArgs,
     /// Restore the database with this system identifier. Required if the repository has several.
     #[arg(long)]
     database: Option<u64>,
@@ -76,7 +76,7 @@ pub struct Flags {
 
 /// The state that is needed to resume recovery.
 #[derive(Serialize, Deserialize)]
-pub struct Begun {
+pub struct ResumeState {
     purpose: String,
     pub backup: String,
     pub prepared: Prepared,
@@ -99,27 +99,27 @@ pub async fn rebuild(flags: &Flags) -> Result<()> {
                 .push(format!("the restore has to wait: {reason}")),
             other => drop(other?),
         }
-        return say(&Said::Plan(planned));
+        return emit(&RestoreMessage::Plan(planned));
     }
-    if let Some(ready) = read::<Rebuilt>(&flags.into.join(READY))
+    if let Some(ready) = read::<Rebuilt>(&flags.into.join(READY_FILE))
         && ready.purpose == flags.purpose
     {
-        return say(&Said::Done(ready));
+        return emit(&RestoreMessage::Done(ready));
     }
     // A killed run may have left its server running.
     recovery::stop(&flags.bin_dir, &flags.into, "immediate").await?;
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
     let result = tokio::select! {
-        result = make(flags, &repository, &target) => result,
+        result = restore_and_recover(flags, &repository, &target) => result,
         _ = interrupt.recv() => Err(anyhow::anyhow!("the restore was interrupted")),
         _ = terminate.recv() => Err(anyhow::anyhow!("the restore was terminated")),
-        () = orphaned(!flags.unattended) => Err(anyhow::anyhow!("the restore was aborted because its parent process exited")),
+        () = stdin_closed(!flags.unattended) => Err(anyhow::anyhow!("the restore was aborted because its parent process exited")),
     };
     if result.is_err() {
         recovery::stop(&flags.bin_dir, &flags.into, "immediate").await?;
     }
-    say(&Said::Done(result?))
+    emit(&RestoreMessage::Done(result?))
 }
 
 async fn plan(
@@ -128,15 +128,15 @@ async fn plan(
     target: &Target,
     into: &Path,
 ) -> Result<Plan> {
-    let layout = flags.member.own();
-    let request = Wanted {
+    let layout = flags.member.tablespace_layout();
+    let request = RestoreRequest {
         target: target.clone(),
         database: Some(crate::database_of(repository, flags.database).await?),
         backup: flags.backup.as_deref(),
         into,
         timeline: flags.target.timeline,
         bin_dir: Some(&flags.bin_dir),
-        homes: layout.as_ref().map_or(Homes::Inside, Homes::Own),
+        tablespace_layout: layout.as_ref().map_or(TablespaceLayout::Standalone, TablespaceLayout::MemberLayout),
     };
     Ok(restore::plan(repository, request).await?)
 }
@@ -147,12 +147,12 @@ fn planned(plan: &Plan) -> Planned {
         complete_unix_ms: plan.route.backup.ended_unix_ms,
         timeline: plan.route.timeline,
         bytes: plan.bytes,
-        passed_over: plan.passed_over.clone(),
+        passed_over: plan.skipped.clone(),
     }
 }
 
 /// Prints one line of JSON for clusterd.
-pub fn say(message: &Said) -> Result<()> {
+pub fn emit(message: &RestoreMessage) -> Result<()> {
     println!("{}", serde_json::to_string(message)?);
     Ok(())
 }
@@ -165,26 +165,26 @@ fn write(path: &Path, text: &str) -> Result<()> {
     std::fs::write(path, text).with_context(|| format!("could not write {}", path.display()))
 }
 
-async fn make(flags: &Flags, repository: &Repository, target: &Target) -> Result<Rebuilt> {
+async fn restore_and_recover(flags: &Flags, repository: &Repository, target: &Target) -> Result<Rebuilt> {
     let sockets = tempfile::tempdir().context("could not create a socket directory")?;
-    let state = match read::<Begun>(&flags.into.join(BEGUN))
+    let state = match read::<ResumeState>(&flags.into.join(STATE_FILE))
         .filter(|state| state.purpose == flags.purpose)
     {
         Some(state) => state,
         None => unpack(flags, repository, target, sockets.path()).await?,
     };
-    write(&flags.into.join(BEGUN), &serde_json::to_string(&state)?)?;
+    write(&flags.into.join(STATE_FILE), &serde_json::to_string(&state)?)?;
     let before = tablespaces::linked(&flags.into);
     let outcome = replay(flags, state.prepared, sockets.path()).await;
     state.release(repository).await;
     // Neither a failed recovery nor the following steps can be resumed.
-    std::fs::remove_file(flags.into.join(BEGUN))?;
+    std::fs::remove_file(flags.into.join(STATE_FILE))?;
     outcome?;
-    tablespaces::forget_left(&before, &flags.into)?;
+    tablespaces::remove_unlinked(&before, &flags.into)?;
     crate::ahead::discard(&flags.into).context("could not remove prefetched WAL")?;
     let Prepared { timeline, stop, .. } = state.prepared;
     let timeline = settle::end_at(&flags.into, timeline, stop.end)?;
-    config::hand_over(&flags.into)?;
+    config::convert_to_standby(&flags.into)?;
     let ready = Rebuilt {
         purpose: state.purpose,
         life: flags.life,
@@ -193,7 +193,7 @@ async fn make(flags: &Flags, repository: &Repository, target: &Target) -> Result
         end: stop.end,
         newest_commit_unix_ms: stop.newest_commit_unix_ms,
     };
-    write(&flags.into.join(READY), &serde_json::to_string(&ready)?)?;
+    write(&flags.into.join(READY_FILE), &serde_json::to_string(&ready)?)?;
     Ok(ready)
 }
 
@@ -205,12 +205,12 @@ async fn replay(flags: &Flags, prepared: Prepared, sockets: &Path) -> Result<()>
         AtTarget::Shutdown,
     )?;
     recovery.sockets = sockets.to_owned();
-    recovery.confinement.is_strict = flags.member.is_beside_tablespaces(&flags.into);
+    recovery.confinement.is_strict = flags.member.has_live_tablespaces(&flags.into);
     let mut reported = Instant::now();
     let mut progress = |segment: &str| {
         if reported.elapsed() >= POLL_INTERVAL {
             reported = Instant::now();
-            drop(say(&Said::Step(format!(
+            drop(emit(&RestoreMessage::Step(format!(
                 "replaying {segment}, up to {}",
                 prepared.stop.end
             ))));
@@ -220,7 +220,7 @@ async fn replay(flags: &Flags, prepared: Prepared, sockets: &Path) -> Result<()>
         let allowed = &mut recovery.confinement.below;
         let missing = recovery
             .log
-            .wanted_tablespace()
+            .missing_tablespace()
             .filter(|path| !allowed.contains(path));
         allowed.push(
             missing
@@ -242,7 +242,7 @@ async fn await_target(
         let plan = plan(flags, repository, target, &flags.into).await?;
         match plan.route.limit(repository, flags.stop_at_gap).await {
             Err(Error::NotArchived(reason)) if Instant::now() < deadline => {
-                say(&Said::Step(format!("waiting: {reason}")))?
+                emit(&RestoreMessage::Step(format!("waiting: {reason}")))?
             }
             limit => return Ok((plan, limit?)),
         }
@@ -256,12 +256,12 @@ pub async fn unpack(
     repository: &Repository,
     target: &Target,
     sockets: &Path,
-) -> Result<Begun> {
-    tablespaces::forget(&flags.into)?;
+) -> Result<ResumeState> {
+    tablespaces::remove_staged(&flags.into)?;
     clear(&flags.into).with_context(|| format!("could not empty {}", flags.into.display()))?;
     let (plan, limit) = await_target(flags, repository, target).await?;
     let (route, backup) = (&plan.route, &plan.route.backup);
-    say(&Said::Plan(planned(&plan)))?;
+    emit(&RestoreMessage::Plan(planned(&plan)))?;
     recovery::require_startable(&flags.bin_dir, backup.major, sockets).await?;
     let lease = who::lease_of_restore(repository, backup).await?;
     let work = restore::perform(repository, &plan);
@@ -273,13 +273,13 @@ pub async fn unpack(
             _ = tick.tick() => {
                 let into = flags.into.clone();
                 let done = tokio::task::spawn_blocking(move || bytes_below(&into)).await?;
-                say(&Said::Step(format!("unpacking backup {}: {done} of {} bytes", backup.id, plan.bytes)))?;
+                emit(&RestoreMessage::Step(format!("unpacking backup {}: {done} of {} bytes", backup.id, plan.bytes)))?;
             }
         }
     }
     let limit = route.refresh(repository, limit, flags.stop_at_gap).await?;
     let stop = route.stop(repository, limit, &flags.into).await?;
-    Ok(Begun {
+    Ok(ResumeState {
         purpose: flags.purpose.clone(),
         backup: backup.id.clone(),
         prepared: Prepared::new(&flags.into, route, stop)?,
@@ -287,11 +287,11 @@ pub async fn unpack(
     })
 }
 
-impl Begun {
+impl ResumeState {
     /// Releases the lease once recovery has ended.
     pub async fn release(&self, repository: &Repository) {
         if let Some(lease) = &self.lease {
-            holds::give_back(repository, self.prepared.database, lease).await;
+            holds::release(repository, self.prepared.database, lease).await;
         }
     }
 }

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 /// One line of output.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Said {
+pub enum RestoreMessage {
     /// The restore plan.
     Plan(Planned),
     /// A progress message for display.
@@ -14,13 +14,13 @@ pub enum Said {
     /// The data directory is ready.
     Done(Rebuilt),
     /// The standalone restore is running.
-    Stands(Standing),
+    Stands(RunningSandbox),
 }
 
 /// A standalone restore that is running at its target.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Standing {
+pub struct RunningSandbox {
     /// The data directory, which also holds the socket.
     pub folder: String,
     /// The ID of the restored backup.

@@ -6,13 +6,13 @@ use std::path::{Component, Path, PathBuf};
 
 use crate::flush::{self, Flush};
 use crate::manifest::{self, Manifest, StoredFile};
-pub use crate::plan::{Plan, Wanted, moment, plan, route};
-use crate::tablespaces::{self, Places};
+pub use crate::plan::{Plan, RestoreRequest, format_time, plan, route};
+use crate::tablespaces::{self, TablespaceDirs};
 pub use crate::target::Target;
 use crate::{Error, Repository, blocks, combine, streams};
 
 /// The directory in `pg_wal` for the segments that `fetch --ahead` has prefetched.
-pub const AHEAD: &str = "clusterd-ahead";
+pub const PREFETCH_DIR: &str = "clusterd-ahead";
 
 /// The write size for large files.
 const LARGE_WRITE: usize = 1 << 20;
@@ -25,7 +25,7 @@ const LARGE_WRITE: usize = 1 << 20;
 pub async fn perform(repository: &Repository, plan: &Plan) -> Result<(), Error> {
     make_private(&plan.into)?;
     crate::folders::remove_lost_and_found(&plan.into)?;
-    tablespaces::make(&plan.tablespaces)?;
+    tablespaces::create_dirs(&plan.tablespaces)?;
     match &plan.combine {
         None if plan.route.backup.has_blocks() => {
             let (backup, tablespace_dirs) = (&plan.route.backup, &plan.tablespaces);
@@ -60,7 +60,7 @@ pub async fn perform(repository: &Repository, plan: &Plan) -> Result<(), Error> 
                 let into = combine::part(&plan.into, number);
                 make_private(&into)?;
                 let tablespace_dirs = combine::part_tablespaces(&plan.into, number, backup);
-                tablespaces::make(&tablespace_dirs)?;
+                tablespaces::create_dirs(&tablespace_dirs)?;
                 unpack_all(repository, backup, &into, &tablespace_dirs).await?;
                 tablespaces::link(&tablespace_dirs, &into)?;
             }
@@ -74,14 +74,14 @@ async fn combine_parts(binary: PathBuf, plan: &Plan) -> Result<(), Error> {
     let plan = plan.clone();
     let combining = move || combine::combine(&binary, &plan);
     let combining = tokio::task::spawn_blocking(combining).await;
-    combining.map_err(|_| Error::GivenUp("pg_combinebackup"))?
+    combining.map_err(|_| Error::Aborted("pg_combinebackup"))?
 }
 
 async fn unpack_all(
     repository: &Repository,
     backup: &Manifest,
     into: &Path,
-    tablespaces: &Places,
+    tablespaces: &TablespaceDirs,
 ) -> Result<(), Error> {
     for file in &backup.files {
         unpack(repository, backup, into, tablespaces, file).await?;
@@ -95,7 +95,7 @@ async fn unpack_all(
     sync(into, tablespaces).await
 }
 
-async fn sync(into: &Path, tablespaces: &Places) -> Result<(), Error> {
+async fn sync(into: &Path, tablespaces: &TablespaceDirs) -> Result<(), Error> {
     let mut volumes: Vec<PathBuf> = tablespaces.values().cloned().collect();
     volumes.push(into.to_owned());
     // One `syncfs` per volume is faster than the file-by-file sync at PostgreSQL's startup.
@@ -105,7 +105,7 @@ async fn sync(into: &Path, tablespaces: &Places) -> Result<(), Error> {
             rustix::fs::syncfs(opened).map_err(std::io::Error::from)
         })
     });
-    let synced = synced.await.map_err(|_| Error::GivenUp("a restore"))?;
+    let synced = synced.await.map_err(|_| Error::Aborted("a restore"))?;
     synced.map_err(|source| Error::File {
         verb: "sync",
         path: into.to_owned(),
@@ -117,7 +117,7 @@ pub(crate) async fn unpack(
     repository: &Repository,
     backup: &Manifest,
     into: &Path,
-    tablespaces: &Places,
+    tablespaces: &TablespaceDirs,
     file: &StoredFile,
 ) -> Result<(), Error> {
     let into = match file.name.as_str() {
@@ -156,7 +156,7 @@ fn unpack_archive(content: &mut dyn Read, into: &Path) -> std::io::Result<()> {
         let is_plain = entry.header().entry_type().is_file();
         if is_plain && entry.size() >= flush::LARGE {
             let path = within(into, &entry.path()?)?;
-            flush.begins(path.clone());
+            flush.add_file(path.clone());
             let mode = entry.header().mode()?;
             write_large(&mut entry, &path, mode)?;
             continue;

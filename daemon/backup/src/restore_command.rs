@@ -4,19 +4,19 @@ use std::path::PathBuf;
 
 use anyhow::{Result, ensure};
 use clap::Args;
-use cluster_backup::restore::{self, Plan, Target, Wanted, moment};
-use cluster_backup::tablespaces::Homes;
+use cluster_backup::restore::{self, Plan, Target, RestoreRequest, format_time};
+use cluster_backup::tablespaces::TablespaceLayout;
 use cluster_backup::{Error, Repository, holds};
 
 use crate::recovery::{self, AtTarget, Prepared, Recovery};
-use crate::{Place, TargetFlags, Unlock, who};
+use crate::{RepositoryArgs, TargetFlags, IdentityArgs, who};
 
 #[derive(Args)]
 pub struct Flags {
     #[command(flatten)]
-    repository: Place,
+    repository: RepositoryArgs,
     #[command(flatten)]
-    unlock: Unlock,
+    unlock: IdentityArgs,
     /// Restore into this absolute path, an empty or new directory that becomes the data directory.
     #[arg(long)]
     into: PathBuf,
@@ -56,14 +56,14 @@ pub async fn run(flags: &Flags) -> Result<()> {
         flags.into.display()
     );
     let repository = flags.repository.open(&flags.unlock).await?;
-    let request = Wanted {
+    let request = RestoreRequest {
         target: crate::target(&flags.target)?,
         database: None,
         backup: flags.backup.as_deref(),
         into: &flags.into,
         timeline: flags.target.timeline,
         bin_dir: flags.bin_dir.as_deref(),
-        homes: Homes::Inside,
+        tablespace_layout: TablespaceLayout::Standalone,
     };
     let plan = restore::plan(&repository, request).await?;
     if flags.unpack_only {
@@ -106,7 +106,7 @@ pub async fn run(flags: &Flags) -> Result<()> {
     .await;
     // A copy that is started by hand needs the archive until the lease expires.
     if let Some(lease) = lease.filter(|_| flags.start || outcome.is_err()) {
-        holds::give_back(&repository, backup.database, &lease.id).await;
+        holds::release(&repository, backup.database, &lease.id).await;
     }
     outcome
 }
@@ -160,13 +160,13 @@ async fn recover(
 
 fn position(recovery: &Recovery) -> String {
     match recovery.stop.newest_commit_unix_ms {
-        Some(commit) => format!("{} (last commit {})", recovery.stop.end, moment(commit)),
+        Some(commit) => format!("{} (last commit {})", recovery.stop.end, format_time(commit)),
         None => format!("{} (no commit since the backup)", recovery.stop.end),
     }
 }
 
 fn print_plan(plan: &Plan) {
-    for reason in &plan.passed_over {
+    for reason in &plan.skipped {
         println!("Skipped: {reason}.");
     }
     let backup = &plan.route.backup;
@@ -174,7 +174,7 @@ fn print_plan(plan: &Plan) {
         "From backup {} of {} (complete {}, consistent at {} on timeline {}, {} bytes{}), then WAL until {}, along timeline {}.",
         backup.id,
         backup.member,
-        moment(backup.ended_unix_ms),
+        format_time(backup.ended_unix_ms),
         backup.end,
         backup.timeline,
         plan.bytes,

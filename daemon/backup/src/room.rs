@@ -6,7 +6,7 @@ use std::path::Path;
 
 /// Takes the bytes needed at each path, and returns one message per volume that is too small. A
 /// path that does not exist yet counts toward its nearest existing ancestor.
-pub(crate) fn missing<'a>(needs: impl IntoIterator<Item = (&'a Path, u64)>) -> Vec<String> {
+pub(crate) fn shortfalls<'a>(needs: impl IntoIterator<Item = (&'a Path, u64)>) -> Vec<String> {
     let mut volumes: BTreeMap<u64, (&Path, u64)> = BTreeMap::new();
     for (path, bytes) in needs {
         let existing = path.ancestors().find(|path| path.exists());
@@ -36,9 +36,9 @@ mod tests {
     fn what_comes_to_one_volume_is_added_up() {
         let path = tempfile::tempdir().expect("a directory");
         let (new, existing) = (path.path().join("new/data"), path.path());
-        assert_eq!(missing([(new.as_path(), 1), (existing, 1)]), [""; 0]);
+        assert_eq!(shortfalls([(new.as_path(), 1), (existing, 1)]), [""; 0]);
         let much = u64::MAX / 2;
-        let found = missing([(new.as_path(), much), (existing, much)]);
+        let found = shortfalls([(new.as_path(), much), (existing, much)]);
         assert_eq!(found.len(), 1, "{found:?}");
         assert!(found[0].contains(&(much * 2).to_string()), "{found:?}");
     }

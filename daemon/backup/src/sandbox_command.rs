@@ -4,17 +4,17 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use cluster_backup::rebuilt::{Said, Standing};
+use cluster_backup::rebuilt::{RestoreMessage, RunningSandbox};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::Instant;
 
-use crate::rebuild::{self, say};
+use crate::rebuild::{self, emit};
 use crate::recovery::{self, AtTarget};
-use crate::verify_command::orphaned;
+use crate::verify_command::stdin_closed;
 use crate::who;
 
 /// How often to check whether the server has been stopped.
-const LOOK: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(clap::Args)]
 pub struct Flags {
@@ -37,10 +37,10 @@ pub async fn run(flags: &Flags) -> Result<()> {
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
     let result = tokio::select! {
-        result = stand(flags) => result,
+        result = restore_and_serve(flags) => result,
         _ = interrupt.recv() => Ok(()),
         _ = terminate.recv() => Ok(()),
-        () = orphaned(true) => Ok(()),
+        () = stdin_closed(true) => Ok(()),
     };
     let stopped = recovery::stop(&flags.copy.bin_dir, into, "immediate").await;
     let removed = std::fs::remove_dir_all(into);
@@ -48,7 +48,7 @@ pub async fn run(flags: &Flags) -> Result<()> {
     removed.with_context(|| format!("could not remove {}", into.display()))
 }
 
-async fn stand(flags: &Flags) -> Result<()> {
+async fn restore_and_serve(flags: &Flags) -> Result<()> {
     let copy = &flags.copy;
     let repository = copy.repository.open(&copy.unlock).await?;
     let target = crate::target(&copy.target)?;
@@ -66,7 +66,7 @@ async fn stand(flags: &Flags) -> Result<()> {
     outcome?;
     recovery.disconnect(&copy.bin_dir).await?;
     recovery.run(&copy.bin_dir, &mut |_| {}).await?;
-    say(&Said::Stands(Standing {
+    emit(&RestoreMessage::Stands(RunningSandbox {
         folder: flags.copy.into.display().to_string(),
         backup: state.backup,
         at: recovery.stop.end,
@@ -74,7 +74,7 @@ async fn stand(flags: &Flags) -> Result<()> {
     }))?;
     let until = Instant::now() + flags.keep_for;
     while Instant::now() < until && copy.into.join("postmaster.pid").exists() {
-        tokio::time::sleep(LOOK.min(until - Instant::now())).await;
+        tokio::time::sleep(POLL_INTERVAL.min(until - Instant::now())).await;
     }
     Ok(())
 }

@@ -15,12 +15,12 @@ use cluster_core::model::{Lsn, TimelineId};
 
 use crate::Error;
 use crate::archive::SegmentHeader;
-use crate::lineage::{Histories, Segment, SegmentSize, Stretch, path, timeline_of};
+use crate::lineage::{Histories, Segment, SegmentSize, TimelineSpan, path, timeline_of};
 use crate::names::WalName;
 
 /// `pg_wal` of a stopped server.
 struct Wal {
-    folder: PathBuf,
+    dir: PathBuf,
     size: SegmentSize,
 }
 
@@ -32,42 +32,42 @@ struct Wal {
 pub fn end_at(data: &Path, along: TimelineId, end: Lsn) -> Result<TimelineId, Error> {
     let dir = data.join("pg_wal");
     let size = segment_size(&dir)?;
-    let wal = Wal { folder: dir, size };
+    let wal = Wal { dir, size };
     let lines = wal.history(along)?;
     let spans = path(&Histories::from([(along, lines.clone())]), along);
     let timeline = timeline_at(&spans, end);
     let number = size.number(end);
     let name = |timeline| size.name(Segment { timeline, number });
-    let final_segment = wal.folder.join(name(timeline));
+    let final_segment = wal.dir.join(name(timeline));
     // If `end` is a segment boundary, the segment is not needed.
     let kept = (size.begin(number) != end).then(|| final_segment.clone());
     if let (Some(final_segment), Some(read)) = (&kept, timeline_of(&spans, size, number)) {
-        let read = wal.folder.join(name(read));
+        let read = wal.dir.join(name(read));
         if read != *final_segment && read.exists() {
-            fs::rename(&read, final_segment).map_err(file("rename", &read))?;
+            fs::rename(&read, final_segment).map_err(file_error("rename", &read))?;
         }
-        cut(final_segment, end.0 % size.bytes())?;
+        zero_tail(final_segment, end.0 % size.bytes())?;
     }
     wal.drop_later(timeline, number, kept.as_deref())?;
     wal.write_history(timeline, &lines)?;
-    sync(&wal.folder)?;
+    sync(&wal.dir)?;
     Ok(timeline)
 }
 
 /// The timeline of the last byte before `end`.
-fn timeline_at(spans: &[Stretch], end: Lsn) -> TimelineId {
-    let holds = |span: &&Stretch| span.until.is_none_or(|until| end <= until);
+fn timeline_at(spans: &[TimelineSpan], end: Lsn) -> TimelineId {
+    let holds = |span: &&TimelineSpan| span.until.is_none_or(|until| end <= until);
     let found = spans.iter().find(holds).or(spans.last());
     found.map_or(TimelineId::FIRST, |span| span.timeline)
 }
 
-fn file(verb: &'static str, path: &Path) -> impl FnOnce(std::io::Error) -> Error + use<> {
+fn file_error(verb: &'static str, path: &Path) -> impl FnOnce(std::io::Error) -> Error + use<> {
     let path = path.to_owned();
     move |source| Error::File { verb, path, source }
 }
 
 /// Zeroes a segment from an offset on, like the unwritten part of a new segment.
-fn cut(segment: &Path, from: u64) -> Result<(), Error> {
+fn zero_tail(segment: &Path, from: u64) -> Result<(), Error> {
     let attempt = || -> std::io::Result<()> {
         let opened = fs::OpenOptions::new().write(true).open(segment)?;
         let length = opened.metadata()?.len();
@@ -75,16 +75,16 @@ fn cut(segment: &Path, from: u64) -> Result<(), Error> {
         opened.write_all_at(&vec![0; rest], from)?;
         opened.sync_all()
     };
-    attempt().map_err(file("write", segment))
+    attempt().map_err(file_error("write", segment))
 }
 
 fn sync(dir: &Path) -> Result<(), Error> {
     let synced = fs::File::open(dir).and_then(|dir| dir.sync_all());
-    synced.map_err(file("sync", dir))
+    synced.map_err(file_error("sync", dir))
 }
 
 fn names_in(dir: &Path) -> Result<Vec<String>, Error> {
-    let entries = fs::read_dir(dir).map_err(file("list", dir))?;
+    let entries = fs::read_dir(dir).map_err(file_error("list", dir))?;
     let names = entries.flatten();
     Ok(names
         .filter_map(|entry| entry.file_name().into_string().ok())
@@ -113,11 +113,11 @@ fn segment_size(dir: &Path) -> Result<SegmentSize, Error> {
 impl Wal {
     /// The lines of a timeline's history file. Empty for the first timeline.
     fn history(&self, timeline: TimelineId) -> Result<Vec<HistoryLine>, Error> {
-        let path = self.folder.join(timeline.history_file());
+        let path = self.dir.join(timeline.history_file());
         let text = match fs::read_to_string(&path) {
             Ok(text) => text,
             Err(_) if timeline == TimelineId::FIRST => return Ok(Vec::new()),
-            Err(source) => return Err(file("read", &path)(source)),
+            Err(source) => return Err(file_error("read", &path)(source)),
         };
         parse_history(&text).ok_or_else(|| {
             let path = path.display();
@@ -132,12 +132,12 @@ impl Wal {
         number: u64,
         kept: Option<&Path>,
     ) -> Result<(), Error> {
-        let status = self.folder.join("archive_status");
-        for name in names_in(&self.folder)? {
+        let status = self.dir.join("archive_status");
+        for name in names_in(&self.dir)? {
             let Ok(parsed) = WalName::parse(&name) else {
                 continue;
             };
-            let path = self.folder.join(&name);
+            let path = self.dir.join(&name);
             let is_late = match self.size.segment(&parsed) {
                 Some(segment) => segment.number >= number || segment.timeline > timeline,
                 None => name.as_str() > timeline.history_file().as_str(),
@@ -145,7 +145,7 @@ impl Wal {
             if !is_late || Some(path.as_path()) == kept {
                 continue;
             }
-            fs::remove_file(&path).map_err(file("remove", &path))?;
+            fs::remove_file(&path).map_err(file_error("remove", &path))?;
             for end in ["ready", "done"] {
                 let _ = fs::remove_file(status.join(format!("{name}.{end}")));
             }
@@ -154,21 +154,21 @@ impl Wal {
         // truncated one.
         if let Some(name) = kept.and_then(Path::file_name) {
             let done = status.join(format!("{}.done", name.to_string_lossy()));
-            fs::write(&done, "").map_err(file("write", &done))?;
+            fs::write(&done, "").map_err(file_error("write", &done))?;
         }
         Ok(())
     }
 
     /// PostgreSQL needs the history file to find the timeline on which to continue.
     fn write_history(&self, timeline: TimelineId, along: &[HistoryLine]) -> Result<(), Error> {
-        let path = self.folder.join(timeline.history_file());
+        let path = self.dir.join(timeline.history_file());
         if timeline == TimelineId::FIRST || path.exists() {
             return Ok(());
         }
         let before = along.iter().take_while(|line| line.parent != timeline);
         let lines = before.map(|line| format!("{}\t{}\trestored\n", line.parent.0, line.end));
         let text: String = lines.collect();
-        fs::write(&path, text).map_err(file("write", &path))
+        fs::write(&path, text).map_err(file_error("write", &path))
     }
 }
 
@@ -192,7 +192,7 @@ mod tests {
     }
 
     /// Timeline 2 forks from timeline 1 in the middle of segment 5.
-    fn room() -> (tempfile::TempDir, PathBuf) {
+    fn fixture() -> (tempfile::TempDir, PathBuf) {
         let temp = tempfile::tempdir().expect("a folder");
         let wal = temp.path().join("pg_wal");
         fs::create_dir_all(wal.join("archive_status")).expect("made");
@@ -204,7 +204,7 @@ mod tests {
         (temp, wal)
     }
 
-    fn left(wal: &Path) -> Vec<String> {
+    fn remaining(wal: &Path) -> Vec<String> {
         let mut names = names_in(wal).expect("listed");
         names.sort();
         names.retain(|name| name != "archive_status");
@@ -213,7 +213,7 @@ mod tests {
 
     #[test]
     fn wal_behind_the_target_is_gone_and_what_lies_before_it_is_not() {
-        let (temp, wal) = room();
+        let (temp, wal) = fixture();
         let end = Lsn(6 * SIZE + 4096);
         let on = end_at(temp.path(), TimelineId(2), end).expect("ended");
         assert_eq!(on, TimelineId(2));
@@ -223,29 +223,29 @@ mod tests {
             "000000020000000000000005",
             "000000020000000000000006",
         ];
-        assert_eq!(left(&wal), names);
+        assert_eq!(remaining(&wal), names);
         let bytes = fs::read(wal.join(names[3])).expect("read");
         assert_eq!((bytes[4095], bytes[4096], bytes.len() as u64), (2, 0, SIZE));
         let again = end_at(temp.path(), TimelineId(2), end).expect("ended again");
-        assert_eq!((again, left(&wal)), (on, names.map(str::to_owned).to_vec()));
+        assert_eq!((again, remaining(&wal)), (on, names.map(str::to_owned).to_vec()));
     }
 
     #[test]
     fn a_target_before_the_fork_is_on_the_timeline_that_was_left_there() {
-        let (temp, wal) = room();
+        let (temp, wal) = fixture();
         let end = Lsn(5 * SIZE + 8192);
         let on = end_at(temp.path(), TimelineId(2), end).expect("ended");
         assert_eq!(on, TimelineId(1));
         let names = ["000000010000000000000004", "000000010000000000000005"];
-        assert_eq!(left(&wal), names);
+        assert_eq!(remaining(&wal), names);
         let bytes = fs::read(wal.join(names[1])).expect("read");
         assert_eq!((bytes[8191], bytes[8192]), (2, 0), "as recovery read it");
     }
 
     #[test]
     fn a_target_between_two_segments_leaves_nothing_of_the_next() {
-        let (temp, wal) = room();
+        let (temp, wal) = fixture();
         end_at(temp.path(), TimelineId(2), Lsn(6 * SIZE)).expect("ended");
-        assert_eq!(left(&wal).last().expect("some"), "000000020000000000000005");
+        assert_eq!(remaining(&wal).last().expect("some"), "000000020000000000000005");
     }
 }

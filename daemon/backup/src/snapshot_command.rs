@@ -6,10 +6,10 @@ use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
 use cluster_backup::Error;
-use cluster_backup::archive::chain;
-use cluster_backup::restore::moment;
+use cluster_backup::archive::error_chain;
+use cluster_backup::restore::format_time;
 use cluster_backup::snapshot::{self, Document, Restore};
-use cluster_core::model::tablespace::read_mapping;
+use cluster_core::model::tablespace::parse_mapping;
 
 /// The exit code, as in clusterctl, for a refused restore or a damaged file. Nothing was changed.
 const REFUSED: u8 = 3;
@@ -67,7 +67,7 @@ pub fn run(command: &SnapshotCommand) -> ExitCode {
     match done {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            eprintln!("clusterd-backup: {}", chain(&error));
+            eprintln!("clusterd-backup: {}", error_chain(&error));
             ExitCode::from(if has_begun { FAILED } else { REFUSED })
         }
     }
@@ -82,7 +82,7 @@ fn describe(document: &Document) -> String {
         document.name,
         origin.cluster,
         document.taker,
-        moment(document.ended_unix_ms),
+        format_time(document.ended_unix_ms),
         document.major,
         origin.end,
         origin.timeline,

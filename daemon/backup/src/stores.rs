@@ -16,22 +16,22 @@ use url::Url;
 use crate::Error;
 use crate::credentials::Credentials;
 use crate::http::Connector;
-use crate::pgbackrest::{self, Shown, Stanza};
+use crate::pgbackrest::{self, StanzaView, Stanza};
 
-const CONNECT_LIMIT: Duration = Duration::from_secs(5);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The limit on waiting for a response, and between two reads of its body. A total timeout would
 /// abort the download of a large backup.
-const SILENCE_LIMIT: Duration = Duration::from_secs(30);
+const READ_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// No retry starts after this. With [`READ_TIMEOUT`], a request ends within about a minute, before
 /// `archive_command` times out (two minutes).
-const RETRY_LIMIT: Duration = Duration::from_secs(20);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(20);
 
-const RETRIES: usize = 5;
+const MAX_RETRIES: usize = 5;
 
 /// An opened store.
-pub(crate) struct Opened {
+pub(crate) struct OpenedStore {
     /// The `object_store` client.
     pub store: Arc<dyn ObjectStore>,
     /// The prefix of every object name.
@@ -61,7 +61,7 @@ pub fn problems(location: &str, credentials: Option<&FilePath>) -> Vec<String> {
             .iter()
             .map(|reason| format!("credentials: {}: {reason}", path.display()))
             .collect(),
-        Err(Error::BadPlace { location, reason }) => {
+        Err(Error::BadLocation { location, reason }) => {
             vec![format!("repository: `{location}`: {reason}")]
         }
         Err(other) => vec![format!("repository: {other}")],
@@ -80,8 +80,8 @@ pub(crate) fn read_only(location: &str) -> Error {
 ///
 /// # Errors
 /// Fails if the location or the credentials file is invalid.
-pub(crate) fn open(location: &str, credentials: Option<&FilePath>) -> Result<Opened, Error> {
-    let invalid = |reason: String| Error::BadPlace {
+pub(crate) fn open(location: &str, credentials: Option<&FilePath>) -> Result<OpenedStore, Error> {
+    let invalid = |reason: String| Error::BadLocation {
         location: location.to_owned(),
         reason,
     };
@@ -93,21 +93,21 @@ pub(crate) fn open(location: &str, credentials: Option<&FilePath>) -> Result<Ope
         let base =
             Path::from_absolute_path(FilePath::new(location).components().collect::<PathBuf>())
                 .or_else(|_| Path::from_filesystem_path(location));
-        return Ok(Opened {
+        return Ok(OpenedStore {
             store: Arc::new(LocalFileSystem::new().with_fsync(true)),
             base: base.map_err(|error| invalid(error.to_string()))?,
             is_read_only: false,
             stanza: None,
         });
     }
-    if pgbackrest::is_place(location) {
-        let stanza = Stanza::at(location, credentials).map_err(invalid)?;
+    if pgbackrest::is_stanza_location(location) {
+        let stanza = Stanza::parse(location, credentials).map_err(invalid)?;
         if let Some(missing) = credentials.filter(|path| !path.is_file()) {
             let reason = format!("{} does not exist", missing.display());
             return Err(invalid(reason));
         }
-        return Ok(Opened {
-            store: Arc::new(Shown::new(stanza.clone())),
+        return Ok(OpenedStore {
+            store: Arc::new(StanzaView::new(stanza.clone())),
             base: Path::default(),
             is_read_only: true,
             stanza: Some(stanza),
@@ -120,7 +120,7 @@ pub(crate) fn open(location: &str, credentials: Option<&FilePath>) -> Result<Ope
     })?;
     if url.password().is_some() || url.query().is_some() {
         // Keep the secret out of the error message too.
-        return Err(Error::BadPlace {
+        return Err(Error::BadLocation {
             location: format!("{}://…", url.scheme()),
             reason: "a secret in a URL is visible to other users (put it in the credentials file)"
                 .to_owned(),
@@ -151,7 +151,7 @@ pub(crate) fn open(location: &str, credentials: Option<&FilePath>) -> Result<Ope
         }
         other => other,
     })?;
-    Ok(Opened {
+    Ok(OpenedStore {
         store,
         base,
         is_read_only,
@@ -173,7 +173,7 @@ macro_rules! built {
         });
         let built = builder.build();
         Ok(Arc::new(built.map_err(|error| {
-            $credentials.bad(vec![error.to_string()])
+            $credentials.invalid(vec![error.to_string()])
         })?))
     }};
 }
@@ -219,7 +219,7 @@ fn build(
             built!(HttpBuilder, host, "an HTTP server", credentials, connector)
         }
         // `file:`, `memory:` and any scheme that a later library version adds.
-        _ => Err(Error::BadPlace {
+        _ => Err(Error::BadLocation {
             location: url.to_string(),
             reason: "unsupported URL scheme (give a directory as its absolute path)".to_owned(),
         }),
@@ -229,8 +229,8 @@ fn build(
 fn client() -> ClientOptions {
     ClientOptions::new()
         .with_timeout_disabled()
-        .with_connect_timeout(CONNECT_LIMIT)
-        .with_read_timeout(SILENCE_LIMIT)
+        .with_connect_timeout(CONNECT_TIMEOUT)
+        .with_read_timeout(READ_TIMEOUT)
 }
 
 fn retry() -> RetryConfig {
@@ -240,8 +240,8 @@ fn retry() -> RetryConfig {
             max_backoff: Duration::from_secs(2),
             base: 2.0,
         },
-        max_retries: RETRIES,
-        retry_timeout: RETRY_LIMIT,
+        max_retries: MAX_RETRIES,
+        retry_timeout: RETRY_TIMEOUT,
     }
 }
 

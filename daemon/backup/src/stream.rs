@@ -19,20 +19,20 @@ use crate::{Error, Repository, archive, streams, wal};
 
 /// The WAL between two byte offsets of a segment.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Piece {
+struct WalChunk {
     from: u64,
     to: u64,
     hash: String,
     object: String,
 }
 
-impl Piece {
+impl WalChunk {
     /// Returns `None` if `object` is not the name of a chunk.
-    fn parse(object: &str) -> Option<Piece> {
+    fn parse(object: &str) -> Option<WalChunk> {
         let mut parts = names::hash_of(object)?.splitn(3, '-');
         let mut next_offset = || u64::from_str_radix(parts.next()?, 16).ok();
         let (from, to) = (next_offset()?, next_offset()?);
-        (from < to).then_some(Piece {
+        (from < to).then_some(WalChunk {
             from,
             to,
             hash: parts.next()?.to_owned(),
@@ -59,14 +59,14 @@ pub async fn push(
         let hash = streams::hash(&content);
         Ok((hash, streams::pack(content.as_slice(), recipient.as_ref())?))
     });
-    let folder = segment.pieces(database);
+    let folder = segment.partial_folder(database);
     let (hash, packed) = packed
         .await
-        .map_err(|_| Error::GivenUp("WAL compression"))?
-        .map_err(streams::broken("store", &folder))?;
+        .map_err(|_| Error::Aborted("WAL compression"))?
+        .map_err(streams::stream_error("store", &folder))?;
     let hash = names::short(&hash);
     let plain = format!("{folder}/{:08}-{from:08X}-{to:08X}-{hash}.zst", epoch.0);
-    let object = key.map_or_else(|| plain.clone(), |key| names::sealed(&plain, key.as_str()));
+    let object = key.map_or_else(|| plain.clone(), |key| names::encrypted(&plain, key.as_str()));
     repository.put_new(&object, Bytes::from(packed)).await?;
     Ok(object)
 }
@@ -84,7 +84,7 @@ pub async fn fetch(
     to: &Path,
 ) -> Result<bool, Error> {
     /// Chunks are deleted once their segment is archived, so a retry finds the segment.
-    const TRIES: u32 = 3;
+    const MAX_ATTEMPTS: u32 = 3;
     let mut attempts = 0;
     loop {
         attempts += 1;
@@ -98,7 +98,7 @@ pub async fn fetch(
             Err(Error::Store {
                 source: object_store::Error::NotFound { .. },
                 ..
-            }) if attempts < TRIES => {}
+            }) if attempts < MAX_ATTEMPTS => {}
             Ok(false) if attempts == 1 && repository.stanza().is_none() => {}
             other => return other,
         }
@@ -124,7 +124,7 @@ pub async fn newest(
         };
         let text = archive::read_text(repository, &object).await?;
         let lines = parse_history(&text).unwrap_or_default();
-        if lineage::is_real(&lines) && lines.iter().any(|line| line.parent == since) {
+        if lineage::was_used(&lines) && lines.iter().any(|line| line.parent == since) {
             newest = next;
         }
     }
@@ -179,20 +179,20 @@ pub async fn assemble(
     along: Option<TimelineId>,
     to: &Path,
 ) -> Result<bool, Error> {
-    let objects = repository.list(&name.pieces(database)).await?;
-    let mut chunks: Vec<Piece> = objects
+    let objects = repository.list(&name.partial_folder(database)).await?;
+    let mut chunks: Vec<WalChunk> = objects
         .iter()
-        .filter_map(|object| Piece::parse(object))
+        .filter_map(|object| WalChunk::parse(object))
         .collect();
     chunks.sort();
     require_one_content(name, &chunks)?;
-    let chunks = chain(&chunks);
+    let chunks = contiguous_chunks(&chunks);
     let Some(first) = chunks.first() else {
         return Ok(false);
     };
-    let temporary = wal::unfinished(to);
+    let temporary = wal::temporary_path(to);
     write(&temporary, |file| file.set_len(0))?;
-    let header = paste(repository, first, u64::MAX, &temporary).await?;
+    let header = write_chunk(repository, first, u64::MAX, &temporary).await?;
     let size = header.and_then(|header| SegmentSize::new(header.bytes.into()));
     let size = size.ok_or_else(|| {
         Error::Refused(format!(
@@ -202,7 +202,7 @@ pub async fn assemble(
     })?;
     let end = end_of(repository, database, name, size, along).await?;
     for chunk in &chunks[1..] {
-        paste(repository, chunk, end, &temporary).await?;
+        write_chunk(repository, chunk, end, &temporary).await?;
     }
     write(&temporary, |file| {
         // Discard WAL that the timeline has after the fork.
@@ -210,7 +210,7 @@ pub async fn assemble(
         file.set_len(size.bytes())?;
         file.sync_all()
     })?;
-    wal::put_in_place(&temporary, to)?;
+    wal::rename_into_place(&temporary, to)?;
     Ok(true)
 }
 
@@ -228,7 +228,7 @@ pub(crate) async fn segment_size(
     database: u64,
 ) -> Result<Option<SegmentSize>, Error> {
     let objects = list(repository, database).await?;
-    let mut chunks = objects.iter().filter_map(|object| Piece::parse(object));
+    let mut chunks = objects.iter().filter_map(|object| WalChunk::parse(object));
     let Some(first) = chunks.rfind(|chunk| chunk.from == 0) else {
         return Ok(None);
     };
@@ -242,8 +242,8 @@ pub fn segment_of(object: &str) -> Option<WalName> {
 }
 
 /// The fewest chunks that cover the segment from its start without a gap.
-fn chain(chunks: &[Piece]) -> Vec<&Piece> {
-    let mut found: Vec<&Piece> = Vec::new();
+fn contiguous_chunks(chunks: &[WalChunk]) -> Vec<&WalChunk> {
+    let mut found: Vec<&WalChunk> = Vec::new();
     loop {
         let end = found.last().map_or(0, |last| last.to);
         let next = chunks
@@ -257,13 +257,13 @@ fn chain(chunks: &[Piece]) -> Vec<&Piece> {
 }
 
 /// A timeline has one writer, so chunks of the same range must have the same content.
-fn require_one_content(name: &WalName, sorted: &[Piece]) -> Result<(), Error> {
-    let differ = |pair: &&[Piece]| {
+fn require_one_content(name: &WalName, sorted: &[WalChunk]) -> Result<(), Error> {
+    let differ = |pair: &&[WalChunk]| {
         (pair[0].from, pair[0].to) == (pair[1].from, pair[1].to) && pair[0].hash != pair[1].hash
     };
     match sorted.windows(2).find(differ) {
         None => Ok(()),
-        Some(pair) => Err(Error::TwoContents {
+        Some(pair) => Err(Error::ConflictingWal {
             name: name.as_str().to_owned(),
             objects: pair.iter().map(|chunk| chunk.object.clone()).collect(),
         }),
@@ -301,14 +301,14 @@ async fn end_of(
 
 /// Writes a chunk at its offset, up to `end`. Returns the segment header if the chunk starts with
 /// one.
-async fn paste(
+async fn write_chunk(
     repository: &Repository,
-    chunk: &Piece,
+    chunk: &WalChunk,
     end: u64,
     to: &Path,
 ) -> Result<Option<SegmentHeader>, Error> {
     let (from, to) = (chunk.from, to.to_owned());
-    let failed = streams::broken("read", &chunk.object);
+    let failed = streams::stream_error("read", &chunk.object);
     let pasted = streams::read_object(
         repository,
         &chunk.object,

@@ -10,9 +10,9 @@ use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use ring::digest::{Context, SHA256};
 use tokio_util::io::SyncIoBridge;
 
-use crate::compress::{self, Frames};
+use crate::compress::{self, FrameWriter};
 use crate::manifest::{Manifest, StoredFile};
-use crate::seal::{self, Seal};
+use crate::seal::{self, EncryptingWriter};
 use crate::{Error, Put, Recipient, Repository, upload};
 
 /// The number and size of the buffers between the decompressing thread and its consumer.
@@ -21,7 +21,7 @@ const CHUNK: u64 = 512 << 10;
 
 /// The size and hash of a stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Passed {
+pub struct StreamDigest {
     /// The size in bytes.
     pub bytes: u64,
     /// SHA-256, lower-case hexadecimal.
@@ -29,30 +29,30 @@ pub struct Passed {
 }
 
 /// Counts and hashes the bytes read through it.
-pub struct Hashing<R> {
+pub struct HashingReader<R> {
     inner: R,
     context: Context,
     bytes: u64,
 }
 
-impl<R: Read> Hashing<R> {
-    pub fn new(inner: R) -> Hashing<R> {
-        Hashing {
+impl<R: Read> HashingReader<R> {
+    pub fn new(inner: R) -> HashingReader<R> {
+        HashingReader {
             inner,
             context: Context::new(&SHA256),
             bytes: 0,
         }
     }
 
-    pub fn end(self) -> Passed {
-        Passed {
+    pub fn end(self) -> StreamDigest {
+        StreamDigest {
             bytes: self.bytes,
             hash: hex(self.context.finish().as_ref()),
         }
     }
 }
 
-impl<R: Read> Read for Hashing<R> {
+impl<R: Read> Read for HashingReader<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let read = self.inner.read(buffer)?;
         self.context.update(&buffer[..read]);
@@ -71,13 +71,13 @@ pub fn hash(content: &[u8]) -> String {
 
 /// Compresses `content` and, with a key, encrypts it.
 pub fn pack(mut content: impl Read, key: Option<&Recipient>) -> io::Result<Vec<u8>> {
-    let mut frames = Frames::begin(Seal::begin(Vec::new(), key)?)?;
+    let mut frames = FrameWriter::begin(EncryptingWriter::begin(Vec::new(), key)?)?;
     io::copy(&mut content, &mut frames)?;
     frames.finish()?.finish()
 }
 
 /// Converts an I/O error on an object's stream into a store error.
-pub fn broken(verb: &'static str, name: &str) -> impl Fn(io::Error) -> Error + use<> {
+pub fn stream_error(verb: &'static str, name: &str) -> impl Fn(io::Error) -> Error + use<> {
     let name = name.to_owned();
     move |source| Error::Store {
         verb,
@@ -90,7 +90,7 @@ pub fn broken(verb: &'static str, name: &str) -> impl Fn(io::Error) -> Error + u
 }
 
 /// A byte range of a file.
-pub struct Part {
+pub struct FileRange {
     pub path: PathBuf,
     /// The offset in bytes.
     pub from: u64,
@@ -102,9 +102,9 @@ pub struct Part {
 pub async fn store_part(
     repository: &Repository,
     name: &str,
-    part: Part,
+    part: FileRange,
     key: Option<Recipient>,
-) -> Result<(Put, Passed), Error> {
+) -> Result<(Put, StreamDigest), Error> {
     let object = name.to_owned();
     upload::upload(repository, name, part.bytes, move |parts| {
         let read = |source| Error::File {
@@ -112,12 +112,12 @@ pub async fn store_part(
             path: part.path.clone(),
             source,
         };
-        let write_error = broken("store", &object);
+        let write_error = stream_error("store", &object);
         let mut file = File::open(&part.path).map_err(read)?;
         file.seek(SeekFrom::Start(part.from)).map_err(read)?;
-        let mut content = Hashing::new(file.take(part.bytes));
-        let encryptor = Seal::begin(parts, key.as_ref()).map_err(&write_error)?;
-        let mut encoder = Frames::choosing(encryptor).map_err(&write_error)?;
+        let mut content = HashingReader::new(file.take(part.bytes));
+        let encryptor = EncryptingWriter::begin(parts, key.as_ref()).map_err(&write_error)?;
+        let mut encoder = FrameWriter::adaptive(encryptor).map_err(&write_error)?;
         let mut buffer = vec![0; 256 * 1024];
         loop {
             let read = content.read(&mut buffer).map_err(read)?;
@@ -152,20 +152,20 @@ pub async fn read_file<T: Send + 'static>(
         Ok(())
     };
     let consumer = tokio::task::spawn_blocking(move || {
-        let mut content = Chunks {
+        let mut content = ChunkReader {
             from: chunks,
-            now: Cursor::default(),
+            current: Cursor::default(),
         };
         let result = take(&mut content)?;
         // Drain what `take` did not read, so that the whole file is verified.
-        while content.go_on() {}
+        while content.advance() {}
         Ok(result)
     });
     let (read, result) = tokio::join!(reading, consumer);
-    let result = result.map_err(|_| Error::GivenUp("a download"))?;
+    let result = result.map_err(|_| Error::Aborted("a download"))?;
     match read {
         // If the consumer failed, its error is the cause.
-        Ok(()) | Err(Error::GivenUp(_)) => result,
+        Ok(()) | Err(Error::Aborted(_)) => result,
         Err(error) => Err(error),
     }
 }
@@ -180,7 +180,7 @@ async fn read_hashed(
     let (to_hasher, chunks) = sync_channel::<Chunk>(CHUNKS);
     let name = object.to_owned();
     let reading = read_raw(repository, object, move |content| {
-        hand_over(content, &name, &[to, to_hasher])
+        send_chunks(content, &name, &[to, to_hasher])
     });
     let hashing = tokio::task::spawn_blocking(move || {
         let mut context = Context::new(&SHA256);
@@ -191,8 +191,8 @@ async fn read_hashed(
     });
     let (read, found) = tokio::join!(reading, hashing);
     read?;
-    let found = found.map_err(|_| Error::GivenUp("a download"))?;
-    match crate::names::agrees(&found, expected_hash) {
+    let found = found.map_err(|_| Error::Aborted("a download"))?;
+    match crate::names::hash_matches(&found, expected_hash) {
         true => Ok(()),
         false => Err(Error::Damaged {
             name: object.to_owned(),
@@ -204,25 +204,25 @@ async fn read_hashed(
 
 type Chunk = Arc<Vec<u8>>;
 
-fn hand_over(content: &mut dyn Read, object: &str, to: &[SyncSender<Chunk>]) -> Result<(), Error> {
+fn send_chunks(content: &mut dyn Read, object: &str, to: &[SyncSender<Chunk>]) -> Result<(), Error> {
     loop {
         let mut chunk = Vec::with_capacity(usize::try_from(CHUNK).unwrap_or_default());
         let read = content.take(CHUNK).read_to_end(&mut chunk);
-        if read.map_err(broken("read", object))? == 0 {
+        if read.map_err(stream_error("read", object))? == 0 {
             return Ok(());
         }
         let chunk = Arc::new(chunk);
         for to in to {
             let sent = to.send(Arc::clone(&chunk));
-            sent.map_err(|_gone| Error::GivenUp("a download"))?;
+            sent.map_err(|_gone| Error::Aborted("a download"))?;
         }
     }
 }
 
 /// Reads the chunks from another thread as one stream.
-struct Chunks {
+struct ChunkReader {
     from: Receiver<Chunk>,
-    now: Cursor<Shared>,
+    current: Cursor<Shared>,
 }
 
 /// Gives `Cursor` the `AsRef<[u8]>` that it needs.
@@ -235,24 +235,24 @@ impl AsRef<[u8]> for Shared {
     }
 }
 
-impl Chunks {
+impl ChunkReader {
     /// Waits for the next chunk. Returns false at the end.
-    fn go_on(&mut self) -> bool {
+    fn advance(&mut self) -> bool {
         let next = self.from.recv().map(|chunk| Cursor::new(Shared(chunk)));
         next.is_ok_and(|next| {
-            self.now = next;
+            self.current = next;
             true
         })
     }
 }
 
-impl Read for Chunks {
+impl Read for ChunkReader {
     /// Fills the whole buffer, so that a consumer that copies it writes whole pages.
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let mut filled = 0;
         loop {
-            match self.now.read(&mut buffer[filled..])? {
-                0 if filled < buffer.len() && self.go_on() => {}
+            match self.current.read(&mut buffer[filled..])? {
+                0 if filled < buffer.len() && self.advance() => {}
                 0 => return Ok(filled),
                 read => filled += read,
             }
@@ -270,13 +270,13 @@ pub async fn read_object<T: Send + 'static>(
 ) -> Result<T, Error> {
     let (object, expected_hash) = (name.to_owned(), expected_hash.map(str::to_owned));
     let read = read_raw(repository, name, move |content| {
-        let mut content = Hashing::new(content);
+        let mut content = HashingReader::new(content);
         let result = take(&mut content)?;
         // Hash what `take` did not read, such as tar padding.
-        io::copy(&mut content, &mut io::sink()).map_err(broken("read", &object))?;
+        io::copy(&mut content, &mut io::sink()).map_err(stream_error("read", &object))?;
         let found = content.end().hash;
         match expected_hash {
-            Some(expected_hash) if !crate::names::agrees(&found, &expected_hash) => {
+            Some(expected_hash) if !crate::names::hash_matches(&found, &expected_hash) => {
                 Err(Error::Damaged {
                     name: object,
                     wanted: expected_hash,
@@ -306,11 +306,11 @@ async fn read_raw<T: Send + 'static>(
 ) -> Result<T, Error> {
     let key = repository.key_of(name).await?;
     let reader = SyncIoBridge::new(repository.reader(name).await?);
-    let failed = broken("read", name);
+    let failed = stream_error("read", name);
     let result = tokio::task::spawn_blocking(move || {
-        let opened = seal::open(reader, key.as_ref()).map_err(&failed)?;
+        let opened = seal::decrypt(reader, key.as_ref()).map_err(&failed)?;
         let mut decoder = compress::decompress(opened).map_err(&failed)?;
         take(&mut decoder)
     });
-    result.await.map_err(|_| Error::GivenUp("a download"))?
+    result.await.map_err(|_| Error::Aborted("a download"))?
 }

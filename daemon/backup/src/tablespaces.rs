@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
-use cluster_core::model::tablespace::{INSIDE, is_no_data, within};
+use cluster_core::model::tablespace::{WORK_DIR_PREFIX, is_ignorable, work_dir};
 use rustix::fs::{Access, access};
 
 use crate::{Error, Manifest, Repository, restore, streams};
@@ -21,22 +21,22 @@ pub const MAP: &str = "tablespace_map";
 const LABEL: &str = "backup_label";
 
 /// Directories by tablespace OID.
-pub type Places = BTreeMap<String, PathBuf>;
+pub type TablespaceDirs = BTreeMap<String, PathBuf>;
 
 /// Where to restore tablespaces.
 #[derive(Clone, Copy, Debug)]
-pub enum Homes<'a> {
+pub enum TablespaceLayout<'a> {
     /// Below the data directory, for a standalone restore.
-    Inside,
+    Standalone,
     /// At their original locations, for a member.
-    Own(&'a Own),
+    MemberLayout(&'a MemberLayout),
 }
 
 /// The tablespace locations of a member.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Own {
+pub struct MemberLayout {
     /// The label of the staging subdirectory in each location.
-    pub word: String,
+    pub label: String,
     /// Maps original locations to local directories.
     pub map: Vec<(PathBuf, PathBuf)>,
     /// The data directory that the restore replaces. Its files in the same locations are not a
@@ -48,25 +48,25 @@ pub struct Own {
 ///
 /// # Errors
 /// Fails on a store error or an unusable directory.
-pub(crate) async fn places(
+pub(crate) async fn destinations(
     repository: &Repository,
     backup: &Manifest,
     into: &Path,
-    layout: Homes<'_>,
-) -> Result<Places, Error> {
+    layout: TablespaceLayout<'_>,
+) -> Result<TablespaceDirs, Error> {
     let originals = match repository.stanza() {
         Some(stanza) => stanza.tablespaces(&backup.id).await?,
-        None if backup.tablespaces().next().is_none() => Places::new(),
-        None => told_by(repository, backup).await?,
+        None if backup.tablespaces().next().is_none() => TablespaceDirs::new(),
+        None => original_locations(repository, backup).await?,
     };
     match layout {
-        Homes::Inside => Ok(inside(into, originals.into_keys())),
-        Homes::Own(member) => member.places(originals),
+        TablespaceLayout::Standalone => Ok(inside(into, originals.into_keys())),
+        TablespaceLayout::MemberLayout(member) => member.destinations(originals),
     }
 }
 
 /// The destinations for a standalone restore.
-pub(crate) fn inside(into: &Path, numbers: impl Iterator<Item = String>) -> Places {
+pub(crate) fn inside(into: &Path, numbers: impl Iterator<Item = String>) -> TablespaceDirs {
     let dir = |number: String| {
         let dir = into.join(TABLESPACES).join(&number);
         (number, dir)
@@ -74,7 +74,7 @@ pub(crate) fn inside(into: &Path, numbers: impl Iterator<Item = String>) -> Plac
     numbers.map(dir).collect()
 }
 
-async fn told_by(repository: &Repository, backup: &Manifest) -> Result<Places, Error> {
+async fn original_locations(repository: &Repository, backup: &Manifest) -> Result<TablespaceDirs, Error> {
     let mut files = backup.files.iter();
     let base = files.find(|file| file.name == "base.tar");
     let object = base.and_then(|base| backup.objects(base).into_iter().next());
@@ -82,13 +82,13 @@ async fn told_by(repository: &Repository, backup: &Manifest) -> Result<Places, E
     let (object, _hash) = object.ok_or_else(missing)?;
     let name = object.clone();
     let read = streams::read_beginning(repository, &object, move |content| {
-        read_map(content).map_err(streams::broken("read", &name))
+        read_map(content).map_err(streams::stream_error("read", &name))
     });
     read.await?.ok_or_else(missing)
 }
 
 /// Reads `tablespace_map` from the start of `base.tar`.
-pub(crate) fn read_map(content: &mut dyn Read) -> std::io::Result<Option<Places>> {
+pub(crate) fn read_map(content: &mut dyn Read) -> std::io::Result<Option<TablespaceDirs>> {
     let mut archive = tar::Archive::new(content);
     for entry in archive.entries()? {
         let mut entry = entry?;
@@ -108,7 +108,7 @@ pub(crate) fn read_map(content: &mut dyn Read) -> std::io::Result<Option<Places>
 
 /// A backslash escapes backslashes and line breaks in a path, as in PostgreSQL's
 /// `do_pg_backup_start`.
-pub(crate) fn parse(text: &str) -> Places {
+pub(crate) fn parse(text: &str) -> TablespaceDirs {
     let (mut lines, mut is_escaped) = (vec![String::new()], false);
     for character in text.chars() {
         match character {
@@ -130,18 +130,18 @@ pub(crate) fn parse(text: &str) -> Places {
         .collect()
 }
 
-impl Own {
-    fn places(&self, originals: Places) -> Result<Places, Error> {
+impl MemberLayout {
+    fn destinations(&self, originals: TablespaceDirs) -> Result<TablespaceDirs, Error> {
         let replaced = linked(&self.replaces);
-        let (mut found, mut problems) = (Places::new(), Vec::new());
+        let (mut found, mut problems) = (TablespaceDirs::new(), Vec::new());
         for (number, original) in originals {
-            let local = ours(&original, &self.map);
+            let local = mapped_location(&original, &self.map);
             let is_replaced = replaced.values().any(|dir| *dir == local);
             problems.extend(match is_replaced {
-                true => cannot_write(&local),
-                false => cannot_take(&local),
+                true => permission_problem(&local),
+                false => location_problem(&local),
             });
-            found.insert(number, within(&local, &self.word));
+            found.insert(number, work_dir(&local, &self.label));
         }
         match problems.is_empty() {
             true => Ok(found),
@@ -151,17 +151,17 @@ impl Own {
 }
 
 /// The local directory for a tablespace's original location.
-pub(crate) fn ours(original: &Path, map: &[(PathBuf, PathBuf)]) -> PathBuf {
+pub(crate) fn mapped_location(original: &Path, map: &[(PathBuf, PathBuf)]) -> PathBuf {
     let found = map.iter().find(|(from, _)| from == original);
     found.map_or(original, |(_, local)| local).to_owned()
 }
 
 /// Explains why a directory cannot receive a tablespace, or returns `None` if it can.
-pub fn cannot_take(location: &Path) -> Option<String> {
-    cannot_write(location).or_else(|| {
+pub fn location_problem(location: &Path) -> Option<String> {
+    permission_problem(location).or_else(|| {
         let entries = std::fs::read_dir(location).ok()?.flatten();
         let mut names = entries.map(|entry| entry.file_name().to_string_lossy().into_owned());
-        let name = names.find(|name| !is_no_data(name))?;
+        let name = names.find(|name| !is_ignorable(name))?;
         let location = location.display();
         Some(format!(
             "tablespace location {location} already contains {name} (move it away, or map the \
@@ -170,7 +170,7 @@ pub fn cannot_take(location: &Path) -> Option<String> {
     })
 }
 
-fn cannot_write(location: &Path) -> Option<String> {
+fn permission_problem(location: &Path) -> Option<String> {
     let existing = location.ancestors().find(|dir| dir.exists())?;
     let error = access(existing, Access::WRITE_OK | Access::EXEC_OK).err()?;
     let (location, existing) = (location.display(), existing.display());
@@ -181,7 +181,7 @@ fn cannot_write(location: &Path) -> Option<String> {
 }
 
 /// The targets of the links in a data directory's `pg_tblspc`.
-pub fn linked(data: &Path) -> Places {
+pub fn linked(data: &Path) -> TablespaceDirs {
     let entries = std::fs::read_dir(data.join("pg_tblspc")).into_iter();
     let target = |entry: std::fs::DirEntry| {
         let target = std::fs::read_link(entry.path()).ok()?;
@@ -192,7 +192,7 @@ pub fn linked(data: &Path) -> Places {
 
 /// Creates the links in `pg_tblspc`, and removes `tablespace_map`, which names the original
 /// locations.
-pub(crate) fn link(dirs: &Places, data: &Path) -> Result<(), Error> {
+pub(crate) fn link(dirs: &TablespaceDirs, data: &Path) -> Result<(), Error> {
     for (number, dir) in dirs {
         let link = data.join("pg_tblspc").join(number);
         let _ = std::fs::remove_file(&link);
@@ -214,9 +214,9 @@ pub(crate) fn link(dirs: &Places, data: &Path) -> Result<(), Error> {
 }
 
 /// Creates the destination directories, removing any stale staging directory first.
-pub(crate) fn make(dirs: &Places) -> Result<(), Error> {
+pub(crate) fn create_dirs(dirs: &TablespaceDirs) -> Result<(), Error> {
     for dir in dirs.values() {
-        if is_within(dir) {
+        if is_staging_dir(dir) {
             remove(dir)?;
         }
         restore::make_private(dir)?;
@@ -228,9 +228,9 @@ pub(crate) fn make(dirs: &Places) -> Result<(), Error> {
 ///
 /// # Errors
 /// Fails on a file error.
-pub fn forget(copy: &Path) -> Result<(), Error> {
+pub fn remove_staged(copy: &Path) -> Result<(), Error> {
     let dirs = linked(copy).into_values();
-    dirs.filter(|dir| is_within(dir))
+    dirs.filter(|dir| is_staging_dir(dir))
         .try_for_each(|dir| remove(&dir))
 }
 
@@ -239,19 +239,19 @@ pub fn forget(copy: &Path) -> Result<(), Error> {
 ///
 /// # Errors
 /// Fails on a file error.
-pub fn forget_left(before: &Places, copy: &Path) -> Result<(), Error> {
+pub fn remove_unlinked(before: &TablespaceDirs, copy: &Path) -> Result<(), Error> {
     let now = linked(copy);
     let unlinked = before
         .iter()
         .filter(|(number, dir)| now.get(*number) != Some(*dir));
     let dirs = unlinked.map(|(_, dir)| dir);
-    dirs.filter(|dir| is_within(dir))
+    dirs.filter(|dir| is_staging_dir(dir))
         .try_for_each(|dir| remove(dir))
 }
 
-fn is_within(dir: &Path) -> bool {
+fn is_staging_dir(dir: &Path) -> bool {
     let name = dir.file_name().unwrap_or_default();
-    name.to_string_lossy().starts_with(INSIDE)
+    name.to_string_lossy().starts_with(WORK_DIR_PREFIX)
 }
 
 fn remove(dir: &Path) -> Result<(), Error> {
@@ -278,7 +278,7 @@ mod tests {
             ("16390", "/mnt/two\nlines\\end"),
         ];
         let expected = expected.map(|(number, dir)| (number.to_owned(), PathBuf::from(dir)));
-        assert_eq!(found, Places::from(expected));
+        assert_eq!(found, TablespaceDirs::from(expected));
     }
 
     #[test]
@@ -295,8 +295,8 @@ mod tests {
         }
         std::os::unix::fs::symlink(path("own"), path("data/pg_tblspc/1")).expect("linked");
         std::fs::write(path("file"), "").expect("written");
-        let member = Own {
-            word: "restored".to_owned(),
+        let member = MemberLayout {
+            label: "restored".to_owned(),
             map: vec![("/theirs".into(), path("free"))],
             replaces: path("data"),
         };
@@ -304,13 +304,13 @@ mod tests {
             let all = all
                 .iter()
                 .map(|(number, dir)| ((*number).to_owned(), dir.clone()));
-            all.collect::<Places>()
+            all.collect::<TablespaceDirs>()
         };
-        let good = member.places(originals(&[("1", path("own")), ("2", "/theirs".into())]));
+        let good = member.destinations(originals(&[("1", path("own")), ("2", "/theirs".into())]));
         let expected = [("1", "own"), ("2", "free")];
-        let expected = expected.map(|(number, name)| (number, within(&path(name), "restored")));
+        let expected = expected.map(|(number, name)| (number, work_dir(&path(name), "restored")));
         assert_eq!(good.expect("two places"), originals(&expected));
-        let refused = member.places(originals(&[("1", path("other")), ("2", path("file/none"))]));
+        let refused = member.destinations(originals(&[("1", path("other")), ("2", path("file/none"))]));
         let reason = refused.expect_err("refused").to_string();
         assert!(
             reason.contains("contains PG_15_1") && reason.contains("file is not writable"),

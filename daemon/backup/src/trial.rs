@@ -8,19 +8,19 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use cluster_backup::restore::{self, Target, Wanted};
-use cluster_backup::tablespaces::{self, Homes, TABLESPACES};
+use cluster_backup::restore::{self, Target, RestoreRequest};
+use cluster_backup::tablespaces::{self, TablespaceLayout, TABLESPACES};
 use cluster_backup::target::Route;
-use cluster_backup::verify::report::{Findings, Level, Measured, millis};
+use cluster_backup::verify::report::{Findings, Level, Measurements, millis};
 use cluster_backup::{Manifest, Repository};
 use cluster_core::model::TimelineId;
 use tokio::process::Command;
 use tokio::time::Instant;
 
-use crate::counts::{self, Counted};
+use crate::counts::{self, TableDigests};
 use crate::recovery::{self, AtTarget, Prepared, Recovery};
 use crate::tool::{lines, output};
-use crate::{Place, Unlock};
+use crate::{RepositoryArgs, IdentityArgs};
 
 /// The superuser that is created in the copy, and the one database that users cannot have changed.
 const ROLE: &str = "clusterd_verify";
@@ -34,16 +34,16 @@ const PARAMETERS: [(&str, &str); 3] = [
 ];
 
 /// A test restore.
-pub struct Trial<'a> {
+pub struct TestRestore<'a> {
     /// The repository arguments, for child processes.
-    pub place: &'a Place,
+    pub repository_args: &'a RepositoryArgs,
     pub repository: &'a Repository,
     /// From `--timeline`.
     pub timeline: Option<TimelineId>,
     /// From `--parameter`.
     pub parameters: &'a [(String, String)],
     /// The decryption arguments, for child processes.
-    pub unlock: &'a Unlock,
+    pub unlock: &'a IdentityArgs,
     /// The backup to restore.
     pub backup: &'a Manifest,
     /// The recovery target.
@@ -53,16 +53,16 @@ pub struct Trial<'a> {
     /// The data directory to create, below the scratch directory.
     pub copy: PathBuf,
     /// The table digests of a running standby. Recovery stops just before their LSN.
-    pub counted: Option<&'a Counted>,
+    pub digests: Option<&'a TableDigests>,
 }
 
-impl Trial<'_> {
+impl TestRestore<'_> {
     /// Restores the backup, recovers to the target and runs the checks. `findings` keeps partial
     /// results if the future is cancelled.
     pub async fn run(
         &self,
         began_unix_ms: i64,
-        measured: &mut Measured,
+        measured: &mut Measurements,
         postgres: &mut Option<String>,
         findings: &mut Findings,
         compared: &mut Option<Findings>,
@@ -70,7 +70,7 @@ impl Trial<'_> {
         recovery::require_startable(self.bin_dir, self.backup.major, &self.copy).await?;
         let began = Instant::now();
         let route = self.route().await?;
-        let limit = match self.counted {
+        let limit = match self.digests {
             Some(digests) => digests.at,
             None => route.limit(self.repository, false).await?,
         };
@@ -85,7 +85,7 @@ impl Trial<'_> {
         let began = Instant::now();
         let prepared = Prepared::new(&self.copy, &route, stop)?;
         let mut recovery =
-            prepared.recovery(&self.copy, self.place, self.unlock, AtTarget::Promote)?;
+            prepared.recovery(&self.copy, self.repository_args, self.unlock, AtTarget::Promote)?;
         recovery.parameters = self.parameters.to_vec();
         recovery
             .parameters
@@ -103,25 +103,25 @@ impl Trial<'_> {
             .filter(|_| *self.target == Target::Latest);
         measured.rpo_ms = newest.map(|commit| u64::try_from(began_unix_ms - commit).unwrap_or(0));
         self.open(&mut recovery).await?;
-        *postgres = Some(self.ask("SHOW server_version").await?);
-        if let Some(digests) = self.counted {
+        *postgres = Some(self.query_text("SHOW server_version").await?);
+        if let Some(digests) = self.digests {
             *compared = Some(self.compare(digests).await);
         }
         self.check_tables(findings).await
     }
 
     async fn route(&self) -> Result<Route> {
-        let request = Wanted {
+        let request = RestoreRequest {
             // A running standby is on the newest timeline.
             target: self
-                .counted
+                .digests
                 .map_or_else(|| self.target.clone(), |_| Target::Latest),
             database: Some(self.backup.database),
             backup: Some(&self.backup.id),
             into: &self.copy,
             timeline: self.timeline,
             bin_dir: None,
-            homes: Homes::Inside,
+            tablespace_layout: TablespaceLayout::Standalone,
         };
         Ok(restore::route(self.repository, request).await?)
     }
@@ -131,7 +131,7 @@ impl Trial<'_> {
             std::env::current_exe().context("could not find the clusterd-backup binary")?;
         let mut command = Command::new(binary);
         command.arg("restore");
-        command.args(crate::passed_on(self.place, self.unlock)?);
+        command.args(crate::repository_arguments(self.repository_args, self.unlock)?);
         command.arg("--into").arg(&self.copy);
         command.args(["--backup", &self.backup.id, "--no-lease"]);
         if !self.backup.builds_on().is_empty() {
@@ -218,7 +218,7 @@ impl Trial<'_> {
         config
     }
 
-    async fn compare(&self, digests: &Counted) -> Findings {
+    async fn compare(&self, digests: &TableDigests) -> Findings {
         let began = Instant::now();
         let mut findings = Findings::new(Level::Replay);
         match counts::of_copy(&self.login(), digests.at).await {
@@ -229,7 +229,7 @@ impl Trial<'_> {
         }
         findings.checked.push(format!(
             "{}, compared with the standby's at {}",
-            digests.text(),
+            digests.summary(),
             digests.at
         ));
         findings.end(began.elapsed())
@@ -245,7 +245,7 @@ impl Trial<'_> {
             return Ok(());
         }
         let has = "SELECT count(*)::text FROM pg_available_extensions WHERE name = 'amcheck'";
-        if self.ask(has).await? != "1" {
+        if self.query_text(has).await? != "1" {
             findings.skipped.push(
                 "the amcheck extension is not installed: tables and indexes were not checked"
                     .to_owned(),
@@ -274,18 +274,18 @@ impl Trial<'_> {
         Ok(())
     }
 
-    async fn ask(&self, sql: &str) -> Result<String> {
-        counts::one(&counts::connect(&self.login(), None).await?, sql).await
+    async fn query_text(&self, sql: &str) -> Result<String> {
+        counts::query_value(&counts::connect(&self.login(), None).await?, sql).await
     }
 }
 
 /// Stops the server of a copy and removes the copy.
 pub async fn clear(bin_dir: &Path, copy: &Path) -> Result<()> {
     /// A killed process may keep writing briefly.
-    const TRIES: u32 = 50;
+    const MAX_ATTEMPTS: u32 = 50;
     recovery::stop(bin_dir, copy, "immediate").await?;
     let mut last = Ok(());
-    for _ in 0..TRIES {
+    for _ in 0..MAX_ATTEMPTS {
         last = match std::fs::remove_dir_all(copy) {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(()),
             other => other,

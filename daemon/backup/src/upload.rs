@@ -10,7 +10,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use crate::repository::{Put, failed};
+use crate::repository::{Put, store_error};
 use crate::{Error, Repository};
 
 /// The default part size. Several parts fit in memory, and a slow link sends one well within the
@@ -23,9 +23,9 @@ const LOCAL_PART: usize = 1 << 20;
 
 /// Stores accept at most 10,000 parts per object ("multipart upload limits" in the S3 manual). The
 /// margin covers compression and encryption overhead.
-const PARTS: u64 = 9_000;
+const MAX_PARTS: u64 = 9_000;
 
-const AT_ONCE: usize = 3;
+const CONCURRENCY: usize = 3;
 
 enum Step {
     Part(Vec<u8>),
@@ -34,14 +34,14 @@ enum Step {
 }
 
 /// Splits its input into upload parts.
-pub(crate) struct Parts {
+pub(crate) struct PartWriter {
     to: mpsc::Sender<Step>,
     buffer: Vec<u8>,
     part: usize,
-    pace: Pace,
+    pace: RateLimiter,
 }
 
-impl Write for Parts {
+impl Write for PartWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let taken = bytes.len().min(self.part - self.buffer.len());
         self.buffer.extend_from_slice(&bytes[..taken]);
@@ -58,7 +58,7 @@ impl Write for Parts {
     }
 }
 
-impl Parts {
+impl PartWriter {
     fn send(&self, step: Step) -> io::Result<()> {
         let sent = self.to.blocking_send(step);
         sent.map_err(|_| io::Error::new(io::ErrorKind::BrokenPipe, "the upload was aborted"))
@@ -72,13 +72,13 @@ impl Parts {
 }
 
 /// Limits the rate, in bytes per second.
-struct Pace {
+struct RateLimiter {
     rate: Option<u64>,
     began: Instant,
     passed: u64,
 }
 
-impl Pace {
+impl RateLimiter {
     fn wait_after(&mut self, bytes: usize) {
         let Some(rate) = self.rate.filter(|rate| *rate > 0) else {
             return;
@@ -99,22 +99,22 @@ pub(crate) async fn upload<T: Send + 'static>(
     repository: &Repository,
     name: &str,
     expected: u64,
-    write: impl FnOnce(Parts) -> Result<T, Error> + Send + 'static,
+    write: impl FnOnce(PartWriter) -> Result<T, Error> + Send + 'static,
 ) -> Result<(Put, T), Error> {
     let (to, steps) = mpsc::channel(1);
     let part = match repository.is_directory() {
         true => LOCAL_PART,
-        false => usize::try_from(expected / PARTS)
+        false => usize::try_from(expected / MAX_PARTS)
             .unwrap_or(usize::MAX)
             .max(PART),
     };
     let rate = repository.max_rate();
     let writing = tokio::task::spawn_blocking(move || {
-        write(Parts {
+        write(PartWriter {
             to,
             buffer: Vec::new(),
             part,
-            pace: Pace {
+            pace: RateLimiter {
                 rate,
                 began: Instant::now(),
                 passed: 0,
@@ -123,10 +123,10 @@ pub(crate) async fn upload<T: Send + 'static>(
     });
     // Report the store's error first: the writer would only see a closed channel.
     let stored = store(repository, name, steps).await?;
-    let written = writing.await.map_err(|_| Error::GivenUp("an upload"))??;
+    let written = writing.await.map_err(|_| Error::Aborted("an upload"))??;
     match stored {
         Some(put) => Ok((put, written)),
-        None => Err(Error::GivenUp("an upload")),
+        None => Err(Error::Aborted("an upload")),
     }
 }
 
@@ -163,13 +163,13 @@ async fn store(
         .store()
         .put_multipart_opts(&path, Default::default())
         .await;
-    let mut upload = created.map_err(failed("store", name))?;
+    let mut upload = created.map_err(store_error("store", name))?;
     let outcome = match send(&mut upload, first, steps).await {
         Ok(Some(bytes)) => complete(repository, name, &mut upload, bytes)
             .await
             .map(Some),
         Ok(None) => Ok(None),
-        Err(error) => Err(failed("store", name)(error)),
+        Err(error) => Err(store_error("store", name)(error)),
     };
     if !matches!(outcome, Ok(Some(Put::Stored))) {
         // This needs its own permission. Without it, a lifecycle rule has to remove the parts.
@@ -186,19 +186,19 @@ async fn complete(
     bytes: u64,
 ) -> Result<Put, Error> {
     match repository.size(name).await {
-        Ok(Some(_)) => return Ok(Put::WasThere),
+        Ok(Some(_)) => return Ok(Put::AlreadyExists),
         Err(error) if !error.is_denied() => return Err(error),
         Ok(None) | Err(_) => {}
     }
     match upload.complete().await {
         Ok(_) => repository
-            .confirm(name, Some(bytes))
+            .verify_stored(name, Some(bytes))
             .await
             .map(|()| Put::Stored),
         // A retry fails if its first attempt completed the upload.
         Err(_) if repository.size(name).await.ok().flatten() == Some(bytes) => Ok(Put::Stored),
-        Err(object_store::Error::Precondition { .. }) => Ok(Put::WasThere),
-        Err(error) => Err(failed("store", name)(error)),
+        Err(object_store::Error::Precondition { .. }) => Ok(Put::AlreadyExists),
+        Err(error) => Err(store_error("store", name)(error)),
     }
 }
 
@@ -224,8 +224,8 @@ async fn send(
         if !bytes.is_empty() {
             in_flight.spawn(upload.put_part(Bytes::from(bytes).into()));
         }
-        while in_flight.len() >= AT_ONCE {
-            joined(&mut in_flight).await?;
+        while in_flight.len() >= CONCURRENCY {
+            join_one(&mut in_flight).await?;
         }
         next = match is_complete {
             true => None,
@@ -233,12 +233,12 @@ async fn send(
         };
     }
     while !in_flight.is_empty() {
-        joined(&mut in_flight).await?;
+        join_one(&mut in_flight).await?;
     }
     Ok(is_complete.then_some(sent))
 }
 
-async fn joined(in_flight: &mut JoinSet<object_store::Result<()>>) -> object_store::Result<()> {
+async fn join_one(in_flight: &mut JoinSet<object_store::Result<()>>) -> object_store::Result<()> {
     match in_flight.join_next().await {
         Some(Ok(sent)) => sent,
         Some(Err(source)) => Err(object_store::Error::JoinError { source }),

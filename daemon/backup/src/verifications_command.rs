@@ -3,11 +3,11 @@
 use anyhow::Result;
 use cluster_backup::verify;
 
-use crate::{Place, Unlock};
+use crate::{RepositoryArgs, IdentityArgs};
 
 /// Prints the stored results.
-pub async fn run(args: &Place, json: bool) -> Result<()> {
-    let reports = verify::kept::list(&args.open(&Unlock { identity: None }).await?).await?;
+pub async fn run(args: &RepositoryArgs, json: bool) -> Result<()> {
+    let reports = verify::kept::list(&args.open(&IdentityArgs { identity: None }).await?).await?;
     if json {
         println!("{}", serde_json::to_string_pretty(&reports)?);
         return Ok(());

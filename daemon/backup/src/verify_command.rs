@@ -8,40 +8,40 @@ use anyhow::{Context, Result};
 use clap::{Args, ValueEnum};
 use cluster_backup::holds::{self, Lease, now_unix_ms};
 use cluster_backup::restore::{self, Target};
-use cluster_backup::tablespaces::Homes;
+use cluster_backup::tablespaces::TablespaceLayout;
 use cluster_backup::verify::report::FORMAT;
-use cluster_backup::verify::{self, Findings, Level, Measured, Report, Verdict};
+use cluster_backup::verify::{self, Findings, Level, Measurements, Report, Verdict};
 use cluster_backup::{Manifest, Repository};
 use cluster_core::model::Lsn;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::Instant;
 
-use crate::counts::{self, Counted};
-use crate::trial::{self, Trial};
-use crate::{Place, TargetFlags, Unlock, who};
+use crate::counts::{self, TableDigests};
+use crate::trial::{self, TestRestore};
+use crate::{RepositoryArgs, TargetFlags, IdentityArgs, who};
 
 /// How long the lease outlasts the time limit, to cover the removal of the restored copy.
 const GRACE_MS: i64 = 5 * 60 * 1000;
 
 /// Five times the cluster's default `archive_timeout`.
-const ARCHIVED_SOON: Duration = Duration::from_secs(300);
-const LOOK_AGAIN: Duration = Duration::from_secs(1);
+const ARCHIVE_WAIT: Duration = Duration::from_secs(300);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The subject of a verification.
 #[derive(Clone, Copy)]
-struct Wanted<'a> {
+struct Subject<'a> {
     backup: &'a Manifest,
     target: &'a Target,
     /// The table digests of a standby at the target.
-    counted: Option<&'a Counted>,
+    digests: Option<&'a TableDigests>,
 }
 
 #[derive(Args)]
 pub struct Flags {
     #[command(flatten)]
-    repository: Place,
+    repository: RepositoryArgs,
     #[command(flatten)]
-    unlock: Unlock,
+    unlock: IdentityArgs,
     /// Set the depth of the verification. Each level includes the earlier ones.
     #[arg(long, value_enum, default_value = "start")]
     level: Depth,
@@ -103,15 +103,15 @@ enum Depth {
 }
 
 impl Flags {
-    fn restore_of(&self, target: &Target) -> restore::Wanted<'_> {
-        restore::Wanted {
+    fn restore_of(&self, target: &Target) -> restore::RestoreRequest<'_> {
+        restore::RestoreRequest {
             target: target.clone(),
             database: self.database,
             backup: self.backup.as_deref(),
             into: Path::new(""),
             timeline: self.target.timeline,
             bin_dir: None,
-            homes: Homes::Inside,
+            tablespace_layout: TablespaceLayout::Standalone,
         }
     }
 }
@@ -150,7 +150,7 @@ pub async fn verify(flags: &Flags) -> Result<ExitCode> {
         postgres: None,
         began_unix_ms: now_unix_ms(),
         ended_unix_ms: 0,
-        measured: Measured::default(),
+        measured: Measurements::default(),
         problems: Vec::new(),
         levels: Vec::new(),
     };
@@ -172,17 +172,17 @@ pub async fn verify(flags: &Flags) -> Result<ExitCode> {
     if let Some(backup) = chosen {
         report.database = backup.database;
         report.backup = Some(backup.id.clone());
-        let subject = Wanted {
+        let subject = Subject {
             backup: &backup,
             target: &target,
-            counted: digests.as_ref(),
+            digests: digests.as_ref(),
         };
         timed_out = under_lease(flags, &repository, subject, &mut report).await?;
     }
     report.ended_unix_ms = now_unix_ms();
     report.conclude(timed_out);
     let kept = match flags.keep_result {
-        true => Some(verify::kept::keep(&repository, &report).await),
+        true => Some(verify::kept::store(&repository, &report).await),
         false => None,
     };
     match flags.json {
@@ -203,7 +203,7 @@ pub async fn verify(flags: &Flags) -> Result<ExitCode> {
 async fn under_lease(
     flags: &Flags,
     repository: &Repository,
-    subject: Wanted<'_>,
+    subject: Subject<'_>,
     report: &mut Report,
 ) -> Result<bool> {
     let backup = subject.backup;
@@ -223,26 +223,26 @@ async fn under_lease(
         eprintln!(
             "Could not take a lease ({}): a concurrent prune could delete the files being \
              verified.",
-            cluster_backup::archive::chain(error)
+            cluster_backup::archive::error_chain(error)
         );
     }
-    let ended = bounded(flags, repository, subject, report).await;
+    let ended = run_with_timeout(flags, repository, subject, report).await;
     if taken.is_ok() {
-        holds::give_back(repository, backup.database, &lease.id).await;
+        holds::release(repository, backup.database, &lease.id).await;
     }
     ended
 }
 
-async fn bounded(
+async fn run_with_timeout(
     flags: &Flags,
     repository: &Repository,
-    subject: Wanted<'_>,
+    subject: Subject<'_>,
     report: &mut Report,
 ) -> Result<bool> {
-    let Wanted {
+    let Subject {
         backup,
         target,
-        counted: digests,
+        digests,
     } = subject;
     let test_restore = match (&flags.scratch, report.level) {
         (Some(scratch), Level::Start | Level::Replay) => {
@@ -256,9 +256,9 @@ async fn bounded(
             if flags.clear_scratch {
                 clear_scratch(flags, scratch).await?;
             }
-            require_room(scratch, backup)?;
-            Some(Trial {
-                place: &flags.repository,
+            require_disk_space(scratch, backup)?;
+            Some(TestRestore {
+                repository_args: &flags.repository,
                 repository,
                 timeline: flags.target.timeline,
                 parameters: &flags.parameter,
@@ -270,7 +270,7 @@ async fn bounded(
                     .as_deref()
                     .context("--bin-dir is required to start PostgreSQL")?,
                 copy: scratch.join(format!("verify-{}", report.id)),
-                counted: digests,
+                digests,
             })
         }
         (None, Level::Start | Level::Replay) => anyhow::bail!(
@@ -283,14 +283,14 @@ async fn bounded(
     let mut terminate = signal(SignalKind::terminate())?;
     let mut timed_out = false;
     let abort_reason = tokio::select! {
-        () = levels(repository, subject, test_restore.as_ref(), report) => None,
+        () = run_levels(repository, subject, test_restore.as_ref(), report) => None,
         () = tokio::time::sleep(flags.timeout) => {
             timed_out = true;
             Some(format!("the verification timed out after {:?}", flags.timeout))
         }
         _ = interrupt.recv() => Some("the verification was interrupted".to_owned()),
         _ = terminate.recv() => Some("the verification was terminated".to_owned()),
-        () = orphaned(flags.while_stdin) => Some("the verification was aborted because its parent process exited".to_owned()),
+        () = stdin_closed(flags.while_stdin) => Some("the verification was aborted because its parent process exited".to_owned()),
     };
     if let Some(reason) = abort_reason {
         let level = report
@@ -311,7 +311,7 @@ async fn bounded(
 }
 
 /// Resolves when standard input is closed, or never if `is_enabled` is false.
-pub async fn orphaned(is_enabled: bool) {
+pub async fn stdin_closed(is_enabled: bool) {
     if !is_enabled {
         return std::future::pending().await;
     }
@@ -342,7 +342,7 @@ async fn clear_scratch(flags: &Flags, scratch: &Path) -> Result<()> {
 }
 
 /// Checks that the backup fits. WAL replay needs additional space.
-fn require_room(scratch: &Path, backup: &Manifest) -> Result<()> {
+fn require_disk_space(scratch: &Path, backup: &Manifest) -> Result<()> {
     let needed = backup.restored_bytes();
     let volume = rustix::fs::statvfs(scratch).with_context(|| {
         format!(
@@ -362,15 +362,15 @@ fn require_room(scratch: &Path, backup: &Manifest) -> Result<()> {
 
 /// Runs the requested levels. The first two run independently, and PostgreSQL is started only if
 /// both pass.
-async fn levels(
+async fn run_levels(
     repository: &Repository,
-    subject: Wanted<'_>,
-    test_restore: Option<&Trial<'_>>,
+    subject: Subject<'_>,
+    test_restore: Option<&TestRestore<'_>>,
     report: &mut Report,
 ) {
-    let Wanted { backup, target, .. } = subject;
+    let Subject { backup, target, .. } = subject;
     report.levels.push(Findings::new(Level::Files));
-    let files_result = verify::files::look(repository, backup).await;
+    let files_result = verify::files::verify_files(repository, backup).await;
     report.measured.bytes += files_result.bytes;
     replace_last(report, files_result.findings);
     if report.level < Level::Archive {
@@ -381,10 +381,10 @@ async fn levels(
         Target::Latest | Target::Time(_) | Target::Xid(_) | Target::Name(_) => None,
     };
     report.levels.push(Findings::new(Level::Archive));
-    if let Some(digests) = subject.counted {
+    if let Some(digests) = subject.digests {
         wait_archived(repository, backup, digests.at).await;
     }
-    let found = verify::archive::look(repository, backup, until, &mut report.measured).await;
+    let found = verify::archive::verify_archive(repository, backup, until, &mut report.measured).await;
     replace_last(report, found);
     let Some(test_restore) = test_restore else {
         return;
@@ -426,15 +426,15 @@ async fn levels(
 /// `archive_timeout`. The caller has its own time limit, and the archive level reports anything
 /// still missing.
 async fn wait_archived(repository: &Repository, backup: &Manifest, at: Lsn) {
-    let deadline = Instant::now() + ARCHIVED_SOON;
+    let deadline = Instant::now() + ARCHIVE_WAIT;
     while Instant::now() < deadline {
-        let mut measured = Measured::default();
+        let mut measured = Measurements::default();
         let next = Lsn(at.0 + 1);
-        let found = verify::archive::look(repository, backup, Some(next), &mut measured).await;
+        let found = verify::archive::verify_archive(repository, backup, Some(next), &mut measured).await;
         if found.problems.is_empty() && measured.last.is_some_and(|last| last > at) {
             return;
         }
-        tokio::time::sleep(LOOK_AGAIN).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use cluster_core::model::Epoch;
 
 use crate::names::{self, WalName};
-use crate::streams::{self, Hashing};
+use crate::streams::{self, HashingReader};
 use crate::{Error, Put, Repository};
 
 /// The read buffer size.
@@ -33,20 +33,20 @@ pub async fn push(
     let key = repository.data_key_of_wal(database).await?;
     let (from, recipient) = (path.to_owned(), key.clone());
     let packed = tokio::task::spawn_blocking(move || {
-        let mut content = Hashing::new(BufReader::with_capacity(BUFFER, File::open(&from)?));
+        let mut content = HashingReader::new(BufReader::with_capacity(BUFFER, File::open(&from)?));
         let packed = streams::pack(&mut content, recipient.as_ref())?;
         Ok((content.end().hash, packed))
     });
     let (hash, packed) = packed
         .await
-        .map_err(|_| Error::GivenUp("WAL compression"))?
+        .map_err(|_| Error::Aborted("WAL compression"))?
         .map_err(|source| Error::File {
             verb: "read",
             path: path.to_owned(),
             source,
         })?;
     let plain = name.object(database, epoch, &hash);
-    let object = key.map_or_else(|| plain.clone(), |key| names::sealed(&plain, key.as_str()));
+    let object = key.map_or_else(|| plain.clone(), |key| names::encrypted(&plain, key.as_str()));
     repository.put_new(&object, Bytes::from(packed)).await
 }
 
@@ -65,7 +65,7 @@ pub async fn find(
         .filter_map(|object| names::hash_of(object))
         .collect();
     if hashes.len() > 1 {
-        return Err(Error::TwoContents {
+        return Err(Error::ConflictingWal {
             name: name.as_str().to_owned(),
             objects,
         });
@@ -93,9 +93,9 @@ pub async fn fetch(
     to: &Path,
 ) -> Result<bool, Error> {
     if let Some(stanza) = repository.stanza() {
-        let temporary = unfinished(to);
+        let temporary = temporary_path(to);
         match stanza.fetch(name, &temporary).await? {
-            Some(true) => return put_in_place(&temporary, to).map(|()| true),
+            Some(true) => return rename_into_place(&temporary, to).map(|()| true),
             Some(false) => return Ok(false),
             None => {}
         }
@@ -104,24 +104,24 @@ pub async fn fetch(
         return Ok(false);
     };
     let hash = names::hash_of(&object).unwrap_or_default().to_owned();
-    let temporary = unfinished(to);
+    let temporary = temporary_path(to);
     let file = temporary.clone();
     let download = streams::read_object(repository, &object, Some(&hash), move |content| {
         copy(content, &file)
     });
     download.await?;
-    put_in_place(&temporary, to)?;
+    rename_into_place(&temporary, to)?;
     Ok(true)
 }
 
 /// The temporary path of a file that is being fetched.
-pub fn unfinished(to: &Path) -> PathBuf {
+pub fn temporary_path(to: &Path) -> PathBuf {
     let mut name = to.as_os_str().to_owned();
     name.push(".fetching");
     PathBuf::from(name)
 }
 
-pub(crate) fn put_in_place(temporary: &Path, to: &Path) -> Result<(), Error> {
+pub(crate) fn rename_into_place(temporary: &Path, to: &Path) -> Result<(), Error> {
     std::fs::rename(temporary, to).map_err(|source| Error::File {
         verb: "move the fetched file to",
         path: to.to_owned(),
@@ -184,7 +184,7 @@ mod tests {
         let fixture = Fixture::new();
         assert_eq!(fixture.fetch().await.expect("asked"), None);
         assert_eq!(fixture.push(3, b"some WAL").await, Put::Stored);
-        assert_eq!(fixture.push(3, b"some WAL").await, Put::WasThere);
+        assert_eq!(fixture.push(3, b"some WAL").await, Put::AlreadyExists);
         // The next primary archives its copy of the old timeline's segment.
         assert_eq!(fixture.push(4, b"some WAL").await, Put::Stored);
         assert_eq!(

@@ -50,7 +50,7 @@ pub async fn lease_of_restore(
             eprintln!(
                 "Could not take a lease ({}): a concurrent prune could delete files that the \
                  restore needs.",
-                archive::chain(&error)
+                archive::error_chain(&error)
             );
             Ok(None)
         }

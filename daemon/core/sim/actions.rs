@@ -9,12 +9,12 @@ use cluster_core::model::{Epoch, Incarnation, Lsn, RequestId, TimelineId};
 
 use crate::mistakes::Mutant;
 use crate::network::{MS, Message, Micros};
-use crate::postgres::{Data, Process, Upstream, Writable, first_data};
+use crate::postgres::{Data, Process, Upstream, Writable, initial_data};
 use crate::world::World;
 
 /// A short action in progress.
 #[derive(Clone, Debug)]
-pub struct Doing {
+pub struct RunningAction {
     pub action: Action,
     pub step: u8,
     pub due: Micros,
@@ -22,8 +22,8 @@ pub struct Doing {
 
 /// A long operation that runs in the background of the member loop.
 #[derive(Clone, Debug)]
-pub struct Work {
-    pub kind: Long,
+pub struct BackgroundWork {
+    pub kind: WorkKind,
     pub since: Micros,
     pub due: Micros,
     /// A clone is replacing the old data directory.
@@ -33,7 +33,7 @@ pub struct Work {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Long {
+pub enum WorkKind {
     Initdb,
     Rewind {
         from: usize,
@@ -46,26 +46,26 @@ pub enum Long {
     },
 }
 
-impl Work {
-    pub fn word(&self) -> &'static str {
+impl BackgroundWork {
+    pub fn as_str(&self) -> &'static str {
         match self.kind {
-            Long::Initdb => "initdb",
-            Long::Rewind { .. } => "rewind",
-            Long::Clone { .. } => "clone",
+            WorkKind::Initdb => "initdb",
+            WorkKind::Rewind { .. } => "rewind",
+            WorkKind::Clone { .. } => "clone",
         }
     }
 }
 
 impl World {
     /// Begins `action`, unless an action is in progress that it does not preempt.
-    pub fn take_up(&mut self, node: usize, action: Action, is_primary: bool) {
+    pub fn begin_action(&mut self, node: usize, action: Action, is_primary: bool) {
         let name = name(&action);
         self.coverage.count("action", name);
         let kills = |candidate: &Action| {
             matches!(candidate, Action::Fence { .. } | Action::Quarantine { .. })
         };
         let is_fence = is_primary && kills(&action);
-        if let Some(running) = &self.nodes[node].mind.doing {
+        if let Some(running) = &self.nodes[node].daemon.action {
             let same_drain =
                 running.action == action || !matches!(running.action, Action::Drain { .. });
             let is_overridden = is_fence && !kills(&running.action);
@@ -73,12 +73,12 @@ impl World {
                 return;
             }
         }
-        self.nodes[node].mind.doing = None;
+        self.nodes[node].daemon.action = None;
         if action == Action::Idle {
             return;
         }
         let due = self.now + self.random.between(100, 8 * MS);
-        self.nodes[node].mind.doing = Some(Doing {
+        self.nodes[node].daemon.action = Some(RunningAction {
             action,
             step: 0,
             due,
@@ -86,29 +86,29 @@ impl World {
     }
 
     /// Runs the next step of the current action, if due.
-    pub fn advance_doing(&mut self, node: usize) {
+    pub fn advance_action(&mut self, node: usize) {
         let is_due = self.nodes[node]
-            .mind
-            .doing
+            .daemon
+            .action
             .as_ref()
             .is_some_and(|running| running.due <= self.now);
-        if !is_due || self.falls_here(node) {
+        if !is_due || self.crashes_at_this_step(node) {
             return;
         }
-        let Some(mut running) = self.nodes[node].mind.doing.take() else {
+        let Some(mut running) = self.nodes[node].daemon.action.take() else {
             return;
         };
-        match self.carry_out(node, &running.action.clone(), &mut running.step) {
+        match self.run_action_step(node, &running.action.clone(), &mut running.step) {
             Some(pause) => {
                 running.due = self.now + pause;
-                self.nodes[node].mind.doing = Some(running);
+                self.nodes[node].daemon.action = Some(running);
             }
-            None => self.nodes[node].mind.is_dirty = true,
+            None => self.nodes[node].daemon.is_dirty = true,
         }
     }
 
     /// Crashes the daemon if a `DiesAfterSteps` fault is due.
-    fn falls_here(&mut self, node: usize) -> bool {
+    fn crashes_at_this_step(&mut self, node: usize) -> bool {
         match self.nodes[node].dies_after_steps {
             Some(0) => {
                 self.coverage.count("world", "died between steps");
@@ -126,14 +126,14 @@ impl World {
     }
 
     /// Returns the delay until the next step, or `None` when the action is complete.
-    fn carry_out(&mut self, node: usize, action: &Action, step: &mut u8) -> Option<Micros> {
+    fn run_action_step(&mut self, node: usize, action: &Action, step: &mut u8) -> Option<Micros> {
         let current_step = *step;
         *step = step.saturating_add(1);
         match action {
             Action::Idle => None,
-            Action::Initdb => self.begin(node, Long::Initdb, 400, 1200),
+            Action::Initdb => self.begin_work(node, WorkKind::Initdb, 400, 1200),
             Action::Adopt => {
-                let new_incarnation = self.new_life();
+                let new_incarnation = self.new_incarnation();
                 self.nodes[node].durable.incarnation = Some(new_incarnation);
                 None
             }
@@ -164,9 +164,9 @@ impl World {
                         recovery.receiver = None;
                     }
                     recovery.follows = upstream;
-                    host.mind.needs_rewind = false;
-                    host.mind.rewind_impossible = false;
-                    host.mind.seal = None;
+                    host.daemon.needs_rewind = false;
+                    host.daemon.rewind_impossible = false;
+                    host.daemon.seal = None;
                     host.durable.promoted = Epoch::NONE;
                     host.durable.line = host.durable.line.max(Some(*epoch));
                 }
@@ -182,9 +182,9 @@ impl World {
                 let durable = &mut self.nodes[node].durable;
                 durable.marker = Some(Marker::Rewind);
                 durable.line = durable.line.max(Some(*epoch));
-                self.begin(
+                self.begin_work(
                     node,
-                    Long::Rewind {
+                    WorkKind::Rewind {
                         from,
                         epoch: *epoch,
                     },
@@ -201,9 +201,9 @@ impl World {
                 let from = self.index_of(from)?;
                 self.check_source(node, from, *epoch, "clone");
                 let request = request.clone();
-                self.begin(
+                self.begin_work(
                     node,
-                    Long::Clone {
+                    WorkKind::Clone {
                         from,
                         epoch: *epoch,
                         request,
@@ -219,13 +219,13 @@ impl World {
                 if current_step == 0 {
                     return Some(self.random.between(5 * MS, 120 * MS));
                 }
-                self.nodes[node].mind.is_prepared = true;
+                self.nodes[node].daemon.is_prepared = true;
                 if self.mutant == Mutant::OpenBeforeActivation {
                     self.open(node, self.nodes[node].durable.used);
                 }
                 None
             }
-            Action::Tell(command) => self.tell(node, command, current_step),
+            Action::Tell(command) => self.submit_command(node, command, current_step),
             Action::RestoreSignal => {
                 if let Some(data) = &mut self.nodes[node].postgres.data {
                     data.has_signal = true;
@@ -238,14 +238,14 @@ impl World {
             }
             Action::Drain { request, to } => self.drain(node, request, to, current_step),
             Action::Undrain => {
-                self.nodes[node].mind.drained = None;
+                self.nodes[node].daemon.drained = None;
                 let epoch = self.nodes[node].durable.used;
                 self.open(node, epoch);
                 None
             }
             Action::StopForRestart { epoch } => {
                 let next = self.stop_to_lower(node, *epoch, current_step);
-                self.nodes[node].mind.lowering = None;
+                self.nodes[node].daemon.lowering = None;
                 next
             }
             Action::StopToLower { epoch } => self.stop_to_lower(node, *epoch, current_step),
@@ -259,7 +259,7 @@ impl World {
             }
             Action::Fence { .. } => self.fence(node, current_step),
             Action::Quarantine { .. } => {
-                if !self.plan.is_clear_sighted {
+                if !self.plan.has_reliable_probes {
                     self.violated("data quarantined without a manual promotion");
                 }
                 self.nodes[node].durable.marker = Some(Marker::Strayed);
@@ -267,7 +267,7 @@ impl World {
             }
             Action::KillForeign => {
                 let at = self.now + 20 * MS;
-                self.nodes[node].postgres.begin_to_die(at, false);
+                self.nodes[node].postgres.begin_stop(at, false);
                 if current_step == 0 {
                     Some(40 * MS)
                 } else {
@@ -280,7 +280,7 @@ impl World {
             // Simulated standbys never pause for a parameter change.
             Action::RestartStandby { request: None } => None,
             Action::Reload { request } => {
-                self.nodes[node].mind.done_request = Some(request.clone());
+                self.nodes[node].daemon.done_request = Some(request.clone());
                 None
             }
             Action::SetAside { restore } => self.set_aside(node, restore, current_step),
@@ -296,22 +296,22 @@ impl World {
         }
     }
 
-    fn begin(&mut self, node: usize, kind: Long, min_ms: u64, max_ms: u64) -> Option<Micros> {
-        if kind == Long::Initdb {
+    fn begin_work(&mut self, node: usize, kind: WorkKind, min_ms: u64, max_ms: u64) -> Option<Micros> {
+        if kind == WorkKind::Initdb {
             self.nodes[node].durable.marker = Some(Marker::Initdb);
         }
         let due = self.now + self.random.between(min_ms * MS, max_ms * MS);
         self.nodes[node].postgres.tool_runs = !self.nodes[node].postgres.runs();
         let from = match &kind {
-            Long::Initdb => node,
-            Long::Rewind { from, .. } | Long::Clone { from, .. } => *from,
+            WorkKind::Initdb => node,
+            WorkKind::Rewind { from, .. } | WorkKind::Clone { from, .. } => *from,
         };
         let source = self.nodes[from]
             .postgres
             .data
             .as_ref()
             .map(|data| data.timeline());
-        self.nodes[node].mind.work = Some(Work {
+        self.nodes[node].daemon.work = Some(BackgroundWork {
             kind,
             since: self.now,
             due,
@@ -350,7 +350,7 @@ impl World {
         else {
             return None;
         };
-        host.mind.seal = Some(SealReport {
+        host.daemon.seal = Some(SealReport {
             member: host.name.clone(),
             incarnation,
             target,
@@ -378,8 +378,8 @@ impl World {
         let ready = self.now + self.random.between(30 * MS, 600 * MS);
         let host = &mut self.nodes[node];
         host.guard.armed = None;
-        host.mind.is_prepared = false;
-        host.mind.retries.completed(&Action::StartSealed);
+        host.daemon.is_prepared = false;
+        host.daemon.retries.completed(&Action::StartSealed);
         host.postgres.start(ready);
         None
     }
@@ -387,11 +387,11 @@ impl World {
     fn stop_diverged(&mut self, node: usize, step: u8) -> Option<Micros> {
         if step == 0 {
             let at = self.now + self.random.between(10 * MS, 300 * MS);
-            self.nodes[node].postgres.begin_to_die(at, true);
+            self.nodes[node].postgres.begin_stop(at, true);
             return Some(320 * MS);
         }
         if self.nodes[node].postgres.set_is_empty() {
-            self.nodes[node].mind.needs_rewind = true;
+            self.nodes[node].daemon.needs_rewind = true;
         }
         None
     }
@@ -425,9 +425,9 @@ impl World {
                 if let Process::Recovery(recovery) = &mut host.postgres.process {
                     recovery.promoting = Some((at, timeline));
                 }
-                host.mind.seal = None;
-                host.mind.is_prepared = false;
-                host.mind.needs_rewind = false;
+                host.daemon.seal = None;
+                host.daemon.is_prepared = false;
+                host.daemon.needs_rewind = false;
                 Some(at - self.now + 5 * MS)
             }
             _ => {
@@ -445,18 +445,18 @@ impl World {
         }
     }
 
-    fn tell(&mut self, node: usize, command: &Command, step: u8) -> Option<Micros> {
+    fn submit_command(&mut self, node: usize, command: &Command, step: u8) -> Option<Micros> {
         if step > 0 {
             return None;
         }
         if let Some(leader) = self.nodes[node].raft.leader {
             let command = Box::new(command.clone());
-            self.send(node, leader, Message::Tell { command });
+            self.send(node, leader, Message::Submit { command });
         }
         let answered_in = self.random.between(100 * MS, 250 * MS);
         if let Command::Release { epoch, .. } = command {
             // The member continues without waiting for the reply.
-            self.nodes[node].mind.releasing = Some((*epoch, self.now + answered_in));
+            self.nodes[node].daemon.releasing = Some((*epoch, self.now + answered_in));
             return None;
         }
         Some(answered_in)
@@ -508,7 +508,7 @@ impl World {
                 if let Some(flushed) =
                     end.filter(|end| *end == flushed || end.0 + nudge == flushed.0)
                 {
-                    self.nodes[node].mind.drained = Some((request.clone(), flushed));
+                    self.nodes[node].daemon.drained = Some((request.clone(), flushed));
                     return None;
                 }
                 Some(30 * MS)
@@ -537,10 +537,10 @@ impl World {
         }
         if step == 1 {
             if let Some(epoch) = host.guard.armed {
-                host.guard.burnt = host.guard.burnt.max(epoch);
+                host.guard.killed_epoch = host.guard.killed_epoch.max(epoch);
             }
             let at = self.now + self.random.between(2 * MS, 85 * MS);
-            self.nodes[node].postgres.begin_to_die(at, false);
+            self.nodes[node].postgres.begin_stop(at, false);
         }
         Some(20 * MS)
     }
@@ -548,45 +548,45 @@ impl World {
     fn restart_standby(&mut self, node: usize, request: &RequestId, step: u8) -> Option<Micros> {
         if step == 0 {
             let at = self.now + self.random.between(10 * MS, 200 * MS);
-            self.nodes[node].postgres.begin_to_die(at, true);
+            self.nodes[node].postgres.begin_stop(at, true);
             return Some(220 * MS);
         }
         if self.nodes[node].postgres.set_is_empty() {
-            self.nodes[node].mind.done_request = Some(request.clone());
+            self.nodes[node].daemon.done_request = Some(request.clone());
         }
         None
     }
 
-    pub fn new_life(&mut self) -> Incarnation {
+    pub fn new_incarnation(&mut self) -> Incarnation {
         self.next_number += 1;
         Incarnation(self.next_number)
     }
 
     /// Advances the background operation, if due.
     pub fn advance_work(&mut self, node: usize) {
-        let Some(work) = self.nodes[node].mind.work.clone() else {
+        let Some(work) = self.nodes[node].daemon.work.clone() else {
             return;
         };
-        if work.due > self.now || self.falls_here(node) {
+        if work.due > self.now || self.crashes_at_this_step(node) {
             return;
         }
         match work.kind.clone() {
-            Long::Initdb => {
-                let incarnation = self.new_life();
+            WorkKind::Initdb => {
+                let incarnation = self.new_incarnation();
                 let system = u64::from(self.next_number) + 7_000_000_000;
-                self.replace_data(node, incarnation, first_data(system));
+                self.replace_data(node, incarnation, initial_data(system));
             }
-            Long::Rewind { from, .. } => match self.copy_of(node, from, &work) {
+            WorkKind::Rewind { from, .. } => match self.copy_of(node, from, &work) {
                 Some(mut data) => {
                     data.is_damaged = self.is_damaged(node);
-                    let incarnation = self.new_life();
+                    let incarnation = self.new_incarnation();
                     self.replace_data(node, incarnation, data);
-                    self.nodes[node].mind.needs_rewind = false;
+                    self.nodes[node].daemon.needs_rewind = false;
                     self.coverage.count("world", "rewound");
                 }
-                None => self.give_up_work(node, true),
+                None => self.abort_work(node, true),
             },
-            Long::Clone {
+            WorkKind::Clone {
                 from,
                 epoch,
                 request,
@@ -600,31 +600,31 @@ impl World {
         from: usize,
         epoch: Epoch,
         request: Option<RequestId>,
-        mut work: Work,
+        mut work: BackgroundWork,
     ) {
         let Some(data) = self.copy_of(node, from, &work) else {
-            self.give_up_work(node, work.is_swapping);
+            self.abort_work(node, work.is_swapping);
             return;
         };
         if !work.is_swapping {
             self.nodes[node].postgres.tool_runs = false;
             let at = self.now + self.random.between(5 * MS, 80 * MS);
-            self.nodes[node].postgres.begin_to_die(at, true);
+            self.nodes[node].postgres.begin_stop(at, true);
             work.is_swapping = true;
             work.due = self.now + 120 * MS;
             self.nodes[node].durable.marker = Some(Marker::Clone);
-            self.nodes[node].mind.work = Some(work);
+            self.nodes[node].daemon.work = Some(work);
             return;
         }
         if self.nodes[node].postgres.runs() {
             return;
         }
         self.check_repair_source(from, request.as_ref());
-        let incarnation = self.new_life();
+        let incarnation = self.new_incarnation();
         self.replace_data(node, incarnation, data);
         let durable = &mut self.nodes[node].durable;
         durable.line = durable.line.max(Some(epoch));
-        let daemon = &mut self.nodes[node].mind;
+        let daemon = &mut self.nodes[node].daemon;
         daemon.needs_rewind = false;
         daemon.rewind_impossible = false;
         if request.is_some() {
@@ -634,7 +634,7 @@ impl World {
     }
 
     /// Returns a copy of the data of `from`, if it is a reachable primary.
-    fn copy_of(&mut self, node: usize, from: usize, work: &Work) -> Option<Data> {
+    fn copy_of(&mut self, node: usize, from: usize, work: &BackgroundWork) -> Option<Data> {
         let source = &self.nodes[from];
         let works = source.host_up
             && !source.host_frozen
@@ -647,8 +647,8 @@ impl World {
         let mut data = source.postgres.data.clone()?;
         // A member with a stale state may be copying from an earlier epoch of the same primary.
         let wanted = match &work.kind {
-            Long::Initdb => None,
-            Long::Rewind { epoch, .. } | Long::Clone { epoch, .. } => {
+            WorkKind::Initdb => None,
+            WorkKind::Rewind { epoch, .. } | WorkKind::Clone { epoch, .. } => {
                 self.state_of(node).ledger.of_epoch(*epoch)
             }
         };
@@ -673,21 +673,21 @@ impl World {
         host.durable.incarnation = Some(incarnation);
         host.durable.marker = None;
         host.durable.promoted = Epoch::NONE;
-        host.mind.work = None;
-        host.mind.seal = None;
-        host.mind.is_dirty = true;
+        host.daemon.work = None;
+        host.daemon.seal = None;
+        host.daemon.is_dirty = true;
     }
 
-    fn give_up_work(&mut self, node: usize, keeps_marker: bool) {
+    fn abort_work(&mut self, node: usize, keeps_marker: bool) {
         let is_impossible = self.random.chance(300);
         let host = &mut self.nodes[node];
         if !keeps_marker {
             host.durable.marker = None;
         }
-        host.mind.rewind_impossible |= is_impossible;
-        host.mind.work = None;
+        host.daemon.rewind_impossible |= is_impossible;
+        host.daemon.work = None;
         host.postgres.tool_runs = false;
-        host.mind.is_dirty = true;
+        host.daemon.is_dirty = true;
         self.coverage.count("world", "copy failed");
     }
 }
@@ -769,7 +769,7 @@ pub const NAMES: &[&str] = &[
 ];
 
 /// Describes an action for a transcript.
-pub fn sentence(action: &Action) -> String {
+pub fn describe_action(action: &Action) -> String {
     match action {
         Action::Promise { epoch } => format!("promises epoch {epoch}"),
         Action::Detach { .. } => "stops receiving".to_owned(),
@@ -785,7 +785,7 @@ pub fn sentence(action: &Action) -> String {
         } => {
             format!("promotes in epoch {epoch} on timeline {timeline}")
         }
-        Action::Tell(command) => format!("submits {}", command_sentence(command)),
+        Action::Tell(command) => format!("submits {}", describe_command(command)),
         Action::Open { epoch } => format!("opens to clients in epoch {epoch}"),
         Action::Drain { to, .. } => format!("drains for {to}"),
         Action::StopForRestart { epoch } | Action::StopToLower { epoch } => {
@@ -804,7 +804,7 @@ pub fn sentence(action: &Action) -> String {
 }
 
 /// Describes a command for a transcript.
-pub fn command_sentence(command: &Command) -> String {
+pub fn describe_command(command: &Command) -> String {
     match command {
         Command::Grant(grant) => {
             let loss = grant
@@ -825,7 +825,7 @@ pub fn command_sentence(command: &Command) -> String {
         Command::Initialize { member } => format!("initialize {member}"),
         Command::Initialized { member, .. } => format!("initialized {member}"),
         Command::SettleLease => "settle-lease".to_owned(),
-        Command::Step { step, .. } => format!("step {}", step_word(step)),
+        Command::Step { step, .. } => format!("step {}", describe_step(step)),
         Command::End { outcome, .. } => match outcome {
             cluster_core::model::RequestOutcome::Done { text } => format!("end: {text}"),
             cluster_core::model::RequestOutcome::Failed { why } => format!("end, failed: {why}"),
@@ -838,7 +838,7 @@ pub fn command_sentence(command: &Command) -> String {
     }
 }
 
-fn step_word(step: &cluster_core::model::request::Step) -> String {
+fn describe_step(step: &cluster_core::model::request::Step) -> String {
     use cluster_core::model::request::Step;
     match step {
         Step::Accepted => "accepted".to_owned(),

@@ -8,25 +8,25 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
 use crate::kinds::Kind;
-use crate::library::SHARE;
+use crate::library::OPENRAFT_INTERVAL;
 use crate::mistakes::Mutant;
 use crate::network::SECOND;
 use crate::schedules::{LENGTH, run};
-use crate::shrink::write_down;
-use crate::sums::Sums;
+use crate::shrink::write_transcript;
+use crate::sums::Totals;
 use crate::transcripts::replay;
 
 /// Minimum number of faults per schedule.
-const LEAST_FAULTS: u32 = 3;
+const MIN_FAULTS: u32 = 3;
 
 /// Minimum number of events per simulated second.
-const LEAST_EVENTS: u64 = 5;
+const MIN_EVENTS: u64 = 5;
 
 /// A campaign of all kinds with at least this many schedules must reach full coverage.
-const ENOUGH: u64 = 10_000;
+const FULL_CAMPAIGN: u64 = 10_000;
 
 /// A campaign stops after this many violations.
-const MOST_FAILURES: usize = 20;
+const MAX_FAILURES: usize = 20;
 
 /// Number of schedules between progress reports and checkpoints.
 const CHUNK: u64 = 10_000;
@@ -43,7 +43,7 @@ struct Campaign {
     /// Stop at the first violation.
     stops_early: bool,
     /// File that stores the totals, so that the campaign can be resumed.
-    kept: Option<String>,
+    checkpoint: Option<String>,
 }
 
 impl Campaign {
@@ -56,15 +56,15 @@ impl Campaign {
             step: 1,
             mutant: Mutant::None,
             stops_early: true,
-            kept: None,
+            checkpoint: None,
         }
     }
 
     /// Runs the schedules in chunks, skipping those already in the checkpoint.
-    fn run(&self) -> Sums {
-        let checkpoint = self.kept.as_deref();
-        let mut totals = checkpoint.map(Sums::read).unwrap_or_default();
-        let max_failures = if self.stops_early { 1 } else { MOST_FAILURES };
+    fn run(&self) -> Totals {
+        let checkpoint = self.checkpoint.as_deref();
+        let mut totals = checkpoint.map(Totals::read).unwrap_or_default();
+        let max_failures = if self.stops_early { 1 } else { MAX_FAILURES };
         while totals.schedules() < self.count && totals.failures.len() < max_failures {
             let from = self.first + totals.schedules();
             let until = (from + CHUNK).min(self.first + self.count);
@@ -81,13 +81,13 @@ impl Campaign {
         totals
     }
 
-    fn run_chunk(&self, from: u64, until: u64) -> Sums {
+    fn run_chunk(&self, from: u64, until: u64) -> Totals {
         let next = AtomicU64::new(from);
-        let all = Mutex::new(Sums::default());
+        let all = Mutex::new(Totals::default());
         std::thread::scope(|scope| {
             for _ in 0..self.jobs {
                 scope.spawn(|| {
-                    let totals = self.run_some(&next, until);
+                    let totals = self.run_worker(&next, until);
                     let mut all = all.lock().expect("lock is not poisoned");
                     all.merge(totals);
                 });
@@ -97,8 +97,8 @@ impl Campaign {
     }
 
     /// Worker loop: claims and runs schedules until none is left.
-    fn run_some(&self, next: &AtomicU64, until: u64) -> Sums {
-        let mut totals = Sums::default();
+    fn run_worker(&self, next: &AtomicU64, until: u64) -> Totals {
+        let mut totals = Totals::default();
         loop {
             let seed = next.fetch_add(1, Ordering::Relaxed);
             if seed >= until {
@@ -111,14 +111,14 @@ impl Campaign {
         }
     }
 
-    fn run_one(&self, seed: u64, totals: &mut Sums) {
+    fn run_one(&self, seed: u64, totals: &mut Totals) {
         let kind = self.kinds[seed as usize % self.kinds.len()];
         let outcome = run(kind, seed, self.mutant, false);
-        totals.take(kind, &outcome);
-        let mode = kind.word();
+        totals.record(kind, &outcome);
+        let mode = kind.as_str();
         let problem = match outcome.violations.first() {
             Some(violation) => {
-                let written = write_down(&outcome.script, violation, &format!("{mode}-{seed}"));
+                let written = write_transcript(&outcome.script, violation, &format!("{mode}-{seed}"));
                 let written = match written {
                     Ok(path) => format!("cargo xtask sim --case {}", path.display()),
                     Err(error) => format!("could not write transcript: {error}"),
@@ -126,10 +126,10 @@ impl Campaign {
                 format!("{}\n  minimized: {written}", outcome.violations.join("\n"))
             }
             None if outcome.simulated < LENGTH => "schedule is too short".to_owned(),
-            None if outcome.faults < LEAST_FAULTS => {
+            None if outcome.faults < MIN_FAULTS => {
                 format!("schedule has only {} faults", outcome.faults)
             }
-            None if outcome.events < LEAST_EVENTS * outcome.simulated / SECOND => {
+            None if outcome.events < MIN_EVENTS * outcome.simulated / SECOND => {
                 format!("schedule has only {} events", outcome.events)
             }
             None => return,
@@ -141,7 +141,7 @@ impl Campaign {
 
     /// Asserts that no property was violated, nothing declared unreachable was reached, and a large
     /// campaign of all kinds reached full coverage.
-    fn check(&self, totals: &Sums) {
+    fn check(&self, totals: &Totals) {
         assert!(totals.failures.is_empty(), "{}", totals.failures.join("\n"));
         let changed = totals.get("sum", "with a change of primary");
         assert!(
@@ -149,13 +149,13 @@ impl Campaign {
             "only {changed} of {} schedules had a change of primary",
             totals.schedules()
         );
-        let surprises = totals.coverage.surprises();
+        let surprises = totals.coverage.table_errors();
         assert!(
             surprises.is_empty(),
             "sim/runner/reachable.rs is out of date: {surprises:#?}"
         );
         let is_full_campaign =
-            self.kinds.len() == Kind::read("all").len() && totals.schedules() >= ENOUGH;
+            self.kinds.len() == Kind::read("all").len() && totals.schedules() >= FULL_CAMPAIGN;
         let gaps = totals.coverage.gaps();
         assert!(
             !is_full_campaign || gaps.is_empty(),
@@ -166,7 +166,7 @@ impl Campaign {
 }
 
 /// Runs one schedule and prints its trace.
-fn tell(kind: Kind, seed: u64, mutant: Mutant) {
+fn trace_schedule(kind: Kind, seed: u64, mutant: Mutant) {
     let outcome = run(kind, seed, mutant, true);
     for line in outcome.trace.iter().flatten() {
         println!("{line}");
@@ -175,17 +175,17 @@ fn tell(kind: Kind, seed: u64, mutant: Mutant) {
     assert!(
         outcome.violations.is_empty(),
         "{} {seed}: {}",
-        kind.word(),
+        kind.as_str(),
         outcome.violations.join("\n")
     );
 }
 
-fn text(variable: &str) -> Option<String> {
+fn env_text(variable: &str) -> Option<String> {
     std::env::var(variable).ok()
 }
 
-fn number(variable: &str) -> Option<u64> {
-    text(variable).map(|text| {
+fn env_number(variable: &str) -> Option<u64> {
+    env_text(variable).map(|text| {
         text.parse()
             .unwrap_or_else(|_| panic!("{variable}: `{text}` is not a number"))
     })
@@ -194,7 +194,7 @@ fn number(variable: &str) -> Option<u64> {
 /// Covers every mode, including clock jumps. Half of the schedules use `async`.
 #[test]
 fn schedules_keep_every_property() {
-    let campaign = Campaign::new(Kind::read("all"), 1, ENOUGH);
+    let campaign = Campaign::new(Kind::read("all"), 1, FULL_CAMPAIGN);
     let totals = campaign.run();
     totals.print();
     campaign.check(&totals);
@@ -204,7 +204,7 @@ fn schedules_keep_every_property() {
 #[test]
 #[ignore = "runs for as long as requested: use cargo xtask sim"]
 fn campaign() {
-    if let Some(path) = text("SIM_CASE") {
+    if let Some(path) = env_text("SIM_CASE") {
         let written =
             std::fs::read_to_string(&path).unwrap_or_else(|error| panic!("{path}: {error}"));
         let (output, violations) = replay(&written);
@@ -212,24 +212,24 @@ fn campaign() {
         assert!(violations.is_empty(), "{violations:#?}");
         return;
     }
-    let kinds = Kind::read(&text("SIM_MODE").unwrap_or_else(|| "all".to_owned()));
-    let mutant = text("SIM_MUTANT").map(|name| {
+    let kinds = Kind::read(&env_text("SIM_MODE").unwrap_or_else(|| "all".to_owned()));
+    let mutant = env_text("SIM_MUTANT").map(|name| {
         Mutant::read(&name)
             .unwrap_or_else(|| panic!("unknown mutant `{name}`, expected one of {:?}", Mutant::ALL))
     });
     let mutant = mutant.unwrap_or(Mutant::None);
-    if let Some(seed) = number("SIM_SEED") {
-        tell(kinds[seed as usize % kinds.len()], seed, mutant);
+    if let Some(seed) = env_number("SIM_SEED") {
+        trace_schedule(kinds[seed as usize % kinds.len()], seed, mutant);
         return;
     }
-    let (first, count) = (number("SIM_FIRST"), number("SIM_SEEDS"));
-    let mut campaign = Campaign::new(kinds, first.unwrap_or(1), count.unwrap_or(ENOUGH));
-    campaign.jobs = number("SIM_JOBS").map_or(campaign.jobs, |jobs| jobs as usize);
+    let (first, count) = (env_number("SIM_FIRST"), env_number("SIM_SEEDS"));
+    let mut campaign = Campaign::new(kinds, first.unwrap_or(1), count.unwrap_or(FULL_CAMPAIGN));
+    campaign.jobs = env_number("SIM_JOBS").map_or(campaign.jobs, |jobs| jobs as usize);
     campaign.stops_early = mutant != Mutant::None;
     campaign.mutant = mutant;
-    campaign.kept = text("SIM_KEEP");
-    if text("SIM_OPENRAFT").is_some() {
-        campaign.step = SHARE;
+    campaign.checkpoint = env_text("SIM_KEEP");
+    if env_text("SIM_OPENRAFT").is_some() {
+        campaign.step = OPENRAFT_INTERVAL;
     }
     let totals = campaign.run();
     totals.print();

@@ -8,9 +8,9 @@ use cluster_core::model::lease::Preset;
 use cluster_core::model::settings::Mode;
 
 use crate::changes::Setting;
-use crate::chores::BAD;
-use crate::clocks::{Break, Whose};
-use crate::faults::{Fault, Plan, What};
+use crate::chores::INVALID_VALUE;
+use crate::clocks::{ClockFault, ClockTarget};
+use crate::faults::{Fault, BackgroundConditions, FaultKind};
 use crate::network::{MS, Micros, SECOND};
 use crate::random::Random;
 use crate::words::fault_text;
@@ -20,10 +20,10 @@ use crate::world::{Setup, World};
 const TRIES: usize = 8;
 
 /// Longer than the leader waits for an unreachable member that is taking a backup.
-const LONG: Micros = 33 * SECOND;
+const LONG_OUTAGE: Micros = 33 * SECOND;
 
 /// Draws faults until a deadline.
-pub struct Chance {
+pub struct FaultGenerator {
     random: Random,
     until: Micros,
     /// Maximum interval between two faults.
@@ -50,15 +50,15 @@ enum Due {
     Restore,
 }
 
-impl Chance {
+impl FaultGenerator {
     /// Creates a generator for the period of `length` that starts at `now`.
-    pub fn new(seed: u64, setup: &Setup, now: Micros, length: Micros) -> Chance {
+    pub fn new(seed: u64, setup: &Setup, now: Micros, length: Micros) -> FaultGenerator {
         let mut random = Random::new(seed ^ 0xFA17);
         let first = now + random.between(100 * MS, 2 * SECOND);
         let mut restores = Random::new(seed ^ 0x4E57);
         let restore = restores.chance(120);
         let restore = restore.then(|| now + restores.between(SECOND, 20 * SECOND));
-        Chance {
+        FaultGenerator {
             restore,
             restores,
             until: now + length,
@@ -73,12 +73,12 @@ impl Chance {
     }
 
     /// Draws the background conditions.
-    pub fn plan(&mut self) -> Plan {
-        Plan {
+    pub fn plan(&mut self) -> BackgroundConditions {
+        BackgroundConditions {
             apply_lag: [0, 100, 500][self.random.index(3)],
             damage: 20,
             writes: if self.random.chance(150) { 2000 } else { 150 },
-            is_clear_sighted: false,
+            has_reliable_probes: false,
         }
     }
 
@@ -98,24 +98,24 @@ impl Chance {
     }
 
     /// Injects the faults that are due and returns them.
-    pub fn strike(&mut self, world: &mut World) -> Vec<Fault> {
+    pub fn inject_due(&mut self, world: &mut World) -> Vec<Fault> {
         let Some((now, due)) = self.due() else {
             return Vec::new();
         };
         let mut injected = Vec::new();
-        let is_first = world.watch.faults == 0;
+        let is_first = world.history.faults == 0;
         for _ in 0..TRIES {
             let drawn = match due {
-                Due::Fault(_) if self.is_calm && is_first => self.loss_at_work(world),
+                Due::Fault(_) if self.is_calm && is_first => self.loss_during_backup(world),
                 Due::Fault(_) => self.fault(world),
                 Due::Jump => vec![self.jump(world)],
                 Due::Change => vec![self.setting(world)],
-                Due::Restore => vec![self.restoring(world)],
+                Due::Restore => vec![self.restore_operation(world)],
             };
             for fault in drawn {
-                if world.strike(&fault) {
+                if world.inject_fault(&fault) {
                     let names = world.names.clone();
-                    world.say_world(|| format!("injected `{}`", fault_text(&fault, &names)));
+                    world.trace_world(|| format!("injected `{}`", fault_text(&fault, &names)));
                     injected.push(fault);
                 }
             }
@@ -125,7 +125,7 @@ impl Chance {
         }
         match due {
             Due::Fault(index) => {
-                world.watch.faults += u32::from(!injected.is_empty());
+                world.history.faults += u32::from(!injected.is_empty());
                 if self.is_calm {
                     self.faults[index] = now + self.random.between(12 * SECOND, 14 * SECOND);
                     return injected;
@@ -138,7 +138,7 @@ impl Chance {
                 self.faults[index] = now + pause;
                 // Add a fault while the request or preset change is in progress.
                 let is_asked =
-                    |fault: &Fault| matches!(fault.what, What::Asked(_) | What::PresetSet(_));
+                    |fault: &Fault| matches!(fault.kind, FaultKind::Asked(_) | FaultKind::PresetSet(_));
                 if injected.iter().any(is_asked) {
                     self.faults
                         .push(now + self.random.between(5 * MS, 900 * MS));
@@ -163,7 +163,7 @@ impl Chance {
         }
     }
 
-    fn how_long(&mut self) -> Micros {
+    fn duration(&mut self) -> Micros {
         if self.random.chance(400) {
             self.random.between(50 * MS, 1500 * MS)
         } else {
@@ -173,72 +173,72 @@ impl Chance {
 
     fn fault(&mut self, world: &World) -> Vec<Fault> {
         let node = self.victim(world);
-        let length = self.how_long();
+        let length = self.duration();
         let (kind, lasts) = match self.random.below(100) {
             // Occasionally outlast the timeout for the member's running operation.
-            0..17 if self.random.chance(30) => (What::HostLost(node), LONG),
-            0..17 => (What::HostLost(node), length),
-            17..30 => (What::DaemonKilled(node), length / 2),
+            0..17 if self.random.chance(30) => (FaultKind::HostLost(node), LONG_OUTAGE),
+            0..17 => (FaultKind::HostLost(node), length),
+            17..30 => (FaultKind::DaemonKilled(node), length / 2),
             30..36 => {
                 let steps = self.random.below(12) as u32;
                 // Kill PostgreSQL so that the daemon has steps to run.
                 let kinds = [
-                    What::DiesAfterSteps(node, steps),
-                    What::PostgresKilled(node),
+                    FaultKind::DiesAfterSteps(node, steps),
+                    FaultKind::PostgresKilled(node),
                 ];
                 return kinds
                     .map(|kind| Fault {
-                        what: kind,
+                        kind,
                         lasts: None,
                     })
                     .to_vec();
             }
-            36..45 => return for_good(What::PostgresKilled(node)),
-            45..51 => (What::DaemonFrozen(node), length),
-            51..57 => (What::HostFrozen(node), length),
+            36..45 => return permanent(FaultKind::PostgresKilled(node)),
+            45..51 => (FaultKind::DaemonFrozen(node), length),
+            51..57 => (FaultKind::HostFrozen(node), length),
             57..72 => (self.cut(world, node), length),
             72..76 => {
                 let slowest = self.random.between(20 * MS, 1500 * MS);
-                (What::SlowNetwork(slowest, self.random.below(300)), length)
+                (FaultKind::SlowNetwork(slowest, self.random.below(300)), length)
             }
             76..79 => {
                 let lasts = self.random.between(SECOND, 16 * SECOND);
-                (What::PostgresWedged(node), lasts)
+                (FaultKind::PostgresWedged(node), lasts)
             }
             79..82 => {
                 let lasts = self.random.between(SECOND, 12 * SECOND);
-                (What::StorageStuck(node), lasts)
+                (FaultKind::StorageStuck(node), lasts)
             }
-            82 => return for_good(What::ForeignStart(node)),
+            82 => return permanent(FaultKind::ForeignStart(node)),
             83 => {
                 let lost = |node| Fault {
-                    what: What::HostLost(node),
-                    lasts: Some(self.how_long()),
+                    kind: FaultKind::HostLost(node),
+                    lasts: Some(self.duration()),
                 };
                 return (0..world.nodes.len()).map(lost).collect();
             }
             84..92 => return vec![self.request(world, node)],
-            92..98 => return self.chore(world, node),
+            92..98 => return self.routine_operation(world, node),
             _ => return self.replacement(world, node),
         };
         let lasts = Some(lasts);
-        vec![Fault { what: kind, lasts }]
+        vec![Fault { kind, lasts }]
     }
 
-    fn cut(&mut self, world: &World, node: usize) -> What {
+    fn cut(&mut self, world: &World, node: usize) -> FaultKind {
         let count = world.nodes.len();
         match self.random.below(5) {
-            0 | 1 => What::CutOff(node),
-            2 if self.random.chance(500) => What::Deaf(node),
-            2 => What::Mute(node),
+            0 | 1 => FaultKind::CutOff(node),
+            2 if self.random.chance(500) => FaultKind::InboundCut(node),
+            2 => FaultKind::OutboundCut(node),
             3 => {
                 let other = (node + 1 + self.random.index(count - 1)) % count;
                 match self.random.chance(600) {
-                    true => What::LinkCut(node, other),
-                    false => What::OneWayCut(node, other),
+                    true => FaultKind::LinkCut(node, other),
+                    false => FaultKind::OneWayCut(node, other),
                 }
             }
-            _ => What::Split((0..count).map(|_| self.random.below(2) as u8).collect()),
+            _ => FaultKind::Split((0..count).map(|_| self.random.below(2) as u8).collect()),
         }
     }
 
@@ -246,98 +246,98 @@ impl Chance {
     fn request(&mut self, world: &World, member: usize) -> Fault {
         let name = world.names[member].clone();
         let kind = match self.random.below(14) {
-            0..3 => What::Asked(RequestKind::Switchover { to: None }),
+            0..3 => FaultKind::Asked(RequestKind::Switchover { to: None }),
             3..6 => {
                 let to = self.random.index(world.names.len());
                 let to = Some(world.names[to].clone());
-                What::Asked(RequestKind::Switchover { to })
+                FaultKind::Asked(RequestKind::Switchover { to })
             }
-            6 => What::Asked(RequestKind::Failover { to: name }),
-            7 | 8 => What::Asked(RequestKind::Restart { member: name }),
-            9 => What::Asked(RequestKind::Reload { member: name }),
-            10 => What::Asked(RequestKind::Reinit {
+            6 => FaultKind::Asked(RequestKind::Failover { to: name }),
+            7 | 8 => FaultKind::Asked(RequestKind::Restart { member: name }),
+            9 => FaultKind::Asked(RequestKind::Reload { member: name }),
+            10 => FaultKind::Asked(RequestKind::Reinit {
                 member: name,
                 from_backup: false,
                 from_primary: false,
                 force: false,
             }),
-            11 => What::PresetSet(match world.truth.newest().settings.preset {
+            11 => FaultKind::PresetSet(match world.log.newest().settings.preset {
                 Preset::Fast => Preset::Lan,
                 Preset::Lan | Preset::Wan => Preset::Fast,
             }),
-            12 => What::CalledOff,
+            12 => FaultKind::RequestCancelled,
             _ => {
-                let lasts = Some(self.how_long());
-                let kind = What::Paused;
-                return Fault { what: kind, lasts };
+                let lasts = Some(self.duration());
+                let kind = FaultKind::Paused;
+                return Fault { kind, lasts };
             }
         };
         Fault {
-            what: kind,
+            kind,
             lasts: None,
         }
     }
 
     /// Begins an in-place restore, or undoes or confirms the open one.
-    fn restoring(&mut self, world: &World) -> Fault {
-        let restore = world.truth.newest().restore.as_ref();
+    fn restore_operation(&mut self, world: &World) -> Fault {
+        let restore = world.log.newest().restore.as_ref();
         let kind = match restore.is_some_and(|restore| restore.is_open()) {
-            false => What::RestoreAsked(self.restores.index(world.names.len())),
-            true if self.restores.chance(600) => What::RestoreUndone,
-            true => What::RestoreConfirmed,
+            false => FaultKind::RestoreAsked(self.restores.index(world.names.len())),
+            true if self.restores.chance(600) => FaultKind::RestoreUndone,
+            true => FaultKind::RestoreConfirmed,
         };
         Fault {
-            what: kind,
+            kind,
             lasts: None,
         }
     }
 
     /// A standby takes a snapshot or backup and then stays down past the timeout.
-    fn loss_at_work(&mut self, world: &World) -> Vec<Fault> {
+    fn loss_during_backup(&mut self, world: &World) -> Vec<Fault> {
         let primary = world.open_primary().unwrap_or_default();
         // Node 1 has the repository.
         let node = if primary == 1 { 0 } else { 1 };
         let lost = Fault {
-            what: What::HostLost(node),
-            lasts: Some(LONG),
+            kind: FaultKind::HostLost(node),
+            lasts: Some(LONG_OUTAGE),
         };
-        [for_good(What::SnapshotAsked(node)), vec![lost]].concat()
+        [permanent(FaultKind::SnapshotAsked(node)), vec![lost]].concat()
     }
 
     /// Draws a routine operation.
-    fn chore(&mut self, world: &World, node: usize) -> Vec<Fault> {
+    fn routine_operation(&mut self, world: &World, node: usize) -> Vec<Fault> {
         let delay = self.random.between(SECOND, 12 * SECOND);
         let kind = match self.random.below(10) {
-            0 => What::Asked(RequestKind::RestartPending),
-            1 | 2 => What::ParameterSet(["64MB", "128MB", BAD][self.random.index(3)].to_owned()),
+            0 => FaultKind::Asked(RequestKind::RestartPending),
+            1 | 2 => FaultKind::ParameterSet(["64MB", "128MB", INVALID_VALUE][self.random.index(3)].to_owned()),
             3 => {
                 let to = world.names[self.random.index(world.names.len())].clone();
-                What::SwitchoverAt(delay, self.random.chance(500).then_some(to))
+                FaultKind::SwitchoverAt(delay, self.random.chance(500).then_some(to))
             }
-            4 => What::RestartAt(delay, node, self.random.chance(500)),
+            4 => FaultKind::RestartAt(delay, node, self.random.chance(500)),
             5 | 6 => {
                 let lasts = Some(delay);
-                let kind = What::Maintained(self.random.index(world.nodes.len()));
-                return vec![Fault { what: kind, lasts }];
+                let kind = FaultKind::Maintained(self.random.index(world.nodes.len()));
+                return vec![Fault { kind, lasts }];
             }
             7 => {
-                let taken = for_good(What::SnapshotAsked(node));
+                let taken = permanent(FaultKind::SnapshotAsked(node));
                 let lost = Fault {
-                    what: What::HostLost(node),
-                    lasts: Some(LONG),
+                    kind: FaultKind::HostLost(node),
+                    lasts: Some(LONG_OUTAGE),
                 };
                 let is_lost = self.random.chance(100);
                 return taken.into_iter().chain(is_lost.then_some(lost)).collect();
             }
-            8 => What::Unscheduled,
-            _ => What::WaitCancelled(node),
+            8 => FaultKind::Unscheduled,
+            _ => FaultKind::WaitCancelled(node),
         };
-        for_good(kind)
+        permanent(kind)
     }
 
     /// A standby's host returns with empty disks.
     fn replacement(&mut self, world: &World, node: usize) -> Vec<Fault> {
-        let state = world.truth.newest();
+        let state = world.log.newest();
         let is_holder = state
             .reign
             .as_ref()
@@ -349,35 +349,35 @@ impl Chance {
             .any(|member| member.joining.is_some());
         // Wiping a second member before the first is replaced would lose the quorum.
         let others_up = (0..world.nodes.len())
-            .all(|other| world.answers(other) && !world.nodes[other].raft.is_wiped);
+            .all(|other| world.is_responsive(other) && !world.nodes[other].raft.is_wiped);
         if is_holder || !is_well || is_open || !others_up || world.ready_leader() == Some(node) {
             return Vec::new();
         }
         let wiped = Fault {
-            what: What::Wiped(node),
+            kind: FaultKind::Wiped(node),
             lasts: Some(self.random.between(500 * MS, 3 * SECOND)),
         };
         let comes_back = match self.random.below(3) {
-            0 => What::Removed(node),
-            _ => What::Replaced(node),
+            0 => FaultKind::Removed(node),
+            _ => FaultKind::Replaced(node),
         };
-        [vec![wiped], for_good(comes_back)].concat()
+        [vec![wiped], permanent(comes_back)].concat()
     }
 
     fn jump(&mut self, world: &World) -> Fault {
         let node = self.victim(world);
         let what = match self.random.below(10) {
-            0..3 => Break::Rate(self.random.between(500_000, 2_000_000)),
-            3..6 => Break::Jump(self.distance()),
-            _ => Break::Jump(-self.distance()),
+            0..3 => ClockFault::Rate(self.random.between(500_000, 2_000_000)),
+            3..6 => ClockFault::Jump(self.distance()),
+            _ => ClockFault::Jump(-self.distance()),
         };
         let target = match self.random.below(10) {
-            0..5 => Whose::Both,
-            5..7 => Whose::Daemon,
-            _ => Whose::Guard,
+            0..5 => ClockTarget::Both,
+            5..7 => ClockTarget::Daemon,
+            _ => ClockTarget::Guard,
         };
-        let what = What::Clock(node, what, target);
-        Fault { what, lasts: None }
+        let what = FaultKind::Clock(node, what, target);
+        Fault { kind: what, lasts: None }
     }
 
     /// Draws a clock jump, from less than a lease to a long suspend.
@@ -392,7 +392,7 @@ impl Chance {
         let node = self.random.index(world.names.len());
         let setting = match self.random.below(12) {
             0..3 => Setting::K(1 + self.random.below(2) as u32),
-            3..6 => match world.truth.newest().settings.mode {
+            3..6 => match world.log.newest().settings.mode {
                 Mode::Strict => Setting::Mode(Mode::Sync),
                 Mode::Sync | Mode::Async => Setting::Mode(Mode::Strict),
             },
@@ -407,11 +407,11 @@ impl Chance {
             10 => Setting::SyncPriority(node, self.random.below(3) as u32),
             _ => Setting::Back,
         };
-        let what = What::Changed(setting);
-        Fault { what, lasts: None }
+        let what = FaultKind::Changed(setting);
+        Fault { kind: what, lasts: None }
     }
 }
 
-fn for_good(what: What) -> Vec<Fault> {
-    vec![Fault { what, lasts: None }]
+fn permanent(what: FaultKind) -> Vec<Fault> {
+    vec![Fault { kind: what, lasts: None }]
 }

@@ -20,7 +20,7 @@ pub enum Setting {
 }
 
 impl Setting {
-    fn word(&self) -> &'static str {
+    fn as_str(&self) -> &'static str {
         match self {
             Setting::Mode(Mode::Async) => "mode async",
             Setting::Mode(Mode::Sync | Mode::Strict) => "mode",
@@ -36,7 +36,7 @@ impl Setting {
 
 impl World {
     /// Submits the change as an operator.
-    pub fn change(&mut self, setting: &Setting) -> bool {
+    pub fn change_setting(&mut self, setting: &Setting) -> bool {
         let mut change = SettingsChange::default();
         let name = |node: &usize| self.names[*node].clone();
         match setting {
@@ -52,9 +52,9 @@ impl World {
             Setting::SyncPriority(node, priority) => {
                 change.sync_priority.insert(name(node), Some(*priority));
             }
-            Setting::Back => change = self.change_back(),
+            Setting::Back => change = self.reverting_change(),
         }
-        self.coverage.count("change", setting.word());
+        self.coverage.count("change", setting.as_str());
         self.change_settings(change)
     }
 
@@ -67,9 +67,9 @@ impl World {
     }
 
     /// Returns the change that reverts everything except the preset to the initial settings.
-    fn change_back(&self) -> SettingsChange {
-        let settings = &self.truth.newest().settings;
-        let initial = &self.home;
+    fn reverting_change(&self) -> SettingsChange {
+        let settings = &self.log.newest().settings;
+        let initial = &self.initial_settings;
         let zones = self.names.iter().map(|name| {
             let zone = initial.zones.get(name).cloned();
             (name.clone(), zone)
@@ -94,11 +94,11 @@ impl World {
     }
 
     /// Reverts to the initial settings after the faults. Called until the change is committed.
-    pub fn settle_settings(&mut self) {
-        let settings = &self.truth.newest().settings;
-        let is_initial = settings.durability() == self.home.durability();
-        if !is_initial || settings.members != self.home.members {
-            let back = self.change_back();
+    pub fn revert_settings(&mut self) {
+        let settings = &self.log.newest().settings;
+        let is_initial = settings.durability() == self.initial_settings.durability();
+        if !is_initial || settings.members != self.initial_settings.members {
+            let back = self.reverting_change();
             self.change_settings(back);
         }
     }

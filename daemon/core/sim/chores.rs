@@ -4,10 +4,10 @@
 use std::rc::Rc;
 
 use cluster_core::change::Command;
-use cluster_core::change::command::{MaintenanceWish, Scheduling, SnapshotWish};
+use cluster_core::change::command::{MaintenanceSpec, ScheduleSpec, SnapshotSpec};
 use cluster_core::model::backup_run::{BackupOutcome, RunKind};
-use cluster_core::model::member::{Health, PendingRestart, Refusal, RefusedParameter};
-use cluster_core::model::schedule::{Conditions, Due, Role, Work};
+use cluster_core::model::member::{Health, PendingRestart, ParameterRefusal, RefusedParameter};
+use cluster_core::model::schedule::{Conditions, DueTime, Role, ScheduledAction};
 use cluster_core::model::snapshot::{MemberPart, SnapshotFile};
 use cluster_core::model::{
     CataloguedBackup, ClusterState, Lsn, MemberName, PostgresStatus, RequestKind, RequestOutcome,
@@ -22,11 +22,11 @@ use crate::world::World;
 const PARAMETER: &str = "shared_buffers";
 
 /// A value with which the server cannot start.
-pub const BAD: &str = "bad";
+pub const INVALID_VALUE: &str = "bad";
 
 /// A member's state for routine operations.
 #[derive(Clone, Debug, Default)]
-pub struct Chores {
+pub struct Operations {
     /// The value the server was started with, if not the default.
     parameter: Option<String>,
     /// The last start rejected the configured value.
@@ -36,15 +36,15 @@ pub struct Chores {
     next: Micros,
 }
 
-impl Chores {
+impl Operations {
     /// Resets the counters, which do not survive a daemon restart.
-    pub fn forget(&mut self) {
+    pub fn reset_counters(&mut self) {
         self.cancelled_waits = 0;
     }
 }
 
 /// Returns the simulated wall clock time `delay` from now, in Unix milliseconds.
-fn wall(now: Micros, delay: Micros) -> u64 {
+fn wall_clock(now: Micros, delay: Micros) -> u64 {
     WALL_UNIX_MS + (now + delay) / MS
 }
 
@@ -52,9 +52,9 @@ impl World {
     /// Puts a member into maintenance for the duration `lasts`.
     pub fn maintain(&mut self, node: usize, lasts: Micros) -> bool {
         self.coverage.count("fault", "maintenance");
-        self.operator(Command::BeginMaintenance(Box::new(MaintenanceWish {
+        self.operator(Command::BeginMaintenance(Box::new(MaintenanceSpec {
             member: self.names[node].clone(),
-            until_unix_ms: wall(self.now, lasts),
+            until_unix_ms: wall_clock(self.now, lasts),
             until: "soon".to_owned(),
             force: false,
             by: "operator".to_owned(),
@@ -62,14 +62,14 @@ impl World {
     }
 
     /// Schedules an action to run after `delay`.
-    pub fn schedule(&mut self, delay: Micros, work: Work) -> bool {
+    pub fn schedule(&mut self, delay: Micros, work: ScheduledAction) -> bool {
         self.coverage.count("fault", "scheduled");
         let id = self.new_request();
-        self.operator(Command::Schedule(Box::new(Scheduling {
+        self.operator(Command::Schedule(Box::new(ScheduleSpec {
             id,
             work,
-            due: Due {
-                unix_ms: wall(self.now, delay),
+            due: DueTime {
+                unix_ms: wall_clock(self.now, delay),
                 text: format!("in {} s", delay / SECOND),
             },
             replaces: false,
@@ -79,7 +79,7 @@ impl World {
 
     /// Cancels the first scheduled action.
     pub fn unschedule(&mut self) -> bool {
-        let mut slots = self.truth.newest().schedules.iter();
+        let mut slots = self.log.newest().schedules.iter();
         let Some(slot) = slots.next().map(|schedule| schedule.work.slot()) else {
             return false;
         };
@@ -88,7 +88,7 @@ impl World {
     }
 
     /// Returns a restart that is conditional on the server's role.
-    pub fn restart_if(member: MemberName, is_primary: bool) -> Work {
+    pub fn restart_if(member: MemberName, is_primary: bool) -> ScheduledAction {
         let role = match is_primary {
             true => Role::Primary,
             false => Role::Replica,
@@ -97,7 +97,7 @@ impl World {
             role: Some(role),
             ..Conditions::default()
         };
-        Work::Restart { member, conditions }
+        ScheduledAction::Restart { member, conditions }
     }
 
     /// Requests a cluster snapshot from this member.
@@ -107,7 +107,7 @@ impl World {
         let id = SnapshotId::from_random(u128::from(self.next_number));
         let taker = self.names[node].clone();
         let (recipients, by) = (Vec::new(), "operator".to_owned());
-        let spec = SnapshotWish {
+        let spec = SnapshotSpec {
             taker,
             recipients,
             by,
@@ -128,7 +128,7 @@ impl World {
     pub fn cancel_wait(&mut self, node: usize) -> bool {
         let host = &mut self.nodes[node];
         let is_waited = host.postgres.commits.is_some();
-        host.chores.cancelled_waits += u64::from(is_waited);
+        host.operations.cancelled_waits += u64::from(is_waited);
         if is_waited {
             self.coverage.count("fault", "wait cancelled");
         }
@@ -139,8 +139,8 @@ impl World {
     pub fn read_parameters(&mut self, node: usize) {
         let state = Rc::clone(self.state_of(node));
         let wanted = state.settings.parameters.get(PARAMETER);
-        let operations = &mut self.nodes[node].chores;
-        operations.has_refused = wanted.is_some_and(|value| value == BAD);
+        let operations = &mut self.nodes[node].operations;
+        operations.has_refused = wanted.is_some_and(|value| value == INVALID_VALUE);
         if !operations.has_refused {
             operations.parameter = wanted.cloned();
         }
@@ -153,7 +153,7 @@ impl World {
             PostgresStatus::Primary(primary) => primary.started_unix_ms,
             _ => return,
         };
-        let operations = &self.nodes[node].chores;
+        let operations = &self.nodes[node].operations;
         // Only one member has a repository, so at times no member can take a backup.
         health.has_repository = self.has_backups && node == 1;
         health.commits_watched = self.nodes[node].postgres.commits.is_some();
@@ -169,10 +169,10 @@ impl World {
                 to: value(wanted),
                 is_held: false,
             });
-            health.refusal = operations.has_refused.then(|| Refusal {
+            health.refusal = operations.has_refused.then(|| ParameterRefusal {
                 parameters: vec![RefusedParameter {
                     name: PARAMETER.to_owned(),
-                    wanted: Some(BAD.to_owned()),
+                    wanted: Some(INVALID_VALUE.to_owned()),
                     kept: operations.parameter.clone(),
                 }],
                 why: "invalid value".to_owned(),
@@ -182,25 +182,25 @@ impl World {
     }
 
     /// Advances the daemon's operations, once per second.
-    pub fn do_chores(&mut self, node: usize) {
+    pub fn advance_operations(&mut self, node: usize) {
         let host = &mut self.nodes[node];
-        let Some(leader) = host.raft.leader.filter(|_| host.chores.next <= self.now) else {
+        let Some(leader) = host.raft.leader.filter(|_| host.operations.next <= self.now) else {
             return;
         };
-        host.chores.next = self.now + SECOND;
+        host.operations.next = self.now + SECOND;
         let state = Rc::clone(self.state_of(node));
         let commands = [
-            self.of_backups(node, &state),
-            self.of_catalogue(node, &state),
-            self.of_snapshots(node, &state),
-            self.of_restores(node, &state),
+            self.advance_backup(node, &state),
+            self.update_catalog(node, &state),
+            self.advance_snapshot(node, &state),
+            self.advance_restore(node, &state),
         ];
         for command in commands.into_iter().flatten().map(Box::new) {
-            self.send(node, leader, Message::Tell { command });
+            self.send(node, leader, Message::Submit { command });
         }
     }
 
-    fn of_backups(&mut self, node: usize, state: &ClusterState) -> Option<Command> {
+    fn advance_backup(&mut self, node: usize, state: &ClusterState) -> Option<Command> {
         let me = &self.names[node];
         let run = state.open_run(RunKind::Backup);
         let run = run.filter(|run| run.taker == *me)?;
@@ -225,7 +225,7 @@ impl World {
     }
 
     /// The member that took a backup adds it to the catalog.
-    fn of_catalogue(&self, node: usize, state: &ClusterState) -> Option<Command> {
+    fn update_catalog(&self, node: usize, state: &ClusterState) -> Option<Command> {
         let run = state.stored_backup()?;
         let (_, outcome) = run.ended()?;
         let BackupOutcome::Stored { id, bytes } = outcome else {
@@ -251,7 +251,7 @@ impl World {
         })
     }
 
-    fn of_snapshots(&mut self, node: usize, state: &ClusterState) -> Option<Command> {
+    fn advance_snapshot(&mut self, node: usize, state: &ClusterState) -> Option<Command> {
         let member = self.names[node].clone();
         let (id, snapshot) = state
             .snapshots
@@ -301,8 +301,8 @@ impl World {
     }
 
     /// Cancels the remaining operations after the faults.
-    pub fn end_chores(&mut self) {
-        let state = Rc::clone(self.truth.newest());
+    pub fn end_operations(&mut self) {
+        let state = Rc::clone(self.log.newest());
         self.unschedule();
         if let Some(member) = state.maintenance.keys().next().cloned() {
             let by = "operator".to_owned();

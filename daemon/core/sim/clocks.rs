@@ -6,13 +6,13 @@
 
 use std::time::Duration;
 
-use cluster_core::model::lease::Moment;
+use cluster_core::model::lease::BootTime;
 
 use crate::network::{Micros, SECOND};
 use crate::world::{Node, World};
 
 /// Maximum delay that a backward jump adds to a timer.
-const LONGEST_WAIT: i64 = 10 * SECOND as i64;
+const MAX_TIMER_DELAY: i64 = 10 * SECOND as i64;
 
 /// A clock with its own origin and rate.
 #[derive(Clone, Copy, Debug)]
@@ -24,7 +24,7 @@ pub struct Clock {
     /// Current rate, in microseconds per real second.
     rate: u64,
     /// The rate without faults.
-    good_rate: u64,
+    normal_rate: u64,
     /// The highest reading before any fault.
     latest: Micros,
 }
@@ -35,7 +35,7 @@ impl Clock {
             since: 0,
             shown: SECOND,
             rate,
-            good_rate: rate,
+            normal_rate: rate,
             latest: 0,
         }
     }
@@ -48,12 +48,12 @@ impl Clock {
         self.shown + (now - self.since) * self.rate / 1_000_000
     }
 
-    pub fn read(&self, now: Micros) -> Moment {
-        Moment(Duration::from_micros(self.at(now)))
+    pub fn read(&self, now: Micros) -> BootTime {
+        BootTime(Duration::from_micros(self.at(now)))
     }
 
     /// Returns the earliest real time at which the clock reaches `moment`, at its current rate.
-    pub fn real(&self, moment: Moment) -> Micros {
+    pub fn real(&self, moment: BootTime) -> Micros {
         let ahead = (moment.0.as_micros() as u64).saturating_sub(self.shown);
         self.since + (ahead * 1_000_000).div_ceil(self.rate)
     }
@@ -70,9 +70,9 @@ impl Clock {
     }
 
     /// Returns the clock at its normal rate, set to the highest reading of itself or `other`.
-    fn mended(mut self, now: Micros, mut other: Clock) -> Clock {
-        other.run_at(now, other.good_rate);
-        self.run_at(now, self.good_rate);
+    fn repaired(mut self, now: Micros, mut other: Clock) -> Clock {
+        other.run_at(now, other.normal_rate);
+        self.run_at(now, self.normal_rate);
         self.latest = self.latest.max(other.latest);
         self.shown = self.latest;
         self
@@ -81,7 +81,7 @@ impl Clock {
 
 /// A clock fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Break {
+pub enum ClockFault {
     /// A jump by this many microseconds; negative is backward.
     Jump(i64),
     /// A new rate, in microseconds per real second.
@@ -90,7 +90,7 @@ pub enum Break {
 
 /// Which of a host's clocks a fault affects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Whose {
+pub enum ClockTarget {
     Both,
     Daemon,
     Guard,
@@ -99,46 +99,46 @@ pub enum Whose {
 /// Returns the daemon's timers.
 fn timers(host: &mut Node) -> [&mut Micros; 9] {
     [
-        &mut host.raft.last_heard,
+        &mut host.raft.last_leader_contact,
         &mut host.raft.quorum_at,
         &mut host.raft.next_beat,
         &mut host.raft.next_window,
-        &mut host.mind.next_decision,
-        &mut host.mind.next_renewal,
-        &mut host.mind.next_report,
-        &mut host.mind.next_rule,
-        &mut host.lead.next_decision,
+        &mut host.daemon.next_decision,
+        &mut host.daemon.next_renewal,
+        &mut host.daemon.next_report,
+        &mut host.daemon.next_rule,
+        &mut host.leader_state.next_decision,
     ]
 }
 
 impl World {
     /// Injects a clock fault.
-    pub fn break_clocks(&mut self, node: usize, fault: Break, target: Whose) -> bool {
-        self.watch.jumps += 1;
+    pub fn break_clocks(&mut self, node: usize, fault: ClockFault, target: ClockTarget) -> bool {
+        self.history.jumps += 1;
         self.coverage.count(
             "fault",
             match fault {
-                Break::Jump(by) if by < 0 => "clock jumps back",
-                Break::Jump(_) => "clock jumps ahead",
-                Break::Rate(_) => "clock changes its rate",
+                ClockFault::Jump(by) if by < 0 => "clock jumps back",
+                ClockFault::Jump(_) => "clock jumps ahead",
+                ClockFault::Rate(_) => "clock changes its rate",
             },
         );
         let now = self.now;
         let host = &mut self.nodes[node];
         let mut clocks = Vec::new();
-        if target != Whose::Guard {
+        if target != ClockTarget::Guard {
             clocks.push(&mut host.clock);
         }
-        if target != Whose::Daemon {
+        if target != ClockTarget::Daemon {
             clocks.push(&mut host.guard_clock);
         }
         for clock in clocks {
             match fault {
-                Break::Jump(by) => clock.jump(now, by),
-                Break::Rate(rate) => clock.run_at(now, rate),
+                ClockFault::Jump(by) => clock.jump(now, by),
+                ClockFault::Rate(rate) => clock.run_at(now, rate),
             }
         }
-        if let (true, Break::Jump(by)) = (target != Whose::Guard, fault) {
+        if let (true, ClockFault::Jump(by)) = (target != ClockTarget::Guard, fault) {
             self.shift_timers(node, by);
         }
         true
@@ -146,7 +146,7 @@ impl World {
 
     /// Shifts the election, heartbeat, renewal and loop timers after a clock jump.
     fn shift_timers(&mut self, node: usize, by: i64) {
-        let delay = by.saturating_neg().min(LONGEST_WAIT);
+        let delay = by.saturating_neg().min(MAX_TIMER_DELAY);
         let now = self.now;
         let host = &mut self.nodes[node];
         for timer in timers(host) {
@@ -156,10 +156,10 @@ impl World {
     }
 
     /// Repairs all clocks.
-    pub fn mend_clocks(&mut self) {
+    pub fn repair_clocks(&mut self) {
         let now = self.now;
         for host in self.nodes.iter_mut().filter(|_| self.kind.jumps) {
-            host.clock = host.clock.mended(now, host.guard_clock);
+            host.clock = host.clock.repaired(now, host.guard_clock);
             host.guard_clock = host.clock;
             for timer in timers(host) {
                 *timer = (*timer).min(now);

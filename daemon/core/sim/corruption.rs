@@ -6,14 +6,14 @@ use cluster_core::change::Command;
 use cluster_core::decide::schedules::started;
 use cluster_core::model::integrity::{CorruptionPolicy, IntegrityReport, Scrub};
 use cluster_core::model::settings::Mode;
-use cluster_core::model::view::Seen;
+use cluster_core::model::view::ReceivedReport;
 use cluster_core::model::{
     MemberName, PostgresStatus, RecoverySetting, Recurrence, RequestId, RequestKind, SettingsChange,
 };
 
 use crate::changes::Setting;
 use crate::deadlines::for_each_seed;
-use crate::faults::{Fault, What};
+use crate::faults::{Fault, FaultKind};
 use crate::network::{MS, Micros, SECOND};
 use crate::world::World;
 
@@ -24,7 +24,7 @@ pub struct Scrubber {
     /// When the running scrub ends, and the log index at which it began.
     running: Option<(Micros, u64)>,
     /// The members' reports, as last received from the leader.
-    pub peers: BTreeMap<MemberName, Seen>,
+    pub peers: BTreeMap<MemberName, ReceivedReport>,
 }
 
 impl World {
@@ -45,10 +45,10 @@ impl World {
             mut peers,
         } = self.nodes[node].scrubber.take()?;
         if let Some(leader) = self.nodes[node].raft.leader
-            && self.answers(leader)
+            && self.is_responsive(leader)
             && self.network.both_ways(node, leader)
         {
-            peers.clone_from(&self.nodes[leader].lead.reports);
+            peers.clone_from(&self.nodes[leader].leader_state.reports);
         }
         report.set_incarnation(self.nodes[node].durable.incarnation);
         let state = &self.state_of(node).integrity;
@@ -80,7 +80,7 @@ impl World {
     }
 
     pub fn check_repair_source(&mut self, source: usize, request: Option<&RequestId>) {
-        let request = request.and_then(|id| self.truth.newest().requests.get(id));
+        let request = request.and_then(|id| self.log.newest().requests.get(id));
         if request.is_some_and(|request| request.is_repair()) && self.is_damaged(source) {
             self.violated("a repair copied damaged data");
         }
@@ -89,7 +89,7 @@ impl World {
     /// Scrubs every member, then damages `nodes`. Only the first of them detects the damage.
     fn corrupt(&mut self, nodes: &[usize], policy: CorruptionPolicy) {
         // A failed observation cancels a switchover.
-        self.plan.is_clear_sighted = true;
+        self.plan.has_reliable_probes = true;
         for node in &mut self.nodes {
             node.scrubber = Some(Scrubber::default());
         }
@@ -117,18 +117,18 @@ impl World {
             .report
             .suspect("a checksum failure");
         self.within(10 * SECOND, "corruption is recorded", |world| {
-            !world.truth.newest().integrity.corrupt.is_empty()
+            !world.log.newest().integrity.corrupt.is_empty()
         });
     }
 
     fn is_repaired(&self) -> bool {
-        self.truth.newest().integrity.corrupt.is_empty()
+        self.log.newest().integrity.corrupt.is_empty()
             && !(0..self.nodes.len()).any(|node| self.is_damaged(node))
     }
 
     fn requests_nothing(&mut self) {
         self.throughout(15 * SECOND, "nothing is requested", |world| {
-            world.truth.newest().requests.is_empty()
+            world.log.newest().requests.is_empty()
         });
     }
 }
@@ -157,18 +157,18 @@ fn one_intact_copy_repairs_the_others() {
 #[test]
 fn a_repair_survives_a_fault_at_any_step() {
     for fault in [
-        What::HostLost,
-        What::DaemonKilled,
-        What::PostgresKilled,
-        What::CutOff,
+        FaultKind::HostLost,
+        FaultKind::DaemonKilled,
+        FaultKind::PostgresKilled,
+        FaultKind::CutOff,
     ] {
         for_each_seed(3, |world, _, _| {
             let (damaged, victim) = (world.random.index(3), world.random.index(3));
             world.corrupt(&[damaged], CorruptionPolicy::Repair);
             let delay = world.random.between(MS, 6 * SECOND);
             world.run_until(world.now + delay);
-            world.strike(&Fault {
-                what: fault(victim),
+            world.inject_fault(&Fault {
+                kind: fault(victim),
                 lasts: Some(6 * SECOND),
             });
             world.within(200 * SECOND, "the copy is repaired", World::is_repaired);
@@ -187,7 +187,7 @@ fn nothing_changes_if_every_copy_is_damaged() {
 
 #[test]
 fn a_repair_respects_a_pause_and_strict_mode() {
-    for obstacle in [What::Paused, What::Changed(Setting::Mode(Mode::Strict))] {
+    for obstacle in [FaultKind::Paused, FaultKind::Changed(Setting::Mode(Mode::Strict))] {
         for_each_seed(2, |world, _, standby| {
             world.inject(obstacle.clone());
             world.corrupt(&[standby], CorruptionPolicy::Repair);
@@ -198,23 +198,23 @@ fn a_repair_respects_a_pause_and_strict_mode() {
 
 #[test]
 fn a_corrupt_standby_is_promoted_only_as_a_last_resort() {
-    let switchover = |_| What::Asked(RequestKind::Switchover { to: None });
-    type Case = (usize, fn(usize) -> What, bool);
+    let switchover = |_| FaultKind::Asked(RequestKind::Switchover { to: None });
+    type Case = (usize, fn(usize) -> FaultKind, bool);
     let cases: [Case; 5] = [
-        (3, What::HostLost, false),
-        (3, What::PostgresKilled, false),
+        (3, FaultKind::HostLost, false),
+        (3, FaultKind::PostgresKilled, false),
         (3, switchover, false),
-        (2, What::PostgresKilled, false),
-        (2, What::HostLost, true),
+        (2, FaultKind::PostgresKilled, false),
+        (2, FaultKind::HostLost, true),
     ];
     for (databases, fault, is_promoted) in cases {
         for_each_seed(databases, |world, primary, standby| {
             world.corrupt(&[standby], CorruptionPolicy::Alert);
             world.requests_nothing();
-            let epoch = world.truth.newest().epoch();
+            let epoch = world.log.newest().epoch();
             world.inject(fault(primary));
             world.within(20 * SECOND, "the expected member is promoted", |world| {
-                world.truth.newest().epoch() > epoch
+                world.log.newest().epoch() > epoch
                     && world
                         .open_primary()
                         .is_some_and(|new| (new == standby) == is_promoted)
@@ -229,7 +229,7 @@ fn an_intact_standby_is_not_cloned_from_a_corrupt_primary() {
         world.corrupt(&[primary], CorruptionPolicy::Alert);
         world.run_until(world.now + SECOND);
         let member = world.names[standby].clone();
-        world.inject(What::Asked(RequestKind::Reinit {
+        world.inject(FaultKind::Asked(RequestKind::Reinit {
             member,
             from_backup: false,
             from_primary: false,
@@ -238,6 +238,6 @@ fn an_intact_standby_is_not_cloned_from_a_corrupt_primary() {
         world.throughout(10 * SECOND, "the standby is intact", |world| {
             !world.is_damaged(standby)
         });
-        assert!(world.truth.newest().open_requests().is_empty());
+        assert!(world.log.newest().open_requests().is_empty());
     });
 }

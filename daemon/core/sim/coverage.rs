@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::random::Random;
-use crate::reachable::{ELSEWHERE, GROUPS, Group, HAZARDS};
+use crate::reachable::{UNREACHABLE, GROUPS, Group, HAZARDS};
 
 /// Kind, name and, for a transition, the target state.
 type Key = (&'static str, &'static str, &'static str);
@@ -15,30 +15,30 @@ pub struct Coverage {
     counts: BTreeMap<Key, u64>,
     /// Counts not yet merged into `counts`. Keys are compared by address, because counting is the
     /// hottest path of the simulation.
-    fresh: Vec<(Key, u64)>,
+    pending: Vec<(Key, u64)>,
 }
 
 impl Coverage {
     pub fn count(&mut self, kind: &'static str, name: &'static str) {
-        self.passed(kind, name, "");
+        self.count_transition(kind, name, "");
     }
 
     /// Counts a transition.
-    pub fn passed(&mut self, kind: &'static str, from: &'static str, to: &'static str) {
+    pub fn count_transition(&mut self, kind: &'static str, from: &'static str, to: &'static str) {
         let same = |((known_kind, known, other), _): &(Key, u64)| {
             std::ptr::eq(*known, from)
                 && std::ptr::eq(*other, to)
                 && std::ptr::eq(*known_kind, kind)
         };
-        match self.fresh.iter().position(same) {
+        match self.pending.iter().position(same) {
             Some(index) => {
-                self.fresh[index].1 += 1;
+                self.pending[index].1 += 1;
                 // Move frequent keys toward the front.
                 if index > 0 {
-                    self.fresh.swap(index, index / 2);
+                    self.pending.swap(index, index / 2);
                 }
             }
-            None => self.fresh.push(((kind, from, to), 1)),
+            None => self.pending.push(((kind, from, to), 1)),
         }
     }
 
@@ -57,7 +57,7 @@ impl Coverage {
     }
 
     pub fn add(&mut self, other: &Coverage) {
-        for (key, count) in &other.fresh {
+        for (key, count) in &other.pending {
             *self.counts.entry(*key).or_default() += count;
         }
     }
@@ -89,31 +89,31 @@ impl Coverage {
 
     /// Returns the errors in `reachable.rs`: entries that were reached although declared
     /// unreachable, that no longer exist, or that are missing.
-    pub fn surprises(&self) -> Vec<String> {
+    pub fn table_errors(&self) -> Vec<String> {
         let mut found = Vec::new();
         let mut all: BTreeSet<Key> = BTreeSet::new();
         for group in GROUPS {
             all.extend((group.all)());
         }
-        for (key, reason) in ELSEWHERE {
+        for (key, reason) in UNREACHABLE {
             if !all.contains(key) {
-                found.push(format!("{} is no longer a known {}", told(key), key.0));
+                found.push(format!("{} is no longer a known {}", format_key(key), key.0));
             }
             if self.get(*key) > 0 {
-                found.push(format!("{} {} was reached: {reason}", key.0, told(key)));
+                found.push(format!("{} {} was reached: {reason}", key.0, format_key(key)));
             }
         }
         let is_closed = |kind: &str| {
             GROUPS
                 .iter()
-                .any(|group| group.is_closed && group.kind == kind)
+                .any(|group| group.is_exhaustive && group.kind == kind)
         };
         let unknown = self
             .counts
             .keys()
             .filter(|key| is_closed(key.0) && !all.contains(*key));
         found.extend(
-            unknown.map(|key| format!("{} {} was reached but is not listed", key.0, told(key))),
+            unknown.map(|key| format!("{} {} was reached but is not listed", key.0, format_key(key))),
         );
         found
     }
@@ -121,9 +121,9 @@ impl Coverage {
     /// Returns the reachable entries that were never visited.
     fn missing(&self, group: &Group) -> Vec<String> {
         let all = (group.all)().into_iter();
-        let missing = all.filter(|key| self.get(*key) == 0 && !is_elsewhere(key));
+        let missing = all.filter(|key| self.get(*key) == 0 && !is_unreachable(key));
         missing
-            .map(|key| format!("{} {}", key.0, told(&key)))
+            .map(|key| format!("{} {}", key.0, format_key(&key)))
             .collect()
     }
 
@@ -132,9 +132,9 @@ impl Coverage {
         let mut gaps = Vec::new();
         for group in GROUPS {
             let all = (group.all)();
-            let reachable = all.iter().filter(|key| !is_elsewhere(key)).count() as u64;
+            let reachable = all.iter().filter(|key| !is_unreachable(key)).count() as u64;
             let missing = self.missing(group);
-            if (reachable - missing.len() as u64) * 100 < reachable * group.least {
+            if (reachable - missing.len() as u64) * 100 < reachable * group.min_percent {
                 gaps.push(format!("{}: {}", group.title, missing.join(", ")));
             }
         }
@@ -149,14 +149,14 @@ impl Coverage {
                 last = key.0;
                 println!("  {last}:");
             }
-            println!("    {count:>12}  {}", told(key));
+            println!("    {count:>12}  {}", format_key(key));
         }
         println!("\n  visited                 of   share  unreachable");
         for group in GROUPS {
             self.print_group(group);
         }
-        for (key, reason) in ELSEWHERE {
-            println!("  unreachable: {} {}: {reason}", key.0, told(key));
+        for (key, reason) in UNREACHABLE {
+            println!("  unreachable: {} {}: {reason}", key.0, format_key(key));
         }
         for text in GROUPS.iter().flat_map(|group| self.missing(group)) {
             println!("  never visited: {text}");
@@ -166,7 +166,7 @@ impl Coverage {
     fn print_group(&self, group: &Group) {
         let all = (group.all)();
         let visited = all.iter().filter(|key| self.get(**key) > 0).count();
-        let unreachable_count = all.iter().filter(|key| is_elsewhere(key)).count();
+        let unreachable_count = all.iter().filter(|key| is_unreachable(key)).count();
         println!(
             "  {:<20} {visited:>3} {:>3} {:>5.1} %  {unreachable_count}",
             group.title,
@@ -176,12 +176,12 @@ impl Coverage {
     }
 }
 
-fn is_elsewhere(key: &Key) -> bool {
-    ELSEWHERE.iter().any(|(known, _)| known == key)
+fn is_unreachable(key: &Key) -> bool {
+    UNREACHABLE.iter().any(|(known, _)| known == key)
 }
 
 /// Formats a name or a transition.
-fn told((_, name, to): &Key) -> String {
+fn format_key((_, name, to): &Key) -> String {
     match *to {
         "" => (*name).to_owned(),
         to => format!("{name} > {to}"),

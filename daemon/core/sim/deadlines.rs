@@ -3,7 +3,7 @@
 use cluster_core::model::RequestKind;
 use cluster_core::model::lease::Preset;
 
-use crate::faults::{Fault, What};
+use crate::faults::{Fault, FaultKind};
 use crate::kinds::Kind;
 use crate::mistakes::Mutant;
 use crate::network::{MS, Micros, SECOND};
@@ -25,7 +25,7 @@ pub fn for_each_seed(databases: usize, check: impl Fn(&mut World, usize, usize))
     };
     for seed in 1..=SEEDS {
         let mut world = World::new(seed, &setup, Mutant::None);
-        world.must_become_well();
+        world.must_become_healthy();
         let offset = world.random.between(MS, SECOND);
         world.run_until(world.now + 8 * SECOND + offset);
         world.trace = Some(Vec::new());
@@ -37,10 +37,10 @@ pub fn for_each_seed(databases: usize, check: impl Fn(&mut World, usize, usize))
 }
 
 impl World {
-    pub fn inject(&mut self, kind: What) {
+    pub fn inject(&mut self, kind: FaultKind) {
         assert!(
-            self.strike(&Fault {
-                what: kind,
+            self.inject_fault(&Fault {
+                kind,
                 lasts: None
             }) || !self.violations.is_empty()
         );
@@ -85,7 +85,7 @@ impl World {
 
     fn restart(&mut self, node: usize) {
         let member = self.names[node].clone();
-        self.inject(What::Asked(RequestKind::Restart { member }));
+        self.inject(FaultKind::Asked(RequestKind::Restart { member }));
     }
 
     /// Both data hosts lose power, and the primary's disk is rolled back by five seconds.
@@ -96,8 +96,8 @@ impl World {
             (data.ended_clean, data.was_in_recovery) = (false, false);
         }
         self.run_until(self.now + 5 * SECOND);
-        self.inject(What::HostLost(primary));
-        self.inject(What::HostLost(standby));
+        self.inject(FaultKind::HostLost(primary));
+        self.inject(FaultKind::HostLost(standby));
         self.nodes[primary].postgres.data = data;
         self.nodes[primary].flush_marks = marks;
     }
@@ -108,7 +108,7 @@ fn a_crash_costs_no_more_than_a_host_loss_however_long_recovery_takes() {
     for_each_seed(3, |world, primary, _| {
         world.nodes[primary].postgres.startup_takes = 600 * SECOND;
         world.write_unsent_wal(primary);
-        world.inject(What::PostgresKilled(primary));
+        world.inject(FaultKind::PostgresKilled(primary));
         world.fails_over_within(LEASE, primary);
     });
 }
@@ -118,7 +118,7 @@ fn a_recovering_grantee_gives_way_to_standbys_that_return_later() {
     for_each_seed(3, |world, primary, _| {
         world.write_unsent_wal(primary);
         for node in 0..3 {
-            world.inject(What::HostLost(node));
+            world.inject(FaultKind::HostLost(node));
             let seconds = if node == primary { 600 } else { 8 };
             world.nodes[node].postgres.startup_takes = seconds * SECOND;
             world.start_host(node);
@@ -143,7 +143,7 @@ fn failed_starts_back_off_and_resume_after_the_repair() {
     for_each_seed(3, |world, _, standby| {
         world.nodes[standby].postgres.cannot_start = true;
         let before = world.nodes[standby].postgres.starts;
-        world.inject(What::PostgresKilled(standby));
+        world.inject(FaultKind::PostgresKilled(standby));
         world.throughout(30 * SECOND, "starts back off", |world| {
             world.nodes[standby].postgres.starts <= before + 10
         });
@@ -156,14 +156,14 @@ fn failed_starts_back_off_and_resume_after_the_repair() {
 fn a_replacement_that_never_arrives_does_not_starve_later_rules() {
     for_each_seed(5, |world, primary, standby| {
         let second = (primary + 2) % 5;
-        world.inject(What::HostLost(standby));
+        world.inject(FaultKind::HostLost(standby));
         world.run_until(world.now + 2 * LEASE);
-        world.inject(What::Replaced(standby));
-        world.inject(What::Wiped(second));
+        world.inject(FaultKind::Replaced(standby));
+        world.inject(FaultKind::Wiped(second));
         world.run_until(world.now + 2 * LEASE);
-        world.inject(What::Replaced(second));
+        world.inject(FaultKind::Replaced(second));
         world.within(20 * SECOND, "the second member is replaced", |world| {
-            let member = &world.truth.newest().members[&world.names[second]];
+            let member = &world.log.newest().members[&world.names[second]];
             member.joining.is_none() && member.node.0 != second as u64 + 1
         });
     });
@@ -172,9 +172,9 @@ fn a_replacement_that_never_arrives_does_not_starve_later_rules() {
 #[test]
 fn a_standby_without_its_daemon_does_not_block_failover() {
     for_each_seed(5, |world, primary, standby| {
-        world.inject(What::DaemonKilled(standby));
+        world.inject(FaultKind::DaemonKilled(standby));
         world.run_until(world.now + 4 * LEASE);
-        world.inject(What::HostLost(primary));
+        world.inject(FaultKind::HostLost(primary));
         world.fails_over_within(3 * LEASE, primary);
     });
 }
@@ -183,19 +183,19 @@ fn a_standby_without_its_daemon_does_not_block_failover() {
 fn during_a_pause_only_an_expired_lease_is_undone() {
     for_each_seed(3, |world, primary, standby| {
         let serves = |world: &World| world.open_primary() == Some(primary);
-        world.inject(What::Paused);
+        world.inject(FaultKind::Paused);
         world.run_until(world.now + SECOND);
-        world.inject(What::PostgresKilled(standby));
-        world.inject(What::DaemonKilled(primary));
+        world.inject(FaultKind::PostgresKilled(standby));
+        world.inject(FaultKind::DaemonKilled(primary));
         world.run_until(world.now + 2 * LEASE);
         world.start_daemon(primary);
         world.within(15 * SECOND, "the primary resumes", serves);
-        world.inject(What::CutOff(primary));
+        world.inject(FaultKind::CutOff(primary));
         world.run_until(world.now + 2 * LEASE);
         world.network.heal();
         world.within(15 * SECOND, "the primary resumes after a partition", serves);
         world.run_until(world.now + SECOND);
-        world.inject(What::PostgresKilled(primary));
+        world.inject(FaultKind::PostgresKilled(primary));
         world.throughout(3 * LEASE, "stopped servers stay stopped", |world| {
             let is_stopped =
                 |node: usize| matches!(world.nodes[node].postgres.process, Process::None);

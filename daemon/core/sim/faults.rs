@@ -3,22 +3,22 @@
 
 use cluster_core::change::Command;
 use cluster_core::model::lease::Preset;
-use cluster_core::model::schedule::Work;
+use cluster_core::model::schedule::ScheduledAction;
 use cluster_core::model::{MemberName, RequestId, RequestKind, RequestOutcome};
 
 use crate::changes::Setting;
-use crate::clocks::{Break, Whose};
+use crate::clocks::{ClockFault, ClockTarget};
 use crate::network::{MS, Micros, SECOND};
 use crate::postgres::{Postgres, Process};
 use crate::world::{Event, World};
 
 /// Background conditions of a schedule.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Plan {
+pub struct BackgroundConditions {
     /// Probability that applying the log lags in a turn, per mille.
     pub apply_lag: u64,
     /// Observing PostgreSQL never fails.
-    pub is_clear_sighted: bool,
+    pub has_reliable_probes: bool,
     /// Probability that a data directory is unusable after a reboot, per mille.
     pub damage: u64,
     /// Upper bound of client writes per tick, in units of 8 bytes.
@@ -26,9 +26,9 @@ pub struct Plan {
 }
 
 /// The conditions before and after the faults.
-pub const CALM: Plan = Plan {
+pub const CALM: BackgroundConditions = BackgroundConditions {
     apply_lag: 0,
-    is_clear_sighted: false,
+    has_reliable_probes: false,
     damage: 0,
     writes: 100,
 };
@@ -36,14 +36,14 @@ pub const CALM: Plan = Plan {
 /// A fault or operator action.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fault {
-    pub what: What,
+    pub kind: FaultKind,
     /// Time until the fault is repaired, or `None` if it is permanent.
     pub lasts: Option<Micros>,
 }
 
 /// The kind of a fault. Members are identified by node index.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum What {
+pub enum FaultKind {
     HostLost(usize),
     HostFrozen(usize),
     DaemonKilled(usize),
@@ -60,9 +60,9 @@ pub enum What {
     Wiped(usize),
     CutOff(usize),
     /// All incoming links are cut.
-    Deaf(usize),
+    InboundCut(usize),
     /// All outgoing links are cut.
-    Mute(usize),
+    OutboundCut(usize),
     LinkCut(usize, usize),
     /// Only the link from the first member to the second is cut.
     OneWayCut(usize, usize),
@@ -70,9 +70,9 @@ pub enum What {
     Split(Vec<u8>),
     /// The maximum delay, and the message loss per mille.
     SlowNetwork(Micros, u64),
-    Clock(usize, Break, Whose),
+    Clock(usize, ClockFault, ClockTarget),
     Asked(RequestKind),
-    CalledOff,
+    RequestCancelled,
     Paused,
     Replaced(usize),
     /// An operator removes a member, which later joins as a new one.
@@ -96,116 +96,116 @@ pub enum What {
     RestoreConfirmed,
 }
 
-impl What {
+impl FaultKind {
     /// Whether this is an operator command, which needs a leader.
-    fn is_of_operators(&self) -> bool {
+    fn is_operator_command(&self) -> bool {
         match self {
-            What::HostLost(_)
-            | What::HostFrozen(_)
-            | What::DaemonKilled(_)
-            | What::DaemonFrozen(_)
-            | What::DiesAfterSteps(..)
-            | What::PostgresKilled(_)
-            | What::PostgresWedged(_)
-            | What::StorageStuck(_)
-            | What::ForeignStart(_)
-            | What::Wiped(_)
-            | What::CutOff(_)
-            | What::Deaf(_)
-            | What::Mute(_)
-            | What::LinkCut(..)
-            | What::OneWayCut(..)
-            | What::Split(_)
-            | What::SlowNetwork(..)
-            | What::Clock(..)
-            | What::WaitCancelled(_) => false,
-            What::Asked(_)
-            | What::CalledOff
-            | What::Paused
-            | What::Replaced(_)
-            | What::Removed(_)
-            | What::PresetSet(_)
-            | What::Changed(_)
-            | What::Maintained(_)
-            | What::SwitchoverAt(..)
-            | What::RestartAt(..)
-            | What::Unscheduled
-            | What::SnapshotAsked(_)
-            | What::ParameterSet(_)
-            | What::RestoreAsked(_)
-            | What::RestoreUndone
-            | What::RestoreConfirmed => true,
+            FaultKind::HostLost(_)
+            | FaultKind::HostFrozen(_)
+            | FaultKind::DaemonKilled(_)
+            | FaultKind::DaemonFrozen(_)
+            | FaultKind::DiesAfterSteps(..)
+            | FaultKind::PostgresKilled(_)
+            | FaultKind::PostgresWedged(_)
+            | FaultKind::StorageStuck(_)
+            | FaultKind::ForeignStart(_)
+            | FaultKind::Wiped(_)
+            | FaultKind::CutOff(_)
+            | FaultKind::InboundCut(_)
+            | FaultKind::OutboundCut(_)
+            | FaultKind::LinkCut(..)
+            | FaultKind::OneWayCut(..)
+            | FaultKind::Split(_)
+            | FaultKind::SlowNetwork(..)
+            | FaultKind::Clock(..)
+            | FaultKind::WaitCancelled(_) => false,
+            FaultKind::Asked(_)
+            | FaultKind::RequestCancelled
+            | FaultKind::Paused
+            | FaultKind::Replaced(_)
+            | FaultKind::Removed(_)
+            | FaultKind::PresetSet(_)
+            | FaultKind::Changed(_)
+            | FaultKind::Maintained(_)
+            | FaultKind::SwitchoverAt(..)
+            | FaultKind::RestartAt(..)
+            | FaultKind::Unscheduled
+            | FaultKind::SnapshotAsked(_)
+            | FaultKind::ParameterSet(_)
+            | FaultKind::RestoreAsked(_)
+            | FaultKind::RestoreUndone
+            | FaultKind::RestoreConfirmed => true,
         }
     }
 }
 
 impl World {
     /// Injects a fault. Returns false, with no effect, if the fault does not apply.
-    pub fn strike(&mut self, fault: &Fault) -> bool {
+    pub fn inject_fault(&mut self, fault: &Fault) -> bool {
         let lasts = fault.lasts;
-        if fault.what.is_of_operators() && self.ready_leader().is_none() {
+        if fault.kind.is_operator_command() && self.ready_leader().is_none() {
             return false;
         }
-        match &fault.what {
-            What::HostLost(node) => self.lose_host(*node, lasts),
-            What::HostFrozen(node) => self.freeze(*node, true, lasts),
-            What::DaemonKilled(node) => self.lose_daemon(*node, lasts),
-            What::DaemonFrozen(node) => self.freeze(*node, false, lasts),
-            What::DiesAfterSteps(node, steps) => {
+        match &fault.kind {
+            FaultKind::HostLost(node) => self.lose_host(*node, lasts),
+            FaultKind::HostFrozen(node) => self.freeze(*node, true, lasts),
+            FaultKind::DaemonKilled(node) => self.lose_daemon(*node, lasts),
+            FaultKind::DaemonFrozen(node) => self.freeze(*node, false, lasts),
+            FaultKind::DiesAfterSteps(node, steps) => {
                 self.coverage.count("fault", "dies between steps");
                 self.nodes[*node].dies_after_steps = Some(*steps);
                 true
             }
-            What::PostgresKilled(node) => self.lose_postgres(*node),
-            What::PostgresWedged(node) => self.wedge(*node, lasts),
-            What::StorageStuck(node) => self.stick_storage(*node, lasts),
-            What::ForeignStart(node) => self.foreign_start(*node),
-            What::Wiped(node) => self.wipe(*node, lasts),
-            What::CutOff(_)
-            | What::Deaf(_)
-            | What::Mute(_)
-            | What::LinkCut(..)
-            | What::OneWayCut(..)
-            | What::Split(_)
-            | What::SlowNetwork(..) => self.harm_network(&fault.what, lasts),
-            What::Clock(node, clock_fault, target) => {
+            FaultKind::PostgresKilled(node) => self.lose_postgres(*node),
+            FaultKind::PostgresWedged(node) => self.wedge(*node, lasts),
+            FaultKind::StorageStuck(node) => self.stick_storage(*node, lasts),
+            FaultKind::ForeignStart(node) => self.foreign_start(*node),
+            FaultKind::Wiped(node) => self.wipe(*node, lasts),
+            FaultKind::CutOff(_)
+            | FaultKind::InboundCut(_)
+            | FaultKind::OutboundCut(_)
+            | FaultKind::LinkCut(..)
+            | FaultKind::OneWayCut(..)
+            | FaultKind::Split(_)
+            | FaultKind::SlowNetwork(..) => self.inject_network_fault(&fault.kind, lasts),
+            FaultKind::Clock(node, clock_fault, target) => {
                 self.break_clocks(*node, *clock_fault, *target)
             }
-            What::Asked(kind) => self.ask(kind.clone()),
-            What::CalledOff => self.call_off(),
-            What::Paused => {
+            FaultKind::Asked(kind) => self.submit_request(kind.clone()),
+            FaultKind::RequestCancelled => self.cancel_request(),
+            FaultKind::Paused => {
                 self.coverage.count("fault", "paused");
                 let by = "operator".to_owned();
-                self.cure(lasts, Event::Resume);
+                self.schedule_repair(lasts, Event::Resume);
                 self.operator(Command::Pause { by })
             }
-            What::Replaced(node) => self.replace(*node),
-            What::Removed(node) => self.remove(*node),
-            What::PresetSet(preset) => {
+            FaultKind::Replaced(node) => self.replace(*node),
+            FaultKind::Removed(node) => self.remove(*node),
+            FaultKind::PresetSet(preset) => {
                 self.coverage.count("fault", "preset changed");
                 self.operator(Command::SetPreset { preset: *preset })
             }
-            What::Changed(setting) => self.change(setting),
-            What::Maintained(node) => self.maintain(*node, lasts.unwrap_or(SECOND)),
-            What::SwitchoverAt(delay, to) => {
+            FaultKind::Changed(setting) => self.change_setting(setting),
+            FaultKind::Maintained(node) => self.maintain(*node, lasts.unwrap_or(SECOND)),
+            FaultKind::SwitchoverAt(delay, to) => {
                 let (from, to) = (None, to.clone());
-                self.schedule(*delay, Work::Switchover { from, to })
+                self.schedule(*delay, ScheduledAction::Switchover { from, to })
             }
-            What::RestartAt(delay, node, is_primary) => {
+            FaultKind::RestartAt(delay, node, is_primary) => {
                 let work = World::restart_if(self.names[*node].clone(), *is_primary);
                 self.schedule(*delay, work)
             }
-            What::Unscheduled => self.unschedule(),
-            What::SnapshotAsked(node) => self.take_snapshot(*node),
-            What::ParameterSet(value) => self.set_parameter(value),
-            What::WaitCancelled(node) => self.cancel_wait(*node),
-            What::RestoreAsked(node) => self.ask_restore(*node),
-            What::RestoreUndone => self.undo_restore(),
-            What::RestoreConfirmed => self.confirm_restore(),
+            FaultKind::Unscheduled => self.unschedule(),
+            FaultKind::SnapshotAsked(node) => self.take_snapshot(*node),
+            FaultKind::ParameterSet(value) => self.set_parameter(value),
+            FaultKind::WaitCancelled(node) => self.cancel_wait(*node),
+            FaultKind::RestoreAsked(node) => self.ask_restore(*node),
+            FaultKind::RestoreUndone => self.undo_restore(),
+            FaultKind::RestoreConfirmed => self.confirm_restore(),
         }
     }
 
-    fn cure(&mut self, lasts: Option<Micros>, event: Event) {
+    fn schedule_repair(&mut self, lasts: Option<Micros>, event: Event) {
         if let Some(lasts) = lasts {
             self.after(lasts, event);
         }
@@ -213,10 +213,10 @@ impl World {
 
     /// Repairs all faults.
     pub fn end_faults(&mut self) {
-        self.say_world(|| "the faults end".to_owned());
+        self.trace_world(|| "the faults end".to_owned());
         self.plan = CALM;
         self.network.heal();
-        self.mend_clocks();
+        self.repair_clocks();
         for node in 0..self.nodes.len() {
             self.nodes[node].dies_after_steps = None;
             self.nodes[node].storage_stuck = None;
@@ -241,7 +241,7 @@ impl World {
         }
         self.coverage.count("fault", "host lost");
         self.crash_host(node);
-        self.cure(lasts, Event::StartHost { node });
+        self.schedule_repair(lasts, Event::StartHost { node });
         true
     }
 
@@ -251,7 +251,7 @@ impl World {
         }
         self.coverage.count("fault", "daemon killed");
         self.crash_daemon(node);
-        self.cure(lasts, Event::StartDaemon { node });
+        self.schedule_repair(lasts, Event::StartDaemon { node });
         true
     }
 
@@ -260,9 +260,9 @@ impl World {
             return false;
         }
         self.coverage.count("fault", "PostgreSQL killed");
-        self.say(node, || "PostgreSQL dies".to_owned());
-        self.nodes[node].postgres.vanish();
-        self.nodes[node].mind.is_dirty = true;
+        self.trace_member(node, || "PostgreSQL dies".to_owned());
+        self.nodes[node].postgres.terminate();
+        self.nodes[node].daemon.is_dirty = true;
         true
     }
 
@@ -274,55 +274,55 @@ impl World {
         if is_host {
             host.host_frozen = true;
             self.coverage.count("fault", "host frozen");
-            self.say(node, || "host freezes".to_owned());
+            self.trace_member(node, || "host freezes".to_owned());
         } else {
             host.daemon_frozen = true;
             self.coverage.count("fault", "daemon frozen");
-            self.say(node, || "clusterd freezes".to_owned());
+            self.trace_member(node, || "clusterd freezes".to_owned());
         }
         let host = is_host;
-        self.cure(lasts, Event::Thaw { node, host });
+        self.schedule_repair(lasts, Event::Thaw { node, host });
         true
     }
 
-    fn harm_network(&mut self, kind: &What, lasts: Option<Micros>) -> bool {
+    fn inject_network_fault(&mut self, kind: &FaultKind, lasts: Option<Micros>) -> bool {
         let count = self.nodes.len();
         let network = &mut self.network;
         let name = match kind {
-            What::CutOff(node) => {
+            FaultKind::CutOff(node) => {
                 let groups: Vec<u8> = (0..count).map(|other| u8::from(other == *node)).collect();
                 network.split(&groups);
                 "member cut off"
             }
-            What::Deaf(node) => {
+            FaultKind::InboundCut(node) => {
                 (0..count).for_each(|other| network.set(other, *node, false));
                 "one way cut"
             }
-            What::Mute(node) => {
+            FaultKind::OutboundCut(node) => {
                 (0..count).for_each(|other| network.set(*node, other, false));
                 "one way cut"
             }
-            What::LinkCut(node, other) => {
+            FaultKind::LinkCut(node, other) => {
                 network.set(*node, *other, false);
                 network.set(*other, *node, false);
                 "one link cut"
             }
-            What::OneWayCut(node, other) => {
+            FaultKind::OneWayCut(node, other) => {
                 network.set(*node, *other, false);
                 "one link cut"
             }
-            What::Split(groups) => {
+            FaultKind::Split(groups) => {
                 network.split(groups);
                 "network split"
             }
-            What::SlowNetwork(slowest, loss) => {
+            FaultKind::SlowNetwork(slowest, loss) => {
                 (network.slowest, network.loss) = (*slowest, *loss);
                 "slow network"
             }
             _ => return false,
         };
         self.coverage.count("fault", name);
-        self.cure(lasts, Event::HealNetwork);
+        self.schedule_repair(lasts, Event::HealNetwork);
         true
     }
 
@@ -334,16 +334,16 @@ impl World {
         }
         postgres.wedged_since = Some(now);
         self.coverage.count("fault", "PostgreSQL wedged");
-        self.say(node, || "PostgreSQL stops responding".to_owned());
-        self.cure(lasts, Event::Unwedge { node });
+        self.trace_member(node, || "PostgreSQL stops responding".to_owned());
+        self.schedule_repair(lasts, Event::Unwedge { node });
         true
     }
 
     fn stick_storage(&mut self, node: usize, lasts: Option<Micros>) -> bool {
         self.coverage.count("fault", "storage stuck");
         self.nodes[node].storage_stuck = Some(self.now);
-        self.say(node, || "storage blocks writes".to_owned());
-        self.cure(lasts, Event::StorageWorks { node });
+        self.trace_member(node, || "storage blocks writes".to_owned());
+        self.schedule_repair(lasts, Event::StorageWorks { node });
         true
     }
 
@@ -373,15 +373,15 @@ impl World {
     }
 
     /// Submits an operator request.
-    fn ask(&mut self, kind: RequestKind) -> bool {
+    fn submit_request(&mut self, kind: RequestKind) -> bool {
         self.coverage.count("fault", kind.verb());
         self.may_lower(&kind);
         let (id, by) = (self.new_request(), "operator".to_owned());
         self.operator(Command::Ask { id, kind, by })
     }
 
-    fn call_off(&mut self) -> bool {
-        let newest = self.truth.newest();
+    fn cancel_request(&mut self) -> bool {
+        let newest = self.log.newest();
         let Some(id) = newest.moving_request().map(|request| request.id.clone()) else {
             return false;
         };
@@ -415,14 +415,14 @@ impl World {
     fn wipe(&mut self, node: usize, lasts: Option<Micros>) -> bool {
         self.coverage.count("fault", "host wiped");
         self.crash_host(node);
-        self.say(node, || "returns with empty disks".to_owned());
+        self.trace_member(node, || "returns with empty disks".to_owned());
         let host = &mut self.nodes[node];
         host.raft = crate::raft::RaftNode {
             is_wiped: true,
             ..Default::default()
         };
-        host.raft.last_heard = self.now;
-        if let Some(real_raft) = &mut self.library {
+        host.raft.last_leader_contact = self.now;
+        if let Some(real_raft) = &mut self.real_raft {
             real_raft.wipe(node);
         }
         host.durable = Default::default();

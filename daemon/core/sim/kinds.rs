@@ -29,7 +29,7 @@ impl Kind {
     }
 
     /// Returns the name that `--mode` accepts.
-    pub fn word(self) -> &'static str {
+    pub fn as_str(self) -> &'static str {
         match (self.mode, self.jumps) {
             (Mode::Async, _) => "async",
             (Mode::Sync, false) => "sync",
@@ -71,7 +71,7 @@ impl Kind {
 pub fn setup_of(kind: Kind, seed: u64, random: &mut Random) -> Setup {
     let mut setup = async_setup(random);
     if kind != Kind::ASYNC {
-        confirm(kind, seed, &mut setup);
+        draw_durability(kind, seed, &mut setup);
     }
     setup
 }
@@ -105,7 +105,7 @@ fn async_setup(random: &mut Random) -> Setup {
         has_witness,
         preset,
         tags,
-        brings: with_data,
+        with_data,
         has_backups,
         ..Setup::default()
     }
@@ -113,7 +113,7 @@ fn async_setup(random: &mut Random) -> Setup {
 
 /// Draws the durability settings. Uses a separate generator, so that a seed yields the same cluster
 /// as in `async` mode.
-fn confirm(kind: Kind, seed: u64, setup: &mut Setup) {
+fn draw_durability(kind: Kind, seed: u64, setup: &mut Setup) {
     let mut random = Random::new(seed ^ 0xC0FF);
     let is_large = setup.databases > 3;
     setup.kind = kind;

@@ -6,11 +6,11 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use cluster_core::change::Command;
-use cluster_core::decide::pace::{is_news, leader_may_rest};
+use cluster_core::decide::pace::{is_significant_change, leader_may_idle};
 use cluster_core::decide::{RuleVerdict, Verdict, VoterChange, decide_cluster};
-use cluster_core::model::lease::{LeaderVote, Moment};
+use cluster_core::model::lease::{LeaderVote, BootTime};
 use cluster_core::model::request::Step;
-use cluster_core::model::view::{ClusterView, Seen};
+use cluster_core::model::view::{ClusterView, ReceivedReport};
 use cluster_core::model::{ClusterState, Epoch, MemberReport, NodeId, RequestId};
 
 use crate::mistakes::Mutant;
@@ -21,9 +21,9 @@ use crate::world::{Round, TICK, World};
 pub const WALL_UNIX_MS: u64 = 1_795_000_000_000;
 
 /// Decision interval of an idle leader, as in the daemon.
-const CALM: Micros = 250 * MS;
+const IDLE_INTERVAL: Micros = 250 * MS;
 /// Decision interval while an operation is in progress. The daemon does not wait at all.
-const BRISK: Micros = 40 * MS;
+const BUSY_INTERVAL: Micros = 40 * MS;
 
 impl World {
     /// Whether the node leads and has applied an entry of its own under the current vote.
@@ -31,13 +31,13 @@ impl World {
         let host = &self.nodes[node];
         host.raft
             .leading
-            .is_some_and(|vote| host.lead.granter.is_ready(vote))
+            .is_some_and(|vote| host.leader_state.granter.is_ready(vote))
     }
 
     /// Returns the leader that an operator would reach now.
     pub fn ready_leader(&self) -> Option<usize> {
         (0..self.nodes.len())
-            .filter(|node| self.answers(*node) && self.is_ready_leader(*node))
+            .filter(|node| self.is_responsive(*node) && self.is_ready_leader(*node))
             .max_by_key(|node| self.nodes[*node].raft.leading)
     }
 
@@ -48,18 +48,18 @@ impl World {
     }
 
     /// Handles a renewal request. The confirmation round must begin after the request arrives.
-    pub fn renew_asked(
+    pub fn on_renewal_request(
         &mut self,
         node: usize,
         from: usize,
         start: u32,
         epoch: Epoch,
-        sent: Moment,
+        sent: BootTime,
     ) {
         let Some(vote) = self.nodes[node].raft.leading else {
             return;
         };
-        if !self.nodes[node].lead.granter.is_ready(vote) {
+        if !self.nodes[node].leader_state.granter.is_ready(vote) {
             return;
         }
         let skips_quorum = self.mutant == Mutant::LeaderAnswersAlone;
@@ -80,14 +80,14 @@ impl World {
             acknowledged,
         };
         if skips_quorum {
-            self.confirm(node, &round);
+            self.answer_renewal(node, &round);
             return;
         }
         self.nodes[node]
-            .lead
+            .leader_state
             .rounds
             .retain(|round| round.id + 24 > id);
-        self.nodes[node].lead.rounds.push(round);
+        self.nodes[node].leader_state.rounds.push(round);
         for other in 0..self.nodes.len() {
             if other != node && self.is_voter(other) {
                 self.send(
@@ -103,9 +103,9 @@ impl World {
         }
     }
 
-    pub fn round_asked(&mut self, node: usize, from: usize, vote: LeaderVote, round: u64) {
-        if self.library.is_some() {
-            if self.obeys(node, vote) {
+    pub fn on_round_request(&mut self, node: usize, from: usize, vote: LeaderVote, round: u64) {
+        if self.real_raft.is_some() {
+            if self.acknowledges_round(node, vote) {
                 self.acknowledge(node, from, vote, round);
             }
             return;
@@ -116,11 +116,11 @@ impl World {
         }
         if raft.leading.is_some_and(|own| own != vote) {
             raft.leading = None;
-            self.nodes[node].lead.granter.follow();
+            self.nodes[node].leader_state.granter.follow();
         }
         let raft = &mut self.nodes[node].raft;
         raft.ballot = Some(vote);
-        raft.last_heard = self.now;
+        raft.last_leader_contact = self.now;
         raft.leader = Some(from);
         self.acknowledge(node, from, vote, round);
     }
@@ -130,11 +130,11 @@ impl World {
         self.send(node, leader, Message::RoundAck { from, vote, round });
     }
 
-    pub fn round_acknowledged(&mut self, node: usize, from: usize, vote: LeaderVote, round: u64) {
+    pub fn on_round_ack(&mut self, node: usize, from: usize, vote: LeaderVote, round: u64) {
         if self.nodes[node].raft.leading != Some(vote) {
             return;
         }
-        let rounds = &mut self.nodes[node].lead.rounds;
+        let rounds = &mut self.nodes[node].leader_state.rounds;
         let Some(index) = rounds
             .iter()
             .position(|known| known.id == round && known.vote == vote)
@@ -144,20 +144,20 @@ impl World {
         rounds[index].acknowledged |= 1 << from;
         let mask = rounds[index].acknowledged;
         if self.is_majority(mask) {
-            let round = self.nodes[node].lead.rounds.swap_remove(index);
+            let round = self.nodes[node].leader_state.rounds.swap_remove(index);
             let raft = &mut self.nodes[node].raft;
             raft.quorum_at = raft.quorum_at.max(round.begun);
-            self.confirm(node, &round);
+            self.answer_renewal(node, &round);
         }
     }
 
     /// Answers a renewal after its round has succeeded. Checking readiness and the grant, recording
     /// the confirmation and replying are atomic with respect to applying entries.
-    fn confirm(&mut self, node: usize, round: &Round) {
+    fn answer_renewal(&mut self, node: usize, round: &Round) {
         let now = self.local(node);
         let state = Rc::clone(self.state_of(node));
-        let granter = &mut self.nodes[node].lead.granter;
-        granter.pass(now, TICK);
+        let granter = &mut self.nodes[node].leader_state.granter;
+        granter.advance_to(now, TICK);
         if !granter.is_ready(round.vote) {
             return;
         }
@@ -181,16 +181,16 @@ impl World {
         self.send(node, round.from, answer);
     }
 
-    pub fn report_arrived(&mut self, node: usize, _from: usize, report: MemberReport) {
+    pub fn on_report(&mut self, node: usize, _from: usize, report: MemberReport) {
         if self.nodes[node].raft.leading.is_none() {
             return;
         }
         let now = self.local(node);
-        let leader_state = &mut self.nodes[node].lead;
+        let leader_state = &mut self.nodes[node].leader_state;
         let name = report.member.clone();
         let is_known = match leader_state.reports.get_mut(&name) {
             Some(seen) => {
-                let is_known = !is_news(&seen.report, &report);
+                let is_known = !is_significant_change(&seen.report, &report);
                 seen.report = report;
                 is_known
             }
@@ -198,7 +198,7 @@ impl World {
                 let age = Duration::ZERO;
                 leader_state
                     .reports
-                    .insert(name.clone(), Seen { report, age });
+                    .insert(name.clone(), ReceivedReport { report, age });
                 false
             }
         };
@@ -209,16 +209,16 @@ impl World {
     }
 
     /// Runs one iteration of the leader loop.
-    pub fn lead_turn(&mut self, node: usize) {
+    pub fn leader_turn(&mut self, node: usize) {
         let Some(vote) = self.nodes[node].raft.leading else {
             return;
         };
-        if !self.nodes[node].lead.granter.is_ready(vote) {
+        if !self.nodes[node].leader_state.granter.is_ready(vote) {
             return;
         }
         let now = self.local(node);
         // Only one proposal is in flight, so that the next decision sees its outcome.
-        if let Some((entry_id, since)) = self.nodes[node].lead.deciding {
+        if let Some((entry_id, since)) = self.nodes[node].leader_state.deciding {
             let raft = &self.nodes[node].raft;
             let is_applied = raft.log[..raft.applied]
                 .iter()
@@ -228,56 +228,56 @@ impl World {
             if !is_applied && now.since(since) < Duration::from_secs(1) {
                 return;
             }
-            self.nodes[node].lead.deciding = None;
+            self.nodes[node].leader_state.deciding = None;
         }
-        let is_due = self.nodes[node].lead.next_decision <= self.now;
+        let is_due = self.nodes[node].leader_state.next_decision <= self.now;
         if !is_due {
             return;
         }
-        self.nodes[node].lead.next_decision = self.now + self.random.between(5 * MS, 40 * MS);
+        self.nodes[node].leader_state.next_decision = self.now + self.random.between(5 * MS, 40 * MS);
         // Decide only after recent contact with a quorum.
         let times = self.times_of(node);
         let quiet = self.now - self.nodes[node].raft.quorum_at;
         if quiet > 2 * times.heartbeat.as_micros() as u64 + 40 * MS {
             return;
         }
-        let decided = self.judge(node, now);
+        let decided = self.decide_as_leader(node, now);
         if matches!(decided.verdict, Verdict::Pass | Verdict::Wait(_)) {
-            let rest = if leader_may_rest(self.state_of(node)) {
+            let rest = if leader_may_idle(self.state_of(node)) {
                 self.until_suspect(node, times.suspect_after())
             } else {
                 // Every change wakes the loop, except the expiry of a lease.
-                let left = self.nodes[node].lead.granter.wait_left().as_micros() as Micros;
+                let left = self.nodes[node].leader_state.granter.wait_left().as_micros() as Micros;
                 match left {
-                    1..BRISK => left,
-                    _ => self.random.between(BRISK, 2 * BRISK),
+                    1..BUSY_INTERVAL => left,
+                    _ => self.random.between(BUSY_INTERVAL, 2 * BUSY_INTERVAL),
                 }
             };
-            self.nodes[node].lead.next_decision = self.now + rest;
+            self.nodes[node].leader_state.next_decision = self.now + rest;
         }
-        self.carry_out_verdict(node, decided, now);
+        self.execute_verdict(node, decided, now);
     }
 
     /// Returns the idle delay, shortened so that the loop wakes when the primary becomes suspect.
     fn until_suspect(&self, node: usize, suspect_after: Duration) -> Micros {
-        let silent_for = self.nodes[node].lead.granter.base_age();
+        let silent_for = self.nodes[node].leader_state.granter.base_age();
         match suspect_after.checked_sub(silent_for) {
-            Some(left) => (left.as_micros() as Micros).clamp(5 * MS, CALM),
-            None => CALM / 4,
+            Some(left) => (left.as_micros() as Micros).clamp(5 * MS, IDLE_INTERVAL),
+            None => IDLE_INTERVAL / 4,
         }
     }
 
-    fn judge(&mut self, node: usize, now: Moment) -> RuleVerdict {
+    fn decide_as_leader(&mut self, node: usize, now: BootTime) -> RuleVerdict {
         let applied_state = Rc::clone(self.state_of(node));
         self.note_ages(node, &applied_state, now);
-        let state = self.mistaken(node, &applied_state);
+        let state = self.mutated_state(node, &applied_state);
         let learners: Vec<(NodeId, bool)> = self
-            .truth
+            .log
             .learners
             .iter()
             .map(|id| (*id, self.has_caught_up(node, *id)))
             .collect();
-        let leader_state = &self.nodes[node].lead;
+        let leader_state = &self.nodes[node].leader_state;
         let granter = &leader_state.granter;
         let settled_from = leader_state.lease_set_at.max(leader_state.led_since);
         let recent: Vec<Duration> = leader_state
@@ -305,7 +305,7 @@ impl World {
             ended_age: leader_state
                 .ended
                 .map_or(Duration::ZERO, |(_, at)| now.since(at)),
-            voters: &self.truth.voters,
+            voters: &self.log.voters,
             learners: &learners,
             elect_asked_age: leader_state.elect_asked.map(|at| now.since(at)),
             previous_lease_settled: state
@@ -320,15 +320,15 @@ impl World {
         verdict
     }
 
-    fn note_ages(&mut self, node: usize, state: &ClusterState, now: Moment) {
-        let leader_state = &mut self.nodes[node].lead;
+    fn note_ages(&mut self, node: usize, state: &ClusterState, now: BootTime) {
+        let leader_state = &mut self.nodes[node].leader_state;
         for (name, seen) in &mut leader_state.reports {
             seen.age = leader_state
                 .arrived
                 .get(name)
                 .map_or(Duration::ZERO, |at| now.since(*at));
         }
-        let mut known: BTreeMap<RequestId, (Step, Moment)> = BTreeMap::new();
+        let mut known: BTreeMap<RequestId, (Step, BootTime)> = BTreeMap::new();
         for request in state.requests.values().filter(|request| request.is_open()) {
             let since = leader_state
                 .requests
@@ -347,19 +347,19 @@ impl World {
             .any(|host| host.id == id && !host.raft.is_wiped && host.raft.log.len() >= committed)
     }
 
-    fn carry_out_verdict(&mut self, node: usize, decided: RuleVerdict, now: Moment) {
+    fn execute_verdict(&mut self, node: usize, decided: RuleVerdict, now: BootTime) {
         let code = decided.reason().code();
         self.coverage.count("rule", decided.rule);
         self.coverage.count("reason", code);
-        if self.nodes[node].lead.last_verdict != code {
-            self.nodes[node].lead.last_verdict = code;
+        if self.nodes[node].leader_state.last_verdict != code {
+            self.nodes[node].leader_state.last_verdict = code;
             let text = match &decided.verdict {
                 Verdict::Pass => "is idle".to_owned(),
                 Verdict::Wait(_) => format!("waits [{code}]"),
                 Verdict::Propose(command, _) => {
                     format!(
                         "proposes {} [{code}]",
-                        crate::actions::command_sentence(command)
+                        crate::actions::describe_command(command)
                     )
                 }
                 Verdict::Voters(change, _) => match change {
@@ -372,14 +372,14 @@ impl World {
                 },
                 Verdict::Elect(member, _) => format!("asks {member} to lead [{code}]"),
             };
-            self.say(node, || format!("as leader {text}"));
+            self.trace_member(node, || format!("as leader {text}"));
         }
         match decided.verdict {
             Verdict::Pass | Verdict::Wait(_) => {}
             Verdict::Propose(command, _) => self.propose_decided(node, *command, now),
             Verdict::Voters(change, _) => self.change_voters(node, &change),
             Verdict::Elect(member, _) => {
-                self.nodes[node].lead.elect_asked = Some(now);
+                self.nodes[node].leader_state.elect_asked = Some(now);
                 if let Some(to) = self.index_of(&member) {
                     self.send(node, to, Message::Elect);
                 }
@@ -387,22 +387,22 @@ impl World {
         }
     }
 
-    fn propose_decided(&mut self, node: usize, command: Command, now: Moment) {
+    fn propose_decided(&mut self, node: usize, command: Command, now: BootTime) {
         if self.mutant == Mutant::NobodyTakesOver && matches!(command, Command::Grant(_)) {
-            let is_first = self.truth.newest().reign.is_none();
+            let is_first = self.log.newest().reign.is_none();
             if !is_first {
                 return;
             }
         }
         if let Some(entry_id) = self.propose(node, command) {
-            self.nodes[node].lead.deciding = Some((entry_id, now));
-            self.beat(node);
+            self.nodes[node].leader_state.deciding = Some((entry_id, now));
+            self.heartbeat(node);
         }
     }
 
     /// Applies a membership change, which needs a majority of both the old and the new voters.
     fn change_voters(&mut self, node: usize, change: &VoterChange) {
-        if self.library.is_some() {
+        if self.real_raft.is_some() {
             self.change_voters_of_openraft(node, change);
             return;
         }
@@ -411,18 +411,18 @@ impl World {
                 .filter(|other| {
                     voters.contains(&world.nodes[*other].id)
                         && !world.nodes[*other].raft.is_wiped
-                        && world.answers(*other)
+                        && world.is_responsive(*other)
                         && world.network.both_ways(node, *other)
                         && world.nodes[*other].raft.ballot <= world.nodes[node].raft.ballot
                 })
                 .count();
             count * 2 > voters.len()
         };
-        let old = self.truth.voters.clone();
+        let old = self.log.voters.clone();
         let next: Vec<NodeId> = match change {
             VoterChange::AddLearner { node: id, .. } => {
-                if reached(self, &old) && !self.truth.learners.contains(id) {
-                    self.truth.learners.push(*id);
+                if reached(self, &old) && !self.log.learners.contains(id) {
+                    self.log.learners.push(*id);
                 }
                 return;
             }
@@ -437,10 +437,10 @@ impl World {
         };
         if reached(self, &old) && reached(self, &next) {
             if let VoterChange::Remove(removed) = change {
-                self.truth.learners.retain(|id| id != removed);
+                self.log.learners.retain(|id| id != removed);
             }
-            self.truth.learners.retain(|id| !next.contains(id));
-            self.truth.voters = next;
+            self.log.learners.retain(|id| !next.contains(id));
+            self.log.voters = next;
             self.coverage.count("world", "voter swapped");
         }
     }

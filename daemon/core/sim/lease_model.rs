@@ -7,11 +7,11 @@
 use std::time::Duration;
 
 use cluster_core::model::lease::{
-    DRIFT_PER_MILLE, GRANULARITY, Granter, Holder, LeaderVote, Moment,
+    DRIFT_PER_MILLE, GRANULARITY, Granter, Holder, LeaderVote, BootTime,
 };
 use cluster_core::model::{ClusterState, Epoch, MemberName, Phase};
 
-use crate::lease_truth::{Change, Truths};
+use crate::lease_truth::{Change, StateCache};
 
 /// Nodes 0 and 1 are members, 2 is the witness.
 pub const NODES: usize = 3;
@@ -119,7 +119,7 @@ pub struct Server {
     pub holder: Holder,
     pub used: u8,
     /// The epoch and the guard's deadline, while PostgreSQL is out of recovery.
-    pub writable: Option<(u8, Moment)>,
+    pub writable: Option<(u8, BootTime)>,
     pub releasing: Option<u8>,
 }
 
@@ -186,14 +186,14 @@ fn vote(term: u64, node: u64) -> LeaderVote {
 }
 
 /// Returns the node's clock reading at `tick`.
-pub fn clock(bounds: &Bounds, node: usize, tick: u8) -> Moment {
+pub fn clock(bounds: &Bounds, node: usize, tick: u8) -> BootTime {
     let drift = u64::from(DRIFT_PER_MILLE);
     let rate = if bounds.fast[node] {
         1000 + drift
     } else {
         1000 - drift
     };
-    Moment(Duration::from_micros(
+    BootTime(Duration::from_micros(
         u64::from(tick) * TICK_MS * rate + 1_000_000_000,
     ))
 }
@@ -206,7 +206,7 @@ fn without_drift(lease: Duration) -> Duration {
 impl State {
     /// Returns the initial state: one node leads, and member 0 is the primary of epoch 1 with its
     /// first renewal just confirmed.
-    pub fn first(bounds: &Bounds, states: &Truths) -> State {
+    pub fn first(bounds: &Bounds, states: &StateCache) -> State {
         let begin = states.first();
         let lease = states.get(begin).longest_lease();
         let first = vote(1, bounds.leader as u64);
@@ -249,7 +249,7 @@ impl State {
     }
 
     /// Whether a member that does not hold the newest epoch is writable.
-    pub fn is_broken(&self, states: &Truths) -> bool {
+    pub fn has_split_brain(&self, states: &StateCache) -> bool {
         let holder = states.holder(*self.log.last().unwrap_or(&0));
         (0..MEMBERS).any(|member| self.servers[member].writable.is_some() && holder != member)
     }
@@ -269,7 +269,7 @@ impl State {
     }
 
     /// Returns all enabled steps.
-    pub fn steps(&self, bounds: &Bounds, states: &Truths, mutant: Wrong) -> Vec<Step> {
+    pub fn steps(&self, bounds: &Bounds, states: &StateCache, mutant: Wrong) -> Vec<Step> {
         let mut steps = Vec::with_capacity(24);
         if self.tick < bounds.ticks {
             steps.push(Step::Tick);
@@ -294,7 +294,7 @@ impl State {
         steps
     }
 
-    fn member_steps(&self, bounds: &Bounds, states: &Truths, mutant: Wrong, steps: &mut Vec<Step>) {
+    fn member_steps(&self, bounds: &Bounds, states: &StateCache, mutant: Wrong, steps: &mut Vec<Step>) {
         for member in 0..MEMBERS as u8 {
             let server = &self.servers[usize::from(member)];
             let applied_state = self.log[usize::from(self.voters[usize::from(member)].applied)];
@@ -370,7 +370,7 @@ impl State {
         node: u8,
         with: u8,
         bounds: &Bounds,
-        states: &Truths,
+        states: &StateCache,
         steps: &mut Vec<Step>,
     ) {
         let (own, other) = (
@@ -424,10 +424,10 @@ impl State {
     }
 
     /// Returns the state after `step`.
-    pub fn after(&self, step: Step, bounds: &Bounds, states: &mut Truths, mutant: Wrong) -> State {
+    pub fn after(&self, step: Step, bounds: &Bounds, states: &mut StateCache, mutant: Wrong) -> State {
         let mut next = self.clone();
         match step {
-            Step::Tick => next.let_time_pass(bounds, mutant),
+            Step::Tick => next.advance_time(bounds, mutant),
             Step::Send { member } => {
                 let applied_state = self.log[usize::from(self.voters[usize::from(member)].applied)];
                 let epoch = states.epoch(applied_state);
@@ -479,14 +479,14 @@ impl State {
             Wrong::CountedFromTheReply | Wrong::LeaseLengthNotInTheAnswer
         );
         if !depends_on_old_answers {
-            next.forget_the_irrelevant(bounds, mutant);
+            next.normalize(bounds, mutant);
         }
         next.flights.sort_unstable();
         next
     }
 
     /// Normalizes the state, so that states that differ only in irrelevant details are equal.
-    fn forget_the_irrelevant(&mut self, bounds: &Bounds, mutant: Wrong) {
+    fn normalize(&mut self, bounds: &Bounds, mutant: Wrong) {
         let tick = self.tick;
         let holders = [self.servers[0].holder, self.servers[1].holder];
         self.flights.retain(|flight| {
@@ -511,9 +511,9 @@ impl State {
         for member in 0..MEMBERS {
             let now = clock(bounds, member, tick);
             let server = &mut self.servers[member];
-            server.holder.renewed_at = Moment::default();
+            server.holder.renewed_at = BootTime::default();
             if server.holder.valid_until <= now {
-                server.holder.valid_until = Moment::default();
+                server.holder.valid_until = BootTime::default();
             }
         }
         let highest = self
@@ -546,7 +546,7 @@ impl State {
             let may_lead = highest < u64::from(bounds.terms) && bounds.campaigns[node];
             if voter.leading.is_none() && !may_lead {
                 // This node can never lead again.
-                voter.granter = Granter::started(Moment::default());
+                voter.granter = Granter::started(BootTime::default());
                 voter.noop = None;
                 if node >= MEMBERS {
                     voter.applied = self.log.len() as u8 - 1;
@@ -568,13 +568,13 @@ impl State {
         }
     }
 
-    fn let_time_pass(&mut self, bounds: &Bounds, mutant: Wrong) {
+    fn advance_time(&mut self, bounds: &Bounds, mutant: Wrong) {
         self.tick += 1;
         for node in 0..NODES {
             let now = clock(bounds, node, self.tick);
             self.voters[node]
                 .granter
-                .pass(now, Duration::from_millis(TICK_MS));
+                .advance_to(now, Duration::from_millis(TICK_MS));
         }
         for member in 0..MEMBERS {
             let now = clock(bounds, member, self.tick);
@@ -616,7 +616,7 @@ impl State {
     }
 
     /// Checks readiness and the grant, records the confirmation and replies, in one atomic step.
-    fn confirm(&mut self, index: u8, states: &Truths, mutant: Wrong) {
+    fn confirm(&mut self, index: u8, states: &StateCache, mutant: Wrong) {
         let Flight::Round {
             member,
             epoch,
@@ -648,7 +648,7 @@ impl State {
         };
     }
 
-    fn answer(&mut self, index: u8, bounds: &Bounds, states: &Truths, mutant: Wrong) {
+    fn answer(&mut self, index: u8, bounds: &Bounds, states: &StateCache, mutant: Wrong) {
         let Flight::Answered {
             member,
             epoch,
@@ -690,7 +690,7 @@ impl State {
         }
     }
 
-    fn campaign(&mut self, node: u8, with: u8, states: &Truths, mutant: Wrong) {
+    fn campaign(&mut self, node: u8, with: u8, states: &StateCache, mutant: Wrong) {
         let (node, with) = (usize::from(node), usize::from(with));
         let term = self.voters[node]
             .ballot
@@ -709,7 +709,7 @@ impl State {
         voter.granter.lead(vote, lease);
     }
 
-    fn commit(&mut self, leader: u8, with: u8, change: Change, states: &mut Truths) {
+    fn commit(&mut self, leader: u8, with: u8, change: Change, states: &mut StateCache) {
         let Some(vote) = self.voters[usize::from(leader)].leading else {
             return;
         };
@@ -727,7 +727,7 @@ impl State {
         }
     }
 
-    fn apply(&mut self, node: u8, states: &Truths, mutant: Wrong) {
+    fn apply(&mut self, node: u8, states: &StateCache, mutant: Wrong) {
         let voter = &mut self.voters[usize::from(node)];
         voter.applied += 1;
         let applied_state = self.log[usize::from(voter.applied)];
@@ -745,7 +745,7 @@ impl State {
     }
 
     /// Restarts the daemon. A leader resumes its term, but its applied state may lag.
-    fn restart(&mut self, node: u8, back: u8, bounds: &Bounds, states: &Truths, mutant: Wrong) {
+    fn restart(&mut self, node: u8, back: u8, bounds: &Bounds, states: &StateCache, mutant: Wrong) {
         self.restarts += 1;
         let now = clock(bounds, usize::from(node), self.tick);
         let voter = &mut self.voters[usize::from(node)];

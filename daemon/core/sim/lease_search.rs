@@ -6,17 +6,17 @@
 use std::hash::{Hash, Hasher};
 
 use crate::lease_model::{Bounds, State, Step, Wrong};
-use crate::lease_truth::Truths;
+use crate::lease_truth::StateCache;
 
 /// An open-addressing set of fingerprints. The search spends most of its time here.
-struct Seen {
+struct FingerprintSet {
     slots: Vec<u64>,
     count: usize,
 }
 
-impl Seen {
-    fn new() -> Seen {
-        Seen {
+impl FingerprintSet {
+    fn new() -> FingerprintSet {
+        FingerprintSet {
             slots: vec![0; 1 << 16],
             count: 0,
         }
@@ -28,15 +28,15 @@ impl Seen {
             let old = std::mem::take(&mut self.slots);
             self.slots = vec![0; old.len() * 2];
             for fingerprint in old.into_iter().filter(|fingerprint| *fingerprint != 0) {
-                self.place(fingerprint);
+                self.insert_slot(fingerprint);
             }
         }
-        let is_new = self.place(fingerprint);
+        let is_new = self.insert_slot(fingerprint);
         self.count += usize::from(is_new);
         is_new
     }
 
-    fn place(&mut self, fingerprint: u64) -> bool {
+    fn insert_slot(&mut self, fingerprint: u64) -> bool {
         let mask = self.slots.len() - 1;
         let mut at = fingerprint as usize & mask;
         while self.slots[at] != 0 {
@@ -51,7 +51,7 @@ impl Seen {
 }
 
 /// The result of a search.
-struct Found {
+struct SearchResult {
     states: usize,
     edges: u64,
     depth: usize,
@@ -95,17 +95,17 @@ impl Hasher for Fingerprint {
     }
 }
 
-fn print_of(state: &State) -> u64 {
+fn fingerprint_of(state: &State) -> u64 {
     let mut hasher = Fingerprint(0x517C_C1B7_2722_0A95);
     state.hash(&mut hasher);
     hasher.finish() | 1
 }
 
-fn search(bounds: &Bounds, mutant: Wrong, max_states: usize) -> Found {
-    let mut states = Truths::new(bounds.begins_short);
-    let mut seen = Seen::new();
+fn search(bounds: &Bounds, mutant: Wrong, max_states: usize) -> SearchResult {
+    let mut states = StateCache::new(bounds.begins_short);
+    let mut seen = FingerprintSet::new();
     let first = State::first(bounds, &states);
-    seen.insert(print_of(&first));
+    seen.insert(fingerprint_of(&first));
     // The predecessor of each visited state, and the step that led from it.
     let mut parents: Vec<(u32, Step)> = vec![(0, Step::Tick)];
     let mut frontier = vec![(0_u32, first)];
@@ -117,14 +117,14 @@ fn search(bounds: &Bounds, mutant: Wrong, max_states: usize) -> Found {
             for step in state.steps(bounds, &states, mutant) {
                 edges += 1;
                 let after = state.after(step, bounds, &mut states, mutant);
-                if !seen.insert(print_of(&after)) {
+                if !seen.insert(fingerprint_of(&after)) {
                     continue;
                 }
                 parents.push((from, step));
                 let index = (parents.len() - 1) as u32;
-                if after.is_broken(&states) {
-                    let counterexample = Some(way(&parents, index));
-                    return Found {
+                if after.has_split_brain(&states) {
+                    let counterexample = Some(path_to(&parents, index));
+                    return SearchResult {
                         states: parents.len(),
                         edges,
                         depth,
@@ -144,7 +144,7 @@ fn search(bounds: &Bounds, mutant: Wrong, max_states: usize) -> Found {
             );
         }
     }
-    Found {
+    SearchResult {
         states: parents.len(),
         edges,
         depth,
@@ -153,7 +153,7 @@ fn search(bounds: &Bounds, mutant: Wrong, max_states: usize) -> Found {
     }
 }
 
-fn way(parents: &[(u32, Step)], mut index: u32) -> Vec<Step> {
+fn path_to(parents: &[(u32, Step)], mut index: u32) -> Vec<Step> {
     let mut steps = Vec::new();
     while index != 0 {
         let (before, step) = parents[index as usize];
@@ -208,16 +208,16 @@ fn limit(name: &str) -> Option<u8> {
 }
 
 /// Maximum number of states per search of the correct protocol. `SIM_LEASE_MOST` overrides it.
-const MOST: usize = 300_000;
+const MAX_STATES: usize = 300_000;
 
 /// Every mutant must be caught within this many states.
-const MOST_OF_A_MUTANT: usize = 6_000_000;
+const MAX_MUTANT_STATES: usize = 6_000_000;
 
 fn must_hold(name: &str, bounds: &Bounds) {
     let max_states = std::env::var("SIM_LEASE_MOST")
         .ok()
         .and_then(|text| text.parse().ok());
-    let result = search(bounds, Wrong::Nothing, max_states.unwrap_or(MOST));
+    let result = search(bounds, Wrong::Nothing, max_states.unwrap_or(MAX_STATES));
     let completeness = if result.is_complete {
         "complete"
     } else {
@@ -233,7 +233,7 @@ fn must_hold(name: &str, bounds: &Bounds) {
 }
 
 fn must_fail(mutant: Wrong, bounds: &Bounds) {
-    let result = search(bounds, mutant, MOST_OF_A_MUTANT);
+    let result = search(bounds, mutant, MAX_MUTANT_STATES);
     let Some(path) = result.counterexample else {
         panic!("{mutant:?} survives {} states, {bounds:?}", result.states);
     };

@@ -2,14 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use cluster_core::change::command::{COMMAND_VERSION, Founder, Grant};
-use cluster_core::change::{Command, Stamp, apply};
+use cluster_core::change::command::{COMMAND_VERSION, InitialMember, Grant};
+use cluster_core::change::{Command, StampedCommand, apply};
 use cluster_core::model::lease::Preset;
 use cluster_core::model::settings::Mode;
 use cluster_core::model::state::Identity;
 use cluster_core::model::{
     Addresses, ClusterId, ClusterState, Epoch, Generation, Incarnation, Lsn, MemberKind, NodeId,
-    Phase, Rule, RuleId, Settings, Tags, TimelineId,
+    Phase, SyncQuorum, SyncQuorumId, Settings, Tags, TimelineId,
 };
 
 use crate::lease_model::member_name;
@@ -25,14 +25,14 @@ pub enum Change {
 }
 
 /// All cluster states seen so far, by ID.
-pub struct Truths {
+pub struct StateCache {
     states: Vec<ClusterState>,
     numbers: BTreeMap<String, u16>,
     after: BTreeMap<(u16, Change), u16>,
 }
 
-fn done(state: &mut ClusterState, command: Command) {
-    let stamp = Stamp {
+fn apply_command(state: &mut ClusterState, command: Command) {
+    let stamp = StampedCommand {
         version: COMMAND_VERSION,
         at_unix_ms: 0,
         command,
@@ -43,9 +43,9 @@ fn done(state: &mut ClusterState, command: Command) {
     state.history.clear();
 }
 
-impl Truths {
-    pub fn new(begins_short: bool) -> Truths {
-        let mut cache = Truths {
+impl StateCache {
+    pub fn new(begins_short: bool) -> StateCache {
+        let mut cache = StateCache {
             states: Vec::new(),
             numbers: BTreeMap::new(),
             after: BTreeMap::new(),
@@ -56,13 +56,13 @@ impl Truths {
             Preset::Lan
         };
         let mut state = ClusterState::default();
-        let members = (0..2).map(|member| Founder {
+        let members = (0..2).map(|member| InitialMember {
             name: member_name(member),
             node: NodeId(member as u64),
             kind: MemberKind::Database,
             peer: String::new(),
         });
-        done(
+        apply_command(
             &mut state,
             Command::Form {
                 identity: Identity {
@@ -80,7 +80,7 @@ impl Truths {
             },
         );
         for member in 0..2 {
-            done(
+            apply_command(
                 &mut state,
                 Command::Describe {
                     member: member_name(member),
@@ -91,14 +91,14 @@ impl Truths {
             );
         }
         let member = member_name(0);
-        done(
+        apply_command(
             &mut state,
             Command::Initialize {
                 member: member.clone(),
             },
         );
         let timeline = TimelineId::FIRST;
-        done(
+        apply_command(
             &mut state,
             Command::Initialized {
                 member,
@@ -107,13 +107,13 @@ impl Truths {
             },
         );
         let grant = grant(&state, 0);
-        done(&mut state, grant);
+        apply_command(&mut state, grant);
         assert_eq!(state.epoch(), Epoch(1));
-        cache.keep(state);
+        cache.intern(state);
         cache
     }
 
-    fn keep(&mut self, state: ClusterState) -> u16 {
+    fn intern(&mut self, state: ClusterState) -> u16 {
         let text = format!("{state:?}");
         let next = self.states.len() as u16;
         let id = *self.numbers.entry(text).or_insert(next);
@@ -181,7 +181,7 @@ impl Truths {
                 },
             },
         };
-        done(&mut state, command);
+        apply_command(&mut state, command);
         // Older sync quorums are irrelevant to the lease.
         if state
             .reign
@@ -190,7 +190,7 @@ impl Truths {
         {
             state.live_rules.drain(..state.live_rules.len() - 1);
         }
-        let after = self.keep(state);
+        let after = self.intern(state);
         self.after.insert((id, change), after);
         after
     }
@@ -198,7 +198,7 @@ impl Truths {
 
 fn grant(state: &ClusterState, member: usize) -> Command {
     let epoch = state.epoch().next();
-    let id = RuleId(state.last_rule.0 + 1);
+    let id = SyncQuorumId(state.last_rule.0 + 1);
     Command::Grant(Box::new(Grant {
         epoch,
         member: member_name(member),
@@ -206,7 +206,7 @@ fn grant(state: &ClusterState, member: usize) -> Command {
         timeline: state.ledger.highest().next(),
         parent: TimelineId::FIRST,
         start: Lsn(1),
-        first_rule: Rule {
+        first_rule: SyncQuorum {
             id,
             epoch,
             k: 0,

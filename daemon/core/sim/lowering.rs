@@ -1,8 +1,8 @@
 //! Restarts that lower parameters: a clean stop, then a run without clients that writes its WAL
 //! records after the granted LSN.
 
-use cluster_core::model::member::{Pending, PendingRestart};
-use cluster_core::model::view::{Lowering, LoweringRun};
+use cluster_core::model::member::{PendingRestartReport, PendingRestart};
+use cluster_core::model::view::{ParameterLowering, LoweringRun};
 use cluster_core::model::{Epoch, Lsn, RequestKind};
 
 use crate::network::{MS, Micros};
@@ -15,7 +15,7 @@ const CHECKPOINT: u64 = 120;
 const VALUES: u64 = 72;
 
 /// Returns the pending restart that a primary reports for a lowered parameter.
-pub fn pending(postgres: &Postgres) -> Option<Pending> {
+pub fn pending(postgres: &Postgres) -> Option<PendingRestartReport> {
     postgres.writable()?;
     postgres.data.as_ref().filter(|data| data.waits_to_lower)?;
     let change = PendingRestart {
@@ -24,9 +24,9 @@ pub fn pending(postgres: &Postgres) -> Option<Pending> {
         to: "50".to_owned(),
         is_held: true,
     };
-    Some(Pending {
+    Some(PendingRestartReport {
         what: vec![change],
-        ..Pending::default()
+        ..PendingRestartReport::default()
     })
 }
 
@@ -57,7 +57,7 @@ impl World {
             0 => Some(self.random.between(10 * MS, 200 * MS)),
             1 => {
                 let at = self.now + self.random.between(10 * MS, 300 * MS);
-                self.nodes[node].postgres.begin_to_die(at, true);
+                self.nodes[node].postgres.begin_stop(at, true);
                 Some(at - self.now + 2 * MS)
             }
             _ => {
@@ -65,13 +65,13 @@ impl World {
                 if host.postgres.runs() {
                     return None;
                 }
-                host.mind.gave_up = Some((epoch, RequestKind::RESTART.to_owned()));
+                host.daemon.gave_up = Some((epoch, RequestKind::RESTART.to_owned()));
                 if let Some(data) = &mut host.postgres.data
                     && data.ended_clean
                 {
                     data.end.0 += CHECKPOINT;
                     data.redo = data.end;
-                    host.mind.lowering = Some(Lowering {
+                    host.daemon.lowering = Some(ParameterLowering {
                         epoch,
                         since: local,
                         run: LoweringRun::Due,
@@ -94,7 +94,7 @@ impl World {
                 data.has_signal = false;
                 data.ended_clean = false;
                 data.end.0 += VALUES;
-                host.mind.seal = None;
+                host.daemon.seal = None;
                 Some(duration)
             }
             1 if host.postgres.tool_runs => {
@@ -109,14 +109,14 @@ impl World {
             2 if data.recorded == Some((start, data.end)) => {
                 data.has_signal = true;
                 let end = data.end;
-                if let Some(lowering) = &mut host.mind.lowering {
+                if let Some(lowering) = &mut host.daemon.lowering {
                     lowering.run = LoweringRun::Recorded(end);
                 }
                 self.coverage.count("world", "lower values recorded");
                 None
             }
             _ => {
-                if let Some(lowering) = &mut host.mind.lowering {
+                if let Some(lowering) = &mut host.daemon.lowering {
                     lowering.run = LoweringRun::Failed;
                 }
                 None

@@ -6,10 +6,10 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use cluster_core::change::Command;
-use cluster_core::decide::pace::member_may_rest;
+use cluster_core::decide::pace::member_may_idle;
 use cluster_core::decide::{Action, MemberVerdict, decide_member, wants_renewal};
-use cluster_core::model::member::{Busy, Health, Probe, SealReport};
-use cluster_core::model::view::{MemberView, ProcessSet, Seen};
+use cluster_core::model::member::{LongOperation, Health, Probe, SealReport};
+use cluster_core::model::view::{MemberView, ProcessSet, ReceivedReport};
 use cluster_core::model::{
     Addresses, ClusterState, Epoch, MemberKind, MemberName, MemberReport, Phase, PostgresStatus,
 };
@@ -18,56 +18,56 @@ use crate::mistakes::Mutant;
 use crate::names;
 use crate::network::{MS, Message, Micros, SECOND};
 use crate::postgres::{Process, Upstream};
-use crate::world::{Event, Guard, Lead, Mind, TICK, World};
+use crate::world::{Event, Guard, LeaderState, DaemonState, TICK, World};
 
 /// One observation of a member.
-pub struct Look {
+pub struct Observation {
     pub state: Rc<ClusterState>,
     pub postgres: PostgresStatus,
     pub set: ProcessSet,
     /// `None` if healthy. Boxed because it is large and usually absent.
     pub health: Option<Box<Health>>,
-    pub busy: Option<Busy>,
+    pub busy: Option<LongOperation>,
 }
 
 /// Minimum and maximum interval of an idle member loop. These match the daemon's intervals with and
 /// without client writes.
-const CALM: (Micros, Micros) = (170 * MS, 430 * MS);
+const IDLE_INTERVAL: (Micros, Micros) = (170 * MS, 430 * MS);
 /// The interval while an operation is in progress. Changes of the server also wake the loop.
-const BRISK: (Micros, Micros) = (40 * MS, 90 * MS);
+const BUSY_INTERVAL: (Micros, Micros) = (40 * MS, 90 * MS);
 
 /// Simulated disks have space for two copies, so the other members' reports are not needed.
-static NO_REPORTS: BTreeMap<MemberName, Seen> = BTreeMap::new();
+static NO_REPORTS: BTreeMap<MemberName, ReceivedReport> = BTreeMap::new();
 
 impl World {
     /// Runs one iteration of each of the daemon's loops.
     pub fn daemon_turn(&mut self, node: usize) {
         self.apply_committed(node);
         let now = self.local(node);
-        self.nodes[node].lead.granter.pass(now, TICK);
+        self.nodes[node].leader_state.granter.advance_to(now, TICK);
         if self.nodes[node].raft.leading.is_some() {
             if self.nodes[node].raft.next_beat <= self.now {
-                self.beat(node);
+                self.heartbeat(node);
             }
             self.apply_committed(node);
-            self.lead_turn(node);
+            self.leader_turn(node);
         } else {
-            self.mind_election(node);
+            self.check_election_timeout(node);
         }
         if self.nodes[node].kind == MemberKind::Witness {
             self.decide_as_witness(node);
         } else {
-            self.keep_lease(node);
-            self.set_rule(node);
+            self.renew_lease(node);
+            self.step_quorum_setter(node);
             self.advance_work(node);
-            self.advance_doing(node);
-            let daemon = &self.nodes[node].mind;
-            if self.answers(node) && (daemon.is_dirty || daemon.next_decision <= self.now) {
+            self.advance_action(node);
+            let daemon = &self.nodes[node].daemon;
+            if self.is_responsive(node) && (daemon.is_dirty || daemon.next_decision <= self.now) {
                 self.decide(node);
             }
-            self.do_chores(node);
+            self.advance_operations(node);
         }
-        if self.answers(node) && self.nodes[node].mind.next_report <= self.now {
+        if self.is_responsive(node) && self.nodes[node].daemon.next_report <= self.now {
             self.report(node);
         }
     }
@@ -82,27 +82,27 @@ impl World {
         while self.nodes[node].raft.applied < self.nodes[node].raft.committed {
             let index = self.nodes[node].raft.applied;
             self.nodes[node].raft.applied += 1;
-            self.nodes[node].mind.is_dirty = true;
-            self.nodes[node].lead.next_decision = self.now;
-            self.applied_one(node, index);
+            self.nodes[node].daemon.is_dirty = true;
+            self.nodes[node].leader_state.next_decision = self.now;
+            self.on_applied(node, index);
         }
         let raft = &self.nodes[node].raft;
-        let is_current = match self.nodes[node].mind.current_from {
+        let is_current = match self.nodes[node].daemon.current_from {
             Some(from) => raft.applied >= from,
             None => false,
         };
-        let daemon = &mut self.nodes[node].mind;
+        let daemon = &mut self.nodes[node].daemon;
         daemon.is_current = daemon.is_current || is_current;
     }
 
-    fn applied_one(&mut self, node: usize, index: usize) {
-        let id = self.truth.committed[index];
-        let entry = self.truth.arena[id as usize].clone();
-        let is_done = self.truth.outcomes[index].is_ok();
+    fn on_applied(&mut self, node: usize, index: usize) {
+        let id = self.log.committed[index];
+        let entry = self.log.arena[id as usize].clone();
+        let is_done = self.log.outcomes[index].is_ok();
         let now = self.local(node);
-        let state = Rc::clone(&self.truth.states[index + 1]);
-        let leader_state = &mut self.nodes[node].lead;
-        leader_state.granter.pass(now, TICK);
+        let state = Rc::clone(&self.log.states[index + 1]);
+        let leader_state = &mut self.nodes[node].leader_state;
+        leader_state.granter.advance_to(now, TICK);
         if is_done && matches!(entry.stamp.command, Command::Grant(_)) {
             leader_state.granter.granted();
             leader_state.grants.push(now);
@@ -127,15 +127,15 @@ impl World {
             } else {
                 Duration::ZERO
             };
-            self.nodes[node].lead.granter.ready(entry.vote, lease);
+            self.nodes[node].leader_state.granter.ready(entry.vote, lease);
             let applied = self.nodes[node].raft.applied;
-            self.nodes[node].mind.current_from.get_or_insert(applied);
+            self.nodes[node].daemon.current_from.get_or_insert(applied);
         }
     }
 
     /// Observes the member, including its synchronous standbys.
-    pub fn look(&mut self, node: usize) -> Look {
-        let mut observation = self.glance(node);
+    pub fn observe(&mut self, node: usize) -> Observation {
+        let mut observation = self.observe_server(node);
         if let PostgresStatus::Primary(primary) = &mut observation.postgres {
             self.fill_primary(node, primary);
         }
@@ -143,8 +143,8 @@ impl World {
     }
 
     /// Observes the member, without its synchronous standbys.
-    fn glance(&mut self, node: usize) -> Look {
-        let probe_fails = self.random.chance(4) && !self.plan.is_clear_sighted;
+    fn observe_server(&mut self, node: usize) -> Observation {
+        let probe_fails = self.random.chance(4) && !self.plan.has_reliable_probes;
         let host = &self.nodes[node];
         let is_marked = host.durable.marker.is_some();
         let mut postgres = host.postgres.status(self.now, &self.names);
@@ -171,7 +171,7 @@ impl World {
             // The guard disarms when the last process exits.
             armed: host.guard.armed.filter(|_| host.postgres.runs()),
             has_foreign: host.postgres.is_foreign,
-            guard_answers: true,
+            guard_responds: true,
         };
         let probe = host.storage_stuck.map(|since| Probe {
             last_ok_age_ms: (self.now - since) / 1000,
@@ -187,12 +187,12 @@ impl World {
                 ..Health::default()
             })
         });
-        let busy = host.mind.work.as_ref().map(|work| Busy {
-            with: work.word().to_owned(),
+        let busy = host.daemon.work.as_ref().map(|work| LongOperation {
+            with: work.as_str().to_owned(),
             for_ms: (self.now - work.since) / 1000,
             bytes: None,
         });
-        Look {
+        Observation {
             state: Rc::clone(self.state_of(node)),
             postgres,
             set,
@@ -202,14 +202,14 @@ impl World {
     }
 
     /// Builds the core's view from an observation.
-    pub fn view<'a>(&'a self, node: usize, observation: &'a Look) -> MemberView<'a> {
+    pub fn view<'a>(&'a self, node: usize, observation: &'a Observation) -> MemberView<'a> {
         let host = &self.nodes[node];
         MemberView {
             now: self.local(node),
             me: &host.name,
             is_witness: host.kind == MemberKind::Witness,
             state: &observation.state,
-            truth_is_current: host.mind.is_current,
+            state_is_current: host.daemon.is_current,
             times: observation.state.settings.times(),
             durable: &host.durable,
             postgres: &observation.postgres,
@@ -222,26 +222,26 @@ impl World {
             holder: &host.holder,
             health: observation.health.as_deref().unwrap_or(&self.good_health),
             busy: observation.busy.as_ref(),
-            seal: host.mind.seal.as_ref(),
-            is_prepared: host.mind.is_prepared,
-            drained: host.mind.drained.as_ref(),
-            done_request: host.mind.done_request.as_ref(),
-            gave_up: host.mind.gave_up.as_ref(),
-            lowering: host.mind.lowering.as_ref(),
+            seal: host.daemon.seal.as_ref(),
+            is_prepared: host.daemon.is_prepared,
+            drained: host.daemon.drained.as_ref(),
+            done_request: host.daemon.done_request.as_ref(),
+            abandoned_epoch: host.daemon.gave_up.as_ref(),
+            lowering: host.daemon.lowering.as_ref(),
             releasing: host
-                .mind
+                .daemon
                 .releasing
                 .filter(|(_, until)| *until > self.now)
                 .map(|(epoch, _)| epoch),
-            needs_rewind: host.mind.needs_rewind,
-            rewind_impossible: host.mind.rewind_impossible,
+            needs_rewind: host.daemon.needs_rewind,
+            rewind_impossible: host.daemon.rewind_impossible,
             high_water: host
                 .durable
                 .incarnation
                 .and_then(|incarnation| host.flush_marks.of(incarnation)),
-            no_room: None,
-            spent_donor: None,
-            spent_source: None,
+            insufficient_space: None,
+            failed_clone_source: None,
+            failed_upstream: None,
             clones_in_place: false,
             reports: host
                 .scrubber
@@ -252,95 +252,95 @@ impl World {
     }
 
     /// Seals a running standby that has no WAL receiver and has replayed all its WAL.
-    fn observe_seal(&mut self, node: usize, observation: &Look) {
+    fn observe_seal(&mut self, node: usize, observation: &Observation) {
         let host = &mut self.nodes[node];
         let is_used_up = host.durable.used >= host.durable.min_epoch;
         let Some(incarnation) = host.durable.incarnation.filter(|_| !is_used_up) else {
-            host.mind.seal = None;
+            host.daemon.seal = None;
             return;
         };
         if let PostgresStatus::Standby(standby) = &observation.postgres {
             let is_detached = standby.follows.is_none() && standby.receiver.is_none();
-            host.mind.seal = (is_detached && standby.at_end_of_wal).then(|| SealReport {
+            host.daemon.seal = (is_detached && standby.at_end_of_wal).then(|| SealReport {
                 member: host.name.clone(),
                 incarnation,
                 target: host.durable.min_epoch,
                 timeline: standby.timeline,
-                end: standby.proven_end(),
+                end: standby.verified_end(),
                 is_running: true,
             });
         } else if let (PostgresStatus::Stopped(_), Some(seal)) =
-            (&observation.postgres, &mut host.mind.seal)
+            (&observation.postgres, &mut host.daemon.seal)
         {
             seal.is_running = false;
         }
     }
 
     fn decide(&mut self, node: usize) {
-        let observation = self.look(node);
+        let observation = self.observe(node);
         let seen = names::postgres(&observation.postgres);
-        self.note_seen(node, seen);
-        self.nodes[node].mind.renews = wants_renewal(&self.view(node, &observation));
+        self.note_status(node, seen);
+        self.nodes[node].daemon.renews = wants_renewal(&self.view(node, &observation));
         // While an action is in progress, decide only if the action could be preempted.
         let is_primary = matches!(observation.postgres, PostgresStatus::Primary(_));
         let running = self.nodes[node]
-            .mind
-            .doing
+            .daemon
+            .action
             .as_ref()
             .map(|running| &running.action);
         if running.is_some_and(|running| !is_primary && !matches!(running, Action::Drain { .. })) {
-            self.look_again(node, BRISK);
+            self.schedule_decision(node, BUSY_INTERVAL);
             return;
         }
         self.observe_seal(node, &observation);
-        let daemon = &mut self.nodes[node].mind;
+        let daemon = &mut self.nodes[node].daemon;
         let (mut retries, mut pause) = (std::mem::take(&mut daemon.retries), daemon.pause);
         let view = self.view(node, &observation);
         retries.observe(view.postgres, view.now, String::new);
         let verdict = retries.review(&view, pause.review(&view, decide_member(&view)));
-        let daemon = &mut self.nodes[node].mind;
+        let daemon = &mut self.nodes[node].daemon;
         (daemon.retries, daemon.pause) = (retries, pause);
-        let may_rest = member_may_rest(&observation.state, Some(verdict.reason.code()));
-        self.look_again(node, if may_rest { CALM } else { BRISK });
+        let may_rest = member_may_idle(&observation.state, Some(verdict.reason.code()));
+        self.schedule_decision(node, if may_rest { IDLE_INTERVAL } else { BUSY_INTERVAL });
         self.note_verdict(node, &verdict);
-        self.take_up(node, verdict.action, is_primary);
+        self.begin_action(node, verdict.action, is_primary);
     }
 
     /// Schedules the next iteration of the member loop, and wakes the sync quorum setter.
-    fn look_again(&mut self, node: usize, (min, max): (Micros, Micros)) {
+    fn schedule_decision(&mut self, node: usize, (min, max): (Micros, Micros)) {
         let pause = self.random.between(min, max);
         let host = &mut self.nodes[node];
-        host.mind.next_decision = self.now + pause;
-        host.mind.is_dirty = false;
-        host.mind.next_rule = host.mind.next_rule.min(self.now);
+        host.daemon.next_decision = self.now + pause;
+        host.daemon.is_dirty = false;
+        host.daemon.next_rule = host.daemon.next_rule.min(self.now);
         // The lease thread requests the stop on time, independently of the loop.
-        let stop_soft = self.truth.states[host.raft.applied]
+        let stop_soft = self.log.states[host.raft.applied]
             .settings
             .times()
             .stop_soft;
         let stop = host.clock.real(host.holder.valid_until.before(stop_soft));
         if stop > self.now {
-            host.mind.next_decision = host.mind.next_decision.min(stop);
+            host.daemon.next_decision = host.daemon.next_decision.min(stop);
         }
     }
 
     /// Counts a change of the server's status since the last decision.
-    fn note_seen(&mut self, node: usize, seen: &'static str) {
+    fn note_status(&mut self, node: usize, seen: &'static str) {
         if seen == "unknown" {
             return;
         }
-        let before = std::mem::replace(&mut self.nodes[node].mind.last_seen, seen);
+        let before = std::mem::replace(&mut self.nodes[node].daemon.last_seen, seen);
         if !before.is_empty() && before != seen {
-            self.coverage.passed("postgres", before, seen);
+            self.coverage.count_transition("postgres", before, seen);
         }
     }
 
     fn decide_as_witness(&mut self, node: usize) {
-        if self.nodes[node].mind.next_decision > self.now {
+        if self.nodes[node].daemon.next_decision > self.now {
             return;
         }
-        self.nodes[node].mind.next_decision = self.now + SECOND;
-        let observation = self.look(node);
+        self.nodes[node].daemon.next_decision = self.now + SECOND;
+        let observation = self.observe(node);
         let verdict = decide_member(&self.view(node, &observation));
         if verdict.action != Action::Idle {
             self.violated("a witness was given an action");
@@ -351,24 +351,24 @@ impl World {
     fn note_verdict(&mut self, node: usize, verdict: &MemberVerdict) {
         let code = verdict.reason.code();
         self.coverage.count("reason", code);
-        if self.nodes[node].mind.last_reason != code {
-            self.nodes[node].mind.last_reason = code;
-            self.say(node, || match &verdict.action {
+        if self.nodes[node].daemon.last_reason != code {
+            self.nodes[node].daemon.last_reason = code;
+            self.trace_member(node, || match &verdict.action {
                 Action::Idle => format!("waits [{code}]"),
-                action => format!("{} [{code}]", crate::actions::sentence(action)),
+                action => format!("{} [{code}]", crate::actions::describe_action(action)),
             });
         }
     }
 
     /// The lease thread: sends a renewal when one is due.
-    fn keep_lease(&mut self, node: usize) {
-        let daemon = &self.nodes[node].mind;
+    fn renew_lease(&mut self, node: usize) {
+        let daemon = &self.nodes[node].daemon;
         let Some(epoch) = daemon.renews.filter(|_| daemon.next_renewal <= self.now) else {
             return;
         };
         let renew = self.state_of(node).settings.times().renew;
         let (from, start, sent) = (node, self.nodes[node].start, self.local(node));
-        self.nodes[node].mind.next_renewal = self.now + renew.as_micros() as Micros;
+        self.nodes[node].daemon.next_renewal = self.now + renew.as_micros() as Micros;
         self.coverage.count("world", "renewal requested");
         if let Some(leader) = self.nodes[node].raft.leader {
             self.send(
@@ -393,11 +393,11 @@ impl World {
                 epoch,
                 sent,
             } => {
-                self.renew_asked(node, from, start, epoch, sent);
+                self.on_renewal_request(node, from, start, epoch, sent);
             }
-            Message::Round { from, vote, round } => self.round_asked(node, from, vote, round),
+            Message::Round { from, vote, round } => self.on_round_request(node, from, vote, round),
             Message::RoundAck { from, vote, round } => {
-                self.round_acknowledged(node, from, vote, round);
+                self.on_round_ack(node, from, vote, round);
             }
             Message::Renewed {
                 start,
@@ -411,11 +411,11 @@ impl World {
                 }
                 let stop_hard = self.state_of(node).settings.times().stop_hard;
                 let host = &mut self.nodes[node];
-                if host.mind.confirmed_newest.replace(newest) != Some(newest) {
-                    host.mind.next_rule = host.mind.next_rule.min(self.now);
+                if host.daemon.confirmed_newest.replace(newest) != Some(newest) {
+                    host.daemon.next_rule = host.daemon.next_rule.min(self.now);
                 }
                 host.holder.confirmed(epoch, sent, lease);
-                host.mind.is_dirty |= host.mind.last_reason == "waiting-for-lease";
+                host.daemon.is_dirty |= host.daemon.last_reason == "waiting-for-lease";
                 if host.holder.epoch == epoch {
                     self.extend_guard(node, epoch, stop_hard);
                 }
@@ -424,12 +424,12 @@ impl World {
                 let host = &mut self.nodes[node];
                 if host.start == start && host.holder.epoch == epoch {
                     host.holder.drop_lease();
-                    host.mind.is_dirty = true;
+                    host.daemon.is_dirty = true;
                     self.coverage.count("world", "renewal refused");
                 }
             }
-            Message::Report { from, report } => self.report_arrived(node, from, *report),
-            Message::Tell { command } => {
+            Message::Report { from, report } => self.on_report(node, from, *report),
+            Message::Submit { command } => {
                 let is_ready = self.is_ready_leader(node);
                 if is_ready {
                     self.propose(node, *command);
@@ -443,7 +443,7 @@ impl World {
     fn extend_guard(&mut self, node: usize, epoch: Epoch, stop_hard: Duration) {
         let deadline = self.nodes[node].holder.valid_until;
         let guard = &mut self.nodes[node].guard;
-        if guard.armed == Some(epoch) && guard.burnt < epoch && deadline > guard.deadline {
+        if guard.armed == Some(epoch) && guard.killed_epoch < epoch && deadline > guard.deadline {
             guard.deadline = deadline;
             guard.kill_at = deadline.before(stop_hard);
         }
@@ -455,7 +455,7 @@ impl World {
         let stop_hard = self.state_of(node).settings.times().stop_hard;
         let deadline = self.nodes[node].holder.valid_until;
         let guard = &mut self.nodes[node].guard;
-        if guard.burnt >= epoch {
+        if guard.killed_epoch >= epoch {
             return false;
         }
         guard.armed = Some(epoch);
@@ -477,7 +477,7 @@ impl World {
     }
 
     /// Kills PostgreSQL when the deadline is near, independently of the daemon.
-    pub fn mind_guard(&mut self, node: usize) {
+    pub fn run_guard(&mut self, node: usize) {
         let now = self.local_of_guard(node);
         let host = &self.nodes[node];
         let Some(armed) = host.guard.armed else {
@@ -493,33 +493,33 @@ impl World {
         if self.mutant == Mutant::GuardNeverKills || host.postgres.set_is_empty() {
             return;
         }
-        if host.guard.burnt < armed {
+        if host.guard.killed_epoch < armed {
             self.coverage.count("world", "guard killed");
-            self.say(node, || {
+            self.trace_member(node, || {
                 format!("guard kills: the lease of epoch {armed} ends")
             });
         }
-        self.nodes[node].guard.burnt = armed;
+        self.nodes[node].guard.killed_epoch = armed;
         let duration = self.random.between(MS, 90 * MS);
         let at = self.now + duration;
-        self.nodes[node].postgres.begin_to_die(at, false);
+        self.nodes[node].postgres.begin_stop(at, false);
     }
 
     /// Advances PostgreSQL and the guard, which run without the daemon.
     pub fn advance_postgres(&mut self, node: usize) {
         if self.nodes[node].guard.armed.is_some() {
-            self.mind_guard(node);
+            self.run_guard(node);
         }
         let step = self.random.between(500, 30_000);
         let host = &mut self.nodes[node];
         let before = std::mem::discriminant(&host.postgres.process);
         let opened = host.postgres.advance(self.now, step);
-        host.mind.is_dirty |= before != std::mem::discriminant(&host.postgres.process);
+        host.daemon.is_dirty |= before != std::mem::discriminant(&host.postgres.process);
         if let Some(timeline) = opened {
-            self.nodes[node].mind.is_dirty = true;
+            self.nodes[node].daemon.is_dirty = true;
             self.check_promotion(node, timeline);
             self.begin_commits(node, timeline);
-            self.say(node, || {
+            self.trace_member(node, || {
                 format!("PostgreSQL is out of recovery on timeline {timeline}")
             });
         }
@@ -592,8 +592,8 @@ impl World {
         recovery.is_streaming = true;
         if !is_slow {
             data.end = source.end;
-            if data.line.len() != source.line.len() {
-                data.line.clone_from(&source.line);
+            if data.history.len() != source.history.len() {
+                data.history.clone_from(&source.history);
             }
         }
         let has_grown = before != data.end;
@@ -628,11 +628,11 @@ impl World {
 
     fn report(&mut self, node: usize) {
         let pause = self.random.between(120 * MS, 220 * MS);
-        self.nodes[node].mind.next_report = self.now + pause;
+        self.nodes[node].daemon.next_report = self.now + pause;
         let Some(leader) = self.nodes[node].raft.leader else {
             return;
         };
-        let mut observation = self.look(node);
+        let mut observation = self.observe(node);
         self.observe_seal(node, &observation);
         let mut health = observation
             .health
@@ -643,14 +643,14 @@ impl World {
         health.integrity = self.scrub(node, &observation.postgres);
         health.feature_version = Some(cluster_core::change::feature::FEATURE_VERSION);
         let aside = self.nodes[node].durable.aside.as_ref();
-        health.keeps_aside = aside.and_then(|aside| aside.whole().cloned());
+        health.keeps_aside = aside.and_then(|aside| aside.intact_restore_id().cloned());
         let host = &self.nodes[node];
         let seal = host
-            .mind
+            .daemon
             .seal
             .clone()
             .filter(|seal| seal.target == host.durable.min_epoch);
-        let failure = host.mind.retries.not_promotable(self.local(node));
+        let failure = host.daemon.retries.not_promotable(self.local(node));
         let mut report = Box::new(MemberReport {
             member: host.name.clone(),
             node: host.id,
@@ -679,8 +679,8 @@ impl World {
             health,
             busy: observation.busy,
             hears: Vec::new(),
-            drained: host.mind.drained.clone(),
-            done_request: host.mind.done_request.clone(),
+            drained: host.daemon.drained.clone(),
+            done_request: host.daemon.done_request.clone(),
             sync: self.sync_report(node),
             checkpointed: host.durable.used,
             verdict: String::new(),
@@ -698,12 +698,12 @@ impl World {
     fn exchange_flush_marks(&mut self, node: usize, leader: usize, report: &mut MemberReport) {
         let mut marks = std::mem::take(&mut self.nodes[node].flush_marks);
         marks.learn(report);
-        if self.answers(leader) && self.network.both_ways(node, leader) {
-            for seen in self.nodes[leader].lead.reports.values() {
+        if self.is_responsive(leader) && self.network.both_ways(node, leader) {
+            for seen in self.nodes[leader].leader_state.reports.values() {
                 marks.learn(&seen.report);
             }
         }
-        if self.nodes[node].mind.is_current {
+        if self.nodes[node].daemon.is_current {
             marks.prune(self.state_of(node));
         }
         report.health.flush_marks = marks.clone();
@@ -712,7 +712,7 @@ impl World {
 
     /// Crashes the daemon. Durable state, the guard and PostgreSQL survive.
     pub fn crash_daemon(&mut self, node: usize) {
-        self.say(node, || "clusterd dies".to_owned());
+        self.trace_member(node, || "clusterd dies".to_owned());
         let keeps_tool = self.random.chance(500);
         let applied = self.nodes[node].raft.applied as u64;
         let rolled_back = self.random.below(4.min(applied + 1));
@@ -720,10 +720,10 @@ impl World {
         let host = &mut self.nodes[node];
         host.daemon_up = false;
         host.daemon_frozen = false;
-        host.mind = Mind::default();
-        host.chores.forget();
+        host.daemon = DaemonState::default();
+        host.operations.reset_counters();
         host.inbox.clear();
-        host.lead = Lead::new(now);
+        host.leader_state = LeaderState::new(now);
         host.raft.applied -= rolled_back as usize;
         host.raft.committed = host.raft.applied;
         host.raft.leader = None;
@@ -731,7 +731,7 @@ impl World {
         host.raft.leading = None;
         host.postgres.tool_runs = host.postgres.tool_runs && keeps_tool;
         host.dies_after_steps = None;
-        if let Some(real_raft) = &mut self.library {
+        if let Some(real_raft) = &mut self.real_raft {
             host.raft.log.truncate(host.raft.applied);
             real_raft.stop(node);
         }
@@ -741,28 +741,28 @@ impl World {
         if self.nodes[node].daemon_up || !self.nodes[node].host_up {
             return;
         }
-        self.say(node, || "clusterd starts".to_owned());
+        self.trace_member(node, || "clusterd starts".to_owned());
         let resumes = self.random.chance(500);
         let election = self.times_of(node).election_max.as_micros() as Micros;
         let now = self.local(node);
         let host = &mut self.nodes[node];
         host.daemon_up = true;
         host.start += 1;
-        host.mind = Mind::default();
-        host.lead = Lead::new(now);
-        host.raft.last_heard = self.now;
-        host.raft.patience = 2 * election;
+        host.daemon = DaemonState::default();
+        host.leader_state = LeaderState::new(now);
+        host.raft.last_leader_contact = self.now;
+        host.raft.election_timeout = 2 * election;
         host.holder = cluster_core::model::lease::Holder::default();
         if let Some(epoch) = host.guard.armed
-            && host.guard.burnt < epoch
+            && host.guard.killed_epoch < epoch
             && !host.postgres.set_is_empty()
         {
             host.holder.epoch = epoch;
             host.holder.valid_until = host.guard.deadline;
         }
-        if let Some(real_raft) = &mut self.library {
+        if let Some(real_raft) = &mut self.real_raft {
             if !host.raft.is_wiped {
-                let times = self.truth.states[host.raft.applied].settings.times();
+                let times = self.log.states[host.raft.applied].settings.times();
                 real_raft.start(node, host.id, &times, host.raft.applied);
             }
             return;
@@ -775,7 +775,7 @@ impl World {
                 .raft
                 .log
                 .iter()
-                .any(|entry_id| self.truth.arena[*entry_id as usize].vote == vote)
+                .any(|entry_id| self.log.arena[*entry_id as usize].vote == vote)
         {
             self.coverage.count("world", "leader resumed its term");
             self.become_leader(node, vote);
@@ -787,14 +787,14 @@ impl World {
         if self.nodes[node].daemon_up {
             self.crash_daemon(node);
         }
-        self.say(node, || "host dies".to_owned());
+        self.trace_member(node, || "host dies".to_owned());
         let lies = self.mutant == Mutant::DiskLies;
         let host = &mut self.nodes[node];
         if let (true, Process::Recovery(_), Some(data)) =
             (lies, &host.postgres.process, &mut host.postgres.data)
         {
             let begin = data
-                .line
+                .history
                 .last()
                 .map_or(cluster_core::model::Lsn::ZERO, |(_, begin)| *begin);
             data.end = cluster_core::model::Lsn(data.end.0.saturating_sub(20_000))
@@ -803,7 +803,7 @@ impl World {
         }
         host.host_up = false;
         host.host_frozen = false;
-        host.postgres.vanish();
+        host.postgres.terminate();
         host.postgres.tool_runs = false;
         host.guard = Guard::default();
         host.storage_stuck = None;
@@ -844,12 +844,12 @@ impl World {
             self.coverage.count("world", "thawed after its lease");
         }
         // The guard's timer fires first.
-        self.mind_guard(node);
-        if !self.answers(node) {
+        self.run_guard(node);
+        if !self.is_responsive(node) {
             return;
         }
         for message in std::mem::take(&mut self.nodes[node].inbox) {
-            if self.answers(node) {
+            if self.is_responsive(node) {
                 self.receive(node, message);
             }
         }

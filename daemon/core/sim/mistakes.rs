@@ -3,7 +3,7 @@
 
 use std::rc::Rc;
 
-use cluster_core::change::{Applied, Command, Rejected, Stamp, apply};
+use cluster_core::change::{Applied, Command, Rejected, StampedCommand, apply};
 use cluster_core::model::settings::Mode;
 use cluster_core::model::{ClusterState, Phase};
 
@@ -11,7 +11,7 @@ use crate::network::{Micros, SECOND};
 use crate::world::World;
 
 /// Longer than any message is in flight.
-const UNDER_WAY: Micros = 2 * SECOND;
+const MAX_IN_FLIGHT: Micros = 2 * SECOND;
 
 /// A deliberate bug, which shows that a check can fail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -91,9 +91,9 @@ impl Mutant {
 
 impl World {
     /// Returns the cluster state as the mutant's leader sees it.
-    pub fn mistaken(&mut self, node: usize, actual: &Rc<ClusterState>) -> Rc<ClusterState> {
+    pub fn mutated_state(&mut self, node: usize, actual: &Rc<ClusterState>) -> Rc<ClusterState> {
         let now = self.now;
-        let leader_state = &mut self.nodes[node].lead;
+        let leader_state = &mut self.nodes[node].leader_state;
         let is_over = leader_state.granter.lease_waited_out();
         let is_released = actual
             .reign
@@ -109,7 +109,7 @@ impl World {
                 // Messages in flight when the lease expired have arrived by now.
                 let is_safe = leader_state
                     .over_since
-                    .is_some_and(|at| now - at > UNDER_WAY);
+                    .is_some_and(|at| now - at > MAX_IN_FLIGHT);
                 for seen in leader_state
                     .reports
                     .values_mut()
@@ -133,7 +133,7 @@ pub fn apply_as(
     mutant: Mutant,
     state: &mut ClusterState,
     index: u64,
-    stamp: &Stamp,
+    stamp: &StampedCommand,
 ) -> Result<Applied, Rejected> {
     match (mutant, &stamp.command) {
         (Mutant::LeaseReplacesBlocking, Command::Grant(grant)) if grant.live.is_empty() => {

@@ -28,7 +28,7 @@ fn must_be_caught_within(schedules: u64, kind: Kind, mutant: Mutant, properties:
             if properties.iter().any(|property| first.contains(property)) {
                 println!(
                     "{mutant:?} is caught by seed {seed} of {}: {first:.150}",
-                    kind.word()
+                    kind.as_str()
                 );
                 return;
             }

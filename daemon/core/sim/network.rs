@@ -1,8 +1,8 @@
 //! Links between members, which can be cut per direction, slow or lossy, and the messages on them.
 
 use cluster_core::change::Command;
-use cluster_core::model::lease::{LeaderVote, Moment};
-use cluster_core::model::{Epoch, MemberReport, RuleId};
+use cluster_core::model::lease::{LeaderVote, BootTime};
+use cluster_core::model::{Epoch, MemberReport, SyncQuorumId};
 use std::time::Duration;
 
 use crate::random::Random;
@@ -23,7 +23,7 @@ pub enum Message {
         from: usize,
         start: u32,
         epoch: Epoch,
-        sent: Moment,
+        sent: BootTime,
     },
     /// A leader's confirmation round.
     Round {
@@ -41,9 +41,9 @@ pub enum Message {
     Renewed {
         start: u32,
         epoch: Epoch,
-        sent: Moment,
+        sent: BootTime,
         lease: Duration,
-        newest: RuleId,
+        newest: SyncQuorumId,
     },
     /// The renewal is refused because the epoch has ended.
     Refused { start: u32, epoch: Epoch },
@@ -53,7 +53,7 @@ pub enum Message {
         report: Box<MemberReport>,
     },
     /// A command that a member asks the leader to propose.
-    Tell { command: Box<Command> },
+    Submit { command: Box<Command> },
     /// The leader asks this member to start an election.
     Elect,
 }
@@ -70,14 +70,14 @@ pub struct Network {
 }
 
 /// Maximum one-way delay on a healthy network: at most half a heartbeat of preset `fast`.
-const HEALTHY: Micros = 8 * MS;
+const HEALTHY_DELAY: Micros = 8 * MS;
 
 impl Network {
     pub fn new(count: usize) -> Network {
         Network {
             count,
             cut: vec![false; count * count],
-            slowest: HEALTHY,
+            slowest: HEALTHY_DELAY,
             loss: 0,
         }
     }
@@ -110,7 +110,7 @@ impl Network {
     /// Repairs all links.
     pub fn heal(&mut self) {
         self.cut.iter_mut().for_each(|cut| *cut = false);
-        self.slowest = HEALTHY;
+        self.slowest = HEALTHY_DELAY;
         self.loss = 0;
     }
 

@@ -2,7 +2,7 @@
 
 use cluster_core::model::settings::Mode;
 
-use crate::faults::{Fault, What};
+use crate::faults::{Fault, FaultKind};
 use crate::kinds::{Kind, setup_of};
 use crate::mistakes::Mutant;
 use crate::network::{MS, SECOND};
@@ -19,7 +19,7 @@ const LOSSES: u64 = 300;
 fn lose_one(kind: Kind, seed: u64) -> Vec<String> {
     let mut random = Random::new(seed ^ 0x1055);
     let mut setup = setup_of(kind, seed, &mut random);
-    setup.brings = 0;
+    setup.with_data = 0;
     setup.changes = false;
     if kind.mode == Mode::Strict {
         setup.databases = setup.databases.max(3);
@@ -31,19 +31,19 @@ fn lose_one(kind: Kind, seed: u64) -> Vec<String> {
     if std::env::var("SIM_TELL").is_ok() {
         world.trace = Some(Vec::new());
     }
-    world.must_become_well();
+    world.must_become_healthy();
     let delay = random.between(MS, 3 * SECOND);
     world.run_until(world.now + delay);
     let primary = world.open_primary();
     let any = random.index(world.nodes.len());
     let victim = primary.filter(|_| random.chance(600)).unwrap_or(any);
     let fault_kind = match random.below(3) {
-        0 => What::HostLost(victim),
-        1 => What::HostFrozen(victim),
-        _ => What::CutOff(victim),
+        0 => FaultKind::HostLost(victim),
+        1 => FaultKind::HostFrozen(victim),
+        _ => FaultKind::CutOff(victim),
     };
-    world.strike(&Fault {
-        what: fault_kind,
+    world.inject_fault(&Fault {
+        kind: fault_kind,
         lasts: None,
     });
     let lost = world.now;
@@ -55,8 +55,8 @@ fn lose_one(kind: Kind, seed: u64) -> Vec<String> {
             let text = format!(
                 "L5: writes did not resume after the loss of {}: {}; {:?}",
                 world.names[victim],
-                world.unwell().join("; "),
-                world.truth.newest().live_rules
+                world.health_problems().join("; "),
+                world.log.newest().live_rules
             );
             world.violated(&text);
         }
@@ -90,7 +90,7 @@ fn lose_many(kind: Kind) {
         assert!(
             violations.is_empty(),
             "{} {seed}: {}",
-            kind.word(),
+            kind.as_str(),
             violations.join("\n")
         );
     }

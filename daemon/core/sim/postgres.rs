@@ -16,7 +16,7 @@ use crate::sync::Commits;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Data {
     /// The timeline history: each timeline with its start LSN, oldest first.
-    pub line: Vec<(TimelineId, Lsn)>,
+    pub history: Vec<(TimelineId, Lsn)>,
     /// End of the WAL on disk.
     pub end: Lsn,
     /// The LSN at which recovery starts.
@@ -35,26 +35,26 @@ pub struct Data {
 
 impl Data {
     pub fn timeline(&self) -> TimelineId {
-        self.line
+        self.history
             .last()
             .map_or(TimelineId::FIRST, |(timeline, _)| *timeline)
     }
 
     /// Whether this WAL is a prefix of `other`'s, which PostgreSQL requires for streaming.
     pub fn is_prefix_of(&self, other: &Data) -> bool {
-        let count = self.line.len();
-        if count > other.line.len() || self.line[..] != other.line[..count] {
+        let count = self.history.len();
+        if count > other.history.len() || self.history[..] != other.history[..count] {
             return false;
         }
-        let left = other.line.get(count).map_or(other.end, |(_, begin)| *begin);
+        let left = other.history.get(count).map_or(other.end, |(_, begin)| *begin);
         self.end <= left
     }
 }
 
 /// Returns a data directory as created by initdb.
-pub fn first_data(system_identifier: u64) -> Data {
+pub fn initial_data(system_identifier: u64) -> Data {
     Data {
-        line: vec![(TimelineId::FIRST, Lsn::ZERO)],
+        history: vec![(TimelineId::FIRST, Lsn::ZERO)],
         end: Lsn(1000),
         redo: Lsn(900),
         has_signal: true,
@@ -172,7 +172,7 @@ impl Postgres {
     }
 
     /// Ends all processes immediately, as SIGKILL does.
-    pub fn vanish(&mut self) {
+    pub fn terminate(&mut self) {
         if let Some(data) = &mut self.data
             && !matches!(self.process, Process::None)
         {
@@ -189,7 +189,7 @@ impl Postgres {
     }
 
     /// Begins to kill or stop all processes. They have exited at `at`.
-    pub fn begin_to_die(&mut self, at: Micros, clean: bool) {
+    pub fn begin_stop(&mut self, at: Micros, clean: bool) {
         if self.runs() {
             self.dies_at = Some(self.dies_at.map_or(at, |already| already.min(at)));
             self.stops_clean = clean && (self.stops_clean || self.wedged_since.is_none());
@@ -210,7 +210,7 @@ impl Postgres {
     /// Advances the processes to `now`. Returns the new timeline if a promotion completed.
     pub fn advance(&mut self, now: Micros, replay_step: u64) -> Option<TimelineId> {
         if self.dies_at.is_some_and(|at| at <= now) {
-            self.vanish();
+            self.terminate();
             return None;
         }
         // All processes are killed together, so a promotion in progress does not complete.
@@ -238,7 +238,7 @@ impl Postgres {
                     return None;
                 }
                 let fork = data.end;
-                data.line.push((timeline, fork));
+                data.history.push((timeline, fork));
                 // The end-of-recovery record.
                 data.end = Lsn(fork.0 + 104);
                 data.has_signal = false;

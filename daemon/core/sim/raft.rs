@@ -9,7 +9,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use cluster_core::change::command::COMMAND_VERSION;
-use cluster_core::change::{Applied, Command, Rejected, Stamp, invariants};
+use cluster_core::change::{Applied, Command, Rejected, StampedCommand, invariants};
 use cluster_core::model::lease::{LeaderVote, LeaseTimes, Preset};
 use cluster_core::model::state::HistoryEntry;
 use cluster_core::model::{ClusterState, NodeId, Request, RequestKind};
@@ -22,7 +22,7 @@ use crate::world::World;
 #[derive(Clone, Debug)]
 pub struct Entry {
     pub vote: LeaderVote,
-    pub stamp: Rc<Stamp>,
+    pub stamp: Rc<StampedCommand>,
 }
 
 /// A member's Raft state.
@@ -38,13 +38,13 @@ pub struct RaftNode {
     pub committed: usize,
     pub applied: usize,
     pub leader: Option<usize>,
-    pub last_heard: Micros,
-    pub patience: Micros,
+    pub last_leader_contact: Micros,
+    pub election_timeout: Micros,
     /// With openraft: when the node last knew a leader.
     pub led_at: Micros,
     /// With openraft: the end of the current backoff period, and whether elections are suspended
     /// during it.
-    pub rest: (Micros, bool),
+    pub backoff: (Micros, bool),
     pub quorum_at: Micros,
     /// When a leader without a quorum sends its next heartbeat.
     pub next_window: Micros,
@@ -56,7 +56,7 @@ pub struct RaftNode {
 
 /// The committed log, and the cluster state after each entry.
 #[derive(Debug, Default)]
-pub struct Truth {
+pub struct CommittedLog {
     pub arena: Vec<Entry>,
     pub committed: Vec<u32>,
     /// `states[n]` is the cluster state after `n` entries.
@@ -70,13 +70,13 @@ pub struct Truth {
     pub learners: Vec<NodeId>,
 }
 
-impl Truth {
+impl CommittedLog {
     pub fn newest(&self) -> &Rc<ClusterState> {
         self.states.last().expect("the initial state always exists")
     }
 
     pub fn new_entry(&mut self, vote: LeaderVote, command: Command) -> u32 {
-        let stamp = Stamp {
+        let stamp = StampedCommand {
             version: COMMAND_VERSION,
             at_unix_ms: 0,
             command,
@@ -107,7 +107,7 @@ impl Truth {
                 "S1: a rejected command changed the cluster state at index {index}"
             ));
         }
-        self.put_aside(&mut next);
+        self.prune(&mut next);
         self.committed.push(entry_id);
         self.states.push(Rc::new(next));
         self.outcomes.push(outcome);
@@ -116,7 +116,7 @@ impl Truth {
 
     /// Prunes what no decision needs, to make states cheaper to copy: history before the oldest
     /// open request, ended requests and old settings revisions.
-    fn put_aside(&mut self, next: &mut ClusterState) {
+    fn prune(&mut self, next: &mut ClusterState) {
         let open = next.requests.values().filter(|request| request.is_open());
         let oldest = open.map(|request| request.index).min();
         let is_old = |entry: &&HistoryEntry| oldest.is_none_or(|oldest| entry.index <= oldest);
@@ -139,35 +139,35 @@ impl Truth {
 
 impl World {
     pub fn is_voter(&self, node: usize) -> bool {
-        self.truth.voters.contains(&self.nodes[node].id) && !self.nodes[node].raft.is_wiped
+        self.log.voters.contains(&self.nodes[node].id) && !self.nodes[node].raft.is_wiped
     }
 
     /// Whether the bit mask `members` is a majority of the voters.
     pub fn is_majority(&self, members: u32) -> bool {
         let all = 0..self.nodes.len();
         let votes = all.filter(|node| members & (1 << node) != 0 && self.is_voter(*node));
-        votes.count() * 2 > self.truth.voters.len()
+        votes.count() * 2 > self.log.voters.len()
     }
 
-    fn obey(&mut self, node: usize, vote: LeaderVote) {
+    fn accept_vote(&mut self, node: usize, vote: LeaderVote) {
         let raft = &mut self.nodes[node].raft;
         raft.ballot = Some(vote);
         raft.highest_term = raft.highest_term.max(vote.term);
         if raft.leading.is_some_and(|own| own != vote) {
             raft.leading = None;
-            self.nodes[node].lead.granter.follow();
+            self.nodes[node].leader_state.granter.follow();
         }
     }
 
     /// Starts an election on a follower whose election timeout has expired.
-    pub fn mind_election(&mut self, node: usize) {
+    pub fn check_election_timeout(&mut self, node: usize) {
         let raft = &self.nodes[node].raft;
         if raft.leading.is_some() || !self.is_voter(node) {
             return;
         }
-        if self.library.is_some() {
+        if self.real_raft.is_some() {
             self.allow_elections(node);
-        } else if self.now.saturating_sub(raft.last_heard) > raft.patience {
+        } else if self.now.saturating_sub(raft.last_leader_contact) > raft.election_timeout {
             self.campaign(node);
         }
     }
@@ -190,7 +190,7 @@ impl World {
         if !self.is_voter(node) {
             return;
         }
-        if let Some(real_raft) = &mut self.library {
+        if let Some(real_raft) = &mut self.real_raft {
             real_raft.elect(node);
             return;
         }
@@ -201,8 +201,8 @@ impl World {
         );
         let timeout = self.random.between(min as u64, max as u64);
         let raft = &mut self.nodes[node].raft;
-        raft.patience = timeout;
-        raft.last_heard = self.now;
+        raft.election_timeout = timeout;
+        raft.last_leader_contact = self.now;
         raft.leading = None;
         raft.highest_term += 1;
         let vote = LeaderVote {
@@ -216,22 +216,22 @@ impl World {
             let is_reached = other != node
                 && self.is_voter(other)
                 && self.network.is_up(node, other)
-                && self.answers(other);
+                && self.is_responsive(other);
             if !is_reached {
                 continue;
             }
             let is_better = self.last_log(other) > mine;
             let ballot = self.nodes[other].raft.ballot;
             if ballot < Some(vote) && !is_better {
-                self.obey(other, vote);
-                self.nodes[other].raft.last_heard = self.now;
+                self.accept_vote(other, vote);
+                self.nodes[other].raft.last_leader_contact = self.now;
                 if self.network.is_up(other, node) {
                     votes |= 1 << other;
                 }
             } else if is_better && self.nodes[other].raft.leading.is_some() && ballot < Some(vote) {
                 // A leader steps down on seeing a higher vote, even if it rejects the candidate.
                 self.nodes[other].raft.leading = None;
-                self.nodes[other].lead.granter.follow();
+                self.nodes[other].leader_state.granter.follow();
             }
             let term = self.nodes[other].raft.highest_term.max(vote.term);
             self.nodes[other].raft.highest_term = term;
@@ -249,7 +249,7 @@ impl World {
         let log = &self.nodes[node].raft.log;
         (
             log.last()
-                .map(|entry_id| self.truth.arena[*entry_id as usize].vote),
+                .map(|entry_id| self.log.arena[*entry_id as usize].vote),
             log.len(),
         )
     }
@@ -260,7 +260,7 @@ impl World {
             by: self.nodes[node].id,
             start: String::new(),
         };
-        let entry_id = self.truth.new_entry(vote, noop);
+        let entry_id = self.log.new_entry(vote, noop);
         let lease = self.state_of(node).longest_lease();
         let now = self.local(node);
         let raft = &mut self.nodes[node].raft;
@@ -269,9 +269,9 @@ impl World {
         raft.noop = Some(entry_id);
         raft.quorum_at = self.now;
         raft.next_beat = self.now;
-        let leader_state = &mut self.nodes[node].lead;
+        let leader_state = &mut self.nodes[node].leader_state;
         leader_state.forget();
-        leader_state.granter.pass(now, crate::world::TICK);
+        leader_state.granter.advance_to(now, crate::world::TICK);
         if !self.mutant.new_leader_does_not_wait() {
             leader_state.granter.lead(vote, lease);
         } else {
@@ -279,23 +279,23 @@ impl World {
         }
         let stamp = leader_state.granter.stamp();
         leader_state.led_since = stamp;
-        self.enter(node, entry_id);
+        self.append_to_leader(node, entry_id);
         self.coverage.count("world", "election won");
-        self.say(node, || format!("leads term {}", vote.term));
+        self.trace_member(node, || format!("leads term {}", vote.term));
     }
 
     /// Appends a command to the leader's log and returns its arena index.
     pub fn propose(&mut self, node: usize, command: Command) -> Option<u32> {
         let vote = self.nodes[node].raft.leading?;
-        let entry_id = self.truth.new_entry(vote, command);
-        self.enter(node, entry_id);
+        let entry_id = self.log.new_entry(vote, command);
+        self.append_to_leader(node, entry_id);
         self.nodes[node].raft.next_beat = self.now;
         Some(entry_id)
     }
 
     /// Appends an entry to the leader's log.
-    fn enter(&mut self, node: usize, entry_id: u32) {
-        match &mut self.library {
+    fn append_to_leader(&mut self, node: usize, entry_id: u32) {
+        match &mut self.real_raft {
             Some(real_raft) => real_raft.write(node, entry_id),
             None => self.nodes[node].raft.log.push(entry_id),
         }
@@ -309,7 +309,7 @@ impl World {
     }
 
     /// Whether a silent leader's next heartbeat, which probes for the quorum, is due.
-    pub fn opens_window(&mut self, node: usize, every: Micros) -> bool {
+    pub fn is_probe_due(&mut self, node: usize, every: Micros) -> bool {
         let raft = &mut self.nodes[node].raft;
         let has_just_begun = raft.next_window <= raft.quorum_at;
         let is_due = !has_just_begun && raft.next_window <= self.now;
@@ -320,25 +320,25 @@ impl World {
     }
 
     /// Sends a heartbeat: appends to all reachable nodes and commits what a quorum has.
-    pub fn beat(&mut self, node: usize) {
+    pub fn heartbeat(&mut self, node: usize) {
         let Some(vote) = self.nodes[node].raft.leading else {
             return;
         };
         let times = self.times_of(node);
         self.nodes[node].raft.next_beat = self.now + times.heartbeat.as_micros() as u64;
         let every = 2 * times.election().as_micros() as Micros;
-        if self.library.is_some() {
-            self.mind_silence(node, every);
+        if self.real_raft.is_some() {
+            self.update_silence(node, every);
             return;
         }
-        if self.is_silent(node) && !self.opens_window(node, every) {
+        if self.is_silent(node) && !self.is_probe_due(node, every) {
             self.coverage
                 .count("world", "a leader without a quorum went silent");
             return;
         }
         let mut acknowledged = 1 << node;
         for other in 0..self.nodes.len() {
-            if other == node || !self.network.is_up(node, other) || !self.answers(other) {
+            if other == node || !self.network.is_up(node, other) || !self.is_responsive(other) {
                 continue;
             }
             if self.nodes[other].raft.is_wiped && !self.is_known_learner(other) {
@@ -347,7 +347,7 @@ impl World {
             if self.nodes[other].raft.ballot > Some(vote) {
                 if self.network.is_up(other, node) {
                     self.nodes[node].raft.leading = None;
-                    self.nodes[node].lead.granter.follow();
+                    self.nodes[node].leader_state.granter.follow();
                     let term = self.nodes[other].raft.highest_term;
                     let raft = &mut self.nodes[node].raft;
                     raft.highest_term = raft.highest_term.max(term);
@@ -368,11 +368,11 @@ impl World {
 
     /// A wiped node can rejoin only as a learner under its new ID.
     fn is_known_learner(&self, node: usize) -> bool {
-        self.truth.learners.contains(&self.nodes[node].id)
+        self.log.learners.contains(&self.nodes[node].id)
     }
 
     fn append(&mut self, leader: usize, other: usize, vote: LeaderVote) {
-        self.obey(other, vote);
+        self.accept_vote(other, vote);
         let committed = self.nodes[leader].raft.committed;
         let (from, to) = pair(&mut self.nodes, leader, other);
         // Fast path: arena indexes are unique, so logs with the same last entry are equal.
@@ -384,22 +384,22 @@ impl World {
             to.raft.log.extend_from_slice(&from.raft.log[keep..]);
         }
         to.raft.is_wiped = false;
-        to.raft.last_heard = self.now;
+        to.raft.last_leader_contact = self.now;
         to.raft.leader = Some(leader);
         to.raft.committed = to.raft.committed.max(committed);
-        if to.mind.current_from.is_none() {
-            to.mind.current_from = Some(committed);
+        if to.daemon.current_from.is_none() {
+            to.daemon.current_from = Some(committed);
         }
     }
 
     fn commit_all(&mut self, node: usize) {
         let log = &self.nodes[node].raft.log;
         let all = log.len();
-        if !log.starts_with(&self.truth.committed) {
+        if !log.starts_with(&self.log.committed) {
             self.violated("S1: a leader lacks a committed entry");
             return;
         }
-        let new = log[self.truth.committed.len()..].to_vec();
+        let new = log[self.log.committed.len()..].to_vec();
         for entry_id in new {
             self.commit(entry_id);
         }
@@ -408,10 +408,10 @@ impl World {
 
     /// Commits an entry for the first time.
     pub fn commit(&mut self, entry_id: u32) {
-        for violations in self.truth.commit(entry_id, self.mutant) {
+        for violations in self.log.commit(entry_id, self.mutant) {
             self.violated(&violations);
         }
-        self.committed_one(entry_id);
+        self.on_committed(entry_id);
     }
 }
 

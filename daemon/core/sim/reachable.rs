@@ -14,9 +14,9 @@ pub struct Group {
     pub title: &'static str,
     pub kind: &'static str,
     /// Minimum coverage of the reachable targets in a CI-sized campaign, in percent.
-    pub least: u64,
+    pub min_percent: u64,
     /// The list is exhaustive: any other key of this kind is an error.
-    pub is_closed: bool,
+    pub is_exhaustive: bool,
     pub all: fn() -> Vec<Key>,
 }
 
@@ -25,8 +25,8 @@ pub const GROUPS: &[Group] = &[
     Group {
         title: "rules of the leader",
         kind: "rule",
-        least: 95,
-        is_closed: true,
+        min_percent: 95,
+        is_exhaustive: true,
         all: || {
             let names = RULES.iter().map(|rule| ("rule", rule.name, ""));
             names.chain([("rule", "steady", "")]).collect()
@@ -35,8 +35,8 @@ pub const GROUPS: &[Group] = &[
     Group {
         title: "reasons",
         kind: "reason",
-        least: 95,
-        is_closed: true,
+        min_percent: 95,
+        is_exhaustive: true,
         all: || {
             reason::ALL
                 .iter()
@@ -47,15 +47,15 @@ pub const GROUPS: &[Group] = &[
     Group {
         title: "actions",
         kind: "action",
-        least: 95,
-        is_closed: true,
+        min_percent: 95,
+        is_exhaustive: true,
         all: || NAMES.iter().map(|name| ("action", *name, "")).collect(),
     },
     Group {
         title: "commands accepted",
         kind: "accepted",
-        least: 95,
-        is_closed: true,
+        min_percent: 95,
+        is_exhaustive: true,
         all: || {
             COMMANDS
                 .iter()
@@ -67,8 +67,8 @@ pub const GROUPS: &[Group] = &[
         title: "commands rejected",
         kind: "rejected",
         // The leader decides on the committed state, so only races cause rejections.
-        least: 0,
-        is_closed: true,
+        min_percent: 0,
+        is_exhaustive: true,
         all: || {
             COMMANDS
                 .iter()
@@ -79,29 +79,29 @@ pub const GROUPS: &[Group] = &[
     Group {
         title: "stages of an epoch",
         kind: "reign",
-        least: 95,
-        is_closed: true,
-        all: || pairs("reign", REIGN),
+        min_percent: 95,
+        is_exhaustive: true,
+        all: || pairs("reign", EPOCH),
     },
     Group {
         title: "steps of a request",
         kind: "request",
-        least: 95,
-        is_closed: true,
+        min_percent: 95,
+        is_exhaustive: true,
         all: || pairs("request", REQUEST),
     },
     Group {
         title: "PostgreSQL states",
         kind: "postgres",
-        least: 95,
-        is_closed: false,
+        min_percent: 95,
+        is_exhaustive: false,
         all: || pairs("postgres", POSTGRES),
     },
     Group {
         title: "hazards",
         kind: "hazard",
-        least: 95,
-        is_closed: true,
+        min_percent: 95,
+        is_exhaustive: true,
         all: || {
             HAZARDS
                 .iter()
@@ -112,16 +112,16 @@ pub const GROUPS: &[Group] = &[
 ];
 
 /// Each state with its possible successors.
-type Following = &'static [(&'static str, &'static [&'static str])];
+type Transitions = &'static [(&'static str, &'static [&'static str])];
 
-fn pairs(kind: &'static str, transitions: Following) -> Vec<Key> {
+fn pairs(kind: &'static str, transitions: Transitions) -> Vec<Key> {
     let each = transitions.iter();
     each.flat_map(|(from, all)| all.iter().map(move |to| (kind, *from, *to)))
         .collect()
 }
 
 /// Transitions of the newest epoch between two log entries.
-const REIGN: Following = &[
+const EPOCH: Transitions = &[
     ("none", &["granted"]),
     ("granted", &["promoted", "revoked", "released"]),
     ("promoted", &["activated", "revoked", "released"]),
@@ -131,7 +131,7 @@ const REIGN: Following = &[
 ];
 
 /// Transitions of a request between two log entries.
-const REQUEST: Following = &[
+const REQUEST: Transitions = &[
     ("none", &["accepted"]),
     ("accepted", &["drain", "moving", "rolling", "ended"]),
     ("drain", &["moving", "ended"]),
@@ -140,7 +140,7 @@ const REQUEST: Following = &[
 ];
 
 /// Transitions of a server's status between two decisions of its daemon.
-const POSTGRES: Following = &[
+const POSTGRES: Transitions = &[
     ("empty", &["stopped", "unusable"]),
     ("unusable", &["empty", "stopped", "starting"]),
     (
@@ -218,7 +218,7 @@ pub const HAZARDS: &[(&str, Key)] = &[
 ];
 
 /// The targets that no schedule can reach, with the reason.
-pub const ELSEWHERE: &[(Key, &str)] = &[
+pub const UNREACHABLE: &[(Key, &str)] = &[
     (("reason", "waiting-for-member", ""), "no rule returns it"),
     (("reason", "rule-withdrawn", ""), NEVER_WITHDRAWN),
     (("accepted", "Withdraw", ""), NEVER_WITHDRAWN),
@@ -230,8 +230,8 @@ pub const ELSEWHERE: &[(Key, &str)] = &[
     (("accepted", "RequestScrub", ""), NEVER_CORRUPT),
     (("accepted", "RecordCorruption", ""), NEVER_CORRUPT),
     (("accepted", "ClearCorruption", ""), NEVER_CORRUPT),
-    (("reason", "strayed", ""), BY_HAND),
-    (("action", "Quarantine", ""), BY_HAND),
+    (("reason", "strayed", ""), MANUAL_PROMOTION),
+    (("action", "Quarantine", ""), MANUAL_PROMOTION),
     (("reason", "replay-everything", ""), NEVER_HELD),
     (("action", "ReplayEverything", ""), NEVER_HELD),
     (("reason", "clone-in-place", ""), NEVER_FULL),
@@ -272,7 +272,7 @@ const NO_OTHER_CLUSTER: &str =
     "no simulated cluster is a standby cluster; covered by rule tests and a scenario";
 const NEVER_WITHDRAWN: &str =
     "no simulated primary withdraws a proposal; covered by the durability search";
-const BY_HAND: &str = "needs a manual promotion; covered by a recorded case";
+const MANUAL_PROMOTION: &str = "needs a manual promotion; covered by a recorded case";
 const NEVER_HELD: &str =
     "no simulated standby is paused or delayed; covered by rule tests and scenarios";
 const NEVER_CORRUPT: &str = "pages are damaged only in the schedules of `corruption.rs`";

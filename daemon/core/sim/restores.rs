@@ -5,8 +5,8 @@ use std::rc::Rc;
 
 use cluster_core::change::Command;
 use cluster_core::decide::cannot_undo;
-use cluster_core::model::restore::{RestoreTarget, RestoreWish, RestoredCopy};
-use cluster_core::model::view::{Aside, ClusterView};
+use cluster_core::model::restore::{RestoreTarget, RestoreSpec, RestoredCopy};
+use cluster_core::model::view::{PreRestoreData, ClusterView};
 use cluster_core::model::{
     ClusterState, Epoch, Incarnation, Lsn, MemberKind, RequestId, RestoreStage,
 };
@@ -23,7 +23,7 @@ impl World {
         }
         self.coverage.count("fault", "restore");
         let id = self.new_request();
-        let spec = RestoreWish {
+        let spec = RestoreSpec {
             target: RestoreTarget::Latest,
             backup: None,
             member: self.names[node].clone(),
@@ -34,7 +34,7 @@ impl World {
     }
 
     pub fn open_restore(&self) -> Option<RequestId> {
-        let restore = self.truth.newest().restore.as_ref();
+        let restore = self.log.newest().restore.as_ref();
         restore
             .filter(|restore| restore.is_open())
             .map(|restore| restore.id.clone())
@@ -58,7 +58,7 @@ impl World {
             return false;
         };
         let state = self.state_of(leader);
-        let reports = &self.nodes[leader].lead.reports;
+        let reports = &self.nodes[leader].leader_state.reports;
         let no_requests = BTreeMap::new();
         let view = ClusterView::settled(self.nodes[leader].id, state, reports, &[], &no_requests);
         cannot_undo(&view).is_some()
@@ -75,14 +75,14 @@ impl World {
     /// Ends the open restore after the faults. Half are confirmed. The rest are undone, as is one
     /// whose only copy is lost.
     pub fn end_restore(&mut self) {
-        let state = Rc::clone(self.truth.newest());
+        let state = Rc::clone(self.log.newest());
         let Some(restore) = state.restore.as_ref().filter(|restore| restore.is_open()) else {
             return;
         };
         let is_turned = matches!(restore.stage, RestoreStage::Turned { .. });
         let leader = self.ready_leader();
         let is_lost =
-            leader.is_some_and(|node| self.nodes[node].lead.last_verdict == "no-candidate");
+            leader.is_some_and(|node| self.nodes[node].leader_state.last_verdict == "no-candidate");
         let stays = restore.index.is_multiple_of(2) && !is_lost;
         match is_turned && stays && state.awaited_copy().is_none() {
             true => self.confirm_restore(),
@@ -92,7 +92,7 @@ impl World {
     }
 
     /// Advances the copy on the member that prepares it.
-    pub fn of_restores(&mut self, node: usize, state: &ClusterState) -> Option<Command> {
+    pub fn advance_restore(&mut self, node: usize, state: &ClusterState) -> Option<Command> {
         let restore = state.restore.as_ref()?;
         let is_mine = restore.wish.member == self.names[node];
         if restore.stage != RestoreStage::Copying || !is_mine {
@@ -112,7 +112,7 @@ impl World {
             1..5 => {
                 let data = self.archived()?;
                 let copy = RestoredCopy {
-                    incarnation: self.new_life(),
+                    incarnation: self.new_incarnation(),
                     timeline: data.timeline(),
                     end: data.end,
                     backup: String::new(),
@@ -133,7 +133,7 @@ impl World {
         let min_end = 1000.min(data.end.0);
         data.end = Lsn(self.random.between(min_end, data.end.0 + 1));
         let end = data.end;
-        data.line.retain(|(_, begin)| *begin < end);
+        data.history.retain(|(_, begin)| *begin < end);
         data.redo = Lsn(end.0.saturating_sub(100));
         data.has_signal = true;
         data.ended_clean = true;
@@ -147,7 +147,7 @@ impl World {
         if step == 0 {
             let at = self.now + self.random.between(10 * MS, 200 * MS);
             let postgres = &mut self.nodes[node].postgres;
-            postgres.begin_to_die(at, true);
+            postgres.begin_stop(at, true);
             // This also ends a copy left running by a killed daemon.
             postgres.tool_runs = false;
             return Some(220 * MS);
@@ -165,7 +165,7 @@ impl World {
         }
         let unusable = host.postgres.unusable.take();
         host.postgres.aside = host.postgres.data.take().map(|data| (data, unusable));
-        host.durable.aside = Some(Aside {
+        host.durable.aside = Some(PreRestoreData {
             restore: restore.clone(),
             incarnation: host.durable.incarnation.take(),
             promoted: host.durable.promoted,
@@ -174,7 +174,7 @@ impl World {
             is_returning: false,
         });
         host.durable.promoted = Epoch::NONE;
-        self.has_new_data(node);
+        self.on_data_replaced(node);
         None
     }
 
@@ -199,7 +199,7 @@ impl World {
         host.postgres.data = host.postgres.restored.take().map(|(_, _, data)| data);
         host.durable.incarnation = Some(incarnation);
         host.durable.line = host.durable.line.max(after);
-        self.has_new_data(node);
+        self.on_data_replaced(node);
         self.coverage.count("world", "restored");
         None
     }
@@ -219,13 +219,13 @@ impl World {
         host.durable.promoted = aside.promoted;
         host.durable.line = aside.line;
         host.durable.marker = aside.marker;
-        self.has_new_data(node);
+        self.on_data_replaced(node);
         None
     }
 
     /// Resets the daemon's knowledge of the previous data directory.
-    fn has_new_data(&mut self, node: usize) {
-        let daemon = &mut self.nodes[node].mind;
+    fn on_data_replaced(&mut self, node: usize) {
+        let daemon = &mut self.nodes[node].daemon;
         daemon.seal = None;
         daemon.needs_rewind = false;
         daemon.rewind_impossible = false;

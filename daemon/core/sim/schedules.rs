@@ -3,15 +3,15 @@
 
 use cluster_core::model::settings::Mode;
 
-use crate::chance::Chance;
+use crate::chance::FaultGenerator;
 use crate::coverage::Coverage;
-use crate::faults::{CALM, Fault, Plan};
+use crate::faults::{CALM, Fault, BackgroundConditions};
 use crate::kinds::{Kind, setup_of};
-use crate::library::SHARE;
+use crate::library::OPENRAFT_INTERVAL;
 use crate::mistakes::Mutant;
 use crate::network::{Micros, SECOND};
 use crate::random::Random;
-use crate::words::{Beginning, fault_text, plan_text, seconds};
+use crate::words::{Header, fault_text, plan_text, seconds};
 use crate::world::World;
 
 /// Minimum simulated duration of a schedule.
@@ -21,7 +21,7 @@ pub const LENGTH: Micros = 60 * SECOND;
 const SEED: u64 = 20;
 
 /// Duration of the fault phase.
-const FAULTY: Micros = 46 * SECOND;
+const FAULT_PHASE: Micros = 46 * SECOND;
 
 /// The result of a schedule.
 pub struct Outcome {
@@ -46,10 +46,10 @@ pub struct Outcome {
 /// A schedule with fixed faults. Only the world's own randomness remains.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Script {
-    pub beginning: Beginning,
+    pub header: Header,
     /// The faults start only once the cluster is healthy.
-    pub begins_well: bool,
-    pub plan: Plan,
+    pub starts_healthy: bool,
+    pub plan: BackgroundConditions,
     /// The faults, each with its offset from the start of the fault phase.
     pub faults: Vec<(Micros, Fault)>,
     /// The offset at which the run ends. If `None`, all faults are repaired and the cluster must
@@ -61,22 +61,22 @@ pub struct Script {
 pub fn run(kind: Kind, seed: u64, mutant: Mutant, is_verbose: bool) -> Outcome {
     let mut random = Random::new(seed ^ 0x5EED);
     let mut setup = setup_of(kind, seed, &mut random);
-    setup.on_openraft = seed.is_multiple_of(SHARE);
+    setup.on_openraft = seed.is_multiple_of(OPENRAFT_INTERVAL);
     let mut script = Script {
-        beginning: Beginning {
+        header: Header {
             setup,
             seed: Some(seed),
             mutant,
         },
         // Most schedules start with a healthy cluster.
-        begins_well: random.chance(850),
+        starts_healthy: random.chance(850),
         plan: CALM,
         faults: Vec::new(),
         ends: None,
     };
     let mut world = script.begin(is_verbose);
     let began = world.now;
-    let mut generator = Chance::new(seed, &script.beginning.setup, began, FAULTY);
+    let mut generator = FaultGenerator::new(seed, &script.header.setup, began, FAULT_PHASE);
     script.plan = generator.plan();
     world.plan = script.plan.clone();
     while let Some(at) = generator.next_at() {
@@ -84,11 +84,11 @@ pub fn run(kind: Kind, seed: u64, mutant: Mutant, is_verbose: bool) -> Outcome {
         if !world.violations.is_empty() {
             break;
         }
-        for fault in generator.strike(&mut world) {
+        for fault in generator.inject_due(&mut world) {
             script.faults.push((at - began, fault));
         }
     }
-    world.run_until(began + FAULTY);
+    world.run_until(began + FAULT_PHASE);
     let broken_after = broken_after(&world, began);
     heal(&mut world);
     outcome(world, script, broken_after)
@@ -101,9 +101,9 @@ fn broken_after(world: &World, began: Micros) -> Option<Micros> {
 impl Script {
     /// Creates the world and runs it up to the fault phase.
     fn begin(&self, is_verbose: bool) -> World {
-        let mut world = self.beginning.world(is_verbose);
-        if self.begins_well {
-            world.must_become_well();
+        let mut world = self.header.world(is_verbose);
+        if self.starts_healthy {
+            world.must_become_healthy();
         }
         world
     }
@@ -116,10 +116,10 @@ impl Script {
         for (at, fault) in &self.faults {
             world.run_until(began + at);
             if world.violations.is_empty() {
-                world.strike(fault);
+                world.inject_fault(fault);
             }
         }
-        world.run_until(began + self.ends.unwrap_or(FAULTY));
+        world.run_until(began + self.ends.unwrap_or(FAULT_PHASE));
         let broken_after = broken_after(&world, began);
         if self.ends.is_none() {
             heal(&mut world);
@@ -129,9 +129,9 @@ impl Script {
 
     /// Returns the script as transcript commands.
     pub fn text(&self) -> String {
-        let names = World::new(0, &self.beginning.setup, Mutant::None).names;
-        let mut lines = vec![format!("cluster {}", self.beginning.text())];
-        if self.begins_well {
+        let names = World::new(0, &self.header.setup, Mutant::None).names;
+        let mut lines = vec![format!("cluster {}", self.header.text())];
+        if self.starts_healthy {
             lines.push("well".to_owned());
         }
         lines.push(format!("conditions {}", plan_text(&self.plan)));
@@ -146,7 +146,7 @@ impl Script {
             advance(*at, &mut lines);
             lines.push(fault_text(fault, &names));
         }
-        advance(self.ends.unwrap_or(FAULTY), &mut lines);
+        advance(self.ends.unwrap_or(FAULT_PHASE), &mut lines);
         if self.ends.is_none() {
             lines.push("heals".to_owned());
         }
@@ -154,7 +154,7 @@ impl Script {
     }
 }
 
-impl Beginning {
+impl Header {
     /// Creates the world that this header describes.
     pub fn world(&self, is_verbose: bool) -> World {
         let mut world = World::new(self.seed.unwrap_or(SEED), &self.setup, self.mutant);
@@ -162,13 +162,13 @@ impl Beginning {
             world.trace = Some(Vec::new());
         }
         if self.seed.is_none() {
-            world.plan = Plan {
+            world.plan = BackgroundConditions {
                 writes: 0,
-                is_clear_sighted: true,
+                has_reliable_probes: true,
                 ..CALM
             };
         }
-        if self.setup.brings > 1 {
+        if self.setup.with_data > 1 {
             // An operator must choose between the existing data directories.
             world.run_until(world.now + 2 * SECOND);
             world.nodes[1].postgres.data = None;
@@ -186,7 +186,7 @@ pub fn heal(world: &mut World) {
     world.must_heal();
     let rest = (LENGTH + SECOND).saturating_sub(world.now);
     world.run_until(world.now + rest);
-    let has_commits = world.kind.mode == Mode::Async || !world.watch.told.is_empty();
+    let has_commits = world.kind.mode == Mode::Async || !world.history.acknowledged.is_empty();
     if world.violations.is_empty() && !has_commits {
         world.violated("no commit was ever acknowledged");
     }
@@ -194,7 +194,7 @@ pub fn heal(world: &mut World) {
 
 fn outcome(world: World, script: Script, broken_after: Option<Micros>) -> Outcome {
     let changes = world
-        .watch
+        .history
         .primaries
         .windows(2)
         .filter(|pair| pair[0].1 != pair[1].1)
@@ -204,10 +204,10 @@ fn outcome(world: World, script: Script, broken_after: Option<Micros>) -> Outcom
         violations: world.violations,
         coverage: world.coverage,
         trace: world.trace,
-        faults: world.watch.faults,
-        jumps: world.watch.jumps,
+        faults: world.history.faults,
+        jumps: world.history.jumps,
         changes,
-        acknowledgements: world.watch.acknowledgements,
+        acknowledgements: world.history.acknowledgements,
         simulated: world.now,
         events: world.events,
         broken_after,
@@ -223,11 +223,11 @@ fn digest(world: &World) -> u64 {
         random = Random::new(random.next() ^ number);
     };
     mix(world.now);
-    mix(world.truth.committed.len() as u64);
-    mix(world.watch.acknowledgements);
+    mix(world.log.committed.len() as u64);
+    mix(world.history.acknowledgements);
     mix(world.coverage.digest());
-    let newest = world.truth.newest();
-    for entry in world.truth.history.iter().chain(&newest.history) {
+    let newest = world.log.newest();
+    for entry in world.log.history.iter().chain(&newest.history) {
         mix(entry.index);
         for bytes in entry.reason.as_bytes().chunks(8) {
             mix(bytes

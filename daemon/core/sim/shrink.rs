@@ -17,7 +17,7 @@ use crate::transcripts::replay;
 const SEEDS: u64 = 6;
 
 /// Maximum number of runs, which takes a few seconds.
-const MOST_PLAYED: u32 = 3000;
+const MAX_RUNS: u32 = 3000;
 
 /// Extracts the property code from a violation such as `at 12.3 s: S5: …`.
 pub fn property(violation: &str) -> &str {
@@ -36,19 +36,19 @@ struct Shrinker {
 
 impl Shrinker {
     /// Keeps `smaller` as the best script if it violates the same property.
-    fn takes(&mut self, smaller: Script) -> bool {
+    fn try_candidate(&mut self, smaller: Script) -> bool {
         if smaller == self.best {
             return false;
         }
-        let own = smaller.beginning.seed;
+        let own = smaller.header.seed;
         let others = (1..SEEDS).map(Some);
         for seed in [own].into_iter().chain(others) {
-            if self.played >= MOST_PLAYED {
+            if self.played >= MAX_RUNS {
                 return false;
             }
             self.played += 1;
             let mut tried = smaller.clone();
-            tried.beginning.seed = seed;
+            tried.header.seed = seed;
             if self.is_broken_by(&mut tried) {
                 self.best = tried;
                 return true;
@@ -81,7 +81,7 @@ impl Shrinker {
                 let mut smaller = self.best.clone();
                 let until = (from + size).min(smaller.faults.len());
                 smaller.faults.drain(from..until);
-                if !self.takes(smaller) {
+                if !self.try_candidate(smaller) {
                     from += size;
                 }
             }
@@ -99,7 +99,7 @@ impl Shrinker {
                 let Some(gap) = self.best.faults.get(index).map(|(at, _)| at - before) else {
                     break;
                 };
-                self.moves(index, gap - gap / divisor);
+                self.move_earlier(index, gap - gap / divisor);
             }
         }
         let mut round = self.best.clone();
@@ -109,28 +109,28 @@ impl Shrinker {
             fault.lasts = fault.lasts.map(to);
         }
         round.ends = round.ends.map(|end| to(end) + SECOND);
-        self.takes(round);
+        self.try_candidate(round);
     }
 
     /// Moves this fault and all later ones earlier.
-    fn moves(&mut self, index: usize, by: Micros) {
+    fn move_earlier(&mut self, index: usize, by: Micros) {
         let mut smaller = self.best.clone();
         for (at, _) in &mut smaller.faults[index..] {
             *at -= by;
         }
-        self.takes(smaller);
+        self.try_candidate(smaller);
     }
 
     /// Removes background conditions and simplifies the cluster.
-    fn plainer(&mut self) {
+    fn simplify(&mut self) {
         let changes: [fn(&mut Script); 8] = [
             |script| script.plan = CALM,
             |script| script.plan.apply_lag = 0,
             |script| script.plan.damage = 0,
-            |script| script.beginning.setup.brings = 0,
-            |script| script.beginning.setup.zones.clear(),
-            |script| script.beginning.setup.tags.clear(),
-            |script| script.begins_well = true,
+            |script| script.header.setup.with_data = 0,
+            |script| script.header.setup.zones.clear(),
+            |script| script.header.setup.tags.clear(),
+            |script| script.starts_healthy = true,
             |script| {
                 script
                     .faults
@@ -141,7 +141,7 @@ impl Shrinker {
         for change in changes {
             let mut smaller = self.best.clone();
             change(&mut smaller);
-            self.takes(smaller);
+            self.try_candidate(smaller);
         }
     }
 }
@@ -160,9 +160,9 @@ pub fn shrink(script: &Script, violation: &str) -> Script {
     loop {
         let before = shrinker.best.clone();
         shrinker.fewer_faults();
-        shrinker.plainer();
+        shrinker.simplify();
         shrinker.shorter();
-        if shrinker.best == before || shrinker.played >= MOST_PLAYED {
+        if shrinker.best == before || shrinker.played >= MAX_RUNS {
             return shrinker.best;
         }
     }
@@ -176,7 +176,7 @@ pub fn transcript(script: &Script) -> String {
 }
 
 /// Minimizes a schedule, writes it to a temporary directory and returns the path.
-pub fn write_down(script: &Script, violation: &str, name: &str) -> std::io::Result<PathBuf> {
+pub fn write_transcript(script: &Script, violation: &str, name: &str) -> std::io::Result<PathBuf> {
     let directory = Path::new(env!("CARGO_TARGET_TMPDIR")).join("schedules");
     std::fs::create_dir_all(&directory)?;
     let path = directory.join(format!("{name}.txt"));

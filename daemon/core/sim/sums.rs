@@ -7,13 +7,13 @@ use crate::schedules::Outcome;
 
 /// Totals over many schedules.
 #[derive(Default)]
-pub struct Sums {
+pub struct Totals {
     /// Also holds the plain counters, under the kind `sum`.
     pub coverage: Coverage,
     pub failures: Vec<String>,
 }
 
-impl Sums {
+impl Totals {
     pub fn add(&mut self, kind: &'static str, name: &'static str, number: u64) {
         self.coverage.add_number((kind, name, ""), number);
     }
@@ -27,14 +27,14 @@ impl Sums {
     }
 
     /// Adds the outcome of one schedule.
-    pub fn take(&mut self, kind: Kind, outcome: &Outcome) {
+    pub fn record(&mut self, kind: Kind, outcome: &Outcome) {
         self.coverage.add(&outcome.coverage);
-        self.add("mode", kind.word(), 1);
+        self.add("mode", kind.as_str(), 1);
         for (name, number) in [
             ("schedules", 1),
             (
                 "on openraft",
-                u64::from(outcome.script.beginning.setup.on_openraft),
+                u64::from(outcome.script.header.setup.on_openraft),
             ),
             ("simulated seconds", outcome.simulated / SECOND),
             ("events", outcome.events),
@@ -49,7 +49,7 @@ impl Sums {
         }
     }
 
-    pub fn merge(&mut self, other: Sums) {
+    pub fn merge(&mut self, other: Totals) {
         self.coverage.merge(&other.coverage);
         self.failures.extend(other.failures);
     }
@@ -86,8 +86,8 @@ impl Sums {
     }
 
     /// Loads saved totals. A missing file yields empty totals.
-    pub fn read(path: &str) -> Sums {
-        let mut totals = Sums::default();
+    pub fn read(path: &str) -> Totals {
+        let mut totals = Totals::default();
         let text = std::fs::read_to_string(path).unwrap_or_default();
         for line in text.lines() {
             let fields: Vec<&'static str> = line.to_owned().leak().split('\t').collect();

@@ -4,11 +4,11 @@
 
 use std::collections::BTreeMap;
 
-use cluster_core::decide::rule_setter::{SetterStep, SetterView, first_value, rule_step};
-use cluster_core::model::confirmation::{FENCE, Proven, StandbySeen, SyncName, SyncReport};
+use cluster_core::decide::rule_setter::{SetterStep, SetterView, first_value, next_step};
+use cluster_core::model::confirmation::{FENCE, VerifiedQuorum, ObservedStandby, SyncName, SyncReport};
 use cluster_core::model::postgres::{Primary, Sender};
 use cluster_core::model::settings::Mode;
-use cluster_core::model::{Epoch, Lsn, PostgresStatus, Rule, RuleId, TimelineId};
+use cluster_core::model::{Epoch, Lsn, PostgresStatus, SyncQuorum, SyncQuorumId, TimelineId};
 
 use crate::mistakes::Mutant;
 use crate::network::{MS, Micros, SECOND};
@@ -18,7 +18,7 @@ use crate::world::World;
 pub const NUDGE_BYTES: u64 = 8;
 
 /// Maximum unacknowledged WAL in a healthy cluster, in bytes: about three seconds' worth.
-const UNCONFIRMED: u64 = 50_000;
+const MAX_UNACKNOWLEDGED: u64 = 50_000;
 
 /// A standby's current or most recent connection.
 #[derive(Clone, Debug)]
@@ -38,7 +38,7 @@ pub struct Walsender {
     /// The standby has disconnected or stalled before under this name.
     pub has_failed: bool,
     /// When this walsender loads the newest setting.
-    pub takes_at: Micros,
+    pub reloads_at: Micros,
     /// Whether the setting that this walsender has loaded names it.
     pub is_named: bool,
 }
@@ -50,11 +50,11 @@ pub struct Commits {
     pub started: Micros,
     pub text: String,
     /// The sync quorum that `text` denotes, or `None` for the value that blocks all commits.
-    pub newest: Option<Rule>,
-    pub given: RuleId,
+    pub newest: Option<SyncQuorum>,
+    pub given: SyncQuorumId,
     pub reloaded: Micros,
     /// The sync quorums that some walsender may still be using.
-    pub evaluated: Vec<Rule>,
+    pub evaluated: Vec<SyncQuorum>,
     pub senders: BTreeMap<SyncName, Walsender>,
     pub canary_waited: bool,
     /// All WAL up to this LSN is acknowledged.
@@ -63,12 +63,12 @@ pub struct Commits {
 
 impl Commits {
     /// Without a `first` sync quorum, all commits wait until one is set.
-    pub fn new(epoch: Epoch, now: Micros, text: String, first: Option<Rule>) -> Commits {
+    pub fn new(epoch: Epoch, now: Micros, text: String, first: Option<SyncQuorum>) -> Commits {
         Commits {
             epoch,
             started: now,
             text,
-            given: first.as_ref().map_or(RuleId(0), |rule| rule.id),
+            given: first.as_ref().map_or(SyncQuorumId(0), |rule| rule.id),
             evaluated: first.iter().cloned().collect(),
             newest: first,
             reloaded: now,
@@ -78,7 +78,7 @@ impl Commits {
         }
     }
 
-    fn set(&mut self, rule: Option<Rule>, text: String, now: Micros, delays: &[Micros]) {
+    fn set(&mut self, rule: Option<SyncQuorum>, text: String, now: Micros, delays: &[Micros]) {
         self.text = text;
         if let Some(rule) = &rule {
             self.given = rule.id;
@@ -87,15 +87,15 @@ impl Commits {
         self.newest = rule;
         self.reloaded = now + 1;
         for (sender, delay) in self.senders.values_mut().zip(delays) {
-            sender.takes_at = now + delay;
+            sender.reloads_at = now + delay;
         }
     }
 
     /// Loads the newest setting in the walsenders that are due.
-    fn take(&mut self, now: Micros) {
+    fn reload_walsenders(&mut self, now: Micros) {
         let newest = self.newest.as_ref();
         for (name, sender) in &mut self.senders {
-            if sender.takes_at <= now {
+            if sender.reloads_at <= now {
                 sender.is_named = newest.is_some_and(|rule| counts(rule, name));
             }
         }
@@ -108,7 +108,7 @@ impl Commits {
             [] => return,
             [one] => one,
             several => {
-                joint = Rule::joint(several);
+                joint = SyncQuorum::joint(several);
                 let Some(joint) = &joint else { return };
                 joint
             }
@@ -130,14 +130,14 @@ impl Commits {
 }
 
 /// Whether the sync quorum includes this connection.
-fn counts(rule: &Rule, name: &SyncName) -> bool {
+fn counts(rule: &SyncQuorum, name: &SyncName) -> bool {
     rule.epoch == name.epoch && rule.set.get(&name.member) == Some(&name.incarnation)
 }
 
 impl World {
     /// Whether the current mode is synchronous.
     pub fn is_sync(&self) -> bool {
-        self.truth.newest().settings.mode != Mode::Async
+        self.log.newest().settings.mode != Mode::Async
     }
 
     /// Whether the schedule models synchronous commits at all.
@@ -147,12 +147,12 @@ impl World {
 
     /// Initializes synchronous replication after PostgreSQL has left recovery.
     pub fn begin_commits(&mut self, node: usize, timeline: TimelineId) {
-        let ledger = &self.truth.newest().ledger;
+        let ledger = &self.log.newest().ledger;
         let epoch = ledger.entry(timeline).map(|entry| entry.epoch);
         if let (true, Some(epoch)) = (self.has_commits(), epoch) {
             let host = &self.nodes[node];
             let is_held = host.holder.epoch == epoch && host.holder.valid_until > self.local(node);
-            let newest = host.mind.confirmed_newest.filter(|_| is_held);
+            let newest = host.daemon.confirmed_newest.filter(|_| is_held);
             let state = self.state_of(node);
             let (given, text) = first_value(state, epoch, newest);
             let first = state.live_rules.iter().find(|rule| rule.id == given);
@@ -196,7 +196,7 @@ impl World {
             proven_since: None,
             has_failed: false,
             flushed,
-            takes_at: now + delay,
+            reloads_at: now + delay,
             is_named: false,
         };
         let text = || name.to_string();
@@ -265,24 +265,24 @@ impl World {
                 sender.late_since.get_or_insert(now);
             }
         }
-        commits.take(now);
+        commits.reload_walsenders(now);
         let (end, before) = (data.end, commits.acknowledged);
         commits.acknowledge(end, is_alone);
         let has_grown = commits.acknowledged > before;
         let is_mixed = commits.evaluated.len() > 1;
-        let line = data.line.last().copied();
+        let line = data.history.last().copied();
         // WAL before the start of the timeline belongs to earlier epochs.
         if let Some((timeline, begin)) = line {
             let (epoch, acknowledged) = (commits.epoch, commits.acknowledged);
             if acknowledged > begin {
-                self.told(epoch, timeline, acknowledged);
+                self.record_acknowledged(epoch, timeline, acknowledged);
             }
             if has_grown {
                 if is_mixed {
                     self.coverage
                         .count("world", "acknowledged under mixed sync quorums");
                 }
-                self.check_least(node);
+                self.check_k_min(node);
             }
         }
     }
@@ -328,14 +328,14 @@ impl World {
     }
 
     /// Runs the next step of a sync quorum change on the primary.
-    pub fn set_rule(&mut self, node: usize) {
-        if self.nodes[node].postgres.commits.is_none() || self.nodes[node].mind.next_rule > self.now
+    pub fn step_quorum_setter(&mut self, node: usize) {
+        if self.nodes[node].postgres.commits.is_none() || self.nodes[node].daemon.next_rule > self.now
         {
             return;
         }
         let pause = self.random.between(20 * MS, 80 * MS);
-        self.nodes[node].mind.next_rule = self.now + pause;
-        let observation = self.look(node);
+        self.nodes[node].daemon.next_rule = self.now + pause;
+        let observation = self.observe(node);
         let PostgresStatus::Primary(primary) = &observation.postgres else {
             return;
         };
@@ -345,24 +345,24 @@ impl World {
         };
         let now = self.local(node);
         let is_held = host.holder.epoch == commits.epoch && host.holder.valid_until > now;
-        let step = rule_step(&SetterView {
+        let step = next_step(&SetterView {
             state: &observation.state,
             epoch: commits.epoch,
-            confirmed_newest: host.mind.confirmed_newest.filter(|_| is_held),
+            confirmed_newest: host.daemon.confirmed_newest.filter(|_| is_held),
             primary,
             given: commits.given,
             reloaded_unix_ms: Some(commits.reloaded),
             canary_waited: commits.canary_waited,
         });
         let is_proven = |rule| {
-            host.mind
+            host.daemon
                 .proven
                 .is_some_and(|verified| verified.rule == rule)
         };
         // The next iteration of the member loop wakes the setter.
         let may_rest = match &step {
-            SetterStep::Rest { .. } => true,
-            SetterStep::Prove { rule } => is_proven(*rule),
+            SetterStep::Idle { .. } => true,
+            SetterStep::ReportInEffect { rule } => is_proven(*rule),
             _ => false,
         };
         let newest = observation
@@ -373,12 +373,12 @@ impl World {
             .find(|rule| rule.epoch == commits.epoch)
             .cloned();
         if may_rest {
-            self.nodes[node].mind.next_rule = self.now + 10 * SECOND;
+            self.nodes[node].daemon.next_rule = self.now + 10 * SECOND;
         }
-        self.take_step(node, step, newest);
+        self.run_setter_step(node, step, newest);
     }
 
-    fn take_step(&mut self, node: usize, step: SetterStep, newest: Option<Rule>) {
+    fn run_setter_step(&mut self, node: usize, step: SetterStep, newest: Option<SyncQuorum>) {
         let count = self.names.len();
         let delays: Vec<Micros> = (0..count).map(|_| self.delay()).collect();
         let now = self.now;
@@ -390,7 +390,7 @@ impl World {
         let text = self.trace.is_some().then(|| format!("{step:?}"));
         let mut is_new = true;
         match step {
-            SetterStep::Rest { .. } | SetterStep::AwaitRenewal => is_new = false,
+            SetterStep::Idle { .. } | SetterStep::AwaitRenewal => is_new = false,
             SetterStep::SetFence => {
                 commits.canary_waited = false;
                 commits.set(None, FENCE.to_owned(), now, &delays);
@@ -401,8 +401,8 @@ impl World {
             SetterStep::Set { rule, text } => {
                 commits.set(newest, text, now, &delays);
                 commits.canary_waited = false;
-                host.mind.proven = None;
-                self.check_set(node, rule, epoch);
+                host.daemon.proven = None;
+                self.check_quorum_is_live(node, rule, epoch);
             }
             SetterStep::AwaitWalsenders { names } => {
                 is_new = false;
@@ -417,11 +417,11 @@ impl World {
                     }
                 }
             }
-            SetterStep::Prove { rule } => {
-                is_new = host.mind.proven.is_none_or(|proven| proven.rule != rule);
+            SetterStep::ReportInEffect { rule } => {
+                is_new = host.daemon.proven.is_none_or(|proven| proven.rule != rule);
                 if is_new {
                     commits.evaluated.retain(|quorum| quorum.id == rule);
-                    host.mind.proven = Some(Proven { rule, x: end });
+                    host.daemon.proven = Some(VerifiedQuorum { rule, x: end });
                 }
             }
             SetterStep::Overridden | SetterStep::Foreign { .. } | SetterStep::Poisoned { .. } => {
@@ -430,7 +430,7 @@ impl World {
             }
         }
         if let (true, Some(text)) = (is_new, text) {
-            self.say(node, || text);
+            self.trace_member(node, || text);
         }
     }
 
@@ -442,7 +442,7 @@ impl World {
         // A WAL receiver of an older epoch may still be connected under its old name.
         let standbys = commits.senders.iter();
         let standbys = standbys.filter(|(name, _)| name.epoch == commits.epoch);
-        let standbys = standbys.map(|(name, sender)| StandbySeen {
+        let standbys = standbys.map(|(name, sender)| ObservedStandby {
             member: name.member.clone(),
             incarnation: name.incarnation,
             is_connected: sender.is_connected,
@@ -450,14 +450,14 @@ impl World {
             late_for_ms: sender.late_since.map(age).filter(|ms| *ms > 100),
             has_failed: sender.has_failed,
         });
-        let mut standbys: Vec<StandbySeen> = standbys.collect();
+        let mut standbys: Vec<ObservedStandby> = standbys.collect();
         let newest = self.state_of(node).live_rules.last();
         for (member, incarnation) in newest.iter().flat_map(|rule| &rule.set) {
-            let is_seen = |standby: &StandbySeen| {
+            let is_seen = |standby: &ObservedStandby| {
                 standby.member == *member && standby.incarnation == *incarnation
             };
             if !standbys.iter().any(is_seen) {
-                standbys.push(StandbySeen {
+                standbys.push(ObservedStandby {
                     member: member.clone(),
                     incarnation: *incarnation,
                     is_connected: false,
@@ -471,7 +471,7 @@ impl World {
             epoch: commits.epoch,
             started_unix_ms: commits.started,
             given: commits.given,
-            proven: host.mind.proven,
+            proven: host.daemon.proven,
             unusable: None,
             standbys,
         })
@@ -496,11 +496,11 @@ impl World {
             && mine.is_prefix_of(theirs)
         {
             mine.end = theirs.end;
-            mine.line.clone_from(&theirs.line);
-            let newest = self.truth.newest();
+            mine.history.clone_from(&theirs.history);
+            let newest = self.log.newest();
             let entry = newest.ledger.entry(theirs.timeline());
             host.durable.line = host.durable.line.max(entry.map(|entry| entry.epoch));
-            host.mind.seal = None;
+            host.daemon.seal = None;
             self.coverage.count("world", "fast-forwarded");
         }
         None
@@ -512,6 +512,6 @@ impl World {
         let (Some(commits), Some(data)) = (&host.postgres.commits, &host.postgres.data) else {
             return self.is_sync();
         };
-        data.end.0.saturating_sub(commits.acknowledged.0) > UNCONFIRMED
+        data.end.0.saturating_sub(commits.acknowledged.0) > MAX_UNACKNOWLEDGED
     }
 }

@@ -11,7 +11,7 @@ use cluster_core::model::Lsn;
 use crate::network::{MS, SECOND};
 use crate::postgres::Process;
 use crate::schedules::heal;
-use crate::words::{Beginning, read_fault, read_plan, time};
+use crate::words::{Header, read_fault, read_plan, time};
 use crate::world::World;
 
 /// A running case.
@@ -22,7 +22,7 @@ struct Case {
 
 impl Case {
     fn new(words: &[&str]) -> Case {
-        let header = Beginning::read(words);
+        let header = Header::read(words);
         let header = header.unwrap_or_else(|| panic!("invalid cluster line: {words:?}"));
         let world = header.world(true);
         Case { world, shown: 0 }
@@ -39,7 +39,7 @@ impl Case {
     fn run(&mut self, line: &str) {
         let words: Vec<&str> = line.split_whitespace().collect();
         if let Some(fault) = read_fault(&words, &self.world.names) {
-            self.world.strike(&fault);
+            self.world.inject_fault(&fault);
             return;
         }
         let member = || words.get(1).map(|name| self.node(name)).unwrap_or_default();
@@ -49,12 +49,12 @@ impl Case {
                 self.world.run_until(self.world.now + length);
             }
             "until-well" => {
-                self.world.must_become_well();
+                self.world.must_become_healthy();
                 self.world.run_until(self.world.now + SECOND);
                 self.shown = self.trace().len();
             }
             "well" => {
-                self.world.must_become_well();
+                self.world.must_become_healthy();
                 self.shown = self.trace().len();
             }
             "heals" => heal(&mut self.world),
@@ -81,32 +81,32 @@ impl Case {
                     data.end = Lsn(data.end.0 + bytes);
                 }
             }
-            "promoted-by-hand" => self.promote_by_hand(member()),
+            "promoted-by-hand" => self.promote_manually(member()),
             "promoted-unseen" => self.promote_unseen(member()),
             other => panic!("unknown transcript command `{other}`"),
         }
     }
 
     /// Shows the daemon's verdict after a `pg_ctl promote` without a grant, which no schedule does.
-    fn promote_by_hand(&mut self, node: usize) {
-        let observation = self.world.look(node);
+    fn promote_manually(&mut self, node: usize) {
+        let observation = self.world.observe(node);
         let mut postgres = self.world.nodes[node].postgres.clone();
         if let Some(data) = &mut postgres.data {
             let timeline = data.timeline().next();
-            data.line.push((timeline, data.end));
+            data.history.push((timeline, data.end));
         }
         postgres.process = Process::Writable(crate::postgres::Writable {
             fork: Lsn::ZERO,
             is_open: false,
         });
         let status = postgres.status(self.world.now, &self.world.names);
-        let observation = crate::member::Look {
+        let observation = crate::member::Observation {
             postgres: status,
             ..observation
         };
         let verdict = cluster_core::decide::decide_member(&self.world.view(node, &observation));
-        let text = crate::actions::sentence(&verdict.action);
-        self.world.say(node, || {
+        let text = crate::actions::describe_action(&verdict.action);
+        self.world.trace_member(node, || {
             format!("would do: {text} [{}]", verdict.reason.code())
         });
     }
@@ -119,7 +119,7 @@ impl Case {
             "the host must be down before `promoted-unseen`"
         );
         if let Some(data) = &mut host.data {
-            data.line.push((data.timeline().next(), data.end));
+            data.history.push((data.timeline().next(), data.end));
             data.redo = data.end;
             data.end = Lsn(data.end.0 + 5000);
             data.was_in_recovery = false;
@@ -133,7 +133,7 @@ impl Case {
     }
 
     /// Returns the new trace lines and the cluster's status.
-    fn tell(&mut self) -> String {
+    fn take_output(&mut self) -> String {
         let mut output = String::new();
         for line in &self.trace()[self.shown..] {
             // Drop the timestamp, and the lines of members that are only waiting.
@@ -144,13 +144,13 @@ impl Case {
             output.push_str(text);
             output.push('\n');
         }
-        output.push_str(&format!("= {}\n", self.standing()));
+        output.push_str(&format!("= {}\n", self.status()));
         self.shown = self.trace().len();
         output
     }
 
-    fn standing(&self) -> String {
-        let state = self.world.truth.newest();
+    fn status(&self) -> String {
+        let state = self.world.log.newest();
         let primary = match self.world.open_primary() {
             Some(node) => format!(
                 "{} is primary in epoch {}",
@@ -159,7 +159,7 @@ impl Case {
             ),
             None => format!("no primary, epoch {}", state.epoch()),
         };
-        let problems = self.world.unwell();
+        let problems = self.world.health_problems();
         let problems: Vec<&str> = problems
             .iter()
             .filter_map(|text| text.split_once(": ").map(|(_, text)| text))
@@ -179,7 +179,7 @@ pub fn replay(text: &str) -> (String, Vec<String>) {
     let mut in_output = false;
     for line in text.lines() {
         if line == "----" {
-            let output = case.as_mut().map(Case::tell).unwrap_or_default();
+            let output = case.as_mut().map(Case::take_output).unwrap_or_default();
             out.push_str("----\n");
             out.push_str(&output);
             in_output = true;

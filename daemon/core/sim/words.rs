@@ -9,8 +9,8 @@ use cluster_core::model::settings::Mode;
 use cluster_core::model::{MemberName, RequestKind, Tags};
 
 use crate::changes::Setting;
-use crate::clocks::{Break, Whose};
-use crate::faults::{Fault, Plan, What};
+use crate::clocks::{ClockFault, ClockTarget};
+use crate::faults::{Fault, BackgroundConditions, FaultKind};
 use crate::kinds::Kind;
 use crate::mistakes::Mutant;
 use crate::network::{Micros, SECOND};
@@ -18,7 +18,7 @@ use crate::world::Setup;
 
 /// The first line of a transcript: `cluster a b c …`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Beginning {
+pub struct Header {
     pub setup: Setup,
     /// The world's seed. `None` selects the default seed, with no client writes or probe failures.
     pub seed: Option<u64>,
@@ -82,7 +82,7 @@ fn read_tags(text: &str) -> Option<Tags> {
     Some(tags)
 }
 
-impl Beginning {
+impl Header {
     /// Formats the line, without the leading `cluster`.
     pub fn text(&self) -> String {
         let setup = &self.setup;
@@ -94,17 +94,17 @@ impl Beginning {
         if setup.has_witness {
             text.push_str("witness ");
         }
-        let _ = write!(text, "preset={}", setup.preset.word());
+        let _ = write!(text, "preset={}", setup.preset.as_str());
         if setup.kind != Kind::ASYNC {
-            let _ = write!(text, " mode={} k={}", setup.kind.word(), setup.k);
+            let _ = write!(text, " mode={} k={}", setup.kind.as_str(), setup.k);
             let _ = write!(text, " k_min={}", setup.k_min);
         }
         if !setup.zones.is_empty() {
             let zones: String = setup.zones.values().map(u8::to_string).collect();
             let _ = write!(text, " zones={zones}");
         }
-        if setup.brings > 0 {
-            let _ = write!(text, " brings={}", setup.brings);
+        if setup.with_data > 0 {
+            let _ = write!(text, " brings={}", setup.with_data);
         }
         if setup.changes {
             text.push_str(" changes");
@@ -125,7 +125,7 @@ impl Beginning {
     }
 
     /// Parses the words that follow `cluster`.
-    pub fn read(words: &[&str]) -> Option<Beginning> {
+    pub fn read(words: &[&str]) -> Option<Header> {
         let mut setup = Setup {
             databases: 0,
             preset: Preset::Lan,
@@ -154,13 +154,13 @@ impl Beginning {
                     let zones = value.bytes().map(|zone| zone - b'0');
                     setup.zones = zones.enumerate().collect();
                 }
-                Some(("brings", value)) => setup.brings = value.parse().ok()?,
+                Some(("brings", value)) => setup.with_data = value.parse().ok()?,
                 Some(("seed", value)) => seed = Some(value.parse().ok()?),
                 Some(("mutant", value)) => mutant = Mutant::read(value)?,
                 Some(_) => return None,
             }
         }
-        Some(Beginning {
+        Some(Header {
             setup,
             seed,
             mutant,
@@ -169,18 +169,18 @@ impl Beginning {
 }
 
 /// Formats the conditions, such as `apply-lag=100 damage=20 writes=150`.
-pub fn plan_text(plan: &Plan) -> String {
-    let Plan {
+pub fn plan_text(plan: &BackgroundConditions) -> String {
+    let BackgroundConditions {
         apply_lag,
         damage,
         writes,
-        is_clear_sighted: _,
+        has_reliable_probes: _,
     } = plan;
     format!("apply-lag={apply_lag} damage={damage} writes={writes}")
 }
 
 /// Parses conditions into `plan`.
-pub fn read_plan(plan: &mut Plan, words: &[&str]) -> Option<()> {
+pub fn read_plan(plan: &mut BackgroundConditions, words: &[&str]) -> Option<()> {
     for word in words {
         let (name, number) = word.split_once('=')?;
         let number = number.parse().ok()?;
@@ -199,59 +199,59 @@ pub fn fault_text(fault: &Fault, names: &[MemberName]) -> String {
     let lasts = fault.lasts.map(|lasts| format!(" for {}", seconds(lasts)));
     format!(
         "{}{}",
-        what_text(&fault.what, names),
+        fault_kind_text(&fault.kind, names),
         lasts.unwrap_or_default()
     )
 }
 
-fn what_text(what: &What, names: &[MemberName]) -> String {
+fn fault_kind_text(what: &FaultKind, names: &[MemberName]) -> String {
     match what {
-        What::HostLost(node) => format!("host-lost {}", names[*node]),
-        What::HostFrozen(node) => format!("host-frozen {}", names[*node]),
-        What::DaemonKilled(node) => format!("daemon-killed {}", names[*node]),
-        What::DaemonFrozen(node) => format!("daemon-frozen {}", names[*node]),
-        What::DiesAfterSteps(node, steps) => format!("dies-after-steps {} {steps}", names[*node]),
-        What::PostgresKilled(node) => format!("postgres-killed {}", names[*node]),
-        What::PostgresWedged(node) => format!("postgres-wedged {}", names[*node]),
-        What::StorageStuck(node) => format!("storage-stuck {}", names[*node]),
-        What::ForeignStart(node) => format!("foreign-start {}", names[*node]),
-        What::Wiped(node) => format!("wiped {}", names[*node]),
-        What::CutOff(node) => format!("cut {}", names[*node]),
-        What::Deaf(node) => format!("deaf {}", names[*node]),
-        What::Mute(node) => format!("mute {}", names[*node]),
-        What::LinkCut(node, other) => format!("link-cut {} {}", names[*node], names[*other]),
-        What::OneWayCut(node, other) => format!("way-cut {} {}", names[*node], names[*other]),
-        What::Split(groups) => {
+        FaultKind::HostLost(node) => format!("host-lost {}", names[*node]),
+        FaultKind::HostFrozen(node) => format!("host-frozen {}", names[*node]),
+        FaultKind::DaemonKilled(node) => format!("daemon-killed {}", names[*node]),
+        FaultKind::DaemonFrozen(node) => format!("daemon-frozen {}", names[*node]),
+        FaultKind::DiesAfterSteps(node, steps) => format!("dies-after-steps {} {steps}", names[*node]),
+        FaultKind::PostgresKilled(node) => format!("postgres-killed {}", names[*node]),
+        FaultKind::PostgresWedged(node) => format!("postgres-wedged {}", names[*node]),
+        FaultKind::StorageStuck(node) => format!("storage-stuck {}", names[*node]),
+        FaultKind::ForeignStart(node) => format!("foreign-start {}", names[*node]),
+        FaultKind::Wiped(node) => format!("wiped {}", names[*node]),
+        FaultKind::CutOff(node) => format!("cut {}", names[*node]),
+        FaultKind::InboundCut(node) => format!("deaf {}", names[*node]),
+        FaultKind::OutboundCut(node) => format!("mute {}", names[*node]),
+        FaultKind::LinkCut(node, other) => format!("link-cut {} {}", names[*node], names[*other]),
+        FaultKind::OneWayCut(node, other) => format!("way-cut {} {}", names[*node], names[*other]),
+        FaultKind::Split(groups) => {
             let groups: String = groups.iter().map(u8::to_string).collect();
             format!("split {groups}")
         }
-        What::SlowNetwork(slowest, loss) => format!("slow {} {loss}", seconds(*slowest)),
-        What::Clock(node, what, target) => {
+        FaultKind::SlowNetwork(slowest, loss) => format!("slow {} {loss}", seconds(*slowest)),
+        FaultKind::Clock(node, what, target) => {
             let target = match target {
-                Whose::Both => "both",
-                Whose::Daemon => "daemon",
-                Whose::Guard => "guard",
+                ClockTarget::Both => "both",
+                ClockTarget::Daemon => "daemon",
+                ClockTarget::Guard => "guard",
             };
             let what = match what {
-                Break::Jump(by) if *by < 0 => format!("back {}", seconds(by.unsigned_abs())),
-                Break::Jump(by) => format!("ahead {}", seconds(by.unsigned_abs())),
-                Break::Rate(rate) => format!("rate {}", seconds(*rate)),
+                ClockFault::Jump(by) if *by < 0 => format!("back {}", seconds(by.unsigned_abs())),
+                ClockFault::Jump(by) => format!("ahead {}", seconds(by.unsigned_abs())),
+                ClockFault::Rate(rate) => format!("rate {}", seconds(*rate)),
             };
             format!("clock {} {target} {what}", names[*node])
         }
-        What::Asked(kind) => request_text(kind),
-        What::CalledOff => "call-off".to_owned(),
-        What::Paused => "pause".to_owned(),
-        What::Replaced(node) => format!("replace {}", names[*node]),
-        What::Removed(node) => format!("remove {}", names[*node]),
-        What::PresetSet(preset) => format!("set preset {}", preset.word()),
-        What::Changed(setting) => setting_text(setting, names),
-        What::Maintained(node) => format!("maintenance {}", names[*node]),
-        What::SwitchoverAt(delay, None) => format!("scheduled-switchover {}", seconds(*delay)),
-        What::SwitchoverAt(delay, Some(to)) => {
+        FaultKind::Asked(kind) => request_text(kind),
+        FaultKind::RequestCancelled => "call-off".to_owned(),
+        FaultKind::Paused => "pause".to_owned(),
+        FaultKind::Replaced(node) => format!("replace {}", names[*node]),
+        FaultKind::Removed(node) => format!("remove {}", names[*node]),
+        FaultKind::PresetSet(preset) => format!("set preset {}", preset.as_str()),
+        FaultKind::Changed(setting) => setting_text(setting, names),
+        FaultKind::Maintained(node) => format!("maintenance {}", names[*node]),
+        FaultKind::SwitchoverAt(delay, None) => format!("scheduled-switchover {}", seconds(*delay)),
+        FaultKind::SwitchoverAt(delay, Some(to)) => {
             format!("scheduled-switchover {} {to}", seconds(*delay))
         }
-        What::RestartAt(delay, node, is_primary) => {
+        FaultKind::RestartAt(delay, node, is_primary) => {
             let role = if *is_primary { "primary" } else { "replica" };
             format!(
                 "scheduled-restart {} {} {role}",
@@ -259,13 +259,13 @@ fn what_text(what: &What, names: &[MemberName]) -> String {
                 names[*node]
             )
         }
-        What::Unscheduled => "unschedule".to_owned(),
-        What::SnapshotAsked(node) => format!("snapshot {}", names[*node]),
-        What::ParameterSet(value) => format!("set parameter {value}"),
-        What::WaitCancelled(node) => format!("wait-cancelled {}", names[*node]),
-        What::RestoreAsked(node) => format!("restore {}", names[*node]),
-        What::RestoreUndone => "restore-undone".to_owned(),
-        What::RestoreConfirmed => "restore-confirmed".to_owned(),
+        FaultKind::Unscheduled => "unschedule".to_owned(),
+        FaultKind::SnapshotAsked(node) => format!("snapshot {}", names[*node]),
+        FaultKind::ParameterSet(value) => format!("set parameter {value}"),
+        FaultKind::WaitCancelled(node) => format!("wait-cancelled {}", names[*node]),
+        FaultKind::RestoreAsked(node) => format!("restore {}", names[*node]),
+        FaultKind::RestoreUndone => "restore-undone".to_owned(),
+        FaultKind::RestoreConfirmed => "restore-confirmed".to_owned(),
     }
 }
 
@@ -283,7 +283,7 @@ fn request_text(kind: &RequestKind) -> String {
 
 fn setting_text(setting: &Setting, names: &[MemberName]) -> String {
     match setting {
-        Setting::Mode(mode) => format!("set mode {}", mode.word()),
+        Setting::Mode(mode) => format!("set mode {}", mode.as_str()),
         Setting::K(k) => format!("set k {k}"),
         Setting::KMin(k_min) => format!("set k_min {k_min}"),
         Setting::Zone(node, zone) => {
@@ -304,70 +304,70 @@ pub fn read_fault(words: &[&str], names: &[MemberName]) -> Option<Fault> {
         [head @ .., "for", length] => (head, Some(time(length)?)),
         _ => (words, None),
     };
-    let kind = read_what(words, names)?;
-    Some(Fault { what: kind, lasts })
+    let kind = read_fault_kind(words, names)?;
+    Some(Fault { kind, lasts })
 }
 
-fn read_what(words: &[&str], names: &[MemberName]) -> Option<What> {
+fn read_fault_kind(words: &[&str], names: &[MemberName]) -> Option<FaultKind> {
     let node_index = |name: &str| names.iter().position(|known| known.as_str() == name);
     Some(match words {
-        ["host-lost", node] => What::HostLost(node_index(node)?),
-        ["host-frozen", node] => What::HostFrozen(node_index(node)?),
-        ["daemon-killed", node] => What::DaemonKilled(node_index(node)?),
-        ["daemon-frozen", node] => What::DaemonFrozen(node_index(node)?),
+        ["host-lost", node] => FaultKind::HostLost(node_index(node)?),
+        ["host-frozen", node] => FaultKind::HostFrozen(node_index(node)?),
+        ["daemon-killed", node] => FaultKind::DaemonKilled(node_index(node)?),
+        ["daemon-frozen", node] => FaultKind::DaemonFrozen(node_index(node)?),
         ["dies-after-steps", node, steps] => {
-            What::DiesAfterSteps(node_index(node)?, steps.parse().ok()?)
+            FaultKind::DiesAfterSteps(node_index(node)?, steps.parse().ok()?)
         }
-        ["postgres-killed", node] => What::PostgresKilled(node_index(node)?),
-        ["postgres-wedged", node] => What::PostgresWedged(node_index(node)?),
-        ["storage-stuck", node] => What::StorageStuck(node_index(node)?),
-        ["foreign-start", node] => What::ForeignStart(node_index(node)?),
-        ["wiped", node] => What::Wiped(node_index(node)?),
-        ["cut", node] => What::CutOff(node_index(node)?),
-        ["deaf", node] => What::Deaf(node_index(node)?),
-        ["mute", node] => What::Mute(node_index(node)?),
-        ["link-cut", node, other] => What::LinkCut(node_index(node)?, node_index(other)?),
-        ["way-cut", node, other] => What::OneWayCut(node_index(node)?, node_index(other)?),
-        ["split", groups] => What::Split(groups.bytes().map(|group| group - b'0').collect()),
-        ["slow", slowest, loss] => What::SlowNetwork(time(slowest)?, loss.parse().ok()?),
+        ["postgres-killed", node] => FaultKind::PostgresKilled(node_index(node)?),
+        ["postgres-wedged", node] => FaultKind::PostgresWedged(node_index(node)?),
+        ["storage-stuck", node] => FaultKind::StorageStuck(node_index(node)?),
+        ["foreign-start", node] => FaultKind::ForeignStart(node_index(node)?),
+        ["wiped", node] => FaultKind::Wiped(node_index(node)?),
+        ["cut", node] => FaultKind::CutOff(node_index(node)?),
+        ["deaf", node] => FaultKind::InboundCut(node_index(node)?),
+        ["mute", node] => FaultKind::OutboundCut(node_index(node)?),
+        ["link-cut", node, other] => FaultKind::LinkCut(node_index(node)?, node_index(other)?),
+        ["way-cut", node, other] => FaultKind::OneWayCut(node_index(node)?, node_index(other)?),
+        ["split", groups] => FaultKind::Split(groups.bytes().map(|group| group - b'0').collect()),
+        ["slow", slowest, loss] => FaultKind::SlowNetwork(time(slowest)?, loss.parse().ok()?),
         ["clock", node, target, what, by] => {
             let target = match *target {
-                "both" => Whose::Both,
-                "daemon" => Whose::Daemon,
-                "guard" => Whose::Guard,
+                "both" => ClockTarget::Both,
+                "daemon" => ClockTarget::Daemon,
+                "guard" => ClockTarget::Guard,
                 _ => return None,
             };
             let by = time(by)?;
             let what = match *what {
-                "back" => Break::Jump(-(by as i64)),
-                "ahead" => Break::Jump(by as i64),
-                "rate" => Break::Rate(by),
+                "back" => ClockFault::Jump(-(by as i64)),
+                "ahead" => ClockFault::Jump(by as i64),
+                "rate" => ClockFault::Rate(by),
                 _ => return None,
             };
-            What::Clock(node_index(node)?, what, target)
+            FaultKind::Clock(node_index(node)?, what, target)
         }
-        ["call-off"] => What::CalledOff,
-        ["pause"] => What::Paused,
-        ["replace", node] => What::Replaced(node_index(node)?),
-        ["remove", node] => What::Removed(node_index(node)?),
-        ["maintenance", node] => What::Maintained(node_index(node)?),
-        ["scheduled-switchover", delay] => What::SwitchoverAt(time(delay)?, None),
+        ["call-off"] => FaultKind::RequestCancelled,
+        ["pause"] => FaultKind::Paused,
+        ["replace", node] => FaultKind::Replaced(node_index(node)?),
+        ["remove", node] => FaultKind::Removed(node_index(node)?),
+        ["maintenance", node] => FaultKind::Maintained(node_index(node)?),
+        ["scheduled-switchover", delay] => FaultKind::SwitchoverAt(time(delay)?, None),
         ["scheduled-switchover", delay, to] => {
-            What::SwitchoverAt(time(delay)?, Some(to.parse().ok()?))
+            FaultKind::SwitchoverAt(time(delay)?, Some(to.parse().ok()?))
         }
         ["scheduled-restart", delay, node, role] => {
-            What::RestartAt(time(delay)?, node_index(node)?, *role == "primary")
+            FaultKind::RestartAt(time(delay)?, node_index(node)?, *role == "primary")
         }
-        ["unschedule"] => What::Unscheduled,
-        ["snapshot", node] => What::SnapshotAsked(node_index(node)?),
-        ["wait-cancelled", node] => What::WaitCancelled(node_index(node)?),
-        ["restore", node] => What::RestoreAsked(node_index(node)?),
-        ["restore-undone"] => What::RestoreUndone,
-        ["restore-confirmed"] => What::RestoreConfirmed,
-        ["set", "parameter", value] => What::ParameterSet((*value).to_owned()),
-        ["set", "preset", preset] => What::PresetSet(preset.parse().ok()?),
-        ["set", setting @ ..] => What::Changed(read_setting(setting, &node_index)?),
-        _ => What::Asked(read_request(words)?),
+        ["unschedule"] => FaultKind::Unscheduled,
+        ["snapshot", node] => FaultKind::SnapshotAsked(node_index(node)?),
+        ["wait-cancelled", node] => FaultKind::WaitCancelled(node_index(node)?),
+        ["restore", node] => FaultKind::RestoreAsked(node_index(node)?),
+        ["restore-undone"] => FaultKind::RestoreUndone,
+        ["restore-confirmed"] => FaultKind::RestoreConfirmed,
+        ["set", "parameter", value] => FaultKind::ParameterSet((*value).to_owned()),
+        ["set", "preset", preset] => FaultKind::PresetSet(preset.parse().ok()?),
+        ["set", setting @ ..] => FaultKind::Changed(read_setting(setting, &node_index)?),
+        _ => FaultKind::Asked(read_request(words)?),
     })
 }
 

@@ -9,30 +9,30 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use cluster_core::change::Command;
-use cluster_core::change::command::Founder;
-use cluster_core::model::lease::{Granter, Holder, LeaderVote, Moment, Preset};
+use cluster_core::change::command::InitialMember;
+use cluster_core::model::lease::{Granter, Holder, LeaderVote, BootTime, Preset};
 use cluster_core::model::member::Health;
 use cluster_core::model::recurrence::Recurrence;
 use cluster_core::model::state::Identity;
-use cluster_core::model::view::{Durable, Seen};
+use cluster_core::model::view::{DurableState, ReceivedReport};
 use cluster_core::model::{
     ClusterId, ClusterState, Epoch, Generation, MemberKind, MemberName, NodeId, RequestId,
     Settings, Tags,
 };
 
-use crate::actions::{Doing, Work};
-use crate::checks::Watch;
-use crate::chores::Chores;
+use crate::actions::{RunningAction, BackgroundWork};
+use crate::checks::RunHistory;
+use crate::chores::Operations;
 use crate::clocks::Clock;
 use crate::coverage::Coverage;
-use crate::faults::{CALM, Plan};
+use crate::faults::{CALM, BackgroundConditions};
 use crate::kinds::Kind;
-use crate::library::Library;
+use crate::library::RealRaft;
 use crate::mistakes::Mutant;
 use crate::network::{MS, Message, Micros, Network, SECOND};
 use crate::postgres::{Postgres, Timelines};
 use crate::queue::Queue;
-use crate::raft::{RaftNode, Truth};
+use crate::raft::{RaftNode, CommittedLog};
 use crate::random::Random;
 
 /// The maximum interval between loop iterations, which the granter credits as elapsed time.
@@ -42,17 +42,17 @@ pub const TICK: Duration = Duration::from_millis(35);
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Guard {
     pub armed: Option<Epoch>,
-    pub deadline: Moment,
-    pub kill_at: Moment,
-    pub burnt: Epoch,
+    pub deadline: BootTime,
+    pub kill_at: BootTime,
+    pub killed_epoch: Epoch,
     pub timer_at: Option<Micros>,
 }
 
 /// A daemon's in-memory state, lost when it crashes.
 #[derive(Clone, Debug, Default)]
-pub struct Mind {
-    pub doing: Option<Doing>,
-    pub work: Option<Work>,
+pub struct DaemonState {
+    pub action: Option<RunningAction>,
+    pub work: Option<BackgroundWork>,
     pub seal: Option<cluster_core::model::member::SealReport>,
     pub is_prepared: bool,
     pub drained: Option<(RequestId, cluster_core::model::Lsn)>,
@@ -66,7 +66,7 @@ pub struct Mind {
     pub needs_rewind: bool,
     pub rewind_impossible: bool,
     pub gave_up: Option<(Epoch, String)>,
-    pub lowering: Option<cluster_core::model::view::Lowering>,
+    pub lowering: Option<cluster_core::model::view::ParameterLowering>,
     /// The leader's commit index at first contact.
     pub current_from: Option<usize>,
     pub is_current: bool,
@@ -78,9 +78,9 @@ pub struct Mind {
     /// The PostgreSQL status at the last decision.
     pub last_seen: &'static str,
     /// The newest sync quorum verified to be in effect, and the LSN read at that time.
-    pub proven: Option<cluster_core::model::confirmation::Proven>,
+    pub proven: Option<cluster_core::model::confirmation::VerifiedQuorum>,
     /// The newest sync quorum according to the latest confirmed renewal.
-    pub confirmed_newest: Option<cluster_core::model::RuleId>,
+    pub confirmed_newest: Option<cluster_core::model::SyncQuorumId>,
     pub next_rule: Micros,
 }
 
@@ -92,34 +92,34 @@ pub struct Round {
     pub from: usize,
     pub start: u32,
     pub epoch: Epoch,
-    pub sent: Moment,
+    pub sent: BootTime,
     pub begun: Micros,
     pub acknowledged: u32,
 }
 
 /// A daemon's in-memory state as leader.
 #[derive(Clone, Debug)]
-pub struct Lead {
+pub struct LeaderState {
     pub granter: Granter,
     pub led_since: Duration,
     pub lease_set_at: Duration,
-    pub reports: BTreeMap<MemberName, Seen>,
-    pub arrived: BTreeMap<MemberName, Moment>,
+    pub reports: BTreeMap<MemberName, ReceivedReport>,
+    pub arrived: BTreeMap<MemberName, BootTime>,
     pub rounds: Vec<Round>,
-    pub deciding: Option<(u32, Moment)>,
+    pub deciding: Option<(u32, BootTime)>,
     pub next_decision: Micros,
-    pub ended: Option<(Epoch, Moment)>,
-    pub elect_asked: Option<Moment>,
-    pub requests: BTreeMap<RequestId, (cluster_core::model::request::Step, Moment)>,
-    pub grants: Vec<Moment>,
+    pub ended: Option<(Epoch, BootTime)>,
+    pub elect_asked: Option<BootTime>,
+    pub requests: BTreeMap<RequestId, (cluster_core::model::request::Step, BootTime)>,
+    pub grants: Vec<BootTime>,
     pub last_verdict: &'static str,
     /// When the wait for the lease ended. Only a mutant reads it.
     pub over_since: Option<Micros>,
 }
 
-impl Lead {
-    pub fn new(now: Moment) -> Lead {
-        Lead {
+impl LeaderState {
+    pub fn new(now: BootTime) -> LeaderState {
+        LeaderState {
             granter: Granter::started(now),
             led_since: Duration::ZERO,
             lease_set_at: Duration::ZERO,
@@ -166,18 +166,18 @@ pub struct Node {
     pub thawed_until: Micros,
     pub start: u32,
     pub raft: RaftNode,
-    pub lead: Lead,
-    pub durable: Durable,
+    pub leader_state: LeaderState,
+    pub durable: DurableState,
     pub flush_marks: cluster_core::model::flush_marks::FlushMarks,
     /// `None` in schedules without corruption.
     pub scrubber: Option<crate::corruption::Scrubber>,
     pub holder: Holder,
-    pub mind: Mind,
+    pub daemon: DaemonState,
     pub guard: Guard,
     pub postgres: Postgres,
     pub storage_stuck: Option<Micros>,
     pub inbox: Vec<Message>,
-    pub chores: Chores,
+    pub operations: Operations,
     /// The daemon crashes after this many action steps.
     pub dies_after_steps: Option<u32>,
 }
@@ -202,7 +202,7 @@ pub struct World {
     pub now: Micros,
     pub kind: Kind,
     /// The initial settings.
-    pub home: Settings,
+    pub initial_settings: Settings,
     /// Operators change the durability settings.
     pub changes: bool,
     /// Scheduled backups are enabled.
@@ -213,14 +213,14 @@ pub struct World {
     pub names: Vec<MemberName>,
     pub nodes: Vec<Node>,
     pub network: Network,
-    pub truth: Truth,
+    pub log: CommittedLog,
     pub timelines: Timelines,
     pub coverage: Coverage,
     pub mutant: Mutant,
     /// The openraft instances, or `None` to use the model in `raft.rs`.
-    pub library: Option<Library>,
-    pub watch: Watch,
-    pub plan: Plan,
+    pub real_raft: Option<RealRaft>,
+    pub history: RunHistory,
+    pub plan: BackgroundConditions,
     pub next_round: u64,
     pub next_number: u32,
     pub activated: BTreeSet<Epoch>,
@@ -242,7 +242,7 @@ pub struct Setup {
     pub preset: Preset,
     pub tags: Vec<Tags>,
     /// Number of members that start with an existing data directory.
-    pub brings: usize,
+    pub with_data: usize,
     /// Number of synchronous standbys.
     pub k: u32,
     pub k_min: u32,
@@ -265,7 +265,7 @@ impl Default for Setup {
             has_witness: false,
             preset: Preset::Fast,
             tags: Vec::new(),
-            brings: 0,
+            with_data: 0,
             k: 1,
             k_min: 1,
             zones: BTreeMap::new(),
@@ -287,16 +287,16 @@ impl World {
         }
         let names: Vec<MemberName> = nodes.iter().map(|node| node.name.clone()).collect();
         let voters = nodes.iter().map(|node| node.id).collect();
-        let log = Truth {
+        let log = CommittedLog {
             states: vec![Rc::default()],
             voters,
-            ..Truth::default()
+            ..CommittedLog::default()
         };
         let initial_settings = settings_of(setup, &names);
         let mut world = World {
             now: SECOND,
             kind: setup.kind,
-            home: initial_settings,
+            initial_settings,
             changes: setup.changes,
             has_backups: setup.has_backups,
             good_health: Health::default(),
@@ -304,12 +304,12 @@ impl World {
             names,
             nodes,
             network: Network::new(count),
-            truth: log,
+            log,
             timelines: Timelines::default(),
             coverage: Coverage::default(),
             mutant,
-            library: None,
-            watch: Watch::new(count),
+            real_raft: None,
+            history: RunHistory::new(count),
             plan: CALM,
             next_round: 0,
             next_number: 1,
@@ -330,7 +330,7 @@ impl World {
         let founders = self
             .nodes
             .iter()
-            .map(|node| Founder {
+            .map(|node| InitialMember {
                 name: node.name.clone(),
                 node: node.id,
                 kind: node.kind,
@@ -344,7 +344,7 @@ impl World {
                 generation: Generation(1),
             },
             members: founders,
-            settings: Box::new(self.home.clone()),
+            settings: Box::new(self.initial_settings.clone()),
         };
         if let Some(seed) = openraft {
             self.form_on_openraft(seed, form);
@@ -379,19 +379,19 @@ impl World {
             };
             self.now = at;
             self.events += 1;
-            self.follow_openraft();
-            self.happen(event);
+            self.step_openraft();
+            self.handle_event(event);
             self.check_safety();
         }
     }
 
-    fn happen(&mut self, event: Event) {
+    fn handle_event(&mut self, event: Event) {
         match event {
             Event::Tick => self.tick(),
             Event::Deliver { to, message } => self.deliver(to, message),
             Event::Guard { node } => {
                 self.nodes[node].guard.timer_at = None;
-                self.mind_guard(node);
+                self.run_guard(node);
             }
             Event::StartDaemon { node } => self.start_daemon(node),
             Event::StartHost { node } => self.start_host(node),
@@ -415,7 +415,7 @@ impl World {
                 continue;
             }
             self.advance_postgres(node);
-            if self.answers(node) {
+            if self.is_responsive(node) {
                 self.daemon_turn(node);
             }
         }
@@ -441,22 +441,22 @@ impl World {
         self.receive(to, message);
     }
 
-    pub fn local(&self, node: usize) -> Moment {
+    pub fn local(&self, node: usize) -> BootTime {
         self.nodes[node].clock.read(self.now)
     }
 
     /// Reads the guard's clock.
-    pub fn local_of_guard(&self, node: usize) -> Moment {
+    pub fn local_of_guard(&self, node: usize) -> BootTime {
         self.nodes[node].guard_clock.read(self.now)
     }
 
     /// Returns the cluster state that this member has applied.
     pub fn state_of(&self, node: usize) -> &Rc<ClusterState> {
-        &self.truth.states[self.nodes[node].raft.applied]
+        &self.log.states[self.nodes[node].raft.applied]
     }
 
     /// Whether the node's daemon is running and not frozen.
-    pub fn answers(&self, node: usize) -> bool {
+    pub fn is_responsive(&self, node: usize) -> bool {
         let host = &self.nodes[node];
         host.host_up && !host.host_frozen && host.daemon_up && !host.daemon_frozen
     }
@@ -467,19 +467,19 @@ impl World {
 
     pub fn violated(&mut self, message: &str) {
         let text = format!("at {:.3} s: {message}", self.now as f64 / SECOND as f64);
-        self.say_world(|| format!("VIOLATION {text}"));
+        self.trace_world(|| format!("VIOLATION {text}"));
         self.violations.push(text);
     }
 
     /// Adds a line about a member to the trace.
-    pub fn say(&mut self, node: usize, text: impl FnOnce() -> String) {
+    pub fn trace_member(&mut self, node: usize, text: impl FnOnce() -> String) {
         if let Some(trace) = &mut self.trace {
             let seconds = self.now as f64 / SECOND as f64;
             trace.push(format!("{seconds:8.3} {}: {}", self.names[node], text()));
         }
     }
 
-    pub fn say_world(&mut self, text: impl FnOnce() -> String) {
+    pub fn trace_world(&mut self, text: impl FnOnce() -> String) {
         if let Some(trace) = &mut self.trace {
             let seconds = self.now as f64 / SECOND as f64;
             trace.push(format!("{seconds:8.3} world: {}", text()));
@@ -526,8 +526,8 @@ fn new_node(index: usize, setup: &Setup, random: &mut Random) -> Node {
         ["a", "b", "c", "d", "e"][index]
     };
     let mut postgres = Postgres::empty();
-    if index < setup.brings {
-        postgres.data = Some(crate::postgres::first_data(6_900_000_000 + index as u64));
+    if index < setup.with_data {
+        postgres.data = Some(crate::postgres::initial_data(6_900_000_000 + index as u64));
     }
     let clock = Clock::new(random.between(995_000, 1_005_000));
     Node {
@@ -548,21 +548,21 @@ fn new_node(index: usize, setup: &Setup, random: &mut Random) -> Node {
         thawed_until: 0,
         start: 1,
         raft: RaftNode {
-            patience: 400 * MS,
-            last_heard: SECOND,
+            election_timeout: 400 * MS,
+            last_leader_contact: SECOND,
             ..RaftNode::default()
         },
-        lead: Lead::new(clock.read(SECOND)),
-        durable: Durable::default(),
+        leader_state: LeaderState::new(clock.read(SECOND)),
+        durable: DurableState::default(),
         flush_marks: Default::default(),
         scrubber: None,
         holder: Holder::default(),
-        mind: Mind::default(),
+        daemon: DaemonState::default(),
         guard: Guard::default(),
         postgres,
         storage_stuck: None,
         inbox: Vec::new(),
-        chores: Chores::default(),
+        operations: Operations::default(),
         dies_after_steps: None,
     }
 }

@@ -3,7 +3,7 @@
 //!
 //! Never edit the files in `stored/`. A new format gets new files.
 
-use cluster_core::change::command::{COMMAND_VERSION, Stamp};
+use cluster_core::change::command::{COMMAND_VERSION, StampedCommand};
 use cluster_core::change::{Command, apply};
 use cluster_core::model::ClusterState;
 
@@ -12,7 +12,7 @@ const COMMANDS: &str = include_str!("stored/commands-1.jsonl");
 /// The state after those commands, as 0.1.0 wrote it into a snapshot.
 const STATE: &str = include_str!("stored/state-1.json");
 
-fn stored() -> impl Iterator<Item = (&'static str, Stamp)> {
+fn stored() -> impl Iterator<Item = (&'static str, StampedCommand)> {
     COMMANDS.lines().map(|line| {
         let stamp = serde_json::from_str(line).unwrap_or_else(|error| panic!("{line}: {error}"));
         (line, stamp)
@@ -53,7 +53,7 @@ fn a_command_with_an_unknown_word_is_refused() {
     assert_eq!(stamp.version, COMMAND_VERSION);
     let strange = line.replacen("\"command\"", "\"reason_why\":1,\"command\"", 1);
     assert!(
-        serde_json::from_str::<Stamp>(&strange).is_err(),
+        serde_json::from_str::<StampedCommand>(&strange).is_err(),
         "{strange}"
     );
 }

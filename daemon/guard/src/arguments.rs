@@ -15,7 +15,7 @@ use crate::privileges::Account;
     version,
     about = "Run PostgreSQL as a child process and kill it before its lease expires"
 )]
-struct Written {
+struct RawArguments {
     /// Listen on this Unix socket; its directory must exist.
     #[arg(long, value_name = "PATH")]
     socket: Option<PathBuf>,
@@ -83,10 +83,10 @@ pub struct Arguments {
 ///
 /// Returns one message per invalid argument.
 pub fn read() -> Result<Arguments, Vec<String>> {
-    check(Written::parse())
+    check(RawArguments::parse())
 }
 
-fn check(raw: Written) -> Result<Arguments, Vec<String>> {
+fn check(raw: RawArguments) -> Result<Arguments, Vec<String>> {
     let mut problems = Vec::new();
     let socket = require(raw.socket, "--socket", &mut problems);
     if !socket.as_os_str().is_empty() && !socket.parent().is_some_and(Path::is_dir) {
@@ -122,7 +122,7 @@ fn check(raw: Written) -> Result<Arguments, Vec<String>> {
     );
     match account {
         Some(account) if problems.is_empty() => Ok(Arguments {
-            data_dir: without_links(&data_dir),
+            data_dir: resolve_links(&data_dir),
             socket,
             account,
             cgroup,
@@ -161,7 +161,7 @@ fn number(text: &str, max: i32, name: &str, problems: &mut Vec<String>) -> i32 {
 fn account(name: Option<&str>, problems: &mut Vec<String>) -> Option<Account> {
     let is_root = Uid::effective().is_root();
     let found = match name {
-        Some(name) => Account::of_name(name),
+        Some(name) => Account::by_name(name),
         None => Account::current(),
     };
     match found {
@@ -181,7 +181,7 @@ fn account(name: Option<&str>, problems: &mut Vec<String>) -> Option<Account> {
 }
 
 /// Canonicalizes the path, so that one directory always maps to the same control group name.
-fn without_links(path: &Path) -> PathBuf {
+fn resolve_links(path: &Path) -> PathBuf {
     match (
         path.canonicalize(),
         path.parent().map(Path::canonicalize),
@@ -199,7 +199,7 @@ mod tests {
 
     #[test]
     fn all_problems_are_reported_at_once() {
-        let raw = Written::parse_from([
+        let raw = RawArguments::parse_from([
             "clusterd-guard",
             "--socket=relative",
             "--user=no-such-user-here",

@@ -8,24 +8,24 @@ use std::collections::HashSet;
 use std::io;
 
 use crate::cgroup::Groups;
-use crate::processes::{self, Depth, Identity, Process};
+use crate::processes::{self, Depth, DirectoryId, Process};
 use crate::tools::Tools;
 
 /// The processes that could write to the data directory.
 #[derive(Debug, Default)]
-pub struct Census {
+pub struct ProcessScan {
     /// Processes of the supervised server.
     pub own: Vec<Process>,
     /// PostgreSQL processes in the data directory that the guard did not start.
     pub foreign: Vec<Process>,
     /// PostgreSQL processes in the data directory that a tool started.
-    pub of_tools: Vec<Process>,
+    pub tool_processes: Vec<Process>,
 }
 
-impl Census {
+impl ProcessScan {
     /// Whether no process was found.
     pub fn is_empty(&self) -> bool {
-        self.own.is_empty() && self.foreign.is_empty() && self.of_tools.is_empty()
+        self.own.is_empty() && self.foreign.is_empty() && self.tool_processes.is_empty()
     }
 }
 
@@ -35,12 +35,12 @@ impl Census {
 /// # Errors
 ///
 /// `/proc` or the control group could not be read, so nothing may be concluded.
-pub fn take(
+pub fn scan_all(
     groups: Option<&Groups>,
-    directories: &[Identity],
+    directories: &[DirectoryId],
     tools: &Tools,
     guard: i32,
-) -> io::Result<Census> {
+) -> io::Result<ProcessScan> {
     match groups {
         Some(groups) => by_group(groups, directories, tools),
         None => by_descent(directories, tools, guard),
@@ -53,25 +53,25 @@ pub fn take(
 /// # Errors
 ///
 /// `/proc` could not be read, so nothing may be concluded.
-pub fn take_quickly(directories: &[Identity]) -> io::Result<Census> {
+pub fn scan_postgres_only(directories: &[DirectoryId]) -> io::Result<ProcessScan> {
     let own = processes::scan(directories, Depth::InDirectories)?;
-    Ok(Census {
+    Ok(ProcessScan {
         own,
-        ..Census::default()
+        ..ProcessScan::default()
     })
 }
 
 /// Scans the directories before reading the groups. A scanned process that is in no group has then
 /// either exited in between, which is rechecked, or is really foreign.
-fn by_group(groups: &Groups, directories: &[Identity], tools: &Tools) -> io::Result<Census> {
+fn by_group(groups: &Groups, directories: &[DirectoryId], tools: &Tools) -> io::Result<ProcessScan> {
     let found = processes::scan(directories, Depth::InDirectories)?;
     let own: HashSet<i32> = groups.postgres.processes()?.into_iter().collect();
     let tool_pids = tools.group_processes();
-    let mut census = Census::default();
+    let mut census = ProcessScan::default();
     for process in found {
         if tool_pids.contains(&process.pid) {
-            census.of_tools.push(process);
-        } else if !own.contains(&process.pid) && is_still(&process) {
+            census.tool_processes.push(process);
+        } else if !own.contains(&process.pid) && is_still_alive(&process) {
             census.foreign.push(process);
         }
     }
@@ -79,22 +79,22 @@ fn by_group(groups: &Groups, directories: &[Identity], tools: &Tools) -> io::Res
     Ok(census)
 }
 
-fn by_descent(directories: &[Identity], tools: &Tools, guard: i32) -> io::Result<Census> {
+fn by_descent(directories: &[DirectoryId], tools: &Tools, guard: i32) -> io::Result<ProcessScan> {
     let all = processes::scan(directories, Depth::All)?;
     let branches = processes::branches(&all, guard);
     let sessions = tools.sessions();
-    let mut census = Census::default();
+    let mut census = ProcessScan::default();
     for process in all {
         let branch = branches.get(&process.pid);
         let belongs_to_tool = sessions.contains(&process.session)
             || branch.is_some_and(|branch| sessions.contains(branch));
         if belongs_to_tool {
-            if process.is_ours_by_directory {
-                census.of_tools.push(process);
+            if process.is_postgres_in_data_dir {
+                census.tool_processes.push(process);
             }
         } else if branch.is_some() {
             census.own.push(process);
-        } else if process.is_ours_by_directory && is_still(&process) {
+        } else if process.is_postgres_in_data_dir && is_still_alive(&process) {
             // Its parent may have exited during the scan, so recheck before classifying it as
             // foreign.
             if processes::descends_from(process.pid, guard) {
@@ -107,6 +107,6 @@ fn by_descent(directories: &[Identity], tools: &Tools, guard: i32) -> io::Result
     Ok(census)
 }
 
-fn is_still(process: &Process) -> bool {
+fn is_still_alive(process: &Process) -> bool {
     processes::read(process.pid).is_some_and(|current| current.start_time == process.start_time)
 }

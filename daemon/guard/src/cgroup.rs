@@ -21,7 +21,7 @@ pub enum Error {
     NotMounted,
     /// An operation on a cgroup directory or file failed.
     #[error("could not {operation} {path}")]
-    Use {
+    Io {
         /// The failed operation.
         operation: &'static str,
         /// The affected path.
@@ -43,7 +43,7 @@ impl Group {
     fn create(path: PathBuf, owner: Option<&Account>) -> Result<Self, Error> {
         match fs::create_dir(&path) {
             Err(source) if source.kind() != io::ErrorKind::AlreadyExists => {
-                return Err(Error::Use {
+                return Err(Error::Io {
                     operation: "create",
                     path,
                     source,
@@ -56,7 +56,7 @@ impl Group {
             OpenOptions::new()
                 .write(true)
                 .open(&file)
-                .map_err(|source| Error::Use {
+                .map_err(|source| Error::Io {
                     operation: "open",
                     path: file,
                     source,
@@ -74,7 +74,7 @@ impl Group {
                     Some(account.uid.as_raw()),
                     Some(account.gid.as_raw()),
                 )
-                .map_err(|source| Error::Use {
+                .map_err(|source| Error::Io {
                     operation: "change the owner of",
                     path: file,
                     source,
@@ -153,7 +153,7 @@ impl Groups {
         };
         let root = parent.join(name);
         let make = |path: PathBuf| match fs::create_dir(&path) {
-            Err(source) if source.kind() != io::ErrorKind::AlreadyExists => Err(Error::Use {
+            Err(source) if source.kind() != io::ErrorKind::AlreadyExists => Err(Error::Io {
                 operation: "create",
                 path,
                 source,

@@ -26,7 +26,7 @@ pub enum Error {
     Connect(#[source] io::Error),
     /// The connection failed. The request may or may not have been executed.
     #[error("could not communicate with the guard")]
-    Talk(#[source] io::Error),
+    Io(#[source] io::Error),
     /// No reply arrived in time. The request may or may not have been executed.
     #[error("the guard did not answer within {limit:?}")]
     TimedOut {
@@ -167,11 +167,11 @@ impl GuardConnection {
     }
 
     fn exchange(&mut self, line: &RequestLine, deadline: Duration) -> Result<Outcome, Error> {
-        let mut text = serde_json::to_vec(line).map_err(|error| Error::Talk(error.into()))?;
+        let mut text = serde_json::to_vec(line).map_err(|error| Error::Io(error.into()))?;
         text.push(b'\n');
         self.stream
-            .set_write_timeout(Some(self.left(deadline)?))
-            .map_err(Error::Talk)?;
+            .set_write_timeout(Some(self.remaining(deadline)?))
+            .map_err(Error::Io)?;
         self.stream
             .write_all(&text)
             .map_err(|error| self.failure(error))?;
@@ -202,11 +202,11 @@ impl GuardConnection {
                 return Err(Error::Unexpected("the line is too long".to_owned()));
             }
             self.stream
-                .set_read_timeout(Some(self.left(deadline)?))
-                .map_err(Error::Talk)?;
+                .set_read_timeout(Some(self.remaining(deadline)?))
+                .map_err(Error::Io)?;
             let mut buffer = [0; 8 * 1024];
             match self.stream.read(&mut buffer) {
-                Ok(0) => return Err(Error::Talk(io::ErrorKind::UnexpectedEof.into())),
+                Ok(0) => return Err(Error::Io(io::ErrorKind::UnexpectedEof.into())),
                 Ok(length) => self.input.extend_from_slice(&buffer[..length]),
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) => return Err(self.failure(error)),
@@ -214,7 +214,7 @@ impl GuardConnection {
         }
     }
 
-    fn left(&self, deadline: Duration) -> Result<Duration, Error> {
+    fn remaining(&self, deadline: Duration) -> Result<Duration, Error> {
         match deadline.checked_sub(clock::boottime()) {
             Some(left) if !left.is_zero() => Ok(left),
             Some(_) | None => Err(Error::TimedOut { limit: self.limit }),
@@ -226,7 +226,7 @@ impl GuardConnection {
             io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut => {
                 Error::TimedOut { limit: self.limit }
             }
-            _ => Error::Talk(error),
+            _ => Error::Io(error),
         }
     }
 }

@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
-use crate::census::Census;
+use crate::census::ProcessScan;
 use crate::cgroup::Groups;
 use crate::clock;
 use crate::log_line;
@@ -16,7 +16,7 @@ use crate::protocol::KillReport;
 use crate::server::ClientId;
 
 /// After this many scans, a root process is killed even if it has not been seen stopped.
-const PATIENT_LOOKS: u32 = 20;
+const MAX_SCANS_BEFORE_KILL: u32 = 20;
 
 /// How long a killed process may remain a zombie before it counts as gone. A zombie is harmless,
 /// but while its pid exists, a new postmaster takes it for the owner of `postmaster.pid` and
@@ -26,7 +26,7 @@ const ZOMBIE_LIMIT_NS: u64 = 3_000_000_000;
 
 /// The nice value of a process whose memory the kernel is still freeing. It gets a third of a
 /// normal CPU share on a busy machine, and no less, because a restarting server waits for it.
-const GIVES_WAY: i32 = 5;
+const EXITING_NICE: i32 = 5;
 
 /// The reason for a kill.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -34,13 +34,13 @@ pub enum Cause {
     /// The lease is about to expire.
     Deadline,
     /// A client requested the kill.
-    Ordered(String),
+    Requested(String),
     /// The postmaster exited, and its children must not outlive it.
     PostmasterExited,
     /// Processes of a previous guard were found at startup.
     LeftOver,
     /// The guard is shutting down.
-    Ending,
+    Shutdown,
     /// The data directory has PostgreSQL processes that the guard did not start.
     Foreign,
 }
@@ -50,18 +50,18 @@ impl Cause {
     pub fn text(&self) -> String {
         match self {
             Self::Deadline => "deadline".to_owned(),
-            Self::Ordered(reason) => format!("ordered: {reason}"),
+            Self::Requested(reason) => format!("ordered: {reason}"),
             Self::PostmasterExited => "the postmaster exited".to_owned(),
             Self::LeftOver => "left over from an earlier guard".to_owned(),
-            Self::Ending => "the guard is shutting down".to_owned(),
+            Self::Shutdown => "the guard is shutting down".to_owned(),
             Self::Foreign => "foreign processes in the data directory".to_owned(),
         }
     }
 
     /// Whether this kill fences the set's epoch, so that it can never be armed again.
-    pub fn burns(&self) -> bool {
+    pub fn fences_epoch(&self) -> bool {
         match self {
-            Self::Deadline | Self::Ordered(_) | Self::Ending => true,
+            Self::Deadline | Self::Requested(_) | Self::Shutdown => true,
             Self::PostmasterExited | Self::LeftOver | Self::Foreign => false,
         }
     }
@@ -98,21 +98,21 @@ pub struct Killing {
     stopped: HashSet<i32>,
     /// Without a control group, PostgreSQL processes are killed first and all others afterwards.
     is_quick: bool,
-    looks: u32,
-    clean_looks: u32,
+    scans: u32,
+    empty_scans: u32,
     /// Whether completion was reported to the waiting clients and the subscribers.
-    pub is_told: bool,
+    pub is_reported: bool,
 }
 
 /// The result of a kill round.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Found {
+pub enum KillProgress {
     /// Processes remain, or the result is uncertain: scan again immediately.
-    LookAgain,
+    Rescan,
     /// Signalled processes need time to exit.
     Dying,
     /// It is verified that no process is left.
-    Nobody,
+    Complete,
 }
 
 impl Killing {
@@ -134,11 +134,11 @@ impl Killing {
             dying: BTreeMap::new(),
             stopped: HashSet::new(),
             is_quick: groups.is_none() && scope == Scope::Everything,
-            looks: 0,
-            clean_looks: 0,
-            is_told: false,
+            scans: 0,
+            empty_scans: 0,
+            is_reported: false,
         };
-        killing.strike_group(groups);
+        killing.kill_group(groups);
         killing
     }
 
@@ -147,16 +147,16 @@ impl Killing {
         if scope == Scope::Everything && self.scope == Scope::Foreign {
             self.scope = scope;
             self.set_id = set_id;
-            self.clean_looks = 0;
-            self.is_told = false;
+            self.empty_scans = 0;
+            self.is_reported = false;
             self.is_quick = groups.is_none();
-            self.strike_group(groups);
+            self.kill_group(groups);
         }
     }
 
     /// Sends SIGKILL to the whole control group. Called repeatedly, in case a process has joined it
     /// since.
-    pub fn strike_group(&mut self, groups: Option<&Groups>) {
+    pub fn kill_group(&mut self, groups: Option<&Groups>) {
         let (Some(groups), Scope::Everything) = (groups, self.scope) else {
             return;
         };
@@ -164,9 +164,9 @@ impl Killing {
         // Signal each process first, because a signal waits for no lock. On a busy host
         // `cgroup.kill` alone can take over a second, presumably waiting for the global cgroup
         // lock.
-        list.iter().for_each(|pid| processes::strike(*pid));
+        list.iter().for_each(|pid| processes::kill_pid(*pid));
         let killed = groups.postgres.kill();
-        list.iter().for_each(|pid| processes::hasten(*pid));
+        list.iter().for_each(|pid| processes::boost_priority(*pid));
         self.seen.extend(list);
         if let Err(error) = killed {
             log_line!("could not write cgroup.kill: {error}");
@@ -182,16 +182,16 @@ impl Killing {
     /// they need the CPU to exit.
     pub fn is_group_dying(&self, groups: Option<&Groups>) -> bool {
         self.scope == Scope::Everything
-            && self.looks > 0
+            && self.scans > 0
             && groups.is_some_and(|groups| matches!(groups.postgres.is_empty(), Ok(false)))
     }
 
     /// Kills the control group again only if it has new processes, leaving the CPU to those that
     /// are exiting.
-    pub fn strike_newcomers(&mut self, groups: Option<&Groups>) {
+    pub fn kill_new_processes(&mut self, groups: Option<&Groups>) {
         let list = groups.and_then(|groups| groups.postgres.processes().ok());
         if list.is_some_and(|list| list.iter().any(|pid| !self.seen.contains(pid))) {
-            self.strike_group(groups);
+            self.kill_group(groups);
         }
     }
 
@@ -199,38 +199,38 @@ impl Killing {
     /// again, so no write can be acknowledged. The kernel may still be freeing their memory.
     pub fn is_harmless(&self, groups: Option<&Groups>) -> bool {
         let list = groups.and_then(|groups| groups.postgres.processes().ok());
-        self.looks > 0
+        self.scans > 0
             && list.is_some_and(|list| list.into_iter().all(processes::has_ended))
             && self.dying.keys().copied().all(processes::has_ended)
     }
 
     /// Lowers the priority of the exiting processes in favor of running ones.
-    pub fn relent(&self) {
+    pub fn lower_priority(&self) {
         let remaining = self
             .seen
             .iter()
             .filter(|pid| processes::read(**pid).is_some());
-        remaining.for_each(|pid| processes::prefer(*pid, GIVES_WAY));
+        remaining.for_each(|pid| processes::set_nice(*pid, EXITING_NICE));
     }
 
     /// Runs one kill round on the processes that the scan found.
-    pub fn strike(&mut self, scan: &Census, groups: Option<&Groups>) -> Found {
-        self.looks += 1;
+    pub fn kill_round(&mut self, scan: &ProcessScan, groups: Option<&Groups>) -> KillProgress {
+        self.scans += 1;
         let targets: Vec<&Process> = match self.scope {
             Scope::Everything => scan
                 .own
                 .iter()
                 .chain(&scan.foreign)
-                .chain(&scan.of_tools)
+                .chain(&scan.tool_processes)
                 .collect(),
             Scope::Foreign => scan.foreign.iter().collect(),
         };
         if targets.is_empty() {
-            return self.note_nobody(groups);
+            return self.on_empty_scan(groups);
         }
-        self.clean_looks = 0;
+        self.empty_scans = 0;
         // The group is killed as a whole.
-        self.strike_newcomers(groups);
+        self.kill_new_processes(groups);
         self.seen.extend(targets.iter().map(|process| process.pid));
         self.dying.extend(
             targets
@@ -246,12 +246,12 @@ impl Killing {
             .filter(|process| !is_member(process))
             .collect();
         match others.is_empty() {
-            true => Found::Dying,
+            true => KillProgress::Dying,
             false => self.stop_then_kill(&others),
         }
     }
 
-    fn note_nobody(&mut self, groups: Option<&Groups>) -> Found {
+    fn on_empty_scan(&mut self, groups: Option<&Groups>) -> KillProgress {
         let waits_for_zombies = clock::boottime_ns() < self.begin_ns + ZOMBIE_LIMIT_NS;
         self.dying.retain(|pid, start_time| {
             processes::start_time(*pid) == Some(*start_time)
@@ -264,49 +264,49 @@ impl Killing {
             survivors
                 .filter(|process| self.dying.get(&process.pid) == Some(&process.start_time))
                 .for_each(|process| process.kill());
-            return Found::Dying;
+            return KillProgress::Dying;
         }
         if std::mem::take(&mut self.is_quick) {
-            return Found::LookAgain;
+            return KillProgress::Rescan;
         }
-        self.clean_looks += 1;
+        self.empty_scans += 1;
         let Some(groups) = groups else {
             // A single scan can miss a child that was forked while it ran.
-            return if self.clean_looks > 1 {
-                Found::Nobody
+            return if self.empty_scans > 1 {
+                KillProgress::Complete
             } else {
-                Found::LookAgain
+                KillProgress::Rescan
             };
         };
         let is_certain =
             self.scope == Scope::Foreign || groups.postgres.is_empty().unwrap_or(false);
         if is_certain {
-            Found::Nobody
+            KillProgress::Complete
         } else {
-            Found::Dying
+            KillProgress::Dying
         }
     }
 
     /// Stops the root processes (the postmaster and orphans) so that they cannot fork, and kills
     /// their descendants. A root is killed only after a scan that began when it was already
     /// stopped, because only such a scan saw all its children.
-    fn stop_then_kill(&mut self, targets: &[&Process]) -> Found {
+    fn stop_then_kill(&mut self, targets: &[&Process]) -> KillProgress {
         let pids: HashSet<i32> = targets.iter().map(|process| process.pid).collect();
         let (descendants, roots): (Vec<&Process>, Vec<&Process>) = targets
             .iter()
             .copied()
             .partition(|process| pids.contains(&process.parent));
         descendants.iter().for_each(|process| process.kill());
-        let mut progress = Found::Dying;
+        let mut progress = KillProgress::Dying;
         for root in roots {
-            if self.stopped.contains(&root.pid) || self.looks > PATIENT_LOOKS {
+            if self.stopped.contains(&root.pid) || self.scans > MAX_SCANS_BEFORE_KILL {
                 root.kill();
                 continue;
             }
             root.stop();
             if processes::read(root.pid).is_some_and(|current| current.is_stopped()) {
                 self.stopped.insert(root.pid);
-                progress = Found::LookAgain;
+                progress = KillProgress::Rescan;
             }
         }
         progress
@@ -345,14 +345,14 @@ mod tests {
             clock::boottime_ns(),
             None,
         );
-        killing.strike(
-            &Census {
+        killing.kill_round(
+            &ProcessScan {
                 own,
-                ..Census::default()
+                ..ProcessScan::default()
             },
             None,
         );
-        killing.strike(&Census::default(), None);
+        killing.kill_round(&ProcessScan::default(), None);
         // If the child survived, it exits with a different signal.
         for signal in [Signal::TERM, Signal::CONT] {
             kill_process(Pid::from_child(&child), signal).unwrap();

@@ -68,7 +68,7 @@ pub const fn is_on(_: Mutant) -> bool {
 
 /// The environment variable to pass to a guard. There is none without the `mutants` feature.
 #[cfg(not(feature = "mutants"))]
-pub const fn handed_on() -> Option<(&'static str, &'static str)> {
+pub const fn guard_env() -> Option<(&'static str, &'static str)> {
     None
 }
 
@@ -101,7 +101,7 @@ mod chosen {
     }
 
     /// The variable to pass to a guard, whose environment is otherwise empty.
-    pub fn handed_on() -> Option<(&'static str, &'static str)> {
+    pub fn guard_env() -> Option<(&'static str, &'static str)> {
         Some((VARIABLE, CHOSEN.as_str()))
     }
 }

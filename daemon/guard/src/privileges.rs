@@ -58,7 +58,7 @@ impl Account {
     ///
     /// # Errors
     /// The name is unknown or the lookup failed.
-    pub fn of_name(name: &str) -> Result<Self, Error> {
+    pub fn by_name(name: &str) -> Result<Self, Error> {
         let lookup = |source| Error::Lookup {
             name: name.to_owned(),
             source,
@@ -68,7 +68,7 @@ impl Account {
             .ok_or_else(|| Error::Unknown {
                 name: name.to_owned(),
             })?;
-        Self::complete(user)
+        Self::with_groups(user)
     }
 
     /// The account this process runs as now.
@@ -85,10 +85,10 @@ impl Account {
             .ok_or_else(|| Error::Unknown {
                 name: uid.to_string(),
             })?;
-        Self::complete(user)
+        Self::with_groups(user)
     }
 
-    fn complete(user: User) -> Result<Self, Error> {
+    fn with_groups(user: User) -> Result<Self, Error> {
         let lookup = |source| Error::Lookup {
             name: user.name.clone(),
             source,

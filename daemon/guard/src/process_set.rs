@@ -22,7 +22,7 @@ pub struct ProcessSet {
     /// The epoch and deadline, or `None` for a standby.
     pub armed: Option<Arm>,
     /// Whether the set was killed, so that none of its processes can run user code again.
-    pub is_spent: bool,
+    pub is_killed: bool,
 }
 
 impl ProcessSet {
@@ -33,7 +33,7 @@ impl ProcessSet {
             postmaster: self.postmaster,
             started_ns: self.started_ns,
             armed: self.armed,
-            is_spent: self.is_spent,
+            is_spent: self.is_killed,
         }
     }
 
@@ -45,16 +45,16 @@ impl ProcessSet {
 
 /// The epochs that can never be armed again. This lasts for the lifetime of the guard process.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Burnt(Option<u64>);
+pub struct FencedEpochs(Option<u64>);
 
-impl Burnt {
+impl FencedEpochs {
     /// The highest fenced epoch.
     pub fn highest(self) -> Option<u64> {
         self.0
     }
 
     /// Fences an epoch and all older ones.
-    pub fn burn(&mut self, epoch: u64) {
+    pub fn fence(&mut self, epoch: u64) {
         self.0 = Some(self.0.map_or(epoch, |highest| highest.max(epoch)));
     }
 
@@ -70,7 +70,7 @@ impl Burnt {
 /// The epoch is fenced or is not the set's, or the deadline is invalid. The set is then unchanged.
 pub fn arm(
     set: &mut ProcessSet,
-    fenced: Burnt,
+    fenced: FencedEpochs,
     requested: Arm,
     now_ns: u64,
 ) -> Result<Arm, Refusal> {
@@ -124,7 +124,7 @@ mod tests {
             postmaster: None,
             started_ns: 1,
             armed: None,
-            is_spent: false,
+            is_killed: false,
         }
     }
 
@@ -142,11 +142,11 @@ mod tests {
         let mut set = standby();
         assert_eq!(set.kill_at_ns(), None);
         assert_eq!(
-            arm(&mut set, Burnt::default(), wanted(3, 100), 50),
+            arm(&mut set, FencedEpochs::default(), wanted(3, 100), 50),
             Ok(wanted(3, 100))
         );
         for other in [2, 4] {
-            let refusal = arm(&mut set, Burnt::default(), wanted(other, 200), 50);
+            let refusal = arm(&mut set, FencedEpochs::default(), wanted(other, 200), 50);
             assert_eq!(
                 refusal.map_err(|refusal| refusal.code),
                 Err(RefusalCode::WrongEpoch)
@@ -158,7 +158,7 @@ mod tests {
     #[test]
     fn a_deadline_moves_only_forwards() {
         let mut set = standby();
-        let fenced = Burnt::default();
+        let fenced = FencedEpochs::default();
         assert_eq!(
             arm(&mut set, fenced, wanted(3, 100), 50),
             Ok(wanted(3, 100))
@@ -172,9 +172,9 @@ mod tests {
 
     #[test]
     fn a_burnt_epoch_and_every_older_one_is_refused_for_every_set() {
-        let mut fenced = Burnt::default();
-        fenced.burn(5);
-        fenced.burn(4);
+        let mut fenced = FencedEpochs::default();
+        fenced.fence(5);
+        fenced.fence(4);
         for epoch in [4, 5] {
             let refusal = arm(&mut standby(), fenced, wanted(epoch, 100), 50);
             assert_eq!(
@@ -196,7 +196,7 @@ mod tests {
         };
         let far = wanted(1, 50 + FARTHEST_DEADLINE_NS + 1);
         for invalid in [late, far, wanted(1, 50), wanted(1, 49)] {
-            let refusal = arm(&mut set, Burnt::default(), invalid, 50);
+            let refusal = arm(&mut set, FencedEpochs::default(), invalid, 50);
             assert_eq!(
                 refusal.map_err(|refusal| refusal.code),
                 Err(RefusalCode::BadDeadline)

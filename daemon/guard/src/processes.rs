@@ -16,14 +16,14 @@ use rustix::process::{
 
 /// Identifies a directory by device and inode.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub struct Identity {
+pub struct DirectoryId {
     /// The device number.
     pub dev: u64,
     /// The inode number.
     pub ino: u64,
 }
 
-impl Identity {
+impl DirectoryId {
     /// Identifies the directory that `path` currently resolves to.
     ///
     /// # Errors
@@ -58,14 +58,14 @@ pub struct Process {
     pub state: char,
     /// Whether this is a PostgreSQL server process whose working directory is one of the scanned
     /// ones.
-    pub is_ours_by_directory: bool,
+    pub is_postgres_in_data_dir: bool,
 }
 
 impl Process {
     /// Sends SIGKILL to this process, and never to a later one that reuses its pid.
     pub fn kill(&self) {
         self.send(Signal::KILL);
-        hasten(self.pid);
+        boost_priority(self.pid);
     }
 
     /// Sends SIGSTOP to this process, and never to a later one that reuses its pid.
@@ -96,7 +96,7 @@ impl Process {
 
 /// Sends SIGKILL to a process in the guard's control group. A process that is already gone is
 /// ignored.
-pub fn strike(pid: i32) {
+pub fn kill_pid(pid: i32) {
     if let Some(pid) = Pid::from_raw(pid) {
         let _ = kill_process(pid, Signal::KILL);
     }
@@ -104,12 +104,12 @@ pub fn strike(pid: i32) {
 
 /// Gives a killed process the highest priority, so that its exit can be verified promptly on a busy
 /// machine. Best effort.
-pub fn hasten(pid: i32) {
-    prefer(pid, -20);
+pub fn boost_priority(pid: i32) {
+    set_nice(pid, -20);
 }
 
 /// Sets a process's nice value. Best effort.
-pub fn prefer(pid: i32, niceness: i32) {
+pub fn set_nice(pid: i32, niceness: i32) {
     if let Some(pid) = Pid::from_raw(pid) {
         let _ = setpriority_process(Some(pid), niceness);
     }
@@ -127,7 +127,7 @@ pub fn read(pid: i32) -> Option<Process> {
 pub fn has_ended(pid: i32) -> bool {
     let text = fs::read_to_string(format!("/proc/{pid}/stat"));
     text.ok()
-        .is_none_or(|text| is_ending(&text).unwrap_or(true))
+        .is_none_or(|text| is_exiting(&text).unwrap_or(true))
 }
 
 /// Start time of a process, zombies included.
@@ -151,20 +151,20 @@ pub enum Depth {
 /// # Errors
 ///
 /// `/proc` could not be listed.
-pub fn scan(directories: &[Identity], depth: Depth) -> io::Result<Vec<Process>> {
+pub fn scan(directories: &[DirectoryId], depth: Depth) -> io::Result<Vec<Process>> {
     let mut found = Vec::new();
     for entry in fs::read_dir("/proc")? {
         let name = entry?.file_name();
         let Some(pid) = name.to_str().and_then(|text| text.parse::<i32>().ok()) else {
             continue;
         };
-        let matches = works_in(pid, directories);
+        let matches = has_cwd_in(pid, directories);
         if !matches && depth == Depth::InDirectories {
             continue;
         }
         if let Some(mut process) = read(pid) {
-            process.is_ours_by_directory = matches && runs_postgres(pid);
-            if process.is_ours_by_directory || depth == Depth::All {
+            process.is_postgres_in_data_dir = matches && runs_postgres(pid);
+            if process.is_postgres_in_data_dir || depth == Depth::All {
                 found.push(process);
             }
         }
@@ -172,9 +172,9 @@ pub fn scan(directories: &[Identity], depth: Depth) -> io::Result<Vec<Process>> 
     Ok(found)
 }
 
-fn works_in(pid: i32, directories: &[Identity]) -> bool {
+fn has_cwd_in(pid: i32, directories: &[DirectoryId]) -> bool {
     !directories.is_empty()
-        && Identity::of(Path::new(&format!("/proc/{pid}/cwd")))
+        && DirectoryId::of(Path::new(&format!("/proc/{pid}/cwd")))
             .is_ok_and(|identity| directories.contains(&identity))
 }
 
@@ -200,7 +200,7 @@ fn parse_stat(text: &str) -> Option<Process> {
         parent: fields.get(1)?.parse().ok()?,
         session: fields.get(3)?.parse().ok()?,
         start_time: fields.get(19)?.parse().ok()?,
-        is_ours_by_directory: false,
+        is_postgres_in_data_dir: false,
     })
 }
 
@@ -209,7 +209,7 @@ fn parse_stat(text: &str) -> Option<Process> {
 const EXITING: u64 = 0x4;
 
 /// The flags describe only the main thread, so the process must have no other threads.
-fn is_ending(text: &str) -> Option<bool> {
+fn is_exiting(text: &str) -> Option<bool> {
     let fields: Vec<&str> = text.rsplit_once(')')?.1.split_whitespace().collect();
     let flags: u64 = fields.get(6)?.parse().ok()?;
     let threads: u32 = fields.get(17)?.parse().ok()?;
@@ -274,10 +274,10 @@ mod tests {
                 "42 (postgres) {state} 7 42 40 0 -1 {flags} 1 2 3 4 5 6 7 8 20 0 {threads} 0 98765 1 1"
             )
         };
-        assert_eq!(is_ending(&line('R', 4_194_560, 1)), Some(false));
-        assert_eq!(is_ending(&line('R', 4_194_564, 1)), Some(true));
-        assert_eq!(is_ending(&line('R', 4_194_564, 2)), Some(false));
-        assert_eq!(is_ending(&line('Z', 4_194_560, 1)), Some(true));
+        assert_eq!(is_exiting(&line('R', 4_194_560, 1)), Some(false));
+        assert_eq!(is_exiting(&line('R', 4_194_564, 1)), Some(true));
+        assert_eq!(is_exiting(&line('R', 4_194_564, 2)), Some(false));
+        assert_eq!(is_exiting(&line('Z', 4_194_560, 1)), Some(true));
         let own = i32::try_from(std::process::id()).expect("pid fits in i32");
         assert!(!has_ended(own));
     }
@@ -290,7 +290,7 @@ mod tests {
             session: pid,
             start_time: 1,
             state: 'S',
-            is_ours_by_directory: false,
+            is_postgres_in_data_dir: false,
         };
         let all = [
             process(1, 0),
@@ -308,9 +308,9 @@ mod tests {
 
     #[test]
     fn a_process_is_found_by_its_directory_only_if_it_runs_postgres() {
-        let here = Identity::of(Path::new(".")).expect("the directory exists");
+        let here = DirectoryId::of(Path::new(".")).expect("the directory exists");
         let own = i32::try_from(std::process::id()).expect("pid fits in i32");
-        assert!(works_in(own, &[here]));
+        assert!(has_cwd_in(own, &[here]));
         assert!(
             !scan(&[here], Depth::InDirectories)
                 .expect("/proc")

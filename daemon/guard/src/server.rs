@@ -22,7 +22,7 @@ use crate::protocol::{self, Event, GuardLine, LINE_LIMIT, RequestLine};
 pub type ClientId = u64;
 
 /// Further connections are closed immediately.
-const MOST_CLIENTS: usize = 64;
+const MAX_CLIENTS: usize = 64;
 
 /// A client is disconnected if more than this many bytes are waiting to be sent to it.
 const OUTPUT_LIMIT: usize = 1024 * 1024;
@@ -37,16 +37,16 @@ pub struct Received {
     /// The sender.
     pub client: ClientId,
     /// The parsed request, or the parse error.
-    pub line: Result<RequestLine, Unreadable>,
+    pub line: Result<RequestLine, MalformedRequest>,
 }
 
 /// A line that is not a valid request.
 #[derive(Debug)]
-pub struct Unreadable {
+pub struct MalformedRequest {
     /// The request id, if present, so that a newer client can match the refusal to its request.
     pub id: Option<u64>,
     /// The parse error.
-    pub why: String,
+    pub error: String,
 }
 
 #[derive(Debug)]
@@ -58,7 +58,7 @@ struct Client {
     is_skipping: bool,
     output: Vec<u8>,
     is_subscribed: bool,
-    is_gone: bool,
+    is_closed: bool,
 }
 
 /// The listening socket and its clients.
@@ -114,14 +114,14 @@ impl Server {
     }
 
     /// Accepts, reads and writes as much as is possible without blocking.
-    pub fn turn(&mut self) -> Vec<Received> {
+    pub fn process_io(&mut self) -> Vec<Received> {
         self.accept();
         let mut received = Vec::new();
         for client in &mut self.clients {
             client.flush();
             client.read(&mut received);
         }
-        self.clients.retain(|client| !client.is_gone);
+        self.clients.retain(|client| !client.is_closed);
         received
     }
 
@@ -173,7 +173,7 @@ impl Server {
             };
             let user = socket_peercred(&stream).map(|credentials| credentials.uid.as_raw());
             let is_allowed = user.is_ok_and(|user| self.allowed.contains(&user));
-            if !is_allowed || self.clients.len() >= MOST_CLIENTS {
+            if !is_allowed || self.clients.len() >= MAX_CLIENTS {
                 let uid = user.map_or_else(|_| "unknown".to_owned(), |uid| uid.to_string());
                 let reason = if is_allowed {
                     "too many clients"
@@ -191,7 +191,7 @@ impl Server {
                     is_skipping: false,
                     output: Vec::new(),
                     is_subscribed: false,
-                    is_gone: false,
+                    is_closed: false,
                 });
                 self.next_id += 1;
             }
@@ -212,7 +212,7 @@ impl Client {
                 "disconnecting client {}: it is not reading its replies",
                 self.id
             );
-            self.is_gone = true;
+            self.is_closed = true;
         }
     }
 
@@ -223,7 +223,7 @@ impl Client {
                 Err(error) if error.kind() == ErrorKind::WouldBlock => return,
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
                 Err(_) => {
-                    self.is_gone = true;
+                    self.is_closed = true;
                     return;
                 }
             }
@@ -234,23 +234,23 @@ impl Client {
     fn read(&mut self, received: &mut Vec<Received>) {
         let mut buffer = [0; 16 * 1024];
         match self.stream.read(&mut buffer) {
-            Ok(0) => self.is_gone = true,
+            Ok(0) => self.is_closed = true,
             Ok(length) => self.input.extend_from_slice(&buffer[..length]),
             Err(error)
                 if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) =>
             {
                 return;
             }
-            Err(_) => self.is_gone = true,
+            Err(_) => self.is_closed = true,
         }
         while let Some(end) = self.input.iter().position(|byte| *byte == b'\n') {
             let line: Vec<u8> = self.input.drain(..=end).collect();
             if std::mem::take(&mut self.is_skipping) {
                 continue;
             }
-            let line = serde_json::from_slice(&line).map_err(|error| Unreadable {
+            let line = serde_json::from_slice(&line).map_err(|error| MalformedRequest {
                 id: protocol::id_of(&line),
-                why: error.to_string(),
+                error: error.to_string(),
             });
             received.push(Received {
                 client: self.id,
@@ -261,9 +261,9 @@ impl Client {
             self.input.clear();
             if !self.is_skipping {
                 self.is_skipping = true;
-                let line = Err(Unreadable {
+                let line = Err(MalformedRequest {
                     id: None,
-                    why: format!("the request line is longer than {LINE_LIMIT} bytes"),
+                    error: format!("the request line is longer than {LINE_LIMIT} bytes"),
                 });
                 received.push(Received {
                     client: self.id,

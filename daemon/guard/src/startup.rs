@@ -22,7 +22,7 @@ use crate::clock;
 use crate::guard::{Guard, Privileges};
 use crate::log_line;
 use crate::orders::lock_path;
-use crate::processes::Identity;
+use crate::processes::DirectoryId;
 use crate::protocol::Granted;
 use crate::server::Server;
 use crate::stranger;
@@ -39,7 +39,7 @@ const LEFT_OVER_LIMIT: Duration = Duration::from_secs(10);
 pub enum Error {
     /// Another guard holds the socket or the data directory.
     #[error("{0}")]
-    NotAlone(String),
+    AlreadyRunning(String),
     /// The explicitly configured control group could not be used.
     #[error("could not use the control group")]
     Cgroup(#[source] crate::cgroup::Error),
@@ -62,7 +62,7 @@ fn system(operation: &'static str) -> impl Fn(io::Error) -> Error {
 #[derive(Debug)]
 pub struct Locks {
     file: File,
-    directory: Option<(Identity, File)>,
+    directory: Option<(DirectoryId, File)>,
 }
 
 impl Locks {
@@ -82,16 +82,16 @@ impl Locks {
                 "another guard is listening on {}",
                 arguments.socket.display()
             );
-            return Err(Error::NotAlone(message));
+            return Err(Error::AlreadyRunning(message));
         }
         let mut locks = Self {
             file,
             directory: None,
         };
-        if let Ok(identity) = Identity::of(&arguments.data_dir) {
+        if let Ok(identity) = DirectoryId::of(&arguments.data_dir) {
             locks
                 .lock_directory(&arguments.data_dir, identity)
-                .map_err(Error::NotAlone)?;
+                .map_err(Error::AlreadyRunning)?;
         }
         Ok(locks)
     }
@@ -102,7 +102,7 @@ impl Locks {
     /// # Errors
     ///
     /// The directory could not be opened, or another guard holds it.
-    pub fn lock_directory(&mut self, path: &Path, identity: Identity) -> Result<(), String> {
+    pub fn lock_directory(&mut self, path: &Path, identity: DirectoryId) -> Result<(), String> {
         if self
             .directory
             .as_ref()
@@ -125,7 +125,7 @@ impl Locks {
         Some(text.lines().next()?.strip_prefix("cgroup ")?.into())
     }
 
-    fn write_down(&mut self, cgroup: Option<&Path>) -> io::Result<()> {
+    fn record_cgroup(&mut self, cgroup: Option<&Path>) -> io::Result<()> {
         self.file.set_len(0)?;
         self.file.rewind()?;
         let cgroup = cgroup
@@ -154,7 +154,7 @@ pub fn start(arguments: Arguments) -> Result<(Guard, Server), Error> {
     let (groups, cgroup) = open_groups(&arguments, &name)?;
     kill_earlier_groups(&mut locks, groups.as_ref(), &name);
     locks
-        .write_down(groups.as_ref().map(Groups::root))
+        .record_cgroup(groups.as_ref().map(Groups::root))
         .map_err(system("write the lock file"))?;
     let mut privileges = protect(&arguments, cgroup)?;
     privileges.kill_latency = measure_kill(groups.as_ref());
@@ -205,7 +205,7 @@ fn take_signals() -> io::Result<SignalFd> {
 fn group_name(data_dir: &Path) -> String {
     let parent = data_dir
         .parent()
-        .and_then(|parent| Identity::of(parent).ok());
+        .and_then(|parent| DirectoryId::of(parent).ok());
     let (dev, ino) = parent.map_or((0, 0), |identity| (identity.dev, identity.ino));
     let name = format!("{dev}:{ino}:{}", data_dir.display());
     // FNV-1a is short and, unlike the standard hasher, stable across releases.

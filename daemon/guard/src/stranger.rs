@@ -12,15 +12,15 @@ use std::path::Path;
 use std::time::Duration;
 
 use crate::log_line;
-use crate::processes::{self, Identity};
+use crate::processes::{self, DirectoryId};
 
 /// The polling interval. It is short because it adds to the downtime of a takeover.
-const PAUSE: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Blocks while an unmanaged postmaster is running in the directory. Returns immediately if the
 /// member already manages the directory. `on_wait` is called once, before the first sleep.
 pub fn wait_until_gone(record: &Path, data_dir: &Path, on_wait: impl FnOnce()) {
-    let Some(pid) = stranger(record, data_dir) else {
+    let Some(pid) = unmanaged_postmaster(record, data_dir) else {
         return;
     };
     log_line!(
@@ -29,22 +29,22 @@ pub fn wait_until_gone(record: &Path, data_dir: &Path, on_wait: impl FnOnce()) {
         data_dir.display()
     );
     on_wait();
-    while stranger(record, data_dir).is_some() {
-        std::thread::sleep(PAUSE);
+    while unmanaged_postmaster(record, data_dir).is_some() {
+        std::thread::sleep(POLL_INTERVAL);
     }
     log_line!("unmanaged postmaster {pid} has exited");
 }
 
-fn stranger(record: &Path, data_dir: &Path) -> Option<i32> {
-    if is_ours(record) {
+fn unmanaged_postmaster(record: &Path, data_dir: &Path) -> Option<i32> {
+    if is_managed(record) {
         return None;
     }
     let text = fs::read_to_string(data_dir.join("postmaster.pid")).ok()?;
     // A negative pid denotes a single-user backend, not a postmaster.
     let pid: i32 = text.lines().next()?.trim().parse().ok()?;
     let is_running = pid > 1 && processes::read(pid).is_some();
-    let cwd = Identity::of(Path::new(&format!("/proc/{pid}/cwd")));
-    let is_in_data_dir = match (cwd, Identity::of(data_dir)) {
+    let cwd = DirectoryId::of(Path::new(&format!("/proc/{pid}/cwd")));
+    let is_in_data_dir = match (cwd, DirectoryId::of(data_dir)) {
         (Ok(process_dir), Ok(own_dir)) => process_dir == own_dir,
         (Err(error), _) if error.kind() == io::ErrorKind::NotFound => false,
         // If the directory cannot be inspected, waiting too long is safer than killing.
@@ -55,7 +55,7 @@ fn stranger(record: &Path, data_dir: &Path) -> Option<i32> {
 
 /// Whether the record has an incarnation, or the marker of an operation that creates one. An
 /// unreadable record counts as managed, because this member must have written it.
-fn is_ours(record: &Path) -> bool {
+fn is_managed(record: &Path) -> bool {
     let text = match fs::read_to_string(record) {
         Ok(text) => text,
         Err(error) => return error.kind() != io::ErrorKind::NotFound,
@@ -84,17 +84,17 @@ mod tests {
         fs::write(data.join("postmaster.pid"), child.id().to_string()).expect("written");
         for managed in [r#"{"incarnation":7}"#, r#"{"marker":"Initdb"}"#, "damaged"] {
             fs::write(&record, managed).expect("written");
-            assert_eq!(stranger(&record, data), None, "{managed}");
+            assert_eq!(unmanaged_postmaster(&record, data), None, "{managed}");
         }
         fs::write(&record, r#"{"incarnation":null,"marker":null}"#).expect("written");
-        assert!(stranger(&record, data).is_some());
+        assert!(unmanaged_postmaster(&record, data).is_some());
         fs::remove_file(&record).expect("removed");
         let end = || {
             child.kill().expect("ours");
             child.wait().expect("ours");
         };
         wait_until_gone(&record, data, end);
-        assert_eq!(stranger(&record, data), None);
+        assert_eq!(unmanaged_postmaster(&record, data), None);
         let waited = std::cell::Cell::new(false);
         wait_until_gone(&record, data, || waited.set(true));
         assert!(!waited.get(), "there is no server to wait for");

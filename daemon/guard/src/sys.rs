@@ -23,7 +23,7 @@ pub const COULD_NOT_EXECUTE: i32 = 127;
 
 /// The kernel's default timer slack. Children are reset to it, or they would inherit the guard's 1
 /// ns.
-const USUAL_TIMER_SLACK_NS: libc::c_ulong = 50_000;
+const DEFAULT_TIMER_SLACK_NS: libc::c_ulong = 50_000;
 
 /// Everything a child needs, prepared before the fork so that the child only makes system calls.
 #[derive(Debug)]
@@ -100,13 +100,13 @@ pub fn start_child(plan: &ChildPlan, cgroup_procs: Option<BorrowedFd<'_>>) -> io
         -1 => Err(io::Error::last_os_error()),
         0 => {
             let cgroup = cgroup_procs.map(|file| file.as_raw_fd());
-            let step = become_child(plan, &groups, guard, cgroup)
+            let step = set_up_child(plan, &groups, guard, cgroup)
                 // SAFETY: all three point to NUL-terminated data that outlives the call.
                 .map(|()| unsafe {
                     libc::execve(plan.program.as_ptr(), argv.as_ptr(), envp.as_ptr());
                 })
                 .map_or_else(|step| step, |()| "execute the program");
-            end_child(step)
+            exit_child(step)
         }
         pid => Ok(pid),
     }
@@ -121,7 +121,7 @@ fn pointers(strings: &[CString]) -> Vec<*const libc::c_char> {
 }
 
 /// Reports the failed step on stderr (the output file, once it is open) and exits the child.
-fn end_child(step: &str) -> ! {
+fn exit_child(step: &str) -> ! {
     let error = io::Error::last_os_error();
     let text = format!("clusterd-guard: could not {step}: {error}\n");
     // SAFETY: the buffer is valid; _exit ends the child without running the guard's destructors.
@@ -136,7 +136,7 @@ fn end_child(step: &str) -> ! {
 /// 1. Join the control group first, so that `cgroup.kill` covers all later steps.
 /// 2. Switch user before setting the parent-death signal, which a change of user clears.
 /// 3. Open the output after switching user, so that no file is opened with the guard's privileges.
-fn become_child(
+fn set_up_child(
     plan: &ChildPlan,
     groups: &[libc::gid_t],
     guard: libc::pid_t,
@@ -208,7 +208,7 @@ unsafe fn reset_scheduling() {
     unsafe {
         let default_param: libc::sched_param = std::mem::zeroed();
         libc::sched_setscheduler(0, libc::SCHED_OTHER, &raw const default_param);
-        libc::prctl(libc::PR_SET_TIMERSLACK, USUAL_TIMER_SLACK_NS);
+        libc::prctl(libc::PR_SET_TIMERSLACK, DEFAULT_TIMER_SLACK_NS);
         let file = libc::open(
             c"/proc/self/oom_score_adj".as_ptr(),
             libc::O_WRONLY | libc::O_CLOEXEC,

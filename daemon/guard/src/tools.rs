@@ -12,10 +12,10 @@ use crate::processes::{self, Depth, Process};
 use crate::protocol::{Exit, ToolEnd, ToolStatus};
 
 /// Maximum number of tools running at once.
-pub const MOST_RUNNING: usize = 16;
+pub const MAX_RUNNING: usize = 16;
 
 /// Maximum number of exited tools retained until a client acknowledges them.
-const MOST_ENDED: usize = 16;
+const MAX_EXITED: usize = 16;
 
 /// One running or exited tool.
 #[derive(Debug)]
@@ -68,7 +68,7 @@ impl Tools {
 
     /// Handles a reaped child. If it was a tool, kills its remaining descendants and returns its
     /// status.
-    pub fn note_end(&mut self, pid: i32, exit: Exit, at_ns: u64) -> Option<ToolStatus> {
+    pub fn on_child_exit(&mut self, pid: i32, exit: Exit, at_ns: u64) -> Option<ToolStatus> {
         let tool = self
             .all
             .iter_mut()
@@ -81,7 +81,7 @@ impl Tools {
             .iter()
             .filter(|tool| tool.status.ended.is_some())
             .count();
-        for _ in MOST_ENDED..ended {
+        for _ in MAX_EXITED..ended {
             let oldest = self.all.iter().position(|tool| tool.status.ended.is_some());
             if let Some(oldest) = oldest {
                 self.all.remove(oldest).forget();

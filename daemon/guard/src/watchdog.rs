@@ -60,13 +60,13 @@ impl Watchdog {
                 .open(path);
             match opened {
                 Ok(device) => self.device = Some(self.prepared(device)),
-                Err(error) => return self.note(format!("could not open the device: {error}")),
+                Err(error) => return self.record_problem(format!("could not open the device: {error}")),
             }
         }
         if let Some(device) = &mut self.device {
             match device.write_all(b"\0") {
                 Ok(()) => self.problem = None,
-                Err(error) => self.note(format!("could not feed the device: {error}")),
+                Err(error) => self.record_problem(format!("could not feed the device: {error}")),
             }
         }
     }
@@ -76,7 +76,7 @@ impl Watchdog {
         if let Some(mut device) = self.device.take()
             && let Err(error) = device.write_all(b"V")
         {
-            self.note(format!("could not disarm the device: {error}"));
+            self.record_problem(format!("could not disarm the device: {error}"));
         }
     }
 
@@ -90,7 +90,7 @@ impl Watchdog {
     }
 
     /// Logs a problem only when it changes, because the device is fed many times a second.
-    fn note(&mut self, problem: String) {
+    fn record_problem(&mut self, problem: String) {
         if self.problem.as_ref() != Some(&problem) {
             log_line!("watchdog: {problem}");
             self.problem = Some(problem);

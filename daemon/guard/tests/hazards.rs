@@ -13,7 +13,7 @@ use clusterd_guard::protocol::{Answer, Request, StopMode};
 use support::*;
 
 /// How long the postmaster waits for its children after an immediate stop.
-const POSTMASTER_PATIENCE: Duration = Duration::from_secs(5);
+const POSTMASTER_KILL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// An immediate stop waits 5 s for an unresponsive backend. The deadline does not.
 fn a_frozen_backend_delays_an_immediate_stop_and_not_the_deadline(cgroup: &'static str) {
@@ -58,7 +58,7 @@ fn a_frozen_backend_delays_an_immediate_stop_and_not_the_deadline(cgroup: &'stat
     });
     let took = clock::boottime() - asked;
     assert!(
-        took < POSTMASTER_PATIENCE,
+        took < POSTMASTER_KILL_TIMEOUT,
         "as slow as the postmaster's own timeout: {took:?}"
     );
     let report = status.last_kill.expect("a kill report");

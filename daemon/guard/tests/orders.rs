@@ -35,7 +35,7 @@ fn a_start_is_refused_unless_it_is_a_standby_of_this_directory_in_an_empty_set()
         let other = scratch.data("other");
         let guard = TestGuard::start(&scratch, &data, cgroup);
         let mut connection = guard.connect();
-        let request = start_order(&data, &scratch.0);
+        let request = start_request(&data, &scratch.0);
         let mut start = |request| refused(connection.call(Request::StartPostmaster(request)));
         assert_eq!(start(request.clone()), RefusalCode::NoStandbySignal);
         put_standby_signal(&data);
@@ -47,7 +47,7 @@ fn a_start_is_refused_unless_it_is_a_standby_of_this_directory_in_an_empty_set()
         wrong.data_dir_dev += 1;
         assert_eq!(start(wrong), RefusalCode::WrongDataDirectory);
         assert_eq!(
-            start(start_order(&other, &scratch.0)),
+            start(start_request(&other, &scratch.0)),
             RefusalCode::WrongDataDirectory
         );
         assert_eq!(
@@ -70,7 +70,7 @@ fn a_program_that_cannot_be_executed_is_an_exit_and_a_line_in_the_output() {
     let guard = TestGuard::start(&scratch, &data, "auto");
     let mut connection = guard.connect();
     put_standby_signal(&data);
-    let mut request = start_order(&data, &scratch.0);
+    let mut request = start_request(&data, &scratch.0);
     request.program = "/no/such/postgres".into();
     connection
         .call(Request::StartPostmaster(request))
@@ -141,7 +141,7 @@ fn foreign_processes_of_our_directory_are_seen_and_only_they_are_touched(cgroup:
     );
     assert!(!status.empty && status.processes == 0, "{status:?}");
     put_standby_signal(&data);
-    let request = start_order(&data, &scratch.0);
+    let request = start_request(&data, &scratch.0);
     let refusal = refused(connection.call(Request::StartPostmaster(request)));
     assert_eq!(refusal, RefusalCode::SetNotEmpty);
     match connection.call(Request::KillForeign) {
@@ -567,7 +567,7 @@ fn asking_process() {
     let mut connection = GuardConnection::connect(Path::new(&socket), LIMIT).expect("connected");
     match connection.status() {
         Ok(_) => println!("request answered"),
-        Err(Error::Talk(_)) => println!("request refused"),
+        Err(Error::Io(_)) => println!("request refused"),
         Err(error) => println!("{error:?}"),
     }
 }

@@ -6,20 +6,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_core::change::command::COMMAND_VERSION;
-use cluster_core::change::{Applied, Command, Rejected, Stamp, apply};
+use cluster_core::change::{Applied, Command, Rejected, StampedCommand, apply};
 use cluster_core::model::request::Step;
 use cluster_core::model::{MemberName, Request, RequestId, RequestOutcome};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::board::{Board, Propose, ProposeError};
+use crate::board::{LocalStatus, Propose, ProposeError};
 
 /// Timeout of a proposal, after which its outcome is reported as unknown.
-pub const PROPOSE_LIMIT: Duration = Duration::from_secs(5);
+pub const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The result of waiting for a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Ending {
+pub enum WaitOutcome {
     /// The request succeeded.
     Done(String),
     /// The request failed.
@@ -30,28 +30,28 @@ pub enum Ending {
 
 /// Reads the local status and proposes commands on behalf of an API client.
 #[derive(Clone)]
-pub struct Asks {
-    board: watch::Receiver<Arc<Board>>,
+pub struct ClusterHandle {
+    local_status: watch::Receiver<Arc<LocalStatus>>,
     propose: Arc<dyn Propose>,
 }
 
-impl Asks {
+impl ClusterHandle {
     /// Creates a handle from a status receiver and a proposer.
-    pub fn new(local_status: watch::Receiver<Arc<Board>>, propose: Arc<dyn Propose>) -> Asks {
-        Asks {
-            board: local_status,
+    pub fn new(local_status: watch::Receiver<Arc<LocalStatus>>, propose: Arc<dyn Propose>) -> ClusterHandle {
+        ClusterHandle {
+            local_status,
             propose,
         }
     }
 
     /// Returns the latest local status without blocking.
-    pub fn board(&self) -> Arc<Board> {
-        Arc::clone(&self.board.borrow())
+    pub fn local_status(&self) -> Arc<LocalStatus> {
+        Arc::clone(&self.local_status.borrow())
     }
 
     /// Returns a new receiver of status updates.
-    pub fn receiver(&self) -> watch::Receiver<Arc<Board>> {
-        self.board.clone()
+    pub fn subscribe(&self) -> watch::Receiver<Arc<LocalStatus>> {
+        self.local_status.clone()
     }
 
     /// Proposes a command, waiting at most [`PROPOSE_TIMEOUT`].
@@ -59,7 +59,7 @@ impl Asks {
     /// # Errors
     /// The command was rejected, there is no leader, or the outcome is unknown.
     pub async fn propose(&self, command: Command) -> Result<(), ProposeError> {
-        tokio::time::timeout(PROPOSE_LIMIT, self.propose.propose(command))
+        tokio::time::timeout(PROPOSE_TIMEOUT, self.propose.propose(command))
             .await
             .unwrap_or(Err(ProposeError::Unknown))
     }
@@ -68,10 +68,10 @@ impl Asks {
     ///
     /// # Errors
     /// The command would be rejected.
-    pub fn rehearse(&self, command: Command) -> Result<Applied, Rejected> {
-        let local_status = self.board();
+    pub fn dry_run(&self, command: Command) -> Result<Applied, Rejected> {
+        let local_status = self.local_status();
         let mut state = (*local_status.state).clone();
-        let stamp = Stamp {
+        let stamp = StampedCommand {
             version: COMMAND_VERSION,
             at_unix_ms: 0,
             command,
@@ -80,12 +80,12 @@ impl Asks {
     }
 
     /// Waits at most `limit` for the request to end.
-    pub async fn ended(&self, id: &RequestId, limit: Duration) -> Ending {
+    pub async fn wait_for_outcome(&self, id: &RequestId, limit: Duration) -> WaitOutcome {
         let mut progress = self.watch(id.clone(), limit);
         while let Some(request) = progress.next().await {
             match request.step {
-                Step::Ended(RequestOutcome::Done { text }) => return Ending::Done(text),
-                Step::Ended(RequestOutcome::Failed { why }) => return Ending::Failed(why),
+                Step::Ended(RequestOutcome::Done { text }) => return WaitOutcome::Done(text),
+                Step::Ended(RequestOutcome::Failed { why }) => return WaitOutcome::Failed(why),
                 Step::Accepted
                 | Step::Prepare { .. }
                 | Step::Drain { .. }
@@ -93,14 +93,14 @@ impl Asks {
                 | Step::Moving { .. } => {}
             }
         }
-        Ending::Unknown
+        WaitOutcome::Unknown
     }
 
     /// Follows the steps of a request until it ends or `limit` has passed.
-    pub fn watch(&self, id: RequestId, limit: Duration) -> Progress {
-        let local_status = self.board.clone();
-        Progress {
-            board: local_status,
+    pub fn watch(&self, id: RequestId, limit: Duration) -> RequestProgress {
+        let local_status = self.local_status.clone();
+        RequestProgress {
+            local_status,
             id,
             deadline: Instant::now() + limit,
             last: None,
@@ -109,7 +109,7 @@ impl Asks {
 
     /// Returns the member that holds the currently granted epoch.
     pub fn holder(&self) -> Option<MemberName> {
-        self.board()
+        self.local_status()
             .state
             .granted()
             .map(|epoch_state| epoch_state.holder.clone())
@@ -117,14 +117,14 @@ impl Asks {
 }
 
 /// Yields the steps of one request as they appear in the local status.
-pub struct Progress {
-    board: watch::Receiver<Arc<Board>>,
+pub struct RequestProgress {
+    local_status: watch::Receiver<Arc<LocalStatus>>,
     id: RequestId,
     deadline: Instant,
     last: Option<Step>,
 }
 
-impl Progress {
+impl RequestProgress {
     /// Returns the request when its step changes, or `None` after it has ended, on timeout or at
     /// shutdown.
     pub async fn next(&mut self) -> Option<Request> {
@@ -132,14 +132,14 @@ impl Progress {
             if matches!(self.last, Some(Step::Ended(_))) {
                 return None;
             }
-            let state = Arc::clone(&self.board.borrow_and_update().state);
+            let state = Arc::clone(&self.local_status.borrow_and_update().state);
             if let Some(request) = state.requests.get(&self.id)
                 && self.last.as_ref() != Some(&request.step)
             {
                 self.last = Some(request.step.clone());
                 return Some(request.clone());
             }
-            tokio::time::timeout_at(self.deadline, self.board.changed())
+            tokio::time::timeout_at(self.deadline, self.local_status.changed())
                 .await
                 .ok()?
                 .ok()?;

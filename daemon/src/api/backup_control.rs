@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use cluster_backup::Manifest;
-use cluster_backup::rebuilt::{Planned, Standing};
+use cluster_backup::rebuilt::{Planned, RunningSandbox};
 use cluster_core::model::restore::RestoreTarget;
 use cluster_core::model::{CataloguedBackup, MemberName};
 
@@ -12,11 +12,11 @@ use cluster_core::model::{CataloguedBackup, MemberName};
 #[async_trait]
 pub trait BackupControl: Send + Sync {
     /// Takes a backup and returns once its manifest is stored in the repository.
-    async fn create(&self, by: &str, backup_type: BackupWish) -> Result<Manifest, String>;
+    async fn create(&self, by: &str, backup_type: RequestedBackupType) -> Result<Manifest, String>;
     /// Returns the progress of the running backup.
     fn progress(&self) -> Option<BackupProgress>;
     /// Returns the member that must take the backup, if only one currently can.
-    fn only_taker(&self) -> Option<MemberName>;
+    fn required_member(&self) -> Option<MemberName>;
     /// Lists the backups in the repository.
     async fn list(&self) -> ListedBackups;
 }
@@ -38,14 +38,14 @@ pub struct ListedBackups {
     /// The backups, oldest first.
     pub backups: Vec<CataloguedBackup>,
     /// Set if the repository could not be read; `backups` then comes from the replicated catalog.
-    pub not_read: Option<String>,
+    pub read_error: Option<String>,
 }
 
 /// The requested type of backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum BackupWish {
+pub enum RequestedBackupType {
     /// Full or incremental, according to the settings.
-    Usual,
+    Auto,
     /// A full backup, regardless of the settings.
     Full,
     /// The changes since the latest full backup.
@@ -67,5 +67,5 @@ pub trait RestoreControl: Send + Sync {
         backup: Option<&str>,
         keep_for: Duration,
         by: &str,
-    ) -> Result<Standing, String>;
+    ) -> Result<RunningSandbox, String>;
 }

@@ -7,26 +7,26 @@ use cluster_core::model::{Assignment, Settings};
 use serde_json::{Map, Value, json};
 
 /// The key under which Patroni keeps the cluster-wide PostgreSQL configuration.
-const PATRONI: &str = "postgresql";
+const POSTGRESQL_KEY: &str = "postgresql";
 const PARAMETERS: &str = "parameters";
 /// Patroni's list names and the corresponding settings, whose lines are numbered.
 const LISTS: [(&str, &str); 2] = [("pg_hba", "hba"), ("pg_ident", "ident")];
 /// Step between the numbers given to lines that arrive as a list.
-const APART: usize = 10;
+const LINE_NUMBER_STEP: usize = 10;
 
 /// Returns the full document, including defaults.
 pub fn document(settings: &Settings) -> Value {
     let mut body = json!({
         "zones": {},
         "members": {},
-        PATRONI: {PARAMETERS: {}},
+        POSTGRESQL_KEY: {PARAMETERS: {}},
         "primary": {PARAMETERS: {}},
         "standby": {PARAMETERS: {}},
     });
     for (key, value) in settings.rows() {
         let path = match key.split_once('.') {
             None => vec![key.as_str()],
-            Some((PARAMETERS, name)) => vec![PATRONI, PARAMETERS, name],
+            Some((PARAMETERS, name)) => vec![POSTGRESQL_KEY, PARAMETERS, name],
             Some(("zones", name)) => vec!["zones", name],
             // parameters.NAME, hba.NUMBER, ident.NUMBER.
             Some((outer @ ("primary" | "standby"), rest)) => {
@@ -36,7 +36,7 @@ pub fn document(settings: &Settings) -> Value {
             // dots.
             Some((outer, rest)) => std::iter::once(outer).chain(rest.splitn(3, '.')).collect(),
         };
-        put(&mut body, &path, shown(&key, value));
+        put(&mut body, &path, typed_value(&key, value));
     }
     body
 }
@@ -57,7 +57,7 @@ fn put(body: &mut Value, path: &[&str], value: Value) {
 
 /// Converts numbers and booleans to their JSON types. Values passed to PostgreSQL and zone names
 /// stay strings.
-fn shown(key: &str, value: String) -> Value {
+fn typed_value(key: &str, value: String) -> Value {
     let text_prefixes = ["parameters.", "hba.", "ident."];
     if text_prefixes.iter().any(|prefix| key.contains(prefix)) || key.starts_with("zones.") {
         return Value::String(value);
@@ -80,16 +80,16 @@ pub fn assignments(body: &Map<String, Value>) -> Result<Vec<Assignment>, Vec<Str
         match key.as_str() {
             "zones" => reader.map("zones", "zones.", None, value),
             PARAMETERS => reader.map(PARAMETERS, "parameters.", None, value),
-            "primary" | "standby" | PATRONI => reader.role(key, value),
+            "primary" | "standby" | POSTGRESQL_KEY => reader.role(key, value),
             "members" => reader.members(value),
             "hba" | "ident" => reader.map(key, &format!("{key}."), None, value),
             "slots" => reader.slots(value),
             "standby_cluster" => reader.standby_cluster(value),
-            _ => reader.take(key.clone(), None, value),
+            _ => reader.assign(key.clone(), None, value),
         }
     }
     if reader.problems.is_empty() {
-        Ok(reader.found)
+        Ok(reader.assignments)
     } else {
         Err(reader.problems)
     }
@@ -97,14 +97,14 @@ pub fn assignments(body: &Map<String, Value>) -> Result<Vec<Assignment>, Vec<Str
 
 #[derive(Default)]
 struct Reader {
-    found: Vec<Assignment>,
+    assignments: Vec<Assignment>,
     problems: Vec<String>,
 }
 
 impl Reader {
-    fn take(&mut self, key: String, member: Option<&str>, value: &Value) {
+    fn assign(&mut self, key: String, member: Option<&str>, value: &Value) {
         match text(value) {
-            Some(value) => self.found.push(Assignment {
+            Some(value) => self.assignments.push(Assignment {
                 key,
                 value,
                 member: member.map(str::to_owned),
@@ -117,19 +117,19 @@ impl Reader {
 
     fn map(&mut self, path: &str, prefix: &str, member: Option<&str>, value: &Value) {
         let Value::Object(entries) = value else {
-            return self.misplaced(path);
+            return self.expected_object(path);
         };
         for (name, value) in entries {
-            self.take(format!("{prefix}{name}"), member, value);
+            self.assign(format!("{prefix}{name}"), member, value);
         }
     }
 
     fn role(&mut self, role: &str, value: &Value) {
         let Value::Object(entries) = value else {
-            return self.misplaced(role);
+            return self.expected_object(role);
         };
         let role_prefix = match role {
-            PATRONI => String::new(),
+            POSTGRESQL_KEY => String::new(),
             _ => format!("{role}."),
         };
         for (name, value) in entries {
@@ -139,10 +139,10 @@ impl Reader {
                 (PARAMETERS, _) => {
                     self.map(&path, &format!("{role_prefix}parameters."), None, value);
                 }
-                ("hba" | "ident", _) if role != PATRONI => {
+                ("hba" | "ident", _) if role != POSTGRESQL_KEY => {
                     self.map(&path, &format!("{path}."), None, value);
                 }
-                (_, Some((_, setting))) if role == PATRONI => self.lines(&path, setting, value),
+                (_, Some((_, setting))) if role == POSTGRESQL_KEY => self.lines(&path, setting, value),
                 _ => self.problems.push(format!(
                     "{path}: unknown key, expected parameters, hba or ident"
                 )),
@@ -157,16 +157,16 @@ impl Reader {
             Value::Array(lines) => lines,
             _ => return self.problems.push(format!("{path}: expected a list")),
         };
-        self.take(key.to_owned(), None, &Value::Null);
+        self.assign(key.to_owned(), None, &Value::Null);
         for (number, line) in lines.iter().enumerate() {
-            self.take(format!("{key}.{}", (number + 1) * APART), None, line);
+            self.assign(format!("{key}.{}", (number + 1) * LINE_NUMBER_STEP), None, line);
         }
     }
 
     /// Reads slots, each given as a string or as a Patroni-style object.
     fn slots(&mut self, value: &Value) {
         let Value::Object(slots) = value else {
-            return self.misplaced("slots");
+            return self.expected_object("slots");
         };
         for (name, slot) in slots {
             let text = match slot {
@@ -179,7 +179,7 @@ impl Reader {
                 }
                 other => other.clone(),
             };
-            self.take(format!("slots.{name}"), None, &text);
+            self.assign(format!("slots.{name}"), None, &text);
         }
     }
 
@@ -187,7 +187,7 @@ impl Reader {
     fn standby_cluster(&mut self, value: &Value) {
         let key = "standby_cluster";
         let Value::Object(parts) = value else {
-            return self.take(key.to_owned(), None, value);
+            return self.assign(key.to_owned(), None, value);
         };
         let known = ["host", "port", "primary_slot_name"];
         for part in parts.keys().filter(|part| !known.contains(&part.as_str())) {
@@ -204,16 +204,16 @@ impl Reader {
         if !slot.is_empty() {
             upstream.push_str(&format!(" slot={slot}"));
         }
-        self.take(key.to_owned(), None, &Value::String(upstream));
+        self.assign(key.to_owned(), None, &Value::String(upstream));
     }
 
     fn members(&mut self, value: &Value) {
         let Value::Object(members) = value else {
-            return self.misplaced("members");
+            return self.expected_object("members");
         };
         for (name, overrides) in members {
             let Value::Object(overrides) = overrides else {
-                self.misplaced(&format!("members.{name}"));
+                self.expected_object(&format!("members.{name}"));
                 continue;
             };
             for (key, value) in overrides {
@@ -222,13 +222,13 @@ impl Reader {
                         let path = format!("members.{name}.{key}");
                         self.map(&path, "parameters.", Some(name), value);
                     }
-                    _ => self.take(key.clone(), Some(name), value),
+                    _ => self.assign(key.clone(), Some(name), value),
                 }
             }
         }
     }
 
-    fn misplaced(&mut self, path: &str) {
+    fn expected_object(&mut self, path: &str) {
         self.problems.push(format!("{path}: expected an object"));
     }
 }

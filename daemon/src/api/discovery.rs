@@ -11,32 +11,32 @@ use tokio::sync::watch;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
-use super::asks::Asks;
+use super::asks::ClusterHandle;
 use super::status::wire_role;
-use super::topology::{self, DsnRole, Facts, Role};
-use crate::board::{Board, LeaseView};
+use super::topology::{self, DsnRole, MemberFacts, Role};
+use crate::board::{LocalStatus, LeaseView};
 
 /// Watchers also poll at this interval, because a lease can expire and reports can become stale
 /// without a status update.
-const LOOK_AGAIN: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The gRPC discovery service.
 pub struct DiscoveryService {
-    asks: Asks,
+    cluster: ClusterHandle,
     lease: Arc<dyn LeaseView>,
 }
 
 impl DiscoveryService {
     /// Creates the service.
-    pub fn new(cluster: Asks, lease: Arc<dyn LeaseView>) -> DiscoveryService {
+    pub fn new(cluster: ClusterHandle, lease: Arc<dyn LeaseView>) -> DiscoveryService {
         DiscoveryService {
-            asks: cluster,
+            cluster,
             lease,
         }
     }
 }
 
-fn endpoint(facts: &Facts<'_>) -> Option<v1::Endpoint> {
+fn endpoint(facts: &MemberFacts<'_>) -> Option<v1::Endpoint> {
     let (host, port) = topology::host_and_port(&facts.member.addresses.postgres)?;
     Some(v1::Endpoint {
         member: facts.name.to_string(),
@@ -45,11 +45,11 @@ fn endpoint(facts: &Facts<'_>) -> Option<v1::Endpoint> {
     })
 }
 
-fn topology_now(local_status: &Board, lease: &dyn LeaseView) -> v1::Topology {
+fn current_topology(local_status: &LocalStatus, lease: &dyn LeaseView) -> v1::Topology {
     let now = lease.now();
     let all = topology::members(local_status, now);
     // If this member is the primary, its own lease is more current than any report.
-    let primary = topology::open_primary(local_status, &all)
+    let primary = topology::writable_primary(local_status, &all)
         .filter(|facts| *facts.name != local_status.me || local_status.serves_as_primary(lease));
     let standbys = all
         .iter()
@@ -66,7 +66,7 @@ fn topology_now(local_status: &Board, lease: &dyn LeaseView) -> v1::Topology {
                 state: facts.state.to_owned(),
                 replay_lag_bytes: facts.replay_lag(),
                 noloadbalance: facts.report.is_some_and(|report| {
-                    let tags = local_status.state.tags_in_force(facts.name, &report.tags);
+                    let tags = local_status.state.effective_tags(facts.name, &report.tags);
                     tags.noloadbalance
                 }),
             })
@@ -100,8 +100,8 @@ impl v1::discovery_server::Discovery for DiscoveryService {
         &self,
         _request: Request<v1::GetTopologyRequest>,
     ) -> Result<Response<v1::Topology>, Status> {
-        Ok(Response::new(topology_now(
-            &self.asks.board(),
+        Ok(Response::new(current_topology(
+            &self.cluster.local_status(),
             self.lease.as_ref(),
         )))
     }
@@ -114,7 +114,7 @@ impl v1::discovery_server::Discovery for DiscoveryService {
     ) -> Result<Response<Self::WatchStream>, Status> {
         // A buffer of one is enough: a slow watcher receives the latest topology next.
         let (sender, receiver) = tokio::sync::mpsc::channel(1);
-        let local_status = self.asks.receiver();
+        let local_status = self.cluster.subscribe();
         let lease = Arc::clone(&self.lease);
         tokio::spawn(send_changes(local_status, lease, sender));
         Ok(Response::new(Box::pin(ReceiverStream::new(receiver))))
@@ -122,7 +122,7 @@ impl v1::discovery_server::Discovery for DiscoveryService {
 }
 
 async fn send_changes(
-    mut local_status: watch::Receiver<Arc<Board>>,
+    mut local_status: watch::Receiver<Arc<LocalStatus>>,
     lease: Arc<dyn LeaseView>,
     sender: tokio::sync::mpsc::Sender<Result<v1::Topology, Status>>,
 ) {
@@ -130,7 +130,7 @@ async fn send_changes(
     loop {
         let topology = {
             let latest = Arc::clone(&local_status.borrow_and_update());
-            topology_now(&latest, lease.as_ref())
+            current_topology(&latest, lease.as_ref())
         };
         let shape = without_lag(topology.clone());
         if last.as_ref() != Some(&shape) {
@@ -142,7 +142,7 @@ async fn send_changes(
         tokio::select! {
             () = sender.closed() => return,
             changed = local_status.changed() => if changed.is_err() { return },
-            () = tokio::time::sleep(LOOK_AGAIN) => {}
+            () = tokio::time::sleep(POLL_INTERVAL) => {}
         }
     }
 }

@@ -5,29 +5,29 @@
 use std::time::Duration;
 
 use cluster_core::decide;
-use cluster_core::model::lease::Moment;
+use cluster_core::model::lease::BootTime;
 use cluster_core::model::ledger::LedgerEntry;
 use cluster_core::model::member::PendingRestart;
 use cluster_core::model::postgres::{Primary, Standby};
-use cluster_core::model::schedule::{Slot, Work, version_text};
+use cluster_core::model::schedule::{ScheduleSlot, ScheduledAction, version_text};
 use cluster_core::model::{Lsn, PostgresStatus, Schedule};
 use serde_json::{Map, Value, json};
 
 use super::health::{Health, effective_tags};
 use super::timestamp::{timestamp, timestamp_iso};
-use super::topology::{self, Facts, Role};
-use crate::board::{Board, LeaseView};
+use super::topology::{self, MemberFacts, Role};
+use crate::board::{LocalStatus, LeaseView};
 
 /// The version of clusterd.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 /// Builds the body of `/patroni` and the health check endpoints.
-pub fn status(local_status: &Board, lease: &dyn LeaseView, wall: Duration) -> Value {
+pub fn status(local_status: &LocalStatus, lease: &dyn LeaseView, wall: Duration) -> Value {
     let health = Health::of(local_status, lease);
     let own = &local_status.own;
     let mut body = Map::new();
     let mut put = |key: &str, value: Value| body.insert(key.to_owned(), value);
-    let state = topology::postgres_word(own);
+    let state = topology::postgres_state(own);
     let is_answering = health.is_running;
     put(
         "state",
@@ -39,7 +39,7 @@ pub fn status(local_status: &Board, lease: &dyn LeaseView, wall: Duration) -> Va
     );
     let role = match health.is_standby_leader {
         true => "standby_leader",
-        false => role_word(&own.postgres),
+        false => patroni_role(&own.postgres),
     };
     put("role", json!(role));
     put("epoch", json!(local_status.state.epoch().0));
@@ -58,15 +58,15 @@ pub fn status(local_status: &Board, lease: &dyn LeaseView, wall: Duration) -> Va
     }
     if !own.pending_restart().is_empty() {
         put("pending_restart", json!(true));
-        put("pending_restart_reason", reasons(own.pending_restart()));
+        put("pending_restart_reason", pending_restart_reasons(own.pending_restart()));
     }
     if let Some(schedule) = local_status
         .state
-        .scheduled(&Slot::Restart(local_status.me.clone()))
+        .scheduled(&ScheduleSlot::Restart(local_status.me.clone()))
     {
         put("scheduled_restart", scheduled_restart(schedule));
     }
-    if local_status.state.granted().is_none() && local_status.state.leader_of_standbys().is_none() {
+    if local_status.state.granted().is_none() && local_status.state.current_standby_leader().is_none() {
         put("cluster_unlocked", json!(true));
     }
     let last_seen = wall.saturating_sub(lease.now().since(local_status.merged_at));
@@ -88,7 +88,7 @@ pub fn status(local_status: &Board, lease: &dyn LeaseView, wall: Duration) -> Va
 }
 
 /// Builds Patroni's `pending_restart_reason`: the old and new value of each parameter.
-fn reasons(pending: &[PendingRestart]) -> Value {
+fn pending_restart_reasons(pending: &[PendingRestart]) -> Value {
     let entries = pending.iter().map(|parameter| {
         let values = json!({ "old_value": parameter.from, "new_value": parameter.to });
         (parameter.name.clone(), values)
@@ -154,7 +154,7 @@ fn put_standby(
 
 /// Returns Patroni's role name for the observed state of PostgreSQL, regardless of the role it was
 /// granted.
-pub fn role_word(postgres: &PostgresStatus) -> &'static str {
+pub fn patroni_role(postgres: &PostgresStatus) -> &'static str {
     match postgres {
         PostgresStatus::Primary(_)
         | PostgresStatus::Unresponsive {
@@ -166,7 +166,7 @@ pub fn role_word(postgres: &PostgresStatus) -> &'static str {
     }
 }
 
-fn scope(local_status: &Board) -> &str {
+fn scope(local_status: &LocalStatus) -> &str {
     local_status
         .state
         .identity
@@ -176,7 +176,7 @@ fn scope(local_status: &Board) -> &str {
 
 /// Builds the body of `/cluster`. Witnesses have no PostgreSQL and are listed separately from
 /// `members`.
-pub fn cluster(local_status: &Board, lease: &dyn LeaseView, is_https: bool) -> Value {
+pub fn cluster(local_status: &LocalStatus, lease: &dyn LeaseView, is_https: bool) -> Value {
     let all = topology::members(local_status, lease.now());
     let (witnesses, members): (Vec<_>, Vec<_>) =
         all.iter().partition(|facts| facts.role == Role::Witness);
@@ -196,7 +196,7 @@ pub fn cluster(local_status: &Board, lease: &dyn LeaseView, is_https: bool) -> V
     if local_status.state.pause.is_some() {
         body["pause"] = json!(true);
     }
-    if let Some(schedule) = local_status.state.scheduled(&Slot::Switchover) {
+    if let Some(schedule) = local_status.state.scheduled(&ScheduleSlot::Switchover) {
         body["scheduled_switchover"] = scheduled_switchover(schedule);
     }
     body
@@ -205,7 +205,7 @@ pub fn cluster(local_status: &Board, lease: &dyn LeaseView, is_https: bool) -> V
 /// Builds Patroni's `{at, from?, to?}`.
 fn scheduled_switchover(schedule: &Schedule) -> Value {
     let mut body = json!({ "at": schedule.due.text });
-    if let Work::Switchover { from, to } = &schedule.work {
+    if let ScheduledAction::Switchover { from, to } = &schedule.work {
         for (key, name) in [("from", from), ("to", to)] {
             if let Some(name) = name {
                 body[key] = json!(name.as_str());
@@ -218,9 +218,9 @@ fn scheduled_switchover(schedule: &Schedule) -> Value {
 /// Builds Patroni's `{schedule, role?, postgres_version?, timeout?, restart_pending?}`.
 fn scheduled_restart(schedule: &Schedule) -> Value {
     let mut body = json!({ "schedule": schedule.due.text });
-    if let Work::Restart { conditions, .. } = &schedule.work {
+    if let ScheduledAction::Restart { conditions, .. } = &schedule.work {
         if let Some(role) = conditions.role {
-            body["role"] = json!(role.word());
+            body["role"] = json!(role.as_str());
         }
         if let Some(version) = conditions.older_than {
             body["postgres_version"] = json!(version_text(version));
@@ -237,11 +237,11 @@ fn scheduled_restart(schedule: &Schedule) -> Value {
 
 /// Describes the synchronous standbys and the failures that cause no data loss. Not part of
 /// Patroni's format.
-fn durability(local_status: &Board, now: Moment) -> Value {
+fn durability(local_status: &LocalStatus, now: BootTime) -> Value {
     let mode = local_status.state.settings.mode;
-    let sync_status = local_status.look(now, decide::confirming);
+    let sync_status = local_status.with_view(now, decide::sync_status);
     json!({
-        "mode": mode.word(),
+        "mode": mode.as_str(),
         "k": sync_status.in_force.as_ref().map(|quorum| quorum.k),
         "rule": sync_status.in_force.as_ref().map(|quorum| quorum.id.0),
         "live_rules": local_status.state.live_rules.iter().map(|quorum| quorum.id.0).collect::<Vec<_>>(),
@@ -252,7 +252,7 @@ fn durability(local_status: &Board, now: Moment) -> Value {
     })
 }
 
-fn member(local_status: &Board, facts: &Facts<'_>, is_https: bool) -> Value {
+fn member(local_status: &LocalStatus, facts: &MemberFacts<'_>, is_https: bool) -> Value {
     let role = match facts.role {
         Role::Primary => "leader",
         Role::SyncStandby => "sync_standby",
@@ -279,17 +279,17 @@ fn member(local_status: &Board, facts: &Facts<'_>, is_https: bool) -> Value {
     let announced = facts
         .report
         .map_or(&facts.member.tags, |report| &report.tags);
-    let tags = effective_tags(&local_status.state.tags_in_force(facts.name, announced));
+    let tags = effective_tags(&local_status.state.effective_tags(facts.name, announced));
     if !tags.is_empty() {
         body["tags"] = json!(tags);
     }
     if !facts.pending().is_empty() {
         body["pending_restart"] = json!(true);
-        body["pending_restart_reason"] = reasons(facts.pending());
+        body["pending_restart_reason"] = pending_restart_reasons(facts.pending());
     }
     if let Some(schedule) = local_status
         .state
-        .scheduled(&Slot::Restart(facts.name.clone()))
+        .scheduled(&ScheduleSlot::Restart(facts.name.clone()))
     {
         body["scheduled_restart"] = scheduled_restart(schedule);
     }
@@ -309,7 +309,7 @@ fn member(local_status: &Board, facts: &Facts<'_>, is_https: bool) -> Value {
 
 /// Builds the body of `/history`: for each ancestor of the latest timeline, the switch point,
 /// reason, time and new primary.
-pub fn history(local_status: &Board) -> Value {
+pub fn history(local_status: &LocalStatus) -> Value {
     let ledger = &local_status.state.ledger;
     let Some(newest) = ledger
         .entries
@@ -320,7 +320,7 @@ pub fn history(local_status: &Board) -> Value {
         return json!([]);
     };
     let mut lines: Vec<Value> = ledger
-        .line(newest.timeline)
+        .ancestry(newest.timeline)
         .into_iter()
         .filter_map(|(timeline, _)| ledger.entry(timeline))
         .map(|entry| history_line(local_status, entry))
@@ -329,7 +329,7 @@ pub fn history(local_status: &Board) -> Value {
     Value::Array(lines)
 }
 
-fn history_line(local_status: &Board, entry: &LedgerEntry) -> Value {
+fn history_line(local_status: &LocalStatus, entry: &LedgerEntry) -> Value {
     let find_event = |what: &str| {
         local_status
             .state

@@ -19,21 +19,21 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::timestamp::timestamp_iso;
-use crate::board::Board;
+use crate::board::LocalStatus;
 
 /// Maximum number of concurrent subscribers on one member, gRPC and HTTP combined.
-pub const MOST_FOLLOWERS: usize = 64;
+pub const MAX_SUBSCRIBERS: usize = 64;
 /// Capacity of each subscriber's queue, in events.
-const WAITING: usize = 64;
+const QUEUE_CAPACITY: usize = 64;
 /// A subscriber whose queue stays full for this long is disconnected.
-const SLOW_AFTER: Duration = Duration::from_secs(10);
+const SLOW_SUBSCRIBER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The error returned when the subscriber limit is reached.
-const FULL: &str =
+const TOO_MANY_SUBSCRIBERS: &str =
     "this member has reached its limit of 64 event subscribers; try another member or retry later";
 
 /// The actor recorded for automatic actions.
-const CLUSTER: &str = "cluster";
+const CLUSTER_ACTOR: &str = "cluster";
 
 /// Where a subscription starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,26 +50,26 @@ pub type Events = Pin<Box<dyn Stream<Item = Result<Told, String>> + Send>>;
 
 /// The subscribers to this member's events; cheap to clone.
 #[derive(Clone)]
-pub struct Followers {
-    board: watch::Receiver<Arc<Board>>,
-    places: Arc<Semaphore>,
-    slow_after: Duration,
+pub struct Subscribers {
+    local_status: watch::Receiver<Arc<LocalStatus>>,
+    permits: Arc<Semaphore>,
+    send_timeout: Duration,
 }
 
-impl Followers {
+impl Subscribers {
     /// Serves the events in the history of this status receiver.
-    pub fn new(local_status: watch::Receiver<Arc<Board>>) -> Followers {
-        Followers {
-            board: local_status,
-            places: Arc::new(Semaphore::new(MOST_FOLLOWERS)),
-            slow_after: SLOW_AFTER,
+    pub fn new(local_status: watch::Receiver<Arc<LocalStatus>>) -> Subscribers {
+        Subscribers {
+            local_status,
+            permits: Arc::new(Semaphore::new(MAX_SUBSCRIBERS)),
+            send_timeout: SLOW_SUBSCRIBER_TIMEOUT,
         }
     }
 
     /// Overrides the timeout after which a slow subscriber is disconnected.
-    pub fn with_patience(self, send_timeout: Duration) -> Followers {
-        Followers {
-            slow_after: send_timeout,
+    pub fn with_send_timeout(self, send_timeout: Duration) -> Subscribers {
+        Subscribers {
+            send_timeout,
             ..self
         }
     }
@@ -79,19 +79,19 @@ impl Followers {
     ///
     /// # Errors
     /// The subscriber limit is reached.
-    pub fn follow(&self, from: Start, stops_at_end: bool) -> Result<Events, String> {
-        let permit = Arc::clone(&self.places).try_acquire_owned();
-        let permit = permit.map_err(|_| FULL.to_owned())?;
-        let (sender, receiver) = mpsc::channel(WAITING);
+    pub fn subscribe(&self, from: Start, stops_at_end: bool) -> Result<Events, String> {
+        let permit = Arc::clone(&self.permits).try_acquire_owned();
+        let permit = permit.map_err(|_| TOO_MANY_SUBSCRIBERS.to_owned())?;
+        let (sender, receiver) = mpsc::channel(QUEUE_CAPACITY);
         let reason = Arc::new(OnceLock::new());
-        let subscription = Teller {
-            board: self.board.clone(),
+        let subscription = Subscription {
+            local_status: self.local_status.clone(),
             sender,
-            slow_after: self.slow_after,
-            why: Arc::clone(&reason),
-            _place: permit,
+            send_timeout: self.send_timeout,
+            disconnect_reason: Arc::clone(&reason),
+            _permit: permit,
         };
-        tokio::spawn(subscription.tell(from, stops_at_end));
+        tokio::spawn(subscription.run(from, stops_at_end));
         let last = futures_util::stream::once(async move { reason.get().cloned() });
         let last = last.filter_map(async |reason| reason.map(Err));
         Ok(Box::pin(ReceiverStream::new(receiver).map(Ok).chain(last)))
@@ -99,34 +99,34 @@ impl Followers {
 }
 
 /// The task that sends events to one subscriber.
-struct Teller {
-    board: watch::Receiver<Arc<Board>>,
+struct Subscription {
+    local_status: watch::Receiver<Arc<LocalStatus>>,
     sender: mpsc::Sender<Told>,
-    slow_after: Duration,
+    send_timeout: Duration,
     /// The reason for the disconnect, if it should be reported to the subscriber.
-    why: Arc<OnceLock<String>>,
-    _place: OwnedSemaphorePermit,
+    disconnect_reason: Arc<OnceLock<String>>,
+    _permit: OwnedSemaphorePermit,
 }
 
-impl Teller {
-    async fn tell(mut self, from: Start, stops_at_end: bool) {
+impl Subscription {
+    async fn run(mut self, from: Start, stops_at_end: bool) {
         let mut seen = match from {
             Start::After(index) => index,
-            Start::Newest(count) => begin(&self.board.borrow().state.history, count),
+            Start::Newest(count) => index_before_last(&self.local_status.borrow().state.history, count),
         };
         loop {
-            let state = Arc::clone(&self.board.borrow_and_update().state);
+            let state = Arc::clone(&self.local_status.borrow_and_update().state);
             for item in unseen(&state, seen) {
                 if let Told::Event(event) = &item {
                     seen = event.index;
                 }
-                match self.sender.send_timeout(item, self.slow_after).await {
+                match self.sender.send_timeout(item, self.send_timeout).await {
                     Ok(()) => {}
                     Err(SendTimeoutError::Closed(_)) => return,
                     Err(SendTimeoutError::Timeout(_)) => {
-                        let seconds = self.slow_after.as_secs_f32();
-                        let _ = self.why.set(format!(
-                            "subscriber is too slow: {WAITING} events have been queued for \
+                        let seconds = self.send_timeout.as_secs_f32();
+                        let _ = self.disconnect_reason.set(format!(
+                            "subscriber is too slow: {QUEUE_CAPACITY} events have been queued for \
                              {seconds} s; reconnect with the last index received"
                         ));
                         return;
@@ -138,14 +138,14 @@ impl Teller {
             }
             tokio::select! {
                 () = self.sender.closed() => return,
-                changed = self.board.changed() => if changed.is_err() { return },
+                changed = self.local_status.changed() => if changed.is_err() { return },
             }
         }
     }
 }
 
 /// Returns the index that precedes the last `count` entries.
-fn begin(history: &[HistoryEntry], count: usize) -> u64 {
+fn index_before_last(history: &[HistoryEntry], count: usize) -> u64 {
     let first = history.len().saturating_sub(count);
     let before = first
         .checked_sub(1)
@@ -207,13 +207,13 @@ fn event(state: &ClusterState, entry: &HistoryEntry) -> v1::Event {
         timeline: entry.timeline.map(|timeline| timeline.0),
         lsn: entry.lsn.map(|lsn| lsn.0),
         reason: entry.reason.clone(),
-        who: who(state, entry).to_owned(),
+        who: actor(state, entry).to_owned(),
     }
 }
 
 /// Returns who caused an event: the author of the stored request if there is one, otherwise the
 /// name in the entry's text.
-fn who<'a>(state: &'a ClusterState, entry: &'a HistoryEntry) -> &'a str {
+fn actor<'a>(state: &'a ClusterState, entry: &'a HistoryEntry) -> &'a str {
     let after = |separator: &str| entry.reason.split_once(separator).map(|(_, by)| by);
     let author = match entry.what.as_str() {
         "paused" | "resumed" | "member-removed" | "scrub-requested" => Some(entry.reason.as_str()),
@@ -228,7 +228,7 @@ fn who<'a>(state: &'a ClusterState, entry: &'a HistoryEntry) -> &'a str {
         }
         _ => None,
     };
-    author.unwrap_or(CLUSTER)
+    author.unwrap_or(CLUSTER_ACTOR)
 }
 
 /// Converts an event to JSON, for `/events` and the web UI.

@@ -6,12 +6,12 @@ use cluster_proto::v1;
 use futures_util::{Stream, StreamExt as _};
 use tonic::{Request, Response, Status};
 
-use super::events::{Followers, Start};
+use super::events::{Subscribers, Start};
 
 /// The gRPC events service.
 pub struct EventsService {
     /// The subscribers, shared with the HTTP API.
-    pub followers: Followers,
+    pub subscribers: Subscribers,
 }
 
 #[tonic::async_trait]
@@ -28,7 +28,7 @@ impl v1::events_server::Events for EventsService {
             (None, 0) => Start::Newest(usize::MAX),
             (None, count) => Start::Newest(count as usize),
         };
-        let events = self.followers.follow(from, params.stops_at_end);
+        let events = self.subscribers.subscribe(from, params.stops_at_end);
         let events = events.map_err(Status::resource_exhausted)?;
         Ok(Response::new(Box::pin(events.map(|item| match item {
             Ok(item) => Ok(v1::FollowEventsReply { told: Some(item) }),

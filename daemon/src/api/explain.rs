@@ -7,10 +7,10 @@ use cluster_proto::v1;
 use cluster_proto::v1::explanation::Line;
 
 /// Reason code for a member without a recent report.
-const NOT_HEARD: &str = "not-heard";
+const UNREACHABLE_CODE: &str = "not-heard";
 
 /// Returns the role name that `clusterctl` prints.
-pub fn role_word(role: v1::Role) -> &'static str {
+pub fn role_name(role: v1::Role) -> &'static str {
     match role {
         v1::Role::Unspecified => "unknown",
         v1::Role::Primary => "primary",
@@ -31,7 +31,7 @@ fn line(code: &str, text: impl Into<String>) -> Line {
 
 /// Returns the explanation for a member, most important line first.
 pub fn member(status: &v1::Status, member_status: &v1::MemberStatus) -> Vec<Line> {
-    let mut lines: Vec<Line> = heard(status, member_status).into_iter().collect();
+    let mut lines: Vec<Line> = unreachable(status, member_status).into_iter().collect();
     if member_status.role() == v1::Role::Witness {
         lines.push(line(
             "witness",
@@ -46,11 +46,11 @@ pub fn member(status: &v1::Status, member_status: &v1::MemberStatus) -> Vec<Line
         lines.extend(holder(status, member_status));
     } else {
         lines.push(promotable(status, member_status));
-        lines.push(confirms(status, member_status));
+        lines.push(sync_standby(status, member_status));
     }
-    lines.extend(waits(status, member_status));
+    lines.extend(pending_operations(status, member_status));
     // The last decision of an unreachable member is stale.
-    if lines.first().is_none_or(|line| line.code != NOT_HEARD) && !member_status.verdict.is_empty()
+    if lines.first().is_none_or(|line| line.code != UNREACHABLE_CODE) && !member_status.verdict.is_empty()
     {
         lines.push(line(
             "does",
@@ -76,17 +76,17 @@ pub fn failed_checks(status: &v1::Status, member: &str) -> Vec<Line> {
         .collect()
 }
 
-fn heard(status: &v1::Status, member_status: &v1::MemberStatus) -> Option<Line> {
+fn unreachable(status: &v1::Status, member_status: &v1::MemberStatus) -> Option<Line> {
     match member_status.report_age_ms {
         None => Some(line(
-            NOT_HEARD,
+            UNREACHABLE_CODE,
             format!(
                 "{} has never been seen by {}",
                 member_status.name, status.answered_by
             ),
         )),
         Some(age) if age > status.lease_ms => Some(line(
-            NOT_HEARD,
+            UNREACHABLE_CODE,
             format!(
                 "is unreachable, last seen {}.{} s ago; the following may be stale",
                 age / 1000,
@@ -169,7 +169,7 @@ fn promotable(status: &v1::Status, member_status: &v1::MemberStatus) -> Line {
     )
 }
 
-fn confirms(status: &v1::Status, member_status: &v1::MemberStatus) -> Line {
+fn sync_standby(status: &v1::Status, member_status: &v1::MemberStatus) -> Line {
     if member_status.confirms {
         return line("confirms", "is a synchronous standby");
     }
@@ -188,7 +188,7 @@ fn confirms(status: &v1::Status, member_status: &v1::MemberStatus) -> Line {
 }
 
 /// Lists the operations that are running or pending on the member.
-fn waits(status: &v1::Status, member_status: &v1::MemberStatus) -> Vec<Line> {
+fn pending_operations(status: &v1::Status, member_status: &v1::MemberStatus) -> Vec<Line> {
     let mut lines = Vec::new();
     if let Some(busy) = &member_status.busy {
         let done = match (busy.done_bytes, busy.total_bytes) {
@@ -246,7 +246,7 @@ fn waits(status: &v1::Status, member_status: &v1::MemberStatus) -> Vec<Line> {
         let is_open = step != v1::RequestStep::Done && step != v1::RequestStep::Failed;
         is_open
             && (request.to == member_status.name
-                || asked_of(request) == Some(member_status.name.as_str()))
+                || request_target(request) == Some(member_status.name.as_str()))
     };
     for request in status.requests.iter().filter(concerns) {
         lines.push(line(
@@ -274,7 +274,7 @@ fn callbacks(status: &v1::Status, member_status: &v1::MemberStatus) -> Vec<Line>
 }
 
 /// Returns the member that a request targets.
-fn asked_of(request: &v1::Request) -> Option<&str> {
+fn request_target(request: &v1::Request) -> Option<&str> {
     use v1::request_kind::Kind;
     match request.kind.as_ref()?.kind.as_ref()? {
         Kind::Switchover(to) => Some(&to.to),

@@ -8,14 +8,14 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use cluster_core::model::lease::Moment;
+use cluster_core::model::lease::BootTime;
 use cluster_core::model::{PostgresStatus, Tags};
 
 use super::topology::{self, Role};
-use crate::board::{Board, LeaseView};
+use crate::board::{LocalStatus, LeaseView};
 
 /// PostgreSQL counts as down if it has not responded to the daemon for this long.
-const ANSWER_FRESH: Duration = Duration::from_secs(3);
+const RESPONSE_MAX_AGE: Duration = Duration::from_secs(3);
 
 /// The inputs of the health checks.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -39,7 +39,7 @@ pub struct Health {
     /// The receive LSN.
     pub received: u64,
     /// The last known flush LSN of the primary; 0 if unknown.
-    pub primary_at: u64,
+    pub primary_lsn: u64,
     /// `streaming`, `in archive recovery`, or `None`.
     pub replication_state: Option<&'static str>,
     /// The effective tags.
@@ -63,11 +63,11 @@ impl Query {
 
 impl Health {
     /// Collects the inputs from the local status and the lease.
-    pub fn of(local_status: &Board, lease: &dyn LeaseView) -> Health {
+    pub fn of(local_status: &LocalStatus, lease: &dyn LeaseView) -> Health {
         let now = lease.now();
         let is_responsive = local_status
             .postgres_answered_at
-            .is_some_and(|at| now.since(at) < ANSWER_FRESH);
+            .is_some_and(|at| now.since(at) < RESPONSE_MAX_AGE);
         let own = &local_status.own;
         let (is_standby, replayed, received) = match &own.postgres {
             PostgresStatus::Standby(standby) => (true, standby.replayed.0, standby.end_of_wal().0),
@@ -76,20 +76,20 @@ impl Health {
         let sync = topology::sync_role(&local_status.state, &local_status.me, own.incarnation);
         let tags = local_status
             .state
-            .tags_in_force(&local_status.me, &own.tags);
+            .effective_tags(&local_status.me, &own.tags);
         Health {
             serves_as_primary: local_status.serves_as_primary(lease),
             is_standby_leader: is_standby
                 && is_responsive
-                && local_status.state.leader_of_standbys() == Some(&local_status.me),
+                && local_status.state.current_standby_leader() == Some(&local_status.me),
             is_running_replica: is_standby && is_responsive,
-            is_running: is_responsive && topology::postgres_word(own) == "running",
+            is_running: is_responsive && topology::postgres_state(own) == "running",
             noloadbalance: tags.noloadbalance,
             is_sync: is_standby && sync == Role::SyncStandby,
             is_quorum: is_standby && sync == Role::QuorumStandby,
             replayed,
             received,
-            primary_at: topology::primary_flush(local_status).map_or(0, |lsn| lsn.0),
+            primary_lsn: topology::primary_flush(local_status).map_or(0, |lsn| lsn.0),
             replication_state: topology::replication_state(own),
             tags: effective_tags(&tags),
         }
@@ -132,7 +132,7 @@ impl Health {
     }
 
     fn is_replica(&self, query: &Query) -> bool {
-        let lag = query.first("lag").and_then(bytes);
+        let lag = query.first("lag").and_then(parse_bytes);
         self.is_running_replica
             && !self.is_standby_leader
             && !self.noloadbalance
@@ -144,7 +144,7 @@ impl Health {
 
     fn is_behind(&self, at: u64, lag: Option<i128>) -> bool {
         lag.is_some_and(|lag| {
-            self.primary_at > 0 && i128::from(self.primary_at) > i128::from(at) + lag
+            self.primary_lsn > 0 && i128::from(self.primary_lsn) > i128::from(at) + lag
         })
     }
 
@@ -171,7 +171,7 @@ impl Health {
         };
         let lag = query
             .first("lag")
-            .and_then(bytes)
+            .and_then(parse_bytes)
             .unwrap_or(i128::from(maximum_lag));
         self.serves_as_primary
             || (self.is_running_replica
@@ -185,7 +185,7 @@ impl Health {
 ///
 /// The limit is one lease duration on a primary and two elsewhere, but at least ten seconds,
 /// because killing the daemon does not fix a slow disk.
-pub fn is_alive(local_status: &Board, now: Moment) -> bool {
+pub fn is_alive(local_status: &LocalStatus, now: BootTime) -> bool {
     let is_primary = matches!(local_status.own.postgres, PostgresStatus::Primary(_));
     let limit = if is_primary {
         local_status.times.lease
@@ -223,7 +223,7 @@ pub fn effective_tags(tags: &Tags) -> BTreeMap<String, String> {
 
 /// Parses a size as Patroni parses `lag`: `1048576`, `1MB`, `1.5 GB`. Invalid input gives `None`,
 /// which means no limit.
-fn bytes(text: &str) -> Option<i128> {
+fn parse_bytes(text: &str) -> Option<i128> {
     let text = text.trim();
     let split = text
         .find(|c: char| !(c.is_ascii_digit() || matches!(c, '.' | '-' | '+')))
@@ -266,7 +266,7 @@ mod tests {
             ("ten", None),
             ("", None),
         ] {
-            assert_eq!(bytes(text), value, "{text}");
+            assert_eq!(parse_bytes(text), value, "{text}");
         }
     }
 }

@@ -14,12 +14,12 @@ pub trait LocalControl: Send + Sync {
     fn set_log_level(&self, level: &str) -> Result<(), String>;
     /// Collects diagnostics, adds the files in `also`, and redacts this member's secrets from all
     /// of them.
-    async fn collect(&self, also: Vec<(String, String)>) -> Collected;
+    async fn collect(&self, also: Vec<(String, String)>) -> Diagnostics;
 }
 
 /// Diagnostics collected from one member.
 #[derive(Clone, Debug, Default)]
-pub struct Collected {
+pub struct Diagnostics {
     /// The name and contents of each file.
     pub files: Vec<(String, String)>,
     /// An error message for each item that could not be collected.

@@ -47,25 +47,25 @@ use tokio::sync::watch;
 use tonic::service::RoutesBuilder;
 use tonic::transport::server::TcpIncoming;
 
-use crate::board::{Board, Foresight, LeaseView, Propose, TrySettings};
+use crate::board::{LocalStatus, FailoverForecast, LeaseView, Propose, ValidateSettings};
 use crate::exchange::PeerBackend;
 use crate::secret::{AdminToken, ClusterSecret};
 use crate::tls::{HttpClientAuth, Tls};
 
 pub use backup_control::{
-    BackupControl, BackupProgress, BackupWish, ListedBackups, RestoreControl,
+    BackupControl, BackupProgress, RequestedBackupType, ListedBackups, RestoreControl,
 };
-pub use local_control::{Collected, LocalControl};
+pub use local_control::{Diagnostics, LocalControl};
 
 /// How long open connections may take to finish at shutdown.
-const DRAIN_LIMIT: Duration = Duration::from_millis(500);
+const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The error for a write to a member that has no admin token.
 pub const NO_TOKEN_CONFIGURED: &str = "this member does not accept changes because no admin token is configured (set \
  `security.admin_token_file` in its configuration file)";
 
 /// The gRPC error for a write from an address outside the allowlist.
-const NOT_FROM_HERE: &str = "changes are not allowed from this address (see `security.write_allowlist` in this member's \
+const ADDRESS_NOT_ALLOWED: &str = "changes are not allowed from this address (see `security.write_allowlist` in this member's \
  configuration file)";
 
 /// Listener configuration.
@@ -86,9 +86,9 @@ pub struct Options {
 }
 
 /// The daemon components that the API depends on.
-pub struct Parts {
+pub struct Dependencies {
     /// Receives the latest local status.
-    pub board: watch::Receiver<Arc<Board>>,
+    pub local_status: watch::Receiver<Arc<LocalStatus>>,
     /// The local view of the lease.
     pub lease: Arc<dyn LeaseView>,
     /// Proposes commands to the Raft leader.
@@ -96,17 +96,17 @@ pub struct Parts {
     /// Handles requests from other members.
     pub peer: Arc<dyn PeerBackend>,
     /// Validates settings against PostgreSQL on every member.
-    pub try_settings: Arc<dyn TrySettings>,
+    pub try_settings: Arc<dyn ValidateSettings>,
     /// Operations on this member only.
     pub local: Arc<dyn LocalControl>,
     /// Predicts the outcome of a failover.
-    pub foresight: Arc<dyn Foresight>,
+    pub foresight: Arc<dyn FailoverForecast>,
     /// Backup operations; `None` if no repository is configured.
     pub backups: Option<Arc<dyn BackupControl>>,
     /// Restore operations; `None` if this member has no readable repository.
     pub restores: Option<Arc<dyn RestoreControl>>,
     /// The snapshot files on this member.
-    pub snapshots: snapshots::Shelf,
+    pub snapshots: snapshots::SnapshotStore,
     /// Adds further gRPC services, such as Raft's.
     pub extend: Box<dyn FnOnce(&mut RoutesBuilder) + Send>,
 }
@@ -135,7 +135,7 @@ pub enum Error {
     Reflection(#[from] tonic_reflection::server::Error),
 }
 
-fn cause(error: &io::Error) -> String {
+fn describe_bind_error(error: &io::Error) -> String {
     match error.kind() {
         io::ErrorKind::AddrInUse => {
             "the port is in use by another clusterd or another process".into()
@@ -195,7 +195,7 @@ async fn open(key: &'static str, address: &str) -> Result<TcpListener, Error> {
 /// A listener could not be bound or has failed.
 pub async fn serve(
     options: Options,
-    deps: Parts,
+    deps: Dependencies,
     shutdown: watch::Receiver<bool>,
 ) -> Result<(), Error> {
     let listeners = Listeners::open(&options).await?;
@@ -210,14 +210,14 @@ impl Listeners {
     pub async fn serve(
         self,
         options: Options,
-        deps: Parts,
+        deps: Dependencies,
         shutdown: watch::Receiver<bool>,
     ) -> Result<(), Error> {
-        let cluster = asks::Asks::new(deps.board.clone(), Arc::clone(&deps.propose));
-        let subscribers = events::Followers::new(deps.board.clone());
-        let http = http::Http {
-            asks: cluster.clone(),
-            followers: subscribers.clone(),
+        let cluster = asks::ClusterHandle::new(deps.local_status.clone(), Arc::clone(&deps.propose));
+        let subscribers = events::Subscribers::new(deps.local_status.clone());
+        let http = http::HttpState {
+            cluster: cluster.clone(),
+            subscribers: subscribers.clone(),
             lease: Arc::clone(&deps.lease),
             foresight: Arc::clone(&deps.foresight),
             try_settings: Arc::clone(&deps.try_settings),
@@ -251,7 +251,7 @@ async fn stopped(mut shutdown: watch::Receiver<bool>) {
 
 async fn serve_http(
     listener: TcpListener,
-    http: http::Http,
+    http: http::HttpState,
     tls: Option<Tls>,
     stop: impl Future<Output = ()> + Send + 'static,
 ) -> Result<(), Error> {
@@ -263,7 +263,7 @@ async fn serve_http(
         let handle = handle.clone();
         tokio::spawn(async move {
             stop.await;
-            handle.graceful_shutdown(Some(DRAIN_LIMIT));
+            handle.graceful_shutdown(Some(DRAIN_TIMEOUT));
         })
     };
     let result = match tls {
@@ -273,7 +273,7 @@ async fn serve_http(
         }
         Some(tls) => {
             let config = RustlsConfig::from_config(tls.http_server());
-            let acceptor = http::CertifiedAcceptor(RustlsAcceptor::new(config));
+            let acceptor = http::ClientCertAcceptor(RustlsAcceptor::new(config));
             let server = axum_server::from_tcp(listener).map_err(failed)?;
             let server = server.acceptor(acceptor).handle(handle);
             server.serve(service).await
@@ -287,8 +287,8 @@ async fn serve_grpc(
     listener: TcpListener,
     local: Option<UnixListener>,
     options: &Options,
-    deps: Parts,
-    (cluster, subscribers): (asks::Asks, events::Followers),
+    deps: Dependencies,
+    (cluster, subscribers): (asks::ClusterHandle, events::Subscribers),
     stop: impl Future<Output = ()>,
 ) -> Result<(), Error> {
     let (reporter, health) = tonic_health::server::health_reporter();
@@ -320,7 +320,7 @@ async fn serve_grpc(
         ))
         .add_service(v1::events_server::EventsServer::new(
             events_service::EventsService {
-                followers: subscribers,
+                subscribers,
             },
         ))
         .add_service(v1::peer_server::PeerServer::new(peer::PeerService::new(
@@ -330,35 +330,35 @@ async fn serve_grpc(
         )))
         .add_service(v1::snapshots_server::SnapshotsServer::new(
             snapshots::grpc::SnapshotService {
-                asks: cluster.clone(),
+                cluster: cluster.clone(),
                 lease: Arc::clone(&deps.lease),
-                shelf: deps.snapshots,
+                store: deps.snapshots,
                 token: options.token.clone(),
             },
         ))
         .add_service(v1::restores_server::RestoresServer::new(
             restores::RestoreService {
-                asks: cluster.clone(),
+                cluster: cluster.clone(),
                 lease: Arc::clone(&deps.lease),
                 planner: deps.restores,
                 token: options.token.clone(),
             },
         ))
         .add_service(v1::scrubs_server::ScrubsServer::new(scrubs::ScrubService {
-            asks: cluster.clone(),
+            cluster: cluster.clone(),
             lease: Arc::clone(&deps.lease),
             token: options.token.clone(),
         }))
         .add_service(v1::planned_server::PlannedServer::new(
             planned::grpc::PlannedService {
-                asks: cluster.clone(),
+                cluster: cluster.clone(),
                 lease: Arc::clone(&deps.lease),
                 foresight: Arc::clone(&deps.foresight),
                 token: options.token.clone(),
             },
         ));
     let admin = v1::admin_server::AdminServer::new(admin::AdminService {
-        asks: cluster,
+        cluster,
         lease: deps.lease,
         local: deps.local,
         try_settings: deps.try_settings,
@@ -387,7 +387,7 @@ async fn serve_grpc(
 
 /// Extracts the password from an `Authorization: Basic …` header (RFC 7617), ignoring the user
 /// name. Clients written for Patroni authenticate this way.
-fn basic(header: &str) -> Option<String> {
+fn basic_password(header: &str) -> Option<String> {
     let (scheme, encoded) = header.trim().split_once(' ')?;
     if !scheme.eq_ignore_ascii_case("basic") {
         return None;
@@ -399,7 +399,7 @@ fn basic(header: &str) -> Option<String> {
 }
 
 /// Extracts the token from an `Authorization: Bearer TOKEN` header.
-fn bearer(header: &str) -> Option<&str> {
+fn bearer_token(header: &str) -> Option<&str> {
     let (scheme, token) = header.trim().split_once(' ')?;
     scheme.eq_ignore_ascii_case("bearer").then(|| token.trim())
 }

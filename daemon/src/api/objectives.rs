@@ -2,18 +2,18 @@
 
 use std::time::Duration;
 
-use cluster_core::model::lease::Moment;
+use cluster_core::model::lease::BootTime;
 use cluster_core::model::objectives::{self, Objective};
 use cluster_proto::v1;
 
 use super::topology;
-use crate::board::Board;
+use crate::board::LocalStatus;
 use crate::wire;
 
 /// Evaluates all objectives. `wall` is this host's time since the Unix epoch.
-pub fn of(local_status: &Board, now: Moment, wall: Duration) -> Vec<Objective> {
+pub fn evaluate(local_status: &LocalStatus, now: BootTime, wall: Duration) -> Vec<Objective> {
     let members = topology::members(local_status, now);
-    let primary = topology::open_primary(local_status, &members);
+    let primary = topology::writable_primary(local_status, &members);
     let archive = primary.and_then(|facts| facts.report?.health.archive.as_ref());
     let recoverable = archive.and_then(|archive| archive.recoverable_unix_ms);
     objectives::objectives(&local_status.state, recoverable, wire::millis(wall))
@@ -27,8 +27,8 @@ pub fn encode(evaluated: Vec<Objective>) -> Vec<v1::Objective> {
         measured_ms: objective.measured_ms,
         at_unix_ms: objective.at_unix_ms,
         since_unix_ms: objective.since_unix_ms,
-        of: objective.of,
-        verdict: objective.verdict.word().to_owned(),
+        of: objective.description,
+        verdict: objective.verdict.as_str().to_owned(),
     };
     evaluated.into_iter().map(encode_one).collect()
 }

@@ -6,7 +6,7 @@ use cluster_core::model::MemberName;
 use cluster_proto::v1;
 use tonic::{Request, Response, Status};
 
-use super::asks::Asks;
+use super::asks::ClusterHandle;
 use crate::board::ProposeError;
 use crate::exchange::PeerBackend;
 use crate::secret::{Call, ClusterSecret, PROOF_KEY};
@@ -14,16 +14,16 @@ use crate::wire;
 
 /// The gRPC peer service.
 pub struct PeerService {
-    asks: Asks,
+    cluster: ClusterHandle,
     secret: ClusterSecret,
     backend: Arc<dyn PeerBackend>,
 }
 
 impl PeerService {
     /// Creates the service. Only callers that know `secret` reach `backend`.
-    pub fn new(cluster: Asks, secret: ClusterSecret, backend: Arc<dyn PeerBackend>) -> PeerService {
+    pub fn new(cluster: ClusterHandle, secret: ClusterSecret, backend: Arc<dyn PeerBackend>) -> PeerService {
         PeerService {
-            asks: cluster,
+            cluster,
             secret,
             backend,
         }
@@ -31,7 +31,7 @@ impl PeerService {
 
     /// Returns the caller's name after checking that it knows the secret, belongs to the same
     /// cluster and generation, and addressed this member.
-    fn caller<T>(
+    fn authenticate<T>(
         &self,
         request: &Request<T>,
         header: Option<&v1::PeerHeader>,
@@ -50,12 +50,12 @@ impl PeerService {
             to: &header.to,
             method,
         };
-        if !proof.is_some_and(|proof| self.secret.is_proven(&call, proof)) {
+        if !proof.is_some_and(|proof| self.secret.verify(&call, proof)) {
             return Err(Status::unauthenticated(
                 "the caller's cluster secret does not match (compare the secret files)",
             ));
         }
-        let local_status = self.asks.board();
+        let local_status = self.cluster.local_status();
         let Some(identity) = &local_status.state.identity else {
             return Err(Status::failed_precondition(
                 "this member's cluster has not formed yet",
@@ -93,7 +93,7 @@ impl v1::peer_server::Peer for PeerService {
         &self,
         request: Request<v1::ReportRequest>,
     ) -> Result<Response<v1::ReportReply>, Status> {
-        let from = self.caller(&request, request.get_ref().header.as_ref(), "Peer/Report")?;
+        let from = self.authenticate(&request, request.get_ref().header.as_ref(), "Peer/Report")?;
         let report = wire::decode_report(request.get_ref().report.as_ref()).map_err(invalid)?;
         if report.member != from {
             return Err(Status::invalid_argument(format!(
@@ -116,7 +116,7 @@ impl v1::peer_server::Peer for PeerService {
         &self,
         request: Request<v1::ProposeRequest>,
     ) -> Result<Response<v1::ProposeReply>, Status> {
-        let from = self.caller(&request, request.get_ref().header.as_ref(), "Peer/Propose")?;
+        let from = self.authenticate(&request, request.get_ref().header.as_ref(), "Peer/Propose")?;
         let v1::ProposeRequest {
             version, command, ..
         } = request.into_inner();
@@ -143,7 +143,7 @@ impl v1::peer_server::Peer for PeerService {
         &self,
         request: Request<v1::RenewRequest>,
     ) -> Result<Response<v1::RenewReply>, Status> {
-        let from = self.caller(&request, request.get_ref().header.as_ref(), "Peer/Renew")?;
+        let from = self.authenticate(&request, request.get_ref().header.as_ref(), "Peer/Renew")?;
         let renewal = wire::decode_renewal(from, request.get_ref());
         let attempt = renewal.attempt.clone();
         let answer = self.backend.renew(renewal).await;
@@ -155,11 +155,11 @@ impl v1::peer_server::Peer for PeerService {
         request: Request<v1::TryParametersRequest>,
     ) -> Result<Response<v1::TryParametersReply>, Status> {
         let header = request.get_ref().header.as_ref();
-        self.caller(&request, header, "Peer/TryParameters")?;
+        self.authenticate(&request, header, "Peer/TryParameters")?;
         let v1::TryParametersRequest {
             version, settings, ..
         } = request.into_inner();
-        let settings = wire::decode_tried(version, &settings).map_err(invalid)?;
+        let settings = wire::decode_for_validation(version, &settings).map_err(invalid)?;
         let problems = self.backend.try_parameters(settings).await;
         Ok(Response::new(v1::TryParametersReply { problems }))
     }

@@ -8,17 +8,17 @@ use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
-use crate::raft::group::{Door, Joiner, Offer};
+use crate::raft::group::{JoinHandler, Joiner, IdentityOffer};
 use crate::raft::handshake::PROOF_KEY;
 use crate::raft::inbox::{Inbox, Incoming, Refusal};
 use crate::raft::network::Method;
-use crate::raft::stream::UNANSWERED;
+use crate::raft::stream::NO_REPLY;
 use crate::raft::types::Identity;
 
 /// Maximum number of messages in flight on one stream. Generous: a leader sends two at a time.
 const STREAM_DEPTH: usize = 64;
 
-type Answers = mpsc::Sender<Result<v1::AppendStreamReply, Status>>;
+type ReplySender = mpsc::Sender<Result<v1::AppendStreamReply, Status>>;
 
 /// Creates the service for `inbox`. It must be served even before the Raft group has formed.
 pub fn service(inbox: Inbox) -> RaftServer<RaftService> {
@@ -31,13 +31,13 @@ pub struct RaftService {
     inbox: Inbox,
 }
 
-fn refused(refusal: Refusal) -> Status {
+fn refusal_status(refusal: Refusal) -> Status {
     let text = refusal.to_string();
     match refusal {
-        Refusal::NotProven => Status::unauthenticated(text),
-        Refusal::NotForUs(_) => Status::failed_precondition(text),
-        Refusal::NotNow(_) | Refusal::Failed(_) => Status::aborted(text),
-        Refusal::NotUnderstood(_) => Status::unimplemented(text),
+        Refusal::Unauthenticated => Status::unauthenticated(text),
+        Refusal::WrongRecipient(_) => Status::failed_precondition(text),
+        Refusal::Unavailable(_) | Refusal::Failed(_) => Status::aborted(text),
+        Refusal::Undecodable(_) => Status::unimplemented(text),
     }
 }
 
@@ -48,21 +48,21 @@ fn proof<T>(request: &Request<T>) -> Result<String, Status> {
         .and_then(|proof| proof.to_str().ok());
     proof
         .map(str::to_owned)
-        .ok_or_else(|| refused(Refusal::NotProven))
+        .ok_or_else(|| refusal_status(Refusal::Unauthenticated))
 }
 
 impl RaftService {
-    async fn pass(
+    async fn handle_unary(
         &self,
         method: Method,
         request: Request<v1::RaftRequest>,
     ) -> Result<Response<v1::RaftReply>, Status> {
         let proof = proof(&request)?;
-        let reply = self.answer(method, request.into_inner(), proof).await?;
+        let reply = self.handle_message(method, request.into_inner(), proof).await?;
         Ok(Response::new(reply))
     }
 
-    async fn answer(
+    async fn handle_message(
         &self,
         method: Method,
         message: v1::RaftRequest,
@@ -79,7 +79,7 @@ impl RaftService {
             payload: message.payload,
             proof,
         };
-        let outgoing = self.inbox.answer(incoming).await.map_err(refused)?;
+        let outgoing = self.inbox.handle(incoming).await.map_err(refusal_status)?;
         Ok(v1::RaftReply {
             from: outgoing.from,
             mark: Some(outgoing.mark.into()),
@@ -89,11 +89,11 @@ impl RaftService {
     }
 
     /// Handles the messages of a stream concurrently, until it ends or a message is rejected.
-    async fn answer_all(
+    async fn handle_stream(
         self,
         mut messages: Streaming<v1::AppendStreamRequest>,
         proof: String,
-        replies: Answers,
+        replies: ReplySender,
     ) {
         while let Ok(Some(message)) = messages.message().await {
             // Applies backpressure if the caller does not read its replies.
@@ -103,8 +103,8 @@ impl RaftService {
             let (service, proof) = (self.clone(), proof.clone());
             tokio::spawn(async move {
                 let request = message.request.unwrap_or_default();
-                let result = service.answer(Method::AppendStream, request, proof).await;
-                if message.number == UNANSWERED && result.is_ok() {
+                let result = service.handle_message(Method::AppendStream, request, proof).await;
+                if message.number == NO_REPLY && result.is_ok() {
                     return;
                 }
                 permit.send(result.map(|reply| v1::AppendStreamReply {
@@ -115,9 +115,9 @@ impl RaftService {
         }
     }
 
-    fn door(&self) -> Result<Door, Status> {
+    fn join_handler(&self) -> Result<JoinHandler, Status> {
         self.inbox
-            .door()
+            .join_handler()
             .ok_or_else(|| Status::aborted("this member is starting"))
     }
 }
@@ -128,7 +128,7 @@ impl Raft for RaftService {
         &self,
         request: Request<v1::RaftRequest>,
     ) -> Result<Response<v1::RaftReply>, Status> {
-        self.pass(Method::AppendEntries, request).await
+        self.handle_unary(Method::AppendEntries, request).await
     }
 
     type AppendStreamStream = ReceiverStream<Result<v1::AppendStreamReply, Status>>;
@@ -140,7 +140,7 @@ impl Raft for RaftService {
         let proof = proof(&request)?;
         let (sender, receiver) = mpsc::channel(STREAM_DEPTH);
         let service = self.clone();
-        tokio::spawn(service.answer_all(request.into_inner(), proof, sender));
+        tokio::spawn(service.handle_stream(request.into_inner(), proof, sender));
         Ok(Response::new(ReceiverStream::new(receiver)))
     }
 
@@ -148,14 +148,14 @@ impl Raft for RaftService {
         &self,
         request: Request<v1::RaftRequest>,
     ) -> Result<Response<v1::RaftReply>, Status> {
-        self.pass(Method::Vote, request).await
+        self.handle_unary(Method::Vote, request).await
     }
 
     async fn install_snapshot(
         &self,
         request: Request<v1::RaftRequest>,
     ) -> Result<Response<v1::RaftReply>, Status> {
-        self.pass(Method::InstallSnapshot, request).await
+        self.handle_unary(Method::InstallSnapshot, request).await
     }
 
     async fn probe(
@@ -164,7 +164,7 @@ impl Raft for RaftService {
     ) -> Result<Response<v1::ProbeReply>, Status> {
         let proof = proof(&request)?;
         let v1::ProbeRequest { from, to } = request.into_inner();
-        let reply = self.door()?.probed(&from, &to, &proof).map_err(refused)?;
+        let reply = self.join_handler()?.handle_probe(&from, &to, &proof).map_err(refusal_status)?;
         let identity = reply.identity.as_ref();
         Ok(Response::new(v1::ProbeReply {
             name: reply.name,
@@ -188,7 +188,7 @@ impl Raft for RaftService {
     ) -> Result<Response<v1::AdoptReply>, Status> {
         let proof = proof(&request)?;
         let message = request.into_inner();
-        let offer = Offer {
+        let offer = IdentityOffer {
             from: message.from,
             nonce: message.nonce,
             identity: Identity {
@@ -199,10 +199,10 @@ impl Raft for RaftService {
             },
             list_hash: Some(message.list_hash).filter(|hash| !hash.is_empty()),
         };
-        self.door()?
-            .offered(offer, &message.to, &proof)
+        self.join_handler()?
+            .handle_adopt(offer, &message.to, &proof)
             .await
-            .map_err(refused)?;
+            .map_err(refusal_status)?;
         Ok(Response::new(v1::AdoptReply {}))
     }
 
@@ -220,12 +220,12 @@ impl Raft for RaftService {
             name,
             address: message.address,
             kind: message.kind,
-            heard: Instant::now(),
+            last_request: Instant::now(),
         };
         let waiting_for = self
-            .door()?
-            .asked_to_join(joiner, &message.to, &proof)
-            .map_err(refused)?;
+            .join_handler()?
+            .handle_join(joiner, &message.to, &proof)
+            .map_err(refusal_status)?;
         Ok(Response::new(v1::JoinReply { waiting_for }))
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use cluster_core::change::Command;
 use cluster_core::decide;
 use cluster_core::model::restore::{
-    Restore, RestoreStage, RestoreTarget, RestoreWish, RestoredCopy,
+    Restore, RestoreStage, RestoreTarget, RestoreSpec, RestoredCopy,
 };
 use cluster_core::model::{MemberName, RequestId};
 use cluster_proto::v1;
@@ -14,21 +14,21 @@ use cluster_proto::v1::restore_target::Target;
 use jiff::Timestamp;
 use tonic::{Request, Response, Status};
 
-use super::admin::{authorize, not_proposed};
-use super::asks::{Asks, new_request_id};
+use super::admin::{authorize, propose_error_status};
+use super::asks::{ClusterHandle, new_request_id};
 use super::backup_control::RestoreControl;
-use crate::board::{Board, LeaseView};
+use crate::board::{LocalStatus, LeaseView};
 use crate::secret::AdminToken;
 
 /// Default lifetime of a standalone restore.
-const KEPT_FOR: Duration = Duration::from_secs(2 * 3600);
+const DEFAULT_SANDBOX_TTL: Duration = Duration::from_secs(2 * 3600);
 /// Maximum lifetime of a standalone restore, which uses as much disk space as the database.
-const KEPT_AT_MOST: Duration = Duration::from_secs(7 * 24 * 3600);
+const MAX_SANDBOX_TTL: Duration = Duration::from_secs(7 * 24 * 3600);
 
 /// The gRPC restore service.
 pub struct RestoreService {
     /// Reads the local status and proposes commands.
-    pub asks: Asks,
+    pub cluster: ClusterHandle,
     /// Provides the monotonic clock for the age of reports.
     pub lease: Arc<dyn LeaseView>,
     /// Restore operations; `None` if this member has no readable repository.
@@ -37,7 +37,7 @@ pub struct RestoreService {
     pub token: Option<AdminToken>,
 }
 
-fn target(params: Option<&v1::RestoreTarget>) -> Result<RestoreTarget, String> {
+fn parse_target(params: Option<&v1::RestoreTarget>) -> Result<RestoreTarget, String> {
     let params = params.and_then(|target| target.target.as_ref());
     Ok(match params {
         None | Some(Target::Latest(false)) => {
@@ -51,7 +51,7 @@ fn target(params: Option<&v1::RestoreTarget>) -> Result<RestoreTarget, String> {
         Some(Target::Lsn(text)) => {
             let at = text.parse();
             RestoreTarget::Lsn(
-                at.map_err(|error: cluster_core::model::lsn::NotAnLsn| error.to_string())?,
+                at.map_err(|error: cluster_core::model::lsn::InvalidLsn| error.to_string())?,
             )
         }
         Some(Target::Xid(xid)) => RestoreTarget::Xid(*xid),
@@ -62,12 +62,12 @@ fn target(params: Option<&v1::RestoreTarget>) -> Result<RestoreTarget, String> {
     })
 }
 
-fn some(text: String) -> Option<String> {
+fn non_empty(text: String) -> Option<String> {
     (!text.is_empty()).then_some(text)
 }
 
 /// Returns the name and a description of the current stage.
-fn stage(local_status: &Board, restore: &Restore) -> (&'static str, String) {
+fn stage(local_status: &LocalStatus, restore: &Restore) -> (&'static str, String) {
     let member = &restore.wish.member;
     let report = match *member == local_status.me {
         true => Some(&local_status.own),
@@ -95,7 +95,7 @@ fn stage(local_status: &Board, restore: &Restore) -> (&'static str, String) {
             ("open", text.to_owned())
         }
         RestoreStage::Undoing(_) => ("undoing", "stopping the current primary".to_owned()),
-        RestoreStage::Undone if local_status.state.is_coming_back() => {
+        RestoreStage::Undone if local_status.state.is_undo_in_progress() => {
             let text = "members are reverting to their pre-restore data directories; one of them will \
              become the primary";
             ("undoing", text.to_owned())
@@ -109,7 +109,7 @@ fn stage(local_status: &Board, restore: &Restore) -> (&'static str, String) {
     }
 }
 
-fn message(local_status: &Board, restore: &Restore) -> v1::Restore {
+fn message(local_status: &LocalStatus, restore: &Restore) -> v1::Restore {
     let (stage, text) = stage(local_status, restore);
     let copy: Option<&RestoredCopy> = match &restore.stage {
         RestoreStage::Copied(copy) | RestoreStage::Turned { copy, .. } => Some(copy),
@@ -149,7 +149,7 @@ fn message(local_status: &Board, restore: &Restore) -> v1::Restore {
 }
 
 /// Returns the latest restore in its protobuf form.
-pub fn of(local_status: &Board) -> Option<v1::Restore> {
+pub fn latest_restore(local_status: &LocalStatus) -> Option<v1::Restore> {
     let restore = local_status.state.restore.as_ref()?;
     Some(message(local_status, restore))
 }
@@ -160,7 +160,7 @@ impl RestoreService {
             Status::failed_precondition(format!(
                 "{} has no readable backup repository (check [backup] and its identity in \
                  the configuration file)",
-                self.asks.board().me
+                self.cluster.local_status().me
             ))
         })
     }
@@ -171,7 +171,7 @@ impl RestoreService {
         dry_run: bool,
         command: impl FnOnce(RequestId) -> Command,
     ) -> Result<Response<v1::Restore>, Status> {
-        let local_status = self.asks.board();
+        let local_status = self.cluster.local_status();
         let Some(restore) = &local_status.state.restore else {
             return Err(Status::failed_precondition(
                 "the cluster has never been restored",
@@ -179,17 +179,17 @@ impl RestoreService {
         };
         let command = command(restore.id.clone());
         if dry_run {
-            let result = self.asks.rehearse(command);
+            let result = self.cluster.dry_run(command);
             result.map_err(|error| Status::failed_precondition(error.to_string()))?;
         } else {
-            self.asks.propose(command).await.map_err(not_proposed)?;
+            self.cluster.propose(command).await.map_err(propose_error_status)?;
         }
-        let local_status = self.asks.board();
-        Ok(Response::new(of(&local_status).unwrap_or_default()))
+        let local_status = self.cluster.local_status();
+        Ok(Response::new(latest_restore(&local_status).unwrap_or_default()))
     }
 
     /// Lists the warnings to show before a restore.
-    fn notes(&self, local_status: &Board, bytes: u64) -> Vec<String> {
+    fn notes(&self, local_status: &LocalStatus, bytes: u64) -> Vec<String> {
         let mut notes = vec![
             "all transactions committed after the recovery target are removed from every \
              database; each member keeps its pre-restore data directory until `clusterctl \
@@ -220,10 +220,10 @@ impl v1::restores_server::Restores for RestoreService {
     ) -> Result<Response<v1::RestorePlan>, Status> {
         authorize(self.token.as_ref(), &request)?;
         let params = request.into_inner();
-        let target = target(params.target.as_ref()).map_err(Status::invalid_argument)?;
-        let local_status = self.asks.board();
+        let target = parse_target(params.target.as_ref()).map_err(Status::invalid_argument)?;
+        let local_status = self.cluster.local_status();
         let planner = self.planner()?;
-        let backup = some(params.backup);
+        let backup = non_empty(params.backup);
         let planned = planner.plan(&target, backup.as_deref()).await;
         let planned = planned.map_err(Status::failed_precondition)?;
         let mut notes = self.notes(&local_status, planned.bytes);
@@ -245,7 +245,7 @@ impl v1::restores_server::Restores for RestoreService {
     ) -> Result<Response<v1::Restore>, Status> {
         authorize(self.token.as_ref(), &request)?;
         let params = request.into_inner();
-        let target = target(params.target.as_ref());
+        let target = parse_target(params.target.as_ref());
         let member: Result<MemberName, _> = params.member.parse();
         let (target, member) = match (target, member) {
             (Ok(target), Ok(member)) => (target, member),
@@ -260,23 +260,23 @@ impl v1::restores_server::Restores for RestoreService {
             id if id.len() <= 64 => RequestId(id.to_owned()),
             _ => return Err(Status::invalid_argument("request_id: longer than 64 bytes")),
         };
-        let restore_request = RestoreWish {
+        let restore_request = RestoreSpec {
             target,
-            backup: some(params.backup),
+            backup: non_empty(params.backup),
             member,
             by: params.by,
         };
         let restore_request = Box::new(restore_request);
         let result = self
-            .asks
+            .cluster
             .propose(Command::BeginRestore {
                 id,
                 wish: restore_request,
             })
             .await;
-        result.map_err(not_proposed)?;
-        let local_status = self.asks.board();
-        Ok(Response::new(of(&local_status).unwrap_or_default()))
+        result.map_err(propose_error_status)?;
+        let local_status = self.cluster.local_status();
+        Ok(Response::new(latest_restore(&local_status).unwrap_or_default()))
     }
 
     async fn start_sandbox(
@@ -285,18 +285,18 @@ impl v1::restores_server::Restores for RestoreService {
     ) -> Result<Response<v1::Sandbox>, Status> {
         authorize(self.token.as_ref(), &request)?;
         let params = request.into_inner();
-        let target = target(params.target.as_ref()).map_err(Status::invalid_argument)?;
+        let target = parse_target(params.target.as_ref()).map_err(Status::invalid_argument)?;
         let keep_for = match params.keep_ms {
-            0 => KEPT_FOR,
-            requested_ms => Duration::from_millis(requested_ms).min(KEPT_AT_MOST),
+            0 => DEFAULT_SANDBOX_TTL,
+            requested_ms => Duration::from_millis(requested_ms).min(MAX_SANDBOX_TTL),
         };
         let planner = self.planner()?;
-        let backup = some(params.backup);
+        let backup = non_empty(params.backup);
         let sandbox = planner.sandbox(&target, backup.as_deref(), keep_for, &params.by);
         let sandbox = sandbox.await.map_err(Status::failed_precondition)?;
         let until = Timestamp::now() + keep_for;
         Ok(Response::new(v1::Sandbox {
-            member: self.asks.board().me.to_string(),
+            member: self.cluster.local_status().me.to_string(),
             folder: sandbox.folder,
             backup: sandbox.backup,
             at: sandbox.at.to_string(),
@@ -309,7 +309,7 @@ impl v1::restores_server::Restores for RestoreService {
         &self,
         _request: Request<v1::GetRestoreRequest>,
     ) -> Result<Response<v1::GetRestoreReply>, Status> {
-        let restore = of(&self.asks.board());
+        let restore = latest_restore(&self.cluster.local_status());
         Ok(Response::new(v1::GetRestoreReply { restore }))
     }
 
@@ -330,9 +330,9 @@ impl v1::restores_server::Restores for RestoreService {
         authorize(self.token.as_ref(), &request)?;
         let v1::EndRestoreRequest { by, dry_run } = request.into_inner();
         let obstacle = self
-            .asks
-            .board()
-            .look(self.lease.now(), decide::cannot_undo);
+            .cluster
+            .local_status()
+            .with_view(self.lease.now(), decide::cannot_undo);
         if let Some(reason) = obstacle {
             return Err(Status::failed_precondition(reason));
         }

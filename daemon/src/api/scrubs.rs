@@ -10,16 +10,16 @@ use cluster_core::model::view::ClusterView;
 use cluster_proto::v1;
 use tonic::{Request, Response, Status};
 
-use super::admin::{authorize, not_proposed};
-use super::asks::Asks;
+use super::admin::{authorize, propose_error_status};
+use super::asks::ClusterHandle;
 use crate::board::{LeaseView, ProposeError};
 use crate::secret::AdminToken;
 
 /// How long this member may take to apply a committed request.
-const APPLY_LIMIT: Duration = Duration::from_secs(5);
+const APPLY_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(in crate::api) struct ScrubService {
-    pub asks: Asks,
+    pub cluster: ClusterHandle,
     pub lease: Arc<dyn LeaseView>,
     pub token: Option<AdminToken>,
 }
@@ -31,20 +31,20 @@ impl v1::scrubs_server::Scrubs for ScrubService {
         request: Request<v1::StartScrubRequest>,
     ) -> Result<Response<v1::StartScrubReply>, Status> {
         authorize(self.token.as_ref(), &request)?;
-        let mut local_status = self.asks.receiver();
+        let mut local_status = self.cluster.subscribe();
         let before = local_status.borrow().state.integrity.requested;
         let by = request.into_inner().by;
-        self.asks
+        self.cluster
             .propose(Command::RequestScrub { by })
             .await
-            .map_err(not_proposed)?;
+            .map_err(propose_error_status)?;
         let applied =
             local_status.wait_for(|local_status| local_status.state.integrity.requested > before);
-        let index = match tokio::time::timeout(APPLY_LIMIT, applied).await {
+        let index = match tokio::time::timeout(APPLY_TIMEOUT, applied).await {
             Ok(Ok(local_status)) => local_status.state.integrity.requested,
             _ => None,
         };
-        let index = index.ok_or_else(|| not_proposed(ProposeError::Unknown))?;
+        let index = index.ok_or_else(|| propose_error_status(ProposeError::Unknown))?;
         Ok(Response::new(v1::StartScrubReply { index }))
     }
 
@@ -53,7 +53,7 @@ impl v1::scrubs_server::Scrubs for ScrubService {
         request: Request<v1::ListScrubsRequest>,
     ) -> Result<Response<v1::ListScrubsReply>, Status> {
         let since = request.into_inner().since_index;
-        let members = self.asks.board().look(self.lease.now(), |view| {
+        let members = self.cluster.local_status().with_view(self.lease.now(), |view| {
             view.state
                 .databases()
                 .map(|(name, _)| member_scrub(view, name, since))

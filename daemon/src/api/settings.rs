@@ -8,17 +8,17 @@ use std::time::Duration;
 use cluster_core::change::{Command, Rejected};
 use cluster_core::decide;
 use cluster_core::model::check::lease_survives;
-use cluster_core::model::lease::{Moment, Preset};
+use cluster_core::model::lease::{BootTime, Preset};
 use cluster_core::model::settings::Mode;
 use cluster_core::model::{Assignment, ClusterState, Settings, SettingsChange};
 
-use super::asks::Asks;
+use super::asks::ClusterHandle;
 use super::topology;
-use crate::board::{Board, ProposeError, TrySettings};
+use crate::board::{LocalStatus, ProposeError, ValidateSettings};
 
 /// A requested change to the settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Wish {
+pub enum SettingsUpdate {
     /// Changes only the assigned settings.
     Assign(Vec<Assignment>),
     /// Resets all settings that are not assigned to their defaults.
@@ -29,7 +29,7 @@ pub enum Wish {
 
 /// A change that is valid for the local cluster state and for PostgreSQL on every reachable member.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Planned {
+pub struct SettingsPlan {
     /// The change to propose.
     change: SettingsChange,
     /// The revision that the change requires; `None` accepts any.
@@ -39,7 +39,7 @@ pub struct Planned {
     /// The differences, as `key old -> new`.
     pub changes: Vec<String>,
     /// A description of each way in which the change reduces durability.
-    pub lowers: Vec<String>,
+    pub durability_reductions: Vec<String>,
     /// Warnings and hints for the operator.
     pub notes: Vec<String>,
 }
@@ -51,25 +51,25 @@ pub struct Planned {
 /// All problems found: invalid keys or values, inconsistent settings, and parameters that
 /// PostgreSQL rejects.
 pub async fn plan(
-    cluster: &Asks,
-    try_settings: &dyn TrySettings,
-    now: Moment,
-    update: &Wish,
+    cluster: &ClusterHandle,
+    try_settings: &dyn ValidateSettings,
+    now: BootTime,
+    update: &SettingsUpdate,
     expected: Option<u64>,
-) -> Result<Planned, Vec<String>> {
-    let local_status = cluster.board();
+) -> Result<SettingsPlan, Vec<String>> {
+    let local_status = cluster.local_status();
     let before = &local_status.state.settings;
-    let (change, mut problems) = read(&local_status.state, update);
+    let (change, mut problems) = parse_update(&local_status.state, update);
     let next = change.applied_to(before);
-    problems.extend(before.problems_from_afar(&next));
-    problems.extend(slow_timers(&local_status, now, next.preset));
+    problems.extend(before.remote_problems(&next));
+    problems.extend(check_raft_timers(&local_status, now, next.preset));
     // A full replacement is derived from the current revision and a preset is validated against it,
     // so both require that revision.
     let expected = expected.or_else(|| {
         let needs_revision = change.whole.is_some() || change.preset.is_some();
         needs_revision.then(|| local_status.state.settings_revision())
     });
-    let dry_run = cluster.rehearse(Command::ChangeSettings {
+    let dry_run = cluster.dry_run(Command::ChangeSettings {
         change: Box::new(change.clone()),
         expected,
         by: String::new(),
@@ -81,17 +81,17 @@ pub async fn plan(
     }
     problems.dedup();
     let mut notes = notes(&local_status, now, &next);
-    if problems.is_empty() && before.is_news_for_postgres(&next) {
-        let validation = try_settings.try_settings(&next).await;
+    if problems.is_empty() && before.affects_postgres(&next) {
+        let validation = try_settings.validate_settings(&next).await;
         problems.extend(validation.problems);
-        notes.extend(validation.not_tried);
+        notes.extend(validation.unchecked);
     }
     if !problems.is_empty() {
         return Err(problems);
     }
-    Ok(Planned {
+    Ok(SettingsPlan {
         changes: before.differences(&next),
-        lowers: before.lowers(&next),
+        durability_reductions: before.durability_warnings(&next),
         notes,
         change,
         expected,
@@ -101,7 +101,7 @@ pub async fn plan(
 
 /// Refuses a shorter lease that could expire during an election. Raft's timers are fixed when a
 /// daemon starts, whereas the lease changes at once.
-fn slow_timers(local_status: &Board, now: Moment, preset: Preset) -> Option<String> {
+fn check_raft_timers(local_status: &LocalStatus, now: BootTime, preset: Preset) -> Option<String> {
     if preset.times().lease >= local_status.state.settings.times().lease {
         return None;
     }
@@ -116,7 +116,7 @@ fn slow_timers(local_status: &Board, now: Moment, preset: Preset) -> Option<Stri
         };
         Some(format!("{} {reason}", facts.name))
     });
-    let (slow, preset) = (slow.collect::<Vec<_>>().join(", "), preset.word());
+    let (slow, preset) = (slow.collect::<Vec<_>>().join(", "), preset.as_str());
     (!slow.is_empty()).then(|| {
         format!(
             "preset: the lease of {preset} could expire during a Raft election and stop a healthy primary \
@@ -126,18 +126,18 @@ fn slow_timers(local_status: &Board, now: Moment, preset: Preset) -> Option<Stri
     })
 }
 
-fn read(state: &ClusterState, update: &Wish) -> (SettingsChange, Vec<String>) {
+fn parse_update(state: &ClusterState, update: &SettingsUpdate) -> (SettingsChange, Vec<String>) {
     match update {
-        Wish::Assign(assignments) => SettingsChange::read(assignments),
-        Wish::Replace(assignments) => {
+        SettingsUpdate::Assign(assignments) => SettingsChange::read(assignments),
+        SettingsUpdate::Replace(assignments) => {
             let (change, problems) = SettingsChange::read(assignments);
             let whole = change.applied_to(&Settings::default());
-            (SettingsChange::to(whole), problems)
+            (SettingsChange::replace_all(whole), problems)
         }
-        Wish::Restore(revision) => {
+        SettingsUpdate::Restore(revision) => {
             let mut revisions = state.settings_log.iter();
             if let Some(found) = revisions.find(|entry| entry.revision == *revision) {
-                return (SettingsChange::to(found.settings.clone()), Vec::new());
+                return (SettingsChange::replace_all(found.settings.clone()), Vec::new());
             }
             let all = state
                 .settings_log
@@ -159,32 +159,32 @@ fn read(state: &ClusterState, update: &Wish) -> (SettingsChange, Vec<String>) {
 
 /// How long to wait for a committed change to be applied on this member, which may lag behind the
 /// leader.
-const SEEN_LIMIT: Duration = Duration::from_secs(1);
+const LOCAL_APPLY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Proposes a planned change, then waits briefly so that the next read from this member returns the
 /// new settings.
 ///
 /// # Errors
 /// The change was rejected, there is no leader, or the outcome is unknown.
-pub async fn carry_out(cluster: &Asks, planned: &Planned, by: &str) -> Result<(), ProposeError> {
+pub async fn apply(cluster: &ClusterHandle, planned: &SettingsPlan, by: &str) -> Result<(), ProposeError> {
     let command = Command::ChangeSettings {
         change: Box::new(planned.change.clone()),
         expected: planned.expected,
         by: by.to_owned(),
     };
-    let before = cluster.board().state.settings_revision();
+    let before = cluster.local_status().state.settings_revision();
     cluster.propose(command).await?;
     if !planned.changes.is_empty() {
-        let mut local_status = cluster.receiver();
+        let mut local_status = cluster.subscribe();
         let applied =
             local_status.wait_for(|local_status| local_status.state.settings_revision() > before);
         // The change is committed even if this times out.
-        let _ = tokio::time::timeout(SEEN_LIMIT, applied).await;
+        let _ = tokio::time::timeout(LOCAL_APPLY_TIMEOUT, applied).await;
     }
     Ok(())
 }
 
-fn notes(local_status: &Board, now: Moment, next: &Settings) -> Vec<String> {
+fn notes(local_status: &LocalStatus, now: BootTime, next: &Settings) -> Vec<String> {
     let before = &local_status.state.settings;
     let mut notes = Vec::new();
     if local_status.state.identity.is_none() {
@@ -222,7 +222,7 @@ fn notes(local_status: &Board, now: Moment, next: &Settings) -> Vec<String> {
     if !affects_durability {
         return notes;
     }
-    let available = able(local_status, now, next);
+    let available = count_sync_candidates(local_status, now, next);
     let wanted = u64::from(next.wanted_k());
     if available < wanted {
         let consequence = match next.mode {
@@ -243,7 +243,7 @@ fn notes(local_status: &Board, now: Moment, next: &Settings) -> Vec<String> {
 }
 
 /// Counts the reachable standbys that may be synchronous under `next`.
-fn able(local_status: &Board, now: Moment, next: &Settings) -> u64 {
+fn count_sync_candidates(local_status: &LocalStatus, now: BootTime, next: &Settings) -> u64 {
     let holder = local_status
         .state
         .granted()
@@ -251,12 +251,12 @@ fn able(local_status: &Board, now: Moment, next: &Settings) -> u64 {
     let is_eligible = |name: &cluster_core::model::MemberName| {
         let member = local_status.state.members.get(name);
         member.is_some_and(|member| match next.members.get(name) {
-            Some(overrides) => overrides.over(&member.tags).sync_priority() > 0,
+            Some(overrides) => overrides.effective_tags(&member.tags).sync_priority() > 0,
             None => member.tags.sync_priority() > 0,
         })
     };
-    let reachable = local_status.look(now, |view| {
-        let standbys = decide::confirming(view).standbys.into_iter();
+    let reachable = local_status.with_view(now, |view| {
+        let standbys = decide::sync_status(view).standbys.into_iter();
         let reachable = standbys.filter(|standby| view.fresh(&standby.member).is_some());
         reachable.map(|standby| standby.member).collect::<Vec<_>>()
     });

@@ -1,27 +1,27 @@
 //! Builds the `GetStatus` reply and the notes of a dry run from the local status.
 
 use cluster_core::decide::explain::{self, Check, Outcome};
-use cluster_core::decide::{self, Confirmer, Confirming, Reason};
-use cluster_core::model::lease::Moment;
+use cluster_core::decide::{self, StandbySyncStatus, SyncStatus, Reason};
+use cluster_core::model::lease::BootTime;
 use cluster_core::model::{MemberKind, MemberName, PostgresStatus, RequestKind, RunKind};
 use cluster_proto::v1;
 
-use super::topology::{self, Facts, Role};
-use crate::board::{Board, Foresight, Joiner, LeaseView};
+use super::topology::{self, MemberFacts, Role};
+use crate::board::{LocalStatus, FailoverForecast, Joiner, LeaseView};
 use crate::exchange::AgedVerdict;
 use crate::wire;
 
 /// Builds the current cluster status.
-pub fn of(local_status: &Board, lease: &dyn LeaseView, foresight: &dyn Foresight) -> v1::Status {
+pub fn build(local_status: &LocalStatus, lease: &dyn LeaseView, foresight: &dyn FailoverForecast) -> v1::Status {
     let now = lease.now();
     let all = topology::members(local_status, now);
     let voters = topology::voters(local_status, &all);
     let state = &local_status.state;
     let identity = state.identity.as_ref();
-    let primary = topology::open_primary(local_status, &all)
+    let primary = topology::writable_primary(local_status, &all)
         .filter(|facts| *facts.name != local_status.me || local_status.serves_as_primary(lease));
-    let checks = local_status.look(now, explain::checks);
-    let confirming = local_status.look(now, decide::confirming);
+    let checks = local_status.with_view(now, explain::checks);
+    let confirming = local_status.with_view(now, decide::sync_status);
     let lease_left = lease_left(local_status, lease, &all);
     v1::Status {
         cluster: identity
@@ -45,8 +45,8 @@ pub fn of(local_status: &Board, lease: &dyn LeaseView, foresight: &dyn Foresight
         rules: state.live_rules.iter().map(wire::rule).collect(),
         lease_left_ms: lease_left,
         lease_ms: wire::millis(local_status.times.lease),
-        preset: state.settings.preset.word().to_owned(),
-        mode: state.settings.mode.word().to_owned(),
+        preset: state.settings.preset.as_str().to_owned(),
+        mode: state.settings.mode.as_str().to_owned(),
         verdicts: verdicts(local_status, now, &checks),
         checks: checks.into_iter().map(wire::check).collect(),
         term: local_status.raft.term,
@@ -78,7 +78,7 @@ pub fn of(local_status: &Board, lease: &dyn LeaseView, foresight: &dyn Foresight
             .unwrap_or_default(),
         last_failover_ms: local_status.last_failover.map(wire::millis),
         blocked: local_status
-            .look(now, decide::blocked)
+            .with_view(now, decide::blocked)
             .as_ref()
             .map(wire::blocked),
         confirming: Some(wire::confirming(&confirming, state.settings.mode)),
@@ -104,7 +104,7 @@ pub fn of(local_status: &Board, lease: &dyn LeaseView, foresight: &dyn Foresight
 
 /// The last decisions. `all-well` is left out while a check fails: it may come from a leader that is
 /// no longer reachable, or from an older release.
-fn verdicts(local_status: &Board, now: Moment, checks: &[Check]) -> Vec<v1::VerdictLine> {
+fn verdicts(local_status: &LocalStatus, now: BootTime, checks: &[Check]) -> Vec<v1::VerdictLine> {
     let is_failing = checks
         .iter()
         .any(|check| matches!(check.outcome, Outcome::Failed(_)));
@@ -117,8 +117,8 @@ fn verdicts(local_status: &Board, now: Moment, checks: &[Check]) -> Vec<v1::Verd
 }
 
 /// Lists the standbys, with the reasons why an automatic failover could not promote them, if any.
-fn candidates(local_status: &Board, now: Moment, foresight: &dyn Foresight) -> Vec<v1::Candidate> {
-    let obstacle = local_status.look(now, explain::obstacle);
+fn candidates(local_status: &LocalStatus, now: BootTime, foresight: &dyn FailoverForecast) -> Vec<v1::Candidate> {
+    let obstacle = local_status.with_view(now, explain::obstacle);
     let all = foresight.candidates(local_status).into_iter();
     all.map(|mut candidate| {
         if candidate.reasons.is_empty() {
@@ -135,7 +135,7 @@ fn candidates(local_status: &Board, now: Moment, foresight: &dyn Foresight) -> V
     .collect()
 }
 
-fn joiner(local_status: &Board, joiner: &Joiner) -> v1::Joiner {
+fn joiner(local_status: &LocalStatus, joiner: &Joiner) -> v1::Joiner {
     v1::Joiner {
         name: joiner.name.to_string(),
         peer: joiner.peer.clone(),
@@ -146,9 +146,9 @@ fn joiner(local_status: &Board, joiner: &Joiner) -> v1::Joiner {
 
 /// Describes the expected effects of a request, for a dry run.
 pub fn notes(
-    local_status: &Board,
-    now: Moment,
-    foresight: &dyn Foresight,
+    local_status: &LocalStatus,
+    now: BootTime,
+    foresight: &dyn FailoverForecast,
     kind: &RequestKind,
 ) -> Vec<String> {
     let mut notes = Vec::new();
@@ -160,7 +160,7 @@ pub fn notes(
             let parameters = facts.pending().iter();
             notes.extend(parameters.map(|parameter| format!("{}: {parameter}", facts.name)));
         }
-        notes.extend(recorded_first(local_status, now));
+        notes.extend(primary_restarts_first(local_status, now));
         if notes.is_empty() {
             notes.push("no member has a pending restart".to_owned());
         }
@@ -170,7 +170,7 @@ pub fn notes(
         return notes;
     }
     let candidates = foresight.candidates(local_status);
-    let wanted = kind.names();
+    let wanted = kind.named_member();
     match candidates
         .iter()
         .find(|c| wanted.is_none_or(|to| *to == c.member))
@@ -187,7 +187,7 @@ pub fn notes(
         ),
         None => notes.push("no member could become primary".to_owned()),
     }
-    if let Some(blocked) = local_status.look(now, decide::blocked) {
+    if let Some(blocked) = local_status.with_view(now, decide::blocked) {
         notes.push(format!("possible data loss: {}", blocked.at_risk));
     }
     notes.push("the new primary starts a new timeline; UNLOGGED tables are emptied".to_owned());
@@ -215,7 +215,7 @@ pub fn notes(
 
 /// Returns the remaining lease time in milliseconds: from the local lease if this member holds it,
 /// otherwise from the holder's report.
-fn lease_left(local_status: &Board, lease: &dyn LeaseView, members: &[Facts<'_>]) -> Option<u64> {
+fn lease_left(local_status: &LocalStatus, lease: &dyn LeaseView, members: &[MemberFacts<'_>]) -> Option<u64> {
     let epoch_state = local_status.state.granted()?;
     if epoch_state.holder == local_status.me {
         let holder = lease.holder();
@@ -233,7 +233,7 @@ fn count(number: usize) -> u32 {
     u32::try_from(number).unwrap_or(u32::MAX)
 }
 
-fn raft_leader(local_status: &Board) -> Option<&MemberName> {
+fn raft_leader(local_status: &LocalStatus) -> Option<&MemberName> {
     local_status
         .state
         .member_of(local_status.raft.leader?)
@@ -241,7 +241,7 @@ fn raft_leader(local_status: &Board) -> Option<&MemberName> {
 }
 
 /// Lists open requests before ended ones, newest first within each group.
-fn requests(local_status: &Board) -> Vec<v1::Request> {
+fn requests(local_status: &LocalStatus) -> Vec<v1::Request> {
     let mut all: Vec<_> = local_status.state.requests.values().collect();
     all.sort_by_key(|request| (!request.is_open(), std::cmp::Reverse(request.index)));
     all.into_iter().map(wire::request).collect()
@@ -249,7 +249,7 @@ fn requests(local_status: &Board) -> Vec<v1::Request> {
 
 /// Notes when the primary must restart before the standbys, because only the primary can record
 /// lowered parameter values in the WAL.
-fn recorded_first(local_status: &Board, now: Moment) -> Option<String> {
+fn primary_restarts_first(local_status: &LocalStatus, now: BootTime) -> Option<String> {
     let holder = &local_status.state.granted()?.holder;
     let all = topology::members(local_status, now);
     let facts = all.iter().find(|facts| facts.name == holder)?;
@@ -265,7 +265,7 @@ fn recorded_first(local_status: &Board, now: Moment) -> Option<String> {
 }
 
 /// Lists the permanent slots whose consumers could not resume on `to`.
-fn lost_slots(local_status: &Board, to: &MemberName) -> Vec<String> {
+fn lost_slots(local_status: &LocalStatus, to: &MemberName) -> Vec<String> {
     let report = if *to == local_status.me {
         Some(&local_status.own)
     } else {
@@ -279,7 +279,7 @@ fn lost_slots(local_status: &Board, to: &MemberName) -> Vec<String> {
 
 /// Returns how long this standby has been missing WAL that the primary has flushed, in
 /// milliseconds.
-pub fn receive_delay(local_status: &Board, name: &MemberName) -> Option<u64> {
+pub fn receive_delay(local_status: &LocalStatus, name: &MemberName) -> Option<u64> {
     let holder = &local_status.state.granted()?.holder;
     let report = if *holder == local_status.me {
         &local_status.own
@@ -294,15 +294,15 @@ pub fn receive_delay(local_status: &Board, name: &MemberName) -> Option<u64> {
 }
 
 /// Returns the replay delay that this standby reports, in milliseconds.
-pub fn replay_delay(facts: &Facts<'_>) -> Option<u64> {
+pub fn replay_delay(facts: &MemberFacts<'_>) -> Option<u64> {
     match facts.report.map(|report| &report.postgres) {
         Some(PostgresStatus::Standby(standby)) => standby.replay_delay_ms,
         _ => None,
     }
 }
 
-fn member(local_status: &Board, facts: &Facts<'_>, confirming: &Confirming) -> v1::MemberStatus {
-    let confirmer: Option<&Confirmer> = confirming
+fn member(local_status: &LocalStatus, facts: &MemberFacts<'_>, confirming: &SyncStatus) -> v1::MemberStatus {
+    let confirmer: Option<&StandbySyncStatus> = confirming
         .standbys
         .iter()
         .find(|entry| entry.member == *facts.name);
@@ -330,7 +330,7 @@ fn member(local_status: &Board, facts: &Facts<'_>, confirming: &Confirming) -> v
         replay_lag_bytes: facts.replay_lag(),
         replay_delay_ms: replay_delay(facts),
         tags: Some(wire::tags(
-            &local_status.state.tags_in_force(facts.name, announced),
+            &local_status.state.effective_tags(facts.name, announced),
         )),
         pending_restart: !facts.pending().is_empty(),
         pending: facts.pending().iter().map(wire::pending).collect(),
@@ -366,7 +366,7 @@ fn member(local_status: &Board, facts: &Facts<'_>, confirming: &Confirming) -> v
             .unwrap_or_default(),
         is_joining: facts.member.joining.is_some(),
         free_bytes: report.and_then(|report| report.health.free_bytes),
-        confirms: confirmer.is_some_and(|entry| entry.confirms),
+        confirms: confirmer.is_some_and(|entry| entry.acknowledges),
         why_not_confirming: confirmer
             .and_then(|entry| entry.why_not.clone())
             .unwrap_or_default(),

@@ -5,14 +5,14 @@
 use std::time::Duration;
 
 use cluster_core::model::address::Address;
-use cluster_core::model::lease::Moment;
+use cluster_core::model::lease::BootTime;
 use cluster_core::model::member::{Member, PendingRestart};
 use cluster_core::model::{
     ClusterState, Incarnation, Lsn, MemberKind, MemberName, MemberReport, PostgresStatus,
     TimelineId,
 };
 
-use crate::board::Board;
+use crate::board::LocalStatus;
 
 /// A member's current role.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,7 +34,7 @@ pub enum Role {
 
 /// This member's view of one cluster member.
 #[derive(Clone, Debug)]
-pub struct Facts<'a> {
+pub struct MemberFacts<'a> {
     /// The member's name.
     pub name: &'a MemberName,
     /// The member's entry in the cluster state.
@@ -59,7 +59,7 @@ pub struct Facts<'a> {
     primary_flush: Option<Lsn>,
 }
 
-impl Facts<'_> {
+impl MemberFacts<'_> {
     /// Returns the parameters that require a restart; empty without a fresh report.
     pub fn pending(&self) -> &[PendingRestart] {
         self.report
@@ -88,7 +88,7 @@ impl Facts<'_> {
 }
 
 /// Returns all members, sorted by name.
-pub fn members(local_status: &Board, now: Moment) -> Vec<Facts<'_>> {
+pub fn members(local_status: &LocalStatus, now: BootTime) -> Vec<MemberFacts<'_>> {
     let primary_flush = primary_flush(local_status);
     local_status
         .state
@@ -100,10 +100,10 @@ pub fn members(local_status: &Board, now: Moment) -> Vec<Facts<'_>> {
             let role = role(&local_status.state, name, member, report);
             let (timeline, receive, replay) = positions(report);
             let state = match report {
-                Some(report) if is_fresh => state_word(report, role),
+                Some(report) if is_fresh => member_state(report, role),
                 Some(_) | None => "unknown",
             };
-            Facts {
+            MemberFacts {
                 name,
                 member,
                 report,
@@ -122,9 +122,9 @@ pub fn members(local_status: &Board, now: Moment) -> Vec<Facts<'_>> {
 
 /// Returns a member's latest report and its age. This member's own report always has age zero.
 fn report_of<'a>(
-    local_status: &'a Board,
+    local_status: &'a LocalStatus,
     name: &MemberName,
-    now: Moment,
+    now: BootTime,
 ) -> (Option<&'a MemberReport>, Option<Duration>) {
     if *name == local_status.me {
         return (Some(&local_status.own), Some(Duration::ZERO));
@@ -151,7 +151,7 @@ fn role(
     {
         return Role::Primary;
     }
-    if state.leader_of_standbys() == Some(name) {
+    if state.current_standby_leader() == Some(name) {
         return Role::StandbyLeader;
     }
     let incarnation = report
@@ -167,7 +167,7 @@ pub fn sync_role(
     name: &MemberName,
     incarnation: Option<Incarnation>,
 ) -> Role {
-    let Some(quorum) = state.activated_rule().filter(|quorum| quorum.k > 0) else {
+    let Some(quorum) = state.activated_quorum().filter(|quorum| quorum.k > 0) else {
         return Role::Standby;
     };
     match (quorum.set.get(name), incarnation) {
@@ -199,7 +199,7 @@ fn positions(report: Option<&MemberReport>) -> (Option<TimelineId>, Option<Lsn>,
 
 /// Returns the last known flush LSN of the primary, from its own report or from the standbys' WAL
 /// receivers.
-pub fn primary_flush(local_status: &Board) -> Option<Lsn> {
+pub fn primary_flush(local_status: &LocalStatus) -> Option<Lsn> {
     let others = local_status
         .reports
         .iter()
@@ -223,7 +223,7 @@ fn upstream_position(postgres: &PostgresStatus) -> Option<Lsn> {
 }
 
 /// Returns Patroni's name for the state of PostgreSQL.
-pub fn postgres_word(report: &MemberReport) -> &'static str {
+pub fn postgres_state(report: &MemberReport) -> &'static str {
     let busy_with = report.busy.as_ref().map(|busy| busy.with.as_str());
     match (&report.postgres, busy_with) {
         (PostgresStatus::Standby(_) | PostgresStatus::Primary(_), _) => "running",
@@ -238,12 +238,12 @@ pub fn postgres_word(report: &MemberReport) -> &'static str {
     }
 }
 
-fn state_word(report: &MemberReport, role: Role) -> &'static str {
+fn member_state(report: &MemberReport, role: Role) -> &'static str {
     match role {
         Role::Witness => "witness",
-        Role::Primary => postgres_word(report),
+        Role::Primary => postgres_state(report),
         Role::Standby | Role::SyncStandby | Role::QuorumStandby | Role::StandbyLeader => {
-            replication_state(report).unwrap_or_else(|| postgres_word(report))
+            replication_state(report).unwrap_or_else(|| postgres_state(report))
         }
     }
 }
@@ -272,10 +272,10 @@ pub fn is_streaming(report: &MemberReport) -> bool {
 
 /// Returns the member that accepts writes: its epoch is granted and activated, and a fresh report
 /// shows it as a primary.
-pub fn open_primary<'a, 'b>(
-    local_status: &Board,
-    members: &'b [Facts<'a>],
-) -> Option<&'b Facts<'a>> {
+pub fn writable_primary<'a, 'b>(
+    local_status: &LocalStatus,
+    members: &'b [MemberFacts<'a>],
+) -> Option<&'b MemberFacts<'a>> {
     let epoch_state = local_status
         .state
         .granted()
@@ -302,7 +302,7 @@ pub struct Voters {
 }
 
 /// Counts the voters.
-pub fn voters(local_status: &Board, members: &[Facts<'_>]) -> Voters {
+pub fn voters(local_status: &LocalStatus, members: &[MemberFacts<'_>]) -> Voters {
     let total = local_status.raft.voters.len();
     let is_up = |node| {
         members
@@ -388,9 +388,9 @@ pub enum DsnRole {
 }
 
 /// Builds a libpq connection string without credentials, or `None` if no server matches.
-pub fn dsn(local_status: &Board, now: Moment, role: DsnRole) -> Option<String> {
+pub fn dsn(local_status: &LocalStatus, now: BootTime, role: DsnRole) -> Option<String> {
     let all = members(local_status, now);
-    let primary = open_primary(local_status, &all).map(|facts| facts.name);
+    let primary = writable_primary(local_status, &all).map(|facts| facts.name);
     let mut endpoints: Vec<(&MemberName, String, u16)> = all
         .iter()
         .filter(|facts| role != DsnRole::Primary || Some(facts.name) == primary)

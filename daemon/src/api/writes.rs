@@ -9,17 +9,17 @@ use cluster_core::change::Command;
 use cluster_core::model::{MemberName, PostgresStatus, RequestKind};
 use serde_json::{Map, Value};
 
-use super::asks::{Asks, Ending, new_request_id};
+use super::asks::{ClusterHandle, WaitOutcome, new_request_id};
 use super::{planned, topology};
-use crate::board::{Board, Foresight, ProposeError};
+use crate::board::{LocalStatus, FailoverForecast, ProposeError};
 
 /// How long to wait for a switchover or failover. Patroni waits 2 × max(10, `loop_wait`) seconds.
-const MOVE_LIMIT: Duration = Duration::from_secs(20);
+const SWITCHOVER_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long to wait for a restart by default.
-const RESTART_LIMIT: Duration = Duration::from_secs(60);
+const RESTART_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The status code and body of a response.
-pub type Answer = (StatusCode, String);
+pub type TextReply = (StatusCode, String);
 
 /// A write endpoint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,7 +38,7 @@ pub enum Endpoint {
 
 impl Endpoint {
     /// Returns the endpoint for the first path segment.
-    pub fn of(segment: &str) -> Option<Endpoint> {
+    pub fn from_segment(segment: &str) -> Option<Endpoint> {
         Some(match segment {
             "switchover" => Endpoint::Switchover,
             "failover" => Endpoint::Failover,
@@ -55,12 +55,12 @@ impl Endpoint {
 }
 
 /// Handles one write request.
-pub async fn answer(
+pub async fn handle(
     endpoint: Endpoint,
     body: &[u8],
-    cluster: &Asks,
-    foresight: &dyn Foresight,
-) -> Answer {
+    cluster: &ClusterHandle,
+    foresight: &dyn FailoverForecast,
+) -> TextReply {
     let body = match parse(endpoint, body) {
         Ok(body) => body,
         Err(reply) => return reply,
@@ -75,15 +75,15 @@ pub async fn answer(
     result.unwrap_or_else(|reply| reply)
 }
 
-fn parse(endpoint: Endpoint, body: &[u8]) -> Result<Map<String, Value>, Answer> {
+fn parse(endpoint: Endpoint, body: &[u8]) -> Result<Map<String, Value>, TextReply> {
     if body.iter().all(u8::is_ascii_whitespace) && !endpoint.needs_body() {
         return Ok(Map::new());
     }
     serde_json::from_slice::<Map<String, Value>>(body)
-        .map_err(|_| refused(StatusCode::BAD_REQUEST, "invalid JSON: expected an object"))
+        .map_err(|_| text_reply(StatusCode::BAD_REQUEST, "invalid JSON: expected an object"))
 }
 
-pub(super) fn refused(code: StatusCode, text: &str) -> Answer {
+pub(super) fn text_reply(code: StatusCode, text: &str) -> TextReply {
     (code, text.to_owned())
 }
 
@@ -120,11 +120,11 @@ fn candidate_in(body: &Map<String, Value>) -> Option<&str> {
 
 async fn switchover(
     body: &Map<String, Value>,
-    cluster: &Asks,
-    foresight: &dyn Foresight,
-) -> Result<Answer, Answer> {
-    let bad = |text| refused(StatusCode::BAD_REQUEST, text);
-    let local_status = cluster.board();
+    cluster: &ClusterHandle,
+    foresight: &dyn FailoverForecast,
+) -> Result<TextReply, TextReply> {
+    let bad = |text| text_reply(StatusCode::BAD_REQUEST, text);
+    let local_status = cluster.local_status();
     let leader = text(body, "leader")
         .ok_or_else(|| bad("Switchover could be performed only from a specific leader"))?;
     let candidate = candidate_in(body);
@@ -144,31 +144,31 @@ async fn switchover(
         .granted()
         .map(|epoch_state| epoch_state.holder.clone());
     if holder.as_ref().map(MemberName::as_str) != Some(leader) {
-        return Err(refused(
+        return Err(text_reply(
             StatusCode::PRECONDITION_FAILED,
             "leader name does not match",
         ));
     }
     let to = candidate
-        .map(|name| existing(&local_status, name))
+        .map(|name| existing_candidate(&local_status, name))
         .transpose()?;
     check_candidates("switchover", &local_status, foresight, to.as_ref())?;
-    let outcome = ask(
+    let outcome = submit_and_wait(
         cluster,
         RequestKind::Switchover { to: to.clone() },
-        MOVE_LIMIT,
+        SWITCHOVER_TIMEOUT,
     )
     .await?;
-    moved("Switchover", "switched over", cluster, to, outcome)
+    switchover_reply("Switchover", "switched over", cluster, to, outcome)
 }
 
 async fn failover(
     body: &Map<String, Value>,
-    cluster: &Asks,
-    foresight: &dyn Foresight,
-) -> Result<Answer, Answer> {
-    let bad = |text| refused(StatusCode::BAD_REQUEST, text);
-    let local_status = cluster.board();
+    cluster: &ClusterHandle,
+    foresight: &dyn FailoverForecast,
+) -> Result<TextReply, TextReply> {
+    let bad = |text| text_reply(StatusCode::BAD_REQUEST, text);
+    let local_status = cluster.local_status();
     let candidate = candidate_in(body)
         .ok_or_else(|| bad("Failover could be performed only to a specific candidate"))?;
     if scheduled_at(body).is_some() {
@@ -177,38 +177,38 @@ async fn failover(
     if text(body, "leader").is_some() {
         return switchover(body, cluster, foresight).await;
     }
-    let to = existing(&local_status, candidate)?;
+    let to = existing_candidate(&local_status, candidate)?;
     let is_reachable = topology::members(&local_status, local_status.merged_at)
         .iter()
         .any(|facts| *facts.name == to && facts.is_fresh);
     if !is_reachable {
-        return Err(refused(
+        return Err(text_reply(
             StatusCode::PRECONDITION_FAILED,
             "failover is not possible: no good candidates have been found",
         ));
     }
-    let outcome = ask(
+    let outcome = submit_and_wait(
         cluster,
         RequestKind::Failover { to: to.clone() },
-        MOVE_LIMIT,
+        SWITCHOVER_TIMEOUT,
     )
     .await?;
-    moved("Failover", "failed over", cluster, Some(to), outcome)
+    switchover_reply("Failover", "failed over", cluster, Some(to), outcome)
 }
 
-fn existing(local_status: &Board, name: &str) -> Result<MemberName, Answer> {
+fn existing_candidate(local_status: &LocalStatus, name: &str) -> Result<MemberName, TextReply> {
     name.parse::<MemberName>()
         .ok()
         .filter(|name| local_status.state.members.contains_key(name))
-        .ok_or_else(|| refused(StatusCode::PRECONDITION_FAILED, "candidate does not exists"))
+        .ok_or_else(|| text_reply(StatusCode::PRECONDITION_FAILED, "candidate does not exists"))
 }
 
 fn check_candidates(
     verb: &str,
-    local_status: &Board,
-    foresight: &dyn Foresight,
+    local_status: &LocalStatus,
+    foresight: &dyn FailoverForecast,
     to: Option<&MemberName>,
-) -> Result<(), Answer> {
+) -> Result<(), TextReply> {
     let fail = |reason| {
         Err((
             StatusCode::PRECONDITION_FAILED,
@@ -231,40 +231,40 @@ fn check_candidates(
     }
 }
 
-fn moved(
+fn switchover_reply(
     operation: &str,
     verb: &str,
-    cluster: &Asks,
+    cluster: &ClusterHandle,
     to: Option<MemberName>,
-    outcome: Ending,
-) -> Result<Answer, Answer> {
+    outcome: WaitOutcome,
+) -> Result<TextReply, TextReply> {
     match outcome {
-        Ending::Done(text) => {
+        WaitOutcome::Done(text) => {
             let primary = cluster.holder();
             let message = match (primary, to) {
                 (Some(primary), Some(to)) if primary != to => {
-                    format!("{} \"{primary}\" instead of \"{to}\"", capital(verb))
+                    format!("{} \"{primary}\" instead of \"{to}\"", capitalized_with_to(verb))
                 }
                 (Some(primary), Some(_) | None) => format!("Successfully {verb} to \"{primary}\""),
                 (None, _) => text,
             };
             Ok((StatusCode::OK, message))
         }
-        Ending::Failed(reason) => Err((
+        WaitOutcome::Failed(reason) => Err((
             StatusCode::SERVICE_UNAVAILABLE,
             format!("{operation} failed: {reason}"),
         )),
-        Ending::Unknown => Err(unknown(operation, MOVE_LIMIT)),
+        WaitOutcome::Unknown => Err(unknown_outcome(operation, SWITCHOVER_TIMEOUT)),
     }
 }
 
 /// Turns `switched over` into `Switched over to`, and likewise for `failed over`.
-fn capital(verb: &str) -> String {
+fn capitalized_with_to(verb: &str) -> String {
     let (first, rest) = verb.split_at(1);
     format!("{}{rest} to", first.to_ascii_uppercase())
 }
 
-pub(super) fn unknown(operation: &str, limit: Duration) -> Answer {
+pub(super) fn unknown_outcome(operation: &str, limit: Duration) -> TextReply {
     let seconds = limit.as_secs();
     let text = format!(
         "{operation} status unknown after {seconds} seconds; operation may still be in progress"
@@ -272,28 +272,28 @@ pub(super) fn unknown(operation: &str, limit: Duration) -> Answer {
     (StatusCode::SERVICE_UNAVAILABLE, text)
 }
 
-async fn restart(body: &Map<String, Value>, cluster: &Asks) -> Result<Answer, Answer> {
-    let local_status = cluster.board();
+async fn restart(body: &Map<String, Value>, cluster: &ClusterHandle) -> Result<TextReply, TextReply> {
+    let local_status = cluster.local_status();
     let mut problems = planned::http::Problems::default();
     let (conditions, limit) = planned::http::conditions(body, &mut problems);
     if let Some(at) = body.get("schedule") {
         return planned::http::restart(cluster, at, conditions, problems).await;
     }
     problems.check()?;
-    if !planned::http::are_met(&local_status, &conditions) {
-        return Err(refused(
+    if !planned::http::conditions_are_met(&local_status, &conditions) {
+        return Err(text_reply(
             StatusCode::SERVICE_UNAVAILABLE,
             "restart conditions are not satisfied",
         ));
     }
-    let limit = limit.unwrap_or(RESTART_LIMIT);
+    let limit = limit.unwrap_or(RESTART_TIMEOUT);
     if matches!(local_status.own.postgres, PostgresStatus::Starting { .. }) {
-        return Err(refused(
+        return Err(text_reply(
             StatusCode::SERVICE_UNAVAILABLE,
             "postgres is still starting",
         ));
     }
-    match ask(
+    match submit_and_wait(
         cluster,
         RequestKind::Restart {
             member: local_status.me.clone(),
@@ -302,30 +302,30 @@ async fn restart(body: &Map<String, Value>, cluster: &Asks) -> Result<Answer, An
     )
     .await?
     {
-        Ending::Done(_) => Ok(refused(StatusCode::OK, "restarted successfully")),
-        Ending::Failed(reason) => Err((
+        WaitOutcome::Done(_) => Ok(text_reply(StatusCode::OK, "restarted successfully")),
+        WaitOutcome::Failed(reason) => Err((
             StatusCode::SERVICE_UNAVAILABLE,
             format!("restart failed: {reason}"),
         )),
-        Ending::Unknown => Err(unknown("Restart", limit)),
+        WaitOutcome::Unknown => Err(unknown_outcome("Restart", limit)),
     }
 }
 
-async fn reload(cluster: &Asks) -> Result<Answer, Answer> {
-    record(
+async fn reload(cluster: &ClusterHandle) -> Result<TextReply, TextReply> {
+    submit(
         cluster,
         RequestKind::Reload {
-            member: cluster.board().me.clone(),
+            member: cluster.local_status().me.clone(),
         },
     )
     .await?;
-    Ok(refused(StatusCode::ACCEPTED, "reload scheduled"))
+    Ok(text_reply(StatusCode::ACCEPTED, "reload scheduled"))
 }
 
-async fn reinitialize(body: &Map<String, Value>, cluster: &Asks) -> Result<Answer, Answer> {
+async fn reinitialize(body: &Map<String, Value>, cluster: &ClusterHandle) -> Result<TextReply, TextReply> {
     let force = is_true(body, "force");
-    let local_status = cluster.board();
-    let fail = |text| Err(refused(StatusCode::SERVICE_UNAVAILABLE, text));
+    let local_status = cluster.local_status();
+    let fail = |text| Err(text_reply(StatusCode::SERVICE_UNAVAILABLE, text));
     match local_status.state.granted() {
         None => return fail("Cluster has no leader, can not reinitialize"),
         Some(epoch_state) if epoch_state.holder == local_status.me => {
@@ -336,7 +336,7 @@ async fn reinitialize(body: &Map<String, Value>, cluster: &Asks) -> Result<Answe
     if let Some(busy) = local_status.own.busy.as_ref().filter(|_| !force) {
         return fail(&format!("{} already in progress", busy.with));
     }
-    record(
+    submit(
         cluster,
         RequestKind::Reinit {
             member: local_status.me.clone(),
@@ -346,18 +346,18 @@ async fn reinitialize(body: &Map<String, Value>, cluster: &Asks) -> Result<Answe
         },
     )
     .await?;
-    Ok(refused(StatusCode::OK, "reinitialize started"))
+    Ok(text_reply(StatusCode::OK, "reinitialize started"))
 }
 
-async fn ask(cluster: &Asks, kind: RequestKind, limit: Duration) -> Result<Ending, Answer> {
-    let id = record(cluster, kind).await?;
-    Ok(cluster.ended(&id, limit).await)
+async fn submit_and_wait(cluster: &ClusterHandle, kind: RequestKind, limit: Duration) -> Result<WaitOutcome, TextReply> {
+    let id = submit(cluster, kind).await?;
+    Ok(cluster.wait_for_outcome(&id, limit).await)
 }
 
-async fn record(
-    cluster: &Asks,
+async fn submit(
+    cluster: &ClusterHandle,
     kind: RequestKind,
-) -> Result<cluster_core::model::RequestId, Answer> {
+) -> Result<cluster_core::model::RequestId, TextReply> {
     let id = new_request_id();
     let verb = kind.verb();
     let command = Command::Ask {
@@ -374,6 +374,6 @@ async fn record(
         Err(error @ ProposeError::NoLeader(_)) => {
             Err((StatusCode::SERVICE_UNAVAILABLE, error.to_string()))
         }
-        Err(ProposeError::Unknown) => Err(unknown(verb, super::asks::PROPOSE_LIMIT)),
+        Err(ProposeError::Unknown) => Err(unknown_outcome(verb, super::asks::PROPOSE_TIMEOUT)),
     }
 }

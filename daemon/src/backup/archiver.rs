@@ -7,27 +7,27 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use cluster_backup::command::word;
+use cluster_backup::command::quote;
 use cluster_backup::pgbackrest;
 use cluster_core::model::Epoch;
 use clusterd_guard::mutants::{self, Mutant};
 use tokio::sync::watch;
 
-use crate::board::Board;
+use crate::board::LocalStatus;
 use crate::reconcile::durable::DurableRecord;
 use crate::telemetry;
 
-use super::backlog::{Backlog, Sender};
-use super::identity::Verifier;
+use super::backlog::{Backlog, Uploader};
+use super::identity::RepositoryVerifier;
 use super::requests::{self, Request};
-use super::require_own;
-use super::teller::Teller;
+use super::require_own_repository;
+use super::teller::ArchiveProgress;
 
 /// The `archive_command` for this socket. pgBackRest refuses to take a backup unless the command
 /// contains its name.
 pub fn command(program: &Path, socket: &Path, repository: &str) -> String {
-    let word = |path: &Path| word(&path.display().to_string());
-    let suffix = match pgbackrest::is_place(repository) {
+    let word = |path: &Path| quote(&path.display().to_string());
+    let suffix = match pgbackrest::is_stanza_location(repository) {
         true => " --with pgbackrest",
         false => "",
     };
@@ -41,9 +41,9 @@ pub fn command(program: &Path, socket: &Path, repository: &str) -> String {
 /// The task that archives WAL files.
 pub struct Archiver {
     /// The destination repository.
-    pub shelf: Arc<Verifier>,
+    pub verifier: Arc<RepositoryVerifier>,
     /// Receives the results.
-    pub teller: Arc<Teller>,
+    pub progress: Arc<ArchiveProgress>,
     /// The socket to listen on.
     pub socket: PathBuf,
     /// `pg_wal`.
@@ -51,7 +51,7 @@ pub struct Archiver {
     /// The durable record, which holds the epoch in which the server was promoted.
     pub durable: DurableRecord,
     /// The latest status, which holds the system identifier.
-    pub board: watch::Receiver<Arc<Board>>,
+    pub status: watch::Receiver<Arc<LocalStatus>>,
 }
 
 impl Archiver {
@@ -73,7 +73,7 @@ impl Archiver {
             match outcome {
                 Ok(()) => failure.clear(),
                 Err(error) => {
-                    self.teller.failed(&error);
+                    self.progress.failed(&error);
                     if failure != error {
                         tracing::warn!(error, "could not archive a WAL file");
                     }
@@ -85,28 +85,28 @@ impl Archiver {
 
     async fn push(&self, request: &Request, backlog: &mut Backlog) -> Result<(), String> {
         let name = request.name()?;
-        let sender = self.sender().await?;
-        backlog.go_on_after(&name, &sender);
+        let sender = self.uploader().await?;
+        backlog.upload_ahead_of(&name, &sender);
         if !backlog.has_sent(&name).await {
             let sent = sender.send(&name).await;
             sent.map_err(|error| telemetry::chain(&error))?;
         }
         backlog.finish_history_of(&name, &sender).await;
-        self.teller.archived(&name);
+        self.progress.archived(&name);
         Ok(())
     }
 
-    async fn sender(&self) -> Result<Sender, String> {
+    async fn uploader(&self) -> Result<Uploader, String> {
         let epoch = self.durable.get().promoted;
         if epoch == Epoch::NONE && !mutants::is_on(Mutant::ArchivesWithoutEpoch) {
             return Err("this server was not granted an epoch".to_owned());
         }
-        let state = Arc::clone(&self.board.borrow().state);
+        let state = Arc::clone(&self.status.borrow().state);
         let database = state.system_identifier;
         let database = database.ok_or("the cluster's system identifier is not known yet")?;
-        require_own(&state, self.shelf.place())?;
-        Ok(Sender {
-            repository: self.shelf.repository().await?,
+        require_own_repository(&state, self.verifier.location())?;
+        Ok(Uploader {
+            repository: self.verifier.repository().await?,
             database,
             epoch,
             directory: self.directory.as_path().into(),

@@ -8,35 +8,35 @@ use std::time::Duration;
 
 use cluster_backup::names::WalName;
 use cluster_core::decide::backups;
-use cluster_core::model::lease::Moment;
+use cluster_core::model::lease::BootTime;
 use cluster_core::model::{ArchiveAudit, AuditFindings, MemberName};
 use tokio::sync::watch;
 
-use crate::board::Board;
+use crate::board::LocalStatus;
 
-use super::cataloguer::Tidings;
-use super::programs::Programs;
-use super::{now_unix_ms, require_own};
+use super::cataloguer::CatalogUpdates;
+use super::programs::BackupCli;
+use super::{now_unix_ms, require_own_repository};
 
 /// Interval for checking whether an audit is due.
-const LOOK_EVERY: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The task that audits the WAL archive.
 pub struct Auditor {
     /// This member's name.
     pub me: MemberName,
     /// Runs the audit.
-    pub programs: Programs,
+    pub cli: BackupCli,
     /// The latest status, including other members' audits.
-    pub board: watch::Receiver<Arc<Board>>,
+    pub status: watch::Receiver<Arc<LocalStatus>>,
     /// This host's boot clock.
-    pub clock: fn() -> Moment,
+    pub clock: fn() -> BootTime,
     /// Interval between audits.
     pub interval: Duration,
     /// Publishes the latest result.
-    pub told: watch::Sender<Option<ArchiveAudit>>,
+    pub result: watch::Sender<Option<ArchiveAudit>>,
     /// Queue for the backups found, which update the catalog.
-    pub tidings: Arc<Tidings>,
+    pub catalog_updates: Arc<CatalogUpdates>,
 }
 
 impl Auditor {
@@ -44,23 +44,23 @@ impl Auditor {
     pub async fn run(self, mut shutdown: watch::Receiver<bool>) {
         tokio::select! {
             _ = shutdown.wait_for(|stop| *stop) => {}
-            () = self.look() => {}
+            () = self.audit_loop() => {}
         }
     }
 
-    async fn look(&self) {
+    async fn audit_loop(&self) {
         // Remember the latest archived segment, because a restarted daemon on the primary forgets
         // it. Names sort by timeline, then by position.
         let mut archived: Option<String> = None;
         loop {
-            tokio::time::sleep(LOOK_EVERY.min(self.interval)).await;
-            let status = Arc::clone(&self.board.borrow());
+            tokio::time::sleep(POLL_INTERVAL.min(self.interval)).await;
+            let status = Arc::clone(&self.status.borrow());
             if let Some(database) = self.due(&status) {
                 let newest = status.newest_archived().filter(|name| is_segment(name));
                 archived = archived.max(newest.map(str::to_owned));
-                let found = self.programs.audit(database, archived.as_deref()).await;
-                self.tell(found.map(|(found, backups)| {
-                    self.tidings.found(&status.state.catalogue, backups);
+                let found = self.cli.audit(database, archived.as_deref()).await;
+                self.publish(found.map(|(found, backups)| {
+                    self.catalog_updates.found(&status.state.catalogue, backups);
                     found
                 }));
             }
@@ -68,11 +68,11 @@ impl Auditor {
     }
 
     /// The system identifier to audit, if an audit is due and this member is responsible.
-    fn due(&self, status: &Board) -> Option<u64> {
+    fn due(&self, status: &LocalStatus) -> Option<u64> {
         let database = status.state.system_identifier?;
         let now = unix_ms();
         let interval = u64::try_from(self.interval.as_millis()).unwrap_or(u64::MAX);
-        let last_audit = [self.own(), status.audit().map(|(_, audit)| audit)];
+        let last_audit = [self.last_result(), status.audit().map(|(_, audit)| audit)];
         let last_audit = last_audit
             .iter()
             .flatten()
@@ -81,17 +81,17 @@ impl Auditor {
         // Clocks differ between hosts, so an audit time in the future counts by its distance from
         // now.
         let is_due = last_audit.is_none_or(|at| now.abs_diff(at) >= interval);
-        let is_own = require_own(&status.state, &self.programs.repository).is_ok();
-        let is_mine = || status.look((self.clock)(), backups::auditor).as_ref() == Some(&self.me);
+        let is_own = require_own_repository(&status.state, &self.cli.repository).is_ok();
+        let is_mine = || status.with_view((self.clock)(), backups::archive_checker).as_ref() == Some(&self.me);
         (is_due && is_own && is_mine()).then_some(database)
     }
 
-    fn own(&self) -> Option<ArchiveAudit> {
-        self.told.borrow().clone()
+    fn last_result(&self) -> Option<ArchiveAudit> {
+        self.result.borrow().clone()
     }
 
-    fn tell(&self, found: Result<AuditFindings, String>) {
-        let before = self.own().unwrap_or_default();
+    fn publish(&self, found: Result<AuditFindings, String>) {
+        let before = self.last_result().unwrap_or_default();
         let mut audit = ArchiveAudit {
             looked_unix_ms: unix_ms(),
             failure: None,
@@ -115,7 +115,7 @@ impl Auditor {
                 audit.failure = Some(error);
             }
         }
-        self.told.send_replace(Some(audit));
+        self.result.send_replace(Some(audit));
     }
 }
 

@@ -13,13 +13,13 @@ use tokio::task::JoinHandle;
 use crate::telemetry;
 
 /// Maximum number of files queued ahead of the requested one.
-const MOST: usize = 8;
+const MAX_AHEAD: usize = 8;
 /// Concurrent uploads: compression occupies a CPU, and a remote store adds latency.
-const AT_ONCE: usize = 4;
+const CONCURRENCY: usize = 4;
 
 /// Uploads WAL files for one database and epoch.
 #[derive(Clone)]
-pub(super) struct Sender {
+pub(super) struct Uploader {
     pub repository: Repository,
     pub database: u64,
     pub epoch: Epoch,
@@ -27,7 +27,7 @@ pub(super) struct Sender {
     pub directory: Arc<Path>,
 }
 
-impl Sender {
+impl Uploader {
     /// Uploads one file.
     pub async fn send(&self, name: &WalName) -> Result<Put, Error> {
         let path = self.directory.join(name.as_str());
@@ -43,17 +43,17 @@ impl Sender {
 
 /// The files already uploaded or in progress.
 pub(super) struct Backlog {
-    under_way: BTreeMap<WalName, JoinHandle<()>>,
+    in_progress: BTreeMap<WalName, JoinHandle<()>>,
     sent: Arc<Mutex<BTreeSet<WalName>>>,
-    turns: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
 }
 
 impl Backlog {
     pub fn new() -> Backlog {
         Backlog {
-            under_way: BTreeMap::new(),
+            in_progress: BTreeMap::new(),
             sent: Arc::default(),
-            turns: Arc::new(Semaphore::new(AT_ONCE)),
+            permits: Arc::new(Semaphore::new(CONCURRENCY)),
         }
     }
 
@@ -63,19 +63,19 @@ impl Backlog {
 
     /// Starts uploading the history file of this segment's timeline and the segments waiting behind
     /// it.
-    pub fn go_on_after(&mut self, name: &WalName, uploader: &Sender) {
-        self.under_way.retain(|_, task| !task.is_finished());
+    pub fn upload_ahead_of(&mut self, name: &WalName, uploader: &Uploader) {
+        self.in_progress.retain(|_, task| !task.is_finished());
         let mut next = Vec::new();
         // Scan `archive_status` only when there is capacity for several more files.
-        if self.under_way.len() <= MOST / 2 {
+        if self.in_progress.len() <= MAX_AHEAD / 2 {
             next.extend(history_of(name, &uploader.directory));
             next.extend(waiting(name, &uploader.directory));
         }
-        next.retain(|file| !self.under_way.contains_key(file) && !self.sent().contains(file));
-        next.truncate(MOST - self.under_way.len());
+        next.retain(|file| !self.in_progress.contains_key(file) && !self.sent().contains(file));
+        next.truncate(MAX_AHEAD - self.in_progress.len());
         for name in next {
             let (uploader, sent, permits) =
-                (uploader.clone(), self.sent.clone(), self.turns.clone());
+                (uploader.clone(), self.sent.clone(), self.permits.clone());
             let file_name = name.clone();
             let task = tokio::spawn(async move {
                 let _permit = permits.acquire().await;
@@ -93,22 +93,22 @@ impl Backlog {
                     ),
                 }
             });
-            self.under_way.insert(name, task);
+            self.in_progress.insert(name, task);
         }
     }
 
     /// Waits for an upload of this segment's timeline history, without which recovery cannot reach
     /// the segment.
-    pub async fn finish_history_of(&mut self, name: &WalName, uploader: &Sender) {
+    pub async fn finish_history_of(&mut self, name: &WalName, uploader: &Uploader) {
         let history = history_of(name, &uploader.directory);
-        if let Some(task) = history.and_then(|file| self.under_way.remove(&file)) {
+        if let Some(task) = history.and_then(|file| self.in_progress.remove(&file)) {
             let _ = task.await;
         }
     }
 
     /// Whether the file is already uploaded; waits if it is in progress.
     pub async fn has_sent(&mut self, name: &WalName) -> bool {
-        if let Some(task) = self.under_way.remove(name) {
+        if let Some(task) = self.in_progress.remove(name) {
             let _ = task.await;
         }
         self.sent().remove(name)
@@ -137,6 +137,6 @@ fn waiting(name: &WalName, directory: &Path) -> Vec<WalName> {
         .collect();
     names.sort();
     // Keep extra names, because some are already in progress.
-    names.truncate(2 * MOST);
+    names.truncate(2 * MAX_AHEAD);
     names
 }

@@ -9,17 +9,17 @@ use cluster_core::change::Command;
 use cluster_core::model::catalogue::{BACKUPS_KEPT, CataloguedBackup};
 use tokio::sync::{Notify, watch};
 
-use crate::board::{Board, Propose};
+use crate::board::{LocalStatus, Propose};
 use crate::telemetry;
 
 /// Delay before retrying a failed update.
-const AGAIN: Duration = Duration::from_secs(5);
+const RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// Queue of pending catalog updates.
 #[derive(Debug, Default)]
-pub struct Tidings {
+pub struct CatalogUpdates {
     waiting: Mutex<VecDeque<Change>>,
-    news: Notify,
+    added: Notify,
 }
 
 /// What has changed in the repository.
@@ -29,7 +29,7 @@ struct Change {
     gone: Vec<String>,
 }
 
-impl Tidings {
+impl CatalogUpdates {
     /// Queues a backup that this member has stored.
     pub fn stored(&self, backup: CataloguedBackup) {
         self.add(Change {
@@ -56,7 +56,7 @@ impl Tidings {
     fn add(&self, change: Change) {
         if change != Change::default() {
             self.lock().push_back(change);
-            self.news.notify_one();
+            self.added.notify_one();
         }
     }
 
@@ -70,41 +70,41 @@ impl Tidings {
 }
 
 /// The task that proposes catalog updates.
-pub struct Cataloguer {
+pub struct CatalogUpdater {
     /// The pending updates.
-    pub tidings: Arc<Tidings>,
+    pub updates: Arc<CatalogUpdates>,
     /// The latest status.
-    pub board: watch::Receiver<Arc<Board>>,
+    pub status: watch::Receiver<Arc<LocalStatus>>,
     /// Proposes commands to the leader.
     pub propose: Arc<dyn Propose>,
 }
 
-impl Cataloguer {
+impl CatalogUpdater {
     /// Runs until `shutdown`. The next audit recovers any update that was still pending.
     pub async fn run(self, mut shutdown: watch::Receiver<bool>) {
         tokio::select! {
             _ = shutdown.wait_for(|stop| *stop) => {}
-            () = self.look() => {}
+            () = self.update_loop() => {}
         }
     }
 
-    async fn look(&self) {
+    async fn update_loop(&self) {
         loop {
-            let Some(change) = self.tidings.next() else {
-                self.tidings.news.notified().await;
+            let Some(change) = self.updates.next() else {
+                self.updates.added.notified().await;
                 continue;
             };
-            match self.tell(change).await {
-                true => drop(self.tidings.lock().pop_front()),
-                false => tokio::time::sleep(AGAIN).await,
+            match self.propose_change(change).await {
+                true => drop(self.updates.lock().pop_front()),
+                false => tokio::time::sleep(RETRY_DELAY).await,
             }
         }
     }
 
     /// Proposes one change and returns whether it was applied.
-    async fn tell(&self, Change { stored, gone }: Change) -> bool {
+    async fn propose_change(&self, Change { stored, gone }: Change) -> bool {
         // A member of an older version would stop at the unknown command.
-        if !self.board.borrow().know_catalogue() {
+        if !self.status.borrow().all_support_catalog() {
             return false;
         }
         let result = self

@@ -9,18 +9,18 @@ use std::time::Duration;
 
 use cluster_core::decide::backups;
 use cluster_core::model::MemberName;
-use cluster_core::model::lease::Moment;
+use cluster_core::model::lease::BootTime;
 use futures_util::future::join_all;
 use tokio::sync::watch;
 
-use crate::board::{Board, RepositoryCopy};
+use crate::board::{LocalStatus, RepositoryCopy};
 
-use super::programs::Programs;
-use super::{now_unix_ms, require_own};
+use super::programs::BackupCli;
+use super::{now_unix_ms, require_own_repository};
 
 /// A mirror's destination and schedule.
 #[derive(Clone, Debug)]
-pub struct CopyTo {
+pub struct MirrorTarget {
     /// The destination repository.
     pub repository: String,
     /// Credentials for writing to it.
@@ -30,60 +30,60 @@ pub struct CopyTo {
 }
 
 /// The task that maintains the mirrors.
-pub struct Copier {
+pub struct MirrorTask {
     /// This member's name.
     pub me: MemberName,
     /// Runs the copy.
-    pub programs: Programs,
+    pub cli: BackupCli,
     /// The configured mirrors.
-    pub copies: Vec<CopyTo>,
+    pub copies: Vec<MirrorTarget>,
     /// The latest status.
-    pub board: watch::Receiver<Arc<Board>>,
+    pub status: watch::Receiver<Arc<LocalStatus>>,
     /// This host's boot clock.
-    pub clock: fn() -> Moment,
+    pub clock: fn() -> BootTime,
     /// Publishes the state of the mirrors that this member maintains.
-    pub told: watch::Sender<Vec<RepositoryCopy>>,
+    pub results: watch::Sender<Vec<RepositoryCopy>>,
 }
 
-impl Copier {
+impl MirrorTask {
     /// Runs until `shutdown`.
     pub async fn run(self, mut shutdown: watch::Receiver<bool>) {
-        let all = join_all(self.copies.iter().map(|to| self.keep(to)));
+        let all = join_all(self.copies.iter().map(|to| self.mirror_loop(to)));
         tokio::select! {
             _ = shutdown.wait_for(|stop| *stop) => {}
             _ = all => {}
         }
     }
 
-    async fn keep(&self, to: &CopyTo) {
+    async fn mirror_loop(&self, to: &MirrorTarget) {
         loop {
             tokio::time::sleep(to.interval).await;
-            let status = Arc::clone(&self.board.borrow());
+            let status = Arc::clone(&self.status.borrow());
             match self.due(&status) {
                 Some(database) => {
-                    let copied = self.programs.copy(database, to).await;
-                    self.tell(to, copied.err());
+                    let copied = self.cli.copy(database, to).await;
+                    self.publish(to, copied.err());
                 }
                 None => self
-                    .told
+                    .results
                     .send_modify(|all| all.retain(|mirror| mirror.repository != to.repository)),
             }
         }
     }
 
     /// The system identifier to mirror, if this member is responsible.
-    fn due(&self, status: &Board) -> Option<u64> {
-        let is_own = require_own(&status.state, &self.programs.repository).is_ok();
-        let is_mine = || status.look((self.clock)(), backups::auditor).as_ref() == Some(&self.me);
+    fn due(&self, status: &LocalStatus) -> Option<u64> {
+        let is_own = require_own_repository(&status.state, &self.cli.repository).is_ok();
+        let is_mine = || status.with_view((self.clock)(), backups::archive_checker).as_ref() == Some(&self.me);
         status
             .state
             .system_identifier
             .filter(|_| is_own && is_mine())
     }
 
-    fn tell(&self, to: &CopyTo, failure: Option<String>) {
+    fn publish(&self, to: &MirrorTarget, failure: Option<String>) {
         let now = u64::try_from(now_unix_ms()).unwrap_or(0);
-        self.told.send_modify(|all| {
+        self.results.send_modify(|all| {
             let before = all
                 .iter()
                 .position(|mirror| mirror.repository == to.repository);

@@ -7,7 +7,7 @@ use cluster_core::model::{Lsn, TimelineId};
 
 /// Maximum number of samples; over an hour at one per second. Beyond it, every other sample is
 /// dropped and sampling slows down, which can make the result older but never newer.
-const MOST: usize = 4096;
+const MAX_SAMPLES: usize = 4096;
 
 /// Flush positions over time on one timeline, and how far that timeline is archived.
 #[derive(Debug, Default)]
@@ -23,7 +23,7 @@ pub struct Coverage {
 impl Coverage {
     /// Records that everything committed before `at_ms` precedes `flushed`. A new timeline resets
     /// the state, because it is not yet known how much of it is archived.
-    pub fn note(&mut self, timeline: TimelineId, at_ms: u64, flushed: Lsn) {
+    pub fn record_flush(&mut self, timeline: TimelineId, at_ms: u64, flushed: Lsn) {
         if self.timeline != Some(timeline) {
             *self = Coverage {
                 timeline: Some(timeline),
@@ -39,7 +39,7 @@ impl Coverage {
             return;
         }
         self.samples.push_back((at_ms, flushed));
-        if self.samples.len() > MOST {
+        if self.samples.len() > MAX_SAMPLES {
             self.thin();
         }
     }
@@ -48,7 +48,7 @@ impl Coverage {
     pub fn archived(&mut self, timeline: TimelineId, end: Lsn) {
         if self.timeline == Some(timeline) {
             self.end = self.end.max(end);
-            self.settle();
+            self.advance();
         }
     }
 
@@ -72,11 +72,11 @@ impl Coverage {
             index % 2 == 1
         });
         if let (Some((first, _)), Some((last, _))) = (self.samples.front(), self.samples.back()) {
-            self.step_ms = last.saturating_sub(*first) / (MOST as u64 / 2);
+            self.step_ms = last.saturating_sub(*first) / (MAX_SAMPLES as u64 / 2);
         }
     }
 
-    fn settle(&mut self) {
+    fn advance(&mut self) {
         while let Some((at_ms, flushed)) = self.samples.front()
             && *flushed <= self.end
         {
@@ -98,24 +98,24 @@ mod tests {
     #[test]
     fn a_moment_counts_once_what_was_flushed_by_it_is_archived() {
         let mut coverage = Coverage::default();
-        coverage.note(ONE, 1000, Lsn(50));
-        coverage.note(ONE, 2000, Lsn(150));
+        coverage.record_flush(ONE, 1000, Lsn(50));
+        coverage.record_flush(ONE, 2000, Lsn(150));
         assert_eq!(coverage.recoverable(), None);
         coverage.archived(ONE, Lsn(100));
         assert_eq!(coverage.recoverable(), Some(1000));
         coverage.archived(ONE, Lsn(200));
         assert_eq!(coverage.recoverable(), Some(2000));
         // Nothing new was written since.
-        coverage.note(ONE, 3000, Lsn(200));
+        coverage.record_flush(ONE, 3000, Lsn(200));
         assert_eq!(coverage.recoverable(), Some(3000));
-        coverage.note(ONE, 4000, Lsn(201));
+        coverage.record_flush(ONE, 4000, Lsn(201));
         assert_eq!(coverage.recoverable(), Some(3000));
     }
 
     #[test]
     fn a_piece_counts_when_everything_before_it_is_archived() {
         let mut coverage = Coverage::default();
-        coverage.note(ONE, 1000, Lsn(150));
+        coverage.record_flush(ONE, 1000, Lsn(150));
         coverage.streamed(ONE, Lsn(100), Lsn(150));
         assert_eq!(coverage.recoverable(), None);
         coverage.archived(ONE, Lsn(100));
@@ -127,12 +127,12 @@ mod tests {
     fn a_segment_of_another_timeline_proves_nothing() {
         let mut coverage = Coverage::default();
         coverage.archived(ONE, Lsn(1000));
-        coverage.note(TimelineId(2), 1000, Lsn(50));
+        coverage.record_flush(TimelineId(2), 1000, Lsn(50));
         coverage.archived(ONE, Lsn(1000));
         assert_eq!(coverage.recoverable(), None);
         coverage.archived(TimelineId(2), Lsn(60));
         assert_eq!(coverage.recoverable(), Some(1000));
-        coverage.note(TimelineId(3), 2000, Lsn(55));
+        coverage.record_flush(TimelineId(3), 2000, Lsn(55));
         assert_eq!(coverage.recoverable(), None);
     }
 
@@ -140,9 +140,9 @@ mod tests {
     fn a_long_outage_takes_bounded_room_and_is_never_told_too_new() {
         let mut coverage = Coverage::default();
         for at in 1..100_000 {
-            coverage.note(ONE, at, Lsn(at));
+            coverage.record_flush(ONE, at, Lsn(at));
         }
-        assert!(coverage.samples.len() <= MOST);
+        assert!(coverage.samples.len() <= MAX_SAMPLES);
         coverage.archived(ONE, Lsn(50_000));
         let found = coverage.recoverable().expect("known");
         assert!((40_000..=50_000).contains(&found), "{found}");

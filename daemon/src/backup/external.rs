@@ -4,12 +4,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use cluster_backup::archive::timeline_of;
-use cluster_backup::command::word;
+use cluster_backup::command::quote;
 use cluster_backup::names::WalName;
 use tokio::sync::watch;
 
 use super::requests::{self, Request};
-use crate::board::Board;
+use crate::board::LocalStatus;
 use crate::config::ExternalArchiver;
 use crate::reconcile::durable::DurableRecord;
 
@@ -20,21 +20,21 @@ pub fn socket(state_dir: &Path) -> PathBuf {
 
 /// The `archive_command` that PostgreSQL runs.
 pub fn archive_command(archiver: &ExternalArchiver, state_dir: &Path) -> Option<String> {
-    let archive = word(archiver.archive_command.as_ref()?.expose());
-    let socket = word(&socket(state_dir).display().to_string());
+    let archive = quote(archiver.archive_command.as_ref()?.expose());
+    let socket = quote(&socket(state_dir).display().to_string());
     let mut command = format!(
         "{} archive --socket {socket} --archive-command={archive}",
         wrapper(archiver)
     );
     if let Some(restore) = &archiver.restore_command {
-        command += &format!(" --restore-command={}", word(restore.expose()));
+        command += &format!(" --restore-command={}", quote(restore.expose()));
     }
     Some(command + " %f")
 }
 
 /// A standby's `restore_command`, without the timeline and the file.
 pub fn restore_command(archiver: &ExternalArchiver) -> Option<String> {
-    let restore = word(archiver.restore_command.as_ref()?.expose());
+    let restore = quote(archiver.restore_command.as_ref()?.expose());
     Some(format!(
         "{} restore --restore-command={restore}",
         wrapper(archiver)
@@ -42,14 +42,14 @@ pub fn restore_command(archiver: &ExternalArchiver) -> Option<String> {
 }
 
 fn wrapper(archiver: &ExternalArchiver) -> String {
-    format!("{} external", word(&archiver.binary.display().to_string()))
+    format!("{} external", quote(&archiver.binary.display().to_string()))
 }
 
 /// Answers whether a file may be archived, until the runtime ends.
 pub async fn check_epochs(
     socket: PathBuf,
     durable: DurableRecord,
-    status: watch::Receiver<Arc<Board>>,
+    status: watch::Receiver<Arc<LocalStatus>>,
 ) {
     let listener = requests::listen(&socket).await;
     let check = |name: &WalName| {

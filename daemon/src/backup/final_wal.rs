@@ -18,15 +18,15 @@ use cluster_backup::{stream, wal};
 use cluster_core::model::restore::RestoreStage;
 use cluster_core::model::{ClusterState, Epoch, Lsn, PostgresStatus, TimelineId};
 
-use super::identity::Verifier;
-use super::require_own;
+use super::identity::RepositoryVerifier;
+use super::require_own_repository;
 use crate::reconcile::durable::DurableRecord;
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Runs until it is dropped.
-pub(super) async fn run(verifier: Arc<Verifier>, durable: DurableRecord) {
-    let mut statuses = verifier.board.clone();
+pub(super) async fn run(verifier: Arc<RepositoryVerifier>, durable: DurableRecord) {
+    let mut statuses = verifier.status.clone();
     let (mut done, mut failure) = (None, String::new());
     while statuses.changed().await.is_ok() {
         let status = Arc::clone(&statuses.borrow_and_update());
@@ -41,7 +41,7 @@ pub(super) async fn run(verifier: Arc<Verifier>, durable: DurableRecord) {
         let (epoch, directory) = match record.aside.filter(|aside| aside.restore == restore.id) {
             Some(aside) => (
                 aside.promoted,
-                verifier.postgres.aside_place().join("pg_wal"),
+                verifier.postgres.pre_restore_path().join("pg_wal"),
             ),
             None if matches!(status.own.postgres, PostgresStatus::Primary(_)) => continue,
             None => (record.promoted, verifier.postgres.wal_directory()),
@@ -69,7 +69,7 @@ pub(super) async fn run(verifier: Arc<Verifier>, durable: DurableRecord) {
 }
 
 async fn upload(
-    verifier: &Verifier,
+    verifier: &RepositoryVerifier,
     state: &ClusterState,
     epoch: Epoch,
     directory: &Path,
@@ -78,7 +78,7 @@ async fn upload(
     else {
         return Ok(());
     };
-    require_own(state, verifier.place()).map_err(anyhow::Error::msg)?;
+    require_own_repository(state, verifier.location()).map_err(anyhow::Error::msg)?;
     let repository = verifier.repository().await.map_err(anyhow::Error::msg)?;
     if repository.stanza().is_some() {
         // pgBackRest cannot restore from part of a segment.

@@ -8,20 +8,20 @@ use cluster_core::change::Command;
 use cluster_core::model::{BackupOutcome, BackupRun, ClusterState, MemberName, RunKind};
 use tokio::sync::watch;
 
-use crate::api::{BackupControl, BackupWish};
-use crate::board::{Board, Propose};
+use crate::api::{BackupControl, RequestedBackupType};
+use crate::board::{LocalStatus, Propose};
 use crate::telemetry;
 
-use super::programs::Programs;
-use super::require_own;
+use super::programs::BackupCli;
+use super::require_own_repository;
 use super::taker::Backups;
 
 /// Delay before retrying to report an outcome.
-const AGAIN: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Runs the scheduled jobs assigned to this member.
 #[derive(Clone)]
-pub struct Keeper {
+pub struct ScheduleRunner {
     /// This member's name.
     pub me: MemberName,
     /// Random id of this daemon process.
@@ -29,20 +29,20 @@ pub struct Keeper {
     /// Takes backups.
     pub backups: Backups,
     /// Verifies and prunes backups.
-    pub programs: Programs,
+    pub cli: BackupCli,
     /// The latest status.
-    pub board: watch::Receiver<Arc<Board>>,
+    pub status: watch::Receiver<Arc<LocalStatus>>,
     /// Whether this member has applied everything that was committed when it started.
     pub is_current: watch::Receiver<bool>,
     /// Proposes commands to the leader.
     pub propose: Arc<dyn Propose>,
 }
 
-impl Keeper {
+impl ScheduleRunner {
     /// Spawns one task per kind of job on the backup runtime, so that a long verification does not
     /// delay a backup.
     pub fn start(self, shutdown: watch::Receiver<bool>) {
-        let runtime = self.backups.beside.clone();
+        let runtime = self.backups.runtime.clone();
         for kind in RunKind::ALL {
             runtime.spawn(self.clone().run(kind, shutdown.clone()));
         }
@@ -51,16 +51,16 @@ impl Keeper {
     async fn run(self, kind: RunKind, mut shutdown: watch::Receiver<bool>) {
         tokio::select! {
             _ = shutdown.wait_for(|stop| *stop) => {}
-            () = self.look(kind) => {}
+            () = self.run_assigned(kind) => {}
         }
     }
 
-    async fn look(&self, kind: RunKind) {
+    async fn run_assigned(&self, kind: RunKind) {
         let mut current = self.is_current.clone();
         if current.wait_for(|is_current| *is_current).await.is_err() {
             return;
         }
-        let mut statuses = self.board.clone();
+        let mut statuses = self.status.clone();
         // Keep the last outcome until it appears in the cluster state, so that no job runs twice.
         let mut last_outcome: Option<(u64, BackupOutcome)> = None;
         loop {
@@ -73,7 +73,7 @@ impl Keeper {
                         Some((index, outcome)) if index == run.index => outcome,
                         Some(_) | None => self.perform(&status.state, run).await,
                     };
-                    let result = self.tell(run.index, &outcome).await;
+                    let result = self.report_outcome(run.index, &outcome).await;
                     last_outcome = Some((run.index, outcome));
                     result.err()
                 }
@@ -85,13 +85,13 @@ impl Keeper {
                     }
                 }
                 Some(error) => {
-                    let job = kind.word();
+                    let job = kind.as_str();
                     tracing::warn!(
                         job,
                         error,
                         "could not report the outcome of a scheduled job; will retry"
                     );
-                    tokio::time::sleep(AGAIN).await;
+                    tokio::time::sleep(RETRY_DELAY).await;
                 }
             }
         }
@@ -103,18 +103,18 @@ impl Keeper {
             return BackupOutcome::Failed { why };
         }
         let outcome = match run.what {
-            RunKind::Backup => self.take().await,
-            RunKind::Verify | RunKind::Prune => self.run_program(state, run.what).await,
+            RunKind::Backup => self.take_backup().await,
+            RunKind::Verify | RunKind::Prune => self.verify_or_prune(state, run.what).await,
         };
         if let Some(why) = outcome.failure() {
-            let job = run.what.word();
+            let job = run.what.as_str();
             tracing::warn!(job, why, "scheduled job failed");
         }
         outcome
     }
 
-    async fn take(&self) -> BackupOutcome {
-        match self.backups.create("schedule", BackupWish::Usual).await {
+    async fn take_backup(&self) -> BackupOutcome {
+        match self.backups.create("schedule", RequestedBackupType::Auto).await {
             Ok(stored) => BackupOutcome::Stored {
                 bytes: stored.bytes(),
                 id: stored.id,
@@ -124,8 +124,8 @@ impl Keeper {
     }
 
     /// Verifies or prunes only this cluster's database; other clusters may share the repository.
-    async fn run_program(&self, state: &ClusterState, what: RunKind) -> BackupOutcome {
-        if let Err(why) = require_own(state, &self.programs.repository) {
+    async fn verify_or_prune(&self, state: &ClusterState, what: RunKind) -> BackupOutcome {
+        if let Err(why) = require_own_repository(state, &self.cli.repository) {
             return BackupOutcome::Failed { why };
         }
         let Some(database) = state.system_identifier else {
@@ -134,12 +134,12 @@ impl Keeper {
         };
         let settings = &state.settings.recovery;
         match what {
-            RunKind::Prune => self.programs.prune(database, settings).await,
-            RunKind::Backup | RunKind::Verify => self.programs.verify(database, settings).await,
+            RunKind::Prune => self.cli.prune(database, settings).await,
+            RunKind::Backup | RunKind::Verify => self.cli.verify(database, settings).await,
         }
     }
 
-    async fn tell(&self, run: u64, outcome: &BackupOutcome) -> Result<(), String> {
+    async fn report_outcome(&self, run: u64, outcome: &BackupOutcome) -> Result<(), String> {
         let end = Command::EndBackup {
             run,
             member: self.me.clone(),

@@ -30,34 +30,34 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use anyhow::Context;
-use cluster_core::model::lease::Moment;
+use cluster_core::model::lease::BootTime;
 use cluster_core::model::member::ArchiveReport;
 use cluster_core::model::{ClusterState, MemberName};
 use tokio::sync::watch;
 
-use crate::board::Board;
+use crate::board::LocalStatus;
 use crate::postgres::{FlushWatch, Postgres};
 use crate::reconcile::durable::DurableRecord;
 
 use archiver::Archiver;
 pub use archiver::command;
 pub use auditor::Auditor;
-pub use cataloguer::{Cataloguer, Tidings};
-pub use copier::{Copier, CopyTo};
-pub use keeper::Keeper;
-pub use programs::Programs;
-pub use rebuilder::{Followed, Planner, Rebuilder};
-use shelf::Shelf;
+pub use cataloguer::{CatalogUpdater, CatalogUpdates};
+pub use copier::{MirrorTask, MirrorTarget};
+pub use keeper::ScheduleRunner;
+pub use programs::BackupCli;
+pub use rebuilder::{UpstreamRepository, RestorePlanner, RestoreRunner};
+use shelf::LazyRepository;
 use streamer::Streamer;
 pub use taker::{Backups, now_unix_ms};
-use teller::Teller;
+use teller::ArchiveProgress;
 
 /// Rejects the repository of the cluster that this one was restored from. Both have the same system
 /// identifier and may reuse the same epoch and timeline numbers, so they must not share an archive.
 ///
 /// # Errors
 /// `repository` belongs to the original cluster.
-fn require_own(state: &ClusterState, repository: &str) -> Result<(), String> {
+fn require_own_repository(state: &ClusterState, repository: &str) -> Result<(), String> {
     let normalize = |location: &str| location.trim_end_matches('/').to_owned();
     let Some(origin) = &state.origin else {
         return Ok(());
@@ -82,7 +82,7 @@ pub fn socket(state_dir: &Path) -> PathBuf {
 }
 
 /// The inputs to `start`.
-pub struct Place {
+pub struct BackupContext {
     /// This member's name.
     pub me: MemberName,
     /// Location of the repository.
@@ -100,11 +100,11 @@ pub struct Place {
     /// The durable member record.
     pub durable: DurableRecord,
     /// The latest status.
-    pub board: watch::Receiver<Arc<Board>>,
+    pub status: watch::Receiver<Arc<LocalStatus>>,
     /// This host's boot clock.
-    pub clock: fn() -> Moment,
+    pub clock: fn() -> BootTime,
     /// Allows only one backup or snapshot of the server at a time.
-    pub turn: Arc<tokio::sync::Mutex<()>>,
+    pub backup_lock: Arc<tokio::sync::Mutex<()>>,
 }
 
 /// Handles to the running backup tasks.
@@ -119,60 +119,60 @@ pub struct Started {
 ///
 /// # Errors
 /// The thread or its runtime could not be created.
-pub fn start(context: Place, shutdown: watch::Receiver<bool>) -> anyhow::Result<Started> {
+pub fn start(context: BackupContext, shutdown: watch::Receiver<bool>) -> anyhow::Result<Started> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
         .context("could not create the backup runtime")?;
-    let verifier = Arc::new(identity::Verifier {
-        reader: Shelf::new(context.repository.clone(), context.read_options),
-        writer: Shelf::new(context.repository, context.options),
+    let verifier = Arc::new(identity::RepositoryVerifier {
+        reader: LazyRepository::new(context.repository.clone(), context.read_options),
+        writer: LazyRepository::new(context.repository, context.options),
         postgres: context.postgres.clone(),
-        board: context.board.clone(),
+        status: context.status.clone(),
         verified: tokio::sync::Mutex::default(),
     });
     let report = watch::Sender::new(None);
     let archive = report.subscribe();
-    let progress = Arc::new(Teller {
+    let progress = Arc::new(ArchiveProgress {
         directory: context.postgres.wal_directory(),
-        board: context.board.clone(),
+        status: context.status.clone(),
         clock: context.clock,
-        told: report,
-        known: Mutex::default(),
+        published: report,
+        state: Mutex::default(),
     });
     runtime.spawn(final_wal::run(
         Arc::clone(&verifier),
         context.durable.clone(),
     ));
     let archiver = Archiver {
-        teller: Arc::clone(&progress),
-        shelf: Arc::clone(&verifier),
+        progress: Arc::clone(&progress),
+        verifier: Arc::clone(&verifier),
         socket: socket(&context.state_dir),
         directory: context.postgres.wal_directory(),
         durable: context.durable,
-        board: context.board.clone(),
+        status: context.status.clone(),
     };
     let streamer = Streamer {
-        shelf: Arc::clone(&verifier),
-        teller: Arc::clone(&progress),
+        verifier: Arc::clone(&verifier),
+        progress: Arc::clone(&progress),
         directory: context.postgres.wal_directory(),
         durable: archiver.durable.clone(),
-        board: context.board.clone(),
+        status: context.status.clone(),
         clock: context.clock,
         interval: context.stream_interval,
     };
-    let flushed = FlushWatch::of(context.postgres.clone());
+    let flushed = FlushWatch::new(context.postgres.clone());
     let backups = Backups {
         me: context.me,
-        shelf: verifier,
+        verifier,
         postgres: context.postgres,
-        board: context.board,
-        beside: runtime.handle().clone(),
-        turn: context.turn,
-        tidings: Arc::default(),
+        status: context.status,
+        runtime: runtime.handle().clone(),
+        backup_lock: context.backup_lock,
+        catalog_updates: Arc::default(),
         meter: Arc::default(),
     };
-    backups.beside.spawn(backups.clone().clear_left_over());
+    backups.runtime.spawn(backups.clone().clear_left_over());
     std::thread::Builder::new()
         .name("clusterd-backup".to_owned())
         .spawn(move || {

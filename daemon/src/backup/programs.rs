@@ -6,7 +6,7 @@ use std::process::{Output, Stdio};
 use std::time::Duration;
 
 use cluster_backup::copy::Copied;
-use cluster_backup::survey::Survey;
+use cluster_backup::survey::AuditReport;
 use cluster_backup::verify::{self, Level, Report};
 use cluster_core::model::backup_run::{BackupOutcome, Verdict, Verification};
 use cluster_core::model::recovery::{RecoverySettings, VerifyLevel};
@@ -14,14 +14,14 @@ use cluster_core::model::restore::RestoreTarget;
 use cluster_core::model::{AuditFindings, CataloguedBackup};
 use tokio::process::Command;
 
-use super::copier::CopyTo;
+use super::copier::MirrorTarget;
 use super::now_unix_ms;
 
 /// Maximum number of problems kept in the replicated state; the log has all of them.
 const PROBLEMS_KEPT: usize = 5;
 
 /// Time beyond `verify_timeout` for a verification to stop its server and remove its copy.
-const CLEAN_UP: Duration = Duration::from_secs(600);
+const CLEANUP_GRACE: Duration = Duration::from_secs(600);
 
 /// Timeout for an archive audit, which only lists names, a thousand per request.
 const AUDIT_LIMIT: Duration = Duration::from_secs(600);
@@ -35,7 +35,7 @@ const COPY_LIMIT: Duration = Duration::from_secs(24 * 3600);
 
 /// The arguments common to all invocations of `clusterd-backup`.
 #[derive(Clone, Debug)]
-pub struct Programs {
+pub struct BackupCli {
     /// Path of `clusterd-backup`.
     pub binary: PathBuf,
     /// The repository.
@@ -54,13 +54,13 @@ pub struct Programs {
     pub scratch: PathBuf,
 }
 
-impl Programs {
+impl BackupCli {
     /// Verifies the latest backup of this database.
     pub async fn verify(&self, database: u64, settings: &RecoverySettings) -> BackupOutcome {
         let mut command = self.command("verify", self.read_credentials.as_ref(), database);
         command.args(["--by", "schedule"]);
         command.args(["--json", "--clear-scratch", "--while-stdin"]);
-        command.args(["--level", settings.verify_level.word()]);
+        command.args(["--level", settings.verify_level.as_str()]);
         if settings.verify_level == VerifyLevel::Replay {
             command.args(["--against", &self.server]);
         }
@@ -68,7 +68,7 @@ impl Programs {
         command.arg("--bin-dir").arg(&self.bin_dir);
         let timeout = format!("{}ms", settings.verify_timeout_ms);
         command.args(["--timeout", &timeout]);
-        let limit = Duration::from_millis(settings.verify_timeout_ms).saturating_add(CLEAN_UP);
+        let limit = Duration::from_millis(settings.verify_timeout_ms).saturating_add(CLEANUP_GRACE);
         let output = match run(&mut command, limit).await {
             Ok(output) => output,
             Err(why) => return BackupOutcome::Failed { why },
@@ -76,7 +76,7 @@ impl Programs {
         match serde_json::from_slice::<Report>(&output.stdout) {
             Ok(report) => BackupOutcome::Verified(Box::new(verification(report))),
             Err(_) => BackupOutcome::Failed {
-                why: last_words(&output),
+                why: error_message(&output),
             },
         }
     }
@@ -92,7 +92,7 @@ impl Programs {
             Ok(output) if output.status.success() => output,
             Ok(output) => {
                 return BackupOutcome::Failed {
-                    why: last_words(&output),
+                    why: error_message(&output),
                 };
             }
             Err(why) => return BackupOutcome::Failed { why },
@@ -126,12 +126,12 @@ impl Programs {
             command.args(["--archived", name]);
         }
         let output = run(&mut command, AUDIT_LIMIT).await?;
-        match serde_json::from_slice::<Survey>(&output.stdout) {
+        match serde_json::from_slice::<AuditReport>(&output.stdout) {
             Ok(mut survey) => {
                 let backups = std::mem::take(&mut survey.catalogue);
                 Ok((findings(survey), backups))
             }
-            Err(_) => Err(last_words(&output)),
+            Err(_) => Err(error_message(&output)),
         }
     }
 
@@ -140,7 +140,7 @@ impl Programs {
     ///
     /// # Errors
     /// The copy failed.
-    pub async fn copy(&self, database: u64, to: &CopyTo) -> Result<Copied, String> {
+    pub async fn copy(&self, database: u64, to: &MirrorTarget) -> Result<Copied, String> {
         let mut command = Command::new(&self.binary);
         command.args(["copy", "--repository", &self.repository]);
         command.args(["--database", &database.to_string(), "--json"]);
@@ -154,7 +154,7 @@ impl Programs {
             }
         }
         let output = run(&mut command, COPY_LIMIT).await?;
-        serde_json::from_slice(&output.stdout).map_err(|_| last_words(&output))
+        serde_json::from_slice(&output.stdout).map_err(|_| error_message(&output))
     }
 
     /// The directory for standalone restores.
@@ -164,7 +164,7 @@ impl Programs {
 
     /// Builds a command that restores the database to `target` with read-only access. `database`
     /// may be `None` if the repository holds only one.
-    pub fn restoring(
+    pub fn restore_command(
         &self,
         subcommand: &str,
         database: Option<u64>,
@@ -236,7 +236,7 @@ async fn run(command: &mut Command, limit: Duration) -> Result<Output, String> {
     }
 }
 
-fn last_words(output: &Output) -> String {
+fn error_message(output: &Output) -> String {
     let text = String::from_utf8_lossy(&output.stderr).trim().to_owned();
     match text.is_empty() {
         true => format!("clusterd-backup exited with {}", output.status),
@@ -244,7 +244,7 @@ fn last_words(output: &Output) -> String {
     }
 }
 
-fn findings(survey: Survey) -> AuditFindings {
+fn findings(survey: AuditReport) -> AuditFindings {
     let unix_ms = |at: i64| u64::try_from(at).unwrap_or(0);
     AuditFindings {
         at_unix_ms: unix_ms(now_unix_ms()),

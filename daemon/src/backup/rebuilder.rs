@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use cluster_backup::rebuilt::{Planned, Rebuilt, Said, Standing};
+use cluster_backup::rebuilt::{Planned, Rebuilt, RestoreMessage, RunningSandbox};
 use cluster_core::change::Command;
 use cluster_core::model::restore::{Restore, RestoreStage, RestoreTarget, RestoredCopy};
 use cluster_core::model::{
@@ -21,56 +21,56 @@ use tokio::process::Child;
 use tokio::sync::watch;
 
 use crate::api::RestoreControl;
-use crate::board::{Board, Propose};
-use crate::postgres::{CopyPlace, Postgres};
+use crate::board::{LocalStatus, Propose};
+use crate::postgres::{RebuildTarget, Postgres};
 use crate::reconcile::act::Repository;
 use crate::telemetry;
 
-use super::programs::Programs;
-use super::require_own;
+use super::programs::BackupCli;
+use super::require_own_repository;
 
 /// Delay before retrying a failed proposal.
-const AGAIN: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Timeout for planning, which lists the archive and may search the WAL for a transaction.
 const PLAN_LIMIT: Duration = Duration::from_secs(600);
 
 /// How long to wait at the end of the archive for the target while a primary is still archiving;
 /// several times `archive_timeout`.
-const PATIENCE: &str = "10m";
+const ARCHIVE_WAIT: &str = "10m";
 
 /// Time for the subprocess to stop its server before it is killed.
 const STOP_LIMIT: Duration = Duration::from_secs(60);
 
 /// Plans restores, and runs standalone restores and copies for standbys.
 #[derive(Clone)]
-pub struct Planner {
+pub struct RestorePlanner {
     /// Runs `clusterd-backup`.
-    pub programs: Programs,
+    pub cli: BackupCli,
     /// The local PostgreSQL.
     pub postgres: Postgres,
     /// The latest status.
-    pub board: watch::Receiver<Arc<Board>>,
+    pub status: watch::Receiver<Arc<LocalStatus>>,
 }
 
 /// The task that builds the data directory for a cluster-wide restore.
-pub struct Rebuilder {
+pub struct RestoreRunner {
     /// This member's name.
     pub me: MemberName,
     /// Builds the restore commands.
-    pub planner: Planner,
+    pub planner: RestorePlanner,
     /// Whether this member has applied everything that was committed when it started.
     pub is_current: watch::Receiver<bool>,
     /// Proposes commands to the leader.
     pub propose: Arc<dyn Propose>,
     /// Publishes the current step.
-    pub told: watch::Sender<Option<String>>,
+    pub progress: watch::Sender<Option<String>>,
 }
 
-impl Planner {
+impl RestorePlanner {
     /// The system identifier, if this member may restore from its repository.
     fn database(&self, state: &ClusterState) -> Result<u64, String> {
-        require_own(state, &self.programs.repository)?;
+        require_own_repository(state, &self.cli.repository)?;
         let known = state.system_identifier;
         known.ok_or_else(|| "the cluster has not been bootstrapped yet".to_owned())
     }
@@ -96,7 +96,7 @@ impl Planner {
         into: &Path,
     ) -> tokio::process::Command {
         let database = Some(database);
-        let mut command = self.programs.restoring(subcommand, database, target, into);
+        let mut command = self.cli.restore_command(subcommand, database, target, into);
         if let Some(backup) = backup {
             command.args(["--backup", backup]);
         }
@@ -105,14 +105,14 @@ impl Planner {
 }
 
 #[async_trait]
-impl RestoreControl for Planner {
+impl RestoreControl for RestorePlanner {
     async fn plan(&self, target: &RestoreTarget, backup: Option<&str>) -> Result<Planned, String> {
-        let status = Arc::clone(&self.board.borrow());
+        let status = Arc::clone(&self.status.borrow());
         let database = self.database(&status.state)?;
-        if let Some(why) = not_yet(&status, target) {
+        if let Some(why) = future_target_error(&status, target) {
             return Err(why);
         }
-        let into = self.postgres.restored_place();
+        let into = self.postgres.restored_path();
         let mut command = self.command(database, target, backup, &into);
         command.arg("--dry-run").kill_on_drop(true);
         let output = tokio::time::timeout(PLAN_LIMIT, command.output()).await;
@@ -125,8 +125,8 @@ impl RestoreControl for Planner {
             })?
             .map_err(|error| format!("could not run clusterd-backup: {error}"))?;
         match serde_json::from_slice(&output.stdout) {
-            Ok(Said::Plan(planned)) => Ok(planned),
-            Ok(_) | Err(_) => Err(last_words(&output.stderr)),
+            Ok(RestoreMessage::Plan(planned)) => Ok(planned),
+            Ok(_) | Err(_) => Err(error_message(&output.stderr)),
         }
     }
 
@@ -136,28 +136,28 @@ impl RestoreControl for Planner {
         backup: Option<&str>,
         keep_for: Duration,
         by: &str,
-    ) -> Result<Standing, String> {
-        let status = Arc::clone(&self.board.borrow());
-        require_own(&status.state, &self.programs.repository)?;
+    ) -> Result<RunningSandbox, String> {
+        let status = Arc::clone(&self.status.borrow());
+        require_own_repository(&status.state, &self.cli.repository)?;
         let database = status.state.system_identifier;
         let database = database.ok_or("the cluster has not been bootstrapped yet")?;
-        if let Some(why) = not_yet(&status, target) {
+        if let Some(why) = future_target_error(&status, target) {
             return Err(why);
         }
         let into = self
-            .programs
+            .cli
             .sandboxes()
             .join(format!("{:08x}", rand::random::<u32>()));
         let mut command = self.command_of("sandbox", database, target, backup, &into);
-        command.args(["--patience", PATIENCE]);
+        command.args(["--patience", ARCHIVE_WAIT]);
         command.args(["--keep-for", &format!("{}s", keep_for.as_secs())]);
         let spawned = command.spawn();
         let mut child =
             spawned.map_err(|error| format!("could not run clusterd-backup: {error}"))?;
         tracing::info!(%target, by, "starting a standalone restore");
         // If this future is dropped, the child's standard input closes and it removes its copy.
-        let outcome = listen(&mut child, &watch::Sender::new(None)).await?;
-        let Heard::Stands(standing) = outcome else {
+        let outcome = read_child_output(&mut child, &watch::Sender::new(None)).await?;
+        let ChildOutcome::Standalone(standing) = outcome else {
             return Err(
                 "clusterd-backup did not produce the requested standalone restore".to_owned(),
             );
@@ -177,7 +177,7 @@ impl RestoreControl for Planner {
 }
 
 /// Removes standalone restores left by an earlier daemon. Most remove themselves when it exits.
-async fn forget(dir: PathBuf) {
+async fn remove_leftover_sandboxes(dir: PathBuf) {
     let leftovers: Vec<_> = std::fs::read_dir(dir)
         .into_iter()
         .flatten()
@@ -190,7 +190,7 @@ async fn forget(dir: PathBuf) {
 }
 
 /// An error if the target lies in the future, because the restore would wait for it.
-fn not_yet(status: &Board, target: &RestoreTarget) -> Option<String> {
+fn future_target_error(status: &LocalStatus, target: &RestoreTarget) -> Option<String> {
     match target {
         RestoreTarget::Time(at) => {
             let at: Timestamp = at.parse().ok()?;
@@ -215,7 +215,7 @@ fn written(report: &MemberReport) -> Option<Lsn> {
     }
 }
 
-fn last_words(stderr: &[u8]) -> String {
+fn error_message(stderr: &[u8]) -> String {
     let text = String::from_utf8_lossy(stderr);
     let text = text.trim().trim_start_matches("clusterd-backup: ");
     match text {
@@ -225,7 +225,7 @@ fn last_words(stderr: &[u8]) -> String {
 }
 
 /// The restore that is waiting for this member's copy.
-fn wanted<'a>(state: &'a ClusterState, me: &MemberName) -> Option<&'a Restore> {
+fn pending_restore<'a>(state: &'a ClusterState, me: &MemberName) -> Option<&'a Restore> {
     let restore = state.restore.as_ref()?;
     let is_mine = restore.wish.member == *me && restore.stage == RestoreStage::Copying;
     is_mine.then_some(restore)
@@ -244,31 +244,31 @@ fn is_needed(state: &ClusterState, me: &MemberName) -> bool {
     restore.is_some_and(has_copy) || state.awaited_copy().is_some_and(|(name, _)| name == me)
 }
 
-impl Rebuilder {
+impl RestoreRunner {
     /// Runs until `shutdown`.
     pub async fn run(self, mut shutdown: watch::Receiver<bool>) {
         tokio::select! {
             _ = shutdown.wait_for(|stop| *stop) => {}
-            () = self.look() => {}
+            () = self.restore_loop() => {}
         }
     }
 
-    async fn look(&self) {
+    async fn restore_loop(&self) {
         let mut current = self.is_current.clone();
         if current.wait_for(|is_current| *is_current).await.is_err() {
             return;
         }
-        tokio::spawn(forget(self.planner.programs.sandboxes()));
-        let mut status = self.planner.board.clone();
+        tokio::spawn(remove_leftover_sandboxes(self.planner.cli.sandboxes()));
+        let mut status = self.planner.status.clone();
         let mut is_clear = false;
         loop {
             let state = Arc::clone(&status.borrow_and_update().state);
-            if let Some(restore) = wanted(&state, &self.me) {
+            if let Some(restore) = pending_restore(&state, &self.me) {
                 is_clear = false;
-                let outcome = self.make(&state, restore).await;
-                self.told.send_replace(None);
+                let outcome = self.build_copy(&state, restore).await;
+                self.progress.send_replace(None);
                 if let Some(outcome) = outcome {
-                    self.tell(restore, outcome).await;
+                    self.report_outcome(restore, outcome).await;
                 }
                 continue;
             }
@@ -292,7 +292,7 @@ impl Rebuilder {
     }
 
     /// Builds the copy. Returns `None` if the restore was cancelled meanwhile.
-    async fn make(
+    async fn build_copy(
         &self,
         state: &ClusterState,
         restore: &Restore,
@@ -304,34 +304,34 @@ impl Rebuilder {
         let request = &restore.wish;
         tracing::info!(target = %request.target, by = request.by, "building the data directory for a cluster restore");
         let backup = request.backup.as_deref();
-        let into = self.planner.postgres.restored_place();
+        let into = self.planner.postgres.restored_path();
         let mut command = self
             .planner
             .command(database, &request.target, backup, &into);
         command.args(["--purpose", &restore.id.to_string()]);
         command.args(["--life", &rand::random::<u32>().to_string()]);
         if state.followable().is_some() {
-            command.args(["--patience", PATIENCE]);
+            command.args(["--patience", ARCHIVE_WAIT]);
         }
         let mut child = match command.spawn() {
             Ok(child) => child,
             Err(error) => return Some(Err(format!("could not run clusterd-backup: {error}"))),
         };
-        let mut status = self.planner.board.clone();
+        let mut status = self.planner.status.clone();
         let finished = status.wait_for(|status| {
-            let current = wanted(&status.state, &self.me);
+            let current = pending_restore(&status.state, &self.me);
             current.is_none_or(|current| current.id != restore.id)
         });
         let rebuilt = tokio::select! {
-            rebuilt = listen(&mut child, &self.told) => Some(rebuilt.and_then(Heard::made)),
+            rebuilt = read_child_output(&mut child, &self.progress) => Some(rebuilt.and_then(ChildOutcome::into_restored)),
             _ = finished => None,
         };
-        end(child).await;
+        stop_child(child).await;
         rebuilt
     }
 
     /// Proposes the outcome until the cluster state no longer waits for it.
-    async fn tell(&self, restore: &Restore, outcome: Result<Rebuilt, String>) {
+    async fn report_outcome(&self, restore: &Restore, outcome: Result<Rebuilt, String>) {
         let id = restore.id.clone();
         let command = match outcome {
             Ok(rebuilt) => Command::RestoreCopied {
@@ -347,11 +347,11 @@ impl Rebuilder {
                 Command::FailRestore { id, why }
             }
         };
-        let mut status = self.planner.board.clone();
+        let mut status = self.planner.status.clone();
         loop {
             let result = self.propose.propose(command.clone()).await;
-            let finished = status.wait_for(|status| wanted(&status.state, &self.me).is_none());
-            if tokio::time::timeout(AGAIN, finished).await.is_ok() {
+            let finished = status.wait_for(|status| pending_restore(&status.state, &self.me).is_none());
+            if tokio::time::timeout(RETRY_DELAY, finished).await.is_ok() {
                 return;
             }
             if let Err(error) = result {
@@ -367,7 +367,7 @@ impl Rebuilder {
 
 /// Closes the child's standard input, which makes it stop its server and exit; kills it after a
 /// timeout.
-async fn end(mut child: Child) {
+async fn stop_child(mut child: Child) {
     drop(child.stdin.take());
     if tokio::time::timeout(STOP_LIMIT, child.wait())
         .await
@@ -378,16 +378,16 @@ async fn end(mut child: Child) {
 }
 
 /// The final message of the subprocess.
-enum Heard {
-    Made(Rebuilt),
-    Stands(Standing),
+enum ChildOutcome {
+    Restored(Rebuilt),
+    Standalone(RunningSandbox),
 }
 
-impl Heard {
-    fn made(self) -> Result<Rebuilt, String> {
+impl ChildOutcome {
+    fn into_restored(self) -> Result<Rebuilt, String> {
         match self {
-            Heard::Made(rebuilt) => Ok(rebuilt),
-            Heard::Stands(_) => {
+            ChildOutcome::Restored(rebuilt) => Ok(rebuilt),
+            ChildOutcome::Standalone(_) => {
                 Err("clusterd-backup unexpectedly produced a standalone restore".to_owned())
             }
         }
@@ -395,10 +395,10 @@ impl Heard {
 }
 
 /// Reads the child's messages until it finishes or fails, publishing each step.
-async fn listen(
+async fn read_child_output(
     child: &mut Child,
     progress: &watch::Sender<Option<String>>,
-) -> Result<Heard, String> {
+) -> Result<ChildOutcome, String> {
     let (Some(out), Some(mut err)) = (child.stdout.take(), child.stderr.take()) else {
         return Err("could not read the output of clusterd-backup".to_owned());
     };
@@ -410,40 +410,40 @@ async fn listen(
     let mut lines = BufReader::new(out).lines();
     while let Ok(Some(line)) = lines.next_line().await {
         match serde_json::from_str(&line) {
-            Ok(Said::Done(rebuilt)) => return Ok(Heard::Made(rebuilt)),
-            Ok(Said::Stands(standing)) => return Ok(Heard::Stands(standing)),
-            Ok(Said::Step(text)) => drop(progress.send_replace(Some(text))),
-            Ok(Said::Plan(plan)) => {
+            Ok(RestoreMessage::Done(rebuilt)) => return Ok(ChildOutcome::Restored(rebuilt)),
+            Ok(RestoreMessage::Stands(standing)) => return Ok(ChildOutcome::Standalone(standing)),
+            Ok(RestoreMessage::Step(text)) => drop(progress.send_replace(Some(text))),
+            Ok(RestoreMessage::Plan(plan)) => {
                 tracing::info!(backup = plan.backup, timeline = %plan.timeline, "restoring from a backup");
             }
             Err(_) => {}
         }
     }
-    Err(last_words(&stderr_task.await.unwrap_or_default()))
+    Err(error_message(&stderr_task.await.unwrap_or_default()))
 }
 
 #[async_trait]
-impl Repository for Planner {
+impl Repository for RestorePlanner {
     async fn copy(
         &self,
         state: &ClusterState,
-        into: &CopyPlace,
+        into: &RebuildTarget,
         purpose: &str,
     ) -> Result<TimelineId, String> {
         let database = self.database(state)?;
-        copy_newest(&self.programs, Some(database), into, purpose).await
+        copy_newest(&self.cli, Some(database), into, purpose).await
     }
 }
 
 /// The repository of a standby cluster's upstream.
-pub struct Followed(pub Programs);
+pub struct UpstreamRepository(pub BackupCli);
 
 #[async_trait]
-impl Repository for Followed {
+impl Repository for UpstreamRepository {
     async fn copy(
         &self,
         state: &ClusterState,
-        into: &CopyPlace,
+        into: &RebuildTarget,
         purpose: &str,
     ) -> Result<TimelineId, String> {
         copy_newest(&self.0, state.system_identifier, into, purpose).await
@@ -451,13 +451,13 @@ impl Repository for Followed {
 }
 
 async fn copy_newest(
-    programs: &Programs,
+    programs: &BackupCli,
     database: Option<u64>,
-    into: &CopyPlace,
+    into: &RebuildTarget,
     purpose: &str,
 ) -> Result<TimelineId, String> {
     let newest = RestoreTarget::Latest;
-    let mut command = programs.restoring("rebuild", database, &newest, &into.folder);
+    let mut command = programs.restore_command("rebuild", database, &newest, &into.directory);
     command.args(&into.arguments).args(["--purpose", purpose]);
     // A standby streams the rest from its primary.
     command.arg("--stop-at-gap");
@@ -465,9 +465,9 @@ async fn copy_newest(
     let mut child = spawned.map_err(|error| format!("could not run clusterd-backup: {error}"))?;
     tracing::info!("building a standby from the latest backup and the WAL archive");
     // If this future is dropped, the child's standard input closes and it exits.
-    let rebuilt = listen(&mut child, &watch::Sender::new(None)).await;
-    end(child).await;
-    let rebuilt = rebuilt.and_then(Heard::made)?;
+    let rebuilt = read_child_output(&mut child, &watch::Sender::new(None)).await;
+    stop_child(child).await;
+    let rebuilt = rebuilt.and_then(ChildOutcome::into_restored)?;
     tracing::info!(backup = rebuilt.backup, end = %rebuilt.end, "finished building the standby's data directory");
     Ok(rebuilt.timeline)
 }

@@ -12,8 +12,8 @@ use crate::telemetry;
 
 /// A repository that is opened on first use.
 #[derive(Debug)]
-pub struct Shelf {
-    place: String,
+pub struct LazyRepository {
+    location: String,
     options: Options,
     opened: Mutex<Option<Opened>>,
 }
@@ -22,26 +22,26 @@ pub struct Shelf {
 struct Opened {
     repository: Repository,
     /// Modification time of the credentials file when the repository was opened.
-    written: Option<SystemTime>,
+    credentials_mtime: Option<SystemTime>,
 }
 
 fn written(file: &Path) -> Option<SystemTime> {
     std::fs::metadata(file).ok()?.modified().ok()
 }
 
-impl Shelf {
+impl LazyRepository {
     /// Creates the handle without opening the repository.
-    pub fn new(location: String, options: Options) -> Shelf {
-        Shelf {
-            place: location,
+    pub fn new(location: String, options: Options) -> LazyRepository {
+        LazyRepository {
+            location,
             options,
             opened: Mutex::default(),
         }
     }
 
     /// The location as configured.
-    pub fn place(&self) -> &str {
-        &self.place
+    pub fn location(&self) -> &str {
+        &self.location
     }
 
     /// Returns the repository, opening it if necessary.
@@ -54,11 +54,11 @@ impl Shelf {
         let written = self.options.credentials.as_deref().and_then(written);
         // A credentials file that is briefly missing does not count as changed.
         if let Some(opened) = &before
-            && (written.is_none() || written == opened.written)
+            && (written.is_none() || written == opened.credentials_mtime)
         {
             return Ok(opened.repository.clone());
         }
-        let (location, options) = (self.place.clone(), self.options.clone());
+        let (location, options) = (self.location.clone(), self.options.clone());
         let open = move || match (before, &options.credentials) {
             (Some(before), Some(file)) => before.repository.with_credentials_of(file),
             _ => Repository::open_with(&location, options),
@@ -69,7 +69,7 @@ impl Shelf {
             .map_err(|error| telemetry::chain(&error))?;
         *cached() = Some(Opened {
             repository: repository.clone(),
-            written,
+            credentials_mtime: written,
         });
         Ok(repository)
     }

@@ -10,33 +10,33 @@ use std::time::Duration;
 
 use cluster_backup::names::WalName;
 use cluster_backup::{Repository, stream};
-use cluster_core::model::lease::Moment;
+use cluster_core::model::lease::BootTime;
 use cluster_core::model::{Epoch, PostgresStatus};
 use tokio::sync::watch;
 
-use crate::board::Board;
-use crate::postgres::{FlushWatch, Flushed};
+use crate::board::LocalStatus;
+use crate::postgres::{FlushWatch, FlushPosition};
 use crate::reconcile::durable::DurableRecord;
 use crate::telemetry;
 
-use super::identity::Verifier;
-use super::require_own;
-use super::teller::Teller;
+use super::identity::RepositoryVerifier;
+use super::require_own_repository;
+use super::teller::ArchiveProgress;
 
 /// The task that uploads partial segments.
 pub struct Streamer {
     /// The destination repository.
-    pub shelf: Arc<Verifier>,
+    pub verifier: Arc<RepositoryVerifier>,
     /// Receives the progress.
-    pub teller: Arc<Teller>,
+    pub progress: Arc<ArchiveProgress>,
     /// `pg_wal`.
     pub directory: PathBuf,
     /// The durable record, which holds the epoch in which the server was promoted.
     pub durable: DurableRecord,
     /// The latest status.
-    pub board: watch::Receiver<Arc<Board>>,
+    pub status: watch::Receiver<Arc<LocalStatus>>,
     /// This host's boot clock.
-    pub clock: fn() -> Moment,
+    pub clock: fn() -> BootTime,
     /// Interval between uploads.
     pub interval: Duration,
 }
@@ -58,14 +58,14 @@ impl Streamer {
         let mut chunks = Some(Superseded::new());
         loop {
             tokio::time::sleep(self.interval).await;
-            let is_primary = matches!(self.board.borrow().own.postgres, PostgresStatus::Primary(_));
+            let is_primary = matches!(self.status.borrow().own.postgres, PostgresStatus::Primary(_));
             if !is_primary {
-                flushed.rest();
+                flushed.disconnect();
                 sent = None;
                 continue;
             }
             let at = (self.clock)();
-            let done = match flushed.look().await {
+            let done = match flushed.poll().await {
                 Ok(Some(position)) => self.send(&mut sent, &mut chunks, position, at).await,
                 Ok(None) => Ok(()),
                 Err(error) => Err(telemetry::chain(&error)),
@@ -82,8 +82,8 @@ impl Streamer {
         &self,
         sent: &mut Option<Sent>,
         chunks: &mut Option<Superseded>,
-        position: Flushed,
-        at: Moment,
+        position: FlushPosition,
+        at: BootTime,
     ) -> Result<(), String> {
         // At a segment boundary, PostgreSQL up to 16 returns the previous segment's name with the
         // offset in the next one.
@@ -96,16 +96,16 @@ impl Streamer {
             Some(_) | None => 0,
         };
         if position.offset > from {
-            let repository = self.shelf.repository().await?;
+            let repository = self.verifier.repository().await?;
             let object = self
                 .push(&repository, (&segment, from), position.offset)
                 .await?;
             if let Some(chunks) = chunks {
                 chunks.push((segment.clone(), object));
             }
-            self.clear(&repository, chunks).await;
+            self.delete_superseded(&repository, chunks).await;
         }
-        self.teller.streamed(&segment, position.offset, at);
+        self.progress.streamed(&segment, position.offset, at);
         *sent = Some(Sent {
             segment,
             offset: position.offset.max(from),
@@ -123,10 +123,10 @@ impl Streamer {
         if epoch == Epoch::NONE {
             return Err("this server was not granted an epoch".to_owned());
         }
-        let state = Arc::clone(&self.board.borrow().state);
+        let state = Arc::clone(&self.status.borrow().state);
         let database = state.system_identifier;
         let database = database.ok_or("the cluster's system identifier is not known yet")?;
-        require_own(&state, self.shelf.place())?;
+        require_own_repository(&state, self.verifier.location())?;
         let path = self.directory.join(segment.as_str());
         let read = tokio::task::spawn_blocking(move || {
             let mut content = vec![0; usize::try_from(to - from).unwrap_or(0)];
@@ -143,8 +143,8 @@ impl Streamer {
 
     /// Deletes chunks whose segment is archived. After a failure, such as missing permission, it
     /// stops trying and leaves them to pruning or a bucket lifecycle rule.
-    async fn clear(&self, repository: &Repository, chunks: &mut Option<Superseded>) {
-        let (Some(known), Some(archived)) = (chunks.as_mut(), self.teller.newest()) else {
+    async fn delete_superseded(&self, repository: &Repository, chunks: &mut Option<Superseded>) {
+        let (Some(known), Some(archived)) = (chunks.as_mut(), self.progress.newest()) else {
             return;
         };
         let superseded = known.extract_if(.., |(segment, _)| *segment <= archived);

@@ -7,27 +7,27 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use async_trait::async_trait;
 use cluster_backup::chain::BackupType;
 use cluster_backup::pgbackrest::{self, Server, Stanza};
-use cluster_backup::pieces::{self, Unfinished};
+use cluster_backup::pieces::{self, BackupUpload};
 use cluster_backup::{Extent, Manifest, Repository, manifest};
 use cluster_core::model::{ClusterState, Lsn, MemberName, TimelineId};
 use tokio::runtime::Handle;
 use tokio::sync::{Mutex, watch};
 
-use crate::api::{BackupControl, BackupProgress, BackupWish, ListedBackups as Listed};
-use crate::board::Board;
+use crate::api::{BackupControl, BackupProgress, RequestedBackupType, ListedBackups as Listed};
+use crate::board::LocalStatus;
 use crate::postgres::Postgres;
 use crate::telemetry;
 
-use super::cataloguer::Tidings;
-use super::identity::Verifier;
-use super::{parent, policy, require_own};
+use super::cataloguer::CatalogUpdates;
+use super::identity::RepositoryVerifier;
+use super::{parent, policy, require_own_repository};
 
 /// Directory for a backup until it is uploaded, below the PostgreSQL state directory.
 pub(super) const SPOOL: &str = "backup-spool";
 
 /// How long a copy that could not be uploaded is kept for the next backup to resume. Longer than a
 /// typical repository outage, but limited because it is as large as the database.
-const KEPT_FOR: Duration = Duration::from_secs(3600);
+const RESUME_WINDOW: Duration = Duration::from_secs(3600);
 
 /// Takes and lists base backups.
 #[derive(Clone)]
@@ -35,17 +35,17 @@ pub struct Backups {
     /// This member's name.
     pub me: MemberName,
     /// The destination repository.
-    pub shelf: Arc<Verifier>,
+    pub verifier: Arc<RepositoryVerifier>,
     /// The local PostgreSQL.
     pub postgres: Postgres,
     /// The latest status.
-    pub board: watch::Receiver<Arc<Board>>,
+    pub status: watch::Receiver<Arc<LocalStatus>>,
     /// The backup runtime.
-    pub beside: Handle,
+    pub runtime: Handle,
     /// Allows only one backup or snapshot at a time.
-    pub turn: Arc<Mutex<()>>,
+    pub backup_lock: Arc<Mutex<()>>,
     /// Queue for catalog updates.
-    pub tidings: Arc<Tidings>,
+    pub catalog_updates: Arc<CatalogUpdates>,
     /// Progress of the running backup.
     pub meter: Meter,
 }
@@ -60,39 +60,39 @@ pub fn now_unix_ms() -> i64 {
 }
 
 impl Backups {
-    fn measure(&self, progress: Option<(Arc<AtomicU64>, u64)>) {
+    fn set_progress(&self, progress: Option<(Arc<AtomicU64>, u64)>) {
         *self.meter.lock().unwrap_or_else(PoisonError::into_inner) = progress;
     }
 
-    async fn take(self, by: String, requested: BackupWish) -> Result<Manifest, String> {
+    async fn take(self, by: String, requested: RequestedBackupType) -> Result<Manifest, String> {
         let _guard = self
-            .turn
+            .backup_lock
             .try_lock()
             .map_err(|_| format!("{} is already taking a backup or a snapshot", self.me))?;
-        let state = Arc::clone(&self.board.borrow().state);
+        let state = Arc::clone(&self.status.borrow().state);
         let database = state
             .system_identifier
             .ok_or("the cluster has not been bootstrapped yet")?;
         // Check before anything is copied.
-        require_own(&state, self.shelf.place())?;
-        if self.board.borrow().own.health.is_corrupt() {
+        require_own_repository(&state, self.verifier.location())?;
+        if self.status.borrow().own.health.is_corrupt() {
             return Err(format!(
                 "the data of {} is corrupt; take the backup on another member",
                 self.me
             ));
         }
-        let repository = self.shelf.repository().await?;
+        let repository = self.verifier.repository().await?;
         let stored = match repository.stanza() {
-            Some(stanza) => self.take_by(stanza, &repository, &state, requested).await,
+            Some(stanza) => self.take_with_pgbackrest(stanza, &repository, &state, requested).await,
             None => {
-                let taken = self.take_here(&repository, database, &by, &state, requested);
+                let taken = self.take_native(&repository, database, &by, &state, requested);
                 let taken = taken.await;
-                self.measure(None);
+                self.set_progress(None);
                 taken
             }
         };
         let stored = stored.inspect_err(|why| self.postgres.report_backup_error(why))?;
-        self.tidings.stored(stored.entry());
+        self.catalog_updates.stored(stored.entry());
         let kind = stored.kind();
         tracing::info!(id = stored.id, by, end = %stored.end, kind, "base backup stored");
         Ok(stored)
@@ -100,14 +100,14 @@ impl Backups {
 
     /// Takes the backup with pgBackRest, which reads the server's files itself and works only on a
     /// primary.
-    async fn take_by(
+    async fn take_with_pgbackrest(
         &self,
         stanza: &Stanza,
         repository: &Repository,
         state: &ClusterState,
-        requested: BackupWish,
+        requested: RequestedBackupType,
     ) -> Result<Manifest, String> {
-        match self.only_taker() {
+        match self.required_member() {
             Some(primary) if primary == self.me => {}
             Some(primary) => {
                 return Err(format!(
@@ -145,13 +145,13 @@ impl Backups {
             .ok_or_else(|| "pgBackRest does not list the backup that it just took".to_owned())
     }
 
-    async fn take_here(
+    async fn take_native(
         &self,
         repository: &Repository,
         database: u64,
         by: &str,
         state: &ClusterState,
-        requested: BackupWish,
+        requested: RequestedBackupType,
     ) -> Result<Manifest, String> {
         let stored = match self.interrupted(repository, database, state, requested) {
             Some(upload) => {
@@ -175,9 +175,9 @@ impl Backups {
                     "could not upload the backup; keeping the copy for an hour so that the \
                      next backup can resume it"
                 );
-                self.beside.spawn(self.clone().clear_later());
+                self.runtime.spawn(self.clone().clear_spool_when_expired());
             }
-            Ok(_) | Err(_) => self.clear().await,
+            Ok(_) | Err(_) => self.clear_spool().await,
         }
         stored
     }
@@ -188,7 +188,7 @@ impl Backups {
         database: u64,
         (id, began_unix_ms): (String, i64),
         state: &ClusterState,
-        requested: BackupWish,
+        requested: RequestedBackupType,
     ) -> Result<Manifest, String> {
         let manifest = Manifest {
             format: 0,
@@ -209,13 +209,13 @@ impl Backups {
         let postgres = self.postgres.clone();
         let bytes = tokio::task::spawn_blocking(move || postgres.data_bytes()).await;
         let bytes = bytes.unwrap_or(0);
-        let upload = Unfinished::begin(repository, manifest.clone(), bytes).await;
+        let upload = BackupUpload::begin(repository, manifest.clone(), bytes).await;
         let mut upload = upload.map_err(|error| telemetry::chain(&error))?;
-        self.measure(Some((upload.counter(), bytes)));
+        self.set_progress(Some((upload.counter(), bytes)));
         let spool = self.postgres.spool(SPOOL);
         let captured = Box::pin(self.capture(repository, &mut upload, state, requested)).await;
         if captured.is_err() {
-            parent::remove_index(self.index_folder(repository, &manifest.id)).await;
+            parent::remove_index(self.index_dir(repository, &manifest.id)).await;
         }
         let (mut manifest, files) = captured.map_err(|error| telemetry::chain(&*error))?;
         manifest.ended_unix_ms = now_unix_ms();
@@ -230,18 +230,18 @@ impl Backups {
         repository: &Repository,
         database: u64,
         state: &ClusterState,
-        requested: BackupWish,
-    ) -> Option<Unfinished> {
+        requested: RequestedBackupType,
+    ) -> Option<BackupUpload> {
         let spool = self.postgres.spool(SPOOL);
-        if pieces::abandoned_for(&spool)? > KEPT_FOR {
+        if pieces::abandoned_for(&spool)? > RESUME_WINDOW {
             return None;
         }
-        let upload = pieces::unfinished(repository, &spool)?;
+        let upload = pieces::interrupted_upload(repository, &spool)?;
         let is_wanted = match BackupType::of_chain(upload.manifest.builds_on()) {
             BackupType::Full => true,
-            BackupType::Differential => requested != BackupWish::Full,
+            BackupType::Differential => requested != RequestedBackupType::Full,
             BackupType::Incremental => {
-                matches!(requested, BackupWish::Usual | BackupWish::Incremental)
+                matches!(requested, RequestedBackupType::Auto | RequestedBackupType::Incremental)
             }
         };
         let is_same =
@@ -251,29 +251,29 @@ impl Backups {
 
     /// Cleans up what an earlier daemon left in the spool.
     pub(super) async fn clear_left_over(self) {
-        let guard = self.turn.clone().lock_owned().await;
-        self.postgres.end_left_over_copy(SPOOL);
+        let guard = self.backup_lock.clone().lock_owned().await;
+        self.postgres.kill_leftover_backup(SPOOL);
         if pieces::abandoned_for(&self.postgres.spool(SPOOL)).is_none() {
-            self.clear().await;
+            self.clear_spool().await;
         }
         drop(guard);
-        self.clear_later().await;
+        self.clear_spool_when_expired().await;
     }
 
     /// Removes an interrupted backup once it has expired.
-    async fn clear_later(self) {
+    async fn clear_spool_when_expired(self) {
         let spool = self.postgres.spool(SPOOL);
         while let Some(age) = pieces::abandoned_for(&spool) {
-            let until_expiry = KEPT_FOR.saturating_sub(age);
+            let until_expiry = RESUME_WINDOW.saturating_sub(age);
             tokio::time::sleep(until_expiry.max(Duration::from_secs(60))).await;
-            let is_expired = pieces::abandoned_for(&spool).is_some_and(|age| age >= KEPT_FOR);
-            if is_expired && let Ok(_guard) = self.turn.try_lock() {
-                self.clear().await;
+            let is_expired = pieces::abandoned_for(&spool).is_some_and(|age| age >= RESUME_WINDOW);
+            if is_expired && let Ok(_guard) = self.backup_lock.try_lock() {
+                self.clear_spool().await;
             }
         }
     }
 
-    pub(super) async fn clear(&self) {
+    pub(super) async fn clear_spool(&self) {
         let spool = self.postgres.spool(SPOOL);
         let removed = tokio::task::spawn_blocking(move || std::fs::remove_dir_all(spool)).await;
         if let Ok(Err(error)) = removed
@@ -283,9 +283,9 @@ impl Backups {
         }
     }
 
-    async fn store(&self, repository: &Repository, upload: Unfinished) -> Result<Manifest, String> {
+    async fn store(&self, repository: &Repository, upload: BackupUpload) -> Result<Manifest, String> {
         let spool = self.postgres.spool(SPOOL);
-        self.measure(Some((upload.counter(), upload.bytes())));
+        self.set_progress(Some((upload.counter(), upload.bytes())));
         let stored = upload.store(repository, &spool).await;
         let stored = stored.map_err(|error| telemetry::chain(&error))?;
         self.require_parent(&stored).await?;
@@ -296,9 +296,9 @@ impl Backups {
 
 #[async_trait]
 impl BackupControl for Backups {
-    async fn create(&self, by: &str, requested: BackupWish) -> Result<Manifest, String> {
+    async fn create(&self, by: &str, requested: RequestedBackupType) -> Result<Manifest, String> {
         let take = self.clone().take(by.to_owned(), requested);
-        let taken = self.beside.spawn(take).await;
+        let taken = self.runtime.spawn(take).await;
         taken.map_err(|error| error.to_string())?
     }
 
@@ -310,14 +310,14 @@ impl BackupControl for Backups {
         })
     }
 
-    fn only_taker(&self) -> Option<MemberName> {
-        let status = self.board.borrow();
+    fn required_member(&self) -> Option<MemberName> {
+        let status = self.status.borrow();
         let epoch_state = status.state.granted().filter(|epoch| epoch.is_activated)?;
-        pgbackrest::is_place(self.shelf.place()).then(|| epoch_state.holder.clone())
+        pgbackrest::is_stanza_location(self.verifier.location()).then(|| epoch_state.holder.clone())
     }
 
     async fn list(&self) -> Listed {
-        let verifier = Arc::clone(&self.shelf);
+        let verifier = Arc::clone(&self.verifier);
         let read = async move {
             let repository = verifier.reader().await?;
             let listed = manifest::read_all(&repository).await;
@@ -330,19 +330,19 @@ impl BackupControl for Backups {
             }
             Ok(listed.backups.iter().map(Manifest::entry).collect())
         };
-        let read = self.beside.spawn(read).await;
+        let read = self.runtime.spawn(read).await;
         let read = read.unwrap_or_else(|error| Err(error.to_string()));
-        let repository = self.shelf.place().to_owned();
+        let repository = self.verifier.location().to_owned();
         match read {
             Ok(backups) => Listed {
                 repository,
                 backups,
-                not_read: None,
+                read_error: None,
             },
             Err(why) => Listed {
                 repository,
-                backups: self.board.borrow().state.catalogue.clone(),
-                not_read: Some(why),
+                backups: self.status.borrow().state.catalogue.clone(),
+                read_error: Some(why),
             },
         }
     }

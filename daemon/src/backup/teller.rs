@@ -6,46 +6,46 @@ use std::time::Duration;
 
 use cluster_backup::lineage::SegmentSize;
 use cluster_backup::names::WalName;
-use cluster_core::model::lease::Moment;
+use cluster_core::model::lease::BootTime;
 use cluster_core::model::member::{ArchiveFailure, ArchiveReport};
 use cluster_core::model::{Lsn, PostgresStatus};
 use tokio::sync::watch;
 
-use crate::board::Board;
+use crate::board::LocalStatus;
 
 use super::coverage::Coverage;
 use super::taker::now_unix_ms;
 
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Tracks and publishes archiving progress.
-pub struct Teller {
+pub struct ArchiveProgress {
     /// `pg_wal`.
     pub directory: PathBuf,
     /// The latest status.
-    pub board: watch::Receiver<Arc<Board>>,
+    pub status: watch::Receiver<Arc<LocalStatus>>,
     /// The boot clock that the status timestamps use.
-    pub clock: fn() -> Moment,
+    pub clock: fn() -> BootTime,
     /// Publishes the report; `None` unless this member is the primary.
-    pub told: watch::Sender<Option<ArchiveReport>>,
+    pub published: watch::Sender<Option<ArchiveReport>>,
     /// The progress so far.
-    pub known: Mutex<Known>,
+    pub state: Mutex<ProgressState>,
 }
 
 /// Archiving progress and the current failure.
 #[derive(Debug, Default)]
-pub struct Known {
+pub struct ProgressState {
     coverage: Coverage,
     newest: Option<String>,
     failure: Option<ArchiveFailure>,
 }
 
-impl Teller {
-    fn known(&self) -> std::sync::MutexGuard<'_, Known> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+impl ArchiveProgress {
+    fn state(&self) -> std::sync::MutexGuard<'_, ProgressState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn wall_ms(&self, at: Moment) -> u64 {
+    fn wall_ms(&self, at: BootTime) -> u64 {
         let ago = (self.clock)().since(at).as_millis();
         let wall = u64::try_from(now_unix_ms()).unwrap_or(0);
         wall.saturating_sub(u64::try_from(ago).unwrap_or(u64::MAX))
@@ -59,7 +59,7 @@ impl Teller {
             .ok()
             .and_then(|metadata| SegmentSize::new(metadata.len()));
         let segment = size.and_then(|size| Some((size, size.segment(name)?)));
-        let mut state = self.known();
+        let mut state = self.state();
         if let Some((size, segment)) = segment.filter(|_| name.is_segment()) {
             let end = size.begin(segment.number + 1);
             state.coverage.archived(segment.timeline, end);
@@ -70,7 +70,7 @@ impl Teller {
 
     /// Records that a segment is in the repository up to `offset`, which was the flush position at
     /// time `at`.
-    pub fn streamed(&self, name: &WalName, offset: u64, at: Moment) {
+    pub fn streamed(&self, name: &WalName, offset: u64, at: BootTime) {
         let file = std::fs::metadata(self.directory.join(name.as_str()));
         let size = file
             .ok()
@@ -81,20 +81,20 @@ impl Teller {
         let begin = size.begin(segment.number);
         let end = Lsn(begin.0 + offset);
         let at_ms = self.wall_ms(at);
-        let mut state = self.known();
-        state.coverage.note(segment.timeline, at_ms, end);
+        let mut state = self.state();
+        state.coverage.record_flush(segment.timeline, at_ms, end);
         state.coverage.streamed(segment.timeline, begin, end);
     }
 
     /// The latest file reported to PostgreSQL as archived.
     pub fn newest(&self) -> Option<WalName> {
-        let newest = self.known().newest.clone()?;
+        let newest = self.state().newest.clone()?;
         WalName::parse(&newest).ok()
     }
 
     /// Records that a file could not be archived.
     pub fn failed(&self, why: &str) {
-        let mut state = self.known();
+        let mut state = self.state();
         let before = state.failure.take();
         let since_unix_ms = before.map_or_else(
             || u64::try_from(now_unix_ms()).unwrap_or(0),
@@ -111,12 +111,12 @@ impl Teller {
         // Times of PostgreSQL's last two answers, newest first.
         let mut answers = [None, None];
         loop {
-            tokio::time::sleep(LOOK_EVERY).await;
-            let status = Arc::clone(&self.board.borrow());
+            tokio::time::sleep(POLL_INTERVAL).await;
+            let status = Arc::clone(&self.status.borrow());
             let PostgresStatus::Primary(primary) = &status.own.postgres else {
                 answers = [None, None];
-                *self.known() = Known::default();
-                self.told
+                *self.state() = ProgressState::default();
+                self.published
                     .send_if_modified(|published| published.take().is_some());
                 continue;
             };
@@ -126,15 +126,15 @@ impl Teller {
                 // the position by the answer before that.
                 if let Some(at) = answers[1] {
                     let at_ms = self.wall_ms(at);
-                    let mut state = self.known();
+                    let mut state = self.state();
                     state
                         .coverage
-                        .note(primary.timeline, at_ms, primary.flushed);
+                        .record_flush(primary.timeline, at_ms, primary.flushed);
                 }
                 answers = [answered, answers[0]];
             }
             let report = self.report();
-            self.told.send_if_modified(|published| {
+            self.published.send_if_modified(|published| {
                 let is_new = published.as_ref() != Some(&report);
                 *published = Some(report);
                 is_new
@@ -150,7 +150,7 @@ impl Teller {
             .flatten()
             .filter(|entry| entry.file_name().as_encoded_bytes().ends_with(b".ready"))
             .count();
-        let state = self.known();
+        let state = self.state();
         ArchiveReport {
             newest: state.newest.clone(),
             recoverable_unix_ms: state.coverage.recoverable(),

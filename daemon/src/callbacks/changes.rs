@@ -9,9 +9,9 @@ use super::{Call, Kind, Role};
 
 /// One observation of this member.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Sight {
+pub struct ServerObservation {
     /// The observed state of PostgreSQL.
-    pub server: Server,
+    pub server: ServerState,
     /// Whether a planned restart is in progress.
     pub is_restarting: bool,
     /// The latest epoch known to this member.
@@ -22,9 +22,9 @@ pub struct Sight {
 
 /// The state of PostgreSQL, as far as one observation establishes it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Server {
+pub enum ServerState {
     /// The observation is inconclusive.
-    Unclear,
+    Unknown,
     /// PostgreSQL is not running.
     Down,
     /// PostgreSQL responds and is in recovery.
@@ -43,7 +43,7 @@ pub enum Server {
 
 /// Tracks the last state that was reported to the callbacks.
 #[derive(Debug, Default)]
-pub(super) struct Changes {
+pub(super) struct TransitionTracker {
     /// The start time and role of the running server, as last observed.
     running: Option<(u64, Role)>,
     /// Whether the last running role was primary.
@@ -54,16 +54,16 @@ pub(super) struct Changes {
     timeline: Option<TimelineId>,
 }
 
-impl Changes {
+impl TransitionTracker {
     /// Returns the callbacks that this observation triggers, in order.
-    pub(super) fn look(&mut self, observed: &Sight) -> Vec<Call> {
+    pub(super) fn observe(&mut self, observed: &ServerObservation) -> Vec<Call> {
         self.epoch = observed.epoch;
         self.timeline = observed.timeline.or(self.timeline);
         match observed.server {
-            Server::Unclear => Vec::new(),
-            Server::Down => self.down(observed.is_restarting),
-            Server::Standby { started_unix_ms } => self.up(started_unix_ms, Role::Replica),
-            Server::Primary {
+            ServerState::Unknown => Vec::new(),
+            ServerState::Down => self.down(observed.is_restarting),
+            ServerState::Standby { started_unix_ms } => self.up(started_unix_ms, Role::Replica),
+            ServerState::Primary {
                 started_unix_ms,
                 is_open,
             } => {
@@ -83,7 +83,7 @@ impl Changes {
     }
 
     /// Builds a call for the last observed server, or `None` if it is not running.
-    pub(super) fn now(&self, kind: Kind) -> Option<Call> {
+    pub(super) fn call_for_current(&self, kind: Kind) -> Option<Call> {
         self.running.map(|(_, role)| self.call(kind, role))
     }
 
@@ -130,8 +130,8 @@ impl Changes {
 mod tests {
     use super::*;
 
-    fn sight(server: Server) -> Sight {
-        Sight {
+    fn observation(server: ServerState) -> ServerObservation {
+        ServerObservation {
             server,
             is_restarting: false,
             epoch: Epoch(4),
@@ -139,82 +139,82 @@ mod tests {
         }
     }
 
-    fn standby(started_unix_ms: u64) -> Sight {
-        sight(Server::Standby { started_unix_ms })
+    fn standby(started_unix_ms: u64) -> ServerObservation {
+        observation(ServerState::Standby { started_unix_ms })
     }
 
-    fn primary(started_unix_ms: u64, is_open: bool) -> Sight {
-        sight(Server::Primary {
+    fn primary(started_unix_ms: u64, is_open: bool) -> ServerObservation {
+        observation(ServerState::Primary {
             started_unix_ms,
             is_open,
         })
     }
 
-    fn told(tracker: &mut Changes, observed: &Sight) -> Vec<String> {
-        let calls = tracker.look(observed);
+    fn observed_calls(tracker: &mut TransitionTracker, observed: &ServerObservation) -> Vec<String> {
+        let calls = tracker.observe(observed);
         let lines = calls
             .iter()
-            .map(|call| format!("{} {}", call.kind.word(), call.role.word()));
+            .map(|call| format!("{} {}", call.kind.as_str(), call.role.as_str()));
         lines.collect()
     }
 
     #[test]
     fn a_life_is_told_in_patronis_words_and_each_step_once() {
-        let mut tracker = Changes::default();
-        let mut observe_twice = |observed: Sight| {
-            let lines = told(&mut tracker, &observed);
-            assert!(told(&mut tracker, &observed).is_empty(), "reported twice");
+        let mut tracker = TransitionTracker::default();
+        let mut observe_twice = |observed: ServerObservation| {
+            let lines = observed_calls(&mut tracker, &observed);
+            assert!(observed_calls(&mut tracker, &observed).is_empty(), "reported twice");
             lines
         };
         assert_eq!(observe_twice(standby(1)), ["on_start replica"]);
         assert_eq!(observe_twice(primary(1, false)), ["on_role_change primary"]);
         assert_eq!(observe_twice(primary(1, true)), ["post_activate primary"]);
-        let stopped = observe_twice(sight(Server::Down));
+        let stopped = observe_twice(observation(ServerState::Down));
         assert_eq!(stopped, ["on_stop primary", "on_role_change demoted"]);
         assert_eq!(observe_twice(standby(2)), ["on_role_change replica"]);
-        assert_eq!(observe_twice(sight(Server::Down)), ["on_stop replica"]);
+        assert_eq!(observe_twice(observation(ServerState::Down)), ["on_stop replica"]);
         assert_eq!(observe_twice(standby(3)), ["on_start replica"]);
     }
 
     #[test]
     fn a_gate_that_closes_and_opens_in_the_same_epoch_is_no_activation() {
-        let mut tracker = Changes::default();
-        tracker.look(&standby(1));
-        tracker.look(&primary(1, true));
-        assert!(tracker.look(&primary(1, false)).is_empty());
-        assert!(tracker.look(&primary(1, true)).is_empty());
+        let mut tracker = TransitionTracker::default();
+        tracker.observe(&standby(1));
+        tracker.observe(&primary(1, true));
+        assert!(tracker.observe(&primary(1, false)).is_empty());
+        assert!(tracker.observe(&primary(1, true)).is_empty());
     }
 
     #[test]
     fn a_restart_is_told_as_one_and_one_that_fails_as_a_stop() {
-        let mut tracker = Changes::default();
-        tracker.look(&standby(1));
-        let down = Sight {
+        let mut tracker = TransitionTracker::default();
+        tracker.observe(&standby(1));
+        let down = ServerObservation {
             is_restarting: true,
-            ..sight(Server::Down)
+            ..observation(ServerState::Down)
         };
-        assert!(tracker.look(&down).is_empty());
-        assert_eq!(told(&mut tracker, &standby(2)), ["on_restart replica"]);
-        assert!(tracker.look(&down).is_empty());
-        let failed = sight(Server::Down);
-        assert_eq!(told(&mut tracker, &failed), ["on_stop replica"]);
+        assert!(tracker.observe(&down).is_empty());
+        assert_eq!(observed_calls(&mut tracker, &standby(2)), ["on_restart replica"]);
+        assert!(tracker.observe(&down).is_empty());
+        let failed = observation(ServerState::Down);
+        assert_eq!(observed_calls(&mut tracker, &failed), ["on_stop replica"]);
     }
 
     #[test]
     fn what_proves_nothing_changes_nothing() {
-        let mut tracker = Changes::default();
-        tracker.look(&primary(1, true));
-        assert!(tracker.look(&sight(Server::Unclear)).is_empty());
-        assert!(tracker.look(&primary(1, true)).is_empty());
-        let reload = tracker.now(Kind::OnReload).expect("the server is running");
+        let mut tracker = TransitionTracker::default();
+        tracker.observe(&primary(1, true));
+        assert!(tracker.observe(&observation(ServerState::Unknown)).is_empty());
+        assert!(tracker.observe(&primary(1, true)).is_empty());
+        let reload = tracker.call_for_current(Kind::OnReload).expect("the server is running");
         assert_eq!((reload.role, reload.epoch), (Role::Primary, Epoch(4)));
     }
 
     #[test]
     fn a_daemon_that_starts_beside_an_open_primary_tells_a_start_and_no_activation() {
-        let mut tracker = Changes::default();
-        let first = told(&mut tracker, &primary(1, true));
+        let mut tracker = TransitionTracker::default();
+        let first = observed_calls(&mut tracker, &primary(1, true));
         assert_eq!(first, ["on_start primary"]);
-        assert!(Changes::default().now(Kind::OnReload).is_none());
+        assert!(TransitionTracker::default().call_for_current(Kind::OnReload).is_none());
     }
 }

@@ -17,14 +17,14 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use anyhow::Context as _;
-use cluster_core::model::lease::Moment;
+use cluster_core::model::lease::BootTime;
 use cluster_core::model::{ClusterName, Epoch, MemberName, TimelineId};
 use tokio::sync::watch;
 
-pub use changes::{Server, Sight};
+pub use changes::{ServerState, ServerObservation};
 
-use changes::Changes;
-use worker::{Slot, Worker};
+use changes::TransitionTracker;
+use worker::{CallbackQueue, Worker};
 
 /// The event that triggers a callback.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -61,7 +61,7 @@ impl Kind {
     ];
 
     /// Returns the name used in the configuration file, the command's arguments and the metrics.
-    pub fn word(self) -> &'static str {
+    pub fn as_str(self) -> &'static str {
         match self {
             Kind::OnStart => "on_start",
             Kind::OnStop => "on_stop",
@@ -88,7 +88,7 @@ pub enum Role {
 
 impl Role {
     /// Returns Patroni's name for the role.
-    pub fn word(self) -> &'static str {
+    pub fn as_str(self) -> &'static str {
         match self {
             Role::Primary => "primary",
             Role::Replica => "replica",
@@ -112,7 +112,7 @@ pub struct Call {
 
 /// A callback command.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Program {
+pub struct CallbackCommand {
     /// The absolute path of the executable, and the arguments that precede those added by clusterd.
     pub command: Vec<String>,
     /// After this time the command's process group is killed.
@@ -121,11 +121,11 @@ pub struct Program {
 
 /// Statistics for one kind of callback.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Told {
+pub struct CallbackStats {
     /// The kind of callback.
     pub kind: Kind,
     /// Runs that exited with status 0.
-    pub done: u64,
+    pub succeeded: u64,
     /// Runs that failed, could not be started or were cancelled.
     pub failed: u64,
     /// Runs that were killed at the time limit.
@@ -135,31 +135,31 @@ pub struct Told {
     /// Whether the command is running now.
     pub is_running: bool,
     /// The latest finished run.
-    pub last: Option<Last>,
+    pub last: Option<CallbackResult>,
 }
 
 /// The result of one run.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Last {
+pub struct CallbackResult {
     /// Whether the command exited with status 0.
-    pub is_done: bool,
+    pub succeeded: bool,
     /// A description of the result.
     pub text: String,
     /// When the run ended.
-    pub at: Moment,
+    pub at: BootTime,
     /// How long the run took.
-    pub took: Duration,
+    pub duration: Duration,
 }
 
 /// Context shared by all callbacks.
 #[derive(Clone, Debug)]
-pub struct Place {
+pub struct CallbackContext {
     /// The cluster name (Patroni's scope).
     pub cluster: ClusterName,
     /// This member's name.
     pub me: MemberName,
     /// The monotonic clock.
-    pub clock: fn() -> Moment,
+    pub clock: fn() -> BootTime,
 }
 
 /// A handle for triggering callbacks; cheap to clone. The default has none configured and does
@@ -171,8 +171,8 @@ pub struct Callbacks {
 
 #[derive(Debug)]
 struct Shared {
-    changes: Mutex<Changes>,
-    slots: BTreeMap<Kind, Arc<Slot>>,
+    tracker: Mutex<TransitionTracker>,
+    slots: BTreeMap<Kind, Arc<CallbackQueue>>,
 }
 
 /// Ignores poisoning: a panic cannot leave the protected data inconsistent.
@@ -186,8 +186,8 @@ impl Callbacks {
     /// # Errors
     /// A thread or its runtime could not be created.
     pub fn start(
-        context: &Place,
-        programs: BTreeMap<Kind, Program>,
+        context: &CallbackContext,
+        programs: BTreeMap<Kind, CallbackCommand>,
         shutdown: &watch::Receiver<bool>,
     ) -> anyhow::Result<Callbacks> {
         if programs.is_empty() {
@@ -195,11 +195,11 @@ impl Callbacks {
         }
         let mut slots = BTreeMap::new();
         for (kind, program) in programs {
-            let slot = Arc::new(Slot::new(kind, program.time_limit));
+            let slot = Arc::new(CallbackQueue::new(kind, program.time_limit));
             let worker = Worker {
-                place: context.clone(),
+                context: context.clone(),
                 program,
-                slot: Arc::clone(&slot),
+                queue: Arc::clone(&slot),
             };
             let runtime = tokio::runtime::Builder::new_current_thread()
                 .enable_all()
@@ -214,21 +214,21 @@ impl Callbacks {
         }
         Ok(Callbacks {
             shared: Some(Arc::new(Shared {
-                changes: Mutex::default(),
+                tracker: Mutex::default(),
                 slots,
             })),
         })
     }
 
     /// Whether any callback is configured.
-    pub fn is_wanted(&self) -> bool {
+    pub fn is_enabled(&self) -> bool {
         self.shared.is_some()
     }
 
     /// Queues the callbacks that an observation triggers. Does not block.
-    pub fn look(&self, observation: &Sight) {
+    pub fn observe(&self, observation: &ServerObservation) {
         let Some(shared) = &self.shared else { return };
-        for call in lock(&shared.changes).look(observation) {
+        for call in lock(&shared.tracker).observe(observation) {
             shared.queue(call);
         }
     }
@@ -236,7 +236,7 @@ impl Callbacks {
     /// Queues `on_reload` after a requested configuration reload. Does not block.
     pub fn reloaded(&self) {
         let Some(shared) = &self.shared else { return };
-        let call = lock(&shared.changes).now(Kind::OnReload);
+        let call = lock(&shared.tracker).call_for_current(Kind::OnReload);
         if let Some(call) = call {
             shared.queue(call);
         }
@@ -249,7 +249,7 @@ impl Callbacks {
         let Some(slot) = shared.slots.get(&Kind::BeforeStop) else {
             return;
         };
-        let call = lock(&shared.changes).now(Kind::BeforeStop);
+        let call = lock(&shared.tracker).call_for_current(Kind::BeforeStop);
         if let Some(call) = call {
             slot.run(call).await;
         }
@@ -264,8 +264,8 @@ impl Callbacks {
         };
         let call = {
             let shared = self.shared.iter();
-            let mut changes = shared.map(|shared| lock(&shared.changes));
-            changes.find_map(|changes| changes.now(Kind::PrePromote))
+            let mut changes = shared.map(|shared| lock(&shared.tracker));
+            changes.find_map(|changes| changes.call_for_current(Kind::PrePromote))
         };
         match call {
             Some(call) => slot.run(call).await,
@@ -274,15 +274,15 @@ impl Callbacks {
     }
 
     /// Returns the statistics of the configured callbacks, in the order of [`Kind::ALL`].
-    pub fn told(&self) -> Vec<Told> {
+    pub fn stats(&self) -> Vec<CallbackStats> {
         let slots = self.shared.iter().flat_map(|shared| shared.slots.values());
-        slots.map(|slot| slot.told()).collect()
+        slots.map(|slot| slot.stats()).collect()
     }
 
     /// Waits for the workers to exit after shutdown has been signalled.
-    pub async fn ended(&self) {
+    pub async fn join(&self) {
         for slot in self.shared.iter().flat_map(|shared| shared.slots.values()) {
-            slot.ended().await;
+            slot.join().await;
         }
     }
 }

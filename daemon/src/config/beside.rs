@@ -22,7 +22,7 @@ pub enum Severity {
 
 impl Severity {
     /// Returns the name used in the configuration and in payloads.
-    pub fn word(self) -> &'static str {
+    pub fn as_str(self) -> &'static str {
         match self {
             Severity::Info => "info",
             Severity::Warning => "warning",
@@ -54,7 +54,7 @@ pub struct WebhookConfig {
     /// The service's API key, or a bearer token for the `json` format.
     pub key: Option<Secret>,
     /// The minimum severity of the events to send.
-    pub least: Severity,
+    pub min_severity: Severity,
 }
 
 /// The PgBouncer instances that are paused during a switchover.
@@ -101,7 +101,7 @@ pub struct BackupConfig {
     /// The binary used in `archive_command`.
     pub binary: PathBuf,
     /// Mirrors of this repository.
-    pub copies: Vec<CopyConfig>,
+    pub copies: Vec<MirrorConfig>,
 }
 
 /// A repository that is only read from.
@@ -119,7 +119,7 @@ pub struct ReadRepository {
 
 /// A mirror of the backup repository.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct CopyConfig {
+pub struct MirrorConfig {
     /// An absolute directory path or an object store URL.
     pub repository: String,
     /// Credentials with list and write access.
@@ -130,7 +130,7 @@ pub struct CopyConfig {
 
 /// A callback command.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct CallbackProgram {
+pub struct CallbackConfig {
     /// The absolute path of the executable, and the arguments that precede those added by clusterd.
     pub command: Vec<String>,
     /// After this time the command's process group is killed.

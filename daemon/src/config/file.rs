@@ -16,7 +16,7 @@ use super::secret::Secret;
 /// The whole configuration file.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub struct File {
+pub struct ConfigFile {
     /// Name of the cluster.
     pub cluster: String,
     /// Name of this member.
@@ -354,7 +354,7 @@ pub struct SettingsTable {
     pub parameters: BTreeMap<String, toml::Value>,
 }
 
-impl Default for File {
+impl Default for ConfigFile {
     fn default() -> Self {
         Self {
             cluster: String::new(),
@@ -455,7 +455,7 @@ impl Default for GuardTable {
 impl Default for SettingsTable {
     fn default() -> Self {
         Self {
-            mode: Mode::default().word().to_owned(),
+            mode: Mode::default().as_str().to_owned(),
             k: 1,
             k_min: 1,
             zones: BTreeMap::new(),

@@ -114,13 +114,13 @@ pub struct BackupTable {
     pub binary: Option<PathBuf>,
     /// Mirrors of this repository.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub copies: Vec<CopyTable>,
+    pub copies: Vec<MirrorTable>,
 }
 
 /// One entry of `[[backup.copies]]`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub struct CopyTable {
+pub struct MirrorTable {
     /// The mirror: an absolute directory path or an object store URL.
     pub repository: String,
     /// A file with the object store's options and credentials.
@@ -144,9 +144,9 @@ pub struct StandbyClusterTable {
     pub identity: Option<PathBuf>,
 }
 
-impl Default for CopyTable {
+impl Default for MirrorTable {
     fn default() -> Self {
-        CopyTable {
+        MirrorTable {
             repository: String::new(),
             credentials: None,
             interval: "1min".to_owned(),

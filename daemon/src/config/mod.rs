@@ -33,10 +33,10 @@ use cluster_core::model::{Addresses, ClusterName, MemberKind, MemberName, Settin
 use ipnet::IpNet;
 
 pub use beside::{
-    BackupConfig, CallbackProgram, CopyConfig, ExternalArchiver, LocalPgbouncer, PgbouncerConfig,
+    BackupConfig, CallbackConfig, MirrorConfig, ExternalArchiver, LocalPgbouncer, PgbouncerConfig,
     ReadRepository, Severity, WebhookConfig, WebhookFormat,
 };
-use file::File;
+use file::ConfigFile;
 pub use secret::Secret;
 
 use crate::tls::Tls;
@@ -78,9 +78,9 @@ pub struct Config {
     /// Backups and archived WAL.
     pub backup: Option<BackupConfig>,
     /// The repository of the upstream cluster, for a standby cluster.
-    pub followed: Option<ReadRepository>,
+    pub upstream_repository: Option<ReadRepository>,
     /// The callback commands, by callback name.
-    pub callbacks: BTreeMap<&'static str, CallbackProgram>,
+    pub callbacks: BTreeMap<&'static str, CallbackConfig>,
     /// The PgBouncer instances that are paused during a switchover.
     pub pgbouncer: Option<PgbouncerConfig>,
     /// HTTP endpoints that receive events while this member is the Raft leader.
@@ -92,7 +92,7 @@ pub struct Config {
     /// The initial cluster settings. Once the cluster has formed, the replicated settings apply.
     pub settings: Settings,
     /// The file with every default filled in, for `--dump-config`.
-    effective: File,
+    effective: ConfigFile,
 }
 
 /// How a new cluster is bootstrapped. Locale, encoding and WAL segment size are in
@@ -176,7 +176,7 @@ pub struct ReplicationTls {
     /// `sslrootcert`.
     pub authority: Option<PathBuf>,
     /// Additional connection parameters, which override clusterd's own.
-    pub more: BTreeMap<String, String>,
+    pub extra_conninfo: BTreeMap<String, String>,
 }
 
 /// This member's PostgreSQL.
@@ -277,7 +277,7 @@ pub struct GuardConfig {
     pub binary: Option<PathBuf>,
     /// The guard's socket.
     pub socket: PathBuf,
-    /// The guard's cgroup. `Display` produces the guard's command-line argument.
+    /// The guard's cgroup. `ProgressDisplay` produces the guard's command-line argument.
     pub cgroup: CgroupConfig,
     /// The `SCHED_FIFO` priority, 1 to 99; 0 disables real-time scheduling.
     pub realtime_priority: u8,

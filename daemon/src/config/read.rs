@@ -5,30 +5,30 @@ use std::path::{Path, PathBuf};
 
 use toml::{Table, Value};
 
-use super::file::File;
+use super::file::ConfigFile;
 use super::{Config, Error, validate};
 
 /// Returns the unvalidated configuration and any problems with the permissions of its files.
 ///
 /// # Errors
 /// A file could not be read, is not valid TOML or has an unknown key.
-pub(super) fn file(path: &Path) -> Result<(File, Vec<String>), Error> {
+pub(super) fn file(path: &Path) -> Result<(ConfigFile, Vec<String>), Error> {
     let files = if path.is_dir() {
-        files_of(path)?
+        toml_files(path)?
     } else {
         vec![path.to_owned()]
     };
     let (mut merged, mut problems) = (Table::new(), Vec::new());
     for file_path in &files {
-        let text = std::fs::read_to_string(file_path).map_err(reading(file_path))?;
-        let file: File = parse(file_path, &text)?;
+        let text = std::fs::read_to_string(file_path).map_err(read_error(file_path))?;
+        let file: ConfigFile = parse(file_path, &text)?;
         if file.holds_secrets() {
             let label = match files.len() {
                 1 => "(this file)".to_owned(),
                 _ => file_path.display().to_string(),
             };
             problems
-                .extend(validate::too_open(file_path).map(|problem| format!("{label}: {problem}")));
+                .extend(validate::permission_problem(file_path).map(|problem| format!("{label}: {problem}")));
         }
         if files.len() == 1 {
             return Ok((file, problems));
@@ -44,8 +44,8 @@ pub(super) fn file(path: &Path) -> Result<(File, Vec<String>), Error> {
     Ok((file, problems))
 }
 
-fn files_of(directory: &Path) -> Result<Vec<PathBuf>, Error> {
-    let entries = std::fs::read_dir(directory).map_err(reading(directory))?;
+fn toml_files(directory: &Path) -> Result<Vec<PathBuf>, Error> {
+    let entries = std::fs::read_dir(directory).map_err(read_error(directory))?;
     let mut files: Vec<PathBuf> = entries
         .flatten()
         .map(|entry| entry.path())
@@ -64,7 +64,7 @@ fn files_of(directory: &Path) -> Result<Vec<PathBuf>, Error> {
     }
 }
 
-fn reading(path: &Path) -> impl FnOnce(std::io::Error) -> Error {
+fn read_error(path: &Path) -> impl FnOnce(std::io::Error) -> Error {
     move |source| Error::Read {
         path: path.to_owned(),
         source,
@@ -113,7 +113,7 @@ impl Config {
         named.extend(file.webhooks.iter().map(|hook| &hook.key_file));
         let mut sources = vec![path.to_owned()];
         if path.is_dir() {
-            sources.extend(files_of(path).unwrap_or_default());
+            sources.extend(toml_files(path).unwrap_or_default());
         }
         sources.extend(named.into_iter().flatten().cloned());
         sources

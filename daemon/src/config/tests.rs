@@ -11,11 +11,11 @@ use super::*;
 const NO_ENVIRONMENT: Environment<'static> = &|_| None;
 
 /// A temporary directory with stub binaries, secrets and a configuration file.
-struct Place {
+struct Fixture {
     dir: tempfile::TempDir,
 }
 
-impl Place {
+impl Fixture {
     fn new() -> Self {
         let fixture = Self {
             dir: tempfile::tempdir().expect("temporary directory"),
@@ -24,8 +24,8 @@ impl Place {
         for program in super::PROGRAMS {
             fs::write(fixture.path("bin").join(program), "").expect("written");
         }
-        fixture.private("secret", "a-long-enough-secret\n");
-        fixture.private("password", "pass word\n");
+        fixture.write_private("secret", "a-long-enough-secret\n");
+        fixture.write_private("password", "pass word\n");
         fixture
     }
 
@@ -33,7 +33,7 @@ impl Place {
         self.dir.path().join(name)
     }
 
-    fn private(&self, name: &str, text: &str) {
+    fn write_private(&self, name: &str, text: &str) {
         fs::write(self.path(name), text).expect("written");
         fs::set_permissions(self.path(name), fs::Permissions::from_mode(0o600)).expect("chmod");
     }
@@ -44,7 +44,7 @@ impl Place {
     }
 
     fn load(&self, text: &str, environment: Environment<'_>) -> Result<Config, Error> {
-        self.private("clusterd.toml", text);
+        self.write_private("clusterd.toml", text);
         Config::load(&self.path("clusterd.toml"), environment)
     }
 
@@ -105,7 +105,7 @@ fn as_this_user(text: String) -> String {
 
 #[test]
 fn a_good_file_loads_with_its_defaults() {
-    let fixture = Place::new();
+    let fixture = Fixture::new();
     let config = fixture
         .load(&as_this_user(fixture.good()), NO_ENVIRONMENT)
         .expect("loads");
@@ -133,7 +133,7 @@ fn a_good_file_loads_with_its_defaults() {
 
 #[test]
 fn every_problem_is_reported_at_once() {
-    let fixture = Place::new();
+    let fixture = Fixture::new();
     let bad = fixture
         .good()
         .replace("cluster = \"main\"", "cluster = \"Main!\"")
@@ -174,7 +174,7 @@ fn every_problem_is_reported_at_once() {
 fn who_confirms_commits_in_a_new_cluster_is_read_and_checked_as_a_whole() {
     use cluster_core::model::settings::Mode;
 
-    let fixture = Place::new();
+    let fixture = Fixture::new();
     let with = |settings: &str, tags: &str| {
         let text = as_this_user(fixture.good());
         format!("{text}\n[tags]\n{tags}\n[settings]\n{settings}")
@@ -224,7 +224,7 @@ fn who_confirms_commits_in_a_new_cluster_is_read_and_checked_as_a_whole() {
 
 #[test]
 fn an_unknown_key_is_refused_with_its_line() {
-    let fixture = Place::new();
+    let fixture = Fixture::new();
     let text = fixture.good().replace("state_dir", "state_dri");
     match fixture.load(&text, NO_ENVIRONMENT) {
         Err(Error::Syntax { message, .. }) => {
@@ -239,7 +239,7 @@ fn an_unknown_key_is_refused_with_its_line() {
 
 #[test]
 fn two_voters_are_refused_until_it_is_accepted() {
-    let fixture = Place::new();
+    let fixture = Fixture::new();
     let text = as_this_user(fixture.good());
     let two = text
         .split("[[members]]\nname = \"w\"")
@@ -258,8 +258,8 @@ fn two_voters_are_refused_until_it_is_accepted() {
 
 #[test]
 fn a_secret_is_what_an_editor_has_not_added() {
-    let fixture = Place::new();
-    fixture.private("secret", "\u{feff}a-long-enough-secret\r\n");
+    let fixture = Fixture::new();
+    fixture.write_private("secret", "\u{feff}a-long-enough-secret\r\n");
     let config = fixture.load(&fixture.good(), NO_ENVIRONMENT).expect("good");
     let secret = config.security.cluster_secret;
     assert_eq!(secret.expose(), "a-long-enough-secret");
@@ -267,7 +267,7 @@ fn a_secret_is_what_an_editor_has_not_added() {
 
 #[test]
 fn a_secret_file_open_to_all_is_refused() {
-    let fixture = Place::new();
+    let fixture = Fixture::new();
     fs::set_permissions(fixture.path("secret"), fs::Permissions::from_mode(0o644)).expect("chmod");
     let problems = fixture.problems(&fixture.good());
     assert_has(
@@ -279,7 +279,7 @@ fn a_secret_file_open_to_all_is_refused() {
 
 #[test]
 fn the_environment_wins_and_no_secret_is_ever_shown() {
-    let fixture = Place::new();
+    let fixture = Fixture::new();
     let environment: Environment<'_> = &|name| match name {
         "CLUSTERD_REPLICATION_PASSWORD" => Some("from-the-environment".to_owned()),
         "CLUSTERD_ADMIN_TOKEN" => Some("token-of-sixteen-chars".to_owned()),
@@ -311,7 +311,7 @@ fn the_environment_wins_and_no_secret_is_ever_shown() {
 
 #[test]
 fn a_dump_is_a_config_file_again() {
-    let fixture = Place::new();
+    let fixture = Fixture::new();
     let config = fixture
         .load(&as_this_user(fixture.good()), NO_ENVIRONMENT)
         .expect("loads");
@@ -323,7 +323,7 @@ fn a_dump_is_a_config_file_again() {
 
 #[test]
 fn a_witness_has_no_postgresql() {
-    let fixture = Place::new();
+    let fixture = Fixture::new();
     let text = fixture.good().replace(
         "name = \"n1\"\nstate",
         "name = \"w\"\nkind = \"witness\"\nstate",
@@ -393,7 +393,7 @@ fn the_sample_documents_every_key_and_no_other() {
         })
         .collect();
     let text = uncommented.join("\n");
-    toml::from_str::<File>(&text).expect("every line of the sample, uncommented, is accepted");
+    toml::from_str::<ConfigFile>(&text).expect("every line of the sample, uncommented, is accepted");
     let sample: toml::Table = text.parse().expect("TOML");
     let expect = |name: &str, table: &toml::Table, keys: BTreeSet<String>| {
         let shown: BTreeSet<String> = table.keys().cloned().collect();
@@ -402,7 +402,7 @@ fn the_sample_documents_every_key_and_no_other() {
             "keys of [{name}] in config/clusterd.toml and in file.rs"
         );
     };
-    expect("", &sample, keys_of::<File>());
+    expect("", &sample, keys_of::<ConfigFile>());
     for (name, keys) in [
         ("listen", keys_of::<ListenTable>()),
         ("advertise", keys_of::<AdvertiseTable>()),
@@ -430,7 +430,7 @@ fn the_sample_documents_every_key_and_no_other() {
         keys_of::<BootstrapRestoreTable>(),
     );
     let copy = sample["backup"]["copies"][0].as_table().expect("a table");
-    expect("backup.copies", copy, keys_of::<CopyTable>());
+    expect("backup.copies", copy, keys_of::<MirrorTable>());
     let webhook = sample["webhooks"][0].as_table().expect("a table");
     expect("webhooks", webhook, keys_of::<WebhookTable>());
     let member = sample["members"][0].as_table().expect("a table");
@@ -440,9 +440,9 @@ fn the_sample_documents_every_key_and_no_other() {
 /// The commented-out values in the sample match the real defaults.
 #[test]
 fn the_sample_shows_the_true_defaults() {
-    let mut defaults = file::File {
+    let mut defaults = file::ConfigFile {
         postgres: Some(file::PostgresTable::default()),
-        ..file::File::default()
+        ..file::ConfigFile::default()
     };
     super::validate::members::default_listeners(&mut defaults);
     let defaults = toml::Table::try_from(defaults).expect("serialises");
@@ -476,9 +476,9 @@ fn the_sample_shows_the_true_defaults() {
 
 #[test]
 fn everything_wrong_about_the_repository_is_told_at_once() {
-    let fixture = Place::new();
+    let fixture = Fixture::new();
     let key = "age1lggyhqrw2nlhcxprm67z43rta597azn8gknawjehu9d9dl0jq3yqqvfafg";
-    fixture.private(
+    fixture.write_private(
         "store",
         "aws_endpiont = \"http://127.0.0.1:1\"\ncolour = \"hush\"\n",
     );
@@ -526,7 +526,7 @@ fn everything_wrong_about_the_repository_is_told_at_once() {
         );
     }
 
-    fixture.private(
+    fixture.write_private(
         "store",
         "aws_access_key_id = \"x\"\naws_secret_access_key = \"hush\"\n",
     );
@@ -554,7 +554,7 @@ fn everything_wrong_about_the_repository_is_told_at_once() {
 
 #[test]
 fn the_archive_of_the_cluster_that_is_followed_is_another_one_than_the_own() {
-    let fixture = Place::new();
+    let fixture = Fixture::new();
     let with = |own: &str, other: &str| {
         let good = fixture.good();
         format!("{good}\n[backup]\nrepository = \"{own}\"\n[standby_cluster]\n{other}\n")
@@ -571,7 +571,7 @@ fn the_archive_of_the_cluster_that_is_followed_is_another_one_than_the_own() {
     let config = fixture
         .load(&text, NO_ENVIRONMENT)
         .expect("valid configuration");
-    let followed = config.followed.expect("one");
+    let followed = config.upstream_repository.expect("one");
     assert_eq!(followed.repository, "/srv/a");
 }
 
@@ -582,12 +582,12 @@ fn a_config_made_from_a_patroni_file_loads() {
         include_str!("../../../ctl/tests/golden/import_patroni.toml"),
         include_str!("../../../ctl/tests/golden/import_patroni_dynamic.toml"),
     ] {
-        let fixture = Place::new();
+        let fixture = Fixture::new();
         for secret in ["replication", "rewind", "superuser"] {
-            fixture.private(&format!("{secret}-password"), "a-long-enough-secret\n");
+            fixture.write_private(&format!("{secret}-password"), "a-long-enough-secret\n");
         }
-        fixture.private("cluster-secret", "a-long-enough-secret\n");
-        fixture.private("admin-token", "another-long-enough-secret\n");
+        fixture.write_private("cluster-secret", "a-long-enough-secret\n");
+        fixture.write_private("admin-token", "another-long-enough-secret\n");
         let here = fixture.dir.path().display().to_string();
         let text = generated
             .replace("/etc/clusterd", &here)
@@ -609,7 +609,7 @@ fn a_config_made_from_a_patroni_file_loads() {
 
 #[test]
 fn everything_wrong_about_webhooks_is_told_at_once() {
-    let fixture = Place::new();
+    let fixture = Fixture::new();
     let file = fixture.good();
     let problems = fixture.problems(&format!(
         "{file}\n[[webhooks]]\nformat = \"smoke\"\nurl = \"ftp://a\"\nleast = \"all\"\n\
@@ -637,7 +637,7 @@ fn everything_wrong_about_webhooks_is_told_at_once() {
 
 #[test]
 fn everything_wrong_about_pgbouncer_is_told_at_once() {
-    let fixture = Place::new();
+    let fixture = Fixture::new();
     let file = fixture.good();
     let problems = fixture.problems(&format!(
         "{file}\n[pgbouncer]\naddresses = [\"db\", \"a:6432\", \"a:6432\"]\nuser = \"\"\n\
@@ -678,7 +678,7 @@ fn everything_wrong_about_pgbouncer_is_told_at_once() {
 
 #[test]
 fn what_a_new_cluster_is_made_of_is_checked_as_a_whole() {
-    let fixture = Place::new();
+    let fixture = Fixture::new();
     let program = fixture.path("first").display().to_string();
     fs::write(&program, "#!/bin/sh\n").expect("written");
     fs::set_permissions(&program, fs::Permissions::from_mode(0o755)).expect("set");
@@ -705,7 +705,7 @@ fn what_a_new_cluster_is_made_of_is_checked_as_a_whole() {
 
 #[test]
 fn the_first_data_may_be_another_clusters_backup() {
-    let fixture = Place::new();
+    let fixture = Fixture::new();
     let file = as_this_user(fixture.good());
     let problems = fixture.problems(&format!(
         "{file}\n[bootstrap]\ninitdb_options = [\"--icu-locale=de\"]\n[bootstrap.restore]\n\
@@ -738,16 +738,16 @@ fn the_first_data_may_be_another_clusters_backup() {
 
 #[test]
 fn a_folder_is_read_as_one_file_in_the_order_of_names() {
-    let fixture = Place::new();
+    let fixture = Fixture::new();
     let directory = fixture.path("conf");
     fs::create_dir(&directory).expect("created");
     let good = as_this_user(fixture.good());
-    fixture.private("conf/10-all.toml", &good);
-    fixture.private(
+    fixture.write_private("conf/10-all.toml", &good);
+    fixture.write_private(
         "conf/20-this.toml",
         "[postgres.parameters]\nwork_mem = \"9MB\"\n[log.fields]\nsite = \"east\"\n",
     );
-    fixture.private("conf/notes.txt", "no TOML at all");
+    fixture.write_private("conf/notes.txt", "no TOML at all");
     let config = Config::load(&directory, NO_ENVIRONMENT).expect("loads");
     let parameters = &config.postgres.as_ref().expect("a database").parameters;
     assert_eq!(parameters["work_mem"], "9MB", "the later file overrides");
@@ -769,7 +769,7 @@ fn a_folder_is_read_as_one_file_in_the_order_of_names() {
         );
     }
 
-    fixture.private("conf/30-wrong.toml", "colour = \"red\"\n");
+    fixture.write_private("conf/30-wrong.toml", "colour = \"red\"\n");
     let error = Config::load(&directory, NO_ENVIRONMENT).expect_err("refused");
     let text = error.to_string();
     assert!(
@@ -780,11 +780,11 @@ fn a_folder_is_read_as_one_file_in_the_order_of_names() {
 
 #[test]
 fn certificates_are_read_when_the_file_is_and_not_later() {
-    let fixture = Place::new();
+    let fixture = Fixture::new();
     for name in ["one", "other"] {
         let generated = rcgen::generate_simple_self_signed(vec!["db1".to_owned()]).expect("made");
-        fixture.private(&format!("{name}.crt"), &generated.cert.pem());
-        fixture.private(
+        fixture.write_private(&format!("{name}.crt"), &generated.cert.pem());
+        fixture.write_private(
             &format!("{name}.key"),
             &generated.signing_key.serialize_pem(),
         );
@@ -823,7 +823,7 @@ fn certificates_are_read_when_the_file_is_and_not_later() {
     ]);
     openssl.arg(fixture.dir.path().join("one.key")).arg("-out");
     assert!(openssl.arg(&encrypted).status().expect("runs").success());
-    fixture.private(
+    fixture.write_private(
         "encrypted.key",
         &std::fs::read_to_string(&encrypted).expect("made"),
     );
@@ -833,7 +833,7 @@ fn certificates_are_read_when_the_file_is_and_not_later() {
         "is encrypted",
     );
     let opened_with = |password: &str| {
-        fixture.private("password", password);
+        fixture.write_private("password", password);
         let line = format!("[security]\ntls_key_password_file = \"{here}/password\"\n");
         with("encrypted.key").replacen("[security]\n", &line, 1)
     };
@@ -845,7 +845,7 @@ fn certificates_are_read_when_the_file_is_and_not_later() {
 
 #[test]
 fn who_may_write_and_what_the_log_has_is_checked() {
-    let fixture = Place::new();
+    let fixture = Fixture::new();
     let file = as_this_user(fixture.good());
     let security = "cluster_secret_file";
     let more = "http_client_auth = \"some\"\nwrite_allowlist = [\"10.0.0.0/8\", \"db1\"]\ncluster_secret_file";
@@ -866,7 +866,7 @@ fn who_may_write_and_what_the_log_has_is_checked() {
 
 #[test]
 fn everything_wrong_about_callbacks_is_told_at_once() {
-    let fixture = Place::new();
+    let fixture = Fixture::new();
     let program = |name: &str, mode: u32| {
         let path = fixture.path(name);
         fs::write(&path, "#!/bin/sh\n").expect("written");
@@ -915,8 +915,8 @@ fn everything_wrong_about_callbacks_is_told_at_once() {
 
 #[test]
 fn a_stanza_of_pgbackrest_is_a_repository_without_what_that_program_does_itself() {
-    let fixture = Place::new();
-    fixture.private("pgbackrest.conf", "[global]\n");
+    let fixture = Fixture::new();
+    fixture.write_private("pgbackrest.conf", "[global]\n");
     let own = fixture.path("pgbackrest.conf").display().to_string();
     let table = format!(
         "{}\n[backup]\nrepository = \"pgbackrest:main\"\ncredentials = \"{own}\"\n",

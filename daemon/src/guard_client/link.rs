@@ -15,10 +15,10 @@ use tokio::sync::{broadcast, mpsc, oneshot, watch};
 use super::{Call, Error, GuardState, QUEUE};
 
 /// Delay before reconnecting.
-const RECONNECT_PAUSE: Duration = Duration::from_millis(100);
+const RECONNECT_DELAY: Duration = Duration::from_millis(100);
 
 /// Interval at which the guard's status is polled when no caller has requested it.
-const STATUS_EVERY: Duration = Duration::from_millis(500);
+const STATUS_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The task behind a `Guard`.
 pub(super) struct Link {
@@ -39,7 +39,7 @@ impl Link {
     pub(super) async fn run(mut self) {
         loop {
             if let Ok(stream) = UnixStream::connect(&self.socket).await
-                && self.serve(stream).await == Served::NobodyLeft
+                && self.serve(stream).await == ConnectionEnd::HandlesDropped
             {
                 return;
             }
@@ -47,28 +47,28 @@ impl Link {
             if self.queue.is_closed() && self.queue.is_empty() {
                 return;
             }
-            tokio::time::sleep(RECONNECT_PAUSE).await;
+            tokio::time::sleep(RECONNECT_DELAY).await;
         }
     }
 
     /// Serves one connection until it breaks. Waiting callers then get `Disconnected`, because
     /// their senders are dropped.
-    async fn serve(&mut self, stream: UnixStream) -> Served {
+    async fn serve(&mut self, stream: UnixStream) -> ConnectionEnd {
         let (read, mut write) = stream.into_split();
         // Read in a separate task, so that a new request cannot cancel a partly read line.
         let (lines, mut received) = mpsc::channel(QUEUE);
         let reader = tokio::spawn(read_lines(read, lines));
         let mut pending = Pending::default();
-        let mut tick = crate::coalesced::interval(STATUS_EVERY);
+        let mut tick = crate::coalesced::interval(STATUS_INTERVAL);
         let mut is_alive = pending
             .send(&mut write, Request::Hello { version: VERSION }, None)
             .await
             && pending.send(&mut write, Request::Subscribe, None).await;
-        let mut served = Served::Broken;
+        let mut served = ConnectionEnd::Broken;
         while is_alive {
             tokio::select! {
                 line = received.recv() => match line {
-                    Some(GuardLine::Answer { id, outcome }) => self.note_answer(&mut pending, id, outcome),
+                    Some(GuardLine::Answer { id, outcome }) => self.handle_answer(&mut pending, id, outcome),
                     Some(GuardLine::Event(event)) => {
                         // Having no subscribers is not an error.
                         let _ = self.events.send(event);
@@ -87,7 +87,7 @@ impl Link {
                         is_alive = pending.send(&mut write, call.request, Some(call.answer)).await;
                     }
                     None => {
-                        served = Served::NobodyLeft;
+                        served = ConnectionEnd::HandlesDropped;
                         is_alive = false;
                     }
                 },
@@ -98,7 +98,7 @@ impl Link {
         served
     }
 
-    fn note_answer(&self, pending: &mut Pending, id: Option<u64>, outcome: Outcome) {
+    fn handle_answer(&self, pending: &mut Pending, id: Option<u64>, outcome: Outcome) {
         match &outcome {
             Outcome::Done(Answer::Hello(hello)) => self.publish.send_modify(|state| {
                 state.is_connected = true;
@@ -125,11 +125,11 @@ impl Link {
 }
 
 #[derive(PartialEq, Eq)]
-enum Served {
+enum ConnectionEnd {
     /// The connection broke.
     Broken,
     /// Every handle was dropped.
-    NobodyLeft,
+    HandlesDropped,
 }
 
 impl Pending {
@@ -146,9 +146,9 @@ impl Pending {
             Ok(text) if text.len() < LINE_LIMIT => text,
             Ok(text) => {
                 let message = format!("a request of {} bytes is too long", text.len());
-                return refuse_here(caller, message);
+                return fail_locally(caller, message);
             }
-            Err(error) => return refuse_here(caller, error.to_string()),
+            Err(error) => return fail_locally(caller, error.to_string()),
         };
         text.push(b'\n');
         if let Some(caller) = caller {
@@ -158,7 +158,7 @@ impl Pending {
     }
 }
 
-fn refuse_here(caller: Option<oneshot::Sender<Result<Answer, Error>>>, message: String) -> bool {
+fn fail_locally(caller: Option<oneshot::Sender<Result<Answer, Error>>>, message: String) -> bool {
     if let Some(caller) = caller {
         let _ = caller.send(Err(Error::Unexpected(message)));
     }

@@ -216,7 +216,7 @@ impl Guard {
     ///
     /// # Errors
     /// See `Error`; older guards do not support this request.
-    pub async fn hasten(&self, set_id: u64, pid: i32) -> Result<(), Error> {
+    pub async fn raise_priority(&self, set_id: u64, pid: i32) -> Result<(), Error> {
         match self.call(Request::Hasten { set_id, pid }).await? {
             Answer::Acknowledged => Ok(()),
             other => Err(unexpected(&other)),
@@ -228,7 +228,7 @@ impl Guard {
     /// # Errors
     /// See `Error`; the kill continues after `TimedOut`.
     pub async fn kill(&self, reason: &str) -> Result<KillReport, Error> {
-        self.killed(Request::Kill {
+        self.call_kill(Request::Kill {
             reason: reason.to_owned(),
         })
         .await
@@ -239,7 +239,7 @@ impl Guard {
     /// # Errors
     /// See `Error`.
     pub async fn kill_foreign(&self) -> Result<KillReport, Error> {
-        self.killed(Request::KillForeign).await
+        self.call_kill(Request::KillForeign).await
     }
 
     /// Starts a tool and returns the guard's id for it.
@@ -261,7 +261,7 @@ impl Guard {
     pub async fn run_tool_to_end(&self, request: RunTool) -> Result<Exit, Error> {
         let guard_pid = self.hello().await?.pid;
         let id = self.run_tool(request).await?;
-        self.tool_end(id, guard_pid).await
+        self.wait_for_tool(id, guard_pid).await
     }
 
     /// Waits until the tool exits and acknowledges it. `guard_pid` identifies the guard that
@@ -269,7 +269,7 @@ impl Guard {
     ///
     /// # Errors
     /// See `Error`.
-    pub async fn tool_end(&self, id: u64, guard_pid: i32) -> Result<Exit, Error> {
+    pub async fn wait_for_tool(&self, id: u64, guard_pid: i32) -> Result<Exit, Error> {
         let mut state = self.state();
         loop {
             let ended = {
@@ -315,7 +315,7 @@ impl Guard {
         }
     }
 
-    async fn killed(&self, request: Request) -> Result<KillReport, Error> {
+    async fn call_kill(&self, request: Request) -> Result<KillReport, Error> {
         match self.call(request).await? {
             Answer::Killed(report) => Ok(report),
             other => Err(unexpected(&other)),

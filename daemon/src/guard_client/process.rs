@@ -44,18 +44,18 @@ pub struct GuardOptions {
 /// # Errors
 /// The guard could not be started, exited, or did not answer in time.
 pub async fn spawn_guard(options: &GuardOptions) -> Result<Hello, Error> {
-    if let Some(hello) = ask(&options.socket).await {
+    if let Some(hello) = try_hello(&options.socket).await {
         return Ok(hello);
     }
     let mut child = start(options)?;
     let end = clock::boottime() + options.limit;
     loop {
-        if let Some(hello) = ask(&options.socket).await {
+        if let Some(hello) = try_hello(&options.socket).await {
             return Ok(hello);
         }
         if let Ok(Some(status)) = child.try_wait() {
             // Another guard may have started first and taken the lock.
-            return ask(&options.socket).await.ok_or_else(|| Error::Ended {
+            return try_hello(&options.socket).await.ok_or_else(|| Error::Ended {
                 status,
                 log: options.log.clone(),
             });
@@ -72,7 +72,7 @@ pub async fn spawn_guard(options: &GuardOptions) -> Result<Hello, Error> {
 fn start(options: &GuardOptions) -> Result<tokio::process::Child, Error> {
     let program = match &options.program {
         Some(program) => program.clone(),
-        None => beside_this_program()?,
+        None => default_guard_path()?,
     };
     let log = std::fs::File::options()
         .create(true)
@@ -97,7 +97,7 @@ fn start(options: &GuardOptions) -> Result<tokio::process::Child, Error> {
         .arg(options.realtime_priority.to_string())
         // The guard must not inherit the daemon's environment, especially its systemd socket.
         .env_clear()
-        .envs(mutants::handed_on())
+        .envs(mutants::guard_env())
         .current_dir("/")
         .stdin(Stdio::null())
         .stdout(Stdio::null())
@@ -121,7 +121,7 @@ fn start(options: &GuardOptions) -> Result<tokio::process::Child, Error> {
     })
 }
 
-fn beside_this_program() -> Result<PathBuf, Error> {
+fn default_guard_path() -> Result<PathBuf, Error> {
     let executable = std::env::current_exe().map_err(|source| Error::Start {
         operation: "find",
         path: "the clusterd executable".into(),
@@ -131,7 +131,7 @@ fn beside_this_program() -> Result<PathBuf, Error> {
 }
 
 /// Attempts one handshake with a short timeout; `None` if no guard answers.
-async fn ask(socket: &Path) -> Option<Hello> {
+async fn try_hello(socket: &Path) -> Option<Hello> {
     let socket = socket.to_owned();
     let handshake = tokio::task::spawn_blocking(move || {
         GuardConnection::connect(&socket, Duration::from_secs(1))

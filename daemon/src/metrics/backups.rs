@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
-use cluster_core::model::objectives::{Kept, Objective};
+use cluster_core::model::objectives::{ObjectiveStatus, Objective};
 use cluster_core::model::{ClusterState, MemberReport, RunKind};
 
-use crate::board::{Board, RepositoryCopy};
+use crate::board::{LocalStatus, RepositoryCopy};
 
-use super::sheet::{Sheet, number, seconds};
+use super::sheet::{Scrape, number, seconds};
 
-pub(super) fn archive(scrape: &mut Sheet, own: &MemberReport, wall: Duration) {
+pub(super) fn archive(scrape: &mut Scrape, own: &MemberReport, wall: Duration) {
     let Some(archive) = &own.health.archive else {
         return;
     };
@@ -38,7 +38,7 @@ pub(super) fn archive(scrape: &mut Sheet, own: &MemberReport, wall: Duration) {
 }
 
 /// Reports the latest archive audit, whichever member ran it.
-pub(super) fn audit(scrape: &mut Sheet, local_status: &Board) {
+pub(super) fn audit(scrape: &mut Scrape, local_status: &LocalStatus) {
     let Some((_, audit)) = local_status.audit() else {
         return;
     };
@@ -75,7 +75,7 @@ pub(super) fn audit(scrape: &mut Sheet, local_status: &Board) {
 }
 
 /// Reports the repository mirrors that this member maintains.
-pub(super) fn copies(scrape: &mut Sheet, all: &[RepositoryCopy]) {
+pub(super) fn copies(scrape: &mut Scrape, all: &[RepositoryCopy]) {
     if all.is_empty() {
         return;
     }
@@ -103,7 +103,7 @@ pub(super) fn copies(scrape: &mut Sheet, all: &[RepositoryCopy]) {
     );
 }
 
-pub(super) fn scheduled_backups(scrape: &mut Sheet, state: &ClusterState) {
+pub(super) fn scheduled_backups(scrape: &mut Scrape, state: &ClusterState) {
     let Some(latest) = state.runs(RunKind::Backup).next_back() else {
         return;
     };
@@ -124,7 +124,7 @@ pub(super) fn scheduled_backups(scrape: &mut Sheet, state: &ClusterState) {
             seconds(at),
         );
     }
-    if let Some(at) = next_of(state, RunKind::Backup) {
+    if let Some(at) = next_run_time(state, RunKind::Backup) {
         scrape.gauge(
             "clusterd_scheduled_backup_next_time",
             "Next scheduled backup time after the latest one that was started, Unix seconds.",
@@ -133,7 +133,7 @@ pub(super) fn scheduled_backups(scrape: &mut Sheet, state: &ClusterState) {
     }
 }
 
-pub(super) fn verifications(scrape: &mut Sheet, state: &ClusterState) {
+pub(super) fn verifications(scrape: &mut Scrape, state: &ClusterState) {
     if state.runs(RunKind::Prune).next().is_some() {
         scrape.flag(
             "clusterd_pruning_failed",
@@ -164,7 +164,7 @@ pub(super) fn verifications(scrape: &mut Sheet, state: &ClusterState) {
             seconds(at),
         );
     }
-    if let Some(at) = next_of(state, RunKind::Verify) {
+    if let Some(at) = next_run_time(state, RunKind::Verify) {
         scrape.gauge(
             "clusterd_verification_next_time",
             "Next scheduled verification time after the latest one that was started, Unix \
@@ -174,7 +174,7 @@ pub(super) fn verifications(scrape: &mut Sheet, state: &ClusterState) {
     }
 }
 
-pub(super) fn promised(scrape: &mut Sheet, objectives: &[Objective]) {
+pub(super) fn recovery_objectives(scrape: &mut Scrape, objectives: &[Objective]) {
     let configured: Vec<&Objective> = objectives
         .iter()
         .filter(|objective| objective.limit_ms.is_some())
@@ -201,13 +201,13 @@ pub(super) fn promised(scrape: &mut Sheet, objectives: &[Objective]) {
         "clusterd_objective_breached",
         "1 while the recovery objective is breached.",
         labels,
-        &rows(|objective| Some(f64::from(u8::from(objective.verdict == Kept::Breached)))),
+        &rows(|objective| Some(f64::from(u8::from(objective.verdict == ObjectiveStatus::Breached)))),
     );
 }
 
 /// Returns the scheduled time that follows the latest run of this kind; `None` before the first run
 /// or without a schedule.
-fn next_of(state: &ClusterState, kind: RunKind) -> Option<u64> {
+fn next_run_time(state: &ClusterState, kind: RunKind) -> Option<u64> {
     let latest = state.runs(kind).next_back()?;
     kind.schedule(&state.settings).next(latest.due_unix_ms)
 }
@@ -215,5 +215,5 @@ fn next_of(state: &ClusterState, kind: RunKind) -> Option<u64> {
 /// Whether the latest finished run of this kind failed.
 pub(super) fn has_failed(state: &ClusterState, kind: RunKind) -> bool {
     let mut finished = state.runs(kind).rev().filter(|run| !run.is_open());
-    finished.next().is_some_and(|run| !run.is_good())
+    finished.next().is_some_and(|run| !run.is_success())
 }

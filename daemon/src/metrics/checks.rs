@@ -2,14 +2,14 @@
 
 use cluster_core::decide::explain::{self, Outcome};
 use cluster_core::model::MemberName;
-use cluster_core::model::lease::Moment;
+use cluster_core::model::lease::BootTime;
 
-use crate::board::Board;
+use crate::board::LocalStatus;
 
-use super::sheet::{Sheet, seconds};
+use super::sheet::{Scrape, seconds};
 
-pub(super) fn checks(scrape: &mut Sheet, local_status: &Board, now: Moment) {
-    let all = local_status.look(now, explain::checks);
+pub(super) fn checks(scrape: &mut Scrape, local_status: &LocalStatus, now: BootTime) {
+    let all = local_status.with_view(now, explain::checks);
     let rows = all.iter().filter_map(|check| {
         let value = match check.outcome {
             Outcome::Failed(_) => 1.0,

@@ -3,13 +3,13 @@
 use cluster_core::model::MemberReport;
 
 use crate::api::topology;
-use crate::board::{Board, LeaseView};
-use crate::callbacks::Told;
+use crate::board::{LocalStatus, LeaseView};
+use crate::callbacks::CallbackStats;
 use crate::wire;
 
-use super::sheet::{Sheet, number, seconds};
+use super::sheet::{Scrape, number, seconds};
 
-pub(super) fn own(scrape: &mut Sheet, local_status: &Board, lease: &dyn LeaseView) {
+pub(super) fn daemon_state(scrape: &mut Scrape, local_status: &LocalStatus, lease: &dyn LeaseView) {
     let now = lease.now();
     let holder = lease.holder();
     let is_holder = local_status.state.granted().is_some_and(|epoch_state| {
@@ -102,7 +102,7 @@ pub(super) fn own(scrape: &mut Sheet, local_status: &Board, lease: &dyn LeaseVie
     probes(scrape, &local_status.own);
 }
 
-fn failovers(scrape: &mut Sheet, local_status: &Board) {
+fn failovers(scrape: &mut Scrape, local_status: &LocalStatus) {
     let rows: Vec<_> = local_status
         .failovers
         .iter()
@@ -124,7 +124,7 @@ fn failovers(scrape: &mut Sheet, local_status: &Board) {
     }
 }
 
-fn probes(scrape: &mut Sheet, own: &MemberReport) {
+fn probes(scrape: &mut Scrape, own: &MemberReport) {
     let probes = wire::named_probes(&own.health);
     let rows = |value: fn(&cluster_core::model::member::Probe) -> f64| -> Vec<_> {
         probes
@@ -160,24 +160,24 @@ fn probes(scrape: &mut Sheet, own: &MemberReport) {
     }
 }
 
-pub(super) fn callbacks(scrape: &mut Sheet, all: &[Told]) {
+pub(super) fn callbacks(scrape: &mut Scrape, all: &[CallbackStats]) {
     if all.is_empty() {
         return;
     }
-    let rows = |value: fn(&Told) -> f64| -> Vec<_> {
+    let rows = |value: fn(&CallbackStats) -> f64| -> Vec<_> {
         let rows = all
             .iter()
-            .map(|stats| (vec![stats.kind.word()], value(stats)));
+            .map(|stats| (vec![stats.kind.as_str()], value(stats)));
         rows.collect()
     };
     let outcomes = all.iter().flat_map(|stats| {
         [
-            ("done", stats.done),
+            ("done", stats.succeeded),
             ("failed", stats.failed),
             ("timed_out", stats.timed_out),
             ("replaced", stats.replaced),
         ]
-        .map(|(outcome, count)| (vec![stats.kind.word(), outcome], number(count)))
+        .map(|(outcome, count)| (vec![stats.kind.as_str(), outcome], number(count)))
     });
     scrape.counters(
         "clusterd_callback_total",
@@ -198,7 +198,7 @@ pub(super) fn callbacks(scrape: &mut Sheet, all: &[Told]) {
         &["callback"],
         &rows(|stats| {
             f64::from(u8::from(
-                stats.last.as_ref().is_some_and(|last| !last.is_done),
+                stats.last.as_ref().is_some_and(|last| !last.succeeded),
             ))
         }),
     );
@@ -210,7 +210,7 @@ pub(super) fn callbacks(scrape: &mut Sheet, all: &[Told]) {
             stats
                 .last
                 .as_ref()
-                .map_or(0.0, |last| last.took.as_secs_f64())
+                .map_or(0.0, |last| last.duration.as_secs_f64())
         }),
     );
 }

@@ -1,18 +1,18 @@
 //! Metrics for synchronous replication and standby lag.
 
 use cluster_core::decide;
-use cluster_core::model::lease::Moment;
+use cluster_core::model::lease::BootTime;
 
 use crate::api::status;
 use crate::api::topology::{self, Role};
-use crate::board::Board;
+use crate::board::LocalStatus;
 
-use super::sheet::{Sheet, number};
+use super::sheet::{Scrape, number};
 
 /// Reports the synchronous quorum, its current members and the failures that it tolerates.
-pub(super) fn durability(scrape: &mut Sheet, local_status: &Board, now: Moment) {
-    let sync_status = local_status.look(now, decide::confirming);
-    let mode = local_status.state.settings.mode.word();
+pub(super) fn durability(scrape: &mut Scrape, local_status: &LocalStatus, now: BootTime) {
+    let sync_status = local_status.with_view(now, decide::sync_status);
+    let mode = local_status.state.settings.mode.as_str();
     scrape.gauges(
         "clusterd_sync_mode",
         "1 for the configured durability mode.",
@@ -42,7 +42,7 @@ pub(super) fn durability(scrape: &mut Sheet, local_status: &Board, now: Moment) 
         .map(|standby| {
             (
                 vec![standby.member.as_str()],
-                f64::from(u8::from(standby.confirms)),
+                f64::from(u8::from(standby.acknowledges)),
             )
         })
         .collect();
@@ -76,7 +76,7 @@ pub(super) fn durability(scrape: &mut Sheet, local_status: &Board, now: Moment) 
          write; -1 if losing the primary alone can lose one.",
         survivable(sync_status.survivable.with_primary),
     );
-    let blocked = local_status.look(now, decide::blocked);
+    let blocked = local_status.with_view(now, decide::blocked);
     let missing: Vec<_> = blocked
         .iter()
         .flat_map(|blocked| &blocked.missing)
@@ -126,11 +126,11 @@ pub(super) fn durability(scrape: &mut Sheet, local_status: &Board, now: Moment) 
     );
 }
 
-pub(super) fn members(scrape: &mut Sheet, local_status: &Board, now: Moment) {
+pub(super) fn members(scrape: &mut Scrape, local_status: &LocalStatus, now: BootTime) {
     let all = topology::members(local_status, now);
     let databases = || all.iter().filter(|facts| facts.role != Role::Witness);
     let by_member = &["member"];
-    let rows = |value: &dyn Fn(&topology::Facts<'_>) -> Option<u64>| -> Vec<_> {
+    let rows = |value: &dyn Fn(&topology::MemberFacts<'_>) -> Option<u64>| -> Vec<_> {
         databases()
             .filter_map(|facts| Some((vec![facts.name.as_str()], number(value(facts)?))))
             .collect()
@@ -147,7 +147,7 @@ pub(super) fn members(scrape: &mut Sheet, local_status: &Board, now: Moment) {
         by_member,
         &rows(&|facts| facts.replay_lag()),
     );
-    let seconds = |value: &dyn Fn(&topology::Facts<'_>) -> Option<u64>| -> Vec<_> {
+    let seconds = |value: &dyn Fn(&topology::MemberFacts<'_>) -> Option<u64>| -> Vec<_> {
         databases()
             .filter_map(|facts| Some((vec![facts.name.as_str()], number(value(facts)?) / 1000.0)))
             .collect()

@@ -13,19 +13,19 @@ mod sheet;
 use std::time::Duration;
 
 use crate::api::objectives;
-use crate::board::{Board, LeaseView};
+use crate::board::{LocalStatus, LeaseView};
 
-use backups::{archive, audit, copies, promised, scheduled_backups, verifications};
-use daemon::{callbacks, own};
+use backups::{archive, audit, copies, recovery_objectives, scheduled_backups, verifications};
+use daemon::{callbacks, daemon_state};
 use durability::{durability, members};
 use patroni::patroni;
-use sheet::Sheet;
+use sheet::Scrape;
 
 /// Renders all metrics in the Prometheus text format.
-pub fn text(local_status: &Board, lease: &dyn LeaseView, wall: Duration) -> String {
-    let mut scrape = Sheet::new(local_status);
+pub fn render(local_status: &LocalStatus, lease: &dyn LeaseView, wall: Duration) -> String {
+    let mut scrape = Scrape::new(local_status);
     patroni(&mut scrape, local_status, lease, wall);
-    own(&mut scrape, local_status, lease);
+    daemon_state(&mut scrape, local_status, lease);
     durability(&mut scrape, local_status, lease.now());
     archive(&mut scrape, &local_status.own, wall);
     audit(&mut scrape, local_status);
@@ -33,9 +33,9 @@ pub fn text(local_status: &Board, lease: &dyn LeaseView, wall: Duration) -> Stri
     scheduled_backups(&mut scrape, &local_status.state);
     callbacks(&mut scrape, &local_status.callbacks);
     verifications(&mut scrape, &local_status.state);
-    promised(
+    recovery_objectives(
         &mut scrape,
-        &objectives::of(local_status, lease.now(), wall),
+        &objectives::evaluate(local_status, lease.now(), wall),
     );
     members(&mut scrape, local_status, lease.now());
     checks::checks(&mut scrape, local_status, lease.now());

@@ -6,13 +6,13 @@ use cluster_core::model::PostgresStatus;
 
 use crate::api::health::Health;
 use crate::api::topology;
-use crate::board::{Board, LeaseView};
+use crate::board::{LocalStatus, LeaseView};
 
-use super::sheet::{STATES, Sheet, number, seconds};
+use super::sheet::{STATES, Scrape, number, seconds};
 
 pub(super) fn patroni(
-    scrape: &mut Sheet,
-    local_status: &Board,
+    scrape: &mut Scrape,
+    local_status: &LocalStatus,
     lease: &dyn LeaseView,
     wall: Duration,
 ) {
@@ -94,7 +94,7 @@ pub(super) fn patroni(
     patroni_cluster(scrape, local_status, lease, wall);
 }
 
-fn patroni_wal(scrape: &mut Sheet, postgres: &PostgresStatus, is_primary: bool, is_replica: bool) {
+fn patroni_wal(scrape: &mut Scrape, postgres: &PostgresStatus, is_primary: bool, is_replica: bool) {
     let (mut flushed, mut received, mut replayed, mut replayed_at, mut paused) =
         (0, 0, 0, 0, false);
     match postgres {
@@ -135,12 +135,12 @@ fn patroni_wal(scrape: &mut Sheet, postgres: &PostgresStatus, is_primary: bool, 
 }
 
 fn patroni_cluster(
-    scrape: &mut Sheet,
-    local_status: &Board,
+    scrape: &mut Scrape,
+    local_status: &LocalStatus,
     lease: &dyn LeaseView,
     wall: Duration,
 ) {
-    let state_name = topology::postgres_word(&local_status.own);
+    let state_name = topology::postgres_state(&local_status.own);
     let state = STATES.iter().position(|state| *state == state_name);
     let timeline = match &local_status.own.postgres {
         PostgresStatus::Primary(primary) => primary.timeline.0,
@@ -193,7 +193,7 @@ fn patroni_cluster(
     );
     let tags = local_status
         .state
-        .tags_in_force(&local_status.me, &local_status.own.tags);
+        .effective_tags(&local_status.me, &local_status.own.tags);
     let state = state.map_or(-1.0, |index| number(index as u64));
     scrape.gauge(
         "patroni_postgres_state",

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 
 use prometheus::{CounterVec, Encoder, GaugeVec, Opts, Registry, TextEncoder};
 
-use crate::board::Board;
+use crate::board::LocalStatus;
 
 /// Patroni's state names; the index is the value of `patroni_postgres_state`.
 pub(super) const STATES: [&str; 15] = [
@@ -26,14 +26,14 @@ pub(super) const STATES: [&str; 15] = [
 ];
 
 /// The registry for one scrape. Each metric name is written only once.
-pub(super) struct Sheet {
+pub(super) struct Scrape {
     registry: Registry,
     /// The labels that Patroni puts on every series.
     labels: HashMap<String, String>,
 }
 
-impl Sheet {
-    pub(super) fn new(local_status: &Board) -> Sheet {
+impl Scrape {
+    pub(super) fn new(local_status: &LocalStatus) -> Scrape {
         let scope = local_status
             .state
             .identity
@@ -43,7 +43,7 @@ impl Sheet {
             ("scope".to_owned(), scope.to_owned()),
             ("name".to_owned(), local_status.me.to_string()),
         ]);
-        Sheet {
+        Scrape {
             registry: Registry::new(),
             labels,
         }

@@ -59,26 +59,26 @@ impl Console {
 
     /// Holds new transactions and returns once no server connection is in use.
     pub(super) async fn pause(&self, limit: Duration) -> Result<(), Error> {
-        self.within(limit, async |client| {
+        self.with_connection(limit, async |client| {
             refuse_session_pooling(client).await?;
             // An earlier attempt or an operator may already have paused it.
-            said(client, "PAUSE", "already suspended/paused").await
+            execute_idempotent(client, "PAUSE", "already suspended/paused").await
         })
         .await
     }
 
     /// Resumes the waiting clients on new server connections.
     pub(super) async fn resume(&self, limit: Duration) -> Result<(), Error> {
-        self.within(limit, async |client| {
-            said(client, "RESUME", "not paused").await
+        self.with_connection(limit, async |client| {
+            execute_idempotent(client, "RESUME", "not paused").await
         })
         .await
     }
 
     /// Reloads the configuration and closes the existing server connections as their transactions
     /// end.
-    pub(super) async fn lead_anew(&self, limit: Duration) -> Result<(), Error> {
-        self.within(limit, async |client| {
+    pub(super) async fn reload_and_reconnect(&self, limit: Duration) -> Result<(), Error> {
+        self.with_connection(limit, async |client| {
             client.batch_execute("RELOAD").await?;
             Ok(client.batch_execute("RECONNECT").await?)
         })
@@ -87,8 +87,8 @@ impl Console {
 
     /// Whether all databases point directly at `primary` (`host:port`), with no load balancer in
     /// between.
-    pub(super) async fn leads_to(&self, primary: &str, limit: Duration) -> Result<bool, Error> {
-        self.within(limit, async |client| {
+    pub(super) async fn points_to(&self, primary: &str, limit: Duration) -> Result<bool, Error> {
+        self.with_connection(limit, async |client| {
             let databases = rows(client, "SHOW DATABASES").await?;
             let mut others = databases
                 .iter()
@@ -105,7 +105,7 @@ impl Console {
         .await
     }
 
-    async fn within<T>(
+    async fn with_connection<T>(
         &self,
         limit: Duration,
         work: impl AsyncFnOnce(&Client) -> Result<T, Error>,
@@ -124,7 +124,7 @@ impl Console {
 }
 
 /// Runs a command, ignoring an error whose message contains `already`.
-async fn said(client: &Client, command: &str, already: &str) -> Result<(), Error> {
+async fn execute_idempotent(client: &Client, command: &str, already: &str) -> Result<(), Error> {
     match client.batch_execute(command).await {
         Ok(()) => Ok(()),
         Err(error) => match error.as_db_error() {

@@ -10,32 +10,32 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_core::model::address::Address;
-use cluster_core::model::lease::Moment;
+use cluster_core::model::lease::BootTime;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-use crate::board::Board;
+use crate::board::LocalStatus;
 
 use super::console::{Console, Error};
 use super::has_open_primary;
 
 /// The timeout of one console command.
-const LIMIT: Duration = Duration::from_secs(2);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(2);
 /// The delay before a retry. A PgBouncer that starts in the meantime reads the file itself.
-const AGAIN: Duration = Duration::from_millis(500);
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// The local PgBouncer and its include file.
-pub(super) struct Leading {
+pub(super) struct LocalRouter {
     pub(super) console: Console,
     pub(super) file: PathBuf,
 }
 
-impl Leading {
+impl LocalRouter {
     /// Tracks the primary until shutdown.
     pub(super) async fn follow(
         self,
-        mut local_status: watch::Receiver<Arc<Board>>,
-        clock: fn() -> Moment,
+        mut local_status: watch::Receiver<Arc<LocalStatus>>,
+        clock: fn() -> BootTime,
     ) {
         let mut current: Option<String> = None;
         let mut has_failed = false;
@@ -44,7 +44,7 @@ impl Leading {
             let primary = primary_address(&latest, clock())
                 .filter(|address| current.as_ref() != Some(address));
             if let Some(primary) = primary {
-                match self.lead_to(&primary).await {
+                match self.point_to(&primary).await {
                     Ok(()) => {
                         tracing::info!(primary, "local PgBouncer now points to the primary");
                         (current, has_failed) = (Some(primary), false);
@@ -57,7 +57,7 @@ impl Leading {
                             );
                         }
                         has_failed = true;
-                        sleep(AGAIN).await;
+                        sleep(RETRY_DELAY).await;
                     }
                 }
                 continue;
@@ -68,14 +68,14 @@ impl Leading {
         }
     }
 
-    async fn lead_to(&self, primary: &str) -> Result<(), String> {
+    async fn point_to(&self, primary: &str) -> Result<(), String> {
         let file = self.file.clone();
-        let text = databases(primary)
+        let text = render_include_file(primary)
             .ok_or_else(|| format!("invalid primary address {primary}, expected host:port"))?;
         let written = tokio::task::spawn_blocking(move || replace(&file, &text)).await;
         let written = written.unwrap_or_else(|error| Err(io::Error::other(error)));
         written.map_err(|error| format!("could not write {}: {error}", self.file.display()))?;
-        let reloaded: Result<(), Error> = self.console.lead_anew(LIMIT).await;
+        let reloaded: Result<(), Error> = self.console.reload_and_reconnect(COMMAND_TIMEOUT).await;
         reloaded.map_err(|error| {
             format!(
                 "could not reload PgBouncer at {}: {error}",
@@ -86,7 +86,7 @@ impl Leading {
 }
 
 /// Returns the address of the primary if it accepts clients.
-pub(super) fn primary_address(local_status: &Board, now: Moment) -> Option<String> {
+pub(super) fn primary_address(local_status: &LocalStatus, now: BootTime) -> Option<String> {
     let holder = &local_status.state.granted()?.holder;
     let member = local_status.state.members.get(holder)?;
     has_open_primary(local_status, now).then(|| member.addresses.postgres.clone())
@@ -94,7 +94,7 @@ pub(super) fn primary_address(local_status: &Board, now: Moment) -> Option<Strin
 
 /// Renders the include file: a fallback entry for all databases that PgBouncer's configuration does
 /// not list.
-fn databases(primary: &str) -> Option<String> {
+fn render_include_file(primary: &str) -> Option<String> {
     let address: Address = primary.parse().ok()?;
     let (host, port) = (address.host(), address.port());
     Some(format!(
@@ -115,13 +115,13 @@ mod tests {
 
     #[test]
     fn the_file_names_host_and_port_as_pgbouncer_reads_them() {
-        let text = databases("10.0.0.1:5432").expect("an address");
+        let text = render_include_file("10.0.0.1:5432").expect("an address");
         assert!(
             text.ends_with("[databases]\n* = host=10.0.0.1 port=5432\n"),
             "{text}"
         );
-        let text = databases("[fd00::1]:6000").expect("an address");
+        let text = render_include_file("[fd00::1]:6000").expect("an address");
         assert!(text.ends_with("* = host=fd00::1 port=6000\n"), "{text}");
-        assert_eq!(databases("nowhere"), None);
+        assert_eq!(render_include_file("nowhere"), None);
     }
 }

@@ -16,44 +16,44 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_core::model::lease::Moment;
+use cluster_core::model::lease::BootTime;
 use cluster_core::model::{ClusterState, Epoch, PostgresStatus, RequestId};
 use futures_util::future::join_all;
 use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use crate::board::Board;
+use crate::board::LocalStatus;
 use crate::config::PgbouncerConfig;
 
 use console::Console;
-use leading::Leading;
+use leading::LocalRouter;
 
 /// The name of the marker file in the state directory.
-const NOTE: &str = "pgbouncers-paused";
+const MARKER_FILE: &str = "pgbouncers-paused";
 /// The instances are resumed after this time regardless of the request, because an error is better
 /// than a longer wait. Longer than a switchover, but shorter than PgBouncer's `query_wait_timeout`
 /// of 120 s.
-const LONGEST: Duration = Duration::from_secs(30);
+const MAX_PAUSE: Duration = Duration::from_secs(30);
 /// The timeout of one RESUME.
-const RESUME_LIMIT: Duration = Duration::from_secs(2);
+const RESUME_TIMEOUT: Duration = Duration::from_secs(2);
 /// The delay between RESUME attempts.
-const RESUME_AGAIN: Duration = Duration::from_millis(300);
+const RESUME_RETRY_DELAY: Duration = Duration::from_millis(300);
 /// An instance that has not responded for this long is assumed to have stopped; it is not paused
 /// when it restarts.
-const GIVEN_UP: Duration = Duration::from_secs(600);
+const RESUME_DEADLINE: Duration = Duration::from_secs(600);
 /// Time for a load balancer between PgBouncer and PostgreSQL to detect the new primary; the sample
 /// configuration checks every 200 ms while a server is down. Clients resumed earlier would get an
 /// error.
-const SETTLE: Duration = Duration::from_millis(800);
+const LOAD_BALANCER_DELAY: Duration = Duration::from_millis(800);
 /// How long a new primary lets the old primary resume the instances before doing so itself.
-const LEFT_TO_THE_OLD: Duration = Duration::from_secs(5);
+const OLD_PRIMARY_GRACE: Duration = Duration::from_secs(5);
 /// Interval at which to check whether the primary accepts clients.
-const LOOK: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The configured PgBouncer instances; cheap to clone. With none configured, every method returns
 /// immediately.
 #[derive(Clone, Default)]
-pub struct Poolers(Option<Arc<Inner>>);
+pub struct PgBouncers(Option<Arc<Inner>>);
 
 struct Inner {
     /// One command at a time per instance, so that a late RESUME cannot follow the PAUSE of the
@@ -61,52 +61,52 @@ struct Inner {
     consoles: Vec<Mutex<Console>>,
     pause_limit: Duration,
     /// The instance on this host, if it points directly at the primary.
-    local: std::sync::Mutex<Option<Leading>>,
-    note: PathBuf,
+    local: std::sync::Mutex<Option<LocalRouter>>,
+    marker: PathBuf,
     /// The request for which the instances are, or may be, paused.
-    held: watch::Sender<Option<Held>>,
+    active_pause: watch::Sender<Option<ActivePause>>,
 }
 
 #[derive(Clone, Debug, PartialEq)]
-struct Held {
+struct ActivePause {
     request: RequestId,
     since: Instant,
 }
 
-impl Poolers {
+impl PgBouncers {
     /// Sets up the configured instances. If an earlier daemon left them paused, they are resumed
     /// after [`Self::start`].
     ///
     /// # Errors
     /// An address is invalid or the marker file could not be read.
-    pub fn open(config: Option<&PgbouncerConfig>, state_dir: &Path) -> anyhow::Result<Poolers> {
+    pub fn open(config: Option<&PgbouncerConfig>, state_dir: &Path) -> anyhow::Result<PgBouncers> {
         let Some(config) = config else {
-            return Ok(Poolers::default());
+            return Ok(PgBouncers::default());
         };
         let consoles = config.addresses.iter();
         let consoles = consoles.map(|address| Console::new(address, config).map(Mutex::new));
         let local = config.local.as_ref().map(|local| {
-            Ok::<_, console::Error>(Leading {
+            Ok::<_, console::Error>(LocalRouter {
                 console: Console::new(&local.address, config)?,
                 file: local.include_file.clone(),
             })
         });
-        let marker = state_dir.join(NOTE);
+        let marker = state_dir.join(MARKER_FILE);
         // A partially written marker names no known request, which also leads to a resume.
         let interrupted_pause = match fs::read(&marker) {
-            Ok(bytes) => Some(Held {
+            Ok(bytes) => Some(ActivePause {
                 request: RequestId(String::from_utf8_lossy(&bytes).into_owned()),
                 since: Instant::now(),
             }),
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
             Err(error) => return Err(error.into()),
         };
-        Ok(Poolers(Some(Arc::new(Inner {
+        Ok(PgBouncers(Some(Arc::new(Inner {
             consoles: consoles.collect::<Result<_, _>>()?,
             pause_limit: config.pause_limit,
             local: std::sync::Mutex::new(local.transpose()?),
-            note: marker,
-            held: watch::Sender::new(interrupted_pause),
+            marker,
+            active_pause: watch::Sender::new(interrupted_pause),
         }))))
     }
 
@@ -119,12 +119,12 @@ impl Poolers {
         let begin = Instant::now();
         let deadline = begin + inner.pause_limit;
         // A stalled disk must not block the switchover.
-        let written = timeout_at(deadline, inner.write_note(request)).await;
+        let written = timeout_at(deadline, inner.write_marker(request)).await;
         if let Err(error) = written.unwrap_or_else(|_| Err(anyhow::anyhow!("timed out"))) {
             tracing::warn!(%error, "not pausing PgBouncer: could not write the pause marker file");
             return;
         }
-        inner.held.send_replace(Some(Held {
+        inner.active_pause.send_replace(Some(ActivePause {
             request: request.clone(),
             since: begin,
         }));
@@ -152,7 +152,7 @@ impl Poolers {
     }
 
     /// Spawns the tasks that resume the instances and update the local one until shutdown.
-    pub fn start(&self, local_status: watch::Receiver<Arc<Board>>, clock: fn() -> Moment) {
+    pub fn start(&self, local_status: watch::Receiver<Arc<LocalStatus>>, clock: fn() -> BootTime) {
         if let Some(inner) = self.0.clone() {
             let local = inner.local.lock().ok().and_then(|mut local| local.take());
             if let Some(local) = local {
@@ -160,15 +160,15 @@ impl Poolers {
             }
             let resumer = Arc::clone(&inner);
             let receiver = local_status.clone();
-            tokio::spawn(async move { resumer.keep(receiver, clock).await });
+            tokio::spawn(async move { resumer.resume_when_ready(receiver, clock).await });
             tokio::spawn(async move { inner.resume_as_primary(local_status).await });
         }
     }
 }
 
 impl Inner {
-    async fn keep(&self, local_status: watch::Receiver<Arc<Board>>, clock: fn() -> Moment) {
-        let mut held = self.held.subscribe();
+    async fn resume_when_ready(&self, local_status: watch::Receiver<Arc<LocalStatus>>, clock: fn() -> BootTime) {
+        let mut held = self.active_pause.subscribe();
         loop {
             let Ok(active) = held
                 .wait_for(Option::is_some)
@@ -180,48 +180,48 @@ impl Inner {
             let Some(active) = active else { continue };
             let should_resume = || {
                 let local_status = local_status.borrow().clone();
-                active.since.elapsed() >= LONGEST
-                    || is_over(&local_status.state, &active.request)
-                        && !is_moving(&local_status.state)
+                active.since.elapsed() >= MAX_PAUSE
+                    || has_ended(&local_status.state, &active.request)
+                        && !is_switchover_in_progress(&local_status.state)
                         && has_open_primary(&local_status, clock())
             };
             if !should_resume() {
-                sleep(LOOK).await;
+                sleep(POLL_INTERVAL).await;
                 continue;
             }
             let primary = leading::primary_address(&local_status.borrow(), clock());
             let attempts = self.consoles.iter().map(async |console| {
-                self.settle(console, primary.as_deref()).await;
+                self.wait_for_route(console, primary.as_deref()).await;
                 // Check again: another switchover may have started, or the new primary may have
                 // failed.
                 should_resume() && self.resume(console, &active).await
             });
             if join_all(attempts).await.into_iter().all(|is_done| is_done) {
-                self.forget(&active).await;
+                self.clear_pause(&active).await;
             }
         }
     }
 
     /// Waits until this instance would route clients to the primary: as soon as it points there
     /// directly, otherwise after the time that a load balancer needs.
-    async fn settle(&self, console: &Mutex<Console>, primary: Option<&str>) {
+    async fn wait_for_route(&self, console: &Mutex<Console>, primary: Option<&str>) {
         let direct_route = async {
             let primary = primary?;
             let console = console.lock().await.clone();
-            while !console.leads_to(primary, RESUME_LIMIT).await.ok()? {
-                sleep(LOOK).await;
+            while !console.points_to(primary, RESUME_TIMEOUT).await.ok()? {
+                sleep(POLL_INTERVAL).await;
             }
             Some(())
         };
         let begin = Instant::now();
-        if !matches!(timeout(SETTLE, direct_route).await, Ok(Some(()))) {
-            sleep(SETTLE.saturating_sub(begin.elapsed())).await;
+        if !matches!(timeout(LOAD_BALANCER_DELAY, direct_route).await, Ok(Some(()))) {
+            sleep(LOAD_BALANCER_DELAY.saturating_sub(begin.elapsed())).await;
         }
     }
 
     /// After this member becomes primary, resumes any instances that the old primary left paused.
     /// Runs once per new epoch, and not merely because the daemon restarted.
-    async fn resume_as_primary(&self, mut local_status: watch::Receiver<Arc<Board>>) {
+    async fn resume_as_primary(&self, mut local_status: watch::Receiver<Arc<LocalStatus>>) {
         let mut handled_epoch = Epoch::NONE;
         let mut opened = None;
         loop {
@@ -229,21 +229,21 @@ impl Inner {
             if handled_epoch == Epoch::NONE {
                 handled_epoch = latest.state.epoch();
             }
-            let new_epoch = open_reign_here(&latest).filter(|epoch| *epoch > handled_epoch);
+            let new_epoch = own_open_epoch(&latest).filter(|epoch| *epoch > handled_epoch);
             opened = new_epoch.map(|epoch| match opened {
                 Some((known, since)) if known == epoch => (epoch, since),
                 _ => (epoch, Instant::now()),
             });
             if let Some((epoch, since)) = opened
-                && since.elapsed() >= LEFT_TO_THE_OLD
-                && !is_moving(&latest.state)
-                && (self.resume_left_behind().await || since.elapsed() > GIVEN_UP)
+                && since.elapsed() >= OLD_PRIMARY_GRACE
+                && !is_switchover_in_progress(&latest.state)
+                && (self.resume_left_behind().await || since.elapsed() > RESUME_DEADLINE)
             {
                 handled_epoch = epoch;
             }
             let retry = async {
                 match opened {
-                    Some(_) => sleep(RESUME_AGAIN).await,
+                    Some(_) => sleep(RESUME_RETRY_DELAY).await,
                     None => std::future::pending().await,
                 }
             };
@@ -259,10 +259,10 @@ impl Inner {
     async fn resume_left_behind(&self) -> bool {
         let attempts = self.consoles.iter().map(async |console| {
             let console = console.lock().await;
-            if self.held.borrow().is_some() {
+            if self.active_pause.borrow().is_some() {
                 return true;
             }
-            let result = console.resume(RESUME_LIMIT).await;
+            let result = console.resume(RESUME_TIMEOUT).await;
             if let Err(error) = &result {
                 let pgbouncer = console.address.as_str();
                 tracing::debug!(pgbouncer, %error, "could not resume PgBouncer after the promotion; retrying");
@@ -277,16 +277,16 @@ impl Inner {
 
     /// Retries RESUME. Returns true on success or after giving up, and false if the instance has
     /// since been paused for another request.
-    async fn resume(&self, console: &Mutex<Console>, active: &Held) -> bool {
+    async fn resume(&self, console: &Mutex<Console>, active: &ActivePause) -> bool {
         let begin = Instant::now();
         let mut has_failed = false;
         loop {
             let console = console.lock().await;
-            if self.held.borrow().as_ref() != Some(active) {
+            if self.active_pause.borrow().as_ref() != Some(active) {
                 return false;
             }
             let pgbouncer = console.address.as_str();
-            let error = match console.resume(RESUME_LIMIT).await {
+            let error = match console.resume(RESUME_TIMEOUT).await {
                 Ok(()) => {
                     let ms = active.since.elapsed().as_millis();
                     tracing::info!(pgbouncer, ms, request = %active.request, "PgBouncer is resumed");
@@ -294,7 +294,7 @@ impl Inner {
                 }
                 Err(error) => error,
             };
-            if begin.elapsed() > GIVEN_UP {
+            if begin.elapsed() > RESUME_DEADLINE {
                 tracing::error!(pgbouncer, %error, "could not resume PgBouncer; if it is running, issue RESUME manually");
                 return true;
             }
@@ -303,12 +303,12 @@ impl Inner {
             }
             has_failed = true;
             drop(console);
-            sleep(RESUME_AGAIN).await;
+            sleep(RESUME_RETRY_DELAY).await;
         }
     }
 
-    async fn write_note(&self, request: &RequestId) -> anyhow::Result<()> {
-        let (marker, text) = (self.note.clone(), request.to_string());
+    async fn write_marker(&self, request: &RequestId) -> anyhow::Result<()> {
+        let (marker, text) = (self.marker.clone(), request.to_string());
         let written = tokio::task::spawn_blocking(move || -> io::Result<()> {
             let mut file = File::create(&marker)?;
             file.write_all(text.as_bytes())?;
@@ -320,9 +320,9 @@ impl Inner {
         Ok(written.await??)
     }
 
-    async fn forget(&self, active: &Held) {
-        let marker = self.note.clone();
-        self.held.send_if_modified(|held| {
+    async fn clear_pause(&self, active: &ActivePause) {
+        let marker = self.marker.clone();
+        self.active_pause.send_if_modified(|held| {
             let is_mine = held.as_ref() == Some(active);
             if is_mine {
                 *held = None;
@@ -337,7 +337,7 @@ impl Inner {
 }
 
 /// Returns the epoch in which this member is the primary, once it accepts clients.
-fn open_reign_here(local_status: &Board) -> Option<Epoch> {
+fn own_open_epoch(local_status: &LocalStatus) -> Option<Epoch> {
     let epoch_state = local_status.state.granted()?;
     let is_open =
         matches!(&local_status.own.postgres, PostgresStatus::Primary(primary) if primary.is_open);
@@ -347,13 +347,13 @@ fn open_reign_here(local_status: &Board) -> Option<Epoch> {
 
 /// Whether a switchover or failover request is in progress. Its initiator has paused the instances
 /// or is about to, and a RESUME now would send clients to a server that rejects them.
-fn is_moving(state: &ClusterState) -> bool {
+fn is_switchover_in_progress(state: &ClusterState) -> bool {
     let mut open = state.open_requests().into_iter();
     open.any(|request| request.kind.moves_primary())
 }
 
 /// Whether the request has ended or is no longer in the cluster state.
-fn is_over(state: &ClusterState, request: &RequestId) -> bool {
+fn has_ended(state: &ClusterState, request: &RequestId) -> bool {
     state
         .requests
         .get(request)
@@ -361,7 +361,7 @@ fn is_over(state: &ClusterState, request: &RequestId) -> bool {
 }
 
 /// Whether the primary accepts clients. Resuming any earlier would have their connections rejected.
-fn has_open_primary(local_status: &Board, now: Moment) -> bool {
+fn has_open_primary(local_status: &LocalStatus, now: BootTime) -> bool {
     let Some(epoch_state) = local_status
         .state
         .granted()
@@ -369,7 +369,7 @@ fn has_open_primary(local_status: &Board, now: Moment) -> bool {
     else {
         return false;
     };
-    local_status.look(now, |view| {
+    local_status.with_view(now, |view| {
         let report = view.fresh(&epoch_state.holder);
         report.is_some_and(|report| {
             matches!(&report.postgres, PostgresStatus::Primary(primary)

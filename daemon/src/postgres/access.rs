@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use cluster_core::model::access::words;
-use cluster_core::model::member::{Refusal, RefusedParameter};
+use cluster_core::model::member::{ParameterRefusal, RefusedParameter};
 use serde::{Deserialize, Serialize};
 
 use super::config_files::HBA;
@@ -36,9 +36,9 @@ impl AccessLines {
 /// The last rules that this server accepted, and the last that it rejected.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(super) struct Access {
+pub(super) struct AccessValidation {
     accepted: Option<AccessLines>,
-    refused: Option<(AccessLines, Refusal)>,
+    refused: Option<(AccessLines, ParameterRefusal)>,
 }
 
 impl Postgres {
@@ -54,7 +54,7 @@ impl Postgres {
     }
 
     /// Why the configured rules are not in effect, if the server rejected them.
-    pub(super) fn access_refusal(&self) -> Option<Refusal> {
+    pub(super) fn access_refusal(&self) -> Option<ParameterRefusal> {
         let current = self.inputs().access;
         let access = lock(&self.inner.access);
         let refused = access.refused.as_ref();
@@ -70,7 +70,7 @@ impl Postgres {
     /// The server does not respond, or `pg_hba.conf` cannot be written.
     pub async fn access_problems(&self, lines: &AccessLines) -> Result<Vec<String>, Error> {
         // The untested lines are briefly on disk; the lock prevents a reload meanwhile.
-        let _lock = self.inner.change.lock().await;
+        let _lock = self.inner.change_lock.lock().await;
         let current = self.inputs();
         let is_accepted = lock(&self.inner.access).accepted.as_ref() == Some(lines);
         if current.gate == Gate::Closed || is_accepted {
@@ -81,9 +81,9 @@ impl Postgres {
             ..current.clone()
         };
         let text = self.hba_with(&tried, lines);
-        self.put_hba(text.clone()).await?;
-        let found = self.complaints(&text, lines).await;
-        self.put_hba(self.hba(&current)).await?;
+        self.write_hba(text.clone()).await?;
+        let found = self.access_errors(&text, lines).await;
+        self.write_hba(self.hba(&current)).await?;
         let from_settings = found?
             .into_iter()
             .filter_map(|(key, message)| Some((key?, message)));
@@ -94,7 +94,7 @@ impl Postgres {
 
     /// Replaces rules that the server cannot parse with the last valid ones. Call this between
     /// writing the files and reloading them.
-    pub(super) async fn replace_bad_lines(&self, inputs: &ConfigInputs) -> Result<(), Error> {
+    pub(super) async fn revert_invalid_access_lines(&self, inputs: &ConfigInputs) -> Result<(), Error> {
         let is_settled = {
             let access = lock(&self.inner.access);
             access.accepted.as_ref() == Some(&inputs.access)
@@ -106,7 +106,7 @@ impl Postgres {
         if inputs.gate == Gate::Closed || is_settled {
             return Ok(());
         }
-        let found = self.complaints(&self.hba(inputs), &inputs.access).await?;
+        let found = self.access_errors(&self.hba(inputs), &inputs.access).await?;
         let mut invalid = Vec::new();
         for (key, message) in found {
             match key {
@@ -122,26 +122,26 @@ impl Postgres {
         if invalid.is_empty() {
             access.accepted = Some(inputs.access.clone());
             access.refused = None;
-            self.keep_access(access);
+            self.store_access(access);
             return Ok(());
         }
         let refusal = refusal(&inputs.access, access.accepted.as_ref(), &invalid);
         tracing::warn!(%refusal, "rejected invalid access rules; keeping the last valid ones");
         access.refused = Some((inputs.access.clone(), refusal));
-        self.keep_access(access);
+        self.store_access(access);
         let (postgres, inputs) = (self.clone(), inputs.clone());
-        beside(move || postgres.write_config(&inputs)).await
+        write_blocking(move || postgres.write_config(&inputs)).await
     }
 
-    async fn put_hba(&self, text: String) -> Result<(), Error> {
+    async fn write_hba(&self, text: String) -> Result<(), Error> {
         let (path, owner) = (self.state_path(HBA), self.owner());
         let write = move || durable_file::replace(&path, text.as_bytes(), 0o600, owner);
-        beside(write).await
+        write_blocking(write).await
     }
 
     /// The server's errors for the `pg_hba.conf` on disk, whose content is `text`, and for the
     /// ident patterns. An error has a settings key if its line comes from the settings.
-    async fn complaints(
+    async fn access_errors(
         &self,
         text: &str,
         lines: &AccessLines,
@@ -164,8 +164,8 @@ impl Postgres {
                 let Some(pattern) = word.strip_prefix('/') else {
                     continue;
                 };
-                if let Err(error) = session.query(limit, sql::READS_PATTERN, &[&pattern]).await {
-                    found.push((Some(key.clone()), error.said()));
+                if let Err(error) = session.query(limit, sql::CHECK_REGEX, &[&pattern]).await {
+                    found.push((Some(key.clone()), error.short_message()));
                 }
             }
         }
@@ -173,14 +173,14 @@ impl Postgres {
     }
 
     /// Loads the state saved by an earlier daemon process.
-    pub(super) fn read_access(&self) -> Access {
+    pub(super) fn read_access(&self) -> AccessValidation {
         let read = durable_file::read(&self.state_path(FILE)).ok().flatten();
         read.and_then(|text| serde_json::from_str(&text).ok())
             .unwrap_or_default()
     }
 
     /// Does not wait for the write: a result lost in a crash is validated again.
-    fn keep_access(&self, access: Access) {
+    fn store_access(&self, access: AccessValidation) {
         let json = serde_json::to_vec(&access).unwrap_or_default();
         *lock(&self.inner.access) = access;
         let (path, owner) = (self.state_path(FILE), self.owner());
@@ -191,7 +191,7 @@ impl Postgres {
 }
 
 /// Writes on a blocking thread, so that a hung disk cannot stall the async runtime.
-pub(super) async fn beside(
+pub(super) async fn write_blocking(
     write: impl FnOnce() -> Result<(), Error> + Send + 'static,
 ) -> Result<(), Error> {
     let written = tokio::task::spawn_blocking(write).await;
@@ -206,7 +206,7 @@ fn refusal(
     wanted: &AccessLines,
     before: Option<&AccessLines>,
     invalid: &[(String, String)],
-) -> Refusal {
+) -> ParameterRefusal {
     let lines: BTreeMap<&String, &String> = wanted.all().map(|(key, line)| (key, line)).collect();
     let known: BTreeMap<&String, &String> = before
         .into_iter()
@@ -222,7 +222,7 @@ fn refusal(
         .iter()
         .map(|(_, message)| message.as_str())
         .collect();
-    Refusal {
+    ParameterRefusal {
         parameters: parameters.collect(),
         why: message.join("; "),
     }

@@ -9,49 +9,49 @@ use std::io;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
-use cluster_core::model::restore::READY;
-use cluster_core::model::tablespace::within;
+use cluster_core::model::restore::READY_FILE;
+use cluster_core::model::tablespace::work_dir;
 
 use super::data_dir::Marker;
 use super::durable_file::Owner;
-use super::lowering::Least;
+use super::lowering::RecoveryParameters;
 use super::mounts::is_mount_point;
-use super::swap::{is_nothing, move_contents, remove_tree};
+use super::swap::{has_no_data, move_contents, remove_tree};
 use super::{Error, Postgres, durable_file, tablespaces};
 
 /// Written by `ALTER SYSTEM`. Its settings belong to the member, so a restore preserves them.
 pub(super) const AUTO_CONF: &str = "postgresql.auto.conf";
 
 /// Name suffix of the pre-restore directories, which are kept until the restore is confirmed.
-pub(super) const ASIDE: &str = "aside";
+pub(super) const PRE_RESTORE_SUFFIX: &str = "aside";
 
 /// Files that the restore tool leaves in a restored data directory.
-pub(super) const NOTES: &[&str] = &[READY, "restore.log", "backup_manifest"];
+pub(super) const RESTORE_ARTIFACTS: &[&str] = &[READY_FILE, "restore.log", "backup_manifest"];
 
 /// A location next to a directory in use, or inside it if the directory cannot be renamed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Shelf {
+pub(super) enum DataDirSlot {
     /// The pre-restore contents.
-    Aside,
+    PreRestore,
     /// The restored copy, before it is activated.
     Restored,
     /// Contents that are being deleted.
-    Doomed,
+    Trash,
 }
 
-impl Shelf {
-    pub(super) fn word(self) -> &'static str {
+impl DataDirSlot {
+    pub(super) fn as_str(self) -> &'static str {
         match self {
-            Shelf::Aside => ASIDE,
-            Shelf::Restored => "restored",
-            Shelf::Doomed => "doomed",
+            DataDirSlot::PreRestore => PRE_RESTORE_SUFFIX,
+            DataDirSlot::Restored => "restored",
+            DataDirSlot::Trash => "doomed",
         }
     }
 
-    fn of(self, current: &Path) -> PathBuf {
-        let suffix = self.word();
+    fn path_for(self, current: &Path) -> PathBuf {
+        let suffix = self.as_str();
         if is_mount_point(current) {
-            return within(current, suffix);
+            return work_dir(current, suffix);
         }
         let mut name = current.as_os_str().to_owned();
         name.push(format!(".{suffix}"));
@@ -61,26 +61,26 @@ impl Shelf {
 
 impl Postgres {
     /// Where to restore the copy that [`Postgres::activate_restored`] activates.
-    pub fn restored_place(&self) -> PathBuf {
-        Shelf::Restored.of(&self.options().data_dir)
+    pub fn restored_path(&self) -> PathBuf {
+        DataDirSlot::Restored.path_for(&self.options().data_dir)
     }
 
     /// The pre-restore data directory.
-    pub fn aside_place(&self) -> PathBuf {
-        Shelf::Aside.of(&self.options().data_dir)
+    pub fn pre_restore_path(&self) -> PathBuf {
+        DataDirSlot::PreRestore.path_for(&self.options().data_dir)
     }
 
     /// The arguments of `clusterd-backup rebuild` for the restored copy.
     pub fn restored_arguments(&self) -> Vec<String> {
-        self.rebuild_arguments(Shelf::Restored.word())
+        self.rebuild_arguments(DataDirSlot::Restored.as_str())
     }
 
     /// Whether pre-restore data lies inside a directory in use, where pg_rewind would delete it.
-    pub(super) fn keeps_inside(&self) -> bool {
+    pub(super) fn contains_pre_restore_data(&self) -> bool {
         let options = self.options();
         let own = options.wal_dir.iter().chain([&options.data_dir]).cloned();
         let mut all = own.chain(tablespaces::linked(&options.data_dir));
-        all.any(|directory| within(&directory, ASIDE).exists())
+        all.any(|directory| work_dir(&directory, PRE_RESTORE_SUFFIX).exists())
     }
 
     /// Deletes a restored copy that is no longer needed.
@@ -88,8 +88,8 @@ impl Postgres {
     /// # Errors
     /// A file operation failed.
     pub fn drop_restored(&self) -> Result<(), Error> {
-        let restored = self.restored_place();
-        tablespaces::remove_all(&restored, Shelf::Restored)?;
+        let restored = self.restored_path();
+        tablespaces::remove_all(&restored, DataDirSlot::Restored)?;
         remove_tree(&restored)
     }
 
@@ -98,19 +98,19 @@ impl Postgres {
     ///
     /// # Errors
     /// The server is running, or a file operation failed.
-    pub async fn set_aside(&self) -> Result<bool, Error> {
-        let _lock = self.inner.change.lock().await;
+    pub async fn move_to_pre_restore(&self) -> Result<bool, Error> {
+        let _lock = self.inner.change_lock.lock().await;
         self.require_stopped().await?;
         self.cancel_tools().await?;
         let unfinished = self.any_marker();
         let data = &self.options().data_dir;
         if let Some(wal) = &self.options().wal_dir {
-            let aside = Shelf::Aside.of(wal);
-            shift(wal, &aside)?;
+            let aside = DataDirSlot::PreRestore.path_for(wal);
+            move_directory(wal, &aside)?;
             self.link_wal(data, &aside)?;
         }
-        tablespaces::move_all(data, None, Some(Shelf::Aside))?;
-        shift(data, &Shelf::Aside.of(data))?;
+        tablespaces::move_all(data, None, Some(DataDirSlot::PreRestore))?;
+        move_directory(data, &DataDirSlot::PreRestore.path_for(data))?;
         Ok(unfinished.is_some())
     }
 
@@ -119,7 +119,7 @@ impl Postgres {
     ///
     /// # Errors
     /// A marker could not be removed.
-    pub fn forget_unfinished(&self) -> Result<(), Error> {
+    pub fn clear_markers(&self) -> Result<(), Error> {
         let all = [Marker::Initdb, Marker::Rewind, Marker::Swap];
         all.into_iter()
             .try_for_each(|marker| self.clear_marker(marker))
@@ -129,31 +129,31 @@ impl Postgres {
     ///
     /// # Errors
     /// The restored copy is missing, or a file operation failed.
-    pub async fn take_restored(&self) -> Result<(), Error> {
-        let _lock = self.inner.change.lock().await;
+    pub async fn activate_restored(&self) -> Result<(), Error> {
+        let _lock = self.inner.change_lock.lock().await;
         self.require_stopped().await?;
         let data = &self.options().data_dir;
-        let restored = Shelf::Restored.of(data);
-        if !restored.exists() && is_nothing(data) {
+        let restored = DataDirSlot::Restored.path_for(data);
+        if !restored.exists() && has_no_data(data) {
             let why = "the restored copy is missing; run `clusterctl restore undo` to return to \
                  the pre-restore data";
             return Err(Error::Unusable {
                 why: why.to_owned(),
             });
         }
-        shift(&restored, data)?;
-        tablespaces::move_all(data, Some(Shelf::Restored), None)?;
+        move_directory(&restored, data)?;
+        tablespaces::move_all(data, Some(DataDirSlot::Restored), None)?;
         if let Some(wal) = &self.options().wal_dir {
             self.move_wal_out(data, wal)?;
         }
-        for name in NOTES {
+        for name in RESTORE_ARTIFACTS {
             remove_tree(&data.join(name))?;
         }
-        let pre_restore = Shelf::Aside.of(data).join(AUTO_CONF);
+        let pre_restore = DataDirSlot::PreRestore.path_for(data).join(AUTO_CONF);
         let text = durable_file::read(&pre_restore)?.unwrap_or_default();
         durable_file::write(&data.join(AUTO_CONF), text.as_bytes(), 0o600, self.owner())?;
-        self.note_runs_with(&Least::new())?;
-        self.put_standby_signal()?;
+        self.store_recovery_parameters(&RecoveryParameters::new())?;
+        self.write_standby_signal()?;
         self.remove_placeholders()?;
         Ok(())
     }
@@ -162,16 +162,16 @@ impl Postgres {
     ///
     /// # Errors
     /// The server is running, or a file operation failed.
-    pub async fn clear_for_return(&self) -> Result<(), Error> {
-        let _lock = self.inner.change.lock().await;
+    pub async fn clear_for_undo(&self) -> Result<(), Error> {
+        let _lock = self.inner.change_lock.lock().await;
         self.require_stopped().await?;
         self.cancel_tools().await?;
         let data = &self.options().data_dir;
-        tablespaces::move_all(data, None, Some(Shelf::Doomed))?;
+        tablespaces::move_all(data, None, Some(DataDirSlot::Trash))?;
         for directory in self.options().wal_dir.iter().chain([data]) {
-            let trash = Shelf::Doomed.of(directory);
+            let trash = DataDirSlot::Trash.path_for(directory);
             remove_tree(&trash)?;
-            shift(directory, &trash)?;
+            move_directory(directory, &trash)?;
         }
         Ok(())
     }
@@ -180,21 +180,21 @@ impl Postgres {
     ///
     /// # Errors
     /// The server is running, or a file operation failed.
-    pub async fn take_back(&self, was_unfinished: bool) -> Result<(), Error> {
-        let _lock = self.inner.change.lock().await;
+    pub async fn reinstate_pre_restore(&self, was_unfinished: bool) -> Result<(), Error> {
+        let _lock = self.inner.change_lock.lock().await;
         self.require_stopped().await?;
         let data = &self.options().data_dir;
-        shift(&Shelf::Aside.of(data), data)?;
-        tablespaces::move_all(data, Some(Shelf::Aside), None)?;
+        move_directory(&DataDirSlot::PreRestore.path_for(data), data)?;
+        tablespaces::move_all(data, Some(DataDirSlot::PreRestore), None)?;
         if let Some(wal) = &self.options().wal_dir {
-            shift(&Shelf::Aside.of(wal), wal)?;
+            move_directory(&DataDirSlot::PreRestore.path_for(wal), wal)?;
             self.link_wal(data, wal)?;
         }
-        self.forget_unfinished()?;
+        self.clear_markers()?;
         if was_unfinished {
             self.set_marker(Marker::Swap, "")?;
         }
-        self.note_runs_with(&Least::new())
+        self.store_recovery_parameters(&RecoveryParameters::new())
     }
 
     /// Deletes the pre-restore directories. They are renamed at once and deleted in the background,
@@ -202,31 +202,31 @@ impl Postgres {
     ///
     /// # Errors
     /// They could not be renamed.
-    pub async fn drop_aside(&self) -> Result<(), Error> {
-        let _lock = self.inner.change.lock().await;
+    pub async fn drop_pre_restore(&self) -> Result<(), Error> {
+        let _lock = self.inner.change_lock.lock().await;
         let data = &self.options().data_dir;
-        let pre_restore = Shelf::Aside.of(data);
-        tablespaces::move_all(&pre_restore, Some(Shelf::Aside), Some(Shelf::Doomed))?;
+        let pre_restore = DataDirSlot::PreRestore.path_for(data);
+        tablespaces::move_all(&pre_restore, Some(DataDirSlot::PreRestore), Some(DataDirSlot::Trash))?;
         for directory in self.options().wal_dir.iter().chain([data]) {
-            let (aside, trash) = (Shelf::Aside.of(directory), Shelf::Doomed.of(directory));
+            let (aside, trash) = (DataDirSlot::PreRestore.path_for(directory), DataDirSlot::Trash.path_for(directory));
             if aside.exists() && trash.exists() {
                 remove_tree(&trash)?;
             }
-            shift(&aside, &trash)?;
+            move_directory(&aside, &trash)?;
         }
-        self.remove_doomed();
+        self.empty_trash();
         Ok(())
     }
 
     /// Deletes obsolete directories in the background, including those left by an earlier daemon
     /// process.
-    pub fn remove_doomed(&self) {
+    pub fn empty_trash(&self) {
         let postgres = self.clone();
         drop(tokio::task::spawn_blocking(move || {
             let data = &postgres.options().data_dir;
-            let tablespace_result = tablespaces::remove_all(&Shelf::Doomed.of(data), Shelf::Doomed);
+            let tablespace_result = tablespaces::remove_all(&DataDirSlot::Trash.path_for(data), DataDirSlot::Trash);
             let directories = postgres.options().wal_dir.iter().chain([data]);
-            let results = directories.map(|directory| remove_tree(&Shelf::Doomed.of(directory)));
+            let results = directories.map(|directory| remove_tree(&DataDirSlot::Trash.path_for(directory)));
             for error in results.chain([tablespace_result]).filter_map(Result::err) {
                 tracing::warn!(%error, "could not remove obsolete data directory");
             }
@@ -240,7 +240,7 @@ impl Postgres {
             return Ok(());
         }
         let linked = fs::remove_file(&link).and_then(|()| symlink(wal, &link));
-        linked.map_err(file("link", &link))
+        linked.map_err(file_error("link", &link))
     }
 
     /// Moves the WAL of a restored copy to this member's separate WAL directory, and links to it.
@@ -251,13 +251,13 @@ impl Postgres {
         }
         durable_file::make_directory(wal, self.owner())?;
         copy_tree(&inside, wal, self.owner())?;
-        durable_file::sync_directory(wal).map_err(file("fsync", wal))?;
+        durable_file::sync_directory(wal).map_err(file_error("fsync", wal))?;
         remove_tree(&inside)?;
-        symlink(wal, &inside).map_err(file("link", &inside))
+        symlink(wal, &inside).map_err(file_error("link", &inside))
     }
 }
 
-fn file<'a>(verb: &'static str, path: &'a Path) -> impl FnOnce(io::Error) -> Error + use<'a> {
+fn file_error<'a>(verb: &'static str, path: &'a Path) -> impl FnOnce(io::Error) -> Error + use<'a> {
     move |source| Error::File {
         verb,
         path: path.to_owned(),
@@ -267,26 +267,26 @@ fn file<'a>(verb: &'static str, path: &'a Path) -> impl FnOnce(io::Error) -> Err
 
 /// Renames a directory, or moves its contents if one path is inside the other. A missing or empty
 /// source counts as already moved.
-pub(super) fn shift(from: &Path, to: &Path) -> Result<(), Error> {
-    if is_nothing(from) {
+pub(super) fn move_directory(from: &Path, to: &Path) -> Result<(), Error> {
+    if has_no_data(from) {
         return Ok(());
     }
     if from.starts_with(to) || to.starts_with(from) {
-        fs::create_dir_all(to).map_err(file("create", to))?;
-        move_contents(from, to).map_err(file("move", from))?;
+        fs::create_dir_all(to).map_err(file_error("create", to))?;
+        move_contents(from, to).map_err(file_error("move", from))?;
         if from.starts_with(to) {
-            fs::remove_dir(from).map_err(file("remove", from))?;
+            fs::remove_dir(from).map_err(file_error("remove", from))?;
         }
         return Ok(());
     }
-    fs::rename(from, to).map_err(file("rename", from))?;
+    fs::rename(from, to).map_err(file_error("rename", from))?;
     let parent = to.parent().unwrap_or(Path::new("/"));
-    durable_file::sync_directory(parent).map_err(file("fsync", parent))
+    durable_file::sync_directory(parent).map_err(file_error("fsync", parent))
 }
 
 /// Copies a directory tree and fsyncs each file.
 fn copy_tree(from: &Path, to: &Path, owner: Owner) -> Result<(), Error> {
-    for entry in fs::read_dir(from).map_err(file("list", from))?.flatten() {
+    for entry in fs::read_dir(from).map_err(file_error("list", from))?.flatten() {
         let (source, target) = (entry.path(), to.join(entry.file_name()));
         if source.is_dir() {
             durable_file::make_directory(&target, owner)?;
@@ -294,8 +294,8 @@ fn copy_tree(from: &Path, to: &Path, owner: Owner) -> Result<(), Error> {
             continue;
         }
         let copied = fs::copy(&source, &target).and_then(|_| fs::File::open(&target)?.sync_all());
-        let copied = copied.and_then(|()| owner.take(&target));
-        copied.map_err(file("copy", &source))?;
+        let copied = copied.and_then(|()| owner.chown(&target));
+        copied.map_err(file_error("copy", &source))?;
     }
     Ok(())
 }
@@ -314,11 +314,11 @@ mod tests {
         fs::create_dir(&data).expect("made");
         fs::write(data.join("PG_VERSION"), "15").expect("written");
         for _ in 0..2 {
-            shift(&data, &aside).expect("moved");
+            move_directory(&data, &aside).expect("moved");
             assert!(!data.exists() && aside.join("PG_VERSION").exists());
         }
         fs::create_dir(&data).expect("create an empty directory at the old path");
-        shift(&aside, &data).expect("move back over the empty directory");
+        move_directory(&aside, &data).expect("move back over the empty directory");
         assert!(data.join("PG_VERSION").exists() && !aside.exists());
     }
 
@@ -326,16 +326,16 @@ mod tests {
     fn files_of_a_mount_point_move_inside_it_and_go_on_where_they_were() {
         let directory = tempfile::tempdir().expect("temporary directory");
         let data = directory.path();
-        let aside = within(data, ASIDE);
+        let aside = work_dir(data, PRE_RESTORE_SUFFIX);
         for name in ["PG_VERSION", "global"] {
             fs::write(data.join(name), name).expect("written");
         }
         fs::create_dir(&aside).expect("simulate an interrupted move");
         fs::rename(data.join("global"), aside.join("global")).expect("moved");
-        shift(data, &aside).expect("resume the move");
-        assert!(is_nothing(data) && aside.join("PG_VERSION").exists());
-        shift(data, &aside).expect("again");
-        shift(&aside, data).expect("back");
+        move_directory(data, &aside).expect("resume the move");
+        assert!(has_no_data(data) && aside.join("PG_VERSION").exists());
+        move_directory(data, &aside).expect("again");
+        move_directory(&aside, data).expect("back");
         assert!(data.join("global").exists() && data.join("PG_VERSION").exists());
         assert!(!aside.exists());
     }

@@ -12,9 +12,9 @@ use cluster_core::model::tablespace::mapping;
 use tokio::sync::watch;
 
 use super::data_dir::Marker;
-use super::lowering::Least;
+use super::lowering::RecoveryParameters;
 use super::options::{Progress, Upstream};
-use super::swap::{Place, Places, remove_tree};
+use super::swap::{SwapDir, SwapDirs, remove_tree};
 use super::{Error, Postgres, conninfo, durable_file};
 
 /// The C library's message for `ENOSPC`. Tools run in the C locale.
@@ -22,7 +22,7 @@ const NO_SPACE: &str = "No space left on device";
 
 /// What a clone must match.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct CopyOf {
+pub struct ExpectedSource {
     /// The system identifier.
     pub database: u64,
     /// The source's current timeline.
@@ -38,12 +38,12 @@ impl Postgres {
     pub async fn clone_from(
         &self,
         upstream: &Upstream,
-        wanted: Option<CopyOf>,
+        wanted: Option<ExpectedSource>,
         progress: watch::Sender<Progress>,
     ) -> Result<(), Error> {
-        let _lock = self.inner.change.lock().await;
+        let _lock = self.inner.change_lock.lock().await;
         self.prepare_clone(upstream, wanted).await?;
-        let dirs = self.clone_places()?;
+        let dirs = self.clone_dirs()?;
         self.copy_and_swap(upstream, wanted, dirs, progress).await
     }
 
@@ -52,58 +52,58 @@ impl Postgres {
     pub(super) async fn prepare_clone(
         &self,
         upstream: &Upstream,
-        wanted: Option<CopyOf>,
+        wanted: Option<ExpectedSource>,
     ) -> Result<(), Error> {
         self.require_stopped().await?;
         // A tool started by an earlier daemon process would write to the same directory.
         self.cancel_tools().await?;
         self.write_config(&self.inputs())?; // creates the passfile
         if let Some(wanted) = wanted {
-            self.require_database(upstream, wanted.database).await?;
+            self.require_system_identifier(upstream, wanted.database).await?;
         }
         Ok(())
     }
 
     /// The directories that a clone replaces, according to the current symbolic links.
-    pub(super) fn clone_places(&self) -> Result<Places, Error> {
+    pub(super) fn clone_dirs(&self) -> Result<SwapDirs, Error> {
         let wal = self.options().wal_dir.as_deref();
-        Ok(Places {
-            tablespaces: self.tablespace_places(),
-            data: self.data_place()?,
-            wal: wal.map(|dir| self.place(dir)).transpose()?,
+        Ok(SwapDirs {
+            tablespaces: self.tablespace_dirs(),
+            data: self.data_swap_dir()?,
+            wal: wal.map(|dir| self.swap_dir_for(dir)).transpose()?,
         })
     }
 
     pub(super) async fn copy_and_swap(
         &self,
         upstream: &Upstream,
-        wanted: Option<CopyOf>,
-        mut dirs: Places,
+        wanted: Option<ExpectedSource>,
+        mut dirs: SwapDirs,
         progress: watch::Sender<Progress>,
     ) -> Result<(), Error> {
-        let more = self.tablespaces_of(upstream, &dirs.tablespaces).await;
+        let more = self.missing_tablespaces(upstream, &dirs.tablespaces).await;
         dirs.tablespaces.extend(more);
         for dir in dirs.all() {
-            remove_tree(&dir.clone)?;
-            durable_file::make_directory(&dir.clone, self.owner())?;
+            remove_tree(&dir.staging)?;
+            durable_file::make_directory(&dir.staging, self.owner())?;
         }
-        let Places {
+        let SwapDirs {
             data,
             wal,
             tablespaces,
         } = &dirs;
         let arguments = self.basebackup_arguments(upstream, data, wal.as_ref(), tablespaces);
-        self.copy(arguments, &data.clone, progress).await?;
-        self.verify(&data.clone).await?;
+        self.run_basebackup(arguments, &data.staging, progress).await?;
+        self.verify_clone(&data.staging).await?;
         if let Some(wanted) = wanted {
-            self.require_timeline(&data.clone, wanted.timeline).await?;
+            self.require_timeline(&data.staging, wanted.timeline).await?;
         }
-        self.put_in_place(&dirs)
+        self.activate_staged(&dirs)
     }
 
     /// Activates the staged data, WAL and tablespace directories as a standby.
-    pub(super) fn put_in_place(&self, dirs: &Places) -> Result<(), Error> {
-        let Places {
+    pub(super) fn activate_staged(&self, dirs: &SwapDirs) -> Result<(), Error> {
+        let SwapDirs {
             data,
             wal,
             tablespaces,
@@ -111,8 +111,8 @@ impl Postgres {
         self.set_marker(Marker::Swap, "")?;
         self.swap_in(data, wal.as_ref(), tablespaces)?;
         // The old directory's parameter minimums do not apply to the new one.
-        self.note_runs_with(&Least::new())?;
-        self.put_standby_signal()?;
+        self.store_recovery_parameters(&RecoveryParameters::new())?;
+        self.write_standby_signal()?;
         self.remove_placeholders()?;
         self.clear_marker(Marker::Swap)?;
         self.clear_marker(Marker::Rewind)?;
@@ -131,12 +131,12 @@ impl Postgres {
 
     /// Checks the source's system identifier over the same kind of connection that pg_basebackup
     /// uses.
-    async fn require_database(&self, upstream: &Upstream, wanted: u64) -> Result<(), Error> {
-        let output = self.ask_upstream(upstream, "IDENTIFY_SYSTEM").await?;
+    async fn require_system_identifier(&self, upstream: &Upstream, wanted: u64) -> Result<(), Error> {
+        let output = self.run_replication_command(upstream, "IDENTIFY_SYSTEM").await?;
         let first = output.split('|').next().unwrap_or_default();
         match first.trim().parse() {
             Ok(found) if found == wanted => Ok(()),
-            Ok(found) => Err(Error::WrongDatabase { found, wanted }),
+            Ok(found) => Err(Error::WrongSystemIdentifier { found, wanted }),
             Err(_) => {
                 let why = format!(
                     "IDENTIFY_SYSTEM returned no system identifier: {}",
@@ -155,16 +155,16 @@ impl Postgres {
     fn basebackup_arguments(
         &self,
         upstream: &Upstream,
-        data: &Place,
-        wal: Option<&Place>,
-        tablespaces: &[Place],
+        data: &SwapDir,
+        wal: Option<&SwapDir>,
+        tablespaces: &[SwapDir],
     ) -> Vec<String> {
         let mut args = vec![
             format!(
                 "--dbname={}",
                 conninfo::basebackup(self.options(), upstream)
             ),
-            format!("--pgdata={}", data.clone.display()),
+            format!("--pgdata={}", data.staging.display()),
             "--wal-method=stream".to_owned(),
             "--checkpoint=fast".to_owned(),
             "--no-password".to_owned(),
@@ -172,7 +172,7 @@ impl Postgres {
             "--verbose".to_owned(),
         ];
         if let Some(wal) = wal {
-            args.push(format!("--waldir={}", wal.clone.display()));
+            args.push(format!("--waldir={}", wal.staging.display()));
         }
         if let Some(rate) = self.options().clone_rate_kb {
             args.push(format!("--max-rate={rate}"));
@@ -189,7 +189,7 @@ impl Postgres {
             .map(|dir| {
                 let remote = map.iter().find(|(_, local)| *local == dir.current);
                 let remote = remote.map_or(&dir.current, |(remote, _)| remote);
-                (remote.clone(), dir.clone.clone())
+                (remote.clone(), dir.staging.clone())
             })
             .collect();
         for (remote, local) in map {
@@ -205,7 +205,7 @@ impl Postgres {
 
     /// Runs pg_basebackup and reports its progress. Aborts it if the volume is too small for the
     /// copy.
-    pub(super) async fn copy(
+    pub(super) async fn run_basebackup(
         &self,
         arguments: Vec<String>,
         path: &Path,
@@ -225,7 +225,7 @@ impl Postgres {
                         remove_tree(path)?;
                         let needed = current.total_bytes.unwrap_or(current.done_bytes);
                         let available = free_bytes(path.parent().unwrap_or(path));
-                        return Err(Error::NoRoom { needs_bytes: needed, has_bytes: available });
+                        return Err(Error::NoSpace { needs_bytes: needed, has_bytes: available });
                     }
                     ended.map_err(unreachable_source)?;
                     let done = current.total_bytes.unwrap_or(current.done_bytes).max(current.done_bytes);
@@ -245,7 +245,7 @@ impl Postgres {
                             // The tool must have exited before its files are removed.
                             let _ = (&mut run).await;
                             remove_tree(path)?;
-                            return Err(Error::NoRoom { needs_bytes: needed, has_bytes: available });
+                            return Err(Error::NoSpace { needs_bytes: needed, has_bytes: available });
                         }
                     }
                 }
@@ -253,11 +253,11 @@ impl Postgres {
         }
     }
 
-    async fn verify(&self, clone: &Path) -> Result<(), Error> {
+    async fn verify_clone(&self, clone: &Path) -> Result<(), Error> {
         let arguments = vec!["--exit-on-error".to_owned(), clone.display().to_string()];
         match self.run_tool("pg_verifybackup", arguments, None).await {
             Ok(_) => Ok(()),
-            Err(Error::ToolFailed { output, .. }) => Err(Error::BadCopy { why: output }),
+            Err(Error::ToolFailed { output, .. }) => Err(Error::InvalidCopy { why: output }),
             Err(error) => Err(error),
         }
     }

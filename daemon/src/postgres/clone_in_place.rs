@@ -8,10 +8,10 @@ use std::path::Path;
 
 use tokio::sync::watch;
 
-use super::basebackup::{CopyOf, free_bytes};
+use super::basebackup::{ExpectedSource, free_bytes};
 use super::data_dir::{Marker, bytes_under};
 use super::options::{Progress, Upstream};
-use super::swap::{Place, empty_directory};
+use super::swap::{SwapDir, empty_directory};
 use super::{Error, Postgres};
 
 impl Postgres {
@@ -19,12 +19,12 @@ impl Postgres {
     ///
     /// # Errors
     /// [`Error::NoSpace`], with the space that would be free then.
-    pub fn require_room_in_place(&self, needs_bytes: u64) -> Result<(), Error> {
-        let dirs = self.clone_places()?;
-        let reclaimable: u64 = dirs.all().map(bytes_of).sum();
+    pub fn require_space_in_place(&self, needs_bytes: u64) -> Result<(), Error> {
+        let dirs = self.clone_dirs()?;
+        let reclaimable: u64 = dirs.all().map(reclaimable_bytes).sum();
         let has_bytes = free_bytes(&self.options().data_dir).saturating_add(reclaimable);
         if needs_bytes > has_bytes {
-            return Err(Error::NoRoom {
+            return Err(Error::NoSpace {
                 needs_bytes,
                 has_bytes,
             });
@@ -40,15 +40,15 @@ impl Postgres {
     pub async fn clone_in_place(
         &self,
         upstream: &Upstream,
-        wanted: Option<CopyOf>,
+        wanted: Option<ExpectedSource>,
         progress: watch::Sender<Progress>,
     ) -> Result<(), Error> {
-        let _lock = self.inner.change.lock().await;
+        let _lock = self.inner.change_lock.lock().await;
         self.prepare_clone(upstream, wanted).await?;
-        let dirs = self.clone_places()?;
+        let dirs = self.clone_dirs()?;
         self.set_marker(Marker::Swap, "")?;
         for dir in dirs.all() {
-            for old in dir.olds() {
+            for old in dir.old_paths() {
                 super::swap::remove_tree(&old)?;
             }
             empty_directory(&dir.current)?;
@@ -58,8 +58,8 @@ impl Postgres {
 }
 
 /// The bytes freed by deleting a directory and its replaced versions.
-fn bytes_of(dir: &Place) -> u64 {
-    let siblings = dir.olds().into_iter();
+fn reclaimable_bytes(dir: &SwapDir) -> u64 {
+    let siblings = dir.old_paths().into_iter();
     let siblings = siblings.filter(|old| !old.starts_with(&dir.current));
     let siblings: u64 = siblings.map(|old| bytes_under(&old)).sum();
     bytes_under(Path::new(&dir.current)) + siblings

@@ -1,6 +1,6 @@
 //! Collation library versions on this host and on the latest primary.
 
-use cluster_core::model::collations::{Collations, OfPrimary};
+use cluster_core::model::collations::{Collations, PrimaryCollations};
 
 use super::{Error, Postgres, durable_file, sql};
 
@@ -15,7 +15,7 @@ impl Postgres {
     /// # Errors
     /// The server does not respond.
     pub async fn collations(&self) -> Result<Option<Collations>, Error> {
-        if !self.major().tells_collations() {
+        if !self.major().reports_collation_versions() {
             return Ok(None);
         }
         let session = self.session().await?;
@@ -28,7 +28,7 @@ impl Postgres {
     }
 
     /// The versions last saved by [`Postgres::store_collations_of_primary`].
-    pub fn collations_of_primary(&self) -> Option<OfPrimary> {
+    pub fn collations_of_primary(&self) -> Option<PrimaryCollations> {
         let text = durable_file::read(&self.state_path(FILE)).ok()??;
         serde_json::from_str(&text).ok()
     }
@@ -38,7 +38,7 @@ impl Postgres {
     ///
     /// # Errors
     /// The file could not be written.
-    pub fn keep_collations_of_primary(&self, collations: &OfPrimary) -> Result<(), Error> {
+    pub fn store_collations_of_primary(&self, collations: &PrimaryCollations) -> Result<(), Error> {
         let text = serde_json::to_string(collations).expect("names and versions always serialize");
         durable_file::write(&self.state_path(FILE), text.as_bytes(), 0o600, self.owner())
     }

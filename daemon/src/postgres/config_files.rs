@@ -15,7 +15,7 @@ use clusterd_guard::mutants::{self, Mutant};
 
 use super::conninfo::{self, quote_setting};
 use super::held_replay::APPLY_DELAY;
-use super::lowering::Least;
+use super::lowering::RecoveryParameters;
 use super::options::{ConfigInputs, FENCE, Gate};
 use super::parameters::conf_file::name_of;
 use super::{Error, Postgres, durable_file, logging, version};
@@ -29,7 +29,7 @@ const IDENT: &str = "pg_ident.conf";
 const INPUTS: &str = "config-inputs.json";
 /// The file with settings for a start without clusterd. The `postgresql.conf` that we create in
 /// PGDATA includes it.
-pub(super) const FOREIGN_START: &str = "clusterd-foreign-start.conf";
+pub(super) const MANUAL_START_CONF: &str = "clusterd-foreign-start.conf";
 /// Defaults that suit a replicated cluster better than PostgreSQL's. Users may override them.
 const DEFAULTS: &[(&str, &str)] = &[
     ("max_replication_slots", "16"),
@@ -48,7 +48,7 @@ const STANDBY_DEFAULTS: &[(&str, &str)] = &[
 ];
 
 /// The minimum values that a cluster needs.
-const FLOORS: &[(&str, u32)] = &[("max_wal_senders", 8), ("max_replication_slots", 8)];
+const MINIMUMS: &[(&str, u32)] = &[("max_wal_senders", 8), ("max_replication_slots", 8)];
 
 impl Postgres {
     /// A path in the state directory.
@@ -62,7 +62,7 @@ impl Postgres {
     /// regenerates them; what must survive a power loss is the member's minimum epoch, which is
     /// stored separately.
     pub fn write_config(&self, inputs: &ConfigInputs) -> Result<(), Error> {
-        let problems = self.refuse_managed(inputs);
+        let problems = self.disallowed_parameters(inputs);
         if !problems.is_empty() {
             return Err(Error::Parameters { problems });
         }
@@ -130,7 +130,7 @@ impl Postgres {
     }
 
     /// The postmaster's arguments.
-    pub(super) fn server_arguments(&self, minimums: &Least) -> Vec<String> {
+    pub(super) fn server_arguments(&self, minimums: &RecoveryParameters) -> Vec<String> {
         let options = self.options();
         let mut args = vec!["-D".to_owned(), options.data_dir.display().to_string()];
         for (name, value) in self.fixed_parameters(minimums) {
@@ -141,7 +141,7 @@ impl Postgres {
     }
 
     /// Parameters that never change while a server runs.
-    fn fixed_parameters(&self, minimums: &Least) -> Vec<(String, String)> {
+    fn fixed_parameters(&self, minimums: &RecoveryParameters) -> Vec<(String, String)> {
         let options = self.options();
         let path = |name: &str| self.state_path(name).display().to_string();
         let mut fixed: Vec<(String, String)> = [
@@ -186,7 +186,7 @@ impl Postgres {
         }
         // Recovery rejects values below the primary's, so run with the higher value. The lower one
         // takes effect through `lower_parameters`.
-        for name in self.lowered(minimums).keys() {
+        for name in self.lowered_parameters(minimums).keys() {
             fixed.push(((*name).to_owned(), minimums[name].to_string()));
         }
         fixed
@@ -195,7 +195,7 @@ impl Postgres {
     /// Writes the minimum values that recovery requires to a file that PGDATA's own
     /// `postgresql.conf` includes. A start without clusterd then yields a read-only server instead
     /// of an error.
-    pub(super) fn write_foreign_start(&self, least: &Least) -> Result<(), Error> {
+    pub(super) fn write_manual_start_conf(&self, least: &RecoveryParameters) -> Result<(), Error> {
         let mut text = String::from(
             "# Written by clusterd at every start. clusterd itself does not use this file: it is for\n\
              # a start by hand, which yields a read-only server.\n",
@@ -208,7 +208,7 @@ impl Postgres {
                 .unwrap_or(0);
             let _ = writeln!(text, "{name} = {}", configured.max(*least));
         }
-        let path = self.data_path(FOREIGN_START);
+        let path = self.data_path(MANUAL_START_CONF);
         if durable_file::read(&path)?.as_deref() == Some(&text) {
             return Ok(());
         }
@@ -260,7 +260,7 @@ impl Postgres {
             all.entry("hot_standby_feedback".to_owned())
                 .or_insert_with(|| "on".to_owned());
         }
-        for (name, floor) in FLOORS {
+        for (name, floor) in MINIMUMS {
             if let Some(value) = all.get_mut(*name)
                 && value
                     .parse::<u32>()
@@ -348,7 +348,7 @@ impl Postgres {
         if self.major().has_failover_slots() {
             line(
                 "synchronized_standby_slots",
-                &slots_before_consumers(inputs),
+                &synchronized_standby_slots(inputs),
             );
         }
         // Lets a restarted daemon read back which sync quorum this server was given.
@@ -358,17 +358,17 @@ impl Postgres {
     }
 
     /// Removes managed parameters from `postgresql.auto.conf` and returns their names.
-    pub(super) fn scrub_auto_conf(&self) -> Result<Vec<String>, Error> {
-        self.scrub_lines(is_managed_line)
+    pub(super) fn remove_managed_from_auto_conf(&self) -> Result<Vec<String>, Error> {
+        self.remove_auto_conf_lines(is_managed_line)
     }
 
     /// Removes one parameter from `postgresql.auto.conf`. Returns whether it was set.
-    pub(super) fn scrub_from_auto_conf(&self, name: &str) -> Result<bool, Error> {
-        let removed = self.scrub_lines(|line| name_of(line).as_deref() == Some(name))?;
+    pub(super) fn remove_from_auto_conf(&self, name: &str) -> Result<bool, Error> {
+        let removed = self.remove_auto_conf_lines(|line| name_of(line).as_deref() == Some(name))?;
         Ok(!removed.is_empty())
     }
 
-    fn scrub_lines(&self, should_remove: impl Fn(&str) -> bool) -> Result<Vec<String>, Error> {
+    fn remove_auto_conf_lines(&self, should_remove: impl Fn(&str) -> bool) -> Result<Vec<String>, Error> {
         let content = read_auto_conf(&self.options().data_dir)?;
         let (removed, kept): (Vec<&[u8]>, Vec<&[u8]>) = content
             .split_inclusive(|byte| *byte == b'\n')
@@ -389,7 +389,7 @@ impl Postgres {
     }
 
     /// Describes each configured parameter that is managed by clusterd or is otherwise not allowed.
-    pub(super) fn refuse_managed(&self, inputs: &ConfigInputs) -> Vec<String> {
+    pub(super) fn disallowed_parameters(&self, inputs: &ConfigInputs) -> Vec<String> {
         let own = self.options().parameters.iter();
         own.chain(&inputs.parameters)
             .chain(&inputs.member_parameters)
@@ -404,7 +404,7 @@ impl Postgres {
 /// The value of `synchronized_standby_slots`: the slots of the synchronous standbys. Logical
 /// consumers cannot pass them, and so are never ahead of the next primary. Empty if there are no
 /// synchronous standbys, on a standby, and while clients cannot connect.
-fn slots_before_consumers(inputs: &ConfigInputs) -> String {
+fn synchronized_standby_slots(inputs: &ConfigInputs) -> String {
     if inputs.gate == Gate::Closed || inputs.upstream.is_some() {
         return String::new();
     }

@@ -7,20 +7,20 @@
 
 use std::time::Duration;
 
-use cluster_core::model::RuleId;
+use cluster_core::model::SyncQuorumId;
 use tokio::time::{Instant, sleep};
 
 use super::session::{Session, Text};
 use super::{Error, Postgres, sql};
 
 /// How often the canary commit is polled.
-const LOOK: Duration = Duration::from_millis(3);
+const POLL_INTERVAL: Duration = Duration::from_millis(3);
 
 /// The sync quorum that the running server has loaded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Given {
+pub struct LoadedSyncQuorum {
     /// The newest sync quorum given to this postmaster; 0 if there was none.
-    pub rule: RuleId,
+    pub rule: SyncQuorumId,
     /// When the postmaster last read its configuration files, or slightly later, in Unix
     /// milliseconds.
     pub loaded_unix_ms: u64,
@@ -31,9 +31,9 @@ pub struct Given {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CommitOverrides {
     /// Settings of files, roles, databases and functions, which persist until changed.
-    pub lasting: Vec<String>,
+    pub persistent: Vec<String>,
     /// Sessions whose latest statement lowered it. Sessions that did so earlier are not detected.
-    pub momentary: Vec<String>,
+    pub transient: Vec<String>,
 }
 
 impl Postgres {
@@ -43,18 +43,18 @@ impl Postgres {
     /// # Errors
     /// [`Error::StaleSyncQuorum`] if a newer quorum was already set, or the same id with other
     /// names.
-    pub async fn set_rule(&self, rule: RuleId, names: &str) -> Result<(), Error> {
-        let _lock = self.inner.change.lock().await;
+    pub async fn set_sync_quorum(&self, rule: SyncQuorumId, names: &str) -> Result<(), Error> {
+        let _lock = self.inner.change_lock.lock().await;
         let mut inputs = self.inputs();
         if inputs.rule > rule || inputs.rule == rule && inputs.sync_names != names {
-            return Err(Error::OldRule {
+            return Err(Error::StaleSyncQuorum {
                 asked: rule,
                 newest: inputs.rule,
             });
         }
         inputs.rule = rule;
         inputs.sync_names = names.to_owned();
-        self.apply_config_in_turn(&inputs).await
+        self.apply_config_locked(&inputs).await
     }
 
     /// Sets `synchronous_standby_names` to a name that no standby has, so that no commit is
@@ -65,14 +65,14 @@ impl Postgres {
     }
 
     /// The loaded sync quorum, as a new session inherits it from the postmaster.
-    pub async fn rule_given(&self) -> Result<Given, Error> {
-        let session = self.new_or_kept_session().await?;
+    pub async fn loaded_sync_quorum(&self) -> Result<LoadedSyncQuorum, Error> {
+        let session = self.new_or_shared_session().await?;
         let limit = self.limits().observe;
-        let row = session.query_one(limit, sql::RULE_GIVEN, &[]).await?;
+        let row = session.query_one(limit, sql::LOADED_SYNC_QUORUM, &[]).await?;
         let text: Option<String> = row.get("rule");
         let loaded: i64 = row.get("loaded");
-        Ok(Given {
-            rule: RuleId(text.and_then(|text| text.parse().ok()).unwrap_or(0)),
+        Ok(LoadedSyncQuorum {
+            rule: SyncQuorumId(text.and_then(|text| text.parse().ok()).unwrap_or(0)),
             loaded_unix_ms: u64::try_from(loaded).unwrap_or(0),
         })
     }
@@ -89,17 +89,17 @@ impl Postgres {
 
     /// Terminates those of `pids` that do not hold the slot of the member they are named after.
     /// Returns how many were terminated.
-    pub async fn end_strangers(&self, pids: &[i32]) -> Result<usize, Error> {
+    pub async fn end_unknown_walsenders(&self, pids: &[i32]) -> Result<usize, Error> {
         let session = self.session().await?;
         let row = session
-            .query_one(self.limits().observe, sql::END_STRANGERS, &[&pids])
+            .query_one(self.limits().observe, sql::END_UNKNOWN_WALSENDERS, &[&pids])
             .await?;
         Ok(usize::try_from(row.get::<_, i64>(0)).unwrap_or(0))
     }
 
     /// Commits an empty transaction without waiting. The standbys' replies to it release any
     /// backend that is still waiting for an acknowledgement.
-    pub async fn nudge(&self) -> Result<(), Error> {
+    pub async fn emit_empty_commit(&self) -> Result<(), Error> {
         let session = self.session().await?;
         session
             .query_one(self.limits().observe, sql::COMMIT_PROBE, &[])
@@ -118,8 +118,8 @@ impl Postgres {
         let mut found = CommitOverrides::default();
         for row in session.query(limit, sql::COMMIT_OVERRIDES, &[]).await? {
             let kind = match row.get("is_momentary") {
-                true => &mut found.momentary,
-                false => &mut found.lasting,
+                true => &mut found.transient,
+                false => &mut found.persistent,
             };
             kind.push(row.get::<_, Text>("line").0);
         }
@@ -143,7 +143,7 @@ impl Postgres {
         let seen = tokio::select! {
             // The commit completed or failed, so it is not waiting.
             ended = commit => ended.map(|_| false),
-            waits = sees_waiting(&monitor, pid, query_limit, limit) => waits,
+            waits = waits_for_sync_rep(&monitor, pid, query_limit, limit) => waits,
         };
         // A waiting backend does not notice that its client has disconnected.
         monitor
@@ -153,7 +153,7 @@ impl Postgres {
     }
 }
 
-async fn sees_waiting(
+async fn waits_for_sync_rep(
     monitor: &Session,
     pid: i32,
     query_limit: Duration,
@@ -162,12 +162,12 @@ async fn sees_waiting(
     let begin = Instant::now();
     while begin.elapsed() < limit {
         let row = monitor
-            .query_one(query_limit, sql::WAITS_FOR, &[&pid])
+            .query_one(query_limit, sql::WAIT_EVENT, &[&pid])
             .await?;
         if row.get::<_, Option<String>>(0).as_deref() == Some("SyncRep") {
             return Ok(true);
         }
-        sleep(LOOK).await;
+        sleep(POLL_INTERVAL).await;
     }
     Ok(false)
 }

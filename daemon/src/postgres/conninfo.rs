@@ -61,10 +61,10 @@ fn base<'a>(
         }
     }
     // libpq uses the last occurrence of a key.
-    let extra = tls.more.iter().filter(|(key, _)| *key != "options");
+    let extra = tls.extra.iter().filter(|(key, _)| *key != "options");
     pairs.extend(extra.map(|(key, value)| (key.as_str(), value.clone())));
     // So does the server, so configured options override ours individually.
-    let configured = tls.more.get("options").map_or("", String::as_str);
+    let configured = tls.extra.get("options").map_or("", String::as_str);
     let settings = format!("{settings} {configured}");
     pairs.push(("options", settings.trim().to_owned()));
     pairs
@@ -106,7 +106,7 @@ pub fn basebackup(options: &PostgresOptions, upstream: &Upstream) -> String {
 }
 
 /// The connection string for replication protocol commands such as `IDENTIFY_SYSTEM`.
-pub fn asking(options: &PostgresOptions, upstream: &Upstream) -> String {
+pub fn replication_command(options: &PostgresOptions, upstream: &Upstream) -> String {
     let mut pairs = base(options, upstream, &options.replication.name, "");
     pairs.push(("replication", "true".to_owned()));
     pairs.push(("application_name", format!("line~{}", options.member)));
@@ -213,7 +213,7 @@ mod tests {
     #[test]
     fn streaming_sets_its_own_timeout_and_keeps_configured_options() {
         let mut options = options();
-        let more = &mut options.replication_tls.more;
+        let more = &mut options.replication_tls.extra;
         more.insert("options".into(), "-c work_mem=1MB".into());
         let text = streaming(&options, &upstream());
         assert!(text.contains("-c wal_sender_timeout=5s -c work_mem=1MB'"));

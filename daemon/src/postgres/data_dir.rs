@@ -15,7 +15,7 @@ use cluster_core::model::{Lsn, TimelineId};
 use clusterd_guard::mutants::{self, Mutant};
 
 use super::control_data::ControlData;
-use super::swap::is_nothing;
+use super::swap::has_no_data;
 use super::version::Major;
 use super::{Error, Postgres, durable_file, lock};
 
@@ -63,7 +63,7 @@ impl Marker {
     }
 
     /// The operation's name in messages.
-    pub fn word(self) -> &'static str {
+    pub fn as_str(self) -> &'static str {
         match self {
             Marker::Initdb => "initdb",
             Marker::Rewind => "rewind",
@@ -74,15 +74,15 @@ impl Marker {
 
 /// Identifies one version of a file's content.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Written {
+pub(super) struct FileVersion {
     inode: u64,
     at: SystemTime,
 }
 
-impl Written {
-    fn of(path: &Path) -> Option<Written> {
+impl FileVersion {
+    fn of(path: &Path) -> Option<FileVersion> {
         let meta = path.metadata().ok()?;
-        Some(Written {
+        Some(FileVersion {
             inode: meta.ino(),
             at: meta.modified().ok()?,
         })
@@ -90,7 +90,7 @@ impl Written {
 
     /// Whether any later write will get a different modification time. File times are only as
     /// precise as the kernel tick.
-    fn is_settled(&self) -> bool {
+    fn is_stable(&self) -> bool {
         self.at.elapsed().is_ok_and(|age| age > TICK)
     }
 }
@@ -119,7 +119,7 @@ impl Postgres {
     /// file.
     pub(super) fn kind_by_files(&self) -> Result<Option<DataDirKind>, Error> {
         if let Some(marker) = self.any_marker() {
-            let why = format!("an earlier {} was interrupted", marker.word());
+            let why = format!("an earlier {} was interrupted", marker.as_str());
             return Ok(Some(unusable(why, true)));
         }
         let data_dir = &self.options().data_dir;
@@ -133,14 +133,14 @@ impl Postgres {
                     false,
                 )));
             }
-            Ok(_) if is_nothing(data_dir) => return Ok(Some(DataDirKind::Empty)),
+            Ok(_) if has_no_data(data_dir) => return Ok(Some(DataDirKind::Empty)),
             Ok(_) => {}
         }
-        Ok(self.wrong_version()?.map(|why| unusable(why, false)))
+        Ok(self.version_mismatch()?.map(|why| unusable(why, false)))
     }
 
     /// Why the directory's version does not match the configured binaries, if it does not.
-    pub(super) fn wrong_version(&self) -> Result<Option<String>, Error> {
+    pub(super) fn version_mismatch(&self) -> Result<Option<String>, Error> {
         let Some(text) = durable_file::read(&self.data_path("PG_VERSION"))? else {
             return Ok(Some(
                 "the directory is not empty but has no PG_VERSION file".to_owned(),
@@ -168,21 +168,21 @@ impl Postgres {
     /// changes, because this call is on the critical path of a switchover.
     pub async fn control_data(&self) -> Result<ControlData, Error> {
         let postgres = self.clone();
-        let cached = tokio::task::spawn_blocking(move || postgres.known_control_data());
+        let cached = tokio::task::spawn_blocking(move || postgres.cached_control_data());
         let version = match cached.await {
             Ok(Ok(cached)) => return Ok(cached),
             Ok(Err(version)) => version,
             Err(_) => None,
         };
         let control = self.control_data_in(&self.options().data_dir).await;
-        let settled = version.filter(Written::is_settled);
+        let settled = version.filter(FileVersion::is_stable);
         *lock(&self.inner.control) = settled.zip(control.as_ref().ok().cloned());
         control
     }
 
     /// The cached control data if the file is unchanged, otherwise the file's current version.
-    pub(super) fn known_control_data(&self) -> Result<ControlData, Option<Written>> {
-        let version = Written::of(&self.data_path("global/pg_control"));
+    pub(super) fn cached_control_data(&self) -> Result<ControlData, Option<FileVersion>> {
+        let version = FileVersion::of(&self.data_path("global/pg_control"));
         match &*lock(&self.inner.control) {
             Some((read, cached)) if Some(read) == version.as_ref() => Ok(cached.clone()),
             Some(_) | None => Err(version),
@@ -191,7 +191,7 @@ impl Postgres {
 
     /// Fills the cache ahead of time. Waits one tick first, so that a file just written by a
     /// checkpoint can be cached.
-    pub async fn remember_control_data(&self) -> Result<(), Error> {
+    pub async fn prefetch_control_data(&self) -> Result<(), Error> {
         tokio::time::sleep(TICK).await;
         self.control_data().await.map(drop)
     }
@@ -265,7 +265,7 @@ impl Postgres {
 
     /// Durably creates `standby.signal`. A running primary ignores the file, and comes up read-only
     /// at its next start.
-    pub fn put_standby_signal(&self) -> Result<(), Error> {
+    pub fn write_standby_signal(&self) -> Result<(), Error> {
         if mutants::is_on(Mutant::SignalNotPutBack) && self.data_path("postmaster.pid").exists() {
             return Ok(());
         }
@@ -313,7 +313,7 @@ impl Postgres {
     /// history file. Numbers that were allocated but never used need a placeholder, or recovery
     /// would end on an old timeline although newer WAL exists. A placeholder above the newest real
     /// timeline would be taken as the recovery target, and the start would fail.
-    pub(super) fn settle_placeholders(&self, checkpointed: TimelineId) -> Result<(), Error> {
+    pub(super) fn adjust_placeholders(&self, checkpointed: TimelineId) -> Result<(), Error> {
         let known = self.histories()?;
         let is_real = |(_, text): &&(TimelineId, String)| !is_placeholder(text);
         let newest = known.iter().rfind(is_real);

@@ -15,7 +15,7 @@ use super::supervisor::ServerProcess;
 use super::{Error, Postgres, processes, sql};
 
 /// The polling interval.
-const STEP: Duration = Duration::from_millis(4);
+const POLL_INTERVAL: Duration = Duration::from_millis(4);
 
 /// A startup process that has not stopped the receiver within this time is blocked or has a
 /// backlog.
@@ -27,32 +27,32 @@ impl Postgres {
     ///
     /// Afterwards, [`Postgres::observe`] reports when the end of WAL is established.
     pub async fn detach(&self, limit: Duration) -> Result<(), Error> {
-        let _lock = self.inner.change.lock().await;
+        let _lock = self.inner.change_lock.lock().await;
         let inputs = ConfigInputs {
             upstream: None,
             restore_command: None,
             ..self.inputs()
         };
-        self.apply_config_in_turn(&inputs).await?;
+        self.apply_config_locked(&inputs).await?;
         if mutants::is_on(Mutant::SealsWithReceiver) {
             return Ok(());
         }
         let ServerProcess::Running { pid, .. } = self.process().await? else {
             return Ok(()); // for a stopped server, writing the files is enough
         };
-        let before = processes::startup_turns(pid);
+        let before = processes::startup_sleep_count(pid);
         let begin = Instant::now();
         let mut has_sql = true;
         loop {
             // The postmaster may not have signalled it yet, and a blocked startup process wakes
             // only for signals.
-            if let Some((startup, _)) = processes::startup_turns(pid) {
+            if let Some((startup, _)) = processes::startup_sleep_count(pid) {
                 processes::signal(startup, Signal::SIGHUP);
             }
             // A startup process that is in its retry wait after the reload reads the new
             // configuration before it can request a receiver. If it waits for something else (apply
             // delay, conflict), two further sleeps prove the same.
-            let has_looped = match (before, processes::startup_turns(pid)) {
+            let has_looped = match (before, processes::startup_sleep_count(pid)) {
                 (Some((old_pid, before)), Some((new_pid, now))) => {
                     old_pid != new_pid || now >= before + 2
                 }
@@ -82,19 +82,19 @@ impl Postgres {
                     limit,
                 });
             }
-            sleep(STEP).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
     /// Raises the CPU priority of the WAL receiver and the startup process before a switchover to
     /// this standby. They keep it until they exit, even if the switchover is cancelled.
-    pub async fn hasten_replay(&self) -> Result<(), Error> {
+    pub async fn prioritize_replay(&self) -> Result<(), Error> {
         let ServerProcess::Running { pid, .. } = self.process().await? else {
             return Ok(());
         };
-        let startup = processes::startup_turns(pid).map(|(startup, _)| startup);
+        let startup = processes::startup_sleep_count(pid).map(|(startup, _)| startup);
         for child in [processes::receiver(pid), startup].into_iter().flatten() {
-            self.supervisor().hasten(child).await;
+            self.supervisor().raise_priority(child).await;
         }
         Ok(())
     }

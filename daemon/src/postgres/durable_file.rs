@@ -21,7 +21,7 @@ pub struct Owner {
     pub gid: u32,
     /// Whether the daemon runs as another user, and must chown files and switch user for child
     /// processes.
-    pub hand_over: bool,
+    pub is_other_user: bool,
 }
 
 impl Owner {
@@ -42,13 +42,13 @@ impl Owner {
         Ok(Owner {
             uid: user.uid.as_raw(),
             gid: user.gid.as_raw(),
-            hand_over: current_user != user.uid,
+            is_other_user: current_user != user.uid,
         })
     }
 
     /// Changes the owner of `path` to this user, if the daemon runs as another one.
-    pub fn take(&self, path: &Path) -> io::Result<()> {
-        if self.hand_over {
+    pub fn chown(&self, path: &Path) -> io::Result<()> {
+        if self.is_other_user {
             chown(
                 path,
                 Some(Uid::from_raw(self.uid)),
@@ -72,23 +72,23 @@ pub fn write(path: &Path, content: &[u8], mode: u32, owner: Owner) -> Result<(),
         fs::rename(&temporary, path)?;
         sync_directory(path.parent().unwrap_or(Path::new("/")))
     };
-    attempt().map_err(|source| could_not_write(path, source))
+    attempt().map_err(|source| write_error(path, source))
 }
 
 /// Replaces a file's content atomically but not durably. Does nothing if the content, mode and
 /// owner already match.
 pub fn replace(path: &Path, content: &[u8], mode: u32, owner: Owner) -> Result<(), Error> {
     let attempt = || -> io::Result<()> {
-        if is_as_wanted(path, content, mode, owner) {
+        if is_up_to_date(path, content, mode, owner) {
             return Ok(());
         }
         let (_, temporary) = fill_temporary(path, content, mode, owner)?;
         fs::rename(&temporary, path)
     };
-    attempt().map_err(|source| could_not_write(path, source))
+    attempt().map_err(|source| write_error(path, source))
 }
 
-fn is_as_wanted(path: &Path, content: &[u8], mode: u32, owner: Owner) -> bool {
+fn is_up_to_date(path: &Path, content: &[u8], mode: u32, owner: Owner) -> bool {
     let as_wanted = |found: fs::Metadata| {
         found.is_file() && found.mode() & 0o7777 == mode && found.uid() == owner.uid
     };
@@ -106,18 +106,18 @@ fn fill_temporary(
     temporary.push(".new");
     let temporary = PathBuf::from(temporary);
     // A leftover file could have looser permissions, which would briefly expose a password.
-    remove_if_there(&temporary)?;
+    remove_if_exists(&temporary)?;
     let mut file = OpenOptions::new()
         .write(true)
         .create_new(true)
         .mode(mode)
         .open(&temporary)?;
-    owner.take(&temporary)?;
+    owner.chown(&temporary)?;
     file.write_all(content)?;
     Ok((file, temporary))
 }
 
-fn could_not_write(path: &Path, source: io::Error) -> Error {
+fn write_error(path: &Path, source: io::Error) -> Error {
     Error::File {
         verb: "write",
         path: path.to_owned(),
@@ -128,7 +128,7 @@ fn could_not_write(path: &Path, source: io::Error) -> Error {
 /// Removes a file durably. A missing file is not an error.
 pub fn remove(path: &Path) -> Result<(), Error> {
     let attempt = || -> io::Result<()> {
-        if remove_if_there(path)?
+        if remove_if_exists(path)?
             && let Some(directory) = path.parent()
         {
             sync_directory(directory)?;
@@ -147,7 +147,7 @@ pub fn make_directory(path: &Path, owner: Owner) -> Result<(), Error> {
     let attempt = || -> io::Result<()> {
         if !path.is_dir() {
             fs::create_dir_all(path)?;
-            owner.take(path)?;
+            owner.chown(path)?;
             use std::os::unix::fs::PermissionsExt;
             fs::set_permissions(path, fs::Permissions::from_mode(0o700))?;
         }
@@ -186,7 +186,7 @@ pub fn read_lossy(path: &Path) -> Result<Option<String>, Error> {
     }
 }
 
-fn remove_if_there(path: &Path) -> io::Result<bool> {
+fn remove_if_exists(path: &Path) -> io::Result<bool> {
     match fs::remove_file(path) {
         Ok(()) => Ok(true),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),

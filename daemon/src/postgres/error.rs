@@ -120,11 +120,11 @@ pub enum Error {
     },
     /// The sync quorum is not newer than the last one set on this server.
     #[error("cannot set sync quorum {asked}: sync quorum {newest} is already set")]
-    OldRule {
+    StaleSyncQuorum {
         /// The rejected quorum.
-        asked: cluster_core::model::RuleId,
+        asked: cluster_core::model::SyncQuorumId,
         /// The newest quorum that was set.
-        newest: cluster_core::model::RuleId,
+        newest: cluster_core::model::SyncQuorumId,
     },
     /// One or more parameters are invalid.
     #[error("invalid parameters: {}", problems.join("; "))]
@@ -179,7 +179,7 @@ pub enum Error {
         "the source server has system identifier {found}, but this cluster has {wanted}; \
          nothing was copied"
     )]
-    WrongDatabase {
+    WrongSystemIdentifier {
         /// The source's system identifier.
         found: u64,
         /// The cluster's system identifier.
@@ -198,13 +198,13 @@ pub enum Error {
     },
     /// A finished copy failed verification. Nothing was changed.
     #[error("the copy is invalid: {why}")]
-    BadCopy {
+    InvalidCopy {
         /// The verification error.
         why: String,
     },
     /// The volume is too small.
     #[error("not enough disk space: {needs_bytes} bytes needed, {has_bytes} available")]
-    NoRoom {
+    NoSpace {
         /// The estimated space needed.
         needs_bytes: u64,
         /// The space available.
@@ -230,7 +230,7 @@ pub enum Error {
 
 impl Error {
     /// The server's error message if it sent one, otherwise this error's text.
-    pub(super) fn said(&self) -> String {
+    pub(super) fn short_message(&self) -> String {
         match self {
             Error::Sql { source } => source
                 .as_db_error()

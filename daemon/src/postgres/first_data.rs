@@ -7,7 +7,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use super::aside::{NOTES, Shelf};
+use super::aside::{RESTORE_ARTIFACTS, DataDirSlot};
 use super::conninfo::{quote_identifier, quote_literal};
 use super::swap::remove_tree;
 use super::{Error, Postgres, durable_file, tablespaces};
@@ -17,12 +17,12 @@ use super::{Error, Postgres, durable_file, tablespaces};
 const PENDING: &str = "clusterd: what [bootstrap] asks for has not been done to its end";
 /// A file in the state directory: this member created the data, and the post-bootstrap steps have
 /// not finished.
-const MADE: &str = "first-data-made";
+const CREATED_MARKER: &str = "first-data-made";
 
 /// How a new cluster's data is created, apart from locale, encoding and segment size. Commands and
 /// files come from the member's own config file.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct FirstData {
+pub struct BootstrapOptions {
     /// Additional initdb options.
     pub initdb_options: Vec<String>,
     /// A command and its leading arguments to run instead of initdb. Empty to use initdb.
@@ -40,7 +40,7 @@ pub struct FirstData {
     pub cluster: String,
 }
 
-impl FirstData {
+impl BootstrapOptions {
     fn has_steps(&self) -> bool {
         !self.post_sql.is_empty() || !self.post_command.is_empty()
     }
@@ -49,9 +49,9 @@ impl FirstData {
 impl Postgres {
     /// Runs `bootstrap.command` to fill the empty data directory. The arguments are Patroni's:
     /// `--scope=CLUSTER --datadir=PATH`, and `--waldir=PATH` if a WAL directory is configured.
-    pub(super) async fn make_by_command(&self) -> Result<(), Error> {
+    pub(super) async fn bootstrap_by_command(&self) -> Result<(), Error> {
         let options = self.options();
-        let bootstrap = &options.first;
+        let bootstrap = &options.bootstrap;
         let mut arguments = vec![
             format!("--scope={}", bootstrap.cluster),
             format!("--datadir={}", options.data_dir.display()),
@@ -59,12 +59,12 @@ impl Postgres {
         if let Some(wal_dir) = &options.wal_dir {
             arguments.push(format!("--waldir={}", wal_dir.display()));
         }
-        self.run_own("bootstrap.command", &bootstrap.command, arguments)
+        self.run_bootstrap_command("bootstrap.command", &bootstrap.command, arguments)
             .await?;
         let unusable = |why: String| Error::Unusable {
             why: format!("bootstrap.command created an invalid data directory: {why}"),
         };
-        if let Some(why) = self.wrong_version()? {
+        if let Some(why) = self.version_mismatch()? {
             return Err(unusable(why));
         }
         if let Some(wal_dir) = &options.wal_dir
@@ -84,7 +84,7 @@ impl Postgres {
 
     /// Creates the data from a backup and archived WAL, up to a recovery target. Any later start
     /// ends recovery at that target, and the values that the old cluster recorded are preserved.
-    pub(super) async fn make_of_backup(&self) -> Result<(), Error> {
+    pub(super) async fn bootstrap_from_backup(&self) -> Result<(), Error> {
         let options = self.options();
         let mut arguments = vec![
             "--into".to_owned(),
@@ -93,12 +93,12 @@ impl Postgres {
             options.bin_dir.display().to_string(),
         ];
         arguments.extend(self.restored_arguments());
-        self.run_own("bootstrap.restore", &options.first.restore, arguments)
+        self.run_bootstrap_command("bootstrap.restore", &options.bootstrap.restore, arguments)
             .await?;
-        for name in NOTES {
+        for name in RESTORE_ARTIFACTS {
             remove_tree(&self.data_path(name))?;
         }
-        tablespaces::move_all(&options.data_dir, Some(Shelf::Restored), None)?;
+        tablespaces::move_all(&options.data_dir, Some(DataDirSlot::Restored), None)?;
         match &options.wal_dir {
             Some(wal_dir) => self.move_wal_out(&options.data_dir, wal_dir),
             None => Ok(()),
@@ -107,29 +107,29 @@ impl Postgres {
 
     /// Records that post-bootstrap steps are due. Called when the data is complete, before its
     /// first start.
-    pub(super) fn note_first_data(&self) -> Result<(), Error> {
-        if !self.options().first.has_steps() {
+    pub(super) fn mark_bootstrapped(&self) -> Result<(), Error> {
+        if !self.options().bootstrap.has_steps() {
             return Ok(());
         }
-        durable_file::write(&self.state_path(MADE), b"", 0o600, self.owner())
+        durable_file::write(&self.state_path(CREATED_MARKER), b"", 0o600, self.owner())
     }
 
     /// The SQL that sets the [`PENDING`] comment if this member created the data; otherwise empty.
-    pub(super) fn steps_are_pending(&self) -> Result<String, Error> {
-        if durable_file::read(&self.state_path(MADE))?.is_none() {
+    pub(super) fn mark_steps_pending_sql(&self) -> Result<String, Error> {
+        if durable_file::read(&self.state_path(CREATED_MARKER))?.is_none() {
             return Ok(String::new());
         }
-        Ok(self.comment(&quote_literal(PENDING)))
+        Ok(self.role_comment_sql(&quote_literal(PENDING)))
     }
 
-    fn comment(&self, text: &str) -> String {
+    fn role_comment_sql(&self, text: &str) -> String {
         let role = quote_identifier(&self.options().replication.name);
         format!("COMMENT ON ROLE {role} IS {text};")
     }
 
     /// Whether post-bootstrap steps from `[bootstrap]` are still pending.
-    pub async fn has_steps_left(&self) -> Result<bool, Error> {
-        if !self.options().first.has_steps() {
+    pub async fn has_pending_bootstrap_steps(&self) -> Result<bool, Error> {
+        if !self.options().bootstrap.has_steps() {
             return Ok(false);
         }
         let statement = "SELECT 1 FROM pg_authid WHERE rolname = $1 \
@@ -143,12 +143,12 @@ impl Postgres {
 
     /// Runs the SQL files and the hook of `[bootstrap]` on the primary, before clients connect.
     /// After an interruption, all steps run again.
-    pub async fn take_first_steps(&self) -> Result<(), Error> {
-        if !self.has_steps_left().await? {
+    pub async fn run_post_bootstrap_steps(&self) -> Result<(), Error> {
+        if !self.has_pending_bootstrap_steps().await? {
             return Ok(());
         }
         let options = self.options();
-        let bootstrap = &options.first;
+        let bootstrap = &options.bootstrap;
         let socket = options.socket_dir.display().to_string();
         let port = options.port.to_string();
         for file in &bootstrap.post_sql {
@@ -184,7 +184,7 @@ impl Postgres {
                 program = bootstrap.post_command[0],
                 "running bootstrap.post_command"
             );
-            self.run_own(
+            self.run_bootstrap_command(
                 "bootstrap.post_command",
                 &bootstrap.post_command,
                 vec![conninfo],
@@ -193,12 +193,12 @@ impl Postgres {
         }
         let session = self.session().await?;
         let limit = self.limits().statement;
-        session.batch(limit, &self.comment("NULL")).await?;
-        durable_file::remove(&self.state_path(MADE))
+        session.batch(limit, &self.role_comment_sql("NULL")).await?;
+        durable_file::remove(&self.state_path(CREATED_MARKER))
     }
 
     /// Runs a configured command with `extra_args` appended.
-    async fn run_own(
+    async fn run_bootstrap_command(
         &self,
         key: &str,
         command: &[String],
@@ -208,7 +208,7 @@ impl Postgres {
             return Ok(());
         };
         let arguments = arguments.iter().cloned().chain(extra_args).collect();
-        let limit = Some(self.options().first.time_limit);
+        let limit = Some(self.options().bootstrap.time_limit);
         self.run_program(key, program.into(), arguments, limit)
             .await
             .map(drop)

@@ -6,7 +6,7 @@ use super::{Error, Postgres, sql};
 
 /// The end of the flushed WAL.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Flushed {
+pub struct FlushPosition {
     /// The segment's file name in `pg_wal`.
     pub segment: String,
     /// The byte offset within the segment.
@@ -21,7 +21,7 @@ pub struct FlushWatch {
 
 impl FlushWatch {
     /// Creates a watch that connects on first use.
-    pub fn of(postgres: Postgres) -> FlushWatch {
+    pub fn new(postgres: Postgres) -> FlushWatch {
         FlushWatch {
             postgres,
             session: None,
@@ -32,7 +32,7 @@ impl FlushWatch {
     ///
     /// # Errors
     /// The server does not respond. The next call reconnects.
-    pub async fn look(&mut self) -> Result<Option<Flushed>, Error> {
+    pub async fn poll(&mut self) -> Result<Option<FlushPosition>, Error> {
         let session = match self.session.take() {
             Some(session) if !self.postgres.should_move(&session) => session,
             Some(_) | None => self.postgres.connect().await?,
@@ -40,14 +40,14 @@ impl FlushWatch {
         let limit = self.postgres.limits().observe;
         let rows = session.query(limit, sql::FLUSHED, &[]).await?;
         self.session = Some(session);
-        Ok(rows.first().map(|row| Flushed {
+        Ok(rows.first().map(|row| FlushPosition {
             segment: row.get("segment"),
             offset: u64::try_from(row.get::<_, i32>("place")).unwrap_or(0),
         }))
     }
 
     /// Closes the session.
-    pub fn rest(&mut self) {
+    pub fn disconnect(&mut self) {
         self.session = None;
     }
 }

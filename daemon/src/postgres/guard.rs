@@ -31,10 +31,10 @@ const KILL_LIMIT: Duration = Duration::from_secs(30);
 
 /// How long the kernel may take to tear down a killed server that has much memory or waits for a
 /// disk.
-const CLEARED_LIMIT: Duration = Duration::from_secs(30);
+const TEARDOWN_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The polling interval during that wait.
-const CLEARED_STEP: Duration = Duration::from_millis(4);
+const TEARDOWN_POLL_INTERVAL: Duration = Duration::from_millis(4);
 
 /// A supervisor that sends its requests to the guard's socket.
 pub struct GuardSupervisor {
@@ -83,14 +83,14 @@ impl GuardSupervisor {
         if let Ok(status) = self.guard.with_limit(STATUS_LIMIT).status().await {
             return Ok(status);
         }
-        if let Some(status) = self.told_status() {
+        if let Some(status) = self.pushed_status() {
             return Ok(status);
         }
         // The caller applies its own timeout.
         Ok(self.guard.status().await?)
     }
 
-    fn told_status(&self) -> Option<Status> {
+    fn pushed_status(&self) -> Option<Status> {
         let state = self.guard.state();
         let snapshot = state.borrow();
         let status = snapshot
@@ -102,15 +102,15 @@ impl GuardSupervisor {
 
     /// Waits until a killed server's shared memory and process ids are released. Until then,
     /// PostgreSQL considers it still running.
-    async fn wait_until_cleared(&self) -> Result<(), SupervisorError> {
+    async fn wait_for_teardown(&self) -> Result<(), SupervisorError> {
         let is_spent = |status: &Status| status.set.as_ref().is_some_and(|set| set.is_spent);
         let begin = Instant::now();
         while is_spent(&self.guard.status().await?) {
-            if begin.elapsed() > CLEARED_LIMIT {
+            if begin.elapsed() > TEARDOWN_TIMEOUT {
                 let text = "killed PostgreSQL processes have not exited";
                 return Err(SupervisorError(text.to_owned()));
             }
-            sleep(CLEARED_STEP).await;
+            sleep(TEARDOWN_POLL_INTERVAL).await;
         }
         Ok(())
     }
@@ -121,13 +121,13 @@ impl GuardSupervisor {
             .ok_or_else(|| SupervisorError("no server is running".to_owned()))
     }
 
-    async fn tool_end(
+    async fn wait_for_tool(
         &self,
         id: u64,
         limit: Option<Duration>,
     ) -> Result<ToolExit, SupervisorError> {
         let guard_pid = self.guard.hello().await?.pid;
-        let end = self.guard.tool_end(id, guard_pid);
+        let end = self.guard.wait_for_tool(id, guard_pid);
         let ended = match limit {
             None => end.await?,
             Some(limit) => match tokio::time::timeout(limit, end).await {
@@ -202,7 +202,7 @@ impl Supervisor for GuardSupervisor {
             data_dir,
             output: program.output,
         };
-        self.wait_until_cleared().await?;
+        self.wait_for_teardown().await?;
         let (_, postmaster) = self.guard.start_postmaster(request).await?;
         Ok(postmaster.pid)
     }
@@ -223,7 +223,7 @@ impl Supervisor for GuardSupervisor {
         Ok(self.guard.promote(self.set_id().await?, epoch).await?)
     }
 
-    async fn hasten(&self, pid: i32) {
+    async fn raise_priority(&self, pid: i32) {
         let Ok(set_id) = self.set_id().await else {
             return;
         };
@@ -231,7 +231,7 @@ impl Supervisor for GuardSupervisor {
         // Do not wait for the reply: an older guard that outlives an upgrade does not know this
         // request, and its rejection carries no request id.
         tokio::spawn(async move {
-            if let Err(error) = guard.hasten(set_id, pid).await {
+            if let Err(error) = guard.raise_priority(set_id, pid).await {
                 tracing::debug!(pid, %error, "could not raise the priority of a PostgreSQL process");
             }
         });
@@ -257,9 +257,9 @@ impl Supervisor for GuardSupervisor {
             env: program.env,
             output: program.output,
         };
-        self.wait_until_cleared().await?;
+        self.wait_for_teardown().await?;
         let id = self.guard.run_tool(request).await?;
-        self.tool_end(id, limit).await
+        self.wait_for_tool(id, limit).await
     }
 
     async fn kill_tools(&self) -> Result<(), SupervisorError> {

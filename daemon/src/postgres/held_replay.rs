@@ -28,7 +28,7 @@ impl Postgres {
     ///
     /// # Errors
     /// The server is not a standby, may still receive WAL, or its WAL cannot be read.
-    pub async fn end_of_held_wal(&self) -> Result<(TimelineId, Lsn), Error> {
+    pub async fn end_of_unreplayed_wal(&self) -> Result<(TimelineId, Lsn), Error> {
         let PostgresStatus::Standby(standby) = self.observe().await else {
             return Err(Error::NotRunning {
                 why: "no standby is running".to_owned(),
@@ -112,9 +112,9 @@ impl Postgres {
 
     /// Whether a parameter is lower here than on the primary whose WAL is being replayed. Recovery
     /// then pauses, and resuming it would shut the server down.
-    pub(super) async fn has_too_little(&self) -> Result<bool, Error> {
+    pub(super) async fn has_insufficient_parameters(&self) -> Result<bool, Error> {
         let recorded = self.control_data().await?.recovery_parameters;
-        let runs_with = self.runs_with().await?;
+        let runs_with = self.running_recovery_parameters().await?;
         let is_lower = |(name, value)| recorded.get(name).is_some_and(|recorded| value < *recorded);
         Ok(runs_with.into_iter().any(is_lower))
     }
@@ -124,9 +124,9 @@ impl Postgres {
     ///
     /// # Errors
     /// The reload or a statement failed.
-    pub async fn replay_everything(&self) -> Result<(), Error> {
+    pub async fn unblock_replay(&self) -> Result<(), Error> {
         // A value set with `ALTER SYSTEM` would override ours.
-        if self.scrub_from_auto_conf(APPLY_DELAY)? {
+        if self.remove_from_auto_conf(APPLY_DELAY)? {
             tracing::warn!("removed {APPLY_DELAY} from postgresql.auto.conf");
         }
         self.edit_config(|inputs| inputs.replays_at_once = true)

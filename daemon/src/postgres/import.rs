@@ -12,10 +12,10 @@ use std::path::Path;
 use cluster_core::model::parameters;
 use serde::{Deserialize, Serialize};
 
-use super::config_files::{AUTO_CONF, FOREIGN_START};
+use super::config_files::{AUTO_CONF, MANUAL_START_CONF};
 use super::data_dir::STANDBY_SIGNAL;
 use super::parameters::conf_file;
-use super::{Error, OldServer, Postgres, durable_file};
+use super::{Error, UnmanagedServer, Postgres, durable_file};
 
 /// The file's name in both directories.
 const FILE: &str = "clusterd-imported.json";
@@ -37,7 +37,7 @@ impl Postgres {
     ///
     /// # Errors
     /// The file could not be written.
-    pub fn keep_import(&self, imported: &Imported) -> Result<(), Error> {
+    pub fn stage_import(&self, imported: &Imported) -> Result<(), Error> {
         let path = self.state_path(FILE);
         let json = serde_json::to_vec_pretty(imported).map_err(|error| Error::File {
             verb: "write",
@@ -56,11 +56,11 @@ impl Postgres {
             durable_file::read_lossy(&self.data_path("postgresql.conf"))?.unwrap_or_default();
         let mut parameters = conf_file::parse(&text);
         parameters.retain(|name, value| keep(name) && parameters::problem(name, value).is_none());
-        self.keep_import(&Imported {
+        self.stage_import(&Imported {
             parameters,
             ..Imported::default()
         })?;
-        self.place_import()
+        self.install_staged_import()
     }
 
     /// Reverts what a failed first start changed in the old server's directory. `backup_dir` holds
@@ -69,10 +69,10 @@ impl Postgres {
     /// # Errors
     /// The new server could not be stopped, or a file could not be restored.
     pub async fn undo_takeover(&self, backup_dir: &Path, is_standby: bool) -> Result<(), Error> {
-        if OldServer::find(&self.options().data_dir)?.is_some() {
+        if UnmanagedServer::find(&self.options().data_dir)?.is_some() {
             self.kill("the takeover failed").await?;
         }
-        self.drop_kept_import()?;
+        self.discard_staged_import()?;
         let path = backup_dir.join(AUTO_CONF);
         match std::fs::read(&path) {
             Ok(content) => {
@@ -88,7 +88,7 @@ impl Postgres {
             }
         }
         let signal = (!is_standby).then_some(STANDBY_SIGNAL);
-        let mut added = [FILE, FOREIGN_START].into_iter().chain(signal);
+        let mut added = [FILE, MANUAL_START_CONF].into_iter().chain(signal);
         added.try_for_each(|name| durable_file::remove(&self.data_path(name)))
     }
 
@@ -96,12 +96,12 @@ impl Postgres {
     ///
     /// # Errors
     /// The file could not be removed.
-    pub fn drop_kept_import(&self) -> Result<(), Error> {
+    pub fn discard_staged_import(&self) -> Result<(), Error> {
         durable_file::remove(&self.state_path(FILE))
     }
 
     /// Moves a staged import into the data directory, just before a start.
-    pub(super) fn place_import(&self) -> Result<(), Error> {
+    pub(super) fn install_staged_import(&self) -> Result<(), Error> {
         let staged = self.state_path(FILE);
         if let Some(text) = durable_file::read(&staged)? {
             durable_file::write(&self.data_path(FILE), text.as_bytes(), 0o600, self.owner())?;

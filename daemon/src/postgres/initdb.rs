@@ -27,9 +27,9 @@ const LOCALE_PARAMETERS: [&str; 7] = [
 impl Postgres {
     /// Initializes the empty data directory and returns its system identifier.
     pub async fn initdb(&self) -> Result<u64, Error> {
-        let _lock = self.inner.change.lock().await;
+        let _lock = self.inner.change_lock.lock().await;
         self.require_stopped().await?;
-        let problems = self.refuse_managed(&Default::default());
+        let problems = self.disallowed_parameters(&Default::default());
         if !problems.is_empty() {
             return Err(Error::Parameters { problems });
         }
@@ -39,29 +39,29 @@ impl Postgres {
         self.cancel_tools().await?;
         self.set_marker(Marker::Initdb, "")?;
         self.empty_for_initdb()?;
-        let bootstrap = &self.options().first;
+        let bootstrap = &self.options().bootstrap;
         if !bootstrap.restore.is_empty() {
-            self.make_of_backup().await?;
+            self.bootstrap_from_backup().await?;
         } else if !bootstrap.command.is_empty() {
-            self.make_by_command().await?;
+            self.bootstrap_by_command().await?;
             self.import_initdb_choices(|name| LOCALE_PARAMETERS.contains(&name))?;
         } else {
             self.run_initdb().await?;
             self.import_initdb_choices(|_| true)?;
         }
-        self.include_foreign_start()?;
+        self.include_manual_start_conf()?;
         // A restore records the recovery parameters itself, at the end of the restored WAL.
         if bootstrap.restore.is_empty() {
             self.record_parameters().await?;
         }
-        self.put_standby_signal()?;
+        self.write_standby_signal()?;
         durable_file::sync_directory(&self.options().data_dir).map_err(|source| Error::File {
             verb: "fsync",
             path: self.options().data_dir.clone(),
             source,
         })?;
         let control = self.control_data().await?;
-        self.note_first_data()?;
+        self.mark_bootstrapped()?;
         self.clear_marker(Marker::Initdb)?;
         Ok(control.system_identifier)
     }
@@ -90,12 +90,12 @@ impl Postgres {
     }
 
     /// See `write_manual_start_conf`.
-    fn include_foreign_start(&self) -> Result<(), Error> {
+    fn include_manual_start_conf(&self) -> Result<(), Error> {
         let path = self.data_path("postgresql.conf");
         let mut text = durable_file::read(&path)?.unwrap_or_default();
         text += &format!(
             "include_if_exists = '{}'\n",
-            super::config_files::FOREIGN_START
+            super::config_files::MANUAL_START_CONF
         );
         durable_file::write(&path, text.as_bytes(), 0o600, self.owner())
     }
@@ -122,7 +122,7 @@ impl Postgres {
             durable_file::write(password_file, line.as_bytes(), 0o600, self.owner())?;
             args.push(format!("--pwfile={}", password_file.display()));
         }
-        args.extend(options.first.initdb_options.iter().cloned());
+        args.extend(options.bootstrap.initdb_options.iter().cloned());
         Ok(args)
     }
 

@@ -12,9 +12,9 @@ use super::{Error, Postgres, conninfo, tool};
 
 /// A server's WAL position and the timelines that led to it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Line {
+pub struct Lineage {
     /// The system identifier.
-    pub database: u64,
+    pub system_identifier: u64,
     /// The current timeline.
     pub timeline: TimelineId,
     /// The end of WAL.
@@ -23,10 +23,10 @@ pub struct Line {
     pub history: Vec<HistoryLine>,
 }
 
-impl Line {
+impl Lineage {
     /// Whether this lineage contains `timeline` up to `end`. `began` is the LSN at which that
     /// timeline forked, or `None` if it has no history file.
-    pub fn has(&self, timeline: TimelineId, began: Option<Lsn>, end: Lsn) -> bool {
+    pub fn contains(&self, timeline: TimelineId, began: Option<Lsn>, end: Lsn) -> bool {
         let index = self
             .history
             .iter()
@@ -44,9 +44,9 @@ impl Line {
     }
 
     /// Whether all of `other`'s WAL is part of this lineage.
-    fn leads_from(&self, other: &Line) -> bool {
+    fn descends_from(&self, other: &Lineage) -> bool {
         let began = other.history.last().map(|entry| entry.end);
-        self.has(other.timeline, began, other.end)
+        self.contains(other.timeline, began, other.end)
     }
 }
 
@@ -55,8 +55,8 @@ impl Postgres {
     ///
     /// # Errors
     /// The server is unreachable, or its reply is malformed.
-    pub async fn line_of(&self, upstream: &Upstream) -> Result<Line, Error> {
-        let reply = self.ask_upstream(upstream, "IDENTIFY_SYSTEM").await?;
+    pub async fn lineage_of(&self, upstream: &Upstream) -> Result<Lineage, Error> {
+        let reply = self.run_replication_command(upstream, "IDENTIFY_SYSTEM").await?;
         let malformed = || Error::SourceUnreachable {
             why: format!(
                 "could not determine its timeline history; IDENTIFY_SYSTEM returned: {}",
@@ -72,8 +72,8 @@ impl Postgres {
         let end = end.and_then(|field| field.parse().ok());
         let known = database.zip(timeline).zip(end);
         let ((database, timeline), end) = known.ok_or_else(malformed)?;
-        let mut lineage = Line {
-            database,
+        let mut lineage = Lineage {
+            system_identifier: database,
             timeline,
             end,
             history: Vec::new(),
@@ -82,7 +82,7 @@ impl Postgres {
             return Ok(lineage);
         }
         let command = format!("TIMELINE_HISTORY {timeline}");
-        let file = self.ask_upstream(upstream, &command).await?;
+        let file = self.run_replication_command(upstream, &command).await?;
         let lines = file.split_once('|').map(|(_name, lines)| lines);
         lineage.history = lines.and_then(parse_history).ok_or_else(malformed)?;
         Ok(lineage)
@@ -94,30 +94,30 @@ impl Postgres {
     ///
     /// # Errors
     /// One of the two servers could not be queried.
-    pub async fn is_on_line_of(&self, upstream: &Upstream) -> Result<bool, Error> {
-        let lineage = self.line_of(upstream).await?;
+    pub async fn shares_lineage_with(&self, upstream: &Upstream) -> Result<bool, Error> {
+        let lineage = self.lineage_of(upstream).await?;
         let PostgresStatus::Standby(own) = self.observe().await else {
             let why = "the local server is not a responding standby".to_owned();
             return Err(Error::Unusable { why });
         };
-        let local = Line {
-            database: self.control_data().await?.system_identifier,
+        let local = Lineage {
+            system_identifier: self.control_data().await?.system_identifier,
             timeline: own.timeline,
             end: own.end_of_wal(),
             history: self.history_of(own.timeline)?,
         };
         let is_primary = upstream.member.as_str() == standby_cluster::REMOTE;
-        let is_compatible = lineage.leads_from(&local) || !is_primary && local.leads_from(&lineage);
-        Ok(local.database == lineage.database && is_compatible)
+        let is_compatible = lineage.descends_from(&local) || !is_primary && local.descends_from(&lineage);
+        Ok(local.system_identifier == lineage.system_identifier && is_compatible)
     }
 
     /// Runs one replication protocol command. Returns the reply's columns, separated by `|`.
-    pub(super) async fn ask_upstream(
+    pub(super) async fn run_replication_command(
         &self,
         upstream: &Upstream,
         command: &str,
     ) -> Result<String, Error> {
-        let connection = conninfo::asking(self.options(), upstream);
+        let connection = conninfo::replication_command(self.options(), upstream);
         let args = ["-XAtqw", "-d", &connection, "-c", command].map(str::to_owned);
         let output = self.read_tool("psql", &args).await?;
         match output.success {
@@ -139,14 +139,14 @@ mod tests {
             parent: TimelineId(parent),
             end: Lsn(end),
         };
-        let lineage = Line {
-            database: 1,
+        let lineage = Lineage {
+            system_identifier: 1,
             timeline: TimelineId(8),
             end: Lsn(900),
             history: vec![entry(1, 100), entry(7, 500)],
         };
         let has = |timeline, began: Option<u64>, end| {
-            lineage.has(TimelineId(timeline), began.map(Lsn), Lsn(end))
+            lineage.contains(TimelineId(timeline), began.map(Lsn), Lsn(end))
         };
         assert!(has(7, Some(100), 500), "ends exactly at the fork");
         assert!(!has(7, Some(100), 501), "continues past the fork");

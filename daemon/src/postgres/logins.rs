@@ -15,7 +15,7 @@ impl Postgres {
     /// # Errors
     /// [`Error::SourceUnreachable`], with libpq's message.
     pub async fn check_replication_login(&self, upstream: &Upstream) -> Result<(), Error> {
-        self.ask_upstream(upstream, "IDENTIFY_SYSTEM")
+        self.run_replication_command(upstream, "IDENTIFY_SYSTEM")
             .await
             .map(drop)
     }

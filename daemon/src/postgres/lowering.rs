@@ -16,7 +16,7 @@ use super::options::{ConfigInputs, Gate};
 use super::{Error, Postgres, durable_file};
 
 /// Values of the parameters that recovery requires to be at least the primary's.
-pub(super) type Least = BTreeMap<&'static str, u32>;
+pub(super) type RecoveryParameters = BTreeMap<&'static str, u32>;
 
 /// A cleanly stopped server has nothing to recover; this allows for a slow disk.
 const LIMIT: Duration = Duration::from_secs(300);
@@ -42,7 +42,7 @@ impl Postgres {
         timeline: TimelineId,
         start: Lsn,
     ) -> Result<Lsn, Error> {
-        let _lock = self.inner.change.lock().await;
+        let _lock = self.inner.change_lock.lock().await;
         self.require_stopped().await?;
         if let Some(marker) = self.any_marker() {
             return Err(Error::Unfinished { marker });
@@ -58,15 +58,15 @@ impl Postgres {
         };
         self.write_config(&closed)?;
         durable_file::remove(&self.data_path(STANDBY_SIGNAL))?;
-        let result = self.run_bare().await;
-        self.put_standby_signal()?;
+        let result = self.run_single_user_with_config().await;
+        self.write_standby_signal()?;
         if let Err(Error::ToolFailed { output, .. }) = &result {
             self.note_refused(&closed, output)?;
         }
         result?;
         let end = self.clean_end(timeline).await?;
         // Recovery now starts after the new record, so older values no longer apply.
-        self.note_runs_with(&Least::new())?;
+        self.store_recovery_parameters(&RecoveryParameters::new())?;
         Ok(end)
     }
 
@@ -85,9 +85,9 @@ impl Postgres {
 
     /// Uses the normal configuration: WAL also records `wal_level` and `track_commit_timestamp`,
     /// and lowering those would lose logical slots and commit timestamps.
-    async fn run_bare(&self) -> Result<(), Error> {
+    async fn run_single_user_with_config(&self) -> Result<(), Error> {
         let mut args = vec!["--single".to_owned()];
-        args.extend(self.server_arguments(&Least::new()));
+        args.extend(self.server_arguments(&RecoveryParameters::new()));
         // With archiving on, shutdown switches to a new segment, which the standbys would have to
         // fetch.
         args.push("-c".to_owned());
@@ -98,10 +98,10 @@ impl Postgres {
     }
 
     /// The minimum value of each recovery parameter for the next start.
-    pub(super) fn least_parameters(&self, control: &ControlData) -> Least {
+    pub(super) fn minimum_recovery_parameters(&self, control: &ControlData) -> RecoveryParameters {
         let mut minimum = control.recovery_parameters.clone();
         if !control.is_clean() {
-            let previous = self.ran_with();
+            let previous = self.last_recovery_parameters();
             for (name, minimum) in &mut minimum {
                 *minimum = (*minimum).max(previous.get(*name).copied().unwrap_or(0));
             }
@@ -110,7 +110,7 @@ impl Postgres {
     }
 
     /// The recovery parameters that are configured below their minimum, with the configured values.
-    pub(super) fn lowered(&self, minimum: &Least) -> Least {
+    pub(super) fn lowered_parameters(&self, minimum: &RecoveryParameters) -> RecoveryParameters {
         let wanted = self.user_parameters(&self.inputs());
         let mut lowered = BTreeMap::new();
         for (name, minimum) in minimum {

@@ -72,26 +72,26 @@ use std::time::Duration;
 
 pub use access::AccessLines;
 pub use backup::BaseBackup;
-pub use basebackup::{CopyOf, free_bytes};
-pub use confirmations::{CommitOverrides, Given};
+pub use basebackup::{ExpectedSource, free_bytes};
+pub use confirmations::{CommitOverrides, LoadedSyncQuorum};
 pub use control_data::ControlData;
 pub use data_dir::{DataDirKind, Marker};
 pub use error::Error;
-pub use first_data::FirstData;
-pub use flushed::{FlushWatch, Flushed};
+pub use first_data::BootstrapOptions;
+pub use flushed::{FlushWatch, FlushPosition};
 pub use guard::{GuardSupervisor, server_process};
 pub use import::Imported;
-pub use old_facts::{OldFacts, OldParameter, OldRole, OldSlot};
-pub use old_pace::OldPace;
-pub use old_server::OldServer;
-pub use old_standby::OldStandby;
+pub use old_facts::{ServerFacts, ExistingParameter, ExistingRole, ExistingSlot};
+pub use old_pace::ServerActivity;
+pub use old_server::UnmanagedServer;
+pub use old_standby::UnmanagedStandby;
 pub use options::{
     AppDatabase, ConfigInputs, FENCE, Gate, Limits, MemberAddress, PostgresOptions, Progress,
     ReplicationTls, Role, Secret, StopMode, Upstream,
 };
 pub use probe::ProbeLatencies;
 pub use promote::Promotion;
-pub use rebuilt::CopyPlace;
+pub use rebuilt::RebuildTarget;
 pub use rewind::RewindOutcome;
 pub use scrub::{ScrubControl, ScrubError};
 pub use slots::WantedSlot;
@@ -125,9 +125,9 @@ struct Inner {
     /// The latest reload was done without SQL, so its hba lines were not validated.
     is_reload_unverified: std::sync::atomic::AtomicBool,
     /// The cached control data, and the version of the file that it was read from.
-    control: Mutex<Option<(data_dir::Written, ControlData)>>,
+    control: Mutex<Option<(data_dir::FileVersion, ControlData)>>,
     /// Serializes changes, so that, for example, a start cannot overlap a rewind.
-    change: tokio::sync::Mutex<()>,
+    change_lock: tokio::sync::Mutex<()>,
     swaps: std::sync::atomic::AtomicU64,
     /// Serializes role changes: PostgreSQL rejects concurrent updates of a catalog row.
     roles: tokio::sync::Mutex<()>,
@@ -141,9 +141,9 @@ struct Inner {
     is_rewound: std::sync::atomic::AtomicBool,
     probes: probe::Workers,
     /// Which parameters the server did and did not start with.
-    trials: Mutex<trial::Trials>,
+    trials: Mutex<trial::StartTrials>,
     /// Which access rules the server accepted and rejected.
-    access: Mutex<access::Access>,
+    access: Mutex<access::AccessValidation>,
     /// The modification time and version of the installed `postgres` binary.
     installed: Mutex<Option<(std::time::SystemTime, String)>>,
     /// Serializes parameter validation, which writes a file.
@@ -175,7 +175,7 @@ impl Postgres {
             upstream_loaded: Mutex::default(),
             is_reload_unverified: std::sync::atomic::AtomicBool::default(),
             control: Mutex::default(),
-            change: tokio::sync::Mutex::default(),
+            change_lock: tokio::sync::Mutex::default(),
             swaps: std::sync::atomic::AtomicU64::default(),
             roles: tokio::sync::Mutex::default(),
             slots: tokio::sync::Mutex::default(),
@@ -195,7 +195,7 @@ impl Postgres {
         };
         *lock(&postgres.inner.trials) = postgres.read_trials();
         *lock(&postgres.inner.access) = postgres.read_access();
-        postgres.read_rewind_note();
+        postgres.load_rewind_flag();
         if let Some(inputs) = postgres.read_inputs() {
             postgres.remember_inputs(inputs);
         }
@@ -233,7 +233,7 @@ impl Postgres {
         self.inner.supervisor.as_ref()
     }
 
-    fn kept_session(&self) -> &tokio::sync::Mutex<Option<Arc<Session>>> {
+    fn shared_session(&self) -> &tokio::sync::Mutex<Option<Arc<Session>>> {
         &self.inner.session
     }
 }
@@ -242,7 +242,7 @@ impl Postgres {
 ///
 /// # Errors
 /// They cannot be run, or are too old.
-pub async fn programs_major(bin_dir: &Path, os_user: &str) -> Result<Major, Error> {
+pub async fn binaries_major(bin_dir: &Path, os_user: &str) -> Result<Major, Error> {
     find_major(bin_dir, Owner::look_up(os_user)?).await
 }
 

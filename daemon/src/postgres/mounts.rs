@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx};
 
 use super::durable_file::Owner;
-use super::swap::is_nothing;
+use super::swap::has_no_data;
 use super::{Error, Postgres, tablespaces};
 
 const LOST_AND_FOUND: &str = "lost+found";
@@ -63,7 +63,7 @@ pub fn claim_if_fresh(path: &Path, os_user: &str) -> Result<(), Error> {
     let claim = || {
         let directory = File::open(path)?;
         let opened = PathBuf::from(format!("/proc/self/fd/{}", directory.as_raw_fd()));
-        if !is_nothing(&opened) {
+        if !has_no_data(&opened) {
             return Ok(());
         }
         if directory.metadata()?.uid() != owner.uid {

@@ -6,9 +6,9 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use super::old_pace::{self, OldPace};
-use super::old_server::OldServer;
-use super::old_standby::{self, OldStandby};
+use super::old_pace::{self, ServerActivity};
+use super::old_server::UnmanagedServer;
+use super::old_standby::{self, UnmanagedStandby};
 use super::sql::Session;
 use super::version::Major;
 use super::{Error, durable_file};
@@ -18,7 +18,7 @@ pub(super) const LIMIT: Duration = Duration::from_secs(60);
 
 /// A parameter with an explicitly set value.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct OldParameter {
+pub struct ExistingParameter {
     /// Its name.
     pub name: String,
     /// Its value, in the parameter's own unit.
@@ -29,7 +29,7 @@ pub struct OldParameter {
 
 /// A role.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct OldRole {
+pub struct ExistingRole {
     /// Its name.
     pub name: String,
     /// Whether it is a superuser.
@@ -40,7 +40,7 @@ pub struct OldRole {
 
 /// A replication slot.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct OldSlot {
+pub struct ExistingSlot {
     /// Its name.
     pub name: String,
     /// Whether it is a logical slot. Those do not exist on the standbys.
@@ -51,7 +51,7 @@ pub struct OldSlot {
 
 /// The configuration and state of an unmanaged server.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct OldFacts {
+pub struct ServerFacts {
     /// `server_version_num`.
     pub version_number: u32,
     /// `server_version`.
@@ -79,30 +79,30 @@ pub struct OldFacts {
     /// Recovery targets set in the configuration files.
     pub recovery_targets: Vec<String>,
     /// Parameters set in files or on the command line.
-    pub parameters: Vec<OldParameter>,
+    pub parameters: Vec<ExistingParameter>,
     /// Lines of `pg_hba.conf`.
     pub hba: Vec<String>,
     /// Lines of `pg_ident.conf`.
     pub ident: Vec<String>,
     /// Replication slots.
-    pub slots: Vec<OldSlot>,
+    pub slots: Vec<ExistingSlot>,
     /// The name and location of each tablespace.
     pub tablespaces: Vec<(String, PathBuf)>,
     /// Roles, except the predefined `pg_` ones.
-    pub roles: Vec<OldRole>,
+    pub roles: Vec<ExistingRole>,
     /// The number of prepared transactions.
     pub prepared: u32,
     /// The application name and address of each replication client.
     pub standbys: Vec<String>,
     /// The replication state, if the server is a standby.
-    pub standby: Option<OldStandby>,
+    pub standby: Option<UnmanagedStandby>,
     /// The current activity, if the server is a primary.
-    pub pace: OldPace,
+    pub activity: ServerActivity,
     /// Unlogged tables, as `database.schema.table`. A start in recovery empties them.
     pub unlogged: Vec<String>,
 }
 
-impl OldFacts {
+impl ServerFacts {
     /// Its major version.
     pub fn major(&self) -> u32 {
         self.version_number / 10_000
@@ -154,17 +154,17 @@ const DATABASES: &str = "SELECT datname::text FROM pg_database WHERE datallowcon
 const UNLOGGED: &str = "SELECT current_database() || '.' || oid::regclass::text FROM pg_class \
   WHERE relpersistence = 'u' AND relkind = 'r' ORDER BY 1 LIMIT 100";
 
-impl OldServer {
+impl UnmanagedServer {
     /// Collects the facts about this server.
     ///
     /// # Errors
     /// Connecting as `superuser`, a query or reading a file failed.
-    pub async fn facts(&self, superuser: &str) -> Result<OldFacts, Error> {
+    pub async fn facts(&self, superuser: &str) -> Result<ServerFacts, Error> {
         let session = self.connect(superuser).await?;
         let row = session.query_one(LIMIT, GENERAL, &[]).await?;
         let path = |column: &str| PathBuf::from(row.get::<_, String>(column));
         let hba_file = path("hba_file");
-        let mut facts = OldFacts {
+        let mut facts = ServerFacts {
             version_number: unsigned(row.get::<_, i32>("number")),
             version: row.get("version"),
             // PostgreSQL returns identifiers above 2^63 as negative numbers.
@@ -177,17 +177,17 @@ impl OldServer {
             wal_level: row.get("wal_level"),
             is_superuser: row.get("superuser"),
             config_file: path("config_file"),
-            hba: lines_of(&hba_file)?,
+            hba: significant_lines(&hba_file)?,
             hba_file,
-            ident: lines_of(&path("ident_file"))?,
+            ident: significant_lines(&path("ident_file"))?,
             prepared: unsigned(row.get::<_, i32>("prepared")),
-            ..OldFacts::default()
+            ..ServerFacts::default()
         };
-        facts.lists(&session).await?;
+        facts.read_lists(&session).await?;
         if facts.is_in_recovery {
             facts.standby = Some(old_standby::read(&session, self.data_dir()).await?);
         } else {
-            facts.pace = old_pace::read(&session, Major(facts.major())).await?;
+            facts.activity = old_pace::read(&session, Major(facts.major())).await?;
             for row in session.query(LIMIT, DATABASES, &[]).await? {
                 let database_session = self.connect_to(superuser, row.get(0)).await?;
                 let found = database_session.query(LIMIT, UNLOGGED, &[]).await?;
@@ -200,10 +200,10 @@ impl OldServer {
     }
 }
 
-impl OldFacts {
-    async fn lists(&mut self, session: &Session) -> Result<(), Error> {
+impl ServerFacts {
+    async fn read_lists(&mut self, session: &Session) -> Result<(), Error> {
         for row in session.query(LIMIT, PARAMETERS, &[]).await? {
-            self.parameters.push(OldParameter {
+            self.parameters.push(ExistingParameter {
                 name: row.get(0),
                 value: row.get::<_, Option<String>>(1).unwrap_or_default(),
                 file: row.get::<_, Option<String>>(2).map(PathBuf::from),
@@ -221,7 +221,7 @@ impl OldFacts {
             }
         }
         for row in session.query(LIMIT, SLOTS, &[]).await? {
-            self.slots.push(OldSlot {
+            self.slots.push(ExistingSlot {
                 name: row.get(0),
                 is_logical: row.get(1),
                 is_active: row.get(2),
@@ -232,7 +232,7 @@ impl OldFacts {
             self.tablespaces.push((row.get(0), PathBuf::from(location)));
         }
         for row in session.query(LIMIT, ROLES, &[]).await? {
-            self.roles.push(OldRole {
+            self.roles.push(ExistingRole {
                 name: row.get(0),
                 is_superuser: row.get(1),
                 can_login: row.get(2),
@@ -246,7 +246,7 @@ impl OldFacts {
 }
 
 /// The lines of a file, without blank lines and comments.
-fn lines_of(path: &Path) -> Result<Vec<String>, Error> {
+fn significant_lines(path: &Path) -> Result<Vec<String>, Error> {
     let text = durable_file::read_lossy(path)?.unwrap_or_default();
     let is_significant = |line: &&str| !line.is_empty() && !line.starts_with('#');
     Ok(text

@@ -11,7 +11,7 @@ use super::version::Major;
 
 /// The load that determines how long a shutdown takes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct OldPace {
+pub struct ServerActivity {
     /// The number of client sessions.
     pub sessions: u32,
     /// The mean sync time of a checkpoint since the statistics were reset.
@@ -21,34 +21,34 @@ pub struct OldPace {
 }
 
 /// The time between the two samples of the WAL position.
-const SECOND: Duration = Duration::from_secs(1);
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
 const SESSIONS: &str = "SELECT count(*) FROM pg_stat_activity \
   WHERE backend_type = 'client backend' AND pid <> pg_backend_pid()";
 
 const POSITION: &str = "SELECT (pg_current_wal_insert_lsn() - '0/0')::int8";
 
-const OF_CHECKPOINTER: &str = "SELECT (sync_time / greatest(num_timed + num_requested, 1))::float8 \
+const SYNC_TIME_FROM_CHECKPOINTER: &str = "SELECT (sync_time / greatest(num_timed + num_requested, 1))::float8 \
   FROM pg_stat_checkpointer";
 
-const OF_WRITER: &str = "SELECT (checkpoint_sync_time / \
+const SYNC_TIME_FROM_BGWRITER: &str = "SELECT (checkpoint_sync_time / \
   greatest(checkpoints_timed + checkpoints_req, 1))::float8 FROM pg_stat_bgwriter";
 
 /// Samples a primary of this major version.
-pub(super) async fn read(session: &Session, major: Major) -> Result<OldPace, Error> {
+pub(super) async fn read(session: &Session, major: Major) -> Result<ServerActivity, Error> {
     let sync = match major.has_checkpointer_statistics() {
-        true => OF_CHECKPOINTER,
-        false => OF_WRITER,
+        true => SYNC_TIME_FROM_CHECKPOINTER,
+        false => SYNC_TIME_FROM_BGWRITER,
     };
     let mean_ms: f64 = session.query_one(LIMIT, sync, &[]).await?.get(0);
     let sessions: i64 = session.query_one(LIMIT, SESSIONS, &[]).await?.get(0);
     let began = Instant::now();
     let before: i64 = session.query_one(LIMIT, POSITION, &[]).await?.get(0);
-    sleep(SECOND).await;
+    sleep(SAMPLE_INTERVAL).await;
     let after: i64 = session.query_one(LIMIT, POSITION, &[]).await?.get(0);
     let bytes = u64::try_from(after - before).unwrap_or(0);
     let millis = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
-    Ok(OldPace {
+    Ok(ServerActivity {
         sessions: u32::try_from(sessions).unwrap_or(u32::MAX),
         mean_sync: Duration::try_from_secs_f64(mean_ms / 1000.0).unwrap_or_default(),
         wal_bytes_per_second: bytes.saturating_mul(1000) / millis.max(1),

@@ -19,14 +19,14 @@ use super::sql::Session;
 use super::{Error, Major, durable_file, logging, tool, version};
 
 /// The polling interval. It adds to the downtime that clients see.
-const STEP: Duration = Duration::from_millis(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// The timeout of one connection attempt.
 const CONNECT_LIMIT: Duration = Duration::from_secs(5);
 
 /// A running postmaster in our data directory that clusterd did not start.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct OldServer {
+pub struct UnmanagedServer {
     /// Its process id.
     pub pid: i32,
     /// Its port.
@@ -41,7 +41,7 @@ pub struct OldServer {
     start_time: u64,
 }
 
-impl OldServer {
+impl UnmanagedServer {
     /// Finds a running postmaster in a data directory. Reads only small files.
     ///
     /// `postmaster.pid` is stale if its process has exited or has another working directory. A
@@ -49,7 +49,7 @@ impl OldServer {
     ///
     /// # Errors
     /// `postmaster.pid` exists but cannot be read.
-    pub fn find(data_dir: &Path) -> Result<Option<OldServer>, Error> {
+    pub fn find(data_dir: &Path) -> Result<Option<UnmanagedServer>, Error> {
         let path = data_dir.join("postmaster.pid");
         let text = match durable_file::read(&path) {
             Ok(Some(text)) => text,
@@ -69,14 +69,14 @@ impl OldServer {
         let Some(start_time) = start_time(pid) else {
             return Ok(None);
         };
-        if !works_in(pid, data_dir) {
+        if !has_working_directory(pid, data_dir) {
             return Ok(None);
         }
-        Ok(Some(OldServer {
+        Ok(Some(UnmanagedServer {
             pid,
             port: line(3).parse().unwrap_or(5432),
             socket_dir: socket_dir(data_dir, line(4)),
-            command_line: started_with(data_dir),
+            command_line: read_command_line(data_dir),
             unit: unit_of(pid),
             data_dir: data_dir.to_owned(),
             start_time,
@@ -84,7 +84,7 @@ impl OldServer {
     }
 
     /// Whether `other` describes the same process.
-    pub fn is_same_process(&self, other: &OldServer) -> bool {
+    pub fn is_same_process(&self, other: &UnmanagedServer) -> bool {
         (self.pid, self.start_time) == (other.pid, other.start_time)
     }
 
@@ -193,7 +193,7 @@ impl OldServer {
                     limit,
                 });
             }
-            sleep(STEP).await;
+            sleep(POLL_INTERVAL).await;
         }
         let cause =
             logging::cause_in_stderr(&String::from_utf8_lossy(&fs::read(log).unwrap_or_default()));
@@ -223,7 +223,7 @@ impl OldServer {
                     limit,
                 });
             }
-            sleep(STEP).await;
+            sleep(POLL_INTERVAL).await;
         }
         // The postmaster exits last, unless it was killed.
         while let Some(pid) = any_process_in(&self.data_dir) {
@@ -234,7 +234,7 @@ impl OldServer {
                 );
                 return Err(Error::Unusable { why });
             }
-            sleep(STEP).await;
+            sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }
@@ -253,7 +253,7 @@ fn start_time(pid: i32) -> Option<u64> {
 }
 
 /// Whether `directory` is the process's working directory. True if we are not permitted to check.
-fn works_in(pid: i32, directory: &Path) -> bool {
+fn has_working_directory(pid: i32, directory: &Path) -> bool {
     let file_id = |path: &Path| path.metadata().map(|meta| (meta.dev(), meta.ino()));
     match (
         file_id(Path::new(&format!("/proc/{pid}/cwd"))),
@@ -289,7 +289,7 @@ fn socket_dir(data_dir: &Path, line: &str) -> Option<PathBuf> {
 }
 
 /// Parses `postmaster.opts`: the binary, followed by its arguments in double quotes.
-fn started_with(data_dir: &Path) -> Vec<String> {
+fn read_command_line(data_dir: &Path) -> Vec<String> {
     let text = durable_file::read(&data_dir.join("postmaster.opts"))
         .ok()
         .flatten()
@@ -318,19 +318,19 @@ mod tests {
     #[test]
     fn a_pid_file_of_a_process_elsewhere_is_a_left_over() {
         let directory = tempfile::tempdir().expect("temporary directory");
-        assert_eq!(OldServer::find(directory.path()).expect("find"), None);
+        assert_eq!(UnmanagedServer::find(directory.path()).expect("find"), None);
         let file = directory.path().join("postmaster.pid");
         let own = std::process::id();
         fs::write(&file, format!("{own}\n/somewhere\n1\n5433\n/tmp\n")).expect("written");
         assert_eq!(
-            OldServer::find(directory.path()).expect("find"),
+            UnmanagedServer::find(directory.path()).expect("find"),
             None,
             "the test process has another working directory"
         );
         fs::write(&file, "999999999\n/x\n").expect("written");
-        assert_eq!(OldServer::find(directory.path()).expect("find"), None);
+        assert_eq!(UnmanagedServer::find(directory.path()).expect("find"), None);
         fs::write(&file, "-5\n/x\n").expect("written");
-        assert_eq!(OldServer::find(directory.path()).expect("find"), None);
+        assert_eq!(UnmanagedServer::find(directory.path()).expect("find"), None);
     }
 
     #[test]
@@ -348,7 +348,7 @@ mod tests {
             "/usr/bin/postgres \"-D\" \"/a b\" \"-c\" \"port=5433\"\n",
         )
         .expect("written");
-        let found = OldServer::find(directory.path()).expect("find");
+        let found = UnmanagedServer::find(directory.path()).expect("find");
         child.kill().expect("child process");
         child.wait().expect("child process");
         let found = found.expect("the server is found");

@@ -15,7 +15,7 @@ use super::sql::Session;
 
 /// The replication state of an unmanaged standby.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct OldStandby {
+pub struct UnmanagedStandby {
     /// The newest timeline its WAL is known to be on.
     pub timeline: TimelineId,
     /// `pg_last_wal_replay_lsn()`.
@@ -37,7 +37,7 @@ const STANDBY: &str = "SELECT coalesce((SELECT status = 'streaming' FROM pg_stat
   pg_last_wal_replay_lsn()::text AS replayed";
 
 /// Queries a server in recovery.
-pub(super) async fn read(session: &Session, data_dir: &Path) -> Result<OldStandby, Error> {
+pub(super) async fn read(session: &Session, data_dir: &Path) -> Result<UnmanagedStandby, Error> {
     let row = session.query_one(LIMIT, STANDBY, &[]).await?;
     let timeline = u32::try_from(row.get::<_, i64>("timeline")).unwrap_or(0);
     let replayed: Option<String> = row.get("replayed");
@@ -45,7 +45,7 @@ pub(super) async fn read(session: &Session, data_dir: &Path) -> Result<OldStandb
     let port = row
         .get::<_, Option<i32>>("sender_port")
         .and_then(|port| u16::try_from(port).ok());
-    Ok(OldStandby {
+    Ok(UnmanagedStandby {
         timeline: TimelineId(timeline),
         replayed: replayed
             .and_then(|text| text.parse().ok())

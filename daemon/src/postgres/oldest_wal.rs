@@ -10,13 +10,13 @@ use super::status::Observer;
 use super::{Error, Postgres};
 
 /// How often `pg_wal` is listed. WAL is removed at checkpoints, which are less frequent.
-const LOOK_EVERY: Duration = Duration::from_secs(5);
+const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 
 impl Postgres {
     /// The start of the oldest segment in `pg_wal`, cached for [`REFRESH_INTERVAL`].
     pub(super) async fn oldest_wal(&self, observer: &mut Observer) -> Result<Option<Lsn>, Error> {
         if let Some((oldest, checked_at)) = observer.oldest_wal
-            && checked_at.elapsed() < LOOK_EVERY
+            && checked_at.elapsed() < REFRESH_INTERVAL
         {
             return Ok(Some(oldest));
         }
@@ -34,7 +34,7 @@ impl Postgres {
                     .flatten()
                     .filter_map(|entry| entry.file_name().into_string().ok());
                 names
-                    .filter_map(|name| begin_of(&name, segment_bytes))
+                    .filter_map(|name| segment_start(&name, segment_bytes))
                     .min()
             })
             .await?;
@@ -44,7 +44,7 @@ impl Postgres {
 }
 
 /// The start LSN of a segment. `None` if `name` is not a segment file name.
-fn begin_of(name: &str, segment_bytes: u64) -> Option<Lsn> {
+fn segment_start(name: &str, segment_bytes: u64) -> Option<Lsn> {
     if name.len() != 24 || !name.bytes().all(|byte| byte.is_ascii_hexdigit()) {
         return None;
     }
@@ -60,7 +60,7 @@ mod tests {
     #[test]
     fn a_segment_s_name_says_where_it_begins() {
         let mib = 1024 * 1024;
-        let begin = |name| begin_of(name, 16 * mib);
+        let begin = |name| segment_start(name, 16 * mib);
         assert_eq!(begin("000000030000000000000002"), Some(Lsn(32 * mib)));
         assert_eq!(
             begin("0000000300000001000000FF"),

@@ -9,11 +9,11 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use cluster_core::model::{Epoch, Incarnation, MemberName, RuleId, standby_cluster};
+use cluster_core::model::{Epoch, Incarnation, MemberName, SyncQuorumId, standby_cluster};
 use serde::{Deserialize, Serialize};
 
 use super::access::AccessLines;
-use super::first_data::FirstData;
+use super::first_data::BootstrapOptions;
 
 /// A string that is redacted in debug output.
 #[derive(Clone, PartialEq, Eq)]
@@ -67,7 +67,7 @@ pub struct ReplicationTls {
     /// `sslkey`.
     pub key: Option<PathBuf>,
     /// Additional connection parameters. They override ours.
-    pub more: BTreeMap<String, String>,
+    pub extra: BTreeMap<String, String>,
 }
 
 /// A member that `pg_hba.conf` admits for replication and rewind.
@@ -128,7 +128,7 @@ pub struct PostgresOptions {
     /// archive.
     pub fetch_command: Option<String>,
     /// Like `fetch_command`, for the archive of the cluster that this standby cluster follows.
-    pub fetch_followed: Option<String>,
+    pub upstream_fetch_command: Option<String>,
     /// PostgreSQL parameters from the member's config file.
     pub parameters: BTreeMap<String, String>,
     /// `--wal-segsize` of a new cluster, in MiB.
@@ -138,7 +138,7 @@ pub struct PostgresOptions {
     /// `--encoding` of a new cluster.
     pub encoding: String,
     /// The other bootstrap options of a new cluster.
-    pub first: FirstData,
+    pub bootstrap: BootstrapOptions,
     /// Lines of `pg_hba.conf` for clients, used while the server is open to them.
     pub hba_lines: Vec<String>,
     /// The maximum total size of divergent WAL saved before rewinds, in bytes.
@@ -184,12 +184,12 @@ impl PostgresOptions {
             resubmits_wal: true,
             external_restore_command: None,
             fetch_command: None,
-            fetch_followed: None,
+            upstream_fetch_command: None,
             parameters: BTreeMap::new(),
             wal_segment_mb: 4,
             locale: "C.UTF-8".to_owned(),
             encoding: "UTF8".to_owned(),
-            first: FirstData::default(),
+            bootstrap: BootstrapOptions::default(),
             hba_lines: Vec::new(),
             divergent_wal_cap_bytes: 4 << 30,
             clone_rate_kb: None,
@@ -262,7 +262,7 @@ pub struct ConfigInputs {
     /// The sync quorum that `sync_names` was generated from; 0 if none has been set and
     /// `sync_names` is [`FENCE`].
     #[serde(default)]
-    pub rule: RuleId,
+    pub rule: SyncQuorumId,
     /// Whether clients may connect.
     pub gate: Gate,
     /// The cluster-wide parameters for this role. The member's config file overrides them.
@@ -297,7 +297,7 @@ impl Default for ConfigInputs {
         Self {
             upstream: None,
             sync_names: FENCE.to_owned(),
-            rule: RuleId::default(),
+            rule: SyncQuorumId::default(),
             gate: Gate::Closed,
             parameters: BTreeMap::new(),
             member_parameters: BTreeMap::new(),

@@ -4,16 +4,16 @@
 //! value that it was started with. This module determines whether a lower value is configured, and
 //! whether a restart is enough to apply it.
 
-use cluster_core::model::member::{Pending, PendingRestart, SERVER_VERSION};
+use cluster_core::model::member::{PendingRestartReport, PendingRestart, SERVER_VERSION};
 
 use super::control_data::RECOVERY_PARAMETERS;
-use super::lowering::Least;
+use super::lowering::RecoveryParameters;
 use super::{Error, Postgres, lock, sql, version};
 
 impl Postgres {
     /// The parameters that wait for a restart, and a minor version that is installed but not yet
     /// running.
-    pub async fn pending_restart(&self) -> Result<Pending, Error> {
+    pub async fn pending_restart(&self) -> Result<PendingRestartReport, Error> {
         let session = self.session().await?;
         let limit = self.limits().statement;
         let rows = session.query(limit, sql::PENDING_RESTART, &[]).await?;
@@ -37,10 +37,10 @@ impl Postgres {
                 }
             })
             .collect();
-        let runs_with = self.runs_with().await?;
-        self.note_runs_with(&runs_with)?;
+        let runs_with = self.running_recovery_parameters().await?;
+        self.store_recovery_parameters(&runs_with)?;
         self.add_lowered(&mut changes, &runs_with).await?;
-        self.note_in_force(|name| changes.iter().any(|change| change.name == name))?;
+        self.note_applied(|name| changes.iter().any(|change| change.name == name))?;
         let row = session.query_one(limit, sql::SERVER_START, &[]).await?;
         let running_version: String = row.get("version");
         if let Some(installed) = self.installed_version().await
@@ -53,9 +53,9 @@ impl Postgres {
                 is_held: false,
             });
         }
-        changes.extend(self.slots_to_begin_with());
+        changes.extend(self.slots_pending_restart());
         let started: i64 = row.get("started");
-        Ok(Pending {
+        Ok(PendingRestartReport {
             of_unix_ms: u64::try_from(started).unwrap_or_default(),
             what: changes,
             runs_with: runs_with
@@ -66,7 +66,7 @@ impl Postgres {
     }
 
     /// The running server's values of the recovery parameters.
-    pub(super) async fn runs_with(&self) -> Result<Least, Error> {
+    pub(super) async fn running_recovery_parameters(&self) -> Result<RecoveryParameters, Error> {
         let names = RECOVERY_PARAMETERS.map(|(name, _)| name);
         let session = self.session().await?;
         let queried: Vec<&str> = names.to_vec();
@@ -87,9 +87,9 @@ impl Postgres {
     async fn add_lowered(
         &self,
         changes: &mut Vec<PendingRestart>,
-        runs_with: &Least,
+        runs_with: &RecoveryParameters,
     ) -> Result<(), Error> {
-        let lowered = self.lowered(runs_with);
+        let lowered = self.lowered_parameters(runs_with);
         if lowered.is_empty() {
             return Ok(());
         }
@@ -119,7 +119,7 @@ impl Postgres {
             return Some(version.clone());
         }
         let output = self.read_tool("postgres", &["-V".to_owned()]).await.ok()?;
-        let version = version::of_program(&output.stdout)?;
+        let version = version::from_version_output(&output.stdout)?;
         *lock(&self.inner.installed) = Some((modified, version.clone()));
         Some(version)
     }

@@ -93,7 +93,7 @@ impl Postgres {
                     .truncate(true)
                     .mode(0o600)
                     .open(&path)?;
-                owner.take(&path)?;
+                owner.chown(&path)?;
                 file.write_all(&[0_u8; 8192])?;
                 file.sync_data()?;
                 std::fs::remove_file(&path)

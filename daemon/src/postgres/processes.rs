@@ -204,7 +204,7 @@ fn is_segment(name: &str) -> bool {
 }
 
 /// The startup process's PID, and how often it has slept (voluntary context switches).
-pub(super) fn startup_turns(postmaster: i32) -> Option<(i32, u64)> {
+pub(super) fn startup_sleep_count(postmaster: i32) -> Option<(i32, u64)> {
     let (pid, _) = auxiliary(postmaster, "startup")?;
     let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
     let line = status

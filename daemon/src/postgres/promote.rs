@@ -24,11 +24,11 @@ use super::{Error, Postgres, durable_file, processes, sql};
 
 /// How often the end of recovery is polled. The cost is negligible, and the published promotion
 /// latency was measured with this value.
-const POLL: Duration = Duration::from_millis(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// On a busy host, a receiver requested before the reload may start after it. It then exits at
 /// once; this timeout is a generous estimate.
-const LATE_RECEIVER: Duration = Duration::from_millis(500);
+const LATE_RECEIVER_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// How often a server that refuses SQL is checked; every attempt forks a backend.
 const POLL_WITHOUT_SQL: Duration = Duration::from_millis(20);
@@ -49,7 +49,7 @@ pub struct Promotion {
 }
 
 /// A standby that is detached from all WAL sources.
-struct Sealed {
+struct SealedStandby {
     /// The timeline of the last restartpoint.
     checkpointed: TimelineId,
     /// The end of the replayed WAL.
@@ -75,7 +75,7 @@ impl Postgres {
         let begin = Instant::now();
         let log_step =
             |what| tracing::debug!(what, ms = begin.elapsed().as_millis() as u64, "promotion");
-        let _lock = self.inner.change.lock().await;
+        let _lock = self.inner.change_lock.lock().await;
         let sealed = self.require_sealed().await?;
         log_step("sealed");
         if self.inputs().gate == Gate::Open {
@@ -83,11 +83,11 @@ impl Postgres {
                 gate: Gate::Closed,
                 ..self.inputs()
             };
-            self.apply_config_in_turn(&closed).await?;
+            self.apply_config_locked(&closed).await?;
         }
-        let newest = self.plant_placeholders(timeline, sealed.checkpointed)?;
+        let newest = self.write_placeholders(timeline, sealed.checkpointed)?;
         // A gap in the WAL archive is better than a cluster without a primary.
-        if let Err(error) = self.archive_again(newest, sealed.end, sealed.segment) {
+        if let Err(error) = self.resubmit_wal_for_archiving(newest, sealed.end, sealed.segment) {
             tracing::error!(%error, "could not resubmit WAL for archiving before the promotion; the archive may have \
              a gap");
         }
@@ -106,7 +106,7 @@ impl Postgres {
                 found,
             });
         }
-        self.put_standby_signal()?;
+        self.write_standby_signal()?;
         let fork = self.fork_of(timeline)?.ok_or(Error::TimelineTaken {
             wanted: timeline,
             why: "its history file is missing".to_owned(),
@@ -131,10 +131,10 @@ impl Postgres {
 
     /// Runs [`Postgres::copy_parent_segment`] in the background, because it may copy a segment that
     /// only a lagging standby needs. Idempotent. A failure is only logged.
-    pub fn keep_parent(&self, timeline: TimelineId) -> JoinHandle<()> {
+    pub fn spawn_parent_segment_copy(&self, timeline: TimelineId) -> JoinHandle<()> {
         let postgres = self.clone();
         tokio::task::spawn_blocking(move || {
-            if let Err(error) = postgres.keep_short_parent(timeline) {
+            if let Err(error) = postgres.copy_parent_segment(timeline) {
                 tracing::warn!(
                     %error,
                     "could not copy the last WAL segment of the previous timeline; a standby \
@@ -149,7 +149,7 @@ impl Postgres {
     /// A promotion renames that segment to `.partial`, so that it is not archived as complete. If
     /// the parent timeline began in the same segment, a standby on the timeline before it requests
     /// the segment by its normal name, and could not continue without this copy.
-    fn keep_short_parent(&self, timeline: TimelineId) -> Result<(), Error> {
+    fn copy_parent_segment(&self, timeline: TimelineId) -> Result<(), Error> {
         let wal = self.data_path("pg_wal");
         let text = durable_file::read_lossy(&wal.join(timeline.history_file()))?;
         let lines = text
@@ -193,7 +193,7 @@ impl Postgres {
         durable_file::replace(&path, &bytes, 0o600, self.owner())
     }
 
-    async fn require_sealed(&self) -> Result<Sealed, Error> {
+    async fn require_sealed(&self) -> Result<SealedStandby, Error> {
         let not_sealed = |why: &str| {
             Err(Error::NotSealed {
                 why: why.to_owned(),
@@ -220,14 +220,14 @@ impl Postgres {
         }
         let begin = Instant::now();
         while processes::receiver(pid).is_some() {
-            if begin.elapsed() > LATE_RECEIVER {
+            if begin.elapsed() > LATE_RECEIVER_TIMEOUT {
                 return not_sealed("its WAL receiver is still running");
             }
-            sleep(POLL).await;
+            sleep(POLL_INTERVAL).await;
         }
         let timeline: i32 = row.get("timeline");
         let number = |name: &str| u64::try_from(row.get::<_, i64>(name)).unwrap_or(0);
-        Ok(Sealed {
+        Ok(SealedStandby {
             checkpointed: TimelineId(u32::try_from(timeline).unwrap_or(0)),
             end: Lsn(number("ended")),
             segment: number("segment"),
@@ -246,7 +246,7 @@ impl Postgres {
             .await
     }
 
-    async fn require_sealed_without_sql(&self) -> Result<Sealed, Error> {
+    async fn require_sealed_without_sql(&self) -> Result<SealedStandby, Error> {
         match self.observe().await {
             PostgresStatus::Standby(standby)
                 if standby.follows.is_none()
@@ -254,9 +254,9 @@ impl Postgres {
                     && standby.at_end_of_wal =>
             {
                 let control = self.control_data().await?;
-                Ok(Sealed {
+                Ok(SealedStandby {
                     checkpointed: control.checkpoint_timeline,
-                    end: standby.proven_end(),
+                    end: standby.verified_end(),
                     segment: control.wal_segment_bytes,
                 })
             }
@@ -268,7 +268,7 @@ impl Postgres {
 
     /// Writes placeholder history files for the unused numbers below `timeline`. Returns the newest
     /// real timeline.
-    fn plant_placeholders(
+    fn write_placeholders(
         &self,
         timeline: TimelineId,
         checkpointed: TimelineId,
@@ -316,11 +316,11 @@ impl Postgres {
     /// Requests the promotion and waits for recovery to end. Returns the new timeline.
     async fn leave_recovery(&self, epoch: Epoch, limit: Duration) -> Result<TimelineId, Error> {
         let ServerProcess::Running { pid, .. } = self.process().await? else {
-            let why = self.last_words("it exited before the promotion");
+            let why = self.describe_exit("it exited before the promotion");
             return Err(Error::NotRunning { why });
         };
-        if let Some((startup, _)) = processes::startup_turns(pid) {
-            self.supervisor().hasten(startup).await;
+        if let Some((startup, _)) = processes::startup_sleep_count(pid) {
+            self.supervisor().raise_priority(startup).await;
         }
         durable_file::replace(&self.data_path("promote"), b"", 0o600, self.owner())?;
         if let Err(error) = self.supervisor().promote(epoch.0).await {
@@ -340,7 +340,7 @@ impl Postgres {
                 Ok(None) => {}
                 Err(error) => {
                     if !matches!(self.process().await?, ServerProcess::Running { .. }) {
-                        let why = self.last_words("it exited during the promotion");
+                        let why = self.describe_exit("it exited during the promotion");
                         return Err(Error::NotRunning { why });
                     }
                     if error.sql_state() == Some(&SqlState::TOO_MANY_CONNECTIONS) {
@@ -358,7 +358,7 @@ impl Postgres {
                     limit,
                 });
             }
-            sleep(POLL).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 }

@@ -6,18 +6,18 @@
 use std::path::PathBuf;
 
 use cluster_core::model::TimelineId;
-use cluster_core::model::tablespace::home_of;
+use cluster_core::model::tablespace::tablespace_of;
 
-use super::aside::{AUTO_CONF, NOTES};
+use super::aside::{AUTO_CONF, RESTORE_ARTIFACTS};
 use super::options::Upstream;
 use super::swap::remove_tree;
 use super::{Error, Postgres, conninfo, durable_file, tablespaces};
 
 /// Where a copy from the repository is staged.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct CopyPlace {
+pub struct RebuildTarget {
     /// The staging data directory.
-    pub folder: PathBuf,
+    pub directory: PathBuf,
     /// The tablespace arguments of `clusterd-backup rebuild`.
     pub arguments: Vec<String>,
 }
@@ -27,9 +27,9 @@ impl Postgres {
     ///
     /// # Errors
     /// A file operation failed.
-    pub fn rebuilt_place(&self) -> Result<CopyPlace, Error> {
-        Ok(CopyPlace {
-            folder: self.data_place()?.clone,
+    pub fn rebuild_target(&self) -> Result<RebuildTarget, Error> {
+        Ok(RebuildTarget {
+            directory: self.data_swap_dir()?.staging,
             arguments: self.rebuild_arguments(tablespaces::CLONE),
         })
     }
@@ -46,9 +46,9 @@ impl Postgres {
         database: Option<u64>,
     ) -> Result<TimelineId, Error> {
         let options = self.options();
-        let staging = self.data_place()?.clone;
+        let staging = self.data_swap_dir()?.staging;
         {
-            let _lock = self.inner.change.lock().await;
+            let _lock = self.inner.change_lock.lock().await;
             // A tool started by an earlier daemon process would write to the same directory.
             self.cancel_tools().await?;
             remove_tree(&staging)?;
@@ -57,10 +57,10 @@ impl Postgres {
         }
         let Some((program, leading_args)) = options.clone_command.split_first() else {
             let why = "postgres.clone_command is not set".to_owned();
-            return Err(Error::BadCopy { why });
+            return Err(Error::InvalidCopy { why });
         };
         let extra_args = [
-            format!("--scope={}", options.first.cluster),
+            format!("--scope={}", options.bootstrap.cluster),
             "--role=replica".to_owned(),
             format!("--datadir={}", staging.display()),
             format!("--connstring={}", conninfo::basebackup(options, upstream)),
@@ -72,7 +72,7 @@ impl Postgres {
         let control = self.control_data_in(&staging).await?;
         let found = control.system_identifier;
         if let Some(wanted) = database.filter(|wanted| *wanted != found) {
-            return Err(Error::WrongDatabase { found, wanted });
+            return Err(Error::WrongSystemIdentifier { found, wanted });
         }
         // Without `backup_label`, a copy of a running server does not show where recovery must
         // start.
@@ -80,7 +80,7 @@ impl Postgres {
             staging.join("backup_label").is_file() || control.state.starts_with("shut down");
         if !is_recoverable {
             let why = "it was taken from a running server and has no backup_label".to_owned();
-            return Err(Error::BadCopy { why });
+            return Err(Error::InvalidCopy { why });
         }
         durable_file::remove(&staging.join("recovery.signal"))?;
         Ok(control.checkpoint_timeline)
@@ -91,18 +91,18 @@ impl Postgres {
     ///
     /// # Errors
     /// The server is running, or a file operation failed.
-    pub async fn take_rebuilt(&self) -> Result<(), Error> {
-        let _lock = self.inner.change.lock().await;
+    pub async fn activate_rebuilt(&self) -> Result<(), Error> {
+        let _lock = self.inner.change_lock.lock().await;
         self.require_stopped().await?;
         self.cancel_tools().await?;
-        let mut dirs = self.clone_places()?;
+        let mut dirs = self.clone_dirs()?;
         // A copy made by `clone_command` may link to tablespace directories of its own.
-        let linked = tablespaces::linked(&dirs.data.clone);
+        let linked = tablespaces::linked(&dirs.data.staging);
         dirs.tablespaces
             .retain(|dir| !linked.contains(&dir.current));
         for home in linked
             .iter()
-            .filter_map(|target| home_of(target, tablespaces::CLONE))
+            .filter_map(|target| tablespace_of(target, tablespaces::CLONE))
         {
             if !dirs.tablespaces.iter().any(|dir| dir.current == home) {
                 dirs.tablespaces
@@ -110,10 +110,10 @@ impl Postgres {
             }
         }
         for dir in &dirs.tablespaces {
-            durable_file::make_directory(&dir.clone, self.owner())?;
+            durable_file::make_directory(&dir.staging, self.owner())?;
         }
-        let copy = &dirs.data.clone;
-        for name in NOTES {
+        let copy = &dirs.data.staging;
+        for name in RESTORE_ARTIFACTS {
             remove_tree(&copy.join(name))?;
         }
         // `ALTER SYSTEM` settings belong to the member, not to the backup.
@@ -125,9 +125,9 @@ impl Postgres {
             self.owner(),
         )?;
         if let Some(wal) = &dirs.wal {
-            remove_tree(&wal.clone)?;
-            self.move_wal_out(copy, &wal.clone)?;
+            remove_tree(&wal.staging)?;
+            self.move_wal_out(copy, &wal.staging)?;
         }
-        self.put_in_place(&dirs)
+        self.activate_staged(&dirs)
     }
 }

@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use super::access::beside;
+use super::access::write_blocking;
 use super::options::{ConfigInputs, Gate};
 use super::supervisor::ServerProcess;
 use super::{Error, Postgres, lock, processes, sql};
 
-const POLL: Duration = Duration::from_millis(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 impl Postgres {
     /// When the server last read its configuration files, in Unix microseconds.
@@ -42,17 +42,17 @@ impl Postgres {
                     limit,
                 });
             }
-            sleep(POLL).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
     /// Writes the files and, if the server runs, reloads them.
     pub async fn apply_config(&self, inputs: &ConfigInputs) -> Result<(), Error> {
-        let _lock = self.inner.change.lock().await;
-        self.apply_config_in_turn(inputs).await
+        let _lock = self.inner.change_lock.lock().await;
+        self.apply_config_locked(inputs).await
     }
 
-    pub(super) async fn apply_config_in_turn(&self, inputs: &ConfigInputs) -> Result<(), Error> {
+    pub(super) async fn apply_config_locked(&self, inputs: &ConfigInputs) -> Result<(), Error> {
         // Clients are not admitted until the server has reloaded the file. After a failure the flag
         // stays set, because it is unknown what the server has read.
         if inputs.gate == Gate::Open && self.inputs().gate == Gate::Closed {
@@ -62,7 +62,7 @@ impl Postgres {
             *lock(&self.inner.upstream_loaded) = None;
         }
         let (postgres, wanted) = (self.clone(), inputs.clone());
-        let writing = beside(move || postgres.write_config(&wanted));
+        let writing = write_blocking(move || postgres.write_config(&wanted));
         let (written, process) = tokio::join!(writing, self.process());
         written?;
         if let ServerProcess::Running { pid, .. } = process? {
@@ -104,7 +104,7 @@ impl Postgres {
 
     async fn reload_with_sql(&self, inputs: &ConfigInputs) -> Result<(), Error> {
         let before = self.config_loaded().await?;
-        self.replace_bad_lines(inputs).await?;
+        self.revert_invalid_access_lines(inputs).await?;
         self.reload_after(before).await
     }
 
@@ -123,7 +123,7 @@ impl Postgres {
             if !matches!(self.process().await?, ServerProcess::Running { .. }) {
                 break;
             }
-            sleep(POLL).await;
+            sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }

@@ -40,7 +40,7 @@ impl Postgres {
         abandoned: &[TimelineId],
         fork: Lsn,
     ) -> Result<RewindOutcome, Error> {
-        let _lock = self.inner.change.lock().await;
+        let _lock = self.inner.change_lock.lock().await;
         self.require_stopped().await?;
         if let Some(marker) = self.any_marker() {
             return Err(Error::Unfinished { marker });
@@ -50,8 +50,8 @@ impl Postgres {
             why: why.to_owned(),
         };
         // Save it before any check can demand a clone, which would discard it.
-        let outcome = self.set_divergent_wal_aside(abandoned, fork, control.wal_segment_bytes)?;
-        if self.keeps_inside() {
+        let outcome = self.save_divergent_wal(abandoned, fork, control.wal_segment_bytes)?;
+        if self.contains_pre_restore_data() {
             return Err(needs_clone(
                 "it contains the pre-restore data, which pg_rewind would delete",
             ));
@@ -83,7 +83,7 @@ impl Postgres {
             Ok(output) if output.contains("no rewind required") => {
                 // Nothing was changed although the ledger shows a divergence: two different
                 // histories share one timeline number.
-                self.put_standby_signal()?;
+                self.write_standby_signal()?;
                 self.clear_marker(Marker::Rewind)?;
                 Err(needs_clone(
                     "pg_rewind found no divergence, but the cluster's timeline history shows \
@@ -93,20 +93,20 @@ impl Postgres {
             Ok(_) => {
                 self.remove_placeholders()?;
                 for timeline in abandoned {
-                    self.end_wal_at(*timeline, fork, control.wal_segment_bytes)?;
+                    self.truncate_wal_at(*timeline, fork, control.wal_segment_bytes)?;
                 }
-                self.put_standby_signal()?;
+                self.write_standby_signal()?;
                 self.control_data().await?;
-                self.note_rewind(&source.member.to_string())?;
+                self.set_rewind_flag(&source.member.to_string())?;
                 self.clear_marker(Marker::Rewind)?;
                 Ok(outcome)
             }
-            Err(error) => self.after_failure(error),
+            Err(error) => self.classify_rewind_failure(error),
         }
     }
 
     /// Classifies a failure: either nothing was modified, or a clone is needed.
-    fn after_failure(&self, error: Error) -> Result<RewindOutcome, Error> {
+    fn classify_rewind_failure(&self, error: Error) -> Result<RewindOutcome, Error> {
         let Error::ToolFailed { output, exit, .. } = &error else {
             return Err(error); // killed or unknown: keep the marker
         };
@@ -115,7 +115,7 @@ impl Postgres {
         let has_reported = matches!(exit, ToolExit::Code(_))
             && ["error: ", "fatal: "].iter().any(|word| log.contains(word));
         if has_reported && !log.contains("connected to server") {
-            self.put_standby_signal()?;
+            self.write_standby_signal()?;
             self.clear_marker(Marker::Rewind)?;
             return Err(Error::SourceUnreachable {
                 why: output.clone(),
@@ -131,7 +131,7 @@ impl Postgres {
     /// pg_rewind keeps the segment that contains the fork, including the divergent records.
     /// Recovery prefers the new timeline's copy of that segment. If there is none, it would replay
     /// the divergent records over pages copied from the source and consider the result consistent.
-    fn end_wal_at(&self, timeline: TimelineId, fork: Lsn, segment_bytes: u64) -> Result<(), Error> {
+    fn truncate_wal_at(&self, timeline: TimelineId, fork: Lsn, segment_bytes: u64) -> Result<(), Error> {
         let wal = self.data_path("pg_wal");
         let file_error = |verb, path: &Path| {
             let path = path.to_owned();
@@ -186,7 +186,7 @@ impl Postgres {
     }
 
     /// Saves the segments with WAL after the fork, unless that would exceed the size limit.
-    fn set_divergent_wal_aside(
+    fn save_divergent_wal(
         &self,
         abandoned: &[TimelineId],
         fork: Lsn,
@@ -204,7 +204,7 @@ impl Postgres {
             names.append(&mut self.segments_from(&first)?);
         }
         // Recycled segments contain no WAL of this timeline yet.
-        names.retain(|name| holds_its_own_wal(&wal.join(name), name, segment_bytes));
+        names.retain(|name| has_matching_page_address(&wal.join(name), name, segment_bytes));
         let root = self.state_path("divergent-wal");
         durable_file::make_directory(&root, self.owner())?;
         let needed = names.len() as u64 * segment_bytes;
@@ -229,7 +229,7 @@ impl Postgres {
             let target = directory.join(name);
             fs::copy(wal.join(name), &target).map_err(file_error("copy", &target))?;
             self.owner()
-                .take(&target)
+                .chown(&target)
                 .map_err(file_error("change the owner of", &target))?;
             fs::File::open(&target)
                 .and_then(|f| f.sync_all())
@@ -245,7 +245,7 @@ impl Postgres {
 
 /// Whether the address in a segment's first page matches its file name. A recycled segment has an
 /// older one.
-fn holds_its_own_wal(path: &Path, name: &str, segment_bytes: u64) -> bool {
+fn has_matching_page_address(path: &Path, name: &str, segment_bytes: u64) -> bool {
     use std::io::Read;
     let mut header = [0_u8; 16];
     let read = fs::File::open(path).and_then(|mut file| file.read_exact(&mut header));

@@ -17,26 +17,26 @@ use super::control_data::ControlData;
 use super::{Error, Postgres, durable_file};
 
 /// The flag file in the state directory.
-const NOTE: &str = "rewound";
+const FLAG_FILE: &str = "rewound";
 
 /// How far recovery of a rewound directory has come.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Rewound {
+pub(super) enum RewindState {
     /// The server has not been started since the rewind.
-    Unread,
+    NotStarted,
     /// We started the server, and it has not accepted a session yet.
-    Unanswered,
+    Recovering,
     /// The server was started and there is no flag file, as after a manual rewind. The control file
     /// shows whether it became consistent.
-    Read,
+    Started,
 }
 
-impl Rewound {
+impl RewindState {
     /// Whether the directory is still inconsistent.
     pub fn is_unfinished(self, control: &ControlData) -> bool {
         match self {
-            Rewound::Unread | Rewound::Unanswered => true,
-            Rewound::Read => control.backup_end_required,
+            RewindState::NotStarted | RewindState::Recovering => true,
+            RewindState::Started => control.backup_end_required,
         }
     }
 }
@@ -44,10 +44,10 @@ impl Rewound {
 impl Postgres {
     /// The state according to pg_rewind's backup label, if there is one. Only the newest label
     /// counts, because a clone inherits its source's `backup_label.old`.
-    pub(super) fn rewound(&self) -> Option<Rewound> {
+    pub(super) fn rewind_state(&self) -> Option<RewindState> {
         let newest = [
-            ("backup_label", Rewound::Unread),
-            ("backup_label.old", Rewound::Read),
+            ("backup_label", RewindState::NotStarted),
+            ("backup_label.old", RewindState::Started),
         ];
         let found = newest.into_iter().find_map(|(name, label)| {
             let text = durable_file::read_lossy(&self.data_path(name)).ok()??;
@@ -57,8 +57,8 @@ impl Postgres {
         if !text.contains("BACKUP METHOD: pg_rewind") {
             return None;
         }
-        if label == Rewound::Read && self.has_rewind_note() {
-            return Some(Rewound::Unanswered);
+        if label == RewindState::Started && self.has_rewind_flag() {
+            return Some(RewindState::Recovering);
         }
         Some(label)
     }
@@ -66,39 +66,39 @@ impl Postgres {
     /// If the directory was rewound and is still inconsistent, the epoch of the primary that it
     /// follows.
     pub(super) async fn rewound_for(&self) -> Option<Epoch> {
-        let is_unfinished = match self.on_disk(Postgres::rewound).await.ok()?? {
-            Rewound::Read => self.control_data().await.ok()?.backup_end_required,
-            Rewound::Unread | Rewound::Unanswered => true,
+        let is_unfinished = match self.on_disk(Postgres::rewind_state).await.ok()?? {
+            RewindState::Started => self.control_data().await.ok()?.backup_end_required,
+            RewindState::NotStarted | RewindState::Recovering => true,
         };
         let upstream = self.inputs().upstream;
         is_unfinished.then(|| upstream.map_or(Epoch::NONE, |upstream| upstream.epoch))
     }
 
     /// Writes the flag file. Must be called after a rewind, before the directory may be started.
-    pub(super) fn note_rewind(&self, source: &str) -> Result<(), Error> {
-        let path = self.state_path(NOTE);
+    pub(super) fn set_rewind_flag(&self, source: &str) -> Result<(), Error> {
+        let path = self.state_path(FLAG_FILE);
         durable_file::write(&path, source.as_bytes(), 0o600, self.owner())?;
         self.inner.is_rewound.store(true, Ordering::Release);
         Ok(())
     }
 
     /// Whether the directory was rewound and the server has not accepted a session since.
-    pub(super) fn has_rewind_note(&self) -> bool {
+    pub(super) fn has_rewind_flag(&self) -> bool {
         self.inner.is_rewound.load(Ordering::Acquire)
     }
 
     /// Removes the flag file once the server has accepted a session.
-    pub(super) fn forget_rewind(&self) -> Result<(), Error> {
-        durable_file::remove(&self.state_path(NOTE))?;
+    pub(super) fn clear_rewind_flag(&self) -> Result<(), Error> {
+        durable_file::remove(&self.state_path(FLAG_FILE))?;
         self.inner.is_rewound.store(false, Ordering::Release);
         Ok(())
     }
 
     /// Loads the flag left by an earlier daemon process.
-    pub(super) fn read_rewind_note(&self) {
+    pub(super) fn load_rewind_flag(&self) {
         // Any error other than "not found" counts as present.
         let is_gone = matches!(
-            self.state_path(NOTE).symlink_metadata(),
+            self.state_path(FLAG_FILE).symlink_metadata(),
             Err(error) if error.kind() == io::ErrorKind::NotFound
         );
         self.inner.is_rewound.store(!is_gone, Ordering::Release);

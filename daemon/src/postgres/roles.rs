@@ -48,7 +48,7 @@ impl Postgres {
     pub async fn create_roles(&self) -> Result<(), Error> {
         let limit = self.limits().statement;
         let session = self.connect().await?;
-        let statements = self.member_roles(&session).await? + &self.steps_are_pending()?;
+        let statements = self.member_roles(&session).await? + &self.mark_steps_pending_sql()?;
         session.batch(limit, &statements).await?;
         let Some(app) = &self.options().app else {
             return Ok(());
@@ -89,7 +89,7 @@ impl Postgres {
     /// The server refused; nothing was changed.
     pub async fn apply_member_roles(&self) -> Result<(), Error> {
         let _lock = self.inner.roles.lock().await;
-        let session = self.new_or_kept_session().await?;
+        let session = self.new_or_shared_session().await?;
         let statements = self.member_roles(&session).await?;
         session.batch(self.limits().statement, &statements).await
     }

@@ -19,7 +19,7 @@ use super::{Error, Postgres, lock, processes, sql};
 const OUTPUT: &str = "postgresql.log";
 
 /// The polling interval.
-const STEP: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Most starts accept connections within this time.
 const USUAL_START: Duration = Duration::from_secs(1);
@@ -42,7 +42,7 @@ impl Postgres {
     /// Fails if an earlier operation was interrupted. The server starts closed to clients
     /// regardless of `inputs`; [`Postgres::open_gate`] admits them later.
     pub async fn start_standby(&self, inputs: &ConfigInputs) -> Result<i32, Error> {
-        let _lock = self.inner.change.lock().await;
+        let _lock = self.inner.change_lock.lock().await;
         if let Some(marker) = self.any_marker() {
             return Err(Error::Unfinished { marker });
         }
@@ -63,25 +63,25 @@ impl Postgres {
     pub(super) async fn launch(&self, inputs: &ConfigInputs) -> Result<i32, Error> {
         self.repair_before_start();
         let control = self.control_data().await?;
-        self.settle_placeholders(control.checkpoint_timeline)?;
-        self.put_standby_signal()?;
-        self.place_import()?;
+        self.adjust_placeholders(control.checkpoint_timeline)?;
+        self.write_standby_signal()?;
+        self.install_staged_import()?;
         super::durable_file::remove(&self.data_path("recovery.signal"))?;
         super::durable_file::remove(&self.data_path("promote"))?;
-        let removed = self.scrub_auto_conf()?;
+        let removed = self.remove_managed_from_auto_conf()?;
         if !removed.is_empty() {
             tracing::warn!(names = %removed.join(", "), "removed managed parameters from postgresql.auto.conf");
         }
         let mut inputs = inputs.clone();
         inputs.gate = Gate::Closed;
-        self.judge_last_start(&inputs);
+        self.review_last_start(&inputs);
         self.write_config(&inputs)?;
-        if let Err(error) = self.place_logical_slots() {
+        if let Err(error) = self.install_logical_slots() {
             // Starting without the slots is better than not starting.
             tracing::warn!(%error, "could not copy the primary's logical slots; starting PostgreSQL without them");
         }
-        let minimums = self.least_parameters(&control);
-        self.write_foreign_start(&minimums)?;
+        let minimums = self.minimum_recovery_parameters(&control);
+        self.write_manual_start_conf(&minimums)?;
         let output = self.state_path(OUTPUT);
         self.note_start(&inputs)?;
         let program = Program {
@@ -108,7 +108,7 @@ impl Postgres {
 
     /// Appends to `summary` the server's last fatal error, if it logged one, and the path of its
     /// log.
-    pub fn last_words(&self, summary: &str) -> String {
+    pub fn describe_exit(&self, summary: &str) -> String {
         let output = self.log_file();
         match self.failure_cause() {
             Some(line) => format!("{summary}: {line} (see {})", output.display()),
@@ -141,11 +141,11 @@ impl Postgres {
     }
 
     /// Waits until the server accepts our session, or is a consistent standby that refuses SQL.
-    pub async fn wait_answering(&self, limit: Duration) -> Result<(), Error> {
+    pub async fn wait_until_responding(&self, limit: Duration) -> Result<(), Error> {
         let begin = Instant::now();
         loop {
             if let ServerProcess::None = self.process().await? {
-                let why = self.last_words("it exited during startup");
+                let why = self.describe_exit("it exited during startup");
                 return Err(Error::NotRunning { why });
             }
             if self.session().await.is_ok()
@@ -160,7 +160,7 @@ impl Postgres {
                     limit,
                 });
             }
-            sleep(STEP).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -208,7 +208,7 @@ impl Postgres {
                     limit,
                 });
             }
-            sleep(STEP).await;
+            sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }
@@ -227,10 +227,10 @@ impl Postgres {
     /// Edits the current configuration under the change lock and applies it, so that concurrent
     /// edits never undo each other.
     pub async fn edit_config(&self, edit: impl FnOnce(&mut ConfigInputs)) -> Result<(), Error> {
-        let _lock = self.inner.change.lock().await;
+        let _lock = self.inner.change_lock.lock().await;
         let mut inputs = self.inputs();
         edit(&mut inputs);
-        self.apply_config_in_turn(&inputs).await
+        self.apply_config_locked(&inputs).await
     }
 
     /// Starts following `upstream`. The caller must have verified that our WAL is a prefix of the
@@ -274,7 +274,7 @@ impl Postgres {
     }
 
     /// The drain progress, for the standby whose application name starts with `standby`.
-    pub async fn look_at_drain(&self, standby: &str) -> Result<Drain, Error> {
+    pub async fn drain_progress(&self, standby: &str) -> Result<Drain, Error> {
         let session = self.session().await?;
         let limit = self.limits().statement;
         let row = session.query_one(limit, sql::DRAIN, &[&standby]).await?;
@@ -296,7 +296,7 @@ impl Postgres {
 
     /// Removes managed parameters from `postgresql.auto.conf` and reloads. Returns the names of all
     /// managed parameters that were set outside our files, for the event log.
-    pub async fn take_foreign_settings(&self) -> Result<Vec<String>, Error> {
+    pub async fn remove_foreign_settings(&self) -> Result<Vec<String>, Error> {
         let session = self.session().await?;
         let own = self.state_path("postgresql.conf").display().to_string();
         let rows = session
@@ -307,13 +307,13 @@ impl Postgres {
             )
             .await?;
         let mut names: Vec<String> = rows.iter().map(|row| row.get(0)).collect();
-        for name in self.scrub_auto_conf()? {
+        for name in self.remove_managed_from_auto_conf()? {
             if !names.contains(&name) {
                 names.push(name);
             }
         }
         if !names.is_empty() {
-            let _lock = self.inner.change.lock().await;
+            let _lock = self.inner.change_lock.lock().await;
             self.reload_after(self.config_loaded().await?).await?;
         }
         Ok(names)

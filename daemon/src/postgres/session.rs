@@ -11,7 +11,7 @@ use tokio::time::timeout;
 use tokio_postgres::types::{FromSql, ToSql, Type};
 use tokio_postgres::{Client, Config, NoTls, Row, Statement};
 
-use super::sql::{HAND_OVER, OWN_PID};
+use super::sql::{SWITCHOVER_STATEMENTS, OWN_PID};
 use super::{Error, Major, Postgres, lock};
 
 /// Settings that any role may choose, in every supported version. Options in the startup packet
@@ -166,9 +166,9 @@ impl Session {
 impl Postgres {
     /// Prepares the statements of a switchover in advance. Repeated calls are free while the
     /// session lives.
-    pub async fn prepare_hand_over(&self) -> Result<(), Error> {
+    pub async fn prepare_switchover_statements(&self) -> Result<(), Error> {
         let session = self.session().await?;
-        session.prepare(self.limits().statement, HAND_OVER).await
+        session.prepare(self.limits().statement, SWITCHOVER_STATEMENTS).await
     }
 
     /// Opens a session as superuser.
@@ -198,7 +198,7 @@ impl Postgres {
 
     /// The shared session, reconnected if it was lost.
     pub(super) async fn session(&self) -> Result<Arc<Session>, Error> {
-        let mut shared = self.kept_session().lock().await;
+        let mut shared = self.shared_session().lock().await;
         if let Some(session) = shared.as_ref()
             && !session.is_closed()
         {
@@ -207,30 +207,30 @@ impl Postgres {
         let session = Arc::new(self.connect().await?);
         *shared = Some(Arc::clone(&session));
         drop(shared);
-        self.set_up_kept(&session).await?;
+        self.set_up_shared_session(&session).await?;
         Ok(session)
     }
 
     /// Replaces the shared session. The old one stays if no connection slot is free.
     pub(super) async fn replace_session(&self) -> Result<(), Error> {
         let session = Arc::new(self.connect().await?);
-        self.set_up_kept(&session).await?;
-        *self.kept_session().lock().await = Some(session);
+        self.set_up_shared_session(&session).await?;
+        *self.shared_session().lock().await = Some(session);
         Ok(())
     }
 
-    async fn set_up_kept(&self, session: &Session) -> Result<(), Error> {
+    async fn set_up_shared_session(&self, session: &Session) -> Result<(), Error> {
         let limit = self.limits().connect;
         // Well below the limit of an observation, so that a catalog lock is an error, not a hang.
         session.batch(limit, "SET lock_timeout = 50").await?;
         // On a busy host, every reply would otherwise wait for CPU behind all other sessions.
         let row = session.query_one(limit, OWN_PID, &[]).await?;
-        self.supervisor().hasten(row.get(0)).await;
+        self.supervisor().raise_priority(row.get(0)).await;
         Ok(())
     }
 
     /// A new session, or the shared one if the server refuses new connections.
-    pub(super) async fn new_or_kept_session(&self) -> Result<Arc<Session>, Error> {
+    pub(super) async fn new_or_shared_session(&self) -> Result<Arc<Session>, Error> {
         match self.connect().await {
             Err(error) if error.is_refusal() => self.session().await,
             connected => connected.map(Arc::new),
@@ -239,6 +239,6 @@ impl Postgres {
 
     /// Closes the shared session.
     pub(super) async fn drop_session(&self) {
-        *self.kept_session().lock().await = None;
+        *self.shared_session().lock().await = None;
     }
 }

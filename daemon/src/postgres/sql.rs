@@ -92,7 +92,7 @@ pub(super) const SLOTS: &str = "\
 SELECT slot_name::text AS slot_name, active, (restart_lsn - '0/0')::int8 AS restart, wal_status, \
   pg_is_in_recovery() AND NOT active AND coalesce(xmin, catalog_xmin) IS NOT NULL AS holds_rows FROM pg_replication_slots WHERE slot_type = 'physical' AND NOT temporary";
 
-/// All slots, with the fields of `FoundSlot`. Columns that older versions lack are read through
+/// All slots, with the fields of `ObservedSlot`. Columns that older versions lack are read through
 /// `to_jsonb`.
 pub(super) const ALL_SLOTS: &str = "\
 SELECT s.slot_name::text AS name, s.database::text AS database, s.plugin::text AS plugin, s.active, \
@@ -113,7 +113,7 @@ pub(super) const CREATE_PHYSICAL_SLOT: &str =
     "SELECT pg_create_physical_replication_slot($1::text::name, true)";
 
 /// Creates a logical slot in the current database (before PostgreSQL 17).
-pub(super) const CREATE_LONELY_SLOT: &str =
+pub(super) const CREATE_LOCAL_LOGICAL_SLOT: &str =
     "SELECT pg_create_logical_replication_slot($1::text::name, $2::text::name)";
 
 /// Creates a logical slot that PostgreSQL synchronizes to standbys (17 and later).
@@ -129,12 +129,12 @@ SELECT pg_replication_slot_advance($1::text::name, least($2::text::pg_lsn, \
 pub(super) const DROP_SLOT: &str = "SELECT pg_drop_replication_slot($1::text::name)";
 
 /// Terminates the backend that is using a slot.
-pub(super) const END_USER_OF_SLOT: &str = "\
+pub(super) const TERMINATE_SLOT_USER: &str = "\
 SELECT pg_terminate_backend(active_pid) FROM pg_replication_slots \
 WHERE slot_name = $1::text::name AND active_pid IS NOT NULL";
 
 /// Like `DROP_SLOT`, but ignores a missing slot.
-pub(super) const DROP_SLOT_IF_THERE: &str = "\
+pub(super) const DROP_SLOT_IF_EXISTS: &str = "\
 SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots WHERE slot_name = $1::text::name";
 
 /// The errors in the `pg_hba.conf` on disk. Lines that cannot match because TLS or GSSAPI is
@@ -144,10 +144,10 @@ SELECT line_number, error FROM pg_hba_file_rules \
 WHERE error IS NOT NULL AND error NOT LIKE '%cannot match because%' ORDER BY line_number";
 
 /// Fails for an invalid regular expression.
-pub(super) const READS_PATTERN: &str = "SELECT regexp_match('', $1::text) IS NULL";
+pub(super) const CHECK_REGEX: &str = "SELECT regexp_match('', $1::text) IS NULL";
 
 /// Which of these parameters only a restart can change.
-pub(super) const NEEDS_A_START: &str = "\
+pub(super) const REQUIRES_RESTART: &str = "\
 SELECT name FROM pg_settings WHERE name = ANY($1) AND context = 'postmaster'";
 
 /// Terminates all client sessions except walsenders and the daemon's.
@@ -192,7 +192,7 @@ pub(super) const FOREIGN_SETTINGS: &str = "\
 SELECT name FROM pg_settings WHERE name = ANY($1) AND sourcefile IS NOT NULL AND sourcefile <> $2";
 
 /// The id of the configured sync quorum, and when the configuration was loaded.
-pub(super) const RULE_GIVEN: &str = "\
+pub(super) const LOADED_SYNC_QUORUM: &str = "\
 SELECT current_setting('clusterd.rule', true) AS rule, \
   ceil(extract(epoch FROM pg_conf_load_time()) * 1000)::int8 AS loaded";
 
@@ -232,28 +232,28 @@ SELECT pg_terminate_backend(pid) FROM pg_stat_replication WHERE application_name
 
 /// Terminates those of the given PIDs that are walsenders and do not hold the slot of the member
 /// they are named after. Returns their number.
-pub(super) const END_STRANGERS: &str = "\
+pub(super) const END_UNKNOWN_WALSENDERS: &str = "\
 SELECT count(pg_terminate_backend(pid)) FROM pg_stat_replication WHERE pid = ANY($1) \
 AND NOT EXISTS (SELECT FROM pg_replication_slots \
   WHERE active_pid = pid \
   AND slot_name = 'clusterd_' || replace(split_part(application_name, '~', 1), '-', '_'))";
 
 /// The wait event of one backend.
-pub(super) const WAITS_FOR: &str =
+pub(super) const WAIT_EVENT: &str =
     "SELECT (SELECT wait_event FROM pg_stat_activity WHERE pid = $1)";
 
 /// Commits a WAL record that is flushed on return and changes no table.
 pub(super) const COMMIT_PROBE: &str = "SELECT pg_logical_emit_message(true, 'clusterd', '')";
 
 /// The statements on the critical path of a switchover or promotion.
-pub(super) const HAND_OVER: &[&str] = &[
+pub(super) const SWITCHOVER_STATEMENTS: &[&str] = &[
     COMMIT_PROBE,
     CONFIG_LOADED,
     DRAIN,
     END_CLIENT_SESSIONS,
     IS_SEALED,
     PROMOTED_ONTO,
-    RULE_GIVEN,
+    LOADED_SYNC_QUORUM,
     SLOTS,
     STARTUP_WAIT,
 ];

@@ -87,7 +87,7 @@ pub trait Supervisor: Send + Sync + 'static {
     /// for `epoch`.
     async fn promote(&self, epoch: u64) -> Result<(), SupervisorError>;
     /// Raises the CPU priority of a child of the postmaster to that of the daemon. Best effort.
-    async fn hasten(&self, pid: i32);
+    async fn raise_priority(&self, pid: i32);
     /// Kills every process of the server and verifies that none is left.
     async fn kill(&self, reason: &str) -> Result<(), SupervisorError>;
     /// The state of the server's processes.

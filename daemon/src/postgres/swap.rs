@@ -10,56 +10,56 @@ use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 
-use cluster_core::model::tablespace::{is_no_data, within};
+use cluster_core::model::tablespace::{is_ignorable, work_dir};
 
-use super::aside::ASIDE;
+use super::aside::PRE_RESTORE_SUFFIX;
 use super::mounts::is_mount_point;
 use super::{Error, Postgres, durable_file, tablespaces};
 
 /// The maximum number of replaced directories kept until a clone is verified.
-const OLD_KEPT: u32 = 2;
+const MAX_OLD_COPIES: u32 = 2;
 /// Directories numbered above this are being deleted.
-const DOOMED: u32 = 10;
+const TRASH_OFFSET: u32 = 10;
 
 /// A data, WAL or tablespace directory, with the paths of its staged copy and its replaced
 /// versions.
-pub(super) struct Place {
+pub(super) struct SwapDir {
     pub current: PathBuf,
-    pub clone: PathBuf,
+    pub staging: PathBuf,
     pub old: PathBuf,
 }
 
-impl Place {
+impl SwapDir {
     /// The paths of the directories that earlier clones replaced.
-    pub(super) fn olds(&self) -> Vec<PathBuf> {
-        (1..=OLD_KEPT)
+    pub(super) fn old_paths(&self) -> Vec<PathBuf> {
+        (1..=MAX_OLD_COPIES)
             .map(|number| numbered(&self.old, number))
             .collect()
     }
 
     /// Pairs each replaced directory, including the overflow one of an interrupted swap, with the
     /// name that it gets for deletion.
-    fn doomed(&self) -> impl Iterator<Item = (PathBuf, PathBuf)> {
+    fn trash_paths(&self) -> impl Iterator<Item = (PathBuf, PathBuf)> {
         let names = |number| {
             (
                 numbered(&self.old, number),
-                numbered(&self.old, DOOMED + number),
+                numbered(&self.old, TRASH_OFFSET + number),
             )
         };
-        (1..=OLD_KEPT + 1).map(names)
+        (1..=MAX_OLD_COPIES + 1).map(names)
     }
 }
 
 /// Everything that a clone replaces.
-pub(super) struct Places {
-    pub data: Place,
-    pub wal: Option<Place>,
-    pub tablespaces: Vec<Place>,
+pub(super) struct SwapDirs {
+    pub data: SwapDir,
+    pub wal: Option<SwapDir>,
+    pub tablespaces: Vec<SwapDir>,
 }
 
-impl Places {
+impl SwapDirs {
     /// The data directory, then the WAL directory, then the tablespaces.
-    pub(super) fn all(&self) -> impl Iterator<Item = &Place> {
+    pub(super) fn all(&self) -> impl Iterator<Item = &SwapDir> {
         let own = std::iter::once(&self.data).chain(&self.wal);
         own.chain(&self.tablespaces)
     }
@@ -80,39 +80,39 @@ impl Postgres {
     /// # Errors
     /// A file operation failed.
     pub async fn discard_old(&self, swaps: u64) -> Result<bool, Error> {
-        let dirs = self.replaced_places()?;
-        let names: Vec<(PathBuf, PathBuf)> = dirs.iter().flat_map(Place::doomed).collect();
+        let dirs = self.replaced_dirs()?;
+        let names: Vec<(PathBuf, PathBuf)> = dirs.iter().flat_map(SwapDir::trash_paths).collect();
         // Finish any deletion that an earlier daemon process began.
-        let mut any = remove_beside(&names).await?;
-        let guard = self.inner.change.lock().await;
+        let mut any = remove_trash(&names).await?;
+        let guard = self.inner.change_lock.lock().await;
         if self.swaps() != swaps {
             return Ok(any);
         }
         for (old, trash) in names.iter().filter(|(old, _)| old.exists()) {
-            fs::rename(old, trash).map_err(file("rename", old))?;
+            fs::rename(old, trash).map_err(file_error("rename", old))?;
         }
         drop(guard);
-        any |= remove_beside(&names).await?;
+        any |= remove_trash(&names).await?;
         Ok(any)
     }
 
-    fn replaced_places(&self) -> Result<Vec<Place>, Error> {
-        let mut dirs = self.tablespace_places();
-        dirs.push(self.place(&self.options().data_dir)?);
+    fn replaced_dirs(&self) -> Result<Vec<SwapDir>, Error> {
+        let mut dirs = self.tablespace_dirs();
+        dirs.push(self.swap_dir_for(&self.options().data_dir)?);
         if let Some(dir) = &self.options().wal_dir {
-            dirs.push(self.place(dir)?);
+            dirs.push(self.swap_dir_for(dir)?);
         }
         Ok(dirs)
     }
 
-    pub(super) fn data_place(&self) -> Result<Place, Error> {
+    pub(super) fn data_swap_dir(&self) -> Result<SwapDir, Error> {
         let data_dir = &self.options().data_dir;
         durable_file::make_directory(data_dir, self.owner())?;
-        self.place(data_dir)
+        self.swap_dir_for(data_dir)
     }
 
     /// The staging and old paths for `current`: next to it, or inside it if it cannot be renamed.
-    pub(super) fn place(&self, current: &Path) -> Result<Place, Error> {
+    pub(super) fn swap_dir_for(&self, current: &Path) -> Result<SwapDir, Error> {
         if is_mount_point(current) {
             return Ok(tablespaces::tablespace(current.to_owned()));
         }
@@ -121,9 +121,9 @@ impl Postgres {
             name.push(suffix);
             PathBuf::from(name)
         };
-        Ok(Place {
+        Ok(SwapDir {
             current: current.to_owned(),
-            clone: sibling(".clone-new"),
+            staging: sibling(".clone-new"),
             old: sibling(".old"),
         })
     }
@@ -132,9 +132,9 @@ impl Postgres {
     /// at its own directories.
     pub(super) fn swap_in(
         &self,
-        data: &Place,
-        wal: Option<&Place>,
-        tablespaces: &[Place],
+        data: &SwapDir,
+        wal: Option<&SwapDir>,
+        tablespaces: &[SwapDir],
     ) -> Result<(), Error> {
         self.inner.swaps.fetch_add(1, Ordering::Relaxed);
         // The old and new link targets, for the new copy and for the replaced one.
@@ -142,10 +142,10 @@ impl Postgres {
         let mut outdated = Vec::new();
         for dir in tablespaces.iter().chain(wal) {
             let old = self.swap(dir)?;
-            renamed.push((dir.clone.clone(), dir.current.clone()));
+            renamed.push((dir.staging.clone(), dir.current.clone()));
             outdated.extend(old.map(|old| (dir.current.clone(), old)));
         }
-        relink(&data.clone, &renamed)?;
+        relink(&data.staging, &renamed)?;
         match self.swap(data)? {
             Some(old) => relink(&old, &outdated),
             None => Ok(()),
@@ -153,40 +153,40 @@ impl Postgres {
     }
 
     /// Swaps one directory, and returns where its previous contents are kept.
-    fn swap(&self, dir: &Place) -> Result<Option<PathBuf>, Error> {
-        let is_new = is_nothing(&dir.current);
-        let old = (1..=OLD_KEPT)
+    fn swap(&self, dir: &SwapDir) -> Result<Option<PathBuf>, Error> {
+        let is_new = has_no_data(&dir.current);
+        let old = (1..=MAX_OLD_COPIES)
             .map(|number| numbered(&dir.old, number))
             .find(|path| !path.exists())
             .filter(|_| !is_new);
-        if dir.clone.starts_with(&dir.current) {
+        if dir.staging.starts_with(&dir.current) {
             self.swap_inside(dir, old.as_deref(), is_new)?;
         } else {
             match &old {
-                Some(old) => fs::rename(&dir.current, old).map_err(file("rename", &dir.current))?,
+                Some(old) => fs::rename(&dir.current, old).map_err(file_error("rename", &dir.current))?,
                 None => remove_tree(&dir.current)?,
             }
-            fs::rename(&dir.clone, &dir.current).map_err(file("rename", &dir.clone))?;
+            fs::rename(&dir.staging, &dir.current).map_err(file_error("rename", &dir.staging))?;
         }
         let parent = dir.current.parent().unwrap_or(Path::new("/"));
-        durable_file::sync_directory(parent).map_err(file("fsync", parent))?;
+        durable_file::sync_directory(parent).map_err(file_error("fsync", parent))?;
         Ok(old)
     }
 
-    fn swap_inside(&self, dir: &Place, old: Option<&Path>, is_new: bool) -> Result<(), Error> {
-        let trash = numbered(&dir.old, OLD_KEPT + 1);
+    fn swap_inside(&self, dir: &SwapDir, old: Option<&Path>, is_new: bool) -> Result<(), Error> {
+        let trash = numbered(&dir.old, MAX_OLD_COPIES + 1);
         if !is_new {
             let old = old.unwrap_or(&trash);
             durable_file::make_directory(old, self.owner())?;
-            move_contents(&dir.current, old).map_err(file("move", &dir.current))?;
+            move_contents(&dir.current, old).map_err(file_error("move", &dir.current))?;
         }
-        move_contents(&dir.clone, &dir.current).map_err(file("move", &dir.clone))?;
-        fs::remove_dir(&dir.clone).map_err(file("remove", &dir.clone))?;
+        move_contents(&dir.staging, &dir.current).map_err(file_error("move", &dir.staging))?;
+        fs::remove_dir(&dir.staging).map_err(file_error("remove", &dir.staging))?;
         remove_tree(&trash)
     }
 }
 
-fn file<'a>(verb: &'static str, path: &'a Path) -> impl FnOnce(io::Error) -> Error + use<'a> {
+fn file_error<'a>(verb: &'static str, path: &'a Path) -> impl FnOnce(io::Error) -> Error + use<'a> {
     move |source| Error::File {
         verb,
         path: path.to_owned(),
@@ -208,7 +208,7 @@ pub(super) fn relink(data_dir: &Path, renamed: &[(PathBuf, PathBuf)]) -> Result<
         if let Some((_, now)) = renamed.iter().find(|(was, _)| *was == target) {
             fs::remove_file(&link)
                 .and_then(|()| symlink(now, &link))
-                .map_err(file("link", &link))?;
+                .map_err(file_error("link", &link))?;
         }
     }
     Ok(())
@@ -220,7 +220,7 @@ pub(super) fn empty_directory(path: &Path) -> Result<(), Error> {
         return Ok(());
     };
     for entry in entries.flatten() {
-        if entry.file_name() != "lost+found" && entry.path() != within(path, ASIDE) {
+        if entry.file_name() != "lost+found" && entry.path() != work_dir(path, PRE_RESTORE_SUFFIX) {
             remove_tree(&entry.path())?;
         }
     }
@@ -228,13 +228,13 @@ pub(super) fn empty_directory(path: &Path) -> Result<(), Error> {
 }
 
 /// Deletes the second path of each pair on a blocking thread. Returns whether any existed.
-async fn remove_beside(names: &[(PathBuf, PathBuf)]) -> Result<bool, Error> {
+async fn remove_trash(names: &[(PathBuf, PathBuf)]) -> Result<bool, Error> {
     let mut any = false;
     for (_, trash) in names.iter().filter(|(_, trash)| trash.exists()) {
         any = true;
         let owned = trash.clone();
         let removed = tokio::task::spawn_blocking(move || remove_tree(&owned)).await;
-        removed.unwrap_or_else(|error| Err(file("remove", trash)(io::Error::other(error))))?;
+        removed.unwrap_or_else(|error| Err(file_error("remove", trash)(io::Error::other(error))))?;
     }
     Ok(any)
 }
@@ -260,12 +260,12 @@ fn numbered(path: &Path, number: u32) -> PathBuf {
 }
 
 /// Whether a directory is missing, or contains only `lost+found` and our staging directories.
-pub(super) fn is_nothing(path: &Path) -> bool {
+pub(super) fn has_no_data(path: &Path) -> bool {
     match fs::read_dir(path) {
         Ok(entries) => entries
             .flatten()
             .map(|entry| entry.file_name())
-            .all(|name| is_no_data(&name.to_string_lossy())),
+            .all(|name| is_ignorable(&name.to_string_lossy())),
         Err(error) => error.kind() == io::ErrorKind::NotFound,
     }
 }
@@ -274,7 +274,7 @@ pub(super) fn is_nothing(path: &Path) -> bool {
 pub(super) fn move_contents(from: &Path, to: &Path) -> io::Result<()> {
     for entry in fs::read_dir(from)?.flatten() {
         let name = entry.file_name();
-        if is_no_data(&name.to_string_lossy()) {
+        if is_ignorable(&name.to_string_lossy()) {
             continue;
         }
         fs::rename(entry.path(), to.join(&name))?;

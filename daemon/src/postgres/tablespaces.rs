@@ -7,26 +7,26 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use cluster_core::model::tablespace::{home_of, mapping, within};
+use cluster_core::model::tablespace::{tablespace_of, mapping, work_dir};
 use tokio::time::Instant;
 
-use super::aside::{Shelf, shift};
+use super::aside::{DataDirSlot, move_directory};
 use super::options::Upstream;
-use super::swap::{Place, is_nothing, relink, remove_tree};
+use super::swap::{SwapDir, has_no_data, relink, remove_tree};
 use super::{Error, Postgres};
 
-const PLACES: &str = "SELECT pg_tablespace_location(oid) FROM pg_tablespace";
+const LOCATIONS: &str = "SELECT pg_tablespace_location(oid) FROM pg_tablespace";
 
 /// Whether every tablespace already existed at the checkpoint where a backup would start, judging
 /// by the transactions that created them.
-const ARE_OLDER: &str = "SELECT pg_is_in_recovery() IS FALSE OR NOT EXISTS (SELECT FROM pg_tablespace \
+const PREDATE_CHECKPOINT: &str = "SELECT pg_is_in_recovery() IS FALSE OR NOT EXISTS (SELECT FROM pg_tablespace \
     WHERE pg_tablespace_location(oid) <> '' AND age(xmin) <= age(split_part(next_xid, ':', 2)::xid)) \
     FROM pg_control_checkpoint()";
 
 /// Twice PostgreSQL's default `checkpoint_timeout`.
 const CHECKPOINT_LIMIT: Duration = Duration::from_secs(600);
 /// How often to check for a new checkpoint.
-const AGAIN: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The tablespace directories that a data directory links to.
 pub(super) fn linked(data: &Path) -> Vec<PathBuf> {
@@ -39,9 +39,9 @@ pub(super) fn linked(data: &Path) -> Vec<PathBuf> {
 
 /// Moves the contents of every tablespace of `data` from one slot to another and updates the links.
 /// `None` is the location that PostgreSQL uses. Can be repeated after an interruption.
-pub(super) fn move_all(data: &Path, from: Option<Shelf>, to: Option<Shelf>) -> Result<(), Error> {
-    let is_in_slot = |path: &Path, slot: Option<Shelf>| {
-        slot.is_some_and(|slot| home_of(path, slot.word()).is_some())
+pub(super) fn move_all(data: &Path, from: Option<DataDirSlot>, to: Option<DataDirSlot>) -> Result<(), Error> {
+    let is_in_slot = |path: &Path, slot: Option<DataDirSlot>| {
+        slot.is_some_and(|slot| tablespace_of(path, slot.as_str()).is_some())
     };
     let mut moved = Vec::new();
     for path in linked(data)
@@ -50,23 +50,23 @@ pub(super) fn move_all(data: &Path, from: Option<Shelf>, to: Option<Shelf>) -> R
     {
         let home = match from {
             None => Some(path.as_path()),
-            Some(slot) => home_of(&path, slot.word()),
+            Some(slot) => tablespace_of(&path, slot.as_str()),
         };
         let Some(home) = home else { continue };
-        let next = to.map_or(home.to_owned(), |slot| within(home, slot.word()));
-        if to == Some(Shelf::Doomed) {
+        let next = to.map_or(home.to_owned(), |slot| work_dir(home, slot.as_str()));
+        if to == Some(DataDirSlot::Trash) {
             remove_tree(&next)?;
         }
-        shift(&path, &next)?;
+        move_directory(&path, &next)?;
         moved.push((path.clone(), next));
     }
     relink(data, &moved)
 }
 
 /// Deletes the tablespaces of a data directory that are in this slot.
-pub(super) fn remove_all(data: &Path, slot: Shelf) -> Result<(), Error> {
+pub(super) fn remove_all(data: &Path, slot: DataDirSlot) -> Result<(), Error> {
     let paths = linked(data).into_iter();
-    let is_in_slot = |path: &PathBuf| home_of(path, slot.word()).is_some();
+    let is_in_slot = |path: &PathBuf| tablespace_of(path, slot.as_str()).is_some();
     paths
         .filter(is_in_slot)
         .try_for_each(|path| remove_tree(&path))
@@ -74,7 +74,7 @@ pub(super) fn remove_all(data: &Path, slot: Shelf) -> Result<(), Error> {
 
 impl Postgres {
     /// The tablespace directories of the current data directory.
-    pub(super) fn tablespace_places(&self) -> Vec<Place> {
+    pub(super) fn tablespace_dirs(&self) -> Vec<SwapDir> {
         let homes = linked(&self.options().data_dir).into_iter();
         homes.filter(|home| home.is_dir()).map(tablespace).collect()
     }
@@ -82,10 +82,10 @@ impl Postgres {
     /// The source's tablespaces that the current data directory does not have. Empty if the source
     /// rejects the rewind role, as the source of a standby cluster may. pg_basebackup then creates
     /// them at their original paths, or reports why it cannot.
-    pub(super) async fn tablespaces_of(&self, upstream: &Upstream, known: &[Place]) -> Vec<Place> {
+    pub(super) async fn missing_tablespaces(&self, upstream: &Upstream, known: &[SwapDir]) -> Vec<SwapDir> {
         let query = async {
             let to = self.check_rewind_login(upstream).await?;
-            let arguments = ["-XAtqw0", "-d", &to, "-c", PLACES].map(str::to_owned);
+            let arguments = ["-XAtqw0", "-d", &to, "-c", LOCATIONS].map(str::to_owned);
             self.read_tool("psql", &arguments).await
         };
         let output = match query.await {
@@ -114,7 +114,7 @@ impl Postgres {
             });
         // Never move foreign data away: pg_basebackup rejects a non-empty directory instead.
         local
-            .filter(|home| !known.iter().any(|path| path.current == *home) && is_nothing(home))
+            .filter(|home| !known.iter().any(|path| path.current == *home) && has_no_data(home))
             .map(tablespace)
             .collect()
     }
@@ -140,14 +140,14 @@ impl Postgres {
             );
             // Makes the latest replayed checkpoint the backup's starting point.
             self.checkpoint(CHECKPOINT_LIMIT).await?;
-            tokio::time::sleep(AGAIN).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }
 
     async fn has_older_tablespaces(&self) -> Result<bool, Error> {
         let session = self.session().await?;
-        let row = session.query_one(self.limits().statement, ARE_OLDER, &[]);
+        let row = session.query_one(self.limits().statement, PREDATE_CHECKPOINT, &[]);
         Ok(row.await?.get(0))
     }
 
@@ -164,10 +164,10 @@ impl Postgres {
 }
 
 /// The swap paths of a tablespace, all of which are inside its directory.
-pub(super) fn tablespace(home: PathBuf) -> Place {
-    Place {
-        clone: within(&home, CLONE),
-        old: within(&home, "old"),
+pub(super) fn tablespace(home: PathBuf) -> SwapDir {
+    SwapDir {
+        staging: work_dir(&home, CLONE),
+        old: work_dir(&home, "old"),
         current: home,
     }
 }
@@ -189,23 +189,23 @@ mod tests {
             fs::create_dir_all(directory).expect("made");
         }
         std::os::unix::fs::symlink(&home, &link).expect("linked");
-        let is_at = |shelf: Option<Shelf>| {
-            let wanted = shelf.map_or(home.clone(), |slot| within(&home, slot.word()));
+        let is_at = |shelf: Option<DataDirSlot>| {
+            let wanted = shelf.map_or(home.clone(), |slot| work_dir(&home, slot.as_str()));
             assert_eq!(fs::read_link(&link).expect("a link"), wanted);
             assert!(wanted.join("PG_15_1/5").is_dir(), "{wanted:?}");
         };
         for (from, to) in [
-            (None, Some(Shelf::Aside)),
-            (Some(Shelf::Aside), None),
-            (None, Some(Shelf::Aside)),
-            (Some(Shelf::Aside), Some(Shelf::Doomed)),
+            (None, Some(DataDirSlot::PreRestore)),
+            (Some(DataDirSlot::PreRestore), None),
+            (None, Some(DataDirSlot::PreRestore)),
+            (Some(DataDirSlot::PreRestore), Some(DataDirSlot::Trash)),
         ] {
             for _ in 0..2 {
                 move_all(&data, from, to).expect("moved");
                 is_at(to);
             }
         }
-        remove_all(&data, Shelf::Doomed).expect("removed");
+        remove_all(&data, DataDirSlot::Trash).expect("removed");
         assert_eq!(fs::read_dir(&home).expect("there").count(), 0);
     }
 }

@@ -53,7 +53,7 @@ pub fn command(program: &Path, owner: Owner) -> Command {
         .current_dir("/")
         .stdin(Stdio::null())
         .kill_on_drop(true);
-    if owner.hand_over {
+    if owner.is_other_user {
         command.gid(owner.gid).uid(owner.uid);
     }
     command

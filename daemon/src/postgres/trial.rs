@@ -6,10 +6,10 @@
 
 use std::collections::BTreeMap;
 
-use cluster_core::model::member::{Refusal, RefusedParameter};
+use cluster_core::model::member::{ParameterRefusal, RefusedParameter};
 use serde::{Deserialize, Serialize};
 
-use super::lowering::Least;
+use super::lowering::RecoveryParameters;
 use super::options::ConfigInputs;
 use super::{Error, Postgres, durable_file, lock};
 
@@ -21,35 +21,35 @@ type Parameters = BTreeMap<String, String>;
 /// Which parameters the server did and did not start with.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(super) struct Trials {
+pub(super) struct StartTrials {
     /// The parameters of the last successful start.
     good: Option<Parameters>,
     /// The start in progress, until the server responds.
-    tried: Option<Tried>,
+    tried: Option<StartAttempt>,
     /// The parameters with which the server failed to start.
-    refused: Option<Refused>,
+    refused: Option<RejectedParameters>,
     /// The recovery parameters of the last server that responded.
     ran_with: BTreeMap<String, u32>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct Tried {
+struct StartAttempt {
     parameters: Parameters,
     /// Whether these are the last working parameters, used because the configured ones failed.
     is_fallback: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct Refused {
+struct RejectedParameters {
     parameters: Parameters,
     why: String,
     /// Whether a later start with the last working parameters succeeded.
     is_proven: bool,
 }
 
-impl Trials {
+impl StartTrials {
     /// The parameters to use: the last working ones if `wanted` was rejected.
-    fn instead_of(&self, wanted: Parameters) -> Parameters {
+    fn effective(&self, wanted: Parameters) -> Parameters {
         match (&self.refused, &self.good) {
             (Some(refused), Some(good)) if refused.parameters == wanted => good.clone(),
             _ => wanted,
@@ -58,7 +58,7 @@ impl Trials {
 
     /// Evaluates the previous start before another one with `wanted`. `startup_error` returns the
     /// error with which that start failed, if any.
-    fn judge(&mut self, wanted: &Parameters, startup_error: impl FnOnce() -> Option<String>) {
+    fn evaluate_last_start(&mut self, wanted: &Parameters, startup_error: impl FnOnce() -> Option<String>) {
         let Some(tried) = self.tried.take() else {
             return;
         };
@@ -72,7 +72,7 @@ impl Trials {
             && has_fallback
             && let Some(why) = startup_error()
         {
-            self.refused = Some(Refused {
+            self.refused = Some(RejectedParameters {
                 parameters: tried.parameters,
                 why,
                 is_proven: false,
@@ -82,8 +82,8 @@ impl Trials {
 
     /// Records that a start is beginning with `wanted` or its fallback.
     fn begin(&mut self, wanted: Parameters) {
-        let parameters = self.instead_of(wanted.clone());
-        self.tried = Some(Tried {
+        let parameters = self.effective(wanted.clone());
+        self.tried = Some(StartAttempt {
             is_fallback: parameters != wanted,
             parameters,
         });
@@ -91,7 +91,7 @@ impl Trials {
 
     /// Records that the server responded. A server that was started before any record existed is
     /// assumed to run with `current`.
-    fn answered(&mut self, current: Parameters) {
+    fn record_success(&mut self, current: Parameters) {
         let Some(tried) = self.tried.take() else {
             self.good.get_or_insert(current);
             return;
@@ -108,8 +108,8 @@ impl Trials {
 
     /// Records that the running server has applied `wanted`, except for the parameters pending a
     /// restart.
-    fn in_force(&mut self, wanted: &Parameters, is_pending: impl Fn(&str) -> bool) {
-        if self.tried.is_some() || self.instead_of(wanted.clone()) != *wanted {
+    fn record_applied(&mut self, wanted: &Parameters, is_pending: impl Fn(&str) -> bool) {
+        if self.tried.is_some() || self.effective(wanted.clone()) != *wanted {
             return;
         }
         let good = self.good.get_or_insert_default();
@@ -120,7 +120,7 @@ impl Trials {
     }
 
     /// The parameters that prevent a start, if `wanted` is the rejected set.
-    fn refusal(&self, wanted: &Parameters) -> Option<Refusal> {
+    fn refusal(&self, wanted: &Parameters) -> Option<ParameterRefusal> {
         let refused = self.refused.as_ref()?;
         let good = self.good.as_ref()?;
         if !refused.is_proven || refused.parameters != *wanted {
@@ -137,7 +137,7 @@ impl Trials {
             wanted: wanted.get(name).cloned(),
             kept: good.get(name).cloned(),
         });
-        Some(Refusal {
+        Some(ParameterRefusal {
             parameters: parameters.collect(),
             why: refused.why.clone(),
         })
@@ -149,13 +149,13 @@ impl Postgres {
     /// last successful start.
     pub(super) fn user_parameters(&self, inputs: &ConfigInputs) -> Parameters {
         let wanted = self.wanted_parameters(inputs);
-        lock(&self.inner.trials).instead_of(wanted)
+        lock(&self.inner.trials).effective(wanted)
     }
 
     /// The parameters or access rules that the server rejected and that are not in effect. `start`
     /// is the configuration for a start: every server starts as a standby, whatever its current
     /// role.
-    pub fn refusal(&self, start: &ConfigInputs) -> Option<Refusal> {
+    pub fn refusal(&self, start: &ConfigInputs) -> Option<ParameterRefusal> {
         let wanted = self.wanted_parameters(start);
         let refused = lock(&self.inner.trials).refusal(&wanted);
         refused.or_else(|| self.access_refusal())
@@ -164,27 +164,27 @@ impl Postgres {
     /// Records that PostgreSQL rejected these parameters in a single-user run.
     pub(super) fn note_refused(&self, inputs: &ConfigInputs, output: &str) -> Result<(), Error> {
         // A run that was terminated externally has not rejected anything.
-        let message = fatal_words(output).filter(|message| !message.starts_with("terminating"));
+        let message = fatal_message(output).filter(|message| !message.starts_with("terminating"));
         let Some(why) = message else {
             return Ok(());
         };
         let parameters = self.wanted_parameters(inputs);
         let mut trials = lock(&self.inner.trials);
-        trials.refused = Some(Refused {
+        trials.refused = Some(RejectedParameters {
             parameters,
             why,
             is_proven: false,
         });
-        self.keep(&trials)
+        self.store_trials(&trials)
     }
 
     /// The recovery parameters of the last server that responded.
-    pub(super) fn ran_with(&self) -> BTreeMap<String, u32> {
+    pub(super) fn last_recovery_parameters(&self) -> BTreeMap<String, u32> {
         lock(&self.inner.trials).ran_with.clone()
     }
 
     /// Records the recovery parameters of the running server.
-    pub(super) fn note_runs_with(&self, values: &Least) -> Result<(), Error> {
+    pub(super) fn store_recovery_parameters(&self, values: &RecoveryParameters) -> Result<(), Error> {
         let values = values
             .iter()
             .map(|(name, value)| ((*name).to_owned(), *value));
@@ -194,11 +194,11 @@ impl Postgres {
             return Ok(());
         }
         trials.ran_with = values;
-        self.keep(&trials)
+        self.store_trials(&trials)
     }
 
     /// Loads the state saved by an earlier daemon process.
-    pub(super) fn read_trials(&self) -> Trials {
+    pub(super) fn read_trials(&self) -> StartTrials {
         let read = durable_file::read(&self.state_path(FILE)).ok().flatten();
         read.and_then(|text| serde_json::from_str(&text).ok())
             .unwrap_or_default()
@@ -206,10 +206,10 @@ impl Postgres {
 
     /// Evaluates the previous start. Must be called before the configuration for the next one is
     /// written.
-    pub(super) fn judge_last_start(&self, inputs: &ConfigInputs) {
+    pub(super) fn review_last_start(&self, inputs: &ConfigInputs) {
         let wanted = self.wanted_parameters(inputs);
         let mut trials = lock(&self.inner.trials);
-        trials.judge(&wanted, || self.startup_complaint());
+        trials.evaluate_last_start(&wanted, || self.last_startup_error());
         if let Some(refused) = &trials.refused {
             tracing::warn!(
                 why = refused.why,
@@ -225,7 +225,7 @@ impl Postgres {
         self.prepare_log()?;
         let mut trials = lock(&self.inner.trials);
         trials.begin(wanted);
-        self.keep(&trials)
+        self.store_trials(&trials)
     }
 
     /// Whether the server has not responded since its start.
@@ -235,27 +235,27 @@ impl Postgres {
     }
 
     /// Records that the started server has responded.
-    pub(super) fn note_answer(&self) -> Result<(), Error> {
+    pub(super) fn note_start_succeeded(&self) -> Result<(), Error> {
         let current = self.wanted_parameters(&self.inputs());
         let mut trials = lock(&self.inner.trials);
-        trials.answered(current);
-        self.keep(&trials)
+        trials.record_success(current);
+        self.store_trials(&trials)
     }
 
     /// Records the parameters applied by a reload as working, so that the next start does not blame
     /// them.
-    pub(super) fn note_in_force(&self, is_pending: impl Fn(&str) -> bool) -> Result<(), Error> {
+    pub(super) fn note_applied(&self, is_pending: impl Fn(&str) -> bool) -> Result<(), Error> {
         let wanted = self.wanted_parameters(&self.inputs());
         let mut trials = lock(&self.inner.trials);
         let before = trials.good.clone();
-        trials.in_force(&wanted, is_pending);
+        trials.record_applied(&wanted, is_pending);
         if trials.good == before {
             return Ok(());
         }
-        self.keep(&trials)
+        self.store_trials(&trials)
     }
 
-    fn keep(&self, trials: &Trials) -> Result<(), Error> {
+    fn store_trials(&self, trials: &StartTrials) -> Result<(), Error> {
         let path = self.state_path(FILE);
         let json = serde_json::to_vec_pretty(trials).map_err(|error| Error::File {
             verb: "write",
@@ -267,14 +267,14 @@ impl Postgres {
     }
 
     /// Why the last start failed. `None` if recovery had begun: the parameters were accepted then.
-    fn startup_complaint(&self) -> Option<String> {
+    fn last_startup_error(&self) -> Option<String> {
         let cause = self.failure_before_recovery()?;
-        fatal_words(&cause).or(Some(cause))
+        fatal_message(&cause).or(Some(cause))
     }
 }
 
 /// The message of the first FATAL line in the output.
-fn fatal_words(output: &str) -> Option<String> {
+fn fatal_message(output: &str) -> Option<String> {
     let (_, message) = output.lines().find_map(|line| line.split_once("FATAL: "))?;
     Some(message.trim().to_owned())
 }
@@ -287,18 +287,18 @@ mod tests {
         BTreeMap::from([("shared_buffers".to_owned(), buffers.to_owned())])
     }
 
-    fn started_well(buffers: &str) -> Trials {
-        let mut trials = Trials::default();
+    fn started_well(buffers: &str) -> StartTrials {
+        let mut trials = StartTrials::default();
         trials.begin(parameters(buffers));
-        trials.answered(Parameters::new());
+        trials.record_success(Parameters::new());
         trials
     }
 
-    fn start(trials: &mut Trials, buffers: &str, startup_error: Option<&str>) -> Parameters {
+    fn start(trials: &mut StartTrials, buffers: &str, startup_error: Option<&str>) -> Parameters {
         let wanted = parameters(buffers);
-        trials.judge(&wanted, || startup_error.map(str::to_owned));
+        trials.evaluate_last_start(&wanted, || startup_error.map(str::to_owned));
         trials.begin(wanted.clone());
-        trials.instead_of(wanted)
+        trials.effective(wanted)
     }
 
     #[test]
@@ -313,7 +313,7 @@ mod tests {
             None,
             "not blamed before the fallback start succeeds"
         );
-        trials.answered(Parameters::new());
+        trials.record_success(Parameters::new());
         let refusal = trials.refusal(&wanted).expect("a refusal");
         assert_eq!(
             refusal.to_string(),
@@ -322,10 +322,10 @@ mod tests {
         assert_eq!(refusal.parameters[0].kept.as_deref(), Some("128MB"));
         // The rejection persists across a restart, and ends when the parameters change.
         assert_eq!(start(&mut trials, "1PB", None), parameters("128MB"));
-        trials.answered(Parameters::new());
+        trials.record_success(Parameters::new());
         assert!(trials.refusal(&wanted).is_some());
         assert_eq!(start(&mut trials, "256MB", None), parameters("256MB"));
-        trials.answered(Parameters::new());
+        trials.record_success(Parameters::new());
         assert_eq!(trials.refusal(&wanted), None);
     }
 
@@ -334,11 +334,11 @@ mod tests {
         let mut trials = started_well("128MB");
         let mut wanted = parameters("1PB");
         wanted.insert("work_mem".to_owned(), "8MB".to_owned());
-        trials.in_force(&wanted, |name| name == "shared_buffers");
+        trials.record_applied(&wanted, |name| name == "shared_buffers");
         trials.begin(wanted.clone());
-        trials.judge(&wanted, || Some("could not map memory".to_owned()));
+        trials.evaluate_last_start(&wanted, || Some("could not map memory".to_owned()));
         trials.begin(wanted.clone());
-        trials.answered(Parameters::new());
+        trials.record_success(Parameters::new());
         let refusal = trials.refusal(&wanted).expect("a refusal");
         let blamed: Vec<&str> = refusal
             .parameters
@@ -346,7 +346,7 @@ mod tests {
             .map(|parameter| parameter.name.as_str())
             .collect();
         assert_eq!(blamed, ["shared_buffers"]);
-        assert_eq!(trials.instead_of(wanted)["work_mem"], "8MB");
+        assert_eq!(trials.effective(wanted)["work_mem"], "8MB");
     }
 
     #[test]
@@ -369,7 +369,7 @@ mod tests {
             parameters("256MB"),
             "the configured parameters are tried again"
         );
-        trials.answered(Parameters::new());
+        trials.record_success(Parameters::new());
         assert_eq!(trials.refusal(&parameters("256MB")), None);
     }
 
@@ -378,7 +378,7 @@ mod tests {
         let mut trials = started_well("128MB");
         start(&mut trials, "256MB", None);
         assert_eq!(start(&mut trials, "256MB", None), parameters("256MB"));
-        let mut first = Trials::default();
+        let mut first = StartTrials::default();
         start(&mut first, "1PB", None);
         let got = start(&mut first, "1PB", Some("could not map memory"));
         assert_eq!(

@@ -77,7 +77,7 @@ impl Major {
     }
 
     /// `pg_database_collation_actual_version()` exists.
-    pub fn tells_collations(self) -> bool {
+    pub fn reports_collation_versions(self) -> bool {
         self.0 >= 15
     }
 
@@ -93,7 +93,7 @@ impl Major {
 }
 
 /// Extracts the version from the output of `postgres -V`, in the format of `server_version`.
-pub fn of_program(output: &str) -> Option<String> {
+pub fn from_version_output(output: &str) -> Option<String> {
     let (_, version) = output.trim().split_once("(PostgreSQL) ")?;
     Some(version.to_owned())
 }

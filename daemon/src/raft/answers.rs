@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use cluster_core::change::{Applied, Rejected};
 use cluster_core::model::lease::LeaderVote;
-use cluster_core::model::{NodeId, RuleId};
+use cluster_core::model::{NodeId, SyncQuorumId};
 
 /// This process's Raft role. Advisory only: authority comes from [`super::ClusterStore::renew`] and
 /// [`super::ClusterStore::confirm_leadership`].
@@ -55,11 +55,11 @@ pub enum ProposeError {
 
 /// A confirmed lease renewal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct RenewAnswer {
+pub struct LeaseRenewal {
     /// The lease duration, counted from just before the request was sent.
     pub lease: Duration,
     /// The latest live sync quorum of the epoch.
-    pub newest_rule: RuleId,
+    pub newest_rule: SyncQuorumId,
 }
 
 /// Why a lease renewal was refused.

@@ -35,7 +35,7 @@ pub enum CodecError {
     },
     /// The record is intact but its content is not supported.
     #[error("unsupported record content: {why}")]
-    NotUnderstood {
+    Unsupported {
         /// The unsupported content.
         why: String,
     },
@@ -45,7 +45,7 @@ pub enum CodecError {
 pub fn encode<T: Serialize>(value: &T) -> Result<Vec<u8>, CodecError> {
     let payload = to_json(value)?;
     let length = u32::try_from(payload.len())
-        .map_err(|_| CodecError::NotUnderstood {
+        .map_err(|_| CodecError::Unsupported {
             why: "record exceeds 4 GiB".to_owned(),
         })?
         .to_be_bytes();
@@ -85,14 +85,14 @@ pub fn decode<T: Serialize + DeserializeOwned>(record: &[u8]) -> Result<T, Codec
 
 /// Encodes `value` as plain JSON, for the wire.
 pub fn to_json<T: Serialize>(value: &T) -> Result<Vec<u8>, CodecError> {
-    serde_json::to_vec(value).map_err(|error| CodecError::NotUnderstood {
+    serde_json::to_vec(value).map_err(|error| CodecError::Unsupported {
         why: error.to_string(),
     })
 }
 
 /// Decodes plain JSON and rejects any field that deserialization would drop.
 pub fn from_json<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
-    let unsupported = |error: serde_json::Error| CodecError::NotUnderstood {
+    let unsupported = |error: serde_json::Error| CodecError::Unsupported {
         why: error.to_string(),
     };
     let value: T = serde_json::from_slice(bytes).map_err(unsupported)?;
@@ -100,7 +100,7 @@ pub fn from_json<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<T, Cod
     let kept = serde_json::to_value(&value).map_err(unsupported)?;
     match first_lost(&written, &kept) {
         None => Ok(value),
-        Some(path) => Err(CodecError::NotUnderstood {
+        Some(path) => Err(CodecError::Unsupported {
             why: format!("unknown field `{path}`"),
         }),
     }

@@ -9,7 +9,7 @@ pub type OnFailure = Arc<dyn Fn(&str) + Send + Sync>;
 /// Records the fatal failure, if any, that excludes this member from Raft.
 #[derive(Clone)]
 pub struct Failure {
-    why: Arc<Mutex<Option<String>>>,
+    cause: Arc<Mutex<Option<String>>>,
     on_failure: OnFailure,
 }
 
@@ -17,7 +17,7 @@ impl Failure {
     /// Creates a handle with no failure recorded.
     pub fn new(on_failure: OnFailure) -> Failure {
         Failure {
-            why: Arc::default(),
+            cause: Arc::default(),
             on_failure,
         }
     }
@@ -25,7 +25,7 @@ impl Failure {
     /// Records a fatal failure. Only the first call has an effect.
     pub fn fail(&self, cause: &str) {
         {
-            let mut slot = self.why.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut slot = self.cause.lock().unwrap_or_else(PoisonError::into_inner);
             if slot.is_some() {
                 return;
             }
@@ -39,8 +39,8 @@ impl Failure {
     }
 
     /// The cause of the failure, if there was one.
-    pub fn why(&self) -> Option<String> {
-        self.why
+    pub fn cause(&self) -> Option<String> {
+        self.cause
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
             .clone()
@@ -50,7 +50,7 @@ impl Failure {
 impl std::fmt::Debug for Failure {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Failure")
-            .field("why", &self.why())
+            .field("why", &self.cause())
             .finish_non_exhaustive()
     }
 }

@@ -17,19 +17,19 @@ use cluster_proto::v1::raft_client::RaftClient;
 use futures_util::future::join_all;
 use tonic::transport::ClientTlsConfig;
 
-use super::group::{ADOPTABLE, DataDir, Door, Doorway, GroupStatus, ListedMember, STANDBY};
+use super::group::{ADOPTABLE, DataDir, JoinHandler, JoinState, GroupStatus, ListedMember, STANDBY};
 use super::handshake::{Call, PROOF_KEY};
 use super::network::Channels;
 use super::types::{Founder, Identity, PeerNode};
 
 /// Interval between probes of the other members.
-const LOOK_EVERY: Duration = Duration::from_millis(200);
+const PROBE_INTERVAL: Duration = Duration::from_millis(200);
 /// Timeout of one RPC to another member.
 const ASK_LIMIT: Duration = Duration::from_secs(2);
 
 /// The client for other members' `JoinHandler`s.
 #[derive(Clone)]
-pub(super) struct Caller {
+pub(super) struct JoinClient {
     pub channels: Arc<Channels>,
     pub tls: Option<ClientTlsConfig>,
     pub times: LeaseTimes,
@@ -37,7 +37,7 @@ pub(super) struct Caller {
     pub secret: super::handshake::ClusterSecret,
 }
 
-impl Caller {
+impl JoinClient {
     fn client(&self, address: &str) -> Result<RaftClient<tonic::transport::Channel>, String> {
         let channel = self.channels.to(address, self.tls.as_ref(), &self.times);
         channel
@@ -70,7 +70,7 @@ impl Caller {
         };
         let request = self.request("Probe", to, message)?;
         let mut client = self.client(address)?;
-        let reply = limited(client.probe(request)).await?;
+        let reply = with_timeout(client.probe(request)).await?;
         if reply.name == to {
             Ok(reply)
         } else {
@@ -111,7 +111,7 @@ impl Caller {
         };
         let request = self.request("Adopt", to, message)?;
         let mut client = self.client(address)?;
-        limited(client.adopt(request)).await.map(|_| ())
+        with_timeout(client.adopt(request)).await.map(|_| ())
     }
 
     async fn ask_to_join(&self, to: &ListedMember, own: &ListedMember, nonce: u64) -> String {
@@ -126,7 +126,7 @@ impl Caller {
         let answer = async {
             let request = self.request("Join", name, message)?;
             let mut client = self.client(&to.address)?;
-            limited(client.join(request)).await
+            with_timeout(client.join(request)).await
         };
         answer
             .await
@@ -134,7 +134,7 @@ impl Caller {
     }
 }
 
-async fn limited<T>(
+async fn with_timeout<T>(
     call: impl Future<Output = Result<tonic::Response<T>, tonic::Status>>,
 ) -> Result<T, String> {
     match tokio::time::timeout(ASK_LIMIT, call).await {
@@ -149,7 +149,7 @@ async fn limited<T>(
 
 /// The outcome of probing all other members.
 #[derive(Debug, PartialEq, Eq)]
-enum Finding {
+enum ProbeOutcome {
     /// Every listed member is ready.
     Complete,
     /// The members at these indexes already belong to a cluster, so no new one is formed.
@@ -159,20 +159,20 @@ enum Finding {
 }
 
 /// Waits, without a timeout, until this member has an identity.
-pub(super) async fn find_identity(handler: &Door, join_client: &Caller) -> Identity {
+pub(super) async fn find_identity(handler: &JoinHandler, join_client: &JoinClient) -> Identity {
     let state = &*handler.shared;
     let mut last_logged = String::new();
     loop {
         if let Some(identity) = state.store.identity() {
             if !identity.founders.is_empty() && state.store.is_pristine() {
-                give_identities(state, join_client, &identity).await;
+                assign_identities(state, join_client, &identity).await;
             }
             state
                 .status
                 .send_replace(GroupStatus::Member(identity.clone()));
             return identity;
         }
-        let waiting = look(state, join_client).await;
+        let waiting = probe_all(state, join_client).await;
         if let Some(cause) = waiting
             && state.store.identity().is_none()
         {
@@ -184,13 +184,13 @@ pub(super) async fn find_identity(handler: &Door, join_client: &Caller) -> Ident
             let mut status = state.status.subscribe();
             let is_member = status.wait_for(|status| matches!(status, GroupStatus::Member(_)));
             // On timeout, probe again. The sender lives as long as the join handler.
-            let _ = tokio::time::timeout(LOOK_EVERY, is_member).await;
+            let _ = tokio::time::timeout(PROBE_INTERVAL, is_member).await;
         }
     }
 }
 
 /// Probes all other members once, and returns what this member is waiting for.
-async fn look(state: &Doorway, join_client: &Caller) -> Option<String> {
+async fn probe_all(state: &JoinState, join_client: &JoinClient) -> Option<String> {
     let members = state.list.members();
     let answers = join_all(members.iter().map(|member| async {
         if member.name == state.own {
@@ -203,9 +203,9 @@ async fn look(state: &Doorway, join_client: &Caller) -> Option<String> {
         )
     }))
     .await;
-    match judge(state, &answers) {
-        Finding::Waiting(cause) => Some(cause),
-        Finding::ClusterExists(in_cluster) => {
+    match evaluate(state, &answers) {
+        ProbeOutcome::Waiting(cause) => Some(cause),
+        ProbeOutcome::ClusterExists(in_cluster) => {
             let own = members.iter().find(|member| member.name == state.own)?;
             let mut waiting = None;
             for index in in_cluster {
@@ -217,18 +217,18 @@ async fn look(state: &Doorway, join_client: &Caller) -> Option<String> {
             }
             waiting
         }
-        Finding::Complete if *state.list.first() == state.own => found(state)
+        ProbeOutcome::Complete if *state.list.first() == state.own => create_identity(state)
             .await
             .err()
             .map(|error| format!("could not store the Raft identity: {error}")),
-        Finding::Complete => Some(format!(
+        ProbeOutcome::Complete => Some(format!(
             "waiting for {} to form the Raft group",
             state.list.first()
         )),
     }
 }
 
-fn judge(state: &Doorway, answers: &[Option<Result<v1::ProbeReply, String>>]) -> Finding {
+fn evaluate(state: &JoinState, answers: &[Option<Result<v1::ProbeReply, String>>]) -> ProbeOutcome {
     let members = state.list.members();
     let reply = |index: usize| match &answers[index] {
         Some(Ok(reply)) => Some(reply),
@@ -238,25 +238,25 @@ fn judge(state: &Doorway, answers: &[Option<Result<v1::ProbeReply, String>>]) ->
         .filter(|index| reply(*index).is_some_and(|reply| !reply.cluster_id.is_empty()))
         .collect();
     if !in_cluster.is_empty() {
-        return Finding::ClusterExists(in_cluster);
+        return ProbeOutcome::ClusterExists(in_cluster);
     }
     let (mut adoptable, mut standbys) = (Vec::new(), Vec::new());
     for (member, answer) in members.iter().zip(answers) {
         let name = &member.name;
         let (data_dir, system) = match answer {
             None => (
-                state.data_dir.word(),
+                state.data_dir.as_str(),
                 state.data_dir.system_identifier().unwrap_or(0),
             ),
-            Some(Err(cause)) => return Finding::Waiting(format!("waiting for {name}: {cause}")),
+            Some(Err(cause)) => return ProbeOutcome::Waiting(format!("waiting for {name}: {cause}")),
             Some(Ok(reply)) if reply.list_hash != state.list.hash() => {
-                return Finding::Waiting(format!(
+                return ProbeOutcome::Waiting(format!(
                     "the member list of {name} differs from this member's; use the same list \
                      on every member"
                 ));
             }
             Some(Ok(reply)) if !reply.store_is_empty => {
-                return Finding::Waiting(format!("the Raft store of {name} is not empty"));
+                return ProbeOutcome::Waiting(format!("the Raft store of {name} is not empty"));
             }
             Some(Ok(reply)) => (reply.data_dir.as_str(), reply.system_identifier),
         };
@@ -264,20 +264,20 @@ fn judge(state: &Doorway, answers: &[Option<Result<v1::ProbeReply, String>>]) ->
             adoptable.push((name.to_string(), system));
         } else if data_dir == STANDBY {
             standbys.push((name.to_string(), system));
-        } else if data_dir != DataDir::Empty.word() && data_dir != DataDir::None.word() {
-            return Finding::Waiting(format!(
+        } else if data_dir != DataDir::Empty.as_str() && data_dir != DataDir::None.as_str() {
+            return ProbeOutcome::Waiting(format!(
                 "the data directory of {name} has state \"{data_dir}\": it contains data \
                  that belongs to no Raft voter; move it away, or adopt it with clusterd \
                  --take-over"
             ));
         }
     }
-    databases(&adoptable, &standbys).map_or(Finding::Complete, Finding::Waiting)
+    check_databases(&adoptable, &standbys).map_or(ProbeOutcome::Complete, ProbeOutcome::Waiting)
 }
 
 /// Validates the members' existing databases, given as (member name, system identifier). At most
 /// one may bootstrap the cluster, and any others must be its standbys.
-fn databases(adoptable: &[(String, u64)], standbys: &[(String, u64)]) -> Option<String> {
+fn check_databases(adoptable: &[(String, u64)], standbys: &[(String, u64)]) -> Option<String> {
     let names = |databases_found: &[(String, u64)]| -> String {
         let names: Vec<&str> = databases_found
             .iter()
@@ -317,7 +317,7 @@ fn databases(adoptable: &[(String, u64)], standbys: &[(String, u64)]) -> Option<
 }
 
 /// Persists the coordinator's identity: the first and only irreversible step of forming the group.
-async fn found(state: &Doorway) -> std::io::Result<()> {
+async fn create_identity(state: &JoinState) -> std::io::Result<()> {
     let node = |member: &ListedMember| PeerNode {
         name: member.name.to_string(),
         address: member.address.clone(),
@@ -340,7 +340,7 @@ async fn found(state: &Doorway) -> std::io::Result<()> {
 }
 
 /// Assigns every other founder its identity, and returns once all have persisted it.
-async fn give_identities(state: &Doorway, join_client: &Caller, own: &Identity) {
+async fn assign_identities(state: &JoinState, join_client: &JoinClient, own: &Identity) {
     for founder in &own.founders {
         if founder.node_id == own.node_id {
             continue;
@@ -359,16 +359,16 @@ async fn give_identities(state: &Doorway, join_client: &Caller, own: &Identity) 
             state.status.send_replace(GroupStatus::Waiting(format!(
                 "forming the Raft group: waiting for {name}: {cause}"
             )));
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(PROBE_INTERVAL).await;
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::databases;
+    use super::check_databases;
 
-    fn brought(names: &[(&str, u64)]) -> Vec<(String, u64)> {
+    fn owned_pairs(names: &[(&str, u64)]) -> Vec<(String, u64)> {
         let owned = names
             .iter()
             .map(|(name, system_id)| ((*name).to_owned(), *system_id));
@@ -378,7 +378,7 @@ mod tests {
     #[test]
     fn one_database_and_its_own_standbys_may_be_brought_and_nothing_else() {
         let ask = |primaries: &[(&str, u64)], standbys: &[(&str, u64)]| {
-            databases(&brought(primaries), &brought(standbys))
+            check_databases(&owned_pairs(primaries), &owned_pairs(standbys))
         };
         assert_eq!(ask(&[], &[]), None);
         assert_eq!(ask(&[("a", 7)], &[]), None);

@@ -8,7 +8,7 @@ use std::sync::{Mutex, PoisonError};
 
 use super::mark::StoreMark;
 
-pub use crate::secret::{Call, ClusterSecret, PROOF_KEY, SECRET_LEAST};
+pub use crate::secret::{Call, ClusterSecret, PROOF_KEY, MIN_SECRET_LEN};
 
 /// The latest store mark that this process has seen from each peer.
 #[derive(Debug, Default)]
@@ -24,7 +24,7 @@ impl SeenMarks {
     }
 
     /// Records a mark received from `node`.
-    pub fn note(&self, node: u64, mark: StoreMark) {
+    pub fn record(&self, node: u64, mark: StoreMark) {
         let mut seen = self.by_node.lock().unwrap_or_else(PoisonError::into_inner);
         let known = seen.entry(node).or_default();
         if mark.is_later_than(*known) {

@@ -14,30 +14,30 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::codec::{self, CodecError};
-use super::group::{Door, GroupStatus};
+use super::group::{JoinHandler, GroupStatus};
 use super::handshake::{Call, ClusterSecret};
 use super::mark::StoreMark;
-use super::network::{Links, Method};
+use super::network::{TransportContext, Method};
 use super::types::{Raft, TypeConfig};
 
 /// The maximum number of nodes whose refusals are logged; more than any group has.
-const REFUSED_MOST: usize = 64;
+const MAX_LOGGED_REFUSALS: usize = 64;
 
 /// Why a message was refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
     /// The caller could not prove that it knows the cluster secret.
     #[error("authentication failed: the caller does not have this cluster's secret")]
-    NotProven,
+    Unauthenticated,
     /// The message is addressed to another node or cluster.
     #[error("{0}")]
-    NotForUs(String),
+    WrongRecipient(String),
     /// This member is temporarily not participating in Raft.
     #[error("{0}")]
-    NotNow(String),
+    Unavailable(String),
     /// The message could not be decoded.
     #[error("could not decode the message: {0}")]
-    NotUnderstood(String),
+    Undecodable(String),
     /// This member has failed permanently.
     #[error("{0}")]
     Failed(String),
@@ -85,7 +85,7 @@ pub struct Outgoing {
 pub struct Inbox {
     secret: ClusterSecret,
     attached: Arc<RwLock<Option<Attached>>>,
-    door: Arc<RwLock<Option<Door>>>,
+    join_handler: Arc<RwLock<Option<JoinHandler>>>,
     status: Arc<watch::Sender<GroupStatus>>,
     refused: Arc<Mutex<BTreeMap<u64, String>>>,
 }
@@ -96,12 +96,12 @@ pub struct Attached {
     /// The openraft handle.
     pub raft: Raft,
     /// The shared transport state.
-    pub links: Arc<Links>,
+    pub links: Arc<TransportContext>,
     /// Vote requests are refused until this time, because openraft forgets its leader lease on
     /// restart.
     pub refuse_votes_until: Instant,
     /// When a message from a leader was last received.
-    pub heard_leader: Arc<watch::Sender<Option<Instant>>>,
+    pub last_leader_contact: Arc<watch::Sender<Option<Instant>>>,
 }
 
 impl Inbox {
@@ -110,7 +110,7 @@ impl Inbox {
         Inbox {
             secret,
             attached: Arc::default(),
-            door: Arc::default(),
+            join_handler: Arc::default(),
             status: Arc::new(watch::channel(GroupStatus::default()).0),
             refused: Arc::default(),
         }
@@ -125,13 +125,13 @@ impl Inbox {
         Arc::clone(&self.status)
     }
 
-    pub(super) fn open_door(&self, handler: Door) {
-        *self.door.write().unwrap_or_else(PoisonError::into_inner) = Some(handler);
+    pub(super) fn set_join_handler(&self, handler: JoinHandler) {
+        *self.join_handler.write().unwrap_or_else(PoisonError::into_inner) = Some(handler);
     }
 
     /// The join handler, once the store is open.
-    pub fn door(&self) -> Option<Door> {
-        self.door
+    pub fn join_handler(&self) -> Option<JoinHandler> {
+        self.join_handler
             .read()
             .unwrap_or_else(PoisonError::into_inner)
             .clone()
@@ -151,7 +151,7 @@ impl Inbox {
             .attached
             .write()
             .unwrap_or_else(PoisonError::into_inner) = None;
-        *self.door.write().unwrap_or_else(PoisonError::into_inner) = None;
+        *self.join_handler.write().unwrap_or_else(PoisonError::into_inner) = None;
     }
 
     /// The cluster secret.
@@ -164,7 +164,7 @@ impl Inbox {
     /// # Errors
     ///
     /// [`Refusal`].
-    pub async fn answer(&self, incoming: Incoming) -> Result<Outgoing, Refusal> {
+    pub async fn handle(&self, incoming: Incoming) -> Result<Outgoing, Refusal> {
         let call = Call {
             cluster_id: &incoming.cluster_id,
             generation: incoming.generation,
@@ -172,8 +172,8 @@ impl Inbox {
             to: &incoming.to.to_string(),
             method: incoming.method.name(),
         };
-        if !self.secret.is_proven(&call, &incoming.proof) {
-            return Err(Refusal::NotProven);
+        if !self.secret.verify(&call, &incoming.proof) {
+            return Err(Refusal::Unauthenticated);
         }
         let attached = self
             .attached
@@ -181,15 +181,15 @@ impl Inbox {
             .unwrap_or_else(PoisonError::into_inner)
             .clone()
             .ok_or_else(|| {
-                Refusal::NotNow("this member does not belong to a cluster yet".to_owned())
+                Refusal::Unavailable("this member does not belong to a cluster yet".to_owned())
             })?;
         if let Err(refusal) = attached.check(&incoming) {
-            self.say_once(incoming.from, &refusal);
+            self.log_once(incoming.from, &refusal);
             return Err(refusal);
         }
-        let payload = attached.pass_on(&incoming).await?;
+        let payload = attached.dispatch(&incoming).await?;
         let links = &attached.links;
-        if let Some(cause) = links.failure.why() {
+        if let Some(cause) = links.failure.cause() {
             return Err(Refusal::Failed(cause));
         }
         Ok(Outgoing {
@@ -203,12 +203,12 @@ impl Inbox {
 
 impl Inbox {
     /// Logs each distinct refusal once, because a misdirected peer retries many times a second.
-    fn say_once(&self, from: u64, refusal: &Refusal) {
-        let Refusal::NotForUs(cause) = refusal else {
+    fn log_once(&self, from: u64, refusal: &Refusal) {
+        let Refusal::WrongRecipient(cause) = refusal else {
             return;
         };
         let mut logged = self.refused.lock().unwrap_or_else(PoisonError::into_inner);
-        if logged.get(&from) != Some(cause) && logged.len() < REFUSED_MOST {
+        if logged.get(&from) != Some(cause) && logged.len() < MAX_LOGGED_REFUSALS {
             logged.insert(from, cause.clone());
             tracing::warn!(
                 from,
@@ -222,17 +222,17 @@ impl Inbox {
 impl Attached {
     fn check(&self, incoming: &Incoming) -> Result<(), Refusal> {
         let own = &self.links.identity;
-        if let Some(cause) = self.links.failure.why() {
+        if let Some(cause) = self.links.failure.cause() {
             return Err(Refusal::Failed(cause));
         }
         if incoming.cluster_id != own.cluster_id || incoming.generation != own.generation {
-            return Err(Refusal::NotForUs(format!(
+            return Err(Refusal::WrongRecipient(format!(
                 "this is generation {} of cluster {}, not generation {} of {}",
                 own.generation, own.cluster_id, incoming.generation, incoming.cluster_id
             )));
         }
         if incoming.to != own.node_id {
-            return Err(Refusal::NotForUs(format!(
+            return Err(Refusal::WrongRecipient(format!(
                 "this is node {}, not node {}",
                 own.node_id, incoming.to
             )));
@@ -240,7 +240,7 @@ impl Attached {
         self.links
             .check_own_mark(incoming.from, incoming.seen)
             .map_err(Refusal::Failed)?;
-        self.links.seen.note(incoming.from, incoming.mark);
+        self.links.seen.record(incoming.from, incoming.mark);
         if incoming.method == Method::Vote {
             self.check_vote(incoming.from)?;
         }
@@ -249,7 +249,7 @@ impl Attached {
 
     fn check_vote(&self, from: u64) -> Result<(), Refusal> {
         if Instant::now() < self.refuse_votes_until {
-            return Err(Refusal::NotNow(
+            return Err(Refusal::Unavailable(
                 "this member has just started and is not voting yet".to_owned(),
             ));
         }
@@ -259,18 +259,18 @@ impl Attached {
         let is_known = membership.voter_ids().any(|voter| voter == from);
         // A new node has no membership yet and cannot know the voters.
         if !is_known && membership.voter_ids().next().is_some() {
-            return Err(Refusal::NotForUs(format!(
+            return Err(Refusal::WrongRecipient(format!(
                 "node {from} is not a voter in this cluster"
             )));
         }
         Ok(())
     }
 
-    async fn pass_on(&self, incoming: &Incoming) -> Result<Vec<u8>, Refusal> {
-        let stopped = |error: &dyn std::fmt::Display| Refusal::NotNow(error.to_string());
+    async fn dispatch(&self, incoming: &Incoming) -> Result<Vec<u8>, Refusal> {
+        let stopped = |error: &dyn std::fmt::Display| Refusal::Unavailable(error.to_string());
         match incoming.method {
             Method::AppendEntries | Method::AppendStream => {
-                let message: AppendEntriesRequest<TypeConfig> = self.understand(incoming)?;
+                let message: AppendEntriesRequest<TypeConfig> = self.decode(incoming)?;
                 let vote = message.vote;
                 let answer = self
                     .raft
@@ -280,13 +280,13 @@ impl Attached {
                 if !matches!(answer, openraft::raft::AppendEntriesResponse::HigherVote(_))
                     && vote.is_committed()
                 {
-                    self.heard_leader.send_replace(Some(Instant::now()));
+                    self.last_leader_contact.send_replace(Some(Instant::now()));
                 }
-                written(&answer)
+                encode_reply(&answer)
             }
             Method::Vote => {
-                let message: VoteRequest<u64> = self.understand(incoming)?;
-                written(
+                let message: VoteRequest<u64> = self.decode(incoming)?;
+                encode_reply(
                     &self
                         .raft
                         .vote(message)
@@ -295,11 +295,11 @@ impl Attached {
                 )
             }
             Method::InstallSnapshot => {
-                let message: InstallSnapshotRequest<TypeConfig> = self.understand(incoming)?;
+                let message: InstallSnapshotRequest<TypeConfig> = self.decode(incoming)?;
                 match self.raft.install_snapshot(message).await {
-                    Ok(answer) => written(&Ok::<_, ()>(answer)),
+                    Ok(answer) => encode_reply(&Ok::<_, ()>(answer)),
                     Err(openraft::error::RaftError::APIError(error)) => {
-                        written(&Err::<(), _>(error))
+                        encode_reply(&Err::<(), _>(error))
                     }
                     Err(openraft::error::RaftError::Fatal(error)) => Err(stopped(&error)),
                 }
@@ -309,7 +309,7 @@ impl Attached {
 
     /// Decodes the payload. An authenticated peer that sends unknown content runs a newer version;
     /// ignoring it could make the state diverge, so this member stops.
-    fn understand<T: Serialize + DeserializeOwned>(
+    fn decode<T: Serialize + DeserializeOwned>(
         &self,
         incoming: &Incoming,
     ) -> Result<T, Refusal> {
@@ -320,11 +320,11 @@ impl Attached {
                 incoming.from
             );
             self.links.failure.fail(&cause);
-            Refusal::NotUnderstood(cause)
+            Refusal::Undecodable(cause)
         })
     }
 }
 
-fn written<T: Serialize>(answer: &T) -> Result<Vec<u8>, Refusal> {
-    codec::to_json(answer).map_err(|error| Refusal::NotUnderstood(error.to_string()))
+fn encode_reply<T: Serialize>(answer: &T) -> Result<Vec<u8>, Refusal> {
+    codec::to_json(answer).map_err(|error| Refusal::Undecodable(error.to_string()))
 }

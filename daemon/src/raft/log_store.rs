@@ -22,13 +22,13 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 use super::codec;
 use super::failure::Failure;
-use super::mark::{FORCE_EVERY, MarkFile, StoreMark};
-use super::records::{Change, Records, SledRecords};
+use super::mark::{SYNC_EVERY_BATCHES, MarkFile, StoreMark};
+use super::records::{Change, StorageEngine, SledEngine};
 use super::store_open::{self, Contents, StoreError, key};
 use super::types::{Entry, Identity, LogId, StorageError, TypeConfig, Vote};
 
 /// Capacity of the write queue. openraft waits for each append, so only a few are ever queued.
-const QUEUE: usize = 64;
+const QUEUE_CAPACITY: usize = 64;
 
 /// How long a batch may take before the disk counts as hung and the member must stop. Far above the
 /// slowest fsync of a working disk; sled blocks forever on a full one.
@@ -53,11 +53,11 @@ struct Shared {
 struct Job {
     changes: Vec<Change>,
     /// Keys to delete after the changes are durable; the deletion is not synced.
-    forget: Vec<Vec<u8>>,
-    done: Done,
+    delete_after: Vec<Vec<u8>>,
+    done: Completion,
 }
 
-enum Done {
+enum Completion {
     Appended(LogFlushed<TypeConfig>),
     Reply(oneshot::Sender<io::Result<()>>),
 }
@@ -77,22 +77,22 @@ impl LogStore {
 
     /// Starts the writer thread on an opened store.
     fn start(
-        records: Box<SledRecords>,
+        records: Box<SledEngine>,
         mark_file: MarkFile,
         contents: Contents,
         failure: Failure,
     ) -> Result<LogStore, StoreError> {
         let opened_at = contents.mark;
-        let (jobs, queue) = mpsc::channel(QUEUE);
+        let (jobs, queue) = mpsc::channel(QUEUE_CAPACITY);
         let (mark_sender, mark) = watch::channel(opened_at);
         let (finish, finished) = watch::channel(false);
         let watched = watch_writes(failure.clone())?;
         let writer = Writer {
-            watched,
+            watchdog: watched,
             records,
             mark_file,
             mark: opened_at,
-            unforced: 0,
+            unsynced_batches: 0,
             mark_sender,
             failure: failure.clone(),
         };
@@ -217,7 +217,7 @@ impl LogStore {
     }
 
     async fn submit(&self, job: Job) -> io::Result<()> {
-        if let Some(cause) = self.shared.failure.why() {
+        if let Some(cause) = self.shared.failure.cause() {
             return Err(io::Error::other(cause));
         }
         let jobs = self
@@ -237,8 +237,8 @@ impl LogStore {
         let (sender, receiver) = oneshot::channel();
         self.submit(Job {
             changes,
-            forget,
-            done: Done::Reply(sender),
+            delete_after: forget,
+            done: Completion::Reply(sender),
         })
         .await?;
         receiver
@@ -250,11 +250,11 @@ impl LogStore {
 /// The state of the writer thread.
 struct Writer {
     /// Notifies the watchdog thread before and after each batch.
-    watched: std::sync::mpsc::Sender<()>,
-    records: Box<dyn Records>,
+    watchdog: std::sync::mpsc::Sender<()>,
+    records: Box<dyn StorageEngine>,
     mark_file: MarkFile,
     mark: StoreMark,
-    unforced: u64,
+    unsynced_batches: u64,
     mark_sender: watch::Sender<StoreMark>,
     failure: Failure,
 }
@@ -264,10 +264,10 @@ impl Writer {
         let mut jobs = Vec::new();
         loop {
             jobs.clear();
-            if queue.blocking_recv_many(&mut jobs, QUEUE) == 0 {
+            if queue.blocking_recv_many(&mut jobs, QUEUE_CAPACITY) == 0 {
                 return;
             }
-            let outcome = match self.failure.why() {
+            let outcome = match self.failure.cause() {
                 Some(cause) => Err(cause),
                 None => self.write(&mut jobs).map_err(|error| {
                     let cause = format!("could not write the Raft store: {error}");
@@ -278,9 +278,9 @@ impl Writer {
             for job in jobs.drain(..) {
                 let result = outcome.clone().map_err(io::Error::other);
                 match job.done {
-                    Done::Appended(callback) => callback.log_io_completed(result),
+                    Completion::Appended(callback) => callback.log_io_completed(result),
                     // The caller may have stopped waiting.
-                    Done::Reply(sender) => drop(sender.send(result)),
+                    Completion::Reply(sender) => drop(sender.send(result)),
                 }
             }
         }
@@ -291,7 +291,7 @@ impl Writer {
         let mut forget = Vec::new();
         for job in jobs {
             changes.append(&mut job.changes);
-            forget.append(&mut job.forget);
+            forget.append(&mut job.delete_after);
         }
         let next = StoreMark {
             sequence: self.mark.sequence + 1,
@@ -300,24 +300,24 @@ impl Writer {
         let record = codec::encode(&next).map_err(io::Error::other)?;
         changes.push(Change::Put(key::MARK.to_vec(), record));
         // The watchdog lives as long as this sender.
-        let _ = self.watched.send(());
+        let _ = self.watchdog.send(());
         let written = self.records.write(changes);
-        let _ = self.watched.send(());
+        let _ = self.watchdog.send(());
         written?;
         // Write the mark after the batch and before replying, so that it is never ahead of the
         // store or behind an acknowledgement.
         self.mark_file.write(next)?;
-        self.unforced += 1;
-        if self.unforced >= FORCE_EVERY {
-            self.mark_file.force()?;
-            self.unforced = 0;
+        self.unsynced_batches += 1;
+        if self.unsynced_batches >= SYNC_EVERY_BATCHES {
+            self.mark_file.sync()?;
+            self.unsynced_batches = 0;
         }
         self.mark = next;
         self.mark_sender.send_replace(next);
         if forget.is_empty() {
             Ok(())
         } else {
-            self.records.forget(forget)
+            self.records.delete_unsynced(forget)
         }
     }
 }
@@ -429,8 +429,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         }
         let job = Job {
             changes,
-            forget: Vec::new(),
-            done: Done::Appended(callback),
+            delete_after: Vec::new(),
+            done: Completion::Appended(callback),
         };
         self.submit(job).await.map_err(|error| failed(&error))
     }

@@ -25,7 +25,7 @@ use super::durable;
 use super::failure::Failure;
 use super::store_open::StoreError;
 use super::types::{
-    Answer, Entry, LogId, Snapshot, SnapshotMeta, StorageError, StoredMembership, TypeConfig,
+    ApplyResult, Entry, LogId, Snapshot, SnapshotMeta, StorageError, StoredMembership, TypeConfig,
 };
 
 /// The state after an applied entry.
@@ -39,7 +39,7 @@ pub struct AppliedState {
 
 /// The state protected by the state machine's lock.
 #[derive(Debug)]
-pub struct Inner {
+pub struct MachineState {
     /// The replicated cluster state.
     pub state: ClusterState,
     /// The leader's side of the lease.
@@ -49,43 +49,43 @@ pub struct Inner {
     snapshot: Option<(SnapshotMeta, Vec<u8>)>,
 }
 
-impl Inner {
+impl MachineState {
     /// Advances the granter's clock.
     ///
     /// One call credits slightly less than `stop_hard`, the margin by which the guard kills a
     /// primary before its lease ends, so that a forward clock jump cannot end the wait while the
     /// old primary still runs. The leader's ticker calls this more often than that.
-    pub fn let_time_pass(&mut self) {
+    pub fn advance_clock(&mut self) {
         let stop_hard = self.state.settings.times().stop_hard;
         let max_credit = stop_hard.saturating_sub(Duration::from_millis(10));
-        self.granter.pass(super::boottime(), max_credit / 2);
+        self.granter.advance_to(super::boottime(), max_credit / 2);
     }
 }
 
 /// The contents of a snapshot file.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Stored {
+struct SnapshotFile {
     meta: SnapshotMeta,
     state: ClusterState,
 }
 
 /// The state machine. Clones share their state.
 #[derive(Clone)]
-pub struct Machine {
-    inner: Arc<Mutex<Inner>>,
+pub struct StateMachine {
+    inner: Arc<Mutex<MachineState>>,
     applied: Arc<watch::Sender<Arc<AppliedState>>>,
     path: Arc<PathBuf>,
     failure: Failure,
 }
 
-impl Machine {
+impl StateMachine {
     /// Loads the state machine from the snapshot in `directory`, if there is one.
     ///
     /// # Errors
     ///
     /// The snapshot is damaged or was written by a newer version.
-    pub fn open(directory: &Path, member: &str, failure: Failure) -> Result<Machine, StoreError> {
+    pub fn open(directory: &Path, member: &str, failure: Failure) -> Result<StateMachine, StoreError> {
         let path = directory.join("snapshot");
         let stored = read_snapshot(&path, directory, member)?;
         let (state, snapshot) = match stored {
@@ -100,8 +100,8 @@ impl Machine {
             index: meta.last_log_id.map_or(0, |last| last.index),
             state: Arc::new(state.clone()),
         });
-        Ok(Machine {
-            inner: Arc::new(Mutex::new(Inner {
+        Ok(StateMachine {
+            inner: Arc::new(Mutex::new(MachineState {
                 state,
                 granter: Granter::started(boottime()),
                 last_applied: meta.last_log_id,
@@ -115,7 +115,7 @@ impl Machine {
     }
 
     /// Locks the state. Never hold the guard across an await.
-    pub fn lock(&self) -> MutexGuard<'_, Inner> {
+    pub fn lock(&self) -> MutexGuard<'_, MachineState> {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -124,7 +124,7 @@ impl Machine {
         self.applied.subscribe()
     }
 
-    fn publish(&self, inner: &Inner) {
+    fn publish(&self, inner: &MachineState) {
         self.applied.send_replace(Arc::new(AppliedState {
             index: inner.last_applied.map_or(0, |last| last.index),
             state: Arc::new(inner.state.clone()),
@@ -132,14 +132,14 @@ impl Machine {
     }
 
     #[allow(clippy::result_large_err, reason = "the error type is openraft's")]
-    fn apply_one(&self, inner: &mut Inner, entry: Entry) -> Result<Answer, StorageError> {
+    fn apply_one(&self, inner: &mut MachineState, entry: Entry) -> Result<ApplyResult, StorageError> {
         let log_id = entry.log_id;
         inner.last_applied = Some(log_id);
         match entry.payload {
-            EntryPayload::Blank => Ok(Answer::default()),
+            EntryPayload::Blank => Ok(ApplyResult::default()),
             EntryPayload::Membership(membership) => {
                 inner.membership = StoredMembership::new(Some(log_id), membership);
-                Ok(Answer::default())
+                Ok(ApplyResult::default())
             }
             EntryPayload::Normal(stamp) => {
                 if stamp.version > COMMAND_VERSION {
@@ -150,7 +150,7 @@ impl Machine {
                     );
                     self.failure.fail(&cause);
                     let error = io::Error::other(cause);
-                    return Err(fault(ErrorSubject::Apply(log_id), ErrorVerb::Read, &error));
+                    return Err(storage_error(ErrorSubject::Apply(log_id), ErrorVerb::Read, &error));
                 }
                 let outcome = change::apply(&mut inner.state, log_id.index, &stamp);
                 for violation in change::invariants::check(&inner.state) {
@@ -163,7 +163,7 @@ impl Machine {
                 if outcome.is_ok() && matches!(stamp.command, Command::Grant(_)) {
                     inner.granter.granted();
                 }
-                Ok(Answer {
+                Ok(ApplyResult {
                     outcome: Some(outcome),
                 })
             }
@@ -171,23 +171,23 @@ impl Machine {
     }
 
     /// Durably replaces the snapshot file with `bytes`.
-    async fn keep(&self, bytes: Vec<u8>) -> io::Result<()> {
+    async fn write_snapshot(&self, bytes: Vec<u8>) -> io::Result<()> {
         let path = Arc::clone(&self.path);
         tokio::task::spawn_blocking(move || durable::replace(&path, &bytes))
             .await
             .map_err(io::Error::other)?
     }
 
-    fn snapshot_fault(&self, error: &io::Error) -> StorageError {
+    fn snapshot_write_failed(&self, error: &io::Error) -> StorageError {
         self.failure.fail(&format!(
             "could not write Raft snapshot {}: {error}",
             self.path.display()
         ));
-        fault(ErrorSubject::Snapshot(None), ErrorVerb::Write, error)
+        storage_error(ErrorSubject::Snapshot(None), ErrorVerb::Write, error)
     }
 }
 
-fn fault(subject: ErrorSubject<u64>, verb: ErrorVerb, error: &io::Error) -> StorageError {
+fn storage_error(subject: ErrorSubject<u64>, verb: ErrorVerb, error: &io::Error) -> StorageError {
     StorageIOError::new(subject, verb, openraft::AnyError::new(error)).into()
 }
 
@@ -195,7 +195,7 @@ fn read_snapshot(
     path: &Path,
     directory: &Path,
     member: &str,
-) -> Result<Option<(Stored, Vec<u8>)>, StoreError> {
+) -> Result<Option<(SnapshotFile, Vec<u8>)>, StoreError> {
     let bytes = match std::fs::read(path) {
         Ok(bytes) => bytes,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -206,10 +206,10 @@ fn read_snapshot(
             });
         }
     };
-    match codec::decode::<Stored>(&bytes) {
+    match codec::decode::<SnapshotFile>(&bytes) {
         Ok(stored) => Ok(Some((stored, bytes))),
         Err(
-            error @ (codec::CodecError::Version { .. } | codec::CodecError::NotUnderstood { .. }),
+            error @ (codec::CodecError::Version { .. } | codec::CodecError::Unsupported { .. }),
         ) => Err(StoreError::TooNew {
             path: path.to_owned(),
             why: error.to_string(),
@@ -223,12 +223,12 @@ fn read_snapshot(
     }
 }
 
-impl RaftSnapshotBuilder<TypeConfig> for Machine {
+impl RaftSnapshotBuilder<TypeConfig> for StateMachine {
     async fn build_snapshot(&mut self) -> Result<Snapshot, StorageError> {
         let stored = {
             let inner = self.lock();
             let index = inner.last_applied.map_or(0, |last| last.index);
-            Stored {
+            SnapshotFile {
                 meta: SnapshotMeta {
                     last_log_id: inner.last_applied,
                     last_membership: inner.membership.clone(),
@@ -238,10 +238,10 @@ impl RaftSnapshotBuilder<TypeConfig> for Machine {
             }
         };
         let bytes = codec::encode(&stored)
-            .map_err(|error| self.snapshot_fault(&io::Error::other(error)))?;
-        self.keep(bytes.clone())
+            .map_err(|error| self.snapshot_write_failed(&io::Error::other(error)))?;
+        self.write_snapshot(bytes.clone())
             .await
-            .map_err(|error| self.snapshot_fault(&error))?;
+            .map_err(|error| self.snapshot_write_failed(&error))?;
         self.lock().snapshot = Some((stored.meta.clone(), bytes.clone()));
         Ok(Snapshot {
             meta: stored.meta,
@@ -250,8 +250,8 @@ impl RaftSnapshotBuilder<TypeConfig> for Machine {
     }
 }
 
-impl RaftStateMachine<TypeConfig> for Machine {
-    type SnapshotBuilder = Machine;
+impl RaftStateMachine<TypeConfig> for StateMachine {
+    type SnapshotBuilder = StateMachine;
 
     async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership), StorageError> {
         let inner = self.lock();
@@ -259,7 +259,7 @@ impl RaftStateMachine<TypeConfig> for Machine {
     }
 
     #[allow(clippy::result_large_err, reason = "the error type is openraft's")]
-    async fn apply<I>(&mut self, entries: I) -> Result<Vec<Answer>, StorageError>
+    async fn apply<I>(&mut self, entries: I) -> Result<Vec<ApplyResult>, StorageError>
     where
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
@@ -273,7 +273,7 @@ impl RaftStateMachine<TypeConfig> for Machine {
         answers
     }
 
-    async fn get_snapshot_builder(&mut self) -> Machine {
+    async fn get_snapshot_builder(&mut self) -> StateMachine {
         self.clone()
     }
 
@@ -287,20 +287,20 @@ impl RaftStateMachine<TypeConfig> for Machine {
         snapshot: Box<Cursor<Vec<u8>>>,
     ) -> Result<(), StorageError> {
         let bytes = snapshot.into_inner();
-        let stored: Stored = codec::decode(&bytes).map_err(|error| {
+        let stored: SnapshotFile = codec::decode(&bytes).map_err(|error| {
             let cause =
                 format!("could not decode the Raft snapshot received from the leader: {error}");
             self.failure.fail(&cause);
             let error = io::Error::other(cause);
-            fault(
+            storage_error(
                 ErrorSubject::Snapshot(Some(meta.signature())),
                 ErrorVerb::Read,
                 &error,
             )
         })?;
-        self.keep(bytes.clone())
+        self.write_snapshot(bytes.clone())
             .await
-            .map_err(|error| self.snapshot_fault(&error))?;
+            .map_err(|error| self.snapshot_write_failed(&error))?;
         let mut inner = self.lock();
         inner.state = stored.state;
         inner.last_applied = meta.last_log_id;

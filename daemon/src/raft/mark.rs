@@ -17,7 +17,7 @@ use std::path::Path;
 use super::durable;
 
 /// The number of batches between fsyncs of the mark file.
-pub const FORCE_EVERY: u64 = 64;
+pub const SYNC_EVERY_BATCHES: u64 = 64;
 
 const SLOT: u64 = 512;
 const LENGTH: usize = 28;
@@ -110,7 +110,7 @@ impl MarkFile {
     }
 
     /// Fsyncs the file.
-    pub fn force(&self) -> io::Result<()> {
+    pub fn sync(&self) -> io::Result<()> {
         self.file.sync_data()
     }
 }

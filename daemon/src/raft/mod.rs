@@ -33,9 +33,9 @@ pub mod store_open;
 pub mod stream;
 pub mod types;
 
-use cluster_core::model::lease::Moment;
+use cluster_core::model::lease::BootTime;
 
-pub use answers::{MembershipError, ProposeError, RenewAnswer, RenewRefused, Role, Written};
+pub use answers::{MembershipError, ProposeError, LeaseRenewal, RenewRefused, Role, Written};
 pub use failure::{Failure, OnFailure};
 pub use group::{DataDir, GroupError, GroupStatus, Joiner, ListedMember};
 pub use handshake::ClusterSecret;
@@ -49,8 +49,8 @@ pub use store_open::StoreError;
 pub use types::{Identity, PeerNode};
 
 /// The current time on `CLOCK_BOOTTIME`.
-fn boottime() -> Moment {
-    Moment(clusterd_guard::clock::boottime())
+fn boottime() -> BootTime {
+    BootTime(clusterd_guard::clock::boottime())
 }
 
 /// The kernel's boot id; empty if it is unavailable.

@@ -33,9 +33,9 @@ use super::failure::Failure;
 use super::handshake::{Call, ClusterSecret, PROOF_KEY, SeenMarks};
 use super::log_store::LogStore;
 use super::mark::StoreMark;
-use super::silence::Silence;
-use super::stream::{AppendStream, AppendStreams, Opening};
-use super::types::{Identity, LogId, PeerNode, TypeConfig, Vote, nothing_new};
+use super::silence::QuorumMonitor;
+use super::stream::{AppendStream, AppendStreams, StreamTarget};
+use super::types::{Identity, LogId, PeerNode, TypeConfig, Vote, empty_append};
 
 /// Lets tests drop messages between two nodes.
 pub trait LinkFaults: Send + Sync + 'static {
@@ -44,7 +44,7 @@ pub trait LinkFaults: Send + Sync + 'static {
 }
 
 /// The transport state shared by all peer clients of this process.
-pub struct Links {
+pub struct TransportContext {
     /// This member's identity.
     pub identity: Identity,
     /// The cluster secret.
@@ -58,7 +58,7 @@ pub struct Links {
     /// The latest store mark seen from each peer.
     pub seen: Arc<SeenMarks>,
     /// Suspends sending while the leader has no quorum.
-    pub silence: Arc<Silence>,
+    pub quorum_monitor: Arc<QuorumMonitor>,
     /// Notified when a peer proves that the local store was rolled back.
     pub failure: Failure,
     /// Message loss injected by tests.
@@ -134,7 +134,7 @@ impl From<v1::StoreMark> for StoreMark {
     }
 }
 
-impl Links {
+impl TransportContext {
     /// Checks the mark that a peer has seen from the local store, and fails this member permanently
     /// if it proves a rollback.
     ///
@@ -180,40 +180,40 @@ impl Links {
 /// openraft's factory for peer clients.
 pub struct Network {
     /// Shared by all clients.
-    pub links: Arc<Links>,
+    pub links: Arc<TransportContext>,
 }
 
 impl RaftNetworkFactory<TypeConfig> for Network {
-    type Network = Peer;
+    type Network = PeerClient;
 
-    async fn new_client(&mut self, target: u64, node: &PeerNode) -> Peer {
-        Peer::new(Arc::clone(&self.links), target, node)
+    async fn new_client(&mut self, target: u64, node: &PeerNode) -> PeerClient {
+        PeerClient::new(Arc::clone(&self.links), target, node)
     }
 }
 
 /// The client for one peer.
 #[derive(Clone)]
-pub struct Peer {
-    links: Arc<Links>,
+pub struct PeerClient {
+    links: Arc<TransportContext>,
     target: u64,
     channel: Result<Channel, String>,
     stream: Result<AppendStream, String>,
-    late: Arc<Mutex<Option<Sent>>>,
+    last_acknowledged: Arc<Mutex<Option<SentEntries>>>,
 }
 
 /// Identifies a range of entries sent under a vote.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Sent {
+struct SentEntries {
     vote: Vote,
     before: Option<LogId>,
     last: LogId,
 }
 
-impl Sent {
+impl SentEntries {
     /// `None` for a heartbeat.
-    fn of(message: &AppendEntriesRequest<TypeConfig>) -> Option<Sent> {
+    fn of(message: &AppendEntriesRequest<TypeConfig>) -> Option<SentEntries> {
         let last = message.entries.last()?.log_id;
-        Some(Sent {
+        Some(SentEntries {
             vote: message.vote,
             before: message.prev_log_id,
             last,
@@ -257,9 +257,9 @@ impl Method {
 /// openraft's error type for a failed RPC.
 pub type CallError<E> = RPCError<u64, PeerNode, RaftError<u64, E>>;
 
-impl Peer {
+impl PeerClient {
     /// Creates a client for `target` that connects on first use.
-    pub fn new(links: Arc<Links>, target: u64, node: &PeerNode) -> Peer {
+    pub fn new(links: Arc<TransportContext>, target: u64, node: &PeerNode) -> PeerClient {
         let channel = links
             .channels
             .to(&node.address, links.tls.as_ref(), &links.times)
@@ -268,14 +268,14 @@ impl Peer {
             let proof = links.proof(target, Method::AppendStream);
             links
                 .streams
-                .to(target, &node.address, || Opening { channel, proof })
+                .to(target, &node.address, || StreamTarget { channel, proof })
         });
-        Peer {
+        PeerClient {
             links,
             target,
             channel,
             stream,
-            late: Arc::default(),
+            last_acknowledged: Arc::default(),
         }
     }
 
@@ -295,7 +295,7 @@ impl Peer {
             let limit = peer.links.times.election_min;
             let answer = peer.call(Method::AppendEntries, &message, limit).await;
             if let Ok(answer) = &answer {
-                peer.heard(&message, answer, sent_at);
+                peer.record_reply(&message, answer, sent_at);
             }
             // The caller may have stopped waiting; the reply is already recorded.
             drop(sender.send(answer));
@@ -305,20 +305,20 @@ impl Peer {
 
     /// Sends a heartbeat that needs no reply. Returns false if it could not be sent, for example to
     /// a peer without stream support.
-    pub fn greet(&self, vote: Vote) -> bool {
+    pub fn send_one_way_heartbeat(&self, vote: Vote) -> bool {
         if !self
             .links
             .delivers(self.links.identity.node_id, self.target)
         {
             return true;
         }
-        let (Ok(stream), Ok(payload)) = (&self.stream, codec::to_json(&nothing_new(vote))) else {
+        let (Ok(stream), Ok(payload)) = (&self.stream, codec::to_json(&empty_append(vote))) else {
             return false;
         };
-        stream.is_understood() && stream.tell(self.message(payload))
+        stream.is_supported() && stream.send_one_way(self.message(payload))
     }
 
-    fn heard(
+    fn record_reply(
         &self,
         message: &AppendEntriesRequest<TypeConfig>,
         answer: &AppendEntriesResponse<u64>,
@@ -328,19 +328,19 @@ impl Peer {
             return;
         }
         self.links
-            .silence
+            .quorum_monitor
             .acknowledged(message.vote, self.target, sent_at);
         if answer.is_success()
-            && let Some(sent) = Sent::of(message)
+            && let Some(sent) = SentEntries::of(message)
         {
-            *self.late.lock().unwrap_or_else(PoisonError::into_inner) = Some(sent);
+            *self.last_acknowledged.lock().unwrap_or_else(PoisonError::into_inner) = Some(sent);
         }
     }
 
     /// Whether the peer has already acknowledged exactly these entries under this vote.
-    fn is_known_there(&self, message: &AppendEntriesRequest<TypeConfig>) -> bool {
-        let acknowledged = self.late.lock().unwrap_or_else(PoisonError::into_inner);
-        acknowledged.is_some() && *acknowledged == Sent::of(message)
+    fn is_acknowledged(&self, message: &AppendEntriesRequest<TypeConfig>) -> bool {
+        let acknowledged = self.last_acknowledged.lock().unwrap_or_else(PoisonError::into_inner);
+        acknowledged.is_some() && *acknowledged == SentEntries::of(message)
     }
 
     async fn call<Q, A, E>(
@@ -375,7 +375,7 @@ impl Peer {
                 .map_err(|cause| unreachable(&io::Error::other(cause)))?;
         }
         if let Some(mark) = reply.mark {
-            self.links.seen.note(self.target, mark.into());
+            self.links.seen.record(self.target, mark.into());
         }
         codec::from_json(&reply.payload)
             .map_err(|error| RPCError::Network(NetworkError::new(&error)))
@@ -383,7 +383,7 @@ impl Peer {
 
     /// Whether the peer responds. The probe is a vote request for term 0 with an empty log, which
     /// every node rejects without changing state.
-    pub async fn answers(&self, limit: Duration) -> bool {
+    pub async fn is_reachable(&self, limit: Duration) -> bool {
         let own = self.links.identity.node_id;
         let probe = VoteRequest::new(Vote::new(0, own), None);
         let answer: Result<VoteResponse<u64>, CallError<openraft::error::Infallible>> =
@@ -404,7 +404,7 @@ impl Peer {
         let channel = self.channel.clone().map_err(io::Error::other)?;
         let stream = self.stream.clone().map_err(io::Error::other)?;
         let message = self.message(payload);
-        if method == Method::AppendEntries && stream.is_understood() {
+        if method == Method::AppendEntries && stream.is_supported() {
             return stream.send(message).await;
         }
         let mut client = RaftClient::new(channel);
@@ -436,24 +436,24 @@ impl Peer {
     }
 }
 
-/// `Unreachable` makes openraft wait for [`Peer::backoff`], whereas it retries a `NetworkError`
+/// `Unreachable` makes openraft wait for [`PeerClient::backoff`], whereas it retries a `NetworkError`
 /// immediately.
 fn unreachable<E: std::error::Error>(error: &(impl std::error::Error + 'static)) -> CallError<E> {
     RPCError::Unreachable(Unreachable::new(error))
 }
 
-impl RaftNetwork<TypeConfig> for Peer {
+impl RaftNetwork<TypeConfig> for PeerClient {
     async fn append_entries(
         &mut self,
         message: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<u64>, RPCError<u64, PeerNode, RaftError<u64>>> {
-        if !self.links.silence.may_send(Instant::now()) {
+        if !self.links.quorum_monitor.may_send(Instant::now()) {
             return Err(unreachable(&io::Error::other(
                 "not sending: the Raft leader has lost its quorum",
             )));
         }
-        if self.is_known_there(&message) {
+        if self.is_acknowledged(&message) {
             return Ok(AppendEntriesResponse::Success);
         }
         let limit = option.hard_ttl();
@@ -471,7 +471,7 @@ impl RaftNetwork<TypeConfig> for Peer {
         InstallSnapshotResponse<u64>,
         RPCError<u64, PeerNode, RaftError<u64, InstallSnapshotError>>,
     > {
-        if !self.links.silence.may_send(Instant::now()) {
+        if !self.links.quorum_monitor.may_send(Instant::now()) {
             return Err(unreachable(&io::Error::other(
                 "not sending: the Raft leader has lost its quorum",
             )));

@@ -14,8 +14,8 @@ use tokio::time::{Instant, sleep_until};
 use crate::coalesced;
 
 use super::answers::Role;
-use super::reach::Reach;
-use super::silence::Turn;
+use super::reach::PreVote;
+use super::silence::QuorumAction;
 use super::store::Shared;
 
 /// The tick interval of a leader that is not ready or has suspended heartbeats.
@@ -26,25 +26,25 @@ const READY_TICK: Duration = Duration::from_millis(130);
 const IDLE_TICK: Duration = Duration::from_millis(500);
 
 /// The state of the periodic task.
-pub(super) struct Pulse {
+pub(super) struct Ticker {
     shared: Arc<Shared>,
     /// The boot id and a random number, which identify this process in its no-op entries.
     start: String,
     /// Elections are disabled until this time, because openraft forgets its timers on restart.
     elect_from: Option<Instant>,
     becoming_ready: Option<(LeaderVote, JoinHandle<()>)>,
-    reach: Reach,
+    pre_vote: PreVote,
     started: Instant,
 }
 
-impl Pulse {
-    pub fn new(shared: Arc<Shared>, start: String, elect_from: Option<Instant>) -> Pulse {
-        Pulse {
+impl Ticker {
+    pub fn new(shared: Arc<Shared>, start: String, elect_from: Option<Instant>) -> Ticker {
+        Ticker {
             shared,
             start,
             elect_from,
             becoming_ready: None,
-            reach: Reach::default(),
+            pre_vote: PreVote::default(),
             started: Instant::now(),
         }
     }
@@ -60,7 +60,7 @@ impl Pulse {
                 () = self.shared.wake.notified() => {}
                 changed = server_metrics.changed() => is_running = changed.is_ok(),
             }
-            next = self.turn().await;
+            next = self.tick().await;
         }
         self.fail_if_stopped();
     }
@@ -81,14 +81,14 @@ impl Pulse {
     }
 
     /// Runs one tick and returns when the next is due.
-    async fn turn(&mut self) -> Instant {
+    async fn tick(&mut self) -> Instant {
         self.fail_if_stopped();
         let now = Instant::now();
         self.allow_elections(now);
         let (mut role, leading) = self.shared.observe(now);
         role.is_ready = {
             let mut inner = self.shared.machine.lock();
-            inner.let_time_pass();
+            inner.advance_clock();
             match leading {
                 Some(vote) => {
                     let lease = inner.state.longest_lease();
@@ -109,13 +109,13 @@ impl Pulse {
         {
             self.become_ready(vote);
         }
-        self.mind_silence(leading.is_some(), role.quorum_ack_age, now)
+        self.check_quorum(leading.is_some(), role.quorum_ack_age, now)
             .await;
-        role.is_silent = self.shared.silence.is_silent();
+        role.is_silent = self.shared.quorum_monitor.is_suspended();
         let is_voter = role.is_voter;
         let interval = match leading {
             Some(_) if !role.is_silent => {
-                let until_due = self.beat(now).await;
+                let until_due = self.send_heartbeat_if_due(now).await;
                 until_due.min(if role.is_ready { READY_TICK } else { TICK })
             }
             Some(_) | None => TICK,
@@ -131,7 +131,7 @@ impl Pulse {
                 || before.quorum_ack_age.is_some() != age.is_some()
         });
         if leading.is_some() {
-            self.reach.settle(&self.shared, now);
+            self.pre_vote.reset(&self.shared, now);
             if !is_voter {
                 // A leader that was removed from the group steps down on openraft's next tick.
                 self.shared.raft.runtime_config().tick(true);
@@ -140,13 +140,13 @@ impl Pulse {
         if leading.is_some() || self.elect_from.is_some() {
             return now + interval;
         }
-        coalesced::after(self.mind_reach(now).await)
+        coalesced::after(self.run_pre_vote(now).await)
     }
 
     /// Runs the pre-vote check and returns the time until the next tick.
-    async fn mind_reach(&mut self, now: Instant) -> Duration {
-        let last_contact = self.shared.heard_leader.borrow().unwrap_or(self.started);
-        let step = self.reach.turn(&self.shared, last_contact, IDLE_TICK, now);
+    async fn run_pre_vote(&mut self, now: Instant) -> Duration {
+        let last_contact = self.shared.last_leader_contact.borrow().unwrap_or(self.started);
+        let step = self.pre_vote.tick(&self.shared, last_contact, IDLE_TICK, now);
         let silent_for = step.await;
         let until_silent = self.shared.times.election_max.saturating_sub(silent_for);
         until_silent.clamp(TICK, IDLE_TICK)
@@ -155,7 +155,7 @@ impl Pulse {
     /// Ends the startup delay, after which the pre-vote check controls elections.
     fn allow_elections(&mut self, now: Instant) {
         let Some(from) = self.elect_from else { return };
-        let has_leader_contact = self.shared.heard_leader.borrow().is_some();
+        let has_leader_contact = self.shared.last_leader_contact.borrow().is_some();
         if has_leader_contact || now >= from {
             self.elect_from = None;
         }
@@ -201,9 +201,9 @@ impl Pulse {
     }
 
     /// Sends a heartbeat if one is due, and returns the time until the next.
-    async fn beat(&self, now: Instant) -> Duration {
+    async fn send_heartbeat_if_due(&self, now: Instant) -> Duration {
         let interval = self.shared.times.heartbeat * 3 / 2;
-        let until_due = self.shared.beat.rest(interval, now);
+        let until_due = self.shared.heartbeats.time_until_due(interval, now);
         if !until_due.is_zero() {
             return until_due;
         }
@@ -211,16 +211,16 @@ impl Pulse {
         interval
     }
 
-    async fn mind_silence(&self, is_leading: bool, age: Option<Duration>, now: Instant) {
+    async fn check_quorum(&self, is_leading: bool, age: Option<Duration>, now: Instant) {
         let action = if is_leading {
             let vote = self.shared.raft.metrics().borrow().vote;
-            self.shared.silence.lead(vote, age, now)
+            self.shared.quorum_monitor.lead(vote, age, now)
         } else {
-            self.shared.silence.follow()
+            self.shared.quorum_monitor.follow()
         };
         match action {
-            Turn::Keep => {}
-            Turn::GoSilent => {
+            QuorumAction::Keep => {}
+            QuorumAction::Suspend => {
                 tracing::warn!(
                     reason = "no-quorum",
                     age_ms = age.map_or(0, |age| age.as_millis()),
@@ -228,8 +228,8 @@ impl Pulse {
                      leader can be elected"
                 );
             }
-            Turn::OpenWindow => self.shared.send_heartbeat().await,
-            Turn::Speak => tracing::info!("Raft heartbeats are no longer suspended"),
+            QuorumAction::OpenWindow => self.shared.send_heartbeat().await,
+            QuorumAction::Resume => tracing::info!("Raft heartbeats are no longer suspended"),
         }
     }
 }

@@ -17,7 +17,7 @@ use std::time::Duration;
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::Instant;
 
-use super::network::{Links, Peer};
+use super::network::{TransportContext, PeerClient};
 use super::store::Shared;
 use super::types::PeerNode;
 
@@ -25,36 +25,36 @@ use super::types::PeerNode;
 ///
 /// When timeouts differ after a preset change, a member with a short log can repeatedly start
 /// elections that it cannot win, deposing each new leader.
-const STUCK: u32 = 8;
+const BACKOFF_AFTER_TIMEOUTS: u32 = 8;
 /// The maximum length of one backoff period, in election timeouts.
-const LONGEST_REST: u32 = 5;
+const MAX_BACKOFF_TIMEOUTS: u32 = 5;
 
 /// A follower's pre-vote state.
 #[derive(Default)]
-pub(super) struct Reach {
+pub(super) struct PreVote {
     round: Option<Round>,
     next_round: Option<Instant>,
     elections: Option<Elections>,
-    last_turn: Option<Instant>,
+    last_tick: Option<Instant>,
     /// When the process resumed after being suspended.
     resumed: Option<Instant>,
     /// Since when a quorum has responded without a leader being elected.
     reached_since: Option<Instant>,
     /// The end of the current backoff period, and whether this member abstains during it.
-    rest: Option<(Instant, bool)>,
+    backoff: Option<(Instant, bool)>,
 }
 
 /// Whether elections are enabled, and why.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Elections {
     /// Disabled: a leader is in contact, or this member is the leader.
-    Needless,
+    HasLeader,
     /// Enabled: a quorum has responded since the last contact with a leader.
     Allowed,
     /// Disabled briefly, to let another member win.
-    Resting,
+    BackingOff,
     /// Disabled: no quorum responds.
-    CutOff,
+    NoQuorum,
 }
 
 /// A probe of all voters in progress.
@@ -63,11 +63,11 @@ struct Round {
     task: JoinHandle<bool>,
 }
 
-impl Reach {
+impl PreVote {
     /// Runs one tick on a follower and returns how long it has been without a leader.
     /// `last_contact` is the last message from a leader, and `max_interval` the longest time
     /// between ticks.
-    pub async fn turn(
+    pub async fn tick(
         &mut self,
         shared: &Arc<Shared>,
         last_contact: Instant,
@@ -76,7 +76,7 @@ impl Reach {
     ) -> Duration {
         let times = shared.times;
         let since_tick = self
-            .last_turn
+            .last_tick
             .replace(now)
             .map_or(Duration::ZERO, |last| now.saturating_duration_since(last));
         if since_tick > max_interval + times.election_max {
@@ -87,7 +87,7 @@ impl Reach {
             .map_or(last_contact, |resumed| resumed.max(last_contact));
         let silent_for = now.saturating_duration_since(silent_since);
         if silent_for < times.election_max {
-            self.settle(shared, now);
+            self.reset(shared, now);
             return silent_for;
         }
         match self.round.take() {
@@ -95,7 +95,7 @@ impl Reach {
                 // An aborted probe counts as failed.
                 let wanted = match round.task.await.unwrap_or(false) {
                     true => self.reached(times.election_max, now),
-                    false => Elections::CutOff,
+                    false => Elections::NoQuorum,
                 };
                 self.set(shared, wanted);
                 self.next_round = Some(now + times.election_min);
@@ -104,12 +104,12 @@ impl Reach {
                 // Treat a slow probe as failed, because the election timeout may fire at any time
                 // now.
                 if now.saturating_duration_since(round.begun) >= times.election_min / 2 {
-                    self.set(shared, Elections::CutOff);
+                    self.set(shared, Elections::NoQuorum);
                 }
                 self.round = Some(round);
             }
             None if self.next_round.is_none_or(|next| now >= next) => {
-                self.round = Some(begin(shared, now));
+                self.round = Some(start_probe(shared, now));
             }
             None => {}
         }
@@ -119,32 +119,32 @@ impl Reach {
     /// The election state while a quorum responds.
     fn reached(&mut self, timeout: Duration, now: Instant) -> Elections {
         let since = *self.reached_since.get_or_insert(now);
-        if now.saturating_duration_since(since) < timeout * STUCK {
+        if now.saturating_duration_since(since) < timeout * BACKOFF_AFTER_TIMEOUTS {
             return Elections::Allowed;
         }
-        let (_, abstains) = match self.rest {
+        let (_, abstains) = match self.backoff {
             Some((until, abstains)) if now < until => (until, abstains),
             Some(_) | None => {
-                let length = timeout * (1 + rand::random::<u32>() % LONGEST_REST);
-                *self.rest.insert((now + length, rand::random()))
+                let length = timeout * (1 + rand::random::<u32>() % MAX_BACKOFF_TIMEOUTS);
+                *self.backoff.insert((now + length, rand::random()))
             }
         };
         match abstains {
-            true => Elections::Resting,
+            true => Elections::BackingOff,
             false => Elections::Allowed,
         }
     }
 
     /// Disables elections and discards any probe, because there is a leader.
-    pub fn settle(&mut self, shared: &Shared, now: Instant) {
+    pub fn reset(&mut self, shared: &Shared, now: Instant) {
         if let Some(round) = self.round.take() {
             round.task.abort();
         }
         self.next_round = None;
         self.reached_since = None;
-        self.rest = None;
-        self.last_turn = Some(now);
-        self.set(shared, Elections::Needless);
+        self.backoff = None;
+        self.last_tick = Some(now);
+        self.set(shared, Elections::HasLeader);
     }
 
     fn set(&mut self, shared: &Shared, wanted: Elections) {
@@ -152,13 +152,13 @@ impl Reach {
         if before == Some(wanted) {
             return;
         }
-        if wanted == Elections::CutOff {
-            (self.reached_since, self.rest) = (None, None);
+        if wanted == Elections::NoQuorum {
+            (self.reached_since, self.backoff) = (None, None);
             tracing::warn!(
                 reason = "no-quorum",
                 "cannot reach a quorum of Raft voters; not starting an election"
             );
-        } else if before == Some(Elections::CutOff) {
+        } else if before == Some(Elections::NoQuorum) {
             tracing::info!("a quorum of Raft voters is reachable again; elections are enabled");
         }
         let is_on = wanted == Elections::Allowed;
@@ -169,7 +169,7 @@ impl Reach {
     }
 }
 
-fn begin(shared: &Arc<Shared>, now: Instant) -> Round {
+fn start_probe(shared: &Arc<Shared>, now: Instant) -> Round {
     let metrics = shared.raft.metrics().borrow().clone();
     let membership = metrics.membership_config.membership();
     let configurations = membership.get_joint_config().clone();
@@ -183,7 +183,7 @@ fn begin(shared: &Arc<Shared>, now: Instant) -> Round {
         begun: now,
         task: tokio::spawn(async move {
             let links = Arc::clone(&shared.links);
-            let reached = ask(links, voters, configurations, limit).await;
+            let reached = probe_voters(links, voters, configurations, limit).await;
             // Handle the result without waiting for the next tick.
             shared.wake.notify_one();
             reached
@@ -193,8 +193,8 @@ fn begin(shared: &Arc<Shared>, now: Instant) -> Round {
 
 /// Probes all voters concurrently, and returns as soon as a quorum of every configuration has
 /// responded.
-async fn ask(
-    links: Arc<Links>,
+async fn probe_voters(
+    links: Arc<TransportContext>,
     voters: BTreeMap<u64, PeerNode>,
     configurations: Vec<BTreeSet<u64>>,
     limit: Duration,
@@ -203,8 +203,8 @@ async fn ask(
     let mut answered = BTreeSet::from([own]);
     let mut probes = JoinSet::new();
     for (voter, node) in voters.into_iter().filter(|(voter, _)| *voter != own) {
-        let peer = Peer::new(Arc::clone(&links), voter, &node);
-        probes.spawn(async move { peer.answers(limit).await.then_some(voter) });
+        let peer = PeerClient::new(Arc::clone(&links), voter, &node);
+        probes.spawn(async move { peer.is_reachable(limit).await.then_some(voter) });
     }
     while !is_quorum(&answered, &configurations) {
         match probes.join_next().await {
@@ -230,12 +230,12 @@ mod tests {
 
     #[test]
     fn a_member_that_stays_without_a_leader_rests_by_turns() {
-        let (mut pre_vote, begin) = (Reach::default(), Instant::now());
+        let (mut pre_vote, begin) = (PreVote::default(), Instant::now());
         let timeout = Duration::from_millis(100);
         let mut seen = |ms| pre_vote.reached(timeout, begin + Duration::from_millis(ms));
         assert!((0..8).all(|at| seen(at * 100) == Elections::Allowed));
         let later: Vec<Elections> = (8..2_000).map(|at| seen(at * 100)).collect();
-        for either in [Elections::Allowed, Elections::Resting] {
+        for either in [Elections::Allowed, Elections::BackingOff] {
             assert!(later.contains(&either), "never {either:?}");
         }
     }

@@ -21,7 +21,7 @@ use std::time::Duration;
 use clusterd_guard::mutants::{self, Mutant};
 
 use super::durable;
-use super::reserve::{Free, Reserve};
+use super::reserve::{FreeSpace, Reserve};
 
 /// One change in a batch. The last change to a key wins.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -42,7 +42,7 @@ impl Change {
 }
 
 /// A key-value storage engine.
-pub trait Records: Send + 'static {
+pub trait StorageEngine: Send + 'static {
     /// All keys and values, in key order.
     fn load(&self) -> io::Result<Vec<(Vec<u8>, Vec<u8>)>>;
 
@@ -50,28 +50,28 @@ pub trait Records: Send + 'static {
     fn write(&mut self, changes: Vec<Change>) -> io::Result<()>;
 
     /// Deletes obsolete keys, without waiting for durability.
-    fn forget(&mut self, keys: Vec<Vec<u8>>) -> io::Result<()>;
+    fn delete_unsynced(&mut self, keys: Vec<Vec<u8>>) -> io::Result<()>;
 }
 
 /// A storage engine backed by a dedicated sled database.
-pub struct SledRecords {
+pub struct SledEngine {
     // Must be declared before `file`, so that it is dropped first.
     database: sled::Db,
-    file: Held,
+    file: DataFile,
     directory: PathBuf,
 }
 
 /// A second handle to sled's data file. Dropping it waits until sled has released its lock.
-struct Held(File);
+struct DataFile(File);
 
 /// How many times to poll for sled's threads to release a closed database. The next opener also
 /// waits.
-const LOOKS: u32 = 5000;
-const BETWEEN_LOOKS: Duration = Duration::from_millis(1);
+const UNLOCK_POLLS: u32 = 5000;
+const UNLOCK_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
-impl Held {
-    fn open(path: &Path) -> io::Result<Held> {
-        File::open(path).map(Held)
+impl DataFile {
+    fn open(path: &Path) -> io::Result<DataFile> {
+        File::open(path).map(DataFile)
     }
 
     /// Whether the database file is unlocked.
@@ -84,11 +84,11 @@ impl Held {
     }
 }
 
-impl Drop for Held {
+impl Drop for DataFile {
     fn drop(&mut self) {
-        for _ in 0..LOOKS {
+        for _ in 0..UNLOCK_POLLS {
             match self.is_free() {
-                Ok(false) => thread::sleep(BETWEEN_LOOKS),
+                Ok(false) => thread::sleep(UNLOCK_POLL_INTERVAL),
                 Ok(true) | Err(_) => return,
             }
         }
@@ -97,17 +97,17 @@ impl Drop for Held {
 
 /// The minimum free space in bytes, in addition to twice the batch size. sled writes 512 KiB
 /// segments and may need several for one batch.
-pub(super) const ROOM: u64 = 4 * 1024 * 1024;
+pub(super) const MIN_FREE_BYTES: u64 = 4 * 1024 * 1024;
 
 /// sled's cache size in bytes. It can be small, because the log store keeps the log in memory and
 /// reads sled only on open.
-const CACHE: u64 = 1024 * 1024;
+const CACHE_BYTES: u64 = 1024 * 1024;
 
-impl SledRecords {
+impl SledEngine {
     /// Opens or creates the database in `directory`.
     ///
     /// This runs in a separate thread, because sled panics on some damaged files.
-    pub fn open(directory: &Path) -> io::Result<SledRecords> {
+    pub fn open(directory: &Path) -> io::Result<SledEngine> {
         let directory = directory.to_owned();
         let is_new = !directory.join("db").exists();
         let opened = thread::Builder::new()
@@ -123,15 +123,15 @@ impl SledRecords {
     }
 }
 
-fn open_database(directory: &Path, is_new: bool) -> io::Result<SledRecords> {
+fn open_database(directory: &Path, is_new: bool) -> io::Result<SledEngine> {
     if is_new {
-        make_database(directory)?;
+        create_database(directory)?;
     }
     let path: PathBuf = directory.join("db");
-    let file = Held::open(&path)?;
-    sweep_drafts(directory, &file)?;
+    let file = DataFile::open(&path)?;
+    remove_partial_snapshots(directory, &file)?;
     let database = sled_at(directory)?;
-    Ok(SledRecords {
+    Ok(SledEngine {
         database,
         file,
         directory: directory.to_owned(),
@@ -140,7 +140,7 @@ fn open_database(directory: &Path, is_new: bool) -> io::Result<SledRecords> {
 
 /// Removes the `snap.N.generating` files of a killed process. This is safe: sled deletes the
 /// previous snapshot only after renaming the new one, and its log is authoritative.
-fn sweep_drafts(directory: &Path, file: &Held) -> io::Result<()> {
+fn remove_partial_snapshots(directory: &Path, file: &DataFile) -> io::Result<()> {
     if !file.is_free()? {
         // Another process has the database open and may be writing one.
         return Ok(());
@@ -159,11 +159,11 @@ fn sweep_drafts(directory: &Path, file: &Held) -> io::Result<()> {
 }
 
 fn sled_at(directory: &Path) -> io::Result<sled::Db> {
-    need_room(directory, 0)?;
+    ensure_free_space(directory, 0)?;
     sled::Config::new()
         .path(directory)
         .flush_every_ms(None)
-        .cache_capacity(CACHE)
+        .cache_capacity(CACHE_BYTES)
         .open()
         .map_err(io::Error::from)
 }
@@ -172,7 +172,7 @@ fn sled_at(directory: &Path) -> io::Result<sled::Db> {
 ///
 /// sled creates its files in several steps and rejects a partial set, so a member killed during its
 /// first start would otherwise have to be replaced.
-fn make_database(directory: &Path) -> io::Result<()> {
+fn create_database(directory: &Path) -> io::Result<()> {
     let temporary = directory.with_extension("new");
     match fs::remove_dir_all(&temporary) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
@@ -180,7 +180,7 @@ fn make_database(directory: &Path) -> io::Result<()> {
     }
     durable::create_dir(&temporary)?;
     let database = sled_at(&temporary)?;
-    let file = Held::open(&temporary.join("db"))?;
+    let file = DataFile::open(&temporary.join("db"))?;
     database.flush().map_err(io::Error::from)?;
     drop(database);
     drop(file);
@@ -190,12 +190,12 @@ fn make_database(directory: &Path) -> io::Result<()> {
 }
 
 /// Fails if the database in the directory `path` has no space for a batch of `bytes`, even with the reserve.
-fn need_room(path: &Path, bytes: usize) -> io::Result<()> {
-    let need = ROOM.saturating_add(2 * bytes as u64);
+fn ensure_free_space(path: &Path, bytes: usize) -> io::Result<()> {
+    let need = MIN_FREE_BYTES.saturating_add(2 * bytes as u64);
     if let Some(raft_dir) = path.parent() {
         Reserve::in_directory(raft_dir).release_for_raft(need);
     }
-    let left = Free::of(path)?.bytes;
+    let left = FreeSpace::of(path)?.bytes;
     if left >= need {
         return Ok(());
     }
@@ -208,9 +208,9 @@ fn need_room(path: &Path, bytes: usize) -> io::Result<()> {
     ))
 }
 
-impl Records for SledRecords {
+impl StorageEngine for SledEngine {
     fn load(&self) -> io::Result<Vec<(Vec<u8>, Vec<u8>)>> {
-        guarded(|| {
+        catch_panic(|| {
             self.database
                 .iter()
                 .map(|pair| pair.map(|(key, value)| (key.to_vec(), value.to_vec())))
@@ -221,8 +221,8 @@ impl Records for SledRecords {
 
     fn write(&mut self, changes: Vec<Change>) -> io::Result<()> {
         let bytes = changes.iter().map(Change::size).sum();
-        need_room(&self.directory, bytes)?;
-        guarded(|| {
+        ensure_free_space(&self.directory, bytes)?;
+        catch_panic(|| {
             self.database
                 .apply_batch(batch(changes))
                 .map_err(io::Error::from)?;
@@ -234,8 +234,8 @@ impl Records for SledRecords {
         })
     }
 
-    fn forget(&mut self, keys: Vec<Vec<u8>>) -> io::Result<()> {
-        guarded(|| {
+    fn delete_unsynced(&mut self, keys: Vec<Vec<u8>>) -> io::Result<()> {
+        catch_panic(|| {
             let changes = keys.into_iter().map(Change::Delete).collect();
             self.database
                 .apply_batch(batch(changes))
@@ -256,7 +256,7 @@ fn batch(changes: Vec<Change>) -> sled::Batch {
 }
 
 /// Turns a panic of sled into an error.
-fn guarded<T>(work: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+fn catch_panic<T>(work: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
     panic::catch_unwind(AssertUnwindSafe(work))
         .unwrap_or_else(|panic| Err(io::Error::other(panic_text(&panic))))
 }

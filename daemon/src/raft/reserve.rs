@@ -19,18 +19,18 @@ const MIN_INODES: u64 = 4;
 
 /// Free space of a volume, for an unprivileged user.
 #[derive(Clone, Copy, Debug)]
-pub struct Free {
+pub struct FreeSpace {
     /// Bytes.
     pub bytes: u64,
     /// Inodes; the maximum value if the file system has no limit.
     pub inodes: u64,
 }
 
-impl Free {
+impl FreeSpace {
     /// Measures the volume that holds `path`.
-    pub fn of(path: &Path) -> io::Result<Free> {
+    pub fn of(path: &Path) -> io::Result<FreeSpace> {
         let volume = rustix::fs::statvfs(path)?;
-        Ok(Free {
+        Ok(FreeSpace {
             bytes: volume.f_bavail.saturating_mul(volume.f_frsize),
             inodes: if volume.f_files == 0 {
                 u64::MAX
@@ -72,7 +72,7 @@ impl Reserve {
     /// Errors are left to the write that follows.
     fn release(&self, bytes: u64, keep: usize) {
         for file in self.files().skip(keep).rev() {
-            let free = Free::of(&self.directory);
+            let free = FreeSpace::of(&self.directory);
             if !free.is_ok_and(|free| free.bytes < bytes || free.inodes < MIN_INODES) {
                 return;
             }
@@ -95,9 +95,9 @@ impl Reserve {
         let is_complete =
             |file: &Path| fs::metadata(file).is_ok_and(|found| found.len() == FILE_BYTES as u64);
         let missing: Vec<PathBuf> = self.files().filter(|file| !is_complete(file)).collect();
-        let bytes = super::records::ROOM + ((missing.len() + 1) * FILE_BYTES) as u64;
+        let bytes = super::records::MIN_FREE_BYTES + ((missing.len() + 1) * FILE_BYTES) as u64;
         let inodes = 2 * MIN_INODES + missing.len() as u64;
-        let free = Free::of(&self.directory)?;
+        let free = FreeSpace::of(&self.directory)?;
         let shortage = if free.bytes < bytes {
             format!(
                 "out of disk space ({} MiB free, {} MiB needed)",

@@ -15,19 +15,19 @@ use openraft::raft::AppendEntriesResponse;
 use tokio::time::Instant;
 
 use super::answers::RenewRefused;
-use super::network::Peer;
+use super::network::PeerClient;
 use super::store::{Shared, leader_vote};
-use super::types::{PeerNode, Vote, nothing_new};
+use super::types::{PeerNode, Vote, empty_append};
 
 /// The state of the Raft core at the start of the round.
-struct Ground {
+struct CoreState {
     vote: Vote,
     committed: u64,
     configurations: Vec<BTreeSet<u64>>,
     nodes: BTreeMap<u64, PeerNode>,
 }
 
-impl Ground {
+impl CoreState {
     fn is_quorum(&self, acknowledged: &BTreeSet<u64>) -> bool {
         self.configurations
             .iter()
@@ -44,15 +44,15 @@ impl Shared {
     ///
     /// [`RenewRefused`], never `NotGranted`.
     pub async fn confirm(&self) -> Result<LeaderVote, RenewRefused> {
-        if let Some(cause) = self.failure.why() {
+        if let Some(cause) = self.failure.cause() {
             return Err(RenewRefused::Stopped(cause));
         }
-        let core_state = self.ground().await?;
-        let vote = self.own(&core_state.vote)?;
+        let core_state = self.core_state().await?;
+        let vote = self.own_vote(&core_state.vote)?;
         if !self.machine.lock().granter.is_ready(vote) {
             return Err(RenewRefused::NotReady);
         }
-        if self.silence.is_silent() || !self.is_heard(&core_state).await {
+        if self.quorum_monitor.is_suspended() || !self.quorum_acknowledges(&core_state).await {
             return Err(RenewRefused::NoQuorum);
         }
         // Being ready implies that entries from earlier votes are applied. Wait for those committed
@@ -66,18 +66,18 @@ impl Shared {
         .await
         .map_err(|_elapsed| RenewRefused::NotReady)?
         .map_err(|closed| RenewRefused::Stopped(closed.to_string()))?;
-        let now = self.ground().await?.vote;
-        if self.own(&now)? == vote {
+        let now = self.core_state().await?.vote;
+        if self.own_vote(&now)? == vote {
             Ok(vote)
         } else {
             Err(RenewRefused::NotReady)
         }
     }
 
-    async fn ground(&self) -> Result<Ground, RenewRefused> {
+    async fn core_state(&self) -> Result<CoreState, RenewRefused> {
         let read = self.raft.with_raft_state(|state| {
             let membership = state.membership_state.effective().membership();
-            Ground {
+            CoreState {
                 vote: *state.vote_ref(),
                 committed: state.committed.map_or(0, |log_id| log_id.index),
                 configurations: membership.get_joint_config().clone(),
@@ -92,7 +92,7 @@ impl Shared {
     }
 
     /// The vote, if this process is the leader under it.
-    fn own(&self, vote: &Vote) -> Result<LeaderVote, RenewRefused> {
+    fn own_vote(&self, vote: &Vote) -> Result<LeaderVote, RenewRefused> {
         leader_vote(vote)
             .filter(|vote| vote.node == self.identity.node_id)
             .ok_or_else(|| {
@@ -101,12 +101,12 @@ impl Shared {
             })
     }
 
-    async fn is_heard(&self, core_state: &Ground) -> bool {
+    async fn quorum_acknowledges(&self, core_state: &CoreState) -> bool {
         if mutants::is_on(Mutant::RenewsWithoutQuorum) {
             return true;
         }
         let own = self.identity.node_id;
-        self.beat.begins(Instant::now());
+        self.heartbeats.record_round(Instant::now());
         // Let the ticker postpone its next heartbeat.
         self.wake.notify_one();
         let mut acknowledged = BTreeSet::from([own]);
@@ -121,8 +121,8 @@ impl Shared {
             .filter(|voter| **voter != own)
             .filter_map(|voter| core_state.nodes.get(voter).map(|node| (*voter, node)))
             .map(|(voter, node)| {
-                let peer = Peer::new(Arc::clone(&self.links), voter, node);
-                let answer = peer.append(nothing_new(core_state.vote));
+                let peer = PeerClient::new(Arc::clone(&self.links), voter, node);
+                let answer = peer.append(empty_append(core_state.vote));
                 async move { (voter, answer.await) }
             })
             .collect();

@@ -19,21 +19,21 @@ use super::types::Vote;
 
 /// Tracks follower acknowledgements and decides whether the leader may send.
 #[derive(Debug)]
-pub struct Silence {
+pub struct QuorumMonitor {
     times: LeaseTimes,
-    inner: Mutex<Hearing>,
+    inner: Mutex<MonitorState>,
 }
 
 #[derive(Debug, Default)]
-struct Hearing {
+struct MonitorState {
     vote: Option<Vote>,
     since: Option<Instant>,
     acknowledged: BTreeMap<u64, Instant>,
-    silent: Option<Silent>,
+    suspension: Option<Suspension>,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Silent {
+struct Suspension {
     since: Instant,
     window_until: Instant,
     next_window: Instant,
@@ -41,40 +41,40 @@ struct Silent {
 
 /// What the ticker must do next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Turn {
+pub enum QuorumAction {
     /// Nothing changed.
     Keep,
     /// Suspend heartbeats.
-    GoSilent,
+    Suspend,
     /// Send one round of heartbeats.
     OpenWindow,
     /// Resume heartbeats.
-    Speak,
+    Resume,
 }
 
-impl Silence {
+impl QuorumMonitor {
     /// Creates the monitor for a process that is not the leader.
-    pub fn new(times: LeaseTimes) -> Silence {
-        Silence {
+    pub fn new(times: LeaseTimes) -> QuorumMonitor {
+        QuorumMonitor {
             times,
             inner: Mutex::default(),
         }
     }
 
-    fn lock(&self) -> std::sync::MutexGuard<'_, Hearing> {
+    fn lock(&self) -> std::sync::MutexGuard<'_, MonitorState> {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Whether entries and heartbeats may be sent at `now`.
     pub fn may_send(&self, now: Instant) -> bool {
         self.lock()
-            .silent
+            .suspension
             .is_none_or(|silent| now < silent.window_until)
     }
 
     /// Whether this leader has suspended its heartbeats.
-    pub fn is_silent(&self) -> bool {
-        self.lock().silent.is_some()
+    pub fn is_suspended(&self) -> bool {
+        self.lock().suspension.is_some()
     }
 
     /// Records that `node` acknowledged a message sent under `vote` at time `sent`.
@@ -91,7 +91,7 @@ impl Silence {
     }
 
     /// Whether each of `nodes` acknowledged a message that was sent under `vote` at `since` or later.
-    pub fn has_heard_all(&self, vote: Vote, nodes: &[u64], since: Instant) -> bool {
+    pub fn all_acknowledged(&self, vote: Vote, nodes: &[u64], since: Instant) -> bool {
         let state = self.lock();
         let answered = |node| state.acknowledged.get(node).is_some_and(|at| *at >= since);
         state.vote == Some(vote) && nodes.iter().all(answered)
@@ -130,64 +130,64 @@ impl Silence {
     }
 
     /// Runs one tick as the leader under `vote`. `age` comes from [`QuorumMonitor::quorum_age`].
-    pub fn lead(&self, vote: Vote, age: Option<Duration>, now: Instant) -> Turn {
+    pub fn lead(&self, vote: Vote, age: Option<Duration>, now: Instant) -> QuorumAction {
         let mut state = self.lock();
         if state.vote != Some(vote) {
-            let was_suspended = state.silent.is_some();
+            let was_suspended = state.suspension.is_some();
             state.begin(vote, now);
             return if was_suspended {
-                Turn::Speak
+                QuorumAction::Resume
             } else {
-                Turn::Keep
+                QuorumAction::Keep
             };
         }
         let age = age.unwrap_or_default();
         let election = self.times.election();
-        match state.silent {
+        match state.suspension {
             None if age > self.times.election_max * 2 => {
-                state.silent = Some(Silent {
+                state.suspension = Some(Suspension {
                     since: now,
                     window_until: now,
                     next_window: now + election * 2,
                 });
-                Turn::GoSilent
+                QuorumAction::Suspend
             }
-            None => Turn::Keep,
+            None => QuorumAction::Keep,
             Some(silent) if age < now.saturating_duration_since(silent.since) => {
-                state.silent = None;
-                Turn::Speak
+                state.suspension = None;
+                QuorumAction::Resume
             }
             Some(silent) if now >= silent.next_window => {
-                state.silent = Some(Silent {
+                state.suspension = Some(Suspension {
                     since: silent.since,
                     window_until: now + self.times.heartbeat * 3,
                     next_window: now + election * 2,
                 });
-                Turn::OpenWindow
+                QuorumAction::OpenWindow
             }
-            Some(_) => Turn::Keep,
+            Some(_) => QuorumAction::Keep,
         }
     }
 
     /// Runs one tick as a follower.
-    pub fn follow(&self) -> Turn {
+    pub fn follow(&self) -> QuorumAction {
         let mut state = self.lock();
-        let was_suspended = state.silent.is_some();
-        *state = Hearing::default();
+        let was_suspended = state.suspension.is_some();
+        *state = MonitorState::default();
         if was_suspended {
-            Turn::Speak
+            QuorumAction::Resume
         } else {
-            Turn::Keep
+            QuorumAction::Keep
         }
     }
 }
 
-impl Hearing {
+impl MonitorState {
     fn begin(&mut self, vote: Vote, now: Instant) {
-        *self = Hearing {
+        *self = MonitorState {
             vote: Some(vote),
             since: Some(now),
-            ..Hearing::default()
+            ..MonitorState::default()
         };
     }
 }
@@ -206,7 +206,7 @@ mod tests {
 
     #[test]
     fn the_quorum_is_as_old_as_its_youngest_majority() {
-        let monitor = Silence::new(Preset::Lan.times());
+        let monitor = QuorumMonitor::new(Preset::Lan.times());
         let vote = Vote::new_committed(3, OWN);
         let start = Instant::now();
         let ms = Duration::from_millis;
@@ -232,26 +232,26 @@ mod tests {
     #[test]
     fn a_leader_nobody_answers_goes_silent_looks_now_and_then_and_speaks_again() {
         let times = Preset::Lan.times();
-        let monitor = Silence::new(times);
+        let monitor = QuorumMonitor::new(times);
         let vote = Vote::new_committed(3, OWN);
         let config = voters(&[1, 2, 3]);
         let mut now = Instant::now();
         let tick =
             |now: Instant| monitor.lead(vote, monitor.quorum_age(vote, OWN, &config, now), now);
-        assert_eq!(tick(now), Turn::Keep);
+        assert_eq!(tick(now), QuorumAction::Keep);
         now += times.election_max * 2 + Duration::from_millis(1);
-        assert_eq!(tick(now), Turn::GoSilent);
+        assert_eq!(tick(now), QuorumAction::Suspend);
         assert!(!monitor.may_send(now));
         now += times.election() * 2;
-        assert_eq!(tick(now), Turn::OpenWindow);
+        assert_eq!(tick(now), QuorumAction::OpenWindow);
         assert!(monitor.may_send(now));
         now += times.heartbeat * 3;
-        assert_eq!(tick(now), Turn::Keep);
+        assert_eq!(tick(now), QuorumAction::Keep);
         assert!(!monitor.may_send(now));
         now += times.election() * 2;
-        assert_eq!(tick(now), Turn::OpenWindow);
+        assert_eq!(tick(now), QuorumAction::OpenWindow);
         monitor.acknowledged(vote, 2, now);
-        assert_eq!(tick(now), Turn::Speak);
+        assert_eq!(tick(now), QuorumAction::Resume);
         assert!(monitor.may_send(now + times.election()));
     }
 }

@@ -15,17 +15,17 @@ use tokio::time::Instant;
 use tonic::transport::ClientTlsConfig;
 
 use super::answers::{MembershipError, Role};
-use super::beat::Beat;
+use super::beat::HeartbeatSchedule;
 use super::failure::{Failure, OnFailure};
-use super::forming::{self, Caller};
-use super::group::{DataDir, Door, GroupError, GroupStatus, Joiner, ListedMember, MemberList};
+use super::forming::{self, JoinClient};
+use super::group::{DataDir, JoinHandler, GroupError, GroupStatus, Joiner, ListedMember, MemberList};
 use super::handshake::SeenMarks;
 use super::inbox::{Attached, Inbox};
 use super::log_store::LogStore;
-use super::machine::Machine;
-use super::network::{Channels, LinkFaults, Links, Network};
-use super::pulse::Pulse;
-use super::silence::Silence;
+use super::machine::StateMachine;
+use super::network::{Channels, LinkFaults, TransportContext, Network};
+use super::pulse::Ticker;
+use super::silence::QuorumMonitor;
 use super::store::{ClusterStore, Shared};
 use super::store_open::StoreError;
 use super::stream::AppendStreams;
@@ -41,11 +41,11 @@ const LAG_ALLOWED: u64 = 50;
 /// The snapshot bytes per message. JSON encoding makes the message about four times as large.
 const SNAPSHOT_CHUNK: u64 = 512 * 1024;
 /// The maximum number of entries per message.
-const MOST_ENTRIES: u64 = 64;
+const MAX_PAYLOAD_ENTRIES: u64 = 64;
 
 /// How long to wait for an exiting daemon process to release the files.
-const PREDECESSOR_LIMIT: Duration = Duration::from_secs(2);
-const PREDECESSOR_LOOK: Duration = Duration::from_millis(20);
+const LOCK_TIMEOUT: Duration = Duration::from_secs(2);
+const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The options for starting Raft.
 pub struct RaftOptions {
@@ -117,7 +117,7 @@ pub async fn start_with_timers(
     let failure = Failure::new(Arc::clone(&options.on_failure));
     let (log, machine) = open(&options, &failure).await?;
     let was_pristine = log.is_pristine();
-    let join_handler = Door::new(
+    let join_handler = JoinHandler::new(
         options.member.clone(),
         inbox.secret().clone(),
         list,
@@ -125,8 +125,8 @@ pub async fn start_with_timers(
         log.clone(),
         inbox.status_sender(),
     );
-    inbox.open_door(join_handler.clone());
-    let join_client = Caller {
+    inbox.set_join_handler(join_handler.clone());
+    let join_client = JoinClient {
         channels: Arc::new(Channels::default()),
         tls: options.tls.clone(),
         times: options.times,
@@ -138,74 +138,74 @@ pub async fn start_with_timers(
     let faster = raft_preset
         .map(Preset::times)
         .filter(|own| own.election() < of_cluster.election());
-    let opened = Parts {
+    let opened = OpenedStore {
         times: faster.unwrap_or(of_cluster),
         log,
         machine,
         identity,
         failure,
-        door: join_handler,
-        caller: join_client,
+        join_handler,
+        join_client,
         was_pristine,
     };
     run(options, inbox, opened).await
 }
 
-async fn open(options: &RaftOptions, failure: &Failure) -> Result<(LogStore, Machine), StartError> {
+async fn open(options: &RaftOptions, failure: &Failure) -> Result<(LogStore, StateMachine), StartError> {
     let (directory, member) = (options.directory.clone(), options.member.to_string());
     let failure = failure.clone();
     let open_once = move || {
         let log = LogStore::open(&directory, &member, failure.clone())?;
-        let machine = Machine::open(&directory, &member, failure.clone())?;
+        let machine = StateMachine::open(&directory, &member, failure.clone())?;
         Ok::<_, StoreError>((log, machine))
     };
-    let until = Instant::now() + PREDECESSOR_LIMIT;
+    let until = Instant::now() + LOCK_TIMEOUT;
     loop {
         let opened = tokio::task::spawn_blocking(open_once.clone()).await;
         match opened.map_err(|error| StartError::Library(error.to_string()))? {
             Err(StoreError::InUse { .. }) if Instant::now() < until => {
-                tokio::time::sleep(PREDECESSOR_LOOK).await;
+                tokio::time::sleep(LOCK_POLL_INTERVAL).await;
             }
             other => return Ok(other?),
         }
     }
 }
 
-struct Parts {
+struct OpenedStore {
     times: LeaseTimes,
     log: LogStore,
-    machine: Machine,
+    machine: StateMachine,
     identity: Identity,
     failure: Failure,
-    door: Door,
-    caller: Caller,
+    join_handler: JoinHandler,
+    join_client: JoinClient,
     was_pristine: bool,
 }
 
 async fn run(
     options: RaftOptions,
     inbox: Inbox,
-    opened: Parts,
+    opened: OpenedStore,
 ) -> Result<ClusterStore, StartError> {
-    let Parts {
+    let OpenedStore {
         times,
         log,
         machine,
         identity,
         failure,
-        door: join_handler,
-        caller: join_client,
+        join_handler,
+        join_client,
         was_pristine,
     } = opened;
-    let quorum_monitor = Arc::new(Silence::new(times));
-    let links = Arc::new(Links {
+    let quorum_monitor = Arc::new(QuorumMonitor::new(times));
+    let links = Arc::new(TransportContext {
         identity: identity.clone(),
         secret: inbox.secret().clone(),
         tls: options.tls.clone(),
         times,
         store: log.clone(),
         seen: Arc::new(SeenMarks::default()),
-        silence: Arc::clone(&quorum_monitor),
+        quorum_monitor: Arc::clone(&quorum_monitor),
         failure: failure.clone(),
         faults: options.faults.clone(),
         channels: Arc::clone(&join_client.channels),
@@ -237,7 +237,7 @@ async fn run(
         raft: raft.clone(),
         links: Arc::clone(&links),
         refuse_votes_until,
-        heard_leader: Arc::clone(&last_leader_contact),
+        last_leader_contact: Arc::clone(&last_leader_contact),
     });
     let shared = Arc::new(Shared {
         raft,
@@ -246,27 +246,27 @@ async fn run(
         inbox,
         identity: identity.clone(),
         times,
-        silence: quorum_monitor,
+        quorum_monitor,
         links,
         role: watch::channel(Role::default()).0,
-        heard_leader: last_leader_contact,
+        last_leader_contact,
         failure,
-        pulse: Mutex::default(),
+        ticker: Mutex::default(),
         wake: Notify::new(),
-        beat: Beat::default(),
+        heartbeats: HeartbeatSchedule::default(),
         last_elect: Mutex::default(),
-        door: join_handler,
-        caller: join_client,
+        join_handler,
+        join_client,
     });
     let start = format!("{}/{:016x}", super::boot_id(), rand::random::<u64>());
-    let ticker = tokio::spawn(Pulse::new(Arc::clone(&shared), start, elect_from).run());
+    let ticker = tokio::spawn(Ticker::new(Arc::clone(&shared), start, elect_from).run());
     *shared
-        .pulse
+        .ticker
         .lock()
         .unwrap_or_else(std::sync::PoisonError::into_inner) = Some(ticker);
     let store = ClusterStore { shared };
     if was_pristine && !identity.founders.is_empty() {
-        store.begin(&identity).await?;
+        store.initialize(&identity).await?;
     }
     Ok(store)
 }
@@ -284,7 +284,7 @@ fn config(
         election_timeout_min: ms(times.election_min),
         election_timeout_max: ms(times.election_max),
         install_snapshot_timeout: 5_000,
-        max_payload_entries: MOST_ENTRIES,
+        max_payload_entries: MAX_PAYLOAD_ENTRIES,
         replication_lag_threshold: LAG_ALLOWED,
         snapshot_policy: SnapshotPolicy::LogsSinceLast(options.snapshot_every),
         snapshot_max_chunk_size: SNAPSHOT_CHUNK,
@@ -301,7 +301,7 @@ fn config(
 
 /// The latest timing preset in the store. A preset change reaches the Raft timers when each daemon
 /// next starts.
-fn times_in_force(options: &RaftOptions, log: &LogStore, machine: &Machine) -> LeaseTimes {
+fn times_in_force(options: &RaftOptions, log: &LogStore, machine: &StateMachine) -> LeaseTimes {
     let state = machine.watch().borrow().state.clone();
     let stored = state.identity.as_ref().map(|_| state.settings.preset);
     let logged = log.last_command(|command| match command {
@@ -322,7 +322,7 @@ fn times_in_force(options: &RaftOptions, log: &LogStore, machine: &Machine) -> L
 
 impl ClusterStore {
     /// Initializes Raft with the founders, unless it is already initialized.
-    async fn begin(&self, identity: &Identity) -> Result<(), StartError> {
+    async fn initialize(&self, identity: &Identity) -> Result<(), StartError> {
         let founders: BTreeMap<u64, PeerNode> = identity
             .founders
             .iter()
@@ -336,7 +336,7 @@ impl ClusterStore {
 
     /// Members with an empty store that recently asked this member to join.
     pub fn joiners(&self) -> Vec<Joiner> {
-        self.shared.door.joiners(Duration::from_secs(10))
+        self.shared.join_handler.joiners(Duration::from_secs(10))
     }
 
     /// Assigns node id `new` to the empty store of `name` at `address`, and makes it a voter that
@@ -346,7 +346,7 @@ impl ClusterStore {
     ///
     /// [`MembershipError`]: the member is unreachable, its store is not empty, or it does not catch
     /// up.
-    pub async fn let_in(
+    pub async fn admit_node(
         &self,
         name: &MemberName,
         address: &str,
@@ -360,7 +360,7 @@ impl ClusterStore {
             ..self.shared.identity.clone()
         };
         self.shared
-            .caller
+            .join_client
             .adopt(name.as_str(), address, &identity, None)
             .await
             .map_err(|cause| MembershipError::Refused(format!("{name} at {address}: {cause}")))?;
@@ -376,6 +376,6 @@ impl ClusterStore {
 
     /// Watches this member's progress in joining the group.
     pub fn group_status(&self) -> watch::Receiver<GroupStatus> {
-        self.shared.door.status()
+        self.shared.join_handler.status()
     }
 }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use cluster_core::change::command::COMMAND_VERSION;
-use cluster_core::change::{Applied, Command, Rejected, Stamp};
+use cluster_core::change::{Applied, Command, Rejected, StampedCommand};
 use cluster_core::model::lease::{Granter, LeaderVote, LeaseTimes};
 use cluster_core::model::{ClusterState, Epoch, Incarnation, MemberName, NodeId};
 use openraft::error::{ClientWriteError, RaftError};
@@ -17,21 +17,21 @@ use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-use super::answers::{MembershipError, ProposeError, RenewAnswer, RenewRefused, Role, Written};
-use super::beat::Beat;
+use super::answers::{MembershipError, ProposeError, LeaseRenewal, RenewRefused, Role, Written};
+use super::beat::HeartbeatSchedule;
 use super::failure::Failure;
-use super::forming::Caller;
-use super::group::Door;
+use super::forming::JoinClient;
+use super::group::JoinHandler;
 use super::inbox::Inbox;
 use super::log_store::LogStore;
-use super::machine::{AppliedState, Machine};
-use super::network::Links;
-use super::silence::Silence;
+use super::machine::{AppliedState, StateMachine};
+use super::network::TransportContext;
+use super::silence::QuorumMonitor;
 use super::types::{Identity, LogId, PeerNode, Raft, Vote};
 
 /// The minimum interval between elections started by [`ClusterStore::elect`]
 /// (`docs/internals/design.md`, section 4).
-pub const ELECT_EVERY: Duration = Duration::from_secs(30);
+pub const MIN_ELECTION_INTERVAL: Duration = Duration::from_secs(30);
 
 /// A handle to the replicated cluster state. Clones share the same store.
 #[derive(Clone)]
@@ -41,23 +41,23 @@ pub struct ClusterStore {
 
 pub(super) struct Shared {
     pub raft: Raft,
-    pub machine: Machine,
+    pub machine: StateMachine,
     pub log: LogStore,
     pub inbox: Inbox,
     pub identity: Identity,
     pub times: LeaseTimes,
-    pub silence: Arc<Silence>,
-    pub links: Arc<Links>,
+    pub quorum_monitor: Arc<QuorumMonitor>,
+    pub links: Arc<TransportContext>,
     pub role: watch::Sender<Role>,
-    pub heard_leader: Arc<watch::Sender<Option<Instant>>>,
+    pub last_leader_contact: Arc<watch::Sender<Option<Instant>>>,
     pub failure: Failure,
-    pub pulse: std::sync::Mutex<Option<JoinHandle<()>>>,
+    pub ticker: std::sync::Mutex<Option<JoinHandle<()>>>,
     /// Wakes the ticker immediately.
     pub wake: Notify,
-    pub beat: Beat,
+    pub heartbeats: HeartbeatSchedule,
     pub last_elect: std::sync::Mutex<Option<Instant>>,
-    pub door: Door,
-    pub caller: Caller,
+    pub join_handler: JoinHandler,
+    pub join_client: JoinClient,
 }
 
 impl ClusterStore {
@@ -88,7 +88,7 @@ impl ClusterStore {
 
     /// The fatal error that stopped Raft on this member, if any.
     pub fn failure(&self) -> Option<String> {
-        self.shared.failure.why()
+        self.shared.failure.cause()
     }
 
     /// openraft's metrics.
@@ -116,7 +116,7 @@ impl ClusterStore {
     ///
     /// [`ProposeError`].
     pub async fn write(&self, command: Command) -> Result<Written, ProposeError> {
-        if self.shared.silence.is_silent() {
+        if self.shared.quorum_monitor.is_suspended() {
             return Err(ProposeError::NotLeader {
                 leader: None,
                 address: None,
@@ -149,8 +149,8 @@ impl ClusterStore {
         member: &MemberName,
         epoch: Epoch,
         incarnation: Incarnation,
-    ) -> Result<RenewAnswer, RenewRefused> {
-        let request = Asked {
+    ) -> Result<LeaseRenewal, RenewRefused> {
+        let request = RenewRequest {
             member,
             epoch,
             incarnation,
@@ -158,7 +158,7 @@ impl ClusterStore {
         let vote = self.confirm_leadership().await?;
         let mut inner = self.shared.machine.lock();
         let inner = &mut *inner;
-        inner.let_time_pass();
+        inner.advance_clock();
         if !inner.granter.is_ready(vote) {
             return Err(RenewRefused::NotReady);
         }
@@ -169,7 +169,7 @@ impl ClusterStore {
         // one.
         let of_epoch = inner.state.live_rules.iter().rev();
         let newest = of_epoch.into_iter().find(|rule| rule.epoch == epoch);
-        Ok(RenewAnswer {
+        Ok(LeaseRenewal {
             lease,
             newest_rule: newest.map_or(inner.state.last_rule, |rule| rule.id),
         })
@@ -192,7 +192,7 @@ impl ClusterStore {
     /// [`ClusterStore::confirm_leadership`] has just returned.
     pub fn granter<T>(&self, read: impl FnOnce(&Granter, &ClusterState) -> T) -> T {
         let mut inner = self.shared.machine.lock();
-        inner.let_time_pass();
+        inner.advance_clock();
         read(&inner.granter, &inner.state)
     }
 
@@ -207,7 +207,7 @@ impl ClusterStore {
                 .lock()
                 .unwrap_or_else(std::sync::PoisonError::into_inner);
             let now = Instant::now();
-            if last.is_some_and(|last| now.saturating_duration_since(last) < ELECT_EVERY) {
+            if last.is_some_and(|last| now.saturating_duration_since(last) < MIN_ELECTION_INTERVAL) {
                 return false;
             }
             *last = Some(now);
@@ -236,11 +236,11 @@ impl ClusterStore {
         if voters.contains(&new.0) && !voters.contains(&old.0) {
             return Ok(());
         }
-        self.within(limit, self.shared.raft.add_learner(new.0, node, true))
+        self.change_with_timeout(limit, self.shared.raft.add_learner(new.0, node, true))
             .await?;
         voters.remove(&old.0);
         voters.insert(new.0);
-        self.within(limit, self.shared.raft.change_membership(voters, false))
+        self.change_with_timeout(limit, self.shared.raft.change_membership(voters, false))
             .await
     }
 
@@ -255,10 +255,10 @@ impl ClusterStore {
         node: PeerNode,
         limit: Duration,
     ) -> Result<(), MembershipError> {
-        self.within(limit, self.shared.raft.add_learner(new.0, node, true))
+        self.change_with_timeout(limit, self.shared.raft.add_learner(new.0, node, true))
             .await?;
         let added = ChangeMembers::AddVoterIds(BTreeSet::from([new.0]));
-        self.within(limit, self.shared.raft.change_membership(added, false))
+        self.change_with_timeout(limit, self.shared.raft.change_membership(added, false))
             .await
     }
 
@@ -273,7 +273,7 @@ impl ClusterStore {
             true => ChangeMembers::RemoveVoters(one),
             false => ChangeMembers::RemoveNodes(one),
         };
-        self.within(limit, self.shared.raft.change_membership(removed, false))
+        self.change_with_timeout(limit, self.shared.raft.change_membership(removed, false))
             .await
     }
 
@@ -302,7 +302,7 @@ impl ClusterStore {
         self.shared.inbox.detach();
         let ticker = self
             .shared
-            .pulse
+            .ticker
             .lock()
             .unwrap_or_else(std::sync::PoisonError::into_inner)
             .take();
@@ -315,7 +315,7 @@ impl ClusterStore {
         self.shared.log.close().await;
     }
 
-    async fn within<T>(
+    async fn change_with_timeout<T>(
         &self,
         limit: Duration,
         change: impl Future<Output = Result<T, RaftError<u64, ClientWriteError<u64, PeerNode>>>>,
@@ -343,7 +343,7 @@ impl Shared {
             .map_or(0, |since| {
                 u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
             });
-        let stamp = Stamp {
+        let stamp = StampedCommand {
             version: COMMAND_VERSION,
             at_unix_ms,
             command,
@@ -391,7 +391,7 @@ impl Shared {
         let leader = metrics.current_leader;
         let age = is_leader
             .then(|| {
-                self.silence
+                self.quorum_monitor
                     .quorum_age(metrics.vote, own, membership.get_joint_config(), now)
             })
             .flatten();
@@ -409,7 +409,7 @@ impl Shared {
                 .map(|node| node.address.clone()),
             term: metrics.current_term,
             quorum_ack_age: age,
-            is_silent: self.silence.is_silent(),
+            is_silent: self.quorum_monitor.is_suspended(),
         };
         (role, vote.filter(|_| is_leader))
     }
@@ -423,13 +423,13 @@ pub(super) fn leader_vote(vote: &Vote) -> Option<LeaderVote> {
     })
 }
 
-struct Asked<'a> {
+struct RenewRequest<'a> {
     member: &'a MemberName,
     epoch: Epoch,
     incarnation: Incarnation,
 }
 
-impl Asked<'_> {
+impl RenewRequest<'_> {
     fn check(&self, state: &ClusterState) -> Result<(), RenewRefused> {
         let refuse = |why: String| Err(RenewRefused::NotGranted { why });
         let Some(reign) = state.granted() else {

@@ -15,7 +15,7 @@ use serde::de::DeserializeOwned;
 use super::codec;
 use super::durable;
 use super::mark::{MarkFile, StoreMark};
-use super::records::{Change, Records, SledRecords};
+use super::records::{Change, StorageEngine, SledEngine};
 use super::types::{Entry, Identity, LogId, Vote};
 
 /// Why the Raft store cannot be used. Messages name the file and the remedy.
@@ -138,8 +138,8 @@ impl Contents {
 pub fn open(
     directory: &Path,
     member: &str,
-) -> Result<(SledRecords, MarkFile, Contents), StoreError> {
-    let context = Opening { directory, member };
+) -> Result<(SledEngine, MarkFile, Contents), StoreError> {
+    let context = OpenContext { directory, member };
     let mark_path = directory.join("mark");
     let log_path = directory.join("log");
     let io_error = |path: &Path| {
@@ -173,10 +173,10 @@ pub fn open(
         return Err(context.rolled_back(&log_path.join("db"), why));
     }
     let mut records =
-        SledRecords::open(&log_path).map_err(|error| context.engine(&log_path, error))?;
+        SledEngine::open(&log_path).map_err(|error| context.engine_error(&log_path, error))?;
     let pairs = records
         .load()
-        .map_err(|error| context.engine(&log_path, error))?;
+        .map_err(|error| context.engine_error(&log_path, error))?;
     let mut contents = context.read(&log_path, pairs)?;
     if file_mark.is_later_than(contents.mark) {
         let why = format!(
@@ -186,13 +186,13 @@ pub fn open(
         );
         return Err(context.rolled_back(&log_path.join("db"), why));
     }
-    count_opening(&mut records, &mark_file, &mut contents).map_err(io_error(&log_path))?;
+    record_open(&mut records, &mark_file, &mut contents).map_err(io_error(&log_path))?;
     Ok((records, mark_file, contents))
 }
 
 /// Increments the open count durably in the log and the mark file, before any other write.
-fn count_opening(
-    records: &mut SledRecords,
+fn record_open(
+    records: &mut SledEngine,
     mark_file: &MarkFile,
     contents: &mut Contents,
 ) -> io::Result<()> {
@@ -204,17 +204,17 @@ fn count_opening(
     let record = codec::encode(&mark).map_err(io::Error::other)?;
     records.write(vec![Change::Put(key::MARK.to_vec(), record)])?;
     mark_file.write(mark)?;
-    mark_file.force()?;
+    mark_file.sync()?;
     contents.mark = mark;
     Ok(())
 }
 
-struct Opening<'a> {
+struct OpenContext<'a> {
     directory: &'a Path,
     member: &'a str,
 }
 
-impl Opening<'_> {
+impl OpenContext<'_> {
     fn damaged(&self, path: &Path, why: String) -> StoreError {
         StoreError::Damaged {
             path: path.to_owned(),
@@ -234,7 +234,7 @@ impl Opening<'_> {
     }
 
     /// Classifies an error from opening or reading the storage engine.
-    fn engine(&self, log: &Path, error: io::Error) -> StoreError {
+    fn engine_error(&self, log: &Path, error: io::Error) -> StoreError {
         let path = log.join("db");
         let text = error.to_string();
         if text.contains("could not acquire lock") || error.kind() == io::ErrorKind::WouldBlock {
@@ -302,7 +302,7 @@ impl Opening<'_> {
         value: &[u8],
     ) -> Result<T, StoreError> {
         codec::decode(value).map_err(|error| match error {
-            codec::CodecError::Version { .. } | codec::CodecError::NotUnderstood { .. } => {
+            codec::CodecError::Version { .. } | codec::CodecError::Unsupported { .. } => {
                 StoreError::TooNew {
                     path: log.to_owned(),
                     why: format!("{what}: {error}"),

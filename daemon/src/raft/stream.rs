@@ -22,21 +22,21 @@ use super::handshake::PROOF_KEY;
 
 /// The maximum number of messages queued for one peer. A leader normally has two in flight;
 /// messages to a slow peer must fail instead of piling up.
-const DEPTH: usize = 64;
+const QUEUE_DEPTH: usize = 64;
 /// How long to wait before retrying a peer without stream support, which may have been upgraded.
-const ASK_AGAIN: Duration = Duration::from_secs(30);
+const UNSUPPORTED_RETRY_AFTER: Duration = Duration::from_secs(30);
 
 /// An idle stream is closed after one to two of these intervals. A former leader has nothing to
 /// send, and an open stream is pinged every election timeout.
-const IDLE: Duration = Duration::from_secs(10);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The sequence number of a message that needs no reply.
-pub const UNANSWERED: u64 = 0;
+pub const NO_REPLY: u64 = 0;
 
 type Answer = io::Result<v1::RaftReply>;
 
 /// The parameters for opening a stream.
-pub struct Opening {
+pub struct StreamTarget {
     /// The channel to the peer.
     pub channel: Channel,
     /// The authentication proof.
@@ -55,7 +55,7 @@ impl AppendStreams {
         &self,
         target: u64,
         address: &str,
-        opening: impl FnOnce() -> Opening,
+        opening: impl FnOnce() -> StreamTarget,
     ) -> AppendStream {
         let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
         known
@@ -66,7 +66,7 @@ impl AppendStreams {
 }
 
 /// A queued message and the channel for its reply, if one is expected.
-struct Parcel {
+struct QueuedMessage {
     request: v1::RaftRequest,
     answer: Option<oneshot::Sender<Answer>>,
 }
@@ -74,30 +74,30 @@ struct Parcel {
 /// A handle to one stream. Clones share their state.
 #[derive(Clone, Debug)]
 pub struct AppendStream {
-    parcels: mpsc::Sender<Parcel>,
+    queue: mpsc::Sender<QueuedMessage>,
     /// The earliest time, in milliseconds since boot, to try opening a stream again.
     not_before: Arc<AtomicU64>,
 }
 
 impl AppendStream {
-    fn start(opening: Opening) -> AppendStream {
-        let (queue, inbox) = mpsc::channel(DEPTH);
+    fn start(opening: StreamTarget) -> AppendStream {
+        let (queue, inbox) = mpsc::channel(QUEUE_DEPTH);
         let not_before = Arc::new(AtomicU64::new(0));
-        let task = Carrier {
-            opening,
+        let task = StreamTask {
+            target: opening,
             not_before: Arc::clone(&not_before),
             waiting: BTreeMap::new(),
             next: 1,
         };
         tokio::spawn(task.run(inbox));
         AppendStream {
-            parcels: queue,
+            queue,
             not_before,
         }
     }
 
     /// Whether the peer is assumed to support streams.
-    pub fn is_understood(&self) -> bool {
+    pub fn is_supported(&self) -> bool {
         milliseconds(boottime().0) >= self.not_before.load(Ordering::Relaxed)
     }
 
@@ -109,8 +109,8 @@ impl AppendStream {
     pub async fn send(&self, request: v1::RaftRequest) -> Answer {
         let (answer, answered) = oneshot::channel();
         let answer = Some(answer);
-        self.parcels
-            .try_send(Parcel { request, answer })
+        self.queue
+            .try_send(QueuedMessage { request, answer })
             .map_err(|_full| io::Error::other("the send queue for this peer is full"))?;
         answered
             .await
@@ -118,31 +118,31 @@ impl AppendStream {
     }
 
     /// Queues a message that needs no reply. Returns false if the queue is full.
-    pub fn tell(&self, request: v1::RaftRequest) -> bool {
+    pub fn send_one_way(&self, request: v1::RaftRequest) -> bool {
         let answer = None;
-        self.parcels.try_send(Parcel { request, answer }).is_ok()
+        self.queue.try_send(QueuedMessage { request, answer }).is_ok()
     }
 }
 
 /// The background task that drives a stream.
-struct Carrier {
-    opening: Opening,
+struct StreamTask {
+    target: StreamTarget,
     not_before: Arc<AtomicU64>,
     waiting: BTreeMap<u64, oneshot::Sender<Answer>>,
     next: u64,
 }
 
-impl Carrier {
-    async fn run(mut self, mut inbox: mpsc::Receiver<Parcel>) {
+impl StreamTask {
+    async fn run(mut self, mut inbox: mpsc::Receiver<QueuedMessage>) {
         while let Some(first) = inbox.recv().await {
-            let (sender, messages) = mpsc::channel(DEPTH);
-            self.put(first, &sender);
+            let (sender, messages) = mpsc::channel(QUEUE_DEPTH);
+            self.enqueue(first, &sender);
             let end_status = match self.open(messages).await {
-                Ok(answers) => self.carry(&mut inbox, &sender, answers).await,
+                Ok(answers) => self.forward(&mut inbox, &sender, answers).await,
                 Err(status) => status,
             };
             if end_status.code() == Code::Unimplemented {
-                let until = milliseconds(boottime().0 + ASK_AGAIN);
+                let until = milliseconds(boottime().0 + UNSUPPORTED_RETRY_AFTER);
                 self.not_before.store(until, Ordering::Relaxed);
             }
             for answer in std::mem::take(&mut self.waiting).into_values() {
@@ -157,23 +157,23 @@ impl Carrier {
         messages: mpsc::Receiver<v1::AppendStreamRequest>,
     ) -> Result<Streaming<v1::AppendStreamReply>, tonic::Status> {
         let mut request = tonic::Request::new(ReceiverStream::new(messages));
-        let proof = self.opening.proof.parse();
+        let proof = self.target.proof.parse();
         let proof = proof.map_err(|_| {
             tonic::Status::internal("the authentication proof is not valid gRPC metadata")
         })?;
         request.metadata_mut().insert(PROOF_KEY, proof);
-        let mut client = RaftClient::new(self.opening.channel.clone());
+        let mut client = RaftClient::new(self.target.channel.clone());
         Ok(client.append_stream(request).await?.into_inner())
     }
 
     /// Forwards messages and replies until the stream ends, and returns why it ended.
-    async fn carry(
+    async fn forward(
         &mut self,
-        inbox: &mut mpsc::Receiver<Parcel>,
+        inbox: &mut mpsc::Receiver<QueuedMessage>,
         sender: &mpsc::Sender<v1::AppendStreamRequest>,
         mut answers: Streaming<v1::AppendStreamReply>,
     ) -> tonic::Status {
-        let mut idle = tokio::time::interval_at(tokio::time::Instant::now() + IDLE, IDLE);
+        let mut idle = tokio::time::interval_at(tokio::time::Instant::now() + IDLE_TIMEOUT, IDLE_TIMEOUT);
         let mut numbered = self.next;
         loop {
             tokio::select! {
@@ -184,7 +184,7 @@ impl Carrier {
                     numbered = self.next;
                 }
                 queued = inbox.recv() => match queued {
-                    Some(queued) => self.put(queued, sender),
+                    Some(queued) => self.enqueue(queued, sender),
                     None => return tonic::Status::cancelled("all senders were dropped"),
                 },
                 answer = answers.message() => match answer {
@@ -204,13 +204,13 @@ impl Carrier {
 
     /// Puts a message on the stream, unless its caller has stopped waiting. If the stream is full
     /// the message is dropped, which closes its reply channel.
-    fn put(&mut self, queued: Parcel, sender: &mpsc::Sender<v1::AppendStreamRequest>) {
+    fn enqueue(&mut self, queued: QueuedMessage, sender: &mpsc::Sender<v1::AppendStreamRequest>) {
         self.waiting.retain(|_, answer| !answer.is_closed());
-        let Parcel { request, answer } = queued;
+        let QueuedMessage { request, answer } = queued;
         let number = match &answer {
             Some(answer) if answer.is_closed() => return,
             Some(_) => self.next,
-            None => UNANSWERED,
+            None => NO_REPLY,
         };
         let message = v1::AppendStreamRequest {
             number,
@@ -245,7 +245,7 @@ mod tests {
         let server = Server::builder().add_service(health);
         tokio::spawn(server.serve_with_incoming(TcpListenerStream::new(listener)));
         let endpoint = Endpoint::from_shared(format!("http://{address}")).expect("a valid address");
-        let opening = Opening {
+        let opening = StreamTarget {
             channel: endpoint.connect_lazy(),
             proof: "00".to_owned(),
         };
@@ -255,10 +255,10 @@ mod tests {
     #[tokio::test]
     async fn a_peer_of_an_earlier_version_is_not_asked_again_at_once() {
         let stream = stream_to_a_server_that_knows_no_raft().await;
-        assert!(stream.is_understood());
+        assert!(stream.is_supported());
         let answer = stream.send(v1::RaftRequest::default()).await;
         assert!(answer.is_err(), "{answer:?}");
-        assert!(!stream.is_understood());
+        assert!(!stream.is_supported());
     }
 
     #[tokio::test]
@@ -266,8 +266,8 @@ mod tests {
         let stream = stream_to_a_server_that_knows_no_raft().await;
         let (answer, answered) = oneshot::channel();
         drop(answered);
-        let mut task = Carrier {
-            opening: Opening {
+        let mut task = StreamTask {
+            target: StreamTarget {
                 channel: Endpoint::from_static("http://127.0.0.1:1").connect_lazy(),
                 proof: "00".to_owned(),
             },
@@ -275,10 +275,10 @@ mod tests {
             waiting: BTreeMap::new(),
             next: 1,
         };
-        let (sender, mut messages) = mpsc::channel(DEPTH);
+        let (sender, mut messages) = mpsc::channel(QUEUE_DEPTH);
         let request = v1::RaftRequest::default();
         let answer = Some(answer);
-        task.put(Parcel { request, answer }, &sender);
+        task.enqueue(QueuedMessage { request, answer }, &sender);
         assert!(task.waiting.is_empty());
         assert!(
             messages.try_recv().is_err(),
@@ -287,9 +287,9 @@ mod tests {
 
         let request = v1::RaftRequest::default();
         let answer = None;
-        task.put(Parcel { request, answer }, &sender);
+        task.enqueue(QueuedMessage { request, answer }, &sender);
         assert!(task.waiting.is_empty());
         let sent = messages.try_recv().expect("a one-way message is sent");
-        assert_eq!(sent.number, UNANSWERED);
+        assert_eq!(sent.number, NO_REPLY);
     }
 }

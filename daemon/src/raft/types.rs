@@ -3,15 +3,15 @@
 use std::fmt;
 use std::io::Cursor;
 
-use cluster_core::change::{Applied, Rejected, Stamp};
+use cluster_core::change::{Applied, Rejected, StampedCommand};
 use openraft::raft::AppendEntriesRequest;
 use serde::{Deserialize, Serialize};
 
 openraft::declare_raft_types!(
     /// The types that openraft is instantiated with.
     pub TypeConfig:
-        D = Stamp,
-        R = Answer,
+        D = StampedCommand,
+        R = ApplyResult,
         NodeId = u64,
         Node = PeerNode,
         Entry = openraft::Entry<TypeConfig>,
@@ -37,7 +37,7 @@ pub type SnapshotMeta = openraft::SnapshotMeta<u64, PeerNode>;
 pub type Snapshot = openraft::Snapshot<TypeConfig>;
 
 /// An empty append, which asserts leadership under `vote`.
-pub fn nothing_new(vote: Vote) -> AppendEntriesRequest<TypeConfig> {
+pub fn empty_append(vote: Vote) -> AppendEntriesRequest<TypeConfig> {
     AppendEntriesRequest {
         vote,
         prev_log_id: None,
@@ -48,7 +48,7 @@ pub fn nothing_new(vote: Vote) -> AppendEntriesRequest<TypeConfig> {
 
 /// The result of applying an entry. It is never stored or sent.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct Answer {
+pub struct ApplyResult {
     /// The result of `apply`; `None` for entries without a command.
     #[serde(skip)]
     pub outcome: Option<Result<Applied, Rejected>>,

@@ -12,7 +12,7 @@ use cluster_core::decide::{Action, WalFrom};
 use cluster_core::model::lease::LeaseTimes;
 use cluster_core::model::member::SealReport;
 use cluster_core::model::snapshot::RestoredNote;
-use cluster_core::model::view::{Marker, NoRoom, Seen};
+use cluster_core::model::view::{Marker, InsufficientSpace, ReceivedReport};
 use cluster_core::model::{
     ClusterState, Epoch, Incarnation, Lsn, MemberName, RequestId, TimelineId,
 };
@@ -20,26 +20,26 @@ use clusterd_guard::mutants::{self, Mutant};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use crate::anew::Anew;
+use crate::anew::Reexec;
 use crate::board::{Propose, ProposeError};
 use crate::callbacks::Callbacks;
 use crate::lease::LeaseKeeper;
-use crate::poolers::Poolers;
-use crate::postgres::{self, ConfigInputs, CopyPlace, GuardSupervisor, Postgres, Progress};
+use crate::poolers::PgBouncers;
+use crate::postgres::{self, ConfigInputs, RebuildTarget, GuardSupervisor, Postgres, Progress};
 use crate::raft::AppliedState;
 
 use super::durable::{self, DurableRecord};
 use super::parameters;
-use super::rejoining::no_room;
+use super::rejoining::space_shortage_as_outcome;
 
 /// Timeout for the WAL receiver to exit.
-pub(super) const DETACH_LIMIT: Duration = Duration::from_secs(10);
+pub(super) const DETACH_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time allowed for a clean shutdown, which escalates to an immediate one and then to a kill.
 pub(super) const STOP_BUDGET: Duration = Duration::from_secs(60);
 /// Timeout for one proposal to the leader.
-const TELL_LIMIT: Duration = Duration::from_secs(2);
+const PROPOSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Polling interval while an action waits.
-pub(super) const STEP: Duration = Duration::from_millis(5);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Why an action failed.
 #[derive(Debug, thiserror::Error)]
@@ -64,7 +64,7 @@ pub enum Error {
     Guard(String),
     /// Any other failure, such as a precondition that no longer holds.
     #[error("{0}")]
-    Unknown(String),
+    Other(String),
     /// An operation timed out.
     #[error("{what} took longer than {limit:?}")]
     TimedOut {
@@ -83,13 +83,13 @@ impl Error {
     }
 }
 
-pub(super) fn doing(operation: &'static str) -> impl FnOnce(postgres::Error) -> Error {
+pub(super) fn failed_to(operation: &'static str) -> impl FnOnce(postgres::Error) -> Error {
     move |source| Error::Postgres { operation, source }
 }
 
 /// The outcome of a successful action, for the member loop to record.
 #[derive(Debug)]
-pub enum Done {
+pub enum ActionOutcome {
     /// Nothing to record.
     Plain,
     /// The end of WAL was read from the files.
@@ -104,7 +104,7 @@ pub enum Done {
     /// The data directory cannot be rewound and needs a clone.
     RewindImpossible,
     /// There is not enough disk space for a clone.
-    NoRoom(NoRoom),
+    NoRoom(InsufficientSpace),
     /// The roles and replication slots exist.
     Prepared(Epoch),
     /// The `pre_promote` callback refused the promotion.
@@ -131,14 +131,14 @@ pub trait Repository: Send + Sync {
     async fn copy(
         &self,
         state: &ClusterState,
-        into: &CopyPlace,
+        into: &RebuildTarget,
         purpose: &str,
     ) -> Result<TimelineId, String>;
 }
 
 /// Executes actions against this member's PostgreSQL. Cheap to clone.
 #[derive(Clone)]
-pub struct Actor {
+pub struct ActionExecutor {
     /// This member's name.
     pub me: MemberName,
     /// The local PostgreSQL.
@@ -152,26 +152,26 @@ pub struct Actor {
     /// Proposes commands to the leader.
     pub proposer: Arc<dyn Propose>,
     /// All members' reports, used to follow a source's progress.
-    pub merged: watch::Receiver<Arc<std::collections::BTreeMap<MemberName, Seen>>>,
+    pub merged: watch::Receiver<Arc<std::collections::BTreeMap<MemberName, ReceivedReport>>>,
     /// The applied cluster state, used to notice that an epoch has ended.
     pub applied: watch::Receiver<Arc<AppliedState>>,
     /// The configured callbacks.
     pub callbacks: Callbacks,
     /// The PgBouncer instances to pause during a switchover.
-    pub poolers: Poolers,
+    pub poolers: PgBouncers,
     /// The repository from which standbys can be built, if any.
     pub repository: Option<Arc<dyn Repository>>,
     /// The repository of the upstream cluster, for a standby cluster.
-    pub followed: Option<Arc<dyn Repository>>,
+    pub upstream_repository: Option<Arc<dyn Repository>>,
     /// Whether to clone from the repository first, and from a server only if that fails.
     pub prefers_repository: bool,
     /// Re-executes the daemon when its configuration files change.
-    pub anew: Anew,
+    pub reexec: Reexec,
 }
 
 /// The state at the time the action was chosen.
 #[derive(Clone)]
-pub struct Context {
+pub struct ActionContext {
     /// The applied cluster state.
     pub state: Arc<ClusterState>,
     /// Lease timing in effect.
@@ -184,21 +184,21 @@ pub struct Context {
     pub progress: watch::Sender<Progress>,
 }
 
-impl Actor {
+impl ActionExecutor {
     /// Executes one action.
     ///
     /// # Errors
     /// See [`Error`]; the loop then observes and decides again.
-    pub async fn perform(&self, action: Action, context: Context) -> Result<Done, Error> {
+    pub async fn perform(&self, action: Action, context: ActionContext) -> Result<ActionOutcome, Error> {
         match action {
-            Action::Idle => Ok(Done::Plain),
+            Action::Idle => Ok(ActionOutcome::Plain),
             Action::Initdb => self.initdb().await,
             Action::Adopt => self.adopt().await,
             Action::Promise { epoch } => {
                 self.durable
                     .change(move |record| record.min_epoch = record.min_epoch.max(epoch))
                     .await?;
-                Ok(Done::Plain)
+                Ok(ActionOutcome::Plain)
             }
             Action::FastForward {
                 from,
@@ -213,13 +213,13 @@ impl Actor {
             Action::ReadEndOfWal { target } => self.read_end_of_wal(target, &context).await,
             Action::ReplayEverything { .. } => self.replay_everything().await,
             Action::StartSealed => {
-                self.let_takeover_pass().await;
-                let inputs = self.inputs(&context.state);
+                self.yield_to_promotion().await;
+                let inputs = self.sealed_config(&context.state);
                 self.postgres
                     .start_standby(&inputs)
                     .await
-                    .map_err(doing("start PostgreSQL"))?;
-                Ok(Done::Plain)
+                    .map_err(failed_to("start PostgreSQL"))?;
+                Ok(ActionOutcome::Plain)
             }
             Action::Attach { to, epoch, from } => self.attach(&to, epoch, from, &context).await,
             Action::StopDiverged if mutants::is_on(Mutant::FollowsBeforeProof) => {
@@ -233,15 +233,15 @@ impl Actor {
                         )
                         .await
                     }
-                    None => Ok(Done::Plain),
+                    None => Ok(ActionOutcome::Plain),
                 }
             }
             Action::StopDiverged => {
                 self.postgres
                     .stop_budgeted(STOP_BUDGET)
                     .await
-                    .map_err(doing("stop PostgreSQL"))?;
-                Ok(Done::NeedsRewind)
+                    .map_err(failed_to("stop PostgreSQL"))?;
+                Ok(ActionOutcome::NeedsRewind)
             }
             Action::Rewind { from, epoch } => self.rewind(&from, epoch, &context).await,
             Action::Clone {
@@ -251,8 +251,8 @@ impl Actor {
                 in_place,
             } => {
                 let cloning = self.clone_from(from, (epoch, request.clone()), in_place, context);
-                let cloned = self.clone_unless_given_up(&action, cloning).await;
-                no_room(cloned, in_place.is_some())
+                let cloned = self.clone_unless_cancelled(&action, cloning).await;
+                space_shortage_as_outcome(cloned, in_place.is_some())
             }
             Action::Promote {
                 epoch,
@@ -260,12 +260,12 @@ impl Actor {
                 start,
             } => self.promote(epoch, timeline, start, &context).await,
             Action::Prepare { epoch } => self.prepare(epoch, &context.state).await,
-            Action::Tell(command) => self.tell(*command).await,
+            Action::Tell(command) => self.propose_command(*command).await,
             Action::RestoreSignal => {
                 self.postgres
-                    .put_standby_signal()
-                    .map_err(doing("write standby.signal"))?;
-                Ok(Done::Plain)
+                    .write_standby_signal()
+                    .map_err(failed_to("write standby.signal"))?;
+                Ok(ActionOutcome::Plain)
             }
             Action::Open { .. } => self.open().await,
             Action::Drain { request, to } => self.drain(request, &to).await,
@@ -273,20 +273,20 @@ impl Actor {
                 self.postgres
                     .open_gate()
                     .await
-                    .map_err(doing("admit clients"))?;
-                Ok(Done::Undrained)
+                    .map_err(failed_to("admit clients"))?;
+                Ok(ActionOutcome::Undrained)
             }
             Action::StopForRestart { epoch } => self
                 .shut_down()
                 .await
-                .map(|()| Done::StoppedForRestart(epoch)),
+                .map(|()| ActionOutcome::StoppedForRestart(epoch)),
             Action::StopToLower { epoch } => {
-                self.shut_down().await.map(|()| Done::StoppedToLower(epoch))
+                self.shut_down().await.map(|()| ActionOutcome::StoppedToLower(epoch))
             }
             Action::LowerParameters {
                 timeline, start, ..
             } => self.lower_parameters(timeline, start, &context).await,
-            Action::MarkUsed { epoch } => self.mark_used(epoch).await.map(|()| Done::Plain),
+            Action::MarkUsed { epoch } => self.mark_used(epoch).await.map(|()| ActionOutcome::Plain),
             Action::Fence { why: reason } => self.fence(&reason, &context.state).await,
             Action::Quarantine { why: reason } => self.quarantine(&reason, &context.state).await,
             Action::KillForeign => {
@@ -294,22 +294,22 @@ impl Actor {
                     .kill_foreign()
                     .await
                     .map_err(|error| Error::Guard(error.to_string()))?;
-                Ok(Done::Plain)
+                Ok(ActionOutcome::Plain)
             }
             Action::RestartStandby { request } => {
                 self.callbacks.before_stop().await;
                 self.postgres
                     .stop_budgeted(STOP_BUDGET)
                     .await
-                    .map_err(doing("stop PostgreSQL"))?;
-                let inputs = self.inputs(&context.state);
+                    .map_err(failed_to("stop PostgreSQL"))?;
+                let inputs = self.sealed_config(&context.state);
                 self.postgres
                     .start_standby(&inputs)
                     .await
-                    .map_err(doing("start PostgreSQL"))?;
+                    .map_err(failed_to("start PostgreSQL"))?;
                 Ok(match request {
-                    Some(request) => Done::RequestDone(request),
-                    None => Done::Plain,
+                    Some(request) => ActionOutcome::RequestDone(request),
+                    None => ActionOutcome::Plain,
                 })
             }
             Action::SetAside { restore } => self.set_aside(restore).await,
@@ -324,18 +324,18 @@ impl Actor {
 
     /// Configuration of a sealed standby: no upstream, the fence as `synchronous_standby_names`,
     /// and clients rejected.
-    pub(super) fn inputs(&self, state: &ClusterState) -> ConfigInputs {
+    pub(super) fn sealed_config(&self, state: &ClusterState) -> ConfigInputs {
         parameters::start_inputs(&self.me, state)
     }
 
     /// Adopts an existing data directory. If it came from a restore, its origin is recorded in the
     /// cluster state first, so that no member archives to the old cluster's location. Recording it
     /// twice has no effect.
-    async fn adopt(&self) -> Result<Done, Error> {
+    async fn adopt(&self) -> Result<ActionOutcome, Error> {
         let note = self.postgres.restored_note();
-        if let Some(text) = note.map_err(doing("read the restore origin file"))? {
+        if let Some(text) = note.map_err(failed_to("read the restore origin file"))? {
             let note: RestoredNote = serde_json::from_str(&text).map_err(|error| {
-                Error::Unknown(format!("could not parse the restore origin file: {error}"))
+                Error::Other(format!("could not parse the restore origin file: {error}"))
             })?;
             let command = Command::Restored {
                 member: self.me.clone(),
@@ -343,11 +343,11 @@ impl Actor {
                 settings: Box::new(note.settings),
             };
             self.proposer.propose(command).await?;
-            let removed = self.postgres.forget_restored_note();
-            removed.map_err(doing("remove the restore origin file"))?;
+            let removed = self.postgres.remove_restored_note();
+            removed.map_err(failed_to("remove the restore origin file"))?;
         }
         self.new_incarnation().await?;
-        Ok(Done::Plain)
+        Ok(ActionOutcome::Plain)
     }
 
     pub(super) async fn new_incarnation(&self) -> Result<Incarnation, Error> {
@@ -362,24 +362,24 @@ impl Actor {
         Ok(incarnation)
     }
 
-    async fn initdb(&self) -> Result<Done, Error> {
+    async fn initdb(&self) -> Result<ActionOutcome, Error> {
         self.durable
             .change(|record| record.marker = Some(Marker::Initdb))
             .await?;
         self.postgres
             .initdb()
             .await
-            .map_err(doing("initialize the data directory"))?;
+            .map_err(failed_to("initialize the data directory"))?;
         self.new_incarnation().await?;
-        Ok(Done::Plain)
+        Ok(ActionOutcome::Plain)
     }
 
-    pub(super) async fn tell(&self, command: Command) -> Result<Done, Error> {
-        match timeout(TELL_LIMIT, self.proposer.propose(command)).await {
-            Ok(result) => result.map(|()| Done::Plain).map_err(Error::from),
+    pub(super) async fn propose_command(&self, command: Command) -> Result<ActionOutcome, Error> {
+        match timeout(PROPOSE_TIMEOUT, self.proposer.propose(command)).await {
+            Ok(result) => result.map(|()| ActionOutcome::Plain).map_err(Error::from),
             Err(_elapsed) => Err(Error::TimedOut {
                 what: "notifying the Raft leader",
-                limit: TELL_LIMIT,
+                limit: PROPOSE_TIMEOUT,
             }),
         }
     }
@@ -393,7 +393,7 @@ impl Actor {
 
     /// Kills PostgreSQL. An epoch held by this member is marked as used first, so that a restart
     /// cannot promote under it again.
-    async fn fence(&self, reason: &str, state: &ClusterState) -> Result<Done, Error> {
+    async fn fence(&self, reason: &str, state: &ClusterState) -> Result<ActionOutcome, Error> {
         let held = state
             .reign
             .as_ref()
@@ -407,13 +407,13 @@ impl Actor {
             }
         }
         let (_, killed) = tokio::join!(self.postgres.cancel_tools(), self.postgres.kill(reason));
-        killed.map_err(doing("kill PostgreSQL"))?;
-        Ok(Done::Plain)
+        killed.map_err(failed_to("kill PostgreSQL"))?;
+        Ok(ActionOutcome::Plain)
     }
 
     /// Kills PostgreSQL and marks its data as foreign. The marker is written first, because the
     /// evidence disappears with the server, but a stalled disk must not delay the kill.
-    async fn quarantine(&self, reason: &str, state: &ClusterState) -> Result<Done, Error> {
+    async fn quarantine(&self, reason: &str, state: &ClusterState) -> Result<ActionOutcome, Error> {
         let mark = || {
             self.durable
                 .change(|record| record.marker = Some(Marker::Strayed))
@@ -428,11 +428,11 @@ impl Actor {
             "the data directory does not belong to the cluster's history; it will be \
              replaced by a clone"
         );
-        Ok(Done::Plain)
+        Ok(ActionOutcome::Plain)
     }
 
     /// Records durably that the data directory may contain WAL of `epoch`.
-    pub(super) async fn may_hold(&self, epoch: Epoch) -> Result<(), Error> {
+    pub(super) async fn record_wal_epoch(&self, epoch: Epoch) -> Result<(), Error> {
         self.durable
             .change(move |record| record.line = record.line.max(Some(epoch)))
             .await?;

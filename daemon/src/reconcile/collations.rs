@@ -1,11 +1,11 @@
 //! Compares this host's collations with the primary's. A host that sorts text differently must not
 //! be promoted.
 
-use cluster_core::model::collations::OfPrimary;
+use cluster_core::model::collations::PrimaryCollations;
 
-use super::probes::Chores;
+use super::probes::BackgroundTasks;
 
-impl Chores {
+impl BackgroundTasks {
     /// Queries the local collations and stores those reported by the primary.
     pub(super) async fn compare_collations(&self) {
         match self.postgres.collations().await {
@@ -16,9 +16,9 @@ impl Chores {
             Some(known) => Some(known),
             None => self.postgres.collations_of_primary(),
         };
-        let latest = self.told_by_primary().or_else(|| before.clone());
+        let latest = self.reported_by_primary().or_else(|| before.clone());
         if let Some(latest) = latest.as_ref().filter(|_| latest != before)
-            && let Err(error) = self.postgres.keep_collations_of_primary(latest)
+            && let Err(error) = self.postgres.store_collations_of_primary(latest)
         {
             tracing::warn!(%error, "could not store the primary's collation versions");
         }
@@ -27,7 +27,7 @@ impl Chores {
 
     /// The collations reported by the primary; `None` if there is no primary or it has not reported
     /// them yet.
-    fn told_by_primary(&self) -> Option<OfPrimary> {
+    fn reported_by_primary(&self) -> Option<PrimaryCollations> {
         let member = self.state.borrow().state.granted()?.holder.clone();
         let collations = match member == self.me {
             true => self.findings.collations(),
@@ -40,6 +40,6 @@ impl Chores {
                 .collations
                 .clone(),
         };
-        collations.map(|collations| OfPrimary { member, collations })
+        collations.map(|collations| PrimaryCollations { member, collations })
     }
 }

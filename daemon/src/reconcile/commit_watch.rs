@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use cluster_core::model::PostgresStatus;
-use cluster_core::model::lease::Moment;
+use cluster_core::model::lease::BootTime;
 use tokio::sync::watch;
 
 use crate::coalesced::interval;
@@ -16,16 +16,16 @@ use crate::lease::now;
 use crate::postgres::CommitOverrides;
 use crate::postgres::logging::LogMonitor;
 
-use super::probes::Chores;
+use super::probes::BackgroundTasks;
 
-const EVERY: Duration = Duration::from_secs(5);
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a detected session stays listed, since a check sees only the sessions running at that
 /// time. Longer than the period of a job that runs every few minutes.
-const REMEMBERED: Duration = Duration::from_secs(600);
+const SESSION_RETENTION: Duration = Duration::from_secs(600);
 /// Maximum number of sessions remembered, by role and database.
-const MOST: usize = 20;
+const MAX_SESSIONS: usize = 20;
 /// How often the log is read and, if necessary, rotated.
-const LOG_EVERY: Duration = Duration::from_secs(2);
+const LOG_POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Commits that bypass synchronous replication.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -40,16 +40,16 @@ pub struct CommitFindings {
     pub is_count_unknown: bool,
 }
 
-impl Chores {
+impl BackgroundTasks {
     pub(super) async fn watch_commits(self) {
         let (sender, counted) = watch::channel(Some(0));
         tokio::spawn(self.clone().follow_log(sender));
-        let mut recent = Caught::default();
-        let mut tick = interval(EVERY);
+        let mut recent = RecentSessions::default();
+        let mut tick = interval(CHECK_INTERVAL);
         loop {
             tick.tick().await;
-            if !matches!(*self.seen.borrow(), PostgresStatus::Primary(_)) {
-                recent = Caught::default();
+            if !matches!(*self.postgres_status.borrow(), PostgresStatus::Primary(_)) {
+                recent = RecentSessions::default();
                 self.findings.set_commits(CommitFindings {
                     is_known: false,
                     overrides: Vec::new(),
@@ -64,7 +64,7 @@ impl Chores {
             found.is_count_unknown = count.is_none() || !is_readable.unwrap_or(false);
             match self.postgres.commit_overrides().await {
                 Ok(found_now) => {
-                    let overrides = recent.with(found_now, now());
+                    let overrides = recent.merge(found_now, now());
                     if overrides != found.overrides && !overrides.is_empty() {
                         tracing::warn!(
                             overrides = overrides.join("; "),
@@ -87,7 +87,7 @@ impl Chores {
     /// own, so that rotation never waits for a query.
     async fn follow_log(self, counted: watch::Sender<Option<u64>>) {
         let mut monitor = LogMonitor::new(&self.postgres);
-        let mut tick = interval(LOG_EVERY);
+        let mut tick = interval(LOG_POLL_INTERVAL);
         // What was logged before this daemon started has been counted by its predecessor.
         let mut count = false;
         loop {
@@ -111,7 +111,7 @@ impl Chores {
             }
             tick.tick().await;
             count = matches!(
-                *self.seen.borrow(),
+                *self.postgres_status.borrow(),
                 PostgresStatus::Primary(_)
                     | PostgresStatus::Unresponsive {
                         was_primary: true,
@@ -124,18 +124,18 @@ impl Chores {
 
 /// Sessions seen lowering `synchronous_commit`, and when each was last seen.
 #[derive(Default)]
-struct Caught(BTreeMap<String, Moment>);
+struct RecentSessions(BTreeMap<String, BootTime>);
 
-impl Caught {
+impl RecentSessions {
     /// Merges `found` with the recently seen sessions and returns the sorted list.
-    fn with(&mut self, found: CommitOverrides, now: Moment) -> Vec<String> {
-        self.0.retain(|_, seen| now.since(*seen) < REMEMBERED);
-        for line in found.momentary {
-            if self.0.len() < MOST || self.0.contains_key(&line) {
+    fn merge(&mut self, found: CommitOverrides, now: BootTime) -> Vec<String> {
+        self.0.retain(|_, seen| now.since(*seen) < SESSION_RETENTION);
+        for line in found.transient {
+            if self.0.len() < MAX_SESSIONS || self.0.contains_key(&line) {
                 self.0.insert(line, now);
             }
         }
-        let mut all = found.lasting;
+        let mut all = found.persistent;
         all.extend(self.0.keys().cloned());
         all.sort();
         all
@@ -148,18 +148,18 @@ mod tests {
 
     #[test]
     fn a_session_that_was_caught_is_told_of_for_a_while_and_what_lasts_as_long_as_it_lasts() {
-        let at = |seconds: u64| Moment(Duration::from_secs(1000 + seconds));
+        let at = |seconds: u64| BootTime(Duration::from_secs(1000 + seconds));
         let found = |lasting: &[&str], momentary: &[&str]| CommitOverrides {
-            lasting: lasting.iter().map(|item| (*item).to_owned()).collect(),
-            momentary: momentary.iter().map(|item| (*item).to_owned()).collect(),
+            persistent: lasting.iter().map(|item| (*item).to_owned()).collect(),
+            transient: momentary.iter().map(|item| (*item).to_owned()).collect(),
         };
-        let mut recent = Caught::default();
-        let both = recent.with(found(&["role b: x"], &["a session: x"]), at(0));
+        let mut recent = RecentSessions::default();
+        let both = recent.merge(found(&["role b: x"], &["a session: x"]), at(0));
         assert_eq!(both, ["a session: x", "role b: x"]);
-        assert_eq!(recent.with(found(&[], &[]), at(599)), ["a session: x"]);
-        assert!(recent.with(found(&[], &[]), at(600)).is_empty());
-        let many: Vec<String> = (0..MOST + 5).map(|item| format!("{item:03}")).collect();
+        assert_eq!(recent.merge(found(&[], &[]), at(599)), ["a session: x"]);
+        assert!(recent.merge(found(&[], &[]), at(600)).is_empty());
+        let many: Vec<String> = (0..MAX_SESSIONS + 5).map(|item| format!("{item:03}")).collect();
         let many: Vec<&str> = many.iter().map(String::as_str).collect();
-        assert_eq!(recent.with(found(&[], &many), at(700)).len(), MOST);
+        assert_eq!(recent.merge(found(&[], &many), at(700)).len(), MAX_SESSIONS);
     }
 }

@@ -5,43 +5,43 @@ use cluster_core::model::{Epoch, RequestId};
 
 use crate::postgres::{self, Upstream};
 
-use super::act::{Actor, Context, Done, Error, Repository, STOP_BUDGET, doing};
+use super::act::{ActionExecutor, ActionContext, ActionOutcome, Error, Repository, STOP_BUDGET, failed_to};
 
 /// How the copy is made.
 #[derive(Clone, Copy)]
-pub(super) enum Maker<'a> {
+pub(super) enum CopyMethod<'a> {
     /// By `clusterd-backup`, from the latest backup and the WAL archive.
     Repository(Option<&'a dyn Repository>),
     /// By `postgres.clone_command`, which may use this upstream or any other source.
     Command(&'a Upstream),
 }
 
-impl Actor {
+impl ActionExecutor {
     /// Makes a copy and swaps it in. The inner error means that this method failed and another may
     /// be tried.
-    pub(super) async fn copy_beside(
+    pub(super) async fn copy_and_swap(
         &self,
-        method: Maker<'_>,
+        method: CopyMethod<'_>,
         epoch: Epoch,
         request: Option<&RequestId>,
-        context: &Context,
-    ) -> Result<Result<Done, String>, Error> {
-        let target = self.postgres.rebuilt_place();
-        let target = target.map_err(doing("choose a directory for the copy"))?;
+        context: &ActionContext,
+    ) -> Result<Result<ActionOutcome, String>, Error> {
+        let target = self.postgres.rebuild_target();
+        let target = target.map_err(failed_to("choose a directory for the copy"))?;
         let copied = match method {
-            Maker::Command(upstream) => {
+            CopyMethod::Command(upstream) => {
                 let database = context.state.system_identifier;
                 let copied = self.postgres.copy_by_command(upstream, database).await;
                 copied.map_err(|error| crate::telemetry::chain(&error))
             }
-            Maker::Repository(Some(repository)) => {
+            CopyMethod::Repository(Some(repository)) => {
                 let purpose = match request {
                     Some(request) => format!("reinit {request}"),
                     None => format!("clone of {} in epoch {epoch}", self.me),
                 };
                 repository.copy(&context.state, &target, &purpose).await
             }
-            Maker::Repository(None) => Err("this member has no backup repository".to_owned()),
+            CopyMethod::Repository(None) => Err("this member has no backup repository".to_owned()),
         };
         let found = match copied {
             Ok(found) => found,
@@ -55,15 +55,15 @@ impl Actor {
         let wanted = context.state.ledger.highest();
         if found > wanted && context.state.settings.standby_cluster.is_none() {
             let source = postgres::Error::CopyOfAnotherTimeline { found, wanted };
-            return Err(doing("use the copy")(source));
+            return Err(failed_to("use the copy")(source));
         }
         let stopped = self.postgres.stop_budgeted(STOP_BUDGET).await;
-        stopped.map_err(doing("stop PostgreSQL"))?;
-        let swapped = self.postgres.take_rebuilt().await;
-        swapped.map_err(doing("move the copy into place"))?;
-        self.may_hold(epoch).await?;
+        stopped.map_err(failed_to("stop PostgreSQL"))?;
+        let swapped = self.postgres.activate_rebuilt().await;
+        swapped.map_err(failed_to("move the copy into place"))?;
+        self.record_wal_epoch(epoch).await?;
         self.new_incarnation().await?;
-        Ok(Ok(Done::Rejoined {
+        Ok(Ok(ActionOutcome::Rejoined {
             request: request.cloned(),
         }))
     }

@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use crate::coalesced::interval;
 use crate::postgres::{Error, Upstream};
 
-use super::probes::Chores;
+use super::probes::BackgroundTasks;
 
 const REPLICATION_LOGIN: &str = "replication-login";
 const REWIND_LOGIN: &str = "rewind-login";
@@ -36,7 +36,7 @@ struct Logins {
     has_failed: bool,
 }
 
-impl Chores {
+impl BackgroundTasks {
     /// On a standby: maintains the checks `replication-login` and `rewind-login`.
     pub(super) async fn check_logins(self) {
         let mut tick = interval(TICK);
@@ -72,7 +72,7 @@ impl Chores {
 
     /// The upstream of this standby, and whether WAL is streaming from it.
     fn login_target(&self) -> Option<(Upstream, bool)> {
-        let PostgresStatus::Standby(standby) = &*self.seen.borrow() else {
+        let PostgresStatus::Standby(standby) = &*self.postgres_status.borrow() else {
             return None;
         };
         let is_streaming = standby
@@ -123,7 +123,7 @@ impl Chores {
     /// On the primary: keeps the members' roles and their database usable.
     pub(super) async fn maintain_roles(mut self) {
         // A daemon that starts next to a running primary was reloaded, perhaps with new passwords.
-        let first = self.seen.wait_for(|seen| {
+        let first = self.postgres_status.wait_for(|seen| {
             !matches!(
                 seen,
                 PostgresStatus::Unknown { .. } | PostgresStatus::Unresponsive { .. }
@@ -137,7 +137,7 @@ impl Chores {
         let mut tick = interval(TICK);
         loop {
             tick.tick().await;
-            let seen = self.seen.borrow().clone();
+            let seen = self.postgres_status.borrow().clone();
             let PostgresStatus::Primary(primary) = seen else {
                 sets_passwords &= !matches!(seen, PostgresStatus::Standby(_));
                 continue;

@@ -9,7 +9,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use cluster_core::model::view::Durable;
+use cluster_core::model::view::DurableState;
 use clusterd_guard::mutants::{self, Mutant};
 
 /// File name in the state directory. The guard also reads it.
@@ -46,7 +46,7 @@ pub enum Error {
 #[derive(Clone)]
 pub struct DurableRecord {
     path: PathBuf,
-    kept: Arc<Mutex<Durable>>,
+    cached: Arc<Mutex<DurableState>>,
 }
 
 impl DurableRecord {
@@ -61,7 +61,7 @@ impl DurableRecord {
                 path: path.clone(),
                 why: error.to_string(),
             })?,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Durable::default(),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => DurableState::default(),
             Err(source) => {
                 return Err(Error::File {
                     verb: "read",
@@ -72,13 +72,13 @@ impl DurableRecord {
         };
         Ok(DurableRecord {
             path,
-            kept: Arc::new(Mutex::new(current)),
+            cached: Arc::new(Mutex::new(current)),
         })
     }
 
     /// The record as stored on disk.
-    pub fn get(&self) -> Durable {
-        self.kept
+    pub fn get(&self) -> DurableState {
+        self.cached
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
             .clone()
@@ -90,11 +90,11 @@ impl DurableRecord {
     /// The write failed. The file holds either version; the cache holds the old one.
     pub async fn change(
         &self,
-        change: impl FnOnce(&mut Durable) + Send + 'static,
-    ) -> Result<Durable, Error> {
+        change: impl FnOnce(&mut DurableState) + Send + 'static,
+    ) -> Result<DurableState, Error> {
         let record = self.clone();
         let written = tokio::task::spawn_blocking(move || {
-            let mut current = record.kept.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut current = record.cached.lock().unwrap_or_else(PoisonError::into_inner);
             let mut new = current.clone();
             change(&mut new);
             new.min_epoch = new.min_epoch.max(current.min_epoch);
@@ -116,7 +116,7 @@ impl DurableRecord {
     }
 }
 
-fn write(path: &Path, record: &Durable) -> Result<(), Error> {
+fn write(path: &Path, record: &DurableState) -> Result<(), Error> {
     let fail = |verb, source| Error::File {
         verb,
         path: path.to_owned(),

@@ -4,14 +4,14 @@ use cluster_core::decide;
 use cluster_core::decide::candidate::Assessment;
 use cluster_core::model::MemberName;
 
-use crate::board::{Board, Candidate, Foresight};
+use crate::board::{LocalStatus, Candidate, FailoverForecast};
 use crate::lease::now;
 
 /// Runs `decide` on the local status as if the primary were lost.
-pub struct BoardForesight;
+pub struct DecisionForecast;
 
 /// One reason code and message for each member except the primary that is assumed lost.
-fn sentences(assessment: &Assessment, lost_primary: Option<&MemberName>) -> Vec<(String, String)> {
+fn member_messages(assessment: &Assessment, lost_primary: Option<&MemberName>) -> Vec<(String, String)> {
     let candidates = assessment.candidates.iter().map(|candidate| {
         let text = format!(
             "{} could be promoted: {} of epoch {}, priority {}",
@@ -22,7 +22,7 @@ fn sentences(assessment: &Assessment, lost_primary: Option<&MemberName>) -> Vec<
         );
         ("candidate".to_owned(), text)
     });
-    let refused = assessment.refused.iter();
+    let refused = assessment.excluded.iter();
     let refused = refused.filter(|(member, _)| Some(member) != lost_primary);
     let refused = refused.map(|(member, why)| {
         (
@@ -33,9 +33,9 @@ fn sentences(assessment: &Assessment, lost_primary: Option<&MemberName>) -> Vec<
     candidates.chain(refused).collect()
 }
 
-impl Foresight for BoardForesight {
-    fn explain(&self, status: &Board) -> Vec<(String, String)> {
-        let (obstacle, (verdict, mut assessment)) = status.look(now(), |view| {
+impl FailoverForecast for DecisionForecast {
+    fn explain(&self, status: &LocalStatus) -> Vec<(String, String)> {
+        let (obstacle, (verdict, mut assessment)) = status.with_view(now(), |view| {
             (decide::explain::obstacle(view), decide::explain(view))
         });
         let lost_primary = status
@@ -46,7 +46,7 @@ impl Foresight for BoardForesight {
             Some(obstacle) => {
                 let blocked = assessment.candidates.drain(..);
                 assessment
-                    .refused
+                    .excluded
                     .extend(blocked.map(|candidate| (candidate.seal.member, obstacle.to_string())));
                 (
                     obstacle.code(),
@@ -57,12 +57,12 @@ impl Foresight for BoardForesight {
         };
         let first = (code.to_owned(), format!("If the primary died now: {text}"));
         std::iter::once(first)
-            .chain(sentences(&assessment, lost_primary))
+            .chain(member_messages(&assessment, lost_primary))
             .collect()
     }
 
-    fn candidates(&self, status: &Board) -> Vec<Candidate> {
-        let (_, assessment) = status.look(now(), decide::explain);
+    fn candidates(&self, status: &LocalStatus) -> Vec<Candidate> {
+        let (_, assessment) = status.with_view(now(), decide::explain);
         let holder = status
             .state
             .granted()
@@ -72,7 +72,7 @@ impl Foresight for BoardForesight {
             reasons: Vec::new(),
         });
         let ineligible = assessment
-            .refused
+            .excluded
             .iter()
             .filter(|(member, _)| Some(member) != holder.as_ref())
             .map(|(member, why)| Candidate {

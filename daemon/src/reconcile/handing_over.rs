@@ -6,27 +6,27 @@ use std::time::Duration;
 use cluster_core::model::{Lsn, MemberName, RequestId};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::act::{Actor, Done, Error, doing};
+use super::act::{ActionExecutor, ActionOutcome, Error, failed_to};
 
 /// Timeout for the checkpoint before a switchover.
 pub(super) const CHECKPOINT_LIMIT: Duration = Duration::from_secs(25);
 /// Timeout for the target to catch up once clients are rejected.
-const DRAIN_LIMIT: Duration = Duration::from_secs(10);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// Polling interval while clients are rejected.
-const LOOK: Duration = Duration::from_millis(2);
+const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(2);
 
-impl Actor {
+impl ActionExecutor {
     /// Runs the `before_stop` callback and a checkpoint while clients still write, then pauses the
     /// poolers, which starts the outage.
-    pub(super) async fn drain(&self, request: RequestId, to: &MemberName) -> Result<Done, Error> {
+    pub(super) async fn drain(&self, request: RequestId, to: &MemberName) -> Result<ActionOutcome, Error> {
         self.callbacks.before_stop().await;
         self.postgres
             .checkpoint(CHECKPOINT_LIMIT)
             .await
-            .map_err(doing("run a checkpoint"))?;
+            .map_err(failed_to("run a checkpoint"))?;
         // The control data does not change until this server restarts, so read it before the
         // outage.
-        if let Err(error) = self.postgres.remember_control_data().await {
+        if let Err(error) = self.postgres.prefetch_control_data().await {
             tracing::debug!(%error, "could not read the control file in advance");
         }
         self.poolers.pause(&request).await;
@@ -41,40 +41,40 @@ impl Actor {
         self.postgres
             .close_gate()
             .await
-            .map_err(doing("reject new client connections"))?;
+            .map_err(failed_to("reject new client connections"))?;
         log_step("closed");
         let drained = async {
             loop {
-                self.wait_until_silent().await?;
+                self.end_all_sessions().await?;
                 log_step("sessions-ended");
                 // A terminated session leaves an unflushed abort record. If it reached the disk
                 // after the target was checked, the old primary would have WAL that no other member
                 // has.
-                let flushed = self.postgres.nudge().await;
-                flushed.map_err(doing("flush the WAL of terminated sessions"))?;
+                let flushed = self.postgres.emit_empty_commit().await;
+                flushed.map_err(failed_to("flush the WAL of terminated sessions"))?;
                 if let Some(at) = self.wait_until_flushed(to).await? {
                     log_step("flushed");
                     return Ok(at);
                 }
             }
         };
-        match timeout(DRAIN_LIMIT, drained).await {
-            Ok(drained) => drained.map(|at| Done::Drained(request, at)),
+        match timeout(DRAIN_TIMEOUT, drained).await {
+            Ok(drained) => drained.map(|at| ActionOutcome::Drained(request, at)),
             Err(_elapsed) => Err(Error::TimedOut {
                 what: "draining the primary",
-                limit: DRAIN_LIMIT,
+                limit: DRAIN_TIMEOUT,
             }),
         }
     }
 
     /// Terminates client sessions until none is left; a session may finish its commit first.
-    async fn wait_until_silent(&self) -> Result<(), Error> {
+    async fn end_all_sessions(&self) -> Result<(), Error> {
         loop {
             let terminated = self.postgres.end_client_sessions().await;
-            if terminated.map_err(doing("end client sessions"))? == 0 {
+            if terminated.map_err(failed_to("end client sessions"))? == 0 {
                 return Ok(());
             }
-            sleep(LOOK).await;
+            sleep(DRAIN_POLL_INTERVAL).await;
         }
     }
 
@@ -84,16 +84,16 @@ impl Actor {
     async fn wait_until_flushed(&self, to: &MemberName) -> Result<Option<Lsn>, Error> {
         let name = format!("{to}~");
         loop {
-            let progress = self.postgres.look_at_drain(&name).await;
+            let progress = self.postgres.drain_progress(&name).await;
             let progress =
-                progress.map_err(doing("check the flush position of the switchover target"))?;
+                progress.map_err(failed_to("check the flush position of the switchover target"))?;
             if progress.clients > 0 {
                 return Ok(None);
             }
             if progress.confirmed >= progress.flushed {
                 return Ok(Some(progress.flushed));
             }
-            sleep(LOOK).await;
+            sleep(DRAIN_POLL_INTERVAL).await;
         }
     }
 }

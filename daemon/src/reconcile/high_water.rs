@@ -27,21 +27,21 @@ struct MarkV1 {
 
 /// The marks known to this member. Clones share them.
 #[derive(Clone)]
-pub struct HighWater {
+pub struct FlushMarkStore {
     path: PathBuf,
     marks: Arc<Mutex<FlushMarks>>,
 }
 
-impl HighWater {
+impl FlushMarkStore {
     /// Reads the stored marks. An unreadable file is reported, and its marks come back from the
     /// other members.
-    pub fn open(state_dir: &Path) -> HighWater {
+    pub fn open(state_dir: &Path) -> FlushMarkStore {
         let path = state_dir.join(FILE);
         let mut marks: FlushMarks = read(&path).unwrap_or_default();
         if let Some(own) = read::<MarkV1>(&state_dir.join(FILE_V1)) {
             marks.raise(own.incarnation, own.replayed);
         }
-        HighWater {
+        FlushMarkStore {
             path,
             marks: Arc::new(Mutex::new(marks)),
         }
@@ -110,7 +110,7 @@ mod tests {
         let mut marks = FlushMarks::default();
         marks.raise(Incarnation(8), Lsn(0x900));
         replace(&directory.join(FILE), &marks).expect("written");
-        let mark = |number| HighWater::open(directory).of(Some(Incarnation(number)));
+        let mark = |number| FlushMarkStore::open(directory).of(Some(Incarnation(number)));
         assert_eq!(
             [7, 8, 9].map(mark),
             [Some(Lsn(0x500)), Some(Lsn(0x900)), None]

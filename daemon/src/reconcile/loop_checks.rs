@@ -10,7 +10,7 @@ use cluster_core::model::check::CheckResult;
 use crate::lease::now;
 
 use super::member_loop::MemberLoop;
-use super::memory::Memory;
+use super::memory::MemberMemory;
 
 /// A standby that has not streamed for this long is reported. Longer than a failover with preset `lan`.
 const DISCONNECTED_LIMIT_MS: u64 = 5000;
@@ -24,11 +24,11 @@ const LOG_READ_INTERVAL: Duration = Duration::from_secs(2);
 impl MemberLoop {
     pub(super) fn update_checks(
         &self,
-        memory: &mut Memory,
+        memory: &mut MemberMemory,
         postgres: &PostgresStatus,
         reason: &Reason,
     ) {
-        let me = &self.who.me;
+        let me = &self.identity.me;
         let is_slow = matches!(postgres, PostgresStatus::Starting { for_ms, .. } if *for_ms > STARTUP_LIMIT_MS);
         let remedy = match reason {
             Reason::RewindNeedsConsent(..) => Some(format!(
@@ -61,7 +61,7 @@ impl MemberLoop {
         {
             memory.log_read_at = Some(now());
             let error = self
-                .actor
+                .executor
                 .as_ref()
                 .and_then(|actor| actor.postgres.receiver_error());
             let error = error.as_deref().unwrap_or("the server log shows no error");
@@ -75,7 +75,7 @@ impl MemberLoop {
 
     /// `what`, followed by the last error in the server log.
     pub(super) fn server_error(&self, what: &str) -> String {
-        let actor = self.actor.as_ref();
-        actor.map_or_else(|| what.to_owned(), |actor| actor.postgres.last_words(what))
+        let actor = self.executor.as_ref();
+        actor.map_or_else(|| what.to_owned(), |actor| actor.postgres.describe_exit(what))
     }
 }

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use crate::postgres::StopMode;
 
-use super::act::{Actor, Context, Done, Error, doing};
+use super::act::{ActionExecutor, ActionContext, ActionOutcome, Error, failed_to};
 
 /// A second checkpoint follows one that took longer than this, to keep the shutdown checkpoint short.
 const LONG_CHECKPOINT: Duration = Duration::from_secs(1);
@@ -21,7 +21,7 @@ const CHECKPOINT_LIMIT: Duration = Duration::from_secs(240);
 /// is killed.
 const STOP_LIMIT: Duration = Duration::from_secs(30);
 
-impl Actor {
+impl ActionExecutor {
     /// Shuts the primary down cleanly. The hook and a checkpoint come first, while clients still write.
     pub(super) async fn shut_down(&self) -> Result<(), Error> {
         self.callbacks.before_stop().await;
@@ -31,7 +31,7 @@ impl Actor {
             self.checkpoint().await;
         }
         let stopped = self.postgres.stop(StopMode::Fast, STOP_LIMIT).await;
-        stopped.map_err(doing("stop PostgreSQL"))
+        stopped.map_err(failed_to("stop PostgreSQL"))
     }
 
     /// Only shortens the outage: a server that refuses connections can still be restarted.
@@ -46,14 +46,14 @@ impl Actor {
         &self,
         timeline: TimelineId,
         start: Lsn,
-        context: &Context,
-    ) -> Result<Done, Error> {
-        let inputs = self.inputs(&context.state);
+        context: &ActionContext,
+    ) -> Result<ActionOutcome, Error> {
+        let inputs = self.sealed_config(&context.state);
         let recorded = self.postgres.lower_parameters(&inputs, timeline, start);
         let end = recorded
             .await
-            .map_err(doing("record the lowered parameters"))?;
+            .map_err(failed_to("record the lowered parameters"))?;
         tracing::info!(from = %start, lsn = %end, "recorded the lowered parameters in the WAL");
-        Ok(Done::Lowered(end))
+        Ok(ActionOutcome::Lowered(end))
     }
 }

@@ -10,9 +10,9 @@ use std::time::Duration;
 use cluster_core::change::Command;
 use cluster_core::decide::pause::LEASE_EXPIRED;
 use cluster_core::decide::{Action, MemberVerdict, Reason, decide_member, wants_renewal};
-use cluster_core::model::lease::{LeaseTimes, Moment};
+use cluster_core::model::lease::{LeaseTimes, BootTime};
 use cluster_core::model::member::{Addresses, Tags};
-use cluster_core::model::view::{LoweringRun, MemberView, ProcessSet, Seen};
+use cluster_core::model::view::{LoweringRun, MemberView, ProcessSet, ReceivedReport};
 use cluster_core::model::{MemberName, MemberReport, NodeId, PostgresStatus};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep_until};
@@ -26,27 +26,27 @@ use crate::postgres::Progress;
 use crate::raft::ClusterStore;
 use crate::telemetry;
 
-use super::act::{Actor, Context, Done, Error};
-use super::high_water::HighWater;
-use super::memory::{Memory, unhurried};
+use super::act::{ActionExecutor, ActionContext, ActionOutcome, Error};
+use super::high_water::FlushMarkStore;
+use super::memory::{MemberMemory, idle_interval};
 use super::observe::{Observation, observe};
 use super::probes::Findings;
-use super::rule_keeper::Kept;
+use super::rule_keeper::QuorumStatus;
 use super::running::{
-    Running, kills, milliseconds, released_epoch, starts_something, touches_nothing, word,
+    RunningAction, kills, milliseconds, released_epoch, starts_something, leaves_server_unchanged, action_name,
 };
 
 /// Delay before retrying a proposal that did not reach the leader.
-const TELL_AGAIN: Duration = Duration::from_millis(40);
+const PROPOSE_RETRY_DELAY: Duration = Duration::from_millis(40);
 /// An observation is reused for this long if only the cluster state or the lease has changed.
 /// Covers a few iterations on a busy machine.
-const STILL_SO: Duration = Duration::from_millis(50);
+const OBSERVATION_MAX_AGE: Duration = Duration::from_millis(50);
 /// Delay after a failed action, so that a persistent fault does not cause a busy loop.
-const AFTER_FAILURE: Duration = Duration::from_millis(300);
+const RETRY_DELAY: Duration = Duration::from_millis(300);
 
 /// The constant fields of this member's reports.
 #[derive(Clone, Debug)]
-pub struct Introduction {
+pub struct MemberIdentity {
     /// This member's name.
     pub me: MemberName,
     /// Its Raft node id.
@@ -64,32 +64,32 @@ pub struct Introduction {
 }
 
 /// The channels on which the loop publishes its results.
-pub struct Outlets {
+pub struct LoopOutputs {
     /// The latest report.
     pub report: watch::Sender<Option<MemberReport>>,
     /// The latest PostgreSQL status.
-    pub seen: watch::Sender<PostgresStatus>,
+    pub postgres: watch::Sender<PostgresStatus>,
     /// The result of the latest iteration.
-    pub verdict: watch::Sender<Looked>,
+    pub loop_status: watch::Sender<LoopStatus>,
 }
 
 /// The result of the member loop's latest iteration.
 #[derive(Clone, Debug, Default)]
-pub struct Looked {
+pub struct LoopStatus {
     /// The verdict.
     pub line: Option<VerdictLine>,
     /// When the iteration ran.
-    pub looked_at: Option<Moment>,
+    pub ran_at: Option<BootTime>,
     /// When PostgreSQL last answered.
-    pub answered_at: Option<Moment>,
+    pub answered_at: Option<BootTime>,
 }
 
 /// The member loop.
 pub struct MemberLoop {
     /// This member's identity.
-    pub who: Introduction,
+    pub identity: MemberIdentity,
     /// Executes actions; `None` on a witness.
-    pub actor: Option<Actor>,
+    pub executor: Option<ActionExecutor>,
     /// The guard, whose events trigger an immediate iteration.
     pub guard: Option<Guard>,
     /// The replicated cluster state.
@@ -99,11 +99,11 @@ pub struct MemberLoop {
     /// Results of the background tasks.
     pub findings: Arc<Findings>,
     /// The flush marks of all members.
-    pub high_water: HighWater,
+    pub flush_marks: FlushMarkStore,
     /// The sync quorum verified on the local primary.
-    pub kept: watch::Receiver<Kept>,
+    pub quorum_status: watch::Receiver<QuorumStatus>,
     /// All members' reports as merged by the leader; shows which members are reachable.
-    pub merged: watch::Receiver<Arc<BTreeMap<MemberName, Seen>>>,
+    pub merged: watch::Receiver<Arc<BTreeMap<MemberName, ReceivedReport>>>,
     /// Whether this member has applied everything that was committed when it started.
     pub is_current: watch::Receiver<bool>,
     /// Whether a clone may remove the old data directory first when there is no space for both.
@@ -113,22 +113,22 @@ pub struct MemberLoop {
     /// The configured callbacks.
     pub callbacks: Callbacks,
     /// Channels for the loop's results.
-    pub outlets: Outlets,
+    pub outputs: LoopOutputs,
 }
 
-type Ended = (Action, Result<Done, Error>);
+type FinishedAction = (Action, Result<ActionOutcome, Error>);
 
 impl MemberLoop {
     /// Runs until `shutdown`; the guard and PostgreSQL keep running afterwards.
     pub async fn run(self, mut shutdown: watch::Receiver<bool>) {
-        tokio::spawn(self.high_water.clone().persist());
-        let mut memory = Memory::default();
-        let mut running: Option<Running> = None;
-        let (outcome_sender, mut outcomes) = mpsc::channel::<Ended>(4);
+        tokio::spawn(self.flush_marks.clone().persist());
+        let mut memory = MemberMemory::default();
+        let mut running: Option<RunningAction> = None;
+        let (outcome_sender, mut outcomes) = mpsc::channel::<FinishedAction>(4);
         let mut state = self.store.watch();
         let mut lease = self.lease.watch();
         let mut current = self.is_current.clone();
-        let mut quorum_status = self.kept.clone();
+        let mut quorum_status = self.quorum_status.clone();
         let mut guard = self.guard.as_ref().map(|guard| guard.events());
         let mut next = Instant::now();
         let mut is_immediate = false;
@@ -143,8 +143,8 @@ impl MemberLoop {
                         Some(_) => memory.releasing = None,
                         None => running = None,
                     }
-                    reuse_observation = touches_nothing(&action);
-                    next = self.take_ending(&mut memory, &action, outcome);
+                    reuse_observation = leaves_server_unchanged(&action);
+                    next = self.handle_outcome(&mut memory, &action, outcome);
                 }
                 _ = state.changed() => (next, reuse_observation) = (Instant::now(), true),
                 _ = lease.changed(), if memory.waits_for_lease() => {
@@ -157,12 +157,12 @@ impl MemberLoop {
                 () = sleep_until(next) => {}
             }
             if !reuse_observation {
-                memory.last_look = None;
+                memory.last_observation = None;
             }
             if Instant::now() < next {
                 continue;
             }
-            let delay = self.turn(&mut memory, &mut running, &outcome_sender).await;
+            let delay = self.iterate(&mut memory, &mut running, &outcome_sender).await;
             is_immediate = delay.is_zero();
             next = coalesced::after(delay);
         }
@@ -172,31 +172,31 @@ impl MemberLoop {
     }
 
     /// Runs one iteration and returns the delay until the next.
-    async fn turn(
+    async fn iterate(
         &self,
-        memory: &mut Memory,
-        running: &mut Option<Running>,
-        outcome_sender: &mpsc::Sender<Ended>,
+        memory: &mut MemberMemory,
+        running: &mut Option<RunningAction>,
+        outcome_sender: &mpsc::Sender<FinishedAction>,
     ) -> Duration {
-        let observation = match memory.last_look.take() {
-            Some((at, observation)) if at.elapsed() < STILL_SO => (at, observation),
-            _ => (Instant::now(), self.look().await),
+        let observation = match memory.last_observation.take() {
+            Some((at, observation)) if at.elapsed() < OBSERVATION_MAX_AGE => (at, observation),
+            _ => (Instant::now(), self.observe_member().await),
         };
-        let (_, observation) = &*memory.last_look.insert(observation);
+        let (_, observation) = &*memory.last_observation.insert(observation);
         let observation = observation.clone();
         let applied = self.store.state();
         let times = applied.state.settings.times();
         let durable = self
-            .actor
+            .executor
             .as_ref()
             .map(|executor| executor.durable.get())
             .unwrap_or_default();
-        memory.learn(&self.who.me, &observation, &durable);
+        memory.update(&self.identity.me, &observation, &durable);
         let start_error = || self.server_error("PostgreSQL exited during startup");
         memory
             .retries
             .observe(&observation.postgres, now(), start_error);
-        let high_water = self.high_water.of(durable.incarnation);
+        let high_water = self.flush_marks.of(durable.incarnation);
         if memory
             .seal
             .as_ref()
@@ -204,19 +204,19 @@ impl MemberLoop {
         {
             memory.seal = None;
         }
-        self.learn_identity(memory, &observation).await;
-        let busy = running.as_ref().map(Running::busy);
+        self.update_system_identifier(memory, &observation).await;
+        let busy = running.as_ref().map(RunningAction::busy);
         let holder = self.lease.holder();
         let health = self.findings.health();
-        memory.forget_no_room(health.free_bytes);
+        memory.expire_space_shortage(health.free_bytes);
         let reports = Arc::clone(&self.merged.borrow());
         let spent_source = memory.spent_source().cloned();
         let view = MemberView {
             now: now(),
-            me: &self.who.me,
-            is_witness: self.who.is_witness,
+            me: &self.identity.me,
+            is_witness: self.identity.is_witness,
             state: &applied.state,
-            truth_is_current: *self.is_current.borrow(),
+            state_is_current: *self.is_current.borrow(),
             times,
             durable: &durable,
             postgres: &observation.postgres,
@@ -230,21 +230,21 @@ impl MemberLoop {
             drained: memory.drained.as_ref(),
             done_request: memory.done_request.as_ref(),
             releasing: memory.releasing,
-            gave_up: memory.gave_up.as_ref(),
+            abandoned_epoch: memory.relinquished.as_ref(),
             lowering: memory.lowering.as_ref(),
             cannot_read_wal: memory.cannot_read_wal(),
             needs_rewind: memory.needs_rewind,
             rewind_impossible: memory.rewind_impossible,
             high_water,
-            no_room: memory.no_room.as_ref().map(|(shortage, _)| shortage),
-            spent_donor: memory.spent_donor.as_ref(),
-            spent_source: spent_source.as_ref(),
+            insufficient_space: memory.space_shortage.as_ref().map(|(shortage, _)| shortage),
+            failed_clone_source: memory.spent_donor.as_ref(),
+            failed_upstream: spent_source.as_ref(),
             clones_in_place: self.clones_in_place,
             reports: &reports,
         };
         let wanted = wants_renewal(&view)
             .and_then(|epoch| durable.incarnation.map(|incarnation| (epoch, incarnation)));
-        self.lease.want(wanted);
+        self.lease.request_renewal(wanted);
         let mut verdict = decide_member(&view);
         verdict = memory.pause.review(&view, verdict);
         verdict = memory.retries.review(&view, verdict);
@@ -254,7 +254,7 @@ impl MemberLoop {
                 reason: Reason::OnRequest("this member was asked to leave".to_owned()),
             };
         }
-        self.tell_callbacks(&view);
+        self.notify_callbacks(&view);
         self.publish(
             memory,
             &observation,
@@ -264,8 +264,8 @@ impl MemberLoop {
             &applied,
             times,
         );
-        if !touches_nothing(&verdict.action) {
-            memory.last_look = None;
+        if !leaves_server_unchanged(&verdict.action) {
+            memory.last_observation = None;
         }
         self.start(
             memory,
@@ -277,8 +277,8 @@ impl MemberLoop {
         )
     }
 
-    async fn look(&self) -> Observation {
-        match &self.actor {
+    async fn observe_member(&self) -> Observation {
+        match &self.executor {
             Some(actor) => observe(&actor.postgres, &actor.guard).await,
             None => Observation {
                 postgres: PostgresStatus::Empty,
@@ -292,8 +292,8 @@ impl MemberLoop {
     }
 
     /// The system identifier is read once for each data directory.
-    async fn learn_identity(&self, memory: &mut Memory, observation: &Observation) {
-        let Some(actor) = &self.actor else { return };
+    async fn update_system_identifier(&self, memory: &mut MemberMemory, observation: &Observation) {
+        let Some(actor) = &self.executor else { return };
         match observation.postgres {
             PostgresStatus::Empty | PostgresStatus::Unusable { .. } => {
                 memory.system_identifier = None;
@@ -313,28 +313,28 @@ impl MemberLoop {
     /// Starts the chosen action unless another is running; only a fence replaces a running action.
     fn start(
         &self,
-        memory: &mut Memory,
-        running: &mut Option<Running>,
-        outcome_sender: &mpsc::Sender<Ended>,
+        memory: &mut MemberMemory,
+        running: &mut Option<RunningAction>,
+        outcome_sender: &mpsc::Sender<FinishedAction>,
         verdict: MemberVerdict,
         state: &Arc<cluster_core::model::ClusterState>,
         times: LeaseTimes,
     ) -> Duration {
-        let Some(actor) = &self.actor else {
-            return unhurried(times);
+        let Some(actor) = &self.executor else {
+            return idle_interval(times);
         };
         let is_fence = kills(&verdict.action);
         match (&verdict.action, &verdict.reason) {
             (Action::Fence { why }, Reason::GiveBack(..) | Reason::CannotWrite(_)) => {
-                memory.gave_up = Some((state.epoch(), why.clone()));
+                memory.relinquished = Some((state.epoch(), why.clone()));
             }
             (_, Reason::LeaseLost(epoch)) => {
-                memory.gave_up = Some((*epoch, LEASE_EXPIRED.to_owned()));
+                memory.relinquished = Some((*epoch, LEASE_EXPIRED.to_owned()));
             }
             // The cause stays the same if the lease runs out before the Release is committed.
             (Action::Tell(command), _) => {
                 if let Command::Release { epoch, why, .. } = &**command {
-                    memory.gave_up = Some((*epoch, why.clone()));
+                    memory.relinquished = Some((*epoch, why.clone()));
                 }
             }
             _ => {}
@@ -345,20 +345,20 @@ impl MemberLoop {
         if let Some(current) = running {
             let is_fencing = kills(&current.action);
             if !is_fence || is_fencing {
-                return current.pace(state);
+                return current.next_delay(state);
             }
             tracing::warn!(
-                action = word(&current.action),
+                action = action_name(&current.action),
                 "action interrupted to fence PostgreSQL"
             );
             current.task.abort();
             *running = None;
         }
         if verdict.action == Action::Idle {
-            return memory.pace(state);
+            return memory.next_delay(state);
         }
         let (progress, watched) = watch::channel(Progress::default());
-        let context = Context {
+        let context = ActionContext {
             state: Arc::clone(state),
             times,
             last_flush: memory.last_flush,
@@ -379,7 +379,7 @@ impl MemberLoop {
             let started_at = Instant::now();
             let outcome = actor.perform(action.clone(), context).await;
             tracing::debug!(
-                action = word(&action),
+                action = action_name(&action),
                 took_ms = milliseconds(started_at.elapsed()),
                 is_done = outcome.is_ok(),
                 "action finished"
@@ -392,26 +392,26 @@ impl MemberLoop {
             memory.releasing = released;
             return Duration::ZERO;
         }
-        let started = Running {
+        let started = RunningAction {
             action: verdict.action,
             since: Instant::now(),
             progress: watched,
             task,
         };
-        running.insert(started).pace(state)
+        running.insert(started).next_delay(state)
     }
 
-    fn take_ending(
+    fn handle_outcome(
         &self,
-        memory: &mut Memory,
+        memory: &mut MemberMemory,
         action: &Action,
-        outcome: Result<Done, Error>,
+        outcome: Result<ActionOutcome, Error>,
     ) -> Instant {
         match outcome {
             // Ignore a seal whose WAL ends before this member's known flush position. Recovery will
             // reach the same end, and the directory then becomes a new incarnation.
-            Ok(Done::Sealed(seal))
-                if self.high_water.of(Some(seal.incarnation)) > Some(seal.end) =>
+            Ok(ActionOutcome::Sealed(seal))
+                if self.flush_marks.of(Some(seal.incarnation)) > Some(seal.end) =>
             {
                 memory.wal_read_failed_at = Some(Instant::now());
                 Instant::now()
@@ -422,13 +422,13 @@ impl MemberLoop {
                 if matches!(action, Action::Reload { .. }) {
                     self.callbacks.reloaded();
                 }
-                memory.take(done);
+                memory.record_outcome(done);
                 Instant::now()
             }
             Err(error) => {
                 let text = telemetry::chain(&error);
                 if memory.failure.as_ref() != Some(&text) {
-                    tracing::warn!(action = word(action), error = text, "action failed");
+                    tracing::warn!(action = action_name(action), error = text, "action failed");
                 }
                 memory.retries.failed(action, now(), text.clone());
                 memory.failure = Some(text);
@@ -437,7 +437,7 @@ impl MemberLoop {
                         memory.wal_read_failed_at = Some(Instant::now());
                         return Instant::now();
                     }
-                    Action::Tell(_) | Action::Promote { .. } => return Instant::now() + TELL_AGAIN,
+                    Action::Tell(_) | Action::Promote { .. } => return Instant::now() + PROPOSE_RETRY_DELAY,
                     Action::Clone { from, .. } => memory.spent_donor = Some(from.clone()),
                     Action::Rewind { .. } if error.is_local() => {
                         memory.rewind_impossible |= memory.retries.rewind_is_exhausted()
@@ -453,7 +453,7 @@ impl MemberLoop {
                     }
                     _ => {}
                 }
-                Instant::now() + AFTER_FAILURE
+                Instant::now() + RETRY_DELAY
             }
         }
     }

@@ -3,14 +3,14 @@
 use std::time::Duration;
 
 use cluster_core::decide::MemberVerdict;
-use cluster_core::decide::pace::member_may_rest;
+use cluster_core::decide::pace::member_may_idle;
 use cluster_core::decide::pause::PauseGuard;
 use cluster_core::decide::retry::Retries;
 use cluster_core::decide::standby_watch::StandbyWatch;
 use cluster_core::model::confirmation::SyncReport;
-use cluster_core::model::lease::{LeaseTimes, Moment};
+use cluster_core::model::lease::{LeaseTimes, BootTime};
 use cluster_core::model::member::SealReport;
-use cluster_core::model::view::{Durable, Lowering, LoweringRun, NoRoom};
+use cluster_core::model::view::{DurableState, ParameterLowering, LoweringRun, InsufficientSpace};
 use cluster_core::model::{
     ClusterState, Epoch, Lsn, MemberName, PostgresStatus, RequestId, RequestKind, TimelineId,
 };
@@ -19,41 +19,41 @@ use tokio::time::Instant;
 use crate::board::VerdictLine;
 use crate::lease::now;
 
-use super::act::Done;
+use super::act::ActionOutcome;
 use super::observe::Observation;
-use super::promoting::REFUSED;
-use super::rule_keeper::Kept;
-use super::running::word;
+use super::promoting::PRE_PROMOTE_REFUSED;
+use super::rule_keeper::QuorumStatus;
+use super::running::action_name;
 
 /// Interval when nothing is happening except client writes.
-const CALM: Duration = Duration::from_millis(200);
+const NORMAL_INTERVAL: Duration = Duration::from_millis(200);
 /// Less WAL than this between two iterations counts as idle: a few commits, including the daemon's
 /// own probe each second.
-const LITTLE: u64 = 16 * 1024;
+const IDLE_WAL_BYTES: u64 = 16 * 1024;
 /// Interval during a state transition.
-pub(super) const BRISK: Duration = Duration::from_millis(10);
+pub(super) const FAST_INTERVAL: Duration = Duration::from_millis(10);
 /// Interval while an action runs; its completion wakes the loop.
-pub(super) const WORKING: Duration = Duration::from_millis(40);
+pub(super) const ACTION_INTERVAL: Duration = Duration::from_millis(40);
 /// Interval while a sync quorum change is open, which can last a long time.
-pub(super) const CHANGING: Duration = Duration::from_millis(30);
+pub(super) const QUORUM_CHANGE_INTERVAL: Duration = Duration::from_millis(30);
 /// A cascading source that delivered no WAL is tried again after this time.
-const SOURCE_AGAIN: Duration = Duration::from_secs(60);
+const SOURCE_RETRY_DELAY: Duration = Duration::from_secs(60);
 /// A clone that ran out of disk space is retried after this time if enough space is now free.
-pub(super) const TRY_ROOM: Duration = Duration::from_secs(5);
+pub(super) const RETRY_WITH_SPACE: Duration = Duration::from_secs(5);
 /// The retry delay if the data volume is still too full; the shortage may have been on another
 /// volume.
-pub(super) const TRY_NO_ROOM: Duration = Duration::from_secs(60);
+pub(super) const RETRY_WITHOUT_SPACE: Duration = Duration::from_secs(60);
 
 /// After `pre_promote` refuses, this member is not a candidate for this long. That is enough to try
 /// all the others; if none succeeds, it is tried again.
-const ASK_AGAIN: Duration = Duration::from_secs(10);
+const PRE_PROMOTE_RETRY_DELAY: Duration = Duration::from_secs(10);
 
 /// A standby whose replay is held can seal only by reading its WAL, so a failed read is repeated.
 const WAL_READ_RETRY: Duration = Duration::from_secs(2);
 
 /// State kept between iterations.
 #[derive(Default)]
-pub(super) struct Memory {
+pub(super) struct MemberMemory {
     pub(super) seal: Option<SealReport>,
     pub(super) needs_rewind: bool,
     pub(super) rewind_impossible: bool,
@@ -65,23 +65,23 @@ pub(super) struct Memory {
     pub(super) last_flush: Option<(TimelineId, Lsn)>,
     pub(super) system_identifier: Option<u64>,
     pub(super) verdict: Option<VerdictLine>,
-    pub(super) answered_at: Option<Moment>,
+    pub(super) answered_at: Option<BootTime>,
     /// The last error message, so that a persistent failure is logged only once.
     pub(super) failure: Option<String>,
     /// When the server log was last searched for a streaming error.
-    pub(super) log_read_at: Option<Moment>,
+    pub(super) log_read_at: Option<BootTime>,
     pub(super) retries: Retries,
     pub(super) pause: PauseGuard,
     /// The epoch whose `Release` is being proposed.
     pub(super) releasing: Option<Epoch>,
     /// The epoch that this member relinquished, and the reason.
-    pub(super) gave_up: Option<(Epoch, String)>,
+    pub(super) relinquished: Option<(Epoch, String)>,
     /// When `pre_promote` last refused a promotion.
     pub(super) refused_at: Option<Instant>,
     /// The primary was stopped so that lower values can be recorded.
-    pub(super) lowering: Option<Lowering>,
+    pub(super) lowering: Option<ParameterLowering>,
     /// The last clone that ran out of disk space, and when.
-    pub(super) no_room: Option<(NoRoom, Instant)>,
+    pub(super) space_shortage: Option<(InsufficientSpace, Instant)>,
     /// A standby that could not be cloned; avoided until a clone from another member succeeds.
     pub(super) spent_donor: Option<MemberName>,
     /// A cascading source that delivered no WAL, and when it was abandoned.
@@ -92,24 +92,24 @@ pub(super) struct Memory {
     /// before.
     wal: (Option<Lsn>, bool),
     /// The latest observation and its time; cleared when the server or its files may have changed.
-    pub(super) last_look: Option<(Instant, Observation)>,
+    pub(super) last_observation: Option<(Instant, Observation)>,
 }
 
-impl Memory {
+impl MemberMemory {
     pub(super) fn cannot_read_wal(&self) -> bool {
         self.wal_read_failed_at
             .is_some_and(|at| at.elapsed() < WAL_READ_RETRY)
     }
 
     /// Updates the state from an observation.
-    pub(super) fn learn(&mut self, me: &MemberName, observation: &Observation, durable: &Durable) {
+    pub(super) fn update(&mut self, me: &MemberName, observation: &Observation, durable: &DurableState) {
         if observation.answered_at.is_some() {
             self.answered_at = observation.answered_at;
         }
         let wal = wal_of(&observation.postgres);
         self.wal = (
             wal,
-            self.wal.0.is_some() == wal.is_some() && moved(self.wal.0, wal) < LITTLE,
+            self.wal.0.is_some() == wal.is_some() && moved(self.wal.0, wal) < IDLE_WAL_BYTES,
         );
         // A seal is valid for one promised epoch and one incarnation.
         let is_stale = self.seal.as_ref().is_some_and(|seal| {
@@ -124,10 +124,10 @@ impl Memory {
                 self.last_flush = Some((primary.timeline, primary.flushed));
                 let epoch = durable.promoted;
                 let known = self.standbys.take();
-                let known = known.filter(|known| known.is_of(epoch, primary));
+                let known = known.filter(|known| known.belongs_to(epoch, primary));
                 let mut standbys =
                     known.unwrap_or_else(|| StandbyWatch::new(epoch, primary, now()));
-                standbys.look(primary, now());
+                standbys.observe(primary, now());
                 self.standbys = Some(standbys);
                 self.seal = None;
                 self.wal_read_failed_at = None;
@@ -148,7 +148,7 @@ impl Memory {
                         incarnation,
                         target: durable.min_epoch,
                         timeline: standby.timeline,
-                        end: standby.proven_end(),
+                        end: standby.verified_end(),
                         is_running: true,
                     });
                 }
@@ -175,14 +175,14 @@ impl Memory {
     pub(super) fn sync_report(
         &self,
         postgres: &PostgresStatus,
-        quorum_status: &Kept,
+        quorum_status: &QuorumStatus,
         state: &ClusterState,
     ) -> Option<SyncReport> {
         let PostgresStatus::Primary(primary) = postgres else {
             return None;
         };
         let standbys = self.standbys.as_ref()?;
-        if !standbys.is_of(quorum_status.epoch, primary)
+        if !standbys.belongs_to(quorum_status.epoch, primary)
             || quorum_status.started_unix_ms != primary.started_unix_ms
         {
             return None;
@@ -201,36 +201,36 @@ impl Memory {
 
     /// Whether `pre_promote` refused recently, so that other members are tried first.
     pub(super) fn was_refused(&self) -> bool {
-        self.refused_at.is_some_and(|at| at.elapsed() < ASK_AGAIN)
+        self.refused_at.is_some_and(|at| at.elapsed() < PRE_PROMOTE_RETRY_DELAY)
     }
 
     /// The cascading source that is currently avoided.
     pub(super) fn spent_source(&self) -> Option<&MemberName> {
         let (source, since) = self.spent_source.as_ref()?;
-        (since.elapsed() < SOURCE_AGAIN).then_some(source)
+        (since.elapsed() < SOURCE_RETRY_DELAY).then_some(source)
     }
 
     /// Clears a disk space shortage after a delay, so that the clone is tried again.
-    pub(super) fn forget_no_room(&mut self, free_bytes: Option<u64>) {
-        let is_retry_due = self.no_room.is_some_and(|(shortage, since)| {
+    pub(super) fn expire_space_shortage(&mut self, free_bytes: Option<u64>) {
+        let is_retry_due = self.space_shortage.is_some_and(|(shortage, since)| {
             let fits = free_bytes.is_some_and(|free| free >= shortage.needs_bytes);
-            since.elapsed() >= if fits { TRY_ROOM } else { TRY_NO_ROOM }
+            since.elapsed() >= if fits { RETRY_WITH_SPACE } else { RETRY_WITHOUT_SPACE }
         });
         if is_retry_due {
-            self.no_room = None;
+            self.space_shortage = None;
         }
     }
 
-    pub(super) fn take(&mut self, done: Done) {
+    pub(super) fn record_outcome(&mut self, done: ActionOutcome) {
         match done {
-            Done::Plain => {}
-            Done::Sealed(seal) => self.seal = Some(seal),
-            Done::NeedsRewind => self.needs_rewind = true,
-            Done::Rejoined { request } => {
+            ActionOutcome::Plain => {}
+            ActionOutcome::Sealed(seal) => self.seal = Some(seal),
+            ActionOutcome::NeedsRewind => self.needs_rewind = true,
+            ActionOutcome::Rejoined { request } => {
                 self.system_identifier = None;
                 self.needs_rewind = false;
                 self.rewind_impossible = false;
-                self.no_room = None;
+                self.space_shortage = None;
                 self.spent_donor = None;
                 self.seal = None;
                 self.last_flush = None;
@@ -238,33 +238,33 @@ impl Memory {
                     self.done_request = request;
                 }
             }
-            Done::RewindImpossible => self.rewind_impossible = true,
-            Done::NoRoom(shortage) => self.no_room = Some((shortage, Instant::now())),
-            Done::Prepared(epoch) => self.prepared = Some(epoch),
-            Done::Refused(epoch) => {
-                self.gave_up = Some((epoch, REFUSED.to_owned()));
+            ActionOutcome::RewindImpossible => self.rewind_impossible = true,
+            ActionOutcome::NoRoom(shortage) => self.space_shortage = Some((shortage, Instant::now())),
+            ActionOutcome::Prepared(epoch) => self.prepared = Some(epoch),
+            ActionOutcome::Refused(epoch) => {
+                self.relinquished = Some((epoch, PRE_PROMOTE_REFUSED.to_owned()));
                 self.refused_at = Some(Instant::now());
             }
-            Done::Drained(request, at) => self.drained = Some((request, at)),
-            Done::Undrained => self.drained = None,
-            Done::StoppedForRestart(epoch) => self.stopped_for_restart(epoch),
-            Done::StoppedToLower(epoch) => {
+            ActionOutcome::Drained(request, at) => self.drained = Some((request, at)),
+            ActionOutcome::Undrained => self.drained = None,
+            ActionOutcome::StoppedForRestart(epoch) => self.stopped_for_restart(epoch),
+            ActionOutcome::StoppedToLower(epoch) => {
                 self.stopped_for_restart(epoch);
-                self.lowering = Some(Lowering {
+                self.lowering = Some(ParameterLowering {
                     epoch,
                     since: now(),
                     run: LoweringRun::Due,
                 });
             }
-            Done::Lowered(end) => self.lowered(LoweringRun::Recorded(end)),
-            Done::RequestDone(request) => self.done_request = Some(request),
+            ActionOutcome::Lowered(end) => self.lowered(LoweringRun::Recorded(end)),
+            ActionOutcome::RequestDone(request) => self.done_request = Some(request),
         }
     }
 
     /// Records that the primary stopped for a requested restart and did not crash.
     pub(super) fn stopped_for_restart(&mut self, epoch: Epoch) {
         let restart = RequestKind::RESTART;
-        self.gave_up = Some((epoch, restart.to_owned()));
+        self.relinquished = Some((epoch, restart.to_owned()));
     }
 
     /// Records the result of the run that writes the lowered parameters.
@@ -275,7 +275,7 @@ impl Memory {
     }
 
     /// Stores a verdict, and logs it only if it has changed.
-    pub(super) fn note_verdict(&mut self, verdict: &MemberVerdict) {
+    pub(super) fn record_verdict(&mut self, verdict: &MemberVerdict) {
         let (code, text) = (verdict.reason.code(), verdict.reason.to_string());
         // The running action was logged when it started.
         if code == "busy" && self.verdict.is_some() {
@@ -288,7 +288,7 @@ impl Memory {
             }
             return;
         }
-        tracing::info!(reason = code, action = word(&verdict.action), "{text}");
+        tracing::info!(reason = code, action = action_name(&verdict.action), "{text}");
         self.verdict = Some(VerdictLine {
             rule: "member".to_owned(),
             code: code.to_owned(),
@@ -305,29 +305,29 @@ impl Memory {
     }
 
     /// The delay until the next iteration when there is no action to run.
-    pub(super) fn pace(&self, state: &ClusterState) -> Duration {
+    pub(super) fn next_delay(&self, state: &ClusterState) -> Duration {
         let verdict = self.verdict.as_ref().map(|line| line.code.as_str());
         // During a switchover, state changes wake the members that wait; polling would take CPU
         // from those doing the work.
         let is_woken = state.moving_request().is_some()
             && matches!(verdict, Some("sealed" | "serving" | "following"));
-        if !is_woken && !member_may_rest(state, verdict) {
-            return BRISK;
+        if !is_woken && !member_may_idle(state, verdict) {
+            return FAST_INTERVAL;
         }
         // During a sync quorum change, every flush by a standby matters.
         let is_changing = self.standbys.is_some() && state.live_rules.len() > 1;
         match self.wal {
-            _ if is_changing => CHANGING,
-            (_, true) => unhurried(state.settings.times()),
-            (_, false) => CALM,
+            _ if is_changing => QUORUM_CHANGE_INTERVAL,
+            (_, true) => idle_interval(state.settings.times()),
+            (_, false) => NORMAL_INTERVAL,
         }
     }
 }
 
 /// The interval when almost no WAL is written, which halves the cost of an idle cluster. A report
 /// stays fresh for four renewal intervals, so two of three may be late.
-pub(super) fn unhurried(times: LeaseTimes) -> Duration {
-    (times.renew * 2).clamp(CALM, CALM * 2)
+pub(super) fn idle_interval(times: LeaseTimes) -> Duration {
+    (times.renew * 2).clamp(NORMAL_INTERVAL, NORMAL_INTERVAL * 2)
 }
 
 fn moved(before: Option<Lsn>, now: Option<Lsn>) -> u64 {

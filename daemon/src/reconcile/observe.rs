@@ -2,7 +2,7 @@
 
 use cluster_core::model::Epoch;
 use cluster_core::model::PostgresStatus;
-use cluster_core::model::lease::Moment;
+use cluster_core::model::lease::BootTime;
 use cluster_core::model::view::ProcessSet;
 use clusterd_guard::protocol::Status;
 
@@ -17,7 +17,7 @@ pub struct Observation {
     /// The process set as reported by the guard.
     pub set: ProcessSet,
     /// When PostgreSQL answered, if it did.
-    pub answered_at: Option<Moment>,
+    pub answered_at: Option<BootTime>,
 }
 
 /// Queries the guard first and PostgreSQL second, so that an empty process set can be related to
@@ -57,6 +57,6 @@ pub fn process_set(status: &Status) -> ProcessSet {
             .and_then(|set| set.armed)
             .map(|armed| Epoch(armed.epoch)),
         has_foreign: !status.foreign.is_empty(),
-        guard_answers: true,
+        guard_responds: true,
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use cluster_core::change::Command;
 use cluster_core::decide::rule_setter::first_value;
-use cluster_core::model::view::Durable;
+use cluster_core::model::view::DurableState;
 use cluster_core::model::{ClusterState, Epoch, Lsn, MemberName, TimelineId};
 use tokio::time::{sleep, timeout};
 
@@ -15,31 +15,31 @@ use crate::lease::now;
 use crate::postgres::ConfigInputs;
 use crate::raft::AppliedState;
 
-use super::act::{Actor, Context, Done, Error, STEP, doing};
+use super::act::{ActionExecutor, ActionContext, ActionOutcome, Error, POLL_INTERVAL, failed_to};
 use super::neighbours::wanted_slots;
 use super::observe::process_set;
 
 /// The longest that a former primary delays its restart while another member is promoted. Most
 /// switchovers finish within it, and a standby is not missed for so short a time.
-const TAKEOVER_PASSES: Duration = Duration::from_millis(250);
+const START_DELAY_LIMIT: Duration = Duration::from_millis(250);
 
 /// Time left to reconnecting clients before other work starts; enough for a few attempts each.
-const CLIENTS_FIRST: Duration = Duration::from_millis(100);
+const RECONNECT_GRACE: Duration = Duration::from_millis(100);
 
 /// The leader activates a new primary within this time if no synchronous standby is needed or one
 /// is already connected.
-const ACTIVATED_SOON: Duration = Duration::from_millis(150);
+const ACTIVATION_WAIT: Duration = Duration::from_millis(150);
 
 /// Delay before retrying a failed `[bootstrap]` step, which an operator has to fix.
-const BOOTSTRAP_AGAIN: Duration = Duration::from_secs(5);
+const BOOTSTRAP_RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// A promotion that takes longer is aborted, and its epoch stays used.
-const PROMOTE_LIMIT: Duration = Duration::from_secs(30);
+const PROMOTE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The reason for releasing a grant that the `pre_promote` callback refused.
-pub(super) const REFUSED: &str = "pre_promote refused it";
+pub(super) const PRE_PROMOTE_REFUSED: &str = "pre_promote refused it";
 
-impl Actor {
+impl ActionExecutor {
     /// The order is essential: mark the epoch as used on disk, arm the guard, and only then
     /// promote.
     pub(super) async fn promote(
@@ -47,9 +47,9 @@ impl Actor {
         epoch: Epoch,
         timeline: TimelineId,
         start: Lsn,
-        context: &Context,
-    ) -> Result<Done, Error> {
-        if takes_over(&self.me, &context.state, epoch) && !self.callbacks.pre_promote().await {
+        context: &ActionContext,
+    ) -> Result<ActionOutcome, Error> {
+        if replaces_other_member(&self.me, &context.state, epoch) && !self.callbacks.pre_promote().await {
             return self.refuse(epoch).await;
         }
         let used = self.durable.change(move |record| {
@@ -62,7 +62,7 @@ impl Actor {
         let inputs = ConfigInputs {
             rule,
             sync_names,
-            ..self.inputs(&context.state)
+            ..self.sealed_config(&context.state)
         };
         let wanted = wanted_slots(&self.me, &context.state, &[], &BTreeMap::new());
         // Configuring a sealed standby and creating its slots promotes nothing, so neither waits
@@ -76,17 +76,17 @@ impl Actor {
         );
         used?;
         armed?;
-        configured.map_err(doing("configure PostgreSQL for the promotion"))?;
+        configured.map_err(failed_to("configure PostgreSQL for the promotion"))?;
         if !self
             .lease
             .holder()
             .may_promote(epoch, now(), &context.times)
         {
             return self
-                .give_up(format!("the lease of epoch {epoch} is too old to promote"))
+                .abort_promotion(format!("the lease of epoch {epoch} is too old to promote"))
                 .await;
         }
-        match self.postgres.promote(epoch, timeline, PROMOTE_LIMIT).await {
+        match self.postgres.promote(epoch, timeline, PROMOTE_TIMEOUT).await {
             Ok(promotion) if promotion.fork == start => {
                 // The standby may have refused SQL. No consumer can connect before the gate opens.
                 if dropped.is_err()
@@ -98,10 +98,10 @@ impl Actor {
                 // Run both concurrently: they take equally long, and clients wait for both.
                 let (ended, (done, is_reported)) = tokio::join!(
                     self.postgres.end_standby_sessions(),
-                    self.prepare_and_tell(epoch, start, has_slots, &context.state),
+                    self.prepare_and_report(epoch, start, has_slots, &context.state),
                 );
                 if let Err(source) = ended {
-                    return self.failed(source).await;
+                    return self.kill_after_failure(source).await;
                 }
                 if is_reported {
                     self.open_when_activated(epoch).await;
@@ -109,34 +109,34 @@ impl Actor {
                 Ok(done)
             }
             Ok(promotion) => {
-                self.give_up(format!(
+                self.abort_promotion(format!(
                     "the new timeline forked at {}, expected {start}",
                     promotion.fork
                 ))
                 .await
             }
-            Err(source) => self.failed(source).await,
+            Err(source) => self.kill_after_failure(source).await,
         }
     }
 
     /// Prepares the primary and proposes `Promoted` without waiting for the next iteration, because
     /// clients are waiting. If a step fails, the loop repeats it. Also returns whether `Promoted`
     /// was applied.
-    async fn prepare_and_tell(
+    async fn prepare_and_report(
         &self,
         epoch: Epoch,
         start: Lsn,
         has_slots: bool,
         state: &ClusterState,
-    ) -> (Done, bool) {
+    ) -> (ActionOutcome, bool) {
         let prepared = match has_slots && has_roles(state, epoch) {
             true => self.prepared(epoch, state),
             false => match self.prepare(epoch, state).await {
                 Ok(prepared) => prepared,
-                Err(_) => return (Done::Plain, false),
+                Err(_) => return (ActionOutcome::Plain, false),
             },
         };
-        let proposal = self.tell(Command::Promoted {
+        let proposal = self.propose_command(Command::Promoted {
             epoch,
             member: self.me.clone(),
             fork: start,
@@ -149,7 +149,7 @@ impl Actor {
     }
 
     /// Kills the server, whose state is unknown after a failed promotion.
-    async fn failed(&self, source: crate::postgres::Error) -> Result<Done, Error> {
+    async fn kill_after_failure(&self, source: crate::postgres::Error) -> Result<ActionOutcome, Error> {
         tracing::warn!(error = %source, "promotion failed; killing PostgreSQL");
         let _ = self.postgres.kill("the promotion failed").await;
         Err(Error::Postgres {
@@ -168,11 +168,11 @@ impl Actor {
                 .is_some_and(|epoch_state| epoch_state.epoch == epoch && epoch_state.is_activated)
         };
         let activated = applied.wait_for(is_activated);
-        if !matches!(timeout(ACTIVATED_SOON, activated).await, Ok(Ok(_))) {
+        if !matches!(timeout(ACTIVATION_WAIT, activated).await, Ok(Ok(_))) {
             return;
         }
         // Remaining bootstrap steps may be slow and run as a separate action.
-        if !matches!(self.postgres.has_steps_left().await, Ok(false)) {
+        if !matches!(self.postgres.has_pending_bootstrap_steps().await, Ok(false)) {
             return;
         }
         if let Err(error) = self.postgres.open_gate().await {
@@ -182,7 +182,7 @@ impl Actor {
 
     /// Delays a server start while another member is being promoted. The hosts may share CPUs and
     /// disks, and a start would compete with the whole switchover.
-    pub(super) async fn let_takeover_pass(&self) {
+    pub(super) async fn yield_to_promotion(&self) {
         let mut applied = self.applied.clone();
         let is_activated = |applied: &Arc<AppliedState>| {
             applied
@@ -191,40 +191,40 @@ impl Actor {
                 .is_some_and(|epoch_state| epoch_state.is_activated)
         };
         let was_activated = is_activated(&applied.borrow());
-        let passed = timeout(TAKEOVER_PASSES, applied.wait_for(is_activated)).await;
+        let passed = timeout(START_DELAY_LIMIT, applied.wait_for(is_activated)).await;
         let has_passed = passed.is_ok_and(|passed| passed.is_ok());
         if has_passed && !was_activated {
-            sleep(CLIENTS_FIRST).await;
+            sleep(RECONNECT_GRACE).await;
         }
     }
 
     /// Runs any remaining bootstrap steps, then admits clients.
-    pub(super) async fn open(&self) -> Result<Done, Error> {
-        if let Err(source) = self.postgres.take_first_steps().await {
+    pub(super) async fn open(&self) -> Result<ActionOutcome, Error> {
+        if let Err(source) = self.postgres.run_post_bootstrap_steps().await {
             // An immediate retry would fail again.
-            sleep(BOOTSTRAP_AGAIN).await;
+            sleep(BOOTSTRAP_RETRY_DELAY).await;
             let operation = "run the [bootstrap] steps";
             return Err(Error::Postgres { operation, source });
         }
         let opened = self.postgres.open_gate().await;
-        opened.map_err(doing("admit clients"))?;
-        Ok(Done::Plain)
+        opened.map_err(failed_to("admit clients"))?;
+        Ok(ActionOutcome::Plain)
     }
 
     /// Marks the epoch as used before killing PostgreSQL, so that it can never be promoted in that
     /// epoch.
-    async fn refuse(&self, epoch: Epoch) -> Result<Done, Error> {
+    async fn refuse(&self, epoch: Epoch) -> Result<ActionOutcome, Error> {
         tracing::warn!(%epoch, "pre_promote refused the promotion; another member may be promoted");
-        let used = move |record: &mut Durable| record.used = record.used.max(epoch);
+        let used = move |record: &mut DurableState| record.used = record.used.max(epoch);
         self.durable.change(used).await?;
-        let killed = self.postgres.kill(REFUSED).await;
-        killed.map_err(doing("stop PostgreSQL"))?;
-        Ok(Done::Refused(epoch))
+        let killed = self.postgres.kill(PRE_PROMOTE_REFUSED).await;
+        killed.map_err(failed_to("stop PostgreSQL"))?;
+        Ok(ActionOutcome::Refused(epoch))
     }
 
-    async fn give_up(&self, reason: String) -> Result<Done, Error> {
+    async fn abort_promotion(&self, reason: String) -> Result<ActionOutcome, Error> {
         let _ = self.postgres.kill(&reason).await;
-        Err(Error::Unknown(reason))
+        Err(Error::Other(reason))
     }
 
     /// Waits until the guard is armed for `epoch`. The lease thread arms it on each confirmed
@@ -237,7 +237,7 @@ impl Actor {
                 if status.is_ok_and(|status| process_set(&status).armed == Some(epoch)) {
                     return;
                 }
-                let _ = timeout(STEP, lease.changed()).await;
+                let _ = timeout(POLL_INTERVAL, lease.changed()).await;
             }
         };
         timeout(limit, armed).await.map_err(|_| Error::TimedOut {
@@ -248,46 +248,46 @@ impl Actor {
 
     /// Creates the roles on the cluster's first primary, and a slot for each member on every
     /// primary.
-    pub(super) async fn prepare(&self, epoch: Epoch, state: &ClusterState) -> Result<Done, Error> {
+    pub(super) async fn prepare(&self, epoch: Epoch, state: &ClusterState) -> Result<ActionOutcome, Error> {
         if !has_roles(state, epoch) {
             self.postgres
                 .create_roles()
                 .await
-                .map_err(doing("create the roles"))?;
+                .map_err(failed_to("create the roles"))?;
         }
         let wanted = wanted_slots(&self.me, state, &[], &BTreeMap::new());
         self.postgres
             .apply_slots(&wanted)
             .await
-            .map_err(doing("create the replication slots"))?;
+            .map_err(failed_to("create the replication slots"))?;
         Ok(self.prepared(epoch, state))
     }
 
-    fn prepared(&self, epoch: Epoch, state: &ClusterState) -> Done {
+    fn prepared(&self, epoch: Epoch, state: &ClusterState) -> ActionOutcome {
         if let Some(epoch_state) = state.granted() {
             // Copies a WAL segment, so it runs in the background. A member that is fenced meanwhile
             // must leave its files alone.
             let (postgres, timeline) = (self.postgres.clone(), epoch_state.timeline);
             let applied = self.applied.clone();
             tokio::spawn(async move {
-                sleep(CLIENTS_FIRST).await;
+                sleep(RECONNECT_GRACE).await;
                 let current_timeline = applied
                     .borrow()
                     .state
                     .granted()
                     .map(|epoch_state| epoch_state.timeline);
                 if current_timeline == Some(timeline) {
-                    let _ = postgres.keep_parent(timeline).await;
+                    let _ = postgres.spawn_parent_segment_copy(timeline).await;
                 }
             });
         }
-        Done::Prepared(epoch)
+        ActionOutcome::Prepared(epoch)
     }
 }
 
 /// Whether the previous epoch had a different primary. A restart in place does not run
 /// `pre_promote`.
-fn takes_over(me: &MemberName, state: &ClusterState, epoch: Epoch) -> bool {
+fn replaces_other_member(me: &MemberName, state: &ClusterState, epoch: Epoch) -> bool {
     let mut entries = state.ledger.entries.iter().rev();
     let before = entries.find(|entry| entry.epoch < epoch);
     before.is_some_and(|entry| entry.member != *me)

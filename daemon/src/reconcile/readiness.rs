@@ -14,7 +14,7 @@ use crate::raft::{ClusterStore, Reserve};
 
 use super::probes::Findings;
 
-const CHECK_EVERY: Duration = Duration::from_secs(2);
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// A volume that takes longer to sync one small file is reported as hanging.
 const WRITE_LIMIT: Duration = Duration::from_secs(5);
 
@@ -27,7 +27,7 @@ pub async fn watch_state_volume(state_dir: PathBuf, reserve: Reserve, findings: 
         );
         findings.set_check(STATE_VOLUME, Some(result));
     };
-    let mut tick = interval(CHECK_EVERY);
+    let mut tick = interval(CHECK_INTERVAL);
     loop {
         tick.tick().await;
         let (directory, reserve) = (state_dir.clone(), reserve.clone());
@@ -93,7 +93,7 @@ fn raft_timers(preset: Preset, election: Duration) -> CheckResult {
     if lease_survives(preset, election) {
         return CheckResult::Passed;
     }
-    let preset = preset.word();
+    let preset = preset.as_str();
     CheckResult::failed(
         format!(
             "a Raft election can take {election:?} on this member, too long for the lease of preset \

@@ -5,26 +5,26 @@
 use std::time::Duration;
 
 use cluster_core::change::Command;
-use cluster_core::decide::{Action, WalFrom, given_up};
+use cluster_core::decide::{Action, WalFrom, clone_abort_reason};
 use cluster_core::model::address::Address;
 use cluster_core::model::standby_cluster::{self, RemotePrimary};
-use cluster_core::model::view::{Marker, NoRoom};
+use cluster_core::model::view::{Marker, InsufficientSpace};
 use cluster_core::model::{
     ClusterState, Epoch, Incarnation, MemberName, RequestId, RequestKind, RequestOutcome,
 };
 use tokio::time::timeout;
 
-use crate::postgres::{self, ConfigInputs, CopyOf, Gate, Upstream};
+use crate::postgres::{self, ConfigInputs, ExpectedSource, Gate, Upstream};
 
-use super::act::{Actor, Context, DETACH_LIMIT, Done, Error, STOP_BUDGET, doing};
-use super::copying::Maker;
+use super::act::{ActionExecutor, ActionContext, DETACH_TIMEOUT, ActionOutcome, Error, STOP_BUDGET, failed_to};
+use super::copying::CopyMethod;
 
 /// How long a rewound server may take to reach consistency.
 const REWOUND_START_LIMIT: Duration = Duration::from_secs(3600);
 /// Timeout for the rewind source to complete its first checkpoint.
 const SOURCE_CHECKPOINT_LIMIT: Duration = Duration::from_secs(120);
 
-impl Actor {
+impl ActionExecutor {
     pub(super) fn upstream(
         &self,
         to: &MemberName,
@@ -43,7 +43,7 @@ impl Actor {
             .unwrap_or_default();
         let address: Address = address
             .parse()
-            .map_err(|_| Error::Unknown(format!("the PostgreSQL address of {to} is not known")))?;
+            .map_err(|_| Error::Other(format!("the PostgreSQL address of {to} is not known")))?;
         let incarnation = self
             .durable
             .get()
@@ -67,16 +67,16 @@ impl Actor {
         to: &MemberName,
         epoch: Epoch,
         from: WalFrom,
-        context: &Context,
-    ) -> Result<Done, Error> {
+        context: &ActionContext,
+    ) -> Result<ActionOutcome, Error> {
         let mut upstream = self.upstream(to, epoch, &context.state)?;
         upstream.only_named = from == WalFrom::Archive;
         let is_standby_cluster = context.state.settings.standby_cluster.is_some();
-        let followed = self.fetch_followed(to).await;
-        if is_standby_cluster && !self.leads_to(&upstream, followed.is_some()).await? {
+        let followed = self.upstream_restore_command(to).await;
+        if is_standby_cluster && !self.is_on_upstream_history(&upstream, followed.is_some()).await? {
             tracing::warn!(%to, "the local WAL has diverged from the upstream; a new clone is needed");
             self.stop_receiving().await?;
-            return Ok(Done::NeedsRewind);
+            return Ok(ActionOutcome::NeedsRewind);
         }
         let restore_command = match from {
             _ if followed.is_some() => followed,
@@ -93,7 +93,7 @@ impl Actor {
             })
             .await?;
         if record.min_epoch > epoch {
-            return Err(Error::Unknown(format!(
+            return Err(Error::Other(format!(
                 "this member has already promised an epoch newer than {epoch}"
             )));
         }
@@ -102,26 +102,26 @@ impl Actor {
             upstream: Some(upstream),
             gate: Gate::Open,
             restore_command,
-            ..self.inputs(&context.state)
+            ..self.sealed_config(&context.state)
         };
         let applied = self.postgres.apply_config(&inputs).await;
-        applied.map_err(doing("follow the primary"))?;
+        applied.map_err(failed_to("follow the primary"))?;
         if changes_archive && !self.postgres.major().reloads_restore_command() {
             self.stop_receiving().await?;
             let started = self.postgres.start_standby(&inputs).await;
-            started.map_err(doing("start the standby"))?;
+            started.map_err(failed_to("start the standby"))?;
         }
-        Ok(Done::Plain)
+        Ok(ActionOutcome::Plain)
     }
 
     /// Whether the local WAL is on the upstream's timeline history. A standby cluster has no
     /// ledger, so the upstream is asked. An unreachable upstream is accepted if there is an archive
     /// to continue from. If the standby is already attached, the upstream lacks the WAL that it
     /// needs.
-    async fn leads_to(&self, upstream: &Upstream, has_archive: bool) -> Result<bool, Error> {
+    async fn is_on_upstream_history(&self, upstream: &Upstream, has_archive: bool) -> Result<bool, Error> {
         let is_attached = self.postgres.inputs().upstream.as_ref() == Some(upstream);
-        let result = self.postgres.is_on_line_of(upstream).await;
-        let result = result.map_err(doing("compare timelines with the upstream"));
+        let result = self.postgres.shares_lineage_with(upstream).await;
+        let result = result.map_err(failed_to("compare timelines with the upstream"));
         match result {
             Err(error) if has_archive && !is_attached => {
                 let why = crate::telemetry::chain(&error);
@@ -131,7 +131,7 @@ impl Actor {
                 );
                 Ok(true)
             }
-            Ok(true) if has_archive && is_attached => Err(Error::Unknown(
+            Ok(true) if has_archive && is_attached => Err(Error::Other(
                 "the upstream cluster's primary is reachable, but neither it nor its archive \
                  has the next WAL yet"
                     .to_owned(),
@@ -142,8 +142,8 @@ impl Actor {
 
     /// The `restore_command` of a standby leader, which follows the latest timeline in the upstream
     /// cluster's archive.
-    async fn fetch_followed(&self, to: &MemberName) -> Option<String> {
-        let prefix = self.postgres.options().fetch_followed.as_ref();
+    async fn upstream_restore_command(&self, to: &MemberName) -> Option<String> {
+        let prefix = self.postgres.options().upstream_fetch_command.as_ref();
         let prefix = prefix.filter(|_| to.as_str() == standby_cluster::REMOTE)?;
         let control = self.postgres.control_data().await.ok()?;
         let (database, timeline) = (control.system_identifier, control.checkpoint_timeline);
@@ -155,7 +155,7 @@ impl Actor {
     /// `restore_command` of a standby that follows the primary of `state`.
     fn fetch_command(&self, state: &ClusterState) -> Result<String, Error> {
         let unknown = || {
-            Error::Unknown(
+            Error::Other(
                 "could not build restore_command: the timeline, system identifier or archive is \
              unknown"
                     .to_owned(),
@@ -173,37 +173,37 @@ impl Actor {
     }
 
     /// Stops receiving WAL from both streaming and the archive.
-    pub(super) async fn detach(&self) -> Result<Done, Error> {
+    pub(super) async fn detach(&self) -> Result<ActionOutcome, Error> {
         // A startup process that uses the archive tries every timeline before it reloads its
         // configuration; only a restart guarantees that it has stopped.
         if self.postgres.inputs().restore_command.is_some() {
             self.stop_receiving().await?;
-            return Ok(Done::Plain);
+            return Ok(ActionOutcome::Plain);
         }
-        let detached = self.postgres.detach(DETACH_LIMIT).await;
-        detached.map_err(doing("stop receiving WAL"))?;
-        Ok(Done::Plain)
+        let detached = self.postgres.detach(DETACH_TIMEOUT).await;
+        detached.map_err(failed_to("stop receiving WAL"))?;
+        Ok(ActionOutcome::Plain)
     }
 
     async fn stop_receiving(&self) -> Result<(), Error> {
         let stopped = self.postgres.stop_budgeted(STOP_BUDGET).await;
-        stopped.map(drop).map_err(doing("stop PostgreSQL"))
+        stopped.map(drop).map_err(failed_to("stop PostgreSQL"))
     }
 
     pub(super) async fn rewind(
         &self,
         from: &MemberName,
         epoch: Epoch,
-        context: &Context,
-    ) -> Result<Done, Error> {
+        context: &ActionContext,
+    ) -> Result<ActionOutcome, Error> {
         let upstream = self.upstream(from, epoch, &context.state)?;
         self.wait_for_checkpoint(from, epoch).await?;
-        self.may_hold(epoch).await?;
+        self.record_wal_epoch(epoch).await?;
         let control = self
             .postgres
             .control_data()
             .await
-            .map_err(doing("read the control file"))?;
+            .map_err(failed_to("read the control file"))?;
         let timeline = control
             .min_recovery_timeline
             .unwrap_or(control.checkpoint_timeline);
@@ -218,12 +218,12 @@ impl Actor {
         {
             cluster_core::model::ledger::Relation::Diverged { fork } => fork,
             _ => {
-                return Err(Error::Unknown(
+                return Err(Error::Other(
                     "the data directory has not diverged, so no rewind is needed".to_owned(),
                 ));
             }
         };
-        let left = context.state.ledger.left_behind(timeline, target, fork);
+        let left = context.state.ledger.abandoned_timelines(timeline, target, fork);
         match self.postgres.rewind(&upstream, &left, fork).await {
             Ok(outcome) => {
                 let saved_in = outcome.divergent_wal.as_ref();
@@ -234,11 +234,11 @@ impl Actor {
                 );
                 self.new_incarnation().await?;
                 self.start_rewound(from, epoch, context).await?;
-                Ok(Done::Rejoined { request: None })
+                Ok(ActionOutcome::Rejoined { request: None })
             }
             Err(postgres::Error::NeedsClone { why }) => {
                 tracing::warn!(why, "pg_rewind is not possible; a clone is needed");
-                Ok(Done::RewindImpossible)
+                Ok(ActionOutcome::RewindImpossible)
             }
             Err(source) => Err(Error::Postgres {
                 operation: "rewind",
@@ -253,28 +253,28 @@ impl Actor {
         &self,
         from: &MemberName,
         epoch: Epoch,
-        context: &Context,
+        context: &ActionContext,
     ) -> Result<(), Error> {
         let upstream = self.upstream(from, epoch, &context.state)?;
         let inputs = ConfigInputs {
             upstream: Some(upstream),
-            ..self.inputs(&context.state)
+            ..self.sealed_config(&context.state)
         };
         self.postgres
             .start_standby(&inputs)
             .await
-            .map_err(doing("start PostgreSQL"))?;
+            .map_err(failed_to("start PostgreSQL"))?;
         let mut applied = self.applied.clone();
         let epoch_ended = applied.wait_for(|applied| {
             let epoch_state = applied.state.granted();
             epoch_state.is_none_or(|epoch_state| epoch_state.epoch != epoch)
         });
         tokio::select! {
-            answers = self.postgres.wait_answering(REWOUND_START_LIMIT) => {
-                answers.map_err(doing("wait for the rewound server"))?;
+            answers = self.postgres.wait_until_responding(REWOUND_START_LIMIT) => {
+                answers.map_err(failed_to("wait for the rewound server"))?;
             }
             _ = epoch_ended => {
-                return Err(Error::Unknown(format!("epoch {epoch} has ended")));
+                return Err(Error::Other(format!("epoch {epoch} has ended")));
             }
         }
         self.attach(from, epoch, WalFrom::Primary, context)
@@ -293,7 +293,7 @@ impl Actor {
         });
         match timeout(limit, seen).await {
             Ok(Ok(_)) => Ok(()),
-            Ok(Err(_closed)) => Err(Error::Unknown("clusterd is shutting down".to_owned())),
+            Ok(Err(_closed)) => Err(Error::Other("clusterd is shutting down".to_owned())),
             Err(_elapsed) => Err(Error::TimedOut {
                 what: "the checkpoint on the rewind source",
                 limit,
@@ -303,15 +303,15 @@ impl Actor {
 
     /// Runs a clone unless it is cancelled first, in which case its tools are stopped and the old
     /// data stays in use.
-    pub(super) async fn clone_unless_given_up(
+    pub(super) async fn clone_unless_cancelled(
         &self,
         action: &Action,
-        cloning: impl Future<Output = Result<Done, Error>>,
-    ) -> Result<Done, Error> {
+        cloning: impl Future<Output = Result<ActionOutcome, Error>>,
+    ) -> Result<ActionOutcome, Error> {
         let mut applied = self.applied.clone();
         let given_up = async {
             loop {
-                if let Some(why) = given_up(&applied.borrow_and_update().state, &self.me, action) {
+                if let Some(why) = clone_abort_reason(&applied.borrow_and_update().state, &self.me, action) {
                     return why;
                 }
                 if applied.changed().await.is_err() {
@@ -326,8 +326,8 @@ impl Actor {
         };
         tracing::warn!(why, "cancelling the clone in progress");
         let ended = self.postgres.cancel_tools().await;
-        ended.map_err(doing("stop the clone"))?;
-        Ok(Done::Plain)
+        ended.map_err(failed_to("stop the clone"))?;
+        Ok(ActionOutcome::Plain)
     }
 
     pub(super) async fn clone_from(
@@ -335,18 +335,18 @@ impl Actor {
         from: &MemberName,
         (epoch, request): (Epoch, Option<RequestId>),
         in_place: Option<u64>,
-        context: Context,
-    ) -> Result<Done, Error> {
+        context: ActionContext,
+    ) -> Result<ActionOutcome, Error> {
         let source = source_of(&context.state, request.as_ref());
         let is_remote = from.as_str() == standby_cluster::REMOTE;
         let repository = match is_remote {
-            true => self.followed.as_deref(),
+            true => self.upstream_repository.as_deref(),
             false => self.repository.as_deref(),
         };
-        let from_repository = Maker::Repository(repository);
-        if let Some(request) = request.as_ref().filter(|_| source == Source::Backup) {
+        let from_repository = CopyMethod::Repository(repository);
+        if let Some(request) = request.as_ref().filter(|_| source == CloneSource::Backup) {
             return match self
-                .copy_beside(from_repository, epoch, Some(request), &context)
+                .copy_and_swap(from_repository, epoch, Some(request), &context)
                 .await?
             {
                 Ok(done) => Ok(done),
@@ -354,14 +354,14 @@ impl Actor {
                 Err(why) => {
                     let outcome = RequestOutcome::Failed { why };
                     let id = request.clone();
-                    self.tell(Command::End { id, outcome }).await
+                    self.propose_command(Command::End { id, outcome }).await
                 }
             };
         }
         if (self.prefers_repository || context.clone_is_exhausted && repository.is_some())
-            && source == Source::Any
+            && source == CloneSource::Any
             && let Ok(done) = self
-                .copy_beside(from_repository, epoch, request.as_ref(), &context)
+                .copy_and_swap(from_repository, epoch, request.as_ref(), &context)
                 .await?
         {
             return Ok(done);
@@ -372,9 +372,9 @@ impl Actor {
             ..upstream
         };
         if !self.postgres.options().clone_command.is_empty()
-            && source == Source::Any
+            && source == CloneSource::Any
             && let Ok(done) = self
-                .copy_beside(Maker::Command(&upstream), epoch, request.as_ref(), &context)
+                .copy_and_swap(CopyMethod::Command(&upstream), epoch, request.as_ref(), &context)
                 .await?
         {
             return Ok(done);
@@ -382,18 +382,18 @@ impl Actor {
         self.postgres
             .stop_budgeted(STOP_BUDGET)
             .await
-            .map_err(doing("stop PostgreSQL"))?;
-        let inputs = self.inputs(&context.state);
+            .map_err(failed_to("stop PostgreSQL"))?;
+        let inputs = self.sealed_config(&context.state);
         self.postgres
             .apply_config(&inputs)
             .await
-            .map_err(doing("write the configuration"))?;
+            .map_err(failed_to("write the configuration"))?;
         let epoch_state = context.state.reign.as_ref();
         let is_standby_cluster = context.state.settings.standby_cluster.is_some();
         let epoch_state =
             epoch_state.filter(|epoch_state| epoch_state.epoch == epoch && !is_standby_cluster);
         let wanted = context.state.system_identifier.zip(epoch_state);
-        let wanted = wanted.map(|(database, epoch_state)| CopyOf {
+        let wanted = wanted.map(|(database, epoch_state)| ExpectedSource {
             database,
             timeline: epoch_state.timeline,
         });
@@ -406,8 +406,8 @@ impl Actor {
             }
             Some(needs_bytes) => {
                 self.postgres
-                    .require_room_in_place(needs_bytes)
-                    .map_err(doing("clone in place"))?;
+                    .require_space_in_place(needs_bytes)
+                    .map_err(failed_to("clone in place"))?;
                 tracing::warn!(
                     needs_bytes,
                     "not enough disk space for two copies; removing the old data directory \
@@ -425,61 +425,61 @@ impl Actor {
         if let Err(postgres::Error::SourceUnreachable { why }) = &cloned
             && is_remote
             && repository.is_some()
-            && source == Source::Any
+            && source == CloneSource::Any
         {
             tracing::warn!(
                 why,
                 "the upstream is unreachable; cloning from its backup repository"
             );
             if let Ok(done) = self
-                .copy_beside(from_repository, epoch, request.as_ref(), &context)
+                .copy_and_swap(from_repository, epoch, request.as_ref(), &context)
                 .await?
             {
                 return Ok(done);
             }
         }
-        cloned.map_err(doing("clone"))?;
+        cloned.map_err(failed_to("clone"))?;
         // Only now: until the copy is in place, the old data directory still follows its previous
         // upstream.
-        self.may_hold(epoch).await?;
+        self.record_wal_epoch(epoch).await?;
         self.new_incarnation().await?;
-        Ok(Done::Rejoined { request })
+        Ok(ActionOutcome::Rejoined { request })
     }
 }
 
 /// The clone source that the operator requested.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Source {
+enum CloneSource {
     Any,
     Backup,
     Primary,
 }
 
-fn source_of(state: &ClusterState, request: Option<&RequestId>) -> Source {
+fn source_of(state: &ClusterState, request: Option<&RequestId>) -> CloneSource {
     let request = request.and_then(|id| state.requests.get(id));
     match request.map(|request| &request.kind) {
         Some(RequestKind::Reinit {
             from_backup: true, ..
-        }) => Source::Backup,
+        }) => CloneSource::Backup,
         Some(RequestKind::Reinit {
             from_primary: true, ..
-        }) => Source::Primary,
-        _ => Source::Any,
+        }) => CloneSource::Primary,
+        _ => CloneSource::Any,
     }
 }
 
 /// Turns a lack of disk space into an outcome, so that the loop records it instead of retrying
 /// immediately.
-pub(super) fn no_room(cloned: Result<Done, Error>, even_in_place: bool) -> Result<Done, Error> {
+pub(super) fn space_shortage_as_outcome(cloned: Result<ActionOutcome, Error>, even_in_place: bool) -> Result<ActionOutcome, Error> {
     match cloned {
         Err(Error::Postgres {
             source:
-                postgres::Error::NoRoom {
+                postgres::Error::NoSpace {
                     needs_bytes,
                     has_bytes,
                 },
             ..
-        }) => Ok(Done::NoRoom(NoRoom {
+        }) => Ok(ActionOutcome::NoRoom(InsufficientSpace {
             needs_bytes,
             has_bytes,
             even_in_place,

@@ -8,18 +8,18 @@ use tokio::time::Instant;
 
 use crate::coalesced::interval;
 
-use super::probes::Chores;
+use super::probes::BackgroundTasks;
 
-const LOOK_EVERY: Duration = Duration::from_secs(2);
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// How long the clone must stream without interruption. One that merely connects does not last this
 /// long.
-const PROVEN_AFTER: Duration = Duration::from_secs(10);
+const MIN_STREAMING_TIME: Duration = Duration::from_secs(10);
 /// A standby is in sync if it lags its upstream by fewer bytes than this: one WAL segment.
-const IN_SYNC: u64 = 16 << 20;
+const MAX_LAG_BYTES: u64 = 16 << 20;
 
-impl Chores {
+impl BackgroundTasks {
     pub(super) async fn discard_replaced(self) {
-        let mut tick = interval(LOOK_EVERY);
+        let mut tick = interval(CHECK_INTERVAL);
         // Since when which copy has been in sync. The old server keeps streaming while a clone is
         // made.
         let mut in_sync_since = None;
@@ -32,7 +32,7 @@ impl Chores {
                 continue;
             }
             let (since, _) = *in_sync_since.get_or_insert_with(|| (Instant::now(), copy));
-            if is_clean || since.elapsed() < PROVEN_AFTER {
+            if is_clean || since.elapsed() < MIN_STREAMING_TIME {
                 continue;
             }
             // The replacement of a corrupt copy must also pass a scrub.
@@ -66,7 +66,7 @@ impl Chores {
         {
             return false;
         }
-        match &*self.seen.borrow() {
+        match &*self.postgres_status.borrow() {
             PostgresStatus::Standby(standby) => streams(standby),
             PostgresStatus::Primary(_) => self.serving_epoch().is_some(),
             _ => false,
@@ -79,5 +79,5 @@ fn streams(standby: &Standby) -> bool {
         .receiver
         .as_ref()
         .filter(|receiver| receiver.is_streaming);
-    receiver.is_some_and(|receiver| receiver.flushed.bytes_behind(receiver.latest_end) < IN_SYNC)
+    receiver.is_some_and(|receiver| receiver.flushed.bytes_behind(receiver.latest_end) < MAX_LAG_BYTES)
 }

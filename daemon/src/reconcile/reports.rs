@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 
-use cluster_core::decide::pace::is_news;
-use cluster_core::model::lease::Moment;
-use cluster_core::model::view::Seen;
+use cluster_core::decide::pace::is_significant_change;
+use cluster_core::model::lease::BootTime;
+use cluster_core::model::view::ReceivedReport;
 use cluster_core::model::{MemberName, MemberReport};
 use tokio::sync::Notify;
 
@@ -15,34 +15,34 @@ use crate::lease::now;
 /// because a lost primary's stale report still shows its last position.
 #[derive(Default)]
 pub struct Reports {
-    heard: Mutex<BTreeMap<MemberName, (MemberReport, Moment)>>,
-    news: Notify,
+    latest: Mutex<BTreeMap<MemberName, (MemberReport, BootTime)>>,
+    changed: Notify,
 }
 
 impl Reports {
     /// Stores a report, and wakes the leader loop if it has changed significantly.
-    pub fn take(&self, report: MemberReport) {
-        let mut latest = self.heard.lock().unwrap_or_else(PoisonError::into_inner);
+    pub fn insert(&self, report: MemberReport) {
+        let mut latest = self.latest.lock().unwrap_or_else(PoisonError::into_inner);
         let is_news = latest
             .get(&report.member)
-            .is_none_or(|(before, _)| is_news(before, &report));
+            .is_none_or(|(before, _)| is_significant_change(before, &report));
         latest.insert(report.member.clone(), (report, now()));
         drop(latest);
         if is_news {
-            self.news.notify_one();
+            self.changed.notify_one();
         }
     }
 
     /// Every report with its age.
-    pub fn seen(&self) -> BTreeMap<MemberName, Seen> {
+    pub fn with_ages(&self) -> BTreeMap<MemberName, ReceivedReport> {
         let now = now();
-        let latest = self.heard.lock().unwrap_or_else(PoisonError::into_inner);
+        let latest = self.latest.lock().unwrap_or_else(PoisonError::into_inner);
         latest
             .iter()
             .map(|(name, (report, at))| {
                 (
                     name.clone(),
-                    Seen {
+                    ReceivedReport {
                         report: report.clone(),
                         age: now.since(*at),
                     },
@@ -52,7 +52,7 @@ impl Reports {
     }
 
     /// Resolves when a report has changed significantly.
-    pub async fn news(&self) {
-        self.news.notified().await;
+    pub async fn changed(&self) {
+        self.changed.notified().await;
     }
 }

@@ -4,29 +4,29 @@
 //! `cluster_core::decide::restore` chooses the step. Each step is recorded durably before the next
 //! begins, so the daemon can resume after a crash.
 
-use cluster_core::model::view::{Aside, Marker};
+use cluster_core::model::view::{PreRestoreData, Marker};
 use cluster_core::model::{ClusterState, Epoch, Incarnation, RequestId};
 
-use super::act::{Actor, Done, Error, STOP_BUDGET, doing};
+use super::act::{ActionExecutor, ActionOutcome, Error, STOP_BUDGET, failed_to};
 
 /// The outcome of any step that replaces the data directory.
-const ANOTHER: Done = Done::Rejoined { request: None };
+const DATA_DIR_REPLACED: ActionOutcome = ActionOutcome::Rejoined { request: None };
 
-impl Actor {
+impl ActionExecutor {
     async fn stop_for_swap(&self) -> Result<(), Error> {
         self.callbacks.before_stop().await;
         let stopped = self.postgres.stop_budgeted(STOP_BUDGET).await;
-        stopped.map(drop).map_err(doing("stop PostgreSQL"))
+        stopped.map(drop).map_err(failed_to("stop PostgreSQL"))
     }
 
-    pub(super) async fn set_aside(&self, restore: RequestId) -> Result<Done, Error> {
+    pub(super) async fn set_aside(&self, restore: RequestId) -> Result<ActionOutcome, Error> {
         self.stop_for_swap().await?;
-        let moved = self.postgres.set_aside().await;
-        let was_unfinished = moved.map_err(doing("move the pre-restore data directory away"))?;
+        let moved = self.postgres.move_to_pre_restore().await;
+        let was_unfinished = moved.map_err(failed_to("move the pre-restore data directory away"))?;
         self.durable
             .change(move |record| {
                 let marker = record.marker.take();
-                record.aside = Some(Aside {
+                record.aside = Some(PreRestoreData {
                     restore,
                     incarnation: record.incarnation.take(),
                     promoted: record.promoted,
@@ -37,18 +37,18 @@ impl Actor {
                 record.promoted = Epoch::NONE;
             })
             .await?;
-        let forgotten = self.postgres.forget_unfinished();
-        forgotten.map_err(doing("clear the marker of an interrupted operation"))?;
-        Ok(ANOTHER)
+        let forgotten = self.postgres.clear_markers();
+        forgotten.map_err(failed_to("clear the marker of an interrupted operation"))?;
+        Ok(DATA_DIR_REPLACED)
     }
 
     pub(super) async fn take_restored(
         &self,
         incarnation: Incarnation,
         state: &ClusterState,
-    ) -> Result<Done, Error> {
-        let taken = self.postgres.take_restored().await;
-        taken.map_err(doing("move the restored data directory into place"))?;
+    ) -> Result<ActionOutcome, Error> {
+        let taken = self.postgres.activate_restored().await;
+        taken.map_err(failed_to("move the restored data directory into place"))?;
         let after = state.trunk.as_ref().map(|trunk| trunk.after);
         self.durable
             .change(move |record| {
@@ -57,17 +57,17 @@ impl Actor {
                 record.line = record.line.max(after);
             })
             .await?;
-        Ok(ANOTHER)
+        Ok(DATA_DIR_REPLACED)
     }
 
-    pub(super) async fn take_back(&self) -> Result<Done, Error> {
+    pub(super) async fn take_back(&self) -> Result<ActionOutcome, Error> {
         let Some(aside) = self.durable.get().aside else {
-            return Ok(Done::Plain);
+            return Ok(ActionOutcome::Plain);
         };
         if !aside.is_returning {
             self.stop_for_swap().await?;
-            let cleared = self.postgres.clear_for_return().await;
-            cleared.map_err(doing("move the restored data directory away"))?;
+            let cleared = self.postgres.clear_for_undo().await;
+            cleared.map_err(failed_to("move the restored data directory away"))?;
             self.durable
                 .change(|record| {
                     record.incarnation = None;
@@ -77,8 +77,8 @@ impl Actor {
                 })
                 .await?;
         }
-        let returned = self.postgres.take_back(aside.marker.is_some()).await;
-        returned.map_err(doing("move the pre-restore data directory back"))?;
+        let returned = self.postgres.reinstate_pre_restore(aside.marker.is_some()).await;
+        returned.map_err(failed_to("move the pre-restore data directory back"))?;
         self.durable
             .change(move |record| {
                 record.incarnation = aside.incarnation;
@@ -88,14 +88,14 @@ impl Actor {
                 record.aside = None;
             })
             .await?;
-        self.postgres.remove_doomed();
-        Ok(ANOTHER)
+        self.postgres.empty_trash();
+        Ok(DATA_DIR_REPLACED)
     }
 
-    pub(super) async fn drop_aside(&self) -> Result<Done, Error> {
-        let dropped = self.postgres.drop_aside().await;
-        dropped.map_err(doing("remove the pre-restore data directory"))?;
+    pub(super) async fn drop_aside(&self) -> Result<ActionOutcome, Error> {
+        let dropped = self.postgres.drop_pre_restore().await;
+        dropped.map_err(failed_to("remove the pre-restore data directory"))?;
         self.durable.change(|record| record.aside = None).await?;
-        Ok(Done::Plain)
+        Ok(ActionOutcome::Plain)
     }
 }

@@ -6,11 +6,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_core::decide::rule_setter::{SetterStep, SetterView, rule_step};
-use cluster_core::model::confirmation::Proven;
+use cluster_core::decide::rule_setter::{SetterStep, SetterView, next_step};
+use cluster_core::model::confirmation::VerifiedQuorum;
 use cluster_core::model::postgres::{Primary, Sender};
 use cluster_core::model::settings::Mode;
-use cluster_core::model::{Epoch, MemberReport, PostgresStatus, RuleId};
+use cluster_core::model::{Epoch, MemberReport, PostgresStatus, SyncQuorumId};
 use clusterd_guard::mutants::{self, Mutant};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -23,45 +23,45 @@ use super::durable::DurableRecord;
 use super::probes::Findings;
 
 /// Interval while a change is in progress.
-const BRISK: Duration = Duration::from_millis(8);
+const FAST_INTERVAL: Duration = Duration::from_millis(8);
 /// Interval when idle; each report of the member loop also triggers an iteration.
-const CALM: Duration = Duration::from_secs(1);
+const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 /// Delay after a failed step.
-const AFTER_FAILURE: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Timeout for the canary commit to be seen waiting.
 const CANARY_LIMIT: Duration = Duration::from_secs(1);
 /// WAL senders normally reload within this time. Slower ones are terminated and reconnect with the
 /// new value.
-const TAKE_LIMIT: Duration = Duration::from_millis(300);
+const WALSENDER_RELOAD_TIMEOUT: Duration = Duration::from_millis(300);
 /// Minimum interval between extra lease renewals.
-const RENEW_EVERY: Duration = Duration::from_millis(50);
+const MIN_RENEW_INTERVAL: Duration = Duration::from_millis(50);
 /// A WAL sender that outlives a change by this long will never exit. A quorum that cannot be
 /// verified blocks the next change, so the server is killed and a new epoch begins.
-const END_LIMIT: Duration = Duration::from_secs(5);
+const WALSENDER_EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a WAL sender must look foreign before it is terminated; longer than two idle iterations
 /// of the member loop.
 const SUSPECTED_FOR: Duration = Duration::from_millis(500);
 /// Delay before querying a new primary when no commit waits for a quorum, so that the query does
 /// not compete with reconnecting clients.
-const CLIENTS_FIRST: Duration = Duration::from_millis(300);
+const RECONNECT_GRACE: Duration = Duration::from_millis(300);
 /// Interval between the commits that let a standby show that it is streaming.
-const NUDGE_EVERY: Duration = Duration::from_millis(100);
+const NUDGE_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The state of the sync quorum on one server process.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Kept {
+pub struct QuorumStatus {
     /// The epoch that the server serves.
     pub epoch: Epoch,
     /// Start time of its postmaster, in Unix milliseconds.
     pub started_unix_ms: u64,
     /// The latest quorum that the server was configured with, as read back from it.
-    pub given: RuleId,
+    pub given: SyncQuorumId,
     /// The latest quorum verified to be in effect.
-    pub proven: Option<Proven>,
+    pub proven: Option<VerifiedQuorum>,
 }
 
 /// The task that applies the sync quorum.
-pub struct RuleKeeper {
+pub struct QuorumApplier {
     /// The local PostgreSQL.
     pub postgres: Postgres,
     /// The durable record, which holds the epoch in which the server was promoted.
@@ -75,12 +75,12 @@ pub struct RuleKeeper {
     /// Counts terminated foreign WAL senders.
     pub findings: Arc<Findings>,
     /// Publishes what has been verified.
-    pub kept: watch::Sender<Kept>,
+    pub status: watch::Sender<QuorumStatus>,
 }
 
 /// State tied to one server process.
-struct Memory {
-    kept: Kept,
+struct ServerState {
+    status: QuorumStatus,
     reloaded_unix_ms: Option<u64>,
     canary_waited: bool,
     set_at: Instant,
@@ -91,13 +91,13 @@ struct Memory {
     suspects: Vec<i32>,
     suspected_at: Instant,
     /// The last step that was logged.
-    said: String,
+    logged_step: String,
 }
 
-impl RuleKeeper {
+impl QuorumApplier {
     /// Runs until `shutdown`; the current quorum stays in effect afterwards.
     pub async fn run(mut self, mut shutdown: watch::Receiver<bool>) {
-        let mut memory: Option<Memory> = None;
+        let mut memory: Option<ServerState> = None;
         let mut state = self.store.watch();
         let mut rule = self.lease.watch_rule();
         let mut next = Instant::now();
@@ -110,7 +110,7 @@ impl RuleKeeper {
                 _ = rule.changed() => {}
                 () = sleep_until(next) => {}
             }
-            let delay = match self.turn(&mut memory).await {
+            let delay = match self.iterate(&mut memory).await {
                 Ok(delay) => {
                     failure.clear();
                     delay
@@ -125,17 +125,17 @@ impl RuleKeeper {
                         );
                     }
                     failure = text;
-                    AFTER_FAILURE
+                    RETRY_DELAY
                 }
             };
             next = Instant::now() + delay;
         }
     }
 
-    async fn turn(&mut self, memory: &mut Option<Memory>) -> Result<Duration, postgres::Error> {
-        let Some((report, primary)) = self.looked() else {
+    async fn iterate(&mut self, memory: &mut Option<ServerState>) -> Result<Duration, postgres::Error> {
+        let Some((report, primary)) = self.observed_primary() else {
             self.forget(memory);
-            return Ok(CALM);
+            return Ok(IDLE_INTERVAL);
         };
         let epoch = self.durable.get().promoted;
         let server = match memory {
@@ -147,31 +147,31 @@ impl RuleKeeper {
             let alone = self
                 .postgres
                 .edit_config(|inputs| inputs.sync_names.clear());
-            return alone.await.map(|()| AFTER_FAILURE);
+            return alone.await.map(|()| RETRY_DELAY);
         }
         let step = self.step(server, &primary);
         if step == SetterStep::AwaitRenewal {
-            return Ok(self.ask_for_renewal(server));
+            return Ok(self.request_early_renewal(server));
         }
         if is_settled(server, &step) {
             self.publish(server);
-            return Ok(CALM);
+            return Ok(IDLE_INTERVAL);
         }
         // Base any change on a fresh query, not on the member loop's last observation.
         let Some(primary) = self.postgres.query_primary().await else {
-            return Ok(AFTER_FAILURE);
+            return Ok(RETRY_DELAY);
         };
         if !server.is_of(epoch, &primary) {
             return Ok(Duration::ZERO);
         }
         let step = self.step(server, &primary);
-        let delay = self.take(server, step, &primary).await;
+        let delay = self.execute_step(server, step, &primary).await;
         self.publish(server);
         delay
     }
 
     /// The member loop's latest report, if PostgreSQL is a primary.
-    fn looked(&mut self) -> Option<(MemberReport, Primary)> {
+    fn observed_primary(&mut self) -> Option<(MemberReport, Primary)> {
         let report = self.report.borrow_and_update().clone()?;
         match &report.postgres {
             // Without SQL the WAL senders are unknown, so the current quorum stays in effect.
@@ -183,24 +183,24 @@ impl RuleKeeper {
         }
     }
 
-    fn forget(&self, memory: &mut Option<Memory>) {
+    fn forget(&self, memory: &mut Option<ServerState>) {
         if memory.take().is_some() {
-            self.kept.send_replace(Kept::default());
+            self.status.send_replace(QuorumStatus::default());
         }
     }
 
     /// Starts tracking a server process that is new to this daemon, by reading back its quorum.
-    async fn begin(&self, epoch: Epoch, primary: &Primary) -> Result<Memory, postgres::Error> {
+    async fn begin(&self, epoch: Epoch, primary: &Primary) -> Result<ServerState, postgres::Error> {
         if !self.is_waited_for() {
-            sleep(CLIENTS_FIRST).await;
+            sleep(RECONNECT_GRACE).await;
         }
-        let given = self.postgres.rule_given().await?;
-        Ok(Memory {
-            kept: Kept {
+        let given = self.postgres.loaded_sync_quorum().await?;
+        Ok(ServerState {
+            status: QuorumStatus {
                 epoch,
                 started_unix_ms: primary.started_unix_ms,
                 given: given.rule,
-                ..Kept::default()
+                ..QuorumStatus::default()
             },
             reloaded_unix_ms: Some(given.loaded_unix_ms),
             canary_waited: false,
@@ -210,7 +210,7 @@ impl RuleKeeper {
             asked_at: None,
             suspects: Vec::new(),
             suspected_at: Instant::now(),
-            said: String::new(),
+            logged_step: String::new(),
         })
     }
 
@@ -221,32 +221,32 @@ impl RuleKeeper {
         state.settings.mode != Mode::Async || state.live_rules.iter().any(|rule| rule.k > 0)
     }
 
-    fn step(&self, server: &Memory, primary: &Primary) -> SetterStep {
+    fn step(&self, server: &ServerState, primary: &Primary) -> SetterStep {
         let applied = self.store.state();
-        rule_step(&SetterView {
+        next_step(&SetterView {
             state: &applied.state,
-            epoch: server.kept.epoch,
-            confirmed_newest: self.lease.newest_rule(server.kept.epoch),
+            epoch: server.status.epoch,
+            confirmed_newest: self.lease.newest_rule(server.status.epoch),
             primary,
-            given: server.kept.given,
+            given: server.status.given,
             reloaded_unix_ms: server.reloaded_unix_ms,
             canary_waited: server.canary_waited,
         })
     }
 
-    async fn take(
+    async fn execute_step(
         &self,
-        server: &mut Memory,
+        server: &mut ServerState,
         step: SetterStep,
         primary: &Primary,
     ) -> Result<Duration, postgres::Error> {
-        server.say(&step);
+        server.log_step(&step);
         if !matches!(step, SetterStep::Foreign { .. }) {
             server.suspects.clear();
         }
         match step {
-            SetterStep::Rest { .. } => return Ok(CALM),
-            SetterStep::AwaitRenewal => return Ok(self.ask_for_renewal(server)),
+            SetterStep::Idle { .. } => return Ok(IDLE_INTERVAL),
+            SetterStep::AwaitRenewal => return Ok(self.request_early_renewal(server)),
             SetterStep::SetFence => {
                 server.canary_waited = false;
                 self.postgres.set_fence().await?;
@@ -261,10 +261,10 @@ impl RuleKeeper {
                 }
             }
             SetterStep::Set { rule, text } => {
-                server.kept.proven = None;
-                self.postgres.set_rule(rule, &text).await?;
-                let given = self.postgres.rule_given().await?;
-                server.kept.given = given.rule;
+                server.status.proven = None;
+                self.postgres.set_sync_quorum(rule, &text).await?;
+                let given = self.postgres.loaded_sync_quorum().await?;
+                server.status.given = given.rule;
                 server.reloaded_unix_ms = Some(given.loaded_unix_ms);
                 server.canary_waited = false;
                 server.set_at = Instant::now();
@@ -274,24 +274,24 @@ impl RuleKeeper {
             SetterStep::AwaitWalsenders { names } => {
                 self.await_walsenders(server, &names, primary).await?;
             }
-            SetterStep::Prove { rule } => {
+            SetterStep::ReportInEffect { rule } => {
                 // Use the same observation: its WAL senders were read before its flush position.
-                server.kept.proven = Some(Proven {
+                server.status.proven = Some(VerifiedQuorum {
                     rule,
                     x: primary.flushed,
                 });
                 self.nudge(server).await;
-                return Ok(CALM);
+                return Ok(IDLE_INTERVAL);
             }
             SetterStep::Foreign { names, pids } => {
-                self.end_strangers(server, &names, pids).await?;
-                return Ok(AFTER_FAILURE);
+                self.terminate_foreign_walsenders(server, &names, pids).await?;
+                return Ok(RETRY_DELAY);
             }
             SetterStep::Overridden => {
-                let names = self.postgres.take_foreign_settings().await?;
+                let names = self.postgres.remove_foreign_settings().await?;
                 if names.is_empty() {
                     // The server was reloading its configuration between the two queries.
-                    return Ok(AFTER_FAILURE);
+                    return Ok(RETRY_DELAY);
                 }
                 tracing::error!(
                     names = names.join(", "),
@@ -306,14 +306,14 @@ impl RuleKeeper {
                 self.postgres.kill(&why).await?;
             }
         }
-        Ok(BRISK)
+        Ok(FAST_INTERVAL)
     }
 
     /// Terminates foreign WAL senders. A connection that is starting or ending may briefly appear
     /// without its slot, so it must look foreign over several iterations and again at termination.
-    async fn end_strangers(
+    async fn terminate_foreign_walsenders(
         &self,
-        server: &mut Memory,
+        server: &mut ServerState,
         names: &[String],
         pids: Vec<i32>,
     ) -> Result<(), postgres::Error> {
@@ -321,14 +321,14 @@ impl RuleKeeper {
             server.suspects = pids;
             server.suspected_at = Instant::now();
         } else if server.suspected_at.elapsed() >= SUSPECTED_FOR {
-            let ended = self.postgres.end_strangers(&server.suspects).await?;
+            let ended = self.postgres.end_unknown_walsenders(&server.suspects).await?;
             if ended > 0 {
                 tracing::error!(
                     names = names.join(", "),
                     "terminated a replication connection that counted as a synchronous \
                      standby but belongs to no member"
                 );
-                self.findings.add_strangers(ended);
+                self.findings.count_foreign_walsenders(ended);
             }
             server.suspects.clear();
         }
@@ -339,7 +339,7 @@ impl RuleKeeper {
     /// before the reload matter; a newer one has it and shows that in its first reply.
     async fn await_walsenders(
         &self,
-        server: &mut Memory,
+        server: &mut ServerState,
         names: &[String],
         primary: &Primary,
     ) -> Result<(), postgres::Error> {
@@ -352,7 +352,7 @@ impl RuleKeeper {
         if names.is_empty() {
             return Ok(());
         }
-        if server.set_at.elapsed() > END_LIMIT {
+        if server.set_at.elapsed() > WALSENDER_EXIT_TIMEOUT {
             let why = format!(
                 "WAL senders that do not exit are blocking a sync quorum change: {}",
                 names.join(", ")
@@ -360,7 +360,7 @@ impl RuleKeeper {
             tracing::warn!("{why}");
             return self.postgres.kill(&why).await;
         }
-        if server.ended_at.elapsed() > TAKE_LIMIT {
+        if server.ended_at.elapsed() > WALSENDER_RELOAD_TIMEOUT {
             tracing::info!(
                 names = names.join(", "),
                 "terminating WAL senders that still use an older sync quorum"
@@ -372,28 +372,28 @@ impl RuleKeeper {
     }
 
     /// Requests an early lease renewal; the leader's answer wakes this task.
-    fn ask_for_renewal(&self, server: &mut Memory) -> Duration {
-        let is_due = server.asked_at.is_none_or(|at| at.elapsed() >= RENEW_EVERY);
+    fn request_early_renewal(&self, server: &mut ServerState) -> Duration {
+        let is_due = server.asked_at.is_none_or(|at| at.elapsed() >= MIN_RENEW_INTERVAL);
         if is_due {
             server.asked_at = Some(Instant::now());
             self.lease.renew_soon();
         }
-        RENEW_EVERY
+        MIN_RENEW_INTERVAL
     }
 
     /// Writes a commit if needed: a standby shows that it streams by replaying WAL newer than its
     /// connection.
-    async fn nudge_for_proof(&self, server: &mut Memory, report: &MemberReport) {
+    async fn nudge_for_proof(&self, server: &mut ServerState, report: &MemberReport) {
         let wants = report
             .sync
             .as_ref()
-            .is_some_and(|sync| sync.wants_a_commit());
-        if wants && server.nudged_at.elapsed() >= NUDGE_EVERY {
+            .is_some_and(|sync| sync.needs_probe_commit());
+        if wants && server.nudged_at.elapsed() >= NUDGE_INTERVAL {
             self.nudge(server).await;
         }
     }
 
-    async fn nudge(&self, server: &mut Memory) {
+    async fn nudge(&self, server: &mut ServerState) {
         server.nudged_at = Instant::now();
         // The commit's WAL would put the old primary ahead of the switchover target.
         let applied = self.store.state();
@@ -401,37 +401,37 @@ impl RuleKeeper {
         if open.any(|request| request.kind.moves_primary()) {
             return;
         }
-        if let Err(error) = self.postgres.nudge().await {
+        if let Err(error) = self.postgres.emit_empty_commit().await {
             tracing::debug!(%error, "could not write a test commit");
         }
     }
 
     /// Publishes only changes, because each one wakes the member loop.
-    fn publish(&self, server: &Memory) {
-        self.kept.send_if_modified(|published| {
-            let has_changed = *published != server.kept;
+    fn publish(&self, server: &ServerState) {
+        self.status.send_if_modified(|published| {
+            let has_changed = *published != server.status;
             if has_changed {
-                published.clone_from(&server.kept);
+                published.clone_from(&server.status);
             }
             has_changed
         });
     }
 }
 
-impl Memory {
+impl ServerState {
     fn is_of(&self, epoch: Epoch, primary: &Primary) -> bool {
-        self.kept.epoch == epoch && self.kept.started_unix_ms == primary.started_unix_ms
+        self.status.epoch == epoch && self.status.started_unix_ms == primary.started_unix_ms
     }
 
-    fn say(&mut self, step: &SetterStep) {
+    fn log_step(&mut self, step: &SetterStep) {
         let description = format!("{step:?}");
-        if self.said == description {
+        if self.logged_step == description {
             return;
         }
         match step {
             // Logged when the step is executed.
             SetterStep::Foreign { .. } | SetterStep::Overridden | SetterStep::Poisoned { .. } => {}
-            SetterStep::Rest { why } => {
+            SetterStep::Idle { why } => {
                 tracing::debug!(reason = *why, "the sync quorum stays unchanged");
             }
             SetterStep::AwaitRenewal => {
@@ -452,11 +452,11 @@ impl Memory {
                 names = names.join(", "),
                 "waiting for WAL senders to adopt the new sync quorum"
             ),
-            SetterStep::Prove { rule } => {
+            SetterStep::ReportInEffect { rule } => {
                 tracing::info!(quorum = rule.0, "the sync quorum is in effect");
             }
         }
-        self.said = description;
+        self.logged_step = description;
     }
 }
 
@@ -467,13 +467,13 @@ fn all_are_late(report: &MemberReport) -> bool {
 }
 
 /// Whether the step needs no work or is already done.
-fn is_settled(server: &Memory, step: &SetterStep) -> bool {
-    let is_proven = |rule| server.kept.proven.is_some_and(|proven| proven.rule == rule);
+fn is_settled(server: &ServerState, step: &SetterStep) -> bool {
+    let is_proven = |rule| server.status.proven.is_some_and(|proven| proven.rule == rule);
     match step {
-        SetterStep::Rest { .. } => true,
-        SetterStep::Prove { rule } => is_proven(*rule),
+        SetterStep::Idle { .. } => true,
+        SetterStep::ReportInEffect { rule } => is_proven(*rule),
         // A verified quorum stays verified: later connections never see an older one.
-        SetterStep::AwaitWalsenders { .. } if is_proven(server.kept.given) => true,
+        SetterStep::AwaitWalsenders { .. } if is_proven(server.status.given) => true,
         SetterStep::AwaitRenewal
         | SetterStep::SetFence
         | SetterStep::Canary

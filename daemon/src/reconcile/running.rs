@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use cluster_core::change::Command;
 use cluster_core::decide::Action;
-use cluster_core::model::member::Busy;
+use cluster_core::model::member::LongOperation;
 use cluster_core::model::{ClusterState, Epoch};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -12,24 +12,24 @@ use tokio::time::Instant;
 
 use crate::postgres::Progress;
 
-use super::memory::{BRISK, WORKING};
+use super::memory::{FAST_INTERVAL, ACTION_INTERVAL};
 
 /// The action name of a requested restart.
 pub(super) const RESTARTING: &str = "restart";
 
 /// The action in progress.
-pub(super) struct Running {
+pub(super) struct RunningAction {
     pub(super) action: Action,
     pub(super) since: Instant,
     pub(super) progress: watch::Receiver<Progress>,
     pub(super) task: JoinHandle<()>,
 }
 
-impl Running {
-    pub(super) fn busy(&self) -> Busy {
+impl RunningAction {
+    pub(super) fn busy(&self) -> LongOperation {
         let progress = *self.progress.borrow();
-        Busy {
-            with: word(&self.action).to_owned(),
+        LongOperation {
+            with: action_name(&self.action).to_owned(),
             for_ms: milliseconds(self.since.elapsed()),
             bytes: progress
                 .total_bytes
@@ -39,17 +39,17 @@ impl Running {
 
     /// The delay until the next iteration; completion also wakes the loop. During a promotion with
     /// synchronous replication, activation waits for the standbys to be observed, so poll faster.
-    pub(super) fn pace(&self, state: &ClusterState) -> Duration {
+    pub(super) fn next_delay(&self, state: &ClusterState) -> Duration {
         match self.action {
-            Action::Promote { .. } if state.live_rules.iter().any(|rule| rule.k > 0) => BRISK,
-            _ => WORKING,
+            Action::Promote { .. } if state.live_rules.iter().any(|rule| rule.k > 0) => FAST_INTERVAL,
+            _ => ACTION_INTERVAL,
         }
     }
 }
 
 /// Whether the action leaves the server and its files unchanged, so that the last observation stays
 /// valid.
-pub(super) fn touches_nothing(action: &Action) -> bool {
+pub(super) fn leaves_server_unchanged(action: &Action) -> bool {
     matches!(
         action,
         Action::Idle | Action::Promise { .. } | Action::MarkUsed { .. } | Action::Tell(_)
@@ -93,7 +93,7 @@ pub(super) fn is_long(action_name: &str) -> bool {
     matches!(action_name, "initdb" | "clone" | "rewind")
 }
 
-pub(super) fn word(action: &Action) -> &'static str {
+pub(super) fn action_name(action: &Action) -> &'static str {
     match action {
         Action::Idle => "nothing",
         Action::Initdb => "initdb",

@@ -14,26 +14,26 @@ use crate::postgres::{ScrubControl, ScrubError};
 use crate::telemetry::chain;
 
 use super::durable::DurableRecord;
-use super::probes::Chores;
+use super::probes::BackgroundTasks;
 
-const POLL_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Before PostgreSQL 15, each read of the statistics makes the collector write a file.
-const STATISTICS_EVERY: Duration = Duration::from_secs(10);
+const STATISTICS_INTERVAL: Duration = Duration::from_secs(10);
 const CHECKPOINT_LIMIT: Duration = Duration::from_secs(3600);
 
 /// The task that runs scrubs.
 pub struct Scrubber {
-    chores: Chores,
+    tasks: BackgroundTasks,
     durable: DurableRecord,
     report: watch::Sender<IntegrityReport>,
 }
 
 impl Scrubber {
     /// Loads the stored report, so that the member's first report already shows known corruption.
-    pub fn new(tasks: Chores, durable: DurableRecord) -> Self {
+    pub fn new(tasks: BackgroundTasks, durable: DurableRecord) -> Self {
         let report = watch::Sender::new(tasks.postgres.load_integrity());
         let scrubber = Self {
-            chores: tasks,
+            tasks,
             durable,
             report,
         };
@@ -47,7 +47,7 @@ impl Scrubber {
             return;
         }
         // A state directory can outlive its Raft log, and then its index means nothing.
-        let applied = self.chores.state.borrow().index;
+        let applied = self.tasks.state.borrow().index;
         self.update(|report| drop(report.last_scrub.take_if(|last| last.index > applied)));
         tokio::join!(
             self.scrub_when_due(),
@@ -68,8 +68,8 @@ impl Scrubber {
             ),
             None => CheckResult::Passed,
         });
-        self.chores.findings.set_check("scrub", check);
-        self.chores.findings.set_integrity(report.clone());
+        self.tasks.findings.set_check("scrub", check);
+        self.tasks.findings.set_integrity(report.clone());
         if *self.report.borrow() != report {
             self.report.send_replace(report);
         }
@@ -83,17 +83,17 @@ impl Scrubber {
     }
 
     fn is_server_running(&self) -> bool {
-        started(&self.chores.seen.borrow()).is_some()
+        started(&self.tasks.postgres_status.borrow()).is_some()
     }
 
     async fn scrub_when_due(&self) {
-        let mut tick = interval(POLL_EVERY);
+        let mut tick = interval(POLL_INTERVAL);
         loop {
             tick.tick().await;
             self.collect_evidence();
-            let applied = self.chores.state.borrow().clone();
+            let applied = self.tasks.state.borrow().clone();
             let is_due = self.report.borrow().is_scrub_due(
-                &self.chores.me,
+                &self.tasks.me,
                 &applied.state.integrity,
                 &applied.state.settings.recovery.scrub_schedule,
                 now_unix_ms(),
@@ -105,7 +105,7 @@ impl Scrubber {
     }
 
     fn collect_evidence(&self) {
-        match self.chores.postgres.take_backup_read_error() {
+        match self.tasks.postgres.take_backup_read_error() {
             Some(error) => self.suspect(&error),
             None => self.update(|_| {}),
         }
@@ -120,10 +120,10 @@ impl Scrubber {
         };
         tracing::info!("scrub started");
         let work = async {
-            let result = self.chores.postgres.scrub(self, &mut scrub.coverage).await;
+            let result = self.tasks.postgres.scrub(self, &mut scrub.coverage).await;
             if result.is_err() {
                 // If the server is stopping, that is noticed meanwhile and the result is discarded.
-                tokio::time::sleep(POLL_EVERY * 2).await;
+                tokio::time::sleep(POLL_INTERVAL * 2).await;
             }
             result
         };
@@ -150,7 +150,7 @@ impl Scrubber {
 
     /// Resolves when the server stops, because its files may then be rewound or replaced.
     async fn server_stopped(&self) {
-        let mut seen = self.chores.seen.clone();
+        let mut seen = self.tasks.postgres_status.clone();
         let incarnation = self.report.borrow().incarnation;
         loop {
             let is_running = !matches!(
@@ -163,14 +163,14 @@ impl Scrubber {
             if !is_running || self.report.borrow().incarnation != incarnation {
                 return;
             }
-            if let Ok(Err(_closed)) = tokio::time::timeout(POLL_EVERY, seen.changed()).await {
+            if let Ok(Err(_closed)) = tokio::time::timeout(POLL_INTERVAL, seen.changed()).await {
                 return;
             }
         }
     }
 
     async fn watch_checksum_failures(&self) {
-        let mut tick = interval(STATISTICS_EVERY);
+        let mut tick = interval(STATISTICS_INTERVAL);
         let mut reported_at = 0;
         loop {
             tick.tick().await;
@@ -185,7 +185,7 @@ impl Scrubber {
                 .filter(|last| last.error.is_none())
                 .map(|last| last.began_unix_ms);
             match self
-                .chores
+                .tasks
                 .postgres
                 .checksum_failure_after(scrubbed_at.unwrap_or(0).max(reported_at))
                 .await
@@ -204,11 +204,11 @@ impl Scrubber {
 
     /// On the primary: makes one checkpoint for each request of a standby.
     async fn serve_checkpoint_requests(&self) {
-        let mut tick = interval(POLL_EVERY);
+        let mut tick = interval(POLL_INTERVAL);
         let mut served = BTreeMap::new();
         loop {
             tick.tick().await;
-            let reports = self.chores.merged.borrow().clone();
+            let reports = self.tasks.merged.borrow().clone();
             let mut requests = BTreeMap::new();
             for (name, seen) in reports.iter() {
                 let request = seen
@@ -219,10 +219,10 @@ impl Scrubber {
                     requests.insert(name.clone(), request);
                 }
             }
-            if requests.is_empty() || self.chores.serving_epoch().is_none() {
+            if requests.is_empty() || self.tasks.serving_epoch().is_none() {
                 continue;
             }
-            match self.chores.postgres.checkpoint(CHECKPOINT_LIMIT).await {
+            match self.tasks.postgres.checkpoint(CHECKPOINT_LIMIT).await {
                 Ok(()) => served.extend(requests),
                 Err(error) => tracing::debug!(%error, "checkpoint for a standby's scrub failed"),
             }
@@ -233,9 +233,9 @@ impl Scrubber {
         let mut changes = self.report.subscribe();
         loop {
             let report = changes.borrow_and_update().clone();
-            if let Err(error) = self.chores.postgres.store_integrity(&report).await {
+            if let Err(error) = self.tasks.postgres.store_integrity(&report).await {
                 tracing::warn!(error = chain(&error), "could not store the scrub result");
-                tokio::time::sleep(STATISTICS_EVERY).await;
+                tokio::time::sleep(STATISTICS_INTERVAL).await;
             } else if changes.changed().await.is_err() {
                 return;
             }
@@ -245,7 +245,7 @@ impl Scrubber {
 
 impl ScrubControl for Scrubber {
     fn rate(&self) -> u64 {
-        self.chores
+        self.tasks
             .state
             .borrow()
             .state

@@ -11,27 +11,27 @@ use tokio::time::{sleep, timeout};
 
 use crate::postgres::Upstream;
 
-use super::act::{Actor, Context, DETACH_LIMIT, Done, Error, STEP, doing};
+use super::act::{ActionExecutor, ActionContext, DETACH_TIMEOUT, ActionOutcome, Error, POLL_INTERVAL, failed_to};
 use super::observe::observe;
 
 /// Timeout for fetching the missing WAL from the most advanced sealed member; usually a short tail.
-const FETCH_LIMIT: Duration = Duration::from_secs(60);
+const FETCH_TIMEOUT: Duration = Duration::from_secs(60);
 /// Replay resumes within this time once it is no longer paused or delayed; a paused startup process
 /// polls once a second.
-const LIFTED_SOON: Duration = Duration::from_secs(2);
+const REPLAY_RESUME_TIMEOUT: Duration = Duration::from_secs(2);
 
-impl Actor {
+impl ActionExecutor {
     /// Reads the end of WAL from the files. On a former primary the scan starts at the last known
     /// flush position if a record begins there, otherwise at the last checkpoint.
     pub(super) async fn read_end_of_wal(
         &self,
         target: Epoch,
-        context: &Context,
-    ) -> Result<Done, Error> {
+        context: &ActionContext,
+    ) -> Result<ActionOutcome, Error> {
         let record = self.durable.get();
         let incarnation = record
             .incarnation
-            .ok_or_else(|| Error::Unknown("this member has no data directory".to_owned()))?;
+            .ok_or_else(|| Error::Other("this member has no data directory".to_owned()))?;
         let observation = observe(&self.postgres, &self.guard).await;
         if let PostgresStatus::Standby(_) = observation.postgres {
             return self.read_held_end(target, incarnation).await;
@@ -46,7 +46,7 @@ impl Actor {
                 let fork = self
                     .postgres
                     .fork_of(timeline)
-                    .map_err(doing("read the timeline history"))?;
+                    .map_err(failed_to("read the timeline history"))?;
                 fork.map(|fork| (timeline, fork))
             }
             None => None,
@@ -64,7 +64,7 @@ impl Actor {
             None => self.end_from_checkpoint(own, context).await?,
         };
         let member = self.me.clone();
-        Ok(Done::Sealed(SealReport {
+        Ok(ActionOutcome::Sealed(SealReport {
             member,
             incarnation,
             target,
@@ -76,7 +76,7 @@ impl Actor {
 
     async fn end_from(&self, from: Lsn, timeline: TimelineId) -> Result<Lsn, Error> {
         let read = self.postgres.end_of_wal_on_disk(from, timeline).await;
-        read.map_err(doing("read the end of WAL"))
+        read.map_err(failed_to("read the end of WAL"))
     }
 
     /// Scans from the last checkpoint or from the start of this member's own timeline, whichever is
@@ -84,13 +84,13 @@ impl Actor {
     async fn end_from_checkpoint(
         &self,
         own: Option<(TimelineId, Lsn)>,
-        context: &Context,
+        context: &ActionContext,
     ) -> Result<(TimelineId, Lsn), Error> {
         let control = self
             .postgres
             .control_data()
             .await
-            .map_err(doing("read the control file"))?;
+            .map_err(failed_to("read the control file"))?;
         let timeline = own.map_or(control.checkpoint_timeline, |(timeline, _)| timeline);
         let checkpoint = control.redo.max(own.map_or(Lsn::ZERO, |(_, fork)| fork));
         if let Some((seen, flushed)) = context.last_flush
@@ -103,10 +103,10 @@ impl Actor {
     }
 
     /// A standby whose replay is held reports the end of its received WAL as if it had replayed it.
-    async fn read_held_end(&self, target: Epoch, incarnation: Incarnation) -> Result<Done, Error> {
-        let held = self.postgres.end_of_held_wal().await;
-        let (timeline, end) = held.map_err(doing("read the end of WAL"))?;
-        Ok(Done::Sealed(SealReport {
+    async fn read_held_end(&self, target: Epoch, incarnation: Incarnation) -> Result<ActionOutcome, Error> {
+        let held = self.postgres.end_of_unreplayed_wal().await;
+        let (timeline, end) = held.map_err(failed_to("read the end of WAL"))?;
+        Ok(ActionOutcome::Sealed(SealReport {
             member: self.me.clone(),
             incarnation,
             target,
@@ -118,30 +118,30 @@ impl Actor {
 
     /// Removes whatever holds back replay: a pause, an apply delay, or sessions with conflicting
     /// queries.
-    pub(super) async fn replay_everything(&self) -> Result<Done, Error> {
-        let resumed = self.postgres.replay_everything().await;
-        resumed.map_err(doing("resume WAL replay"))?;
-        if timeout(LIFTED_SOON, self.wait_until_replay_goes_on())
+    pub(super) async fn replay_everything(&self) -> Result<ActionOutcome, Error> {
+        let resumed = self.postgres.unblock_replay().await;
+        resumed.map_err(failed_to("resume WAL replay"))?;
+        if timeout(REPLAY_RESUME_TIMEOUT, self.wait_until_replay_resumes())
             .await
             .is_ok()
             || self.postgres.inputs().keeps_sessions
         {
-            return Ok(Done::Plain);
+            return Ok(ActionOutcome::Plain);
         }
         // A client query must be blocking replay; a promotion would terminate that session anyway.
         let ended = self.postgres.end_client_sessions().await;
-        ended.map_err(doing("end client sessions"))?;
+        ended.map_err(failed_to("end client sessions"))?;
         // If replay is still held, the loop chooses this action again.
-        let _ = timeout(LIFTED_SOON, self.wait_until_replay_goes_on()).await;
-        Ok(Done::Plain)
+        let _ = timeout(REPLAY_RESUME_TIMEOUT, self.wait_until_replay_resumes()).await;
+        Ok(ActionOutcome::Plain)
     }
 
-    async fn wait_until_replay_goes_on(&self) {
+    async fn wait_until_replay_resumes(&self) {
         while let PostgresStatus::Standby(standby) =
             observe(&self.postgres, &self.guard).await.postgres
             && standby.replay_is_held
         {
-            sleep(STEP).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -152,18 +152,18 @@ impl Actor {
         from: &MemberName,
         target: Epoch,
         (timeline, until): (TimelineId, Lsn),
-        context: &Context,
-    ) -> Result<Done, Error> {
+        context: &ActionContext,
+    ) -> Result<ActionOutcome, Error> {
         if self.durable.get().min_epoch != target {
-            return Err(Error::Unknown(format!(
+            return Err(Error::Other(format!(
                 "this member is no longer sealed for epoch {target}"
             )));
         }
         let timeline_epoch = context.state.ledger.entry(timeline);
         let timeline_epoch = timeline_epoch.map(|entry| entry.epoch).ok_or_else(|| {
-            Error::Unknown(format!("timeline {timeline} is not in the timeline ledger"))
+            Error::Other(format!("timeline {timeline} is not in the timeline ledger"))
         })?;
-        self.may_hold(timeline_epoch).await?;
+        self.record_wal_epoch(timeline_epoch).await?;
         let upstream = Upstream {
             slot: None,
             is_forward: true,
@@ -173,18 +173,18 @@ impl Actor {
         self.postgres
             .attach(upstream)
             .await
-            .map_err(doing("fetch the missing WAL from another member"))?;
-        let fetched = timeout(FETCH_LIMIT, self.wait_until_replayed(until)).await;
+            .map_err(failed_to("fetch the missing WAL from another member"))?;
+        let fetched = timeout(FETCH_TIMEOUT, self.wait_until_replayed(until)).await;
         // Detach in any case, so that no receiver is left and the end of WAL is verified again.
         self.postgres
-            .detach(DETACH_LIMIT)
+            .detach(DETACH_TIMEOUT)
             .await
-            .map_err(doing("stop receiving WAL"))?;
+            .map_err(failed_to("stop receiving WAL"))?;
         match fetched {
-            Ok(fetched) => fetched.map(|()| Done::Plain),
+            Ok(fetched) => fetched.map(|()| ActionOutcome::Plain),
             Err(_elapsed) => Err(Error::TimedOut {
                 what: "fetching the missing WAL from another member",
-                limit: FETCH_LIMIT,
+                limit: FETCH_TIMEOUT,
             }),
         }
     }
@@ -193,7 +193,7 @@ impl Actor {
         loop {
             let observation = observe(&self.postgres, &self.guard).await;
             let PostgresStatus::Standby(standby) = observation.postgres else {
-                return Err(Error::Unknown(
+                return Err(Error::Other(
                     "PostgreSQL is no longer a standby".to_owned(),
                 ));
             };
@@ -205,7 +205,7 @@ impl Actor {
             {
                 return Ok(());
             }
-            sleep(STEP).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 }

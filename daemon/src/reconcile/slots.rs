@@ -7,9 +7,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_core::decide::slots::{SlotPlan, SlotStep, SlotsView, given_up, permanent_slots};
+use cluster_core::decide::slots::{SlotPlan, SlotStep, SlotsView, slot_to_drop, permanent_slots};
 use cluster_core::model::settings::Role;
-use cluster_core::model::slots::{FoundSlot, KnownSlots, SlotReport};
+use cluster_core::model::slots::{ObservedSlot, SlotRecords, SlotReport};
 use cluster_core::model::{ClusterState, Lsn, MemberName, PostgresStatus};
 use tokio::time::{Instant, timeout};
 
@@ -18,14 +18,14 @@ use crate::postgres::{self, ConfigInputs};
 
 use super::neighbours::wanted_slots;
 use super::parameters;
-use super::probes::{Chores, room};
+use super::probes::{BackgroundTasks, disk_space};
 
-const EVERY: Duration = Duration::from_secs(2);
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// A member whose report is older than this counts as unreachable; several times the report
 /// interval.
-const HEARD: Duration = Duration::from_secs(5);
+const MAX_REPORT_AGE: Duration = Duration::from_secs(5);
 /// Timeout for querying the free space of a volume that may hang.
-const ROOM_LIMIT: Duration = Duration::from_secs(2);
+const DISK_SPACE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for the checkpoint that removes the WAL of a dropped slot.
 const CHECKPOINT_LIMIT: Duration = Duration::from_secs(60);
 /// PostgreSQL's error text for missing WAL during decoding.
@@ -35,14 +35,14 @@ const FILE: &str = "permanent-slots.json";
 
 /// Since when each unreachable member has been unreachable.
 #[derive(Default)]
-struct Silence(BTreeMap<MemberName, Instant>);
+struct UnreachableSince(BTreeMap<MemberName, Instant>);
 
-impl Silence {
-    fn lasts(&mut self, tasks: &Chores, state: &ClusterState) -> BTreeMap<MemberName, Duration> {
+impl UnreachableSince {
+    fn durations(&mut self, tasks: &BackgroundTasks, state: &ClusterState) -> BTreeMap<MemberName, Duration> {
         let now = Instant::now();
         let merged = tasks.merged.borrow();
         let is_reachable =
-            |name: &MemberName| merged.get(name).is_some_and(|seen| seen.age < HEARD);
+            |name: &MemberName| merged.get(name).is_some_and(|seen| seen.age < MAX_REPORT_AGE);
         for (name, _) in state.databases() {
             if is_reachable(name) {
                 self.0.remove(name);
@@ -57,10 +57,10 @@ impl Silence {
     }
 }
 
-impl Chores {
+impl BackgroundTasks {
     /// The server's role and the cluster state, once the server answers and the group has formed.
-    fn slot_keeper(&self) -> Option<(Role, Arc<ClusterState>)> {
-        let role = match &*self.seen.borrow() {
+    fn role_and_state(&self) -> Option<(Role, Arc<ClusterState>)> {
+        let role = match &*self.postgres_status.borrow() {
             PostgresStatus::Primary(_) => Role::Primary,
             PostgresStatus::Standby(_) => Role::Standby,
             _ => return None,
@@ -71,27 +71,27 @@ impl Chores {
 
     /// Keeps a slot for every other member on this server and advances it, so that a failover
     /// strands no standby.
-    pub(super) async fn keep_slots(self) {
-        let mut tick = interval(EVERY);
-        let mut unreachable = Silence::default();
+    pub(super) async fn maintain_member_slots(self) {
+        let mut tick = interval(CHECK_INTERVAL);
+        let mut unreachable = UnreachableSince::default();
         loop {
             tick.tick().await;
-            let Some((_, state)) = self.slot_keeper() else {
+            let Some((_, state)) = self.role_and_state() else {
                 continue;
             };
-            let silent = unreachable.lasts(&self, &state);
-            let wanted = wanted_slots(&self.me, &state, &self.reached(), &silent);
+            let silent = unreachable.durations(&self, &state);
+            let wanted = wanted_slots(&self.me, &state, &self.standby_positions(), &silent);
             if let Err(error) = self.postgres.apply_slots(&wanted).await {
                 tracing::debug!(%error, "could not maintain the members' replication slots");
             }
-            if let Err(error) = self.postgres.prepare_hand_over().await {
+            if let Err(error) = self.postgres.prepare_switchover_statements().await {
                 tracing::debug!(%error, "could not prepare the statements for a switchover");
             }
         }
     }
 
     /// The replay position last reported by each standby.
-    fn reached(&self) -> Vec<(MemberName, Lsn)> {
+    fn standby_positions(&self) -> Vec<(MemberName, Lsn)> {
         let merged = self.merged.borrow();
         merged
             .iter()
@@ -103,20 +103,20 @@ impl Chores {
     }
 
     /// Maintains the permanent slots, and frees disk space if slots retain too much WAL.
-    pub(super) async fn keep_permanent_slots(self) {
+    pub(super) async fn maintain_permanent_slots(self) {
         let file = self.postgres.options().state_dir.join(FILE);
         let mut known = read(&file);
-        let mut tick = interval(EVERY);
+        let mut tick = interval(CHECK_INTERVAL);
         loop {
             tick.tick().await;
-            let Some((role, state)) = self.slot_keeper() else {
+            let Some((role, state)) = self.role_and_state() else {
                 continue;
             };
             // Slot maintenance must not delay a switchover.
             if state.moving_request().is_some() {
                 continue;
             }
-            match self.keep_once(role, &state, &known).await {
+            match self.reconcile_permanent_slots(role, &state, &known).await {
                 Ok(plan) if plan.known != known => {
                     known = plan.known;
                     write(&file, &known).await;
@@ -129,29 +129,29 @@ impl Chores {
         }
     }
 
-    async fn keep_once(
+    async fn reconcile_permanent_slots(
         &self,
         role: Role,
         state: &ClusterState,
-        known: &KnownSlots,
+        known: &SlotRecords,
     ) -> Result<SlotPlan, postgres::Error> {
-        let found = self.postgres.found_slots().await?;
-        self.make_room(state, &found).await;
+        let found = self.postgres.list_slots().await?;
+        self.free_wal_space(state, &found).await;
         let primary = self.slots_of_primary(state);
         let mut wanted = ConfigInputs::default();
-        parameters::of(&self.me, &state.settings, role).put(&mut wanted);
+        parameters::for_member(&self.me, &state.settings, role).apply_to(&mut wanted);
         let mut plan = permanent_slots(&SlotsView {
             me: &self.me,
-            copies_itself: self.postgres.copies_slots_itself(),
+            has_native_sync: self.postgres.has_native_slot_sync(),
             state,
             role,
             found: &found,
             primary: &primary,
             known,
-            cannot_decode: self.postgres.cannot_decode(&wanted),
+            cannot_decode: self.postgres.logical_slot_problem(&wanted),
         });
-        let (begins_with, unfinished) = (&plan.begins_with, &plan.unfinished);
-        self.postgres.note_logical_slots(begins_with, unfinished)?;
+        let (begins_with, unfinished) = (&plan.install_at_start, &plan.unfinished);
+        self.postgres.stage_logical_slots(begins_with, unfinished)?;
         for step in &plan.steps {
             match step {
                 SlotStep::Create(name, kind) => {
@@ -162,7 +162,7 @@ impl Chores {
                 }
                 SlotStep::Advance(..) | SlotStep::Decode(..) => {}
             }
-            let Err(error) = self.postgres.take_slot_step(step).await else {
+            let Err(error) = self.postgres.apply_slot_step(step).await else {
                 continue;
             };
             if let SlotStep::Decode(name, ..) = step
@@ -171,7 +171,7 @@ impl Chores {
                 // This server's WAL starts after the slot's position; drop the slot so that it is
                 // recreated at a later one.
                 let drop = SlotStep::Drop(name.clone());
-                let _ = self.postgres.take_slot_step(&drop).await;
+                let _ = self.postgres.apply_slot_step(&drop).await;
             }
             let (SlotStep::Create(name, _)
             | SlotStep::Advance(name, _)
@@ -203,15 +203,15 @@ impl Chores {
 
     /// Drops an unused slot if the WAL volume is nearly full, because PostgreSQL stops when it
     /// fills up.
-    async fn make_room(&self, state: &ClusterState, found: &[FoundSlot]) {
+    async fn free_wal_space(&self, state: &ClusterState, found: &[ObservedSlot]) {
         let options = self.postgres.options();
         let volume = options.wal_dir.clone();
         let volume = volume.unwrap_or_else(|| options.data_dir.clone());
-        let task = tokio::task::spawn_blocking(move || room(&volume));
-        let Ok(Ok(Some(room))) = timeout(ROOM_LIMIT, task).await else {
+        let task = tokio::task::spawn_blocking(move || disk_space(&volume));
+        let Ok(Ok(Some(room))) = timeout(DISK_SPACE_TIMEOUT, task).await else {
             return;
         };
-        let Some(slot) = given_up(state, found, room) else {
+        let Some(slot) = slot_to_drop(state, found, room) else {
             return;
         };
         tracing::warn!(
@@ -221,7 +221,7 @@ impl Chores {
             "the WAL volume is nearly full; dropping an unused replication slot"
         );
         let step = SlotStep::Drop(slot.name.clone());
-        if let Err(why) = self.postgres.take_slot_step(&step).await {
+        if let Err(why) = self.postgres.apply_slot_step(&step).await {
             tracing::warn!(why, "could not drop the replication slot");
             return;
         }
@@ -231,13 +231,13 @@ impl Chores {
     }
 }
 
-fn read(file: &Path) -> KnownSlots {
+fn read(file: &Path) -> SlotRecords {
     let text = std::fs::read_to_string(file).unwrap_or_default();
     serde_json::from_str(&text).unwrap_or_default()
 }
 
 /// Stores the state of the permanent slots, which changes when the settings do.
-async fn write(file: &Path, known: &KnownSlots) {
+async fn write(file: &Path, known: &SlotRecords) {
     let (file, text): (PathBuf, _) = (file.to_owned(), serde_json::to_vec(known));
     let written = tokio::task::spawn_blocking(move || {
         let new = file.with_extension("json.new");

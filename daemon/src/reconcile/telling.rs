@@ -5,30 +5,30 @@ use cluster_core::change::feature::FEATURE_VERSION;
 use cluster_core::decide::MemberVerdict;
 use cluster_core::model::flush_marks::FlushMarks;
 use cluster_core::model::lease::LeaseTimes;
-use cluster_core::model::member::{Busy, Health};
-use cluster_core::model::view::{Durable, MemberView};
+use cluster_core::model::member::{LongOperation, Health};
+use cluster_core::model::view::{DurableState, MemberView};
 use cluster_core::model::{MemberReport, PostgresStatus};
 
 use crate::board::LeaseView;
-use crate::callbacks::{Server, Sight};
+use crate::callbacks::{ServerState, ServerObservation};
 use crate::lease::now;
 use crate::raft::AppliedState;
 
-use super::member_loop::{Looked, MemberLoop};
-use super::memory::Memory;
+use super::member_loop::{LoopStatus, MemberLoop};
+use super::memory::MemberMemory;
 use super::observe::Observation;
-use super::promoting::REFUSED;
+use super::promoting::PRE_PROMOTE_REFUSED;
 use super::running::{RESTARTING, is_long, milliseconds};
 
 /// A member with fewer free bytes cannot be promoted: a few WAL segments.
-const LEAST_FREE: u64 = 64 << 20;
+const MIN_FREE_BYTES: u64 = 64 << 20;
 
 impl MemberLoop {
     /// Passes the observed state to the callbacks before any action is taken on it. Never blocks.
-    pub(super) fn tell_callbacks(&self, view: &MemberView<'_>) {
+    pub(super) fn notify_callbacks(&self, view: &MemberView<'_>) {
         // Without SQL the start time is approximate, and would look like a restart.
-        let actor = self.actor.as_ref();
-        if !self.callbacks.is_wanted()
+        let actor = self.executor.as_ref();
+        if !self.callbacks.is_enabled()
             || actor.is_some_and(|actor| actor.postgres.sql_refusal().is_some())
         {
             return;
@@ -39,8 +39,8 @@ impl MemberLoop {
             PostgresStatus::Standby(standby) => Some(standby.timeline),
             _ => None,
         };
-        self.callbacks.look(&Sight {
-            server: server(view),
+        self.callbacks.observe(&ServerObservation {
+            server: server_state(view),
             is_restarting: view.busy.is_some_and(|busy| busy.with == RESTARTING),
             epoch,
             timeline,
@@ -50,18 +50,18 @@ impl MemberLoop {
     #[allow(clippy::too_many_arguments)]
     pub(super) fn publish(
         &self,
-        memory: &mut Memory,
+        memory: &mut MemberMemory,
         observation: &Observation,
-        durable: &Durable,
+        durable: &DurableState,
         verdict: &MemberVerdict,
-        busy: Option<Busy>,
+        busy: Option<LongOperation>,
         applied: &AppliedState,
         times: LeaseTimes,
     ) {
-        memory.note_verdict(verdict);
+        memory.record_verdict(verdict);
         let holder = self.lease.holder();
         let left = holder.valid_until.before(times.stop_soft).since(now());
-        if !self.who.is_witness {
+        if !self.identity.is_witness {
             self.update_checks(memory, &observation.postgres, &verdict.reason);
         }
         let mut health = self.findings.health();
@@ -70,22 +70,22 @@ impl MemberLoop {
         health.keeps_aside = durable
             .aside
             .as_ref()
-            .and_then(|aside| aside.whole().cloned());
+            .and_then(|aside| aside.intact_restore_id().cloned());
         health.is_leaving = *self.leaving.borrow();
         let mut reasons = not_promotable(memory, &observation.postgres, &health);
         if !applied.state.settings.accept_other_collations {
-            reasons.extend(self.sorts_otherwise(&health));
+            reasons.extend(self.collation_mismatch(&health));
         }
         let mut report = MemberReport {
-            member: self.who.me.clone(),
-            node: self.who.node,
-            daemon_start: self.who.daemon_start.clone(),
+            member: self.identity.me.clone(),
+            node: self.identity.node,
+            daemon_start: self.identity.daemon_start.clone(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
-            addresses: self.who.addresses.clone(),
-            tags: self.who.tags.clone(),
+            addresses: self.identity.addresses.clone(),
+            tags: self.identity.tags.clone(),
             incarnation: durable.incarnation,
             system_identifier: memory.system_identifier,
-            server_version: self.who.server_version,
+            server_version: self.identity.server_version,
             postgres: observation.postgres.clone(),
             min_epoch: durable.min_epoch,
             used: durable.used,
@@ -99,28 +99,28 @@ impl MemberLoop {
             hears: self.merged.borrow().keys().cloned().collect(),
             drained: memory.drained.clone(),
             done_request: memory.done_request.clone(),
-            sync: memory.sync_report(&observation.postgres, &self.kept.borrow(), &applied.state),
+            sync: memory.sync_report(&observation.postgres, &self.quorum_status.borrow(), &applied.state),
             checkpointed: self.findings.checkpointed(),
             verdict: verdict.reason.to_string(),
         };
         report.health.flush_marks = self.update_flush_marks(&report, applied);
-        self.outlets.seen.send_if_modified(|seen| {
+        self.outputs.postgres.send_if_modified(|seen| {
             let is_new = *seen != observation.postgres;
             if is_new {
                 *seen = observation.postgres.clone();
             }
             is_new
         });
-        self.outlets.verdict.send_replace(Looked {
+        self.outputs.loop_status.send_replace(LoopStatus {
             line: memory.verdict.clone(),
-            looked_at: Some(now()),
+            ran_at: Some(now()),
             answered_at: memory.answered_at,
         });
-        self.outlets.report.send_replace(Some(report));
+        self.outputs.report.send_replace(Some(report));
     }
 
     fn update_flush_marks(&self, own: &MemberReport, applied: &AppliedState) -> FlushMarks {
-        let mut marks = self.high_water.marks();
+        let mut marks = self.flush_marks.marks();
         marks.learn(own);
         for seen in self.merged.borrow().values() {
             marks.learn(&seen.report);
@@ -132,18 +132,18 @@ impl MemberLoop {
         marks.clone()
     }
 
-    fn sorts_otherwise(&self, health: &Health) -> Option<String> {
+    fn collation_mismatch(&self, health: &Health) -> Option<String> {
         let own = health.collations.as_ref()?;
         let primary = self.findings.collations_of_primary()?;
-        primary.keeps_out(&self.who.me, own)
+        primary.promotion_blocker(&self.identity.me, own)
     }
 }
 
 /// The server's state for the callbacks. A server out of recovery counts as a primary only while it
 /// holds the lease of the current epoch, so a manual promotion triggers no callback.
-fn server(view: &MemberView<'_>) -> Server {
+fn server_state(view: &MemberView<'_>) -> ServerState {
     match view.postgres {
-        PostgresStatus::Standby(standby) => Server::Standby {
+        PostgresStatus::Standby(standby) => ServerState::Standby {
             started_unix_ms: standby.started_unix_ms,
         },
         PostgresStatus::Primary(primary) => {
@@ -152,30 +152,30 @@ fn server(view: &MemberView<'_>) -> Server {
                 epoch_state.holder == *view.me && epoch_state.epoch == epoch
             });
             if is_ours && view.holder.may_serve(epoch, view.now, &view.times) {
-                Server::Primary {
+                ServerState::Primary {
                     started_unix_ms: primary.started_unix_ms,
                     is_open: primary.is_open,
                 }
             } else {
-                Server::Unclear
+                ServerState::Unknown
             }
         }
         PostgresStatus::Stopped(_) | PostgresStatus::Empty | PostgresStatus::Unusable { .. } => {
-            Server::Down
+            ServerState::Down
         }
         PostgresStatus::Unknown { .. }
         | PostgresStatus::Starting { .. }
         | PostgresStatus::Unresponsive { .. }
-        | PostgresStatus::Stopping => Server::Unclear,
+        | PostgresStatus::Stopping => ServerState::Unknown,
     }
 }
 
 /// The reasons why this member cannot be promoted now.
-fn not_promotable(memory: &Memory, postgres: &PostgresStatus, health: &Health) -> Vec<String> {
+fn not_promotable(memory: &MemberMemory, postgres: &PostgresStatus, health: &Health) -> Vec<String> {
     let mut reasons = Vec::new();
     reasons.extend(memory.retries.not_promotable(now()).map(str::to_owned));
     if memory.was_refused() {
-        reasons.push(format!("{REFUSED} recently"));
+        reasons.push(format!("{PRE_PROMOTE_REFUSED} recently"));
     }
     if let PostgresStatus::Standby(standby) = postgres
         && standby.has_too_little
@@ -194,7 +194,7 @@ fn not_promotable(memory: &Memory, postgres: &PostgresStatus, health: &Health) -
     if health.is_leaving {
         reasons.push("it was asked to leave".to_owned());
     }
-    if health.free_bytes.is_some_and(|free| free < LEAST_FREE) {
+    if health.free_bytes.is_some_and(|free| free < MIN_FREE_BYTES) {
         reasons.push("its data volume is full".to_owned());
     }
     reasons

@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_core::decide::pace::is_news;
-use cluster_core::model::lease::Moment;
+use cluster_core::decide::pace::is_significant_change;
+use cluster_core::model::lease::BootTime;
 use cluster_core::model::{MemberKind, MemberReport, NodeId, PostgresStatus};
 use tokio::sync::watch;
 
-use crate::board::{Board, Joiner, RaftBoard, RepositoryCopy, VerdictLine};
+use crate::board::{LocalStatus, Joiner, RaftSummary, RepositoryCopy, VerdictLine};
 use crate::callbacks::{self, Callbacks};
 use crate::coalesced;
 use crate::config::Config;
@@ -18,24 +18,24 @@ use crate::lease::now;
 use crate::raft::{ClusterStore, group};
 use crate::reconcile::backend::Backend;
 use crate::reconcile::durable::DurableRecord;
-use crate::reconcile::member_loop::Looked;
+use crate::reconcile::member_loop::LoopStatus;
 use crate::startup::Prepared;
 use crate::telemetry::Telemetry;
 
 /// Maximum interval between two updates.
-const BOARD_EVERY: Duration = Duration::from_millis(500);
+const PUBLISH_INTERVAL: Duration = Duration::from_millis(500);
 /// The leader normally answers a report within this time. If the report has no significant change,
 /// one update covers both the report and the answer.
-const ANSWERED: Duration = Duration::from_millis(20);
+const LEADER_ANSWER_WAIT: Duration = Duration::from_millis(20);
 
-pub(super) fn first_board(config: &Config, durable: &DurableRecord, prepared: &Prepared) -> Board {
-    Board {
+pub(super) fn initial_status(config: &Config, durable: &DurableRecord, prepared: &Prepared) -> LocalStatus {
+    LocalStatus {
         me: config.name.clone(),
         state: Arc::default(),
         applied_index: 0,
         times: config.settings.times(),
-        raft: RaftBoard::default(),
-        own: first_report(config, durable),
+        raft: RaftSummary::default(),
+        own: initial_report(config, durable),
         refreshed_at: now(),
         postgres_answered_at: None,
         reports: Arc::default(),
@@ -50,7 +50,7 @@ pub(super) fn first_board(config: &Config, durable: &DurableRecord, prepared: &P
     }
 }
 
-pub(super) fn first_report(config: &Config, durable: &DurableRecord) -> MemberReport {
+pub(super) fn initial_report(config: &Config, durable: &DurableRecord) -> MemberReport {
     let record = durable.get();
     MemberReport {
         member: config.name.clone(),
@@ -84,20 +84,20 @@ pub(super) fn first_report(config: &Config, durable: &DurableRecord) -> MemberRe
 }
 
 /// Publishes a new `LocalStatus` whenever one of its inputs changes.
-pub(super) struct Boarder {
+pub(super) struct StatusPublisher {
     pub(super) store: ClusterStore,
     pub(super) backend: Arc<Backend>,
     pub(super) report: watch::Receiver<Option<MemberReport>>,
-    pub(super) verdict: watch::Receiver<Looked>,
+    pub(super) loop_status: watch::Receiver<LoopStatus>,
     pub(super) view: watch::Receiver<Option<Arc<MergedView>>>,
     pub(super) not_granted: Vec<String>,
     pub(super) callbacks: Callbacks,
     pub(super) copies: watch::Receiver<Vec<RepositoryCopy>>,
-    pub(super) board: watch::Sender<Arc<Board>>,
+    pub(super) status: watch::Sender<Arc<LocalStatus>>,
     pub(super) telemetry: Telemetry,
 }
 
-impl Boarder {
+impl StatusPublisher {
     pub(super) async fn run(mut self, mut shutdown: watch::Receiver<bool>) {
         let mut state = self.store.watch();
         let mut role = self.store.role();
@@ -112,56 +112,56 @@ impl Boarder {
                 _ = role.changed() => {}
                 _ = self.report.changed() => is_reported = true,
                 changed = self.view.changed() => if changed.is_ok() { merged_at = now() },
-                () = coalesced::sleep(BOARD_EVERY) => {}
+                () = coalesced::sleep(PUBLISH_INTERVAL) => {}
             }
-            if is_reported && !self.has_news() {
+            if is_reported && !self.report_changed() {
                 // If no answer arrives, publish the data already available.
-                let answered = tokio::time::timeout(ANSWERED, self.view.changed()).await;
+                let answered = tokio::time::timeout(LEADER_ANSWER_WAIT, self.view.changed()).await;
                 if matches!(answered, Ok(Ok(()))) {
                     merged_at = now();
                 }
             }
-            let is_leader = self.backend.leads();
+            let is_leader = self.backend.is_ready_leader();
             if is_leader && !was_leader {
                 elections_won += 1;
             }
             was_leader = is_leader;
-            let status = self.make(merged_at, elections_won);
+            let status = self.build_status(merged_at, elections_won);
             self.telemetry.set_epoch(status.state.epoch().0);
-            self.board.send_replace(Arc::new(status));
+            self.status.send_replace(Arc::new(status));
         }
     }
 
     /// Whether this member's report differs significantly from the published one.
-    fn has_news(&self) -> bool {
+    fn report_changed(&self) -> bool {
         let report = self.report.borrow();
-        let status = self.board.borrow();
+        let status = self.status.borrow();
         report
             .as_ref()
-            .is_some_and(|latest| is_news(&status.own, latest))
+            .is_some_and(|latest| is_significant_change(&status.own, latest))
     }
 
-    fn make(&self, merged_at: Moment, elections_won: u64) -> Board {
-        let before = Arc::clone(&self.board.borrow());
+    fn build_status(&self, merged_at: BootTime, elections_won: u64) -> LocalStatus {
+        let before = Arc::clone(&self.status.borrow());
         let applied = self.store.state();
         let role = self.store.role().borrow().clone();
         let view = self.view.borrow().clone();
-        let Looked {
+        let LoopStatus {
             line,
-            looked_at,
+            ran_at: looked_at,
             answered_at,
-        } = self.verdict.borrow().clone();
+        } = self.loop_status.borrow().clone();
         let mut verdicts: Vec<VerdictLine> = view
             .iter()
             .flat_map(|view| view.verdicts.clone())
-            .map(|line| line.arrived(merged_at))
+            .map(|line| line.into_line(merged_at))
             .collect();
-        let callback_results = self.callbacks.told();
+        let callback_results = self.callbacks.stats();
         verdicts.extend(callback_results.iter().filter_map(callback_line));
         let copies = self.copies.borrow().clone();
         verdicts.extend(copies.iter().filter_map(copy_line));
         verdicts.extend(line);
-        Board {
+        LocalStatus {
             me: before.me.clone(),
             state: Arc::clone(&applied.state),
             applied_index: applied.index,
@@ -169,7 +169,7 @@ impl Boarder {
                 Some(_) => applied.state.settings.times(),
                 None => before.times,
             },
-            raft: RaftBoard {
+            raft: RaftSummary {
                 me: Some(NodeId(self.store.identity().node_id)),
                 term: role.term,
                 leader: role.leader,
@@ -179,7 +179,7 @@ impl Boarder {
                 elections_won,
                 renewals_refused: self
                     .backend
-                    .refused
+                    .renewals_refused
                     .load(std::sync::atomic::Ordering::Relaxed),
             },
             own: self
@@ -232,14 +232,14 @@ fn copy_line(copy: &RepositoryCopy) -> Option<VerdictLine> {
 }
 
 /// A verdict for the latest run of a callback, as shown by `status` and `explain`.
-fn callback_line(result: &callbacks::Told) -> Option<VerdictLine> {
+fn callback_line(result: &callbacks::CallbackStats) -> Option<VerdictLine> {
     let last = result.last.as_ref()?;
-    let code = match last.is_done {
+    let code = match last.succeeded {
         true => "callback-done",
         false => "callback-failed",
     };
     Some(VerdictLine {
-        rule: result.kind.word().to_owned(),
+        rule: result.kind.as_str().to_owned(),
         code: code.to_owned(),
         text: last.text.clone(),
         since: last.at,

@@ -5,49 +5,49 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use cluster_core::model::member::ArchiveReport;
-use cluster_core::model::view::Seen;
+use cluster_core::model::view::ReceivedReport;
 use cluster_core::model::{MemberKind, MemberName, NodeId, PostgresStatus};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
-use crate::anew::Anew;
+use crate::anew::Reexec;
 use crate::backup;
-use crate::board::{Board, Propose};
+use crate::board::{LocalStatus, Propose};
 use crate::callbacks::Callbacks;
 use crate::config::Config;
 use crate::guard_client::Guard;
-use crate::late::LateBackend;
+use crate::late::DeferredBackend;
 use crate::lease::now;
 use crate::peers::Peers;
-use crate::poolers::Poolers;
+use crate::poolers::PgBouncers;
 use crate::postgres::{GuardSupervisor, Postgres};
 use crate::raft::{ClusterStore, Reserve};
-use crate::reconcile::act::{Actor, Repository};
-use crate::reconcile::backend::{Backend, LeaderWords, Reporter};
-use crate::reconcile::cluster_loop::{ClusterLoop, Founding};
+use crate::reconcile::act::{ActionExecutor, Repository};
+use crate::reconcile::backend::{Backend, LeaderStatus, Reporter};
+use crate::reconcile::cluster_loop::{LeaderLoop, InitialCluster};
 use crate::reconcile::durable::DurableRecord;
-use crate::reconcile::high_water::HighWater;
-use crate::reconcile::member_loop::{Introduction, Looked, MemberLoop, Outlets};
-use crate::reconcile::probes::{Chores, Findings};
+use crate::reconcile::high_water::FlushMarkStore;
+use crate::reconcile::member_loop::{MemberIdentity, LoopStatus, MemberLoop, LoopOutputs};
+use crate::reconcile::probes::{BackgroundTasks, Findings};
 use crate::reconcile::readiness;
 use crate::reconcile::reports::Reports;
-use crate::reconcile::rule_keeper::{Kept, RuleKeeper};
+use crate::reconcile::rule_keeper::{QuorumStatus, QuorumApplier};
 use crate::reconcile::scrubber::Scrubber;
 use crate::secret::ClusterSecret;
 use crate::snapshot;
 use crate::startup::Prepared;
-use crate::takeover::Hold;
+use crate::takeover::RuntimeHold;
 use crate::telemetry::Telemetry;
 use crate::tls::Tls;
 use crate::webhooks;
 
-use super::boarder::Boarder;
+use super::boarder::StatusPublisher;
 use super::parts::{
     backs_up_primary_only, backup_programs, copies_of, followed_programs, reads_repository,
 };
 
 /// The components that `start_loops` connects.
-pub(super) struct Built<'a> {
+pub(super) struct Components<'a> {
     pub(super) config: &'a Config,
     pub(super) prepared: Prepared,
     pub(super) store: ClusterStore,
@@ -55,20 +55,20 @@ pub(super) struct Built<'a> {
     pub(super) durable: DurableRecord,
     pub(super) secret: ClusterSecret,
     pub(super) tls: Option<Tls>,
-    pub(super) late: LateBackend,
-    pub(super) board: watch::Sender<Arc<Board>>,
+    pub(super) deferred: DeferredBackend,
+    pub(super) status: watch::Sender<Arc<LocalStatus>>,
     pub(super) leaving: watch::Sender<bool>,
     pub(super) daemon_start: String,
     pub(super) shutdown: watch::Receiver<bool>,
     pub(super) telemetry: Telemetry,
-    pub(super) beside: &'a Handle,
+    pub(super) io_runtime: &'a Handle,
     pub(super) archive: Option<watch::Receiver<Option<ArchiveReport>>>,
-    pub(super) turn: Arc<tokio::sync::Mutex<()>>,
+    pub(super) backup_lock: Arc<tokio::sync::Mutex<()>>,
     pub(super) backups: Option<backup::Backups>,
-    pub(super) planner: Option<backup::Planner>,
+    pub(super) planner: Option<backup::RestorePlanner>,
     pub(super) callbacks: Callbacks,
-    pub(super) poolers: Poolers,
-    pub(super) anew: Anew,
+    pub(super) poolers: PgBouncers,
+    pub(super) reexec: Reexec,
     pub(super) reserve: Reserve,
 }
 
@@ -121,8 +121,8 @@ impl Running {
 
 /// Starts all tasks. Those that touch PostgreSQL or its data directory wait until the returned hold
 /// is released.
-pub(super) fn start_loops(components: Built) -> (Running, Hold, snapshot::Place) {
-    let Built {
+pub(super) fn start_loops(components: Components) -> (Running, RuntimeHold, snapshot::SnapshotContext) {
+    let Components {
         config,
         prepared,
         store,
@@ -130,7 +130,7 @@ pub(super) fn start_loops(components: Built) -> (Running, Hold, snapshot::Place)
         durable,
         secret,
         tls,
-        late: deferred,
+        deferred,
         ..
     } = components;
     let lease = prepared.lease.clone();
@@ -140,11 +140,11 @@ pub(super) fn start_loops(components: Built) -> (Running, Hold, snapshot::Place)
         store: store.clone(),
         peers: Peers::new(config.name.clone(), secret, tls.as_ref().map(Tls::client)),
         reports: Arc::new(Reports::default()),
-        words: Mutex::new(LeaderWords::default()),
-        refused: std::sync::atomic::AtomicU64::default(),
+        leader_status: Mutex::new(LeaderStatus::default()),
+        renewals_refused: std::sync::atomic::AtomicU64::default(),
         postgres: server
             .as_ref()
-            .map(|(postgres, _, _)| (postgres.clone(), components.beside.clone())),
+            .map(|(postgres, _, _)| (postgres.clone(), components.io_runtime.clone())),
     });
     deferred.set(Arc::clone(&backend));
 
@@ -153,14 +153,14 @@ pub(super) fn start_loops(components: Built) -> (Running, Hold, snapshot::Place)
     tokio::spawn(Arc::clone(&backend).send_renewals(lease.clone(), prepared.orders, renew_limits));
     tokio::spawn(follow_times(store.clone(), lease.clone(), renew_limit));
 
-    let merged = watch::Sender::new(Arc::new(BTreeMap::<MemberName, Seen>::new()));
+    let merged = watch::Sender::new(Arc::new(BTreeMap::<MemberName, ReceivedReport>::new()));
     let view = watch::Sender::new(None);
     let is_current = watch::Sender::new(false);
     let report = watch::Sender::new(None);
     let seen = watch::Sender::new(PostgresStatus::Unknown {
         why: "not checked yet".into(),
     });
-    let loop_status = watch::Sender::new(Looked::default());
+    let loop_status = watch::Sender::new(LoopStatus::default());
     let audited = watch::Sender::new(None);
     let restoring = watch::Sender::new(None);
     let copied = watch::Sender::new(Vec::new());
@@ -169,10 +169,10 @@ pub(super) fn start_loops(components: Built) -> (Running, Hold, snapshot::Place)
     let has_archive_command = archiver.is_some_and(|archiver| archiver.archive_command.is_some());
     if has_archive_command {
         let socket = backup::external::socket(&config.state_dir);
-        components.beside.spawn(backup::external::check_epochs(
+        components.io_runtime.spawn(backup::external::check_epochs(
             socket,
             durable.clone(),
-            components.board.subscribe(),
+            components.status.subscribe(),
         ));
     }
     let findings = Arc::new(Findings::with_archive(
@@ -182,7 +182,7 @@ pub(super) fn start_loops(components: Built) -> (Running, Hold, snapshot::Place)
         (reads_repository(config), backs_up_primary_only(config)),
         archiver.is_some_and(|archiver| archiver.restore_command.is_some()),
     ));
-    components.beside.spawn(readiness::watch_state_volume(
+    components.io_runtime.spawn(readiness::watch_state_volume(
         config.state_dir.clone(),
         components.reserve,
         Arc::clone(&findings),
@@ -191,15 +191,15 @@ pub(super) fn start_loops(components: Built) -> (Running, Hold, snapshot::Place)
         store.clone(),
         Arc::clone(&findings),
     ));
-    let hold = Hold {
+    let hold = RuntimeHold {
         release: watch::Sender::new(false),
         report: report.clone(),
-        seen: seen.subscribe(),
-        heard: view.subscribe(),
+        postgres_status: seen.subscribe(),
+        leader_view: view.subscribe(),
     };
-    let quorum_status = watch::Sender::new(Kept::default());
-    let high_water = HighWater::open(&config.state_dir);
-    let actor = server.as_ref().map(|(postgres, guard, _)| Actor {
+    let quorum_status = watch::Sender::new(QuorumStatus::default());
+    let high_water = FlushMarkStore::open(&config.state_dir);
+    let actor = server.as_ref().map(|(postgres, guard, _)| ActionExecutor {
         me: config.name.clone(),
         postgres: postgres.clone(),
         guard: Arc::clone(guard),
@@ -212,41 +212,41 @@ pub(super) fn start_loops(components: Built) -> (Running, Hold, snapshot::Place)
         poolers: components.poolers.clone(),
         repository: (components.planner.clone())
             .map(|planner| Arc::new(planner) as Arc<dyn Repository>),
-        followed: followed_programs(config)
-            .map(|programs| Arc::new(backup::Followed(programs)) as Arc<dyn Repository>),
+        upstream_repository: followed_programs(config)
+            .map(|programs| Arc::new(backup::UpstreamRepository(programs)) as Arc<dyn Repository>),
         prefers_repository: config
             .postgres
             .as_ref()
             .is_some_and(|postgres| postgres.clone_from_backup),
-        anew: components.anew.clone(),
+        reexec: components.reexec.clone(),
     });
-    components.poolers.start(components.board.subscribe(), now);
-    let webhooks_started = webhooks::start(&config.webhooks, &components.board.subscribe());
+    components.poolers.start(components.status.subscribe(), now);
+    let webhooks_started = webhooks::start(&config.webhooks, &components.status.subscribe());
     if let Err(error) = webhooks_started {
         tracing::error!(%error, "could not start webhook delivery");
     }
     if let Some((postgres, _, _)) = &server {
-        let tasks = Chores {
+        let tasks = BackgroundTasks {
             me: config.name.clone(),
             postgres: postgres.clone(),
-            seen: seen.subscribe(),
+            postgres_status: seen.subscribe(),
             state: store.watch(),
             merged: merged.subscribe(),
             findings: Arc::clone(&findings),
         };
-        let keeper = RuleKeeper {
+        let keeper = QuorumApplier {
             postgres: postgres.clone(),
             durable: durable.clone(),
             lease: lease.clone(),
             store: store.clone(),
             report: report.subscribe(),
             findings: Arc::clone(&findings),
-            kept: quorum_status.clone(),
+            status: quorum_status.clone(),
         };
         let scrubs =
             Box::pin(Scrubber::new(tasks.clone(), durable.clone()).run(is_current.subscribe()));
         let shutdown = components.shutdown.clone();
-        let start = released(hold.release.subscribe(), async move {
+        let start = run_when_released(hold.release.subscribe(), async move {
             tasks.start();
             tokio::spawn(scrubs);
             if has_archive_command {
@@ -254,105 +254,105 @@ pub(super) fn start_loops(components: Built) -> (Running, Hold, snapshot::Place)
             }
             keeper.run(shutdown).await;
         });
-        components.beside.spawn(start);
+        components.io_runtime.spawn(start);
     }
     let node = NodeId(store.identity().node_id);
     let reporter = Reporter {
         backend: Arc::clone(&backend),
         own: report.subscribe(),
-        looked: loop_status.subscribe(),
-        stands_still_after: times.lease * 3,
+        loop_status: loop_status.subscribe(),
+        stalled_after: times.lease * 3,
         merged: merged.clone(),
         view: view.clone(),
         is_current: is_current.clone(),
         limit: (times.renew * 2).max(Duration::from_millis(300)),
     };
-    let snapshots = snapshot::Place {
+    let snapshots = snapshot::SnapshotContext {
         me: config.name.clone(),
         postgres: server.as_ref().map(|(postgres, _, _)| postgres.clone()),
-        folder: snapshot::folder(&config.state_dir),
+        directory: snapshot::directory(&config.state_dir),
         repository: config
             .backup
             .as_ref()
             .map(|backup| backup.repository.clone()),
-        board: components.board.subscribe(),
+        status: components.status.subscribe(),
         is_current: is_current.subscribe(),
         propose: Arc::clone(&backend) as Arc<dyn Propose>,
-        turn: components.turn,
+        backup_lock: components.backup_lock,
     };
     if let (Some(backups), Some(programs)) = (components.backups, backup_programs(config)) {
         backups
-            .beside
-            .spawn(Arc::clone(&backups.shelf).monitor(Arc::clone(&findings)));
+            .runtime
+            .spawn(Arc::clone(&backups.verifier).monitor(Arc::clone(&findings)));
         let interval = config.backup.as_ref().map(|backup| backup.audit_interval);
         if let Some(interval) = interval.filter(|interval| !interval.is_zero()) {
             let auditor = backup::Auditor {
                 me: config.name.clone(),
-                programs: programs.clone(),
-                board: components.board.subscribe(),
+                cli: programs.clone(),
+                status: components.status.subscribe(),
                 clock: now,
                 interval,
-                told: audited,
-                tidings: Arc::clone(&backups.tidings),
+                result: audited,
+                catalog_updates: Arc::clone(&backups.catalog_updates),
             };
-            let backup_runtime = backups.beside.clone();
+            let backup_runtime = backups.runtime.clone();
             backup_runtime.spawn(auditor.run(components.shutdown.clone()));
         }
         if let Some(copies) = copies_of(config) {
-            let copier = backup::Copier {
+            let copier = backup::MirrorTask {
                 me: config.name.clone(),
-                programs: programs.clone(),
+                cli: programs.clone(),
                 copies,
-                board: components.board.subscribe(),
+                status: components.status.subscribe(),
                 clock: now,
-                told: copied,
+                results: copied,
             };
-            let backup_runtime = backups.beside.clone();
+            let backup_runtime = backups.runtime.clone();
             backup_runtime.spawn(copier.run(components.shutdown.clone()));
         }
         if let Some(planner) = components.planner {
-            let rebuilder = backup::Rebuilder {
+            let rebuilder = backup::RestoreRunner {
                 me: config.name.clone(),
                 planner,
                 is_current: is_current.subscribe(),
                 propose: Arc::clone(&backend) as Arc<dyn Propose>,
-                told: restoring,
+                progress: restoring,
             };
-            let backup_runtime = backups.beside.clone();
+            let backup_runtime = backups.runtime.clone();
             backup_runtime.spawn(rebuilder.run(components.shutdown.clone()));
         }
-        let cataloguer = backup::Cataloguer {
-            tidings: Arc::clone(&backups.tidings),
-            board: components.board.subscribe(),
+        let cataloguer = backup::CatalogUpdater {
+            updates: Arc::clone(&backups.catalog_updates),
+            status: components.status.subscribe(),
             propose: Arc::clone(&backend) as Arc<dyn Propose>,
         };
-        let backup_runtime = backups.beside.clone();
+        let backup_runtime = backups.runtime.clone();
         backup_runtime.spawn(cataloguer.run(components.shutdown.clone()));
-        let keeper = backup::Keeper {
+        let keeper = backup::ScheduleRunner {
             me: config.name.clone(),
             daemon_start: components.daemon_start.clone(),
-            programs,
+            cli: programs,
             backups,
-            board: components.board.subscribe(),
+            status: components.status.subscribe(),
             is_current: is_current.subscribe(),
             propose: Arc::clone(&backend) as Arc<dyn Propose>,
         };
         keeper.start(components.shutdown.clone());
     }
-    let publisher = Boarder {
+    let publisher = StatusPublisher {
         store: store.clone(),
         backend: Arc::clone(&backend),
         report: report.subscribe(),
-        verdict: loop_status.subscribe(),
+        loop_status: loop_status.subscribe(),
         view: view.subscribe(),
         not_granted: prepared.not_granted,
         callbacks: components.callbacks.clone(),
         copies,
-        board: components.board,
+        status: components.status,
         telemetry: components.telemetry,
     };
     let member_loop = MemberLoop {
-        who: Introduction {
+        identity: MemberIdentity {
             me: config.name.clone(),
             node,
             daemon_start: components.daemon_start,
@@ -363,13 +363,13 @@ pub(super) fn start_loops(components: Built) -> (Running, Hold, snapshot::Place)
                 .map(|(postgres, _, _)| postgres.major().0 * 10_000),
             is_witness: config.kind == MemberKind::Witness,
         },
-        actor,
+        executor: actor,
         guard: server.as_ref().map(|(_, _, guard)| guard.clone()),
         store: store.clone(),
         lease: lease.clone(),
         findings,
-        high_water,
-        kept: quorum_status.subscribe(),
+        flush_marks: high_water,
+        quorum_status: quorum_status.subscribe(),
         merged: merged.subscribe(),
         is_current: is_current.subscribe(),
         clones_in_place: config
@@ -378,13 +378,13 @@ pub(super) fn start_loops(components: Built) -> (Running, Hold, snapshot::Place)
             .is_some_and(|postgres| postgres.clone_in_place),
         leaving: components.leaving.subscribe(),
         callbacks: components.callbacks,
-        outlets: Outlets {
+        outputs: LoopOutputs {
             report,
-            seen,
-            verdict: loop_status,
+            postgres: seen,
+            loop_status,
         },
     };
-    let founding = Founding {
+    let founding = InitialCluster {
         cluster: config.cluster.clone(),
         settings: config.settings.clone(),
         members: config
@@ -393,16 +393,16 @@ pub(super) fn start_loops(components: Built) -> (Running, Hold, snapshot::Place)
             .map(|member| (member.name.clone(), member.kind, member.peer.clone()))
             .collect(),
     };
-    let cluster_loop = ClusterLoop {
+    let cluster_loop = LeaderLoop {
         me: node,
         store,
         backend,
-        founding,
+        initial_cluster: founding,
     };
     let loop_runs = member_loop.run(components.shutdown.clone());
     components
-        .beside
-        .spawn(released(hold.release.subscribe(), loop_runs));
+        .io_runtime
+        .spawn(run_when_released(hold.release.subscribe(), loop_runs));
     tokio::spawn(reporter.run(components.shutdown.clone()));
     tokio::spawn(cluster_loop.run(components.shutdown.clone()));
     tokio::spawn(publisher.run(components.shutdown));
@@ -415,7 +415,7 @@ pub(super) fn start_loops(components: Built) -> (Running, Hold, snapshot::Place)
 }
 
 /// Runs `task` once the hold is released, or never if the hold is dropped first.
-async fn released(mut release: watch::Receiver<bool>, task: impl Future<Output = ()>) {
+async fn run_when_released(mut release: watch::Receiver<bool>, task: impl Future<Output = ()>) {
     if release.wait_for(|go| *go).await.is_ok() {
         task.await;
     }

@@ -13,33 +13,33 @@ use std::sync::Arc;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
-use crate::anew::Anew;
+use crate::anew::Reexec;
 use crate::api::{self, Listeners};
 use crate::backup;
 use crate::config::Config;
-use crate::late::LateBackend;
+use crate::late::DeferredBackend;
 use crate::lease::now;
-use crate::local::Local;
-use crate::poolers::Poolers;
+use crate::local::LocalOperations;
+use crate::poolers::PgBouncers;
 use crate::raft::{self, Inbox};
 use crate::reconcile::durable::DurableRecord;
-use crate::reconcile::foresight::BoardForesight;
-use crate::secret::{AdminToken, ClusterSecret, Masks};
+use crate::reconcile::foresight::DecisionForecast;
+use crate::secret::{AdminToken, ClusterSecret, Redactor};
 use crate::snapshot;
 use crate::startup::{self, Prepared};
-use crate::takeover::{Place, TakeOver};
+use crate::takeover::{TakeoverContext, TakeOver};
 use crate::telemetry::Telemetry;
 
-use boarder::{first_board, first_report};
-use loops::{Built, start_loops};
+use boarder::{initial_status, initial_report};
+use loops::{Components, start_loops};
 use parts::{
-    backup_programs, backup_recipients, data_dir_word, open_postgres, raft_options, read_options,
+    backup_programs, backup_recipients, classify_data_dir, open_postgres, raft_options, read_options,
     reads_repository, start_callbacks,
 };
 use signals::Signals;
 
 /// The inputs to `run`.
-pub struct Given {
+pub struct Inputs {
     /// The validated configuration.
     pub config: Config,
     /// The result of privileged startup.
@@ -49,7 +49,7 @@ pub struct Given {
     /// A running server to be taken over by the cluster.
     pub take_over: Option<TakeOver>,
     /// Re-executes the daemon when its configuration files change.
-    pub anew: Anew,
+    pub reexec: Reexec,
 }
 
 /// Runs this member until it is signalled to stop. With `take_over`, the control loops start only
@@ -58,13 +58,13 @@ pub struct Given {
 ///
 /// # Errors
 /// Startup failed, or an essential component has failed.
-pub async fn run(inputs: Given, io_runtime: Handle) -> anyhow::Result<()> {
-    let Given {
+pub async fn run(inputs: Inputs, io_runtime: Handle) -> anyhow::Result<()> {
+    let Inputs {
         config,
         prepared,
         telemetry,
         take_over,
-        anew: reexec,
+        reexec,
     } = inputs;
     // Disk. (`startup` has already checked the ports.)
     let reserve = raft::Reserve::in_directory(&config.state_dir.join("raft"));
@@ -80,23 +80,23 @@ pub async fn run(inputs: Given, io_runtime: Handle) -> anyhow::Result<()> {
     };
     let data_dir = match &take_over {
         Some(take_over) => take_over.data_dir(),
-        None => data_dir_word(server.as_ref().map(|server| &server.0), &durable).await?,
+        None => classify_data_dir(server.as_ref().map(|server| &server.0), &durable).await?,
     };
 
     let callbacks = start_callbacks(&config, &shutdown)?;
-    let poolers = Poolers::open(config.pgbouncer.as_ref(), &config.state_dir)?;
+    let poolers = PgBouncers::open(config.pgbouncer.as_ref(), &config.state_dir)?;
 
     // Listeners, which are needed to form the Raft group.
     let secret = ClusterSecret::new(config.security.cluster_secret.expose().trim().as_bytes());
     let tls = config.security.tls.clone();
-    let deferred = LateBackend::default();
+    let deferred = DeferredBackend::default();
     let inbox = Inbox::new(secret.clone());
-    let status = watch::Sender::new(Arc::new(first_board(&config, &durable, &prepared)));
+    let status = watch::Sender::new(Arc::new(initial_status(&config, &durable, &prepared)));
     let leaving = watch::Sender::new(false);
     let backup_lock = Arc::new(tokio::sync::Mutex::new(()));
     let backups = match (&config.backup, &server) {
         (Some(backup), Some((postgres, _, _))) => {
-            let context = backup::Place {
+            let context = backup::BackupContext {
                 me: config.name.clone(),
                 repository: backup.repository.clone(),
                 options: backup.options.clone(),
@@ -105,9 +105,9 @@ pub async fn run(inputs: Given, io_runtime: Handle) -> anyhow::Result<()> {
                 state_dir: config.state_dir.clone(),
                 postgres: postgres.clone(),
                 durable: durable.clone(),
-                board: status.subscribe(),
+                status: status.subscribe(),
                 clock: now,
-                turn: Arc::clone(&backup_lock),
+                backup_lock: Arc::clone(&backup_lock),
             };
             Some(backup::start(context, shutdown.clone())?)
         }
@@ -115,10 +115,10 @@ pub async fn run(inputs: Given, io_runtime: Handle) -> anyhow::Result<()> {
     };
     let planner = match (backup_programs(&config), &server) {
         (Some(programs), Some((postgres, _, _))) if reads_repository(&config) => {
-            Some(backup::Planner {
-                programs,
+            Some(backup::RestorePlanner {
+                cli: programs,
                 postgres: postgres.clone(),
-                board: status.subscribe(),
+                status: status.subscribe(),
             })
         }
         (Some(_) | None, _) => None,
@@ -141,33 +141,33 @@ pub async fn run(inputs: Given, io_runtime: Handle) -> anyhow::Result<()> {
     };
     let mut listeners = Listeners::open(&options).await?;
     listeners.open_local(&config.state_dir);
-    let parts = api::Parts {
-        board: status.subscribe(),
+    let parts = api::Dependencies {
+        local_status: status.subscribe(),
         lease: Arc::new(prepared.lease.clone()),
         propose: Arc::new(deferred.clone()),
         peer: Arc::new(deferred.clone()),
         try_settings: Arc::new(deferred.clone()),
-        local: Arc::new(Local {
+        local: Arc::new(LocalOperations {
             me: config.name.clone(),
-            board: status.subscribe(),
+            status: status.subscribe(),
             propose: Arc::new(deferred.clone()),
             postgres: server.as_ref().map(|server| server.0.clone()),
-            beside: io_runtime.clone(),
+            io_runtime: io_runtime.clone(),
             leaving: leaving.clone(),
             callbacks: callbacks.clone(),
             telemetry: telemetry.clone(),
             config: config.dump(),
-            masks: Masks::new(config.secrets()),
+            masks: Redactor::new(config.secrets()),
         }),
-        foresight: Arc::new(BoardForesight),
+        foresight: Arc::new(DecisionForecast),
         backups: backups
             .clone()
             .map(|backups| Arc::new(backups) as Arc<dyn api::BackupControl>),
         restores: planner
             .clone()
             .map(|planner| Arc::new(planner) as Arc<dyn api::RestoreControl>),
-        snapshots: api::snapshots::Shelf {
-            folder: snapshot::folder(&config.state_dir),
+        snapshots: api::snapshots::SnapshotStore {
+            directory: snapshot::directory(&config.state_dir),
             recipients: backup_recipients(&config),
         },
         extend: {
@@ -178,21 +178,21 @@ pub async fn run(inputs: Given, io_runtime: Handle) -> anyhow::Result<()> {
         },
     };
     let serving = tokio::spawn(listeners.serve(options, parts, shutdown.clone()));
-    tokio::spawn(say_what_forming_waits_for(inbox.clone()));
+    tokio::spawn(log_group_status(inbox.clone()));
     let mut signals = Signals::new(reexec.clone())?;
 
     // Raft: wait until the group has formed or this member has been admitted.
     let raft_options = raft_options(&config, data_dir, tls.as_ref());
     let store = tokio::select! {
         started = raft::start_with_timers(raft_options, inbox, config.raft_preset) => started?,
-        () = signals.any() => return Ok(()),
+        () = signals.stop_or_reload() => return Ok(()),
     };
 
     // Control loops.
     let facade = server.as_ref().map(|server| server.0.clone());
-    let first = first_report(&config, &durable);
+    let first = initial_report(&config, &durable);
     let record = durable.clone();
-    let (mut running, hold, snapshots) = start_loops(Built {
+    let (mut running, hold, snapshots) = start_loops(Components {
         config: &config,
         prepared,
         store: store.clone(),
@@ -200,26 +200,26 @@ pub async fn run(inputs: Given, io_runtime: Handle) -> anyhow::Result<()> {
         durable,
         secret,
         tls,
-        late: deferred,
-        board: status,
+        deferred,
+        status,
         leaving,
         daemon_start,
         shutdown: shutdown.clone(),
         telemetry,
-        beside: &io_runtime,
+        io_runtime: &io_runtime,
         archive,
-        turn: backup_lock,
+        backup_lock,
         backups,
         planner,
         callbacks: callbacks.clone(),
         poolers,
-        anew: reexec,
+        reexec,
         reserve,
     });
     snapshot::start(snapshots, shutdown.clone())?;
     tracing::info!(node = %store.identity().node_id, "clusterd is ready");
     if let Some((take_over, postgres)) = take_over.zip(facade) {
-        let context = Place {
+        let context = TakeoverContext {
             config: &config,
             store: &store,
             postgres: &postgres,
@@ -228,20 +228,20 @@ pub async fn run(inputs: Given, io_runtime: Handle) -> anyhow::Result<()> {
         };
         let handed_over = tokio::select! {
             handed_over = take_over.hand_over(&context, first) => handed_over?,
-            () = signals.end() => {
-                take_over.tell_interrupted();
+            () = signals.stop() => {
+                take_over.report_interruption();
                 return Ok(());
             }
         };
-        running.cgroup = late_guard(&config).await?;
-        let seen = hold.seen.clone();
-        tokio::spawn(async move { take_over.tell(handed_over, seen).await });
+        running.cgroup = start_guard_after_takeover(&config).await?;
+        let seen = hold.postgres_status.clone();
+        tokio::spawn(async move { take_over.report_completion(handed_over, seen).await });
     }
     hold.release.send_replace(true);
 
     // Run until a stop signal arrives or a component fails.
     let ended = tokio::select! {
-        () = signals.any() => Ok(()),
+        () = signals.stop_or_reload() => Ok(()),
         served = serving => match served {
             Ok(Ok(())) => Ok(()),
             Ok(Err(error)) => Err(error.into()),
@@ -253,20 +253,20 @@ pub async fn run(inputs: Given, io_runtime: Handle) -> anyhow::Result<()> {
     tracing::info!("clusterd is stopping; PostgreSQL keeps running under the guard");
     let _ = stop.send(true);
     running.lease.stop();
-    tokio::join!(store.shutdown(), callbacks.ended());
+    tokio::join!(store.shutdown(), callbacks.join());
     ended
 }
 
 /// Starts the guard after a takeover has stopped the old server, and returns its cgroup.
-async fn late_guard(config: &Config) -> anyhow::Result<Option<std::path::PathBuf>> {
-    let hello = startup::reach_guard(config).await?;
-    for message in startup::missing(&hello) {
+async fn start_guard_after_takeover(config: &Config) -> anyhow::Result<Option<std::path::PathBuf>> {
+    let hello = startup::connect_guard(config).await?;
+    for message in startup::denied_resources(&hello) {
         tracing::warn!("{message}");
     }
     Ok(hello.cgroup_path)
 }
 
-async fn say_what_forming_waits_for(inbox: Inbox) {
+async fn log_group_status(inbox: Inbox) {
     let mut status = inbox.status();
     let mut logged = None;
     loop {

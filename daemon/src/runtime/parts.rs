@@ -10,11 +10,11 @@ use tokio::sync::watch;
 
 use crate::backup;
 use crate::callbacks::{self, Callbacks};
-use crate::config::{BackupConfig, Config, CopyConfig, ReadRepository};
+use crate::config::{BackupConfig, Config, MirrorConfig, ReadRepository};
 use crate::guard_client::Guard;
 use crate::lease::now;
 use crate::postgres::{
-    AppDatabase, DataDirKind, FirstData, GuardSupervisor, Postgres, PostgresOptions,
+    AppDatabase, DataDirKind, BootstrapOptions, GuardSupervisor, Postgres, PostgresOptions,
     ReplicationTls, Role, Secret,
 };
 use crate::raft::{self, DataDir, ListedMember, RaftOptions};
@@ -22,21 +22,21 @@ use crate::reconcile::durable::DurableRecord;
 use crate::tls::Tls;
 
 /// Timeout for requests from the runtime to the guard.
-const GUARD_LIMIT: Duration = Duration::from_secs(5);
+const GUARD_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Starts the callback workers configured for this member.
 pub(super) fn start_callbacks(
     config: &Config,
     shutdown: &watch::Receiver<bool>,
 ) -> anyhow::Result<Callbacks> {
-    let context = callbacks::Place {
+    let context = callbacks::CallbackContext {
         cluster: config.cluster.clone(),
         me: config.name.clone(),
         clock: now,
     };
     let programs = callbacks::Kind::ALL.into_iter().filter_map(|kind| {
-        let callback = config.callbacks.get(kind.word())?;
-        let program = callbacks::Program {
+        let callback = config.callbacks.get(kind.as_str())?;
+        let program = callbacks::CallbackCommand {
             command: callback.command.clone(),
             time_limit: callback.time_limit,
         };
@@ -74,19 +74,19 @@ pub(super) async fn open_postgres(
             root_certificate: postgres.replication_tls.authority.clone(),
             certificate: postgres.replication_tls.certificate.clone(),
             key: postgres.replication_tls.key.clone(),
-            more: postgres.replication_tls.more.clone(),
+            extra: postgres.replication_tls.extra_conninfo.clone(),
         },
         archive_command: archive_command(&config),
         // Without a way to compare, an archiver that refuses existing files would fail indefinitely.
         resubmits_wal: config.backup.is_some() || postgres.archiver.restore_command.is_some(),
         external_restore_command: backup::external::restore_command(&postgres.archiver),
         fetch_command: fetch_command(&config),
-        fetch_followed: config.followed.as_ref().map(fetching),
+        upstream_fetch_command: config.upstream_repository.as_ref().map(fetch_command_for),
         parameters: postgres.parameters.clone(),
         wal_segment_mb: postgres.wal_segment_mb,
         locale: postgres.locale.clone(),
         encoding: postgres.encoding.clone(),
-        first: FirstData {
+        bootstrap: BootstrapOptions {
             initdb_options: config.bootstrap.initdb_options.clone(),
             command: config.bootstrap.command.clone(),
             restore: config.bootstrap.restore.clone(),
@@ -111,7 +111,7 @@ pub(super) async fn open_postgres(
             role(&postgres.rewind),
         )
     };
-    let guard = Guard::connect(config.guard.socket.clone(), GUARD_LIMIT);
+    let guard = Guard::connect(config.guard.socket.clone(), GUARD_TIMEOUT);
     let supervisor = Arc::new(GuardSupervisor::with_guard(guard.clone()));
     let facade = Postgres::open(options, Arc::clone(&supervisor) as Arc<_>).await?;
     Ok((facade, supervisor, guard))
@@ -131,7 +131,7 @@ fn archive_command(config: &Config) -> Option<String> {
         .reduce(|first, second| format!("{first} && {second}"))
 }
 
-pub(super) async fn data_dir_word(
+pub(super) async fn classify_data_dir(
     postgres: Option<&Postgres>,
     durable: &DurableRecord,
 ) -> anyhow::Result<DataDir> {
@@ -204,23 +204,23 @@ pub(super) fn read_options(backup: &BackupConfig) -> cluster_backup::Options {
 
 /// The `clusterd-backup` setup for verifying and pruning; `None` without a repository or on a
 /// witness.
-pub(super) fn backup_programs(config: &Config) -> Option<backup::Programs> {
+pub(super) fn backup_programs(config: &Config) -> Option<backup::BackupCli> {
     let backup = config.backup.as_ref()?;
     let own = &backup.options.credentials;
-    Some(backup::Programs {
+    Some(backup::BackupCli {
         prune_credentials: backup.prune_credentials.clone().or_else(|| own.clone()),
         ..reading_programs(config, &read_from(backup))?
     })
 }
 
 /// The `clusterd-backup` setup for restoring from the repository of the upstream cluster.
-pub(super) fn followed_programs(config: &Config) -> Option<backup::Programs> {
-    reading_programs(config, config.followed.as_ref()?)
+pub(super) fn followed_programs(config: &Config) -> Option<backup::BackupCli> {
+    reading_programs(config, config.upstream_repository.as_ref()?)
 }
 
-fn reading_programs(config: &Config, from: &ReadRepository) -> Option<backup::Programs> {
+fn reading_programs(config: &Config, from: &ReadRepository) -> Option<backup::BackupCli> {
     let postgres = config.postgres.as_ref()?;
-    Some(backup::Programs {
+    Some(backup::BackupCli {
         binary: from.binary.clone(),
         repository: from.repository.clone(),
         read_credentials: from.credentials.clone(),
@@ -238,13 +238,13 @@ fn reading_programs(config: &Config, from: &ReadRepository) -> Option<backup::Pr
 }
 
 /// The configured repository mirrors; `None` if there are none.
-pub(super) fn copies_of(config: &Config) -> Option<Vec<backup::CopyTo>> {
+pub(super) fn copies_of(config: &Config) -> Option<Vec<backup::MirrorTarget>> {
     let copies = &config.backup.as_ref()?.copies;
     (!copies.is_empty()).then(|| copies.clone().into_iter().map(copy_to).collect())
 }
 
-fn copy_to(copy: CopyConfig) -> backup::CopyTo {
-    backup::CopyTo {
+fn copy_to(copy: MirrorConfig) -> backup::MirrorTarget {
+    backup::MirrorTarget {
         repository: copy.repository,
         credentials: copy.credentials,
         interval: copy.interval,
@@ -258,7 +258,7 @@ fn fetch_command(config: &Config) -> Option<String> {
         .backup
         .as_ref()
         .filter(|_| reads_repository(config))?;
-    Some(fetching(&read_from(backup)))
+    Some(fetch_command_for(&read_from(backup)))
 }
 
 fn read_from(backup: &BackupConfig) -> ReadRepository {
@@ -271,10 +271,10 @@ fn read_from(backup: &BackupConfig) -> ReadRepository {
     }
 }
 
-fn fetching(from: &ReadRepository) -> String {
-    let quoted = |path: &PathBuf| command::word(&path.display().to_string());
+fn fetch_command_for(from: &ReadRepository) -> String {
+    let quoted = |path: &PathBuf| command::quote(&path.display().to_string());
     let mut args = vec![quoted(&from.binary), "fetch --repository".to_owned()];
-    args.push(command::word(&from.repository));
+    args.push(command::quote(&from.repository));
     for (flag, file) in [
         ("--credentials", &from.credentials),
         ("--identity", &from.identity),
@@ -293,5 +293,5 @@ pub(super) fn reads_repository(config: &Config) -> bool {
 /// Whether backups must run on the primary, as pgBackRest requires.
 pub(super) fn backs_up_primary_only(config: &Config) -> bool {
     let backup = config.backup.as_ref();
-    backup.is_some_and(|config| cluster_backup::pgbackrest::is_place(&config.repository))
+    backup.is_some_and(|config| cluster_backup::pgbackrest::is_stanza_location(&config.repository))
 }

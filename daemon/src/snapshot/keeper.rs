@@ -11,38 +11,38 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-use crate::board::Board;
+use crate::board::LocalStatus;
 use crate::telemetry;
 
-use super::Place;
-use super::steps::{self, Seen, Step};
-use super::taker::Taker;
+use super::SnapshotContext;
+use super::steps::{self, StepInputs, Step};
+use super::taker::SnapshotJob;
 
 /// Interval for scanning the snapshot directory and for retrying a failed step.
-const LOOK: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The snapshot loop.
-pub(super) struct Keeper {
-    place: Arc<Place>,
+pub(super) struct SnapshotRunner {
+    context: Arc<SnapshotContext>,
     handle: Handle,
     running: Option<(SnapshotId, JoinHandle<()>)>,
-    said: String,
+    last_error: String,
 }
 
-impl Keeper {
-    pub fn new(context: Place, handle: Handle) -> Keeper {
-        Keeper {
-            place: Arc::new(context),
+impl SnapshotRunner {
+    pub fn new(context: SnapshotContext, handle: Handle) -> SnapshotRunner {
+        SnapshotRunner {
+            context: Arc::new(context),
             handle,
             running: None,
-            said: String::new(),
+            last_error: String::new(),
         }
     }
 
     /// Runs until `shutdown`. The next daemon reports a snapshot that was in progress as failed.
     pub async fn run(mut self, mut shutdown: watch::Receiver<bool>) {
-        let mut status = self.place.board.clone();
-        let mut current = self.place.is_current.clone();
+        let mut status = self.context.status.clone();
+        let mut current = self.context.is_current.clone();
         tokio::select! {
             _ = shutdown.wait_for(|stop| *stop) => return,
             is_current = current.wait_for(|is_current| *is_current) => if is_current.is_err() { return },
@@ -56,41 +56,41 @@ impl Keeper {
                 self.running = None;
             }
             let seen = Arc::clone(&status.borrow_and_update());
-            let delay = match self.turn(&seen).await {
+            let delay = match self.iterate(&seen).await {
                 Ok(true) => None,
-                Ok(false) => Some(LOOK),
+                Ok(false) => Some(POLL_INTERVAL),
                 Err(error) => {
-                    if self.said != error {
+                    if self.last_error != error {
                         tracing::warn!(error, "snapshot step failed; will retry");
-                        self.said = error;
+                        self.last_error = error;
                     }
-                    Some(LOOK)
+                    Some(POLL_INTERVAL)
                 }
             };
             let Some(delay) = delay else { continue };
             tokio::select! {
                 _ = shutdown.wait_for(|stop| *stop) => return,
                 () = tokio::time::sleep(delay) => {}
-                changed = status.changed(), if self.said.is_empty() => if changed.is_err() { return },
+                changed = status.changed(), if self.last_error.is_empty() => if changed.is_err() { return },
             }
         }
     }
 
     /// Executes the next step, if any, and returns whether there was one.
-    async fn turn(&mut self, status: &Board) -> Result<bool, String> {
+    async fn iterate(&mut self, status: &LocalStatus) -> Result<bool, String> {
         let state = &status.state;
-        if state.snapshots.is_empty() && !self.place.folder.exists() {
+        if state.snapshots.is_empty() && !self.context.directory.exists() {
             return Ok(false);
         }
         let files = self.files()?;
-        let seen = Seen {
-            me: &self.place.me,
+        let seen = StepInputs {
+            me: &self.context.me,
             state,
             running: self.running.as_ref().map(|(id, _)| id),
             files: &files,
         };
         let Some(step) = steps::next(&seen) else {
-            self.said.clear();
+            self.last_error.clear();
             return Ok(false);
         };
         tracing::debug!(?step, "executing a snapshot step");
@@ -98,12 +98,12 @@ impl Keeper {
             Step::Describe(id) => {
                 let describe = Command::DescribeSnapshot {
                     id: id.clone(),
-                    member: self.place.me.clone(),
+                    member: self.context.me.clone(),
                     part: Box::new(self.part(status)?),
                 };
                 self.propose(describe, &id).await?;
             }
-            Step::Take(id) => self.take(id)?,
+            Step::Take(id) => self.start_job(id)?,
             Step::Fail(id, why) => {
                 tracing::warn!(%id, why, "snapshot failed");
                 let fail = Command::FailSnapshot {
@@ -121,7 +121,7 @@ impl Keeper {
                 self.propose(lose, &id).await?;
             }
             Step::Remove(name) => {
-                let path = self.place.folder.join(&name);
+                let path = self.context.directory.join(&name);
                 let removed = match path.is_dir() {
                     true => std::fs::remove_dir_all(&path),
                     false => std::fs::remove_file(&path),
@@ -130,26 +130,26 @@ impl Keeper {
                 tracing::info!(name, "removed an obsolete snapshot file");
             }
         }
-        self.said.clear();
+        self.last_error.clear();
         Ok(true)
     }
 
     /// Proposes a command and waits until it is also applied locally; until then the same step
     /// would be chosen again.
     async fn propose(&self, command: Command, id: &SnapshotId) -> Result<(), String> {
-        let snapshot_in = |status: &Board| status.state.snapshots.get(id).cloned();
-        let mut status = self.place.board.clone();
+        let snapshot_in = |status: &LocalStatus| status.state.snapshots.get(id).cloned();
+        let mut status = self.context.status.clone();
         let before = snapshot_in(&status.borrow());
-        let done = self.place.propose.propose(command).await;
+        let done = self.context.propose.propose(command).await;
         done.map_err(|error| telemetry::chain(&error))?;
         let seen = status.wait_for(|status| snapshot_in(status) != before);
         // A command that changes nothing is never observed, hence the timeout.
-        let _ = tokio::time::timeout(LOOK, seen).await;
+        let _ = tokio::time::timeout(POLL_INTERVAL, seen).await;
         Ok(())
     }
 
     fn files(&self) -> Result<BTreeMap<String, u64>, String> {
-        let dir = &self.place.folder;
+        let dir = &self.context.directory;
         let failed = |error: std::io::Error| format!("could not list {}: {error}", dir.display());
         let entries = match std::fs::read_dir(dir) {
             Ok(entries) => entries,
@@ -173,17 +173,17 @@ impl Keeper {
         Ok(files)
     }
 
-    fn take(&mut self, id: SnapshotId) -> Result<(), String> {
-        let dir = &self.place.folder;
+    fn start_job(&mut self, id: SnapshotId) -> Result<(), String> {
+        let dir = &self.context.directory;
         let marked = std::fs::create_dir_all(dir)
-            .and_then(|()| std::fs::write(dir.join(steps::begun(&id)), ""));
+            .and_then(|()| std::fs::write(dir.join(steps::started_marker(&id)), ""));
         // An unwritable directory needs an operator, so fail the snapshot instead of retrying
         // forever.
         let refused = marked
             .err()
             .map(|error| format!("could not write to {}: {error}", dir.display()));
-        let job = Taker {
-            place: Arc::clone(&self.place),
+        let job = SnapshotJob {
+            context: Arc::clone(&self.context),
             id: id.clone(),
         };
         let task = self.handle.spawn(job.run(refused));
@@ -192,9 +192,9 @@ impl Keeper {
     }
 
     /// This member's description for the snapshot.
-    fn part(&self, status: &Board) -> Result<MemberPart, String> {
+    fn part(&self, status: &LocalStatus) -> Result<MemberPart, String> {
         let own = &status.own;
-        let member = status.state.members.get(&self.place.me);
+        let member = status.state.members.get(&self.context.me);
         let member = member.ok_or("this member is not in the cluster state yet")?;
         let (postgres, timeline, lsn) = match &own.postgres {
             PostgresStatus::Primary(server) => {
@@ -225,7 +225,7 @@ impl Keeper {
             version: own.version.clone(),
             server_version: own.server_version,
             addresses: own.addresses.clone(),
-            repository: self.place.repository.clone(),
+            repository: self.context.repository.clone(),
         })
     }
 }

@@ -15,41 +15,41 @@ use anyhow::Context;
 use cluster_core::model::MemberName;
 use tokio::sync::{Mutex, watch};
 
-use crate::board::{Board, Propose};
+use crate::board::{LocalStatus, Propose};
 use crate::postgres::Postgres;
 
-use keeper::Keeper;
+use keeper::SnapshotRunner;
 
 /// The snapshot directory. It may be a mount point or a link to a larger disk.
-pub fn folder(state_dir: &Path) -> PathBuf {
+pub fn directory(state_dir: &Path) -> PathBuf {
     state_dir.join("snapshots")
 }
 
 /// The inputs to `start`.
-pub struct Place {
+pub struct SnapshotContext {
     /// This member's name.
     pub me: MemberName,
     /// The local PostgreSQL; `None` on a witness.
     pub postgres: Option<Postgres>,
     /// The snapshot directory.
-    pub folder: PathBuf,
+    pub directory: PathBuf,
     /// This member's configured backup repository.
     pub repository: Option<String>,
     /// The latest status.
-    pub board: watch::Receiver<Arc<Board>>,
+    pub status: watch::Receiver<Arc<LocalStatus>>,
     /// Whether this member has applied everything that was committed when it started.
     pub is_current: watch::Receiver<bool>,
     /// Proposes commands to the leader.
     pub propose: Arc<dyn Propose>,
     /// Allows only one backup or snapshot of the server at a time.
-    pub turn: Arc<Mutex<()>>,
+    pub backup_lock: Arc<Mutex<()>>,
 }
 
 /// Starts the snapshot thread.
 ///
 /// # Errors
 /// The thread or its runtime could not be created.
-pub fn start(context: Place, shutdown: watch::Receiver<bool>) -> anyhow::Result<()> {
+pub fn start(context: SnapshotContext, shutdown: watch::Receiver<bool>) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
@@ -58,7 +58,7 @@ pub fn start(context: Place, shutdown: watch::Receiver<bool>) -> anyhow::Result<
     std::thread::Builder::new()
         .name("clusterd-snap".to_owned())
         .spawn(move || {
-            runtime.block_on(Keeper::new(context, handle).run(shutdown));
+            runtime.block_on(SnapshotRunner::new(context, handle).run(shutdown));
             // A stalled disk must not delay the exit.
             runtime.shutdown_background();
         })

@@ -8,7 +8,7 @@ use cluster_core::model::{ClusterState, MemberName, SnapshotId};
 
 /// The inputs to `next`. The cluster state must be current.
 #[derive(Clone, Copy, Debug)]
-pub struct Seen<'a> {
+pub struct StepInputs<'a> {
     /// This member's name.
     pub me: &'a MemberName,
     /// The cluster state.
@@ -35,7 +35,7 @@ pub enum Step {
 }
 
 /// Name of the marker file showing that a snapshot was started.
-pub fn begun(id: &SnapshotId) -> String {
+pub fn started_marker(id: &SnapshotId) -> String {
     format!("{id}.begun")
 }
 
@@ -51,7 +51,7 @@ pub fn spool(id: &SnapshotId) -> String {
 }
 
 /// The next step, or `None` if there is nothing to do.
-pub fn next(inputs: &Seen<'_>) -> Option<Step> {
+pub fn next(inputs: &StepInputs<'_>) -> Option<Step> {
     let open = inputs
         .state
         .snapshots
@@ -63,14 +63,14 @@ pub fn next(inputs: &Seen<'_>) -> Option<Step> {
         .or_else(|| left_over(inputs))
 }
 
-fn open_step(inputs: &Seen<'_>, id: &SnapshotId, snapshot: &Snapshot) -> Option<Step> {
+fn open_step(inputs: &StepInputs<'_>, id: &SnapshotId, snapshot: &Snapshot) -> Option<Step> {
     if snapshot.asked.contains(inputs.me) && !snapshot.parts.contains_key(inputs.me) {
         return Some(Step::Describe(id.clone()));
     }
     if snapshot.taker != *inputs.me || inputs.running == Some(id) {
         return None;
     }
-    Some(match inputs.files.contains_key(&begun(id)) {
+    Some(match inputs.files.contains_key(&started_marker(id)) {
         true => {
             let why = format!(
                 "clusterd on {} stopped while taking the snapshot",
@@ -83,7 +83,7 @@ fn open_step(inputs: &Seen<'_>, id: &SnapshotId, snapshot: &Snapshot) -> Option<
 }
 
 /// Finds a snapshot whose file on this member is missing or has the wrong size.
-fn lost(inputs: &Seen<'_>) -> Option<Step> {
+fn lost(inputs: &StepInputs<'_>) -> Option<Step> {
     let own = inputs.state.snapshots.iter();
     let mut own = own.filter(|(_, snapshot)| snapshot.taker == *inputs.me);
     own.find_map(|(id, snapshot)| {
@@ -99,7 +99,7 @@ fn lost(inputs: &Seen<'_>) -> Option<Step> {
     })
 }
 
-fn left_over(inputs: &Seen<'_>) -> Option<Step> {
+fn left_over(inputs: &StepInputs<'_>) -> Option<Step> {
     let is_needed = |name: &String| {
         let (id, extension) = name.split_once('.').unwrap_or((name, ""));
         let Ok(id) = id.parse::<SnapshotId>() else {
@@ -171,7 +171,7 @@ mod tests {
     }
 
     fn ask(me: &str, state: &ClusterState, files: &[(String, u64)], runs: bool) -> Option<Step> {
-        next(&Seen {
+        next(&StepInputs {
             me: &name(me),
             state,
             running: runs.then(id).as_ref(),
@@ -188,7 +188,7 @@ mod tests {
         let described = state(Stage::Processing, &["a", "b"]);
         assert_eq!(ask("a", &described, &[], false), None);
         assert_eq!(ask("b", &described, &[], false), Some(Step::Take(id())));
-        let files = [(begun(&id()), 0)];
+        let files = [(started_marker(&id()), 0)];
         assert_eq!(ask("b", &described, &files, true), None);
         let failed_step = ask("b", &described, &files, false);
         assert!(
@@ -221,7 +221,7 @@ mod tests {
         }
         let part = format!("{}.tar.part", id());
         let failed = state(Stage::Failed { why: String::new() }, &["b"]);
-        for left in [file(&id()), begun(&id()), spool(&id()), part.clone()] {
+        for left in [file(&id()), started_marker(&id()), spool(&id()), part.clone()] {
             let files = [(left.clone(), 7)];
             let step = ask("b", &failed, &files, false);
             assert_eq!(step, Some(Step::Remove(left.clone())));

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_backup::Recipient;
-use cluster_backup::snapshot::{self, Facts};
+use cluster_backup::snapshot::{self, SnapshotMetadata};
 use cluster_core::change::Command;
 use cluster_core::model::snapshot::{Snapshot, SnapshotFile};
 use cluster_core::model::{ClusterState, SnapshotId};
@@ -17,24 +17,24 @@ use crate::board::ProposeError;
 use crate::postgres::{Postgres, Progress, free_bytes};
 use crate::telemetry;
 
-use super::{Place, steps};
+use super::{SnapshotContext, steps};
 
 /// How long to wait after the copy for the members' descriptions; later ones are left out.
 const PARTS_LIMIT: Duration = Duration::from_secs(10);
 
 /// Delay before retrying a proposal. The leader fails a snapshot whose taker stays unreachable.
-const AGAIN: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Bytes that must stay free in addition to twice the database size.
 const RESERVE: u64 = 64 << 20;
 
 /// A snapshot in progress.
-pub(super) struct Taker {
-    pub place: Arc<Place>,
+pub(super) struct SnapshotJob {
+    pub context: Arc<SnapshotContext>,
     pub id: SnapshotId,
 }
 
-impl Taker {
+impl SnapshotJob {
     /// Runs until the outcome is in the cluster state. `refused` is an error that prevents the
     /// snapshot from starting.
     pub async fn run(self, refused: Option<String>) {
@@ -44,14 +44,14 @@ impl Taker {
             None => self.take().await,
         };
         // The copy is as large as the database and no longer needed, whatever the outcome.
-        let spool = self.place.folder.join(steps::spool(&self.id));
+        let spool = self.context.directory.join(steps::spool(&self.id));
         let _ = tokio::task::spawn_blocking(move || std::fs::remove_dir_all(spool)).await;
         let command = match taken {
             Ok(file) => {
                 tracing::info!(id = %self.id, bytes = file.bytes, end = %file.end, "snapshot completed");
                 Command::CompleteSnapshot {
                     id: self.id.clone(),
-                    member: self.place.me.clone(),
+                    member: self.context.me.clone(),
                     file,
                 }
             }
@@ -63,13 +63,13 @@ impl Taker {
                 }
             }
         };
-        self.tell(command).await;
+        self.report_outcome(command).await;
     }
 
     /// Proposes the outcome until it is applied or rejected.
-    async fn tell(&self, mut command: Command) {
+    async fn report_outcome(&self, mut command: Command) {
         loop {
-            match self.place.propose.propose(command.clone()).await {
+            match self.context.propose.propose(command.clone()).await {
                 Ok(()) => break,
                 Err(ProposeError::Rejected(why)) => {
                     let Command::CompleteSnapshot { id, .. } = command else {
@@ -80,12 +80,12 @@ impl Taker {
                     command = Command::FailSnapshot { id, why };
                 }
                 Err(ProposeError::NoLeader(_) | ProposeError::Unknown) => {
-                    tokio::time::sleep(AGAIN).await;
+                    tokio::time::sleep(RETRY_DELAY).await;
                 }
             }
         }
         // Wait for the local state, or the loop would treat the snapshot as abandoned.
-        let mut status = self.place.board.clone();
+        let mut status = self.context.status.clone();
         let is_over = |state: &ClusterState| {
             state
                 .snapshots
@@ -102,7 +102,7 @@ impl Taker {
             _ if found.is_open() => {}
             (status, why) => {
                 let why = why.unwrap_or_default();
-                return Err(format!("the snapshot is already {}: {why}", status.word()));
+                return Err(format!("the snapshot is already {}: {why}", status.as_str()));
             }
         }
         // A copy that spans a failover mixes two histories, and a copy of a standby that was
@@ -118,23 +118,23 @@ impl Taker {
     }
 
     async fn take(&self) -> Result<SnapshotFile, String> {
-        let context = &self.place;
+        let context = &self.context;
         let postgres = context
             .postgres
             .as_ref()
             .ok_or("this member has no PostgreSQL")?;
-        let state = || Arc::clone(&context.board.borrow().state);
+        let state = || Arc::clone(&context.status.borrow().state);
         let recipients = self.recipients(&state())?;
         let began_unix_ms = now_unix_ms();
         let _guard = context
-            .turn
+            .backup_lock
             .try_lock()
             .map_err(|_| format!("{} is taking a backup", context.me))?;
-        self.require_room(postgres).await?;
-        let spool = context.folder.join(steps::spool(&self.id));
+        self.require_disk_space(postgres).await?;
+        let spool = context.directory.join(steps::spool(&self.id));
         let copied = self.copy(postgres, &spool).await?;
         let ended_unix_ms = now_unix_ms();
-        self.parts().await?;
+        self.wait_for_parts().await?;
         let state = state();
         self.record(&state)?;
         let primary_timeline = state.granted().map(|epoch_state| epoch_state.timeline);
@@ -144,7 +144,7 @@ impl Taker {
                 copied.timeline
             ));
         }
-        let facts = Facts {
+        let facts = SnapshotMetadata {
             id: self.id.clone(),
             state: (*state).clone(),
             taker: context.me.clone(),
@@ -155,7 +155,7 @@ impl Taker {
             ended_unix_ms,
             recipients,
         };
-        let into = context.folder.join(steps::file(&self.id));
+        let into = context.directory.join(steps::file(&self.id));
         let (major, start) = (facts.major, copied.start);
         let (timeline, end) = (copied.timeline, copied.end);
         let files = copied.files;
@@ -182,8 +182,8 @@ impl Taker {
 
     /// Requires twice the database size: the copy and its compressed form coexist, and then that
     /// form and the final file.
-    async fn require_room(&self, postgres: &Postgres) -> Result<(), String> {
-        let (postgres, folder) = (postgres.clone(), self.place.folder.clone());
+    async fn require_disk_space(&self, postgres: &Postgres) -> Result<(), String> {
+        let (postgres, folder) = (postgres.clone(), self.context.directory.clone());
         let sizes = tokio::task::spawn_blocking(move || {
             let size = postgres.data_bytes();
             (size, free_bytes(&folder))
@@ -193,7 +193,7 @@ impl Taker {
         match available < needs {
             true => Err(format!(
                 "not enough disk space in {}: {needs} bytes needed, {available} available",
-                self.place.folder.display()
+                self.context.directory.display()
             )),
             false => Ok(()),
         }
@@ -208,7 +208,7 @@ impl Taker {
         let label = format!("snapshot {}", self.id);
         let copying = postgres.base_backup_into(spool, &label, progress);
         tokio::pin!(copying);
-        let mut status = self.place.board.clone();
+        let mut status = self.context.status.clone();
         let invalidated = async {
             let invalidated = status.wait_for(|status| self.record(&status.state).is_err());
             match invalidated.await {
@@ -226,14 +226,14 @@ impl Taker {
             id: self.id.clone(),
             why: why.clone(),
         };
-        let _ = self.place.propose.propose(fail).await;
+        let _ = self.context.propose.propose(fail).await;
         let _ = copying.await;
         Err(why)
     }
 
     /// Waits, with a timeout, until every member has added its description.
-    async fn parts(&self) -> Result<(), String> {
-        let mut status = self.place.board.clone();
+    async fn wait_for_parts(&self) -> Result<(), String> {
+        let mut status = self.context.status.clone();
         let is_ready = |state: &ClusterState| match self.record(state) {
             Ok(record) => record
                 .asked
@@ -244,8 +244,8 @@ impl Taker {
         let ready = status.wait_for(|status| is_ready(&status.state));
         // Late members are listed as missing in the catalog.
         let _ = tokio::time::timeout(PARTS_LIMIT, ready).await;
-        let state = Arc::clone(&self.place.board.borrow().state);
-        match self.record(&state)?.parts.contains_key(&self.place.me) {
+        let state = Arc::clone(&self.context.status.borrow().state);
+        match self.record(&state)?.parts.contains_key(&self.context.me) {
             true => Ok(()),
             false => Err("could not add this member's description to the snapshot".to_owned()),
         }

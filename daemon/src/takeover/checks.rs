@@ -7,18 +7,18 @@ use crate::config::{Config, PostgresConfig};
 use cluster_core::model::settings::Mode;
 use cluster_core::model::{access, parameters};
 
-use crate::postgres::{Imported, OldFacts, OldParameter};
+use crate::postgres::{Imported, ServerFacts, ExistingParameter};
 
-use super::distribution::Starter;
+use super::distribution::Autostart;
 use super::standby;
 
 /// A problem that blocks the takeover, and its fix.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Refusal {
+pub struct Blocker {
     /// What is wrong.
-    pub what: String,
+    pub problem: String,
     /// How to fix it.
-    pub cure: String,
+    pub fix: String,
 }
 
 /// The result of assessing a server.
@@ -29,35 +29,35 @@ pub struct Findings {
     /// Parameters that clusterd will manage, as name and old value.
     pub replaced: Vec<(String, String)>,
     /// Parameters that our config file overrides, as name, old value and new value.
-    pub overruled: Vec<(String, String, String)>,
+    pub overridden: Vec<(String, String, String)>,
     /// What the operator should know beforehand.
     pub warnings: Vec<String>,
     /// The problems that block the takeover.
-    pub refused: Vec<Refusal>,
+    pub blockers: Vec<Blocker>,
 }
 
 /// The inputs of an assessment.
 #[derive(Debug)]
-pub struct Situation<'a> {
+pub struct AssessmentInput<'a> {
     /// This member's config.
     pub config: &'a Config,
     /// Its `[postgres]` table.
     pub postgres: &'a PostgresConfig,
     /// The old server.
-    pub facts: &'a OldFacts,
+    pub facts: &'a ServerFacts,
     /// Its port.
     pub port: u16,
     /// The major version of the configured binaries.
-    pub programs: u32,
+    pub binaries_major: u32,
     /// Anything that would start the old server automatically.
-    pub starters: &'a [Starter],
+    pub autostarts: &'a [Autostart],
 }
 
 /// Runs all checks.
-pub fn assess(input: &Situation<'_>) -> Findings {
+pub fn assess(input: &AssessmentInput<'_>) -> Findings {
     let mut findings = Findings::default();
     parameters(input, &mut findings);
-    findings.imported.hba = importable_hba(input, &mut findings.refused);
+    findings.imported.hba = importable_hba(input, &mut findings.blockers);
     findings.imported.ident = input.facts.ident.clone();
     for line in input
         .facts
@@ -65,41 +65,41 @@ pub fn assess(input: &Situation<'_>) -> Findings {
         .iter()
         .filter(|line| access::refers_to_file(line))
     {
-        refuse(
-            &mut findings.refused,
+        add_blocker(
+            &mut findings.blockers,
             format!("pg_ident.conf: `{line}` refers to another file, which would not be found"),
             "copy that file's entries into this one, and reload the old server",
         );
     }
-    archiving(input, &mut findings);
-    server_itself(input, &mut findings.refused);
+    check_archiving(input, &mut findings);
+    check_version_and_superuser(input, &mut findings.blockers);
     match &input.facts.standby {
         Some(standby) => {
             standby::assess(input, standby, &mut findings);
         }
         None => {
-            durability(input, &mut findings.refused);
-            warn(input, &mut findings.warnings);
+            check_recovery_settings(input, &mut findings.blockers);
+            collect_warnings(input, &mut findings.warnings);
         }
     }
-    for autostart in input.starters {
-        findings.refused.push(Refusal {
-            what: autostart.what.clone(),
-            cure: autostart.cure.clone(),
+    for autostart in input.autostarts {
+        findings.blockers.push(Blocker {
+            problem: autostart.description.clone(),
+            fix: autostart.fix.clone(),
         });
     }
     findings
 }
 
-pub(super) fn refuse(refused: &mut Vec<Refusal>, what: impl Into<String>, fix: impl Into<String>) {
-    refused.push(Refusal {
-        what: what.into(),
-        cure: fix.into(),
+pub(super) fn add_blocker(refused: &mut Vec<Blocker>, what: impl Into<String>, fix: impl Into<String>) {
+    refused.push(Blocker {
+        problem: what.into(),
+        fix: fix.into(),
     });
 }
 
-fn parameters(input: &Situation<'_>, findings: &mut Findings) {
-    for OldParameter { name, value, .. } in &input.facts.parameters {
+fn parameters(input: &AssessmentInput<'_>, findings: &mut Findings) {
+    for ExistingParameter { name, value, .. } in &input.facts.parameters {
         let own = input.postgres.parameters.get(name);
         let name = name.to_ascii_lowercase();
         match own {
@@ -109,10 +109,10 @@ fn parameters(input: &Situation<'_>, findings: &mut Findings) {
                 findings.replaced.push((name, value.clone()));
             }
             Some(own) if own != value => {
-                findings.overruled.push((name, value.clone(), own.clone()))
+                findings.overridden.push((name, value.clone(), own.clone()))
             }
-            None if let Some(problem) = parameters::problem(&name, value) => refuse(
-                &mut findings.refused,
+            None if let Some(problem) = parameters::problem(&name, value) => add_blocker(
+                &mut findings.blockers,
                 format!("the old server sets {name} = {value}: {problem}"),
                 format!(
                     "change it on the old server and reload, or set {name} in \
@@ -127,7 +127,7 @@ fn parameters(input: &Situation<'_>, findings: &mut Findings) {
 
 /// Checks that WAL archiving will continue. The old `archive_command` is not imported, because
 /// imported parameters reach the other members over the network.
-fn archiving(input: &Situation<'_>, findings: &mut Findings) {
+fn check_archiving(input: &AssessmentInput<'_>, findings: &mut Findings) {
     let is_set = |name: &str, idle: &[&str]| {
         let mut parameters = input.facts.parameters.iter();
         parameters.any(|old| old.name == name && !idle.contains(&old.value.trim()))
@@ -150,8 +150,8 @@ fn archiving(input: &Situation<'_>, findings: &mut Findings) {
     if input.config.backup.is_some() {
         findings.warnings.push(format!("WAL will be archived only to the [backup] repository; to keep the old archiver too, {advice}"));
     } else {
-        refuse(
-            &mut findings.refused,
+        add_blocker(
+            &mut findings.blockers,
             "the old server archives WAL, and archiving would stop",
             format!("{advice}, or configure [backup]"),
         );
@@ -160,7 +160,7 @@ fn archiving(input: &Situation<'_>, findings: &mut Findings) {
 
 /// Returns the lines that can be copied verbatim. References to other files and continuation lines
 /// block the takeover.
-fn importable_hba(input: &Situation<'_>, refused: &mut Vec<Refusal>) -> Vec<String> {
+fn importable_hba(input: &AssessmentInput<'_>, refused: &mut Vec<Blocker>) -> Vec<String> {
     let file = input.facts.hba_file.display();
     let (with_references, plain): (Vec<&String>, Vec<&String>) = input
         .facts
@@ -168,14 +168,14 @@ fn importable_hba(input: &Situation<'_>, refused: &mut Vec<Refusal>) -> Vec<Stri
         .iter()
         .partition(|line| access::refers_to_file(line));
     for line in with_references {
-        refuse(
+        add_blocker(
             refused,
             format!("{file}: `{line}` refers to another file, which would not be found"),
             "copy that file's entries into this one, and reload the old server",
         );
     }
     if let Some(line) = plain.iter().find(|line| line.ends_with('\\')) {
-        refuse(
+        add_blocker(
             refused,
             format!("{file}: `{line}` continues on the next line"),
             "write it as one line, and reload the old server",
@@ -184,32 +184,32 @@ fn importable_hba(input: &Situation<'_>, refused: &mut Vec<Refusal>) -> Vec<Stri
     plain.into_iter().cloned().collect()
 }
 
-fn server_itself(input: &Situation<'_>, refused: &mut Vec<Refusal>) {
-    let Situation {
+fn check_version_and_superuser(input: &AssessmentInput<'_>, refused: &mut Vec<Blocker>) {
+    let AssessmentInput {
         facts, postgres, ..
     } = input;
-    if facts.major() != input.programs {
-        refuse(
+    if facts.major() != input.binaries_major {
+        add_blocker(
             refused,
             format!(
                 "the old server is version {}, but the binaries in {} have major version {}",
                 facts.version,
                 postgres.bin_dir.display(),
-                input.programs
+                input.binaries_major
             ),
             "set postgres.bin_dir to the binaries of the old server's major version, and \
              upgrade later",
         );
     }
     if facts.major() < 13 {
-        refuse(
+        add_blocker(
             refused,
             format!("version {} is older than 13", facts.version),
             "upgrade it with pg_upgrade first",
         );
     }
     if !facts.is_superuser {
-        refuse(
+        add_blocker(
             refused,
             format!("role `{}` is not a superuser", postgres.superuser),
             "set postgres.superuser to a superuser role",
@@ -217,10 +217,10 @@ fn server_itself(input: &Situation<'_>, refused: &mut Vec<Refusal>) {
     }
 }
 
-fn durability(input: &Situation<'_>, refused: &mut Vec<Refusal>) {
+fn check_recovery_settings(input: &AssessmentInput<'_>, refused: &mut Vec<Blocker>) {
     let facts = input.facts;
     if facts.wal_level == "minimal" {
-        refuse(
+        add_blocker(
             refused,
             "wal_level = minimal prevents starting in recovery, which clusterd does at every \
              start",
@@ -229,7 +229,7 @@ fn durability(input: &Situation<'_>, refused: &mut Vec<Refusal>) {
         );
     }
     if !facts.has_checksums && !facts.has_wal_log_hints {
-        refuse(
+        add_blocker(
             refused,
             "neither data checksums nor wal_log_hints are enabled: after a failover, the \
              server would need a full clone instead of pg_rewind",
@@ -239,7 +239,7 @@ fn durability(input: &Situation<'_>, refused: &mut Vec<Refusal>) {
     }
     for target in &facts.recovery_targets {
         let name = target.split(' ').next().unwrap_or_default();
-        refuse(
+        add_blocker(
             refused,
             format!(
                 "{target} is set: recovery would stop at that target and lose later \
@@ -253,8 +253,8 @@ fn durability(input: &Situation<'_>, refused: &mut Vec<Refusal>) {
     }
 }
 
-fn warn(input: &Situation<'_>, warnings: &mut Vec<String>) {
-    let Situation {
+fn collect_warnings(input: &AssessmentInput<'_>, warnings: &mut Vec<String>) {
+    let AssessmentInput {
         facts,
         postgres,
         config,
@@ -300,7 +300,7 @@ fn warn(input: &Situation<'_>, warnings: &mut Vec<String>) {
             Mode::Sync | Mode::Strict => format!(
                 "settings.mode = \"{}\" selects the synchronous standbys as soon as standbys \
                  are streaming (k = {})",
-                settings.mode.word(),
+                settings.mode.as_str(),
                 settings.k
             ),
         };
@@ -341,7 +341,7 @@ fn warn(input: &Situation<'_>, warnings: &mut Vec<String>) {
         ));
     }
     for parameter in &facts.parameters {
-        if names_a_file(parameter) && parameters::managed(&parameter.name).is_none() {
+        if is_absolute_path_parameter(parameter) && parameters::managed(&parameter.name).is_none() {
             warnings.push(format!(
                 "{} = '{}' must exist on every member",
                 parameter.name, parameter.value
@@ -369,7 +369,7 @@ fn warn(input: &Situation<'_>, warnings: &mut Vec<String>) {
     }
 }
 
-fn names_a_file(parameter: &OldParameter) -> bool {
+fn is_absolute_path_parameter(parameter: &ExistingParameter) -> bool {
     (parameter.name.ends_with("_file") || parameter.name == "log_directory")
         && Path::new(&parameter.value).is_absolute()
 }

@@ -1,7 +1,7 @@
 //! Tests of the takeover assessment.
 
 use super::*;
-use crate::postgres::{OldRole, OldSlot, OldStandby};
+use crate::postgres::{ExistingRole, ExistingSlot, UnmanagedStandby};
 use cluster_core::model::{Lsn, TimelineId};
 
 /// A config that loads without PostgreSQL being installed.
@@ -51,30 +51,30 @@ peer = "127.0.0.1:8009"
 }
 
 /// A server that can be taken over.
-fn good() -> OldFacts {
-    OldFacts {
+fn good() -> ServerFacts {
+    ServerFacts {
         version_number: 150_018,
         version: "15.18".to_owned(),
         has_checksums: true,
         wal_level: "replica".to_owned(),
         is_superuser: true,
-        ..OldFacts::default()
+        ..ServerFacts::default()
     }
 }
 
-fn judge(config: &Config, facts: &OldFacts, starters: &[Starter]) -> Findings {
-    assess(&Situation {
+fn assess_with(config: &Config, facts: &ServerFacts, starters: &[Autostart]) -> Findings {
+    assess(&AssessmentInput {
         config,
         postgres: config.postgres.as_ref().expect("a database member"),
         facts,
         port: 5433,
-        programs: 15,
-        starters,
+        binaries_major: 15,
+        autostarts: starters,
     })
 }
 
-fn set(name: &str, value: &str) -> OldParameter {
-    OldParameter {
+fn set(name: &str, value: &str) -> ExistingParameter {
+    ExistingParameter {
         name: name.to_owned(),
         value: value.to_owned(),
         file: None,
@@ -83,23 +83,23 @@ fn set(name: &str, value: &str) -> OldParameter {
 
 #[test]
 fn a_parameter_that_takes_the_promise_away_is_refused_until_one_of_both_sides_changes_it() {
-    let facts = OldFacts {
+    let facts = ServerFacts {
         parameters: vec![set("synchronous_commit", "local")],
         ..good()
     };
-    let found = judge(&config(""), &facts, &[]);
-    assert_eq!(found.refused.len(), 1, "{:?}", found.refused);
-    assert!(found.refused[0].what.contains("synchronous_commit = local"));
+    let found = assess_with(&config(""), &facts, &[]);
+    assert_eq!(found.blockers.len(), 1, "{:?}", found.blockers);
+    assert!(found.blockers[0].problem.contains("synchronous_commit = local"));
     assert!(found.imported.parameters.is_empty());
-    let found = judge(&config("synchronous_commit = \"on\""), &facts, &[]);
-    assert_eq!(found.refused, []);
-    assert_eq!(found.overruled.len(), 1);
+    let found = assess_with(&config("synchronous_commit = \"on\""), &facts, &[]);
+    assert_eq!(found.blockers, []);
+    assert_eq!(found.overridden.len(), 1);
 }
 
 #[test]
 fn parameters_are_imported_replaced_or_overruled() {
     let config = config("work_mem = \"9MB\"");
-    let facts = OldFacts {
+    let facts = ServerFacts {
         parameters: vec![
             set("archive_mode", "on"),
             set("max_connections", "300"),
@@ -108,12 +108,12 @@ fn parameters_are_imported_replaced_or_overruled() {
             set("work_mem", "7168"),
         ],
         hba: vec!["host all app 10.0.0.0/8 scram-sha-256".to_owned()],
-        slots: vec![OldSlot {
+        slots: vec![ExistingSlot {
             name: "cdc".to_owned(),
             is_logical: true,
             is_active: false,
         }],
-        roles: vec![OldRole {
+        roles: vec![ExistingRole {
             name: "replicator".to_owned(),
             is_superuser: false,
             can_login: true,
@@ -121,13 +121,13 @@ fn parameters_are_imported_replaced_or_overruled() {
         prepared: 2,
         ..good()
     };
-    let found = judge(&config, &facts, &[]);
-    assert_eq!(found.refused, []);
+    let found = assess_with(&config, &facts, &[]);
+    assert_eq!(found.blockers, []);
     let imported: Vec<_> = found.imported.parameters.keys().collect();
     assert_eq!(imported, ["max_connections", "ssl_cert_file"]);
     let replaced: Vec<_> = found.replaced.iter().map(|(name, _)| name).collect();
     assert_eq!(replaced, ["archive_mode", "port"]);
-    assert_eq!(found.overruled.len(), 1);
+    assert_eq!(found.overridden.len(), 1);
     assert_eq!(found.imported.hba, facts.hba);
     for fragment in ["port 5433", "`cdc`", "/etc/ssl/own.pem", "2 prepared"] {
         let is_reported = found.warnings.iter().any(|text| text.contains(fragment));
@@ -137,7 +137,7 @@ fn parameters_are_imported_replaced_or_overruled() {
 
 #[test]
 fn every_refusal_comes_with_its_cure_and_all_at_once() {
-    let facts = OldFacts {
+    let facts = ServerFacts {
         version_number: 140_001,
         has_checksums: false,
         wal_level: "minimal".to_owned(),
@@ -149,11 +149,11 @@ fn every_refusal_comes_with_its_cure_and_all_at_once() {
         is_superuser: false,
         ..good()
     };
-    let starter = Starter {
-        what: "start.conf is set to `auto`".to_owned(),
-        cure: "echo manual".to_owned(),
+    let starter = Autostart {
+        description: "start.conf is set to `auto`".to_owned(),
+        fix: "echo manual".to_owned(),
     };
-    let found = judge(&config(""), &facts, &[starter]);
+    let found = assess_with(&config(""), &facts, &[starter]);
     for fragment in [
         "major version 15",
         "superuser",
@@ -165,18 +165,18 @@ fn every_refusal_comes_with_its_cure_and_all_at_once() {
         "auto",
     ] {
         let reported = found
-            .refused
+            .blockers
             .iter()
-            .find(|blocker| blocker.what.contains(fragment));
-        let reported = reported.unwrap_or_else(|| panic!("{fragment}: {:?}", found.refused));
-        assert!(!reported.cure.is_empty(), "no fix for {fragment}");
+            .find(|blocker| blocker.problem.contains(fragment));
+        let reported = reported.unwrap_or_else(|| panic!("{fragment}: {:?}", found.blockers));
+        assert!(!reported.fix.is_empty(), "no fix for {fragment}");
     }
     assert!(found.imported.hba.is_empty());
 }
 
 /// A standby that can be taken over.
-fn good_standby() -> OldStandby {
-    OldStandby {
+fn good_standby() -> UnmanagedStandby {
+    UnmanagedStandby {
         timeline: TimelineId(1),
         replayed: Lsn(100),
         is_streaming: true,
@@ -187,7 +187,7 @@ fn good_standby() -> OldStandby {
 
 #[test]
 fn what_a_standby_has_of_its_own_manager_is_replaced_not_refused() {
-    let facts = OldFacts {
+    let facts = ServerFacts {
         is_in_recovery: true,
         has_checksums: false,
         parameters: vec![
@@ -201,8 +201,8 @@ fn what_a_standby_has_of_its_own_manager_is_replaced_not_refused() {
         standby: Some(good_standby()),
         ..good()
     };
-    let found = judge(&config(""), &facts, &[]);
-    assert_eq!(found.refused, []);
+    let found = assess_with(&config(""), &facts, &[]);
+    assert_eq!(found.blockers, []);
     let replaced: Vec<_> = found.replaced.iter().map(|(name, _)| name).collect();
     assert_eq!(
         replaced,
@@ -223,28 +223,28 @@ fn what_a_standby_has_of_its_own_manager_is_replaced_not_refused() {
 
 #[test]
 fn a_standby_that_cannot_be_proven_or_is_started_by_others_is_refused() {
-    let facts = OldFacts {
+    let facts = ServerFacts {
         is_in_recovery: true,
-        standby: Some(OldStandby {
+        standby: Some(UnmanagedStandby {
             is_streaming: false,
             has_signal: false,
             ..good_standby()
         }),
         ..good()
     };
-    let starter = Starter {
-        what: "start.conf is set to `auto`".to_owned(),
-        cure: "echo manual".to_owned(),
+    let starter = Autostart {
+        description: "start.conf is set to `auto`".to_owned(),
+        fix: "echo manual".to_owned(),
     };
-    let found = judge(&config(""), &facts, &[starter]);
+    let found = assess_with(&config(""), &facts, &[starter]);
     for fragment in ["not streaming", "standby.signal", "auto"] {
         let reported = found
-            .refused
+            .blockers
             .iter()
-            .any(|blocker| blocker.what.contains(fragment));
-        assert!(reported, "{fragment}: {:?}", found.refused);
+            .any(|blocker| blocker.problem.contains(fragment));
+        assert!(reported, "{fragment}: {:?}", found.blockers);
     }
-    assert_eq!(found.refused.len(), 3);
+    assert_eq!(found.blockers.len(), 3);
 }
 
 #[test]
@@ -256,12 +256,12 @@ fn a_working_archiver_needs_a_successor() {
         ("archive_command", "wal-g wal-push %p", own, 0),
         ("archive_command", "/bin/true", "", 0),
     ] {
-        let facts = OldFacts {
+        let facts = ServerFacts {
             parameters: vec![set("archive_mode", "on"), set(name, value)],
             ..good()
         };
-        let found = judge(&config(configured), &facts, &[]);
-        assert_eq!(found.refused.len(), refusals, "{value}: {found:?}");
+        let found = assess_with(&config(configured), &facts, &[]);
+        assert_eq!(found.blockers.len(), refusals, "{value}: {found:?}");
         assert!(!found.imported.parameters.contains_key(name));
     }
 }

@@ -6,15 +6,15 @@ use std::path::{Path, PathBuf};
 
 /// A mechanism that starts the old server automatically.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Starter {
+pub struct Autostart {
     /// A description for the operator.
-    pub what: String,
+    pub description: String,
     /// How to disable it.
-    pub cure: String,
+    pub fix: String,
 }
 
 /// Where systemd looks for units, most important first. Source: systemd.unit(5).
-const UNIT_PLACES: [&str; 4] = [
+const UNIT_DIRECTORIES: [&str; 4] = [
     "etc/systemd/system",
     "run/systemd/system",
     "usr/lib/systemd/system",
@@ -22,21 +22,21 @@ const UNIT_PLACES: [&str; 4] = [
 ];
 
 /// Finds all such mechanisms. `root` is `/` except in tests.
-pub fn starters(root: &Path, unit: Option<&str>, config_file: &Path) -> Vec<Starter> {
+pub fn find_autostarts(root: &Path, unit: Option<&str>, config_file: &Path) -> Vec<Autostart> {
     let mut found = Vec::new();
     if let Some(unit) = unit {
         if let Some(wanted_by) = enabled_in(root, unit) {
-            found.push(Starter {
-                what: format!("systemd starts {unit} at boot ({})", wanted_by.display()),
-                cure: format!("systemctl disable {unit} (the server keeps running)"),
+            found.push(Autostart {
+                description: format!("systemd starts {unit} at boot ({})", wanted_by.display()),
+                fix: format!("systemctl disable {unit} (the server keeps running)"),
             });
         }
-        if let Some(value) = restarts(root, unit) {
-            found.push(Starter {
-                what: format!(
+        if let Some(value) = restart_policy(root, unit) {
+            found.push(Autostart {
+                description: format!(
                     "{unit} has Restart={value}: systemd would restart the server immediately"
                 ),
-                cure: format!(
+                fix: format!(
                     "systemctl edit {unit}, and set Restart=no under [Service] (the server \
                      keeps running)"
                 ),
@@ -48,12 +48,12 @@ pub fn starters(root: &Path, unit: Option<&str>, config_file: &Path) -> Vec<Star
         let content = fs::read_to_string(&file).unwrap_or_default();
         let mut lines = content.lines().map(str::trim);
         if lines.any(|line| line == "auto") {
-            found.push(Starter {
-                what: format!(
+            found.push(Autostart {
+                description: format!(
                     "{} is set to `auto`: postgresql.service starts the server at boot",
                     file.display()
                 ),
-                cure: format!("echo manual > {}", file.display()),
+                fix: format!("echo manual > {}", file.display()),
             });
         }
     }
@@ -75,7 +75,7 @@ fn enabled_in(root: &Path, unit: &str) -> Option<PathBuf> {
 }
 
 /// The effective `Restart=` of the unit and its drop-ins, if it applies to a clean exit.
-fn restarts(root: &Path, unit: &str) -> Option<String> {
+fn restart_policy(root: &Path, unit: &str) -> Option<String> {
     let template = unit
         .split_once('@')
         .map(|(name, _)| format!("{name}@.service"));
@@ -83,11 +83,11 @@ fn restarts(root: &Path, unit: &str) -> Option<String> {
     let mut texts = Vec::new();
     let unit_file = names
         .iter()
-        .flat_map(|name| UNIT_PLACES.map(|directory| root.join(directory).join(name)))
+        .flat_map(|name| UNIT_DIRECTORIES.map(|directory| root.join(directory).join(name)))
         .find_map(|path| fs::read_to_string(path).ok());
     texts.extend(unit_file);
     for name in names.iter().rev() {
-        for directory in UNIT_PLACES.iter().rev() {
+        for directory in UNIT_DIRECTORIES.iter().rev() {
             texts.extend(drop_ins(&root.join(directory).join(format!("{name}.d"))));
         }
     }
@@ -131,7 +131,7 @@ mod tests {
         let root = directory.path();
         let unit = "postgresql@15-main.service";
         let config = root.join("etc/postgresql/15/main/postgresql.conf");
-        assert_eq!(starters(root, Some(unit), &config), []);
+        assert_eq!(find_autostarts(root, Some(unit), &config), []);
         write(
             root,
             "etc/systemd/system/multi-user.target.wants/postgresql@15-main.service",
@@ -147,10 +147,10 @@ mod tests {
             "etc/postgresql/15/main/start.conf",
             "# comment\nauto\n",
         );
-        let found = starters(root, Some(unit), &config);
+        let found = find_autostarts(root, Some(unit), &config);
         let fixes: Vec<&str> = found
             .iter()
-            .map(|autostart| autostart.cure.as_str())
+            .map(|autostart| autostart.fix.as_str())
             .collect();
         assert!(fixes[0].starts_with("systemctl disable postgresql@15-main.service"));
         assert!(fixes[1].starts_with("systemctl edit"));
@@ -160,9 +160,9 @@ mod tests {
             "etc/systemd/system/postgresql@15-main.service.d/override.conf",
             "[Service]\nRestart=no\n",
         );
-        assert_eq!(starters(root, Some(unit), &config).len(), 2);
+        assert_eq!(find_autostarts(root, Some(unit), &config).len(), 2);
         write(root, "etc/postgresql/15/main/start.conf", "manual\n");
-        assert_eq!(starters(root, None, &config), []);
+        assert_eq!(find_autostarts(root, None, &config), []);
     }
 
     #[test]
@@ -174,7 +174,7 @@ mod tests {
             "Restart=on-failure\n",
         );
         assert_eq!(
-            starters(directory.path(), Some("pg.service"), Path::new("/x/y")),
+            find_autostarts(directory.path(), Some("pg.service"), Path::new("/x/y")),
             []
         );
     }

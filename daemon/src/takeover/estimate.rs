@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use crate::postgres::OldPace;
+use crate::postgres::ServerActivity;
 
 /// The time to shut down a server that has nothing to write.
 ///
@@ -17,11 +17,11 @@ const STOP: Duration = Duration::from_millis(100);
 const START: (Duration, Duration) = (Duration::from_millis(300), Duration::from_millis(4000));
 /// The estimated time between the last explicit checkpoint and the shutdown checkpoint, which must
 /// write the changes made meanwhile.
-const BETWEEN: Duration = Duration::from_millis(500);
+const CHECKPOINT_TO_STOP: Duration = Duration::from_millis(500);
 /// A pessimistic disk write rate, in bytes per second.
 const SLOW_DISK: u64 = 20 << 20;
 /// With more WAL than this since the last checkpoint, the checkpoint before the shutdown is slow.
-const MUCH: u64 = 256 << 20;
+const LARGE_WAL_BYTES: u64 = 256 << 20;
 
 /// The likely range of the downtime.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,32 +29,32 @@ pub struct Estimate {
     /// The duration of the shutdown checkpoint.
     pub last_checkpoint: Duration,
     /// The minimum total downtime.
-    pub least: Duration,
+    pub min: Duration,
     /// The maximum total downtime, unless the machine is overloaded.
-    pub most: Duration,
+    pub max: Duration,
 }
 
 /// Estimates the downtime from the server's recent activity.
-pub fn estimate(activity: &OldPace) -> Estimate {
+pub fn estimate(activity: &ServerActivity) -> Estimate {
     let bytes = activity
         .wal_bytes_per_second
-        .saturating_mul(milliseconds(BETWEEN))
+        .saturating_mul(milliseconds(CHECKPOINT_TO_STOP))
         / 1000;
     let write = Duration::from_millis(bytes.saturating_mul(1000) / SLOW_DISK);
     let last_checkpoint = activity.mean_sync + write;
     Estimate {
         last_checkpoint,
-        least: STOP + START.0,
-        most: STOP + last_checkpoint + START.1,
+        min: STOP + START.0,
+        max: STOP + last_checkpoint + START.1,
     }
 }
 
 /// The estimate as lines for the report.
-pub fn words(activity: &OldPace, since_checkpoint_bytes: u64) -> Vec<String> {
+pub fn describe(activity: &ServerActivity, since_checkpoint_bytes: u64) -> Vec<String> {
     let Estimate {
         last_checkpoint,
-        least,
-        most,
+        min: least,
+        max: most,
     } = estimate(activity);
     let mut lines = vec![
         format!(
@@ -78,7 +78,7 @@ pub fn words(activity: &OldPace, since_checkpoint_bytes: u64) -> Vec<String> {
          served"
             .to_owned(),
     ];
-    if since_checkpoint_bytes > MUCH {
+    if since_checkpoint_bytes > LARGE_WAL_BYTES {
         lines.push(format!(
             "{} MB of WAL were written since the last checkpoint; run a manual CHECKPOINT at \
              a quiet time shortly beforehand to avoid a slowdown",
@@ -96,8 +96,8 @@ fn milliseconds(time: Duration) -> u64 {
 mod tests {
     use super::*;
 
-    fn pace(wal_bytes_per_second: u64, mean_sync_ms: u64) -> OldPace {
-        OldPace {
+    fn pace(wal_bytes_per_second: u64, mean_sync_ms: u64) -> ServerActivity {
+        ServerActivity {
             sessions: 3,
             mean_sync: Duration::from_millis(mean_sync_ms),
             wal_bytes_per_second,
@@ -109,13 +109,13 @@ mod tests {
         let (idle, busy) = (estimate(&pace(0, 0)), estimate(&pace(40 << 20, 700)));
         assert_eq!(idle.last_checkpoint, Duration::ZERO);
         assert_eq!(busy.last_checkpoint, Duration::from_millis(1700));
-        assert!(busy.most > idle.most && busy.least == idle.least);
+        assert!(busy.max > idle.max && busy.min == idle.min);
     }
 
     #[test]
     fn a_checkpoint_by_hand_is_advised_after_much_wal_only() {
         let advised = |bytes| {
-            let lines = words(&pace(0, 10), bytes);
+            let lines = describe(&pace(0, 10), bytes);
             lines.iter().any(|line| line.contains("manual CHECKPOINT"))
         };
         assert!(advised(300 << 20) && !advised(10 << 20));

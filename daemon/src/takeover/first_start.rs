@@ -14,9 +14,9 @@ use crate::config::Config;
 use crate::postgres::Error;
 use crate::reconcile::parameters::start_inputs;
 
-use super::Looked;
-use super::handover::{Place, STOP_LIMIT};
-use super::way_back::KEPT;
+use super::Inspection;
+use super::handover::{TakeoverContext, STOP_LIMIT};
+use super::way_back::ROLLBACK_DIR;
 
 /// A server that is still in recovery after this time has accepted its configuration.
 const START_LIMIT: Duration = Duration::from_secs(10);
@@ -31,13 +31,13 @@ pub struct RolledBack;
 
 /// Returns how long the old server took to stop.
 pub(super) async fn replace_server(
-    inspection: &Looked,
-    context: &Place<'_>,
+    inspection: &Inspection,
+    context: &TakeoverContext<'_>,
     start_guard: StartGuard,
 ) -> anyhow::Result<Duration> {
     let began = Instant::now();
     if let Err(error) = inspection.old.stop(STOP_LIMIT).await {
-        context.postgres.drop_kept_import()?;
+        context.postgres.discard_staged_import()?;
         return Err(error).context("the old server did not stop; its directory is unchanged");
     }
     let stop = began.elapsed();
@@ -48,17 +48,17 @@ pub(super) async fn replace_server(
         Ok(()) => error.context(RolledBack),
         Err(rollback_error) => error.context(format!(
             "the takeover failed, and the old server could not be restarted ({rollback_error:#}); follow {}",
-            context.config.state_dir.join(KEPT).join("way-back.txt").display()
+            context.config.state_dir.join(ROLLBACK_DIR).join("way-back.txt").display()
         )),
     })
 }
 
 async fn start(
-    inspection: &Looked,
-    context: &Place<'_>,
+    inspection: &Inspection,
+    context: &TakeoverContext<'_>,
     start_guard: StartGuard,
 ) -> anyhow::Result<()> {
-    let Place {
+    let TakeoverContext {
         config,
         postgres,
         store,
@@ -77,14 +77,14 @@ async fn start(
     start_guard(config).await?;
     let inputs = start_inputs(&config.name, &store.state().state);
     postgres.start_standby(&inputs).await?;
-    match postgres.wait_answering(START_LIMIT).await {
+    match postgres.wait_until_responding(START_LIMIT).await {
         Ok(()) | Err(Error::TimedOut { .. }) => Ok(()),
         Err(error) => Err(error.into()),
     }
 }
 
-async fn roll_back(inspection: &Looked, context: &Place<'_>) -> anyhow::Result<()> {
-    let backup_dir = context.config.state_dir.join(KEPT);
+async fn roll_back(inspection: &Inspection, context: &TakeoverContext<'_>) -> anyhow::Result<()> {
+    let backup_dir = context.config.state_dir.join(ROLLBACK_DIR);
     context
         .postgres
         .undo_takeover(&backup_dir, inspection.is_standby())

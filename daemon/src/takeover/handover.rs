@@ -22,8 +22,8 @@ use crate::reconcile::durable::DurableRecord;
 use crate::telemetry;
 
 use super::first_start::{StartGuard, replace_server};
-use super::way_back::KEPT;
-use super::{Looked, preflight, standby};
+use super::way_back::ROLLBACK_DIR;
+use super::{Inspection, preflight, standby};
 
 /// The timeout of the checkpoint before the shutdown. It can be slow on a large server, but clients
 /// are still served.
@@ -32,30 +32,30 @@ const CHECKPOINT_LIMIT: Duration = Duration::from_secs(3600);
 /// streaming standbys.
 pub(super) const STOP_LIMIT: Duration = Duration::from_secs(600);
 /// The Raft leader must respond within this time after the checkpoint.
-const HEARD_LIMIT: Duration = Duration::from_secs(10);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
 /// A warning is logged if the server is not serving after this time.
 pub(super) const OPEN_LIMIT: Duration = Duration::from_secs(120);
 
 /// The channels through which a takeover holds back the runtime and stands in for the member loop.
-pub struct Hold {
+pub struct RuntimeHold {
     /// Starts the member loop and the background tasks.
     pub release: watch::Sender<bool>,
     /// This member's report.
     pub report: watch::Sender<Option<MemberReport>>,
     /// PostgreSQL's status, once the member loop runs.
-    pub seen: watch::Receiver<PostgresStatus>,
+    pub postgres_status: watch::Receiver<PostgresStatus>,
     /// Changes with every response from the Raft leader.
-    pub heard: watch::Receiver<Option<Arc<MergedView>>>,
+    pub leader_view: watch::Receiver<Option<Arc<MergedView>>>,
 }
 
 /// A takeover that the operator has confirmed.
 pub struct TakeOver {
-    looked: Looked,
+    inspection: Inspection,
     start_guard: StartGuard,
 }
 
 /// The parts of the member that a takeover uses.
-pub struct Place<'a> {
+pub struct TakeoverContext<'a> {
     /// The member's config.
     pub config: &'a Config,
     /// The replicated cluster state.
@@ -63,7 +63,7 @@ pub struct Place<'a> {
     /// The member's PostgreSQL handle. The guard is not running yet.
     pub postgres: &'a Postgres,
     /// The channels to the held-back runtime.
-    pub hold: &'a Hold,
+    pub hold: &'a RuntimeHold,
     /// The member's durable record.
     pub durable: &'a DurableRecord,
 }
@@ -72,31 +72,31 @@ pub struct Place<'a> {
 #[derive(Clone, Copy, Debug)]
 pub enum HandedOver {
     /// The old primary, with the timings so far.
-    Primary(Gap),
+    Primary(Downtime),
     /// An old standby.
     Standby,
 }
 
 /// The timings of the downtime so far.
 #[derive(Clone, Copy, Debug)]
-pub struct Gap {
+pub struct Downtime {
     began: Instant,
     checkpoint: Duration,
     stop: Duration,
 }
 
 impl TakeOver {
-    pub(super) fn new(inspection: Looked, start_guard: StartGuard) -> TakeOver {
+    pub(super) fn new(inspection: Inspection, start_guard: StartGuard) -> TakeOver {
         TakeOver {
-            looked: inspection,
+            inspection,
             start_guard,
         }
     }
 
     /// How this member describes its data directory while the Raft group forms.
     pub fn data_dir(&self) -> DataDir {
-        let system_identifier = self.looked.facts.system_identifier;
-        match self.looked.is_standby() {
+        let system_identifier = self.inspection.facts.system_identifier;
+        match self.inspection.is_standby() {
             true => DataDir::Standby { system_identifier },
             false => DataDir::Adoptable { system_identifier },
         }
@@ -109,18 +109,18 @@ impl TakeOver {
     /// The takeover was refused or failed; the old data directory is unchanged.
     pub async fn hand_over(
         &self,
-        context: &Place<'_>,
+        context: &TakeoverContext<'_>,
         initial_report: MemberReport,
     ) -> anyhow::Result<HandedOver> {
         let initial_report = MemberReport {
             node: NodeId(context.store.identity().node_id),
             ..initial_report
         };
-        if self.looked.is_standby() {
-            standby::hand_over(&self.looked, context, initial_report, self.start_guard).await?;
+        if self.inspection.is_standby() {
+            standby::hand_over(&self.inspection, context, initial_report, self.start_guard).await?;
             return Ok(HandedOver::Standby);
         }
-        let Place {
+        let TakeoverContext {
             config,
             store,
             hold,
@@ -139,11 +139,11 @@ impl TakeOver {
         &self,
         config: &Config,
         store: &ClusterStore,
-        hold: &Hold,
+        hold: &RuntimeHold,
         initial_report: MemberReport,
     ) -> anyhow::Result<()> {
         hold.report.send_replace(Some(MemberReport {
-            system_identifier: Some(self.looked.facts.system_identifier),
+            system_identifier: Some(self.inspection.facts.system_identifier),
             postgres: PostgresStatus::Unknown {
                 why: "the server to be taken over is still running".to_owned(),
             },
@@ -173,8 +173,8 @@ impl TakeOver {
 
     /// Stops the old server and starts the new one. The data directory is not modified before the
     /// stop signal.
-    async fn stop_old(&self, context: &Place<'_>) -> anyhow::Result<Gap> {
-        let Place {
+    async fn stop_old(&self, context: &TakeoverContext<'_>) -> anyhow::Result<Downtime> {
+        let TakeoverContext {
             config,
             store,
             postgres,
@@ -183,7 +183,7 @@ impl TakeOver {
         } = *context;
         // Forming the cluster may have taken days, so inspect the server again.
         let inspection = preflight::inspect(config, &store.state().state.settings).await?;
-        inspection.refuse()?;
+        inspection.ensure_no_blockers()?;
         anyhow::ensure!(
             !inspection.is_standby(),
             "cannot take over: the old server has become a standby; nothing was changed"
@@ -192,15 +192,15 @@ impl TakeOver {
         let old = &inspection.old;
         let checkpoint = old.checkpoint(superuser, CHECKPOINT_LIMIT).await?;
         old.checkpoint(superuser, CHECKPOINT_LIMIT).await?;
-        let mut leader_view = hold.heard.clone();
+        let mut leader_view = hold.leader_view.clone();
         leader_view.mark_unchanged();
-        match timeout(HEARD_LIMIT, leader_view.changed()).await {
+        match timeout(LEADER_TIMEOUT, leader_view.changed()).await {
             Ok(Ok(())) => {}
             Ok(Err(_)) | Err(_) => {
                 bail!("cannot take over: the Raft leader is unreachable; nothing was changed")
             }
         }
-        keep(config, postgres, &inspection)?;
+        save_rollback_files(config, postgres, &inspection)?;
         tracing::info!(
             reason = "take-over",
             pid = old.pid,
@@ -209,7 +209,7 @@ impl TakeOver {
         );
         let began = Instant::now();
         let stop = replace_server(&inspection, context, self.start_guard).await?;
-        Ok(Gap {
+        Ok(Downtime {
             began,
             checkpoint,
             stop,
@@ -217,21 +217,21 @@ impl TakeOver {
     }
 
     /// Waits until the member is serving in its role, and logs the result.
-    pub async fn tell(
+    pub async fn report_completion(
         self,
         handed_over: HandedOver,
         status_updates: watch::Receiver<PostgresStatus>,
     ) {
         match handed_over {
-            HandedOver::Primary(downtime) => self.tell_gap(downtime, status_updates).await,
-            HandedOver::Standby => standby::tell_streaming(&self.looked, status_updates).await,
+            HandedOver::Primary(downtime) => self.report_downtime(downtime, status_updates).await,
+            HandedOver::Standby => standby::report_streaming(&self.inspection, status_updates).await,
         }
     }
 
     /// Waits until clients are admitted, and logs the downtime.
-    async fn tell_gap(self, downtime: Gap, mut status_updates: watch::Receiver<PostgresStatus>) {
+    async fn report_downtime(self, downtime: Downtime, mut status_updates: watch::Receiver<PostgresStatus>) {
         let is_open = |status: &PostgresStatus| matches!(status, PostgresStatus::Primary(primary) if primary.is_open);
-        let rollback_steps = self.looked.way_back.join("\n  ");
+        let rollback_steps = self.inspection.rollback_steps.join("\n  ");
         match timeout(OPEN_LIMIT, status_updates.wait_for(is_open)).await {
             Ok(Ok(_)) => {
                 let total = downtime.began.elapsed();
@@ -254,8 +254,8 @@ impl TakeOver {
     }
 
     /// Logs the old server's state when the daemon is stopped before the takeover completes.
-    pub fn tell_interrupted(&self) {
-        let state = if self.looked.old.is_alive() {
+    pub fn report_interruption(&self) {
+        let state = if self.inspection.old.is_alive() {
             "the old server is still running; nothing was changed"
         } else {
             "the old server is stopped; follow taken-over/way-back.txt in the state directory"
@@ -265,7 +265,7 @@ impl TakeOver {
 }
 
 /// Records the data of the running server as this member's.
-async fn adopt(context: &Place<'_>) -> anyhow::Result<()> {
+async fn adopt(context: &TakeoverContext<'_>) -> anyhow::Result<()> {
     if context.postgres.restored_note()?.is_some() {
         // The member loop reports the origin of restored data when it adopts a stopped server.
         return Ok(context.postgres.stop(StopMode::Fast, STOP_LIMIT).await?);
@@ -280,32 +280,32 @@ async fn adopt(context: &Place<'_>) -> anyhow::Result<()> {
 }
 
 /// Saves what a rollback and the first start need, outside the data directory.
-pub(super) fn keep(
+pub(super) fn save_rollback_files(
     config: &Config,
     postgres: &Postgres,
-    inspection: &Looked,
+    inspection: &Inspection,
 ) -> anyhow::Result<()> {
-    let backup_dir = config.state_dir.join(KEPT);
+    let backup_dir = config.state_dir.join(ROLLBACK_DIR);
     std::fs::create_dir_all(&backup_dir)
         .with_context(|| format!("could not create {}", backup_dir.display()))?;
     let copy = |name: &str| {
         let from = postgres.options().data_dir.join(name);
-        copy_if_there(&from, &backup_dir.join(name))
+        copy_if_exists(&from, &backup_dir.join(name))
             .with_context(|| format!("could not copy {}", from.display()))
     };
     copy("postgresql.auto.conf")?;
     copy("postmaster.opts")?;
-    let text = inspection.way_back.join("\n") + "\n";
+    let text = inspection.rollback_steps.join("\n") + "\n";
     std::fs::write(backup_dir.join("way-back.txt"), text)
         .context("could not write way-back.txt")?;
     std::fs::write(backup_dir.join("report.txt"), inspection.report(config))
         .context("could not write report.txt")?;
     postgres
-        .keep_import(&inspection.findings.imported)
+        .stage_import(&inspection.findings.imported)
         .map_err(|error| anyhow::anyhow!("{}", telemetry::chain(&error)))
 }
 
-fn copy_if_there(from: &Path, to: &Path) -> std::io::Result<()> {
+fn copy_if_exists(from: &Path, to: &Path) -> std::io::Result<()> {
     match std::fs::copy(from, to) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
         copied => copied.map(drop),

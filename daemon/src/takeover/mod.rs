@@ -23,13 +23,13 @@ use std::path::Path;
 use anyhow::{Context, bail};
 
 use crate::config::{Config, PostgresConfig};
-use crate::postgres::{self, OldFacts, OldServer};
+use crate::postgres::{self, ServerFacts, UnmanagedServer};
 use crate::reconcile::durable::DurableRecord;
 use crate::telemetry;
 
-use checks::{Findings, Refusal, Situation};
+use checks::{Findings, Blocker, AssessmentInput};
 pub use first_start::{RolledBack, StartGuard};
-pub use handover::{Hold, Place, TakeOver};
+pub use handover::{RuntimeHold, TakeoverContext, TakeOver};
 pub use preflight::config_problems;
 pub use sample::sample;
 
@@ -43,19 +43,19 @@ pub enum Mode {
 }
 
 /// The result of inspecting the unmanaged server.
-struct Looked {
-    old: OldServer,
-    facts: OldFacts,
+struct Inspection {
+    old: UnmanagedServer,
+    facts: ServerFacts,
     findings: Findings,
-    way_back: Vec<String>,
+    rollback_steps: Vec<String>,
 }
 
 /// Checks that no unmanaged server is running in the data directory. Changes nothing.
 ///
 /// # Errors
 /// One is running, or the check failed.
-pub fn refuse_stranger(config: &Config) -> anyhow::Result<()> {
-    let Some(old) = stranger(config)? else {
+pub fn ensure_no_unmanaged_server(config: &Config) -> anyhow::Result<()> {
+    let Some(old) = unmanaged_server(config)? else {
         return Ok(());
     };
     let path = data_dir(config)?;
@@ -81,9 +81,9 @@ pub fn mode(config: &Config) -> anyhow::Result<Mode> {
 }
 
 /// The server that runs in the data directory.
-fn find(config: &Config) -> anyhow::Result<OldServer> {
+fn find(config: &Config) -> anyhow::Result<UnmanagedServer> {
     let path = data_dir(config)?;
-    OldServer::find(path)?.with_context(|| {
+    UnmanagedServer::find(path)?.with_context(|| {
         format!(
             "no PostgreSQL server is running in {}; start it so that its parameters, roles \
              and slots can be read (a standby must be streaming; an empty data directory \
@@ -100,7 +100,7 @@ fn find(config: &Config) -> anyhow::Result<OldServer> {
 pub async fn dry_run(config: &Config) -> anyhow::Result<bool> {
     let inspection = preflight::inspect(config, &config.settings).await?;
     print!("{}", inspection.report(config));
-    let is_possible = inspection.findings.refused.is_empty();
+    let is_possible = inspection.findings.blockers.is_empty();
     println!(
         "\n{}",
         if is_possible && inspection.is_standby() {
@@ -130,7 +130,7 @@ pub async fn prepare(
     let inspection = preflight::inspect(config, &config.settings).await?;
     print!("{}", inspection.report(config));
     let _ = std::io::stdout().flush();
-    inspection.refuse()?;
+    inspection.ensure_no_blockers()?;
     if !is_confirmed {
         confirm(if inspection.is_standby() {
             "Take over this standby after its primary has been taken over?"
@@ -162,7 +162,7 @@ pub fn confirm(question: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-impl Looked {
+impl Inspection {
     fn is_standby(&self) -> bool {
         self.facts.standby.is_some()
     }
@@ -173,17 +173,17 @@ impl Looked {
             &self.old,
             &self.facts,
             &self.findings,
-            &self.way_back,
+            &self.rollback_steps,
         )
     }
 
-    fn refuse(&self) -> anyhow::Result<()> {
-        Looked::refuse_any(self.findings.refused.iter())
+    fn ensure_no_blockers(&self) -> anyhow::Result<()> {
+        Inspection::fail_on_blockers(self.findings.blockers.iter())
     }
 
-    fn refuse_any<'a>(blockers: impl Iterator<Item = &'a Refusal>) -> anyhow::Result<()> {
+    fn fail_on_blockers<'a>(blockers: impl Iterator<Item = &'a Blocker>) -> anyhow::Result<()> {
         let blockers: Vec<String> = blockers
-            .map(|blocker| format!("{} (fix: {})", blocker.what, blocker.cure))
+            .map(|blocker| format!("{} (fix: {})", blocker.problem, blocker.fix))
             .collect();
         if blockers.is_empty() {
             return Ok(());
@@ -193,59 +193,59 @@ impl Looked {
 }
 
 /// Reads the server's facts and assesses them.
-async fn look(config: &Config) -> anyhow::Result<Looked> {
+async fn inspect_server(config: &Config) -> anyhow::Result<Inspection> {
     let own = own_postgres(config)?;
     if is_ours(&config.state_dir)? {
         bail!("nothing to take over: this member's data directory already belongs to the cluster");
     }
     let old = find(config)?;
-    let major = postgres::programs_major(&own.bin_dir, &own.os_user).await?;
+    let major = postgres::binaries_major(&own.bin_dir, &own.os_user).await?;
     let (facts, unreadable) = match old.facts(&own.superuser).await {
         Ok(facts) => (facts, None),
-        Err(error) => (OldFacts::default(), Some(cannot_read(own, &old, &error))),
+        Err(error) => (ServerFacts::default(), Some(unreadable_blocker(own, &old, &error))),
     };
     let autostarts =
-        distribution::starters(Path::new("/"), old.unit.as_deref(), &facts.config_file);
+        distribution::find_autostarts(Path::new("/"), old.unit.as_deref(), &facts.config_file);
     let findings = match unreadable {
         Some(blocker) => Findings {
-            refused: vec![blocker],
+            blockers: vec![blocker],
             ..Findings::default()
         },
-        None => checks::assess(&Situation {
+        None => checks::assess(&AssessmentInput {
             config,
             postgres: own,
             facts: &facts,
             port: old.port,
-            programs: major.0,
-            starters: &autostarts,
+            binaries_major: major.0,
+            autostarts: &autostarts,
         }),
     };
     let way_back = match facts.standby {
-        Some(_) => way_back::of_standby(config, own, &old, &facts.config_file),
-        None => way_back::way_back(config, own, &old, &facts.config_file),
+        Some(_) => way_back::standby_steps(config, own, &old, &facts.config_file),
+        None => way_back::primary_steps(config, own, &old, &facts.config_file),
     };
-    Ok(Looked {
+    Ok(Inspection {
         old,
         facts,
         findings,
-        way_back,
+        rollback_steps: way_back,
     })
 }
 
-fn cannot_read(own: &PostgresConfig, old: &OldServer, error: &postgres::Error) -> Refusal {
+fn unreadable_blocker(own: &PostgresConfig, old: &UnmanagedServer, error: &postgres::Error) -> Blocker {
     let socket = old
         .socket_dir
         .as_ref()
         .map_or("TCP".to_owned(), |path| path.display().to_string());
-    Refusal {
-        what: format!(
+    Blocker {
+        problem: format!(
             "user {} could not inspect the server as role `{}` over {socket}, port {}: {}",
             own.os_user,
             own.superuser,
             old.port,
             telemetry::chain(error)
         ),
-        cure: format!(
+        fix: format!(
             "add `local all {} peer` as the first line of its pg_hba.conf and reload, or set \
              postgres.superuser to its superuser",
             own.superuser
@@ -253,11 +253,11 @@ fn cannot_read(own: &PostgresConfig, old: &OldServer, error: &postgres::Error) -
     }
 }
 
-fn stranger(config: &Config) -> anyhow::Result<Option<OldServer>> {
+fn unmanaged_server(config: &Config) -> anyhow::Result<Option<UnmanagedServer>> {
     let Some(own) = &config.postgres else {
         return Ok(None);
     };
-    let Some(old) = OldServer::find(&own.data_dir)? else {
+    let Some(old) = UnmanagedServer::find(&own.data_dir)? else {
         return Ok(None);
     };
     Ok((!is_ours(&config.state_dir)?).then_some(old))

@@ -11,17 +11,17 @@ use cluster_core::model::{Settings, access};
 
 use crate::config::{Config, PostgresConfig};
 use crate::postgres::parameters::{StartCheck, unmanaged_auto_conf};
-use crate::postgres::programs_major;
+use crate::postgres::binaries_major;
 
-use super::checks::refuse;
-use super::{Looked, look, own_postgres};
+use super::checks::add_blocker;
+use super::{Inspection, inspect_server, own_postgres};
 
 /// A check whose scratch directory is removed afterwards.
-struct Temporary(StartCheck);
+struct TemporaryCheck(StartCheck);
 
-impl Temporary {
-    async fn new(config: &Config, own: &PostgresConfig) -> anyhow::Result<Temporary> {
-        let major = programs_major(&own.bin_dir, &own.os_user).await?;
+impl TemporaryCheck {
+    async fn new(config: &Config, own: &PostgresConfig) -> anyhow::Result<TemporaryCheck> {
+        let major = binaries_major(&own.bin_dir, &own.os_user).await?;
         let name = format!("clusterd-check-{:016x}", rand::random::<u64>());
         let scratch = [
             std::env::temp_dir().join(&name),
@@ -30,7 +30,7 @@ impl Temporary {
         .into_iter()
         .find(|path| DirBuilder::new().mode(0o700).create(path).is_ok())
         .context("could not create a temporary directory")?;
-        Ok(Temporary(StartCheck {
+        Ok(TemporaryCheck(StartCheck {
             bin_dir: own.bin_dir.clone(),
             major,
             os_user: own.os_user.clone(),
@@ -50,7 +50,7 @@ impl Temporary {
     }
 }
 
-impl Drop for Temporary {
+impl Drop for TemporaryCheck {
     fn drop(&mut self) {
         let _ = fs::remove_dir_all(&self.0.scratch);
     }
@@ -65,7 +65,7 @@ pub async fn config_problems(config: &Config) -> anyhow::Result<Vec<String>> {
     let Some(own) = &config.postgres else {
         return Ok(problems);
     };
-    let mut check = Temporary::new(config, own).await?;
+    let mut check = TemporaryCheck::new(config, own).await?;
     check.set(&own.parameters);
     let problem = check.0.value_problem().await?;
     problems.extend(problem.map(|problem| format!("postgres.parameters: {problem}")));
@@ -78,14 +78,14 @@ pub async fn config_problems(config: &Config) -> anyhow::Result<Vec<String>> {
 
 /// Inspects the old server, and adds a blocker for each reason why it would not start under
 /// clusterd.
-pub(super) async fn inspect(config: &Config, settings: &Settings) -> anyhow::Result<Looked> {
-    let mut inspection = look(config).await?;
-    if !inspection.findings.refused.is_empty() {
+pub(super) async fn inspect(config: &Config, settings: &Settings) -> anyhow::Result<Inspection> {
+    let mut inspection = inspect_server(config).await?;
+    if !inspection.findings.blockers.is_empty() {
         return Ok(inspection);
     }
     let own = own_postgres(config)?;
     let imported = &inspection.findings.imported;
-    let mut check = Temporary::new(config, own).await?;
+    let mut check = TemporaryCheck::new(config, own).await?;
     check.0.auto_conf = unmanaged_auto_conf(&own.data_dir)?;
     let mut hba = [self_contained(&own.hba), imported.hba.clone()].concat();
     let mut problems = Vec::new();
@@ -106,8 +106,8 @@ pub(super) async fn inspect(config: &Config, settings: &Settings) -> anyhow::Res
     problems.extend(check.0.hba_problem(&hba).await?);
     problems.extend(listen_problem(own, inspection.old.port));
     for problem in problems {
-        refuse(
-            &mut inspection.findings.refused,
+        add_blocker(
+            &mut inspection.findings.blockers,
             format!("PostgreSQL would not start under clusterd: {problem}"),
             "correct it in this config file or in the old server's configuration",
         );

@@ -5,13 +5,13 @@ use std::fmt::Write as _;
 use cluster_core::model::MemberKind;
 
 use crate::config::Config;
-use crate::postgres::{OldFacts, OldServer, OldStandby};
+use crate::postgres::{ServerFacts, UnmanagedServer, UnmanagedStandby};
 
 use super::checks::Findings;
 use super::estimate;
 
 /// Longer parameter values are truncated.
-const LONGEST: usize = 60;
+const MAX_VALUE_CHARS: usize = 60;
 
 /// Parameters whose values may hold a password.
 const SECRETS: [&str; 3] = ["primary_conninfo", "restore_command", "archive_command"];
@@ -19,8 +19,8 @@ const SECRETS: [&str; 3] = ["primary_conninfo", "restore_command", "archive_comm
 /// Formats the complete report.
 pub fn report(
     config: &Config,
-    old: &OldServer,
-    facts: &OldFacts,
+    old: &UnmanagedServer,
+    facts: &ServerFacts,
     findings: &Findings,
     rollback_steps: &[String],
 ) -> String {
@@ -41,42 +41,42 @@ pub fn report(
         size(facts.bytes),
     );
     if let Some(standby) = &facts.standby {
-        position(&mut text, standby);
+        write_standby_position(&mut text, standby);
     }
-    imported(&mut text, facts, findings);
+    write_imported(&mut text, facts, findings);
     section(
         &mut text,
         "Parameters that clusterd will manage",
         findings
             .replaced
             .iter()
-            .map(|(name, value)| format!("{name} (was {})", shown(name, value))),
+            .map(|(name, value)| format!("{name} (was {})", display_value(name, value))),
     );
     section(
         &mut text,
         "Parameters overridden by this member's config file",
-        findings.overruled.iter().map(|(name, old, new)| {
-            format!("{name} = {} (was {})", shown(name, new), shown(name, old))
+        findings.overridden.iter().map(|(name, old, new)| {
+            format!("{name} = {} (was {})", display_value(name, new), display_value(name, old))
         }),
     );
     section(&mut text, "Warnings", findings.warnings.iter().cloned());
     match &facts.standby {
-        Some(_) => steps_of_standby(&mut text),
-        None => gap(&mut text, config, facts),
+        Some(_) => write_standby_steps(&mut text),
+        None => write_primary_steps(&mut text, config, facts),
     }
     section(&mut text, "Rollback steps", rollback_steps.iter().cloned());
     section(
         &mut text,
         "REFUSED",
         findings
-            .refused
+            .blockers
             .iter()
-            .map(|blocker| format!("{}\n    fix: {}", blocker.what, blocker.cure)),
+            .map(|blocker| format!("{}\n    fix: {}", blocker.problem, blocker.fix)),
     );
     text
 }
 
-fn position(text: &mut String, standby: &OldStandby) {
+fn write_standby_position(text: &mut String, standby: &UnmanagedStandby) {
     let follows = match (&standby.upstream, standby.is_streaming) {
         (Some(upstream), true) => format!("streaming from {upstream}"),
         (_, _) => "not streaming".to_owned(),
@@ -88,7 +88,7 @@ fn position(text: &mut String, standby: &OldStandby) {
     );
 }
 
-fn steps_of_standby(text: &mut String) {
+fn write_standby_steps(text: &mut String) {
     let steps = [
         "1. the cluster forms; the old standby is not changed and keeps streaming",
         "2. its primary is taken over (run clusterd --take-over there last); until then \
@@ -103,14 +103,14 @@ fn steps_of_standby(text: &mut String) {
     );
 }
 
-fn imported(text: &mut String, facts: &OldFacts, findings: &Findings) {
+fn write_imported(text: &mut String, facts: &ServerFacts, findings: &Findings) {
     let parameters = &findings.imported.parameters;
     section(
         text,
         "Imported: parameters",
         parameters
             .iter()
-            .map(|(name, value)| format!("{name} = {}", shown(name, value))),
+            .map(|(name, value)| format!("{name} = {}", display_value(name, value))),
     );
     section(
         text,
@@ -154,7 +154,7 @@ fn imported(text: &mut String, facts: &OldFacts, findings: &Findings) {
     );
 }
 
-fn gap(text: &mut String, config: &Config, facts: &OldFacts) {
+fn write_primary_steps(text: &mut String, config: &Config, facts: &ServerFacts) {
     let others: Vec<String> = config
         .members
         .iter()
@@ -184,7 +184,7 @@ fn gap(text: &mut String, config: &Config, facts: &OldFacts) {
         .zip(1..)
         .map(|(step, number)| format!("{number}. {step}"));
     section(text, "Takeover steps", steps);
-    let downtime = estimate::words(&facts.pace, facts.since_checkpoint_bytes);
+    let downtime = estimate::describe(&facts.activity, facts.since_checkpoint_bytes);
     section(text, "Estimated downtime", downtime.into_iter());
 }
 
@@ -199,11 +199,11 @@ fn section(text: &mut String, title: &str, lines: impl Iterator<Item = String>) 
     }
 }
 
-fn shown(name: &str, value: &str) -> String {
+fn display_value(name: &str, value: &str) -> String {
     if SECRETS.contains(&name) && !value.is_empty() {
         return "not shown".to_owned();
     }
-    match value.char_indices().nth(LONGEST) {
+    match value.char_indices().nth(MAX_VALUE_CHARS) {
         Some((end, _)) => format!("'{}…'", &value[..end]),
         None => format!("'{value}'"),
     }

@@ -8,13 +8,13 @@ use anyhow::Context as _;
 use cluster_core::model::MemberName;
 use nix::unistd::{Uid, User};
 
-use crate::postgres::OldServer;
+use crate::postgres::UnmanagedServer;
 
 /// Every key, with its meaning and its default.
 const SAMPLE: &str = include_str!("../../../config/clusterd.toml");
 
 /// Where Debian-style packages install the binaries of each major version.
-const PROGRAMS: &str = "/usr/lib/postgresql";
+const DEBIAN_BIN_ROOT: &str = "/usr/lib/postgresql";
 
 /// The sample config with this host's name, and the directories, port and user of the server in
 /// `data_dir`. The server need not be running.
@@ -28,12 +28,12 @@ pub fn sample(data_dir: &Path) -> anyhow::Result<String> {
     let owner = std::fs::metadata(data_dir).with_context(|| format!("could not stat {path}"))?;
     let owner = User::from_uid(Uid::from_raw(owner.uid()))?
         .context("the owner of the data directory is not a known user")?;
-    let server = OldServer::find(data_dir)?;
+    let server = UnmanagedServer::find(data_dir)?;
     let bin_dir = server
         .as_ref()
         .and_then(|server| std::fs::read_link(format!("/proc/{}/exe", server.pid)).ok())
         .and_then(|program| program.parent().map(Path::to_path_buf))
-        .unwrap_or_else(|| PathBuf::from(PROGRAMS).join(major.trim()).join("bin"));
+        .unwrap_or_else(|| PathBuf::from(DEBIAN_BIN_ROOT).join(major.trim()).join("bin"));
     let system = rustix::system::uname();
     let host = system.nodename().to_string_lossy().to_ascii_lowercase();
     let name = host.split('.').next().unwrap_or_default();

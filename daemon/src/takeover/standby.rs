@@ -17,28 +17,28 @@ use cluster_core::model::{ClusterState, Incarnation, Ledger, Lsn, MemberReport, 
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::config::Config;
-use crate::postgres::OldStandby;
+use crate::postgres::UnmanagedStandby;
 use crate::raft::ClusterStore;
 
-use super::checks::{Findings, Situation, refuse};
+use super::checks::{Findings, AssessmentInput, add_blocker};
 use super::first_start::{StartGuard, replace_server};
-use super::handover::{Hold, OPEN_LIMIT, Place, keep};
-use super::{Looked, look};
+use super::handover::{RuntimeHold, OPEN_LIMIT, TakeoverContext, save_rollback_files};
+use super::{Inspection, inspect_server};
 
 /// How long the standby may take to replay its primary's last WAL.
-const PROOF_LIMIT: Duration = Duration::from_secs(60);
+const VERIFY_TIMEOUT: Duration = Duration::from_secs(60);
 /// How often its position is checked meanwhile.
-const PROOF_STEP: Duration = Duration::from_millis(100);
-const TO_CLONE: &str =
+const VERIFY_INTERVAL: Duration = Duration::from_millis(100);
+const CLONE_HINT: &str =
     "(to clone it instead: stop it, empty its data directory and start clusterd)";
 const NOT_STREAMING: &str =
     "the standby is not streaming, so its WAL cannot be verified against its primary's";
 
 /// The checks that apply only to a standby.
-pub fn assess(input: &Situation<'_>, standby: &OldStandby, findings: &mut Findings) {
+pub fn assess(input: &AssessmentInput<'_>, standby: &UnmanagedStandby, findings: &mut Findings) {
     if !standby.has_signal {
-        refuse(
-            &mut findings.refused,
+        add_blocker(
+            &mut findings.blockers,
             "the server is in recovery without standby.signal, so it is being restored and \
              is not a standby",
             "let the recovery finish and then take the server over, or start this member \
@@ -54,8 +54,8 @@ pub fn assess(input: &Situation<'_>, standby: &OldStandby, findings: &mut Findin
     }
     let facts = input.facts;
     if !standby.is_streaming {
-        refuse(
-            &mut findings.refused,
+        add_blocker(
+            &mut findings.blockers,
             NOT_STREAMING,
             "check its log and retry once it is streaming, or start this member with an \
              empty data directory to have it cloned",
@@ -88,8 +88,8 @@ pub fn assess(input: &Situation<'_>, standby: &OldStandby, findings: &mut Findin
     }
 }
 
-impl Looked {
-    fn standby(&self) -> anyhow::Result<&OldStandby> {
+impl Inspection {
+    fn standby(&self) -> anyhow::Result<&UnmanagedStandby> {
         let standby = self.facts.standby.as_ref();
         standby.context("the old server is no longer a standby: it has been promoted")
     }
@@ -100,12 +100,12 @@ impl Looked {
 /// # Errors
 /// The takeover was refused or failed; the old data directory is unchanged.
 pub async fn hand_over(
-    first_inspection: &Looked,
-    context: &Place<'_>,
+    first_inspection: &Inspection,
+    context: &TakeoverContext<'_>,
     initial_report: MemberReport,
     start_guard: StartGuard,
 ) -> anyhow::Result<()> {
-    let Place {
+    let TakeoverContext {
         config,
         store,
         postgres,
@@ -120,8 +120,8 @@ pub async fn hand_over(
         initial_report,
     )
     .await?;
-    let latest = wait_until_proven(first_inspection, context).await?;
-    keep(config, postgres, &latest)?;
+    let latest = wait_until_verified(first_inspection, context).await?;
+    save_rollback_files(config, postgres, &latest)?;
     tracing::info!(
         reason = "take-over",
         pid = latest.old.pid,
@@ -143,41 +143,41 @@ pub async fn hand_over(
 
 /// Waits until the standby's WAL is verified to be the primary's. It must still be the process that
 /// was streaming at the first inspection.
-async fn wait_until_proven(
-    first_inspection: &Looked,
-    context: &Place<'_>,
-) -> anyhow::Result<Looked> {
+async fn wait_until_verified(
+    first_inspection: &Inspection,
+    context: &TakeoverContext<'_>,
+) -> anyhow::Result<Inspection> {
     let first = first_inspection.standby()?;
     let before = first.replayed;
     let began = Instant::now();
     loop {
-        let latest = look(context.config).await?;
+        let latest = inspect_server(context.config).await?;
         // It is expected not to be streaming now, because its primary was stopped.
-        let refused = latest.findings.refused.iter();
-        Looked::refuse_any(refused.filter(|blocker| blocker.what != NOT_STREAMING))?;
+        let refused = latest.findings.blockers.iter();
+        Inspection::fail_on_blockers(refused.filter(|blocker| blocker.problem != NOT_STREAMING))?;
         anyhow::ensure!(
             latest.old.is_same_process(&first_inspection.old),
             "the old standby was restarted during the takeover; it was not changed, so retry \
              the takeover"
         );
-        let standby = &since(first, latest.standby()?);
+        let standby = &with_newest_timeline(first, latest.standby()?);
         let own_fork = context.postgres.fork_of(standby.timeline)?;
         let state = context.store.state().state.clone();
-        let local = Local {
+        let local = LocalEvidence {
             own_fork,
             follows_primary: follows_primary(&state, standby).await,
         };
-        match prove(&state.ledger, standby, local) {
-            Proof::Given if standby.replayed > before => return Ok(latest),
-            Proof::Against(reason) => {
-                bail!("the old standby {reason}; it was not changed {TO_CLONE}")
+        match check_wal(&state.ledger, standby, local) {
+            WalCheck::Verified if standby.replayed > before => return Ok(latest),
+            WalCheck::Diverged(reason) => {
+                bail!("the old standby {reason}; it was not changed {CLONE_HINT}")
             }
-            Proof::Given | Proof::NotYet if began.elapsed() > PROOF_LIMIT => bail!(
+            WalCheck::Verified | WalCheck::Pending if began.elapsed() > VERIFY_TIMEOUT => bail!(
                 "the old standby did not replay all of its primary's WAL within \
-                 {PROOF_LIMIT:?}, so its WAL could not be verified; it was not changed \
-                 {TO_CLONE}"
+                 {VERIFY_TIMEOUT:?}, so its WAL could not be verified; it was not changed \
+                 {CLONE_HINT}"
             ),
-            Proof::Given | Proof::NotYet => sleep(PROOF_STEP).await,
+            WalCheck::Verified | WalCheck::Pending => sleep(VERIFY_INTERVAL).await,
         }
     }
 }
@@ -186,8 +186,8 @@ async fn wait_until_proven(
 ///
 /// While it receives no WAL, the server reports the timeline of its last restartpoint, which may be
 /// minutes old and predate a failover of the old cluster.
-fn since(first: &OldStandby, latest: &OldStandby) -> OldStandby {
-    OldStandby {
+fn with_newest_timeline(first: &UnmanagedStandby, latest: &UnmanagedStandby) -> UnmanagedStandby {
+    UnmanagedStandby {
         timeline: latest.timeline.max(first.timeline),
         ..latest.clone()
     }
@@ -195,18 +195,18 @@ fn since(first: &OldStandby, latest: &OldStandby) -> OldStandby {
 
 /// Whether an old standby's WAL is its primary's.
 #[derive(Debug, PartialEq, Eq)]
-enum Proof {
+enum WalCheck {
     /// It is.
-    Given,
+    Verified,
     /// It may be, but the standby has not replayed enough to tell.
-    NotYet,
+    Pending,
     /// It is not, for this reason.
-    Against(String),
+    Diverged(String),
 }
 
 /// What is known about the standby from this host alone.
 #[derive(Clone, Copy)]
-struct Local {
+struct LocalEvidence {
     /// The fork LSN of its timeline, according to its own history file.
     own_fork: Option<Lsn>,
     /// Whether it is streaming from the address of the cluster's primary.
@@ -214,7 +214,7 @@ struct Local {
 }
 
 /// Whether the standby streams from the primary of the newest epoch, under any of its host names.
-async fn follows_primary(state: &ClusterState, standby: &OldStandby) -> bool {
+async fn follows_primary(state: &ClusterState, standby: &UnmanagedStandby) -> bool {
     let holder = state.reign.as_ref().map(|epoch_state| &epoch_state.holder);
     let primary = holder.and_then(|holder| state.members.get(holder));
     let (Some(primary), Some(upstream)) = (primary, &standby.upstream) else {
@@ -235,16 +235,16 @@ async fn follows_primary(state: &ClusterState, standby: &OldStandby) -> bool {
 
 /// Compares the standby's exact position with the timeline ledger. Two histories may share a
 /// timeline number, but not the LSN at which the primary's WAL ended.
-fn prove(ledger: &Ledger, standby: &OldStandby, local: Local) -> Proof {
+fn check_wal(ledger: &Ledger, standby: &UnmanagedStandby, local: LocalEvidence) -> WalCheck {
     let timeline = standby.timeline;
     if let Some(entry) = ledger.entry(timeline) {
         // It has already followed a new primary: the cluster's, or another one that forked at the
         // same LSN.
         let fork = entry.fork();
         return match local.own_fork {
-            Some(own) if own == fork && local.follows_primary => Proof::Given,
-            Some(own) if own == fork => Proof::NotYet,
-            Some(_) | None => Proof::Against(format!(
+            Some(own) if own == fork && local.follows_primary => WalCheck::Verified,
+            Some(own) if own == fork => WalCheck::Pending,
+            Some(_) | None => WalCheck::Diverged(format!(
                 "has a timeline {timeline} that did not fork at {fork}, unlike its primary's"
             )),
         };
@@ -256,15 +256,15 @@ fn prove(ledger: &Ledger, standby: &OldStandby, local: Local) -> Proof {
         .filter(|entry| entry.parent == timeline);
     let ends: Vec<Lsn> = forks.filter_map(|entry| entry.fork).collect();
     match ends.iter().max() {
-        _ if ends.contains(&standby.replayed) => Proof::Given,
-        Some(end) if standby.replayed > *end => Proof::Against(format!(
+        _ if ends.contains(&standby.replayed) => WalCheck::Verified,
+        Some(end) if standby.replayed > *end => WalCheck::Diverged(format!(
             "has WAL up to {}, but its primary's WAL ended at {end}",
             standby.replayed
         )),
-        None if timeline > ledger.base => Proof::Against(format!(
+        None if timeline > ledger.base => WalCheck::Diverged(format!(
             "is on timeline {timeline}, which its primary never had"
         )),
-        Some(_) | None => Proof::NotYet,
+        Some(_) | None => WalCheck::Pending,
     }
 }
 
@@ -273,7 +273,7 @@ async fn wait_for_primary(
     own: u64,
     config: &Config,
     store: &ClusterStore,
-    hold: &Hold,
+    hold: &RuntimeHold,
     initial_report: MemberReport,
 ) -> anyhow::Result<()> {
     hold.report.send_replace(Some(MemberReport {
@@ -323,8 +323,8 @@ async fn wait_for_primary(
 }
 
 /// Waits until the standby streams from the cluster's primary, and logs the result.
-pub async fn tell_streaming(
-    inspection: &Looked,
+pub async fn report_streaming(
+    inspection: &Inspection,
     mut status_updates: tokio::sync::watch::Receiver<PostgresStatus>,
 ) {
     let streams = |status: &PostgresStatus| {
@@ -337,7 +337,7 @@ pub async fn tell_streaming(
                 reason = "taken-over",
                 "takeover completed; the standby is streaming from the cluster's primary"
             );
-            println!("\nRollback steps\n  {}", inspection.way_back.join("\n  "));
+            println!("\nRollback steps\n  {}", inspection.rollback_steps.join("\n  "));
         }
         Ok(Err(_)) | Err(_) => tracing::warn!(
             reason = "take-over",
@@ -354,7 +354,7 @@ mod tests {
     use cluster_core::model::{Epoch, TimelineId};
 
     /// A cluster taken over on timeline 3 at LSN 500, and promoted onto timeline 4 there.
-    fn proof(timeline: u32, replayed: u64, own_fork: Option<u64>) -> Proof {
+    fn proof(timeline: u32, replayed: u64, own_fork: Option<u64>) -> WalCheck {
         proof_from(timeline, replayed, own_fork, true)
     }
 
@@ -363,7 +363,7 @@ mod tests {
         replayed: u64,
         own_fork: Option<u64>,
         follows_primary: bool,
-    ) -> Proof {
+    ) -> WalCheck {
         let entry = LedgerEntry {
             epoch: Epoch(1),
             member: "a".parse().expect("name"),
@@ -377,48 +377,48 @@ mod tests {
             base: TimelineId(3),
             entries: vec![entry],
         };
-        let standby = OldStandby {
+        let standby = UnmanagedStandby {
             timeline: TimelineId(timeline),
             replayed: Lsn(replayed),
             is_streaming: false,
             upstream: None,
             has_signal: true,
         };
-        let local = Local {
+        let local = LocalEvidence {
             own_fork: own_fork.map(Lsn),
             follows_primary,
         };
-        prove(&ledger, &standby, local)
+        check_wal(&ledger, &standby, local)
     }
 
     #[test]
     fn only_the_very_end_of_its_primarys_wal_proves_a_standby() {
-        assert_eq!(proof(3, 500, Some(200)), Proof::Given);
-        assert_eq!(proof(3, 499, Some(200)), Proof::NotYet);
+        assert_eq!(proof(3, 500, Some(200)), WalCheck::Verified);
+        assert_eq!(proof(3, 499, Some(200)), WalCheck::Pending);
         assert_eq!(
             proof(2, 100, None),
-            Proof::NotYet,
+            WalCheck::Pending,
             "still on an older timeline"
         );
-        assert!(matches!(proof(3, 501, Some(200)), Proof::Against(_)));
-        assert!(matches!(proof(5, 400, Some(300)), Proof::Against(_)));
+        assert!(matches!(proof(3, 501, Some(200)), WalCheck::Diverged(_)));
+        assert!(matches!(proof(5, 400, Some(300)), WalCheck::Diverged(_)));
     }
 
     #[test]
     fn a_standby_without_a_sender_keeps_the_timeline_it_had() {
-        let seen = |timeline: u32, replayed: u64| OldStandby {
+        let seen = |timeline: u32, replayed: u64| UnmanagedStandby {
             timeline: TimelineId(timeline),
             replayed: Lsn(replayed),
             is_streaming: false,
             upstream: None,
             has_signal: true,
         };
-        let latest = since(&seen(3, 400), &seen(2, 500));
+        let latest = with_newest_timeline(&seen(3, 400), &seen(2, 500));
         assert_eq!(
             (latest.timeline, latest.replayed),
             (TimelineId(3), Lsn(500))
         );
-        let latest = since(&seen(3, 400), &seen(4, 700));
+        let latest = with_newest_timeline(&seen(3, 400), &seen(4, 700));
         assert_eq!(latest.timeline, TimelineId(4), "followed the new timeline");
     }
 
@@ -426,16 +426,16 @@ mod tests {
     fn a_timeline_of_the_same_number_must_begin_where_the_clusters_does() {
         assert_eq!(
             proof(4, 700, Some(500)),
-            Proof::Given,
+            WalCheck::Verified,
             "followed the new timeline"
         );
         assert_eq!(
             proof_from(4, 700, Some(500), false),
-            Proof::NotYet,
+            WalCheck::Pending,
             "another server promoted at the same LSN"
         );
         for fork in [Some(480), Some(520), None] {
-            assert!(matches!(proof(4, 700, fork), Proof::Against(_)), "{fork:?}");
+            assert!(matches!(proof(4, 700, fork), WalCheck::Diverged(_)), "{fork:?}");
         }
     }
 }

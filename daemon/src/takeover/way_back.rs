@@ -4,27 +4,27 @@
 use std::path::Path;
 
 use crate::config::{Config, GuardStarter, PostgresConfig};
-use crate::postgres::OldServer;
+use crate::postgres::UnmanagedServer;
 
 /// The subdirectory of `state_dir` with the files needed for a rollback.
-pub const KEPT: &str = "taken-over";
+pub const ROLLBACK_DIR: &str = "taken-over";
 
 /// The rollback steps for a primary. Lines starting with `#` are comments; the others are commands.
-pub fn way_back(
+pub fn primary_steps(
     config: &Config,
     postgres: &PostgresConfig,
-    old: &OldServer,
+    old: &UnmanagedServer,
     config_file: &Path,
 ) -> Vec<String> {
     let data = quote(&postgres.data_dir.display().to_string());
-    let backup_dir = config.state_dir.join(KEPT);
+    let backup_dir = config.state_dir.join(ROLLBACK_DIR);
     let mut steps = vec![
         "# Before the restart: stop clusterd (Ctrl-C). The old server has not been changed."
             .to_owned(),
         "# After the restart: 1. Stop clusterd and its guard on every other member, then \
          here. This stops PostgreSQL."
             .to_owned(),
-        end_daemon(config),
+        stop_daemon_command(config),
     ];
     steps.push(
         "# 2. On this host, remove standby.signal and the files that clusterd added.".to_owned(),
@@ -32,9 +32,9 @@ pub fn way_back(
     steps.push(format!(
         "rm -f {data}/standby.signal {data}/clusterd-foreign-start.conf {data}/clusterd-imported.json"
     ));
-    steps.push(put_back_auto_conf(&backup_dir, &data));
+    steps.push(restore_auto_conf_command(&backup_dir, &data));
     steps.push("# 3. Start the server as before.".to_owned());
-    steps.push(start(postgres, old, config_file));
+    steps.push(start_command(postgres, old, config_file));
     steps.push(
         "# 4. Drop the members' replication slots, which would retain WAL indefinitely.".to_owned(),
     );
@@ -59,42 +59,42 @@ pub fn way_back(
 
 /// The rollback steps for a standby, which keeps `standby.signal` and follows its old primary
 /// again.
-pub fn of_standby(
+pub fn standby_steps(
     config: &Config,
     postgres: &PostgresConfig,
-    old: &OldServer,
+    old: &UnmanagedServer,
     config_file: &Path,
 ) -> Vec<String> {
     let data = quote(&postgres.data_dir.display().to_string());
-    let backup_dir = config.state_dir.join(KEPT);
+    let backup_dir = config.state_dir.join(ROLLBACK_DIR);
     vec![
         "# Before its primary is taken over: stop clusterd (Ctrl-C). The old standby has not \
          been changed."
             .to_owned(),
         "# Afterwards: 1. Stop clusterd and its guard on this host. This stops PostgreSQL."
             .to_owned(),
-        end_daemon(config),
+        stop_daemon_command(config),
         "# 2. Restore its settings, add the minimum values that recovery now requires, and \
          remove the files that clusterd added."
             .to_owned(),
-        put_back_auto_conf(&backup_dir, &data),
+        restore_auto_conf_command(&backup_dir, &data),
         format!("cat {data}/clusterd-foreign-start.conf >> {data}/postgresql.auto.conf"),
         format!("rm -f {data}/clusterd-foreign-start.conf {data}/clusterd-imported.json"),
         "# 3. Once its primary has been rolled back (see the steps there), start the standby \
          as before."
             .to_owned(),
-        start(postgres, old, config_file),
+        start_command(postgres, old, config_file),
     ]
 }
 
-fn end_daemon(config: &Config) -> String {
+fn stop_daemon_command(config: &Config) -> String {
     match config.guard.started_by {
         GuardStarter::Service => "systemctl disable --now clusterd clusterd-guard".to_owned(),
         GuardStarter::Daemon => "pkill -x clusterd; pkill -x clusterd-guard".to_owned(),
     }
 }
 
-fn put_back_auto_conf(backup_dir: &Path, data: &str) -> String {
+fn restore_auto_conf_command(backup_dir: &Path, data: &str) -> String {
     format!(
         "cp -p {} {data}/postgresql.auto.conf",
         quote(
@@ -107,7 +107,7 @@ fn put_back_auto_conf(backup_dir: &Path, data: &str) -> String {
 }
 
 /// The command that originally started the server, as far as it can be determined.
-fn start(postgres: &PostgresConfig, old: &OldServer, config_file: &Path) -> String {
+fn start_command(postgres: &PostgresConfig, old: &UnmanagedServer, config_file: &Path) -> String {
     let debian = config_file
         .parent()
         .and_then(|directory| directory.strip_prefix("/etc/postgresql").ok());

@@ -16,22 +16,22 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep};
 
 use crate::api::events::events_after;
-use crate::board::Board;
+use crate::board::LocalStatus;
 use crate::config::{WebhookConfig, WebhookFormat};
 
-use payload::{Source, body, is_end, severity};
+use payload::{Source, body, resolves_outage, severity};
 
 /// Capacity of each endpoint's queue. Further events are dropped with a warning.
-const WAITING: usize = 256;
+const QUEUE_CAPACITY: usize = 256;
 /// How far back a new leader resends events that its predecessor may have missed.
-const BEFORE: Duration = Duration::from_secs(60);
+const RESEND_WINDOW: Duration = Duration::from_secs(60);
 /// The timeout of one delivery attempt.
-const LIMIT: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// The initial delay between attempts; it doubles up to `MAX_RETRY_DELAY`.
-const AGAIN: Duration = Duration::from_secs(1);
-const LONGEST_PAUSE: Duration = Duration::from_secs(60);
+const INITIAL_RETRY_DELAY: Duration = Duration::from_secs(1);
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(60);
 /// An event that could not be delivered within this time is dropped.
-const GIVEN_UP: Duration = Duration::from_secs(600);
+const DELIVERY_DEADLINE: Duration = Duration::from_secs(600);
 
 /// Starts the tasks that send events to each webhook while this member is the Raft leader.
 ///
@@ -39,7 +39,7 @@ const GIVEN_UP: Duration = Duration::from_secs(600);
 /// The HTTP client could not be built.
 pub fn start(
     hooks: &[WebhookConfig],
-    local_status: &watch::Receiver<Arc<Board>>,
+    local_status: &watch::Receiver<Arc<LocalStatus>>,
 ) -> Result<(), reqwest::Error> {
     if hooks.is_empty() {
         return Ok(());
@@ -47,30 +47,30 @@ pub fn start(
     // The client needs a crypto provider. In clusterd one is already installed, so the error is
     // ignored.
     let _ = rustls::crypto::ring::default_provider().install_default();
-    let client = reqwest::Client::builder().timeout(LIMIT).build()?;
+    let client = reqwest::Client::builder().timeout(REQUEST_TIMEOUT).build()?;
     for hook in hooks {
-        let (queue, receiver) = mpsc::channel(WAITING);
+        let (queue, receiver) = mpsc::channel(QUEUE_CAPACITY);
         let sender = Sender {
             hook: hook.clone(),
             client: client.clone(),
         };
         tokio::spawn(sender.run(receiver));
-        tokio::spawn(follow(hook.clone(), local_status.clone(), queue));
+        tokio::spawn(enqueue_events(hook.clone(), local_status.clone(), queue));
     }
     Ok(())
 }
 
 /// An event with the name and id of its cluster.
-struct Told {
+struct Notification {
     cluster: String,
     id: String,
     event: v1::Event,
 }
 
-async fn follow(
+async fn enqueue_events(
     hook: WebhookConfig,
-    mut local_status: watch::Receiver<Arc<Board>>,
-    queue: mpsc::Sender<Told>,
+    mut local_status: watch::Receiver<Arc<LocalStatus>>,
+    queue: mpsc::Sender<Notification>,
 ) {
     // The index of the last event handled; `None` while this member is not the leader.
     let mut last_index: Option<u64> = None;
@@ -79,14 +79,14 @@ async fn follow(
         if !latest.raft.is_ready_leader {
             last_index = None;
         } else if let Some(identity) = &latest.state.identity {
-            let after = last_index.unwrap_or_else(|| a_minute_ago(&latest.state));
+            let after = last_index.unwrap_or_else(|| resend_start(&latest.state));
             let mut newest = after;
             for event in events_after(&latest.state, after) {
                 newest = event.index;
-                if severity(&event) < hook.least && !is_end(&event) {
+                if severity(&event) < hook.min_severity && !resolves_outage(&event) {
                     continue;
                 }
-                let notification = Told {
+                let notification = Notification {
                     cluster: identity.name.to_string(),
                     id: identity.id.to_string(),
                     event,
@@ -94,7 +94,7 @@ async fn follow(
                 if queue.try_send(notification).is_err() {
                     tracing::warn!(
                         webhook = hook.name,
-                        "dropping a webhook event: the queue of {WAITING} events is full"
+                        "dropping a webhook event: the queue of {QUEUE_CAPACITY} events is full"
                     );
                 }
             }
@@ -108,9 +108,9 @@ async fn follow(
 
 /// Returns the index that precedes the events of the last minute, according to their recorded
 /// timestamps.
-fn a_minute_ago(state: &ClusterState) -> u64 {
+fn resend_start(state: &ClusterState) -> u64 {
     let now = SystemTime::now().duration_since(UNIX_EPOCH);
-    let since = now.unwrap_or_default().saturating_sub(BEFORE).as_millis();
+    let since = now.unwrap_or_default().saturating_sub(RESEND_WINDOW).as_millis();
     let old = state.history.iter().rev();
     let mut old = old.skip_while(|entry| u128::from(entry.at_unix_ms) >= since);
     old.next().map_or(0, |entry| entry.index)
@@ -125,30 +125,30 @@ struct Sender {
 enum Outcome {
     Delivered,
     /// The endpoint rejected the event permanently.
-    Refused(String),
+    Rejected(String),
     /// The attempt failed and may be retried.
-    Later(String),
+    Retry(String),
 }
 
 impl Sender {
-    async fn run(self, mut receiver: mpsc::Receiver<Told>) {
+    async fn run(self, mut receiver: mpsc::Receiver<Notification>) {
         while let Some(notification) = receiver.recv().await {
             self.deliver(&notification).await;
         }
     }
 
-    async fn deliver(&self, notification: &Told) {
+    async fn deliver(&self, notification: &Notification) {
         let begin = Instant::now();
-        let (mut pause, webhook) = (AGAIN, self.hook.name.as_str());
+        let (mut pause, webhook) = (INITIAL_RETRY_DELAY, self.hook.name.as_str());
         loop {
             let index = notification.event.index;
             match self.post(notification).await {
                 Outcome::Delivered => return,
-                Outcome::Refused(error) => {
+                Outcome::Rejected(error) => {
                     tracing::error!(webhook, index, error, "webhook endpoint rejected an event");
                     return;
                 }
-                Outcome::Later(error) if begin.elapsed() > GIVEN_UP => {
+                Outcome::Retry(error) if begin.elapsed() > DELIVERY_DEADLINE => {
                     tracing::error!(
                         webhook,
                         index,
@@ -157,8 +157,8 @@ impl Sender {
                     );
                     return;
                 }
-                Outcome::Later(error) => {
-                    if pause == AGAIN {
+                Outcome::Retry(error) => {
+                    if pause == INITIAL_RETRY_DELAY {
                         tracing::warn!(
                             webhook,
                             index,
@@ -169,11 +169,11 @@ impl Sender {
                 }
             }
             sleep(pause).await;
-            pause = (pause * 2).min(LONGEST_PAUSE);
+            pause = (pause * 2).min(MAX_RETRY_DELAY);
         }
     }
 
-    async fn post(&self, notification: &Told) -> Outcome {
+    async fn post(&self, notification: &Notification) -> Outcome {
         let source = Source {
             cluster: &notification.cluster,
             id: &notification.id,
@@ -192,18 +192,18 @@ impl Sender {
         };
         match request.send().await {
             Ok(response) if response.status().is_success() => Outcome::Delivered,
-            Ok(response) if is_final(response.status()) => {
-                Outcome::Refused(response.status().to_string())
+            Ok(response) if is_permanent_failure(response.status()) => {
+                Outcome::Rejected(response.status().to_string())
             }
-            Ok(response) => Outcome::Later(response.status().to_string()),
+            Ok(response) => Outcome::Retry(response.status().to_string()),
             // The URL may contain a key.
-            Err(error) => Outcome::Later(error.without_url().to_string()),
+            Err(error) => Outcome::Retry(error.without_url().to_string()),
         }
     }
 }
 
 /// Whether retrying the same request would fail again.
-fn is_final(status: StatusCode) -> bool {
+fn is_permanent_failure(status: StatusCode) -> bool {
     status.is_client_error()
         && status != StatusCode::TOO_MANY_REQUESTS
         && status != StatusCode::REQUEST_TIMEOUT

@@ -8,12 +8,12 @@ pub use crate::config::Severity;
 use crate::config::WebhookFormat;
 
 /// The reasons of a `revoked` event that indicate a planned change of primary.
-const PLANNED: &[&str] = &["switchover", "failover", "restart", "restore"];
+const PLANNED_REASONS: &[&str] = &["switchover", "failover", "restart", "restore"];
 
 /// Returns the severity of an event.
 pub fn severity(event: &v1::Event) -> Severity {
     match event.what.as_str() {
-        "revoked" if !PLANNED.contains(&event.reason.as_str()) => Severity::Critical,
+        "revoked" if !PLANNED_REASONS.contains(&event.reason.as_str()) => Severity::Critical,
         "members-missing" => Severity::Critical,
         "commits-overridden" | "waits-cancelled" | "strangers-ended" | "schedule-dropped"
         | "backup-failed" | "verify-failed" | "prune-failed" | "snapshot-failed"
@@ -24,7 +24,7 @@ pub fn severity(event: &v1::Event) -> Severity {
 }
 
 /// Whether the event resolves the outage that a critical event reported.
-pub fn is_end(event: &v1::Event) -> bool {
+pub fn resolves_outage(event: &v1::Event) -> bool {
     event.what == "activated"
 }
 
@@ -50,8 +50,8 @@ fn summary(source: Source<'_>, event: &v1::Event) -> String {
 
 /// Returns the deduplication key, which is the same for a resent event and for the start and end of
 /// an outage.
-fn key(source: Source<'_>, event: &v1::Event) -> String {
-    if severity(event) == Severity::Critical || is_end(event) {
+fn dedup_key(source: Source<'_>, event: &v1::Event) -> String {
+    if severity(event) == Severity::Critical || resolves_outage(event) {
         return format!("{}-no-primary", source.id);
     }
     format!("{}-{}", source.id, event.index)
@@ -65,7 +65,7 @@ pub fn body(
     event: &v1::Event,
 ) -> (String, Value) {
     let summary = summary(source, event);
-    let severity = severity(event).word();
+    let severity = severity(event).as_str();
     match format {
         WebhookFormat::Json => {
             let mut body = event_json(event);
@@ -77,13 +77,13 @@ pub fn body(
             (String::new(), body)
         }
         WebhookFormat::Pagerduty => {
-            let action = if is_end(event) { "resolve" } else { "trigger" };
+            let action = if resolves_outage(event) { "resolve" } else { "trigger" };
             let body = json!({
                 "routing_key": routing_key,
                 "event_action": action,
-                "dedup_key": key(source, event),
+                "dedup_key": dedup_key(source, event),
                 "payload": {
-                    "summary": cut(&summary, 1024),
+                    "summary": truncate(&summary, 1024),
                     "source": source.cluster,
                     "severity": severity,
                     "timestamp": event_time(event),
@@ -95,8 +95,8 @@ pub fn body(
             });
             (String::new(), body)
         }
-        WebhookFormat::Opsgenie if is_end(event) => {
-            let path = format!("/{}/close?identifierType=alias", key(source, event));
+        WebhookFormat::Opsgenie if resolves_outage(event) => {
+            let path = format!("/{}/close?identifierType=alias", dedup_key(source, event));
             (path, json!({ "source": source.cluster, "note": summary }))
         }
         WebhookFormat::Opsgenie => {
@@ -106,8 +106,8 @@ pub fn body(
                 _ => "P5",
             };
             let body = json!({
-                "message": cut(&summary, 130),
-                "alias": key(source, event),
+                "message": truncate(&summary, 130),
+                "alias": dedup_key(source, event),
                 "description": summary,
                 "priority": priority,
                 "source": source.cluster,
@@ -123,7 +123,7 @@ pub fn body(
 }
 
 /// Truncates `text` to the receiver's limit, in characters.
-fn cut(text: &str, max_chars: usize) -> String {
+fn truncate(text: &str, max_chars: usize) -> String {
     text.chars().take(max_chars).collect()
 }
 

@@ -47,8 +47,8 @@ fn backup_run(run: &BackupRun) -> v1::BackupRun {
 
 fn verification(result: &Verification) -> v1::Verification {
     v1::Verification {
-        verdict: result.verdict.word().to_owned(),
-        level: result.level.word().to_owned(),
+        verdict: result.verdict.as_str().to_owned(),
+        level: result.level.as_str().to_owned(),
         backup: result.backup.clone().unwrap_or_default(),
         bytes: result.bytes,
         rto_ms: result.rto_ms,

@@ -1,11 +1,11 @@
 //! Encodes the status of the cluster and its members.
 
 use cluster_core::decide::explain::{Check, Outcome};
-use cluster_core::decide::{Blocked, Confirming};
-use cluster_core::model::member::{Busy, Health, Probe};
+use cluster_core::decide::{BlockedFailover, SyncStatus};
+use cluster_core::model::member::{LongOperation, Health, Probe};
 use cluster_core::model::settings::Mode;
 use cluster_core::model::state::HistoryEntry;
-use cluster_core::model::{Addresses, Phase, Reign, Rule, Tags};
+use cluster_core::model::{Addresses, Phase, EpochState, SyncQuorum, Tags};
 use cluster_proto::v1;
 
 use super::{millis, name_or_empty};
@@ -20,7 +20,7 @@ pub fn phase(phase: Phase) -> &'static str {
 }
 
 /// Encodes the state of an epoch.
-pub fn reign(reign: &Reign) -> v1::Reign {
+pub fn reign(reign: &EpochState) -> v1::Reign {
     v1::Reign {
         epoch: reign.epoch.0,
         holder: reign.holder.to_string(),
@@ -35,7 +35,7 @@ pub fn reign(reign: &Reign) -> v1::Reign {
 }
 
 /// Encodes a sync quorum.
-pub fn rule(rule: &Rule) -> v1::Rule {
+pub fn rule(rule: &SyncQuorum) -> v1::Rule {
     v1::Rule {
         id: rule.id.0,
         epoch: rule.epoch.0,
@@ -82,7 +82,7 @@ pub fn tags(tags: &Tags) -> v1::Tags {
 }
 
 /// Encodes the state of synchronous replication.
-pub fn confirming(status: &Confirming, mode: Mode) -> v1::Confirming {
+pub fn confirming(status: &SyncStatus, mode: Mode) -> v1::Confirming {
     let [standbys, with_primary] = status.survivable.sentences(mode);
     v1::Confirming {
         wanted_k: status.wanted_k,
@@ -100,7 +100,7 @@ pub fn confirming(status: &Confirming, mode: Mode) -> v1::Confirming {
 }
 
 /// Encodes why a failover is blocked.
-pub fn blocked(status: &Blocked) -> v1::Blocked {
+pub fn blocked(status: &BlockedFailover) -> v1::Blocked {
     let missing = status.missing.iter();
     let missing = missing.map(|(member, silent)| v1::blocked::Missing {
         member: member.to_string(),
@@ -115,7 +115,7 @@ pub fn blocked(status: &Blocked) -> v1::Blocked {
 }
 
 /// Encodes the progress of a long-running operation.
-pub fn busy(busy: &Busy) -> v1::Busy {
+pub fn busy(busy: &LongOperation) -> v1::Busy {
     v1::Busy {
         with: busy.with.clone(),
         for_ms: busy.for_ms,

@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use cluster_core::change::Command;
 use cluster_core::change::command::COMMAND_VERSION;
-use cluster_core::model::view::Seen;
-use cluster_core::model::{Epoch, Incarnation, MemberName, MemberReport, RuleId};
+use cluster_core::model::view::ReceivedReport;
+use cluster_core::model::{Epoch, Incarnation, MemberName, MemberReport, SyncQuorumId};
 use cluster_proto::v1;
 
 use crate::exchange::{AgedVerdict, MergedView, NotLeader, RenewAnswer, RenewRequest};
 
-use super::{Error, bad, member_name, millis, name_or_empty, optional_name};
+use super::{Error, invalid, member_name, millis, name_or_empty, optional_name};
 
 /// Version of the report encoding that this build writes.
 pub const REPORT_VERSION: u32 = 1;
@@ -39,7 +39,7 @@ pub fn decode_report(report: Option<&v1::EncodedReport>) -> Result<MemberReport,
             known,
         });
     }
-    serde_json::from_slice(&report.body).map_err(|error| bad("report", error))
+    serde_json::from_slice(&report.body).map_err(|error| invalid("report", error))
 }
 
 /// Encodes a command and returns it with its version.
@@ -61,7 +61,7 @@ pub fn decode_command(version: u32, body: &[u8]) -> Result<Command, Error> {
             known,
         });
     }
-    serde_json::from_slice(body).map_err(|error| bad("command", error))
+    serde_json::from_slice(body).map_err(|error| invalid("command", error))
 }
 
 /// Encodes the merged view.
@@ -95,7 +95,7 @@ pub fn decode_view(view: v1::MergedView) -> Result<MergedView, Error> {
         match decode_report(seen.report.as_ref()) {
             Ok(report) => {
                 let age = Duration::from_millis(seen.age_ms);
-                reports.insert(report.member.clone(), Seen { report, age });
+                reports.insert(report.member.clone(), ReceivedReport { report, age });
             }
             Err(Error::Version { .. }) => {}
             Err(error) => return Err(error),
@@ -188,7 +188,7 @@ pub fn encode_renewal(attempt: String, answer: &RenewAnswer) -> v1::RenewReply {
 /// The answer belongs to another attempt.
 pub fn decode_renewal_answer(attempt: &str, reply: v1::RenewReply) -> Result<RenewAnswer, Error> {
     if reply.attempt != attempt {
-        return Err(bad(
+        return Err(invalid(
             "attempt",
             format!("expected {attempt}, got {}", reply.attempt),
         ));
@@ -196,7 +196,7 @@ pub fn decode_renewal_answer(attempt: &str, reply: v1::RenewReply) -> Result<Ren
     if reply.confirmed {
         return Ok(RenewAnswer::Confirmed {
             lease: Duration::from_millis(reply.lease_ms),
-            newest_rule: RuleId(reply.newest_rule),
+            newest_rule: SyncQuorumId(reply.newest_rule),
         });
     }
     Ok(RenewAnswer::Refused {

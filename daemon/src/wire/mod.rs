@@ -25,7 +25,7 @@ pub use exchange::{
 };
 pub use requests::{decode_kind, encode_kind, maintenance, request, schedule, step, work};
 pub use settings::{
-    decode_settings, decode_tried, encode_settings, encode_tried, pending, settings_revision,
+    decode_settings, decode_for_validation, encode_settings, encode_for_validation, pending, settings_revision,
     settings_rows, slot,
 };
 
@@ -57,7 +57,7 @@ pub enum Error {
     },
 }
 
-fn bad(what: &'static str, why: impl ToString) -> Error {
+fn invalid(what: &'static str, why: impl ToString) -> Error {
     Error::Bad {
         what,
         why: why.to_string(),
@@ -69,7 +69,7 @@ fn bad(what: &'static str, why: impl ToString) -> Error {
 /// # Errors
 /// The name is invalid.
 pub fn member_name(what: &'static str, text: &str) -> Result<MemberName, Error> {
-    text.parse().map_err(|error| bad(what, error))
+    text.parse().map_err(|error| invalid(what, error))
 }
 
 /// Parses a member name that may be empty.

@@ -1,7 +1,7 @@
 //! Encodes and decodes operator requests, schedules and maintenance windows.
 
 use cluster_core::model::request::Step;
-use cluster_core::model::schedule::{Role, Work, version_text};
+use cluster_core::model::schedule::{Role, ScheduledAction, version_text};
 use cluster_core::model::{
     Maintenance, MemberName, Request, RequestKind, RequestOutcome, Schedule,
 };
@@ -101,14 +101,14 @@ pub fn request(request: &Request) -> v1::Request {
 }
 
 /// Encodes a scheduled operation.
-pub fn work(work: &Work) -> v1::schedule::Work {
+pub fn work(work: &ScheduledAction) -> v1::schedule::Work {
     match work {
-        Work::Switchover { from, to } => v1::schedule::Work::Switchover(v1::ScheduledSwitchover {
+        ScheduledAction::Switchover { from, to } => v1::schedule::Work::Switchover(v1::ScheduledSwitchover {
             from: name_or_empty(from.as_ref()),
             to: name_or_empty(to.as_ref()),
         }),
-        Work::Restart { member, conditions } => {
-            let role = conditions.role.map(Role::word).unwrap_or_default();
+        ScheduledAction::Restart { member, conditions } => {
+            let role = conditions.role.map(Role::as_str).unwrap_or_default();
             let older_than = conditions.older_than.map(version_text);
             v1::schedule::Work::Restart(v1::ScheduledRestart {
                 member: member.to_string(),

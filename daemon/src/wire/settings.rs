@@ -11,7 +11,7 @@ use cluster_core::model::state::SettingsRevision;
 use cluster_core::model::{MemberName, RecoverySetting, RecoverySettings, Recurrence, Settings};
 use cluster_proto::v1;
 
-use super::{Error, bad, member_name};
+use super::{Error, invalid, member_name};
 
 /// Encodes the settings.
 pub fn encode_settings(settings: &Settings) -> v1::Settings {
@@ -63,8 +63,8 @@ pub fn encode_settings(settings: &Settings) -> v1::Settings {
         (name.to_string(), own)
     };
     v1::Settings {
-        preset: preset.word().to_owned(),
-        mode: mode.word().to_owned(),
+        preset: preset.as_str().to_owned(),
+        mode: mode.as_str().to_owned(),
         k,
         k_min,
         zones: zones.into_iter().map(text).collect(),
@@ -97,23 +97,23 @@ pub fn encode_settings(settings: &Settings) -> v1::Settings {
 }
 
 /// Version of the encoding used to send settings for validation.
-const TRIED_VERSION: u32 = 1;
+const VALIDATION_VERSION: u32 = 1;
 
 /// Encodes settings for validation by another member, and returns them with the version.
-pub fn encode_tried(settings: &Settings) -> (u32, Vec<u8>) {
+pub fn encode_for_validation(settings: &Settings) -> (u32, Vec<u8>) {
     let json = serde_json::to_vec(settings).expect("settings are plain data");
-    (TRIED_VERSION, json)
+    (VALIDATION_VERSION, json)
 }
 
 /// Decodes settings sent for validation.
 ///
 /// # Errors
 /// The version or a key is unknown.
-pub fn decode_tried(version: u32, settings: &[u8]) -> Result<Settings, Error> {
-    if version != TRIED_VERSION {
-        return Err(bad("version", format!("unsupported version {version}")));
+pub fn decode_for_validation(version: u32, settings: &[u8]) -> Result<Settings, Error> {
+    if version != VALIDATION_VERSION {
+        return Err(invalid("version", format!("unsupported version {version}")));
     }
-    serde_json::from_slice(settings).map_err(|error| bad("settings", error.to_string()))
+    serde_json::from_slice(settings).map_err(|error| invalid("settings", error.to_string()))
 }
 
 /// Encodes a parameter change that is pending a restart.
@@ -192,17 +192,17 @@ pub fn decode_settings(settings: v1::Settings) -> Result<Settings, Error> {
     for (key, value) in &settings.recovery {
         let setting = RecoverySetting::read(key, value)
             .unwrap_or_else(|| Err(format!("unknown setting {key}")));
-        recovery.set(&setting.map_err(|error| bad("recovery", error))?);
+        recovery.set(&setting.map_err(|error| invalid("recovery", error))?);
     }
     Ok(Settings {
         preset: settings
             .preset
             .parse()
-            .map_err(|error: String| bad("preset", error))?,
+            .map_err(|error: String| invalid("preset", error))?,
         mode: settings
             .mode
             .parse()
-            .map_err(|error: String| bad("mode", error))?,
+            .map_err(|error: String| invalid("mode", error))?,
         k: settings.k,
         k_min: settings.k_min,
         zones,
@@ -215,13 +215,13 @@ pub fn decode_settings(settings: v1::Settings) -> Result<Settings, Error> {
             .standby_cluster
             .map(RemotePrimary::try_from)
             .transpose()
-            .map_err(|error| bad("standby_cluster", error))?,
+            .map_err(|error| invalid("standby_cluster", error))?,
         // Older versions do not send this field.
         backup_schedule: match settings.backup_schedule.as_str() {
             "" => Recurrence::Off,
             text => text
                 .parse()
-                .map_err(|error: String| bad("backup_schedule", error))?,
+                .map_err(|error: String| invalid("backup_schedule", error))?,
         },
         recovery,
         parameters: settings.parameters.into_iter().collect(),
@@ -240,8 +240,8 @@ fn decode_access(rows: &HashMap<String, String>) -> Result<BTreeMap<AccessList, 
         let setting =
             AccessChange::read(key, line).unwrap_or_else(|| Err(format!("unknown setting {key}")));
         setting
-            .map_err(|error| bad("access", error))?
-            .put(&mut access);
+            .map_err(|error| invalid("access", error))?
+            .apply_to(&mut access);
     }
     Ok(access)
 }
@@ -250,7 +250,7 @@ fn decode_slots(
     written: &HashMap<String, String>,
 ) -> Result<BTreeMap<String, PermanentSlot>, Error> {
     let read = |(name, slot): (&String, &String)| {
-        let slot = slot.parse().map_err(|error: String| bad("slots", error))?;
+        let slot = slot.parse().map_err(|error: String| invalid("slots", error))?;
         Ok((name.clone(), slot))
     };
     written.iter().map(read).collect()

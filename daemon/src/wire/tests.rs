@@ -4,15 +4,15 @@ use std::collections::BTreeMap;
 
 use cluster_core::change::Command;
 use cluster_core::model::access::AccessList;
-use cluster_core::model::confirmation::{Proven, StandbySeen, SyncReport};
+use cluster_core::model::confirmation::{VerifiedQuorum, ObservedStandby, SyncReport};
 use cluster_core::model::lease::Preset;
 use cluster_core::model::member::Health;
 use cluster_core::model::postgres::{Receiver, Standby};
 use cluster_core::model::settings::{MemberSettings, Mode};
-use cluster_core::model::view::Seen;
+use cluster_core::model::view::ReceivedReport;
 use cluster_core::model::{
     Addresses, Epoch, Incarnation, Lsn, MemberReport, NodeId, PostgresStatus, RecoverySettings,
-    RequestKind, RuleId, Settings, Tags, TimelineId,
+    RequestKind, SyncQuorumId, Settings, Tags, TimelineId,
 };
 use cluster_proto::v1;
 
@@ -88,13 +88,13 @@ fn a_report_is_read_back_as_it_was_written() {
         sync: Some(SyncReport {
             epoch: Epoch(4),
             started_unix_ms: 1_795_304_000_000,
-            given: RuleId(9),
-            proven: Some(Proven {
-                rule: RuleId(8),
+            given: SyncQuorumId(9),
+            proven: Some(VerifiedQuorum {
+                rule: SyncQuorumId(8),
                 x: Lsn(0x16_B374_D848),
             }),
-            unusable: Some(RuleId(9)),
-            standbys: vec![StandbySeen {
+            unusable: Some(SyncQuorumId(9)),
+            standbys: vec![ObservedStandby {
                 member: "b".parse().expect("name"),
                 incarnation: Incarnation(0xc0ffee),
                 is_connected: true,
@@ -130,7 +130,7 @@ fn a_report_of_a_later_release_with_more_fields_is_still_read() {
 
 #[test]
 fn the_merged_view_is_read_back_as_it_was_written() {
-    let seen = |name: &str, age| Seen {
+    let seen = |name: &str, age| ReceivedReport {
         report: report(name),
         age: Duration::from_millis(age),
     };
@@ -203,7 +203,7 @@ fn a_renewal_answer_counts_for_its_own_attempt_only() {
     for answer in [
         RenewAnswer::Confirmed {
             lease: Duration::from_millis(3000),
-            newest_rule: RuleId(7),
+            newest_rule: SyncQuorumId(7),
         },
         RenewAnswer::Refused {
             code: "revoked".to_owned(),
@@ -281,10 +281,10 @@ fn settings_are_read_back_as_they_were_written() {
         member_slots_ttl_ms: 60_000,
         accept_other_collations: true,
     };
-    let (version, json) = encode_tried(&before);
-    assert_eq!(decode_tried(version, &json).expect("decoded"), before);
-    assert!(decode_tried(version + 1, &json).is_err());
-    assert!(decode_tried(version, br#"{"mood": "good"}"#).is_err());
+    let (version, json) = encode_for_validation(&before);
+    assert_eq!(decode_for_validation(version, &json).expect("decoded"), before);
+    assert!(decode_for_validation(version + 1, &json).is_err());
+    assert!(decode_for_validation(version, br#"{"mood": "good"}"#).is_err());
     let encoded = encode_settings(&before);
     assert_eq!(decode_settings(encoded.clone()).expect("decoded"), before);
     let invalid = v1::Settings {

@@ -9,19 +9,19 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use axum::http::HeaderMap;
-use cluster_core::change::command::{COMMAND_VERSION, Founder, Grant};
-use cluster_core::change::{Command, Stamp, apply};
-use cluster_core::model::confirmation::{Proven, StandbySeen, SyncReport};
-use cluster_core::model::lease::{Holder, Moment, Preset};
+use cluster_core::change::command::{COMMAND_VERSION, InitialMember, Grant};
+use cluster_core::change::{Command, StampedCommand, apply};
+use cluster_core::model::confirmation::{VerifiedQuorum, ObservedStandby, SyncReport};
+use cluster_core::model::lease::{Holder, BootTime, Preset};
 use cluster_core::model::postgres::{Primary, Receiver, Sender, Standby, Stopped};
 use cluster_core::model::request::Step;
 use cluster_core::model::settings::Mode;
 use cluster_core::model::state::Identity;
-use cluster_core::model::view::Seen;
+use cluster_core::model::view::ReceivedReport;
 use cluster_core::model::*;
-use clusterd::api::{Collected, Listeners, LocalControl, Options, Parts};
+use clusterd::api::{Diagnostics, Listeners, LocalControl, Options, Dependencies};
 use clusterd::board::{
-    Board, Candidate, Foresight, LeaseView, Propose, ProposeError, RaftBoard, Tried, TrySettings,
+    LocalStatus, Candidate, FailoverForecast, LeaseView, Propose, ProposeError, RaftSummary, SettingsValidation, ValidateSettings,
     VerdictLine,
 };
 use clusterd::exchange::{
@@ -34,7 +34,7 @@ use tokio::sync::watch;
 pub const TOKEN: &str = "open sesame";
 pub const SECRET: &[u8] = b"0123456789abcdef";
 /// The fixed time of every test's clock.
-pub const NOW: Moment = Moment(Duration::from_secs(1000));
+pub const NOW: BootTime = BootTime(Duration::from_secs(1000));
 
 pub fn name(text: &str) -> MemberName {
     text.parse().expect("member name")
@@ -48,7 +48,7 @@ pub fn identity() -> Identity {
     }
 }
 
-fn lives(member: &str) -> Incarnation {
+fn incarnation_of(member: &str) -> Incarnation {
     Incarnation(u32::from(member.as_bytes()[0]))
 }
 
@@ -69,7 +69,7 @@ fn addresses(member: &str) -> Addresses {
 /// Applies a command as if it were the next log entry.
 pub fn step(state: &mut ClusterState, index: &mut u64, command: Command) {
     *index += 1;
-    let stamp = Stamp {
+    let stamp = StampedCommand {
         version: COMMAND_VERSION,
         at_unix_ms: 1_795_304_110_000 + *index,
         command,
@@ -79,9 +79,9 @@ pub fn step(state: &mut ClusterState, index: &mut u64, command: Command) {
 
 /// Builds a state with data members a and b and witness w, where `primary` holds the activated
 /// epoch 1 on timeline 2. Also returns the last applied index.
-pub fn story(primary: &str) -> (ClusterState, u64) {
+pub fn formed_state(primary: &str) -> (ClusterState, u64) {
     let (mut state, mut index) = (ClusterState::default(), 0);
-    let founder = |member: &str, node, kind| Founder {
+    let founder = |member: &str, node, kind| InitialMember {
         name: name(member),
         node: NodeId(node),
         kind,
@@ -106,7 +106,7 @@ pub fn story(primary: &str) -> (ClusterState, u64) {
         },
     );
     for member in ["a", "b"] {
-        let incarnation = Some(lives(member));
+        let incarnation = Some(incarnation_of(member));
         let (addresses, tags) = (addresses(member), Tags::default());
         let describe = Command::Describe {
             member: name(member),
@@ -133,12 +133,12 @@ pub fn story(primary: &str) -> (ClusterState, u64) {
     let grant = Grant {
         epoch: Epoch(1),
         member: member.clone(),
-        incarnation: lives(primary),
+        incarnation: incarnation_of(primary),
         timeline: TimelineId(2),
         parent: TimelineId(1),
         start: Lsn(0x300_0000),
-        first_rule: Rule {
-            id: RuleId(1),
+        first_rule: SyncQuorum {
+            id: SyncQuorumId(1),
             epoch: Epoch(1),
             k: 0,
             set: BTreeMap::new(),
@@ -157,7 +157,7 @@ pub fn story(primary: &str) -> (ClusterState, u64) {
     step(&mut state, &mut index, promoted);
     let activate = Command::Activate {
         epoch: Epoch(1),
-        rule: RuleId(1),
+        rule: SyncQuorumId(1),
         at: Lsn(0x300_0060),
         by: BTreeMap::new(),
     };
@@ -170,10 +170,10 @@ pub fn with_rule(state: &mut ClusterState, k: u32, also: &[&str]) {
     let set = also
         .iter()
         .chain(&["a"])
-        .map(|member| (name(member), lives(member)))
+        .map(|member| (name(member), incarnation_of(member)))
         .collect();
-    state.live_rules = vec![Rule {
-        id: RuleId(2),
+    state.live_rules = vec![SyncQuorum {
+        id: SyncQuorumId(2),
         epoch: Epoch(1),
         k,
         set,
@@ -182,29 +182,29 @@ pub fn with_rule(state: &mut ClusterState, k: u32, also: &[&str]) {
 
 /// Switches a status in which a is primary to mode sync: quorum 2 requires b, and b acknowledges
 /// commits.
-pub fn in_sync(mut board: Board) -> Board {
+pub fn in_sync(mut board: LocalStatus) -> LocalStatus {
     let mut state = (*board.state).clone();
     state.settings.mode = Mode::Sync;
-    state.live_rules = vec![Rule {
-        id: RuleId(2),
+    state.live_rules = vec![SyncQuorum {
+        id: SyncQuorumId(2),
         epoch: Epoch(1),
         k: 1,
-        set: BTreeMap::from([(name("b"), lives("b"))]),
+        set: BTreeMap::from([(name("b"), incarnation_of("b"))]),
     }];
-    state.last_rule = RuleId(2);
+    state.last_rule = SyncQuorumId(2);
     board.state = Arc::new(state);
     board.own.sync = Some(SyncReport {
         epoch: Epoch(1),
         started_unix_ms: 1_795_304_110_123,
-        given: RuleId(2),
-        proven: Some(Proven {
-            rule: RuleId(2),
+        given: SyncQuorumId(2),
+        proven: Some(VerifiedQuorum {
+            rule: SyncQuorumId(2),
             x: Lsn(0x3ff_0000),
         }),
         unusable: None,
-        standbys: vec![StandbySeen {
+        standbys: vec![ObservedStandby {
             member: name("b"),
-            incarnation: lives("b"),
+            incarnation: incarnation_of("b"),
             is_connected: true,
             proven_for_ms: Some(60_000),
             late_for_ms: Some(120),
@@ -291,7 +291,7 @@ pub fn report(member: &str, node: u64, postgres: PostgresStatus) -> MemberReport
         version: "0.1.0".to_owned(),
         addresses: addresses(member),
         tags: Tags::default(),
-        incarnation: Some(lives(member)),
+        incarnation: Some(incarnation_of(member)),
         system_identifier: Some(77),
         server_version: Some(150_020),
         postgres,
@@ -315,14 +315,14 @@ pub fn report(member: &str, node: u64, postgres: PostgresStatus) -> MemberReport
 
 /// Builds member a's `LocalStatus` in a cluster whose primary is `primary_name`. `own` is the
 /// status of a's PostgreSQL.
-pub fn board(primary_name: &str, own: PostgresStatus) -> Board {
-    let (state, applied_index) = story(primary_name);
+pub fn board(primary_name: &str, own: PostgresStatus) -> LocalStatus {
+    let (state, applied_index) = formed_state(primary_name);
     let other = if primary_name == "b" {
         primary()
     } else {
         standby(true, 0x3ff_0000)
     };
-    let seen = |report| Seen {
+    let seen = |report| ReceivedReport {
         report,
         age: Duration::from_millis(100),
     };
@@ -330,19 +330,19 @@ pub fn board(primary_name: &str, own: PostgresStatus) -> Board {
         seen(report("b", 2, other)),
         seen(report("w", 3, PostgresStatus::Empty)),
     ];
-    Board {
+    LocalStatus {
         me: name("a"),
         state: Arc::new(state),
         applied_index,
         times: Preset::Lan.times(),
-        raft: RaftBoard {
+        raft: RaftSummary {
             me: Some(NodeId(1)),
             term: 4,
             leader: Some(NodeId(3)),
             voters: vec![NodeId(1), NodeId(2), NodeId(3)],
             renewals_refused: 5,
             elections_won: 2,
-            ..RaftBoard::default()
+            ..RaftSummary::default()
         },
         own: report("a", 1, own),
         refreshed_at: NOW,
@@ -380,7 +380,7 @@ pub fn lease_left(left: Duration) -> Holder {
 
 /// Stands in for Raft, the control loops and the lease thread.
 pub struct World {
-    pub board: watch::Sender<Arc<Board>>,
+    pub board: watch::Sender<Arc<LocalStatus>>,
     pub holder: Mutex<Holder>,
     pub proposed: Mutex<Vec<Command>>,
     pub answer: Mutex<Script>,
@@ -406,7 +406,7 @@ pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl World {
-    pub fn new(board: Board) -> Arc<World> {
+    pub fn new(board: LocalStatus) -> Arc<World> {
         Arc::new(World {
             board: watch::channel(Arc::new(board)).0,
             holder: Mutex::new(lease_left(Duration::from_secs(2))),
@@ -416,11 +416,11 @@ impl World {
         })
     }
 
-    pub fn show(&self, board: Board) {
+    pub fn show(&self, board: LocalStatus) {
         self.board.send_replace(Arc::new(board));
     }
 
-    pub fn now(&self) -> Arc<Board> {
+    pub fn now(&self) -> Arc<LocalStatus> {
         Arc::clone(&self.board.borrow())
     }
 
@@ -428,7 +428,7 @@ impl World {
         let mut board = (*self.now()).clone();
         let mut state = (*board.state).clone();
         board.applied_index += 1;
-        let stamp = Stamp {
+        let stamp = StampedCommand {
             version: COMMAND_VERSION,
             at_unix_ms: 1,
             command,
@@ -457,7 +457,7 @@ impl LeaseView for World {
         *lock(&self.holder)
     }
 
-    fn now(&self) -> Moment {
+    fn now(&self) -> BootTime {
         NOW
     }
 
@@ -528,24 +528,24 @@ impl LocalControl for World {
         }
     }
 
-    async fn collect(&self, mut also: Vec<(String, String)>) -> Collected {
+    async fn collect(&self, mut also: Vec<(String, String)>) -> Diagnostics {
         also.push(("config.toml".to_owned(), "name = \"a\"\n".to_owned()));
-        Collected {
+        Diagnostics {
             files: also,
             problems: vec!["no control data".to_owned()],
         }
     }
 }
 
-impl Foresight for World {
-    fn explain(&self, _board: &Board) -> Vec<(String, String)> {
+impl FailoverForecast for World {
+    fn explain(&self, _board: &LocalStatus) -> Vec<(String, String)> {
         vec![(
             "would-grant".to_owned(),
             "b would become primary".to_owned(),
         )]
     }
 
-    fn candidates(&self, board: &Board) -> Vec<Candidate> {
+    fn candidates(&self, board: &LocalStatus) -> Vec<Candidate> {
         let holder = board.state.granted().map(|reign| reign.holder.clone());
         board
             .state
@@ -560,14 +560,14 @@ impl Foresight for World {
 }
 
 #[async_trait]
-impl TrySettings for World {
-    async fn try_settings(&self, settings: &Settings) -> Tried {
-        let mut tried = Tried::default();
+impl ValidateSettings for World {
+    async fn validate_settings(&self, settings: &Settings) -> SettingsValidation {
+        let mut tried = SettingsValidation::default();
         for problem in PeerBackend::try_parameters(self, settings.clone()).await {
             tried.problems.push(format!("a: {problem}"));
         }
         tried
-            .not_tried
+            .unchecked
             .push("not tried on b: it is away".to_owned());
         tried
     }
@@ -600,7 +600,7 @@ impl PeerBackend for World {
         Ok(MergedView {
             leader: board.me.clone(),
             term: board.raft.term,
-            reports: BTreeMap::from([(report.member.clone(), Seen { report, age })]),
+            reports: BTreeMap::from([(report.member.clone(), ReceivedReport { report, age })]),
             verdicts: board
                 .verdicts
                 .iter()
@@ -622,7 +622,7 @@ impl PeerBackend for World {
             let lease = Duration::from_millis(3000);
             return RenewAnswer::Confirmed {
                 lease,
-                newest_rule: RuleId(1),
+                newest_rule: SyncQuorumId(1),
             };
         }
         RenewAnswer::Refused {
@@ -667,8 +667,8 @@ pub async fn serve_with(world: &Arc<World>, options: Options) -> Running {
     let listeners = Listeners::open(&options).await.expect("two free ports");
     let (http, grpc) = listeners.addresses().expect("bound");
     let (stop, stopping) = watch::channel(false);
-    let parts = Parts {
-        board: world.board.subscribe(),
+    let parts = Dependencies {
+        local_status: world.board.subscribe(),
         lease: world.clone(),
         propose: world.clone(),
         peer: world.clone(),
@@ -677,8 +677,8 @@ pub async fn serve_with(world: &Arc<World>, options: Options) -> Running {
         foresight: world.clone(),
         backups: None,
         restores: None,
-        snapshots: clusterd::api::snapshots::Shelf {
-            folder: world.snapshots.path().to_owned(),
+        snapshots: clusterd::api::snapshots::SnapshotStore {
+            directory: world.snapshots.path().to_owned(),
             recipients: Vec::new(),
         },
         extend: Box::new(|_| {}),

@@ -18,7 +18,7 @@ pub fn check(operations: &[Operation], total: i64) -> Verdict {
             Some(_) => "wrong-total",
             None => "unreadable",
         };
-        verdict.note(found, [read.told(), format!("expected a total of {total}")]);
+        verdict.add_violation(found, [read.describe(), format!("expected a total of {total}")]);
     }
     verdict
 }

@@ -46,7 +46,7 @@ pub fn check(operations: &[Operation]) -> Verdict {
     };
     for (read, found) in &reads {
         if let Some(unknown) = found.keys().find(|id| !allowed.contains_key(id)) {
-            verdict.note(
+            verdict.add_violation(
                 "never-made",
                 vec![format!("table {unknown} on {}", node(read))],
             );
@@ -61,8 +61,8 @@ pub fn check(operations: &[Operation]) -> Verdict {
                 let table_operations = operations
                     .iter()
                     .filter(|op| op.value.integer() == Some(*table));
-                let evidence = table_operations.map(Operation::told).chain([text]);
-                verdict.note("unexplained-table", evidence);
+                let evidence = table_operations.map(Operation::describe).chain([text]);
+                verdict.add_violation("unexplained-table", evidence);
             }
         }
         if let Some((first, other)) = reads.first().filter(|(_, other)| other != found) {
@@ -72,7 +72,7 @@ pub fn check(operations: &[Operation]) -> Verdict {
                 node(first),
                 node(read)
             );
-            verdict.note("catalogues-differ", vec![text]);
+            verdict.add_violation("catalogues-differ", vec![text]);
         }
     }
     verdict

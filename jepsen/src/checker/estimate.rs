@@ -14,7 +14,7 @@ use serde_json::Value;
 use super::{Finding, Verdict};
 
 /// Tolerance for late member reports on an overloaded test machine.
-const LATE: Duration = Duration::from_secs(2);
+const REPORT_DELAY: Duration = Duration::from_secs(2);
 
 /// A grant, as recorded in the cluster's history.
 #[derive(Clone, Debug)]
@@ -30,7 +30,7 @@ pub struct Granted {
 impl Granted {
     /// Whether the estimate covers `row`. An estimate is either a lower bound in bytes or a time
     /// span.
-    fn tells_of(&self, row: &Row) -> bool {
+    fn covers(&self, row: &Row) -> bool {
         let Some(loss) = &self.loss else {
             return false;
         };
@@ -39,7 +39,7 @@ impl Granted {
             Some(Duration::from_secs_f64(number))
         });
         let age = self.at.saturating_sub(row.acknowledged);
-        loss.starts_with("at least ") || seconds.is_none_or(|estimate| age <= estimate + LATE)
+        loss.starts_with("at least ") || seconds.is_none_or(|estimate| age <= estimate + REPORT_DELAY)
     }
 }
 
@@ -83,7 +83,7 @@ pub fn check<'a>(grants: &[Granted], lost: impl IntoIterator<Item = &'a Row>) ->
             unchecked += 1;
             continue;
         };
-        if later.any(|grant| grant.tells_of(row)) {
+        if later.any(|grant| grant.covers(row)) {
             continue;
         }
         // One example is enough.

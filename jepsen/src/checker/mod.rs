@@ -24,7 +24,7 @@ use cluster_tests::writer::clock;
 use cluster_tests::{Cluster, History};
 
 use crate::history::{Event, operations};
-use crate::nemesis::{Blow, Fault};
+use crate::nemesis::{Injection, Fault};
 use crate::report::Report;
 use crate::workload::{ACCOUNTS, BALANCE, Isolation};
 
@@ -47,7 +47,7 @@ pub enum Mode {
 
 impl Mode {
     /// The value of the setting.
-    pub fn word(self) -> &'static str {
+    pub fn as_str(self) -> &'static str {
         match self {
             Mode::Async => "async",
             Mode::Sync => "sync",
@@ -57,8 +57,8 @@ impl Mode {
 }
 
 /// Checks the `set` writers' history for split-brain.
-pub fn judge_reigns(cluster: &Cluster, history: &History, report: &mut Report) {
-    let (verdict, overlap) = one_primary::check(history, &cuts(cluster, report.blows()));
+pub fn check_single_primary(cluster: &Cluster, history: &History, report: &mut Report) {
+    let (verdict, overlap) = one_primary::check(history, &cuts(cluster, report.injections()));
     report.add(verdict);
     report.overlap = overlap;
 }
@@ -67,7 +67,7 @@ pub fn judge_reigns(cluster: &Cluster, history: &History, report: &mut Report) {
 ///
 /// # Errors
 /// A member could not be queried.
-pub fn judge_members(
+pub fn check_members(
     mode: Mode,
     cluster: &Cluster,
     primary: usize,
@@ -80,7 +80,7 @@ pub fn judge_members(
     report.add(no_lost_write::check(mode, history, &found));
     if mode == Mode::Async && report.missing > 0 {
         let output = cluster.ctl(&["history", "-o", "json"])?;
-        let grants = estimate::grants(&output, wall() - clock())?;
+        let grants = estimate::grants(&output, wall_time() - clock())?;
         let lost_rows = found.missing.iter().flat_map(|(_, rows)| rows);
         report.add(estimate::check(&grants, lost_rows));
     }
@@ -89,14 +89,14 @@ pub fn judge_members(
 }
 
 /// The wall time since the Unix epoch.
-fn wall() -> Duration {
+fn wall_time() -> Duration {
     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
     now.unwrap_or_default()
 }
 
 /// The periods in which a server was unreachable for clients.
-fn cuts(cluster: &Cluster, injections: &[Blow]) -> Vec<ClientCut> {
-    let is_cut = |injection: &&Blow| injection.fault == Fault::CutAll;
+fn cuts(cluster: &Cluster, injections: &[Injection]) -> Vec<ClientCut> {
+    let is_cut = |injection: &&Injection| injection.fault == Fault::CutAll;
     let found = injections.iter().filter(is_cut).filter_map(|injection| {
         let member = cluster
             .members
@@ -113,18 +113,18 @@ fn cuts(cluster: &Cluster, injections: &[Blow]) -> Vec<ClientCut> {
 
 /// Checks the history of the workload `name`. Returns `None` if the workload has no history
 /// checker.
-pub fn judge_history(name: &str, events: &[Event], staleness: &Staleness) -> Option<Verdict> {
+pub fn check_history(name: &str, events: &[Event], staleness: &Staleness) -> Option<Verdict> {
     let operations = operations(events);
     let level = Isolation::ALL
         .into_iter()
-        .find(|level| name == format!("append-{}", level.word()));
+        .find(|level| name == format!("append-{}", level.as_str()));
     match (level, name) {
         (Some(level), _) => Some(append::check(&operations, level)),
         (_, "register") => Some(register::check(&operations, register::STEPS)),
         (_, "bank") => Some(bank::check(&operations, ACCOUNTS * BALANCE)),
         (_, "monotonic") => Some(monotonic::check(&operations, staleness)),
         (_, "set-full") => Some(set_full::check(&operations, name, Vanishing::Never)),
-        (_, "cancel") => Some(set_full::check(&operations, name, Vanishing::OfUnknown)),
+        (_, "cancel") => Some(set_full::check(&operations, name, Vanishing::IfUnknown)),
         (_, "sequential") => Some(sequential::check(&operations)),
         (_, "ddl") => Some(ddl::check(&operations)),
         _ => None,
@@ -133,7 +133,7 @@ pub fn judge_history(name: &str, events: &[Event], staleness: &Staleness) -> Opt
 
 /// Whether violations in workload `name` are allowed, because a failover in `async` mode may lose
 /// recent commits. The bank total and monotonic reads must hold in every mode.
-pub fn is_forgiven(mode: Mode, name: &str, epochs: usize) -> bool {
+pub fn is_loss_allowed(mode: Mode, name: &str, epochs: usize) -> bool {
     let lossy = ["register", "set-full", "cancel", "sequential", "ddl"];
     let is_about_loss = name.starts_with("append") || lossy.contains(&name);
     mode == Mode::Async && epochs > 1 && is_about_loss
@@ -148,7 +148,7 @@ mod tests {
     pub fn history(text: &str) -> Vec<Operation> {
         let kind = |name: &str| {
             let all = [Kind::Invoke, Kind::Ok, Kind::Fail, Kind::Info];
-            all.into_iter().find(|kind| kind.word() == name)
+            all.into_iter().find(|kind| kind.as_str() == name)
         };
         let lines = text
             .split(" / ")
@@ -162,7 +162,7 @@ mod tests {
                 process: Process::Client(words[0].parse().expect("valid process number")),
                 f: words[2].to_owned(),
                 value: Edn::parse(words[3]).expect("valid EDN value"),
-                more: Vec::new(),
+                extra: Vec::new(),
             }
         };
         operations(&lines.enumerate().map(event).collect::<Vec<_>>())

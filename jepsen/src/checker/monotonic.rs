@@ -16,7 +16,7 @@ pub struct Staleness {
     /// How long a standby may lack an acknowledged write.
     pub bound: Duration,
     /// The start and end of each fault-free period, in nanoseconds.
-    pub calm: Vec<(u64, u64)>,
+    pub fault_free: Vec<(u64, u64)>,
 }
 
 impl Staleness {
@@ -26,13 +26,13 @@ impl Staleness {
         let fault_free = vec![(0, nanoseconds(first)), (nanoseconds(recovered), u64::MAX)];
         Self {
             bound,
-            calm: fault_free,
+            fault_free,
         }
     }
 }
 
 /// A successful read and its result.
-struct Seen<'a> {
+struct ParsedRead<'a> {
     read: &'a Operation,
     value: i64,
     lsn: i64,
@@ -43,21 +43,21 @@ struct Seen<'a> {
 /// Checks all reads. In `async` mode an acknowledged write may be lost for good, so the caller must
 /// allow for the resulting staleness.
 pub fn check(operations: &[Operation], staleness: &Staleness) -> Verdict {
-    let reads: Vec<Seen> = operations.iter().filter_map(seen).collect();
+    let reads: Vec<ParsedRead> = operations.iter().filter_map(parse_read).collect();
     let mut verdict = Verdict::new("monotonic", String::new());
-    let mut sessions: HashMap<(i64, Option<i64>), &Seen> = HashMap::new();
+    let mut sessions: HashMap<(i64, Option<i64>), &ParsedRead> = HashMap::new();
     for seen in &reads {
         let session = seen.read.get("session").and_then(Edn::integer);
         let before = sessions.insert((seen.read.process, session), seen);
-        let pair = |before: &Seen| vec![before.read.told(), seen.read.told()];
+        let pair = |before: &ParsedRead| vec![before.read.describe(), seen.read.describe()];
         let is_final = seen.read.get("final").is_some();
         if let Some(before) = before.filter(|_| !is_final) {
             if seen.value < before.value {
-                verdict.note("value-went-back", pair(before));
+                verdict.add_violation("value-went-back", pair(before));
             }
             // A promotion switches the reported position from the replay LSN to the flush LSN.
             if seen.lsn < before.lsn && seen.is_standby == before.is_standby {
-                verdict.note("position-went-back", pair(before));
+                verdict.add_violation("position-went-back", pair(before));
             }
         }
     }
@@ -67,29 +67,29 @@ pub fn check(operations: &[Operation], staleness: &Staleness) -> Verdict {
         let highest = sent.filter_map(|op| op.value.integer()).max().unwrap_or(0);
         if seen.value > highest {
             let evidence = vec![
-                seen.read.told(),
+                seen.read.describe(),
                 format!("the highest value written was {highest}"),
             ];
-            verdict.note("never-written", evidence);
+            verdict.add_violation("never-written", evidence);
         }
     }
     let mut worst = 0;
     for seen in &reads {
-        let Some((since, write)) = staler(seen, &writes) else {
+        let Some((since, write)) = oldest_missing_write(seen, &writes) else {
             continue;
         };
         worst = worst.max(since);
         let (from, to) = (seen.read.invoked.saturating_sub(since), seen.completed);
         let is_fault_free = staleness
-            .calm
+            .fault_free
             .iter()
             .any(|period| period.0 <= from && to <= period.1);
         if is_fault_free && Duration::from_nanos(since) > staleness.bound {
-            let evidence = vec![write.told(), seen.read.told()];
-            verdict.note("staler-than-bound", evidence);
+            let evidence = vec![write.describe(), seen.read.describe()];
+            verdict.add_violation("staler-than-bound", evidence);
         }
     }
-    verdict.looked_at = format!(
+    verdict.summary = format!(
         "{} reads in {} sessions; maximum staleness {} ms, including during faults",
         reads.len(),
         sessions.len(),
@@ -99,7 +99,7 @@ pub fn check(operations: &[Operation], staleness: &Staleness) -> Verdict {
 }
 
 /// Returns the oldest acknowledged write that the read lacks, and its age when the read began.
-fn staler<'a>(seen: &Seen, writes: &[&'a Operation]) -> Option<(u64, &'a Operation)> {
+fn oldest_missing_write<'a>(seen: &ParsedRead, writes: &[&'a Operation]) -> Option<(u64, &'a Operation)> {
     let is_missing = |op: &&&Operation| {
         op.kind == Kind::Ok && op.value.integer().is_some_and(|value| value > seen.value)
     };
@@ -111,11 +111,11 @@ fn staler<'a>(seen: &Seen, writes: &[&'a Operation]) -> Option<(u64, &'a Operati
     since.max_by_key(|(since, _)| *since)
 }
 
-fn seen(read: &Operation) -> Option<Seen<'_>> {
+fn parse_read(read: &Operation) -> Option<ParsedRead<'_>> {
     if read.f != "read" || read.kind != Kind::Ok {
         return None;
     }
-    Some(Seen {
+    Some(ParsedRead {
         read,
         value: read.value.get("v")?.integer()?,
         lsn: read.value.get("lsn")?.integer()?,
@@ -133,7 +133,7 @@ mod tests {
     fn anomalies(text: &str) -> Vec<String> {
         let staleness = Staleness {
             bound: Duration::from_millis(10),
-            calm: vec![(0, u64::MAX)],
+            fault_free: vec![(0, u64::MAX)],
         };
         let found = check(&history(text), &staleness).violations;
         found.into_iter().map(|finding| finding.anomaly).collect()

@@ -53,7 +53,7 @@ mod tests {
     }
 
     /// Checks three rows each on timelines 1 and 2, with `missing` absent from one member.
-    fn judged(mode: Mode, missing: &[Row]) -> Verdict {
+    fn check_missing(mode: Mode, missing: &[Row]) -> Verdict {
         let rows = [1, 2].into_iter();
         let rows = rows.flat_map(|timeline| (1..=3).map(move |n| row(timeline, n)));
         let history = History {
@@ -70,15 +70,15 @@ mod tests {
     #[test]
     fn one_row_missing_on_one_member_is_a_violation_in_sync_and_strict() {
         for mode in [Mode::Sync, Mode::Strict] {
-            assert!(judged(mode, &[]).is_good());
-            assert_eq!(judged(mode, &[row(1, 3)]).violations.len(), 1);
+            assert!(check_missing(mode, &[]).is_good());
+            assert_eq!(check_missing(mode, &[row(1, 3)]).violations.len(), 1);
         }
     }
 
     #[test]
     fn in_async_the_end_of_an_older_reign_may_be_lost_and_nothing_else() {
-        let verdict = judged(Mode::Async, &[row(1, 3)]);
+        let verdict = check_missing(Mode::Async, &[row(1, 3)]);
         assert_eq!((verdict.violations.len(), verdict.allowed.len()), (0, 1));
-        assert_eq!(judged(Mode::Async, &[row(2, 3)]).violations.len(), 1);
+        assert_eq!(check_missing(Mode::Async, &[row(2, 3)]).violations.len(), 1);
     }
 }

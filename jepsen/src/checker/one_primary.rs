@@ -84,7 +84,7 @@ mod tests {
 
     /// Checks rows given as (timeline, sent, acknowledged, server). Returns the numbers of
     /// violations and of allowed findings.
-    fn judged(rows: &[(u32, u64, u64, &str)], cuts: &[ClientCut]) -> (usize, usize) {
+    fn count_findings(rows: &[(u32, u64, u64, &str)], cuts: &[ClientCut]) -> (usize, usize) {
         let row = |(timeline, sent, at, server): &(u32, u64, u64, &str)| Row {
             writer: 1,
             number: 1,
@@ -104,10 +104,10 @@ mod tests {
     #[test]
     fn a_late_row_of_an_older_reign_and_a_timeline_of_two_are_violations() {
         let good = [(1, 0, 1, "a"), (2, 1, 2, "b"), (2, 2, 3, "b")];
-        assert_eq!(judged(&good, &[]), (0, 0));
+        assert_eq!(count_findings(&good, &[]), (0, 0));
         let late = [(1, 0, 1, "a"), (2, 1, 2, "b"), (1, 1, 3, "a")];
-        assert_eq!(judged(&late, &[]), (1, 0));
-        assert_eq!(judged(&[(1, 0, 1, "a"), (1, 1, 2, "b")], &[]), (1, 0));
+        assert_eq!(count_findings(&late, &[]), (1, 0));
+        assert_eq!(count_findings(&[(1, 0, 1, "a"), (1, 1, 2, "b")], &[]), (1, 0));
     }
 
     #[test]
@@ -118,15 +118,15 @@ mod tests {
             to: Duration::from_millis(50),
         };
         let held_up = [(1, 9, 51, "a"), (2, 30, 31, "b")];
-        assert_eq!(judged(&held_up, &[cut("a")]), (0, 1));
+        assert_eq!(count_findings(&held_up, &[cut("a")]), (0, 1));
         assert_eq!(
-            judged(&held_up, &[cut("b")]),
+            count_findings(&held_up, &[cut("b")]),
             (1, 0),
             "the partition affected a different server"
         );
         let sent_later = [(1, 40, 51, "a"), (2, 30, 31, "b")];
-        assert_eq!(judged(&sent_later, &[cut("a")]), (1, 0));
+        assert_eq!(count_findings(&sent_later, &[cut("a")]), (1, 0));
         let before_the_cut = [(1, 3, 9, "a"), (2, 4, 5, "b")];
-        assert_eq!(judged(&before_the_cut, &[cut("a")]), (1, 0));
+        assert_eq!(count_findings(&before_the_cut, &[cut("a")]), (1, 0));
     }
 }

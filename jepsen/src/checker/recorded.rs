@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use super::{Staleness, Verdict, judge_history};
+use super::{Staleness, Verdict, check_history};
 use crate::history::{Edn, Event, Kind};
 
 const SERIALIZABLE: &str = include_str!("../../recorded/history-append-serializable.edn");
@@ -17,12 +17,12 @@ fn events(text: &str) -> Vec<Event> {
     Event::parse_all(text).expect("the recorded history is valid")
 }
 
-fn judged(name: &str, events: &[Event]) -> Verdict {
+fn run_checker(name: &str, events: &[Event]) -> Verdict {
     let staleness = Staleness {
         bound: Duration::from_secs(5),
-        calm: Vec::new(),
+        fault_free: Vec::new(),
     };
-    judge_history(name, events, &staleness).expect("the workload has a checker")
+    check_history(name, events, &staleness).expect("the workload has a checker")
 }
 
 fn has(verdict: &Verdict, anomaly: &str) -> bool {
@@ -39,7 +39,7 @@ fn change_lists(events: &mut [Event], mut change: impl FnMut(i64, &mut Vec<Edn>)
         for step in steps {
             let Edn::Vector(step) = step else { continue };
             if let [f, Edn::Integer(key), Edn::Vector(list)] = &mut step[..]
-                && f.word() == Some("r")
+                && f.as_str() == Some("r")
             {
                 change(*key, list);
             }
@@ -72,7 +72,7 @@ fn as_recorded_they_are_good_and_not_empty() {
         assert!(events.len() > 500, "{name}: {} events", events.len());
         let nodes: std::collections::BTreeSet<String> = events
             .iter()
-            .flat_map(|event| event.more.iter())
+            .flat_map(|event| event.extra.iter())
             .filter(|(key, _)| key == "node")
             .map(|(_, node)| node.to_string())
             .collect();
@@ -80,7 +80,7 @@ fn as_recorded_they_are_good_and_not_empty() {
             nodes.len() > 1,
             "{name}: the history contains no failover: {nodes:?}"
         );
-        let verdict = judged(name, &events);
+        let verdict = run_checker(name, &events);
         assert!(verdict.is_good(), "{name}: {verdict}");
     }
 }
@@ -92,7 +92,7 @@ fn an_element_dropped_from_every_list_is_a_lost_write() {
     change_lists(&mut events, |key, list| {
         list.retain(|element| key != list_key || *element != removed)
     });
-    assert!(has(&judged("append-serializable", &events), "lost-write"));
+    assert!(has(&run_checker("append-serializable", &events), "lost-write"));
 }
 
 #[test]
@@ -106,7 +106,7 @@ fn two_elements_that_change_places_in_one_list_are_seen() {
         }
     });
     assert!(has(
-        &judged("append-serializable", &events),
+        &run_checker("append-serializable", &events),
         "incompatible-order"
     ));
 }
@@ -119,7 +119,7 @@ fn two_elements_that_change_places_in_every_list_are_a_cycle_in_real_time() {
         0..=5 => list.clear(),
         _ => list.swap(0, 5),
     });
-    let verdict = judged("append-serializable", &events);
+    let verdict = run_checker("append-serializable", &events);
     assert!(has(&verdict, "G0-realtime"), "{verdict}");
 }
 
@@ -143,7 +143,7 @@ fn an_acknowledged_append_called_failed_is_an_aborted_read() {
         .find(has_append)
         .expect("the append was acknowledged")
         .kind = Kind::Fail;
-    assert!(has(&judged("append-serializable", &events), "G1a"));
+    assert!(has(&run_checker("append-serializable", &events), "G1a"));
 }
 
 /// Marks each acknowledged write as failed in turn. Not every case is detectable, because the value
@@ -158,7 +158,7 @@ fn acknowledged_writes_called_failed_are_seen_by_the_register() {
     for index in writes.iter().take(tried) {
         let mut events = original.clone();
         events[*index].kind = Kind::Fail;
-        seen += usize::from(has(&judged("register", &events), "not-linearizable"));
+        seen += usize::from(has(&run_checker("register", &events), "not-linearizable"));
     }
     assert!(seen * 4 > tried, "detected {seen} of {tried}");
 }
@@ -175,7 +175,7 @@ fn one_read_of_another_value_is_seen_by_the_register() {
     if let Edn::Vector(pair) = &mut read.value {
         pair[1] = Edn::Integer(77);
     }
-    assert!(has(&judged("register", &events), "not-linearizable"));
+    assert!(has(&run_checker("register", &events), "not-linearizable"));
 }
 
 #[test]
@@ -192,13 +192,13 @@ fn one_coin_too_many_is_seen_by_the_bank() {
     {
         *balance += 1;
     }
-    assert!(has(&judged("bank", &events), "wrong-total"));
+    assert!(has(&run_checker("bank", &events), "wrong-total"));
 }
 
 #[test]
 fn two_reads_of_a_session_that_change_places_went_back() {
     let mut events = events(MONOTONIC);
-    let session = |entry: &Event| entry.more.iter().find(|(key, _)| key == "session").cloned();
+    let session = |entry: &Event| entry.extra.iter().find(|(key, _)| key == "session").cloned();
     let is_read = |entry: &Event| entry.kind == Kind::Ok && entry.f == "read";
     let pair = (0..events.len()).find_map(|index| {
         let one = Some(&events[index]).filter(|entry| is_read(entry))?;
@@ -214,7 +214,7 @@ fn two_reads_of_a_session_that_change_places_went_back() {
     let (one, other) = pair.expect("some session saw the value increase");
     let value = events[one].value.clone();
     events[one].value = std::mem::replace(&mut events[other].value, value);
-    assert!(has(&judged("monotonic", &events), "value-went-back"));
+    assert!(has(&run_checker("monotonic", &events), "value-went-back"));
 }
 
 /// Applies `change` to the index and elements of every set read.
@@ -237,7 +237,7 @@ fn an_element_missing_from_one_late_read_is_seen() {
             elements.remove(0);
         }
     });
-    let verdict = judged("set-full", &events);
+    let verdict = run_checker("set-full", &events);
     assert!(has(&verdict, "missing-after-acknowledged"), "{verdict}");
     assert!(has(&verdict, "vanished"), "{verdict}");
 }
@@ -263,7 +263,7 @@ fn an_addition_of_unknown_end_that_is_seen_once_has_vanished() {
     {
         event.kind = Kind::Info;
     }
-    let verdict = judged("set-full", &events);
+    let verdict = run_checker("set-full", &events);
     assert!(has(&verdict, "vanished"), "{verdict}");
-    assert!(judged("cancel", &events).is_good());
+    assert!(run_checker("cancel", &events).is_good());
 }

@@ -32,7 +32,7 @@ impl Action {
     }
 }
 
-enum Searched {
+enum SearchResult {
     Linearizable,
     /// No linearization exists. The furthest attempt stopped at the completion of this operation.
     Stuck(usize),
@@ -44,27 +44,27 @@ pub fn check(operations: &[Operation], steps: usize) -> Verdict {
     let mut keys: BTreeMap<i64, Vec<(&Operation, Action)>> = BTreeMap::new();
     let mut verdict = Verdict::new("register", String::new());
     for operation in operations.iter().filter(|op| op.kind != Kind::Fail) {
-        match parsed(operation) {
+        match parse(operation) {
             // A read with an unknown result constrains nothing.
             Some((_, Action::Read(_))) if operation.kind == Kind::Info => {}
             Some((key, action)) => keys.entry(key).or_default().push((operation, action)),
             None => verdict
                 .unknown
-                .push(format!("could not parse operation: {}", operation.told())),
+                .push(format!("could not parse operation: {}", operation.describe())),
         }
     }
     let counted: usize = keys.values().map(Vec::len).sum();
-    verdict.looked_at = format!("{counted} operations on {} keys", keys.len());
+    verdict.summary = format!("{counted} operations on {} keys", keys.len());
     for (key, all) in &keys {
         match search(all, steps) {
-            Searched::Linearizable => {}
-            Searched::Stuck(at) => {
+            SearchResult::Linearizable => {}
+            SearchResult::Stuck(at) => {
                 let evidence = evidence(all, at);
                 verdict
                     .violations
                     .push(Finding::new("not-linearizable", evidence));
             }
-            Searched::BoundHit => {
+            SearchResult::BoundHit => {
                 verdict
                     .unknown
                     .push(format!("key {key}: the search exceeded {steps} steps"));
@@ -79,7 +79,7 @@ pub fn check(operations: &[Operation], steps: usize) -> Verdict {
     verdict
 }
 
-fn parsed(operation: &Operation) -> Option<(i64, Action)> {
+fn parse(operation: &Operation) -> Option<(i64, Action)> {
     let [key, value] = operation.value.elements()? else {
         return None;
     };
@@ -154,7 +154,7 @@ impl Entries {
     }
 }
 
-fn search(operations: &[(&Operation, Action)], steps: usize) -> Searched {
+fn search(operations: &[(&Operation, Action)], steps: usize) -> SearchResult {
     let mut entries = Entries::new(operations);
     let mut done = vec![0_u64; operations.len() / 64 + 1];
     let mut value: Option<i64> = None;
@@ -164,7 +164,7 @@ fn search(operations: &[(&Operation, Action)], steps: usize) -> Searched {
     let mut entry = entries.next[0];
     for _ in 0..steps {
         let Some((index, is_end)) = entries.all.get(entry).copied() else {
-            return Searched::Linearizable;
+            return SearchResult::Linearizable;
         };
         if !is_end {
             if let Some(after) = operations[index].1.after(value) {
@@ -183,18 +183,18 @@ fn search(operations: &[(&Operation, Action)], steps: usize) -> Searched {
         }
         // Unknown completions sort last, so every other operation has been linearized.
         if operations[index].0.completed.is_none() {
-            return Searched::Linearizable;
+            return SearchResult::Linearizable;
         }
         stuck = stuck.max(entry);
         let Some((last, before)) = path.pop() else {
-            return Searched::Stuck(entries.all[stuck].0);
+            return SearchResult::Stuck(entries.all[stuck].0);
         };
         value = before;
         done[last / 64] &= !(1 << (last % 64));
         entries.put_back(last);
         entry = entries.next[entries.begin[last]];
     }
-    Searched::BoundHit
+    SearchResult::BoundHit
 }
 
 /// Describes the operation that cannot be linearized, the concurrent ones and the three before.
@@ -212,13 +212,13 @@ fn evidence(operations: &[(&Operation, Action)], at: usize) -> Vec<String> {
     }
     before.sort_by_key(|op| op.completed);
     let last = before.iter().rev().take(3).rev();
-    let mut lines: Vec<String> = last.map(|op| format!("before: {}", op.told())).collect();
+    let mut lines: Vec<String> = last.map(|op| format!("before: {}", op.describe())).collect();
     lines.extend(
         concurrent
             .iter()
-            .map(|op| format!("concurrent: {}", op.told())),
+            .map(|op| format!("concurrent: {}", op.describe())),
     );
-    lines.push(format!("not linearizable: {}", stuck.told()));
+    lines.push(format!("not linearizable: {}", stuck.describe()));
     lines
 }
 

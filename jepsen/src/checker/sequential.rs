@@ -25,7 +25,7 @@ pub fn check(operations: &[Operation]) -> Verdict {
     let reads: Vec<(&Operation, Chains)> = operations
         .iter()
         .filter(|entry| entry.kind == Kind::Ok)
-        .filter_map(|entry| Some((entry, looked(entry)?)))
+        .filter_map(|entry| Some((entry, parse_chains(entry)?)))
         .collect();
     let chains: usize = reads.iter().map(|(_, chains)| chains.len()).sum();
     let summary = format!(
@@ -48,14 +48,14 @@ pub fn check(operations: &[Operation]) -> Verdict {
                     entry.kind != Kind::Fail && Some(entry.invoked) < read.completed
                 });
                 if !is_sent {
-                    verdict.note("never-written", vec![describe(*chain, links)]);
+                    verdict.add_violation("never-written", vec![describe(*chain, links)]);
                 }
             }
             let newest = links.iter().max().copied().unwrap_or(0);
             if let Some(gap) = (0..newest).find(|link| !links.contains(link)) {
-                let description = writes.get(&(*chain, gap)).map(|entry| entry.told());
+                let description = writes.get(&(*chain, gap)).map(|entry| entry.describe());
                 let evidence = [Some(describe(*chain, links)), description];
-                verdict.note("gap", evidence.into_iter().flatten());
+                verdict.add_violation("gap", evidence.into_iter().flatten());
             }
         }
         if read.f != "read-all" {
@@ -67,14 +67,14 @@ pub fn check(operations: &[Operation]) -> Verdict {
         };
         let mut acknowledged = writes.iter().filter(|(_, entry)| entry.kind == Kind::Ok);
         if let Some((_, lost)) = acknowledged.find(|(key, _)| !has(key)) {
-            verdict.note("lost-write", vec![lost.told()]);
+            verdict.add_violation("lost-write", vec![lost.describe()]);
         }
     }
     verdict
 }
 
 /// Parses the result of a read.
-fn looked(read: &Operation) -> Option<Chains> {
+fn parse_chains(read: &Operation) -> Option<Chains> {
     let chain = |value: &Edn| match value.elements() {
         Some([chain, links]) => Some((chain.integer()?, links.numbers()?)),
         _ => None,

@@ -16,7 +16,7 @@ pub enum Vanishing {
     Never,
     /// Elements whose addition has an unknown outcome. If a client cancels the wait for synchronous
     /// replication, the commit becomes visible before any standby has it.
-    OfUnknown,
+    IfUnknown,
 }
 
 /// The additions and reads of one set.
@@ -61,12 +61,12 @@ pub fn check(operations: &[Operation], property: &str, vanishing: Vanishing) -> 
     );
     let mut verdict = Verdict::new(property, summary);
     for set in sets.values() {
-        judge(set, vanishing, &mut verdict);
+        check_set(set, vanishing, &mut verdict);
     }
     verdict
 }
 
-fn judge(set: &Set, vanishing: Vanishing, verdict: &mut Verdict) {
+fn check_set(set: &Set, vanishing: Vanishing, verdict: &mut Verdict) {
     // For each element, the earliest completed read that contains it.
     let mut first_seen: BTreeMap<i64, (&Operation, u64)> = BTreeMap::new();
     for (read, completed, elements) in &set.reads {
@@ -77,10 +77,10 @@ fn judge(set: &Set, vanishing: Vanishing, verdict: &mut Verdict) {
             }
             match set.adds.get(element) {
                 Some(add) if add.kind == Kind::Fail => {
-                    verdict.note("failed-add-read", vec![add.told(), read.told()]);
+                    verdict.add_violation("failed-add-read", vec![add.describe(), read.describe()]);
                 }
                 Some(add) if add.invoked < *completed => {}
-                _ => verdict.note("never-added", vec![format!("{element}"), read.told()]),
+                _ => verdict.add_violation("never-added", vec![format!("{element}"), read.describe()]),
             }
         }
     }
@@ -92,19 +92,19 @@ fn judge(set: &Set, vanishing: Vanishing, verdict: &mut Verdict) {
         for (element, add) in missing {
             let acknowledged = add.completed.filter(|_| add.kind == Kind::Ok);
             if acknowledged.is_some_and(|at| at < read.invoked) {
-                verdict.note(
+                verdict.add_violation(
                     "missing-after-acknowledged",
-                    vec![add.told(), read.told(), format!("the read lacks {element}")],
+                    vec![add.describe(), read.describe(), format!("the read lacks {element}")],
                 );
             }
-            let may_vanish = vanishing == Vanishing::OfUnknown && add.kind == Kind::Info;
+            let may_vanish = vanishing == Vanishing::IfUnknown && add.kind == Kind::Info;
             if let Some((before, seen)) = first_seen.get(element)
                 && *seen < read.invoked
                 && !may_vanish
             {
-                verdict.note(
+                verdict.add_violation(
                     "vanished",
-                    vec![add.told(), before.told(), read.told(), format!("{element}")],
+                    vec![add.describe(), before.describe(), read.describe(), format!("{element}")],
                 );
             }
         }
@@ -135,7 +135,7 @@ mod tests {
     #[test]
     fn what_was_acknowledged_is_missing() {
         let bad = ADDED.to_owned() + "1 invoke read [1 nil] / 1 ok read [1 []]";
-        for vanishing in [Vanishing::Never, Vanishing::OfUnknown] {
+        for vanishing in [Vanishing::Never, Vanishing::IfUnknown] {
             assert_eq!(anomalies(&bad, vanishing), ["missing-after-acknowledged"]);
         }
     }
@@ -145,7 +145,7 @@ mod tests {
         let bad = "0 invoke add [1 7] / 0 info add [1 7] / 1 invoke read [1 nil] / 1 ok read [1 [7]] / \
                    2 invoke read [1 nil] / 2 ok read [1 []]";
         assert_eq!(anomalies(bad, Vanishing::Never), ["vanished"]);
-        assert!(anomalies(bad, Vanishing::OfUnknown).is_empty());
+        assert!(anomalies(bad, Vanishing::IfUnknown).is_empty());
         // Concurrent reads may differ.
         let good = "0 invoke add [1 7] / 0 info add [1 7] / 1 invoke read [1 nil] / 2 invoke read [1 nil] / \
                     1 ok read [1 [7]] / 2 ok read [1 []]";
@@ -160,6 +160,6 @@ mod tests {
         assert_eq!(anomalies(&early, Vanishing::Never), ["never-added"]);
         let failed =
             "0 invoke add [1 7] / 0 fail add [1 7] / 1 invoke read [1 nil] / 1 ok read [1 [7]]";
-        assert_eq!(anomalies(failed, Vanishing::OfUnknown), ["failed-add-read"]);
+        assert_eq!(anomalies(failed, Vanishing::IfUnknown), ["failed-add-read"]);
     }
 }

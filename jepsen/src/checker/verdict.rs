@@ -36,7 +36,7 @@ pub struct Verdict {
     /// The property's name.
     pub property: String,
     /// A summary of the data that was checked.
-    pub looked_at: String,
+    pub summary: String,
     /// Anomalies that violate the property.
     pub violations: Vec<Finding>,
     /// Anomalies that the durability mode or isolation level allows.
@@ -50,13 +50,13 @@ impl Verdict {
     pub fn new(property: &str, summary: String) -> Self {
         Self {
             property: property.to_owned(),
-            looked_at: summary,
+            summary,
             ..Self::default()
         }
     }
 
     /// Records a violation, unless one with the same anomaly is already recorded.
-    pub fn note(&mut self, anomaly: &str, evidence: impl IntoIterator<Item = String>) {
+    pub fn add_violation(&mut self, anomaly: &str, evidence: impl IntoIterator<Item = String>) {
         if self
             .violations
             .iter()
@@ -74,7 +74,7 @@ impl Verdict {
     /// Marks all violations as allowed, for a mode that does not guarantee the property. Incomplete
     /// searches are allowed too, because lost rows can cause more anomalies than the step limit
     /// covers.
-    pub fn forgiven(mut self) -> Self {
+    pub fn allow_all(mut self) -> Self {
         self.allowed.append(&mut self.violations);
         let inconclusive = self
             .unknown
@@ -92,7 +92,7 @@ impl fmt::Display for Verdict {
             (true, false) => "UNKNOWN",
             (false, _) => "VIOLATED",
         };
-        write!(f, "{}: {status} ({})", self.property, self.looked_at)?;
+        write!(f, "{}: {status} ({})", self.property, self.summary)?;
         for finding in &self.violations {
             write!(f, "\n    VIOLATION {finding}")?;
         }

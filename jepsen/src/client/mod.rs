@@ -4,4 +4,4 @@ mod outcome;
 mod session;
 
 pub use outcome::{Observed, Outcome, Stage, outcome};
-pub use session::{Places, Session, array};
+pub use session::{Servers, Session, array};

@@ -8,7 +8,7 @@ use crate::history::{Edn, Kind};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stage {
     /// The transaction is still open or the operation is read-only, so nothing can have committed.
-    Before,
+    BeforeCommit,
     /// COMMIT or an autocommit statement was sent.
     Commit,
 }
@@ -20,7 +20,7 @@ pub enum Observed {
     Done,
     /// A command tag with the warning that the wait for synchronous replication was cancelled. The
     /// commit may exist only on the primary.
-    DoneUnconfirmed,
+    DoneUnreplicated,
     /// An error with this SQLSTATE.
     Refused(String),
     /// The connection closed or the statement timed out.
@@ -33,7 +33,7 @@ pub struct Outcome {
     /// `Ok`, `Fail` or `Info`.
     pub kind: Kind,
     /// Additional fields for the event.
-    pub more: Vec<(String, Edn)>,
+    pub extra: Vec<(String, Edn)>,
 }
 
 impl Outcome {
@@ -46,18 +46,18 @@ impl Outcome {
 /// Classifies an observation.
 pub fn outcome(stage: Stage, observed: &Observed) -> Outcome {
     let kind = match (stage, observed) {
-        (Stage::Before | Stage::Commit, Observed::Done) => Kind::Ok,
-        (Stage::Commit, Observed::DoneUnconfirmed) => Kind::Info,
+        (Stage::BeforeCommit | Stage::Commit, Observed::Done) => Kind::Ok,
+        (Stage::Commit, Observed::DoneUnreplicated) => Kind::Info,
         // Nothing was committed, so the warning is irrelevant.
-        (Stage::Before, Observed::DoneUnconfirmed) => Kind::Ok,
-        (Stage::Before, _) => Kind::Fail,
+        (Stage::BeforeCommit, Observed::DoneUnreplicated) => Kind::Ok,
+        (Stage::BeforeCommit, _) => Kind::Fail,
         (Stage::Commit, Observed::Refused(state)) => refused_commit(state),
         (Stage::Commit, Observed::Lost) => Kind::Info,
     };
     let word = |name: &str, word: &str| (name.to_owned(), Edn::keyword(word));
     let extra = match observed {
         Observed::Done => Vec::new(),
-        Observed::DoneUnconfirmed => {
+        Observed::DoneUnreplicated => {
             vec![("acked-with-warning".to_owned(), Edn::Bool(true))]
         }
         Observed::Refused(state) => vec![
@@ -69,7 +69,7 @@ pub fn outcome(stage: Stage, observed: &Observed) -> Outcome {
         }
         Observed::Lost => vec![word("error", "connection-lost-before-commit")],
     };
-    Outcome { kind, more: extra }
+    Outcome { kind, extra }
 }
 
 /// Returns `Fail` for errors that PostgreSQL is known to raise before it writes the commit record,
@@ -99,7 +99,7 @@ mod tests {
         let refused = |state: &str| Observed::Refused(state.to_owned());
         let table = [
             (Stage::Commit, Observed::Done, Kind::Ok),
-            (Stage::Commit, Observed::DoneUnconfirmed, Kind::Info),
+            (Stage::Commit, Observed::DoneUnreplicated, Kind::Info),
             (Stage::Commit, refused("40001"), Kind::Fail),
             (Stage::Commit, refused("40P01"), Kind::Fail),
             (Stage::Commit, refused("25006"), Kind::Fail),
@@ -111,10 +111,10 @@ mod tests {
             (Stage::Commit, refused("57014"), Kind::Info),
             (Stage::Commit, refused("XX000"), Kind::Info),
             (Stage::Commit, Observed::Lost, Kind::Info),
-            (Stage::Before, Observed::Done, Kind::Ok),
-            (Stage::Before, refused("57014"), Kind::Fail),
-            (Stage::Before, refused("57P01"), Kind::Fail),
-            (Stage::Before, Observed::Lost, Kind::Fail),
+            (Stage::BeforeCommit, Observed::Done, Kind::Ok),
+            (Stage::BeforeCommit, refused("57014"), Kind::Fail),
+            (Stage::BeforeCommit, refused("57P01"), Kind::Fail),
+            (Stage::BeforeCommit, Observed::Lost, Kind::Fail),
             (Stage::Commit, refused("57P03"), Kind::Fail),
         ];
         for (stage, observed, kind) in table {
@@ -128,7 +128,7 @@ mod tests {
 
     #[test]
     fn a_cancelled_wait_is_flagged() {
-        let found = outcome(Stage::Commit, &Observed::DoneUnconfirmed);
-        assert_eq!(found.more[0].0, "acked-with-warning");
+        let found = outcome(Stage::Commit, &Observed::DoneUnreplicated);
+        assert_eq!(found.extra[0].0, "acked-with-warning");
     }
 }

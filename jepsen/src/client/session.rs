@@ -13,20 +13,20 @@ use tokio_postgres::{Client, NoTls, SimpleQueryMessage};
 use super::{Observed, Outcome, Stage, outcome};
 use crate::history::Edn;
 
-const CONNECT_LIMIT: Duration = Duration::from_millis(500);
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 /// Longer than `deadlock_timeout`. The session is abandoned when it expires.
-const STATEMENT_LIMIT: Duration = Duration::from_secs(3);
+const STATEMENT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Delay after a failed connection attempt, because each attempt forks a backend.
-const TRY_AGAIN: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// The servers that a client can connect to.
 #[derive(Clone, Debug)]
-pub struct Places {
+pub struct Servers {
     servers: Vec<(String, String)>,
     login: Login,
 }
 
-impl Places {
+impl Servers {
     /// Lists every member that runs PostgreSQL.
     pub fn of(cluster: &Cluster) -> Self {
         let databases = cluster.members.iter().filter(|member| !member.is_witness);
@@ -66,7 +66,7 @@ impl Places {
         let (name, address) = &self.servers[*turn % self.servers.len()];
         let mut config = self.login.config(address, POSTGRES_PORT);
         config.target_session_attrs(attrs);
-        match sql::connect_and_listen(&config, CONNECT_LIMIT).await {
+        match sql::connect_and_listen(&config, CONNECT_TIMEOUT).await {
             Ok((client, notices)) => Some(Session {
                 client,
                 notices,
@@ -75,7 +75,7 @@ impl Places {
             }),
             Err(_) => {
                 *turn += 1;
-                tokio::time::sleep(TRY_AGAIN).await;
+                tokio::time::sleep(RETRY_DELAY).await;
                 None
             }
         }
@@ -104,24 +104,24 @@ impl Session {
     }
 
     /// The event fields that identify the server.
-    pub fn facts(&self) -> Vec<(String, Edn)> {
+    pub fn event_fields(&self) -> Vec<(String, Edn)> {
         vec![("node".to_owned(), Edn::Text(self.node.clone()))]
     }
 
     /// Runs a statement and returns its rows, or the outcome if it did not succeed. After an error
     /// before the commit, the caller must end an open transaction with `rollback`.
-    pub async fn ask(&self, stage: Stage, sql: &str) -> Result<Vec<Vec<String>>, Outcome> {
+    pub async fn query(&self, stage: Stage, sql: &str) -> Result<Vec<Vec<String>>, Outcome> {
         let (rows, observed) = self.observe(sql).await;
         let mut found = outcome(stage, &observed);
         if found.is_ok() {
             return Ok(rows);
         }
-        found.more.extend(self.facts());
+        found.extra.extend(self.event_fields());
         Err(found)
     }
 
     /// Rolls back the transaction, or closes the session if that fails.
-    pub async fn give_up(self) -> Option<Self> {
+    pub async fn rollback(self) -> Option<Self> {
         match self.observe("ROLLBACK").await.1 {
             Observed::Done if !self.is_closed() => Some(self),
             _ => None,
@@ -130,13 +130,13 @@ impl Session {
 
     async fn observe(&self, sql: &str) -> (Vec<Vec<String>>, Observed) {
         self.notices.take();
-        let result = tokio::time::timeout(STATEMENT_LIMIT, self.answer(sql)).await;
+        let result = tokio::time::timeout(STATEMENT_TIMEOUT, self.execute(sql)).await;
         let warnings = self.notices.take();
         match result {
             Ok(Ok(messages)) => {
                 let is_unreplicated = warnings.iter().any(|text| text.starts_with(CANCELLED));
                 let observed = match is_unreplicated {
-                    true => Observed::DoneUnconfirmed,
+                    true => Observed::DoneUnreplicated,
                     false => Observed::Done,
                 };
                 (messages.iter().filter_map(row).collect(), observed)
@@ -151,7 +151,7 @@ impl Session {
 
     /// Runs a statement. Waits for any cancel request to complete, so that it cannot hit the next
     /// statement.
-    async fn answer(&self, sql: &str) -> Result<Vec<SimpleQueryMessage>, tokio_postgres::Error> {
+    async fn execute(&self, sql: &str) -> Result<Vec<SimpleQueryMessage>, tokio_postgres::Error> {
         let query = self.client.simple_query(sql);
         let Some(after) = self.cancel_after else {
             return query.await;
@@ -162,7 +162,7 @@ impl Session {
             () = tokio::time::sleep(after) => {}
         }
         let token = self.client.cancel_token();
-        let cancel = tokio::time::timeout(CONNECT_LIMIT, token.cancel_query(NoTls));
+        let cancel = tokio::time::timeout(CONNECT_TIMEOUT, token.cancel_query(NoTls));
         tokio::join!(query, cancel).0
     }
 }

@@ -54,7 +54,7 @@ impl Edn {
     }
 
     /// The text of a keyword or string.
-    pub fn word(&self) -> Option<&str> {
+    pub fn as_str(&self) -> Option<&str> {
         match self {
             Edn::Keyword(word) | Edn::Text(word) => Some(word),
             _ => None,

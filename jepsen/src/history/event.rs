@@ -19,7 +19,7 @@ pub enum Kind {
 
 impl Kind {
     /// The keyword used in history files.
-    pub fn word(self) -> &'static str {
+    pub fn as_str(self) -> &'static str {
         match self {
             Kind::Invoke => "invoke",
             Kind::Ok => "ok",
@@ -30,7 +30,7 @@ impl Kind {
 
     fn parse(name: &str) -> Result<Self> {
         let all = [Kind::Invoke, Kind::Ok, Kind::Fail, Kind::Info];
-        let found = all.into_iter().find(|kind| kind.word() == name);
+        let found = all.into_iter().find(|kind| kind.as_str() == name);
         found.with_context(|| format!("unknown event type {name}"))
     }
 }
@@ -59,7 +59,7 @@ pub struct Event {
     /// The arguments and, on completion, the values read.
     pub value: Edn,
     /// Additional fields, such as `node`, `error` and `sqlstate`.
-    pub more: Vec<(String, Edn)>,
+    pub extra: Vec<(String, Edn)>,
 }
 
 impl Event {
@@ -73,12 +73,12 @@ impl Event {
         let fixed = [
             ("index", integer(index as u64)),
             ("time", integer(self.time)),
-            ("type", Edn::keyword(self.kind.word())),
+            ("type", Edn::keyword(self.kind.as_str())),
             ("process", process),
             ("f", Edn::keyword(&self.f)),
             ("value", self.value.clone()),
         ];
-        let extra = self.more.iter();
+        let extra = self.extra.iter();
         let extra = extra.map(|(key, value)| (key.as_str(), value.clone()));
         Edn::map(fixed.into_iter().chain(extra)).to_string()
     }
@@ -94,14 +94,14 @@ impl Event {
         let (mut time, mut kind, mut process, mut f) = (None, None, None, None);
         let (mut value, mut extra) = (Edn::Nil, Vec::new());
         for (key, found) in entries {
-            match key.word().context("event key is not a keyword")? {
+            match key.as_str().context("event key is not a keyword")? {
                 "index" => {}
                 "time" => time = found.integer().and_then(|nanos| u64::try_from(nanos).ok()),
-                "type" => kind = found.word().map(Kind::parse).transpose()?,
+                "type" => kind = found.as_str().map(Kind::parse).transpose()?,
                 "process" => {
                     process = Some(found.integer().map_or(Process::Nemesis, Process::Client));
                 }
-                "f" => f = found.word().map(str::to_owned),
+                "f" => f = found.as_str().map(str::to_owned),
                 "value" => value = found,
                 other => extra.push((other.to_owned(), found)),
             }
@@ -113,7 +113,7 @@ impl Event {
             process: process.with_context(missing)?,
             f: f.with_context(missing)?,
             value,
-            more: extra,
+            extra,
         })
     }
 

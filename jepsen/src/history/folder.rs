@@ -16,7 +16,7 @@ impl Folder {
     ///
     /// # Errors
     /// The directory cannot be created.
-    pub fn make(path: &Path) -> Result<Self> {
+    pub fn create(path: &Path) -> Result<Self> {
         fs::create_dir_all(path)
             .with_context(|| format!("could not create directory {}", path.display()))?;
         Ok(Self(path.to_owned()))
@@ -48,7 +48,7 @@ impl Folder {
                     *number += first;
                     next = next.max(*number + 1);
                 }
-                event.more.push(("workload".to_owned(), Edn::keyword(name)));
+                event.extra.push(("workload".to_owned(), Edn::keyword(name)));
                 all.push(event);
             }
             first = next;

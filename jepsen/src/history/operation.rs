@@ -20,18 +20,18 @@ pub struct Operation {
     /// The completion time, or `None` if the outcome is unknown.
     pub completed: Option<u64>,
     /// The additional fields of the last event.
-    pub more: Vec<(String, Edn)>,
+    pub extra: Vec<(String, Edn)>,
 }
 
 impl Operation {
     /// Looks up an additional field.
     pub fn get(&self, name: &str) -> Option<&Edn> {
-        let found = self.more.iter().find(|(key, _)| key == name);
+        let found = self.extra.iter().find(|(key, _)| key == name);
         found.map(|(_, value)| value)
     }
 
     /// Formats the operation as a line of evidence, with times in seconds.
-    pub fn told(&self) -> String {
+    pub fn describe(&self) -> String {
         let seconds =
             |time: u64| format!("{:.6}", std::time::Duration::from_nanos(time).as_secs_f64());
         let end = self.completed.map_or("?".to_owned(), seconds);
@@ -41,7 +41,7 @@ impl Operation {
         format!(
             "process {} :{} :{} {} [{} s, {end} s]{node}",
             self.process,
-            self.kind.word(),
+            self.kind.as_str(),
             self.f,
             self.value,
             seconds(self.invoked)
@@ -66,12 +66,12 @@ pub fn operations(events: &[Event]) -> Vec<Operation> {
                 kind: Kind::Info,
                 invoked: event.time,
                 completed: None,
-                more: event.more.clone(),
+                extra: event.extra.clone(),
             });
         } else if let Some(index) = pending.remove(&process) {
             let operation = &mut all[index];
             operation.kind = event.kind;
-            operation.more.clone_from(&event.more);
+            operation.extra.clone_from(&event.extra);
             if event.kind == Kind::Ok {
                 operation.value = event.value.clone();
             }

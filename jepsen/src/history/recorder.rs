@@ -18,7 +18,7 @@ struct Recorded {
 
 /// An operation that has been invoked but not completed.
 #[derive(Debug)]
-pub struct Ticket {
+pub struct PendingOperation {
     process: i64,
     f: &'static str,
     value: Edn,
@@ -33,16 +33,16 @@ impl Recorder {
     }
 
     /// Records an invocation. Call this before sending the first byte.
-    pub fn invoke(&self, process: i64, f: &'static str, value: Edn) -> Ticket {
+    pub fn invoke(&self, process: i64, f: &'static str, value: Edn) -> PendingOperation {
         self.push(process, Kind::Invoke, f, value.clone(), Vec::new());
-        Ticket { process, f, value }
+        PendingOperation { process, f, value }
     }
 
     /// Records a completion. Call this after reading the last byte. `result` is `None` if the
     /// operation read nothing.
     pub fn complete(
         &self,
-        pending: Ticket,
+        pending: PendingOperation,
         kind: Kind,
         result: Option<Edn>,
         extra: Vec<(String, Edn)>,
@@ -73,7 +73,7 @@ impl Recorder {
             process: Process::Client(process),
             f: f.to_owned(),
             value,
-            more: extra,
+            extra,
         });
     }
 

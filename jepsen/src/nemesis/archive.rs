@@ -2,7 +2,7 @@
 
 use anyhow::Result;
 use cluster_tests::Cluster;
-use cluster_tests::store::Line;
+use cluster_tests::store::StoreFault;
 
 use super::Fault;
 
@@ -13,11 +13,11 @@ use super::Fault;
 pub fn begin(fault: Fault, cluster: &Cluster) -> Result<()> {
     match fault {
         Fault::CloseArchive => cluster.close_repository(),
-        Fault::RefuseStore => cluster.spoil_store(Line::Refuses),
-        Fault::FailStore => cluster.spoil_store(Line::Fails),
-        Fault::BreakStore => cluster.spoil_store(Line::Breaks),
-        Fault::SilenceStore => cluster.spoil_store(Line::IsSilent),
-        Fault::LyingStore => cluster.spoil_store(Line::Lies),
+        Fault::RefuseStore => cluster.set_store_fault(StoreFault::Refuses),
+        Fault::FailStore => cluster.set_store_fault(StoreFault::Overloaded),
+        Fault::BreakStore => cluster.set_store_fault(StoreFault::Disconnects),
+        Fault::SilenceStore => cluster.set_store_fault(StoreFault::Hangs),
+        Fault::LyingStore => cluster.set_store_fault(StoreFault::DropsWrites),
         _ => cluster.freeze_repository(),
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use cluster_tests::Member;
-use cluster_tests::clocks::Wrong;
+use cluster_tests::clocks::ClockSkew;
 
 use super::Fault;
 
@@ -22,26 +22,26 @@ const HALT: i64 = -1_000_000;
 /// # Errors
 /// The daemon was not started with an adjustable clock.
 pub fn begin(fault: Fault, member: &Member, delay: Duration) -> Result<()> {
-    let normal = Wrong::default();
+    let normal = ClockSkew::default();
     let is_ahead = delay.as_millis().is_multiple_of(2);
     member.set_clock(match fault {
-        Fault::StepClock => Wrong {
+        Fault::StepClock => ClockSkew {
             wall: if is_ahead { STEP } else { -STEP },
             ..normal
         },
-        Fault::JumpClock => Wrong {
+        Fault::JumpClock => ClockSkew {
             ahead: delay,
             ..normal
         },
-        Fault::FastClock => Wrong {
+        Fault::FastClock => ClockSkew {
             faster: RATE,
             ..normal
         },
-        Fault::SlowClock => Wrong {
+        Fault::SlowClock => ClockSkew {
             faster: -RATE,
             ..normal
         },
-        _ => Wrong {
+        _ => ClockSkew {
             faster: HALT,
             ..normal
         },
@@ -53,11 +53,11 @@ pub fn begin(fault: Fault, member: &Member, delay: Duration) -> Result<()> {
 /// # Errors
 /// The daemon could not be killed or the clock could not be set.
 pub fn end(member: &mut Member) -> Result<()> {
-    if !member.has_wrong_clock() {
+    if !member.has_skewed_clock() {
         return Ok(());
     }
     if member.is_running() {
         member.kill_daemon()?;
     }
-    member.set_clock(Wrong::default())
+    member.set_clock(ClockSkew::default())
 }

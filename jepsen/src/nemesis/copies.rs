@@ -9,16 +9,16 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use cluster_tests::host::Host;
-use cluster_tests::{Cluster, Member, PATIENCE, wait_until};
+use cluster_tests::{Cluster, Member, WAIT_TIMEOUT, wait_until};
 
 use super::Fault;
 
 /// Time allowed for a restarted member to become available.
-const BACK: Duration = Duration::from_secs(40);
+const RESTART_TIMEOUT: Duration = Duration::from_secs(40);
 /// How long clients write before the older copy is restored.
-const SINCE: Duration = Duration::from_secs(2);
+const COPY_AGE: Duration = Duration::from_secs(2);
 /// Marker file for a member that must be replaced.
-const LOST: &str = "lost";
+const LOST_MARKER: &str = "lost";
 
 /// Restores an older copy or wipes the disk, and leaves the host down.
 ///
@@ -38,7 +38,7 @@ pub fn begin(fault: Fault, cluster: &mut Cluster, target: usize) -> Result<()> {
     cluster.members[target].kill_host()?;
     copy(&directory, &older)?;
     cluster.members[target].start()?;
-    let restarted = wait_until("the member to become available", BACK, || {
+    let restarted = wait_until("the member to become available", RESTART_TIMEOUT, || {
         let serves = |path: &str| {
             cluster
                 .get(target, path)
@@ -46,13 +46,13 @@ pub fn begin(fault: Fault, cluster: &mut Cluster, target: usize) -> Result<()> {
         };
         match serves("/replica") || serves("/primary") {
             true => Ok(()),
-            false => Err(cluster.seen()),
+            false => Err(cluster.describe()),
         }
     });
     if let Err(error) = restarted {
         return remove(&older).and(Err(error));
     }
-    std::thread::sleep(SINCE);
+    std::thread::sleep(COPY_AGE);
     let member = &mut cluster.members[target];
     member.kill_host()?;
     remove(&directory)?;
@@ -70,14 +70,14 @@ pub fn begin(fault: Fault, cluster: &mut Cluster, target: usize) -> Result<()> {
 pub fn replace_lost(cluster: &mut Cluster) -> Result<()> {
     for index in 0..cluster.members.len() {
         let member = &mut cluster.members[index];
-        let (name, mark) = (member.name.clone(), member.folder.join(LOST));
+        let (name, mark) = (member.name.clone(), member.folder.join(LOST_MARKER));
         if !mark.exists() {
             continue;
         }
         member.wipe_disk()?;
         member.start()?;
         // The request is rejected while the others still consider the lost member their leader.
-        wait_until("the member replacement to be accepted", PATIENCE, || {
+        wait_until("the member replacement to be accepted", WAIT_TIMEOUT, || {
             let result = cluster.ctl(&["members", "replace", &name, "--yes"]);
             result.map(drop).map_err(|error| format!("{error:#}"))
         })?;
@@ -87,7 +87,7 @@ pub fn replace_lost(cluster: &mut Cluster) -> Result<()> {
 }
 
 fn mark(member: &Member) -> Result<()> {
-    fs::write(member.folder.join(LOST), "").context("could not write the replacement marker")
+    fs::write(member.folder.join(LOST_MARKER), "").context("could not write the replacement marker")
 }
 
 fn copy(from: &Path, to: &Path) -> Result<()> {

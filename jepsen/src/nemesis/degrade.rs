@@ -21,7 +21,7 @@ pub fn begin(fault: Fault, cluster: &mut Cluster, primary: usize, delay: Duratio
     }
     std::thread::sleep(delay);
     match fault {
-        Fault::DegradeThenKill => kill::one(Fault::KillHost, &mut cluster.members[primary])?,
+        Fault::DegradeThenKill => kill::on_member(Fault::KillHost, &mut cluster.members[primary])?,
         Fault::DegradeThenFreeze => pause::begin(Fault::FreezeHost, &cluster.members[primary])?,
         _ => partition::begin(Fault::Isolate, cluster, primary)?,
     }

@@ -9,9 +9,9 @@ use cluster_tests::writer::clock;
 use super::Fault;
 
 /// How long a slow disk stays frozen in each cycle.
-const STANDS: Duration = Duration::from_millis(150);
+const FROZEN_FOR: Duration = Duration::from_millis(150);
 /// How long a slow disk accepts writes in each cycle.
-const TAKES: Duration = Duration::from_millis(50);
+const THAWED_FOR: Duration = Duration::from_millis(50);
 
 /// Injects a disk fault.
 ///
@@ -34,9 +34,9 @@ pub fn begin(fault: Fault, member: &mut Member) -> Result<()> {
 pub fn slow_down(member: &Member, duration: Duration) -> Result<()> {
     let began = clock();
     while clock() - began < duration {
-        std::thread::sleep(STANDS);
+        std::thread::sleep(FROZEN_FOR);
         member.thaw_disk()?;
-        std::thread::sleep(TAKES);
+        std::thread::sleep(THAWED_FOR);
         member.freeze_disk()?;
     }
     Ok(())
@@ -50,7 +50,7 @@ pub fn end(member: &mut Member) -> Result<()> {
     // This fails if the disk is not frozen, which is the usual case.
     let _ = member.thaw_disk();
     if member.has_failed_disk() {
-        member.mend_disk()?;
+        member.remount_disk()?;
     }
     member.free_disk()
 }

@@ -168,9 +168,9 @@ pub enum Class {
 
 /// The members that a fault can target.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Aim {
+pub enum Target {
     /// Any member.
-    Anybody,
+    Any,
     /// Only the primary.
     Primary,
     /// Only a standby.
@@ -181,7 +181,7 @@ pub enum Aim {
 
 impl Class {
     /// Whether faults of this class need a specially configured cluster.
-    pub fn is_prepared(self) -> bool {
+    pub fn needs_setup(self) -> bool {
         matches!(
             self,
             Class::Disk | Class::Power | Class::Archive | Class::Store | Class::Clock
@@ -252,32 +252,32 @@ impl Fault {
     }
 
     /// The members that the fault can target.
-    pub fn aim(self) -> Aim {
+    pub fn target(self) -> Target {
         match self {
             Fault::DegradeThenIsolate
             | Fault::DegradeThenKill
             | Fault::DegradeThenFreeze
             | Fault::KillLeaderInFailover
             | Fault::OverrideRule
-            | Fault::Switchover => Aim::Primary,
+            | Fault::Switchover => Target::Primary,
             Fault::KillStartup
             | Fault::FreezeStartup
             | Fault::PromoteByHand
             | Fault::OverrideSource
-            | Fault::Reinit => Aim::Standby,
-            Fault::OldData | Fault::OldRaft | Fault::WipeDisk => Aim::Database,
-            _ => Aim::Anybody,
+            | Fault::Reinit => Target::Standby,
+            Fault::OldData | Fault::OldRaft | Fault::WipeDisk => Target::Database,
+            _ => Target::Any,
         }
     }
 
     /// Whether this is a single failure, during which writes must resume without operator action.
-    pub fn is_single_loss(self) -> bool {
+    pub fn is_single_failure(self) -> bool {
         !matches!(self.class(), Class::Split | Class::Degrade | Class::Power) && self != Fault::Flap
     }
 
     /// Whether the fault must be injected on its own into a healthy cluster. Destroying a disk or
     /// disabling synchronous replication inevitably loses data when combined with a second fault.
-    pub fn is_alone(self) -> bool {
+    pub fn is_exclusive(self) -> bool {
         self.class() == Class::Copy || self == Fault::OverrideRule
     }
 
@@ -363,7 +363,7 @@ impl Menu {
                             | Class::Power
                     )
             }
-            Menu::All => !fault.class().is_prepared(),
+            Menu::All => !fault.class().needs_setup(),
         };
         let copies = |fault| match fault {
             Fault::ClusterPowerLoss => vec![fault; POWER_LOSSES],
@@ -390,7 +390,7 @@ mod tests {
         let is_degrade = |fault: &Fault| fault.class() == Class::Degrade;
         assert!(!Menu::Members.faults(5).iter().any(is_degrade));
         assert!(Menu::Cuts.faults(3).iter().any(is_degrade));
-        let is_prepared = |fault: &Fault| fault.class().is_prepared();
+        let is_prepared = |fault: &Fault| fault.class().needs_setup();
         assert!(!Menu::All.faults(5).iter().any(is_prepared));
     }
 }

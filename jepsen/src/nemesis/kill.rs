@@ -16,7 +16,7 @@ use super::{Fault, round};
 pub fn begin(fault: Fault, cluster: &mut Cluster, target: usize, delay: Duration) -> Result<()> {
     match fault {
         Fault::KillLeaderInFailover => leader_in_failover(cluster, target, delay),
-        _ => one(fault, &mut cluster.members[target]),
+        _ => on_member(fault, &mut cluster.members[target]),
     }
 }
 
@@ -34,7 +34,7 @@ fn leader_in_failover(cluster: &mut Cluster, primary: usize, delay: Duration) ->
 ///
 /// # Errors
 /// The process is not running.
-pub fn one(fault: Fault, member: &mut Member) -> Result<()> {
+pub fn on_member(fault: Fault, member: &mut Member) -> Result<()> {
     let pid = match fault {
         Fault::KillHost => return member.kill_host(),
         Fault::KillDaemon => {
@@ -44,7 +44,7 @@ pub fn one(fault: Fault, member: &mut Member) -> Result<()> {
         Fault::KillGuard => return member.kill_guard(),
         Fault::KillStartup => member.postgres_process("startup")?,
         Fault::KillCheckpointer => member.postgres_process("checkpointer")?,
-        Fault::KillReplication => replication(member)?,
+        Fault::KillReplication => replication_pid(member)?,
         _ => return member.kill_postmaster(),
     };
     signal(pid, Signal::SIGKILL)
@@ -54,7 +54,7 @@ pub fn one(fault: Fault, member: &mut Member) -> Result<()> {
 ///
 /// # Errors
 /// Neither is running.
-pub fn replication(member: &Member) -> Result<i32> {
+pub fn replication_pid(member: &Member) -> Result<i32> {
     let all = member.postgres_processes();
     let is_replication = |title: &str| {
         title

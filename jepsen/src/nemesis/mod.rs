@@ -22,13 +22,13 @@ use cluster_tests::Cluster;
 
 use crate::history::{Edn, Event, Kind, Process};
 
-pub use deck::Deck;
+pub use deck::FaultQueue;
 pub use fault::{Class, Fault, Menu};
-pub use round::{Round, strike};
+pub use round::{Round, run_round};
 
 /// The record of one injected and healed fault.
 #[derive(Clone, Debug)]
-pub struct Blow {
+pub struct Injection {
     /// The injection time, on the harness clock.
     pub at: Duration,
     /// The fault.
@@ -49,7 +49,7 @@ pub struct Blow {
     pub lasted: Duration,
 }
 
-impl fmt::Display for Blow {
+impl fmt::Display for Injection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let role = match (self.was_primary, self.was_leader) {
             (true, true) => "primary and leader",
@@ -71,9 +71,9 @@ impl fmt::Display for Blow {
     }
 }
 
-impl Blow {
+impl Injection {
     /// Whether the fault took effect.
-    pub fn has_hit(&self) -> bool {
+    pub fn took_effect(&self) -> bool {
         self.missed.is_none()
     }
 
@@ -87,10 +87,10 @@ impl Blow {
             process: Process::Nemesis,
             f: f.to_owned(),
             value: Edn::Text(self.member.clone()),
-            more: vec![
+            extra: vec![
                 ("was-primary".to_owned(), Edn::Bool(self.was_primary)),
                 ("was-leader".to_owned(), Edn::Bool(self.was_leader)),
-                ("missed".to_owned(), Edn::Bool(!self.has_hit())),
+                ("missed".to_owned(), Edn::Bool(!self.took_effect())),
             ],
         };
         [
@@ -121,7 +121,7 @@ fn begin(fault: Fault, cluster: &mut Cluster, target: usize, delay: Duration) ->
         Class::Cut | Class::Split => partition::begin(fault, cluster, target),
         Class::Degrade => degrade::begin(fault, cluster, target, delay),
         Class::ByHand => people::by_hand(fault, cluster, target),
-        Class::Operator => people::ask(fault, cluster, target, delay),
+        Class::Operator => people::run_ctl(fault, cluster, target, delay),
         Class::Copy => copies::begin(fault, cluster, target),
         Class::Disk => disks::begin(fault, &mut cluster.members[target]),
         Class::Power => cluster.cut_power(),

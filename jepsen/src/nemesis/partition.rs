@@ -10,7 +10,7 @@ use cluster_tests::{Cluster, Cut};
 use super::Fault;
 
 /// How long a flapping network stays in each state.
-const FLAP: Duration = Duration::from_millis(700);
+const FLAP_INTERVAL: Duration = Duration::from_millis(700);
 
 /// Injects a partition.
 ///
@@ -46,7 +46,7 @@ fn split(fault: Fault, cluster: &Cluster, target: usize) -> Result<()> {
     let count = cluster.members.len();
     for member in 0..count {
         let is_blocked =
-            |other: &usize| *other != member && !hears(fault, count, target, member, *other);
+            |other: &usize| *other != member && !can_reach(fault, count, target, member, *other);
         let blocked: Vec<String> = (0..count)
             .filter(is_blocked)
             .map(|other| cluster.members[other].host.address.clone())
@@ -59,7 +59,7 @@ fn split(fault: Fault, cluster: &Cluster, target: usize) -> Result<()> {
 }
 
 /// Whether two members can reach each other. Positions are counted from the target.
-fn hears(fault: Fault, count: usize, target: usize, one: usize, other: usize) -> bool {
+fn can_reach(fault: Fault, count: usize, target: usize, one: usize, other: usize) -> bool {
     let from_target = |index: usize| (index + count - target) % count;
     let (one, other) = (from_target(one), from_target(other));
     let (small, large) = ((count - 1) / 2, count / 2 + 1);
@@ -84,9 +84,9 @@ fn hears(fault: Fault, count: usize, target: usize, one: usize, other: usize) ->
 pub fn flap(cluster: &Cluster, target: usize, duration: Duration) -> Result<()> {
     let began = clock();
     while clock() - began < duration {
-        std::thread::sleep(FLAP);
+        std::thread::sleep(FLAP_INTERVAL);
         cluster.members[target].heal()?;
-        std::thread::sleep(FLAP);
+        std::thread::sleep(FLAP_INTERVAL);
         cluster.isolate(target)?;
     }
     Ok(())
@@ -97,25 +97,25 @@ mod tests {
     use super::*;
 
     /// The members that `member` can reach in a cluster of five with target 2.
-    fn heard_by(fault: Fault, member: usize) -> Vec<usize> {
+    fn reachable_from(fault: Fault, member: usize) -> Vec<usize> {
         let others = (0..5).filter(|other| *other != member);
         others
-            .filter(|other| hears(fault, 5, 2, member, *other))
+            .filter(|other| can_reach(fault, 5, 2, member, *other))
             .collect()
     }
 
     #[test]
     fn splits_are_as_their_names_say() {
-        assert_eq!(heard_by(Fault::SplitMinority, 2), [3]);
-        assert_eq!(heard_by(Fault::SplitMinority, 0), [1, 4]);
-        assert_eq!(heard_by(Fault::SplitMajority, 2), [3, 4]);
-        assert_eq!(heard_by(Fault::SplitMajority, 0), [1]);
-        assert_eq!(heard_by(Fault::Ring, 2), [1, 3]);
-        assert_eq!(heard_by(Fault::Ring, 0), [1, 4]);
+        assert_eq!(reachable_from(Fault::SplitMinority, 2), [3]);
+        assert_eq!(reachable_from(Fault::SplitMinority, 0), [1, 4]);
+        assert_eq!(reachable_from(Fault::SplitMajority, 2), [3, 4]);
+        assert_eq!(reachable_from(Fault::SplitMajority, 0), [1]);
+        assert_eq!(reachable_from(Fault::Ring, 2), [1, 3]);
+        assert_eq!(reachable_from(Fault::Ring, 0), [1, 4]);
         // The member before the target is the bridge. The others reach their own half and the
         // bridge.
-        assert_eq!(heard_by(Fault::Bridge, 1), [0, 2, 3, 4]);
-        assert_eq!(heard_by(Fault::Bridge, 2), [1, 3]);
-        assert_eq!(heard_by(Fault::Bridge, 0), [1, 4]);
+        assert_eq!(reachable_from(Fault::Bridge, 1), [0, 2, 3, 4]);
+        assert_eq!(reachable_from(Fault::Bridge, 2), [1, 3]);
+        assert_eq!(reachable_from(Fault::Bridge, 0), [1, 4]);
     }
 }

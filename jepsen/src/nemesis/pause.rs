@@ -17,7 +17,7 @@ pub fn begin(fault: Fault, member: &Member) -> Result<()> {
     let pid = match fault {
         Fault::FreezeHost => return member.host.freeze(),
         Fault::FreezePostgres => return member.stop_postgres(),
-        Fault::FreezeReplication => kill::replication(member)?,
+        Fault::FreezeReplication => kill::replication_pid(member)?,
         Fault::FreezePostmaster => member.postmaster_pid()?,
         Fault::FreezeStartup => member.postgres_process("startup")?,
         Fault::FreezeCheckpointer => member.postgres_process("checkpointer")?,

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use cluster_tests::host::Host;
-use cluster_tests::storm::{self, Fate};
+use cluster_tests::storm::{self, ExpectedOutcome};
 use cluster_tests::{Cluster, Member, orphans, wait_until};
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
@@ -13,19 +13,19 @@ use rand::rngs::StdRng;
 use super::Fault;
 
 /// How long to wait for `clusterctl`. The operation may still complete afterwards.
-const ASK_LIMIT: Duration = Duration::from_secs(25);
+const CTL_TIMEOUT: Duration = Duration::from_secs(25);
 
 /// Number of settings changes per fault.
 const CHANGES: usize = 8;
 /// Settings that are never changed: the checks depend on `k`, and a slot without a consumer would
 /// retain all WAL.
-const LEFT_ALONE: [&str; 2] = ["k=", "slots."];
+const EXCLUDED_SETTINGS: [&str; 2] = ["k=", "slots."];
 
 /// Runs an operation with `clusterctl`. The random `delay` seeds the choice of settings.
 ///
 /// # Errors
 /// The operation was rejected or timed out.
-pub fn ask(fault: Fault, cluster: &Cluster, target: usize, delay: Duration) -> Result<()> {
+pub fn run_ctl(fault: Fault, cluster: &Cluster, target: usize, delay: Duration) -> Result<()> {
     if fault == Fault::Settings {
         return change_settings(cluster, delay);
     }
@@ -40,7 +40,7 @@ pub fn ask(fault: Fault, cluster: &Cluster, target: usize, delay: Duration) -> R
     let output = cluster_tests::host::log_file(&log)?;
     command.stdout(output.try_clone()?).stderr(output);
     let mut child = orphans::spawn(&mut command).context("could not start clusterctl")?;
-    let ended = wait_until("clusterctl to exit", ASK_LIMIT, || match child.try_wait() {
+    let ended = wait_until("clusterctl to exit", CTL_TIMEOUT, || match child.try_wait() {
         Ok(Some(status)) => Ok(status),
         other => Err(format!("{other:?}")),
     });
@@ -67,24 +67,24 @@ fn change_settings(cluster: &Cluster, delay: Duration) -> Result<()> {
         .collect();
     let mut rng = StdRng::seed_from_u64(delay.as_nanos().try_into().unwrap_or_default());
     let is_wanted = |change: &storm::Change| {
-        let is_excluded = |setting: &String| LEFT_ALONE.iter().any(|key| setting.starts_with(key));
-        change.fate != Fate::TooMuch && !change.assignments.iter().any(is_excluded)
+        let is_excluded = |setting: &String| EXCLUDED_SETTINGS.iter().any(|key| setting.starts_with(key));
+        change.expected != ExpectedOutcome::Reverted && !change.assignments.iter().any(is_excluded)
     };
     let drawn = std::iter::from_fn(|| Some(storm::draw(&mut rng, &members)));
     for change in drawn.filter(is_wanted).take(CHANGES) {
-        let (code, output) = storm::ask(cluster, &change)?;
-        let is_expected = match change.fate {
-            Fate::Bad => code == storm::REFUSED,
+        let (code, output) = storm::submit(cluster, &change)?;
+        let is_expected = match change.expected {
+            ExpectedOutcome::Rejected => code == storm::REFUSED,
             _ => code == 0,
         };
         if !is_expected {
             bail!("{change:?} exited with code {code}: {output}");
         }
-        if change.fate == Fate::Good {
+        if change.expected == ExpectedOutcome::Accepted {
             let key =
                 |setting: &String| format!("{}=", setting.split('=').next().unwrap_or_default());
             let assignments = change.assignments.iter().map(key).collect();
-            storm::ask(
+            storm::submit(
                 cluster,
                 &storm::Change {
                     assignments,

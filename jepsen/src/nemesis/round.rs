@@ -4,20 +4,20 @@ use std::time::Duration;
 
 use anyhow::Result;
 use cluster_tests::writer::clock;
-use cluster_tests::{Cluster, Control, wait_until};
+use cluster_tests::{Cluster, Baseline, wait_until};
 use rand::rngs::StdRng;
 use rand::{Rng, RngExt as _};
 use serde_json::Value;
 
-use super::fault::Aim;
-use super::{Blow, Deck, Fault, begin, disks, heal_all, partition, verify};
+use super::fault::Target;
+use super::{Injection, FaultQueue, Fault, begin, disks, heal_all, partition, verify};
 use crate::checker::Mode;
 use crate::workload::Workloads;
 
 /// Writes must resume within this time during a single failure, without operator action.
-const HELD: Duration = Duration::from_secs(40);
+const FAILOVER_TIMEOUT: Duration = Duration::from_secs(40);
 /// Writes must resume within this time after all faults are healed.
-const REPAIRED: Duration = Duration::from_secs(60);
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The parameters shared by all rounds.
 pub struct Round<'a> {
@@ -28,20 +28,20 @@ pub struct Round<'a> {
     /// The running workloads.
     pub workload: &'a Workloads,
     /// The control system that replaces Matriarch, if any.
-    pub control: Option<Control>,
+    pub control: Option<Baseline>,
 }
 
 /// The random choices of one round.
-struct Draw {
+struct Plan {
     fault: Fault,
     /// A fault that overlaps with the first.
     second: Option<Fault>,
     role: Role,
     other: usize,
     is_held: bool,
-    moment: Duration,
-    lasts: Duration,
-    breath: Duration,
+    delay: Duration,
+    duration: Duration,
+    cooldown: Duration,
 }
 
 /// The role to target, if the fault applies to it.
@@ -50,7 +50,7 @@ enum Role {
     Primary,
     /// The Raft leader.
     Leader,
-    Anybody,
+    Any,
 }
 
 /// The members' roles at the start of the round.
@@ -59,37 +59,37 @@ struct Roles {
     leader: Option<usize>,
 }
 
-impl Draw {
+impl Plan {
     /// Always draws the values in the same order, so that a seed reproduces the run.
-    fn new(queue: &mut Deck, members: usize, rng: &mut StdRng) -> Self {
-        let fault = queue.deal(rng);
+    fn new(queue: &mut FaultQueue, members: usize, rng: &mut StdRng) -> Self {
+        let fault = queue.draw(rng);
         let role = match pick(rng, 10) {
             0..5 => Role::Primary,
             5..7 => Role::Leader,
-            _ => Role::Anybody,
+            _ => Role::Any,
         };
         let other = pick(rng, members);
         let is_held = rng.random_bool(0.5);
         let is_double = rng.random_bool(0.4);
-        let is_single = is_held || !is_double || !fault.is_single_loss() || fault.is_alone();
+        let is_single = is_held || !is_double || !fault.is_single_failure() || fault.is_exclusive();
         Self {
             fault,
             role,
             other,
-            is_held: is_held && fault.is_single_loss(),
-            moment: Duration::from_millis(rng.random_range(0..3000)),
-            lasts: Duration::from_millis(rng.random_range(200..9000)),
-            breath: Duration::from_millis(rng.random_range(500..4000)),
+            is_held: is_held && fault.is_single_failure(),
+            delay: Duration::from_millis(rng.random_range(0..3000)),
+            duration: Duration::from_millis(rng.random_range(200..9000)),
+            cooldown: Duration::from_millis(rng.random_range(500..4000)),
             second: match is_single {
                 true => None,
-                false => queue.deal_beside(fault, rng),
+                false => queue.draw_concurrent(fault, rng),
             },
         }
     }
 }
 
 impl Roles {
-    fn of(cluster: &Cluster, control: Option<Control>) -> Self {
+    fn of(cluster: &Cluster, control: Option<Baseline>) -> Self {
         Self {
             primary: cluster.primaries().first().copied(),
             leader: match control {
@@ -105,13 +105,13 @@ impl Roles {
         let preferred = match role {
             Role::Primary => self.primary,
             Role::Leader => self.leader,
-            Role::Anybody => None,
+            Role::Any => None,
         };
-        let is_possible = |index: &usize| match fault.aim() {
-            Aim::Anybody => true,
-            Aim::Database => !cluster.members[*index].is_witness,
-            Aim::Primary => Some(*index) == self.primary,
-            Aim::Standby => Some(*index) != self.primary && !cluster.members[*index].is_witness,
+        let is_possible = |index: &usize| match fault.target() {
+            Target::Any => true,
+            Target::Database => !cluster.members[*index].is_witness,
+            Target::Primary => Some(*index) == self.primary,
+            Target::Standby => Some(*index) != self.primary && !cluster.members[*index].is_witness,
         };
         let first = preferred.unwrap_or(other);
         let mut all = (0..count).map(|step| (first + step) % count);
@@ -129,20 +129,20 @@ pub fn leader(cluster: &Cluster) -> Option<usize> {
 }
 
 /// Runs one round. Returns the injected faults and any violations observed.
-pub fn strike(
+pub fn run_round(
     cluster: &mut Cluster,
     round: &Round,
-    queue: &mut Deck,
+    queue: &mut FaultQueue,
     rng: &mut StdRng,
-) -> Result<(Vec<Blow>, Vec<String>)> {
-    let plan = Draw::new(queue, cluster.members.len(), rng);
+) -> Result<(Vec<Injection>, Vec<String>)> {
+    let plan = Plan::new(queue, cluster.members.len(), rng);
     let mut violations = Vec::new();
     // A daemon exits when its guard dies. Restart it, as a service manager would.
     cluster.start_all()?;
     // Control systems do not guarantee availability during a single failure.
     let is_held = plan.is_held && round.control.is_none();
-    let must_be_stable = is_held || plan.fault.is_alone() && round.control.is_none();
-    if must_be_stable && let Err(error) = wait_whole(cluster, round) {
+    let must_be_stable = is_held || plan.fault.is_exclusive() && round.control.is_none();
+    if must_be_stable && let Err(error) = wait_stable(cluster, round) {
         violations.push(format!(
             "the cluster did not become healthy before the fault: {error:#}"
         ));
@@ -154,12 +154,12 @@ pub fn strike(
         None => plan.role,
     };
     let mut injections = Vec::new();
-    for (fault, role) in [(Some(plan.fault), role), (plan.second, Role::Anybody)] {
+    for (fault, role) in [(Some(plan.fault), role), (plan.second, Role::Any)] {
         let Some(fault) = fault else { continue };
         let target = roles.target(cluster, fault, role, plan.other);
         let at = clock();
-        let begun = begin(fault, cluster, target, plan.moment);
-        let injection = Blow {
+        let begun = begin(fault, cluster, target, plan.delay);
+        let injection = Injection {
             at,
             fault,
             member: cluster.members[target].name.clone(),
@@ -172,24 +172,24 @@ pub fn strike(
         };
         injections.push((target, injection));
     }
-    let duration = plan.lasts + round.control.map_or(Duration::ZERO, Control::lease);
+    let duration = plan.duration + round.control.map_or(Duration::ZERO, Baseline::lease);
     match injections.first() {
         Some((target, injection)) if injection.fault == Fault::Flap => {
             partition::flap(cluster, *target, duration)?;
         }
-        Some((target, injection)) if injection.fault == Fault::SlowDisk && injection.has_hit() => {
+        Some((target, injection)) if injection.fault == Fault::SlowDisk && injection.took_effect() => {
             disks::slow_down(&cluster.members[*target], duration)?;
         }
         _ => std::thread::sleep(duration),
     }
-    if is_held && let Err(error) = wait_rows(round.workload, clock(), HELD) {
+    if is_held && let Err(error) = wait_rows(round.workload, clock(), FAILOVER_TIMEOUT) {
         violations.push(format!(
             "writes did not resume during a single failure: {error:#}"
         ));
         violations.push(cluster.status().unwrap_or_default());
     }
     for (target, injection) in &mut injections {
-        if injection.has_hit()
+        if injection.took_effect()
             && let Err(error) = verify(injection.fault, cluster, *target)
         {
             injection.missed = Some(format!("{error:#}"));
@@ -197,19 +197,19 @@ pub fn strike(
     }
     heal_all(cluster)?;
     let healed = clock();
-    let mut injections: Vec<Blow> = injections
+    let mut injections: Vec<Injection> = injections
         .into_iter()
         .map(|(_, injection)| injection)
         .collect();
     for injection in &mut injections {
         injection.lasted = healed - injection.at;
-        if !injection.has_hit() {
-            queue.put_back(injection.fault);
+        if !injection.took_effect() {
+            queue.requeue(injection.fault);
         }
     }
-    std::thread::sleep(plan.breath);
+    std::thread::sleep(plan.cooldown);
     if let Err(error) = wait_repaired(cluster, round.workload, healed) {
-        let faults: Vec<String> = injections.iter().map(Blow::to_string).collect();
+        let faults: Vec<String> = injections.iter().map(Injection::to_string).collect();
         violations.push(format!("{}: {error:#}", faults.join(", ")));
         violations.push(cluster.status().unwrap_or_default());
     }
@@ -218,22 +218,22 @@ pub fn strike(
 
 fn wait_repaired(cluster: &mut Cluster, workload: &Workloads, healed: Duration) -> Result<()> {
     // A daemon whose guard was killed may have exited since the faults were healed.
-    wait_until("writes to resume after healing", REPAIRED, || {
+    wait_until("writes to resume after healing", RECOVERY_TIMEOUT, || {
         cluster.start_all().map_err(|error| format!("{error:#}"))?;
         match workload.newest_after(healed) {
             Some(_) => Ok(()),
-            None => Err(cluster.seen()),
+            None => Err(cluster.describe()),
         }
     })
 }
 
 /// Waits until all members are streaming and, unless the mode is `async`, the synchronous quorum is
 /// stable and satisfied.
-fn wait_whole(cluster: &Cluster, round: &Round) -> Result<()> {
+fn wait_stable(cluster: &Cluster, round: &Round) -> Result<()> {
     if round.mode == Mode::Async {
-        return cluster.wait_healthy(REPAIRED).map(drop);
+        return cluster.wait_healthy(RECOVERY_TIMEOUT).map(drop);
     }
-    cluster.wait_settled(round.k, 1, REPAIRED).map(drop)
+    cluster.wait_stable_quorum(round.k, 1, RECOVERY_TIMEOUT).map(drop)
 }
 
 fn wait_rows(workload: &Workloads, since: Duration, limit: Duration) -> Result<()> {

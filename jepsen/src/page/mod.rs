@@ -10,7 +10,7 @@ use cluster_tests::{Cluster, History};
 use serde_json::Value;
 
 use crate::checker::{Finding, Verdict};
-use crate::nemesis::Blow;
+use crate::nemesis::Injection;
 use crate::report::Report;
 
 const STYLE: &str = include_str!("page.css");
@@ -57,7 +57,7 @@ impl<'a> Page<'a> {
             (true, true) => ("The expected data loss was detected", "good"),
             (false, _) => ("This run failed", "bad"),
         };
-        let facts = self.report.facts();
+        let facts = self.report.summary();
         format!(
             "<!doctype html>\n<html lang=\"en\"><head><meta charset=\"utf-8\">\n\
              <meta name=\"viewport\" content=\"width=device-width, initial-scale=1\">\n\
@@ -87,7 +87,7 @@ impl<'a> Page<'a> {
                 rows,
                 "<tr><th>{}</th><td class=\"{class}\">{label}</td><td>{}{}</td></tr>",
                 escaped(&verdict.property),
-                escaped(&verdict.looked_at),
+                escaped(&verdict.summary),
                 evidence(verdict)
             );
         }
@@ -104,7 +104,7 @@ impl<'a> Page<'a> {
 
     /// A table with the count, targets and sorted outage durations of each kind of fault.
     fn faults(&self) -> String {
-        let mut kinds: BTreeMap<String, Vec<(&Blow, Duration)>> = BTreeMap::new();
+        let mut kinds: BTreeMap<String, Vec<(&Injection, Duration)>> = BTreeMap::new();
         for (injection, outage) in self.report.outages() {
             let kind = kinds.entry(format!("{:?}", injection.fault)).or_default();
             kind.push((injection, outage));
@@ -114,7 +114,7 @@ impl<'a> Page<'a> {
          leader</th><th>held</th><th>overlapping</th><th>longest write outage per fault \
          (s)</th></tr>\n"
                 .to_owned();
-        for fault in self.report.never_done() {
+        for fault in self.report.never_injected() {
             let _ = writeln!(
                 rows,
                 "<tr><th>{fault}</th><td class=\"bad\">never</td><td colspan=\"6\"></td></tr>"
@@ -122,7 +122,7 @@ impl<'a> Page<'a> {
         }
         for (kind, mut injections) in kinds {
             injections.sort_by_key(|(_, outage)| *outage);
-            let count = |predicate: fn(&Blow) -> bool| {
+            let count = |predicate: fn(&Injection) -> bool| {
                 injections.iter().filter(|entry| predicate(entry.0)).count()
             };
             let outages = injections
@@ -132,8 +132,8 @@ impl<'a> Page<'a> {
                 rows,
                 "<tr><th>{kind}</th><td>{}</td><td>{}</td><td>{}</td><td>{}</td><td>{}</td><td>{}</td>\
                  <td>{}</td></tr>",
-                count(Blow::has_hit),
-                count(|entry| !entry.has_hit()),
+                count(Injection::took_effect),
+                count(|entry| !entry.took_effect()),
                 count(|entry| entry.was_primary),
                 count(|entry| entry.was_leader),
                 count(|entry| entry.was_held),
@@ -185,7 +185,7 @@ mod tests {
     use cluster_tests::writer::Row;
 
     use super::*;
-    use crate::coverage::Least;
+    use crate::coverage::Minimums;
     use crate::nemesis::Fault;
 
     #[test]
@@ -203,7 +203,7 @@ mod tests {
             rows: vec![row(2, 1, "10.0.0.1"), row(3, 9, "10.0.0.2")],
             ..History::default()
         };
-        let injection = Blow {
+        let injection = Injection {
             at: seconds(2),
             fault: Fault::KillHost,
             member: "m1".to_owned(),
@@ -214,7 +214,7 @@ mod tests {
             missed: None,
             lasted: seconds(3),
         };
-        let minimums = Least::of_rounds(0);
+        let minimums = Minimums::for_rounds(0);
         let mut report = Report::new(
             "again".to_owned(),
             vec![injection],

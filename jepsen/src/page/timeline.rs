@@ -17,9 +17,9 @@ const COLUMNS: usize = 300;
 /// Number of text lines for fault labels. Labels that do not fit appear only as tooltips.
 const LINES: usize = 2;
 /// Approximate width of a character.
-const LETTER: f64 = 5.6;
+const CHAR_WIDTH: f64 = 5.6;
 /// The shortest outage that is drawn.
-const GAP: Duration = Duration::from_millis(500);
+const MIN_OUTAGE: Duration = Duration::from_millis(500);
 
 /// The time axis, from the first acknowledged row to the last.
 struct Scale {
@@ -66,7 +66,7 @@ pub fn svg(page: &Page) -> String {
              <line class=\"grid\" x1=\"{LEFT}\" x2=\"{WIDTH}\" y1=\"{base:.0}\" y2=\"{base:.0}\"/>",
             escaped(name)
         );
-        markup += &reigns(page, &scale, address, top);
+        markup += &epochs(page, &scale, address, top);
         markup += &faults(page, &scale, name, top);
         markup += "</g>\n";
     }
@@ -81,7 +81,7 @@ fn outages(page: &Page, scale: &Scale, height: f64) -> String {
     let (mut markup, mut labels) = (String::new(), Lines::<1>::default());
     for pair in page.set.rows.windows(2) {
         let (from, to) = (pair[0].acknowledged, pair[1].acknowledged);
-        if to.saturating_sub(from) < GAP {
+        if to.saturating_sub(from) < MIN_OUTAGE {
             continue;
         }
         let (x, width) = (scale.x(from), scale.x(to) - scale.x(from));
@@ -103,7 +103,7 @@ fn outages(page: &Page, scale: &Scale, height: f64) -> String {
 }
 
 /// Draws the rows that a member acknowledged, grouped by timeline.
-fn reigns(page: &Page, scale: &Scale, address: &str, top: f64) -> String {
+fn epochs(page: &Page, scale: &Scale, address: &str, top: f64) -> String {
     let mut spans: BTreeMap<u32, (Duration, Duration)> = BTreeMap::new();
     let mut columns: BTreeMap<(u32, usize), f64> = BTreeMap::new();
     for row in page.set.rows.iter().filter(|row| row.server == address) {
@@ -146,7 +146,7 @@ fn faults(page: &Page, scale: &Scale, member: &str, top: f64) -> String {
     let (mut markup, mut labels) = (String::new(), Lines::<LINES>::default());
     for injection in page
         .report
-        .blows()
+        .injections()
         .iter()
         .filter(|fault| fault.member == member)
     {
@@ -184,9 +184,9 @@ impl<const N: usize> Lines<N> {
     /// Reserves space for a label at `x` and returns its line, or `None` if the label would overlap
     /// another or leave the picture.
     fn line(&mut self, x: f64, text: &str) -> Option<usize> {
-        let end = x + LETTER * (text.len() + 1) as f64;
+        let end = x + CHAR_WIDTH * (text.len() + 1) as f64;
         let line = self.0.iter().position(|used| *used <= x)?;
-        if end > WIDTH + LETTER {
+        if end > WIDTH + CHAR_WIDTH {
             return None;
         }
         self.0[line] = end;

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use anyhow::{Context, Result};
 use rand::RngExt as _;
 
-use super::crew::{Client, FinalRead, Work};
+use super::crew::{Client, FinalRead, Workload};
 use crate::client::{Outcome, Session, Stage, array};
 use crate::history::{Edn, Kind};
 
@@ -37,7 +37,7 @@ impl Isolation {
     ];
 
     /// The name used in history file names.
-    pub fn word(self) -> &'static str {
+    pub fn as_str(self) -> &'static str {
         match self {
             Isolation::ReadCommitted => "read-committed",
             Isolation::RepeatableRead => "repeatable-read",
@@ -46,11 +46,11 @@ impl Isolation {
     }
 
     fn sql(self) -> String {
-        self.word().replace('-', " ").to_uppercase()
+        self.as_str().replace('-', " ").to_uppercase()
     }
 
     fn table(self) -> String {
-        format!("append_{}", self.word().replace('-', "_"))
+        format!("append_{}", self.as_str().replace('-', "_"))
     }
 }
 
@@ -82,11 +82,11 @@ impl Append {
     }
 
     fn draw(&self, client: &mut Client) -> Vec<Step> {
-        let steps = client.chance.random_range(1..=4);
+        let steps = client.rng.random_range(1..=4);
         let first = self.first_active();
         let step = |_| {
-            let key = first + client.chance.random_range(0..ACTIVE);
-            match client.chance.random_bool(0.5) {
+            let key = first + client.rng.random_range(0..ACTIVE);
+            match client.rng.random_bool(0.5) {
                 true => Step::Append(key, self.appended.fetch_add(1, Ordering::SeqCst) + 1),
                 false => Step::Read(key),
             }
@@ -97,7 +97,7 @@ impl Append {
     /// Runs and commits a transaction. Returns its steps with the values read.
     async fn run(&self, session: &Session, steps: &[Step]) -> Result<Vec<Edn>, Outcome> {
         let begin = format!("BEGIN ISOLATION LEVEL {}", self.isolation.sql());
-        session.ask(Stage::Before, &begin).await?;
+        session.query(Stage::BeforeCommit, &begin).await?;
         let (table, mut done) = (self.isolation.table(), Vec::new());
         for step in steps {
             let sql = match step {
@@ -107,28 +107,28 @@ impl Append {
                 ),
                 Step::Read(key) => format!("SELECT v FROM {table} WHERE k = {key}"),
             };
-            let rows = session.ask(Stage::Before, &sql).await?;
+            let rows = session.query(Stage::BeforeCommit, &sql).await?;
             let list = rows.first().map(|row| array(&row[0]));
             let list = list
                 .transpose()
                 .expect("PostgreSQL returns a valid integer array");
-            done.push(written(*step, list.unwrap_or_default()));
+            done.push(encode_step(*step, list.unwrap_or_default()));
         }
-        session.ask(Stage::Commit, "COMMIT").await?;
+        session.query(Stage::Commit, "COMMIT").await?;
         Ok(done)
     }
 }
 
-impl Work for Append {
-    fn tables(&self) -> String {
+impl Workload for Append {
+    fn setup_sql(&self) -> String {
         let table = self.isolation.table();
         format!("CREATE TABLE {table} (k int PRIMARY KEY, v bigint[] NOT NULL)")
     }
 
-    async fn one(&self, session: Session, client: &mut Client) -> (Option<Session>, Kind) {
+    async fn run_one(&self, session: Session, client: &mut Client) -> (Option<Session>, Kind) {
         let steps = self.draw(client);
         let request = steps.iter().map(|step| match step {
-            Step::Append(..) => written(*step, Vec::new()),
+            Step::Append(..) => encode_step(*step, Vec::new()),
             Step::Read(key) => read(*key, Edn::Nil),
         });
         let value = Edn::Vector(request.collect());
@@ -138,14 +138,14 @@ impl Work for Append {
                 let result = Some(Edn::Vector(done));
                 client
                     .recorder
-                    .complete(pending, Kind::Ok, result, session.facts());
+                    .complete(pending, Kind::Ok, result, session.event_fields());
                 (Some(session), Kind::Ok)
             }
-            Err(Outcome { kind, more: extra }) => {
+            Err(Outcome { kind, extra }) => {
                 // Roll back before recording the completion, because locks that are still held
                 // would affect the observed order.
                 let reusable = match kind {
-                    Kind::Fail => session.give_up().await,
+                    Kind::Fail => session.rollback().await,
                     _ => None,
                 };
                 client.recorder.complete(pending, kind, None, extra);
@@ -169,7 +169,7 @@ fn read(key: i64, list: Edn) -> Edn {
     Edn::Vector(vec![Edn::keyword("r"), Edn::Integer(key), list])
 }
 
-fn written(step: Step, list: Vec<i64>) -> Edn {
+fn encode_step(step: Step, list: Vec<i64>) -> Edn {
     match step {
         Step::Append(key, element) => Edn::Vector(vec![
             Edn::keyword("append"),

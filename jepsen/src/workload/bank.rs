@@ -3,7 +3,7 @@
 use anyhow::Result;
 use rand::RngExt as _;
 
-use super::crew::{Client, FinalRead, Work};
+use super::crew::{Client, FinalRead, Workload};
 use crate::client::{Outcome, Session, Stage};
 use crate::history::{Edn, Kind};
 
@@ -28,37 +28,37 @@ impl Bank {
         (from, to, amount): (i64, i64, i64),
     ) -> Result<bool, Outcome> {
         session
-            .ask(Stage::Before, "BEGIN ISOLATION LEVEL REPEATABLE READ")
+            .query(Stage::BeforeCommit, "BEGIN ISOLATION LEVEL REPEATABLE READ")
             .await?;
         let take = format!(
             "UPDATE bank SET balance = balance - {amount} \
              WHERE id = {from} AND balance >= {amount} RETURNING id"
         );
-        if session.ask(Stage::Before, &take).await?.is_empty() {
+        if session.query(Stage::BeforeCommit, &take).await?.is_empty() {
             return Ok(false);
         }
         let give = format!("UPDATE bank SET balance = balance + {amount} WHERE id = {to}");
-        session.ask(Stage::Before, &give).await?;
-        session.ask(Stage::Commit, "COMMIT").await?;
+        session.query(Stage::BeforeCommit, &give).await?;
+        session.query(Stage::Commit, "COMMIT").await?;
         Ok(true)
     }
 }
 
-impl Work for Bank {
-    fn tables(&self) -> String {
+impl Workload for Bank {
+    fn setup_sql(&self) -> String {
         format!(
             "CREATE TABLE bank (id int PRIMARY KEY, balance bigint NOT NULL CHECK (balance >= 0)); \
              INSERT INTO bank SELECT id, {BALANCE} FROM generate_series(1, {ACCOUNTS}) AS id"
         )
     }
 
-    async fn one(&self, session: Session, client: &mut Client) -> (Option<Session>, Kind) {
-        if client.chance.random_bool(0.3) {
-            return Totals.one(session, client).await;
+    async fn run_one(&self, session: Session, client: &mut Client) -> (Option<Session>, Kind) {
+        if client.rng.random_bool(0.3) {
+            return Totals.run_one(session, client).await;
         }
-        let from = client.chance.random_range(1..=ACCOUNTS);
-        let to = (from + client.chance.random_range(1..ACCOUNTS) - 1) % ACCOUNTS + 1;
-        let amount = client.chance.random_range(1..=20);
+        let from = client.rng.random_range(1..=ACCOUNTS);
+        let to = (from + client.rng.random_range(1..ACCOUNTS) - 1) % ACCOUNTS + 1;
+        let amount = client.rng.random_range(1..=20);
         let value = Edn::map([
             ("from", Edn::Integer(from)),
             ("to", Edn::Integer(to)),
@@ -67,14 +67,14 @@ impl Work for Bank {
         let pending = client.recorder.invoke(client.process, "transfer", value);
         let (reusable, kind, extra) = match self.transfer(&session, (from, to, amount)).await {
             Ok(true) => {
-                let fields = session.facts();
+                let fields = session.event_fields();
                 (Some(session), Kind::Ok, fields)
             }
-            Ok(false) => (session.give_up().await, Kind::Fail, Vec::new()),
-            Err(Outcome { kind, more: extra }) if kind == Kind::Fail => {
-                (session.give_up().await, kind, extra)
+            Ok(false) => (session.rollback().await, Kind::Fail, Vec::new()),
+            Err(Outcome { kind, extra }) if kind == Kind::Fail => {
+                (session.rollback().await, kind, extra)
             }
-            Err(Outcome { kind, more: extra }) => (None, kind, extra),
+            Err(Outcome { kind, extra }) => (None, kind, extra),
         };
         client.recorder.complete(pending, kind, None, extra);
         (reusable, kind)
@@ -90,16 +90,16 @@ impl Work for Bank {
     }
 }
 
-impl Work for Totals {
-    fn tables(&self) -> String {
+impl Workload for Totals {
+    fn setup_sql(&self) -> String {
         String::new()
     }
 
-    async fn one(&self, session: Session, client: &mut Client) -> (Option<Session>, Kind) {
+    async fn run_one(&self, session: Session, client: &mut Client) -> (Option<Session>, Kind) {
         let request = ("read", Edn::Nil);
         let read = |rows: &[Vec<String>]| balances(rows).ok();
         client
-            .statement(session, Stage::Before, request, READ, read)
+            .statement(session, Stage::BeforeCommit, request, READ, read)
             .await
     }
 

@@ -10,23 +10,23 @@ use cluster_tests::{Cluster, wait_until};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 
-use super::Manner;
-use crate::client::{Outcome, Places, Session, Stage};
+use super::WorkloadOptions;
+use crate::client::{Outcome, Servers, Session, Stage};
 use crate::history::{Edn, Event, Kind, Recorder};
 
 /// Minimum pause between a client's operations, which leaves CPU time for failovers on a small
 /// machine.
-const PAUSE: Duration = Duration::from_millis(20);
+const MIN_PAUSE: Duration = Duration::from_millis(20);
 /// How long to wait for running operations when stopping. Later ones have an unknown outcome.
-const END_LIMIT: Duration = Duration::from_secs(20);
+const STOP_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The operations of a workload.
-pub trait Work: Send + Sync + 'static {
+pub trait Workload: Send + Sync + 'static {
     /// The SQL that creates the tables and initial rows.
-    fn tables(&self) -> String;
+    fn setup_sql(&self) -> String;
 
     /// Runs one operation. Returns the session if it is reusable, and the outcome.
-    fn one(
+    fn run_one(
         &self,
         session: Session,
         client: &mut Client,
@@ -59,7 +59,7 @@ pub struct Client {
     /// The pause between operations.
     pub pause: Duration,
     /// The client's random number generator.
-    pub chance: StdRng,
+    pub rng: StdRng,
 }
 
 impl Client {
@@ -74,7 +74,7 @@ impl Client {
         read: impl FnOnce(&[Vec<String>]) -> Option<Edn>,
     ) -> (Option<Session>, Kind) {
         let pending = self.recorder.invoke(self.process, f, value);
-        match session.ask(stage, sql).await {
+        match session.query(stage, sql).await {
             Ok(rows) => {
                 let result = read(&rows);
                 let kind = if result.is_some() {
@@ -82,12 +82,12 @@ impl Client {
                 } else {
                     Kind::Fail
                 };
-                let mut fields = session.facts();
+                let mut fields = session.event_fields();
                 fields.push(("session".to_owned(), Edn::Integer(self.sessions)));
                 self.recorder.complete(pending, kind, result, fields);
                 (Some(session), kind)
             }
-            Err(Outcome { kind, more: extra }) => {
+            Err(Outcome { kind, extra }) => {
                 self.recorder.complete(pending, kind, None, extra);
                 (None, kind)
             }
@@ -98,7 +98,7 @@ impl Client {
 impl Client {
     /// Runs autocommit statements in order, stopping at the first that is not acknowledged. Each
     /// completion repeats its invocation value.
-    pub async fn in_turn(
+    pub async fn run_sequence(
         &mut self,
         session: Session,
         steps: Vec<(&'static str, Edn, String)>,
@@ -117,49 +117,49 @@ impl Client {
 }
 
 /// The running clients of one workload.
-pub struct Crew {
+pub struct ClientGroup {
     name: String,
     recorder: Arc<Recorder>,
     /// The stop flag. Each client holds a reference until it exits.
-    is_over: Arc<AtomicBool>,
+    stopping: Arc<AtomicBool>,
     final_reads: Box<dyn Fn() -> Vec<FinalRead>>,
 }
 
-impl Crew {
+impl ClientGroup {
     /// Creates the tables and starts `clients` clients that follow the primary.
     ///
     /// # Errors
     /// There is no primary, or the tables could not be created.
-    pub fn start<W: Work>(
+    pub fn start<W: Workload>(
         cluster: &Cluster,
         name: &str,
         work: Arc<W>,
         clients: u64,
-        options: Manner,
+        options: WorkloadOptions,
     ) -> Result<Self> {
         let [primary] = cluster.primaries()[..] else {
-            bail!("no primary: {}", cluster.seen())
+            bail!("no primary: {}", cluster.describe())
         };
         cluster
-            .sql(primary, &work.tables())
+            .sql(primary, &work.setup_sql())
             .context("could not create the workload's tables")?;
         let reader = work.clone();
         let group = Self {
             name: name.to_owned(),
             recorder: Arc::default(),
-            is_over: Arc::default(),
+            stopping: Arc::default(),
             final_reads: Box::new(move || reader.final_reads()),
         };
-        let servers = Places::of(cluster);
+        let servers = Servers::of(cluster);
         for number in 0..clients {
             let client = group.client(options, number << 8);
-            let (servers, work, stopping) = (servers.clone(), work.clone(), group.is_over.clone());
+            let (servers, work, stopping) = (servers.clone(), work.clone(), group.stopping.clone());
             cluster.start_task(async move {
                 let mut turn = usize::try_from(number).unwrap_or(0);
                 let mut client = client;
                 while !stopping.load(Ordering::SeqCst) {
                     if let Some(session) = servers.primary(&mut turn).await {
-                        work_on(&*work, session, &mut client, &stopping).await;
+                        run_session(&*work, session, &mut client, &stopping).await;
                     }
                 }
             });
@@ -168,17 +168,17 @@ impl Crew {
     }
 
     /// Starts one more client for each PostgreSQL server, pinned to it regardless of its role.
-    pub fn add_on_each<W: Work>(&mut self, cluster: &Cluster, work: Arc<W>, options: Manner) {
-        let servers = Places::of(cluster);
+    pub fn add_on_each<W: Workload>(&mut self, cluster: &Cluster, work: Arc<W>, options: WorkloadOptions) {
+        let servers = Servers::of(cluster);
         for index in 0..servers.len() {
             let client = self.client(options, (index as u64) << 16);
             let servers = servers.only(index);
-            let (work, stopping) = (work.clone(), self.is_over.clone());
+            let (work, stopping) = (work.clone(), self.stopping.clone());
             cluster.start_task(async move {
                 let (mut turn, mut client) = (0, client);
                 while !stopping.load(Ordering::SeqCst) {
                     if let Some(session) = servers.any(&mut turn).await {
-                        work_on(&*work, session, &mut client, &stopping).await;
+                        run_session(&*work, session, &mut client, &stopping).await;
                     }
                 }
             });
@@ -191,12 +191,12 @@ impl Crew {
     }
 
     /// Stops the clients. Operations still running after the timeout get no completion event.
-    pub fn end(&self) {
-        self.is_over.store(true, Ordering::SeqCst);
+    pub fn stop(&self) {
+        self.stopping.store(true, Ordering::SeqCst);
         let ended = wait_until(
             "the clients to stop",
-            END_LIMIT,
-            || match Arc::strong_count(&self.is_over) {
+            STOP_TIMEOUT,
+            || match Arc::strong_count(&self.stopping) {
                 1 => Ok(()),
                 references => Err(format!("{} still running", references - 1)),
             },
@@ -215,18 +215,18 @@ impl Crew {
             if member.is_witness {
                 continue;
             }
-            let servers = Places::of(cluster).only(index);
+            let servers = Servers::of(cluster).only(index);
             let (recorder, reads) = (self.recorder.clone(), (self.final_reads)());
             let done = cluster.run(async move {
                 let session = servers.any(&mut 0).await.context("could not connect")?;
                 let process = recorder.process();
                 for read in reads {
                     let pending = recorder.invoke(process, read.f, read.value.clone());
-                    let rows = session.ask(Stage::Before, &read.sql).await;
+                    let rows = session.query(Stage::BeforeCommit, &read.sql).await;
                     let rows =
                         rows.map_err(|outcome| anyhow::anyhow!("{}: {outcome:?}", read.sql))?;
                     let result = (read.read)(&read.value, &rows)?;
-                    let mut fields = session.facts();
+                    let mut fields = session.event_fields();
                     fields.push(("final".to_owned(), Edn::Bool(true)));
                     recorder.complete(pending, Kind::Ok, Some(result), fields);
                 }
@@ -247,25 +247,25 @@ impl Crew {
         (self.name, self.recorder.events())
     }
 
-    fn client(&self, options: Manner, number: u64) -> Client {
+    fn client(&self, options: WorkloadOptions, number: u64) -> Client {
         Client {
-            pause: options.pause.max(PAUSE),
+            pause: options.pause.max(MIN_PAUSE),
             process: self.recorder.process(),
             recorder: self.recorder.clone(),
             sessions: 0,
-            chance: StdRng::seed_from_u64(options.seed ^ number),
+            rng: StdRng::seed_from_u64(options.seed ^ number),
         }
     }
 }
 
-async fn work_on<W: Work>(work: &W, session: Session, client: &mut Client, stopping: &AtomicBool) {
+async fn run_session<W: Workload>(work: &W, session: Session, client: &mut Client, stopping: &AtomicBool) {
     client.sessions += 1;
     let mut current = Some(session);
     while let Some(session) = current.take() {
         if stopping.load(Ordering::SeqCst) || session.is_closed() {
             return;
         }
-        let (reusable, kind) = work.one(session, client).await;
+        let (reusable, kind) = work.run_one(session, client).await;
         if kind == Kind::Info {
             // The operation may never complete, so its process number cannot be reused.
             client.process = client.recorder.process();

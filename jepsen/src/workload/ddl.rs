@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicI64, Ordering};
 
 use anyhow::Result;
 
-use super::crew::{Client, FinalRead, Work};
+use super::crew::{Client, FinalRead, Workload};
 use crate::client::Session;
 use crate::history::{Edn, Kind};
 
@@ -19,13 +19,13 @@ const READ: &str = "SELECT substr(relname, 5)::int AS n, relnatts - dropped, \
 #[derive(Default)]
 pub struct Ddl(AtomicI64);
 
-impl Work for Ddl {
-    fn tables(&self) -> String {
+impl Workload for Ddl {
+    fn setup_sql(&self) -> String {
         String::new()
     }
 
     /// Runs all steps on a new table. Every second table is dropped at the end.
-    async fn one(&self, session: Session, client: &mut Client) -> (Option<Session>, Kind) {
+    async fn run_one(&self, session: Session, client: &mut Client) -> (Option<Session>, Kind) {
         let table = self.0.fetch_add(1, Ordering::SeqCst);
         let step = |f: &'static str, sql: String| (f, Edn::Integer(table), sql);
         let steps = [
@@ -37,7 +37,7 @@ impl Work for Ddl {
         ];
         let count = if table % 2 == 0 { 5 } else { 4 };
         let steps = steps.into_iter().take(count);
-        client.in_turn(session, steps.collect()).await
+        client.run_sequence(session, steps.collect()).await
     }
 
     fn final_reads(&self) -> Vec<FinalRead> {

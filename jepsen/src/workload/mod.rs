@@ -25,9 +25,9 @@ pub use bank::{ACCOUNTS, BALANCE};
 use crate::history::Event;
 use append::Append;
 use bank::Bank;
-use crew::Crew;
+use crew::ClientGroup;
 use ddl::Ddl;
-use monotonic::{Follow, Raise};
+use monotonic::{CounterReader, CounterWriter};
 use register::Register;
 use sequential::Chains;
 use set::Set;
@@ -35,7 +35,7 @@ use set_full::SetFull;
 
 /// The workloads to run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum Choice {
+pub enum WorkloadKind {
     /// Only insert numbered rows.
     Set,
     /// Append to lists in transactions, at three isolation levels.
@@ -60,7 +60,7 @@ pub enum Choice {
 
 /// The options shared by all workloads.
 #[derive(Clone, Copy, Debug)]
-pub struct Manner {
+pub struct WorkloadOptions {
     /// The random seed.
     pub seed: u64,
     /// The pause between a `set` writer's rows, and the minimum pause between other operations.
@@ -72,7 +72,7 @@ pub struct Manner {
 /// The running workloads.
 pub struct Workloads {
     set: Set,
-    crews: Vec<Crew>,
+    groups: Vec<ClientGroup>,
 }
 
 /// The histories of all workloads.
@@ -88,48 +88,48 @@ impl Workloads {
     ///
     /// # Errors
     /// There is no primary, or the tables could not be created.
-    pub fn start(cluster: &Cluster, choice: Choice, options: Manner) -> Result<Self> {
-        let is_chosen = |kind: Choice| choice == kind || choice == Choice::All;
-        let mut all: Vec<Crew> = Vec::new();
-        if is_chosen(Choice::Append) {
+    pub fn start(cluster: &Cluster, choice: WorkloadKind, options: WorkloadOptions) -> Result<Self> {
+        let is_chosen = |kind: WorkloadKind| choice == kind || choice == WorkloadKind::All;
+        let mut all: Vec<ClientGroup> = Vec::new();
+        if is_chosen(WorkloadKind::Append) {
             for isolation in Isolation::ALL {
-                let name = format!("append-{}", isolation.word());
+                let name = format!("append-{}", isolation.as_str());
                 let work = Arc::new(Append::new(isolation));
-                all.push(Crew::start(cluster, &name, work, 3, options)?);
+                all.push(ClientGroup::start(cluster, &name, work, 3, options)?);
             }
         }
-        if is_chosen(Choice::Register) {
+        if is_chosen(WorkloadKind::Register) {
             let work = Arc::new(Register::default());
-            all.push(Crew::start(cluster, "register", work, 4, options)?);
+            all.push(ClientGroup::start(cluster, "register", work, 4, options)?);
         }
-        if is_chosen(Choice::Bank) {
-            let mut group = Crew::start(cluster, "bank", Arc::new(Bank), 3, options)?;
+        if is_chosen(WorkloadKind::Bank) {
+            let mut group = ClientGroup::start(cluster, "bank", Arc::new(Bank), 3, options)?;
             group.add_on_each(cluster, Arc::new(bank::Totals), options);
             all.push(group);
         }
-        if is_chosen(Choice::Monotonic) {
+        if is_chosen(WorkloadKind::Monotonic) {
             let mut group =
-                Crew::start(cluster, "monotonic", Arc::new(Raise::default()), 1, options)?;
-            group.add_on_each(cluster, Arc::new(Follow), options);
+                ClientGroup::start(cluster, "monotonic", Arc::new(CounterWriter::default()), 1, options)?;
+            group.add_on_each(cluster, Arc::new(CounterReader), options);
             all.push(group);
         }
-        if is_chosen(Choice::SetFull) {
+        if is_chosen(WorkloadKind::SetFull) {
             let work = Arc::new(SetFull::new());
-            all.push(Crew::start(cluster, "set-full", work, 3, options)?);
+            all.push(ClientGroup::start(cluster, "set-full", work, 3, options)?);
         }
-        if is_chosen(Choice::Sequential) {
+        if is_chosen(WorkloadKind::Sequential) {
             let work = Arc::new(Chains::default());
-            let reader = Arc::new(work.look());
-            let mut group = Crew::start(cluster, "sequential", work, 2, options)?;
+            let reader = Arc::new(work.reader());
+            let mut group = ClientGroup::start(cluster, "sequential", work, 2, options)?;
             group.add_on_each(cluster, reader, options);
             all.push(group);
         }
-        if is_chosen(Choice::Cancel) {
+        if is_chosen(WorkloadKind::Cancel) {
             let work = Arc::new(SetFull::cancelled());
-            all.push(Crew::start(cluster, "cancel", work, 3, options)?);
+            all.push(ClientGroup::start(cluster, "cancel", work, 3, options)?);
         }
-        if is_chosen(Choice::Ddl) {
-            all.push(Crew::start(
+        if is_chosen(WorkloadKind::Ddl) {
+            all.push(ClientGroup::start(
                 cluster,
                 "ddl",
                 Arc::new(Ddl::default()),
@@ -139,12 +139,12 @@ impl Workloads {
         }
         let is_alone = all.is_empty() && cluster.profile().is_none();
         let set = Set::start(cluster, if is_alone { 8 } else { 3 }, options)?;
-        Ok(Self { set, crews: all })
+        Ok(Self { set, groups: all })
     }
 
     /// The lowest number of successful operations among the workloads other than `set`.
-    pub fn least_ok(&self) -> Option<usize> {
-        self.crews.iter().map(Crew::count_ok).min()
+    pub fn min_ok(&self) -> Option<usize> {
+        self.groups.iter().map(ClientGroup::count_ok).min()
     }
 
     /// The number of rows acknowledged to the `set` writers that follow the primary.
@@ -163,15 +163,15 @@ impl Workloads {
     /// # Errors
     /// The standbys did not catch up, or a final read failed.
     pub fn stop(self, cluster: &Cluster, primary: Option<usize>) -> Result<Recorded> {
-        self.crews.iter().for_each(Crew::end);
+        self.groups.iter().for_each(ClientGroup::stop);
         let set = self.set.stop();
         if let Some(primary) = primary {
-            cluster.wait_level(primary, cluster_tests::PATIENCE)?;
-            for group in &self.crews {
+            cluster.wait_replayed(primary, cluster_tests::WAIT_TIMEOUT)?;
+            for group in &self.groups {
                 group.read_all(cluster)?;
             }
         }
-        let recorded = self.crews.into_iter().map(Crew::into_history);
+        let recorded = self.groups.into_iter().map(ClientGroup::into_history);
         let mut histories = vec![("set".to_owned(), set::events(&set))];
         histories.extend(recorded);
         Ok(Recorded { set, histories })

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicI64, Ordering};
 
 use anyhow::{Context, Result};
 
-use super::crew::{Client, FinalRead, Work};
+use super::crew::{Client, FinalRead, Workload};
 use crate::client::{Session, Stage};
 use crate::history::{Edn, Kind};
 
@@ -17,17 +17,17 @@ const READ: &str = "SELECT v, pg_is_in_recovery(), \
 
 /// Increments the counter.
 #[derive(Default)]
-pub struct Raise(AtomicI64);
+pub struct CounterWriter(AtomicI64);
 
 /// Reads the counter on one member.
-pub struct Follow;
+pub struct CounterReader;
 
-impl Work for Raise {
-    fn tables(&self) -> String {
+impl Workload for CounterWriter {
+    fn setup_sql(&self) -> String {
         "CREATE TABLE monotonic (v bigint NOT NULL); INSERT INTO monotonic VALUES (0)".to_owned()
     }
 
-    async fn one(&self, session: Session, client: &mut Client) -> (Option<Session>, Kind) {
+    async fn run_one(&self, session: Session, client: &mut Client) -> (Option<Session>, Kind) {
         let next = self.0.fetch_add(1, Ordering::SeqCst) + 1;
         // An earlier write with an unknown outcome may still commit, and must not lower the value.
         let sql = format!("UPDATE monotonic SET v = greatest(v, {next})");
@@ -43,21 +43,21 @@ impl Work for Raise {
             f: "read",
             value: Edn::Nil,
             sql: READ.to_owned(),
-            read: |_, rows| seen(rows),
+            read: |_, rows| encode_read(rows),
         }]
     }
 }
 
-impl Work for Follow {
-    fn tables(&self) -> String {
+impl Workload for CounterReader {
+    fn setup_sql(&self) -> String {
         String::new()
     }
 
-    async fn one(&self, session: Session, client: &mut Client) -> (Option<Session>, Kind) {
+    async fn run_one(&self, session: Session, client: &mut Client) -> (Option<Session>, Kind) {
         let request = ("read", Edn::Nil);
-        let read = |rows: &[Vec<String>]| seen(rows).ok();
+        let read = |rows: &[Vec<String>]| encode_read(rows).ok();
         client
-            .statement(session, Stage::Before, request, READ, read)
+            .statement(session, Stage::BeforeCommit, request, READ, read)
             .await
     }
 
@@ -66,7 +66,7 @@ impl Work for Follow {
     }
 }
 
-fn seen(rows: &[Vec<String>]) -> Result<Edn> {
+fn encode_read(rows: &[Vec<String>]) -> Result<Edn> {
     let row = rows.first().context("the counter row is missing")?;
     Ok(Edn::map([
         ("v", Edn::Integer(row[0].parse()?)),

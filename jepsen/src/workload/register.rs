@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use anyhow::{Context, Result};
 use rand::RngExt as _;
 
-use super::crew::{Client, FinalRead, Work};
+use super::crew::{Client, FinalRead, Workload};
 use crate::client::{Session, Stage};
 use crate::history::{Edn, Kind};
 
@@ -24,23 +24,23 @@ pub struct Register {
     begun: AtomicI64,
 }
 
-impl Work for Register {
-    fn tables(&self) -> String {
+impl Workload for Register {
+    fn setup_sql(&self) -> String {
         "CREATE TABLE register (k int PRIMARY KEY, v int NOT NULL)".to_owned()
     }
 
-    async fn one(&self, session: Session, client: &mut Client) -> (Option<Session>, Kind) {
+    async fn run_one(&self, session: Session, client: &mut Client) -> (Option<Session>, Kind) {
         let begun = self.begun.fetch_add(1, Ordering::SeqCst);
-        let key = begun / (OPERATIONS * ACTIVE) * ACTIVE + client.chance.random_range(0..ACTIVE);
-        let new = client.chance.random_range(0..VALUES);
+        let key = begun / (OPERATIONS * ACTIVE) * ACTIVE + client.rng.random_range(0..ACTIVE);
+        let new = client.rng.random_range(0..VALUES);
         let keyed = |value: Edn| Edn::Vector(vec![Edn::Integer(key), value]);
-        match client.chance.random_range(0..3) {
+        match client.rng.random_range(0..3) {
             0 => {
                 let sql = format!("SELECT v FROM register WHERE k = {key}");
                 let request = ("read", keyed(Edn::Nil));
                 let read = |rows: &[Vec<String>]| value(rows).ok().map(keyed);
                 client
-                    .statement(session, Stage::Before, request, &sql, read)
+                    .statement(session, Stage::BeforeCommit, request, &sql, read)
                     .await
             }
             1 => {
@@ -55,7 +55,7 @@ impl Work for Register {
                     .await
             }
             _ => {
-                let old = client.chance.random_range(0..VALUES);
+                let old = client.rng.random_range(0..VALUES);
                 let sql = format!(
                     "UPDATE register SET v = {new} WHERE k = {key} AND v = {old} RETURNING v"
                 );

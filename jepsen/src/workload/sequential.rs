@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use anyhow::Result;
 use rand::RngExt as _;
 
-use super::crew::{Client, FinalRead, Work};
+use super::crew::{Client, FinalRead, Workload};
 use crate::client::{Session, Stage, array};
 use crate::history::{Edn, Kind};
 
@@ -23,31 +23,31 @@ pub struct Chains {
 }
 
 /// Reads chains on one member.
-pub struct Look {
+pub struct ChainReader {
     begun: Arc<AtomicI64>,
 }
 
 impl Chains {
     /// Creates a reader for these chains.
-    pub fn look(&self) -> Look {
-        Look {
+    pub fn reader(&self) -> ChainReader {
+        ChainReader {
             begun: self.begun.clone(),
         }
     }
 }
 
-impl Work for Chains {
-    fn tables(&self) -> String {
+impl Workload for Chains {
+    fn setup_sql(&self) -> String {
         "CREATE TABLE sequential (k int NOT NULL, i int NOT NULL, PRIMARY KEY (k, i))".to_owned()
     }
 
-    async fn one(&self, session: Session, client: &mut Client) -> (Option<Session>, Kind) {
+    async fn run_one(&self, session: Session, client: &mut Client) -> (Option<Session>, Kind) {
         let chain = self.begun.fetch_add(1, Ordering::SeqCst);
         let steps = (0..LINKS).map(|link| {
             let sql = format!("INSERT INTO sequential VALUES ({chain}, {link})");
             ("write", Edn::integers([chain, link]), sql)
         });
-        client.in_turn(session, steps.collect()).await
+        client.run_sequence(session, steps.collect()).await
     }
 
     fn final_reads(&self) -> Vec<FinalRead> {
@@ -67,14 +67,14 @@ impl Work for Chains {
     }
 }
 
-impl Work for Look {
-    fn tables(&self) -> String {
+impl Workload for ChainReader {
+    fn setup_sql(&self) -> String {
         String::new()
     }
 
-    async fn one(&self, session: Session, client: &mut Client) -> (Option<Session>, Kind) {
+    async fn run_one(&self, session: Session, client: &mut Client) -> (Option<Session>, Kind) {
         let newest = self.begun.load(Ordering::SeqCst);
-        let back = client.chance.random_range(0..NEWEST);
+        let back = client.rng.random_range(0..NEWEST);
         let chain = (newest - back).max(0);
         let value = |links: Edn| Edn::Vector(vec![Edn::Integer(chain), links]);
         let pending = client
@@ -83,18 +83,18 @@ impl Work for Look {
         let mut found = Vec::new();
         for link in (0..LINKS).rev() {
             let sql = format!("SELECT 1 FROM sequential WHERE k = {chain} AND i = {link}");
-            match session.ask(Stage::Before, &sql).await {
+            match session.query(Stage::BeforeCommit, &sql).await {
                 Ok(rows) if rows.is_empty() => {}
                 Ok(_) => found.push(link),
                 Err(outcome) => {
                     let kind = outcome.kind;
-                    client.recorder.complete(pending, kind, None, outcome.more);
+                    client.recorder.complete(pending, kind, None, outcome.extra);
                     return (None, kind);
                 }
             }
         }
         let result = Some(value(Edn::integers(found)));
-        let fields = session.facts();
+        let fields = session.event_fields();
         client.recorder.complete(pending, Kind::Ok, result, fields);
         (Some(session), Kind::Ok)
     }

@@ -10,7 +10,7 @@ use cluster_tests::proxy::{Proxy, WRITE_PORT};
 use cluster_tests::writer::Row;
 use cluster_tests::{Cluster, History, Writers};
 
-use super::Manner;
+use super::WorkloadOptions;
 use crate::history::{Edn, Event, Kind, Process};
 
 /// Number of writers that connect through HAProxy.
@@ -28,7 +28,7 @@ pub struct Set {
 
 impl Set {
     /// Starts the writers, `writers` of which follow the primary.
-    pub fn start(cluster: &Cluster, writers: u32, workload: Manner) -> Result<Self> {
+    pub fn start(cluster: &Cluster, writers: u32, workload: WorkloadOptions) -> Result<Self> {
         let router = workload.has_router.then(|| Proxy::start(cluster));
         let router = router.transpose()?;
         cluster.make_table()?;
@@ -39,7 +39,7 @@ impl Set {
             (0..cluster.members.len()).filter(|index| !cluster.members[*index].is_witness);
         let mut others: Vec<Writers> = databases.map(|index| cluster.canary(index)).collect();
         if router.is_some() {
-            options.places = vec![("127.0.0.1".to_owned(), WRITE_PORT)];
+            options.servers = vec![("127.0.0.1".to_owned(), WRITE_PORT)];
             (options.writers, options.first) = (ROUTED, FIRST_ROUTED);
             others.push(cluster.writers(&options));
         }
@@ -89,7 +89,7 @@ pub fn events(history: &History) -> Vec<Event> {
         process: Process::Client(process),
         f: "add".to_owned(),
         value,
-        more: extra,
+        extra,
     };
     let mut all = Vec::new();
     for row in &history.rows {

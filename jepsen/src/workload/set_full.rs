@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use rand::RngExt as _;
 
-use super::crew::{Client, FinalRead, Work};
+use super::crew::{Client, FinalRead, Workload};
 use crate::client::{Session, Stage};
 use crate::history::{Edn, Kind};
 
@@ -49,35 +49,35 @@ impl SetFull {
     }
 }
 
-impl Work for SetFull {
-    fn tables(&self) -> String {
+impl Workload for SetFull {
+    fn setup_sql(&self) -> String {
         format!(
             "CREATE TABLE {} (k int NOT NULL, v int NOT NULL, PRIMARY KEY (k, v))",
             self.table
         )
     }
 
-    async fn one(&self, session: Session, client: &mut Client) -> (Option<Session>, Kind) {
+    async fn run_one(&self, session: Session, client: &mut Client) -> (Option<Session>, Kind) {
         let begun = self.begun.fetch_add(1, Ordering::SeqCst);
         let newest = begun / OPERATIONS;
-        if client.chance.random_bool(0.5) {
+        if client.rng.random_bool(0.5) {
             // Usually read the current set, and sometimes an older one to check that it lost
             // nothing.
-            let key = match client.chance.random_bool(0.2) {
-                true => client.chance.random_range(0..=newest),
+            let key = match client.rng.random_bool(0.2) {
+                true => client.rng.random_range(0..=newest),
                 false => newest,
             };
             let request = ("read", keyed(key, Edn::Nil));
             let read = |rows: &[Vec<String>]| Some(keyed(key, elements(rows).ok()?));
             let session = session.cancelling(None);
             return client
-                .statement(session, Stage::Before, request, &self.select(key), read)
+                .statement(session, Stage::BeforeCommit, request, &self.select(key), read)
                 .await;
         }
         let sql = format!("INSERT INTO {} VALUES ({newest}, {begun})", self.table);
         let value = keyed(newest, Edn::Integer(begun));
         let request = ("add", value.clone());
-        let after = Duration::from_micros(client.chance.random_range(0..CANCELLED_WITHIN_US));
+        let after = Duration::from_micros(client.rng.random_range(0..CANCELLED_WITHIN_US));
         let session = session.cancelling(self.cancels.then_some(after));
         let read = |_: &[Vec<String>]| Some(value);
         client

@@ -8,7 +8,7 @@ use rand::{RngExt, SeedableRng};
 
 use super::oracle::Kind;
 use super::recorder::Recorder;
-use crate::{PATIENCE, wait_until};
+use crate::{WAIT_TIMEOUT, wait_until};
 
 /// One step of a history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -102,7 +102,7 @@ impl Recorder {
             &format!("parameters.{name}={value}"),
         ])?;
         for member in 0..self.cluster.members.len() {
-            wait_until("a pending restart", PATIENCE, || {
+            wait_until("a pending restart", WAIT_TIMEOUT, || {
                 let status = self
                     .cluster
                     .get(member, "/cluster")
@@ -115,7 +115,7 @@ impl Recorder {
             })?;
         }
         self.cluster.ctl(&["restart", "--pending", "--yes"])?;
-        self.primary = self.cluster.wait_healthy(2 * PATIENCE)?;
+        self.primary = self.cluster.wait_healthy(2 * WAIT_TIMEOUT)?;
         ensure!(
             self.sql(&format!("SHOW {name}"))? == value,
             "{name} was not raised"
@@ -125,9 +125,9 @@ impl Recorder {
 
     fn fail_over(&mut self) -> Result<()> {
         self.cluster.members[self.primary].kill_host()?;
-        self.cluster.wait_other_primary(self.primary, PATIENCE)?;
+        self.cluster.wait_other_primary(self.primary, WAIT_TIMEOUT)?;
         self.cluster.start_all()?;
-        self.primary = self.cluster.wait_healthy(2 * PATIENCE)?;
+        self.primary = self.cluster.wait_healthy(2 * WAIT_TIMEOUT)?;
         Ok(())
     }
 
@@ -135,7 +135,7 @@ impl Recorder {
         self.cluster.close_repository()?;
         self.sql("SELECT pg_stat_reset_shared('archiver'); SELECT pg_switch_wal()")?;
         self.record_all()?;
-        wait_until("archiving to fail", PATIENCE, || {
+        wait_until("archiving to fail", WAIT_TIMEOUT, || {
             match self.sql("SELECT failed_count > 0 FROM pg_stat_archiver") {
                 Ok(has_failed) if has_failed == "t" => Ok(()),
                 other => Err(format!("{other:?}")),
@@ -173,7 +173,7 @@ impl Recorder {
         }
         self.cluster
             .ctl(&["restore", &target, "--yes", "--timeout=180s"])?;
-        self.primary = self.cluster.wait_healthy(2 * PATIENCE)?;
+        self.primary = self.cluster.wait_healthy(2 * WAIT_TIMEOUT)?;
         self.cluster.ctl(&["restore", "confirm", "--yes"])?;
         self.return_to(index);
         self.points[index].require_complete(&self.content()?)

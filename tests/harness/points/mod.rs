@@ -17,7 +17,7 @@ use rand::seq::SliceRandom;
 
 use crate::production::{Application, Profile};
 use crate::writer::clock;
-use crate::{Cluster, Wanted};
+use crate::{Cluster, ClusterBuilder};
 use content::Content;
 pub use events::Event;
 use inventory::Inventory;
@@ -56,7 +56,7 @@ const FROM_INCREMENTAL: &str = "exact, from an incremental backup";
 /// # Errors
 /// The history could not be built. A wrong restore is a finding, not an error.
 pub fn run(campaign: &Campaign) -> Result<Outcome> {
-    let mut builder = Wanted::new("restores").repository().production(Profile {
+    let mut builder = ClusterBuilder::new("restores").repository().production(Profile {
         long_seconds: 2,
         ..Profile::from_seed(campaign.seed)
     });

@@ -10,7 +10,7 @@ use super::content::{Content, SCHEMA};
 use super::inventory::Inventory;
 use super::oracle::{Kind, Point};
 use crate::host::Host;
-use crate::{Cluster, PATIENCE};
+use crate::{Cluster, WAIT_TIMEOUT};
 
 pub(super) struct Recorder {
     pub cluster: Cluster,
@@ -26,7 +26,7 @@ pub(super) struct Recorder {
 impl Recorder {
     pub fn new(cluster: Cluster, rng: StdRng) -> Result<Self> {
         let mut recorder = Self {
-            primary: cluster.wait_healthy(PATIENCE)?,
+            primary: cluster.wait_healthy(WAIT_TIMEOUT)?,
             cluster,
             rng,
             inventory: Inventory::default(),

@@ -12,7 +12,7 @@ use anyhow::{Context, Result, ensure};
 use super::Profile;
 use super::consumer::Consumer;
 use super::libpq::Libpq;
-use crate::cluster::{Cluster, PATIENCE};
+use crate::cluster::{Cluster, WAIT_TIMEOUT};
 use crate::wait::wait_until;
 use crate::writer::CANCELLED;
 
@@ -210,7 +210,7 @@ impl Application {
         let shared = &self.shared;
         let newest = |client| shared.record(client).acknowledged.last().copied();
         let wait = |client: Client, is_done: &dyn Fn() -> bool| {
-            wait_until(&format!("progress of {client:?}"), PATIENCE, || {
+            wait_until(&format!("progress of {client:?}"), WAIT_TIMEOUT, || {
                 is_done()
                     .then_some(())
                     .ok_or_else(|| shared.record(client).last_output)
@@ -239,9 +239,9 @@ impl Application {
     /// The cluster is not healthy, or a member could not be read.
     pub fn audit(mut self, cluster: &Cluster) -> Result<Audit> {
         self.stop();
-        let primary = cluster.wait_healthy(PATIENCE)?;
+        let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
         let shared = &self.shared;
-        let deadline = std::time::Instant::now() + PATIENCE;
+        let deadline = std::time::Instant::now() + WAIT_TIMEOUT;
         let is_late = || std::time::Instant::now() > deadline;
         let errors = shared
             .libpq
@@ -250,7 +250,7 @@ impl Application {
             errors.is_empty(),
             "could not commit prepared transactions: {errors}"
         );
-        cluster.wait_level(primary, PATIENCE)?;
+        cluster.wait_replayed(primary, WAIT_TIMEOUT)?;
         let mut audit = Audit::default();
         for client in Client::WRITERS {
             let acknowledged = shared.record(client).acknowledged;

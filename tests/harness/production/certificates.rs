@@ -12,7 +12,7 @@ use rustls::{ClientConfig, RootCertStore};
 
 use super::{dns_name, mounts};
 use crate::host::Host;
-use crate::member::give_to_postgres;
+use crate::member::chown_to_postgres;
 
 /// The authority; its files are in the cluster's directory.
 pub(crate) struct Authority(PathBuf);
@@ -36,7 +36,7 @@ impl Authority {
         sign.args(["-addext", "basicConstraints=critical,CA:FALSE"]);
         sign.args(["-addext", &format!("subjectAltName=DNS:{name}")]);
         Host::run(sign)?;
-        give_to_postgres(&directory.join("host.key"))
+        chown_to_postgres(&directory.join("host.key"))
     }
 
     /// A client configuration that trusts only this authority.

@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use anyhow::{Context, Result};
 
 use super::libpq::{self, Libpq};
-use crate::cluster::{Cluster, PATIENCE};
+use crate::cluster::{Cluster, WAIT_TIMEOUT};
 use crate::wait::wait_until;
 
 /// The consumer's streams, each with its own slot and output file.
@@ -67,7 +67,7 @@ impl Consumer {
         cluster.ctl(&["settings", "set", &format!("slots.cdc{old}="), &create])?;
         fs::write(self.file(old + 1), "").context("create the consumer's file")?;
         self.stream.store(old + 1, Ordering::SeqCst);
-        wait_until("the logical slot", PATIENCE, || {
+        wait_until("the logical slot", WAIT_TIMEOUT, || {
             match self.has_slot(cluster) {
                 Ok(true) => Ok(()),
                 other => Err(format!("{other:?}")),
@@ -82,7 +82,7 @@ impl Consumer {
             self.stream()
         );
         Ok(!cluster
-            .sql(cluster.wait_primary(PATIENCE)?, &query)?
+            .sql(cluster.wait_primary(WAIT_TIMEOUT)?, &query)?
             .is_empty())
     }
 

@@ -6,20 +6,20 @@ use rand::{Rng as _, RngExt as _};
 
 /// The expected outcome of a change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fate {
+pub enum ExpectedOutcome {
     /// Accepted.
-    Good,
+    Accepted,
     /// Rejected without any effect.
-    Bad,
+    Rejected,
     /// Accepted, but reverted once PostgreSQL fails to start with it.
-    TooMuch,
+    Reverted,
 }
 
 /// One `clusterctl settings set` command.
 #[derive(Clone, Debug)]
 pub struct Change {
     /// The expected outcome.
-    pub fate: Fate,
+    pub expected: ExpectedOutcome,
     /// The member that the change is limited to.
     pub member: Option<String>,
     /// `KEY=VALUE` arguments.
@@ -27,7 +27,7 @@ pub struct Change {
 }
 
 /// Reloadable parameters that are verified at the end of a run.
-pub const JUDGED: [&str; 5] = [
+pub const VERIFIED_PARAMETERS: [&str; 5] = [
     "work_mem",
     "random_page_cost",
     "log_min_duration_statement",
@@ -35,7 +35,7 @@ pub const JUDGED: [&str; 5] = [
     "max_standby_streaming_delay",
 ];
 
-const BAD: [&str; 15] = [
+const INVALID: [&str; 15] = [
     "parameters.no_such=1",
     "parameters.work_mem=lots",
     "parameters.max_connections=-1",
@@ -57,38 +57,38 @@ const BAD: [&str; 15] = [
 pub fn draw(rng: &mut StdRng, members: &[String]) -> Change {
     match rng.random_range(0..20) {
         0 => Change {
-            fate: Fate::TooMuch,
+            expected: ExpectedOutcome::Reverted,
             member: None,
             assignments: vec!["parameters.shared_buffers=7TB".to_owned()],
         },
-        1..=6 => bad(rng, members),
-        7..=10 => of_member(rng, members),
+        1..=6 => invalid_change(rng, members),
+        7..=10 => member_change(rng, members),
         _ => Change {
-            fate: Fate::Good,
+            expected: ExpectedOutcome::Accepted,
             member: None,
-            assignments: several(rng, members),
+            assignments: valid_assignments(rng, members),
         },
     }
 }
 
-fn bad(rng: &mut StdRng, members: &[String]) -> Change {
-    let invalid = *BAD.choose(rng).unwrap_or(&BAD[0]);
+fn invalid_change(rng: &mut StdRng, members: &[String]) -> Change {
+    let invalid = *INVALID.choose(rng).unwrap_or(&INVALID[0]);
     let mut assignments = vec![invalid.to_owned()];
     if rng.random_bool(0.5) {
         // Valid assignments in the same command must be rejected too.
-        let good = several(rng, members);
+        let good = valid_assignments(rng, members);
         let is_other =
             |assignment: &String| assignment.split('=').next() != invalid.split('=').next();
         assignments.extend(good.into_iter().filter(is_other));
     }
     Change {
-        fate: Fate::Bad,
+        expected: ExpectedOutcome::Rejected,
         member: None,
         assignments,
     }
 }
 
-fn of_member(rng: &mut StdRng, members: &[String]) -> Change {
+fn member_change(rng: &mut StdRng, members: &[String]) -> Change {
     let number = rng.random_range(1..64);
     let assignment = match rng.random_range(0..5) {
         0 => format!("parameters.work_mem={number}MB"),
@@ -99,16 +99,16 @@ fn of_member(rng: &mut StdRng, members: &[String]) -> Change {
         _ => "failover_priority=".to_owned(),
     };
     Change {
-        fate: Fate::Good,
+        expected: ExpectedOutcome::Accepted,
         member: members.choose(rng).cloned(),
         assignments: vec![assignment],
     }
 }
 
-fn several(rng: &mut StdRng, members: &[String]) -> Vec<String> {
+fn valid_assignments(rng: &mut StdRng, members: &[String]) -> Vec<String> {
     let mut found: Vec<String> = Vec::new();
     for _ in 0..rng.random_range(1..=3) {
-        let one = good(rng, members);
+        let one = valid_assignment(rng, members);
         let key = one.split('=').next().unwrap_or_default();
         if !found
             .iter()
@@ -120,7 +120,7 @@ fn several(rng: &mut StdRng, members: &[String]) -> Vec<String> {
     found
 }
 
-fn good(rng: &mut StdRng, members: &[String]) -> String {
+fn valid_assignment(rng: &mut StdRng, members: &[String]) -> String {
     let number = rng.random_range(1..60_u32);
     let member = members.choose(rng).cloned().unwrap_or_default();
     match rng.random_range(0..15) {

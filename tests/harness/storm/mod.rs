@@ -14,9 +14,9 @@ use anyhow::{Context, Result, bail, ensure};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng};
 
-use crate::{Cluster, PATIENCE, Wanted, wait_until};
+use crate::{Cluster, WAIT_TIMEOUT, ClusterBuilder, wait_until};
 
-pub use changes::{Change, Fate, draw};
+pub use changes::{Change, ExpectedOutcome, draw};
 
 /// The exit code of `clusterctl` for a rejected request.
 pub const REFUSED: i32 = 3;
@@ -40,7 +40,7 @@ pub struct Storm {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Outcome {
     /// Accepted changes.
-    pub taken: u32,
+    pub accepted: u32,
     /// Rejected invalid changes.
     pub refused: u32,
     /// Changes with an unknown outcome, requested while there was no leader.
@@ -48,21 +48,21 @@ pub struct Outcome {
     /// Completed rolling restarts.
     pub rolls: u32,
     /// Parameter changes that were reverted because PostgreSQL could not start.
-    pub taken_back: u32,
+    pub reverted: u32,
     /// Acknowledged rows.
     pub rows: usize,
 }
 
 /// The key that is set to more memory than the machine has.
-const TOO_MUCH: &str = "parameters.shared_buffers";
+const OVERSIZED_KEY: &str = "parameters.shared_buffers";
 
 type Rows = BTreeMap<String, String>;
 
 /// Runs a storm and calls `progress` with status lines. An error names the change that failed a
 /// check.
 pub fn run(name: &str, storm: &Storm, progress: &dyn Fn(&str)) -> Result<Outcome> {
-    let mut cluster = Wanted::new(name).preset("fast").start()?;
-    cluster.wait_healthy(PATIENCE)?;
+    let mut cluster = ClusterBuilder::new(name).preset("fast").start()?;
+    cluster.wait_healthy(WAIT_TIMEOUT)?;
     let writers = cluster.start_writers(2)?;
     let members: Vec<String> = cluster
         .members
@@ -81,13 +81,13 @@ pub fn run(name: &str, storm: &Storm, progress: &dyn Fn(&str)) -> Result<Outcome
             progress(&format!("{number} changes: {outcome:?}"));
         }
         if number % storm.roll_every.max(1) == 0 {
-            roll(&cluster, &mut outcome)?;
+            rolling_restart(&cluster, &mut outcome)?;
         }
     }
-    cluster.wait_healthy(PATIENCE)?;
-    roll(&cluster, &mut outcome)?;
-    let primary = cluster.wait_healthy(PATIENCE)?;
-    judge(&cluster, primary)?;
+    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    rolling_restart(&cluster, &mut outcome)?;
+    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
+    verify_parameters(&cluster, primary)?;
     let history = writers.stop();
     outcome.rows = history.rows.len();
     let missing = cluster.missing(primary, &history)?;
@@ -100,7 +100,7 @@ pub fn run(name: &str, storm: &Storm, progress: &dyn Fn(&str)) -> Result<Outcome
 }
 
 /// The current settings by key.
-fn shown(cluster: &Cluster) -> Result<Rows> {
+fn current_settings(cluster: &Cluster) -> Result<Rows> {
     let text = cluster.ctl(&["settings", "show", "-o", "tsv"])?;
     let rows = text.lines().skip(1);
     Ok(rows
@@ -110,15 +110,15 @@ fn shown(cluster: &Cluster) -> Result<Rows> {
 }
 
 /// The settings without the oversized key, which may be reverted whenever a member starts.
-fn compared(cluster: &Cluster) -> Result<Rows> {
-    let mut rows = shown(cluster)?;
-    rows.remove(TOO_MUCH);
+fn comparable_settings(cluster: &Cluster) -> Result<Rows> {
+    let mut rows = current_settings(cluster)?;
+    rows.remove(OVERSIZED_KEY);
     Ok(rows)
 }
 
 /// Whether the daemon recently reverted settings. A returning member that fails to start reverts
 /// everything that changed while it was down.
-fn was_just_taken_back(cluster: &Cluster) -> Result<bool> {
+fn was_recently_reverted(cluster: &Cluster) -> Result<bool> {
     let history = cluster.ctl(&["settings", "history", "-o", "json"])?;
     let history: Vec<serde_json::Value> = serde_json::from_str(&history)?;
     let is_automatic = |revision: &serde_json::Value| {
@@ -130,7 +130,7 @@ fn was_just_taken_back(cluster: &Cluster) -> Result<bool> {
 }
 
 /// The expected settings after an accepted change.
-fn after(before: &Rows, change: &Change) -> Rows {
+fn expected_after(before: &Rows, change: &Change) -> Rows {
     let mut rows = before.clone();
     for assignment in &change.assignments {
         let (key, value) = assignment.split_once('=').unwrap_or((assignment, ""));
@@ -147,7 +147,7 @@ fn after(before: &Rows, change: &Change) -> Rows {
 }
 
 /// Submits a change, and returns the exit code and stderr of `clusterctl`.
-pub fn ask(cluster: &Cluster, change: &Change) -> Result<(i32, String)> {
+pub fn submit(cluster: &Cluster, change: &Change) -> Result<(i32, String)> {
     let mut arguments = vec!["settings", "set", "--yes"];
     if let Some(member) = &change.member {
         arguments.extend(["--member", member]);
@@ -159,17 +159,17 @@ pub fn ask(cluster: &Cluster, change: &Change) -> Result<(i32, String)> {
 }
 
 fn set(cluster: &Cluster, change: &Change, outcome: &mut Outcome) -> Result<()> {
-    let before = compared(cluster)?;
-    let (code, stderr) = ask(cluster, change)?;
-    let now = compared(cluster)?;
-    let mut expected = match change.fate {
-        Fate::Bad => before.clone(),
-        Fate::Good | Fate::TooMuch => after(&before, change),
+    let before = comparable_settings(cluster)?;
+    let (code, stderr) = submit(cluster, change)?;
+    let now = comparable_settings(cluster)?;
+    let mut expected = match change.expected {
+        ExpectedOutcome::Rejected => before.clone(),
+        ExpectedOutcome::Accepted | ExpectedOutcome::Reverted => expected_after(&before, change),
     };
-    expected.remove(TOO_MUCH);
-    match (code, change.fate) {
-        (0, Fate::Good | Fate::TooMuch) => outcome.taken += 1,
-        (REFUSED, Fate::Bad) => outcome.refused += 1,
+    expected.remove(OVERSIZED_KEY);
+    match (code, change.expected) {
+        (0, ExpectedOutcome::Accepted | ExpectedOutcome::Reverted) => outcome.accepted += 1,
+        (REFUSED, ExpectedOutcome::Rejected) => outcome.refused += 1,
         (UNREACHABLE | TIMED_OUT, _) => {
             outcome.unknown += 1;
             ensure!(
@@ -180,13 +180,13 @@ fn set(cluster: &Cluster, change: &Change, outcome: &mut Outcome) -> Result<()> 
         }
         _ => bail!("clusterctl exited with {code}: {stderr}"),
     }
-    if now != expected && was_just_taken_back(cluster)? {
-        outcome.taken_back += 1;
+    if now != expected && was_recently_reverted(cluster)? {
+        outcome.reverted += 1;
         return Ok(());
     }
     ensure!(now == expected, "{now:?} instead of {expected:?}");
     ensure!(
-        change.fate != Fate::Bad || stderr.contains(": "),
+        change.expected != ExpectedOutcome::Rejected || stderr.contains(": "),
         "rejected without a reason: {stderr}"
     );
     Ok(())
@@ -199,28 +199,28 @@ fn fail_over(
     members: &[String],
     outcome: &mut Outcome,
 ) -> Result<()> {
-    let old = cluster.wait_primary(PATIENCE)?;
+    let old = cluster.wait_primary(WAIT_TIMEOUT)?;
     cluster.members[old].kill_host()?;
     for _ in 0..rng.random_range(1..4) {
         let change = changes::draw(rng, members);
-        let (code, stderr) = ask(cluster, &change)?;
+        let (code, stderr) = submit(cluster, &change)?;
         match code {
-            0 if change.fate != Fate::Bad => outcome.taken += 1,
-            REFUSED if change.fate == Fate::Bad => outcome.refused += 1,
+            0 if change.expected != ExpectedOutcome::Rejected => outcome.accepted += 1,
+            REFUSED if change.expected == ExpectedOutcome::Rejected => outcome.refused += 1,
             UNREACHABLE | TIMED_OUT => outcome.unknown += 1,
             code => bail!("{change:?}, while member {old} was down, exited with {code}: {stderr}"),
         }
     }
-    cluster.wait_other_primary(old, PATIENCE)?;
+    cluster.wait_other_primary(old, WAIT_TIMEOUT)?;
     cluster.members[old].start()?;
-    cluster.wait_healthy(2 * PATIENCE)?;
+    cluster.wait_healthy(2 * WAIT_TIMEOUT)?;
     Ok(())
 }
 
 /// Applies pending restarts. If PostgreSQL cannot start with the oversized value, waits for its
 /// revert.
-fn roll(cluster: &Cluster, outcome: &mut Outcome) -> Result<()> {
-    cluster.wait_healthy(2 * PATIENCE)?;
+fn rolling_restart(cluster: &Cluster, outcome: &mut Outcome) -> Result<()> {
+    cluster.wait_healthy(2 * WAIT_TIMEOUT)?;
     let arguments = ["restart", "--pending", "--yes", "--timeout", "10min"];
     let output = cluster.ctl_command(&arguments)?.output()?;
     if output.status.success() {
@@ -232,27 +232,27 @@ fn roll(cluster: &Cluster, outcome: &mut Outcome) -> Result<()> {
         stderr.contains("could not start with") && stderr.contains("shared_buffers = 7TB"),
         "rolling restart failed: {stderr}"
     );
-    wait_until("the setting to be reverted", PATIENCE, || {
-        let rows = shown(cluster).map_err(|error| format!("{error:#}"))?;
+    wait_until("the setting to be reverted", WAIT_TIMEOUT, || {
+        let rows = current_settings(cluster).map_err(|error| format!("{error:#}"))?;
         match rows.values().any(|value| value == "7TB") {
             false => Ok(()),
             true => Err(format!("{rows:?}")),
         }
     })?;
-    outcome.taken_back += 1;
-    cluster.wait_healthy(2 * PATIENCE).map(drop)
+    outcome.reverted += 1;
+    cluster.wait_healthy(2 * WAIT_TIMEOUT).map(drop)
 }
 
 /// Checks that every member runs with its configured parameters.
-fn judge(cluster: &Cluster, primary: usize) -> Result<()> {
-    let rows = shown(cluster)?;
+fn verify_parameters(cluster: &Cluster, primary: usize) -> Result<()> {
+    let rows = current_settings(cluster)?;
     for (index, member) in cluster.members.iter().enumerate() {
         let role = if index == primary {
             "primary"
         } else {
             "standby"
         };
-        for name in changes::JUDGED {
+        for name in changes::VERIFIED_PARAMETERS {
             let keys = [
                 format!("members.{}.parameters.{name}", member.name),
                 format!("{role}.parameters.{name}"),

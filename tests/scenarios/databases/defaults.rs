@@ -1,17 +1,17 @@
 //! Users' defaults, privileges and databases do not affect the daemon or pg_rewind.
 
 use anyhow::{Result, ensure};
-use cluster_tests::{PATIENCE, Wanted};
+use cluster_tests::{WAIT_TIMEOUT, ClusterBuilder};
 
 use super::{Session, diverge_and_rewind, others, wait_replayed};
 
 #[test]
 fn failover_and_rewind_ignore_defaults_and_revoked_privileges() -> Result<()> {
-    let mut cluster = Wanted::new("hostile-defaults")
+    let mut cluster = ClusterBuilder::new("hostile-defaults")
         .major(18)
         .mode("sync")
         .start()?;
-    let old = cluster.wait_confirmed(1, 2, PATIENCE)?;
+    let old = cluster.wait_synchronous(1, 2, WAIT_TIMEOUT)?;
     let session = Session::open(&cluster, old, "postgres")?;
     let mut script = String::from(
         "CREATE ROLE powerless;
@@ -45,17 +45,17 @@ fn failover_and_rewind_ignore_defaults_and_revoked_privileges() -> Result<()> {
     for standby in others(old) {
         cluster.members[standby].terminate_daemon()?;
         cluster.members[standby].start()?;
-        cluster.wait_healthy(PATIENCE)?;
+        cluster.wait_healthy(WAIT_TIMEOUT)?;
     }
     diverge_and_rewind(&mut cluster, old, &session)?;
-    cluster.wait_healthy(PATIENCE)?;
+    cluster.wait_healthy(WAIT_TIMEOUT)?;
     cluster.finish()
 }
 
 #[test]
 fn the_database_postgres_can_be_dropped() -> Result<()> {
-    let mut cluster = Wanted::new("no-postgres-db").mode("sync").start()?;
-    let old = cluster.wait_confirmed(1, 2, PATIENCE)?;
+    let mut cluster = ClusterBuilder::new("no-postgres-db").mode("sync").start()?;
+    let old = cluster.wait_synchronous(1, 2, WAIT_TIMEOUT)?;
     cluster.sql(
         old,
         "CREATE DATABASE app TEMPLATE template0 ENCODING 'LATIN1' LOCALE 'C'",
@@ -73,25 +73,25 @@ fn the_database_postgres_can_be_dropped() -> Result<()> {
     session.wait_true(&cluster, has_moved)?;
     session.run(&cluster, "CREATE DATABASE from_template1")?;
     session.run(&cluster, "ALTER DATABASE template1 ALLOW_CONNECTIONS false")?;
-    ensure!(cluster.wait_healthy(PATIENCE)? == old);
+    ensure!(cluster.wait_healthy(WAIT_TIMEOUT)? == old);
     diverge_and_rewind(&mut cluster, old, &session)?;
-    cluster.wait_healthy(PATIENCE)?;
+    cluster.wait_healthy(WAIT_TIMEOUT)?;
     cluster.finish()
 }
 
 #[test]
 fn slots_are_synchronized_when_the_database_postgres_is_closed() -> Result<()> {
-    let wanted = Wanted::new("closed-postgres-db").major(18);
+    let wanted = ClusterBuilder::new("closed-postgres-db").major(18);
     let cluster = wanted
         .setting("parameters.wal_level = \"logical\"")
         .start()?;
-    let primary = cluster.wait_healthy(PATIENCE)?;
+    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
     let session = Session::open(&cluster, primary, "template1")?;
     session.run(&cluster, "ALTER DATABASE postgres ALLOW_CONNECTIONS false")?;
     let workers = "SELECT count(*) = 2 FROM pg_stat_activity \
                    WHERE datname = 'clusterd' AND usename = 'replicator'";
     session.wait_true(&cluster, workers)?;
     session.run(&cluster, "DROP DATABASE postgres")?;
-    ensure!(cluster.wait_healthy(PATIENCE)? == primary);
+    ensure!(cluster.wait_healthy(WAIT_TIMEOUT)? == primary);
     cluster.finish()
 }

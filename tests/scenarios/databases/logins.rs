@@ -2,14 +2,14 @@
 
 use anyhow::{Result, ensure};
 use cluster_tests::config::PASSWORD;
-use cluster_tests::{PATIENCE, Wanted};
+use cluster_tests::{WAIT_TIMEOUT, ClusterBuilder};
 
 use super::{Session, diverge_and_rewind, wait_status};
 
 #[test]
 fn passwords_rotate_on_reload_and_broken_logins_are_reported() -> Result<()> {
-    let mut cluster = Wanted::new("password-rotation").mode("sync").start()?;
-    let old = cluster.wait_confirmed(1, 2, PATIENCE)?;
+    let mut cluster = ClusterBuilder::new("password-rotation").mode("sync").start()?;
+    let old = cluster.wait_synchronous(1, 2, WAIT_TIMEOUT)?;
     let session = Session::open(&cluster, old, "postgres")?;
 
     session.run(&cluster, "ALTER ROLE rewinder NOLOGIN")?;
@@ -37,7 +37,7 @@ fn passwords_rotate_on_reload_and_broken_logins_are_reported() -> Result<()> {
         session.run(&cluster, senders)? == before,
         "streaming was interrupted"
     );
-    ensure!(cluster.wait_confirmed(1, 2, PATIENCE)? == old);
+    ensure!(cluster.wait_synchronous(1, 2, WAIT_TIMEOUT)? == old);
 
     // No standby could attach to the next primary unless it repairs the role.
     session.run(
@@ -45,6 +45,6 @@ fn passwords_rotate_on_reload_and_broken_logins_are_reported() -> Result<()> {
         "ALTER ROLE replicator NOREPLICATION PASSWORD NULL",
     )?;
     diverge_and_rewind(&mut cluster, old, &session)?;
-    cluster.wait_healthy(PATIENCE)?;
+    cluster.wait_healthy(WAIT_TIMEOUT)?;
     cluster.finish()
 }

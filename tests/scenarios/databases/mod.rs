@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use cluster_tests::member::POSTGRES_PORT;
-use cluster_tests::{Cluster, PATIENCE, sql, wait_until};
+use cluster_tests::{Cluster, WAIT_TIMEOUT, sql, wait_until};
 use tokio_postgres::Client;
 
 /// A superuser session that stays open.
@@ -21,17 +21,17 @@ impl Session {
         let address = &cluster.members[member].host.address;
         let mut config = cluster.login().config(address, POSTGRES_PORT);
         config.dbname(database);
-        let client = cluster.run(async move { sql::connect(&config, PATIENCE).await })?;
+        let client = cluster.run(async move { sql::connect(&config, WAIT_TIMEOUT).await })?;
         Ok(Session(Arc::new(client)))
     }
 
     fn run(&self, cluster: &Cluster, statement: &str) -> Result<Vec<String>> {
         let (client, statement) = (Arc::clone(&self.0), statement.to_owned());
-        cluster.run(async move { sql::column(&client, &statement, PATIENCE).await })
+        cluster.run(async move { sql::column(&client, &statement, WAIT_TIMEOUT).await })
     }
 
     fn wait_true(&self, cluster: &Cluster, query: &str) -> Result<()> {
-        wait_until(query, PATIENCE, || match self.run(cluster, query) {
+        wait_until(query, WAIT_TIMEOUT, || match self.run(cluster, query) {
             Ok(rows) if rows == ["t"] => Ok(()),
             other => Err(format!("{other:?}")),
         })
@@ -54,7 +54,7 @@ fn wait_replayed(cluster: &Cluster, primary: &Session) -> Result<()> {
 /// Waits until `clusterctl status` shows a text, or no longer shows it.
 fn wait_status(cluster: &Cluster, text: &str, is_shown: bool) -> Result<()> {
     let what = format!("status shows `{text}`: {is_shown}");
-    wait_until(&what, PATIENCE, || {
+    wait_until(&what, WAIT_TIMEOUT, || {
         let status = cluster.status().map_err(|error| error.to_string())?;
         let words: Vec<&str> = status.split_whitespace().collect();
         (words.join(" ").contains(text) == is_shown)
@@ -79,7 +79,7 @@ fn exhaust_connections(cluster: &mut Cluster, member: usize) -> Result<Vec<Sessi
     };
     fill(cluster);
     cluster.members[member].kill_daemon()?;
-    wait_until("all slots are taken", PATIENCE, || {
+    wait_until("all slots are taken", WAIT_TIMEOUT, || {
         fill(cluster).then_some(()).ok_or_else(String::new)
     })?;
     cluster.members[member].start()?;
@@ -95,16 +95,16 @@ fn diverge_and_rewind(cluster: &mut Cluster, old: usize, session: &Session) -> R
         "CREATE TABLE diverged AS SELECT generate_series(1, 1000)",
     )?;
     cluster.members[old].kill_host()?;
-    let new = cluster.wait_other_primary(old, PATIENCE)?;
+    let new = cluster.wait_other_primary(old, WAIT_TIMEOUT)?;
     cluster.members[old].heal()?;
     cluster.members[old].start()?;
     let label = cluster.members[old].data_dir().join("backup_label.old");
-    wait_until("the old primary is rewound", PATIENCE, || {
+    wait_until("the old primary is rewound", WAIT_TIMEOUT, || {
         let label = std::fs::read_to_string(&label).unwrap_or_default();
         label
             .contains("pg_rewind")
             .then_some(())
-            .ok_or_else(|| cluster.seen())
+            .ok_or_else(|| cluster.describe())
     })?;
     ensure!(cluster.wait_primary(Duration::from_secs(10))? == new);
     Ok(new)

@@ -1,18 +1,18 @@
 //! Standbys that accept no connections, or whose replay is blocked, still take over.
 
 use anyhow::{Result, ensure};
-use cluster_tests::{PATIENCE, Wanted};
+use cluster_tests::{WAIT_TIMEOUT, ClusterBuilder};
 
 use super::{Session, diverge_and_rewind, exhaust_connections, others, wait_replayed, wait_status};
 
 /// A prepared transaction survives promotions, so hot standby stays closed until it is committed.
 #[test]
 fn standbys_that_never_open_are_promoted_attached_and_rewound() -> Result<()> {
-    let wanted = Wanted::new("closed-standbys").mode("sync");
+    let wanted = ClusterBuilder::new("closed-standbys").mode("sync");
     let mut cluster = wanted
         .setting("parameters.max_prepared_transactions = \"2\"")
         .start()?;
-    let first = cluster.wait_confirmed(1, 2, PATIENCE)?;
+    let first = cluster.wait_synchronous(1, 2, WAIT_TIMEOUT)?;
     let session = Session::open(&cluster, first, "postgres")?;
     session.run(&cluster, "CREATE TABLE t (i int)")?;
     let savepoints = "SAVEPOINT s; INSERT INTO t VALUES (1);".repeat(70);
@@ -30,7 +30,7 @@ fn standbys_that_never_open_are_promoted_attached_and_rewound() -> Result<()> {
     }
     cluster.start_all()?;
 
-    let second = cluster.wait_primary(PATIENCE)?;
+    let second = cluster.wait_primary(WAIT_TIMEOUT)?;
     let session = Session::open(&cluster, second, "postgres")?;
     let both_synchronous = "SELECT count(*) = 2 FROM pg_stat_replication WHERE sync_priority > 0";
     session.wait_true(&cluster, both_synchronous)?;
@@ -43,7 +43,7 @@ fn standbys_that_never_open_are_promoted_attached_and_rewound() -> Result<()> {
     let third = diverge_and_rewind(&mut cluster, second, &session)?;
     cluster.sql(third, "COMMIT PREPARED 'p'")?;
     cluster.sql(third, "CHECKPOINT")?;
-    cluster.wait_healthy(PATIENCE)?;
+    cluster.wait_healthy(WAIT_TIMEOUT)?;
     for member in 0..3 {
         let session = Session::open(&cluster, member, "postgres")?;
         session.wait_true(
@@ -56,13 +56,13 @@ fn standbys_that_never_open_are_promoted_attached_and_rewound() -> Result<()> {
 
 /// Blocks replay on both standbys with `reader` and `writer`, then loses the primary.
 fn fail_over_blocked(name: &str, reader: &str, writer: &str, is_full: bool) -> Result<()> {
-    let mut cluster = Wanted::new(name)
+    let mut cluster = ClusterBuilder::new(name)
         .mode("sync")
         .setting("keep_standby_sessions = true")
         .setting("parameters.max_connections = \"15\"")
         .setting("parameters.max_standby_streaming_delay = \"-1\"")
         .start()?;
-    let old = cluster.wait_confirmed(1, 2, PATIENCE)?;
+    let old = cluster.wait_synchronous(1, 2, WAIT_TIMEOUT)?;
     let primary = Session::open(&cluster, old, "postgres")?;
     primary.run(
         &cluster,
@@ -88,7 +88,7 @@ fn fail_over_blocked(name: &str, reader: &str, writer: &str, is_full: bool) -> R
         }
     }
     cluster.members[old].kill_host()?;
-    let new = cluster.wait_other_primary(old, PATIENCE)?;
+    let new = cluster.wait_other_primary(old, WAIT_TIMEOUT)?;
     ensure!(cluster.sql(new, "SELECT count(*) FROM t")? == ["11"]);
     cluster.sql(new, "INSERT INTO t VALUES (12)")?;
     if !is_full {

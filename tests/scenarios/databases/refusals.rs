@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use cluster_tests::wait::stays;
-use cluster_tests::{Cluster, PATIENCE, Wanted};
+use cluster_tests::wait::holds_for;
+use cluster_tests::{Cluster, WAIT_TIMEOUT, ClusterBuilder};
 
 use super::{Session, exhaust_connections, wait_status};
 
@@ -14,21 +14,21 @@ const END_DAEMON_SESSIONS: &str = "SELECT pg_terminate_backend(pid) FROM pg_stat
 const BEYOND_LIMIT: Duration = Duration::from_secs(12);
 
 fn keeps_serving(cluster: &Cluster, primary: usize, session: &Session) -> Result<()> {
-    stays("the primary commits", BEYOND_LIMIT, || {
+    holds_for("the primary commits", BEYOND_LIMIT, || {
         let committed = session.run(cluster, "SELECT txid_current()");
         committed.map(drop).map_err(|error| error.to_string())
     })?;
-    ensure!(cluster.wait_primary(PATIENCE)? == primary);
+    ensure!(cluster.wait_primary(WAIT_TIMEOUT)? == primary);
     Ok(())
 }
 
 #[test]
 fn a_primary_that_locks_out_a_restarted_daemon_keeps_serving() -> Result<()> {
-    let wanted = Wanted::new("refusing-primary").preset("wan");
+    let wanted = ClusterBuilder::new("refusing-primary").preset("wan");
     let mut cluster = wanted
         .setting("parameters.max_connections = \"15\"")
         .start()?;
-    let primary = cluster.wait_healthy(PATIENCE)?;
+    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
     let session = Session::open(&cluster, primary, "postgres")?;
 
     let pool = exhaust_connections(&mut cluster, primary)?;
@@ -42,15 +42,15 @@ fn a_primary_that_locks_out_a_restarted_daemon_keeps_serving() -> Result<()> {
     wait_status(&cluster, "not permitted to log in", true)?;
     session.run(&cluster, "ALTER ROLE postgres LOGIN")?;
     wait_status(&cluster, "cannot run SQL", false)?;
-    ensure!(cluster.wait_healthy(PATIENCE)? == primary);
+    ensure!(cluster.wait_healthy(WAIT_TIMEOUT)? == primary);
     cluster.finish()
 }
 
 /// Standbys replay the lock, and only a promotion releases it there.
 #[test]
 fn a_catalog_lock_causes_no_failover_and_prevents_none() -> Result<()> {
-    let mut cluster = Wanted::new("catalog-lock").mode("sync").start()?;
-    let old = cluster.wait_confirmed(1, 2, PATIENCE)?;
+    let mut cluster = ClusterBuilder::new("catalog-lock").mode("sync").start()?;
+    let old = cluster.wait_synchronous(1, 2, WAIT_TIMEOUT)?;
     let session = Session::open(&cluster, old, "postgres")?;
     session.run(
         &cluster,
@@ -62,7 +62,7 @@ fn a_catalog_lock_causes_no_failover_and_prevents_none() -> Result<()> {
     keeps_serving(&cluster, old, &session)?;
 
     cluster.members[old].kill_host()?;
-    let new = cluster.wait_other_primary(old, PATIENCE)?;
+    let new = cluster.wait_other_primary(old, WAIT_TIMEOUT)?;
     cluster.sql(new, "CREATE TABLE t ()")?;
     cluster.finish()
 }

@@ -3,7 +3,7 @@
 use std::fs;
 
 use anyhow::Result;
-use cluster_tests::{Cluster, PATIENCE, Wanted};
+use cluster_tests::{Cluster, WAIT_TIMEOUT, ClusterBuilder};
 
 use super::{shell, wait_sql, wait_status};
 
@@ -16,7 +16,7 @@ fn ipv6(member: usize) -> String {
 
 /// A dual-stack cluster whose members know each other as `host(index)`.
 fn dual_stack(name: &str, host: fn(usize) -> String) -> Result<Cluster> {
-    let cluster = Wanted::new(name).make()?;
+    let cluster = ClusterBuilder::new(name).make()?;
     for (index, member) in cluster.members.iter().enumerate() {
         shell(
             member,
@@ -40,9 +40,9 @@ fn dual_stack(name: &str, host: fn(usize) -> String) -> Result<Cluster> {
 fn an_ipv6_cluster_fails_over_and_rejoins() -> Result<()> {
     let mut cluster = dual_stack("ipv6", |index| format!("[{}]", ipv6(index)))?;
     cluster.start_all()?;
-    let old = cluster.wait_healthy(PATIENCE)?;
+    let old = cluster.wait_healthy(WAIT_TIMEOUT)?;
     cluster.members[old].kill_host()?;
-    let new = cluster.wait_other_primary(old, PATIENCE)?;
+    let new = cluster.wait_other_primary(old, WAIT_TIMEOUT)?;
     cluster.members[old].start()?;
     wait_sql(&cluster, new, IPV6_STANDBYS, "2")?;
     cluster.finish()
@@ -66,12 +66,12 @@ fn host_names_need_no_reverse_dns_and_may_fail_or_move() -> Result<()> {
     let folder = cluster.folder.display().to_string();
     for index in 0..3 {
         cluster.edit_config(index, "#grpc =", "grpc = \"[::]:8009\" #")?;
-        cluster.members[index].through = ["unshare", "-m", "sh", "-ec", script, &folder]
+        cluster.members[index].wrapper = ["unshare", "-m", "sh", "-ec", script, &folder]
             .map(str::to_owned)
             .into();
     }
     cluster.start_all()?;
-    let primary = cluster.wait_healthy(PATIENCE)?;
+    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
     let ipv4_rules = "SELECT count(*)::text FROM pg_hba_file_rules \
                       WHERE database = '{replication}' AND netmask = '255.255.255.255'";
 

@@ -1,16 +1,16 @@
 //! Stock defaults, and configurations that PostgreSQL would not start with.
 
 use anyhow::{Result, ensure};
-use cluster_tests::{PATIENCE, Wanted, wait_until};
+use cluster_tests::{WAIT_TIMEOUT, ClusterBuilder, wait_until};
 
 use super::{set, shell, wait_sql, wait_status};
 
 #[test]
 fn initdb_choices_and_stock_timeouts_survive_a_failover() -> Result<()> {
-    let mut cluster = Wanted::new("stock").start()?;
-    let old = cluster.wait_healthy(PATIENCE)?;
+    let mut cluster = ClusterBuilder::new("stock").start()?;
+    let old = cluster.wait_healthy(WAIT_TIMEOUT)?;
     cluster.members[old].kill_host()?;
-    let new = cluster.wait_other_primary(old, PATIENCE)?;
+    let new = cluster.wait_other_primary(old, WAIT_TIMEOUT)?;
     for (name, value) in [
         ("default_text_search_config", "pg_catalog.english"),
         ("lc_time", "C.UTF-8"),
@@ -26,8 +26,8 @@ fn initdb_choices_and_stock_timeouts_survive_a_failover() -> Result<()> {
 
 #[test]
 fn directives_and_unstartable_changes_are_refused() -> Result<()> {
-    let cluster = Wanted::new("refused").members(1, 0).start()?;
-    cluster.wait_primary(PATIENCE)?;
+    let cluster = ClusterBuilder::new("refused").members(1, 0).start()?;
+    cluster.wait_primary(WAIT_TIMEOUT)?;
     for (assignment, reason) in [
         (
             "primary.parameters.Include_If_Exists=more.conf",
@@ -90,7 +90,7 @@ fn directives_and_unstartable_changes_are_refused() -> Result<()> {
     cluster.ctl(&["reload", "--yes"])?;
     wait_until(
         "the included value is in effect",
-        PATIENCE,
+        WAIT_TIMEOUT,
         || match cluster.sql(0, "SHOW temp_buffers") {
             Ok(value) if value == ["9MB"] => Ok(()),
             other => Err(format!("{other:?}")),
@@ -101,8 +101,8 @@ fn directives_and_unstartable_changes_are_refused() -> Result<()> {
 
 #[test]
 fn a_configuration_that_would_not_start_is_reported_while_the_server_runs() -> Result<()> {
-    let cluster = Wanted::new("startable").members(1, 0).start()?;
-    let member = &cluster.members[cluster.wait_primary(PATIENCE)?];
+    let cluster = ClusterBuilder::new("startable").members(1, 0).start()?;
+    let member = &cluster.members[cluster.wait_primary(WAIT_TIMEOUT)?];
     let pid = member.postmaster_pid()?;
     let auto_conf = member.data_dir().join("postgresql.auto.conf");
     for (content, reason) in [

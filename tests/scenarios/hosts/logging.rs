@@ -1,7 +1,7 @@
 //! PostgreSQL's logging options, and rotation of the default log.
 
 use anyhow::{Result, ensure};
-use cluster_tests::{Cluster, PATIENCE, Wanted};
+use cluster_tests::{Cluster, WAIT_TIMEOUT, ClusterBuilder};
 
 use super::{eventually, set, shell, wait_sql, wait_status};
 
@@ -27,8 +27,8 @@ fn wait_count(cluster: &Cluster, expected: Option<u64>) -> Result<()> {
 
 #[test]
 fn the_default_log_is_capped_and_read_across_rotation() -> Result<()> {
-    let cluster = Wanted::new("log-cap").members(1, 0).start()?;
-    let member = &cluster.members[cluster.wait_primary(PATIENCE)?];
+    let cluster = ClusterBuilder::new("log-cap").members(1, 0).start()?;
+    let member = &cluster.members[cluster.wait_primary(WAIT_TIMEOUT)?];
     let flood =
         "DO $$ BEGIN FOR i IN 1..900 LOOP RAISE LOG '%', repeat('x', 100000); END LOOP; END $$";
     for statement in [WARN, flood, WARN] {
@@ -59,11 +59,11 @@ fn the_default_log_is_capped_and_read_across_rotation() -> Result<()> {
 
 #[test]
 fn the_collector_works_and_a_failed_start_names_its_cause() -> Result<()> {
-    let cluster = Wanted::new("collector")
+    let cluster = ClusterBuilder::new("collector")
         .members(1, 0)
         .setting("parameters.logging_collector = \"on\"")
         .start()?;
-    let member = &cluster.members[cluster.wait_primary(PATIENCE)?];
+    let member = &cluster.members[cluster.wait_primary(WAIT_TIMEOUT)?];
     for format in ["csvlog", "jsonlog"] {
         set(&cluster, &[&format!("parameters.log_destination={format}")])?;
         wait_sql(&cluster, 0, "SHOW log_destination", format)?;
@@ -81,7 +81,7 @@ fn the_collector_works_and_a_failed_start_names_its_cause() -> Result<()> {
             true,
         )?;
         shell(member, &format!("mv {missing} \"$PGDATA\""))?;
-        cluster.wait_primary(PATIENCE)?;
+        cluster.wait_primary(WAIT_TIMEOUT)?;
     }
     eventually("a warning in the collector's file is counted", || {
         cluster.sql(0, WARN)?;

@@ -10,11 +10,11 @@ use std::path::Path;
 
 use anyhow::{Result, ensure};
 use cluster_tests::host::Host;
-use cluster_tests::{Cluster, Member, PATIENCE, wait_until};
+use cluster_tests::{Cluster, Member, WAIT_TIMEOUT, wait_until};
 
 /// Retries until `attempt` succeeds.
 fn eventually<T>(what: &str, mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
-    wait_until(what, PATIENCE, || {
+    wait_until(what, WAIT_TIMEOUT, || {
         attempt().map_err(|error| format!("{error:#}"))
     })
 }

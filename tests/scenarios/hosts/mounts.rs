@@ -1,13 +1,13 @@
 //! Data, WAL and tablespace directories on new file systems.
 
 use anyhow::{Result, ensure};
-use cluster_tests::{PATIENCE, Wanted};
+use cluster_tests::{WAIT_TIMEOUT, ClusterBuilder};
 
 use super::{eventually, shell, wait_sql, wait_status};
 
 #[test]
 fn fresh_mounts_support_initdb_clone_rewind_and_backup() -> Result<()> {
-    let mut cluster = Wanted::new("mounts")
+    let mut cluster = ClusterBuilder::new("mounts")
         .members(2, 1)
         .mode("async")
         .repository()
@@ -23,12 +23,12 @@ fn fresh_mounts_support_initdb_clone_rewind_and_backup() -> Result<()> {
         cluster.edit_config(index, "data_dir =", &wal)?;
     }
     cluster.start_all()?;
-    let old = cluster.wait_healthy(PATIENCE)?;
+    let old = cluster.wait_healthy(WAIT_TIMEOUT)?;
     cluster.sql(old, "CREATE TABLE kept AS SELECT 1 AS n")?;
     wait_sql(&cluster, 1 - old, "SELECT n::text FROM kept", "1")?;
 
     cluster.isolate(old)?;
-    let new = cluster.wait_other_primary(old, PATIENCE)?;
+    let new = cluster.wait_other_primary(old, WAIT_TIMEOUT)?;
     cluster.members[old].kill_host()?;
     cluster.members[old].heal()?;
     // fsck recreates the directory at boot.
@@ -37,7 +37,7 @@ fn fresh_mounts_support_initdb_clone_rewind_and_backup() -> Result<()> {
         "mkdir -m 700 \"$PGDATA/lost+found\" wal/lost+found",
     )?;
     cluster.members[old].start()?;
-    cluster.wait_healthy(PATIENCE)?;
+    cluster.wait_healthy(WAIT_TIMEOUT)?;
     let rewind = std::fs::read_to_string(
         cluster.members[old]
             .state_dir()
@@ -66,8 +66,8 @@ fn fresh_mounts_support_initdb_clone_rewind_and_backup() -> Result<()> {
 
 #[test]
 fn recovered_files_in_a_tablespace_are_reported_and_kept() -> Result<()> {
-    let cluster = Wanted::new("recovered").members(1, 0).start()?;
-    let member = &cluster.members[cluster.wait_primary(PATIENCE)?];
+    let cluster = ClusterBuilder::new("recovered").members(1, 0).start()?;
+    let member = &cluster.members[cluster.wait_primary(WAIT_TIMEOUT)?];
     shell(
         member,
         "install -d -o postgres space; mkdir -m 700 space/lost+found; touch space/lost+found/12",

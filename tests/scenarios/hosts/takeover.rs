@@ -1,20 +1,20 @@
 //! A takeover that cannot succeed leaves the old server running.
 
 use anyhow::{Result, ensure};
-use cluster_tests::{PATIENCE, Wanted};
+use cluster_tests::{WAIT_TIMEOUT, ClusterBuilder};
 
 use super::{eventually, wait_sql};
-use crate::takeover::Old;
+use crate::takeover::UnmanagedServer;
 
 const PARAMETERS: &str = "[postgres.parameters]\n";
 
 #[test]
 fn a_failing_takeover_is_refused_or_rolled_back() -> Result<()> {
-    let mut cluster = Wanted::new("take-over-fails").members(1, 0).make()?;
+    let mut cluster = ClusterBuilder::new("take-over-fails").members(1, 0).make()?;
     cluster.expect_error("the takeover failed");
     let configuration =
         "wal_level = logical\nstatement_timeout = 1h\napp.tenant = 'a'\nlogging_collector = on";
-    Old::start(
+    UnmanagedServer::start(
         &cluster.members[0],
         &["--data-checksums", "--no-sync"],
         configuration,
@@ -83,7 +83,7 @@ fn a_failing_takeover_is_refused_or_rolled_back() -> Result<()> {
 
     cluster.edit_config(0, lower, "")?;
     cluster.members[0].start_with(&["--take-over", "--yes"])?;
-    cluster.wait_primary(PATIENCE)?;
+    cluster.wait_primary(WAIT_TIMEOUT)?;
     wait_sql(&cluster, 0, "SELECT n::text FROM written", "1")?;
     for (name, value) in [
         ("statement_timeout", "1h"),

@@ -5,7 +5,7 @@ use std::os::unix::fs::PermissionsExt;
 
 use anyhow::{Result, ensure};
 use cluster_tests::member::signal;
-use cluster_tests::{PATIENCE, Wanted, wait_until};
+use cluster_tests::{WAIT_TIMEOUT, ClusterBuilder, wait_until};
 use nix::sys::signal::Signal;
 
 use super::{require_value, wait_status};
@@ -13,13 +13,13 @@ use crate::drill::Drill;
 
 #[test]
 fn a_restart_is_clean_and_a_primary_that_cannot_start_gives_way() -> Result<()> {
-    let cluster = Wanted::new("cannot-start").mode("sync").start()?;
+    let cluster = ClusterBuilder::new("cannot-start").mode("sync").start()?;
     let drill = Drill::begin_confirmed(&cluster, 1, 2)?;
     let (index, primary) = (drill.primary, &cluster.members[drill.primary]);
     let vacuums = "SELECT pg_stat_get_vacuum_count('written'::regclass)::text";
     cluster.sql(index, "VACUUM written")?;
     cluster.ctl(&["restart", &primary.name, "--yes"])?;
-    ensure!(cluster.wait_settled(1, 2, PATIENCE)? == index);
+    ensure!(cluster.wait_stable_quorum(1, 2, WAIT_TIMEOUT)? == index);
     require_value(&cluster, index, vacuums, "1")?;
 
     // PostgreSQL needs this directory only at startup.
@@ -30,14 +30,14 @@ fn a_restart_is_clean_and_a_primary_that_cannot_start_gives_way() -> Result<()> 
     drill.wait_takeover(&cluster)?;
     wait_status(&cluster, "could not open directory \"pg_notify\"")?;
     fs::rename(&moved, &notify)?;
-    cluster.wait_healthy(PATIENCE)?;
+    cluster.wait_healthy(WAIT_TIMEOUT)?;
     drill.end_complete(&cluster)?;
     cluster.finish()
 }
 
 #[test]
 fn a_crashed_primary_with_unsent_wal_gives_way_to_a_synchronous_standby() -> Result<()> {
-    let cluster = Wanted::new("crash-ahead").mode("sync").start()?;
+    let cluster = ClusterBuilder::new("crash-ahead").mode("sync").start()?;
     let drill = Drill::begin_confirmed(&cluster, 1, 2)?;
     let primary = &cluster.members[drill.primary];
     cluster.sql(
@@ -54,15 +54,15 @@ fn a_crashed_primary_with_unsent_wal_gives_way_to_a_synchronous_standby() -> Res
     )?;
     primary.kill_postmaster()?;
     drill.wait_takeover(&cluster)?;
-    cluster.wait_healthy(PATIENCE)?;
+    cluster.wait_healthy(WAIT_TIMEOUT)?;
     drill.end_complete(&cluster)?;
     cluster.finish()
 }
 
 #[test]
 fn a_failing_clone_reports_its_cause_and_moves_to_another_source() -> Result<()> {
-    let mut cluster = Wanted::new("clone-retry").mode("sync").start()?;
-    let primary = cluster.wait_settled(1, 2, PATIENCE)?;
+    let mut cluster = ClusterBuilder::new("clone-retry").mode("sync").start()?;
+    let primary = cluster.wait_stable_quorum(1, 2, WAIT_TIMEOUT)?;
     let (wiped, other) = ((primary + 1) % 3, (primary + 2) % 3);
     let unreadable = [primary, other].map(|index| cluster.members[index].data_dir().join("core.1"));
     for path in &unreadable {
@@ -74,13 +74,13 @@ fn a_failing_clone_reports_its_cause_and_moves_to_another_source() -> Result<()>
     cluster.members[wiped].start()?;
     wait_status(&cluster, "could not open file \"./core.1\"")?;
     fs::remove_file(&unreadable[1])?;
-    cluster.wait_streaming(2, PATIENCE)?;
+    cluster.wait_streaming(2, WAIT_TIMEOUT)?;
     cluster.finish()
 }
 
 #[test]
 fn a_standby_whose_daemon_hangs_stops_being_synchronous() -> Result<()> {
-    let mut cluster = Wanted::new("hung-daemon")
+    let mut cluster = ClusterBuilder::new("hung-daemon")
         .members(3, 2)
         .mode("sync")
         .start()?;
@@ -96,7 +96,7 @@ fn a_standby_whose_daemon_hangs_stops_being_synchronous() -> Result<()> {
         "-o",
         "tsv",
     ];
-    wait_until("one synchronous standby", PATIENCE, || {
+    wait_until("one synchronous standby", WAIT_TIMEOUT, || {
         let history = cluster.ctl(&ask).map_err(|error| error.to_string())?;
         let last = history.lines().rfind(|line| line.contains("rule-"));
         let is_done = last.is_some_and(|line| line.contains(&activated));
@@ -106,7 +106,7 @@ fn a_standby_whose_daemon_hangs_stops_being_synchronous() -> Result<()> {
     ensure!(drill.wait_takeover(&cluster)? == other);
     cluster.members[hung].continue_daemon()?;
     cluster.members[primary].start()?;
-    cluster.wait_healthy(PATIENCE)?;
+    cluster.wait_healthy(WAIT_TIMEOUT)?;
     drill.end_complete(&cluster)?;
     cluster.finish()
 }

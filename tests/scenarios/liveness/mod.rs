@@ -5,11 +5,11 @@ mod pause;
 mod rollback;
 
 use anyhow::{Result, ensure};
-use cluster_tests::{Cluster, PATIENCE, wait_until};
+use cluster_tests::{Cluster, WAIT_TIMEOUT, wait_until};
 
 /// Waits until `clusterctl status` contains `text`, and checks that it does not report `all-well`.
 fn wait_status(cluster: &Cluster, text: &str) -> Result<()> {
-    wait_until(text, PATIENCE, || match cluster.status() {
+    wait_until(text, WAIT_TIMEOUT, || match cluster.status() {
         Ok(status) if status.contains(text) && !status.contains("all-well") => Ok(()),
         Ok(status) => Err(status),
         Err(error) => Err(error.to_string()),

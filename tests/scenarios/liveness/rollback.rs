@@ -5,7 +5,7 @@ use std::process::Command;
 
 use anyhow::{Result, ensure};
 use cluster_tests::host::Host;
-use cluster_tests::{Cluster, PATIENCE, Wanted, wait_until};
+use cluster_tests::{Cluster, WAIT_TIMEOUT, ClusterBuilder, wait_until};
 
 use super::{require_value, wait_status};
 
@@ -15,8 +15,8 @@ const COUNT: &str = "SELECT count(*)::text FROM kept";
 
 /// A stopped cluster whose primary has lost 100 acknowledged rows and its own flush marks.
 fn rolled_back(name: &str) -> Result<(Cluster, usize)> {
-    let mut cluster = Wanted::new(name).members(2, 1).mode("sync").start()?;
-    let primary = cluster.wait_settled(1, 1, PATIENCE)?;
+    let mut cluster = ClusterBuilder::new(name).members(2, 1).mode("sync").start()?;
+    let primary = cluster.wait_stable_quorum(1, 1, WAIT_TIMEOUT)?;
     cluster.sql(primary, "CREATE TABLE kept (n int)")?;
     cluster.sql(primary, "CHECKPOINT")?;
     let data = cluster.members[primary].data_dir();
@@ -29,7 +29,7 @@ fn rolled_back(name: &str) -> Result<(Cluster, usize)> {
     let marks = cluster.members[WITNESS].state_dir().join(MARKS);
     for _ in 0..2 {
         let before = fs::read(&marks).ok();
-        wait_until("the witness stores its marks", PATIENCE, || {
+        wait_until("the witness stores its marks", WAIT_TIMEOUT, || {
             let is_new = fs::read(&marks).ok() != before;
             is_new.then_some(()).ok_or("unchanged".to_owned())
         })?;
@@ -51,7 +51,7 @@ fn the_witness_exposes_a_rolled_back_primary() -> Result<()> {
     wait_status(&cluster, "missing-members")?;
     ensure!(cluster.primaries().is_empty());
     cluster.members[1 - old].start()?;
-    let primary = cluster.wait_healthy(PATIENCE)?;
+    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
     require_value(&cluster, primary, COUNT, "100")?;
     cluster.finish()
 }
@@ -63,12 +63,12 @@ fn after_an_undetected_rollback_the_standby_is_not_rewound_without_consent() -> 
     fs::remove_file(cluster.members[WITNESS].state_dir().join(MARKS))?;
     cluster.members[primary].start()?;
     cluster.members[WITNESS].start()?;
-    cluster.wait_primary(PATIENCE)?;
+    cluster.wait_primary(WAIT_TIMEOUT)?;
     cluster.members[standby].start()?;
     let name = &cluster.members[standby].name;
     wait_status(&cluster, &format!("clusterctl reinit {name}"))?;
     cluster.ctl(&["reinit", name, "--yes"])?;
-    cluster.wait_healthy(PATIENCE)?;
+    cluster.wait_healthy(WAIT_TIMEOUT)?;
     require_value(&cluster, standby, COUNT, "0")?;
     cluster.finish()
 }

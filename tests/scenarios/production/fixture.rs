@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use cluster_tests::production::{Application, Profile};
 use cluster_tests::writer::require_no_overlap;
-use cluster_tests::{PATIENCE, Wanted};
+use cluster_tests::{WAIT_TIMEOUT, ClusterBuilder};
 
 #[test]
 fn adopted_database_survives_failover_and_power_loss_on_15() -> Result<()> {
@@ -22,7 +22,7 @@ fn survives_failover_and_power_loss(major: u32) -> Result<()> {
         long_seconds: 2,
         ..Profile::from_seed(major.into())
     };
-    let mut cluster = Wanted::new("production")
+    let mut cluster = ClusterBuilder::new("production")
         .major(major)
         .production(profile)
         .start()?;
@@ -33,11 +33,11 @@ fn survives_failover_and_power_loss(major: u32) -> Result<()> {
     let application = Application::start(&cluster)?;
     application.wait_progress(&cluster)?;
 
-    let old = cluster.wait_healthy(PATIENCE)?;
+    let old = cluster.wait_healthy(WAIT_TIMEOUT)?;
     cluster.members[old].kill_host()?;
-    cluster.wait_other_primary(old, PATIENCE)?;
+    cluster.wait_other_primary(old, WAIT_TIMEOUT)?;
     cluster.start_all()?;
-    let primary = cluster.wait_healthy(2 * PATIENCE)?;
+    let primary = cluster.wait_healthy(2 * WAIT_TIMEOUT)?;
     let encrypted = "SELECT bool_and(ssl) FROM pg_stat_ssl JOIN pg_stat_replication USING (pid)";
     ensure!(
         cluster.sql(primary, encrypted)? == ["t"],
@@ -50,7 +50,7 @@ fn survives_failover_and_power_loss(major: u32) -> Result<()> {
     }
     cluster.cut_power()?;
     cluster.start_all()?;
-    cluster.wait_healthy(2 * PATIENCE)?;
+    cluster.wait_healthy(2 * WAIT_TIMEOUT)?;
     application.wait_progress(&cluster)?;
 
     let audit = application.audit(&cluster)?;

@@ -7,14 +7,14 @@ use std::path::Path;
 
 use anyhow::{Result, ensure};
 use cluster_tests::host::{Host, log_file};
-use cluster_tests::{Cluster, PATIENCE, Wanted, wait_until};
+use cluster_tests::{Cluster, WAIT_TIMEOUT, ClusterBuilder, wait_until};
 
 use super::{diverge, require_replication, wait_status, wait_value};
 
 /// patroni/patroni#3115 (empty lock file) and #2307 (mode of the data directory).
 #[test]
 fn stale_lock_files_and_a_wrong_directory_mode_do_not_prevent_a_start() -> Result<()> {
-    let mut cluster = Wanted::new("stale-locks").start()?;
+    let mut cluster = ClusterBuilder::new("stale-locks").start()?;
     // Stands for any process of the same user that gets the postmaster's PID after a reboot.
     let mut other = cluster
         .clients
@@ -48,8 +48,8 @@ fn stale_lock_files_and_a_wrong_directory_mode_do_not_prevent_a_start() -> Resul
 /// sorintlab/stolon#468 (symbolic link).
 #[test]
 fn leftovers_in_auto_conf_do_not_break_a_clone_or_a_rejoin() -> Result<()> {
-    let mut cluster = Wanted::new("auto-conf").start()?;
-    let primary = cluster.wait_healthy(PATIENCE)?;
+    let mut cluster = ClusterBuilder::new("auto-conf").start()?;
+    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
     let auto_conf = cluster.members[primary]
         .data_dir()
         .join("postgresql.auto.conf");
@@ -60,7 +60,7 @@ fn leftovers_in_auto_conf_do_not_break_a_clone_or_a_rejoin() -> Result<()> {
     cluster.ctl(&["reinit", &cluster.members[(primary + 1) % 3].name, "--yes"])?;
     require_replication(&cluster, "cloned")?;
 
-    cluster.wait_settled(1, 1, PATIENCE)?;
+    cluster.wait_stable_quorum(1, 1, WAIT_TIMEOUT)?;
     fs::remove_file(&auto_conf)?;
     symlink("/dev/null", &auto_conf)?;
     diverge(&mut cluster, primary)?;
@@ -71,7 +71,7 @@ fn leftovers_in_auto_conf_do_not_break_a_clone_or_a_rejoin() -> Result<()> {
 /// patroni/patroni#542.
 #[test]
 fn primary_that_loses_its_data_files_is_replaced() -> Result<()> {
-    let cluster = Wanted::new("emptied-primary").start()?;
+    let cluster = ClusterBuilder::new("emptied-primary").start()?;
     let old = require_replication(&cluster, "kept")?;
     let member = &cluster.members[old];
     let removed = member.volume().join("removed");
@@ -80,7 +80,7 @@ fn primary_that_loses_its_data_files_is_replaced() -> Result<()> {
     for name in ["PG_VERSION", "global", "base"] {
         fs::rename(member.data_dir().join(name), removed.join(name))?;
     }
-    let new = cluster.wait_other_primary(old, PATIENCE)?;
+    let new = cluster.wait_other_primary(old, WAIT_TIMEOUT)?;
     wait_value(&cluster, new, "TABLE kept", "1")?;
     wait_status(&cluster, "PG_VERSION")?;
     cluster.finish()
@@ -89,7 +89,7 @@ fn primary_that_loses_its_data_files_is_replaced() -> Result<()> {
 /// patroni/patroni#2131.
 #[test]
 fn standby_with_truncated_wal_does_not_wait_unnoticed() -> Result<()> {
-    let mut cluster = Wanted::new("truncated-wal").start()?;
+    let mut cluster = ClusterBuilder::new("truncated-wal").start()?;
     let standby = (require_replication(&cluster, "kept")? + 1) % 3;
     let member = &mut cluster.members[standby];
     member.kill_host()?;
@@ -106,7 +106,7 @@ fn standby_with_truncated_wal_does_not_wait_unnoticed() -> Result<()> {
 
 /// The member must either rejoin by itself or ask for `reinit`, which must then work.
 fn recover(cluster: &Cluster, member: usize) -> Result<()> {
-    let needs_reinit = wait_until("a rejoin or a remedy", 2 * PATIENCE, || {
+    let needs_reinit = wait_until("a rejoin or a remedy", 2 * WAIT_TIMEOUT, || {
         if cluster
             .get(member, "/replica")
             .is_ok_and(|answer| answer.status == 200)

@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Result, ensure};
 use cluster_tests::member::signal;
-use cluster_tests::{Cluster, PATIENCE, Wanted, wait_until};
+use cluster_tests::{Cluster, WAIT_TIMEOUT, ClusterBuilder, wait_until};
 use nix::sys::signal::Signal;
 
 use super::{diverge, require_replication, wait_status, wait_value};
@@ -32,11 +32,11 @@ fn replication_client(cluster: &Cluster, member: usize, program: &str) -> Comman
 /// primary's slot blocks slot synchronization) and #10626 (a lost standby blocks decoding).
 #[test]
 fn logical_slot_neither_blocks_a_switchover_nor_is_blocked_by_a_lost_standby() -> Result<()> {
-    let mut cluster = Wanted::new("stalled-consumer")
+    let mut cluster = ClusterBuilder::new("stalled-consumer")
         .major(18)
         .setting(LOGICAL)
         .start()?;
-    let old = cluster.wait_healthy(PATIENCE)?;
+    let old = cluster.wait_healthy(WAIT_TIMEOUT)?;
     cluster.sql(
         old,
         "SELECT pg_create_logical_replication_slot('cdc', 'test_decoding', failover => true)",
@@ -54,7 +54,7 @@ fn logical_slot_neither_blocks_a_switchover_nor_is_blocked_by_a_lost_standby() -
     signal(consumer.id().try_into()?, Signal::SIGSTOP)?;
     require_replication(&cluster, "unconsumed")?;
     cluster.ctl(&["switchover", "--yes"])?;
-    let new = cluster.wait_other_primary(old, PATIENCE)?;
+    let new = cluster.wait_other_primary(old, WAIT_TIMEOUT)?;
     consumer.kill()?;
     consumer.wait()?;
     wait_synchronized(&cluster, new)?;
@@ -73,7 +73,7 @@ fn wait_synchronized(cluster: &Cluster, primary: usize) -> Result<()> {
     let copied =
         "SELECT synced AND NOT temporary FROM pg_replication_slots WHERE slot_name = 'cdc'";
     for standby in [(primary + 1) % 3, (primary + 2) % 3] {
-        wait_until("a synchronized slot", 2 * PATIENCE, || {
+        wait_until("a synchronized slot", 2 * WAIT_TIMEOUT, || {
             match cluster
                 .sql(primary, advance)
                 .and_then(|_| cluster.sql(standby, copied))
@@ -89,8 +89,8 @@ fn wait_synchronized(cluster: &Cluster, primary: usize) -> Result<()> {
 /// patroni/patroni#3685.
 #[test]
 fn revoked_rewind_privileges_are_restored_before_they_are_needed() -> Result<()> {
-    let mut cluster = Wanted::new("rewind-privileges").start()?;
-    let old = cluster.wait_healthy(PATIENCE)?;
+    let mut cluster = ClusterBuilder::new("rewind-privileges").start()?;
+    let old = cluster.wait_healthy(WAIT_TIMEOUT)?;
     let function = "pg_ls_dir(text, boolean, boolean)";
     cluster.sql(
         old,
@@ -99,7 +99,7 @@ fn revoked_rewind_privileges_are_restored_before_they_are_needed() -> Result<()>
     let granted = format!("SELECT has_function_privilege('rewinder', '{function}', 'EXECUTE')");
     wait_value(&cluster, old, &granted, "t")?;
     require_replication(&cluster, "granted")?;
-    cluster.wait_settled(1, 1, PATIENCE)?;
+    cluster.wait_stable_quorum(1, 1, WAIT_TIMEOUT)?;
     let base = cluster.members[old].data_dir().join("base");
     let inode = fs::metadata(&base)?.ino();
     diverge(&mut cluster, old)?;
@@ -114,13 +114,13 @@ fn revoked_rewind_privileges_are_restored_before_they_are_needed() -> Result<()>
 /// sorintlab/stolon#351.
 #[test]
 fn exhausted_wal_senders_are_reported_and_cause_no_failover() -> Result<()> {
-    let mut cluster = Wanted::new("wal-senders").start()?;
-    let primary = cluster.wait_healthy(PATIENCE)?;
+    let mut cluster = ClusterBuilder::new("wal-senders").start()?;
+    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
     cluster.members[(primary + 1) % 3].kill_host()?;
     let full = "SELECT count(*) = current_setting('max_wal_senders')::int - 1 \
                 FROM pg_stat_replication WHERE application_name = 'psql'";
     let mut clients = Vec::new();
-    wait_until("all WAL senders in use", PATIENCE, || {
+    wait_until("all WAL senders in use", WAIT_TIMEOUT, || {
         let client = replication_client(&cluster, primary, "psql").spawn();
         clients.push(client.map_err(|error| error.to_string())?);
         match cluster.sql(primary, full) {

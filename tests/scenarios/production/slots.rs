@@ -1,17 +1,17 @@
 //! Permanent logical slots under long transactions.
 
 use anyhow::Result;
-use cluster_tests::{PATIENCE, Wanted};
+use cluster_tests::{WAIT_TIMEOUT, ClusterBuilder};
 
 use super::wait_value;
 
 #[test]
 fn slot_creation_outlasts_a_long_transaction_and_is_retried_after_a_failure() -> Result<()> {
-    let cluster = Wanted::new("slot-creation")
+    let cluster = ClusterBuilder::new("slot-creation")
         .members(1, 0)
         .setting("parameters = { wal_level = \"logical\", max_prepared_transactions = 1 }")
         .start()?;
-    let primary = cluster.wait_healthy(PATIENCE)?;
+    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
     cluster.sql(
         primary,
         "BEGIN; CREATE TABLE held (); PREPARE TRANSACTION 'held'",

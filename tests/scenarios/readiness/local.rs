@@ -7,7 +7,7 @@ use std::process::Command;
 use anyhow::{Result, ensure};
 use cluster_tests::cluster::write_private;
 use cluster_tests::host::Host;
-use cluster_tests::{Member, Wanted, programs};
+use cluster_tests::{Member, ClusterBuilder, programs};
 
 use super::{eventually, run};
 
@@ -26,7 +26,7 @@ fn make_certificate(folder: &Path, address: &str) -> Result<()> {
 }
 
 fn local(member: &Member, arguments: &[&str]) -> Result<Command> {
-    let mut command = member.host.command(&programs::ours("clusterctl")?);
+    let mut command = member.host.command(&programs::binary_path("clusterctl")?);
     command.env("CLUSTERD_CONFIG", member.config_file());
     command.arg("local").args(arguments);
     Ok(command)
@@ -35,7 +35,7 @@ fn local(member: &Member, arguments: &[&str]) -> Result<Command> {
 #[test]
 fn local_commands_work_with_client_certificates_an_allowlist_and_a_config_directory() -> Result<()>
 {
-    let mut cluster = Wanted::new("local").members(1, 0).start()?;
+    let mut cluster = ClusterBuilder::new("local").members(1, 0).start()?;
     let member = &mut cluster.members[0];
     member.terminate_daemon()?;
     let (config, address) = (member.config_file(), member.host.address.clone());

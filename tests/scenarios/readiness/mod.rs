@@ -8,7 +8,7 @@ mod status;
 use std::process::Command;
 
 use anyhow::{Context, Result};
-use cluster_tests::{Cluster, PATIENCE, orphans, wait_until};
+use cluster_tests::{Cluster, WAIT_TIMEOUT, orphans, wait_until};
 use serde_json::Value;
 
 /// How a command ended.
@@ -38,7 +38,7 @@ fn json(cluster: &Cluster, arguments: &[&str]) -> Result<Value> {
 }
 
 fn eventually<T>(what: &str, mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
-    wait_until(what, PATIENCE, || {
+    wait_until(what, WAIT_TIMEOUT, || {
         attempt().map_err(|error| format!("{error:#}"))
     })
 }

@@ -8,7 +8,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 use cluster_tests::host::Host;
-use cluster_tests::{PATIENCE, Wanted};
+use cluster_tests::{WAIT_TIMEOUT, ClusterBuilder};
 
 use super::{ctl, eventually, json, wait_check};
 
@@ -31,7 +31,7 @@ fn mount_small(path: &Path) -> Result<()> {
 
 #[test]
 fn members_with_full_state_volumes_report_it_and_still_fail_over() -> Result<()> {
-    let mut cluster = Wanted::new("full-state")
+    let mut cluster = ClusterBuilder::new("full-state")
         .preset("wan")
         .members(2, 1)
         .mode("sync")
@@ -41,7 +41,7 @@ fn members_with_full_state_volumes_report_it_and_still_fail_over() -> Result<()>
     }
     cluster.start_all()?;
     cluster.ctl(&["wait", "--healthy", "--timeout", "2min"])?;
-    let primary = cluster.wait_primary(PATIENCE)?;
+    let primary = cluster.wait_primary(WAIT_TIMEOUT)?;
     let standby = 1 - primary;
     cluster.sql(primary, "CREATE TABLE kept AS SELECT 7 AS n")?;
 
@@ -72,7 +72,7 @@ fn members_with_full_state_volumes_report_it_and_still_fail_over() -> Result<()>
     })?;
 
     cluster.members[primary].kill_host()?;
-    ensure!(cluster.wait_other_primary(primary, PATIENCE)? == standby);
+    ensure!(cluster.wait_other_primary(primary, WAIT_TIMEOUT)? == standby);
     ensure!(cluster.sql(standby, "SELECT n FROM kept")? == ["7"]);
 
     fs::remove_file(blocks)?;
@@ -85,7 +85,7 @@ fn members_with_full_state_volumes_report_it_and_still_fail_over() -> Result<()>
 
 #[test]
 fn an_unwritable_or_hanging_state_volume_is_reported() -> Result<()> {
-    let cluster = Wanted::new("bad-state")
+    let cluster = ClusterBuilder::new("bad-state")
         .preset("wan")
         .members(1, 2)
         .host_disks(256)

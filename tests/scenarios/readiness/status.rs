@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result, ensure};
 use cluster_tests::config::SECRET;
-use cluster_tests::{Cluster, PATIENCE, Wanted};
+use cluster_tests::{Cluster, WAIT_TIMEOUT, ClusterBuilder};
 
 use super::{ctl, eventually, json, wait_check};
 
@@ -33,12 +33,12 @@ fn wait_no_failover(cluster: &Cluster, code: &str) -> Result<()> {
 
 #[test]
 fn failover_is_promised_only_when_it_would_happen() -> Result<()> {
-    let mut cluster = Wanted::new("promises").members(2, 1).mode("sync").make()?;
+    let mut cluster = ClusterBuilder::new("promises").members(2, 1).mode("sync").make()?;
     cluster.start_all()?;
     cluster.ctl(&["wait", "--healthy", "--timeout", "2min"])?;
-    let primary = cluster.wait_primary(PATIENCE)?;
+    let primary = cluster.wait_primary(WAIT_TIMEOUT)?;
     let standby = cluster.members[1 - primary].name.clone();
-    let rule = cluster.rule_on(primary)?;
+    let rule = cluster.sync_standby_names(primary)?;
     ensure!(rule.is(1, &[&standby]), "{rule:?}");
     eventually("doctor passes", || cluster.ctl(&["doctor"]))?;
 
@@ -80,7 +80,7 @@ fn failover_is_promised_only_when_it_would_happen() -> Result<()> {
 
 #[test]
 fn a_member_without_quorum_is_skipped_or_marked_stale() -> Result<()> {
-    let mut cluster = Wanted::new("stale").members(1, 2).start()?;
+    let mut cluster = ClusterBuilder::new("stale").members(1, 2).start()?;
     let alone = cluster.members[2].grpc();
     let both = format!("{alone},{}", cluster.members[0].grpc());
     // Without a standby, none is waited for.
@@ -95,7 +95,7 @@ fn a_member_without_quorum_is_skipped_or_marked_stale() -> Result<()> {
         ensure!(!ended.stdout.contains("all-well"), "{ended:?}");
         Ok(())
     })?;
-    cluster.wait_primary(PATIENCE)?;
+    cluster.wait_primary(WAIT_TIMEOUT)?;
     eventually("the cluster is paused", || {
         cluster.ctl(&["--endpoints", &both, "pause", "--yes"])
     })?;
@@ -136,7 +136,7 @@ fn a_member_without_quorum_is_skipped_or_marked_stale() -> Result<()> {
 
 #[test]
 fn a_failing_archive_command_is_reported_until_it_succeeds() -> Result<()> {
-    let mut cluster = Wanted::new("archive-check").members(2, 1).make()?;
+    let mut cluster = ClusterBuilder::new("archive-check").members(2, 1).make()?;
     let broken = cluster.folder.join("broken");
     let command = format!(
         "[postgres.parameters]\narchive_command = \"test ! -e {}\"",
@@ -146,7 +146,7 @@ fn a_failing_archive_command_is_reported_until_it_succeeds() -> Result<()> {
         cluster.edit_config(member, "[postgres.parameters]", &command)?;
     }
     cluster.start_all()?;
-    let primary = cluster.wait_healthy(PATIENCE)?;
+    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
     let name = &cluster.members[primary].name;
     let switch = "SELECT pg_create_restore_point('x'), pg_switch_wal()";
     std::fs::write(&broken, "")?;

@@ -21,7 +21,7 @@ use record::Record;
 
 /// Options of `cargo xtask campaign`.
 #[derive(clap::Args)]
-pub struct Wanted {
+pub struct Options {
     /// Keep starting new runs for this many minutes.
     #[arg(long, default_value_t = 60)]
     minutes: u64,
@@ -49,11 +49,11 @@ pub struct Wanted {
 /// The binary that performs a run.
 const TOOL: &str = "cluster-jepsen";
 /// The profile whose latest passing run is published as an example.
-const SHOWN: &str = "members";
+const EXAMPLE_PROFILE: &str = "members";
 /// The path of the example report.
-const SHOWN_AT: &str = "docs/proof/one-run.html";
+const EXAMPLE_PATH: &str = "docs/proof/one-run.html";
 /// The profile that runs only when selected with `--only`.
-const BY_NAME: &str = "soak";
+const OPT_IN_PROFILE: &str = "soak";
 
 /// The binaries under test.
 struct Build {
@@ -66,21 +66,21 @@ struct Build {
 /// The state shared between jobs.
 struct Shared {
     record: Record,
-    under_way: BTreeSet<&'static str>,
-    bad: u64,
+    running: BTreeSet<&'static str>,
+    failed: u64,
 }
 
 /// Runs the campaign.
 ///
 /// # Errors
 /// A run failed.
-pub fn run(options: &Wanted) -> Result<()> {
+pub fn run(options: &Options) -> Result<()> {
     let is_wanted = |candidate: &&Profile| {
         options
             .members
             .is_none_or(|members| members == candidate.members)
             && match options.only.is_empty() {
-                true => candidate.name != BY_NAME,
+                true => candidate.name != OPT_IN_PROFILE,
                 false => options.only.iter().any(|name| name == candidate.name),
             }
     };
@@ -95,15 +95,15 @@ pub fn run(options: &Wanted) -> Result<()> {
     let build = match &options.programs {
         Some(folder) => Build::copy(folder)?,
         None => {
-            let arguments: Vec<_> = chosen.iter().flat_map(|profile| profile.words).collect();
+            let arguments: Vec<_> = chosen.iter().flat_map(|profile| profile.arguments).collect();
             tools::build_release(TOOL, &arguments)?;
             Build::copy(&target_folder().join("release"))?
         }
     };
     let shared = Mutex::new(Shared {
         record: Record::read()?,
-        under_way: BTreeSet::new(),
-        bad: 0,
+        running: BTreeSet::new(),
+        failed: 0,
     });
     let until = Instant::now() + Duration::from_secs(60 * options.minutes);
     std::thread::scope(|scope| {
@@ -115,7 +115,7 @@ pub fn run(options: &Wanted) -> Result<()> {
     let failed = shared
         .into_inner()
         .unwrap_or_else(PoisonError::into_inner)
-        .bad;
+        .failed;
     // Regenerate the pages, including any runs that were added to the record manually.
     Record::read()?.write()?;
     std::fs::remove_dir_all(&build.programs).context("could not remove the copied binaries")?;
@@ -127,7 +127,7 @@ pub fn run(options: &Wanted) -> Result<()> {
 }
 
 fn work(
-    options: &Wanted,
+    options: &Options,
     build: &Build,
     chosen: &[&'static Profile],
     shared: &Mutex<Shared>,
@@ -139,15 +139,15 @@ fn work(
             let mut shared = lock();
             let free = chosen
                 .iter()
-                .filter(|candidate| !shared.under_way.contains(candidate.name));
-            let Some(next) = free.min_by_key(|candidate| shared.record.of(candidate.name).0) else {
+                .filter(|candidate| !shared.running.contains(candidate.name));
+            let Some(next) = free.min_by_key(|candidate| shared.record.progress(candidate.name).0) else {
                 return Ok(());
             };
-            let seed = shared.record.of(next.name).1 + 1;
-            shared.under_way.insert(next.name);
+            let seed = shared.record.progress(next.name).1 + 1;
+            shared.running.insert(next.name);
             (*next, seed)
         };
-        let run = one(options, build, profile, seed)?;
+        let run = run_one(options, build, profile, seed)?;
         let is_good = run["good"] == true;
         println!(
             "{}, seed {seed}: {}; {} faults, {} rows, {} missing, {}",
@@ -158,16 +158,16 @@ fn work(
             run["missing"],
             run["repeat"].as_str().unwrap_or_default()
         );
-        if is_good && profile.name == SHOWN {
+        if is_good && profile.name == EXAMPLE_PROFILE {
             std::fs::copy(
                 folder(profile, seed).join("report.html"),
-                repository().join(SHOWN_AT),
+                repository().join(EXAMPLE_PATH),
             )
             .context("could not copy the example report")?;
         }
         let mut shared = lock();
-        shared.under_way.remove(profile.name);
-        shared.bad += u64::from(!is_good);
+        shared.running.remove(profile.name);
+        shared.failed += u64::from(!is_good);
         shared.record.add(run)?;
     }
     Ok(())
@@ -179,7 +179,7 @@ fn folder(profile: &Profile, seed: u64) -> PathBuf {
 }
 
 /// Performs one run and returns its entry for the record.
-fn one(options: &Wanted, build: &Build, profile: &Profile, seed: u64) -> Result<Value> {
+fn run_one(options: &Options, build: &Build, profile: &Profile, seed: u64) -> Result<Value> {
     let folder = folder(profile, seed);
     std::fs::create_dir_all(&folder).context("could not create the run's directory")?;
     let seconds = 60 * options.each;
@@ -190,7 +190,7 @@ fn one(options: &Wanted, build: &Build, profile: &Profile, seed: u64) -> Result<
         .args(["--seed", &seed.to_string()])
         .args(["--seconds", &seconds.to_string()])
         .args(["--pause-ms", &options.pause_ms.to_string()])
-        .args(profile.words)
+        .args(profile.arguments)
         .arg("--folder")
         .arg(&folder);
     let log = std::fs::File::create(folder.join("output.log"))
@@ -201,11 +201,11 @@ fn one(options: &Wanted, build: &Build, profile: &Profile, seed: u64) -> Result<
         .stderr(log)
         .current_dir(repository());
     let ended = command.status().context("could not start cluster-jepsen")?;
-    Ok(line(build, profile, seed, &folder, ended.success()))
+    Ok(record_entry(build, profile, seed, &folder, ended.success()))
 }
 
 /// Builds a run's entry for the record, with the reason if the run failed.
-fn line(build: &Build, profile: &Profile, seed: u64, folder: &Path, has_passed: bool) -> Value {
+fn record_entry(build: &Build, profile: &Profile, seed: u64, folder: &Path, has_passed: bool) -> Value {
     let text = std::fs::read_to_string(folder.join("run.json")).unwrap_or_default();
     let run: Value = serde_json::from_str(&text).unwrap_or_default();
     let mut line = json!({
@@ -222,7 +222,7 @@ fn line(build: &Build, profile: &Profile, seed: u64, folder: &Path, has_passed: 
         if !has_passed {
             line.insert(
                 "why".to_owned(),
-                last_words(&folder.join("output.log")).into(),
+                failure_reason(&folder.join("output.log")).into(),
             );
         }
     }
@@ -230,7 +230,7 @@ fn line(build: &Build, profile: &Profile, seed: u64, folder: &Path, has_passed: 
 }
 
 /// Returns the first violations in a log, or else its last line.
-fn last_words(log: &PathBuf) -> String {
+fn failure_reason(log: &PathBuf) -> String {
     let output = std::fs::read_to_string(log).unwrap_or_default();
     let is_finding = |line: &&str| {
         ["VIOLAT", "INSUFFICIENT COVERAGE", "harness failure"]

@@ -17,7 +17,7 @@ const MARKS: [f64; 7] = [0.1, 0.3, 1.0, 3.0, 10.0, 30.0, 100.0];
 
 /// Renders the page.
 pub fn html(runs: &[Value]) -> String {
-    let all = Sums::of(runs);
+    let all = Totals::of(runs);
     let (label, class) = match all.lost + all.overlap {
         0 => ("No guarantee was violated", "good"),
         _ => ("A guarantee was violated", "bad"),
@@ -32,17 +32,17 @@ pub fn html(runs: &[Value]) -> String {
          <h2>Versions</h2>\n{versions}\n</body></html>\n",
         outages = outages(runs),
         profiles = profiles(runs),
-        every = every(runs),
+        every = all_runs(runs),
         versions = versions(runs),
     )
 }
 
 /// Whether the run's mode guarantees that acknowledged rows survive a failover.
-fn is_promised(run: &Value) -> bool {
+fn is_lossless_mode(run: &Value) -> bool {
     !text(run, "repeat").contains("--mode async")
 }
 
-struct Sums {
+struct Totals {
     runs: usize,
     hours: f64,
     faults: u64,
@@ -58,14 +58,14 @@ struct Sums {
     bad: usize,
 }
 
-impl Sums {
+impl Totals {
     fn of(runs: &[Value]) -> Self {
         let sum = |key: &str| runs.iter().map(|run| number(run, key)).sum::<u64>();
         let missing = |lossless: bool| {
-            let some = runs.iter().filter(|run| is_promised(run) == lossless);
+            let some = runs.iter().filter(|run| is_lossless_mode(run) == lossless);
             some.map(|run| number(run, "missing")).sum::<u64>()
         };
-        let kinds: BTreeSet<&str> = runs.iter().flat_map(|run| words(run, "kinds")).collect();
+        let kinds: BTreeSet<&str> = runs.iter().flat_map(|run| strings(run, "kinds")).collect();
         Self {
             runs: runs.len(),
             hours: sum("seconds") as f64 / 3600.0,
@@ -81,7 +81,7 @@ impl Sums {
     }
 }
 
-impl std::fmt::Display for Sums {
+impl std::fmt::Display for Totals {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(
             f,
@@ -126,7 +126,7 @@ fn outages(runs: &[Value]) -> String {
          aria-label=\"Write outage after each fault\">\n"
     );
     for mark in MARKS {
-        let x = place(mark);
+        let x = x_position(mark);
         let _ = writeln!(
             markup,
             "<line class=\"grid\" x1=\"{x:.1}\" x2=\"{x:.1}\" y1=\"0\" y2=\"{:.0}\"/>\
@@ -147,14 +147,14 @@ fn outages(runs: &[Value]) -> String {
             let _ = write!(
                 markup,
                 "<circle class=\"even\" opacity=\".35\" r=\"3\" cx=\"{:.1}\" cy=\"{:.1}\"><title>{seconds} s</title></circle>",
-                place(*seconds),
+                x_position(*seconds),
                 y - 4.0
             );
         }
         let _ = writeln!(
             markup,
             "<rect class=\"fault\" x=\"{:.1}\" y=\"{:.1}\" width=\"2.5\" height=\"13\"/>",
-            place(median(times)) - 1.2,
+            x_position(median(times)) - 1.2,
             y - 10.5
         );
     }
@@ -164,7 +164,7 @@ fn outages(runs: &[Value]) -> String {
 }
 
 /// Maps a duration to its x coordinate, clamped to the axis.
-fn place(seconds: f64) -> f64 {
+fn x_position(seconds: f64) -> f64 {
     let [first, .., last] = MARKS;
     let part = (seconds.clamp(first, last) / first).ln() / (last / first).ln();
     LEFT + 12.0 + (WIDTH - LEFT - 50.0) * part
@@ -207,7 +207,7 @@ fn profiles(runs: &[Value]) -> String {
 }
 
 /// Lists all runs, with failed runs and their reasons first.
-fn every(runs: &[Value]) -> String {
+fn all_runs(runs: &[Value]) -> String {
     let mut sorted: Vec<&Value> = runs.iter().collect();
     sorted.sort_by_key(|run| run["good"] == true);
     let line = |run: &&Value| {
@@ -248,7 +248,7 @@ fn text(run: &Value, key: &str) -> String {
     run[key].as_str().unwrap_or_default().to_owned()
 }
 
-fn words<'a>(run: &'a Value, key: &str) -> impl Iterator<Item = &'a str> {
+fn strings<'a>(run: &'a Value, key: &str) -> impl Iterator<Item = &'a str> {
     let all = run[key].as_array().into_iter().flatten();
     all.filter_map(Value::as_str)
 }
@@ -283,7 +283,7 @@ mod tests {
     #[test]
     fn every_time_is_a_dot_and_the_scale_has_two_ends() {
         assert_eq!(html(&[run("sync", 0)]).matches("<circle").count(), 3);
-        assert!(place(0.0) < place(0.5) && place(0.5) < place(50.0));
-        assert!(place(5000.0) < WIDTH);
+        assert!(x_position(0.0) < x_position(0.5) && x_position(0.5) < x_position(50.0));
+        assert!(x_position(5000.0) < WIDTH);
     }
 }

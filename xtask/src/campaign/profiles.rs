@@ -8,14 +8,14 @@ pub struct Profile {
     /// The number of members, including witnesses.
     pub members: u8,
     /// All arguments except the seed, duration and pause.
-    pub words: &'static [&'static str],
+    pub arguments: &'static [&'static str],
 }
 
 const fn three(name: &'static str, arguments: &'static [&'static str]) -> Profile {
     Profile {
         name,
         members: 3,
-        words: arguments,
+        arguments,
     }
 }
 
@@ -23,7 +23,7 @@ const fn five(name: &'static str, arguments: &'static [&'static str]) -> Profile
     Profile {
         name,
         members: 5,
-        words: arguments,
+        arguments,
     }
 }
 

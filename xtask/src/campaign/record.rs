@@ -59,7 +59,7 @@ impl Record {
     }
 
     /// Returns a profile's total run time in seconds and its highest seed.
-    pub fn of(&self, profile: &str) -> (u64, u64) {
+    pub fn progress(&self, profile: &str) -> (u64, u64) {
         let runs = self.runs.iter().filter(|run| run["profile"] == profile);
         let number = |run: &Value, key: &str| run[key].as_u64().unwrap_or_default();
         runs.fold((0, 0), |(seconds, seed), run| {
@@ -85,7 +85,7 @@ impl Record {
             text += &self.table(members, &names);
         }
         text += &self.coverage();
-        text += &self.bad();
+        text += &self.failures();
         text
     }
 
@@ -94,10 +94,10 @@ impl Record {
             "\n## {members} members\n\n| profile | runs | minutes | faults | primary changes | acknowledged rows | \
              missing | two primaries (ms) | longest write outage (s) | result |\n|---|---|---|---|---|---|---|---|---|---|\n"
         );
-        let mut all = Sums::default();
+        let mut all = Totals::default();
         for name in names {
             let runs = self.runs.iter().filter(|run| run["profile"] == *name);
-            let sums = runs.fold(Sums::default(), Sums::with);
+            let sums = runs.fold(Totals::default(), Totals::with);
             if sums.runs > 0 {
                 let _ = writeln!(text, "| `{name}` | {sums} |");
                 all = all.and(sums);
@@ -127,7 +127,7 @@ impl Record {
     }
 
     /// Lists the failed runs with their commands.
-    fn bad(&self) -> String {
+    fn failures(&self) -> String {
         let bad: Vec<&Value> = self
             .runs
             .iter()
@@ -155,7 +155,7 @@ impl Record {
 
 /// Totals over several runs.
 #[derive(Clone, Copy, Debug, Default)]
-struct Sums {
+struct Totals {
     runs: u64,
     seconds: u64,
     faults: u64,
@@ -167,7 +167,7 @@ struct Sums {
     bad: u64,
 }
 
-impl Sums {
+impl Totals {
     fn with(self, run: &Value) -> Self {
         let number = |key: &str| run[key].as_u64().unwrap_or_default();
         self.and(Self {
@@ -198,7 +198,7 @@ impl Sums {
     }
 }
 
-impl std::fmt::Display for Sums {
+impl std::fmt::Display for Totals {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let Self {
             runs,
@@ -244,7 +244,7 @@ mod tests {
         let record = Record {
             runs: vec![run(true, 8), run(false, 9)],
         };
-        assert_eq!(record.of("members"), (240, 9));
+        assert_eq!(record.progress("members"), (240, 9));
         let page = record.page();
         assert!(page.contains("| `members` | 2 | 4 |"), "{page}");
         assert!(page.contains("**1 failed**") && page.contains("--seed 9`, on abc: set"));

@@ -10,7 +10,7 @@ use crate::run::repository;
 
 /// The component that contains a mutant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Maker {
+pub enum Component {
     /// The daemon and guard, built with the `mutants` feature.
     Programs,
     /// The seeded cluster simulation.
@@ -21,32 +21,32 @@ pub enum Maker {
     Durability,
 }
 
-impl Maker {
+impl Component {
     /// All components.
-    pub const ALL: [Maker; 4] = [
-        Maker::Programs,
-        Maker::Schedules,
-        Maker::Lease,
-        Maker::Durability,
+    pub const ALL: [Component; 4] = [
+        Component::Programs,
+        Component::Schedules,
+        Component::Lease,
+        Component::Durability,
     ];
 
     /// The file that defines the component's mutants, and the first line of their enum.
-    fn place(self) -> (&'static str, &'static str) {
+    fn definition(self) -> (&'static str, &'static str) {
         match self {
-            Maker::Programs => ("daemon/guard/src/mutants.rs", "pub enum Mutant {"),
-            Maker::Schedules => ("daemon/core/sim/mistakes.rs", "pub enum Mutant {"),
-            Maker::Lease => ("daemon/core/sim/lease_model.rs", "pub enum Wrong {"),
-            Maker::Durability => ("daemon/core/tests/durability/world.rs", "pub enum Wrong {"),
+            Component::Programs => ("daemon/guard/src/mutants.rs", "pub enum Mutant {"),
+            Component::Schedules => ("daemon/core/sim/mistakes.rs", "pub enum Mutant {"),
+            Component::Lease => ("daemon/core/sim/lease_model.rs", "pub enum Wrong {"),
+            Component::Durability => ("daemon/core/tests/durability/world.rs", "pub enum Wrong {"),
         }
     }
 
     /// The name used in reports.
-    pub fn word(self) -> &'static str {
+    pub fn as_str(self) -> &'static str {
         match self {
-            Maker::Programs => "programs",
-            Maker::Schedules => "simulation",
-            Maker::Lease => "lease search",
-            Maker::Durability => "durability search",
+            Component::Programs => "programs",
+            Component::Schedules => "simulation",
+            Component::Lease => "lease search",
+            Component::Durability => "durability search",
         }
     }
 
@@ -55,7 +55,7 @@ impl Maker {
     /// # Errors
     /// The file or the enum was not found.
     pub fn mutants(self) -> Result<Vec<(String, String)>> {
-        let (path, begin) = self.place();
+        let (path, begin) = self.definition();
         let text = fs::read_to_string(repository().join(path)).context(path)?;
         let (_, list) = text
             .split_once(begin)
@@ -81,7 +81,7 @@ pub struct Row {
     /// The name of the enum variant.
     pub mutant: &'static str,
     /// The component that contains the mutant.
-    pub maker: Maker,
+    pub component: Component,
     /// The cargo test target.
     pub target: &'static str,
     /// The test's name. It must fail for a mutant in the binaries. For other mutants it must pass
@@ -89,13 +89,13 @@ pub struct Row {
     pub test: &'static str,
     /// Alternatives separated by `|`, one of which must appear in the test's output. Any other
     /// failure does not count as a catch.
-    pub says: &'static str,
+    pub expected: &'static str,
 }
 
 impl Row {
     /// The path of the test's log.
     pub fn log(&self, logs: &Path) -> PathBuf {
-        logs.join(format!("{:?}-{}.log", self.maker, self.mutant))
+        logs.join(format!("{:?}-{}.log", self.component, self.mutant))
     }
 }
 
@@ -107,33 +107,33 @@ const fn programs(
 ) -> Row {
     Row {
         mutant,
-        maker: Maker::Programs,
+        component: Component::Programs,
         target,
         test,
-        says: expected,
+        expected,
     }
 }
 
 const fn schedules(mutant: &'static str, test: &'static str) -> Row {
     Row {
         mutant,
-        maker: Maker::Schedules,
+        component: Component::Schedules,
         target: "sim",
         test,
-        says: " is caught ",
+        expected: " is caught ",
     }
 }
 
 const fn lease(mutant: &'static str, test: &'static str) -> Row {
     Row {
-        maker: Maker::Lease,
+        component: Component::Lease,
         ..schedules(mutant, test)
     }
 }
 
 const fn durability(mutant: &'static str) -> Row {
     Row {
-        maker: Maker::Durability,
+        component: Component::Durability,
         target: "durability",
         ..schedules(mutant, "every_mutant_is_caught")
     }
@@ -389,15 +389,15 @@ mod tests {
 
     #[test]
     fn every_mutant_says_what_is_wrong_and_has_a_test() {
-        for component in Maker::ALL {
+        for component in Component::ALL {
             let mutants = component.mutants().expect("the mutant enum is readable");
             assert!(mutants.len() > 8, "{component:?}: {mutants:?}");
             for (name, description) in &mutants {
                 assert!(!description.is_empty(), "{name} has no doc comment");
-                let is_match = |row: &&Row| row.maker == component && row.mutant == name;
+                let is_match = |row: &&Row| row.component == component && row.mutant == name;
                 assert!(ROWS.iter().any(|row| is_match(&row)), "no test for {name}");
             }
-            for row in ROWS.iter().filter(|row| row.maker == component) {
+            for row in ROWS.iter().filter(|row| row.component == component) {
                 let exists = mutants.iter().any(|(name, _)| name == row.mutant);
                 assert!(exists, "{} is not a variant of the mutant enum", row.mutant);
             }

@@ -16,12 +16,12 @@ use anyhow::{Context, Result, bail};
 
 use crate::run::{cargo, run, target_folder};
 use crate::{majors, root, targets};
-use list::{Maker, ROWS, Row};
-use report::{End, Line};
+use list::{Component, ROWS, Row};
+use report::{Outcome, MutantResult};
 
 /// Options of `cargo xtask mutants`.
 #[derive(clap::Args)]
-pub struct Wanted {
+pub struct Options {
     /// Run only the mutants with this name. Repeatable.
     #[arg(long, value_name = "NAME")]
     only: Vec<String>,
@@ -37,7 +37,7 @@ pub struct Wanted {
 const FEATURE: &[&str] = &["--workspace", "--features", "clusterd/mutants"];
 
 /// Runs the selected mutants, and fails unless all are killed.
-pub fn campaign(options: &Wanted) -> ExitCode {
+pub fn campaign(options: &Options) -> ExitCode {
     match run_all(options) {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,
@@ -48,14 +48,14 @@ pub fn campaign(options: &Wanted) -> ExitCode {
     }
 }
 
-fn run_all(options: &Wanted) -> Result<bool> {
+fn run_all(options: &Options) -> Result<bool> {
     let only = &options.only;
     let is_wanted = |row: &&Row| only.is_empty() || only.iter().any(|name| name == row.mutant);
     let rows: Vec<&Row> = ROWS.iter().filter(is_wanted).collect();
     if rows.is_empty() {
         bail!("no mutant has that name; `cargo xtask mutants` runs all of them");
     }
-    if rows.iter().any(|row| row.maker == Maker::Programs) {
+    if rows.iter().any(|row| row.component == Component::Programs) {
         build_programs()?;
     }
     let logs = target_folder().join("mutants");
@@ -64,10 +64,10 @@ fn run_all(options: &Wanted) -> Result<bool> {
     for row in rows {
         let line = try_one(row, options.seed, &logs)?;
         println!("{line}");
-        line.keep()?;
+        line.save()?;
         lines.push(line);
     }
-    let is_good = lines.iter().all(|line| line.end == End::Killed);
+    let is_good = lines.iter().all(|line| line.outcome == Outcome::Killed);
     println!("{}", report::summary(&lines));
     if options.write {
         report::write(&logs)?;
@@ -82,7 +82,7 @@ fn build_programs() -> Result<()> {
     root::require()?;
     let mut build = cargo(&["test", "--no-run"]);
     build.args(FEATURE);
-    let program_rows = ROWS.iter().filter(|row| row.maker == Maker::Programs);
+    let program_rows = ROWS.iter().filter(|row| row.component == Component::Programs);
     let mut test_targets: BTreeSet<String> =
         program_rows.map(|row| row.target.to_owned()).collect();
     for package in ["clusterctl", "cluster-backup"] {
@@ -94,41 +94,41 @@ fn build_programs() -> Result<()> {
     run(build)
 }
 
-fn try_one(row: &Row, seed: u64, logs: &Path) -> Result<Line> {
+fn try_one(row: &Row, seed: u64, logs: &Path) -> Result<MutantResult> {
     let log = row.log(logs);
     let begun = Instant::now();
     let (passed, text) = run_test(row, Some(seed), &log)?;
     let found = text
         .lines()
-        .find(|line| row.says.split('|').any(|pattern| line.contains(pattern)));
-    let outcome = match (row.maker, passed, found) {
-        (Maker::Programs, true, _) | (_, false, None) => End::Survived,
-        (Maker::Programs, false, Some(_)) => without_it(row, &log)?,
-        (_, true, Some(_)) => End::Killed,
-        (_, true, None) | (_, false, Some(_)) => End::Unclear,
+        .find(|line| row.expected.split('|').any(|pattern| line.contains(pattern)));
+    let outcome = match (row.component, passed, found) {
+        (Component::Programs, true, _) | (_, false, None) => Outcome::Survived,
+        (Component::Programs, false, Some(_)) => run_control(row, &log)?,
+        (_, true, Some(_)) => Outcome::Killed,
+        (_, true, None) | (_, false, Some(_)) => Outcome::Unclear,
     };
-    Ok(Line {
+    Ok(MutantResult {
         row: *row,
-        end: outcome,
+        outcome,
         seed: found.and_then(report::seed_of),
-        took: begun.elapsed(),
+        elapsed: begun.elapsed(),
         log,
     })
 }
 
 /// Runs the test without the mutant, to confirm that the mutant caused the failure.
-fn without_it(row: &Row, log: &Path) -> Result<End> {
+fn run_control(row: &Row, log: &Path) -> Result<Outcome> {
     let (passed, _) = run_test(row, None, &log.with_extension("control.log"))?;
-    Ok(if passed { End::Killed } else { End::Unclear })
+    Ok(if passed { Outcome::Killed } else { Outcome::Unclear })
 }
 
 /// Runs the test, with the mutant enabled if `seed` is set. Returns whether it passed, and its
 /// output.
 fn run_test(row: &Row, seed: Option<u64>, log: &PathBuf) -> Result<(bool, String)> {
     let mut command = cargo(&["test"]);
-    match row.maker {
-        Maker::Programs => command.args(FEATURE),
-        Maker::Schedules | Maker::Lease | Maker::Durability => command.arg("--workspace"),
+    match row.component {
+        Component::Programs => command.args(FEATURE),
+        Component::Schedules | Component::Lease | Component::Durability => command.arg("--workspace"),
     };
     command.args([
         "--test",
@@ -138,13 +138,13 @@ fn run_test(row: &Row, seed: Option<u64>, log: &PathBuf) -> Result<(bool, String
         "--exact",
         "--nocapture",
     ]);
-    match (row.maker, seed) {
-        (Maker::Programs, Some(_)) => drop(command.env("CLUSTERD_MUTANT", row.mutant)),
-        (Maker::Schedules, Some(seed)) => drop(command.env("SIM_FIRST", seed.to_string())),
-        (Maker::Durability, Some(_)) => drop(command.env("DURABILITY_MUTANT", row.mutant)),
-        (Maker::Lease, _) | (_, None) => {}
+    match (row.component, seed) {
+        (Component::Programs, Some(_)) => drop(command.env("CLUSTERD_MUTANT", row.mutant)),
+        (Component::Schedules, Some(seed)) => drop(command.env("SIM_FIRST", seed.to_string())),
+        (Component::Durability, Some(_)) => drop(command.env("DURABILITY_MUTANT", row.mutant)),
+        (Component::Lease, _) | (_, None) => {}
     }
-    if row.maker == Maker::Programs {
+    if row.component == Component::Programs {
         root::run_tests_as_root(&mut command);
         only_one_major(&mut command);
     }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 
 use super::known::KNOWN;
-use super::list::{Maker, ROWS, Row};
+use super::list::{Component, ROWS, Row};
 use crate::run::repository;
 
 /// The generated page.
@@ -15,7 +15,7 @@ const PAGE: &str = "docs/proof/mutants.md";
 
 /// The outcome of testing a mutant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum End {
+pub enum Outcome {
     /// The test detected the mutant.
     Killed,
     /// The test did not detect the mutant: either coverage is missing or another rule masks it.
@@ -25,39 +25,39 @@ pub enum End {
 }
 
 /// The result for one mutant.
-pub struct Line {
+pub struct MutantResult {
     /// The mutant and its test.
     pub row: Row,
     /// The outcome.
-    pub end: End,
+    pub outcome: Outcome,
     /// The seed that exposed the mutant, for randomized tests.
     pub seed: Option<u64>,
     /// The elapsed time, including the control run.
-    pub took: Duration,
+    pub elapsed: Duration,
     /// The path of the test's log.
     pub log: PathBuf,
 }
 
-impl Line {
+impl MutantResult {
     /// Saves the result next to the log, for the generated page.
     ///
     /// # Errors
     /// The file cannot be written.
-    pub fn keep(&self) -> Result<()> {
+    pub fn save(&self) -> Result<()> {
         let seed = self
             .seed
             .map_or_else(|| "-".to_owned(), |seed| seed.to_string());
         let text = format!(
             "{:?} {seed} {:.0}",
-            self.end,
-            self.took.as_secs_f64().ceil()
+            self.outcome,
+            self.elapsed.as_secs_f64().ceil()
         );
         std::fs::write(self.log.with_extension("result"), text)
             .context("could not save the mutant's result")
     }
 
     /// The command that reproduces the result.
-    fn again(&self) -> String {
+    fn repeat_command(&self) -> String {
         let seed = self
             .seed
             .map_or_else(String::new, |seed| format!(" --seed {seed}"));
@@ -66,23 +66,23 @@ impl Line {
 }
 
 /// The test's name without its module path.
-fn sentence(row: &Row) -> &'static str {
+fn test_name(row: &Row) -> &'static str {
     row.test.rsplit("::").next().unwrap_or_default()
 }
 
-impl fmt::Display for Line {
+impl fmt::Display for MutantResult {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (mutant, component) = (self.row.mutant, self.row.maker.word());
-        let seconds = self.took.as_secs_f64();
+        let (mutant, component) = (self.row.mutant, self.row.component.as_str());
+        let seconds = self.elapsed.as_secs_f64();
         write!(
             f,
             "{:?} {mutant} ({component}): {} {seconds:.1} s",
-            self.end,
-            sentence(&self.row)
+            self.outcome,
+            test_name(&self.row)
         )?;
-        match self.end {
-            End::Killed => write!(f, "; repeat: {}", self.again()),
-            End::Survived | End::Unclear => write!(f, "; see {}", self.log.display()),
+        match self.outcome {
+            Outcome::Killed => write!(f, "; repeat: {}", self.repeat_command()),
+            Outcome::Survived | Outcome::Unclear => write!(f, "; see {}", self.log.display()),
         }
     }
 }
@@ -94,13 +94,13 @@ pub fn seed_of(line: &str) -> Option<u64> {
 }
 
 /// Formats the totals.
-pub fn summary(lines: &[Line]) -> String {
-    let count = |outcome: End| lines.iter().filter(|line| line.end == outcome).count();
+pub fn summary(lines: &[MutantResult]) -> String {
+    let count = |outcome: Outcome| lines.iter().filter(|line| line.outcome == outcome).count();
     format!(
         "{} mutants killed, {} survived, {} unclear",
-        count(End::Killed),
-        count(End::Survived),
-        count(End::Unclear)
+        count(Outcome::Killed),
+        count(Outcome::Survived),
+        count(Outcome::Unclear)
     )
 }
 
@@ -116,7 +116,7 @@ pub fn write(logs: &Path) -> Result<()> {
          start at that seed. See [testing.md](../internals/testing.md) for details. Times were measured on a busy machine\n\
          and include the control run.\n",
     );
-    for component in Maker::ALL {
+    for component in Component::ALL {
         text += &section(component, logs)?;
     }
     text += "\n## Known bugs\n\nBugs of other cluster managers, and plausible misreadings of the \
@@ -128,19 +128,19 @@ pub fn write(logs: &Path) -> Result<()> {
     std::fs::write(repository().join(PAGE), text).context(PAGE)
 }
 
-fn section(component: Maker, logs: &Path) -> Result<String> {
+fn section(component: Component, logs: &Path) -> Result<String> {
     let title = match component {
-        Maker::Programs => "Daemon and guard binaries",
-        Maker::Schedules => "Core, in simulated clusters",
-        Maker::Lease => "Lease model, exhaustive search",
-        Maker::Durability => "Durability model, exhaustive search",
+        Component::Programs => "Daemon and guard binaries",
+        Component::Schedules => "Core, in simulated clusters",
+        Component::Lease => "Lease model, exhaustive search",
+        Component::Durability => "Durability model, exhaustive search",
     };
     let mut text = format!(
         "\n## {title}\n\n| mutant | bug | result | caught by | seed | seconds \
          |\n|---|---|---|---|---|---|\n"
     );
     for (name, description) in component.mutants()? {
-        let is_match = |row: &&Row| row.maker == component && row.mutant == name;
+        let is_match = |row: &&Row| row.component == component && row.mutant == name;
         let row = ROWS.iter().find(is_match);
         let row = row.with_context(|| format!("no test for {name}"))?;
         let saved = std::fs::read_to_string(row.log(logs).with_extension("result"));
@@ -148,7 +148,7 @@ fn section(component: Maker, logs: &Path) -> Result<String> {
         let [outcome, seed, seconds] = saved.split(' ').collect::<Vec<_>>()[..] else {
             bail!("invalid saved result for {name}: {saved}");
         };
-        let (outcome, test) = (outcome.to_lowercase(), sentence(row));
+        let (outcome, test) = (outcome.to_lowercase(), test_name(row));
         text +=
             &format!("| `{name}` | {description} | {outcome} | `{test}` | {seed} | {seconds} |\n");
     }

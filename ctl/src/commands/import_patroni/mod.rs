@@ -13,48 +13,48 @@ use std::path::Path;
 use cluster_core::model::MemberName;
 
 pub use source::Source;
-pub use translate::{FOLDER, Listed, Translated, our_name, translate};
+pub use translate::{FOLDER, MemberSpec, Translated, normalize_name, translate};
 
 use cluster_core::model::address::Address;
 
 use crate::args::ImportPatroni;
-use crate::exit::{Kind, Stop};
+use crate::exit::{ExitKind, CliError};
 use crate::output::Report;
 
 /// Default gRPC port of a member.
-const PORT: u16 = 8009;
+const DEFAULT_GRPC_PORT: u16 = 8009;
 
 /// Converts the configuration and writes the result to a new directory. Changes nothing else.
 ///
 /// # Errors
 /// A file cannot be read, the directory already exists, or the resulting configuration would be
 /// invalid.
-pub fn run(args: &ImportPatroni) -> Result<Report, Stop> {
+pub fn run(args: &ImportPatroni) -> Result<Report, CliError> {
     let mut problems = Vec::new();
     let file = read(&args.file, &mut problems);
     let dynamic = args
         .dynamic
         .as_deref()
         .map(|path| read(path, &mut problems));
-    let members = listed(&args.members, &mut problems);
+    let members = parse_members(&args.members, &mut problems);
     if args.folder.exists() {
         problems.push(format!(
             "--folder: {} already exists; specify a new directory",
             args.folder.display()
         ));
     }
-    stop_at(&problems)?;
+    fail_on_problems(&problems)?;
     let translated = translate(file, dynamic, &members);
-    stop_at(&translated.problems)?;
+    fail_on_problems(&translated.problems)?;
     write(&args.folder, &translated)?;
     Ok(report(&args.folder, &translated))
 }
 
-fn stop_at(problems: &[String]) -> Result<(), Stop> {
+fn fail_on_problems(problems: &[String]) -> Result<(), CliError> {
     if problems.is_empty() {
         return Ok(());
     }
-    Err(Stop::new(Kind::Usage, problems.join("\n")))
+    Err(CliError::new(ExitKind::Usage, problems.join("\n")))
 }
 
 fn read(path: &Path, problems: &mut Vec<String>) -> Source {
@@ -70,14 +70,14 @@ fn read(path: &Path, problems: &mut Vec<String>) -> Source {
 
 /// Parses `--members`: `NAME=HOST`, `NAME=HOST:PORT`, `NAME=HOST:witness` or
 /// `NAME=HOST:PORT:witness`.
-pub fn listed(specs: &[String], problems: &mut Vec<String>) -> Vec<Listed> {
-    let mut members: Vec<Listed> = Vec::new();
+pub fn parse_members(specs: &[String], problems: &mut Vec<String>) -> Vec<MemberSpec> {
+    let mut members: Vec<MemberSpec> = Vec::new();
     for spec in specs {
         let Some((name, host)) = spec.split_once('=') else {
             problems.push(format!("--members: `{spec}` is not NAME=HOST"));
             continue;
         };
-        let name: MemberName = match our_name(name).parse() {
+        let name: MemberName = match normalize_name(name).parse() {
             Ok(name) => name,
             Err(error) => {
                 problems.push(format!("--members: `{name}`: {error}"));
@@ -94,14 +94,14 @@ pub fn listed(specs: &[String], problems: &mut Vec<String>) -> Vec<Listed> {
             ));
             continue;
         }
-        let peer = match Address::with_default_port(host, PORT) {
+        let peer = match Address::with_default_port(host, DEFAULT_GRPC_PORT) {
             Ok(address) => address.to_string(),
             Err(error) => {
                 problems.push(format!("--members: {error}"));
                 continue;
             }
         };
-        members.push(Listed {
+        members.push(MemberSpec {
             name,
             peer,
             is_witness,
@@ -110,29 +110,29 @@ pub fn listed(specs: &[String], problems: &mut Vec<String>) -> Vec<Listed> {
     members
 }
 
-fn write(folder: &Path, translated: &Translated) -> Result<(), Stop> {
-    fs::create_dir(folder).map_err(|error| failed(folder, &error))?;
-    put(folder, "clusterd.toml", &config(translated), 0o644)?;
+fn write(folder: &Path, translated: &Translated) -> Result<(), CliError> {
+    fs::create_dir(folder).map_err(|error| io_error(folder, &error))?;
+    write_file(folder, "clusterd.toml", &config(translated), 0o644)?;
     for (name, secret) in &translated.secrets {
-        put(folder, name, &format!("{secret}\n"), 0o600)?;
+        write_file(folder, name, &format!("{secret}\n"), 0o600)?;
     }
-    put(folder, "not-carried-over.txt", &left(translated), 0o644)
+    write_file(folder, "not-carried-over.txt", &manual_steps(translated), 0o644)
 }
 
-fn put(folder: &Path, name: &str, text: &str, mode: u32) -> Result<(), Stop> {
+fn write_file(folder: &Path, name: &str, text: &str, mode: u32) -> Result<(), CliError> {
     let path = folder.join(name);
     let mut file = fs::OpenOptions::new()
         .write(true)
         .create_new(true)
         .mode(mode)
         .open(&path)
-        .map_err(|error| failed(&path, &error))?;
+        .map_err(|error| io_error(&path, &error))?;
     file.write_all(text.as_bytes())
-        .map_err(|error| failed(&path, &error))
+        .map_err(|error| io_error(&path, &error))
 }
 
-fn failed(path: &Path, error: &std::io::Error) -> Stop {
-    Stop::new(Kind::Unexpected, format!("{}: {error}", path.display()))
+fn io_error(path: &Path, error: &std::io::Error) -> CliError {
+    CliError::new(ExitKind::Unexpected, format!("{}: {error}", path.display()))
 }
 
 /// Returns the contents of `clusterd.toml`.
@@ -146,12 +146,12 @@ pub fn config(translated: &Translated) -> String {
 }
 
 /// Returns the list of unconverted settings and the commands to run manually.
-pub fn left(translated: &Translated) -> String {
+pub fn manual_steps(translated: &Translated) -> String {
     let mut text = String::from("Not carried over:\n");
-    for (key_path, advice) in &translated.left {
+    for (key_path, advice) in &translated.unconverted {
         let _ = writeln!(text, "  {key_path}: {advice}");
     }
-    if translated.left.is_empty() {
+    if translated.unconverted.is_empty() {
         text.push_str("  nothing\n");
     }
     if !translated.commands.is_empty() {
@@ -173,14 +173,14 @@ fn report(folder: &Path, translated: &Translated) -> Report {
         "  copy clusterd.toml to {FOLDER}/clusterd.toml, next to cluster-secret and \
          admin-token; generate those two once for all members\n  (head -c 32 /dev/urandom | \
          base64)\n{}Migration guide: docs/guides/migration.md",
-        left(translated)
+        manual_steps(translated)
     );
     human.push('\n');
     let mut rows = vec![vec!["place".to_owned(), "what".to_owned()]];
-    let lines = translated.left.iter();
+    let lines = translated.unconverted.iter();
     rows.extend(lines.map(|(key_path, advice)| vec![key_path.clone(), advice.clone()]));
     let unconverted: Vec<serde_json::Value> = translated
-        .left
+        .unconverted
         .iter()
         .map(|(key_path, advice)| serde_json::json!({"place": key_path, "what": advice}))
         .collect();

@@ -8,7 +8,7 @@ use serde_yaml_ng::Value;
 /// The unconsumed keys of a mapping, and its path within the document.
 #[derive(Clone, Debug, Default)]
 pub struct Source {
-    place: String,
+    path: String,
     entries: BTreeMap<String, Value>,
 }
 
@@ -20,12 +20,12 @@ impl Source {
     pub fn read(text: &str) -> Result<Source, String> {
         let value: Value = serde_yaml_ng::from_str(text).map_err(|error| error.to_string())?;
         match value {
-            Value::Mapping(_) => Ok(Source::of(String::new(), value)),
+            Value::Mapping(_) => Ok(Source::from_value(String::new(), value)),
             _ => Err("expected a YAML mapping".to_owned()),
         }
     }
 
-    fn of(path: String, value: Value) -> Source {
+    fn from_value(path: String, value: Value) -> Source {
         let mut entries = BTreeMap::new();
         if let Value::Mapping(mapping) = value {
             for (key, value) in mapping {
@@ -33,31 +33,31 @@ impl Source {
             }
         }
         Source {
-            place: path,
+            path,
             entries,
         }
     }
 
     /// Returns the dotted path of `key` within the document.
-    pub fn place_of(&self, key: &str) -> String {
-        if self.place.is_empty() {
+    pub fn path_of(&self, key: &str) -> String {
+        if self.path.is_empty() {
             key.to_owned()
         } else {
-            format!("{}.{key}", self.place)
+            format!("{}.{key}", self.path)
         }
     }
 
     /// Removes and returns a mapping, or an empty one if the key is absent.
     pub fn map(&mut self, key: &str) -> Source {
-        let path = self.place_of(key);
+        let path = self.path_of(key);
         match self.entries.remove(key) {
-            Some(value @ Value::Mapping(_)) => Source::of(path, value),
+            Some(value @ Value::Mapping(_)) => Source::from_value(path, value),
             Some(other) => {
                 // Not a mapping: put it back so that it is reported as unconverted.
                 self.entries.insert(key.to_owned(), other);
-                Source::of(path, Value::Null)
+                Source::from_value(path, Value::Null)
             }
-            None => Source::of(path, Value::Null),
+            None => Source::from_value(path, Value::Null),
         }
     }
 
@@ -69,7 +69,7 @@ impl Source {
     }
 
     /// Removes and returns a boolean.
-    pub fn switch(&mut self, key: &str) -> Option<bool> {
+    pub fn boolean(&mut self, key: &str) -> Option<bool> {
         let found = match self.entries.get(key)? {
             Value::Bool(value) => Some(*value),
             other => match text(other)?.to_ascii_lowercase().as_str() {
@@ -128,16 +128,16 @@ impl Source {
     }
 
     /// Removes a key of any type. Returns whether it had a non-null value.
-    pub fn drop(&mut self, key: &str) -> bool {
+    pub fn discard(&mut self, key: &str) -> bool {
         !matches!(self.entries.remove(key), None | Some(Value::Null))
     }
 
     /// Returns the paths of the keys that have not been consumed.
-    pub fn left(&self) -> Vec<String> {
+    pub fn remaining(&self) -> Vec<String> {
         let entries = self.entries.iter();
         entries
             .filter(|(_, value)| !matches!(value, Value::Null))
-            .map(|(key, _)| self.place_of(key))
+            .map(|(key, _)| self.path_of(key))
             .collect()
     }
 }

@@ -15,8 +15,8 @@ use toml::{Table, Value};
 
 use crate::args::Global;
 use crate::client::Client;
-use crate::exit::{Kind, Stop};
-use crate::places::{Places, Tls, read, read_token};
+use crate::exit::{ExitKind, CliError};
+use crate::places::{ClientConfig, Tls, read, read_token};
 
 // These defaults must match those of clusterd.
 const CONFIG: &str = "/etc/clusterd/clusterd.toml";
@@ -25,8 +25,8 @@ const LISTEN: &str = "0.0.0.0:8009";
 
 /// Returns clients for the daemon, to be tried in order. `config` is the path given by the
 /// operator.
-pub(super) fn clients(global: &Global, config: Option<&Path>) -> Result<Vec<Client>, Stop> {
-    let by_endpoint = || Ok(vec![Client::direct(Places::find(global)?.local(global))]);
+pub(super) fn clients(global: &Global, config: Option<&Path>) -> Result<Vec<Client>, CliError> {
+    let by_endpoint = || Ok(vec![Client::direct(ClientConfig::load(global)?.local(global))]);
     // One endpoint names a member. A list names a cluster, whose first member may be on another host.
     if global.endpoints.len() == 1 {
         return by_endpoint();
@@ -38,7 +38,7 @@ pub(super) fn clients(global: &Global, config: Option<&Path>) -> Result<Vec<Clie
         Ok(config) => config.text(&["state_dir"]),
         Err(error) if path != Path::new(CONFIG) => {
             let text = format!("could not read {}: {error}", path.display());
-            return Err(Stop::new(Kind::Usage, text));
+            return Err(CliError::new(ExitKind::Usage, text));
         }
         Err(_) => None,
     };
@@ -47,7 +47,7 @@ pub(super) fn clients(global: &Global, config: Option<&Path>) -> Result<Vec<Clie
         return Ok(vec![Client::on_socket(&socket)]);
     }
     match config {
-        Ok(config) => config.over_tcp(Places::find(global)?),
+        Ok(config) => config.over_tcp(ClientConfig::load(global)?),
         Err(_) => by_endpoint(),
     }
 }
@@ -126,7 +126,7 @@ impl DaemonConfig {
     }
 
     /// The operator's own certificates take precedence over the daemon's.
-    fn tls(&self, own: Option<Tls>) -> Result<Option<Tls>, Stop> {
+    fn tls(&self, own: Option<Tls>) -> Result<Option<Tls>, CliError> {
         if self.get(&["security", "tls_cert"]).is_none() {
             return Ok(None);
         }
@@ -169,11 +169,11 @@ impl DaemonConfig {
             .collect()
     }
 
-    fn over_tcp(&self, own: Places) -> Result<Vec<Client>, Stop> {
+    fn over_tcp(&self, own: ClientConfig) -> Result<Vec<Client>, CliError> {
         let token = own.token.or_else(|| self.token());
         let tls = self.tls(own.tls)?;
         let clients = self.addresses().into_iter().map(|address| {
-            Client::direct(Places {
+            Client::direct(ClientConfig {
                 endpoints: vec![address],
                 token: token.clone(),
                 tls: tls.clone(),

@@ -8,9 +8,9 @@ use cluster_proto::v1;
 
 use super::Context;
 use crate::args::{Global, Leave, Local, LocalCommand};
-use crate::ask::by;
+use crate::ask::requester;
 use crate::confirm;
-use crate::exit::{Kind, Stop};
+use crate::exit::{ExitKind, CliError};
 use crate::output::{Paint, Report};
 
 /// Time allowed for stopping PostgreSQL, in addition to the switchover.
@@ -20,22 +20,22 @@ const STOP_MARGIN: Duration = Duration::from_secs(30);
 ///
 /// # Errors
 /// The operator declines, or the request is refused, fails, reaches no member or times out.
-pub async fn run(global: &Global, local: &Local) -> Result<(), Stop> {
+pub async fn run(global: &Global, local: &Local) -> Result<(), CliError> {
     let command = &local.command;
     // Check this first: restarting the unit must not depend on a reachable cluster.
     if let LocalCommand::Leave(Leave {
         unit: Some(unit), ..
     }) = command
-        && let Some(reason) = nothing_to_leave(unit)
+        && let Some(reason) = reason_to_skip_leave(unit)
     {
         eprintln!("{reason}");
         return Ok(());
     }
     let clients = daemon::clients(global, local.config.as_deref())?;
     if let LocalCommand::Leave(Leave { unit: None, .. }) = command {
-        confirm::possible(global.yes, "local leave")?;
+        confirm::require_terminal(global.yes, "local leave")?;
         if !global.yes {
-            confirm::ask(
+            confirm::prompt(
                 "If this member is the primary, it switches over first. PostgreSQL then \
                  stays stopped until clusterd is started again.",
             )?;
@@ -50,7 +50,7 @@ pub async fn run(global: &Global, local: &Local) -> Result<(), Stop> {
         };
         match send(&context, command).await {
             // Nothing was changed, so another address of the same daemon can be tried.
-            Err(error) if matches!(error.kind, Kind::Unreachable | Kind::NotAllowed) => {
+            Err(error) if matches!(error.kind, ExitKind::Unreachable | ExitKind::NotAllowed) => {
                 failures.push(error)
             }
             result => return result,
@@ -59,11 +59,11 @@ pub async fn run(global: &Global, local: &Local) -> Result<(), Stop> {
     // A refusal explains more than a closed port does.
     let failure = failures
         .into_iter()
-        .min_by_key(|error| error.kind == Kind::Unreachable);
-    Err(failure.unwrap_or_else(|| Stop::new(Kind::Unreachable, "the daemon has no address")))
+        .min_by_key(|error| error.kind == ExitKind::Unreachable);
+    Err(failure.unwrap_or_else(|| CliError::new(ExitKind::Unreachable, "the daemon has no address")))
 }
 
-async fn send(context: &Context, command: &LocalCommand) -> Result<(), Stop> {
+async fn send(context: &Context, command: &LocalCommand) -> Result<(), CliError> {
     match command {
         LocalCommand::Leave(args) => leave(context, args).await,
         LocalCommand::MayRestart => may_restart(context).await,
@@ -82,9 +82,9 @@ async fn send(context: &Context, command: &LocalCommand) -> Result<(), Stop> {
     }
 }
 
-async fn leave(context: &Context, args: &Leave) -> Result<(), Stop> {
+async fn leave(context: &Context, args: &Leave) -> Result<(), CliError> {
     let message = v1::LocalLeaveRequest {
-        by: by(args.reason.as_deref()),
+        by: requester(args.reason.as_deref()),
         wait_ms: u32::try_from(args.timeout.as_millis()).unwrap_or(u32::MAX),
     };
     let response = context
@@ -98,7 +98,7 @@ async fn leave(context: &Context, args: &Leave) -> Result<(), Stop> {
     context.write(&Report::single("text", &response.text))
 }
 
-async fn may_restart(context: &Context) -> Result<(), Stop> {
+async fn may_restart(context: &Context) -> Result<(), CliError> {
     let response = context
         .client
         .read(
@@ -106,13 +106,13 @@ async fn may_restart(context: &Context) -> Result<(), Stop> {
         )
         .await?;
     if !response.may {
-        return Err(Stop::new(Kind::Refused, response.text));
+        return Err(CliError::new(ExitKind::Refused, response.text));
     }
     context.write(&Report::single("text", &response.text))
 }
 
 /// Returns the reason why the stopping unit needs no switchover, if there is one.
-fn nothing_to_leave(unit: &str) -> Option<String> {
+fn reason_to_skip_leave(unit: &str) -> Option<String> {
     // systemd also runs ExecStop after a crash, but without MAINPID.
     if std::env::var_os("MAINPID").is_none() {
         return Some(format!(

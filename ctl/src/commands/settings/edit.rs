@@ -7,31 +7,31 @@ use std::process::Command;
 use cluster_proto::v1;
 
 use super::Context;
-use crate::args::{ApplySettings, Change};
-use crate::ask::by;
+use crate::args::{ApplySettings, ChangeArgs};
+use crate::ask::requester;
 use crate::confirm;
-use crate::exit::{Kind, Stop};
+use crate::exit::{ExitKind, CliError};
 
 /// Opens the settings in an editor until they are accepted or the operator cancels.
 ///
 /// # Errors
 /// The editor fails, the operator declines, or the request is refused, reaches no member or times
 /// out.
-pub async fn edit(context: &Context, change: &Change) -> Result<(), Stop> {
-    confirm::possible(false, "settings edit")?;
+pub async fn edit(context: &Context, change: &ChangeArgs) -> Result<(), CliError> {
+    confirm::require_terminal(false, "settings edit")?;
     let reply = super::settings(context).await?;
     let before = text(&reply);
     let mut file = tempfile::Builder::new()
         .prefix("clusterctl-settings-")
         .suffix(".conf")
         .tempfile()
-        .map_err(Stop::unexpected)?;
-    std::io::Write::write_all(&mut file, before.as_bytes()).map_err(Stop::unexpected)?;
+        .map_err(CliError::unexpected)?;
+    std::io::Write::write_all(&mut file, before.as_bytes()).map_err(CliError::unexpected)?;
     loop {
-        open(file.path())?;
-        let after = std::fs::read_to_string(file.path()).map_err(Stop::unexpected)?;
+        run_editor(file.path())?;
+        let after = std::fs::read_to_string(file.path()).map_err(CliError::unexpected)?;
         if after == before {
-            return Err(Stop::new(Kind::Usage, "nothing was changed"));
+            return Err(CliError::new(ExitKind::Usage, "nothing was changed"));
         }
         match replace(
             context,
@@ -42,8 +42,8 @@ pub async fn edit(context: &Context, change: &Change) -> Result<(), Stop> {
         )
         .await
         {
-            Err(error) if error.kind == Kind::Refused => {
-                confirm::ask(&format!("{}\nThe editor will be reopened.", error.text))?;
+            Err(error) if error.kind == ExitKind::Refused => {
+                confirm::prompt(&format!("{}\nThe editor will be reopened.", error.message))?;
             }
             result => return result,
         }
@@ -54,14 +54,14 @@ pub async fn edit(context: &Context, change: &Change) -> Result<(), Stop> {
 ///
 /// # Errors
 /// The file cannot be read, or the request is refused, reaches no member or times out.
-pub async fn apply(context: &Context, args: &ApplySettings) -> Result<(), Stop> {
+pub async fn apply(context: &Context, args: &ApplySettings) -> Result<(), CliError> {
     let read = match args.file.as_os_str() == "-" {
         true => std::io::read_to_string(std::io::stdin()),
         false => std::fs::read_to_string(&args.file),
     };
     let text = read.map_err(|error| {
         let path = args.file.display();
-        Stop::new(Kind::Usage, format!("could not read {path}: {error}"))
+        CliError::new(ExitKind::Usage, format!("could not read {path}: {error}"))
     })?;
     replace(context, "settings apply", &args.change, &text, None).await
 }
@@ -69,15 +69,15 @@ pub async fn apply(context: &Context, args: &ApplySettings) -> Result<(), Stop> 
 async fn replace(
     context: &Context,
     verb: &str,
-    change: &Change,
+    change: &ChangeArgs,
     text: &str,
     expected_revision: Option<u64>,
-) -> Result<(), Stop> {
+) -> Result<(), CliError> {
     let read = assignments(text);
-    let assignments = read.map_err(|problems| Stop::new(Kind::Refused, problems.join("\n")))?;
+    let assignments = read.map_err(|problems| CliError::new(ExitKind::Refused, problems.join("\n")))?;
     let message = v1::ChangeSettingsRequest {
         assignments,
-        by: by(change.reason.as_deref()),
+        by: requester(change.reason.as_deref()),
         dry_run: change.dry_run,
         replaces: true,
         expected_revision,
@@ -86,7 +86,7 @@ async fn replace(
     super::change(context, message, verb).await
 }
 
-fn open(path: &std::path::Path) -> Result<(), Stop> {
+fn run_editor(path: &std::path::Path) -> Result<(), CliError> {
     let chosen = ["VISUAL", "EDITOR"].iter().find_map(|name| {
         std::env::var(name)
             .ok()
@@ -98,12 +98,12 @@ fn open(path: &std::path::Path) -> Result<(), Stop> {
     let status = Command::new(program).args(arguments).arg(path).status();
     match status {
         Ok(status) if status.success() => Ok(()),
-        Ok(status) => Err(Stop::new(
-            Kind::Usage,
+        Ok(status) => Err(CliError::new(
+            ExitKind::Usage,
             format!("editor `{editor}` failed ({status}); nothing was changed"),
         )),
-        Err(error) => Err(Stop::new(
-            Kind::Usage,
+        Err(error) => Err(CliError::new(
+            ExitKind::Usage,
             format!("could not start editor `{editor}` ({error}); set EDITOR"),
         )),
     }

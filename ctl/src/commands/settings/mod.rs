@@ -9,9 +9,9 @@ use cluster_proto::v1;
 
 use super::Context;
 use crate::args::{SetSettings, SettingsCommand};
-use crate::ask::by;
+use crate::ask::requester;
 use crate::confirm;
-use crate::exit::{Kind, Stop};
+use crate::exit::{ExitKind, CliError};
 use crate::output::{Align, Paint, Report, table};
 use crate::view::SettingsView;
 
@@ -19,7 +19,7 @@ use crate::view::SettingsView;
 ///
 /// # Errors
 /// The operator declines, or the request is refused, fails, reaches no member or times out.
-pub async fn run(context: &Context, command: &SettingsCommand) -> Result<(), Stop> {
+pub async fn run(context: &Context, command: &SettingsCommand) -> Result<(), CliError> {
     match command {
         SettingsCommand::Show => {
             let reply = settings(context).await?;
@@ -43,7 +43,7 @@ pub async fn run(context: &Context, command: &SettingsCommand) -> Result<(), Sto
 ///
 /// # Errors
 /// No member responds.
-pub async fn settings(context: &Context) -> Result<v1::SettingsReply, Stop> {
+pub async fn settings(context: &Context) -> Result<v1::SettingsReply, CliError> {
     context
         .client
         .read(|mut admin| async move { admin.get_settings(v1::GetSettingsRequest {}).await })
@@ -60,7 +60,7 @@ pub fn render(settings: &SettingsView, paint: Paint) -> Report {
     let columns = [("Key", Align::Left), ("Value", Align::Left)];
     let mut human = table("", &columns, &cells, paint);
     for member in &settings.members {
-        let overrides = member.set_text();
+        let overrides = member.overrides_text();
         let text = match member.priority {
             0 => "never a synchronous standby".to_owned(),
             priority => format!("synchronous priority {priority}"),
@@ -81,7 +81,7 @@ pub fn render(settings: &SettingsView, paint: Paint) -> Report {
 ///
 /// # Errors
 /// An argument is not of that form.
-pub fn assignments(args: &SetSettings) -> Result<Vec<v1::Assignment>, Stop> {
+pub fn assignments(args: &SetSettings) -> Result<Vec<v1::Assignment>, CliError> {
     let mut found = Vec::new();
     let mut errors = Vec::new();
     for text in &args.assignments {
@@ -97,14 +97,14 @@ pub fn assignments(args: &SetSettings) -> Result<Vec<v1::Assignment>, Stop> {
     if errors.is_empty() {
         Ok(found)
     } else {
-        Err(Stop::new(Kind::Usage, errors.join("; ")))
+        Err(CliError::new(ExitKind::Usage, errors.join("; ")))
     }
 }
 
-async fn set(context: &Context, args: &SetSettings) -> Result<(), Stop> {
+async fn set(context: &Context, args: &SetSettings) -> Result<(), CliError> {
     let message = v1::ChangeSettingsRequest {
         assignments: assignments(args)?,
-        by: by(args.change.reason.as_deref()),
+        by: requester(args.change.reason.as_deref()),
         dry_run: args.change.dry_run,
         expected_revision: args.expected_revision,
         ..v1::ChangeSettingsRequest::default()
@@ -121,7 +121,7 @@ pub async fn change(
     context: &Context,
     message: v1::ChangeSettingsRequest,
     verb: &str,
-) -> Result<(), Stop> {
+) -> Result<(), CliError> {
     if !message.dry_run && !context.global.yes {
         let dry_run_request = v1::ChangeSettingsRequest {
             dry_run: true,
@@ -130,8 +130,8 @@ pub async fn change(
         let preview = send(context, dry_run_request).await?;
         if !preview.lowers.is_empty() {
             let verb = format!("{verb} reduces safety and");
-            confirm::possible(false, &verb)?;
-            confirm::ask(&preview.lowers.join("\n"))?;
+            confirm::require_terminal(false, &verb)?;
+            confirm::prompt(&preview.lowers.join("\n"))?;
         }
     }
     let is_dry_run = message.dry_run;
@@ -142,7 +142,7 @@ pub async fn change(
 async fn send(
     context: &Context,
     message: v1::ChangeSettingsRequest,
-) -> Result<v1::ChangeSettingsReply, Stop> {
+) -> Result<v1::ChangeSettingsReply, CliError> {
     context
         .client
         .change(None, message, |mut admin, request| async move {

@@ -7,10 +7,10 @@ use serde::Serialize;
 
 use super::Context;
 use crate::args::{Diff, Rollback};
-use crate::ask::by;
-use crate::exit::{Kind, Stop};
+use crate::ask::requester;
+use crate::exit::{ExitKind, CliError};
 use crate::output::{Align, Paint, Report, table};
-use crate::time::moment;
+use crate::time::format_timestamp;
 
 #[derive(Clone, Debug, Serialize)]
 struct RevisionView {
@@ -27,7 +27,7 @@ pub fn history(reply: &v1::SettingsReply, paint: Paint) -> Report {
         .iter()
         .map(|entry| RevisionView {
             revision: entry.revision,
-            at: (entry.at_unix_ms > 0).then(|| moment(entry.at_unix_ms)),
+            at: (entry.at_unix_ms > 0).then(|| format_timestamp(entry.at_unix_ms)),
             by: entry.by.clone(),
             changes: entry.changes.clone(),
         })
@@ -67,12 +67,12 @@ pub fn history(reply: &v1::SettingsReply, paint: Paint) -> Report {
 ///
 /// # Errors
 /// A revision is not retained.
-pub fn diff(reply: &v1::SettingsReply, args: &Diff) -> Result<Report, Stop> {
-    let rows_of = |revision: u64| -> Result<BTreeMap<&str, &str>, Stop> {
+pub fn diff(reply: &v1::SettingsReply, args: &Diff) -> Result<Report, CliError> {
+    let rows_of = |revision: u64| -> Result<BTreeMap<&str, &str>, CliError> {
         let mut retained = reply.revisions.iter();
         match retained.find(|entry| entry.revision == revision) {
             Some(found) => Ok(map(&found.rows)),
-            None => Err(Stop::new(Kind::Usage, not_kept(reply, revision))),
+            None => Err(CliError::new(ExitKind::Usage, missing_revision_message(reply, revision))),
         }
     };
     let from = rows_of(args.from)?;
@@ -116,7 +116,7 @@ fn map(rows: &[v1::SettingsRow]) -> BTreeMap<&str, &str> {
         .collect()
 }
 
-fn not_kept(reply: &v1::SettingsReply, revision: u64) -> String {
+fn missing_revision_message(reply: &v1::SettingsReply, revision: u64) -> String {
     let retained: Vec<String> = reply
         .revisions
         .iter()
@@ -136,9 +136,9 @@ fn not_kept(reply: &v1::SettingsReply, revision: u64) -> String {
 ///
 /// # Errors
 /// The operator declines, or the request is refused, fails, reaches no member or times out.
-pub async fn rollback(context: &Context, args: &Rollback) -> Result<(), Stop> {
+pub async fn rollback(context: &Context, args: &Rollback) -> Result<(), CliError> {
     let message = v1::ChangeSettingsRequest {
-        by: by(args.change.reason.as_deref()),
+        by: requester(args.change.reason.as_deref()),
         dry_run: args.change.dry_run,
         restore_revision: Some(args.revision),
         ..v1::ChangeSettingsRequest::default()

@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 
 use crate::commands::dr;
-use crate::time::{length, moment};
+use crate::time::{format_duration, format_timestamp};
 use crate::view::StatusView;
 
 use super::Screen;
@@ -15,11 +15,11 @@ impl Screen {
         let Some(archive) = primary.and_then(|member| member.archive.as_ref()) else {
             return;
         };
-        let age = |at: u64| length(now.saturating_sub(at));
+        let age = |at: u64| format_duration(now.saturating_sub(at));
         let mut text = match archive.recoverable_unix_ms {
             Some(at) => format!(
                 "all commits up to {} ({} ago) are archived",
-                moment(at),
+                format_timestamp(at),
                 age(at)
             ),
             None => "no WAL from this primary is known to be archived yet".to_owned(),
@@ -42,14 +42,14 @@ impl Screen {
     /// Shows the scheduled jobs and the recovery objectives.
     pub(super) fn backups(&mut self, status: &StatusView, now: u64) {
         if let Some(audit) = &status.audit {
-            let (is_good, text) = dr::restorable(audit, now);
+            let (is_good, text) = dr::describe_recovery_window(audit, now);
             // Show only problems here; `dr status` also shows a clean audit.
             if !is_good {
                 self.line("Restorable", &self.paint.bad(&text));
             }
         }
         for (name, job) in dr::schedules(status) {
-            let (is_good, text) = dr::newest(name, job, now);
+            let (is_good, text) = dr::describe_job(name, job, now);
             let text = match is_good {
                 true => text,
                 false => self.paint.bad(&text),
@@ -61,7 +61,7 @@ impl Screen {
             .iter()
             .any(|objective| objective.limit_ms.is_some())
         {
-            let (is_met, text) = dr::sentence(&status.objectives, now);
+            let (is_met, text) = dr::summarize_objectives(&status.objectives, now);
             let text = match is_met {
                 true => text,
                 false => self.paint.bad(&text),

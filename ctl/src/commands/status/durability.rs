@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use crate::time::{bytes, length};
+use crate::time::{format_bytes, format_duration};
 use crate::view::StatusView;
 
 use super::Screen;
@@ -12,7 +12,7 @@ impl Screen {
     pub(super) fn durability(&mut self, status: &StatusView) {
         let sync = &status.confirming;
         let quorum = sync.in_force.as_ref();
-        let lag = bytes(status.maximum_lag_on_failover_bytes);
+        let lag = format_bytes(status.maximum_lag_on_failover_bytes);
         let mode = status.mode.as_str();
         let names = |members: &[String]| match members {
             [] => "none".to_owned(),
@@ -95,7 +95,7 @@ impl Screen {
         self.heading("Failover is blocked: an acknowledged write could be lost");
         for missing in &blocked.missing {
             let last_seen = match missing.silent_ms {
-                Some(ms) => format!("unreachable for {}", length(ms)),
+                Some(ms) => format!("unreachable for {}", format_duration(ms)),
                 None => "not seen since the current Raft leader was elected".to_owned(),
             };
             let line = self
@@ -112,7 +112,7 @@ impl Screen {
     }
 
     /// Shows commits that bypass the synchronous replication that the mode requires.
-    pub(super) fn unconfirmed(&mut self, status: &StatusView) {
+    pub(super) fn unacknowledged_commits(&mut self, status: &StatusView) {
         let mut lines = Vec::new();
         for member in &status.members {
             let overrides = member.commit_overrides.iter();

@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use crate::time::{bytes, length};
+use crate::time::{format_bytes, format_duration};
 use crate::view::{MemberView, StatusView};
 
 use super::Screen;
@@ -30,7 +30,7 @@ impl Screen {
         let state = match (member.is_witness(), member.report_age_ms) {
             (_, None) => self.paint.bad("never seen"),
             (_, Some(age)) if member.state == "unknown" => {
-                self.paint.bad(&format!("unreachable for {}", length(age)))
+                self.paint.bad(&format!("unreachable for {}", format_duration(age)))
             }
             (true, Some(_)) => "voting".to_owned(),
             (false, Some(_)) => member.state.clone(),
@@ -48,9 +48,9 @@ impl Screen {
                     (Some(0), _) if is_caught_up && stage == "receive" => Ok(()),
                     (Some(0), _) => write!(text, ", {past_tense} all WAL"),
                     (Some(lag), Some(delay)) if delay > 0 => {
-                        write!(text, ", {stage} {} ({}) behind", bytes(lag), length(delay))
+                        write!(text, ", {stage} {} ({}) behind", format_bytes(lag), format_duration(delay))
                     }
-                    (Some(lag), _) => write!(text, ", {stage} {} behind", bytes(lag)),
+                    (Some(lag), _) => write!(text, ", {stage} {} behind", format_bytes(lag)),
                     (None, _) => Ok(()),
                 };
             }
@@ -59,9 +59,9 @@ impl Screen {
             text.push_str(", synchronous");
         }
         if let Some(busy) = &member.busy {
-            let _ = write!(text, ", {} for {}", busy.with, length(busy.for_ms));
+            let _ = write!(text, ", {} for {}", busy.with, format_duration(busy.for_ms));
             if let (Some(done), Some(total)) = (busy.done_bytes, busy.total_bytes) {
-                let _ = write!(text, " ({} of {})", bytes(done), bytes(total));
+                let _ = write!(text, " ({} of {})", format_bytes(done), format_bytes(total));
             }
         }
         for (applies, label) in [
@@ -119,7 +119,7 @@ impl Screen {
                 } else {
                     "is stuck"
                 };
-                let age = length(probe.last_ok_age_ms);
+                let age = format_duration(probe.last_ok_age_ms);
                 format!(
                     "{:<12} {} probe {state}; last success {age} ago",
                     member.name, probe.what

@@ -11,19 +11,19 @@ use std::fmt::Write as _;
 use cluster_proto::v1;
 
 use super::Context;
-use crate::exit::Stop;
+use crate::exit::CliError;
 use crate::output::{Paint, Report};
-use crate::time::{length, moment, now_unix_ms};
+use crate::time::{format_duration, format_timestamp, now_unix_ms};
 use crate::view::{JoinerView, StatusView};
 
 /// Number of finished requests to show.
-const ENDED_SHOWN: usize = 3;
+const FINISHED_REQUESTS_SHOWN: usize = 3;
 
 /// Fetches and renders the status.
 ///
 /// # Errors
 /// No member responds.
-pub async fn report(context: &Context) -> Result<Report, Stop> {
+pub async fn report(context: &Context) -> Result<Report, CliError> {
     let status = context.status().await?;
     let history = context
         .client
@@ -61,9 +61,9 @@ pub fn render(status: &StatusView, since: Option<u64>, now: u64, paint: Paint) -
     screen.verdicts(status);
     screen.joiners(status);
     screen.requests(status);
-    screen.unconfirmed(status);
+    screen.unacknowledged_commits(status);
     screen.probes(status);
-    screen.not_granted(status);
+    screen.missing_capabilities(status);
     let data = serde_json::to_value(status).unwrap_or_default();
     let rows = rows(&data);
     Report {
@@ -165,19 +165,19 @@ impl Screen {
         let lease = match status.lease_left_ms {
             Some(left) => {
                 let fence = status.fence_in_ms.map_or_else(String::new, |left| {
-                    format!("; fenced in {} unless renewed", length(left))
+                    format!("; fenced in {} unless renewed", format_duration(left))
                 });
                 format!(
                     "{} of {} left (preset {}){fence}",
-                    length(left),
-                    length(status.lease_ms),
+                    format_duration(left),
+                    format_duration(status.lease_ms),
                     status.preset
                 )
             }
             None => format!(
                 "not held (preset {}, {})",
                 status.preset,
-                length(status.lease_ms)
+                format_duration(status.lease_ms)
             ),
         };
         // Both are derived from the primary's latest report, which a stale view lacks.
@@ -205,7 +205,7 @@ impl Screen {
         };
         self.line("Tolerance", &tolerance);
         if let Some(took) = status.last_failover_ms {
-            self.line("Last change", &format!("of primary took {}", length(took)));
+            self.line("Last change", &format!("of primary took {}", format_duration(took)));
         }
     }
 
@@ -243,8 +243,8 @@ impl Screen {
             .map_or("", |member| member.postgres.as_str());
         let mut text = format!("{} ({address})", self.paint.good(name));
         if let Some(since) = since {
-            let age = length(now.saturating_sub(since));
-            let _ = write!(text, " since {} ({age})", moment(since));
+            let age = format_duration(now.saturating_sub(since));
+            let _ = write!(text, " since {} ({age})", format_timestamp(since));
         }
         text
     }
@@ -270,7 +270,7 @@ impl Screen {
         }
         self.heading("Latest decisions");
         for verdict in &status.verdicts {
-            let age = length(verdict.age_ms);
+            let age = format_duration(verdict.age_ms);
             self.item(&format!(
                 "{:<12} {}: {} ({age})",
                 verdict.rule, verdict.code, verdict.text
@@ -294,7 +294,7 @@ impl Screen {
         if !finished.is_empty() {
             self.heading("Recent requests");
         }
-        for request in finished.into_iter().take(ENDED_SHOWN) {
+        for request in finished.into_iter().take(FINISHED_REQUESTS_SHOWN) {
             let member = request.member.as_deref().unwrap_or("-");
             let step = match request.step.as_str() {
                 "failed" => self.paint.warn("failed"),
@@ -330,7 +330,7 @@ impl Screen {
         }
     }
 
-    fn not_granted(&mut self, status: &StatusView) {
+    fn missing_capabilities(&mut self, status: &StatusView) {
         if status.not_granted.is_empty() {
             return;
         }

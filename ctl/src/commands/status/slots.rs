@@ -3,14 +3,14 @@
 
 use std::collections::BTreeMap;
 
-use crate::time::bytes;
+use crate::time::format_bytes;
 use crate::view::StatusView;
 
 use super::Screen;
 
 /// An inactive slot is reported once it retains this many bytes of WAL: a quarter of clusterd's
 /// default `max_slot_wal_keep_size`.
-const MUCH: u64 = 1 << 30;
+const RETAINED_WAL_WARNING_BYTES: u64 = 1 << 30;
 
 impl Screen {
     pub(super) fn slots(&mut self, status: &StatusView) {
@@ -36,8 +36,8 @@ impl Screen {
         }
         for member in status.members.iter().filter(|member| member.is_primary()) {
             let idle = member.slots.iter().filter(|slot| !slot.is_active);
-            for slot in idle.filter(|slot| slot.kept_bytes >= MUCH) {
-                let retained = bytes(slot.kept_bytes);
+            for slot in idle.filter(|slot| slot.kept_bytes >= RETAINED_WAL_WARNING_BYTES) {
+                let retained = format_bytes(slot.kept_bytes);
                 let text = format!("{} is inactive and retains {retained} of WAL", slot.name);
                 let text = self.paint.warn(&text);
                 self.line("Slot", &text);

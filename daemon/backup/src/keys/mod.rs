@@ -146,7 +146,7 @@ pub fn generate(path: &Path) -> Result<Recipient, Error> {
     use std::io::Write as _;
     use std::os::unix::fs::OpenOptionsExt;
     let identity = x25519::Identity::generate();
-    let text = document(&identity);
+    let text = key_file_text(&identity);
     let attempt = || -> std::io::Result<()> {
         let mut options = std::fs::OpenOptions::new();
         let mut file = options
@@ -166,7 +166,7 @@ pub fn generate(path: &Path) -> Result<Recipient, Error> {
 }
 
 /// Formats a key as `age-keygen` does.
-fn document(identity: &x25519::Identity) -> Vec<u8> {
+fn key_file_text(identity: &x25519::Identity) -> Vec<u8> {
     let public = identity.to_public();
     let private = identity.to_string();
     format!("# public key: {public}\n{}\n", private.expose_secret()).into_bytes()
@@ -176,7 +176,7 @@ fn document(identity: &x25519::Identity) -> Vec<u8> {
 ///
 /// # Errors
 /// Fails on a store error.
-pub(crate) async fn make(
+pub(crate) async fn create_data_key(
     repository: &Repository,
     database: u64,
     readers: &[Recipient],
@@ -198,7 +198,7 @@ pub(crate) async fn wrap(
 ) -> Result<Put, Error> {
     let name = names::wrapped_key(database, Recipient::of(data_key).as_str(), reader.as_str());
     let wrapped =
-        age::encrypt(reader.key(), &document(data_key)).map_err(|error| Error::BadKey {
+        age::encrypt(reader.key(), &key_file_text(data_key)).map_err(|error| Error::BadKey {
             name: name.clone(),
             reason: error.to_string(),
         })?;
@@ -258,7 +258,7 @@ pub(crate) async fn open(
 
 /// The result of trying to decrypt one data key.
 #[derive(Debug)]
-pub struct Checked {
+pub struct KeyCheck {
     /// System identifier of the database.
     pub database: u64,
     /// The public half of the data key.
@@ -271,11 +271,11 @@ pub struct Checked {
 ///
 /// # Errors
 /// Fails on a store error.
-pub async fn check(repository: &Repository) -> Result<Vec<Checked>, Error> {
+pub async fn check(repository: &Repository) -> Result<Vec<KeyCheck>, Error> {
     let mut all = Vec::new();
     for (database, data_key) in data_keys(repository).await? {
         let opened = open(repository, database, &data_key).await.map(drop);
-        all.push(Checked {
+        all.push(KeyCheck {
             database,
             data: data_key,
             opened,
@@ -292,14 +292,14 @@ pub async fn check(repository: &Repository) -> Result<Vec<Checked>, Error> {
 pub async fn add(
     repository: &Repository,
     reader: &Recipient,
-) -> Result<Vec<(Checked, Put)>, Error> {
+) -> Result<Vec<(KeyCheck, Put)>, Error> {
     let mut all = Vec::new();
     for (database, data_key) in data_keys(repository).await? {
         let (opened, put) = match open(repository, database, &data_key).await {
             Ok(identity) => (Ok(()), wrap(repository, database, &identity, reader).await?),
-            Err(error) => (Err(error), Put::WasThere),
+            Err(error) => (Err(error), Put::AlreadyExists),
         };
-        let checked = Checked {
+        let checked = KeyCheck {
             database,
             data: data_key,
             opened,

@@ -7,7 +7,7 @@ use cluster_core::model::{Epoch, Lsn, TimelineId};
 
 use super::*;
 use crate::names::WalName;
-use crate::restore::{self, Target, Wanted};
+use crate::restore::{self, Target, RestoreRequest};
 use crate::{Extent, Manifest, Options, manifest, wal};
 
 struct Fixture {
@@ -106,14 +106,14 @@ impl Fixture {
 
     async fn restore(&self, repository: &Repository, into: &str) -> Result<PathBuf, Error> {
         let into = self.temp_dir.path().join(into);
-        let request = Wanted {
+        let request = RestoreRequest {
             target: Target::Latest,
             database: None,
             backup: None,
             into: &into,
             timeline: None,
             bin_dir: None,
-            homes: crate::tablespaces::Homes::Inside,
+            tablespace_layout: crate::tablespaces::TablespaceLayout::Standalone,
         };
         let plan = restore::plan(repository, request).await?;
         restore::perform(repository, &plan).await?;
@@ -155,7 +155,7 @@ async fn wal_comes_back_with_the_key_and_one_run_has_one_data_key() {
     let fixture = Fixture::new();
     let writer = fixture.writer();
     assert_eq!(fixture.push(&writer, 3, b"some WAL").await, Put::Stored);
-    assert_eq!(fixture.push(&writer, 3, b"some WAL").await, Put::WasThere);
+    assert_eq!(fixture.push(&writer, 3, b"some WAL").await, Put::AlreadyExists);
     assert_eq!(fixture.push(&writer, 4, b"some WAL").await, Put::Stored);
     let keys = writer.list(&names::keys(7)).await.expect("listed");
     assert_eq!(keys.len(), 1, "{keys:?}");
@@ -292,9 +292,9 @@ async fn a_new_reader_is_added_without_writing_anything_again() {
     assert!(
         refused
             .iter()
-            .all(|(key, put)| key.opened.is_err() && *put == Put::WasThere)
+            .all(|(key, put)| key.opened.is_err() && *put == Put::AlreadyExists)
     );
-    for expected in [Put::Stored, Put::WasThere] {
+    for expected in [Put::Stored, Put::AlreadyExists] {
         let added = add(&fixture.reader(), &second).await.expect("added");
         assert!(added.len() == 2, "{added:?}");
         assert!(

@@ -7,7 +7,7 @@ use cluster_core::model::{Epoch, Lsn, MemberName, TimelineId};
 use serde::Deserialize;
 
 use crate::manifest::{FORMAT, Manifest, StoredFile};
-use crate::tablespaces::Places;
+use crate::tablespaces::TablespaceDirs;
 use crate::{Error, Extent};
 
 /// The member name shown for a backup that clusterd did not take.
@@ -39,11 +39,11 @@ pub struct Repo {
 pub struct Archive {
     /// The name of the archive's directory.
     pub id: String,
-    pub database: OfDatabase,
+    pub database: DatabaseRef,
 }
 
 #[derive(Debug, Deserialize)]
-pub struct OfDatabase {
+pub struct DatabaseRef {
     pub id: u32,
 }
 
@@ -60,14 +60,14 @@ pub struct Backup {
     #[serde(default)]
     annotation: BTreeMap<String, String>,
     archive: Range,
-    pub database: OfDatabase,
+    pub database: DatabaseRef,
     info: Sizes,
     pub label: String,
     lsn: Option<Range>,
     prior: Option<String>,
     /// Present only if the backup is selected with `--set`.
     tablespace: Option<Vec<Tablespace>>,
-    timestamp: Moments,
+    timestamp: Timestamps,
 }
 
 #[derive(Debug, Deserialize)]
@@ -89,7 +89,7 @@ struct Sizes {
 
 /// Unix seconds.
 #[derive(Debug, Deserialize)]
-struct Moments {
+struct Timestamps {
     start: i64,
     stop: i64,
 }
@@ -113,12 +113,12 @@ impl Info {
     /// Fails if the output is invalid or has no stanza.
     pub fn parse(text: &[u8]) -> Result<Info, Error> {
         let all: Result<Vec<Info>, _> = serde_json::from_slice(text);
-        let all = all.map_err(|error| bad(&error.to_string()))?;
-        all.into_iter().next().ok_or_else(|| bad("no stanza"))
+        let all = all.map_err(|error| invalid_info(&error.to_string()))?;
+        all.into_iter().next().ok_or_else(|| invalid_info("no stanza"))
     }
 
     /// The original tablespace locations of the backup selected with `--set`.
-    pub fn tablespaces(&self) -> Places {
+    pub fn tablespaces(&self) -> TablespaceDirs {
         let reported = self
             .backup
             .iter()
@@ -130,7 +130,7 @@ impl Info {
     }
 }
 
-fn bad(reason: &str) -> Error {
+fn invalid_info(reason: &str) -> Error {
     Error::BadDocument {
         name: "pgbackrest info".to_owned(),
         reason: reason.to_owned(),

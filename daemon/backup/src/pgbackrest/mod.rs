@@ -16,17 +16,17 @@ use cluster_core::model::{Epoch, MemberName};
 use crate::chain::BackupType;
 use crate::names::WalName;
 use crate::restore::make_private;
-use crate::tablespaces::{Places, TABLESPACES};
+use crate::tablespaces::{TablespaceDirs, TABLESPACES};
 use crate::{Error, Put};
 
 use info::Info;
-use shown::Listed;
-pub(crate) use shown::Shown;
+use shown::ListingCache;
+pub(crate) use shown::StanzaView;
 
 /// The prefix of a repository location. The stanza name follows it.
 const SCHEME: &str = "pgbackrest:";
 /// The exit code of `archive-get` for a WAL file that is not in the archive.
-const NOT_THERE: i32 = 1;
+const NOT_FOUND: i32 = 1;
 /// Status codes of `info` for a stanza that does not exist, and for an error of any other kind.
 const MISSING_STANZA: [u32; 2] = [1, 3];
 const OTHER_ERROR: u32 = 99;
@@ -38,7 +38,7 @@ const LIST_LIMIT: Duration = Duration::from_secs(600);
 const BACKUP_LIMIT: Duration = Duration::from_secs(72 * 3600);
 
 /// Whether a repository location names a pgBackRest stanza.
-pub fn is_place(location: &str) -> bool {
+pub fn is_stanza_location(location: &str) -> bool {
     location.starts_with(SCHEME)
 }
 
@@ -47,7 +47,7 @@ pub fn is_place(location: &str) -> bool {
 pub struct Stanza {
     name: String,
     config: Option<PathBuf>,
-    listed: Listed,
+    cache: ListingCache,
 }
 
 /// A running server to back up.
@@ -72,7 +72,7 @@ impl Stanza {
     ///
     /// # Errors
     /// Returns a message if the stanza name is invalid.
-    pub(crate) fn at(location: &str, config: Option<&Path>) -> Result<Stanza, String> {
+    pub(crate) fn parse(location: &str, config: Option<&Path>) -> Result<Stanza, String> {
         let name = location.strip_prefix(SCHEME).unwrap_or_default();
         let is_valid =
             |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.');
@@ -85,7 +85,7 @@ impl Stanza {
         Ok(Stanza {
             name: name.to_owned(),
             config: config.map(Path::to_owned),
-            listed: Listed::default(),
+            cache: ListingCache::default(),
         })
     }
 
@@ -118,14 +118,14 @@ impl Stanza {
         let data_dir = file.parent().and_then(Path::parent).unwrap_or(file);
         let mut push = self.of_data(data_dir);
         push.arg("archive-push").arg(file);
-        require(run(push, FILE_LIMIT).await?).map(|_| Put::Stored)
+        require_success(run(push, FILE_LIMIT).await?).map(|_| Put::Stored)
     }
 
     /// Creates the stanza for the database in `data_dir`.
     pub async fn create(&self, data_dir: &Path) -> Result<(), Error> {
         let mut create = self.of_data(data_dir);
         create.args(["--no-online", "stanza-create"]);
-        require(run(create, FILE_LIMIT).await?).map(drop)
+        require_success(run(create, FILE_LIMIT).await?).map(drop)
     }
 
     pub(crate) async fn exists(&self) -> Result<bool, Error> {
@@ -136,7 +136,7 @@ impl Stanza {
     async fn info(&self) -> Result<Option<Info>, Error> {
         let mut command = self.command();
         command.args(["--output=json", "info"]);
-        let info = Info::parse(&require(run(command, FILE_LIMIT).await?)?)?;
+        let info = Info::parse(&require_success(run(command, FILE_LIMIT).await?)?)?;
         if info.status.code == OTHER_ERROR {
             let messages: Vec<&str> = info
                 .repo
@@ -165,8 +165,8 @@ impl Stanza {
         fetch.arg("archive-get").arg(name.as_str()).arg(to);
         let output = run(fetch, FILE_LIMIT).await?;
         match output.status.code() {
-            Some(NOT_THERE) => Ok(Some(false)),
-            _ => require(output).map(|_| Some(true)),
+            Some(NOT_FOUND) => Ok(Some(false)),
+            _ => require_success(output).map(|_| Some(true)),
         }
     }
 
@@ -187,8 +187,8 @@ impl Stanza {
             BackupType::Incremental => "incr",
         };
         copy.args(["--start-fast", &format!("--type={kind}"), "backup"]);
-        let done = require(run(copy, BACKUP_LIMIT).await?).map(drop);
-        self.listed.forget().await;
+        let done = require_success(run(copy, BACKUP_LIMIT).await?).map(drop);
+        self.cache.invalidate().await;
         done
     }
 
@@ -200,7 +200,7 @@ impl Stanza {
         let mut verify = self.command();
         verify.args(["--output=text", "--verbose", "verify"]);
         // `verify` exits with 0 even if it finds damage.
-        let output = require(run(verify, BACKUP_LIMIT).await?)?;
+        let output = require_success(run(verify, BACKUP_LIMIT).await?)?;
         let output = String::from_utf8_lossy(&output).into_owned();
         let lines: Vec<String> = output.lines().map(|line| line.trim().to_owned()).collect();
         let is_problem = |line: &String| line.contains("invalid") || line.contains("missing");
@@ -220,10 +220,10 @@ impl Stanza {
     ///
     /// # Errors
     /// Returns pgBackRest's error.
-    pub(crate) async fn tablespaces(&self, backup: &str) -> Result<Places, Error> {
+    pub(crate) async fn tablespaces(&self, backup: &str) -> Result<TablespaceDirs, Error> {
         let mut command = self.command();
         command.args(["--output=json", &format!("--set={backup}"), "info"]);
-        let info = Info::parse(&require(run(command, FILE_LIMIT).await?)?)?;
+        let info = Info::parse(&require_success(run(command, FILE_LIMIT).await?)?)?;
         Ok(info.tablespaces())
     }
 
@@ -236,7 +236,7 @@ impl Stanza {
         &self,
         backup: &str,
         into: &Path,
-        tablespaces: &Places,
+        tablespaces: &TablespaceDirs,
     ) -> Result<(), Error> {
         let mut restore = self.of_data(into);
         // pgBackRest refuses a non-empty data directory, and tablespaces inside it. Those are
@@ -246,17 +246,17 @@ impl Stanza {
         let mut staging = into.as_os_str().to_owned();
         staging.push(".tablespaces");
         let staging = PathBuf::from(staging);
-        let (inside, outside): (Places, Places) = tablespaces
+        let (inside, outside): (TablespaceDirs, TablespaceDirs) = tablespaces
             .clone()
             .into_iter()
             .partition(|(_, location)| location.starts_with(into));
         let staged = inside.keys().map(|oid| (oid.clone(), staging.join(oid)));
-        let staged: Places = staged.collect();
+        let staged: TablespaceDirs = staged.collect();
         for (number, location) in staged.iter().chain(&outside) {
             restore.arg(format!("--tablespace-map={number}={}", location.display()));
         }
         restore.args([&format!("--set={backup}"), "--type=none", "restore"]);
-        let restored = require(run(restore, BACKUP_LIMIT).await?).map(drop);
+        let restored = require_success(run(restore, BACKUP_LIMIT).await?).map(drop);
         if !staged.is_empty() {
             make_private(&inner_dir)?;
         }
@@ -281,8 +281,8 @@ impl Stanza {
         expire.arg("--repo1-retention-full-type=time");
         expire.arg(format!("--repo1-retention-full={}", days.max(1)));
         expire.arg("expire");
-        let done = require(run(expire, BACKUP_LIMIT).await?).map(drop);
-        self.listed.forget().await;
+        let done = require_success(run(expire, BACKUP_LIMIT).await?).map(drop);
+        self.cache.invalidate().await;
         done
     }
 }
@@ -304,16 +304,16 @@ async fn run(command: Command, limit: Duration) -> Result<Output, Error> {
     })
 }
 
-fn words(output: &Output) -> String {
+fn stderr_summary(output: &Output) -> String {
     let text = String::from_utf8_lossy(&output.stderr);
     let lines = text.lines().map(str::trim).filter(|line| !line.is_empty());
     lines.collect::<Vec<_>>().join("; ")
 }
 
-fn require(output: Output) -> Result<Vec<u8>, Error> {
+fn require_success(output: Output) -> Result<Vec<u8>, Error> {
     match output.status.success() {
         true => Ok(output.stdout),
-        false => Err(Error::Refused(format!("pgbackrest: {}", words(&output)))),
+        false => Err(Error::Refused(format!("pgbackrest: {}", stderr_summary(&output)))),
     }
 }
 

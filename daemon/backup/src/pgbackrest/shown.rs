@@ -20,34 +20,34 @@ use tokio::sync::Mutex;
 use tokio::time::Instant;
 
 use super::info::Entry;
-use super::{FILE_LIMIT, LIST_LIMIT, Stanza, require, run};
+use super::{FILE_LIMIT, LIST_LIMIT, Stanza, require_success, run};
 use crate::compress::compress;
 use crate::names::{self, CHECKED_ELSEWHERE, WalName};
 
 /// How long a listing is cached, because one command looks up many names.
-const KNOWN_FOR: Duration = Duration::from_secs(1);
+const CACHE_TTL: Duration = Duration::from_secs(1);
 
 /// A read-only view of a stanza.
 #[derive(Clone)]
-pub struct Shown(Stanza);
+pub struct StanzaView(Stanza);
 
 /// The cached listing, shared between clones.
 #[derive(Clone, Default)]
-pub struct Listed(Arc<Mutex<Option<Known>>>);
+pub struct ListingCache(Arc<Mutex<Option<CachedListing>>>);
 
-struct Known {
+struct CachedListing {
     at: Instant,
     objects: Arc<Objects>,
 }
 
-impl Listed {
+impl ListingCache {
     /// Invalidates the cache.
-    pub async fn forget(&self) {
+    pub async fn invalidate(&self) {
         *self.0.lock().await = None;
     }
 }
 
-impl fmt::Debug for Listed {
+impl fmt::Debug for ListingCache {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Listed")
     }
@@ -63,37 +63,37 @@ struct Object {
 }
 
 enum Content {
-    Known(Bytes),
+    CachedListing(Bytes),
     /// A path in the pgBackRest repository.
     Stored(String),
 }
 
-impl fmt::Debug for Shown {
+impl fmt::Debug for StanzaView {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Debug::fmt(&self.0, f)
     }
 }
 
-impl fmt::Display for Shown {
+impl fmt::Display for StanzaView {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "pgBackRest stanza {}", self.0.name)
     }
 }
 
-impl Shown {
-    pub fn new(stanza: Stanza) -> Shown {
-        Shown(stanza)
+impl StanzaView {
+    pub fn new(stanza: Stanza) -> StanzaView {
+        StanzaView(stanza)
     }
 
     async fn objects(&self) -> Result<Arc<Objects>> {
-        let mut cached = self.0.listed.0.lock().await;
+        let mut cached = self.0.cache.0.lock().await;
         if let Some(cached) = &*cached
-            && cached.at.elapsed() < KNOWN_FOR
+            && cached.at.elapsed() < CACHE_TTL
         {
             return Ok(Arc::clone(&cached.objects));
         }
         let objects = Arc::new(self.read().await.map_err(failed)?);
-        *cached = Some(Known {
+        *cached = Some(CachedListing {
             at: Instant::now(),
             objects: Arc::clone(&objects),
         });
@@ -118,7 +118,7 @@ impl Shown {
                 let object = Object {
                     time: manifest.ended_unix_ms / 1000,
                     size: text.len() as u64,
-                    content: Content::Known(text.into()),
+                    content: Content::CachedListing(text.into()),
                 };
                 let name = names::of_backup(id, &manifest.id, names::MANIFEST);
                 found.insert(Path::from(name), object);
@@ -144,7 +144,7 @@ impl Shown {
         let mut list = self.0.command();
         list.args(["--recurse", "--output=json", "repo-ls", &folder]);
         let entries: BTreeMap<String, Entry> =
-            serde_json::from_slice(&require(run(list, LIST_LIMIT).await?)?).map_err(|error| {
+            serde_json::from_slice(&require_success(run(list, LIST_LIMIT).await?)?).map_err(|error| {
                 crate::Error::BadDocument {
                     name: folder.clone(),
                     reason: error.to_string(),
@@ -177,12 +177,12 @@ impl Shown {
     /// The object's content. Stored files are converted to zstd if they use another compression.
     async fn content(&self, object: &Object) -> Result<Bytes, crate::Error> {
         let repo_path = match &object.content {
-            Content::Known(text) => return Ok(text.clone()),
+            Content::CachedListing(text) => return Ok(text.clone()),
             Content::Stored(repo_path) => repo_path,
         };
         let mut get = self.0.command();
         get.args(["repo-get", repo_path]);
-        let content = require(run(get, FILE_LIMIT).await?)?;
+        let content = require_success(run(get, FILE_LIMIT).await?)?;
         let file = repo_path.rsplit('/').next().unwrap_or(repo_path);
         let mut decoder: Box<dyn Read> = match file.rsplit_once('.') {
             Some((_, "zst")) => return Ok(content.into()),
@@ -197,7 +197,7 @@ impl Shown {
             .and_then(|_| compress(&plain));
         packed
             .map(Bytes::from)
-            .map_err(crate::streams::broken("read", repo_path))
+            .map_err(crate::streams::stream_error("read", repo_path))
     }
 }
 
@@ -228,7 +228,7 @@ fn read_only<T>() -> Result<T> {
 }
 
 #[async_trait]
-impl ObjectStore for Shown {
+impl ObjectStore for StanzaView {
     async fn put_opts(&self, _: &Path, _: PutPayload, _: PutOptions) -> Result<PutResult> {
         read_only()
     }

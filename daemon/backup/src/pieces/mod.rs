@@ -20,25 +20,25 @@ use rustix::fs::FallocateFlags;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
-use crate::manifest::{BLOCKS_FORMAT, FORMAT, Manifest, Piece, StoredFile};
+use crate::manifest::{BLOCKS_FORMAT, FORMAT, Manifest, FileChunk, StoredFile};
 use crate::{Error, Put, Recipient, Repository, names, streams};
 
 /// The default chunk size, in bytes. A 100 Mbit/s link sends one in a few seconds, and little work
 /// is left for a single CPU at the end.
-pub const PIECE: u64 = 64 << 20;
+pub const DEFAULT_CHUNK_BYTES: u64 = 64 << 20;
 /// The approximate limit on chunks per backup, which keeps the manifest near 1 MB. Larger backups
 /// use larger chunks.
-const MOST: u64 = 5_000;
+const MAX_CHUNKS: u64 = 5_000;
 /// Compressing a chunk occupies one CPU, and one chunk can proceed while another is synced.
-const AT_ONCE: usize = 3;
+const CONCURRENCY: usize = 3;
 
 /// How often the size of a growing file is checked.
-const LOOK: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The limit on spooled bytes that wait to be stored in a directory repository. A larger backlog
 /// would be written back to disk and compete with the upload. This is a few seconds of work, and
 /// less than the dirty pages that a 16 GB host allows (a tenth).
-const MOST_WAITING: u64 = 1 << 30;
+const MAX_BACKLOG_BYTES: u64 = 1 << 30;
 
 /// The progress file in the spool directory.
 const NOTE: &str = "clusterd-upload.json";
@@ -49,7 +49,7 @@ const BOOT: &str = "/proc/sys/kernel/random/boot_id";
 /// A backup whose spooled files are not all in the repository yet.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Unfinished {
+pub struct BackupUpload {
     /// The location of the destination repository.
     place: String,
     /// The recipients that the backup is encrypted for.
@@ -63,7 +63,7 @@ pub struct Unfinished {
     /// The chunk size in bytes.
     piece: u64,
     /// The stored chunks, by object name.
-    done: BTreeMap<String, Piece>,
+    done: BTreeMap<String, FileChunk>,
     /// The stored bytes, for progress reporting.
     #[serde(skip)]
     counter: Arc<AtomicU64>,
@@ -79,12 +79,12 @@ struct Job {
 
 /// The interrupted upload in a spool directory, if it is for this repository and its files are
 /// intact.
-pub fn unfinished(repository: &Repository, spool: &Path) -> Option<Unfinished> {
+pub fn interrupted_upload(repository: &Repository, spool: &Path) -> Option<BackupUpload> {
     let text = std::fs::read(spool.join(NOTE)).ok()?;
-    let found: Unfinished = serde_json::from_slice(&text).ok()?;
-    let is_same = found.place == repository.place()
+    let found: BackupUpload = serde_json::from_slice(&text).ok()?;
+    let is_same = found.place == repository.location()
         && found.readers == readers(repository)
-        && found.boot == boot();
+        && found.boot == boot_id();
     let is_available = |(file, size): &(String, u64)| {
         let entry = std::fs::metadata(spool.join(file));
         entry.is_ok_and(|entry| entry.len() == *size)
@@ -98,7 +98,7 @@ pub fn abandoned_for(spool: &Path) -> Option<Duration> {
     Some(changed.elapsed().unwrap_or_default())
 }
 
-pub(crate) fn boot() -> String {
+pub(crate) fn boot_id() -> String {
     std::fs::read_to_string(BOOT).unwrap_or_default()
 }
 
@@ -107,7 +107,7 @@ fn readers(repository: &Repository) -> Vec<String> {
     readers.map(ToString::to_string).collect()
 }
 
-impl Unfinished {
+impl BackupUpload {
     /// Starts an upload of about `bytes` bytes. The private half of its data key is stored first.
     ///
     /// # Errors
@@ -116,12 +116,12 @@ impl Unfinished {
         repository: &Repository,
         template: Manifest,
         bytes: u64,
-    ) -> Result<Unfinished, Error> {
+    ) -> Result<BackupUpload, Error> {
         let key = repository.new_data_key(template.database).await?;
-        Ok(Unfinished {
-            place: repository.place().to_owned(),
+        Ok(BackupUpload {
+            place: repository.location().to_owned(),
             readers: readers(repository),
-            boot: boot(),
+            boot: boot_id(),
             manifest: Manifest {
                 format: FORMAT,
                 key: key.map(|key| key.to_string()),
@@ -129,7 +129,7 @@ impl Unfinished {
                 ..template
             },
             files: Vec::new(),
-            piece: repository.piece().max(bytes / MOST).max(1),
+            piece: repository.chunk_bytes().max(bytes / MAX_CHUNKS).max(1),
             done: BTreeMap::new(),
             counter: Arc::default(),
         })
@@ -146,7 +146,7 @@ impl Unfinished {
         self.files.iter().map(|(_, size)| size).sum()
     }
 
-    fn put_down(&mut self, object: String, piece: Piece) {
+    fn record_stored(&mut self, object: String, piece: FileChunk) {
         self.counter.fetch_add(piece.bytes, Ordering::Relaxed);
         self.done.insert(object, piece);
     }
@@ -162,7 +162,7 @@ impl Unfinished {
     ///
     /// # Errors
     /// Fails on a store error.
-    pub async fn store_ahead(
+    pub async fn store_while_writing(
         &mut self,
         repository: &Repository,
         spool: &Path,
@@ -174,7 +174,7 @@ impl Unfinished {
         let key = self.key();
         // The backlog must fit a complete chunk, or the writer and the upload would wait for each
         // other.
-        let max_backlog = MOST_WAITING.max(4 * self.piece);
+        let max_backlog = MAX_BACKLOG_BYTES.max(4 * self.piece);
         let is_paced = repository.is_directory() && repository.max_rate().is_none();
         let mut in_flight = FuturesUnordered::new();
         let mut failure = None;
@@ -182,7 +182,7 @@ impl Unfinished {
         while failure.is_none() && !*is_written.borrow() || !in_flight.is_empty() {
             let job = Job {
                 file: file.to_owned(),
-                object: self.manifest.object(&names::piece(file, number)),
+                object: self.manifest.object(&names::chunk_name(file, number)),
                 from: number * self.piece,
                 bytes: self.piece,
             };
@@ -198,11 +198,11 @@ impl Unfinished {
             // unchunked.
             let is_available = length.min(indexed.load(Ordering::Acquire)) > job.from + job.bytes;
             let should_continue = failure.is_none() && !*is_written.borrow();
-            if is_available && should_continue && in_flight.len() < at_once(repository) {
+            if is_available && should_continue && in_flight.len() < concurrency(repository) {
                 number += 1;
                 let key = key.clone();
                 in_flight.push(async move {
-                    let stored = one(repository, spool, &job, key).await;
+                    let stored = upload_chunk(repository, spool, &job, key).await;
                     stored.map(|(_, piece)| (job, piece))
                 });
                 continue;
@@ -210,13 +210,13 @@ impl Unfinished {
             tokio::select! {
                 Some(stored) = in_flight.next() => match stored {
                     Ok((job, piece)) => {
-                        give_free(spool, &job);
-                        self.put_down(job.object, piece);
+                        deallocate(spool, &job);
+                        self.record_stored(job.object, piece);
                     }
                     // Let the other uploads finish, so their progress is kept.
                     Err(error) => drop(failure.get_or_insert(error)),
                 },
-                () = tokio::time::sleep(LOOK) => {}
+                () = tokio::time::sleep(POLL_INTERVAL) => {}
             }
         }
         failure.map_or(Ok(()), Err)
@@ -254,7 +254,7 @@ impl Unfinished {
     pub async fn store(mut self, repository: &Repository, spool: &Path) -> Result<Manifest, Error> {
         // An existing object is a conflict only on the first attempt.
         let is_first = !spool.join(NOTE).exists();
-        self.note(spool)?;
+        self.save_progress(spool)?;
         let jobs = self.jobs();
         let key = self.key();
         let mut missing = jobs
@@ -266,23 +266,23 @@ impl Unfinished {
         let mut failure = None;
         loop {
             while failure.is_none()
-                && in_flight.len() < at_once(repository)
+                && in_flight.len() < concurrency(repository)
                 && let Some(job) = missing.next()
             {
                 let key = key.clone();
-                in_flight.push(async move { (job, one(repository, spool, job, key).await) });
+                in_flight.push(async move { (job, upload_chunk(repository, spool, job, key).await) });
             }
             match in_flight.next().await {
                 None => break,
-                Some((job, Ok((Put::WasThere, _)))) if is_first => {
+                Some((job, Ok((Put::AlreadyExists, _)))) if is_first => {
                     let reason = format!("`{}` already exists in the repository", job.object);
                     failure.get_or_insert(Error::Refused(reason));
                 }
                 // An earlier attempt may have stored the chunk without recording it.
                 Some((job, Ok((_, piece)))) => {
-                    self.put_down(job.object.clone(), piece);
-                    self.note(spool)?;
-                    give_free(spool, job);
+                    self.record_stored(job.object.clone(), piece);
+                    self.save_progress(spool)?;
+                    deallocate(spool, job);
                 }
                 // Let the other uploads finish, so their progress is kept.
                 Some((_, Err(error))) => drop(failure.get_or_insert(error)),
@@ -304,7 +304,7 @@ impl Unfinished {
                 file: file.clone(),
                 object: self.manifest.object(&match count {
                     1 => file.clone(),
-                    _ => names::piece(file, number),
+                    _ => names::chunk_name(file, number),
                 }),
                 from: number * piece,
                 bytes: piece.min(size - number * piece),
@@ -334,38 +334,38 @@ impl Unfinished {
             reason: error.to_string(),
         })?;
         match repository.put_new(&name, text.into()).await? {
-            Put::WasThere if is_first => Err(Error::Refused(format!(
+            Put::AlreadyExists if is_first => Err(Error::Refused(format!(
                 "backup {} already exists in the repository",
                 manifest.id
             ))),
-            Put::Stored | Put::WasThere => {
+            Put::Stored | Put::AlreadyExists => {
                 let progress_file = spool.join(NOTE);
-                std::fs::remove_file(&progress_file).map_err(file("remove", &progress_file))?;
+                std::fs::remove_file(&progress_file).map_err(file_error("remove", &progress_file))?;
                 Ok(manifest)
             }
         }
     }
 
     /// Replaces the progress file atomically, so a killed process leaves the previous one.
-    fn note(&self, spool: &Path) -> Result<(), Error> {
+    fn save_progress(&self, spool: &Path) -> Result<(), Error> {
         let (new, path) = (spool.join(format!("{NOTE}.new")), spool.join(NOTE));
         let text = serde_json::to_vec(self).map_err(|error| Error::Refused(error.to_string()))?;
         let written = std::fs::write(&new, text).and_then(|()| std::fs::rename(&new, &path));
-        written.map_err(file("write", &path))
+        written.map_err(file_error("write", &path))
     }
 }
 
-fn at_once(repository: &Repository) -> usize {
+fn concurrency(repository: &Repository) -> usize {
     match repository.max_rate() {
         // The rate limit applies to each upload separately.
         Some(_) => 1,
-        None => AT_ONCE,
+        None => CONCURRENCY,
     }
 }
 
 /// Deallocates a stored chunk. If the file system cannot punch holes, the space is freed with the
 /// spool.
-fn give_free(spool: &Path, job: &Job) {
+fn deallocate(spool: &Path, job: &Job) {
     let Ok(file) = File::options().write(true).open(spool.join(&job.file)) else {
         return;
     };
@@ -380,26 +380,26 @@ fn length(file: &Path) -> u64 {
     std::fs::metadata(file).map_or(0, |entry| entry.len())
 }
 
-async fn one(
+async fn upload_chunk(
     repository: &Repository,
     spool: &Path,
     job: &Job,
     key: Option<Recipient>,
-) -> Result<(Put, Piece), Error> {
-    let part = streams::Part {
+) -> Result<(Put, FileChunk), Error> {
+    let part = streams::FileRange {
         path: spool.join(&job.file),
         from: job.from,
         bytes: job.bytes,
     };
     let (put, passed) = streams::store_part(repository, &job.object, part, key).await?;
-    let piece = Piece {
+    let piece = FileChunk {
         bytes: passed.bytes,
         sha256: passed.hash,
     };
     Ok((put, piece))
 }
 
-fn file(verb: &'static str, path: &Path) -> impl Fn(std::io::Error) -> Error + use<> {
+fn file_error(verb: &'static str, path: &Path) -> impl Fn(std::io::Error) -> Error + use<> {
     let path: PathBuf = path.to_owned();
     move |source| Error::File {
         verb,

@@ -5,7 +5,7 @@ use cluster_core::model::{Epoch, Lsn, TimelineId};
 use super::*;
 use crate::{Extent, Options, keys, manifest};
 
-const PIECE_HERE: u64 = 1000;
+const TEST_CHUNK_BYTES: u64 = 1000;
 
 struct Fixture {
     folder: tempfile::TempDir,
@@ -35,7 +35,7 @@ impl Fixture {
         }
     }
 
-    fn sealed() -> Fixture {
+    fn encrypted() -> Fixture {
         let mut fixture = Fixture::new();
         let identity = fixture.folder.path().join("identity");
         keys::generate(&identity).expect("made");
@@ -49,7 +49,7 @@ impl Fixture {
         let options = Options {
             recipients: known.public().cloned().collect(),
             identity,
-            piece: Some(PIECE_HERE),
+            chunk_bytes: Some(TEST_CHUNK_BYTES),
             ..Options::default()
         };
         let location = self.folder.path().join("repository").display().to_string();
@@ -60,7 +60,7 @@ impl Fixture {
         self.folder.path().join("files")
     }
 
-    async fn begin(&self) -> Unfinished {
+    async fn begin(&self) -> BackupUpload {
         let template = Manifest {
             format: 0,
             id: "one".to_owned(),
@@ -78,17 +78,17 @@ impl Fixture {
             files: Vec::new(),
         };
         let files = ["base.tar", "backup_manifest"].map(str::to_owned);
-        let upload = Unfinished::begin(&self.repository(), template.clone(), 0).await;
+        let upload = BackupUpload::begin(&self.repository(), template.clone(), 0).await;
         let mut upload = upload.expect("begun");
         upload.describe(template, &files, &self.files());
         upload
     }
 
-    async fn go_on(&self, upload: Unfinished) -> Result<Manifest, Error> {
+    async fn resume(&self, upload: BackupUpload) -> Result<Manifest, Error> {
         upload.store(&self.repository(), &self.files()).await
     }
 
-    async fn require_whole(&self, stored: &Manifest) {
+    async fn assert_round_trip(&self, stored: &Manifest) {
         let back = self.folder.path().join("back");
         for file in &stored.files {
             let fetched = manifest::fetch(&self.repository(), stored, &file.name, &back).await;
@@ -106,11 +106,11 @@ impl Fixture {
 
 #[tokio::test]
 async fn a_large_file_comes_back_from_its_pieces_and_a_small_one_is_one_object() {
-    for fixture in [Fixture::new(), Fixture::sealed()] {
-        let stored = fixture.go_on(fixture.begin().await).await.expect("stored");
+    for fixture in [Fixture::new(), Fixture::encrypted()] {
+        let stored = fixture.resume(fixture.begin().await).await.expect("stored");
         let pieces: Vec<usize> = stored.files.iter().map(|file| file.pieces.len()).collect();
         assert_eq!(pieces, [5, 0]);
-        fixture.require_whole(&stored).await;
+        fixture.assert_round_trip(&stored).await;
         let left = std::fs::read(fixture.files().join("base.tar")).expect("read");
         assert_eq!(
             left,
@@ -119,13 +119,13 @@ async fn a_large_file_comes_back_from_its_pieces_and_a_small_one_is_one_object()
         );
         let listed = fixture.repository().list("7/backup/one").await;
         assert_eq!(listed.expect("listed").len(), 5 + 1 + 1);
-        assert!(unfinished(&fixture.repository(), &fixture.files()).is_none());
+        assert!(interrupted_upload(&fixture.repository(), &fixture.files()).is_none());
     }
 }
 
 #[tokio::test]
 async fn what_was_interrupted_goes_on_with_what_is_missing() {
-    for fixture in [Fixture::new(), Fixture::sealed()] {
+    for fixture in [Fixture::new(), Fixture::encrypted()] {
         let upload = fixture.begin().await;
         let object_path = |piece: &str| {
             let object = upload.manifest.object(piece);
@@ -134,42 +134,42 @@ async fn what_was_interrupted_goes_on_with_what_is_missing() {
         let (first, blocked) = (object_path("base.tar.0000"), object_path("base.tar.0003"));
         std::fs::create_dir_all(&blocked).expect("made");
         let failed = fixture
-            .go_on(upload)
+            .resume(upload)
             .await
             .expect_err("a directory blocks the object");
         assert!(failed.to_string().contains("base.tar.0003"), "{failed}");
 
-        let saved = unfinished(&fixture.repository(), &fixture.files()).expect("noted");
-        assert!(saved.stored_bytes() >= 3 * PIECE_HERE, "{saved:?}");
+        let saved = interrupted_upload(&fixture.repository(), &fixture.files()).expect("noted");
+        assert!(saved.stored_bytes() >= 3 * TEST_CHUNK_BYTES, "{saved:?}");
         let changed = || {
             let entry = std::fs::metadata(&first).expect("there");
             entry.modified().expect("a time")
         };
         let before = changed();
         std::fs::remove_dir(&blocked).expect("removed");
-        let stored = fixture.go_on(saved).await.expect("stored");
-        fixture.require_whole(&stored).await;
+        let stored = fixture.resume(saved).await.expect("stored");
+        fixture.assert_round_trip(&stored).await;
         assert_eq!(changed(), before, "the chunk was uploaded again");
     }
 }
 
 #[tokio::test]
 async fn an_interrupted_one_is_left_alone_when_others_may_read_now_and_after_a_start_of_the_host() {
-    let fixture = Fixture::sealed();
+    let fixture = Fixture::encrypted();
     let upload = fixture.begin().await;
-    upload.note(&fixture.files()).expect("noted");
-    assert!(unfinished(&fixture.repository(), &fixture.files()).is_some());
+    upload.save_progress(&fixture.files()).expect("noted");
+    assert!(interrupted_upload(&fixture.repository(), &fixture.files()).is_some());
     let note = fixture.files().join(NOTE);
     let saved = std::fs::read_to_string(&note).expect("read");
-    let of_before = saved.replace(boot().trim(), "another boot ID");
+    let of_before = saved.replace(boot_id().trim(), "another boot ID");
     std::fs::write(&note, of_before).expect("written");
-    assert!(unfinished(&fixture.repository(), &fixture.files()).is_none());
+    assert!(interrupted_upload(&fixture.repository(), &fixture.files()).is_none());
     std::fs::write(&note, saved).expect("written");
     let other = Fixture {
         identity: None,
         ..fixture
     };
-    assert!(unfinished(&other.repository(), &other.files()).is_none());
+    assert!(interrupted_upload(&other.repository(), &other.files()).is_none());
 }
 
 /// A chunk may be larger than the backlog limit, and a paused writer could never complete it.
@@ -178,16 +178,16 @@ async fn nobody_is_held_before_there_is_something_to_store() {
     let fixture = Fixture::new();
     let (repository, files) = (fixture.repository(), fixture.files());
     let mut upload = fixture.begin().await;
-    upload.piece = 2 * MOST_WAITING;
+    upload.piece = 2 * MAX_BACKLOG_BYTES;
     let copy = std::fs::File::create(files.join("base.tar")).expect("made");
     // A sparse file.
-    copy.set_len(2 * MOST_WAITING - 1).expect("made longer");
+    copy.set_len(2 * MAX_BACKLOG_BYTES - 1).expect("made longer");
     let (written, is_written) = watch::channel(false);
     let (hold, is_held) = watch::channel(false);
     let indexed = AtomicU64::new(u64::MAX);
-    let ahead = upload.store_ahead(&repository, &files, "base.tar", is_written, &hold, &indexed);
+    let ahead = upload.store_while_writing(&repository, &files, "base.tar", is_written, &hold, &indexed);
     let finish = async {
-        tokio::time::sleep(3 * LOOK).await;
+        tokio::time::sleep(3 * POLL_INTERVAL).await;
         written.send_replace(true);
     };
     let (ahead, ()) = tokio::join!(ahead, finish);
@@ -197,7 +197,7 @@ async fn nobody_is_held_before_there_is_something_to_store() {
 
 #[tokio::test]
 async fn pieces_are_stored_while_the_file_is_still_written() {
-    for fixture in [Fixture::new(), Fixture::sealed()] {
+    for fixture in [Fixture::new(), Fixture::encrypted()] {
         let (repository, files) = (fixture.repository(), fixture.files());
         let content = content_of("base.tar");
         let mut upload = fixture.begin().await;
@@ -208,7 +208,7 @@ async fn pieces_are_stored_while_the_file_is_still_written() {
         let (hold, _) = watch::channel(false);
         let indexed = AtomicU64::new(u64::MAX);
         let ahead =
-            upload.store_ahead(&repository, &files, "base.tar", is_written, &hold, &indexed);
+            upload.store_while_writing(&repository, &files, "base.tar", is_written, &hold, &indexed);
         let wait_for_chunks = async {
             while repository.list("7/backup/one").await.expect("listed").len() < 3 {
                 tokio::time::sleep(Duration::from_millis(5)).await;
@@ -219,8 +219,8 @@ async fn pieces_are_stored_while_the_file_is_still_written() {
         ahead.expect("stored");
         std::fs::write(files.join("base.tar"), &content).expect("written");
         upload.describe(template, &["base.tar".to_owned()], &files);
-        assert_eq!(upload.stored_bytes(), 3 * PIECE_HERE);
-        let stored = fixture.go_on(upload).await.expect("stored");
-        fixture.require_whole(&stored).await;
+        assert_eq!(upload.stored_bytes(), 3 * TEST_CHUNK_BYTES);
+        let stored = fixture.resume(upload).await.expect("stored");
+        fixture.assert_round_trip(&stored).await;
     }
 }

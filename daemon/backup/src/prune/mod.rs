@@ -14,8 +14,8 @@ use crate::archive::Archive;
 use crate::holds::{self, Lease};
 use crate::manifest::Manifest;
 use crate::names::{self, WalName};
-use crate::restore::moment;
-use crate::retention::{Parts, Plan, Policy, Stock};
+use crate::restore::format_time;
+use crate::retention::{IncompleteBackup, Plan, Policy, Inventory};
 use crate::{Error, Put, Repository, manifest, stream};
 
 /// The format version of [`Record`].
@@ -46,23 +46,23 @@ pub struct Record {
 /// # Errors
 /// Fails on a store error, or on an unreadable manifest, pin or lease, because what it needs is
 /// then unknown.
-pub async fn stock(repository: &Repository, database: u64) -> Result<Stock, Error> {
-    let mut inventory = Stock::default();
+pub async fn read_inventory(repository: &Repository, database: u64) -> Result<Inventory, Error> {
+    let mut inventory = Inventory::default();
     for id in repository.folders(&names::backups(database)).await? {
         match manifest::read(repository, database, &id).await? {
             Some(manifest) => inventory.backups.push(manifest),
             // A directory repository keeps the empty directory of a pruned backup.
             None => inventory
-                .parts
-                .extend(parts(repository, database, id).await?),
+                .incomplete
+                .extend(incomplete_backup(repository, database, id).await?),
         }
     }
     inventory.archive = Archive::read(repository, database).await?;
     inventory.size = inventory.archive.segment_size(repository).await?;
-    inventory.pieces = stream::list(repository, database).await?;
+    inventory.partial_wal = stream::list(repository, database).await?;
     inventory.pins = holds::pins(repository, database).await?;
     inventory.leases = holds::leases(repository, database).await?;
-    inventory.orphans = orphans(repository, database, &inventory).await?;
+    inventory.orphaned_keys = orphans(repository, database, &inventory).await?;
     Ok(inventory)
 }
 
@@ -71,7 +71,7 @@ pub async fn stock(repository: &Repository, database: u64) -> Result<Stock, Erro
 async fn orphans(
     repository: &Repository,
     database: u64,
-    inventory: &Stock,
+    inventory: &Inventory,
 ) -> Result<Vec<String>, Error> {
     let mut unused: BTreeSet<String> = BTreeSet::new();
     unused.extend(repository.folders(&names::keys(database)).await?);
@@ -82,7 +82,7 @@ async fn orphans(
     let objects = inventory.archive.objects.values().flatten();
     let objects = objects.chain(
         inventory
-            .parts
+            .incomplete
             .iter()
             .flat_map(|incomplete| &incomplete.objects),
     );
@@ -113,7 +113,7 @@ async fn orphans(
     Ok(found.into_iter().collect())
 }
 
-async fn parts(repository: &Repository, database: u64, id: String) -> Result<Option<Parts>, Error> {
+async fn incomplete_backup(repository: &Repository, database: u64, id: String) -> Result<Option<IncompleteBackup>, Error> {
     let objects = repository
         .list(&names::of_backup(database, &id, ""))
         .await?;
@@ -121,7 +121,7 @@ async fn parts(repository: &Repository, database: u64, id: String) -> Result<Opt
     for object in &objects {
         newest = newest.max(repository.stored_unix_ms(object).await?);
     }
-    Ok(newest.map(|newest_unix_ms| Parts {
+    Ok(newest.map(|newest_unix_ms| IncompleteBackup {
         id,
         objects,
         newest_unix_ms,
@@ -136,7 +136,7 @@ async fn parts(repository: &Repository, database: u64, id: String) -> Result<Opt
 pub async fn perform(
     repository: &Repository,
     database: u64,
-    inventory: &Stock,
+    inventory: &Inventory,
     plan: &Plan,
     record: Record,
 ) -> Result<usize, Error> {
@@ -162,13 +162,13 @@ pub async fn perform(
         )));
     }
     let mut deleted = texts.len();
-    for id in plan.backups.iter().chain(&plan.parts) {
+    for id in plan.backups.iter().chain(&plan.aborted) {
         for object in repository.list(&names::of_backup(database, id, "")).await? {
             repository.delete(&object).await?;
             deleted += 1;
         }
     }
-    for object in &plan.pieces {
+    for object in &plan.partial_wal {
         repository.delete(object).await?;
         deleted += 1;
     }
@@ -186,7 +186,7 @@ pub async fn perform(
     }
     for lease in &inventory.leases {
         if lease.expires_unix_ms <= record.at_unix_ms {
-            holds::give_back(repository, database, &lease.id).await;
+            holds::release(repository, database, &lease.id).await;
         }
     }
     Ok(deleted)
@@ -194,7 +194,7 @@ pub async fn perform(
 
 /// Builds the record for a plan.
 pub fn record(
-    inventory: &Stock,
+    inventory: &Inventory,
     plan: &Plan,
     policy: Policy,
     by: String,
@@ -212,7 +212,7 @@ pub fn record(
             .filter(is_deleted)
             .cloned()
             .collect(),
-        parts: plan.parts.clone(),
+        parts: plan.aborted.clone(),
         wal: plan
             .wal
             .iter()
@@ -222,7 +222,7 @@ pub fn record(
 }
 
 async fn put_record(repository: &Repository, database: u64, record: &Record) -> Result<(), Error> {
-    let time = moment(record.at_unix_ms).replace(['-', ':'], "");
+    let time = format_time(record.at_unix_ms).replace(['-', ':'], "");
     let name = format!("{database}/pruned/{time}.json");
     let text = serde_json::to_vec_pretty(record).map_err(|error| Error::BadDocument {
         name: name.clone(),
@@ -230,7 +230,7 @@ async fn put_record(repository: &Repository, database: u64, record: &Record) -> 
     })?;
     match repository.put_new(&name, text.into()).await? {
         Put::Stored => Ok(()),
-        Put::WasThere => Err(Error::Refused(format!(
+        Put::AlreadyExists => Err(Error::Refused(format!(
             "{name} already exists: another prune is running"
         ))),
     }

@@ -80,7 +80,7 @@ fn lease(backup: &str) -> Lease {
 async fn what_goes_is_recorded_and_deleted_and_the_rest_is_whole() {
     let dir = tempfile::tempdir().expect("a directory");
     let repository = filled(dir.path()).await;
-    let inventory = stock(&repository, DATABASE).await.expect("read");
+    let inventory = read_inventory(&repository, DATABASE).await.expect("read");
     let plan = retention::plan(&inventory, POLICY, now()).expect("a plan");
     assert_eq!((plan.backups.len(), plan.wal.len()), (1, 5));
     let record = record(&inventory, &plan, POLICY, "me".to_owned(), now());
@@ -105,7 +105,7 @@ async fn what_goes_is_recorded_and_deleted_and_the_rest_is_whole() {
     let kept: Record = serde_json::from_slice(&text).expect("a record");
     assert_eq!((kept.backups[0].id.as_str(), kept.wal.len()), ("b2", 5));
     // The empty directories that remain need no pruning.
-    let inventory = super::stock(&repository, DATABASE).await.expect("read");
+    let inventory = super::read_inventory(&repository, DATABASE).await.expect("read");
     let again = retention::plan(&inventory, POLICY, now()).expect("a plan");
     assert!(again.is_empty(), "{again:?}");
 }
@@ -114,7 +114,7 @@ async fn what_goes_is_recorded_and_deleted_and_the_rest_is_whole() {
 async fn a_restore_that_begins_meanwhile_stops_it_and_keeps_its_backup() {
     let dir = tempfile::tempdir().expect("a directory");
     let repository = filled(dir.path()).await;
-    let inventory = stock(&repository, DATABASE).await.expect("read");
+    let inventory = read_inventory(&repository, DATABASE).await.expect("read");
     let plan = retention::plan(&inventory, POLICY, now()).expect("a plan");
     assert_eq!(plan.backups, ["b2"]);
     holds::take(&repository, &inventory.backups[0], &lease("b2"))
@@ -183,7 +183,7 @@ async fn wrapped(repository: &Repository, key: &str) -> usize {
 
 /// Plans and prunes. Records are named by time, so each call needs a different `at`.
 async fn prune(repository: &Repository, at: i64) -> usize {
-    let inventory = stock(repository, DATABASE).await.expect("read");
+    let inventory = read_inventory(repository, DATABASE).await.expect("read");
     let plan = retention::plan(&inventory, POLICY, now()).expect("a plan");
     let record = record(&inventory, &plan, POLICY, "me".to_owned(), at);
     let deleted = perform(repository, DATABASE, &inventory, &plan, record).await;
@@ -206,8 +206,8 @@ async fn the_key_of_a_backup_goes_with_it_and_everything_else_can_still_be_read(
     let opened = checked.iter().filter(|key| key.opened.is_ok());
     // The keys of the remaining backup and of the WAL.
     assert_eq!(opened.count(), 2);
-    let inventory = stock(&repository, DATABASE).await.expect("read");
-    assert!(inventory.orphans.is_empty());
+    let inventory = read_inventory(&repository, DATABASE).await.expect("read");
+    assert!(inventory.orphaned_keys.is_empty());
     let again = retention::plan(&inventory, POLICY, now()).expect("a plan");
     assert!(again.is_empty(), "{again:?}");
 }
@@ -226,8 +226,8 @@ async fn a_key_that_an_interrupted_pruning_left_goes_with_the_next_one_and_no_ot
     // The key of a backup that has not stored its first object yet.
     let begun = name.replace(&key, "age1begun");
     repository.put_new(&begun, text).await.expect("put");
-    let inventory = stock(&repository, DATABASE).await.expect("read");
-    assert_eq!(inventory.orphans, std::slice::from_ref(&key));
+    let inventory = read_inventory(&repository, DATABASE).await.expect("read");
+    assert_eq!(inventory.orphaned_keys, std::slice::from_ref(&key));
     assert_eq!(prune(&repository, now() + HOUR).await, 1);
     assert_eq!(wrapped(&repository, &key).await, 0);
     assert_eq!(wrapped(&repository, "age1begun").await, 1);

@@ -39,12 +39,12 @@ impl Log {
             && self.partial.ends_with(b"\n")
         {
             let line = std::mem::take(&mut self.partial);
-            self.note(String::from_utf8_lossy(&line).trim_end());
+            self.parse_line(String::from_utf8_lossy(&line).trim_end());
         }
         Ok(())
     }
 
-    fn note(&mut self, line: &str) {
+    fn parse_line(&mut self, line: &str) {
         let is_error = [
             "FATAL:",
             "PANIC:",
@@ -78,7 +78,7 @@ impl Log {
     /// The last errors.
     pub fn failure(&self) -> String {
         let errors = self.errors.join("; ");
-        if errors.contains("pg_tblspc") || self.wanted_tablespace().is_some() {
+        if errors.contains("pg_tblspc") || self.missing_tablespace().is_some() {
             return format!(
                 "{errors}; a tablespace was created after the backup: take another backup, and restore from that"
             );
@@ -87,7 +87,7 @@ impl Log {
     }
 
     /// The location of the tablespace that recovery failed to create.
-    pub fn wanted_tablespace(&self) -> Option<PathBuf> {
+    pub fn missing_tablespace(&self) -> Option<PathBuf> {
         let last = self.errors.iter().rfind(|line| line.contains("FATAL:"))?;
         let (before, rest) = last.split_once('"')?;
         let (path, after) = rest.rsplit_once('"')?;

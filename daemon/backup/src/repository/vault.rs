@@ -7,20 +7,20 @@ use crate::keys::{self, Identities, Recipient};
 use crate::{Error, Repository, names};
 
 /// The configured keys, and a cache of the data keys in use.
-pub(super) struct Vault {
+pub(super) struct Keyring {
     recipients: Vec<Recipient>,
     identities: Identities,
     /// The system identifier and data key for the WAL that this process archives.
-    of_wal: tokio::sync::Mutex<Option<(u64, Recipient)>>,
+    wal_key: tokio::sync::Mutex<Option<(u64, Recipient)>>,
     opened: std::sync::Mutex<BTreeMap<String, age::x25519::Identity>>,
 }
 
-impl Vault {
-    pub fn new(recipients: Vec<Recipient>, identities: Identities) -> Vault {
-        Vault {
+impl Keyring {
+    pub fn new(recipients: Vec<Recipient>, identities: Identities) -> Keyring {
+        Keyring {
             recipients,
             identities,
-            of_wal: tokio::sync::Mutex::default(),
+            wal_key: tokio::sync::Mutex::default(),
             opened: std::sync::Mutex::default(),
         }
     }
@@ -28,25 +28,25 @@ impl Vault {
 
 impl Repository {
     pub(crate) fn recipients(&self) -> &[Recipient] {
-        &self.vault.recipients
+        &self.keyring.recipients
     }
 
     pub(crate) fn identities(&self) -> &Identities {
-        &self.vault.identities
+        &self.keyring.identities
     }
 
     /// Creates a data key. Returns `None` if encryption is disabled.
     pub(crate) async fn new_data_key(&self, database: u64) -> Result<Option<Recipient>, Error> {
-        match self.vault.recipients.as_slice() {
+        match self.keyring.recipients.as_slice() {
             [] => Ok(None),
-            readers => keys::make(self, database, readers).await.map(Some),
+            readers => keys::create_data_key(self, database, readers).await.map(Some),
         }
     }
 
     /// The data key for the WAL that this process archives, created on first use. Its private half
     /// is stored before any object that needs it.
     pub(crate) async fn data_key_of_wal(&self, database: u64) -> Result<Option<Recipient>, Error> {
-        let mut cached = self.vault.of_wal.lock().await;
+        let mut cached = self.keyring.wal_key.lock().await;
         match &*cached {
             Some((key_database, key)) if *key_database == database => Ok(Some(key.clone())),
             Some(_) | None => {
@@ -72,7 +72,7 @@ impl Repository {
         data: &str,
     ) -> Result<age::x25519::Identity, Error> {
         let opened = || {
-            self.vault
+            self.keyring
                 .opened
                 .lock()
                 .unwrap_or_else(PoisonError::into_inner)

@@ -12,14 +12,14 @@ use serde::{Deserialize, Serialize};
 
 use crate::archive::{self, Archive};
 use crate::holds::{Lease, Pin};
-use crate::lineage::{self, Segment, SegmentSize, Stretch};
+use crate::lineage::{self, Segment, SegmentSize, TimelineSpan};
 use crate::manifest::Manifest;
 use crate::names::{self, WalName};
 use crate::{chain, stream};
 
 /// A backup without a manifest counts as aborted once no object has been added for this many
 /// milliseconds.
-pub const GIVEN_UP_AFTER_MS: i64 = 24 * 3600 * 1000;
+pub const ABORTED_AFTER_MS: i64 = 24 * 3600 * 1000;
 
 /// A retention policy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -33,7 +33,7 @@ pub struct Policy {
 
 /// The objects of a backup that has no manifest.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Parts {
+pub struct IncompleteBackup {
     /// The backup ID.
     pub id: String,
     /// The object names.
@@ -44,23 +44,23 @@ pub struct Parts {
 
 /// Everything that a repository holds for one database.
 #[derive(Clone, Debug, Default)]
-pub struct Stock {
+pub struct Inventory {
     /// The complete backups.
     pub backups: Vec<Manifest>,
     /// The backups without a manifest.
-    pub parts: Vec<Parts>,
+    pub incomplete: Vec<IncompleteBackup>,
     /// Archived WAL.
     pub archive: Archive,
     /// The WAL segment size. `None` if there are no segments.
     pub size: Option<SegmentSize>,
     /// The object names of partial WAL chunks.
-    pub pieces: Vec<String>,
+    pub partial_wal: Vec<String>,
     /// The pins.
     pub pins: Vec<Pin>,
     /// The leases, including expired ones.
     pub leases: Vec<Lease>,
     /// The data keys that an interrupted prune left behind.
-    pub orphans: Vec<String>,
+    pub orphaned_keys: Vec<String>,
 }
 
 /// What to keep and what to delete.
@@ -71,11 +71,11 @@ pub struct Plan {
     /// The backups to delete.
     pub backups: Vec<String>,
     /// The aborted backups to delete.
-    pub parts: Vec<String>,
+    pub aborted: Vec<String>,
     /// The WAL files to delete.
     pub wal: Vec<WalName>,
     /// The partial WAL chunks to delete, because their segment is archived or no longer needed.
-    pub pieces: Vec<String>,
+    pub partial_wal: Vec<String>,
     /// The data keys to delete, of backups deleted now or earlier.
     pub keys: Vec<String>,
     /// The number of WAL files to keep.
@@ -86,9 +86,9 @@ impl Plan {
     /// Whether there is nothing to delete.
     pub fn is_empty(&self) -> bool {
         self.backups.is_empty()
-            && self.parts.is_empty()
+            && self.aborted.is_empty()
             && self.wal.is_empty()
-            && self.pieces.is_empty()
+            && self.partial_wal.is_empty()
             && self.keys.is_empty()
     }
 }
@@ -102,9 +102,9 @@ pub struct Refused(pub String);
 ///
 /// # Errors
 /// Returns [`Refused`] if the dependencies between backups and WAL cannot be determined.
-pub fn plan(inventory: &Stock, policy: Policy, now_unix_ms: i64) -> Result<Plan, Refused> {
+pub fn plan(inventory: &Inventory, policy: Policy, now_unix_ms: i64) -> Result<Plan, Refused> {
     let mut plan = Plan {
-        parts: given_up(inventory, now_unix_ms),
+        aborted: aborted_backups(inventory, now_unix_ms),
         wal_kept: inventory.archive.objects.len(),
         ..Plan::default()
     };
@@ -114,7 +114,7 @@ pub fn plan(inventory: &Stock, policy: Policy, now_unix_ms: i64) -> Result<Plan,
     }
     let size = require_known(inventory)?;
     let since = now_unix_ms.saturating_sub(policy.window_ms);
-    let timelines = Lines::of(inventory, since);
+    let timelines = Timelines::of(inventory, since);
     let keep = reasons(inventory, policy, since, now_unix_ms, &timelines)?;
     for backup in &inventory.backups {
         match keep.get(&backup.id) {
@@ -138,7 +138,7 @@ pub fn plan(inventory: &Stock, policy: Policy, now_unix_ms: i64) -> Result<Plan,
         needed.extend(timelines.needed_by(inventory, backup, size, is_base));
     }
     let is_kept = |name: &WalName| match size.segment(name) {
-        Some(segment) => needed.iter().any(|range| range.holds(segment)),
+        Some(segment) => needed.iter().any(|range| range.contains(segment)),
         // History files are small, and record the ancestry of timelines.
         None => true,
     };
@@ -151,14 +151,14 @@ pub fn plan(inventory: &Stock, policy: Policy, now_unix_ms: i64) -> Result<Plan,
             is_kept(&segment) && !inventory.archive.objects.contains_key(&segment)
         })
     };
-    let pieces = inventory.pieces.iter().filter(|object| !is_needed(object));
-    plan.pieces = pieces.cloned().collect();
+    let pieces = inventory.partial_wal.iter().filter(|object| !is_needed(object));
+    plan.partial_wal = pieces.cloned().collect();
     Ok(plan)
 }
 
 /// A reason to keep a backup. `is_base` means that recovery from it must be able to reach any later
 /// target.
-struct Why {
+struct KeepReason {
     text: String,
     is_base: bool,
 }
@@ -171,24 +171,24 @@ struct Range {
 }
 
 impl Range {
-    fn holds(&self, segment: Segment) -> bool {
+    fn contains(&self, segment: Segment) -> bool {
         self.timeline == segment.timeline && (self.from..=self.to).contains(&segment.number)
     }
 }
 
 /// The timelines that retention must preserve.
-struct Lines {
+struct Timelines {
     /// The newest timeline.
     main: TimelineId,
     /// Those that may have been in use during the window, including the newest.
     in_use: BTreeSet<TimelineId>,
 }
 
-impl Lines {
-    fn of(inventory: &Stock, since: i64) -> Lines {
+impl Timelines {
+    fn of(inventory: &Inventory, since: i64) -> Timelines {
         let histories = inventory.archive.histories.iter();
         let real = histories
-            .filter(|(_, lines)| lineage::is_real(lines))
+            .filter(|(_, lines)| lineage::was_used(lines))
             .map(|(timeline, _)| *timeline);
         let archived = inventory
             .archive
@@ -198,7 +198,7 @@ impl Lines {
         let mut all: BTreeSet<TimelineId> = archived.filter_map(archive::timeline_of).collect();
         all.extend(real);
         all.extend(inventory.backups.iter().map(|backup| backup.timeline));
-        let main = inventory.archive.main_line(&inventory.backups);
+        let main = inventory.archive.newest_timeline(&inventory.backups);
         // Timeline IDs only increase, so a timeline had ended once a backup was taken on a higher
         // one.
         let had_ended = |timeline: TimelineId| {
@@ -207,7 +207,7 @@ impl Lines {
         };
         all.retain(|timeline| !had_ended(*timeline));
         all.insert(main);
-        Lines { main, in_use: all }
+        Timelines { main, in_use: all }
     }
 
     /// The WAL that a backup needs. A base for recovery needs everything from its start, on every
@@ -215,7 +215,7 @@ impl Lines {
     /// so that recovery sees the end.
     fn needed_by(
         &self,
-        inventory: &Stock,
+        inventory: &Inventory,
         backup: &Manifest,
         size: SegmentSize,
         is_base: bool,
@@ -230,7 +230,7 @@ impl Lines {
         let timelines = timelines
             .into_iter()
             .filter(|to| reaches(inventory, backup, *to));
-        let range = |span: Stretch| Range {
+        let range = |span: TimelineSpan| Range {
             timeline: span.timeline,
             from,
             to: span.until.map_or(last, |end| size.number(end).min(last)),
@@ -242,7 +242,7 @@ impl Lines {
     }
 }
 
-fn reaches(inventory: &Stock, backup: &Manifest, timeline: TimelineId) -> bool {
+fn reaches(inventory: &Inventory, backup: &Manifest, timeline: TimelineId) -> bool {
     lineage::reaches(
         &inventory.archive.histories,
         backup.timeline,
@@ -253,19 +253,19 @@ fn reaches(inventory: &Stock, backup: &Manifest, timeline: TimelineId) -> bool {
 
 /// The backups to keep, with the reasons.
 fn reasons<'a>(
-    inventory: &'a Stock,
+    inventory: &'a Inventory,
     policy: Policy,
     since: i64,
     now: i64,
-    timelines: &Lines,
-) -> Result<BTreeMap<&'a String, Vec<Why>>, Refused> {
-    let mut keep: BTreeMap<&String, Vec<Why>> = BTreeMap::new();
+    timelines: &Timelines,
+) -> Result<BTreeMap<&'a String, Vec<KeepReason>>, Refused> {
+    let mut keep: BTreeMap<&String, Vec<KeepReason>> = BTreeMap::new();
     let mut add = |id: &'a String, text: String, is_base| {
-        keep.entry(id).or_default().push(Why { text, is_base });
+        keep.entry(id).or_default().push(KeepReason { text, is_base });
     };
     // A backup with a missing ancestor expires like any other, but does not count toward the
     // policy.
-    let is_complete = |backup: &Manifest| chain::of(&inventory.backups, backup).is_ok();
+    let is_complete = |backup: &Manifest| chain::resolve(&inventory.backups, backup).is_ok();
     let mut backups: Vec<&Manifest> = inventory.backups.iter().collect();
     backups.sort_by_key(|backup| (backup.ended_unix_ms, &backup.id));
     for backup in &backups {
@@ -325,7 +325,7 @@ fn reasons<'a>(
     for (id, dependent) in needed.collect::<Vec<_>>() {
         let text = format!("{dependent} depends on it");
         let is_base = false;
-        keep.entry(id).or_default().push(Why { text, is_base });
+        keep.entry(id).or_default().push(KeepReason { text, is_base });
     }
     Ok(keep)
 }
@@ -333,13 +333,13 @@ fn reasons<'a>(
 /// The data keys of the deleted backups. Each backup has its own key, but one that another object
 /// uses is kept. WAL keys are never deleted, because an archiver may still use one after all of its
 /// WAL is pruned.
-fn keys(inventory: &Stock, plan: &Plan) -> Vec<String> {
+fn keys(inventory: &Inventory, plan: &Plan) -> Vec<String> {
     let backups = inventory.backups.iter();
     let (deleted, kept): (Vec<&Manifest>, Vec<&Manifest>) =
         backups.partition(|backup| plan.backups.contains(&backup.id));
     let parts = |deleted: bool| {
-        let parts = inventory.parts.iter();
-        let parts = parts.filter(move |incomplete| plan.parts.contains(&incomplete.id) == deleted);
+        let parts = inventory.incomplete.iter();
+        let parts = parts.filter(move |incomplete| plan.aborted.contains(&incomplete.id) == deleted);
         parts.flat_map(|incomplete| &incomplete.objects)
     };
     let wal = inventory.archive.objects.values().flatten();
@@ -349,7 +349,7 @@ fn keys(inventory: &Stock, plan: &Plan) -> Vec<String> {
         .filter_map(|backup| backup.key.clone())
         .collect();
     found.extend(parts(true).filter_map(of_names));
-    found.extend(inventory.orphans.iter().cloned());
+    found.extend(inventory.orphaned_keys.iter().cloned());
     for key in kept.iter().filter_map(|backup| backup.key.as_ref()) {
         found.remove(key);
     }
@@ -360,14 +360,14 @@ fn keys(inventory: &Stock, plan: &Plan) -> Vec<String> {
 }
 
 /// The IDs of incomplete backups that are no longer being written.
-fn given_up(inventory: &Stock, now: i64) -> Vec<String> {
-    let is_old = |parts: &&Parts| now.saturating_sub(parts.newest_unix_ms) > GIVEN_UP_AFTER_MS;
-    let old = inventory.parts.iter().filter(is_old);
+fn aborted_backups(inventory: &Inventory, now: i64) -> Vec<String> {
+    let is_old = |parts: &&IncompleteBackup| now.saturating_sub(parts.newest_unix_ms) > ABORTED_AFTER_MS;
+    let old = inventory.incomplete.iter().filter(is_old);
     old.map(|parts| parts.id.clone()).collect()
 }
 
 /// Checks that the timeline ancestry and the segment size are known.
-fn require_known(inventory: &Stock) -> Result<Option<SegmentSize>, Refused> {
+fn require_known(inventory: &Inventory) -> Result<Option<SegmentSize>, Refused> {
     if !inventory.archive.problems.is_empty() {
         return Err(Refused(inventory.archive.problems.join("; ")));
     }

@@ -10,9 +10,9 @@ const MIB: u64 = 1 << 20;
 const HOUR: i64 = 3_600_000;
 
 /// A seeded xorshift generator.
-struct Dice(u64);
+struct Rng(u64);
 
-impl Dice {
+impl Rng {
     fn below(&mut self, limit: u64) -> u64 {
         self.0 ^= self.0 << 13;
         self.0 ^= self.0 >> 7;
@@ -23,16 +23,16 @@ impl Dice {
 
 /// The time, timeline and LSN of a commit.
 #[derive(Clone, Copy, Debug)]
-struct Moment {
+struct CommitPoint {
     at: i64,
     timeline: TimelineId,
     lsn: Lsn,
 }
 
 /// A cluster's history and the resulting repository.
-struct Life {
-    stock: Stock,
-    moments: Vec<Moment>,
+struct SimulatedCluster {
+    inventory: Inventory,
+    commits: Vec<CommitPoint>,
     now: i64,
 }
 
@@ -65,14 +65,14 @@ fn backup(number: usize, timeline: TimelineId, start: Lsn, end: Lsn, ended: i64)
 
 /// Simulates writes, backups, failovers that lose a little WAL, and restores to an old target. Some
 /// timeline IDs are skipped.
-fn live(seed: u64) -> Life {
-    let mut rng = Dice(seed.wrapping_mul(0x9E37_79B9_7F4A_7C15) | 1);
-    let mut cluster = Life {
-        stock: Stock {
+fn simulate(seed: u64) -> SimulatedCluster {
+    let mut rng = Rng(seed.wrapping_mul(0x9E37_79B9_7F4A_7C15) | 1);
+    let mut cluster = SimulatedCluster {
+        inventory: Inventory {
             size: Some(size()),
-            ..Stock::default()
+            ..Inventory::default()
         },
-        moments: Vec::new(),
+        commits: Vec::new(),
         now: 1_700_000_000_000,
     };
     let (mut timeline, mut at, mut history) = (TimelineId::FIRST, Lsn(MIB + 100), Vec::new());
@@ -82,24 +82,24 @@ fn live(seed: u64) -> Life {
         match rng.below(10) {
             0..6 => {
                 let to = Lsn(at.0 + 1 + rng.below(3 * MIB));
-                archive(&mut cluster.stock, timeline, at, to);
+                archive(&mut cluster.inventory, timeline, at, to);
                 at = to;
-                let commit = Moment {
+                let commit = CommitPoint {
                     at: cluster.now,
                     timeline,
                     lsn: at,
                 };
-                cluster.moments.push(commit);
+                cluster.commits.push(commit);
             }
             6..8 => {
                 // Starts at an LSN on the current timeline.
                 let start = Lsn(at.0.saturating_sub(rng.below(MIB)).max(begun.0).max(1));
-                let number = cluster.stock.backups.len();
+                let number = cluster.inventory.backups.len();
                 let mut taken = backup(number, timeline, start, at, cluster.now);
                 // As on a real server, the parent must precede the backup on the same timeline
                 // history.
-                let histories = &cluster.stock.archive.histories;
-                let before = cluster.stock.backups.last().filter(|backup| {
+                let histories = &cluster.inventory.archive.histories;
+                let before = cluster.inventory.backups.last().filter(|backup| {
                     backup.end <= start
                         && lineage::reaches(histories, backup.timeline, backup.end, timeline)
                 });
@@ -107,7 +107,7 @@ fn live(seed: u64) -> Life {
                     let chain = before.builds_on().iter().chain([&before.id]);
                     taken.extent = Extent::Since(chain.cloned().collect());
                 }
-                cluster.stock.backups.push(taken);
+                cluster.inventory.backups.push(taken);
             }
             _ => {
                 let lost = match rng.below(4) {
@@ -127,12 +127,12 @@ fn live(seed: u64) -> Life {
                     parent: timeline,
                     end: fork,
                 });
-                let highest = cluster.stock.archive.histories.keys().next_back();
+                let highest = cluster.inventory.archive.histories.keys().next_back();
                 let highest = highest.copied().unwrap_or(TimelineId::FIRST);
                 timeline = TimelineId(highest.0 + 1 + u32::from(rng.below(3) == 0));
-                let known = &mut cluster.stock.archive.histories;
+                let known = &mut cluster.inventory.archive.histories;
                 known.insert(timeline, history.clone());
-                archive(&mut cluster.stock, timeline, fork, fork);
+                archive(&mut cluster.inventory, timeline, fork, fork);
                 (at, begun) = (fork, fork);
             }
         }
@@ -140,7 +140,7 @@ fn live(seed: u64) -> Life {
     cluster
 }
 
-fn archive(inventory: &mut Stock, timeline: TimelineId, from: Lsn, to: Lsn) {
+fn archive(inventory: &mut Inventory, timeline: TimelineId, from: Lsn, to: Lsn) {
     for number in size().number(from)..=size().number(to) {
         let name = name(timeline, number);
         let object = format!("{}/00000001-aaaaaaaaaaaaaaaa.zst", name.folder(7));
@@ -149,7 +149,7 @@ fn archive(inventory: &mut Stock, timeline: TimelineId, from: Lsn, to: Lsn) {
 }
 
 /// The inventory after pruning.
-fn pruned(inventory: &Stock, plan: &Plan) -> Stock {
+fn pruned(inventory: &Inventory, plan: &Plan) -> Inventory {
     let mut remaining = inventory.clone();
     remaining
         .backups
@@ -162,7 +162,7 @@ fn pruned(inventory: &Stock, plan: &Plan) -> Stock {
 }
 
 /// Whether every segment from a backup's start to an LSN exists on the path to a timeline.
-fn is_whole(inventory: &Stock, backup: &Manifest, to: Lsn, timeline: TimelineId) -> bool {
+fn has_all_wal(inventory: &Inventory, backup: &Manifest, to: Lsn, timeline: TimelineId) -> bool {
     let path = lineage::path(&inventory.archive.histories, timeline);
     (size().number(backup.start)..=size().number(to)).all(|number| {
         let timeline = lineage::timeline_of(&path, size(), number).expect("it has begun");
@@ -174,15 +174,15 @@ fn is_whole(inventory: &Stock, backup: &Manifest, to: Lsn, timeline: TimelineId)
 }
 
 /// Whether recovery along a timeline can reach a commit.
-fn is_restorable(inventory: &Stock, commit: Moment, along: TimelineId) -> bool {
+fn is_restorable(inventory: &Inventory, commit: CommitPoint, along: TimelineId) -> bool {
     let histories = &inventory.archive.histories;
     lineage::reaches(histories, commit.timeline, commit.lsn, along)
         && inventory.backups.iter().any(|backup| {
-            chain::of(&inventory.backups, backup).is_ok()
+            chain::resolve(&inventory.backups, backup).is_ok()
                 && backup.ended_unix_ms <= commit.at
                 && backup.end <= commit.lsn
                 && reaches(inventory, backup, along)
-                && is_whole(inventory, backup, commit.lsn, along)
+                && has_all_wal(inventory, backup, commit.lsn, along)
         })
 }
 
@@ -190,23 +190,23 @@ fn is_restorable(inventory: &Stock, commit: Moment, along: TimelineId) -> bool {
 fn whatever_the_cluster_lived_through_each_moment_of_the_window_is_restorable_as_before() {
     let (mut gone, mut commits, mut refused, mut chained) = (0, 0, 0, 0);
     for seed in 1..=300 {
-        let cluster = live(seed);
-        let mut rng = Dice(seed);
+        let cluster = simulate(seed);
+        let mut rng = Rng(seed);
         let policy = Policy {
             window_ms: i64::try_from(rng.below(20)).expect("small") * HOUR,
             at_least: 1 + usize::try_from(rng.below(3)).expect("small"),
         };
-        let Ok(plan) = plan(&cluster.stock, policy, cluster.now) else {
+        let Ok(plan) = plan(&cluster.inventory, policy, cluster.now) else {
             refused += 1;
             continue;
         };
-        let remaining = pruned(&cluster.stock, &plan);
+        let remaining = pruned(&cluster.inventory, &plan);
         gone += plan.backups.len() + plan.wal.len();
-        let main = Lines::of(&cluster.stock, cluster.now).main;
+        let main = Timelines::of(&cluster.inventory, cluster.now).main;
         let since = cluster.now - policy.window_ms;
-        for commit in cluster.moments.iter().filter(|commit| commit.at >= since) {
+        for commit in cluster.commits.iter().filter(|commit| commit.at >= since) {
             for along in [commit.timeline, main] {
-                let before = is_restorable(&cluster.stock, *commit, along);
+                let before = is_restorable(&cluster.inventory, *commit, along);
                 commits += usize::from(before);
                 assert!(
                     !before || is_restorable(&remaining, *commit, along),
@@ -218,24 +218,24 @@ fn whatever_the_cluster_lived_through_each_moment_of_the_window_is_restorable_as
         for kept in &remaining.backups {
             chained += kept.builds_on().len();
             assert!(
-                chain::of(&remaining.backups, kept).is_ok(),
+                chain::resolve(&remaining.backups, kept).is_ok(),
                 "seed {seed}: {} has lost an ancestor: {plan:#?}",
                 kept.id
             );
             assert!(
-                !is_whole(&cluster.stock, kept, kept.end, kept.timeline)
-                    || is_whole(&remaining, kept, kept.end, kept.timeline),
+                !has_all_wal(&cluster.inventory, kept, kept.end, kept.timeline)
+                    || has_all_wal(&remaining, kept, kept.end, kept.timeline),
                 "seed {seed}: {} has lost WAL: {plan:#?}",
                 kept.id
             );
         }
-        let of_main = |inventory: &Stock| {
+        let of_main = |inventory: &Inventory| {
             let backups = inventory.backups.iter();
             backups
                 .filter(|backup| reaches(inventory, backup, main))
                 .count()
         };
-        assert!(of_main(&remaining) >= policy.at_least.min(of_main(&cluster.stock)));
+        assert!(of_main(&remaining) >= policy.at_least.min(of_main(&cluster.inventory)));
         // Pruning is idempotent.
         let again = super::plan(&remaining, policy, cluster.now).expect("it was possible before");
         assert!(again.is_empty(), "seed {seed}: {again:#?}");
@@ -246,10 +246,10 @@ fn whatever_the_cluster_lived_through_each_moment_of_the_window_is_restorable_as
 }
 
 /// Three backups, a day apart, on one timeline, and WAL throughout.
-fn three() -> Life {
-    let mut inventory = Stock {
+fn three() -> SimulatedCluster {
+    let mut inventory = Inventory {
         size: Some(size()),
-        ..Stock::default()
+        ..Inventory::default()
     };
     let now = 100 * 24 * HOUR;
     for (number, days) in [(1, 10), (2, 5), (3, 1)] {
@@ -261,9 +261,9 @@ fn three() -> Life {
         inventory.backups.push(taken);
     }
     archive(&mut inventory, TimelineId(1), Lsn(5 * MIB), Lsn(40 * MIB));
-    Life {
-        stock: inventory,
-        moments: Vec::new(),
+    SimulatedCluster {
+        inventory,
+        commits: Vec::new(),
         now,
     }
 }
@@ -278,7 +278,7 @@ fn days(window: i64, at_least: usize) -> Policy {
 #[test]
 fn the_base_of_the_window_stays_and_what_is_older_goes() {
     let cluster = three();
-    let plan = plan(&cluster.stock, days(4, 1), cluster.now).expect("a plan");
+    let plan = plan(&cluster.inventory, days(4, 1), cluster.now).expect("a plan");
     assert_eq!(plan.backups, ["b001"]);
     let reason = plan.keep["b002"].join("; ");
     assert!(reason.contains("start of the window"), "{reason}");
@@ -290,14 +290,14 @@ fn the_base_of_the_window_stays_and_what_is_older_goes() {
 #[test]
 fn the_number_pins_and_leases_keep_what_the_window_does_not() {
     let mut cluster = three();
-    let deleted = |cluster: &Life, policy| {
-        plan(&cluster.stock, policy, cluster.now)
+    let deleted = |cluster: &SimulatedCluster, policy| {
+        plan(&cluster.inventory, policy, cluster.now)
             .expect("a plan")
             .backups
     };
     assert_eq!(deleted(&cluster, days(0, 1)), ["b001", "b002"]);
     assert_eq!(deleted(&cluster, days(0, 2)), ["b001"]);
-    cluster.stock.leases.push(Lease {
+    cluster.inventory.leases.push(Lease {
         id: "x".to_owned(),
         backup: "b002".to_owned(),
         what: "restore".to_owned(),
@@ -305,15 +305,15 @@ fn the_number_pins_and_leases_keep_what_the_window_does_not() {
         expires_unix_ms: cluster.now + 1,
     });
     assert_eq!(deleted(&cluster, days(0, 1)), ["b001"]);
-    cluster.stock.leases[0].expires_unix_ms = cluster.now;
+    cluster.inventory.leases[0].expires_unix_ms = cluster.now;
     assert_eq!(deleted(&cluster, days(0, 1)), ["b001", "b002"]);
-    cluster.stock.pins.push(Pin {
+    cluster.inventory.pins.push(Pin {
         backup: "b001".to_owned(),
         why: "the year's end".to_owned(),
         by: "me".to_owned(),
         at_unix_ms: 0,
     });
-    let plan = plan(&cluster.stock, days(0, 1), cluster.now).expect("a plan");
+    let plan = plan(&cluster.inventory, days(0, 1), cluster.now).expect("a plan");
     assert_eq!(plan.backups, ["b002"]);
     // A pinned backup keeps only its own WAL and one more segment.
     for (number, deleted) in [(9, true), (10, false), (11, false), (12, true), (30, false)] {
@@ -326,28 +326,28 @@ fn the_number_pins_and_leases_keep_what_the_window_does_not() {
 fn a_chain_stays_as_long_as_its_last_backup_does() {
     let mut cluster = three();
     let chain = |ids: &[&str]| Extent::Since(ids.iter().map(|id| (*id).to_owned()).collect());
-    cluster.stock.backups[1].extent = chain(&["b001"]);
-    cluster.stock.backups[2].extent = chain(&["b001", "b002"]);
+    cluster.inventory.backups[1].extent = chain(&["b001"]);
+    cluster.inventory.backups[2].extent = chain(&["b001", "b002"]);
     let plan =
-        |cluster: &Life| super::plan(&cluster.stock, days(0, 1), cluster.now).expect("a plan");
+        |cluster: &SimulatedCluster| super::plan(&cluster.inventory, days(0, 1), cluster.now).expect("a plan");
     let kept = plan(&cluster);
     assert!(kept.backups.is_empty(), "{kept:?}");
     assert_eq!(kept.keep["b001"], ["b003 depends on it"]);
     // A backup whose ancestor is missing does not count.
-    cluster.stock.backups[2].extent = Extent::Full;
-    cluster.stock.backups[1].extent = chain(&["b000"]);
+    cluster.inventory.backups[2].extent = Extent::Full;
+    cluster.inventory.backups[1].extent = chain(&["b000"]);
     let policy = days(0, 2);
-    let kept = super::plan(&cluster.stock, policy, cluster.now).expect("a plan");
+    let kept = super::plan(&cluster.inventory, policy, cluster.now).expect("a plan");
     assert_eq!(kept.backups, ["b002"]);
 }
 
 #[test]
 fn when_it_cannot_be_told_nothing_goes() {
-    let reason = |inventory: &Stock| {
+    let reason = |inventory: &Inventory| {
         let refused = plan(inventory, days(0, 1), 1 << 50);
         refused.expect_err("refused").to_string()
     };
-    let mut inventory = three().stock;
+    let mut inventory = three().inventory;
     archive(&mut inventory, TimelineId(3), Lsn(40 * MIB), Lsn(41 * MIB));
     assert!(reason(&inventory).contains("00000003.history"));
     // A timeline that no backup leads to.
@@ -360,7 +360,7 @@ fn when_it_cannot_be_told_nothing_goes() {
         .histories
         .insert(TimelineId(3), vec![line]);
     assert!(reason(&inventory).contains("take a backup first"));
-    let mut inventory = three().stock;
+    let mut inventory = three().inventory;
     inventory.size = None;
     assert!(reason(&inventory).contains("segment size"));
     inventory.backups.clear();
@@ -372,26 +372,26 @@ fn when_it_cannot_be_told_nothing_goes() {
 fn pieces_go_once_their_segment_is_archived_or_goes_itself() {
     let mut cluster = three();
     let piece = |number| {
-        let folder = name(TimelineId(1), number).pieces(7);
+        let folder = name(TimelineId(1), number).partial_folder(7);
         format!("{folder}/00000001-00000000-00000100-aaaaaaaaaaaaaaaa.zst")
     };
     let (old, archived, newest) = (piece(2), piece(39), piece(41));
-    cluster.stock.pieces = vec![old.clone(), archived.clone(), newest];
-    let plan = plan(&cluster.stock, days(4, 1), cluster.now).expect("a plan");
-    assert_eq!(plan.pieces, [old, archived]);
+    cluster.inventory.partial_wal = vec![old.clone(), archived.clone(), newest];
+    let plan = plan(&cluster.inventory, days(4, 1), cluster.now).expect("a plan");
+    assert_eq!(plan.partial_wal, [old, archived]);
 }
 
 #[test]
 fn parts_of_a_backup_go_when_nothing_was_added_for_a_day() {
     let mut cluster = three();
-    for (id, age) in [("old", GIVEN_UP_AFTER_MS + 1), ("new", GIVEN_UP_AFTER_MS)] {
-        cluster.stock.parts.push(Parts {
+    for (id, age) in [("old", ABORTED_AFTER_MS + 1), ("new", ABORTED_AFTER_MS)] {
+        cluster.inventory.incomplete.push(IncompleteBackup {
             id: id.to_owned(),
             objects: Vec::new(),
             newest_unix_ms: cluster.now - age,
         });
     }
-    let plan = plan(&cluster.stock, days(30, 1), cluster.now).expect("a plan");
-    assert_eq!(plan.parts, ["old"]);
+    let plan = plan(&cluster.inventory, days(30, 1), cluster.now).expect("a plan");
+    assert_eq!(plan.aborted, ["old"]);
     assert!(plan.backups.is_empty());
 }

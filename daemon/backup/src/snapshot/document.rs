@@ -6,7 +6,7 @@ use cluster_core::model::snapshot::{MemberPart, Origin};
 use cluster_core::model::{ClusterName, MemberName};
 use serde::{Deserialize, Serialize};
 
-use crate::tablespaces::Places;
+use crate::tablespaces::TablespaceDirs;
 
 /// The format version of a snapshot without tablespaces.
 pub(super) const FORMAT: u32 = 1;
@@ -16,7 +16,7 @@ pub(super) const WITH_TABLESPACES: u32 = 2;
 /// One entry of the tar archive.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Piece {
+pub struct SnapshotEntry {
     /// The original file name, such as `base.tar` or `settings.json`.
     pub name: String,
     /// The size before compression and encryption, in bytes.
@@ -34,7 +34,7 @@ pub struct Piece {
 /// One member's contribution to a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct MemberNote {
+pub struct MemberEntry {
     /// `completed` or `missing`.
     pub status: String,
     /// Why the member's report is missing.
@@ -68,12 +68,12 @@ pub struct Document {
     /// The public keys that the snapshot is encrypted for. Empty if it is not encrypted.
     pub recipients: Vec<String>,
     /// The status of each member.
-    pub members: BTreeMap<MemberName, MemberNote>,
+    pub members: BTreeMap<MemberName, MemberEntry>,
     /// The original tablespace locations, by OID.
-    #[serde(default, skip_serializing_if = "Places::is_empty")]
-    pub tablespaces: Places,
+    #[serde(default, skip_serializing_if = "TablespaceDirs::is_empty")]
+    pub tablespaces: TablespaceDirs,
     /// Every entry except this document and the footer.
-    pub pieces: Vec<Piece>,
+    pub pieces: Vec<SnapshotEntry>,
 }
 
 impl Document {

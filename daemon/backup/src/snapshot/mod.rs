@@ -21,8 +21,8 @@ mod restore;
 mod stream;
 
 pub use check::check;
-pub use document::{Document, MemberNote, Piece};
-pub use pack::{Facts, Packed, pack};
+pub use document::{Document, MemberEntry, SnapshotEntry};
+pub use pack::{SnapshotMetadata, Packed, pack};
 pub use restore::{Restore, Restored, restore};
 
 /// The first entry, which describes the others.

@@ -12,18 +12,18 @@ use std::path::{Path, PathBuf};
 use cluster_core::model::snapshot::{Origin, SnapshotId};
 use cluster_core::model::{ClusterName, ClusterState, Lsn, MemberName, TimelineId};
 
-use super::document::{Document, FORMAT, MemberNote, Piece, WITH_TABLESPACES};
+use super::document::{Document, FORMAT, MemberEntry, SnapshotEntry, WITH_TABLESPACES};
 use super::stream::{HashingWriter, footer, header, padding};
 use super::{DOCUMENT, SETTINGS, STATE};
-use crate::compress::Frames;
-use crate::seal::Seal;
-use crate::streams::Hashing;
-use crate::tablespaces::{self, Places};
+use crate::compress::FrameWriter;
+use crate::seal::EncryptingWriter;
+use crate::streams::HashingReader;
+use crate::tablespaces::{self, TablespaceDirs};
 use crate::{Error, Recipient, manifest};
 
 /// The metadata of a snapshot.
 #[derive(Clone, Debug)]
-pub struct Facts {
+pub struct SnapshotMetadata {
     /// The snapshot ID.
     pub id: SnapshotId,
     /// The cluster state at the end of the base backup.
@@ -57,8 +57,8 @@ pub struct Packed {
 ///
 /// # Errors
 /// Fails if a file does not belong to a base backup, or if the cluster has not been bootstrapped.
-pub fn pack(metadata: &Facts, dir: &Path, files: &[String], into: &Path) -> Result<Packed, Error> {
-    let (name, origin, database) = whose(metadata)?;
+pub fn pack(metadata: &SnapshotMetadata, dir: &Path, files: &[String], into: &Path) -> Result<Packed, Error> {
+    let (name, origin, database) = origin_of(metadata)?;
     const KNOWN: [&str; 3] = ["base.tar", "pg_wal.tar", "backup_manifest"];
     let is_known = |file: &str| KNOWN.contains(&file) || manifest::tablespace(file).is_some();
     if let Some(other) = files.iter().find(|file| !is_known(file)) {
@@ -71,7 +71,7 @@ pub fn pack(metadata: &Facts, dir: &Path, files: &[String], into: &Path) -> Resu
         .any(|name| manifest::tablespace(name).is_some())
     {
         true => tablespaces_of(&dir.join("base.tar"))?,
-        false => Places::new(),
+        false => TablespaceDirs::new(),
     };
     let json = |value: serde_json::Result<Vec<u8>>| {
         value.map_err(|error| Error::BadDocument {
@@ -88,12 +88,12 @@ pub fn pack(metadata: &Facts, dir: &Path, files: &[String], into: &Path) -> Resu
     ];
     for (document, text) in &documents {
         let path = dir.join(document);
-        std::fs::write(&path, text).map_err(failed("write", &path))?;
+        std::fs::write(&path, text).map_err(file_error("write", &path))?;
     }
     let names = documents.iter().map(|(name, _)| *name);
     let mut pieces = Vec::new();
     for piece in names.chain(files.iter().map(String::as_str)) {
-        pieces.push(close(dir, piece, &metadata.recipients)?);
+        pieces.push(encode_file(dir, piece, &metadata.recipients)?);
     }
     let document = Document {
         format: match tablespaces.is_empty() {
@@ -120,14 +120,14 @@ pub fn pack(metadata: &Facts, dir: &Path, files: &[String], into: &Path) -> Resu
     write(&document, &text, dir, into)
 }
 
-fn tablespaces_of(base: &Path) -> Result<Places, Error> {
-    let read = failed("read", base);
+fn tablespaces_of(base: &Path) -> Result<TablespaceDirs, Error> {
+    let read = file_error("read", base);
     let mut file = File::open(base).map_err(&read)?;
     let map = tablespaces::read_map(&mut file).map_err(&read)?;
     map.ok_or_else(|| Error::Refused("the base backup has no tablespace_map".to_owned()))
 }
 
-fn whose(metadata: &Facts) -> Result<(ClusterName, Origin, u64), Error> {
+fn origin_of(metadata: &SnapshotMetadata) -> Result<(ClusterName, Origin, u64), Error> {
     let state = &metadata.state;
     let (Some(identity), Some(database)) = (&state.identity, state.system_identifier) else {
         return Err(Error::Refused(
@@ -156,7 +156,7 @@ fn whose(metadata: &Facts) -> Result<(ClusterName, Origin, u64), Error> {
 }
 
 /// The status that each member will have once the snapshot is complete.
-fn members(metadata: &Facts) -> BTreeMap<MemberName, MemberNote> {
+fn members(metadata: &SnapshotMetadata) -> BTreeMap<MemberName, MemberEntry> {
     let Some(snapshot) = metadata.state.snapshots.get(&metadata.id) else {
         return BTreeMap::new();
     };
@@ -164,9 +164,9 @@ fn members(metadata: &Facts) -> BTreeMap<MemberName, MemberNote> {
         let part = snapshot.parts.get(name).cloned();
         let (status, reason) = match part {
             Some(_) => ("completed", None),
-            None => ("missing", Some(cluster_core::model::snapshot::NOT_HEARD)),
+            None => ("missing", Some(cluster_core::model::snapshot::MEMBER_UNREACHABLE)),
         };
-        MemberNote {
+        MemberEntry {
             status: status.to_owned(),
             why: reason.map(str::to_owned),
             part,
@@ -176,7 +176,7 @@ fn members(metadata: &Facts) -> BTreeMap<MemberName, MemberNote> {
     asked.map(|name| (name.clone(), note(name))).collect()
 }
 
-pub(super) fn failed(verb: &'static str, path: &Path) -> impl Fn(std::io::Error) -> Error + use<> {
+pub(super) fn file_error(verb: &'static str, path: &Path) -> impl Fn(std::io::Error) -> Error + use<> {
     let path: PathBuf = path.to_owned();
     move |source| Error::File {
         verb,
@@ -186,24 +186,24 @@ pub(super) fn failed(verb: &'static str, path: &Path) -> impl Fn(std::io::Error)
 }
 
 /// Compresses and encrypts one file into the same directory, and removes the original.
-fn close(dir: &Path, name: &str, recipients: &[Recipient]) -> Result<Piece, Error> {
+fn encode_file(dir: &Path, name: &str, recipients: &[Recipient]) -> Result<SnapshotEntry, Error> {
     let entry = match recipients {
         [] => format!("{name}.zst"),
         _ => format!("{name}.zst.age"),
     };
     let (from, to) = (dir.join(name), dir.join(&entry));
-    let write_error = failed("write", &to);
-    let mut content = Hashing::new(File::open(&from).map_err(failed("read", &from))?);
+    let write_error = file_error("write", &to);
+    let mut content = HashingReader::new(File::open(&from).map_err(file_error("read", &from))?);
     let file = BufWriter::new(File::create(&to).map_err(&write_error)?);
-    let encryptor = Seal::begin_for(HashingWriter::new(file), recipients).map_err(&write_error)?;
-    let mut encoder = Frames::begin(encryptor).map_err(&write_error)?;
+    let encryptor = EncryptingWriter::begin_for(HashingWriter::new(file), recipients).map_err(&write_error)?;
+    let mut encoder = FrameWriter::begin(encryptor).map_err(&write_error)?;
     copy(&mut content, &mut encoder, &from, &to)?;
     let encryptor = encoder.finish().map_err(&write_error)?;
     let written = encryptor.finish().map_err(&write_error)?;
-    let (before, after) = (content.end(), written.passed());
+    let (before, after) = (content.end(), written.digest());
     written.into_inner().flush().map_err(&write_error)?;
-    std::fs::remove_file(&from).map_err(failed("remove", &from))?;
-    Ok(Piece {
+    std::fs::remove_file(&from).map_err(file_error("remove", &from))?;
+    Ok(SnapshotEntry {
         name: name.to_owned(),
         bytes: before.bytes,
         sha256: before.hash,
@@ -222,12 +222,12 @@ fn copy(
 ) -> Result<(), Error> {
     let mut buffer = vec![0; 256 * 1024];
     loop {
-        let read = from.read(&mut buffer).map_err(failed("read", source))?;
+        let read = from.read(&mut buffer).map_err(file_error("read", source))?;
         if read == 0 {
             return Ok(());
         }
         to.write_all(&buffer[..read])
-            .map_err(failed("write", sink))?;
+            .map_err(file_error("write", sink))?;
     }
 }
 
@@ -235,7 +235,7 @@ fn write(document: &Document, text: &[u8], dir: &Path, into: &Path) -> Result<Pa
     let mut part = into.as_os_str().to_owned();
     part.push(".part");
     let part = PathBuf::from(part);
-    let write_error = failed("write", &part);
+    let write_error = file_error("write", &part);
     let file = BufWriter::new(File::create(&part).map_err(&write_error)?);
     let mut out = HashingWriter::new(file);
     let put = |out: &mut HashingWriter<_>, name: &str, bytes: u64, from: &mut dyn Read| {
@@ -247,20 +247,20 @@ fn write(document: &Document, text: &[u8], dir: &Path, into: &Path) -> Result<Pa
     put(&mut out, DOCUMENT, text.len() as u64, &mut { text })?;
     for piece in &document.pieces {
         let path = dir.join(&piece.entry);
-        let mut from = File::open(&path).map_err(failed("read", &path))?;
+        let mut from = File::open(&path).map_err(file_error("read", &path))?;
         put(&mut out, &piece.entry, piece.stored_bytes, &mut from)?;
-        std::fs::remove_file(&path).map_err(failed("remove", &path))?;
+        std::fs::remove_file(&path).map_err(file_error("remove", &path))?;
     }
-    let end = footer(&out.passed().hash).map_err(&write_error)?;
+    let end = footer(&out.digest().hash).map_err(&write_error)?;
     out.write_all(&end).map_err(&write_error)?;
-    let digest = out.passed();
+    let digest = out.digest();
     let mut file = out.into_inner();
     file.flush().map_err(&write_error)?;
     file.get_ref().sync_all().map_err(&write_error)?;
-    std::fs::rename(&part, into).map_err(failed("move the snapshot to", into))?;
+    std::fs::rename(&part, into).map_err(file_error("move the snapshot to", into))?;
     if let Some(dir) = into.parent() {
         let synced = File::open(dir).and_then(|dir| dir.sync_all());
-        synced.map_err(failed("sync", dir))?;
+        synced.map_err(file_error("sync", dir))?;
     }
     Ok(Packed {
         bytes: digest.bytes,

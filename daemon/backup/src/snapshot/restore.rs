@@ -14,12 +14,12 @@ use cluster_core::model::Settings;
 use cluster_core::model::snapshot::{RESTORED_NOTE, RestoredNote};
 
 use super::SETTINGS;
-use super::check::{bad, check};
-use super::document::{Document, Piece};
-use super::pack::failed;
+use super::check::{damaged, check};
+use super::document::{Document, SnapshotEntry};
+use super::pack::file_error;
 use crate::keys::{self, Identities};
-use crate::streams::Hashing;
-use crate::tablespaces::{self, Places};
+use crate::streams::HashingReader;
+use crate::tablespaces::{self, TablespaceDirs};
 use crate::{Error, compress, manifest, room, seal};
 
 /// The parameters of a snapshot restore.
@@ -54,7 +54,7 @@ pub struct Restored {
 pub fn restore(request: &Restore<'_>, on_start: impl FnOnce(&Document)) -> Result<Restored, Error> {
     let document = check(request.file)?;
     let identities = keys::read_from(request.identity)?;
-    let tablespace_dirs = places(&document, request.tablespace_map);
+    let tablespace_dirs = tablespace_destinations(&document, request.tablespace_map);
     let problems = problems(request, &document, &tablespace_dirs, &identities);
     if !problems.is_empty() {
         return Err(Error::Refused(format!(
@@ -85,17 +85,17 @@ pub fn restore(request: &Restore<'_>, on_start: impl FnOnce(&Document)) -> Resul
 }
 
 /// The destination of each tablespace.
-fn places(document: &Document, map: &[(PathBuf, PathBuf)]) -> Places {
+fn tablespace_destinations(document: &Document, map: &[(PathBuf, PathBuf)]) -> TablespaceDirs {
     let originals = document.tablespaces.iter();
     let mapped =
-        originals.map(|(number, original)| (number.clone(), tablespaces::ours(original, map)));
+        originals.map(|(number, original)| (number.clone(), tablespaces::mapped_location(original, map)));
     mapped.collect()
 }
 
 fn problems(
     request: &Restore<'_>,
     document: &Document,
-    tablespace_dirs: &Places,
+    tablespace_dirs: &TablespaceDirs,
     identities: &Identities,
 ) -> Vec<String> {
     let mut found = Vec::new();
@@ -112,7 +112,7 @@ fn problems(
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
         Err(error) => found.push(format!("{into}: {error}")),
     }
-    if let Some(reason) = other_major(request.bin_dir, document.major) {
+    if let Some(reason) = major_mismatch(request.bin_dir, document.major) {
         found.push(reason);
     }
     let mut given = identities.public().map(ToString::to_string);
@@ -125,17 +125,17 @@ fn problems(
         ));
     }
     let outside = tablespace_dirs.values().map(PathBuf::as_path);
-    found.extend(outside.filter_map(tablespaces::cannot_take));
+    found.extend(outside.filter_map(tablespaces::location_problem));
     let needs = document.pieces.iter().map(|piece| {
         let number = manifest::tablespace(&piece.name);
         let dir = number.and_then(|number| tablespace_dirs.get(number));
         (dir.map_or(request.into, PathBuf::as_path), piece.bytes)
     });
-    found.extend(room::missing(needs));
+    found.extend(room::shortfalls(needs));
     found
 }
 
-fn other_major(bin_dir: &Path, major: u32) -> Option<String> {
+fn major_mismatch(bin_dir: &Path, major: u32) -> Option<String> {
     let binary = bin_dir.join("postgres");
     let output = match Command::new(&binary).arg("--version").output() {
         Ok(output) => String::from_utf8_lossy(&output.stdout).trim().to_owned(),
@@ -154,11 +154,11 @@ fn other_major(bin_dir: &Path, major: u32) -> Option<String> {
 /// Passes the decrypted and decompressed content of an entry to `take`.
 fn read_piece<T>(
     file: &Path,
-    piece: &Piece,
+    piece: &SnapshotEntry,
     identities: &Identities,
     take: impl FnOnce(&mut dyn Read) -> Result<T, Error>,
 ) -> Result<T, Error> {
-    let read = failed("read", file);
+    let read = file_error("read", file);
     let opened = BufReader::with_capacity(1 << 20, File::open(file).map_err(&read)?);
     let mut archive = tar::Archive::new(opened);
     for entry in archive.entries_with_seek().map_err(&read)? {
@@ -167,57 +167,57 @@ fn read_piece<T>(
             continue;
         }
         let stored: Box<dyn Read> = match piece.entry.ends_with(".age") {
-            true => seal::open_with(entry, identities).map_err(&read)?,
+            true => seal::decrypt_with(entry, identities).map_err(&read)?,
             false => Box::new(entry),
         };
-        let mut content = Hashing::new(compress::decompress(stored).map_err(&read)?);
+        let mut content = HashingReader::new(compress::decompress(stored).map_err(&read)?);
         let taken = take(&mut content)?;
         io::copy(&mut content, &mut io::sink()).map_err(&read)?;
         return match content.end().hash == piece.sha256 {
             true => Ok(taken),
-            false => Err(bad(
+            false => Err(damaged(
                 file,
                 format!("entry {} does not match its hash", piece.entry),
             )),
         };
     }
-    Err(bad(file, format!("entry {} is missing", piece.entry)))
+    Err(damaged(file, format!("entry {} is missing", piece.entry)))
 }
 
-fn piece<'a>(file: &Path, document: &'a Document, name: &str) -> Result<&'a Piece, Error> {
+fn piece<'a>(file: &Path, document: &'a Document, name: &str) -> Result<&'a SnapshotEntry, Error> {
     let mut pieces = document.pieces.iter();
     let found = pieces.find(|piece| piece.name == name);
-    found.ok_or_else(|| bad(file, format!("{name} is missing")))
+    found.ok_or_else(|| damaged(file, format!("{name} is missing")))
 }
 
 fn settings(file: &Path, document: &Document, identities: &Identities) -> Result<Settings, Error> {
     let stored = piece(file, document, SETTINGS)?;
     read_piece(file, stored, identities, |content| {
         serde_json::from_reader(content)
-            .map_err(|error| bad(file, format!("could not parse {SETTINGS}: {error}")))
+            .map_err(|error| damaged(file, format!("could not parse {SETTINGS}: {error}")))
     })
 }
 
 fn unpack_and_verify(
     request: &Restore<'_>,
     document: &Document,
-    tablespace_dirs: &Places,
+    tablespace_dirs: &TablespaceDirs,
     settings: Settings,
     identities: &Identities,
 ) -> Result<bool, Error> {
     let into = request.into;
     crate::restore::make_private(into)?;
-    tablespaces::make(tablespace_dirs)?;
+    tablespaces::create_dirs(tablespace_dirs)?;
     let note = RestoredNote {
         format: 1,
         origin: document.origin.clone(),
         settings,
     };
     let text =
-        serde_json::to_vec_pretty(&note).map_err(|error| bad(request.file, error.to_string()))?;
+        serde_json::to_vec_pretty(&note).map_err(|error| damaged(request.file, error.to_string()))?;
     let write = |name: &str, text: &[u8]| {
         let path = into.join(name);
-        std::fs::write(&path, text).map_err(failed("write", &path))
+        std::fs::write(&path, text).map_err(file_error("write", &path))
     };
     write(RESTORED_NOTE, &text)?;
     let of_tablespaces = tablespace_dirs
@@ -234,7 +234,7 @@ fn unpack_and_verify(
             let mut archive = tar::Archive::new(content);
             archive.set_preserve_permissions(true);
             archive.set_overwrite(true);
-            archive.unpack(&dir).map_err(failed("unpack into", &dir))
+            archive.unpack(&dir).map_err(file_error("unpack into", &dir))
         })?;
     }
     let manifest = piece(request.file, document, "backup_manifest")?;
@@ -243,8 +243,8 @@ fn unpack_and_verify(
         let path = into.join("backup_manifest");
         content
             .read_to_end(&mut text)
-            .map_err(failed("read", request.file))?;
-        std::fs::write(&path, &text).map_err(failed("write", &path))
+            .map_err(file_error("read", request.file))?;
+        std::fs::write(&path, &text).map_err(file_error("write", &path))
     })?;
     tablespaces::link(tablespace_dirs, into)?;
     let is_verified = verify(request)?;
@@ -252,14 +252,14 @@ fn unpack_and_verify(
     write("standby.signal", b"")?;
     for volume in tablespace_dirs.values().map(PathBuf::as_path).chain([into]) {
         let synced = File::open(volume).and_then(|dir| Ok(rustix::fs::syncfs(dir)?));
-        synced.map_err(failed("sync", volume))?;
+        synced.map_err(file_error("sync", volume))?;
     }
     Ok(is_verified)
 }
 
 fn remove(path: &Path) -> Result<(), Error> {
     match std::fs::remove_file(path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(failed("remove", path)(error)),
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(file_error("remove", path)(error)),
         Ok(()) | Err(_) => Ok(()),
     }
 }
@@ -273,11 +273,11 @@ fn verify(request: &Restore<'_>) -> Result<bool, Error> {
     let output = match command.arg(request.into).output() {
         Ok(output) => output,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
-        Err(error) => return Err(failed("run pg_verifybackup in", request.bin_dir)(error)),
+        Err(error) => return Err(file_error("run pg_verifybackup in", request.bin_dir)(error)),
     };
     match output.status.success() {
         true => Ok(true),
-        false => Err(bad(
+        false => Err(damaged(
             request.file,
             format!(
                 "pg_verifybackup: {}",

@@ -4,7 +4,7 @@ use std::io::{self, Write};
 
 use ring::digest::{Context, SHA256};
 
-use crate::streams::{Passed, hex};
+use crate::streams::{StreamDigest, hex};
 
 /// The tar block size.
 pub(super) const BLOCK: usize = 512;
@@ -31,8 +31,8 @@ impl<W: Write> HashingWriter<W> {
     }
 
     /// The size and hash of the bytes written so far.
-    pub fn passed(&self) -> Passed {
-        Passed {
+    pub fn digest(&self) -> StreamDigest {
+        StreamDigest {
             bytes: self.bytes,
             hash: hex(self.context.clone().finish().as_ref()),
         }
@@ -84,7 +84,7 @@ pub(super) fn footer(hash: &str) -> io::Result<Vec<u8>> {
 }
 
 /// The hash in a footer, or `None` if the bytes are not a footer.
-pub(super) fn told_by(footer: &[u8]) -> Option<String> {
+pub(super) fn footer_hash(footer: &[u8]) -> Option<String> {
     let text = std::str::from_utf8(footer.get(BLOCK..BLOCK + 64)?).ok()?;
     let is_hash = text.chars().all(|c| c.is_ascii_hexdigit());
     (is_hash && footer.starts_with(FOOTER_NAME.as_bytes())).then(|| text.to_owned())

@@ -6,7 +6,7 @@ use cluster_core::model::snapshot::SnapshotId;
 use cluster_core::model::state::Identity;
 use cluster_core::model::{ClusterId, ClusterState, Generation, Lsn, TimelineId};
 
-use super::{Facts, Restore, check, pack, restore};
+use super::{SnapshotMetadata, Restore, check, pack, restore};
 use crate::{Recipient, keys};
 
 struct Fixture {
@@ -15,13 +15,13 @@ struct Fixture {
     map: Vec<(PathBuf, PathBuf)>,
 }
 
-fn facts(recipients: Vec<Recipient>) -> Facts {
+fn metadata(recipients: Vec<Recipient>) -> SnapshotMetadata {
     let identity = Identity {
         id: ClusterId("old".to_owned()),
         name: "main".parse().expect("a name"),
         generation: Generation(1),
     };
-    Facts {
+    SnapshotMetadata {
         id: SnapshotId::from_random(1),
         state: ClusterState {
             identity: Some(identity),
@@ -77,7 +77,7 @@ impl Fixture {
             std::fs::write(spool.join(name), content).expect("written");
             files.push((*name).to_owned());
         }
-        let packed = pack(&facts(recipients), &spool, &files, &file).expect("packed");
+        let packed = pack(&metadata(recipients), &spool, &files, &file).expect("packed");
         assert_eq!(std::fs::read_dir(&spool).expect("listed").count(), 0);
         let bytes = std::fs::read(&file).expect("read");
         assert_eq!(packed.bytes, bytes.len() as u64);
@@ -312,7 +312,7 @@ fn a_file_that_no_base_backup_has_is_refused() {
     let temp_dir = tempfile::tempdir().expect("a directory");
     let files = ["base.tar", "notes.tar"].map(str::to_owned);
     let into = temp_dir.path().join("it.tar");
-    let refused = pack(&facts(Vec::new()), temp_dir.path(), &files, &into);
+    let refused = pack(&metadata(Vec::new()), temp_dir.path(), &files, &into);
     let reason = refused.expect_err("refused").to_string();
     assert!(reason.contains("notes.tar") && !into.exists(), "{reason}");
 }

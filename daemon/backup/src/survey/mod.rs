@@ -10,29 +10,29 @@ use cluster_core::model::{CataloguedBackup, Lsn, TimelineId};
 use serde::{Deserialize, Serialize};
 
 use crate::archive::{self, Archive, IN_FLIGHT};
-use crate::audit::{self, Question};
+use crate::audit::{self, ContinuityQuery};
 use crate::lineage::{self, SegmentSize};
 use crate::manifest::{self, Manifest};
 use crate::names::{self, WalName};
 use crate::{Error, Repository, chain, holds};
 
 /// The number of missing segments that are reported by name.
-const NAMED: usize = 10;
+const MAX_NAMES: usize = 10;
 /// The number of missing segments that are looked up individually, as recovery would. A listing
 /// rarely omits an object, and the start of a long gap is enough.
-const ASKED_AGAIN: usize = 100;
+const MAX_RECHECKS: usize = 100;
 /// A concurrent prune removes WAL along with its backups, in which case the audit is repeated.
-const TRIES: usize = 3;
+const MAX_ATTEMPTS: usize = 3;
 
 /// The result of an audit.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Survey {
+pub struct AuditReport {
     /// The number of backups.
     pub backups: usize,
     /// The number of needed segments that are present.
     pub segments: usize,
     /// The start of the recovery range. `None` if there is no backup after the last gap.
-    pub first: Option<First>,
+    pub first: Option<EarliestTarget>,
     /// The end of the recovery range.
     pub last: Option<Lsn>,
     /// The number of missing segments.
@@ -51,7 +51,7 @@ pub struct Survey {
 
 /// The earliest recovery target.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct First {
+pub struct EarliestTarget {
     /// The backup ID.
     pub backup: String,
     /// The end time of the backup, in Unix milliseconds.
@@ -60,7 +60,7 @@ pub struct First {
     pub lsn: Lsn,
 }
 
-impl Survey {
+impl AuditReport {
     /// Whether the audit found no gap and no other problem.
     pub fn is_good(&self) -> bool {
         self.missing == 0 && self.problems.is_empty()
@@ -69,7 +69,7 @@ impl Survey {
 
 /// The backups and WAL of one database.
 #[derive(Clone, Debug, Default)]
-pub struct Held {
+pub struct RepositoryContents {
     /// Complete backups.
     pub backups: Vec<Manifest>,
     /// The backups that are kept without their later WAL, because of a pin or for an incremental
@@ -86,17 +86,17 @@ pub struct Held {
 /// # Errors
 /// Fails on a store error, an unreadable manifest or pin, or if the backups change during every
 /// attempt.
-pub async fn look(
+pub async fn audit_archive(
     repository: &Repository,
     database: u64,
     archived: Option<&WalName>,
-) -> Result<Survey, Error> {
-    for _ in 0..TRIES {
+) -> Result<AuditReport, Error> {
+    for _ in 0..MAX_ATTEMPTS {
         // List backups before WAL, the order in which pruning deletes them.
         let backups = backups(repository, database).await?;
         let pins = holds::pins(repository, database).await?;
         let archive = Archive::read(repository, database).await?;
-        let mut contents = Held {
+        let mut contents = RepositoryContents {
             backups,
             pinned: pins.into_iter().map(|pin| pin.backup).collect(),
             size: archive.segment_size(repository).await?,
@@ -111,17 +111,17 @@ pub async fn look(
             .rfind(|name| name.is_segment())
             .cloned();
         if archived.is_none() {
-            let (_, missing) = judge(&contents, newest.as_ref());
+            let (_, missing) = evaluate(&contents, newest.as_ref());
             contents
                 .archive
                 .await_uploads(repository, database, &missing)
                 .await?;
         }
         let archived = archived.or(newest.as_ref());
-        let (mut found, missing) = judge(&contents, archived);
-        let any_found = ask_again(repository, database, &missing, &mut contents.archive).await?;
+        let (mut found, missing) = evaluate(&contents, archived);
+        let any_found = recheck_missing(repository, database, &missing, &mut contents.archive).await?;
         if any_found {
-            (found, _) = judge(&contents, archived);
+            (found, _) = evaluate(&contents, archived);
         }
         let is_settled = found.missing == 0
             || ids(&self::backups(repository, database).await?) == ids(&contents.backups);
@@ -133,7 +133,7 @@ pub async fn look(
                 .into_iter();
             found.stray = files
                 .filter(|name| names::is_stray(name))
-                .take(NAMED)
+                .take(MAX_NAMES)
                 .collect();
             return Ok(found);
         }
@@ -144,7 +144,7 @@ pub async fn look(
 }
 
 /// Retention keeps the ancestors of a backup, but not the WAL between them.
-async fn exempt_pruned_bases(repository: &Repository, contents: &mut Held) -> Result<(), Error> {
+async fn exempt_pruned_bases(repository: &Repository, contents: &mut RepositoryContents) -> Result<(), Error> {
     let needed: BTreeSet<&String> = contents
         .backups
         .iter()
@@ -161,7 +161,7 @@ async fn exempt_pruned_bases(repository: &Repository, contents: &mut Held) -> Re
     };
     let pruned = archive::pruned_since(repository, oldest).await?;
     for backup in bases {
-        let query = Question {
+        let query = ContinuityQuery {
             backup,
             until: None,
             archived: None,
@@ -188,14 +188,14 @@ async fn backups(repository: &Repository, database: u64) -> Result<Vec<Manifest>
 }
 
 /// Looks up missing segments individually and adds those that exist. Returns whether any did.
-async fn ask_again(
+async fn recheck_missing(
     repository: &Repository,
     database: u64,
     missing: &[WalName],
     archive: &mut Archive,
 ) -> Result<bool, Error> {
     let mut any_found = false;
-    for name in missing.iter().take(ASKED_AGAIN) {
+    for name in missing.iter().take(MAX_RECHECKS) {
         let objects = repository.list(&name.folder(database)).await?;
         if !objects.is_empty() {
             archive.objects.insert(name.clone(), objects);
@@ -206,15 +206,15 @@ async fn ask_again(
 }
 
 /// Evaluates a listing, and returns the report and every missing segment.
-pub fn judge(contents: &Held, archived: Option<&WalName>) -> (Survey, Vec<WalName>) {
-    let mut found = Survey {
+pub fn evaluate(contents: &RepositoryContents, archived: Option<&WalName>) -> (AuditReport, Vec<WalName>) {
+    let mut found = AuditReport {
         backups: contents.backups.len(),
-        ..Survey::default()
+        ..AuditReport::default()
     };
     let mut all_missing = BTreeSet::new();
     for backup in &contents.backups {
-        if let Err(missing) = chain::of(&contents.backups, backup) {
-            found.problems.push(chain::broken(&backup.id, missing));
+        if let Err(missing) = chain::resolve(&contents.backups, backup) {
+            found.problems.push(chain::missing_ancestor(&backup.id, missing));
         }
     }
     // Without segments, any size gives the same result.
@@ -223,7 +223,7 @@ pub fn judge(contents: &Held, archived: Option<&WalName>) -> (Survey, Vec<WalNam
     };
     let archived = archived.filter(|name| name.is_segment());
     let archived = archived.and_then(|name| size.segment(name));
-    let main = contents.archive.main_line(&contents.backups);
+    let main = contents.archive.newest_timeline(&contents.backups);
     if let Some(reported) = archived.filter(|reported| reported.timeline > main) {
         found.problems.push(format!(
             "the server is archiving timeline {}, but the archive has no files of that timeline",
@@ -237,7 +237,7 @@ pub fn judge(contents: &Held, archived: Option<&WalName>) -> (Survey, Vec<WalNam
             || lineage::timeline_of(&path, size, reported.number) == Some(reported.timeline)
     });
     let settled = settled(contents, size).max(archived.map(|reported| reported.number));
-    let lines = lines(contents);
+    let lines = bases_by_timeline(contents);
     if !contents.backups.is_empty() && !lines.contains_key(&main) {
         found
             .problems
@@ -248,7 +248,7 @@ pub fn judge(contents: &Held, archived: Option<&WalName>) -> (Survey, Vec<WalNam
             .map(|reported| reported.number)
             .filter(|_| timeline == main);
         let trace = |backup: &Manifest| {
-            let query = Question {
+            let query = ContinuityQuery {
                 backup,
                 until: None,
                 archived: to,
@@ -277,7 +277,7 @@ pub fn judge(contents: &Held, archived: Option<&WalName>) -> (Survey, Vec<WalNam
                 .filter(|backup| gap.is_none_or(|gap| size.number(backup.end) > gap))
                 .min_by_key(|backup| backup.ended_unix_ms);
             found.last = first.map(|backup| trace(backup).last);
-            found.first = first.map(|backup| First {
+            found.first = first.map(|backup| EarliestTarget {
                 backup: backup.id.clone(),
                 at_unix_ms: backup.ended_unix_ms,
                 lsn: backup.end,
@@ -287,14 +287,14 @@ pub fn judge(contents: &Held, archived: Option<&WalName>) -> (Survey, Vec<WalNam
     }
     let all_missing: Vec<WalName> = all_missing.into_iter().collect();
     found.missing = all_missing.len();
-    let named = all_missing.iter().take(NAMED);
+    let named = all_missing.iter().take(MAX_NAMES);
     found.names = named.map(|name| name.as_str().to_owned()).collect();
     (found, all_missing)
 }
 
 /// The highest segment number whose upload must have finished, judging by the newest archived
 /// segment.
-fn settled(contents: &Held, size: SegmentSize) -> Option<u64> {
+fn settled(contents: &RepositoryContents, size: SegmentSize) -> Option<u64> {
     let names = contents
         .archive
         .objects
@@ -308,7 +308,7 @@ fn settled(contents: &Held, size: SegmentSize) -> Option<u64> {
 
 /// The backups that are bases for recovery, grouped by the newest timeline they reach. In each
 /// group, the one that needs the most WAL comes first.
-fn lines(contents: &Held) -> BTreeMap<TimelineId, Vec<&Manifest>> {
+fn bases_by_timeline(contents: &RepositoryContents) -> BTreeMap<TimelineId, Vec<&Manifest>> {
     let newest = contents
         .backups
         .iter()
@@ -316,7 +316,7 @@ fn lines(contents: &Held) -> BTreeMap<TimelineId, Vec<&Manifest>> {
     let mut found: BTreeMap<TimelineId, Vec<&Manifest>> = BTreeMap::new();
     for backup in &contents.backups {
         let is_newest = newest.is_some_and(|newest| newest.id == backup.id);
-        let is_complete = chain::of(&contents.backups, backup).is_ok();
+        let is_complete = chain::resolve(&contents.backups, backup).is_ok();
         if contents.pinned.contains(&backup.id) && !is_newest || !is_complete {
             continue;
         }

@@ -40,7 +40,7 @@ fn backup(timeline: u32, number: u64) -> Manifest {
 
 /// Segments 1 to 29 of timeline 1, then 30 to 49 of timeline 3, which forks in segment 30. Backups
 /// are at 5, 20 and 35.
-fn held() -> Held {
+fn sample_contents() -> RepositoryContents {
     let mut archive = Archive::default();
     let all = (1..30)
         .map(|number| (1, number))
@@ -55,7 +55,7 @@ fn held() -> Held {
         end: Lsn(30 * MIB + 8),
     };
     archive.histories.insert(TimelineId(3), vec![line]);
-    Held {
+    RepositoryContents {
         backups: vec![backup(3, 35), backup(1, 5), backup(1, 20)],
         pinned: BTreeSet::new(),
         archive,
@@ -63,7 +63,7 @@ fn held() -> Held {
     }
 }
 
-fn first(found: &Survey) -> Option<&str> {
+fn first(found: &AuditReport) -> Option<&str> {
     found
         .first
         .as_ref()
@@ -72,7 +72,7 @@ fn first(found: &Survey) -> Option<&str> {
 
 #[test]
 fn without_a_hole_every_moment_since_the_oldest_backup_can_be_restored() {
-    let (found, missing) = judge(&held(), Some(&name(3, 49)));
+    let (found, missing) = evaluate(&sample_contents(), Some(&name(3, 49)));
     assert!(found.is_good() && missing.is_empty(), "{found:?}");
     assert_eq!((found.backups, found.segments), (3, 45));
     let first = found.first.expect("one");
@@ -83,11 +83,11 @@ fn without_a_hole_every_moment_since_the_oldest_backup_can_be_restored() {
 
 #[test]
 fn a_hole_is_told_by_name_and_what_lies_behind_it_counts_from_the_next_backup() {
-    let mut contents = held();
+    let mut contents = sample_contents();
     for number in [22, 23] {
         contents.archive.objects.remove(&name(1, number));
     }
-    let (found, missing) = judge(&contents, None);
+    let (found, missing) = evaluate(&contents, None);
     assert_eq!(missing, [name(1, 22), name(1, 23)]);
     assert_eq!((found.missing, found.names.len()), (2, 2));
     assert_eq!(found.names[0], "000000010000000000000016");
@@ -97,64 +97,64 @@ fn a_hole_is_told_by_name_and_what_lies_behind_it_counts_from_the_next_backup() 
     if let Some(newest) = contents.backups.first_mut() {
         newest.start = Lsn(21 * MIB);
     }
-    let (found, _) = judge(&contents, None);
+    let (found, _) = evaluate(&contents, None);
     assert_eq!(
         (first(&found), found.last),
         (Some("b35"), Some(Lsn(50 * MIB)))
     );
     // After a gap behind the newest backup, no backup reaches the end of the archive.
     contents.archive.objects.remove(&name(3, 36));
-    let (found, _) = judge(&contents, None);
+    let (found, _) = evaluate(&contents, None);
     assert_eq!((found.missing, found.first, found.last), (3, None, None));
 }
 
 #[test]
 fn what_is_under_way_is_no_hole_and_what_the_server_was_told_of_is_one() {
-    let mut contents = held();
+    let mut contents = sample_contents();
     for number in [45, 49] {
         contents.archive.objects.remove(&name(3, number));
     }
-    let (found, _) = judge(&contents, None);
+    let (found, _) = evaluate(&contents, None);
     assert!(found.is_good(), "{found:?}");
-    let (found, missing) = judge(&contents, Some(&name(3, 44)));
+    let (found, missing) = evaluate(&contents, Some(&name(3, 44)));
     assert!(found.is_good() && missing.is_empty(), "{found:?}");
-    let (_, missing) = judge(&contents, Some(&name(3, 47)));
+    let (_, missing) = evaluate(&contents, Some(&name(3, 47)));
     assert_eq!(missing, [name(3, 45)]);
     // The newest segments are missing too.
-    let (_, missing) = judge(&contents, Some(&name(3, 50)));
+    let (_, missing) = evaluate(&contents, Some(&name(3, 50)));
     assert_eq!(missing, [name(3, 45), name(3, 49), name(3, 50)]);
     // Progress on an abandoned timeline is ignored.
-    let (found, _) = judge(&contents, Some(&name(1, 48)));
+    let (found, _) = evaluate(&contents, Some(&name(1, 48)));
     assert!(found.is_good(), "{found:?}");
     // A new primary that archives an old segment again implies nothing about the newest.
-    let (found, _) = judge(&contents, Some(&name(1, 12)));
+    let (found, _) = evaluate(&contents, Some(&name(1, 12)));
     assert!(found.is_good(), "{found:?}");
 }
 
 #[test]
 fn what_was_pruned_behind_a_pinned_backup_is_no_hole() {
-    let mut contents = held();
+    let mut contents = sample_contents();
     contents.pinned.insert("b5".to_owned());
     for number in 8..20 {
         contents.archive.objects.remove(&name(1, number));
     }
-    let (found, _) = judge(&contents, None);
+    let (found, _) = evaluate(&contents, None);
     assert!(found.is_good(), "{found:?}");
     assert_eq!(first(&found), Some("b20"));
     contents.pinned.clear();
-    assert_eq!(judge(&contents, None).0.missing, 12);
+    assert_eq!(evaluate(&contents, None).0.missing, 12);
 }
 
 #[test]
 fn a_timeline_of_which_nothing_arrived_is_told() {
-    let (found, _) = judge(&held(), Some(&name(4, 49)));
+    let (found, _) = evaluate(&sample_contents(), Some(&name(4, 49)));
     assert!(found.problems[0].contains("timeline 4"), "{found:?}");
-    let mut contents = held();
+    let mut contents = sample_contents();
     contents.backups.truncate(0);
-    let (found, _) = judge(&contents, None);
+    let (found, _) = evaluate(&contents, None);
     assert!(found.is_good() && found.first.is_none(), "{found:?}");
     contents.backups = vec![backup(2, 40)];
-    let (found, _) = judge(&contents, None);
+    let (found, _) = evaluate(&contents, None);
     assert!(
         found
             .problems
@@ -192,7 +192,7 @@ async fn a_repository_with_a_lost_segment_is_told_and_a_segment_that_is_listed_l
         push(&repository, dir.path(), number).await;
     }
     let archived = name(1, 7);
-    let found = look(&repository, DATABASE, Some(&archived)).await;
+    let found = audit_archive(&repository, DATABASE, Some(&archived)).await;
     let found = found.expect("looked");
     assert!(found.is_good(), "{found:?}");
     assert_eq!((found.segments, first(&found)), (6, Some("b2")));
@@ -200,7 +200,7 @@ async fn a_repository_with_a_lost_segment_is_told_and_a_segment_that_is_listed_l
     let lost = wal::find(&repository, DATABASE, &name(1, 4)).await;
     let lost = lost.expect("listed").expect("there");
     repository.delete(&lost).await.expect("deleted");
-    let found = look(&repository, DATABASE, Some(&archived)).await;
+    let found = audit_archive(&repository, DATABASE, Some(&archived)).await;
     let found = found.expect("looked");
     assert_eq!(found.names, [name(1, 4).as_str()]);
     assert!(found.first.is_none() && !found.is_good());
@@ -208,7 +208,7 @@ async fn a_repository_with_a_lost_segment_is_told_and_a_segment_that_is_listed_l
     // A segment that the listing omitted is looked up by name.
     push(&repository, dir.path(), 4).await;
     let mut archive = Archive::default();
-    let again = ask_again(&repository, DATABASE, &[name(1, 4)], &mut archive).await;
+    let again = recheck_missing(&repository, DATABASE, &[name(1, 4)], &mut archive).await;
     assert!(again.expect("asked"));
     assert!(archive.objects.contains_key(&name(1, 4)));
 }

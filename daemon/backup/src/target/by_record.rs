@@ -14,7 +14,7 @@ use crate::{Error, lineage};
 impl Chooser {
     pub fn by_position(&self, at: Lsn) -> Choice {
         let others = self.on_branches(|timeline, fork| {
-            let wal = self.source.line(timeline)?;
+            let wal = self.source.timeline_wal(timeline)?;
             if fork < at
                 && wal.archived.contains(&wal.number(at))
                 && let Some(end) = wal.end_of_record_at(at)?
@@ -109,7 +109,7 @@ impl Chooser {
 
     /// Describes the first WAL after `from` that a search along `timeline` cannot see.
     fn missing(&self, timeline: TimelineId, from: Lsn) -> Result<Option<String>, Error> {
-        let wal = self.source.line(timeline)?;
+        let wal = self.source.timeline_wal(timeline)?;
         let number = wal.first_incomplete(wal.number(from));
         let name = wal.name(number)?;
         Ok(if wal.is_pruned(number) {
@@ -131,7 +131,7 @@ impl Chooser {
 
     /// Searches after each backup in turn, newest first, because most targets are recent.
     fn find_on(&self, timeline: TimelineId, from: Lsn) -> Result<Option<Event>, Error> {
-        let wal = self.source.line(timeline)?;
+        let wal = self.source.timeline_wal(timeline)?;
         let (mut last, mut failure) = (u64::MAX, None);
         for &start in self.starts(timeline, from).iter().rev() {
             let numbers = wal.available(start).take_while(|number| *number <= last);

@@ -49,10 +49,10 @@ impl Chooser {
         if backups.any(|backup| backup.timeline == timeline && self.target.may_follow(backup)) {
             return Ok(Some(true));
         }
-        let fork = self.source.line(timeline)?.fork();
+        let fork = self.source.timeline_wal(timeline)?.fork();
         let descendant = self.descendant(timeline).map(|(_, descendant)| descendant);
         for along in [timeline].into_iter().chain(descendant) {
-            let (wal, end) = (self.source.line(along)?, self.end_of(timeline, along));
+            let (wal, end) = (self.source.timeline_wal(along)?, self.end_of(timeline, along));
             let is_own = |event: &Event| (fork..end).contains(&event.start) && event.time.is_some();
             let mut unread = wal.number(fork);
             for number in wal
@@ -80,7 +80,7 @@ impl Chooser {
         along: TimelineId,
         at: Timestamp,
     ) -> Result<bool, Error> {
-        let (wal, end) = (self.source.line(along)?, self.end_of(timeline, along));
+        let (wal, end) = (self.source.timeline_wal(along)?, self.end_of(timeline, along));
         let numbers = wal.available(Lsn::ZERO).rev();
         let last = numbers
             .filter(|number| *number <= wal.number(end))
@@ -100,12 +100,12 @@ impl Chooser {
         let Some((fork, descendant)) = self.descendant(timeline) else {
             return Ok(timeline);
         };
-        let wal = self.source.line(timeline)?;
+        let wal = self.source.timeline_wal(timeline)?;
         let is_abandoned = |event: &Event| event.start >= fork && event.commit_time().is_some();
         let gap = wal.first_incomplete(wal.number(fork));
         let is_needed = match wal.find(wal.available(fork), is_abandoned) {
             Ok(Some(first)) if wal.number(first.start) <= gap => {
-                let other = self.source.line(descendant)?;
+                let other = self.source.timeline_wal(descendant)?;
                 let number = wal.number(fork);
                 first.time <= Some(at)
                     || !other.archived.contains(&number)

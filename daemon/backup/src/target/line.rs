@@ -9,8 +9,8 @@ use cluster_core::model::{Lsn, TimelineId};
 use tokio::runtime::Handle;
 
 use super::events::{self, Event};
-use crate::archive::{self, Archive, chain};
-use crate::lineage::{self, Segment, SegmentSize, Stretch};
+use crate::archive::{self, Archive, error_chain};
+use crate::lineage::{self, Segment, SegmentSize, TimelineSpan};
 use crate::names::WalName;
 use crate::wal_reader::{self, Record, Segments};
 use crate::{Error, Manifest, Repository, stream};
@@ -56,7 +56,7 @@ impl Source {
         })
     }
 
-    pub fn line(&self, timeline: TimelineId) -> Result<Line<'_>, Error> {
+    pub fn timeline_wal(&self, timeline: TimelineId) -> Result<TimelineWal<'_>, Error> {
         let directory = tempfile::tempdir().map_err(|source| Error::File {
             verb: "create a directory in",
             path: std::env::temp_dir(),
@@ -71,7 +71,7 @@ impl Source {
             })
             .map(|segment| segment.number)
             .collect();
-        Ok(Line {
+        Ok(TimelineWal {
             source: self,
             timeline,
             path,
@@ -88,10 +88,10 @@ impl Source {
     }
 }
 
-pub(super) struct Line<'a> {
+pub(super) struct TimelineWal<'a> {
     pub source: &'a Source,
     pub timeline: TimelineId,
-    pub path: Vec<Stretch>,
+    pub path: Vec<TimelineSpan>,
     /// The numbers of the complete segments.
     pub archived: BTreeSet<u64>,
     files: Segments,
@@ -101,7 +101,7 @@ pub(super) struct Line<'a> {
     _directory: tempfile::TempDir,
 }
 
-impl Line<'_> {
+impl TimelineWal<'_> {
     pub fn number(&self, at: Lsn) -> u64 {
         self.source.size.number(at)
     }
@@ -232,7 +232,7 @@ impl Line<'_> {
             Err(Error::Refused(format!(
                 "could not read WAL segment {}: {}",
                 name.as_str(),
-                chain(&error)
+                error_chain(&error)
             )))
         })
     }
@@ -243,7 +243,7 @@ impl Line<'_> {
             return Err(io::Error::other(failure.clone()));
         }
         self.fetch_once(number).inspect_err(|error| {
-            self.failures.borrow_mut().insert(number, chain(error));
+            self.failures.borrow_mut().insert(number, error_chain(error));
         })
     }
 
@@ -259,7 +259,7 @@ impl Line<'_> {
         let spans = self.path.iter().rev().filter(|span| {
             Some(span.timeline) <= newest && span.until.is_none_or(|until| until > begin)
         });
-        for &Stretch { timeline, until } in spans {
+        for &TimelineSpan { timeline, until } in spans {
             if !self.fetch_file(&size.name(Segment { timeline, number }), &file)? {
                 continue;
             }

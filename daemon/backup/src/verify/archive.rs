@@ -6,27 +6,27 @@ use futures_util::StreamExt;
 use std::io::Read;
 use tokio::time::Instant;
 
-use super::report::{Findings, Level, Measured};
-use crate::archive::{Archive, SegmentHeader, chain};
-use crate::audit::{self, Question};
+use super::report::{Findings, Level, Measurements};
+use crate::archive::{Archive, SegmentHeader, error_chain};
+use crate::audit::{self, ContinuityQuery};
 use crate::lineage::SegmentSize;
 use crate::manifest::Manifest;
 use crate::names::WalName;
 use crate::{Error, Repository, names, streams};
 
-const AT_ONCE: usize = 4;
+const CONCURRENCY: usize = 4;
 
 /// Reads and validates every segment that recovery would read.
-pub async fn look(
+pub async fn verify_archive(
     repository: &Repository,
     backup: &Manifest,
     until: Option<Lsn>,
-    measured: &mut Measured,
+    measured: &mut Measurements,
 ) -> Findings {
     let began = Instant::now();
     let mut findings = Findings::new(Level::Archive);
     if let Err(error) = follow(repository, backup, until, measured, &mut findings).await {
-        findings.problems.push(chain(&error));
+        findings.problems.push(error_chain(&error));
     }
     findings.end(began.elapsed())
 }
@@ -35,14 +35,14 @@ async fn follow(
     repository: &Repository,
     backup: &Manifest,
     until: Option<Lsn>,
-    measured: &mut Measured,
+    measured: &mut Measurements,
     findings: &mut Findings,
 ) -> Result<(), Error> {
     let archive = Archive::read(repository, backup.database).await?;
     let size = match archive.segment_size(repository).await {
         Ok(size) => size,
         Err(error) => {
-            findings.problems.push(chain(&error));
+            findings.problems.push(error_chain(&error));
             None
         }
     };
@@ -51,7 +51,7 @@ async fn follow(
     let Some(size) = size.or_else(fallback) else {
         return Ok(());
     };
-    let query = Question {
+    let query = ContinuityQuery {
         backup,
         until,
         archived: None,
@@ -71,13 +71,13 @@ async fn follow(
     let objects = contents.len();
     let mut read = futures_util::stream::iter(contents)
         .map(|(name, object)| read(repository, backup.database, size, name, object))
-        .buffered(AT_ONCE);
+        .buffered(CONCURRENCY);
     let mut bytes = 0;
     while let Some(read) = read.next().await {
         match read {
             Ok(Ok(read)) => bytes += read,
             Ok(Err(reason)) => findings.problems.push(reason),
-            Err(error) => findings.problems.push(chain(&error)),
+            Err(error) => findings.problems.push(error_chain(&error)),
         }
     }
     measured.bytes += bytes;
@@ -104,7 +104,7 @@ async fn read(
     object: &str,
 ) -> Result<Result<u64, String>, Error> {
     let expected_hash = names::hash_of(object).unwrap_or_default().to_owned();
-    let failed = streams::broken("read", object);
+    let failed = streams::stream_error("read", object);
     let read = streams::read_object(repository, object, Some(&expected_hash), move |content| {
         let mut head = Vec::new();
         let limit = SegmentHeader::BYTES as u64;

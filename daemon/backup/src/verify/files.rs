@@ -6,16 +6,16 @@ use std::io::Read;
 
 use tokio::time::Instant;
 
-use super::postgres_manifest::{self, Listed};
+use super::postgres_manifest::{self, PostgresManifest};
 use super::report::{Findings, Level};
-use crate::archive::chain;
-use crate::chain::broken;
+use crate::archive::error_chain;
+use crate::chain::missing_ancestor;
 use crate::manifest::{self, Manifest, StoredFile};
 use crate::{Error, Repository, blocks, streams};
 
 /// The result of the `files` level.
 #[derive(Debug)]
-pub struct Seen {
+pub struct FilesResult {
     /// The findings.
     pub findings: Findings,
     /// The uncompressed bytes read.
@@ -30,13 +30,13 @@ struct Unpacked {
 }
 
 /// Reads every file of the backup and of its ancestors.
-pub async fn look(repository: &Repository, backup: &Manifest) -> Seen {
+pub async fn verify_files(repository: &Repository, backup: &Manifest) -> FilesResult {
     let began = Instant::now();
-    let mut result = look_at(repository, backup).await;
+    let mut result = verify_one(repository, backup).await;
     for id in backup.builds_on() {
         let problem = match manifest::read(repository, backup.database, id).await {
             Ok(Some(ancestor)) => {
-                let ancestor_result = look_at(repository, &ancestor).await;
+                let ancestor_result = verify_one(repository, &ancestor).await;
                 result.bytes += ancestor_result.bytes;
                 result
                     .findings
@@ -48,8 +48,8 @@ pub async fn look(repository: &Repository, backup: &Manifest) -> Seen {
                     .extend(ancestor_result.findings.problems);
                 continue;
             }
-            Ok(None) => broken(&backup.id, id),
-            Err(error) => chain(&error),
+            Ok(None) => missing_ancestor(&backup.id, id),
+            Err(error) => error_chain(&error),
         };
         result.findings.problems.push(problem);
     }
@@ -57,17 +57,17 @@ pub async fn look(repository: &Repository, backup: &Manifest) -> Seen {
     result
 }
 
-async fn look_at(repository: &Repository, backup: &Manifest) -> Seen {
+async fn verify_one(repository: &Repository, backup: &Manifest) -> FilesResult {
     let mut findings = Findings::new(Level::Files);
     if let Some(stanza) = repository.stanza() {
         match stanza.verify().await {
             Ok(problems) => findings.problems.extend(problems),
-            Err(error) => findings.problems.push(chain(&error)),
+            Err(error) => findings.problems.push(error_chain(&error)),
         }
         let description = "pgbackrest verify: the checksum of every file in the repository";
         findings.checked.push(description.to_owned());
         let bytes = backup.bytes();
-        return Seen { findings, bytes };
+        return FilesResult { findings, bytes };
     }
     let mut bytes = 0;
     let mut found = BTreeMap::new();
@@ -99,7 +99,7 @@ async fn look_at(repository: &Repository, backup: &Manifest) -> Seen {
                 findings.problems.extend(problem);
                 found.extend(read.files);
             }
-            Err(error) => findings.problems.push(chain(&error)),
+            Err(error) => findings.problems.push(error_chain(&error)),
         }
     }
     let objects = backup.files.iter().map(|file| file.pieces.len().max(1));
@@ -125,11 +125,11 @@ async fn look_at(repository: &Repository, backup: &Manifest) -> Seen {
         Some(listed) => compare(&mut findings, &listed, &found),
         None => {}
     }
-    Seen { findings, bytes }
+    FilesResult { findings, bytes }
 }
 
 /// Compares `backup_manifest` with the archives' contents, provided that all of them could be read.
-fn compare(findings: &mut Findings, listed: &Listed, found: &BTreeMap<String, u64>) {
+fn compare(findings: &mut Findings, listed: &PostgresManifest, found: &BTreeMap<String, u64>) {
     findings.problems.extend(listed.problems.iter().cloned());
     if !findings.problems.is_empty() {
         return;
@@ -164,7 +164,7 @@ async fn read_tar(
     };
     let (name, has_files) = (object.to_owned(), file.name != blocks::BLOCKS);
     let read = streams::read_file(repository, backup, file, move |content| {
-        let mut counted = streams::Hashing::new(content);
+        let mut counted = streams::HashingReader::new(content);
         let mut files = BTreeMap::new();
         let unpacked = if has_files {
             entries(&mut counted, &folder, &mut files)
@@ -173,7 +173,7 @@ async fn read_tar(
         };
         // Drain the rest, so that the hash covers the whole file.
         let rest = std::io::copy(&mut counted, &mut std::io::sink());
-        rest.map_err(streams::broken("read", &name))?;
+        rest.map_err(streams::stream_error("read", &name))?;
         Ok(Unpacked {
             files,
             problem: unpacked.err().map(|error| error.to_string()),
@@ -204,14 +204,14 @@ async fn read_manifest(
     object: &str,
     backup: &Manifest,
     file: &StoredFile,
-) -> Result<(Unpacked, Option<Listed>), Error> {
+) -> Result<(Unpacked, Option<PostgresManifest>), Error> {
     let is_postgres_manifest = file.name == "backup_manifest";
     let (name, of) = (object.to_owned(), backup.clone());
     let read = streams::read_file(repository, backup, file, move |content| {
         let mut text = Vec::new();
         content
             .read_to_end(&mut text)
-            .map_err(streams::broken("read", &name))?;
+            .map_err(streams::stream_error("read", &name))?;
         let listed = is_postgres_manifest.then(|| postgres_manifest::read(&text, &of));
         let read = Unpacked {
             files: BTreeMap::new(),

@@ -5,7 +5,7 @@ use bytes::Bytes;
 
 use super::Report;
 use super::report::FORMAT;
-use crate::restore::moment;
+use crate::restore::format_time;
 use crate::{Error, Put, Repository};
 
 fn folder(database: u64) -> String {
@@ -16,9 +16,9 @@ fn folder(database: u64) -> String {
 ///
 /// # Errors
 /// Fails on a store error, or if the name exists.
-pub async fn keep(repository: &Repository, report: &Report) -> Result<String, Error> {
+pub async fn store(repository: &Repository, report: &Report) -> Result<String, Error> {
     let second = report.began_unix_ms - report.began_unix_ms.rem_euclid(1000);
-    let time = moment(second).replace(['-', ':'], "");
+    let time = format_time(second).replace(['-', ':'], "");
     let name = format!("{}/{time}-{}.json", folder(report.database), report.id);
     let text = serde_json::to_vec_pretty(report).map_err(|error| Error::BadDocument {
         name: name.clone(),
@@ -26,7 +26,7 @@ pub async fn keep(repository: &Repository, report: &Report) -> Result<String, Er
     })?;
     match repository.put_new(&name, Bytes::from(text)).await? {
         Put::Stored => Ok(name),
-        Put::WasThere => Err(Error::Refused(format!("{name} already exists"))),
+        Put::AlreadyExists => Err(Error::Refused(format!("{name} already exists"))),
     }
 }
 

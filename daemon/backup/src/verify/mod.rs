@@ -9,9 +9,9 @@ pub mod kept;
 mod postgres_manifest;
 pub mod report;
 
-pub use report::{Findings, Level, Measured, Outcome, Report, Verdict};
+pub use report::{Findings, Level, Measurements, Outcome, Report, Verdict};
 
-use crate::archive::chain;
+use crate::archive::error_chain;
 use crate::manifest::{self, Manifest};
 use crate::restore::Target;
 use crate::{Error, Repository, names};
@@ -53,7 +53,7 @@ pub async fn choose(
                 Ok(None) => problems.push(format!(
                     "backup {id} has no manifest: it is in progress, was aborted or was pruned"
                 )),
-                Err(error) => problems.push(chain(&error)),
+                Err(error) => problems.push(error_chain(&error)),
             }
         }
     }
@@ -81,7 +81,7 @@ pub async fn choose(
         problems.push(match (backup_id, any) {
             (_, true) => "no backup ended before the target".to_owned(),
             (Some(id), false) => format!("there is no backup named {id}"),
-            (None, false) => format!("there is no backup in {}", repository.place()),
+            (None, false) => format!("there is no backup in {}", repository.location()),
         });
     }
     Ok((chosen, problems))

@@ -37,7 +37,7 @@ struct Range {
 
 /// The parsed content of a `backup_manifest`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Listed {
+pub struct PostgresManifest {
     /// The size of each file, in bytes.
     pub files: BTreeMap<String, u64>,
     /// The problems found.
@@ -45,8 +45,8 @@ pub struct Listed {
 }
 
 /// Parses a `backup_manifest`, and checks that its WAL ranges match `backup`.
-pub fn read(text: &[u8], backup: &Manifest) -> Listed {
-    let mut listed = Listed::default();
+pub fn read(text: &[u8], backup: &Manifest) -> PostgresManifest {
+    let mut listed = PostgresManifest::default();
     let document: Document = match serde_json::from_slice(text) {
         Ok(document) => document,
         Err(error) => {
@@ -94,18 +94,18 @@ fn differs(ranges: &[Range], backup: &Manifest) -> Option<String> {
         (start, end, timeline) == (Some(backup.start), Some(backup.end), Some(backup.timeline));
     let described: Vec<String> = ranges
         .iter()
-        .map(|range| words(TimelineId(range.timeline), &range.start, &range.end))
+        .map(|range| describe_range(TimelineId(range.timeline), &range.start, &range.end))
         .collect();
     let (start, end) = (backup.start.to_string(), backup.end.to_string());
     (!is_same).then(|| {
         format!(
             "the manifest has {}, but PostgreSQL's backup_manifest has {}",
-            words(backup.timeline, &start, &end),
+            describe_range(backup.timeline, &start, &end),
             described.join(" and ")
         )
     })
 }
 
-fn words(timeline: TimelineId, start: &str, end: &str) -> String {
+fn describe_range(timeline: TimelineId, start: &str, end: &str) -> String {
     format!("WAL of timeline {timeline} from {start} to {end}")
 }

@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use cluster_core::model::{Lsn, TimelineId};
 use serde::{Deserialize, Serialize};
 
-use crate::restore::moment;
+use crate::restore::format_time;
 
 /// The format version of [`Report`].
 pub const FORMAT: u32 = 1;
@@ -121,7 +121,7 @@ pub fn millis(took: std::time::Duration) -> u64 {
 
 /// The measurements of a verification. Each is set once it is known.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Measured {
+pub struct Measurements {
     /// The uncompressed bytes read from the backup and the archive.
     pub bytes: u64,
     /// The WAL segment size, in bytes.
@@ -172,7 +172,7 @@ pub struct Report {
     /// The end time, in Unix milliseconds.
     pub ended_unix_ms: i64,
     /// The measurements.
-    pub measured: Measured,
+    pub measured: Measurements,
     /// Problems outside any level, such as no usable backup or an interruption.
     pub problems: Vec<String>,
     /// The levels, in order.
@@ -201,7 +201,7 @@ impl Report {
     pub fn line(&self) -> String {
         format!(
             "{}  {:<10}  {:<7}  backup {}  until {}  by {} on {}  {}{}",
-            moment(self.began_unix_ms),
+            format_time(self.began_unix_ms),
             self.verdict.as_str(),
             self.level.as_str(),
             self.backup.as_deref().unwrap_or("-"),
@@ -265,7 +265,7 @@ impl Report {
                     seconds(age)
                 )
             });
-            let _ = writeln!(text, "  newest commit {}{age}", moment(commit));
+            let _ = writeln!(text, "  newest commit {}{age}", format_time(commit));
         }
         let _ = writeln!(
             text,
@@ -273,8 +273,8 @@ impl Report {
             measured.bytes,
             self.by,
             self.host,
-            moment(self.began_unix_ms),
-            moment(self.ended_unix_ms)
+            format_time(self.began_unix_ms),
+            format_time(self.ended_unix_ms)
         );
         text
     }
@@ -303,7 +303,7 @@ mod tests {
             postgres: None,
             began_unix_ms: 0,
             ended_unix_ms: 1500,
-            measured: Measured::default(),
+            measured: Measurements::default(),
             problems: Vec::new(),
             levels,
         }

@@ -109,9 +109,9 @@ impl Fixture {
             .await
             .expect("listed");
         if let Some(backup) = chosen {
-            let files_result = files::look(&self.repository, &backup).await;
-            let mut measured = Measured::default();
-            let found = archive::look(&self.repository, &backup, None, &mut measured).await;
+            let files_result = files::verify_files(&self.repository, &backup).await;
+            let mut measured = Measurements::default();
+            let found = archive::verify_archive(&self.repository, &backup, None, &mut measured).await;
             problems.extend(files_result.findings.problems);
             problems.extend(found.problems);
         }
@@ -145,8 +145,8 @@ impl Fixture {
 async fn what_is_whole_has_no_problem() {
     let fixture = Fixture::new().await;
     assert_eq!(fixture.problems().await, "");
-    let mut measured = Measured::default();
-    let found = archive::look(&fixture.repository, &fixture.backup, None, &mut measured).await;
+    let mut measured = Measurements::default();
+    let found = archive::verify_archive(&fixture.repository, &fixture.backup, None, &mut measured).await;
     println!("{found:?}");
     assert_eq!(measured.first, Some(fixture.backup.end));
     assert_eq!(measured.last, Some(Lsn(7 * MIB)));
@@ -329,17 +329,17 @@ async fn a_result_is_kept_once_and_listed() {
         postgres: None,
         began_unix_ms: 5000,
         ended_unix_ms: 6000,
-        measured: Measured::default(),
+        measured: Measurements::default(),
         problems: Vec::new(),
         levels: Vec::new(),
     };
-    let name = kept::keep(&fixture.repository, &report)
+    let name = kept::store(&fixture.repository, &report)
         .await
         .expect("kept");
     assert_eq!(name, "7/verification/19700101T000005Z-x.json");
-    assert!(kept::keep(&fixture.repository, &report).await.is_err());
+    assert!(kept::store(&fixture.repository, &report).await.is_err());
     report.began_unix_ms = 4000;
-    kept::keep(&fixture.repository, &report)
+    kept::store(&fixture.repository, &report)
         .await
         .expect("kept");
     let listed = kept::list(&fixture.repository).await.expect("listed");

@@ -7,7 +7,7 @@ use cluster_backup::{Put, stream, wal};
 use cluster_core::model::Epoch;
 use tokio::time::Instant;
 
-use crate::{DATABASE, FAILURE_LIMIT, Room, noise, segment};
+use crate::{DATABASE, FAILURE_LIMIT, Fixture, noise, segment};
 
 const MIB: usize = 1 << 20;
 /// More than are fetched concurrently, fewer than the prefetch directory may hold.
@@ -22,7 +22,7 @@ fn content(number: u32) -> Vec<u8> {
     content
 }
 
-impl Room {
+impl Fixture {
     /// Runs `clusterd-backup fetch` as `restore_command` does.
     fn ask(&self, name: &WalName, ahead: bool) -> (bool, String) {
         let to = self.path("wal/RECOVERYXLOG").display().to_string();
@@ -38,7 +38,7 @@ impl Room {
 
 #[tokio::test]
 async fn the_next_segments_are_there_before_recovery_asks_for_them() {
-    let mut fixture = Room::new();
+    let mut fixture = Fixture::new();
     std::fs::create_dir(fixture.path("wal")).expect("made");
     let (archiver, file) = (fixture.archiver(), fixture.path("segment"));
     for number in 1..=SEGMENTS {
@@ -80,7 +80,7 @@ async fn the_next_segments_are_there_before_recovery_asks_for_them() {
 
 #[tokio::test]
 async fn who_may_only_put_streams_and_recovery_reads_the_pieces_where_the_archive_ends() {
-    let fixture = Room::new();
+    let fixture = Fixture::new();
     std::fs::create_dir(fixture.path("wal")).expect("made");
     let whole = content(3);
     let archiver = fixture.archiver();

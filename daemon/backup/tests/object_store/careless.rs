@@ -50,7 +50,7 @@ async fn a_store_that_replaces_what_is_there_is_found_out() {
     let credentials = folder.path().join("credentials");
     server.credentials("any", "hush", "", &credentials);
     let good = check::check(&open(with_credentials(&credentials)), "good").await;
-    assert!(good.expect("tried").can_be_written());
+    assert!(good.expect("tried").is_writable());
 
     let careless = without_conditions(server.address());
     let text = std::fs::read_to_string(&credentials).expect("read");
@@ -58,5 +58,5 @@ async fn a_store_that_replaces_what_is_there_is_found_out() {
     std::fs::write(&credentials, text).expect("written");
     let found = check::check(&open(with_credentials(&credentials)), "careless").await;
     let found = found.expect("tried");
-    assert!(found.is_overwritten && !found.can_be_written(), "{found:?}");
+    assert!(found.is_overwritten && !found.is_writable(), "{found:?}");
 }

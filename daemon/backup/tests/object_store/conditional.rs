@@ -82,7 +82,7 @@ async fn a_put_succeeds_only_if_the_object_is_stored() {
         (
             "taken",
             vec![(503, false)],
-            Some(Put::WasThere),
+            Some(Put::AlreadyExists),
             Some("theirs"),
         ),
     ] {
@@ -114,7 +114,7 @@ async fn a_multipart_upload_never_replaces_an_object() {
         (&s3, &s3),
         (&open(with_credentials(&put_only)), &s3),
     ] {
-        let (facts, spool) = (crate::facts(), tempfile::tempdir().unwrap());
+        let (facts, spool) = (crate::sample_manifest(), tempfile::tempdir().unwrap());
         let object = facts.object("base.tar");
         reader.put_new(&object, "first".into()).await.unwrap();
         std::fs::write(spool.path().join("base.tar"), noise(9 << 20)).unwrap();

@@ -28,7 +28,7 @@ async fn what_is_deleted_under_object_lock_comes_back() {
     let url = format!("s3://{BUCKET}/prefix");
     let repository = Repository::open_with(&url, with_credentials(&credentials)).expect("opens");
     let tried = check::check(&repository, "1").await.expect("tried");
-    assert!(tried.can_be_written(), "{tried:?}");
+    assert!(tried.is_writable(), "{tried:?}");
 
     let file = path("segment");
     std::fs::write(&file, noise(1 << 20)).expect("written");

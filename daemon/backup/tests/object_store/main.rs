@@ -11,7 +11,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use cluster_backup::names::WalName;
-use cluster_backup::restore::{self, Target, Wanted};
+use cluster_backup::restore::{self, Target, RestoreRequest};
 use cluster_backup::{
     Error, Extent, Manifest, Options, Put, Repository, check, keys, manifest, wal,
 };
@@ -25,12 +25,12 @@ const DATABASE: u64 = 7;
 /// Upper bound on the time to fail. PostgreSQL's archiver gets a timeout error after two minutes.
 const FAILURE_LIMIT: Duration = Duration::from_secs(60);
 
-fn place() -> String {
+fn repository_url() -> String {
     format!("s3://{BUCKET}/some/prefix")
 }
 
 fn open(options: Options) -> Repository {
-    Repository::open_with(&place(), options).expect("opens")
+    Repository::open_with(&repository_url(), options).expect("opens")
 }
 
 fn with_credentials(path: &Path) -> Options {
@@ -90,10 +90,10 @@ async fn back_up(repository: &Repository, folder: &Path) -> Result<Manifest, Err
         archive.into_inner().expect("whole"),
     )
     .expect("written");
-    manifest::store(repository, facts(), folder, &["base.tar".to_owned()]).await
+    manifest::store(repository, sample_manifest(), folder, &["base.tar".to_owned()]).await
 }
 
-fn facts() -> Manifest {
+fn sample_manifest() -> Manifest {
     Manifest {
         format: 0,
         id: "one".to_owned(),
@@ -113,15 +113,15 @@ fn facts() -> Manifest {
 }
 
 /// A server with an archiver and a restorer user, their credentials files and an encryption key.
-struct Room {
+struct Fixture {
     folder: tempfile::TempDir,
     server: Server,
     identity: PathBuf,
     recipient: cluster_backup::Recipient,
 }
 
-impl Room {
-    fn new() -> Room {
+impl Fixture {
+    fn new() -> Fixture {
         let folder = tempfile::tempdir().expect("a directory");
         let server = Server::start();
         let objects = format!("arn:aws:s3:::{BUCKET}/*");
@@ -134,7 +134,7 @@ impl Room {
         server.enforce();
         let identity = folder.path().join("identity");
         let recipient = keys::generate(&identity).expect("made");
-        Room {
+        Fixture {
             folder,
             server,
             identity,
@@ -165,7 +165,7 @@ impl Room {
     fn program(&self, arguments: &[&str], identity: Option<&Path>) -> (bool, String) {
         let mut command = Command::new(env!("CARGO_BIN_EXE_clusterd-backup"));
         command.args(arguments);
-        command.env("CLUSTERD_REPOSITORY", place());
+        command.env("CLUSTERD_REPOSITORY", repository_url());
         command.env("CLUSTERD_REPOSITORY_CREDENTIALS", self.path("restorer"));
         if let Some(identity) = identity {
             command.arg("--identity").arg(identity);
@@ -181,24 +181,24 @@ impl Room {
 
 #[tokio::test]
 async fn who_may_only_put_archives_and_backs_up_and_who_may_read_restores() {
-    let fixture = Room::new();
+    let fixture = Fixture::new();
     let file = fixture.path("segment");
     std::fs::write(&file, noise(1 << 20)).expect("written");
     let archiver = fixture.archiver();
     assert_eq!(push(&archiver, 1, &file).await.expect("put"), Put::Stored);
-    assert_eq!(push(&archiver, 1, &file).await.expect("put"), Put::WasThere);
+    assert_eq!(push(&archiver, 1, &file).await.expect("put"), Put::AlreadyExists);
     let backup = back_up(&archiver, fixture.folder.path())
         .await
         .expect("put");
     assert_eq!(backup.files.len(), 1);
 
     let tried = check::check(&archiver, "1").await.expect("tried");
-    assert!(tried.can_be_written(), "{tried:?}");
+    assert!(tried.is_writable(), "{tried:?}");
     let may_not = tried
-        .tried
+        .steps
         .iter()
         .filter(|attempt| attempt.problem.is_some());
-    let may_not: Vec<&str> = may_not.map(|attempt| attempt.what).collect();
+    let may_not: Vec<&str> = may_not.map(|attempt| attempt.operation).collect();
     assert_eq!(may_not, ["read", "list", "delete"]);
 
     // The archiver may do nothing else.
@@ -219,23 +219,23 @@ async fn who_may_only_put_archives_and_backs_up_and_who_may_read_restores() {
     let fetched = wal::fetch(&restorer, DATABASE, &segment(3), &back).await;
     assert!(!fetched.expect("asked"), "the segment was never archived");
     let into = fixture.path("restored");
-    let asked = Wanted {
+    let asked = RestoreRequest {
         target: Target::Latest,
         database: None,
         backup: None,
         into: &into,
         timeline: None,
         bin_dir: None,
-        homes: cluster_backup::tablespaces::Homes::Inside,
+        tablespace_layout: cluster_backup::tablespaces::TablespaceLayout::Standalone,
     };
     let plan = restore::plan(&restorer, asked).await;
     let performed = restore::perform(&restorer, &plan.expect("a plan")).await;
     performed.expect("restored");
     assert!(std::fs::read(into.join("large")).expect("read") == noise(9 << 20));
-    the_program_reads_it(&fixture);
+    assert_cli_reads_repository(&fixture);
 }
 
-fn the_program_reads_it(fixture: &Room) {
+fn assert_cli_reads_repository(fixture: &Fixture) {
     let (succeeded, output) = fixture.program(&["list"], None);
     assert!(
         succeeded && output.starts_with("one  database 7"),

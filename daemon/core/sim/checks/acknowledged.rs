@@ -11,9 +11,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use cluster_core::change::Command;
-use cluster_core::model::restore::Root;
+use cluster_core::model::restore::LineageRoot;
 use cluster_core::model::{
-    ClusterState, Epoch, Incarnation, Lsn, MemberName, RestoreStage, Rule, RuleId, TimelineId,
+    ClusterState, Epoch, Incarnation, Lsn, MemberName, RestoreStage, SyncQuorum, SyncQuorumId, TimelineId,
 };
 
 use crate::world::World;
@@ -23,76 +23,76 @@ impl World {
     /// required, and the rest is safe in the pre-restore data directories. After an undo, all of it
     /// is required again.
     pub fn note_generation(&mut self) {
-        let newest = Rc::clone(self.truth.newest());
+        let newest = Rc::clone(self.log.newest());
         let (Some(restore), Some(trunk)) = (&newest.restore, &newest.trunk) else {
             return;
         };
         match &restore.stage {
             RestoreStage::Turned { copy, .. } => {
-                let acknowledged = std::mem::take(&mut self.watch.told);
-                self.watch.told_before.push((trunk.after, acknowledged));
+                let acknowledged = std::mem::take(&mut self.history.acknowledged);
+                self.history.acknowledged_before.push((trunk.after, acknowledged));
                 let position = (copy.timeline, copy.end);
-                self.watch.told.insert(trunk.after, position);
+                self.history.acknowledged.insert(trunk.after, position);
             }
             _ => {
-                if let Some((last, acknowledged)) = self.watch.told_before.pop() {
-                    self.watch.told = acknowledged;
-                    self.watch.undone.push((last, trunk.after));
+                if let Some((last, acknowledged)) = self.history.acknowledged_before.pop() {
+                    self.history.acknowledged = acknowledged;
+                    self.history.undone.push((last, trunk.after));
                 }
             }
         }
     }
 
     /// Records that commits up to `upto` were acknowledged to clients.
-    pub fn told(&mut self, epoch: Epoch, timeline: TimelineId, upto: Lsn) {
-        let mut undone = self.watch.undone.iter();
+    pub fn record_acknowledged(&mut self, epoch: Epoch, timeline: TimelineId, upto: Lsn) {
+        let mut undone = self.history.undone.iter();
         if undone.any(|(after, last)| *after < epoch && epoch <= *last) {
             return;
         }
         // A stale primary of the previous generation.
-        if let Some((last, acknowledged)) = self.watch.told_before.last_mut()
+        if let Some((last, acknowledged)) = self.history.acknowledged_before.last_mut()
             && epoch <= *last
         {
             let known = acknowledged.entry(epoch).or_insert((timeline, upto));
             known.1 = known.1.max(upto);
             return;
         }
-        let known = self.watch.told.entry(epoch).or_insert((timeline, upto));
+        let known = self.history.acknowledged.entry(epoch).or_insert((timeline, upto));
         let has_grown = upto > known.1;
         known.1 = known.1.max(upto);
         if has_grown {
-            self.watch.acknowledgements += 1;
+            self.history.acknowledgements += 1;
         }
         // A stale primary may still acknowledge WAL that the newer primary already has.
-        let newest = self.watch.primaries.last().copied();
+        let newest = self.history.primaries.last().copied();
         if let Some((newer, node)) = newest.filter(|(newer, _)| has_grown && *newer > epoch) {
             self.coverage
                 .count("world", "acknowledged by a stale primary");
-            self.check_has("S5", newer, node, epoch);
+            self.check_has_wal("S5", newer, node, epoch);
         }
     }
 
     /// S5: a newly activated primary has all WAL acknowledged in earlier epochs.
-    pub fn check_told(&mut self, activated: Epoch, node: usize) {
-        let epochs: Vec<Epoch> = self.watch.told.keys().copied().collect();
+    pub fn check_activated(&mut self, activated: Epoch, node: usize) {
+        let epochs: Vec<Epoch> = self.history.acknowledged.keys().copied().collect();
         for epoch in epochs.into_iter().filter(|epoch| *epoch < activated) {
-            self.check_has("S5", activated, node, epoch);
+            self.check_has_wal("S5", activated, node, epoch);
         }
     }
 
     /// S6: the grantee's actual data contains all WAL acknowledged in earlier epochs.
     pub fn check_granted(&mut self, granted: Epoch, node: usize) {
-        let epochs: Vec<Epoch> = self.watch.told.keys().copied().collect();
+        let epochs: Vec<Epoch> = self.history.acknowledged.keys().copied().collect();
         for epoch in epochs.into_iter().filter(|epoch| *epoch < granted) {
-            self.check_has("S6", granted, node, epoch);
+            self.check_has_wal("S6", granted, node, epoch);
         }
     }
 
-    fn check_has(&mut self, property: &str, activated: Epoch, node: usize, epoch: Epoch) {
-        let Some((timeline, upto)) = self.watch.told.get(&epoch).copied() else {
+    fn check_has_wal(&mut self, property: &str, activated: Epoch, node: usize, epoch: Epoch) {
+        let Some((timeline, upto)) = self.history.acknowledged.get(&epoch).copied() else {
             return;
         };
-        let mut accepted = self.watch.accepted_loss.iter();
+        let mut accepted = self.history.accepted_loss.iter();
         if accepted.any(|lost| epoch < *lost && *lost <= activated) {
             return;
         }
@@ -100,8 +100,8 @@ impl World {
         let Some(data) = &host.postgres.data else {
             return;
         };
-        let index = data.line.iter().position(|(known, _)| *known == timeline);
-        let left = index.map(|index| data.line.get(index + 1).map_or(data.end, |next| next.1));
+        let index = data.history.iter().position(|(known, _)| *known == timeline);
+        let left = index.map(|index| data.history.get(index + 1).map_or(data.end, |next| next.1));
         if left.is_none_or(|left| left < upto) {
             let text = format!(
                 "{property}: {} is primary of epoch {activated} but lacks WAL acknowledged \
@@ -120,7 +120,7 @@ impl World {
         at: Lsn,
         by: &BTreeMap<MemberName, Incarnation>,
     ) {
-        let ledger = &self.truth.newest().ledger;
+        let ledger = &self.log.newest().ledger;
         let timeline = ledger.of_epoch(epoch).map(|entry| entry.timeline);
         for (name, incarnation) in by {
             let Some(node) = self.index_of(name) else {
@@ -131,12 +131,12 @@ impl World {
             let Some(data) = host.postgres.data.as_ref().filter(|_| is_same) else {
                 continue;
             };
-            let has_timeline = data.line.iter().any(|(known, _)| Some(*known) == timeline);
+            let has_timeline = data.history.iter().any(|(known, _)| Some(*known) == timeline);
             if !has_timeline || data.end < at {
                 let text = format!(
                     "S8: {name} is counted for {at} in epoch {epoch} but its WAL ends at {} \
                      on {:?}",
-                    data.end, data.line
+                    data.end, data.history
                 );
                 self.violated(&text);
             }
@@ -144,11 +144,11 @@ impl World {
     }
 
     /// In `strict` mode, at least `k_min` standbys have flushed every acknowledged commit.
-    pub fn check_least(&mut self, node: usize) {
+    pub fn check_k_min(&mut self, node: usize) {
         let Some(commits) = &self.nodes[node].postgres.commits else {
             return;
         };
-        let required = |rule: &Rule| self.watch.least.get(&rule.id).copied().unwrap_or_default();
+        let required = |rule: &SyncQuorum| self.history.k_min.get(&rule.id).copied().unwrap_or_default();
         let required = commits
             .evaluated
             .iter()
@@ -175,9 +175,9 @@ impl World {
     }
 
     /// S9: compares the live sync quorums before and after `command`.
-    pub fn check_live(&mut self, before: &ClusterState, command: &Command) {
-        let after = &self.truth.newest().live_rules;
-        let is_lost = |rule: &&Rule| !after.contains(rule);
+    pub fn check_live_quorums(&mut self, before: &ClusterState, command: &Command) {
+        let after = &self.log.newest().live_rules;
+        let is_lost = |rule: &&SyncQuorum| !after.contains(rule);
         let lost = before.live_rules.iter().find(is_lost).cloned();
         if let Some(lost) = lost
             && !matches!(
@@ -195,15 +195,15 @@ impl World {
     ///
     /// A primary with a faulty clock may not know that its epoch has ended. That is safe, because
     /// the seals of the next grant blocked all of its sync quorums.
-    pub fn check_set(&mut self, node: usize, rule: RuleId, epoch: Epoch) {
-        if self.kind.jumps && epoch < self.truth.newest().epoch() {
+    pub fn check_quorum_is_live(&mut self, node: usize, rule: SyncQuorumId, epoch: Epoch) {
+        if self.kind.jumps && epoch < self.log.newest().epoch() {
             self.coverage
                 .count("world", "sync quorum set in an ended epoch");
             return;
         }
-        let newest = self.truth.newest();
+        let newest = self.log.newest();
         if let Some(trunk) = &newest.trunk
-            && let Root::Undone { epoch: last, .. } = trunk.root
+            && let LineageRoot::Undone { epoch: last, .. } = trunk.root
             && (last.next()..=trunk.after).contains(&epoch)
         {
             // The undo discards everything acknowledged in that generation.

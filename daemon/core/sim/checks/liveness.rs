@@ -15,19 +15,19 @@ use crate::world::World;
 
 /// Recovery deadline after the last fault. It covers one unresponsive server (10 s) or one request
 /// step (30 s), elections, one failover and one clone.
-pub const BOUND: u64 = 75 * SECOND;
+pub const RECOVERY_DEADLINE: u64 = 75 * SECOND;
 
 /// How long the operator waits before forcing a failover that accepts data loss.
-const PATIENCE: u64 = 20 * SECOND;
+const OPERATOR_DELAY: u64 = 20 * SECOND;
 
 impl World {
     /// Returns the cluster's problems. Empty if it is healthy.
-    pub fn unwell(&self) -> Vec<String> {
+    pub fn health_problems(&self) -> Vec<String> {
         let mut problems = Vec::new();
         let Some(primary) = self.open_primary() else {
             return vec!["L1: no open primary".to_owned()];
         };
-        let state = self.truth.newest();
+        let state = self.log.newest();
         let epoch = state.epoch();
         if state.granted().is_none_or(|reign| !reign.is_activated) {
             problems.push("L1: the epoch is not activated".to_owned());
@@ -59,7 +59,7 @@ impl World {
                 }
                 Process::None | Process::Starting { .. } | Process::Writable(_) => false,
             };
-            if !streams || host.mind.work.is_some() {
+            if !streams || host.daemon.work.is_some() {
                 problems.push(format!("L2: {} does not stream", host.name));
             }
         }
@@ -96,14 +96,14 @@ impl World {
     }
 
     /// Requests the replacement of wiped members again, in case the first request was lost.
-    fn replace_the_wiped(&mut self) {
+    fn replace_wiped_members(&mut self) {
         for node in 0..self.nodes.len() {
             let member = self.names[node].clone();
             if !self.nodes[node].raft.is_wiped {
                 continue;
             }
             let (peer, by) = (format!("{member}:8009"), "operator".to_owned());
-            let known = self.truth.newest().members.get(&member);
+            let known = self.log.newest().members.get(&member);
             match known.map(|known| known.joining.is_some()) {
                 Some(true) => {}
                 Some(false) => drop(self.operator(Command::ReplaceMember { member, peer, by })),
@@ -125,16 +125,16 @@ impl World {
         let Some(leader) = self.ready_leader() else {
             return;
         };
-        let state = self.truth.newest();
+        let state = self.log.newest();
         let is_open = state.moving_request().is_some() || state.granted().is_some();
         // After an undone restore, a member's pre-restore data may have been lost with its disk.
         let is_undone =
             state.restore.as_ref().map(|restore| &restore.stage) == Some(&RestoreStage::Undone);
-        let waits = self.nodes[leader].lead.last_verdict;
+        let waits = self.nodes[leader].leader_state.last_verdict;
         if is_open || waits != "no-candidate" && !(is_undone && waits == "missing-members") {
             return;
         }
-        let best = self.nodes[leader].lead.reports.values().filter_map(|seen| {
+        let best = self.nodes[leader].leader_state.reports.values().filter_map(|seen| {
             let seal = seen.report.seal.as_ref()?;
             Some((
                 state.ledger.position(seal.timeline, seal.end)?,
@@ -153,15 +153,15 @@ impl World {
     }
 
     /// Runs until the cluster first becomes healthy.
-    pub fn must_become_well(&mut self) {
-        let end = self.now + BOUND;
-        while self.now < end && self.violations.is_empty() && !self.unwell().is_empty() {
+    pub fn must_become_healthy(&mut self) {
+        let end = self.now + RECOVERY_DEADLINE;
+        while self.now < end && self.violations.is_empty() && !self.health_problems().is_empty() {
             self.run_until(self.now + SECOND / 8);
         }
         if self.now >= end {
             let text = format!(
                 "L1: the cluster never became healthy: {}",
-                self.unwell().join("; ")
+                self.health_problems().join("; ")
             );
             self.violated(&text);
         }
@@ -170,18 +170,18 @@ impl World {
     /// Runs until the cluster is healthy. Records a violation if it misses the deadline or does not
     /// stay healthy.
     pub fn must_heal(&mut self) {
-        let end = self.now + BOUND;
-        let force_after = self.now + PATIENCE;
+        let end = self.now + RECOVERY_DEADLINE;
+        let force_after = self.now + OPERATOR_DELAY;
         let (mut healthy_epoch, mut healthy_since) = (Epoch::NONE, self.now);
         while self.now < end && self.violations.is_empty() {
-            if self.truth.newest().pause.is_some() {
+            if self.log.newest().pause.is_some() {
                 self.operator(Command::Resume {
                     by: "sim".to_owned(),
                 });
             }
-            self.replace_the_wiped();
-            self.settle_settings();
-            self.end_chores();
+            self.replace_wiped_members();
+            self.revert_settings();
+            self.end_operations();
             self.end_restore();
             if self.now > force_after {
                 self.accept_loss();
@@ -189,8 +189,8 @@ impl World {
             self.run_until(self.now + SECOND / 4);
             // Require two seconds of health in one epoch, so that operations in progress have
             // ended.
-            let epoch = self.truth.newest().epoch();
-            if !self.unwell().is_empty() || epoch != healthy_epoch {
+            let epoch = self.log.newest().epoch();
+            if !self.health_problems().is_empty() || epoch != healthy_epoch {
                 healthy_epoch = epoch;
                 healthy_since = self.now;
             }
@@ -198,7 +198,7 @@ impl World {
                 break;
             }
         }
-        let problems = self.unwell();
+        let problems = self.health_problems();
         if !problems.is_empty() && self.violations.is_empty() {
             let incarnations: Vec<_> = self
                 .nodes
@@ -207,16 +207,16 @@ impl World {
                 .collect();
             let text = format!(
                 "not healthy within {} s: {}; {:?}, incarnations {incarnations:?}",
-                BOUND / SECOND,
+                RECOVERY_DEADLINE / SECOND,
                 problems.join("; "),
-                self.truth.newest().live_rules
+                self.log.newest().live_rules
             );
             self.violated(&text);
             return;
         }
-        let epoch = self.truth.newest().epoch();
+        let epoch = self.log.newest().epoch();
         self.run_until(self.now + 4 * SECOND);
-        if self.violations.is_empty() && self.truth.newest().epoch() != epoch {
+        if self.violations.is_empty() && self.log.newest().epoch() != epoch {
             self.violated("L4: a healthy cluster changed its primary");
         }
     }

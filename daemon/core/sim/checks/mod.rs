@@ -12,14 +12,14 @@ pub mod take_over;
 use std::collections::{BTreeMap, BTreeSet};
 
 use cluster_core::model::lease::LeaderVote;
-use cluster_core::model::{Epoch, Incarnation, Lsn, RequestId, RuleId, TimelineId};
+use cluster_core::model::{Epoch, Incarnation, Lsn, RequestId, SyncQuorumId, TimelineId};
 
 /// Where each epoch's acknowledged WAL ends.
-pub type Ends = BTreeMap<Epoch, (TimelineId, Lsn)>;
+pub type AcknowledgedEnds = BTreeMap<Epoch, (TimelineId, Lsn)>;
 
 /// The history of a run, as needed by the checks.
 #[derive(Clone, Debug, Default)]
-pub struct Watch {
+pub struct RunHistory {
     /// The highest target epoch for which each incarnation reported a seal.
     pub sealed: BTreeMap<(usize, Incarnation), Epoch>,
     /// Epochs in which PostgreSQL left recovery.
@@ -31,15 +31,15 @@ pub struct Watch {
     /// Primaries that were activated, oldest first.
     pub primaries: Vec<(Epoch, usize)>,
     /// The end of the acknowledged WAL of each epoch.
-    pub told: Ends,
+    pub acknowledged: AcknowledgedEnds,
     /// The acknowledged WAL of earlier generations, oldest first, each with its last epoch.
-    pub told_before: Vec<(Epoch, Ends)>,
+    pub acknowledged_before: Vec<(Epoch, AcknowledgedEnds)>,
     /// Epoch ranges of undone generations: start exclusive, end inclusive.
     pub undone: Vec<(Epoch, Epoch)>,
     /// Epochs granted by a forced failover or in `async` mode.
     pub accepted_loss: BTreeSet<Epoch>,
     /// In `strict` mode, the value of `k_min` when each sync quorum was proposed.
-    pub least: BTreeMap<RuleId, u32>,
+    pub k_min: BTreeMap<SyncQuorumId, u32>,
     /// The leader that revoked the newest epoch.
     pub revoked_by: Option<LeaderVote>,
     pub faults: u32,
@@ -48,8 +48,8 @@ pub struct Watch {
     pub jumps: u32,
 }
 
-impl Watch {
-    pub fn new(_count: usize) -> Watch {
-        Watch::default()
+impl RunHistory {
+    pub fn new(_count: usize) -> RunHistory {
+        RunHistory::default()
     }
 }

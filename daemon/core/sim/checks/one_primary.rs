@@ -24,7 +24,7 @@ impl World {
             open += u32::from(process.is_open);
             if self.holder != Some(node) && !self.kind.jumps {
                 let holder = self
-                    .truth
+                    .log
                     .newest()
                     .reign
                     .as_ref()
@@ -59,7 +59,7 @@ impl World {
 
     /// Whether a member that is out of recovery would pass the primary health check.
     fn may_serve(&self, node: usize) -> bool {
-        if !self.answers(node) {
+        if !self.is_responsive(node) {
             return false;
         }
         let host = &self.nodes[node];
@@ -81,7 +81,7 @@ impl World {
             .as_ref()
             .map(|data| data.timeline());
         let epoch = timeline
-            .and_then(|timeline| self.truth.newest().ledger.entry(timeline))
+            .and_then(|timeline| self.log.newest().ledger.entry(timeline))
             .map(|entry| entry.epoch);
         let is_activated = epoch.is_some_and(|epoch| self.activated.contains(&epoch));
         if !is_activated {

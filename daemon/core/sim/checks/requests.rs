@@ -31,7 +31,7 @@ impl World {
         let is_restored = state
             .restore
             .as_ref()
-            .is_some_and(|restore| restore.wants_to_turn());
+            .is_some_and(|restore| restore.needs_new_generation());
         let is_asked = is_open || was_asked || is_restored;
         let is_move = matches!(**command, Command::Grant(_) | Command::Revoke { .. });
         let resumes = matches!(&**command, Command::Grant(grant)

@@ -28,7 +28,7 @@ impl World {
             violations.push(format!("S7: {} seals without a durable promise", host.name));
         }
         let known = self
-            .watch
+            .history
             .sealed
             .entry((node, seal.incarnation))
             .or_default();
@@ -48,7 +48,7 @@ impl World {
             return;
         };
         let sealed = self
-            .watch
+            .history
             .sealed
             .get(&(node, incarnation))
             .copied()

@@ -31,12 +31,12 @@ impl World {
     /// Runs after PostgreSQL has left recovery on `timeline`.
     pub fn check_promotion(&mut self, node: usize, timeline: TimelineId) {
         let host = &self.nodes[node];
-        let ledger = &self.truth.newest().ledger;
+        let ledger = &self.log.newest().ledger;
         let line = host
             .postgres
             .data
             .as_ref()
-            .map(|data| data.line.clone())
+            .map(|data| data.history.clone())
             .unwrap_or_default();
         let Some(entry) = ledger.entry(timeline).cloned() else {
             self.violated("S2: promoted on a timeline that was never granted");
@@ -71,7 +71,7 @@ impl World {
                 "S2: timeline {timeline} does not begin at the granted LSN"
             ));
         }
-        if !self.watch.promoted.insert(entry.epoch)
+        if !self.history.promoted.insert(entry.epoch)
             || self
                 .timelines
                 .opened
@@ -126,7 +126,7 @@ impl World {
             .as_ref()
             .map(|data| data.timeline());
         let epoch = timeline
-            .and_then(|timeline| self.truth.newest().ledger.entry(timeline))
+            .and_then(|timeline| self.log.newest().ledger.entry(timeline))
             .map(|entry| entry.epoch);
         let is_activated = epoch.is_some_and(|epoch| self.activated.contains(&epoch));
         let is_waited_for = self.may_be_strict() && epoch.is_some();

@@ -10,19 +10,19 @@ use cluster_core::change::Command;
 use cluster_core::change::command::Grant;
 use cluster_core::model::member::SealReport;
 use cluster_core::model::settings::Mode;
-use cluster_core::model::{ClusterState, Epoch, Rule};
+use cluster_core::model::{ClusterState, Epoch, SyncQuorum};
 
 use crate::names;
 use crate::world::World;
 
 impl World {
     /// Runs after an entry is committed.
-    pub fn committed_one(&mut self, entry_id: u32) {
-        let count = self.truth.states.len();
-        let before = Rc::clone(&self.truth.states[count - 2]);
-        let is_done = self.truth.outcomes.last().is_some_and(Result::is_ok);
-        let stamp = Rc::clone(&self.truth.arena[entry_id as usize].stamp);
-        let vote = self.truth.arena[entry_id as usize].vote;
+    pub fn on_committed(&mut self, entry_id: u32) {
+        let count = self.log.states.len();
+        let before = Rc::clone(&self.log.states[count - 2]);
+        let is_done = self.log.outcomes.last().is_some_and(Result::is_ok);
+        let stamp = Rc::clone(&self.log.arena[entry_id as usize].stamp);
+        let vote = self.log.arena[entry_id as usize].vote;
         let name = names::command(&stamp.command);
         if !is_done {
             self.coverage.count("rejected", name);
@@ -30,12 +30,12 @@ impl World {
         }
         self.coverage.count("accepted", name);
         self.note_progress(&before, &stamp.command);
-        self.check_live(&before, &stamp.command);
+        self.check_live_quorums(&before, &stamp.command);
         match &stamp.command {
             Command::Grant(grant) => {
                 self.note_hazards(&before, grant);
                 if self
-                    .watch
+                    .history
                     .revoked_by
                     .take()
                     .is_some_and(|revoker| revoker != vote)
@@ -46,9 +46,9 @@ impl World {
                 self.holder = self.index_of(&grant.member);
                 // `async` mode guarantees no durability.
                 if grant.loss.is_some() || before.settings.mode == Mode::Async {
-                    self.watch.accepted_loss.insert(grant.epoch);
+                    self.history.accepted_loss.insert(grant.epoch);
                 }
-                self.note_least(&before, &grant.first_rule);
+                self.note_k_min(&before, &grant.first_rule);
                 // A member whose data directory has changed since its seal refuses the grant.
                 let has_granted_data =
                     |node: &usize| self.nodes[*node].durable.incarnation == Some(grant.incarnation);
@@ -58,23 +58,23 @@ impl World {
                 self.check_grant(&before, grant);
             }
             Command::TurnGeneration { .. } => self.note_generation(),
-            Command::Revoke { .. } => self.watch.revoked_by = Some(vote),
+            Command::Revoke { .. } => self.history.revoked_by = Some(vote),
             Command::Release { epoch, member, .. } => {
                 // A repeated release can commit after the next epoch was granted to another member.
                 let by = self.index_of(member);
-                self.watch.released.extend(by.map(|by| (*epoch, by)));
+                self.history.released.extend(by.map(|by| (*epoch, by)));
             }
             Command::Activate { epoch, at, by, .. } => {
                 self.check_confirmed(*epoch, *at, by);
                 self.note_activated(*epoch);
             }
-            Command::Propose { rule } => self.note_least(&before, rule),
+            Command::Propose { rule } => self.note_k_min(&before, rule),
             Command::Ask { id, .. } => {
-                self.watch.accepted.insert(id.clone());
+                self.history.accepted.insert(id.clone());
             }
             Command::AddMember { member, .. } | Command::ReplaceMember { member, .. } => {
                 let id = self
-                    .truth
+                    .log
                     .newest()
                     .members
                     .get(member)
@@ -115,7 +115,7 @@ impl World {
 
     /// Counts the transitions of the newest epoch and of the command's request.
     fn note_progress(&mut self, before: &ClusterState, command: &Command) {
-        let newest = self.truth.newest();
+        let newest = self.log.newest();
         let (from, to) = (names::stage(before), names::stage(newest));
         let id = match command {
             Command::Ask { id, .. }
@@ -126,21 +126,21 @@ impl World {
         };
         let step = id.map(|id| (names::step(before, id), names::step(newest, id)));
         if from != to {
-            self.coverage.passed("reign", from, to);
+            self.coverage.count_transition("reign", from, to);
         }
         match step {
             // Ended requests are pruned immediately.
             Some((from, "none")) if from != "none" => {
-                self.coverage.passed("request", from, "ended")
+                self.coverage.count_transition("request", from, "ended")
             }
-            Some((from, to)) if from != to => self.coverage.passed("request", from, to),
+            Some((from, to)) if from != to => self.coverage.count_transition("request", from, to),
             Some(_) | None => {}
         }
     }
 
-    fn note_least(&mut self, before: &ClusterState, rule: &Rule) {
+    fn note_k_min(&mut self, before: &ClusterState, rule: &SyncQuorum) {
         if before.settings.mode == Mode::Strict {
-            self.watch.least.insert(rule.id, before.settings.k_min);
+            self.history.k_min.insert(rule.id, before.settings.k_min);
         }
     }
 
@@ -149,14 +149,14 @@ impl World {
             return;
         }
         let holder = self
-            .truth
+            .log
             .newest()
             .reign
             .as_ref()
             .map(|reign| reign.holder.clone());
         if let Some(node) = holder.and_then(|name| self.index_of(&name)) {
-            self.watch.primaries.push((epoch, node));
-            self.check_told(epoch, node);
+            self.history.primaries.push((epoch, node));
+            self.check_activated(epoch, node);
         }
     }
 
@@ -177,7 +177,7 @@ impl World {
             }
             // A member that released an epoch had no processes left from it or from earlier epochs,
             // so the remainder of those leases is harmless.
-            let released = self.watch.released.iter();
+            let released = self.history.released.iter();
             let newest = released.rev().find(|(_, by)| **by == node);
             let counts = |epoch: Epoch| newest.is_none_or(|(released, _)| epoch > *released);
             let now = self.local(node);

@@ -30,7 +30,7 @@ struct Contents {
     committed: Option<LogId>,
     applied: Option<LogId>,
     /// The applied commands, as indexes into the world's entry arena.
-    places: Vec<(LogId, u32)>,
+    commands: Vec<(LogId, u32)>,
     memberships: Vec<StoredMembership>,
 }
 
@@ -42,7 +42,7 @@ impl Disk {
     /// Returns the commands applied after the first `count`.
     pub fn applied_after(&self, count: usize) -> Vec<u32> {
         let contents = self.contents();
-        let new = contents.places.get(count..).unwrap_or_default();
+        let new = contents.commands.get(count..).unwrap_or_default();
         new.iter().map(|(_, entry_id)| *entry_id).collect()
     }
 
@@ -50,8 +50,8 @@ impl Disk {
     /// restart.
     pub fn forget_after(&self, count: usize) {
         let mut contents = self.contents();
-        contents.places.truncate(count);
-        let applied = contents.places.last().map(|(log_id, _)| *log_id);
+        contents.commands.truncate(count);
+        let applied = contents.commands.last().map(|(log_id, _)| *log_id);
         contents.applied = applied;
         contents
             .memberships
@@ -127,7 +127,7 @@ impl RaftLogStorage<Types> for Disk {
     }
 
     async fn purge(&mut self, _: LogId) -> Result<(), StorageError<u64>> {
-        Err(never("unexpected log purge"))
+        Err(unsupported("unexpected log purge"))
     }
 }
 
@@ -153,7 +153,7 @@ impl RaftStateMachine<Types> for Disk {
             contents.applied = Some(entry.log_id);
             match entry.payload {
                 EntryPayload::Blank => {}
-                EntryPayload::Normal(entry_id) => contents.places.push((entry.log_id, entry_id)),
+                EntryPayload::Normal(entry_id) => contents.commands.push((entry.log_id, entry_id)),
                 EntryPayload::Membership(membership) => {
                     let stored = StoredMembership::new(Some(entry.log_id), membership);
                     contents.memberships.push(stored);
@@ -171,7 +171,7 @@ impl RaftStateMachine<Types> for Disk {
     async fn begin_receiving_snapshot(
         &mut self,
     ) -> Result<Box<Cursor<Vec<u8>>>, StorageError<u64>> {
-        Err(never("unexpected snapshot transfer"))
+        Err(unsupported("unexpected snapshot transfer"))
     }
 
     async fn install_snapshot(
@@ -179,7 +179,7 @@ impl RaftStateMachine<Types> for Disk {
         _: &SnapshotMeta,
         _: Box<Cursor<Vec<u8>>>,
     ) -> Result<(), StorageError<u64>> {
-        Err(never("unexpected snapshot transfer"))
+        Err(unsupported("unexpected snapshot transfer"))
     }
 
     async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot>, StorageError<u64>> {
@@ -189,11 +189,11 @@ impl RaftStateMachine<Types> for Disk {
 
 impl RaftSnapshotBuilder<Types> for Disk {
     async fn build_snapshot(&mut self) -> Result<Snapshot, StorageError<u64>> {
-        Err(never("unexpected snapshot build"))
+        Err(unsupported("unexpected snapshot build"))
     }
 }
 
 /// Returns the error for a snapshot operation. The simulation never compacts the log.
-fn never(message: &str) -> StorageError<u64> {
+fn unsupported(message: &str) -> StorageError<u64> {
     StorageIOError::write(AnyError::new(&Error::other(message.to_owned()))).into()
 }

@@ -34,7 +34,7 @@ struct Inner {
     /// Leaders that have had no quorum contact for a long time.
     silent: BTreeSet<u64>,
     /// For each (leader, follower), the send time of the newest acknowledged message.
-    heard: BTreeMap<(u64, u64), Instant>,
+    acknowledged_at: BTreeMap<(u64, u64), Instant>,
 }
 
 impl Links {
@@ -44,7 +44,7 @@ impl Links {
             random: Random::new(seed),
             members: BTreeMap::new(),
             silent: BTreeSet::new(),
-            heard: BTreeMap::new(),
+            acknowledged_at: BTreeMap::new(),
         })))
     }
 
@@ -83,7 +83,7 @@ impl Links {
         let inner = self.inner();
         let others = voters.iter().filter(|voter| **voter != own);
         let mut acknowledged: Vec<Instant> = others
-            .filter_map(|voter| inner.heard.get(&(own, *voter)).copied())
+            .filter_map(|voter| inner.acknowledged_at.get(&(own, *voter)).copied())
             .collect();
         acknowledged.sort_unstable_by(|left, right| right.cmp(left));
         match voters.len() / 2 {
@@ -144,7 +144,7 @@ impl Client {
         Some(answer)
     }
 
-    async fn give_up<E: std::error::Error>(
+    async fn time_out<E: std::error::Error>(
         &self,
         action: RPCTypes,
         limit: Duration,
@@ -176,12 +176,12 @@ impl RaftNetwork<Types> for Client {
         };
         let Some(answer) = answer else {
             return Err(self
-                .give_up(RPCTypes::AppendEntries, option.hard_ttl())
+                .time_out(RPCTypes::AppendEntries, option.hard_ttl())
                 .await);
         };
         if !matches!(answer, AppendEntriesResponse::HigherVote(_)) {
             let link = (self.own, self.target);
-            self.links.inner().heard.insert(link, sent);
+            self.links.inner().acknowledged_at.insert(link, sent);
         }
         Ok(answer)
     }
@@ -192,7 +192,7 @@ impl RaftNetwork<Types> for Client {
         option: RPCOption,
     ) -> Result<InstallSnapshotResponse<u64>, CallError<InstallSnapshotError>> {
         Err(self
-            .give_up(RPCTypes::InstallSnapshot, option.hard_ttl())
+            .time_out(RPCTypes::InstallSnapshot, option.hard_ttl())
             .await)
     }
 
@@ -204,7 +204,7 @@ impl RaftNetwork<Types> for Client {
         let request = async |raft: Raft| raft.vote(message).await.ok();
         match self.call(request).await {
             Some(answer) => Ok(answer),
-            None => Err(self.give_up(RPCTypes::Vote, option.hard_ttl()).await),
+            None => Err(self.time_out(RPCTypes::Vote, option.hard_ttl()).await),
         }
     }
 }

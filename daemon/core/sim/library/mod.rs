@@ -41,10 +41,10 @@ type LogId = openraft::LogId<u64>;
 
 /// Schedules whose seed is a multiple of this run on openraft. It is coprime to the number of
 /// kinds, so every kind is covered.
-pub const SHARE: u64 = 199;
+pub const OPENRAFT_INTERVAL: u64 = 199;
 
 /// The openraft instances of all members.
-pub struct Library {
+pub struct RealRaft {
     executor: Executor,
     links: Links,
     members: Vec<Member>,
@@ -57,7 +57,7 @@ struct Member {
 }
 
 /// A member's Raft status.
-pub struct Standing {
+pub struct RaftStatus {
     pub ballot: LeaderVote,
     /// Whether the member leads under `ballot`.
     pub leads: bool,
@@ -66,9 +66,9 @@ pub struct Standing {
     pub learners: Vec<NodeId>,
 }
 
-impl Library {
-    pub fn new(seed: u64, network: &Network, count: usize, now: Micros) -> Library {
-        Library {
+impl RealRaft {
+    pub fn new(seed: u64, network: &Network, count: usize, now: Micros) -> RealRaft {
+        RealRaft {
             executor: Executor::new(seed, now),
             links: Links::new(seed, network.clone()),
             members: (0..count).map(|_| Member::default()).collect(),
@@ -105,7 +105,7 @@ impl Library {
         let raft = Raft::new(own, config, clients, disk.clone(), disk);
         let raft = self
             .executor
-            .ask(raft)
+            .run_now(raft)
             .expect("starting needs no simulated time");
         let raft = raft.expect("storage is readable");
         self.links.join(own, node, raft.clone());
@@ -116,7 +116,7 @@ impl Library {
     pub fn stop(&mut self, node: usize) {
         if let Some((id, raft)) = self.members[node].running.take() {
             self.links.leave(id);
-            let ended = self.executor.ask(async move { raft.shutdown().await });
+            let ended = self.executor.run_now(async move { raft.shutdown().await });
             assert!(
                 ended.is_some(),
                 "openraft did not shut down on member {node}"
@@ -134,7 +134,7 @@ impl Library {
         if let Some(raft) = self.raft(0) {
             let begun = self
                 .executor
-                .ask(async move { raft.initialize(voters).await });
+                .run_now(async move { raft.initialize(voters).await });
             assert!(
                 matches!(begun, Some(Ok(()))),
                 "could not initialize the Raft group: {begun:?}"
@@ -153,7 +153,7 @@ impl Library {
     pub fn elect(&mut self, node: usize) {
         if let Some(raft) = self.raft(node) {
             self.executor
-                .ask(async move { raft.trigger().elect().await });
+                .run_now(async move { raft.trigger().elect().await });
         }
     }
 
@@ -166,7 +166,7 @@ impl Library {
 
     /// Sends a confirmation round as an empty append, as the daemon does. Returns whether the voter
     /// accepts it.
-    pub fn obeys(&mut self, node: usize, vote: LeaderVote) -> bool {
+    pub fn acknowledges_round(&mut self, node: usize, vote: LeaderVote) -> bool {
         let Some(raft) = self.raft(node) else {
             return false;
         };
@@ -178,7 +178,7 @@ impl Library {
         };
         let answer = self
             .executor
-            .ask(async move { raft.append_entries(message).await });
+            .run_now(async move { raft.append_entries(message).await });
         answer.is_some_and(|result| {
             result.is_ok_and(|response| !matches!(response, AppendEntriesResponse::HigherVote(_)))
         })
@@ -211,7 +211,7 @@ impl Library {
         self.members[node].disk.applied_after(count)
     }
 
-    pub fn standing(&self, node: usize) -> Option<Standing> {
+    pub fn status(&self, node: usize) -> Option<RaftStatus> {
         let (id, raft) = self.members[node].running.as_ref()?;
         let metrics = raft.metrics();
         let metrics = metrics.borrow();
@@ -220,7 +220,7 @@ impl Library {
             node: metrics.vote.leader_id().node_id,
         };
         let membership = metrics.membership_config.membership();
-        Some(Standing {
+        Some(RaftStatus {
             ballot,
             leads: metrics.state == ServerState::Leader
                 && metrics.vote.is_committed()
@@ -232,7 +232,7 @@ impl Library {
     }
 
     /// Returns the leader's last quorum contact, if any.
-    pub fn heard_at(&self, id: NodeId, voters: &[NodeId], now: Micros) -> Option<Micros> {
+    pub fn last_quorum_contact(&self, id: NodeId, voters: &[NodeId], now: Micros) -> Option<Micros> {
         let voters: Vec<u64> = voters.iter().map(|voter| voter.0).collect();
         let age = self.links.quorum_age(id.0, &voters)?;
         Some(now.saturating_sub(age.as_micros() as Micros))
@@ -244,7 +244,7 @@ impl Library {
     }
 }
 
-impl Drop for Library {
+impl Drop for RealRaft {
     fn drop(&mut self) {
         self.links.end();
     }

@@ -21,7 +21,7 @@ use crate::queue::Queue;
 use crate::random::Random;
 
 /// Thread-local state for openraft's static runtime functions.
-struct Here {
+struct RuntimeState {
     now: Micros,
     random: Random,
     spawner: LocalSpawner,
@@ -29,10 +29,10 @@ struct Here {
 }
 
 thread_local! {
-    static HERE: RefCell<Option<Here>> = const { RefCell::new(None) };
+    static HERE: RefCell<Option<RuntimeState>> = const { RefCell::new(None) };
 }
 
-fn here<T>(work: impl FnOnce(&mut Here) -> T) -> T {
+fn with_runtime<T>(work: impl FnOnce(&mut RuntimeState) -> T) -> T {
     HERE.with_borrow_mut(|runtime| {
         work(runtime.as_mut().expect("an executor exists on this thread"))
     })
@@ -44,7 +44,7 @@ pub struct Executor(LocalPool);
 impl Executor {
     pub fn new(seed: u64, now: Micros) -> Executor {
         let pool = LocalPool::new();
-        let runtime = Here {
+        let runtime = RuntimeState {
             now,
             random: Random::new(seed),
             spawner: pool.spawner(),
@@ -58,7 +58,7 @@ impl Executor {
     pub fn run_until(&mut self, end: Micros) {
         loop {
             self.0.run_until_stalled();
-            let due = here(|runtime| {
+            let due = with_runtime(|runtime| {
                 let due = runtime.timers.pop_until(end);
                 runtime.now = runtime.now.max(due.as_ref().map_or(end, |(at, _)| *at));
                 due
@@ -71,7 +71,7 @@ impl Executor {
     }
 
     /// Runs a future without advancing time. Returns `None` if it does not complete.
-    pub fn ask<T: 'static>(&mut self, future: impl Future<Output = T> + 'static) -> Option<T> {
+    pub fn run_now<T: 'static>(&mut self, future: impl Future<Output = T> + 'static) -> Option<T> {
         let (sender, mut receiver) = oneshot::channel();
         spawn(async move { drop(sender.send(future.await)) });
         self.0.run_until_stalled();
@@ -81,7 +81,7 @@ impl Executor {
 
 /// Spawns a background task.
 pub fn spawn(task: impl Future<Output = ()> + 'static) {
-    let spawner = here(|runtime| runtime.spawner.clone());
+    let spawner = with_runtime(|runtime| runtime.spawner.clone());
     // Spawning fails only if the executor was dropped.
     let _ = spawner.spawn_local(task);
 }
@@ -136,7 +136,7 @@ impl AsyncRuntime for Lockstep {
     }
 
     fn thread_rng() -> StdRng {
-        StdRng::seed_from_u64(here(|runtime| runtime.random.next()))
+        StdRng::seed_from_u64(with_runtime(|runtime| runtime.random.next()))
     }
 
     fn oneshot<T: Send>() -> (OneshotSender<T>, oneshot::Receiver<T>) {
@@ -156,7 +156,7 @@ impl Future for Sleep {
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
         let until = self.until;
-        if here(|runtime| runtime.now >= until) {
+        if with_runtime(|runtime| runtime.now >= until) {
             return Poll::Ready(());
         }
         let waker = context.waker();
@@ -165,7 +165,7 @@ impl Future for Sleep {
             .as_ref()
             .is_some_and(|registered| registered.will_wake(waker))
         {
-            here(|runtime| runtime.timers.push(until, waker.clone()));
+            with_runtime(|runtime| runtime.timers.push(until, waker.clone()));
             self.waker = Some(waker.clone());
         }
         Poll::Pending
@@ -222,7 +222,7 @@ pub struct Instant(Duration);
 
 impl openraft::Instant for Instant {
     fn now() -> Instant {
-        Instant(Duration::from_micros(here(|runtime| runtime.now)))
+        Instant(Duration::from_micros(with_runtime(|runtime| runtime.now)))
     }
 }
 

@@ -6,11 +6,11 @@ use crate::model::ledger::LedgerEntry;
 use crate::model::request::Step;
 use crate::model::state::{HISTORY_KEPT, HistoryEntry, Pause, REQUESTS_KEPT};
 use crate::model::{
-    Addresses, ClusterState, Epoch, Incarnation, Lsn, Member, MemberKind, MemberName, Phase, Reign,
+    Addresses, ClusterState, Epoch, Incarnation, Lsn, Member, MemberKind, MemberName, Phase, EpochState,
     Request, RequestId, RequestKind, RequestOutcome, Tags, TimelineId,
 };
 
-use super::command::{Command, Founder, Grant, Rejected, Stamp};
+use super::command::{Command, InitialMember, Grant, Rejected, StampedCommand};
 use super::{
     backup, bypass, catalogue, integrity, maintenance, members, missing, restore, rules, schedule,
     settings, snapshot, standby_cluster,
@@ -30,8 +30,8 @@ pub enum Applied {
 /// # Errors
 ///
 /// The command is [`Rejected`], and the state is unchanged.
-pub fn apply(state: &mut ClusterState, index: u64, stamp: &Stamp) -> Result<Applied, Rejected> {
-    let at = At {
+pub fn apply(state: &mut ClusterState, index: u64, stamp: &StampedCommand) -> Result<Applied, Rejected> {
+    let at = EntryContext {
         index,
         unix_ms: stamp.at_unix_ms,
     };
@@ -48,8 +48,8 @@ pub fn apply(state: &mut ClusterState, index: u64, stamp: &Stamp) -> Result<Appl
             }
             state.identity = Some(identity.clone());
             state.settings = (**settings).clone();
-            state.members = members.iter().map(founder).collect();
-            note(
+            state.members = members.iter().map(initial_member).collect();
+            record_history(
                 state,
                 at,
                 "formed",
@@ -96,7 +96,7 @@ pub fn apply(state: &mut ClusterState, index: u64, stamp: &Stamp) -> Result<Appl
         } => settings::change(state, at, change, *expected, by),
         Command::SetPreset { preset } => settings::set_preset(state, at, *preset),
         Command::SettleLease => Ok(changed(state.previous_lease.take().is_some())),
-        Command::Ask { id, kind, by } => ask(state, at, id, kind, by),
+        Command::Ask { id, kind, by } => submit_request(state, at, id, kind, by),
         Command::Step { id, step } => advance(state, id, step),
         Command::End { id, outcome } => end(state, at, id, outcome),
         Command::Schedule(payload) => schedule::schedule(state, at, payload),
@@ -113,14 +113,14 @@ pub fn apply(state: &mut ClusterState, index: u64, stamp: &Stamp) -> Result<Appl
                 by: by.clone(),
                 at_unix_ms: at.unix_ms,
             });
-            note(state, at, "paused", None, by.clone());
+            record_history(state, at, "paused", None, by.clone());
             Ok(Applied::Changed)
         }
         Command::Resume { by } => {
             if state.pause.take().is_none() {
                 return Err(Rejected::Refused("cluster is not paused".to_owned()));
             }
-            note(state, at, "resumed", None, by.clone());
+            record_history(state, at, "resumed", None, by.clone());
             Ok(Applied::Changed)
         }
         Command::AddMember {
@@ -156,11 +156,11 @@ pub fn apply(state: &mut ClusterState, index: u64, stamp: &Stamp) -> Result<Appl
             member,
             outcome,
         } => backup::end(state, at, *run, member, outcome),
-        Command::TellBackups { stored, gone } => Ok(catalogue::tell(state, stored, gone)),
-        Command::TellBypass(report) => bypass::tell(state, at, report),
-        Command::TellMissing(report, at_risk) => missing::tell(state, at, report, at_risk),
-        Command::LeadStandbys { member, why } => standby_cluster::lead(state, at, member, why),
-        Command::BeginOn { timeline } => standby_cluster::begin_on(state, at, *timeline),
+        Command::TellBackups { stored, gone } => Ok(catalogue::update(state, stored, gone)),
+        Command::TellBypass(report) => bypass::record(state, at, report),
+        Command::TellMissing(report, at_risk) => missing::record(state, at, report, at_risk),
+        Command::LeadStandbys { member, why } => standby_cluster::set_leader(state, at, member, why),
+        Command::BeginOn { timeline } => standby_cluster::reset_ledger(state, at, *timeline),
         Command::Restored {
             member,
             origin,
@@ -169,7 +169,7 @@ pub fn apply(state: &mut ClusterState, index: u64, stamp: &Stamp) -> Result<Appl
         Command::BeginRestore { id, wish: spec } => restore::begin(state, at, id, spec),
         Command::RestoreCopied { id, member, copy } => restore::copied(state, at, id, member, copy),
         Command::FailRestore { id, why } => restore::fail(state, at, id, why),
-        Command::TurnGeneration { restore } => restore::turn(state, at, restore),
+        Command::TurnGeneration { restore } => restore::switch_generation(state, at, restore),
         Command::ConfirmRestore { id, by } => restore::confirm(state, at, id, by),
         Command::UndoRestore { id, by } => restore::undo(state, at, id, by),
         Command::RequestScrub { by } => Ok(integrity::request_scrub(state, at, by)),
@@ -182,7 +182,7 @@ pub fn apply(state: &mut ClusterState, index: u64, stamp: &Stamp) -> Result<Appl
 
 /// The log index and timestamp of the entry being applied. The timestamp is for display only.
 #[derive(Clone, Copy)]
-pub(super) struct At {
+pub(super) struct EntryContext {
     pub(super) index: u64,
     pub(super) unix_ms: u64,
 }
@@ -195,7 +195,7 @@ pub(super) fn changed(is_changed: bool) -> Applied {
     }
 }
 
-fn founder(founder: &Founder) -> (MemberName, Member) {
+fn initial_member(founder: &InitialMember) -> (MemberName, Member) {
     let addresses = Addresses {
         peer: founder.peer.clone(),
         ..Addresses::default()
@@ -211,9 +211,9 @@ fn founder(founder: &Founder) -> (MemberName, Member) {
     (founder.name.clone(), member)
 }
 
-pub(super) fn note(
+pub(super) fn record_history(
     state: &mut ClusterState,
-    at: At,
+    at: EntryContext,
     kind: &str,
     member: Option<&MemberName>,
     reason: String,
@@ -258,7 +258,7 @@ fn describe(
     Ok(changed(*member != before))
 }
 
-fn initialize(state: &mut ClusterState, at: At, name: &MemberName) -> Result<Applied, Rejected> {
+fn initialize(state: &mut ClusterState, at: EntryContext, name: &MemberName) -> Result<Applied, Rejected> {
     if state.system_identifier.is_some() {
         return Err(Rejected::WrongMoment(
             "the cluster is already initialized".to_owned(),
@@ -270,7 +270,7 @@ fn initialize(state: &mut ClusterState, at: At, name: &MemberName) -> Result<App
         )));
     }
     state.initializer = Some(name.clone());
-    note(
+    record_history(
         state,
         at,
         "initialize",
@@ -282,7 +282,7 @@ fn initialize(state: &mut ClusterState, at: At, name: &MemberName) -> Result<App
 
 fn initialized(
     state: &mut ClusterState,
-    at: At,
+    at: EntryContext,
     name: &MemberName,
     system_identifier: u64,
     timeline: TimelineId,
@@ -303,7 +303,7 @@ fn initialized(
     }
     state.system_identifier = Some(system_identifier);
     state.ledger.base = timeline;
-    note(
+    record_history(
         state,
         at,
         "initialized",
@@ -313,7 +313,7 @@ fn initialized(
     Ok(Applied::Changed)
 }
 
-fn phase_word(phase: Phase) -> String {
+fn phase_name(phase: Phase) -> String {
     match phase {
         Phase::Granted => "granted",
         Phase::Revoked => "revoked",
@@ -324,7 +324,7 @@ fn phase_word(phase: Phase) -> String {
 
 /// Starts a new epoch, provided that the epoch, phase, incarnation and live sync quorums are
 /// unchanged since the leader decided (compare-and-set).
-fn apply_grant(state: &mut ClusterState, at: At, grant: &Grant) -> Result<Applied, Rejected> {
+fn apply_grant(state: &mut ClusterState, at: EntryContext, grant: &Grant) -> Result<Applied, Rejected> {
     let expected = state.epoch().next();
     if grant.epoch != expected {
         return Err(Rejected::WrongEpoch {
@@ -337,7 +337,7 @@ fn apply_grant(state: &mut ClusterState, at: At, grant: &Grant) -> Result<Applie
     {
         return Err(Rejected::WrongPhase {
             epoch: epoch_state.epoch,
-            phase: phase_word(epoch_state.phase),
+            phase: phase_name(epoch_state.phase),
             needed: "revoked or released",
         });
     }
@@ -380,7 +380,7 @@ fn apply_grant(state: &mut ClusterState, at: At, grant: &Grant) -> Result<Applie
         fork: None,
     });
     state.fast_forward = None;
-    state.reign = Some(Reign {
+    state.reign = Some(EpochState {
         epoch: grant.epoch,
         holder: grant.member.clone(),
         incarnation: grant.incarnation,
@@ -397,7 +397,7 @@ fn apply_grant(state: &mut ClusterState, at: At, grant: &Grant) -> Result<Applie
         .as_ref()
         .map(|loss| format!("; may be lost: {loss}"))
         .unwrap_or_default();
-    note(
+    record_history(
         state,
         at,
         "granted",
@@ -408,7 +408,7 @@ fn apply_grant(state: &mut ClusterState, at: At, grant: &Grant) -> Result<Applie
 }
 
 /// The latest epoch's state, provided that it is `epoch`.
-pub(super) fn reign_mut(state: &mut ClusterState, epoch: Epoch) -> Result<&mut Reign, Rejected> {
+pub(super) fn epoch_state_mut(state: &mut ClusterState, epoch: Epoch) -> Result<&mut EpochState, Rejected> {
     let current = state.epoch();
     match &mut state.reign {
         Some(epoch_state) if epoch_state.epoch == epoch => Ok(epoch_state),
@@ -419,37 +419,37 @@ pub(super) fn reign_mut(state: &mut ClusterState, epoch: Epoch) -> Result<&mut R
     }
 }
 
-pub(super) fn needs_granted(epoch_state: &Reign) -> Result<(), Rejected> {
+pub(super) fn require_granted(epoch_state: &EpochState) -> Result<(), Rejected> {
     if epoch_state.phase == Phase::Granted {
         return Ok(());
     }
     Err(Rejected::WrongPhase {
         epoch: epoch_state.epoch,
-        phase: phase_word(epoch_state.phase),
+        phase: phase_name(epoch_state.phase),
         needed: "granted",
     })
 }
 
 fn revoke(
     state: &mut ClusterState,
-    at: At,
+    at: EntryContext,
     epoch: Epoch,
     reason: &str,
 ) -> Result<Applied, Rejected> {
-    let epoch_state = reign_mut(state, epoch)?;
+    let epoch_state = epoch_state_mut(state, epoch)?;
     if epoch_state.phase != Phase::Granted {
         return Ok(Applied::Unchanged);
     }
     epoch_state.phase = Phase::Revoked;
     epoch_state.ended_because = Some(reason.to_owned());
     let holder = epoch_state.holder.clone();
-    note(state, at, "revoked", Some(&holder), reason.to_owned());
+    record_history(state, at, "revoked", Some(&holder), reason.to_owned());
     Ok(Applied::Changed)
 }
 
 fn release(
     state: &mut ClusterState,
-    at: At,
+    at: EntryContext,
     epoch: Epoch,
     member: &MemberName,
     reason: &str,
@@ -459,7 +459,7 @@ fn release(
     if epoch < state.epoch() {
         return Ok(Applied::Unchanged);
     }
-    let epoch_state = reign_mut(state, epoch)?;
+    let epoch_state = epoch_state_mut(state, epoch)?;
     if epoch_state.holder != *member {
         return Err(Rejected::Refused(format!(
             "{member} does not hold epoch {epoch}"
@@ -472,18 +472,18 @@ fn release(
     epoch_state
         .ended_because
         .get_or_insert_with(|| reason.to_owned());
-    note(state, at, "released", Some(member), reason.to_owned());
+    record_history(state, at, "released", Some(member), reason.to_owned());
     Ok(Applied::Changed)
 }
 
 fn promoted(
     state: &mut ClusterState,
-    at: At,
+    at: EntryContext,
     epoch: Epoch,
     member: &MemberName,
     fork: Lsn,
 ) -> Result<Applied, Rejected> {
-    let epoch_state = reign_mut(state, epoch)?;
+    let epoch_state = epoch_state_mut(state, epoch)?;
     if epoch_state.holder != *member {
         return Err(Rejected::Refused(format!(
             "{member} does not hold epoch {epoch}"
@@ -513,13 +513,13 @@ fn promoted(
     {
         entry.fork = Some(fork);
     }
-    note(state, at, "promoted", Some(member), String::new());
+    record_history(state, at, "promoted", Some(member), String::new());
     Ok(Applied::Changed)
 }
 
-fn ask(
+fn submit_request(
     state: &mut ClusterState,
-    at: At,
+    at: EntryContext,
     id: &RequestId,
     kind: &RequestKind,
     by: &str,
@@ -541,14 +541,14 @@ fn ask(
         ..
     } = kind
     {
-        give_up_copies(state, at, member, by);
+        cancel_reinits(state, at, member, by);
     }
-    record(state, at, id, kind, None, by);
+    record_request(state, at, id, kind, None, by);
     Ok(Applied::Changed)
 }
 
 /// Fails the member's open reinit requests, which a forced reinit supersedes.
-fn give_up_copies(state: &mut ClusterState, at: At, member: &MemberName, by: &str) {
+fn cancel_reinits(state: &mut ClusterState, at: EntryContext, member: &MemberName, by: &str) {
     let is_reinit = |kind: &RequestKind| matches!(kind, RequestKind::Reinit { member: target, .. } if target == member);
     let reason = format!("given up for another one by {by}");
     let mut ended = 0;
@@ -562,14 +562,14 @@ fn give_up_copies(state: &mut ClusterState, at: At, member: &MemberName, by: &st
     }
     if ended > 0 {
         let text = format!("reinit of {member} {reason}");
-        note(state, at, "request-ended", None, text);
+        record_history(state, at, "request-ended", None, text);
     }
 }
 
 /// Records a request that has already been validated.
-pub(super) fn record(
+pub(super) fn record_request(
     state: &mut ClusterState,
-    at: At,
+    at: EntryContext,
     id: &RequestId,
     kind: &RequestKind,
     limit_ms: Option<u64>,
@@ -585,8 +585,8 @@ pub(super) fn record(
         limit_ms,
     };
     state.requests.insert(id.clone(), request);
-    forget_old_requests(state);
-    note(
+    trim_requests(state);
+    record_history(
         state,
         at,
         "request",
@@ -596,7 +596,7 @@ pub(super) fn record(
 }
 
 /// Checks that `name` is a member that runs PostgreSQL.
-pub(super) fn with_a_server(state: &ClusterState, name: &MemberName) -> Result<(), Rejected> {
+pub(super) fn require_database(state: &ClusterState, name: &MemberName) -> Result<(), Rejected> {
     match state.members.get(name).map(|member| member.kind) {
         None => Err(Rejected::UnknownMember(name.clone())),
         Some(MemberKind::Witness) => Err(Rejected::Refused(format!(
@@ -607,9 +607,9 @@ pub(super) fn with_a_server(state: &ClusterState, name: &MemberName) -> Result<(
 }
 
 pub(super) fn check_request(state: &ClusterState, kind: &RequestKind) -> Result<(), Rejected> {
-    let target = kind.names();
+    let target = kind.named_member();
     if let Some(name) = target {
-        with_a_server(state, name)?;
+        require_database(state, name)?;
     }
     let holder = state.granted().map(|epoch_state| &epoch_state.holder);
     if kind.moves_primary() {
@@ -660,7 +660,7 @@ pub(super) fn check_request(state: &ClusterState, kind: &RequestKind) -> Result<
     Ok(())
 }
 
-fn forget_old_requests(state: &mut ClusterState) {
+fn trim_requests(state: &mut ClusterState) {
     while state.requests.len() > REQUESTS_KEPT {
         let oldest = state
             .requests
@@ -700,7 +700,7 @@ fn advance(state: &mut ClusterState, id: &RequestId, step: &Step) -> Result<Appl
 
 fn end(
     state: &mut ClusterState,
-    at: At,
+    at: EntryContext,
     id: &RequestId,
     outcome: &RequestOutcome,
 ) -> Result<Applied, Rejected> {
@@ -712,6 +712,6 @@ fn end(
             format!("{} failed: {reason}", request.kind.verb())
         }
     };
-    note(state, at, "request-ended", None, text);
+    record_history(state, at, "request-ended", None, text);
     Ok(Applied::Changed)
 }

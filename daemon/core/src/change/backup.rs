@@ -4,17 +4,17 @@
 //! is invalid if a new epoch began while it was taken.
 
 use crate::model::backup_run::{
-    ATTEMPTS, BackupOutcome, BackupRun, BackupStage, RUNS_KEPT, RunKind,
+    MAX_RUN_ATTEMPTS, BackupOutcome, BackupRun, BackupStage, RUNS_KEPT, RunKind,
 };
 use crate::model::{ClusterState, MemberKind, MemberName, Verification, units};
 
-use super::apply::{Applied, At, note};
+use super::apply::{Applied, EntryContext, record_history};
 use super::command::Rejected;
 
 /// Starts a run. If two leaders propose the same run, the second proposal is rejected.
 pub(in crate::change) fn begin(
     state: &mut ClusterState,
-    at: At,
+    at: EntryContext,
     (kind, due_unix_ms): (RunKind, u64),
     taker: &MemberName,
     daemon_start: &str,
@@ -52,9 +52,9 @@ pub(in crate::change) fn begin(
         epoch,
         stage: BackupStage::Running,
     });
-    forget(state, kind);
-    let text = format!("by schedule, attempt {attempt} of {ATTEMPTS}");
-    note(state, at, kind.word(), Some(taker), text);
+    trim_runs(state, kind);
+    let text = format!("by schedule, attempt {attempt} of {MAX_RUN_ATTEMPTS}");
+    record_history(state, at, kind.as_str(), Some(taker), text);
     Ok(Applied::Changed)
 }
 
@@ -67,14 +67,14 @@ fn attempt(newest: Option<&BackupRun>, kind: RunKind, due_unix_ms: u64) -> Resul
         return Err(Rejected::Refused(format!(
             "{} is already running a {}; only one can run at a time",
             newest.taker,
-            kind.word()
+            kind.as_str()
         )));
     }
     if newest.due_unix_ms < due_unix_ms {
         return Ok(1);
     }
     let is_same = newest.due_unix_ms == due_unix_ms;
-    match is_same && newest.failed_at().is_some() && newest.attempt < ATTEMPTS {
+    match is_same && newest.failed_at().is_some() && newest.attempt < MAX_RUN_ATTEMPTS {
         true => Ok(newest.attempt + 1),
         false => Err(Rejected::Refused(format!(
             "this occurrence of {} has already been handled",
@@ -84,7 +84,7 @@ fn attempt(newest: Option<&BackupRun>, kind: RunKind, due_unix_ms: u64) -> Resul
 }
 
 /// Removes the oldest runs of this kind, except the latest successful one.
-fn forget(state: &mut ClusterState, kind: RunKind) {
+fn trim_runs(state: &mut ClusterState, kind: RunKind) {
     while state.runs(kind).count() > RUNS_KEPT {
         let last_success = state.newest_success(kind).map(|run| run.index);
         let mut runs = state.backup_runs.iter();
@@ -100,7 +100,7 @@ fn forget(state: &mut ClusterState, kind: RunKind) {
 /// Records the end of a run. Idempotent.
 pub(in crate::change) fn end(
     state: &mut ClusterState,
-    at: At,
+    at: EntryContext,
     run: u64,
     member: &MemberName,
     outcome: &BackupOutcome,
@@ -118,7 +118,7 @@ pub(in crate::change) fn end(
     if backup_run.taker != *member {
         return Err(Rejected::Refused(format!(
             "the {} at log index {run} is run by {}, not {member}",
-            backup_run.what.word(),
+            backup_run.what.as_str(),
             backup_run.taker
         )));
     }
@@ -127,14 +127,14 @@ pub(in crate::change) fn end(
             true => Ok(Applied::Unchanged),
             false => Err(Rejected::Refused(format!(
                 "the {} at log index {run} has already ended",
-                backup_run.what.word()
+                backup_run.what.as_str()
             ))),
         };
     }
-    if !outcome.is_of(backup_run.what) {
+    if !outcome.matches_kind(backup_run.what) {
         return Err(Rejected::Refused(format!(
             "invalid outcome for a {} run",
-            backup_run.what.word()
+            backup_run.what.as_str()
         )));
     }
     let outcome = match outcome {
@@ -159,29 +159,29 @@ pub(in crate::change) fn end(
             ("completed", format!("{id}, {bytes} bytes"))
         }
         (BackupOutcome::Pruned { what }, None) => ("completed", what.clone()),
-        (BackupOutcome::Verified(verification), None) => ("completed", verified(verification)),
+        (BackupOutcome::Verified(verification), None) => ("completed", describe_verification(verification)),
         (BackupOutcome::Failed { why: error }, None) => ("failed", error.clone()),
     };
-    let what = format!("{}-{result}", backup_run.what.word());
+    let what = format!("{}-{result}", backup_run.what.as_str());
     let taker = backup_run.taker.clone();
     backup_run.stage = BackupStage::Ended {
         at_unix_ms: at.unix_ms,
         outcome,
     };
-    note(state, at, &what, Some(&taker), text);
+    record_history(state, at, &what, Some(&taker), text);
     Ok(Applied::Changed)
 }
 
-fn verified(verification: &Verification) -> String {
+fn describe_verification(verification: &Verification) -> String {
     let rto = verification.rto_ms.map_or_else(String::new, |ms| {
         let length = std::time::Duration::from_millis(ms);
         format!(", first answer after {}", units::show_duration(length))
     });
     format!(
         "{} {}, level {}, {} bytes{rto}",
-        verification.verdict.word(),
+        verification.verdict.as_str(),
         verification.backup.as_deref().unwrap_or_default(),
-        verification.level.word(),
+        verification.level.as_str(),
         verification.bytes
     )
 }

@@ -1,16 +1,16 @@
 //! Records commits that bypassed synchronous replication in the history.
 
 use crate::model::ClusterState;
-use crate::model::bypass::Bypass;
+use crate::model::bypass::SyncBypass;
 
-use super::apply::{Applied, At, note};
+use super::apply::{Applied, EntryContext, record_history};
 use super::command::Rejected;
 
 /// Records the primary's bypasses, as relayed by the leader.
-pub(in crate::change) fn tell(
+pub(in crate::change) fn record(
     state: &mut ClusterState,
-    at: At,
-    report: &Bypass,
+    at: EntryContext,
+    report: &SyncBypass,
 ) -> Result<Applied, Rejected> {
     let is_primary = state
         .granted()
@@ -57,7 +57,7 @@ pub(in crate::change) fn tell(
         lines.push(("strangers-ended", text));
     }
     for (kind, text) in lines {
-        note(state, at, kind, Some(&report.member), text);
+        record_history(state, at, kind, Some(&report.member), text);
     }
     state.bypass = Some(report.clone());
     Ok(Applied::Changed)

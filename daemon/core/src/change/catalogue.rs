@@ -5,7 +5,7 @@ use crate::model::catalogue::{BACKUPS_KEPT, CataloguedBackup};
 
 use super::apply::{Applied, changed};
 
-pub(in crate::change) fn tell(
+pub(in crate::change) fn update(
     state: &mut ClusterState,
     stored: &[CataloguedBackup],
     gone: &[String],

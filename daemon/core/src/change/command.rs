@@ -5,19 +5,19 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::model::backup_run::{BackupOutcome, RunKind};
-use crate::model::bypass::Bypass;
+use crate::model::bypass::SyncBypass;
 use crate::model::catalogue::CataloguedBackup;
 use crate::model::lease::Preset;
 use crate::model::member::{Addresses, SealReport, Tags};
-use crate::model::missing::MissingTold;
+use crate::model::missing::MissingMembers;
 use crate::model::request::{RequestKind, RequestOutcome, Step};
-use crate::model::restore::{RestoreWish, RestoredCopy};
-use crate::model::schedule::{Due, Slot, Work};
+use crate::model::restore::{RestoreSpec, RestoredCopy};
+use crate::model::schedule::{DueTime, ScheduleSlot, ScheduledAction};
 use crate::model::settings::Durability;
 use crate::model::snapshot::{MemberPart, Origin, SnapshotFile};
 use crate::model::state::{FastForward, Identity};
 use crate::model::{
-    Epoch, Incarnation, Lsn, MemberKind, MemberName, NodeId, RequestId, Rule, RuleId, Settings,
+    Epoch, Incarnation, Lsn, MemberKind, MemberName, NodeId, RequestId, SyncQuorum, SyncQuorumId, Settings,
     SettingsChange, SnapshotId, TimelineId,
 };
 
@@ -25,7 +25,7 @@ use crate::model::{
 /// in the history and never affects whether the command is accepted.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Stamp {
+pub struct StampedCommand {
     /// The command format version. A member stops if it encounters an unknown version.
     pub version: u16,
     /// The proposer's time, in Unix milliseconds.
@@ -40,7 +40,7 @@ pub const COMMAND_VERSION: u16 = 1;
 /// An initial member of the Raft group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Founder {
+pub struct InitialMember {
     /// The member name.
     pub name: MemberName,
     /// The Raft node id: the member's position in the sorted member list.
@@ -60,7 +60,7 @@ pub enum Command {
         /// The cluster's identity.
         identity: Identity,
         /// The initial members.
-        members: Vec<Founder>,
+        members: Vec<InitialMember>,
         /// The initial settings.
         settings: Box<Settings>,
     },
@@ -129,7 +129,7 @@ pub enum Command {
     /// Proposes a new sync quorum, which becomes live in addition to the existing ones.
     Propose {
         /// The quorum. Its id must be the latest id plus one.
-        rule: Rule,
+        rule: SyncQuorum,
     },
     /// Records that a sync quorum has flushed every commit acknowledged so far. Older quorums are
     /// removed, and after the epoch's first activation the primary accepts clients.
@@ -137,7 +137,7 @@ pub enum Command {
         /// The current epoch.
         epoch: Epoch,
         /// The quorum to activate.
-        rule: RuleId,
+        rule: SyncQuorumId,
         /// The LSN that the quorum has flushed.
         at: Lsn,
         /// The standbys that have flushed it: at least `k` members of the quorum.
@@ -149,7 +149,7 @@ pub enum Command {
         /// The current epoch.
         epoch: Epoch,
         /// The quorum to withdraw.
-        rule: RuleId,
+        rule: SyncQuorumId,
     },
     /// Changes the synchronous replication settings. The leader then adjusts the sync quorum step
     /// by step.
@@ -195,11 +195,11 @@ pub enum Command {
         outcome: RequestOutcome,
     },
     /// Schedules a switchover or restart.
-    Schedule(Box<Scheduling>),
+    Schedule(Box<ScheduleSpec>),
     /// Cancels a scheduled action.
     Unschedule {
         /// The slot to clear.
-        slot: Slot,
+        slot: ScheduleSlot,
         /// The actor.
         by: String,
     },
@@ -216,7 +216,7 @@ pub enum Command {
         why: String,
     },
     /// Puts a member into maintenance mode.
-    BeginMaintenance(Box<MaintenanceWish>),
+    BeginMaintenance(Box<MaintenanceSpec>),
     /// Takes a member out of maintenance mode.
     EndMaintenance {
         /// The member.
@@ -273,7 +273,7 @@ pub enum Command {
         /// The id chosen by the member that received the request.
         id: SnapshotId,
         /// The snapshot's parameters.
-        wish: SnapshotWish,
+        wish: SnapshotSpec,
     },
     /// Adds a member's part to a snapshot.
     DescribeSnapshot {
@@ -336,10 +336,10 @@ pub enum Command {
         gone: Vec<String>,
     },
     /// Records in the history that commits bypassed synchronous replication.
-    TellBypass(Box<Bypass>),
+    TellBypass(Box<SyncBypass>),
     /// Records in the history that a failover is waiting for members, with a description of the
     /// data at risk without them.
-    TellMissing(Box<MissingTold>, String),
+    TellMissing(Box<MissingMembers>, String),
     /// Chooses the standby leader of a standby cluster. It streams from the remote primary, and the
     /// other members stream from it.
     LeadStandbys {
@@ -369,7 +369,7 @@ pub enum Command {
         /// The id chosen by the client.
         id: RequestId,
         /// The restore's parameters.
-        wish: Box<RestoreWish>,
+        wish: Box<RestoreSpec>,
     },
     /// Records that the restored copy is complete and ends at the recovery target.
     RestoreCopied {
@@ -428,13 +428,13 @@ pub enum Command {
 /// The parameters of a scheduled action.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Scheduling {
+pub struct ScheduleSpec {
     /// The id of the resulting request, chosen by the client.
     pub id: RequestId,
     /// The action.
-    pub work: Work,
+    pub work: ScheduledAction,
     /// When the action is due.
-    pub due: Due,
+    pub due: DueTime,
     /// Whether to replace an existing schedule in the same slot. Otherwise that causes a rejection.
     pub replaces: bool,
     /// The actor and the reason.
@@ -444,7 +444,7 @@ pub struct Scheduling {
 /// The parameters of a maintenance window.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct MaintenanceWish {
+pub struct MaintenanceSpec {
     /// The member.
     pub member: MemberName,
     /// When maintenance ends automatically, in Unix milliseconds.
@@ -460,7 +460,7 @@ pub struct MaintenanceWish {
 /// The parameters of a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct SnapshotWish {
+pub struct SnapshotSpec {
     /// The member that is backed up and keeps the file.
     pub taker: MemberName,
     /// The public keys to encrypt for. Empty for no encryption.
@@ -487,11 +487,11 @@ pub struct Grant {
     /// The end of its WAL.
     pub start: Lsn,
     /// The epoch's first sync quorum.
-    pub first_rule: Rule,
+    pub first_rule: SyncQuorum,
     /// The sealed members from which it was chosen.
     pub sealed: Vec<SealReport>,
     /// The ids of the sync quorums that were live at the time of the decision.
-    pub live: Vec<RuleId>,
+    pub live: Vec<SyncQuorumId>,
     /// The reason code.
     pub reason: String,
     /// A description of the possible data loss, if any.
@@ -550,12 +550,12 @@ pub enum Rejected {
     TooManyProposals(usize),
     /// Only a proposal can be withdrawn, not the epoch's first or the activated sync quorum.
     #[error("synchronous quorum {0} is not an open proposal of this epoch")]
-    NotAProposal(RuleId),
+    NotAProposal(SyncQuorumId),
     /// Too few members of the sync quorum have flushed the LSN.
     #[error("synchronous quorum {rule} requires {needed} acknowledgements, but has {have}")]
     NotConfirmed {
         /// The quorum's id.
-        rule: RuleId,
+        rule: SyncQuorumId,
         /// The number of acknowledgements required.
         needed: u32,
         /// The number of quorum members, with matching incarnation, that have acknowledged.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::model::view::Seen;
+use crate::model::view::ReceivedReport;
 use crate::model::{ClusterState, MemberName, RecoverySetting, SettingsChange};
 
 use super::command::{Command, Rejected};
@@ -151,7 +151,7 @@ fn schedules_backup_types(settings: &[RecoverySetting]) -> bool {
 pub fn check(
     required: u32,
     state: &ClusterState,
-    reports: &BTreeMap<MemberName, Seen>,
+    reports: &BTreeMap<MemberName, ReceivedReport>,
 ) -> Result<(), Rejected> {
     let version = |name: &MemberName| reports.get(name)?.report.health.feature_version;
     let older: Vec<&str> = state

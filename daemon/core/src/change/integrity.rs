@@ -2,27 +2,27 @@
 
 use crate::model::{ClusterState, MemberName};
 
-use super::apply::{Applied, At, note, with_a_server};
+use super::apply::{Applied, EntryContext, record_history, require_database};
 use super::command::Rejected;
 
-pub(in crate::change) fn request_scrub(state: &mut ClusterState, at: At, by: &str) -> Applied {
+pub(in crate::change) fn request_scrub(state: &mut ClusterState, at: EntryContext, by: &str) -> Applied {
     state.integrity.requested = Some(at.index);
-    note(state, at, "scrub-requested", None, by.to_owned());
+    record_history(state, at, "scrub-requested", None, by.to_owned());
     Applied::Changed
 }
 
 pub(in crate::change) fn record(
     state: &mut ClusterState,
-    at: At,
+    at: EntryContext,
     member: &MemberName,
     detail: &str,
 ) -> Result<Applied, Rejected> {
-    with_a_server(state, member)?;
+    require_database(state, member)?;
     if state.integrity.corrupt.contains_key(member) {
         return Ok(Applied::Unchanged);
     }
     state.integrity.corrupt.insert(member.clone(), at.index);
-    note(
+    record_history(
         state,
         at,
         "corruption-found",
@@ -32,11 +32,11 @@ pub(in crate::change) fn record(
     Ok(Applied::Changed)
 }
 
-pub(in crate::change) fn clear(state: &mut ClusterState, at: At, member: &MemberName) -> Applied {
+pub(in crate::change) fn clear(state: &mut ClusterState, at: EntryContext, member: &MemberName) -> Applied {
     if state.integrity.corrupt.remove(member).is_none() {
         return Applied::Unchanged;
     }
     let reason = "a complete scrub found no damage".to_owned();
-    note(state, at, "corruption-cleared", Some(member), reason);
+    record_history(state, at, "corruption-cleared", Some(member), reason);
     Applied::Changed
 }

@@ -46,7 +46,7 @@ pub fn check(state: &ClusterState) -> Vec<String> {
         // After a restore is undone, the pre-restore sync quorums are live again until the next
         // grant.
         if epoch_state.is_activated
-            && !state.has_turned()
+            && !state.is_new_generation()
             && let Some(old) = state
                 .live_rules
                 .iter()

@@ -2,23 +2,23 @@
 
 use crate::model::{ClusterState, Maintenance, MemberName};
 
-use super::apply::{self, Applied, At, note};
-use super::command::{MaintenanceWish, Rejected};
+use super::apply::{self, Applied, EntryContext, record_history};
+use super::command::{MaintenanceSpec, Rejected};
 
 /// Starts maintenance, or changes its end time.
 pub(in crate::change) fn begin(
     state: &mut ClusterState,
-    at: At,
-    spec: &MaintenanceWish,
+    at: EntryContext,
+    spec: &MaintenanceSpec,
 ) -> Result<Applied, Rejected> {
-    let MaintenanceWish {
+    let MaintenanceSpec {
         member,
         until_unix_ms,
         until,
         force,
         by,
     } = spec;
-    apply::with_a_server(state, member)?;
+    apply::require_database(state, member)?;
     if state
         .granted()
         .is_some_and(|epoch_state| epoch_state.holder == *member)
@@ -35,7 +35,7 @@ pub(in crate::change) fn begin(
         existing.until_unix_ms = *until_unix_ms;
         existing.by.clone_from(by);
     } else {
-        if let Some(risk) = missed(state, member).filter(|_| !force) {
+        if let Some(risk) = lost_redundancy(state, member).filter(|_| !force) {
             return Err(Rejected::Refused(format!(
                 "{risk}; use --force to proceed anyway"
             )));
@@ -50,13 +50,13 @@ pub(in crate::change) fn begin(
         );
     }
     let text = format!("until {until}, by {by}");
-    note(state, at, "maintenance", Some(member), text);
+    record_history(state, at, "maintenance", Some(member), text);
     Ok(Applied::Changed)
 }
 
 /// Describes the fault tolerance that the cluster would lose without this member, based on tags and
 /// settings.
-fn missed(state: &ClusterState, member: &MemberName) -> Option<String> {
+fn lost_redundancy(state: &ClusterState, member: &MemberName) -> Option<String> {
     let holder = state.granted().map(|epoch_state| &epoch_state.holder);
     let others = || {
         let all = state.databases().map(|(name, _)| name);
@@ -85,7 +85,7 @@ fn missed(state: &ClusterState, member: &MemberName) -> Option<String> {
 /// Ends maintenance.
 pub(in crate::change) fn end(
     state: &mut ClusterState,
-    at: At,
+    at: EntryContext,
     member: &MemberName,
     by: &str,
 ) -> Result<Applied, Rejected> {
@@ -95,6 +95,6 @@ pub(in crate::change) fn end(
     if state.maintenance.remove(member).is_none() {
         return Err(Rejected::Refused(format!("{member} is not in maintenance")));
     }
-    note(state, at, "maintenance-ended", Some(member), by.to_owned());
+    record_history(state, at, "maintenance-ended", Some(member), by.to_owned());
     Ok(Applied::Changed)
 }

@@ -2,7 +2,7 @@
 
 use crate::model::{Addresses, ClusterState, Member, MemberKind, MemberName, NodeId, Tags};
 
-use super::apply::{Applied, At, member_mut, note};
+use super::apply::{Applied, EntryContext, member_mut, record_history};
 use super::command::Rejected;
 use super::settings;
 
@@ -10,7 +10,7 @@ use super::settings;
 /// up.
 pub(in crate::change) fn add(
     state: &mut ClusterState,
-    at: At,
+    at: EntryContext,
     (name, kind, peer): (&MemberName, MemberKind, &str),
     by: &str,
 ) -> Result<Applied, Rejected> {
@@ -46,7 +46,7 @@ pub(in crate::change) fn add(
     };
     state.members.insert(name.clone(), member);
     let text = format!("id {node} by {by}");
-    note(state, at, "member-added", Some(name), text);
+    record_history(state, at, "member-added", Some(name), text);
     Ok(Applied::Changed)
 }
 
@@ -54,7 +54,7 @@ pub(in crate::change) fn add(
 /// in a live sync quorum, because it may hold the only copy of an acknowledged commit.
 pub(in crate::change) fn remove(
     state: &mut ClusterState,
-    at: At,
+    at: EntryContext,
     name: &MemberName,
     force: bool,
     by: &str,
@@ -62,10 +62,10 @@ pub(in crate::change) fn remove(
     if !state.members.contains_key(name) {
         return Err(Rejected::UnknownMember(name.clone()));
     }
-    if let Some(reason) = needed(state, name) {
+    if let Some(reason) = removal_blocker(state, name) {
         return Err(Rejected::Refused(reason));
     }
-    if let Some(reason) = missed(state, name).filter(|_| !force) {
+    if let Some(reason) = lost_redundancy(state, name).filter(|_| !force) {
         return Err(Rejected::Refused(format!(
             "{reason}; use --force to proceed anyway"
         )));
@@ -82,13 +82,13 @@ pub(in crate::change) fn remove(
     state.members.remove(name);
     state.maintenance.remove(name);
     state.integrity.corrupt.remove(name);
-    settings::put_in_force(state, at, next, by);
-    note(state, at, "member-removed", Some(name), by.to_owned());
+    settings::store_revision(state, at, next, by);
+    record_history(state, at, "member-removed", Some(name), by.to_owned());
     Ok(Applied::Changed)
 }
 
 /// Why the member cannot be removed now.
-fn needed(state: &ClusterState, name: &MemberName) -> Option<String> {
+fn removal_blocker(state: &ClusterState, name: &MemberName) -> Option<String> {
     let Some(epoch_state) = state
         .granted()
         .filter(|epoch_state| epoch_state.is_activated)
@@ -129,7 +129,7 @@ fn needed(state: &ClusterState, name: &MemberName) -> Option<String> {
 }
 
 /// Describes the fault tolerance that the cluster would lose without this member.
-fn missed(state: &ClusterState, name: &MemberName) -> Option<String> {
+fn lost_redundancy(state: &ClusterState, name: &MemberName) -> Option<String> {
     (state.members.len() == 3).then(|| {
         format!("without {name} only two voters are left, and losing either stops all writes")
     })
@@ -138,7 +138,7 @@ fn missed(state: &ClusterState, name: &MemberName) -> Option<String> {
 /// Assigns a new node id to a member that returns with an empty disk.
 pub(in crate::change) fn replace(
     state: &mut ClusterState,
-    at: At,
+    at: EntryContext,
     name: &MemberName,
     peer: &str,
     by: &str,
@@ -162,14 +162,14 @@ pub(in crate::change) fn replace(
     // Its data, seals and acknowledgements were lost with its disk.
     member.incarnation = None;
     let text = format!("new id {node} by {by}");
-    note(state, at, "replace", Some(name), text);
+    record_history(state, at, "replace", Some(name), text);
     Ok(Applied::Changed)
 }
 
 /// Records that the new node id has become a voter.
 pub(in crate::change) fn replaced(
     state: &mut ClusterState,
-    at: At,
+    at: EntryContext,
     name: &MemberName,
 ) -> Result<Applied, Rejected> {
     let member = member_mut(state, name)?;
@@ -181,6 +181,6 @@ pub(in crate::change) fn replaced(
         false => "replaced",
     };
     member.node = node;
-    note(state, at, kind, Some(name), format!("votes as {node}"));
+    record_history(state, at, kind, Some(name), format!("votes as {node}"));
     Ok(Applied::Changed)
 }

@@ -2,16 +2,16 @@
 //! write. The next grant clears the record.
 
 use crate::model::ClusterState;
-use crate::model::missing::MissingTold;
+use crate::model::missing::MissingMembers;
 
-use super::apply::{Applied, At, note};
+use super::apply::{Applied, EntryContext, record_history};
 use super::command::Rejected;
 
 /// Records the leader's report. Valid only while no epoch is granted.
-pub(in crate::change) fn tell(
+pub(in crate::change) fn record(
     state: &mut ClusterState,
-    at: At,
-    report: &MissingTold,
+    at: EntryContext,
+    report: &MissingMembers,
     at_risk: &str,
 ) -> Result<Applied, Rejected> {
     if state.granted().is_some() || state.epoch() != report.epoch {
@@ -29,7 +29,7 @@ pub(in crate::change) fn tell(
         "nobody is promoted before enough of them are back: {}; at risk: {at_risk}",
         names.join(", ")
     );
-    note(state, at, "members-missing", None, text);
+    record_history(state, at, "members-missing", None, text);
     let before = state.missing_told.take();
     let mut merged = report.clone();
     if let Some(before) = before.filter(|before| before.epoch == report.epoch) {

@@ -19,4 +19,4 @@ mod snapshot;
 mod standby_cluster;
 
 pub use apply::{Applied, apply};
-pub use command::{Command, Rejected, Stamp};
+pub use command::{Command, Rejected, StampedCommand};

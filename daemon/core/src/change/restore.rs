@@ -6,21 +6,21 @@
 use std::collections::BTreeMap;
 
 use crate::model::restore::{
-    Before, Restore, RestoreStage, RestoreWish, RestoredCopy, Root, Trunk,
+    PreRestoreState, Restore, RestoreStage, RestoreSpec, RestoredCopy, LineageRoot, GenerationLineage,
 };
 use crate::model::{
-    ClusterState, Generation, Incarnation, Lsn, MemberName, RequestId, Rule, RuleId, TimelineId,
+    ClusterState, Generation, Incarnation, Lsn, MemberName, RequestId, SyncQuorum, SyncQuorumId, TimelineId,
 };
 
-use super::apply::{Applied, At, note, with_a_server};
+use super::apply::{Applied, EntryContext, record_history, require_database};
 use super::command::Rejected;
 
 /// Starts a restore. The chosen member then restores a copy.
 pub(in crate::change) fn begin(
     state: &mut ClusterState,
-    at: At,
+    at: EntryContext,
     id: &RequestId,
-    spec: &RestoreWish,
+    spec: &RestoreSpec,
 ) -> Result<Applied, Rejected> {
     let refused = |reason: String| Err(Rejected::Refused(reason));
     if let Some(existing) = &state.restore {
@@ -32,7 +32,7 @@ pub(in crate::change) fn begin(
                 )),
             };
         }
-        if state.is_coming_back() {
+        if state.is_undo_in_progress() {
             return Err(Rejected::WrongMoment(
                 "the previous restore is still being undone".to_owned(),
             ));
@@ -45,7 +45,7 @@ pub(in crate::change) fn begin(
             ));
         }
     }
-    with_a_server(state, &spec.member)?;
+    require_database(state, &spec.member)?;
     if state.system_identifier.is_none() || state.reign.is_none() {
         return Err(Rejected::WrongMoment(
             "the cluster has never had a primary, so there is nothing to restore".to_owned(),
@@ -65,11 +65,11 @@ pub(in crate::change) fn begin(
         stage: RestoreStage::Copying,
     });
     let text = format!("to {}, by {}", spec.target, spec.by);
-    note(state, at, "restore", Some(&spec.member), text);
+    record_history(state, at, "restore", Some(&spec.member), text);
     Ok(Applied::Changed)
 }
 
-fn known<'a>(state: &'a mut ClusterState, id: &RequestId) -> Result<&'a mut Restore, Rejected> {
+fn current_restore<'a>(state: &'a mut ClusterState, id: &RequestId) -> Result<&'a mut Restore, Rejected> {
     match &mut state.restore {
         Some(restore) if restore.id == *id => Ok(restore),
         Some(_) | None => Err(Rejected::Refused(format!(
@@ -81,13 +81,13 @@ fn known<'a>(state: &'a mut ClusterState, id: &RequestId) -> Result<&'a mut Rest
 /// Records that the copy is complete and ends at the recovery target.
 pub(in crate::change) fn copied(
     state: &mut ClusterState,
-    at: At,
+    at: EntryContext,
     id: &RequestId,
     member: &MemberName,
     copy: &RestoredCopy,
 ) -> Result<Applied, Rejected> {
     let is_known = state.ledger.position(copy.timeline, copy.end).is_some();
-    let restore = known(state, id)?;
+    let restore = current_restore(state, id)?;
     if restore.wish.member != *member {
         let restoring_member = &restore.wish.member;
         return Err(Rejected::Refused(format!(
@@ -114,18 +114,18 @@ pub(in crate::change) fn copied(
         "of backup {}, up to {} of timeline {}",
         copy.backup, copy.end, copy.timeline
     );
-    note(state, at, "restore-copied", Some(member), text);
+    record_history(state, at, "restore-copied", Some(member), text);
     Ok(Applied::Changed)
 }
 
 /// Aborts a restore that has not yet affected the cluster.
 pub(in crate::change) fn fail(
     state: &mut ClusterState,
-    at: At,
+    at: EntryContext,
     id: &RequestId,
     reason: &str,
 ) -> Result<Applied, Rejected> {
-    let restore = known(state, id)?;
+    let restore = current_restore(state, id)?;
     if !matches!(
         restore.stage,
         RestoreStage::Copying | RestoreStage::Copied(_)
@@ -139,14 +139,14 @@ pub(in crate::change) fn fail(
         why: reason.clone(),
     };
     let member = restore.wish.member.clone();
-    note(state, at, "restore-failed", Some(&member), reason);
+    record_history(state, at, "restore-failed", Some(&member), reason);
     Ok(Applied::Changed)
 }
 
 /// Starts a new generation, for a restore or its undo. No epoch may be granted at this point.
-pub(in crate::change) fn turn(
+pub(in crate::change) fn switch_generation(
     state: &mut ClusterState,
-    at: At,
+    at: EntryContext,
     id: &RequestId,
 ) -> Result<Applied, Rejected> {
     if let Some(epoch_state) = state.granted() {
@@ -156,16 +156,16 @@ pub(in crate::change) fn turn(
             needed: "revoked or released",
         });
     }
-    match known(state, id)?.stage.clone() {
-        RestoreStage::Copied(copy) => turn_to(state, at, copy),
-        RestoreStage::Undoing(before) => turn_back(state, at, before),
+    match current_restore(state, id)?.stage.clone() {
+        RestoreStage::Copied(copy) => switch_to_copy(state, at, copy),
+        RestoreStage::Undoing(before) => switch_back(state, at, before),
         _ => Err(Rejected::WrongMoment(format!(
             "restore {id} is not ready to start a new generation"
         ))),
     }
 }
 
-fn turn_to(state: &mut ClusterState, at: At, copy: RestoredCopy) -> Result<Applied, Rejected> {
+fn switch_to_copy(state: &mut ClusterState, at: EntryContext, copy: RestoredCopy) -> Result<Applied, Rejected> {
     let (Some(restore), Some(epoch_state)) = (&mut state.restore, &state.reign) else {
         return Err(Rejected::WrongMoment("there is no restore".to_owned()));
     };
@@ -177,21 +177,21 @@ fn turn_to(state: &mut ClusterState, at: At, copy: RestoredCopy) -> Result<Appli
     );
     let (epoch, incarnation) = (epoch_state.epoch, copy.incarnation);
     // This quorum makes every failover depend on the copy until the new primary is activated.
-    let only_copy = Rule {
-        id: RuleId(state.last_rule.0 + 1),
+    let only_copy = SyncQuorum {
+        id: SyncQuorumId(state.last_rule.0 + 1),
         epoch,
         k: 1,
         set: BTreeMap::from([(member.clone(), incarnation)]),
     };
     state.last_rule = only_copy.id;
-    let before = Before {
+    let before = PreRestoreState {
         epoch,
         trunk: state.trunk.take().map(Box::new),
         live_rules: std::mem::replace(&mut state.live_rules, vec![only_copy]),
     };
-    let trunk = Trunk {
+    let trunk = GenerationLineage {
         after: epoch,
-        root: Root::Place {
+        root: LineageRoot::Place {
             timeline: copy.timeline,
             end: copy.end,
         },
@@ -199,17 +199,17 @@ fn turn_to(state: &mut ClusterState, at: At, copy: RestoredCopy) -> Result<Appli
     };
     restore.stage = RestoreStage::Turned { copy, before };
     begin_generation(state, trunk);
-    note(state, at, "restore-turned", Some(&member), text);
+    record_history(state, at, "restore-turned", Some(&member), text);
     Ok(Applied::Changed)
 }
 
-fn turn_back(state: &mut ClusterState, at: At, before: Before) -> Result<Applied, Rejected> {
+fn switch_back(state: &mut ClusterState, at: EntryContext, before: PreRestoreState) -> Result<Applied, Rejected> {
     if let Some(restore) = &mut state.restore {
         restore.stage = RestoreStage::Undone;
     }
-    let trunk = Trunk {
+    let trunk = GenerationLineage {
         after: state.epoch(),
-        root: Root::Undone {
+        root: LineageRoot::Undone {
             epoch: before.epoch,
             trunk: before.trunk,
         },
@@ -218,11 +218,11 @@ fn turn_back(state: &mut ClusterState, at: At, before: Before) -> Result<Applied
     state.live_rules = before.live_rules;
     begin_generation(state, trunk);
     let text = format!("what there was up to epoch {} counts again", before.epoch);
-    note(state, at, "restore-undone", None, text);
+    record_history(state, at, "restore-undone", None, text);
     Ok(Applied::Changed)
 }
 
-fn begin_generation(state: &mut ClusterState, trunk: Trunk) {
+fn begin_generation(state: &mut ClusterState, trunk: GenerationLineage) {
     state.trunk = Some(trunk);
     state.fast_forward = None;
     state.missing_told = None;
@@ -236,14 +236,14 @@ fn begin_generation(state: &mut ClusterState, trunk: Trunk) {
 /// pre-restore data still exists.
 pub(in crate::change) fn confirm(
     state: &mut ClusterState,
-    at: At,
+    at: EntryContext,
     id: &RequestId,
     by: &str,
 ) -> Result<Applied, Rejected> {
     let is_open = state
         .granted()
         .is_some_and(|epoch_state| epoch_state.is_activated);
-    let restore = known(state, id)?;
+    let restore = current_restore(state, id)?;
     match &restore.stage {
         RestoreStage::Confirmed => return Ok(Applied::Unchanged),
         RestoreStage::Turned { .. } if is_open => {}
@@ -257,18 +257,18 @@ pub(in crate::change) fn confirm(
     }
     restore.stage = RestoreStage::Confirmed;
     let text = format!("what was before is given up, by {by}");
-    note(state, at, "restore-confirmed", None, text);
+    record_history(state, at, "restore-confirmed", None, text);
     Ok(Applied::Changed)
 }
 
 /// Cancels a restore that has not yet affected the cluster, or reverts one that has.
 pub(in crate::change) fn undo(
     state: &mut ClusterState,
-    at: At,
+    at: EntryContext,
     id: &RequestId,
     by: &str,
 ) -> Result<Applied, Rejected> {
-    let restore = known(state, id)?;
+    let restore = current_restore(state, id)?;
     let (stage, kind, text) = match &restore.stage {
         RestoreStage::Undoing(_) | RestoreStage::Undone => return Ok(Applied::Unchanged),
         RestoreStage::Copying | RestoreStage::Copied(_) => {
@@ -297,13 +297,13 @@ pub(in crate::change) fn undo(
         }
     };
     restore.stage = stage;
-    note(state, at, kind, None, text);
+    record_history(state, at, kind, None, text);
     Ok(Applied::Changed)
 }
 
 /// Called on activation. From then on, standbys derived from the restored copy are as valid as the
 /// copy.
-pub(in crate::change) fn opened(state: &mut ClusterState) {
+pub(in crate::change) fn on_activation(state: &mut ClusterState) {
     if let Some(trunk) = &mut state.trunk {
         trunk.copy = None;
     }
@@ -316,7 +316,7 @@ pub(in crate::change) fn check_grant(
     (member, incarnation): (&MemberName, Incarnation),
     position: (TimelineId, Lsn),
 ) -> Result<(), Rejected> {
-    match state.counts((member, incarnation), position) {
+    match state.is_current_generation((member, incarnation), position) {
         true => Ok(()),
         false => Err(Rejected::BadSeal {
             member: member.clone(),
@@ -327,7 +327,7 @@ pub(in crate::change) fn check_grant(
 
 /// Rejects a switchover or failover while a new generation is starting.
 pub(in crate::change) fn check_move(state: &ClusterState) -> Result<(), Rejected> {
-    let is_turning = state.restore.as_ref().is_some_and(Restore::wants_to_turn);
+    let is_turning = state.restore.as_ref().is_some_and(Restore::needs_new_generation);
     match is_turning || state.awaited_copy().is_some() {
         true => Err(Rejected::Refused(
             "a cluster restore is in progress (see `clusterctl restore status`)".to_owned(),

@@ -8,24 +8,24 @@ use std::collections::BTreeMap;
 
 use crate::model::member::SealReport;
 use crate::model::request::{RequestKind, Step};
-use crate::model::rule::{is_on_line, missing};
+use crate::model::rule::{is_wal_prefix, missing_seals};
 use crate::model::settings::{Durability, Mode};
 use crate::model::state::FastForward;
-use crate::model::{ClusterState, Epoch, Incarnation, Lsn, MemberName, Rule, RuleId};
+use crate::model::{ClusterState, Epoch, Incarnation, Lsn, MemberName, SyncQuorum, SyncQuorumId};
 
-use super::apply::{Applied, At, changed, needs_granted, note, reign_mut};
+use super::apply::{Applied, EntryContext, changed, require_granted, record_history, epoch_state_mut};
 use super::command::{Grant, Rejected};
 use super::restore;
 
 /// Maximum number of open proposals. The leader needs two (a change, then a degradation while it is
 /// in progress); more indicate a fault that would grow the list without bound.
-const MOST_PROPOSALS: usize = 8;
+const MAX_PROPOSALS: usize = 8;
 
 /// Checks the durability conditions of a grant: the sealed members block every live sync quorum,
 /// and none has more WAL than the candidate. These two checks are skipped in `async` mode, and for
 /// a forced failover whose grant records the possible loss.
 pub(in crate::change) fn check_grant(state: &ClusterState, grant: &Grant) -> Result<(), Rejected> {
-    check_new_rule(state, &grant.first_rule, grant.epoch, &grant.member)?;
+    check_new_quorum(state, &grant.first_rule, grant.epoch, &grant.member)?;
     let own = (&grant.member, grant.incarnation);
     restore::check_grant(state, own, (grant.parent, grant.start))?;
     if state.settings.mode == Mode::Async {
@@ -41,11 +41,11 @@ pub(in crate::change) fn check_grant(state: &ClusterState, grant: &Grant) -> Res
             why: "the grant's start position differs from the sealed position".to_owned(),
         });
     }
-    check_first_rule(state, grant)?;
+    check_first_quorum(state, grant)?;
     if is_forced(state, &grant.member) && grant.loss.is_some() {
         return Ok(());
     }
-    let missing = missing(state, &grant.sealed);
+    let missing = missing_seals(state, &grant.sealed);
     if !missing.is_empty() {
         return Err(Rejected::NotBlocked {
             missing: missing.into_iter().collect(),
@@ -77,7 +77,7 @@ fn check_seal(state: &ClusterState, grant: &Grant, seal: &SealReport) -> Result<
 
 /// Checks that the first sync quorum has k > 0 and contains only sealed members whose WAL is a
 /// prefix of the candidate's.
-fn check_first_rule(state: &ClusterState, grant: &Grant) -> Result<(), Rejected> {
+fn check_first_quorum(state: &ClusterState, grant: &Grant) -> Result<(), Rejected> {
     let quorum = &grant.first_rule;
     if quorum.k == 0 {
         return Err(Rejected::BadRule(
@@ -87,7 +87,7 @@ fn check_first_rule(state: &ClusterState, grant: &Grant) -> Result<(), Rejected>
     for name in quorum.set.keys() {
         let is_verified = grant.sealed.iter().any(|seal| {
             let end = (seal.timeline, seal.end);
-            seal.member == *name && is_on_line(&state.ledger, end, (grant.parent, grant.start))
+            seal.member == *name && is_wal_prefix(&state.ledger, end, (grant.parent, grant.start))
         });
         if !is_verified {
             return Err(Rejected::BadRule(format!(
@@ -123,13 +123,13 @@ fn is_forced(state: &ClusterState, member: &MemberName) -> bool {
     })
 }
 
-fn check_new_rule(
+fn check_new_quorum(
     state: &ClusterState,
-    quorum: &Rule,
+    quorum: &SyncQuorum,
     epoch: Epoch,
     primary: &MemberName,
 ) -> Result<(), Rejected> {
-    let expected = RuleId(state.last_rule.0 + 1);
+    let expected = SyncQuorumId(state.last_rule.0 + 1);
     if quorum.id != expected {
         return Err(Rejected::BadRule(format!(
             "invalid synchronous quorum id {} (expected {expected})",
@@ -173,13 +173,13 @@ fn check_new_rule(
 /// Adds a live sync quorum without removing any.
 pub(in crate::change) fn propose(
     state: &mut ClusterState,
-    at: At,
-    quorum: &Rule,
+    at: EntryContext,
+    quorum: &SyncQuorum,
 ) -> Result<Applied, Rejected> {
-    let epoch_state = reign_mut(state, quorum.epoch)?;
-    needs_granted(epoch_state)?;
+    let epoch_state = epoch_state_mut(state, quorum.epoch)?;
+    require_granted(epoch_state)?;
     let holder = epoch_state.holder.clone();
-    check_new_rule(state, quorum, quorum.epoch, &holder)?;
+    check_new_quorum(state, quorum, quorum.epoch, &holder)?;
     if u64::from(quorum.k) > quorum.set.len() as u64 {
         return Err(Rejected::BadRule(format!(
             "a synchronous quorum of {} cannot be met by {} members",
@@ -188,12 +188,12 @@ pub(in crate::change) fn propose(
         )));
     }
     let open = proposals(state, quorum.epoch).len();
-    if open >= MOST_PROPOSALS {
+    if open >= MAX_PROPOSALS {
         return Err(Rejected::TooManyProposals(open));
     }
     state.last_rule = quorum.id;
     state.live_rules.push(quorum.clone());
-    note(
+    record_history(
         state,
         at,
         "rule-proposed",
@@ -205,7 +205,7 @@ pub(in crate::change) fn propose(
 
 /// The ids of the epoch's open proposals: all its live quorums except the first, which came from
 /// the grant or was activated.
-fn proposals(state: &ClusterState, epoch: Epoch) -> Vec<RuleId> {
+fn proposals(state: &ClusterState, epoch: Epoch) -> Vec<SyncQuorumId> {
     let of_epoch = state
         .live_rules
         .iter()
@@ -216,14 +216,14 @@ fn proposals(state: &ClusterState, epoch: Epoch) -> Vec<RuleId> {
 /// Activates a sync quorum and removes all older ones.
 pub(in crate::change) fn activate(
     state: &mut ClusterState,
-    at: At,
+    at: EntryContext,
     epoch: Epoch,
-    quorum_id: RuleId,
+    quorum_id: SyncQuorumId,
     position: Lsn,
     by: &BTreeMap<MemberName, Incarnation>,
 ) -> Result<Applied, Rejected> {
-    let epoch_state = reign_mut(state, epoch)?;
-    needs_granted(epoch_state)?;
+    let epoch_state = epoch_state_mut(state, epoch)?;
+    require_granted(epoch_state)?;
     let Some(fork) = epoch_state.fork else {
         return Err(Rejected::WrongMoment(format!(
             "epoch {epoch} is not promoted yet"
@@ -236,17 +236,17 @@ pub(in crate::change) fn activate(
     }
     let was_activated = epoch_state.is_activated;
     let holder = epoch_state.holder.clone();
-    let is_target = |live: &&Rule| live.id == quorum_id && live.epoch == epoch;
+    let is_target = |live: &&SyncQuorum| live.id == quorum_id && live.epoch == epoch;
     let Some(live) = state.live_rules.iter().find(is_target).cloned() else {
         return Err(Rejected::BadRule(format!(
             "synchronous quorum {quorum_id} is not live in epoch {epoch}"
         )));
     };
-    check_confirmed(&live, by)?;
+    check_acknowledged(&live, by)?;
     if let Some(epoch_state) = &mut state.reign {
         epoch_state.is_activated = true;
     }
-    restore::opened(state);
+    restore::on_activation(state);
     let before = state.live_rules.len();
     state.live_rules.retain(|live| live.id >= quorum_id);
     let is_changed = !was_activated || state.live_rules.len() != before;
@@ -254,17 +254,17 @@ pub(in crate::change) fn activate(
         // For k = 0, keep the text that older versions produced from the same log entries.
         let text = match live.k {
             0 => format!("rule {quorum_id}"),
-            _ => format!("{live}; {}", live.worth()),
+            _ => format!("{live}; {}", live.describe_tolerance()),
         };
-        note(state, at, "activated", Some(&holder), text);
+        record_history(state, at, "activated", Some(&holder), text);
     } else if is_changed {
-        let text = format!("{live}; {}", live.worth());
-        note(state, at, "rule-activated", Some(&holder), text);
+        let text = format!("{live}; {}", live.describe_tolerance());
+        record_history(state, at, "rule-activated", Some(&holder), text);
     }
     Ok(changed(is_changed))
 }
 
-fn check_confirmed(quorum: &Rule, by: &BTreeMap<MemberName, Incarnation>) -> Result<(), Rejected> {
+fn check_acknowledged(quorum: &SyncQuorum, by: &BTreeMap<MemberName, Incarnation>) -> Result<(), Rejected> {
     let have = quorum
         .set
         .iter()
@@ -283,12 +283,12 @@ fn check_confirmed(quorum: &Rule, by: &BTreeMap<MemberName, Incarnation>) -> Res
 /// Withdraws a proposal. The primary has already made its id unusable for the running postmaster.
 pub(in crate::change) fn withdraw(
     state: &mut ClusterState,
-    at: At,
+    at: EntryContext,
     epoch: Epoch,
-    quorum_id: RuleId,
+    quorum_id: SyncQuorumId,
 ) -> Result<Applied, Rejected> {
-    let epoch_state = reign_mut(state, epoch)?;
-    needs_granted(epoch_state)?;
+    let epoch_state = epoch_state_mut(state, epoch)?;
+    require_granted(epoch_state)?;
     let holder = epoch_state.holder.clone();
     let is_live = state.live_rules.iter().any(|live| live.id == quorum_id);
     if !is_live && quorum_id <= state.last_rule {
@@ -298,7 +298,7 @@ pub(in crate::change) fn withdraw(
         return Err(Rejected::NotAProposal(quorum_id));
     }
     state.live_rules.retain(|live| live.id != quorum_id);
-    note(
+    record_history(
         state,
         at,
         "rule-withdrawn",
@@ -311,7 +311,7 @@ pub(in crate::change) fn withdraw(
 /// Valid only while no epoch is granted. Otherwise a standby simply follows the primary.
 pub(in crate::change) fn fast_forward(
     state: &mut ClusterState,
-    at: At,
+    at: EntryContext,
     request: &FastForward,
 ) -> Result<Applied, Rejected> {
     let expected = state.epoch().next();
@@ -344,14 +344,14 @@ pub(in crate::change) fn fast_forward(
     }
     state.fast_forward = Some(request.clone());
     let text = format!("from {} to {}", request.from, request.until);
-    note(state, at, "fast-forward", Some(&request.member), text);
+    record_history(state, at, "fast-forward", Some(&request.member), text);
     Ok(Applied::Changed)
 }
 
 /// Changes only the settings. The leader then adjusts the sync quorum, one change at a time.
 pub(in crate::change) fn set_durability(
     state: &mut ClusterState,
-    at: At,
+    at: EntryContext,
     durability: &Durability,
 ) -> Result<Applied, Rejected> {
     let problems = durability.problems_among(&state.kinds());
@@ -364,10 +364,10 @@ pub(in crate::change) fn set_durability(
     state.settings.set_durability(durability.clone());
     let text = format!(
         "mode {}, k = {}, k_min = {}",
-        durability.mode.word(),
+        durability.mode.as_str(),
         durability.k,
         durability.k_min
     );
-    note(state, at, "settings", None, text);
+    record_history(state, at, "settings", None, text);
     Ok(Applied::Changed)
 }

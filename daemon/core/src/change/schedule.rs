@@ -3,19 +3,19 @@
 //! When a schedule is due, it either becomes an ordinary request or is dropped with the reason
 //! recorded in the history. It never runs late.
 
-use crate::model::schedule::{Due, Schedule, Slot, Work};
+use crate::model::schedule::{DueTime, Schedule, ScheduleSlot, ScheduledAction};
 use crate::model::{ClusterState, RequestId};
 
-use super::apply::{self, Applied, At, note};
-use super::command::{Rejected, Scheduling};
+use super::apply::{self, Applied, EntryContext, record_history};
+use super::command::{Rejected, ScheduleSpec};
 
 /// Records a schedule.
 pub(in crate::change) fn schedule(
     state: &mut ClusterState,
-    at: At,
-    spec: &Scheduling,
+    at: EntryContext,
+    spec: &ScheduleSpec,
 ) -> Result<Applied, Rejected> {
-    let Scheduling {
+    let ScheduleSpec {
         id,
         work,
         due,
@@ -35,9 +35,9 @@ pub(in crate::change) fn schedule(
         return Ok(Applied::Unchanged);
     }
     for name in work.members() {
-        apply::with_a_server(state, name)?;
+        apply::require_database(state, name)?;
     }
-    if let Work::Switchover {
+    if let ScheduledAction::Switchover {
         from: Some(from),
         to: Some(to),
     } = work
@@ -81,22 +81,22 @@ pub(in crate::change) fn schedule(
         .schedules
         .sort_by_key(|schedule| (schedule.due.unix_ms, schedule.index));
     let text = format!("{work} at {}{instead}, by {by}", due.text);
-    note(state, at, "scheduled", member_of(work), text);
+    record_history(state, at, "scheduled", member_of(work), text);
     Ok(Applied::Changed)
 }
 
-fn member_of(work: &Work) -> Option<&crate::model::MemberName> {
+fn member_of(work: &ScheduledAction) -> Option<&crate::model::MemberName> {
     match work {
-        Work::Switchover { to, .. } => to.as_ref(),
-        Work::Restart { member, .. } => Some(member),
+        ScheduledAction::Switchover { to, .. } => to.as_ref(),
+        ScheduledAction::Restart { member, .. } => Some(member),
     }
 }
 
 /// Cancels a schedule at an operator's request.
 pub(in crate::change) fn unschedule(
     state: &mut ClusterState,
-    at: At,
-    slot: &Slot,
+    at: EntryContext,
+    slot: &ScheduleSlot,
     by: &str,
 ) -> Result<Applied, Rejected> {
     let known = state
@@ -105,20 +105,20 @@ pub(in crate::change) fn unschedule(
         .position(|existing| existing.work.slot() == *slot);
     let Some(index) = known else {
         return Err(Rejected::NotScheduled(match slot {
-            Slot::Switchover => "no switchover is scheduled".to_owned(),
-            Slot::Restart(member) => format!("no restart of {member} is scheduled"),
+            ScheduleSlot::Switchover => "no switchover is scheduled".to_owned(),
+            ScheduleSlot::Restart(member) => format!("no restart of {member} is scheduled"),
         }));
     };
     let Schedule { work, due, .. } = state.schedules.remove(index);
     let text = format!("{work} at {}, by {by}", due.text);
-    note(state, at, "unscheduled", member_of(&work), text);
+    record_history(state, at, "unscheduled", member_of(&work), text);
     Ok(Applied::Changed)
 }
 
 /// Drops a schedule at the leader's request.
 pub(in crate::change) fn drop(
     state: &mut ClusterState,
-    at: At,
+    at: EntryContext,
     id: &RequestId,
     reason: &str,
 ) -> Result<Applied, Rejected> {
@@ -130,20 +130,20 @@ pub(in crate::change) fn drop(
         return Ok(Applied::Unchanged);
     };
     let schedule = state.schedules.remove(index);
-    dropped(state, at, &schedule, reason);
+    record_drop(state, at, &schedule, reason);
     Ok(Applied::Changed)
 }
 
-fn dropped(state: &mut ClusterState, at: At, schedule: &Schedule, reason: &str) {
+fn record_drop(state: &mut ClusterState, at: EntryContext, schedule: &Schedule, reason: &str) {
     let Schedule { work, due, .. } = schedule;
     let text = format!("{work} at {}: {reason}", due.text);
-    note(state, at, "schedule-dropped", member_of(work), text);
+    record_history(state, at, "schedule-dropped", member_of(work), text);
 }
 
 /// Turns a due schedule into a request, unless the same request would be rejected if made manually.
 pub(in crate::change) fn begin(
     state: &mut ClusterState,
-    at: At,
+    at: EntryContext,
     id: &RequestId,
 ) -> Result<Applied, Rejected> {
     let Some(index) = state
@@ -160,25 +160,25 @@ pub(in crate::change) fn begin(
         checked.err().map(|reason| reason.to_string())
     });
     match rejection {
-        Some(reason) => dropped(state, at, &schedule, &reason),
+        Some(reason) => record_drop(state, at, &schedule, &reason),
         None => {
             let Schedule {
                 id,
                 work,
-                due: Due { text, .. },
+                due: DueTime { text, .. },
                 by,
                 ..
             } = schedule;
             let by = format!("{by} (scheduled for {text})");
-            apply::record(state, at, &id, &kind, work.limit_ms(), &by);
+            apply::record_request(state, at, &id, &kind, work.limit_ms(), &by);
         }
     }
     Ok(Applied::Changed)
 }
 
 /// Why a switchover must be dropped, if its `from` member is no longer the primary.
-fn other_primary(state: &ClusterState, work: &Work) -> Option<String> {
-    let Work::Switchover {
+fn other_primary(state: &ClusterState, work: &ScheduledAction) -> Option<String> {
+    let ScheduledAction::Switchover {
         from: Some(from), ..
     } = work
     else {

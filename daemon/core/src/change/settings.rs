@@ -7,7 +7,7 @@ use crate::model::lease::Preset;
 use crate::model::state::{REVISIONS_KEPT, SettingsRevision};
 use crate::model::{ClusterState, Settings, SettingsChange};
 
-use super::apply::{Applied, At, note};
+use super::apply::{Applied, EntryContext, record_history};
 use super::command::Rejected;
 use super::standby_cluster;
 
@@ -19,7 +19,7 @@ const NOT_SETTLED: &str =
 /// current revision.
 pub(in crate::change) fn change(
     state: &mut ClusterState,
-    at: At,
+    at: EntryContext,
     change: &SettingsChange,
     expected: Option<u64>,
     by: &str,
@@ -39,7 +39,7 @@ pub(in crate::change) fn change(
         return Err(Rejected::BadSettings(problems));
     }
     let before = state.settings.times().lease;
-    let applied = put_in_force(state, at, next, by);
+    let applied = store_revision(state, at, next, by);
     if applied == Applied::Changed && is_other_preset {
         state.previous_lease = Some(before);
     }
@@ -47,9 +47,9 @@ pub(in crate::change) fn change(
 }
 
 /// Stores validated settings and records the differences.
-pub(in crate::change) fn put_in_force(
+pub(in crate::change) fn store_revision(
     state: &mut ClusterState,
-    at: At,
+    at: EntryContext,
     next: Settings,
     by: &str,
 ) -> Applied {
@@ -68,7 +68,7 @@ pub(in crate::change) fn put_in_force(
     }
     state.settings = next;
     let text = format!("{}, by {by}", differences.join(", "));
-    note(state, at, "settings", None, text);
+    record_history(state, at, "settings", None, text);
     state.settings_log.push(SettingsRevision {
         revision: at.index,
         at_unix_ms: at.unix_ms,
@@ -84,7 +84,7 @@ pub(in crate::change) fn put_in_force(
 /// Changes only the preset. Version 0.1.0 wrote this command, so it must stay supported.
 pub(in crate::change) fn set_preset(
     state: &mut ClusterState,
-    at: At,
+    at: EntryContext,
     preset: Preset,
 ) -> Result<Applied, Rejected> {
     if state.previous_lease.is_some() {
@@ -95,7 +95,7 @@ pub(in crate::change) fn set_preset(
     }
     state.previous_lease = Some(state.settings.times().lease);
     state.settings.preset = preset;
-    let text = format!("preset {}", preset.word());
-    note(state, at, "settings", None, text);
+    let text = format!("preset {}", preset.as_str());
+    record_history(state, at, "settings", None, text);
     Ok(Applied::Changed)
 }

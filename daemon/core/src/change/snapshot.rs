@@ -6,21 +6,21 @@
 use std::collections::BTreeMap;
 
 use crate::model::snapshot::{
-    FILES_KEPT, MemberPart, Origin, SNAPSHOTS_REMEMBERED, Snapshot, SnapshotFile, SnapshotId, Stage,
+    FILES_KEPT, MemberPart, Origin, SNAPSHOTS_KEPT, Snapshot, SnapshotFile, SnapshotId, Stage,
 };
 use crate::model::{ClusterState, MemberKind, MemberName, Settings};
 
-use super::apply::{Applied, At, changed, note};
-use super::command::{Rejected, SnapshotWish};
+use super::apply::{Applied, EntryContext, changed, record_history};
+use super::command::{Rejected, SnapshotSpec};
 
 /// Starts a snapshot on the named member.
 pub(in crate::change) fn begin(
     state: &mut ClusterState,
-    at: At,
+    at: EntryContext,
     id: &SnapshotId,
-    spec: &SnapshotWish,
+    spec: &SnapshotSpec,
 ) -> Result<Applied, Rejected> {
-    let SnapshotWish {
+    let SnapshotSpec {
         taker,
         recipients,
         by,
@@ -69,14 +69,14 @@ pub(in crate::change) fn begin(
         stage: Stage::Processing,
     };
     state.snapshots.insert(id.clone(), snapshot);
-    forget(state);
-    note(state, at, "snapshot", Some(taker), format!("{id}, by {by}"));
+    trim_snapshots(state);
+    record_history(state, at, "snapshot", Some(taker), format!("{id}, by {by}"));
     Ok(Applied::Changed)
 }
 
 /// Removes the oldest finished snapshots. The one in progress, if any, is kept.
-fn forget(state: &mut ClusterState) {
-    while state.snapshots.len() > SNAPSHOTS_REMEMBERED {
+fn trim_snapshots(state: &mut ClusterState) {
+    while state.snapshots.len() > SNAPSHOTS_KEPT {
         let ended = state.snapshots.iter().filter(|(_, entry)| !entry.is_open());
         let oldest = ended.min_by_key(|(_, entry)| entry.index);
         match oldest.map(|(id, _)| id.clone()) {
@@ -91,7 +91,7 @@ fn open<'a>(state: &'a mut ClusterState, id: &SnapshotId) -> Result<&'a mut Snap
         Some(snapshot) if snapshot.is_open() => Ok(snapshot),
         Some(snapshot) => Err(Rejected::Refused(format!(
             "snapshot {id} is already {}",
-            snapshot.status().0.word()
+            snapshot.status().0.as_str()
         ))),
         None => Err(Rejected::Refused(format!("there is no snapshot {id}"))),
     }
@@ -116,7 +116,7 @@ pub(in crate::change) fn describe(
 /// here, once the new file is verified.
 pub(in crate::change) fn complete(
     state: &mut ClusterState,
-    at: At,
+    at: EntryContext,
     id: &SnapshotId,
     member: &MemberName,
     file: &SnapshotFile,
@@ -161,14 +161,14 @@ pub(in crate::change) fn complete(
         };
     }
     let text = format!("{id}, {} bytes", file.bytes);
-    note(state, at, "snapshot-completed", Some(&taker), text);
+    record_history(state, at, "snapshot-completed", Some(&taker), text);
     Ok(Applied::Changed)
 }
 
 /// Aborts a snapshot. This has no effect if the snapshot has already completed.
 pub(in crate::change) fn fail(
     state: &mut ClusterState,
-    at: At,
+    at: EntryContext,
     id: &SnapshotId,
     reason: &str,
 ) -> Result<Applied, Rejected> {
@@ -178,14 +178,14 @@ pub(in crate::change) fn fail(
     };
     let taker = snapshot.taker.clone();
     let text = format!("{id}: {reason}");
-    note(state, at, "snapshot-failed", Some(&taker), text);
+    record_history(state, at, "snapshot-failed", Some(&taker), text);
     Ok(Applied::Changed)
 }
 
 /// Records that a snapshot's file no longer exists.
 pub(in crate::change) fn lose(
     state: &mut ClusterState,
-    at: At,
+    at: EntryContext,
     id: &SnapshotId,
     reason: &str,
 ) -> Result<Applied, Rejected> {
@@ -198,7 +198,7 @@ pub(in crate::change) fn lose(
     };
     let taker = snapshot.taker.clone();
     let text = format!("{id}: {reason}");
-    note(state, at, "snapshot-missing", Some(&taker), text);
+    record_history(state, at, "snapshot-missing", Some(&taker), text);
     Ok(Applied::Changed)
 }
 
@@ -206,7 +206,7 @@ pub(in crate::change) fn lose(
 /// if they are valid for the current members. Allowed only before the cluster is initialized.
 pub(in crate::change) fn restored(
     state: &mut ClusterState,
-    at: At,
+    at: EntryContext,
     member: &MemberName,
     origin: &Origin,
     settings: &Settings,
@@ -250,6 +250,6 @@ pub(in crate::change) fn restored(
         "from snapshot {} of cluster {}; {summary}",
         origin.snapshot, origin.cluster
     );
-    note(state, at, "restored", Some(member), text);
+    record_history(state, at, "restored", Some(member), text);
     Ok(Applied::Changed)
 }

@@ -2,17 +2,17 @@
 
 use crate::model::{ClusterState, Ledger, MemberName, TimelineId};
 
-use super::apply::{Applied, At, note, with_a_server};
+use super::apply::{Applied, EntryContext, record_history, require_database};
 use super::command::Rejected;
 
 /// Makes `member` the standby leader, which streams from the remote primary.
-pub(in crate::change) fn lead(
+pub(in crate::change) fn set_leader(
     state: &mut ClusterState,
-    at: At,
+    at: EntryContext,
     member: &MemberName,
     reason: &str,
 ) -> Result<Applied, Rejected> {
-    with_a_server(state, member)?;
+    require_database(state, member)?;
     if state.settings.standby_cluster.is_none() {
         return Err(Rejected::WrongMoment(
             "this is not a standby cluster".to_owned(),
@@ -22,19 +22,19 @@ pub(in crate::change) fn lead(
         return Ok(Applied::Unchanged);
     }
     state.standby_leader = Some(member.clone());
-    note(state, at, "standby-leader", Some(member), reason.to_owned());
+    record_history(state, at, "standby-leader", Some(member), reason.to_owned());
     Ok(Applied::Changed)
 }
 
 /// Resets the ledger to `timeline`, for data that comes from the remote cluster or is the initial
 /// data directory. This cluster's earlier timelines and sync quorums no longer apply.
-pub(in crate::change) fn begin_on(
+pub(in crate::change) fn reset_ledger(
     state: &mut ClusterState,
-    at: At,
+    at: EntryContext,
     timeline: TimelineId,
 ) -> Result<Applied, Rejected> {
     let is_foreign = state.standby_leader.is_some();
-    if !is_foreign && !state.begins() || state.granted().is_some() {
+    if !is_foreign && !state.awaits_first_grant() || state.granted().is_some() {
         return Err(Rejected::WrongMoment(
             "cannot reset the timeline ledger: the data comes from this cluster's own primary"
                 .to_owned(),
@@ -54,7 +54,7 @@ pub(in crate::change) fn begin_on(
         true => format!("goes on from timeline {timeline} of the other cluster"),
         false => format!("begins with timeline {timeline}"),
     };
-    note(state, at, "timeline", None, text);
+    record_history(state, at, "timeline", None, text);
     Ok(Applied::Changed)
 }
 

@@ -2,7 +2,7 @@
 
 use crate::model::postgres::Standby;
 use crate::model::view::MemberView;
-use crate::model::{Reign, archive_only};
+use crate::model::{EpochState, archive_only};
 
 use super::member::{Action, MemberVerdict, WalFrom, act, idle};
 use super::reason::Reason;
@@ -10,14 +10,14 @@ use super::reason::Reason;
 /// Whether this member should use the archive only. A synchronous standby keeps streaming until the
 /// leader has removed it from the sync quorum.
 pub fn is_wanted(view: &MemberView) -> bool {
-    archive_only::is_asked_for(&view.state.tags_of(view.me))
+    archive_only::is_enabled(&view.state.tags_of(view.me))
         && view.health.reads_archive()
         && view.state.settings.standby_cluster.is_none()
-        && view.state.is_spared(view.me)
+        && view.state.can_stop_standby(view.me)
 }
 
 /// Attaches to the archive only, if this member should.
-pub fn attach(view: &MemberView, reign: &Reign) -> Option<MemberVerdict> {
+pub fn attach(view: &MemberView, reign: &EpochState) -> Option<MemberVerdict> {
     let action = || Action::Attach {
         to: reign.holder.clone(),
         epoch: reign.epoch,
@@ -28,7 +28,7 @@ pub fn attach(view: &MemberView, reign: &Reign) -> Option<MemberVerdict> {
 
 /// Switches a following standby between streaming and archive-only mode to match its tag. `None` if
 /// it should stream and already does.
-pub fn change(view: &MemberView, reign: &Reign, standby: &Standby) -> Option<MemberVerdict> {
+pub fn change(view: &MemberView, reign: &EpochState, standby: &Standby) -> Option<MemberVerdict> {
     match standby.lives_on_archive {
         true if is_wanted(view) => Some(idle(Reason::LivesOnArchive)),
         true => {

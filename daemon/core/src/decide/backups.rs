@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use crate::change::Command;
 use crate::model::MemberName;
-use crate::model::backup_run::{ATTEMPTS, BackupOutcome, BackupRun, RunKind};
+use crate::model::backup_run::{MAX_RUN_ATTEMPTS, BackupOutcome, BackupRun, RunKind};
 use crate::model::view::ClusterView;
 
 use super::cluster::{Verdict, propose};
 use super::reason::Reason;
-use super::snapshots::{SILENCE_LIMIT, copying_costs};
+use super::snapshots::{UNREACHABLE_LIMIT, copy_cost};
 
 /// Minimum delay before a failed job is retried; long enough for a restart or failover to finish.
 pub const RETRY_AFTER: Duration = Duration::from_secs(60);
@@ -21,7 +21,7 @@ pub const RETRY_AFTER: Duration = Duration::from_secs(60);
 pub fn scheduled(view: &ClusterView) -> Verdict {
     let mut waiting = Verdict::Pass;
     for kind in RunKind::ALL {
-        match of_kind(view, kind) {
+        match decide_job(view, kind) {
             Verdict::Pass => {}
             Verdict::Wait(cause) => {
                 if waiting == Verdict::Pass {
@@ -36,9 +36,9 @@ pub fn scheduled(view: &ClusterView) -> Verdict {
     waiting
 }
 
-fn of_kind(view: &ClusterView, kind: RunKind) -> Verdict {
+fn decide_job(view: &ClusterView, kind: RunKind) -> Verdict {
     if let Some(run) = view.state.open_run(kind) {
-        return watch(view, run);
+        return fail_if_unreachable(view, run);
     }
     let is_open = view
         .state
@@ -49,10 +49,10 @@ fn of_kind(view: &ClusterView, kind: RunKind) -> Verdict {
     if view.state.pause.is_some() || !is_open || !has_all_reports {
         return Verdict::Pass;
     }
-    let Some(due_unix_ms) = due(view, kind) else {
+    let Some(due_unix_ms) = due_time(view, kind) else {
         return Verdict::Pass;
     };
-    match taker(view, kind) {
+    match choose_runner(view, kind) {
         Ok((taker, daemon_start)) => {
             let begin = Command::BeginBackup {
                 what: kind,
@@ -66,16 +66,16 @@ fn of_kind(view: &ClusterView, kind: RunKind) -> Verdict {
     }
 }
 
-fn watch(view: &ClusterView, run: &BackupRun) -> Verdict {
+fn fail_if_unreachable(view: &ClusterView, run: &BackupRun) -> Verdict {
     let seen = view.reports.get(&run.taker);
     let silent = seen.map_or(view.leading_for, |seen| seen.age);
-    if silent < SILENCE_LIMIT {
+    if silent < UNREACHABLE_LIMIT {
         return Verdict::Pass;
     }
     let cause = format!(
         "{} became unreachable for {} s while running the job",
         run.taker,
-        SILENCE_LIMIT.as_secs()
+        UNREACHABLE_LIMIT.as_secs()
     );
     let fail = Command::EndBackup {
         run: run.index,
@@ -88,7 +88,7 @@ fn watch(view: &ClusterView, run: &BackupRun) -> Verdict {
 /// The scheduled time of the job to run now. If there was no run yet, this is the latest past time,
 /// so the first job starts immediately. If backups are scheduled, verification and pruning wait for
 /// the first one.
-fn due(view: &ClusterView, kind: RunKind) -> Option<u64> {
+fn due_time(view: &ClusterView, kind: RunKind) -> Option<u64> {
     let now = view.wall_unix_ms?;
     let settings = &view.state.settings;
     let latest = kind.schedule(settings).latest(now)?;
@@ -106,23 +106,23 @@ fn due(view: &ClusterView, kind: RunKind) -> Option<u64> {
     }
     let failed_at = newest.failed_at()?;
     let retry_ms = u64::try_from(RETRY_AFTER.as_millis()).unwrap_or(u64::MAX);
-    let may_retry = newest.attempt < ATTEMPTS && now >= failed_at.saturating_add(retry_ms);
+    let may_retry = newest.attempt < MAX_RUN_ATTEMPTS && now >= failed_at.saturating_add(retry_ms);
     may_retry.then_some(newest.due_unix_ms)
 }
 
 /// The member that checks the WAL archive for gaps: the one that would run a verification. Members
 /// with the same reports agree on the result.
-pub fn auditor(view: &ClusterView) -> Option<MemberName> {
-    taker(view, RunKind::Verify).ok().map(|(name, _)| name)
+pub fn archive_checker(view: &ClusterView) -> Option<MemberName> {
+    choose_runner(view, RunKind::Verify).ok().map(|(name, _)| name)
 }
 
 /// Chooses the member for a job: a streaming standby, preferably not the Raft leader, or else the
 /// primary. It needs a repository, and read access to it for verification and pruning.
-fn taker(view: &ClusterView, kind: RunKind) -> Result<(MemberName, String), String> {
+fn choose_runner(view: &ClusterView, kind: RunKind) -> Result<(MemberName, String), String> {
     let all = view.state.databases();
     let holder = view.state.granted().map(|reign| &reign.holder);
     let can = all.filter_map(|(name, member)| {
-        let cost = copying_costs(view, name)?;
+        let cost = copy_cost(view, name)?;
         let report = view.fresh(name)?;
         let leads = member.node == view.me;
         let health = &report.health;

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use crate::change::Command;
-use crate::model::bypass::Bypass;
+use crate::model::bypass::SyncBypass;
 use crate::model::view::ClusterView;
 
 use super::cluster::{Verdict, propose};
@@ -12,10 +12,10 @@ use super::reason::Reason;
 
 /// Minimum interval between records, so that a client that cancels every wait cannot flood the
 /// history.
-pub const EVERY: Duration = Duration::from_secs(60);
+pub const MIN_RECORD_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Records the primary's bypass counters when they have changed.
-pub fn tell(view: &ClusterView) -> Verdict {
+pub fn record(view: &ClusterView) -> Verdict {
     let (Some(reign), Some(now)) = (view.state.followable(), view.wall_unix_ms) else {
         return Verdict::Pass;
     };
@@ -25,17 +25,17 @@ pub fn tell(view: &ClusterView) -> Verdict {
     if !report.health.commits_watched {
         return Verdict::Pass;
     }
-    let current = Bypass::of(&reign.holder, &report.daemon_start, &report.health, now);
+    let current = SyncBypass::of(&reign.holder, &report.daemon_start, &report.health, now);
     let has_changed = match &view.state.bypass {
-        None => !current.is_nothing(),
+        None => !current.is_empty(),
         Some(recorded) => {
-            let interval_ms = u64::try_from(EVERY.as_millis()).unwrap_or(u64::MAX);
+            let interval_ms = u64::try_from(MIN_RECORD_INTERVAL.as_millis()).unwrap_or(u64::MAX);
             // A record from the future is not recent: a clock that was set back must not suppress
             // new ones.
             let is_recent = (recorded.at_unix_ms..recorded.at_unix_ms.saturating_add(interval_ms))
                 .contains(&now);
-            let both_empty = current.is_nothing() && recorded.is_nothing();
-            !is_recent && !both_empty && !current.says_as(recorded)
+            let both_empty = current.is_empty() && recorded.is_empty();
+            !is_recent && !both_empty && !current.eq_ignoring_time(recorded)
         }
     };
     match has_changed {

@@ -12,7 +12,7 @@ use crate::model::{Epoch, Lsn, MemberName, PostgresStatus, TimelineId};
 use super::{give_way, rollback};
 
 /// Why a member is excluded after a cluster restore.
-const ANOTHER_GENERATION: &str =
+const WRONG_GENERATION: &str =
     "has data from before the restore, or from a restore that was undone";
 
 /// A member that could be granted the next epoch.
@@ -28,7 +28,7 @@ pub struct Candidate {
     pub was_primary: bool,
     /// Replay is blocked by a pause, an apply delay or a query. Such a member is a last resort and
     /// must replay all its WAL before promotion.
-    pub is_held: bool,
+    pub is_replay_blocked: bool,
 }
 
 /// The result of evaluating all members for promotion.
@@ -41,7 +41,7 @@ pub struct Assessment {
     /// Eligible members, best first.
     pub candidates: Vec<Candidate>,
     /// All other database members, each with the cause of its exclusion.
-    pub refused: Vec<(MemberName, String)>,
+    pub excluded: Vec<(MemberName, String)>,
     /// Reachable members that have data and have not sealed yet.
     pub unsealed: Vec<MemberName>,
     /// The former primary's end of WAL, if it has sealed with the same incarnation. No member can
@@ -52,11 +52,11 @@ pub struct Assessment {
 /// Evaluates all members for the next epoch.
 pub fn assess(view: &ClusterView) -> Assessment {
     let all = collect_seals(view, view.state.epoch().next());
-    give_way::without_unfit(view, &all).unwrap_or_else(|| judge_all(view, all))
+    give_way::without_unfit(view, &all).unwrap_or_else(|| rank_candidates(view, all))
 }
 
 /// Ranks the sealed members.
-pub(super) fn judge_all(view: &ClusterView, mut assessment: Assessment) -> Assessment {
+pub(super) fn rank_candidates(view: &ClusterView, mut assessment: Assessment) -> Assessment {
     let ledger = &view.state.ledger;
     let best = assessment
         .sealed
@@ -69,7 +69,7 @@ pub(super) fn judge_all(view: &ClusterView, mut assessment: Assessment) -> Asses
         .max_by_key(|(position, _)| *position)
         .map(|(position, seal)| (position, seal.timeline));
     assessment.best = best.map(|(position, _)| position);
-    assessment.former_end = view.state.own_reign().and_then(|reign| {
+    assessment.former_end = view.state.own_epoch_state().and_then(|reign| {
         let own = assessment
             .sealed
             .iter()
@@ -77,16 +77,16 @@ pub(super) fn judge_all(view: &ClusterView, mut assessment: Assessment) -> Asses
         ledger.position(own.timeline, own.end)
     });
     for seal in &assessment.sealed {
-        match judge(view, seal, best) {
+        match evaluate(view, seal, best) {
             Ok(candidate) => assessment.candidates.push(candidate),
-            Err(cause) => assessment.refused.push((seal.member.clone(), cause)),
+            Err(cause) => assessment.excluded.push((seal.member.clone(), cause)),
         }
     }
     // Blocked replay lowers the rank only if another candidate can fetch this member's WAL. That is
     // not done in `async` mode, and is impossible if the server refuses connections.
     let is_delayed = |candidate: &Candidate| {
         let report = view.fresh(&candidate.seal.member);
-        candidate.is_held
+        candidate.is_replay_blocked
             && view.state.settings.mode != Mode::Async
             && report.is_none_or(|report| !report.health.fails("sql-access"))
     };
@@ -103,7 +103,7 @@ pub(super) fn judge_all(view: &ClusterView, mut assessment: Assessment) -> Asses
             .cmp(&(ranks_last(right), is_delayed(right)))
             .then(right.position.cmp(&left.position))
             .then(is_corrupt(left).cmp(&is_corrupt(right)))
-            .then(left.is_held.cmp(&right.is_held))
+            .then(left.is_replay_blocked.cmp(&right.is_replay_blocked))
             .then(right.seal.is_running.cmp(&left.seal.is_running))
             .then(right.priority.cmp(&left.priority))
             .then_with(|| left.was_primary.cmp(&right.was_primary))
@@ -118,7 +118,7 @@ pub(super) fn collect_seals(view: &ClusterView, target: Epoch) -> Assessment {
     for (name, member) in view.state.databases() {
         let Some(report) = view.fresh(name) else {
             assessment
-                .refused
+                .excluded
                 .push((name.clone(), "is unreachable".to_owned()));
             continue;
         };
@@ -132,15 +132,15 @@ pub(super) fn collect_seals(view: &ClusterView, target: Epoch) -> Assessment {
                 let end = seal.end;
                 let cause =
                     format!("was rolled back: its WAL ends at {end} but had reached {flushed}");
-                assessment.refused.push((name.clone(), cause));
+                assessment.excluded.push((name.clone(), cause));
                 continue;
             }
             let end_of_wal = (seal.timeline, seal.end);
-            match view.state.counts((name, seal.incarnation), end_of_wal) {
+            match view.state.is_current_generation((name, seal.incarnation), end_of_wal) {
                 true => assessment.sealed.push(seal.clone()),
                 false => assessment
-                    .refused
-                    .push((name.clone(), ANOTHER_GENERATION.to_owned())),
+                    .excluded
+                    .push((name.clone(), WRONG_GENERATION.to_owned())),
             }
             continue;
         }
@@ -157,12 +157,12 @@ pub(super) fn collect_seals(view: &ClusterView, target: Epoch) -> Assessment {
                 "has not reported its end of WAL yet".to_owned()
             }
         };
-        assessment.refused.push((name.clone(), cause));
+        assessment.excluded.push((name.clone(), cause));
     }
     assessment
 }
 
-fn judge(
+fn evaluate(
     view: &ClusterView,
     seal: &SealReport,
     best: Option<(Position, TimelineId)>,
@@ -192,7 +192,7 @@ fn judge(
         return Err(cause.clone());
     }
     match ledger.relation(seal.timeline, seal.end, best_timeline) {
-        Relation::OnLine => {}
+        Relation::InHistory => {}
         Relation::Diverged { fork } => {
             return Err(format!(
                 "has diverged from the most advanced member at {fork}"
@@ -212,7 +212,7 @@ fn judge(
     }
     let was_primary = view
         .state
-        .own_reign()
+        .own_epoch_state()
         .is_some_and(|reign| reign.holder == seal.member && reign.incarnation == seal.incarnation);
     let is_held = view.fresh(&seal.member).is_some_and(|report| {
         matches!(&report.postgres, PostgresStatus::Standby(standby) if standby.replay_is_held)
@@ -222,7 +222,7 @@ fn judge(
         position,
         priority,
         was_primary,
-        is_held,
+        is_replay_blocked: is_held,
     })
 }
 
@@ -231,7 +231,7 @@ fn judge(
 /// the member received nothing.
 pub fn known_lag(view: &ClusterView, seal: &SealReport, best: Position) -> u64 {
     let behind_best = seal.end.bytes_behind(best.end);
-    let Some((timeline, flushed)) = last_told_flush(view) else {
+    let Some((timeline, flushed)) = last_reported_flush(view) else {
         return behind_best;
     };
     let behind_reported = match view
@@ -239,7 +239,7 @@ pub fn known_lag(view: &ClusterView, seal: &SealReport, best: Position) -> u64 {
         .ledger
         .relation(seal.timeline, seal.end, timeline)
     {
-        Relation::OnLine => seal.end.bytes_behind(flushed),
+        Relation::InHistory => seal.end.bytes_behind(flushed),
         // The member has none of the WAL written after the fork.
         Relation::Diverged { fork } => fork.bytes_behind(flushed),
         Relation::Unknown => 0,
@@ -248,8 +248,8 @@ pub fn known_lag(view: &ClusterView, seal: &SealReport, best: Position) -> u64 {
 }
 
 /// The timeline and flush LSN that the former primary last reported.
-fn last_told_flush(view: &ClusterView) -> Option<(TimelineId, Lsn)> {
-    let reign = view.state.own_reign()?;
+fn last_reported_flush(view: &ClusterView) -> Option<(TimelineId, Lsn)> {
+    let reign = view.state.own_epoch_state()?;
     let seen = view.reports.get(&reign.holder);
     let flushed = match seen.map(|seen| &seen.report.postgres) {
         Some(PostgresStatus::Primary(primary)) if primary.timeline == reign.timeline => {
@@ -268,14 +268,14 @@ mod tests {
     use super::*;
     use crate::model::ledger::LedgerEntry;
     use crate::model::member::{Health, Member};
-    use crate::model::view::Seen;
+    use crate::model::view::ReceivedReport;
     use crate::model::{
         Addresses, ClusterState, Incarnation, MemberKind, MemberReport, NodeId, RequestId, Tags,
     };
 
     fn view<'a>(
         state: &'a ClusterState,
-        reports: &'a BTreeMap<MemberName, Seen>,
+        reports: &'a BTreeMap<MemberName, ReceivedReport>,
         ages: &'a BTreeMap<RequestId, Duration>,
     ) -> ClusterView<'a> {
         ClusterView::settled(NodeId(1), state, reports, &[], ages)
@@ -333,9 +333,9 @@ mod tests {
                 verdict: String::new(),
             };
             let age = Duration::ZERO;
-            reports.insert(name, Seen { report, age });
+            reports.insert(name, ReceivedReport { report, age });
         }
-        let best = |reports: &BTreeMap<MemberName, Seen>| {
+        let best = |reports: &BTreeMap<MemberName, ReceivedReport>| {
             let assessment = assess(&view(&state, reports, &ages));
             let first = assessment.candidates.first();
             let name = first.map(|candidate| candidate.seal.member.to_string());

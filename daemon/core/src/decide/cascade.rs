@@ -5,29 +5,29 @@ use std::time::Duration;
 
 use crate::model::postgres::Standby;
 use crate::model::view::MemberView;
-use crate::model::{MemberName, PostgresStatus, Reign, cascade};
+use crate::model::{MemberName, PostgresStatus, EpochState, cascade};
 
 use super::member::{Action, MemberVerdict, WalFrom, act};
 use super::reason::Reason;
 
 /// How long a cascading upstream may send nothing before the standby falls back to the primary.
 /// Longer than a restart of the upstream.
-const PATIENCE: Duration = Duration::from_secs(5);
+const UPSTREAM_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Older reports are not used to follow the replication chain.
-const HEARD: Duration = Duration::from_secs(2);
+const MAX_REPORT_AGE: Duration = Duration::from_secs(2);
 
 /// Whether `upstream` is the primary or this member's configured `replicatefrom` source.
-pub fn is_source(view: &MemberView, reign: &Reign, upstream: &MemberName) -> bool {
-    *upstream == reign.holder || cascade::named(view.state, view.me).as_ref() == Some(upstream)
+pub fn is_source(view: &MemberView, reign: &EpochState, upstream: &MemberName) -> bool {
+    *upstream == reign.holder || cascade::upstream(view.state, view.me).as_ref() == Some(upstream)
 }
 
 /// The member to stream from now.
-pub fn source(view: &MemberView, reign: &Reign) -> MemberName {
+pub fn source(view: &MemberView, reign: &EpochState) -> MemberName {
     let is_usable = |named: &MemberName| {
-        view.spent_source != Some(named) && leads_to_primary(view, reign, named) == Some(true)
+        view.failed_upstream != Some(named) && leads_to_primary(view, reign, named) == Some(true)
     };
-    let named = cascade::named(view.state, view.me);
+    let named = cascade::upstream(view.state, view.me);
     named
         .filter(is_usable)
         .unwrap_or_else(|| reign.holder.clone())
@@ -35,13 +35,13 @@ pub fn source(view: &MemberView, reign: &Reign) -> MemberName {
 
 /// Whether the replication chain from `from` ends at the primary, according to the latest reports.
 /// `None` if that is unknown.
-fn leads_to_primary(view: &MemberView, reign: &Reign, from: &MemberName) -> Option<bool> {
+fn leads_to_primary(view: &MemberView, reign: &EpochState, from: &MemberName) -> Option<bool> {
     let mut hop = from;
     for _ in 0..=view.reports.len() {
         if *hop == reign.holder || hop == view.me {
             return Some(hop != view.me);
         }
-        let seen = view.reports.get(hop).filter(|seen| seen.age < HEARD)?;
+        let seen = view.reports.get(hop).filter(|seen| seen.age < MAX_REPORT_AGE)?;
         let PostgresStatus::Standby(standby) = &seen.report.postgres else {
             return None;
         };
@@ -60,7 +60,7 @@ fn leads_to_primary(view: &MemberView, reign: &Reign, from: &MemberName) -> Opti
 
 /// Changes the upstream within an epoch. Both sources have the primary's history, so no divergence
 /// check is needed in between.
-pub fn change(view: &MemberView, reign: &Reign, standby: &Standby) -> Option<MemberVerdict> {
+pub fn change(view: &MemberView, reign: &EpochState, standby: &Standby) -> Option<MemberVerdict> {
     let current = &standby.follows.as_ref()?.member;
     let is_streaming = standby
         .receiver
@@ -70,7 +70,7 @@ pub fn change(view: &MemberView, reign: &Reign, standby: &Standby) -> Option<Mem
     if *current == wanted {
         let unattached_for = standby.unattached_for_ms.map(Duration::from_millis);
         let has_timed_out =
-            *current != reign.holder && unattached_for.is_some_and(|elapsed| elapsed >= PATIENCE);
+            *current != reign.holder && unattached_for.is_some_and(|elapsed| elapsed >= UPSTREAM_TIMEOUT);
         let leave = || attach(&reign.holder, reign, Reason::LeavesSource(current.clone()));
         return has_timed_out.then(leave);
     }
@@ -83,7 +83,7 @@ pub fn change(view: &MemberView, reign: &Reign, standby: &Standby) -> Option<Mem
     (!is_good).then(|| attach(&wanted, reign, follow()))
 }
 
-fn attach(to: &MemberName, reign: &Reign, reason: Reason) -> MemberVerdict {
+fn attach(to: &MemberName, reign: &EpochState, reason: Reason) -> MemberVerdict {
     let action = Action::Attach {
         to: to.clone(),
         epoch: reign.epoch,

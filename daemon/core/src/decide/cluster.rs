@@ -51,110 +51,110 @@ pub enum VoterChange {
 }
 
 /// A named decision rule.
-pub struct Rule {
+pub struct DecisionRule {
     /// Stable name, shown in status output and logs.
     pub name: &'static str,
     /// Evaluates the rule.
-    pub judge: fn(&ClusterView) -> Verdict,
+    pub evaluate: fn(&ClusterView) -> Verdict,
 }
 
 /// The leader's rules, in order of precedence.
-pub const RULES: &[Rule] = &[
-    Rule {
+pub const RULES: &[DecisionRule] = &[
+    DecisionRule {
         name: "describe",
-        judge: upkeep::describe,
+        evaluate: upkeep::describe,
     },
-    Rule {
+    DecisionRule {
         name: "settle-lease",
-        judge: upkeep::settle_lease,
+        evaluate: upkeep::settle_lease,
     },
-    Rule {
+    DecisionRule {
         name: "initialize",
-        judge: upkeep::initialize,
+        evaluate: upkeep::initialize,
     },
-    Rule {
+    DecisionRule {
         name: "standby-cluster",
-        judge: standby_cluster::judge,
+        evaluate: standby_cluster::decide,
     },
-    Rule {
+    DecisionRule {
         name: "restore",
-        judge: restore::turn,
+        evaluate: restore::switch_generation,
     },
-    Rule {
+    DecisionRule {
         name: "moving-request",
-        judge: requests::move_primary,
+        evaluate: requests::move_primary,
     },
-    Rule {
+    DecisionRule {
         name: "primary-lost",
-        judge: failover::primary_lost,
+        evaluate: failover::primary_lost,
     },
-    Rule {
+    DecisionRule {
         name: "tells-missing",
-        judge: missing::tell,
+        evaluate: missing::record,
     },
-    Rule {
+    DecisionRule {
         name: "succession",
-        judge: failover::succession,
+        evaluate: failover::succession,
     },
-    Rule {
+    DecisionRule {
         name: "promotion-stalled",
-        judge: give_way::promotion_stalled,
+        evaluate: give_way::promotion_stalled,
     },
-    Rule {
+    DecisionRule {
         name: "activation",
-        judge: failover::activation,
+        evaluate: failover::activation,
     },
-    Rule {
+    DecisionRule {
         name: "sync-standbys",
-        judge: sync_standbys::sync_standbys,
+        evaluate: sync_standbys::sync_standbys,
     },
-    Rule {
+    DecisionRule {
         name: "commits-bypassed",
-        judge: bypass::tell,
+        evaluate: bypass::record,
     },
-    Rule {
+    DecisionRule {
         name: "maintenance",
-        judge: maintenance::over,
+        evaluate: maintenance::end_expired,
     },
-    Rule {
+    DecisionRule {
         name: "schedules",
-        judge: schedules::due,
+        evaluate: schedules::due,
     },
-    Rule {
+    DecisionRule {
         name: "member-requests",
-        judge: requests::members,
+        evaluate: requests::member_requests,
     },
-    Rule {
+    DecisionRule {
         name: "restart-pending",
-        judge: rolling::restart_pending,
+        evaluate: rolling::restart_pending,
     },
-    Rule {
+    DecisionRule {
         name: "take-back-parameters",
-        judge: rolling::take_back,
+        evaluate: rolling::revert_parameters,
     },
-    Rule {
+    DecisionRule {
         name: "membership",
-        judge: membership::change,
+        evaluate: membership::change,
     },
-    Rule {
+    DecisionRule {
         name: "placement",
-        judge: membership::placement,
+        evaluate: membership::placement,
     },
-    Rule {
+    DecisionRule {
         name: "snapshots",
-        judge: snapshots::taker_lost,
+        evaluate: snapshots::fail_if_unreachable,
     },
-    Rule {
+    DecisionRule {
         name: "writes-wait",
-        judge: confirming::writes_wait,
+        evaluate: confirming::writes_wait,
     },
-    Rule {
+    DecisionRule {
         name: "corruption",
-        judge: corruption::judge,
+        evaluate: corruption::decide,
     },
-    Rule {
+    DecisionRule {
         name: "scheduled-backups",
-        judge: backups::scheduled,
+        evaluate: backups::scheduled,
     },
 ];
 
@@ -213,7 +213,7 @@ const STEADY: &str = "steady";
 fn verdicts(view: &ClusterView) -> impl Iterator<Item = RuleVerdict> {
     let all = RULES.iter().map(move |rule| RuleVerdict {
         rule: rule.name,
-        verdict: (rule.judge)(view),
+        verdict: (rule.evaluate)(view),
     });
     all.filter(|decided| decided.verdict != Verdict::Pass)
 }

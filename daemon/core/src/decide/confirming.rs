@@ -9,84 +9,84 @@ use std::time::Duration;
 use crate::model::confirmation::SyncReport;
 use crate::model::settings::Mode;
 use crate::model::view::ClusterView;
-use crate::model::{MemberName, Rule, RuleId};
+use crate::model::{MemberName, SyncQuorum, SyncQuorumId};
 
 use super::cluster::Verdict;
-use super::losses::{Survivable, survivable};
+use super::losses::{FaultTolerance, fault_tolerance};
 use super::reason::Reason;
-use super::sync_standbys::{facts_of, sync_report};
-use super::wanted_rule::{GRAY_AFTER, PROVEN_FOR, StandbyFacts, Wanted, wanted};
+use super::sync_standbys::{standby_facts, sync_report};
+use super::wanted_rule::{STALLED_AFTER, PROBATION, StandbyFacts, Selection, select_quorum};
 
 /// The synchronous replication status of one standby.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Confirmer {
+pub struct StandbySyncStatus {
     /// The standby's name.
     pub member: MemberName,
     /// The sync quorum in effect lists its current incarnation, and it acknowledges commits in
     /// time.
-    pub confirms: bool,
+    pub acknowledges: bool,
     /// Why it does not acknowledge commits, as a phrase to follow its name; `None` if it does.
     pub why_not: Option<String>,
 }
 
 /// The synchronous replication status of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Confirming {
+pub struct SyncStatus {
     /// The configured number of acknowledgements per commit.
     pub wanted_k: u32,
     /// The latest sync quorum verified on the primary, or else the oldest live one of the epoch.
     /// `None` if no epoch is granted.
-    pub in_force: Option<Rule>,
+    pub in_force: Option<SyncQuorum>,
     /// The primary has verified that `in_force` is in effect.
     pub is_proven: bool,
     /// A sync quorum that is proposed but not activated yet.
-    pub proposed: Option<RuleId>,
+    pub proposed: Option<SyncQuorumId>,
     /// The set of synchronous standbys is changing, or a newly connected standby is about to join it.
     pub is_settling: bool,
     /// Every standby, by name.
-    pub standbys: Vec<Confirmer>,
+    pub standbys: Vec<StandbySyncStatus>,
     /// Commits are blocked because fewer standbys acknowledge than `in_force` requires.
     pub writes_wait: bool,
     /// The failures that the cluster can tolerate now.
-    pub survivable: Survivable,
+    pub survivable: FaultTolerance,
 }
 
-impl Confirming {
+impl SyncStatus {
     /// The standbys that acknowledge commits.
     pub fn names(&self) -> impl Iterator<Item = &MemberName> {
-        let confirming = self.standbys.iter().filter(|standby| standby.confirms);
+        let confirming = self.standbys.iter().filter(|standby| standby.acknowledges);
         confirming.map(|standby| &standby.member)
     }
 }
 
 /// Computes the synchronous replication status from `view`.
-pub fn confirming(view: &ClusterView) -> Confirming {
+pub fn sync_status(view: &ClusterView) -> SyncStatus {
     let sync = sync_report(view);
-    let quorums = Force::of(view, sync);
+    let quorums = LiveQuorums::of(view, sync);
     let joining = joining(view, sync, quorums.live.last().copied());
     let standbys = standbys(view, sync, &quorums, &joining);
     let acknowledging: BTreeSet<MemberName> = standbys
         .iter()
-        .filter(|status| status.confirms)
+        .filter(|status| status.acknowledges)
         .map(|status| status.member.clone())
         .collect();
     let wanted_k = view.state.settings.wanted_k();
     // A standby that has failed before is on probation for much longer.
     let is_new = |standby: &StandbyFacts| {
-        standby.priority > 0 && standby.proven_for.is_none() && !standby.has_failed
+        standby.priority > 0 && standby.verified_for.is_none() && !standby.has_failed
     };
-    let expects_more = wanted_k > 0 && sync.is_some() && facts_of(view, sync).values().any(is_new);
+    let expects_more = wanted_k > 0 && sync.is_some() && standby_facts(view, sync).values().any(is_new);
     let may_change = view.state.pause.is_none();
-    Confirming {
+    SyncStatus {
         wanted_k,
         is_settling: may_change && (quorums.live.len() > 1 || !joining.is_empty() || expects_more),
-        writes_wait: quorums.waits_with(acknowledging.len()),
+        writes_wait: quorums.blocks_commits_with(acknowledging.len()),
         proposed: quorums
             .live
             .get(1..)
             .and_then(<[_]>::last)
             .map(|rule| rule.id),
-        survivable: survivable(view, &acknowledging),
+        survivable: fault_tolerance(view, &acknowledging),
         in_force: quorums.rule.cloned(),
         is_proven: quorums.is_proven,
         standbys,
@@ -99,12 +99,12 @@ pub(super) fn writes_wait(view: &ClusterView) -> Verdict {
     let Some(sync) = sync_report(view).filter(|_| is_synchronous) else {
         return Verdict::Pass;
     };
-    let quorums = Force::of(view, Some(sync));
+    let quorums = LiveQuorums::of(view, Some(sync));
     // Standbys that are about to join do not acknowledge yet, so they are ignored.
     let standbys = standbys(view, Some(sync), &quorums, &BTreeSet::new());
-    let acknowledging = standbys.iter().filter(|standby| standby.confirms).count();
+    let acknowledging = standbys.iter().filter(|standby| standby.acknowledges).count();
     match quorums.rule {
-        Some(rule) if quorums.waits_with(acknowledging) => {
+        Some(rule) if quorums.blocks_commits_with(acknowledging) => {
             Verdict::Wait(Reason::WritesWait(acknowledging, rule.k))
         }
         Some(_) | None => Verdict::Pass,
@@ -112,21 +112,21 @@ pub(super) fn writes_wait(view: &ClusterView) -> Verdict {
 }
 
 /// The live sync quorums of the current epoch, and the one in effect.
-struct Force<'a> {
-    live: Vec<&'a Rule>,
-    rule: Option<&'a Rule>,
+struct LiveQuorums<'a> {
+    live: Vec<&'a SyncQuorum>,
+    rule: Option<&'a SyncQuorum>,
     is_proven: bool,
 }
 
-impl<'a> Force<'a> {
-    fn of(view: &ClusterView<'a>, sync: Option<&SyncReport>) -> Force<'a> {
+impl<'a> LiveQuorums<'a> {
+    fn of(view: &ClusterView<'a>, sync: Option<&SyncReport>) -> LiveQuorums<'a> {
         let epoch = view.state.granted().map(|reign| reign.epoch);
-        let of_epoch = |rule: &&Rule| Some(rule.epoch) == epoch;
-        let live: Vec<&Rule> = view.state.live_rules.iter().filter(of_epoch).collect();
+        let of_epoch = |rule: &&SyncQuorum| Some(rule.epoch) == epoch;
+        let live: Vec<&SyncQuorum> = view.state.live_rules.iter().filter(of_epoch).collect();
         let proven = sync.and_then(|sync| sync.proven);
         let proven =
             proven.and_then(|proven| live.iter().find(|rule| rule.id == proven.rule).copied());
-        Force {
+        LiveQuorums {
             rule: proven.or_else(|| live.first().copied()),
             is_proven: proven.is_some(),
             live,
@@ -134,7 +134,7 @@ impl<'a> Force<'a> {
     }
 
     /// Whether commits block if only this many standbys acknowledge.
-    fn waits_with(&self, acknowledging: usize) -> bool {
+    fn blocks_commits_with(&self, acknowledging: usize) -> bool {
         let needed = self.rule.map_or(0, |rule| rule.k);
         (acknowledging as u64) < u64::from(needed)
     }
@@ -143,24 +143,24 @@ impl<'a> Force<'a> {
 fn standbys(
     view: &ClusterView,
     sync: Option<&SyncReport>,
-    quorums: &Force<'_>,
+    quorums: &LiveQuorums<'_>,
     joining: &BTreeSet<MemberName>,
-) -> Vec<Confirmer> {
+) -> Vec<StandbySyncStatus> {
     let holder = view.state.granted().map(|reign| &reign.holder);
-    let context = Told {
+    let context = StatusContext {
         in_force: quorums.rule,
         newest: quorums.live.last().copied(),
         joining,
-        is_told: sync.is_some(),
+        has_primary_report: sync.is_some(),
         mode: view.state.settings.mode,
     };
-    facts_of(view, sync)
+    standby_facts(view, sync)
         .into_iter()
         .filter(|(name, _)| Some(name) != holder)
         .map(|(member, standby)| {
             let why_not = context.why_not(&member, &standby, view.fresh(&member).is_some());
-            Confirmer {
-                confirms: why_not.is_none(),
+            StandbySyncStatus {
+                acknowledges: why_not.is_none(),
                 member,
                 why_not,
             }
@@ -172,28 +172,28 @@ fn standbys(
 fn joining(
     view: &ClusterView,
     sync: Option<&SyncReport>,
-    newest: Option<&Rule>,
+    newest: Option<&SyncQuorum>,
 ) -> BTreeSet<MemberName> {
     let Some(newest) = newest.filter(|_| sync.is_some()) else {
         return BTreeSet::new();
     };
-    match wanted(&view.state.settings, newest, &facts_of(view, sync)) {
-        Wanted::Other(change) => change.joining.into_iter().collect(),
-        Wanted::Same | Wanted::TooFew { .. } | Wanted::PrimaryAlone { .. } => BTreeSet::new(),
+    match select_quorum(&view.state.settings, newest, &standby_facts(view, sync)) {
+        Selection::Changed(change) => change.joining.into_iter().collect(),
+        Selection::Unchanged | Selection::TooFew { .. } | Selection::PrimaryIsolated { .. } => BTreeSet::new(),
     }
 }
 
 /// Cluster-wide inputs for explaining a standby's status.
-struct Told<'a> {
-    in_force: Option<&'a Rule>,
-    newest: Option<&'a Rule>,
+struct StatusContext<'a> {
+    in_force: Option<&'a SyncQuorum>,
+    newest: Option<&'a SyncQuorum>,
     joining: &'a BTreeSet<MemberName>,
     /// The primary has reported its replication status.
-    is_told: bool,
+    has_primary_report: bool,
     mode: Mode,
 }
 
-impl Told<'_> {
+impl StatusContext<'_> {
     /// `None` if the standby acknowledges commits.
     fn why_not(
         &self,
@@ -215,9 +215,9 @@ impl Told<'_> {
             return Some("its data directory was replaced after it became synchronous".to_owned());
         }
         if !is_named && standby.priority == 0 {
-            return Some(standby.kept_out().to_owned());
+            return Some(standby.exclusion_reason().to_owned());
         }
-        if let Some(cause) = &standby.cannot_confirm {
+        if let Some(cause) = &standby.cannot_acknowledge {
             return Some(cause.clone());
         }
         let unreachable_suffix = if is_reachable {
@@ -225,7 +225,7 @@ impl Told<'_> {
         } else {
             " and is unreachable"
         };
-        if !self.is_told {
+        if !self.has_primary_report {
             return Some(format!(
                 "has no replication status from the primary{unreachable_suffix}"
             ));
@@ -236,7 +236,7 @@ impl Told<'_> {
             ));
         }
         match standby.late_for {
-            Some(late) if !is_named || late >= GRAY_AFTER => {
+            Some(late) if !is_named || late >= STALLED_AFTER => {
                 return Some(format!(
                     "has not acknowledged WAL for {}{unreachable_suffix}",
                     seconds(late)
@@ -244,11 +244,11 @@ impl Told<'_> {
             }
             Some(_) | None => {}
         }
-        (!is_named).then(|| self.why_not_named(name, standby))
+        (!is_named).then(|| self.why_not_listed(name, standby))
     }
 
     /// Why an eligible, connected standby is not in the sync quorum.
-    fn why_not_named(&self, name: &MemberName, standby: &StandbyFacts) -> String {
+    fn why_not_listed(&self, name: &MemberName, standby: &StandbyFacts) -> String {
         if let Some(newest) = self.newest.filter(|rule| rule.set.contains_key(name)) {
             return format!(
                 "is becoming synchronous (sync quorum {} is not active yet)",
@@ -258,12 +258,12 @@ impl Told<'_> {
         if self.joining.contains(name) {
             return "is about to become synchronous".to_owned();
         }
-        match standby.proven_for {
+        match standby.verified_for {
             None => "is not yet verified to be streaming".to_owned(),
-            Some(proven) if standby.has_failed && proven < PROVEN_FOR => format!(
+            Some(proven) if standby.has_failed && proven < PROBATION => format!(
                 "has streamed for {} since its last failure; eligible after {}",
                 seconds(proven),
-                seconds(PROVEN_FOR)
+                seconds(PROBATION)
             ),
             Some(_) => "other standbys are preferred by priority or zone".to_owned(),
         }

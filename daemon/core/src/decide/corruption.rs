@@ -46,7 +46,7 @@ enum Blocked {
 }
 
 /// Records or clears corruption and requests the next repair step.
-pub fn judge(view: &ClusterView) -> Verdict {
+pub fn decide(view: &ClusterView) -> Verdict {
     if let Some(verdict) = abort_reinit(view).or_else(|| update_record(view)) {
         return verdict;
     }
@@ -78,7 +78,7 @@ pub fn scrub_obstacle(report: &MemberReport) -> Option<String> {
     } else if schedules::started(&report.postgres).is_none() {
         Some(format!(
             "PostgreSQL state is \"{}\"",
-            report.postgres.word()
+            report.postgres.as_str()
         ))
     } else {
         None
@@ -176,7 +176,7 @@ fn next_request(view: &ClusterView, name: &MemberName) -> Result<Command, Blocke
     if state.settings.standby_cluster.is_some() {
         return manual("a standby cluster is not repaired automatically");
     }
-    if delayed::of(&state.settings, name).is_some() {
+    if delayed::apply_delay(&state.settings, name).is_some() {
         return manual("rebuilding a delayed standby would discard its older data");
     }
     require_idle(state, name)?;
@@ -308,7 +308,7 @@ fn newest_verified_backup(state: &ClusterState) -> Option<String> {
         let latest = state.runs(RunKind::Verify).rfind(|run| {
             matches!(run.ended(), Some((_, BackupOutcome::Verified(found))) if found.backup.as_ref() == Some(id))
         });
-        latest.is_some_and(|run| run.is_good())
+        latest.is_some_and(|run| run.is_success())
     };
     state
         .catalogue

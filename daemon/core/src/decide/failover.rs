@@ -13,7 +13,7 @@ use crate::model::settings::Mode;
 use crate::model::state::FastForward;
 use crate::model::view::ClusterView;
 use crate::model::{
-    Epoch, MemberName, MemberReport, Phase, PostgresStatus, Rule, RuleId, TimelineId,
+    Epoch, MemberName, MemberReport, Phase, PostgresStatus, SyncQuorum, SyncQuorumId, TimelineId,
 };
 
 use super::candidate::{Assessment, Candidate, assess, known_lag};
@@ -28,11 +28,11 @@ use super::{give_way, pause, rollback};
 pub const PRIMARY_SILENT: &str = "primary-silent";
 
 /// This many failovers within ten minutes delay the next one.
-pub const FLAPPING: usize = 3;
+pub const FLAPPING_THRESHOLD: usize = 3;
 
 /// Reported timelines further than this above the ledger's highest are ignored, because the
 /// candidate must write a history file for every timeline id that is skipped.
-const TIMELINES_SKIPPED: u32 = 100;
+const MAX_TIMELINES_SKIPPED: u32 = 100;
 
 /// Revokes the epoch if the primary has not renewed its lease for `suspect_after`, and the grant is
 /// at least four renewal intervals old.
@@ -50,7 +50,7 @@ pub fn primary_lost(view: &ClusterView) -> Verdict {
     }
     // After repeated failovers the primary gets its whole lease to recover. Once the lease has
     // expired it has stopped itself, so waiting longer would only prolong the outage.
-    if view.recent_grants.len() >= FLAPPING && view.base_age <= view.times.lease {
+    if view.recent_grants.len() >= FLAPPING_THRESHOLD && view.base_age <= view.times.lease {
         return Verdict::Wait(Reason::Flapping(view.recent_grants.len()));
     }
     propose(
@@ -70,7 +70,7 @@ pub fn succession(view: &ClusterView) -> Verdict {
     {
         return Verdict::Pass;
     }
-    let wanted = wanted_target(view);
+    let wanted = requested_target(view);
     let is_paused = view.state.pause.is_some() && wanted.is_none() && !was_ended_by_request(view);
     if is_paused && pause::resumable_primary(view.state).is_none() {
         return Verdict::Wait(Reason::Paused);
@@ -100,7 +100,7 @@ pub fn succession(view: &ClusterView) -> Verdict {
     }
     prefer(view, &mut assessment, wanted.as_ref());
     if view.state.settings.mode != Mode::Async
-        && let Some(verdict) = must_not_lose(view, &assessment)
+        && let Some(verdict) = prevent_data_loss(view, &assessment)
     {
         return verdict;
     }
@@ -113,14 +113,14 @@ pub fn succession(view: &ClusterView) -> Verdict {
         None if !assessment.unsealed.is_empty() => {
             Verdict::Wait(Reason::Sealing(assessment.unsealed))
         }
-        None => Verdict::Wait(Reason::NoCandidate(assessment.refused)),
+        None => Verdict::Wait(Reason::NoCandidate(assessment.excluded)),
     }
 }
 
 /// Prevents the loss of acknowledged commits in the synchronous modes: waits until the seals block
 /// every live sync quorum, and fast-forwards a candidate that is behind the most advanced member.
-fn must_not_lose(view: &ClusterView, assessment: &Assessment) -> Option<Verdict> {
-    let missing = rule::missing(view.state, &known_seals(view, assessment));
+fn prevent_data_loss(view: &ClusterView, assessment: &Assessment) -> Option<Verdict> {
+    let missing = rule::missing_seals(view.state, &known_seals(view, assessment));
     if !missing.is_empty() {
         let reachable: Vec<MemberName> = assessment
             .unsealed
@@ -150,7 +150,7 @@ fn fast_forward(
         seal.is_running && view.state.ledger.position(seal.timeline, seal.end) == Some(best)
     });
     let Some(source) = source else {
-        return Verdict::Wait(Reason::NoCandidate(assessment.refused.clone()));
+        return Verdict::Wait(Reason::NoCandidate(assessment.excluded.clone()));
     };
     let wanted = FastForward {
         target: view.state.epoch().next(),
@@ -175,7 +175,7 @@ fn known_seals(view: &ClusterView, assessment: &Assessment) -> Vec<SealReport> {
 }
 
 /// The target of an open request that moves the primary.
-fn wanted_target(view: &ClusterView) -> Option<MemberName> {
+fn requested_target(view: &ClusterView) -> Option<MemberName> {
     view.state
         .requests
         .values()
@@ -203,19 +203,19 @@ fn was_ended_by_request(view: &ClusterView) -> bool {
 }
 
 /// A forced failover in progress, for which the operator has accepted data loss.
-struct Forced<'a> {
+struct ForcedFailover<'a> {
     to: &'a MemberName,
     /// Who requested it, and why.
     by: &'a str,
 }
 
-fn forced_target<'a>(view: &ClusterView<'a>) -> Option<Forced<'a>> {
+fn forced_target<'a>(view: &ClusterView<'a>) -> Option<ForcedFailover<'a>> {
     view.state
         .requests
         .values()
         .filter(|request| request.is_open() && matches!(request.step, Step::Moving { .. }))
         .find_map(|request| match &request.kind {
-            RequestKind::Failover { to } => Some(Forced {
+            RequestKind::Failover { to } => Some(ForcedFailover {
                 to,
                 by: &request.by,
             }),
@@ -231,13 +231,13 @@ fn forced_target<'a>(view: &ClusterView<'a>) -> Option<Forced<'a>> {
 ///
 /// Measured on a host overloaded fourfold: sealing took 1.2 to 1.5 s, and with a 1 s timeout two of
 /// three switchovers went to another member.
-const PATIENCE_FOR_THE_WANTED: u32 = 3;
+const TARGET_SEAL_TIMEOUT_FACTOR: u32 = 3;
 
 /// How long a fully caught-up candidate waits for its future synchronous standbys to seal.
 ///
 /// Measured: a running standby seals 60 to 90 ms after the epoch ends, while adding it later takes
 /// two sync quorum changes and 150 to 300 ms.
-const PATIENCE_FOR_CONFIRMERS: Duration = Duration::from_millis(400);
+const SYNC_STANDBY_SEAL_TIMEOUT: Duration = Duration::from_millis(400);
 
 /// Whether to wait for more seals. Waiting is free until the old lease expires; after that it is
 /// limited by `seal_patience`.
@@ -252,15 +252,15 @@ fn must_wait_for_seals(
     if let Some(silent) = rollback::awaited_reports(view) {
         return Some(Reason::Sealing(silent));
     }
-    let longest = view.state.settings.seal_patience() * PATIENCE_FOR_THE_WANTED;
+    let longest = view.state.settings.seal_patience() * TARGET_SEAL_TIMEOUT_FACTOR;
     if view.ended_age < longest
-        && let Some(fetching) = fetching(view, assessment)
+        && let Some(fetching) = pending_fast_forward(view, assessment)
     {
         return Some(fetching);
     }
     // A newly elected leader does not have every member's report yet.
     if view.leading_for < view.fresh_within()
-        && let Some(wanted) = wanted_target(view).filter(|name| view.fresh(name).is_none())
+        && let Some(wanted) = requested_target(view).filter(|name| view.fresh(name).is_none())
     {
         return Some(Reason::Sealing(vec![wanted]));
     }
@@ -278,7 +278,7 @@ fn must_wait_for_seals(
             candidate.position >= end
                 && (candidate.seal.is_running || accepts_stopped)
                 && !view.is_corrupt(&candidate.seal.member)
-        }) && wanted_target(view).is_none_or(|wanted| {
+        }) && requested_target(view).is_none_or(|wanted| {
             assessment
                 .candidates
                 .iter()
@@ -286,15 +286,15 @@ fn must_wait_for_seals(
         })
     });
     if is_caught_up
-        && (has_confirmers(view, assessment) || view.ended_age >= PATIENCE_FOR_CONFIRMERS)
+        && (has_sync_standbys(view, assessment) || view.ended_age >= SYNC_STANDBY_SEAL_TIMEOUT)
     {
         return None;
     }
     let mut timeout = view.state.settings.seal_patience();
     // The requested target is reachable. Wait longer for it, because promoting another member would
     // fail the switchover.
-    if wanted_target(view).is_some_and(|wanted| assessment.unsealed.contains(&wanted)) {
-        timeout *= PATIENCE_FOR_THE_WANTED;
+    if requested_target(view).is_some_and(|wanted| assessment.unsealed.contains(&wanted)) {
+        timeout *= TARGET_SEAL_TIMEOUT_FACTOR;
     }
     let is_over = view.ended_age >= timeout && (view.lease_waited_out || is_released(view));
     (!is_over).then(|| Reason::Sealing(assessment.unsealed.clone()))
@@ -303,7 +303,7 @@ fn must_wait_for_seals(
 /// Waits for a candidate that is fast-forwarding and has no seal in the meantime. Its source is
 /// only a last resort, so no other member is chosen until the candidate finishes or becomes
 /// unreachable.
-fn fetching(view: &ClusterView, assessment: &Assessment) -> Option<Reason> {
+fn pending_fast_forward(view: &ClusterView, assessment: &Assessment) -> Option<Reason> {
     let wanted = view.state.fast_forward.as_ref()?;
     let is_sealed = assessment
         .sealed
@@ -317,7 +317,7 @@ fn fetching(view: &ClusterView, assessment: &Assessment) -> Option<Reason> {
 
 /// Whether enough future synchronous standbys have sealed. The first sync quorum lists only sealed
 /// members, and adding one later takes two more changes.
-fn has_confirmers(view: &ClusterView, assessment: &Assessment) -> bool {
+fn has_sync_standbys(view: &ClusterView, assessment: &Assessment) -> bool {
     let Some(chosen) = assessment.candidates.first() else {
         return true;
     };
@@ -375,7 +375,7 @@ fn prefer(view: &ClusterView, assessment: &mut Assessment, wanted: Option<&Membe
 fn force(
     view: &ClusterView,
     assessment: &Assessment,
-    request: &Forced<'_>,
+    request: &ForcedFailover<'_>,
 ) -> Option<(Candidate, String)> {
     let seal = assessment
         .sealed
@@ -385,7 +385,7 @@ fn force(
     let best = assessment.best?;
     let missing = match view.state.settings.mode {
         Mode::Async => BTreeSet::new(),
-        Mode::Sync | Mode::Strict => rule::missing(view.state, &known_seals(view, assessment)),
+        Mode::Sync | Mode::Strict => rule::missing_seals(view.state, &known_seals(view, assessment)),
     };
     let from = format!("{} in epoch {}", seal.end, position.epoch);
     let mut loss = if !missing.is_empty() {
@@ -411,14 +411,14 @@ fn force(
         position,
         priority: 1,
         was_primary: false,
-        is_held: false,
+        is_replay_blocked: false,
     };
     Some((candidate, format!("forced by {}: {loss}", request.by)))
 }
 
 /// The maximum age of the data in a primary's report when it arrives, on hosts that are not
 /// overloaded.
-const LOOKED_BEFORE: Duration = Duration::from_millis(500);
+const MAX_REPORT_DELAY: Duration = Duration::from_millis(500);
 
 /// Describes the possible data loss of a failover in `async` mode: the WAL that the candidate is
 /// known to lack, and the period in which the old primary may have acknowledged unreplicated
@@ -428,7 +428,7 @@ fn expected_loss(
     assessment: &Assessment,
     chosen: &Candidate,
 ) -> Option<String> {
-    let reign = view.state.own_reign();
+    let reign = view.state.own_epoch_state();
     let reign = reign.filter(|_| view.state.settings.mode == Mode::Async)?;
     let has = |end: Option<Position>| end.is_some_and(|end| chosen.position >= end);
     if has(assessment.former_end) && has(assessment.best) {
@@ -436,7 +436,7 @@ fn expected_loss(
     }
     let period = match view.reports.get(&reign.holder) {
         Some(seen) => {
-            let tenths = (seen.age + LOOKED_BEFORE).as_millis().div_ceil(100);
+            let tenths = (seen.age + MAX_REPORT_DELAY).as_millis().div_ceil(100);
             format!("in the last {}.{} s", tenths / 10, tenths % 10)
         }
         None => "since its last report".to_owned(),
@@ -481,7 +481,7 @@ fn make_grant(
     let state = view.state;
     let epoch = state.epoch().next();
     let ended = state
-        .own_reign()
+        .own_epoch_state()
         .and_then(|reign| reign.ended_because.clone());
     let reason = match (ended, &state.standby_leader) {
         (Some(cause), _) => cause,
@@ -513,7 +513,7 @@ fn next_timeline(view: &ClusterView) -> TimelineId {
         .map(|seen| &seen.report)
         .filter(|report| system.is_some() && report.system_identifier == system)
         .flat_map(timelines_of)
-        .filter(|timeline| timeline.0 <= highest.0.saturating_add(TIMELINES_SKIPPED))
+        .filter(|timeline| timeline.0 <= highest.0.saturating_add(MAX_TIMELINES_SKIPPED))
         .fold(highest, TimelineId::max)
         .next()
 }
@@ -549,7 +549,7 @@ fn first_rule(
     epoch: Epoch,
     chosen: &SealReport,
     assessment: &Assessment,
-) -> Rule {
+) -> SyncQuorum {
     let state = view.state;
     let k = state.settings.wanted_k();
     let start = (chosen.timeline, chosen.end);
@@ -564,15 +564,15 @@ fn first_rule(
             && !is_pre_restore(seal)
             && seal.member != chosen.member
             && state.sync_priority(&seal.member) > 0
-            && rule::is_on_line(&state.ledger, (seal.timeline, seal.end), start)
+            && rule::is_wal_prefix(&state.ledger, (seal.timeline, seal.end), start)
     };
     let sealed: Vec<&SealReport> = assessment.sealed.iter().filter(is_eligible).collect();
     // List stopped or starting members only if needed: the primary would first wait for them and
     // then have to remove them.
     let running = sealed.iter().filter(|seal| seal.is_running).count();
     let is_named = |seal: &&&SealReport| seal.is_running || running < k as usize;
-    Rule {
-        id: RuleId(state.last_rule.0 + 1),
+    SyncQuorum {
+        id: SyncQuorumId(state.last_rule.0 + 1),
         epoch,
         k,
         set: sealed

@@ -2,10 +2,10 @@
 //! force it to stop.
 
 use crate::model::view::MemberView;
-use crate::model::{Epoch, PostgresStatus, Reign};
+use crate::model::{Epoch, PostgresStatus, EpochState};
 
 /// The epoch granted to this member's current incarnation, according to the local cluster state.
-pub fn held<'a>(view: &MemberView<'a>) -> Option<&'a Reign> {
+pub fn held_epoch<'a>(view: &MemberView<'a>) -> Option<&'a EpochState> {
     view.state.granted().filter(|reign| {
         reign.holder == *view.me && Some(reign.incarnation) == view.durable.incarnation
     })
@@ -16,14 +16,14 @@ pub fn held<'a>(view: &MemberView<'a>) -> Option<&'a Reign> {
 /// Renewal stops when the PostgreSQL that used the grant is gone, or its storage does not accept
 /// writes.
 pub fn wants_renewal(view: &MemberView) -> Option<Epoch> {
-    if !view.truth_is_current || view.durable.used > view.state.epoch() {
+    if !view.state_is_current || view.durable.used > view.state.epoch() {
         // The daemon has just restarted. Keep renewing the epoch that the guard was last armed for;
         // the leader refuses if it has ended.
         let used = view.durable.used;
         let is_alive = view.set.armed == Some(used) && !view.set.is_empty;
         return (is_alive && cannot_write(view).is_none()).then_some(used);
     }
-    let reign = held(view)?;
+    let reign = held_epoch(view)?;
     if view.durable.min_epoch > reign.epoch || view.durable.used > reign.epoch {
         return None;
     }
@@ -52,7 +52,7 @@ pub fn wants_renewal(view: &MemberView) -> Option<Epoch> {
 }
 
 /// The write probe that disqualifies this member as primary, if any.
-pub fn cannot_write(view: &MemberView) -> Option<CannotWrite> {
+pub fn cannot_write(view: &MemberView) -> Option<WriteFailure> {
     if !matches!(
         view.postgres,
         PostgresStatus::Primary(_) | PostgresStatus::Unresponsive { .. }
@@ -68,8 +68,8 @@ pub fn cannot_write(view: &MemberView) -> Option<CannotWrite> {
     probes.into_iter().find_map(|(what, probe)| {
         let probe = probe?;
         let is_late = probe.last_ok_age_ms > limit;
-        (is_late && (probe.is_stuck || probe.has_failed)).then_some(CannotWrite {
-            what,
+        (is_late && (probe.is_stuck || probe.has_failed)).then_some(WriteFailure {
+            probe_name: what,
             for_ms: probe.last_ok_age_ms,
         })
     })
@@ -77,20 +77,20 @@ pub fn cannot_write(view: &MemberView) -> Option<CannotWrite> {
 
 /// A write probe that has not succeeded within `probe_limit`.
 #[derive(Clone, Copy, Debug)]
-pub struct CannotWrite {
-    what: &'static str,
+pub struct WriteFailure {
+    probe_name: &'static str,
     for_ms: u64,
 }
 
-impl CannotWrite {
+impl WriteFailure {
     /// The recorded cause for ending the epoch. It contains no duration, because metrics count
     /// epochs by this text.
-    pub fn why(self) -> String {
-        format!("{} does not work", self.what)
+    pub fn cause(self) -> String {
+        format!("{} does not work", self.probe_name)
     }
 
     /// The failure and its duration.
     pub fn details(self) -> String {
-        format!("{} has been failing for {} ms", self.what, self.for_ms)
+        format!("{} has been failing for {} ms", self.probe_name, self.for_ms)
     }
 }

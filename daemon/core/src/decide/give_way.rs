@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use crate::change::Command;
 use crate::model::member::SealReport;
-use crate::model::rule::missing;
+use crate::model::rule::missing_seals;
 use crate::model::settings::Mode;
 use crate::model::view::ClusterView;
-use crate::model::{MemberReport, PostgresStatus, Reign, RequestKind};
+use crate::model::{MemberReport, PostgresStatus, EpochState, RequestKind};
 
-use super::candidate::{Assessment, collect_seals, judge_all};
+use super::candidate::{Assessment, collect_seals, rank_candidates};
 use super::cluster::{Verdict, propose};
 use super::reason::Reason;
 use super::sync_standbys::REPLICATION_LOST;
@@ -23,7 +23,7 @@ pub const PROMOTION_STALLED: &str = "promotion-stalled";
 /// The deadline when falling back has a cost: an operator chose the member, `async` mode would lose
 /// commits, or the promotion itself has begun. Equal to the default of Patroni's
 /// `primary_start_timeout`.
-const LONG_LIMIT: Duration = Duration::from_secs(300);
+const EXTENDED_DEADLINE: Duration = Duration::from_secs(300);
 
 /// Leader rule: revokes a grant whose holder is late, if another member is ready.
 pub fn promotion_stalled(view: &ClusterView) -> Verdict {
@@ -42,9 +42,9 @@ pub fn promotion_stalled(view: &ClusterView) -> Verdict {
         (seal.member == reign.holder).then_some(NOT_IN_TIME)
     });
     let next = others.as_ref().and_then(|others| others.candidates.first());
-    let is_last_resort = age >= LONG_LIMIT || !report.not_promotable.is_empty();
+    let is_last_resort = age >= EXTENDED_DEADLINE || !report.not_promotable.is_empty();
     let next = next.filter(|next| is_last_resort || !view.is_corrupt(&next.seal.member));
-    if !next.is_some_and(|next| next.seal.is_running && !next.is_held) {
+    if !next.is_some_and(|next| next.seal.is_running && !next.is_replay_blocked) {
         return Verdict::Pass;
     }
     propose(
@@ -58,7 +58,7 @@ pub fn promotion_stalled(view: &ClusterView) -> Verdict {
 
 const NOT_IN_TIME: &str = "was not promoted in time";
 
-fn deadline(view: &ClusterView, reign: &Reign, report: &MemberReport) -> Duration {
+fn deadline(view: &ClusterView, reign: &EpochState, report: &MemberReport) -> Duration {
     let is_unused = report.used < reign.epoch;
     if is_unused && !report.not_promotable.is_empty() {
         return Duration::ZERO;
@@ -70,13 +70,13 @@ fn deadline(view: &ClusterView, reign: &Reign, report: &MemberReport) -> Duratio
     if is_unused && !is_recovered && !is_requested && view.state.settings.mode != Mode::Async {
         view.times.lease / 2
     } else {
-        LONG_LIMIT
+        EXTENDED_DEADLINE
     }
 }
 
 /// Why the holder of the ended epoch is granted again only as a last resort.
 pub(super) fn holder_is_unfit(view: &ClusterView) -> Option<&'static str> {
-    let epoch = view.state.own_reign()?;
+    let epoch = view.state.own_epoch_state()?;
     match epoch.ended_because.as_deref()? {
         // A WAL record written after the drain must not make it the best candidate again.
         "switchover" if view.is_corrupt(&epoch.holder) => Some("has corrupt data"),
@@ -90,7 +90,7 @@ pub(super) fn holder_is_unfit(view: &ClusterView) -> Option<&'static str> {
 /// in a planned operation or in `async` mode, which also preserve commits that did not wait for a
 /// standby.
 pub(super) fn prefers_running(view: &ClusterView) -> bool {
-    let cause = view.state.own_reign();
+    let cause = view.state.own_epoch_state();
     let cause = cause.and_then(|reign| reign.ended_because.as_deref());
     view.state.settings.mode != Mode::Async
         && view.state.pause.is_none()
@@ -100,7 +100,7 @@ pub(super) fn prefers_running(view: &ClusterView) -> bool {
 
 /// The assessment without the members that should be skipped, if it still has a safe candidate.
 pub(super) fn without_unfit(view: &ClusterView, all: &Assessment) -> Option<Assessment> {
-    let holder = &view.state.own_reign()?.holder;
+    let holder = &view.state.own_epoch_state()?.holder;
     let unfit = |seal: &SealReport| holder_is_unfit(view).filter(|_| seal.member == *holder);
     // Crash recovery of an intact copy is better than promoting a corrupt one.
     let is_ready = |seal: &SealReport| {
@@ -135,21 +135,21 @@ fn without(
     assessment
         .sealed
         .retain(|seal| is_async || position(seal) <= Some(best));
-    if !is_async && !missing(view.state, &assessment.sealed).is_empty() {
+    if !is_async && !missing_seals(view.state, &assessment.sealed).is_empty() {
         return None;
     }
-    let mut assessment = judge_all(view, assessment);
+    let mut assessment = rank_candidates(view, assessment);
     assessment
         .candidates
         .retain(|candidate| skip(&candidate.seal).is_none());
     for seal in &all.sealed {
         let is_listed = assessment
-            .refused
+            .excluded
             .iter()
             .any(|(name, _)| *name == seal.member);
         if let Some(cause) = skip(seal).filter(|_| !is_listed) {
             assessment
-                .refused
+                .excluded
                 .push((seal.member.clone(), cause.to_owned()));
         }
     }

@@ -44,6 +44,6 @@ fn problem(kind: MemberKind, report: &MemberReport) -> Option<String> {
             let streams = receiver.is_some_and(|receiver| receiver.is_streaming);
             (!streams && !standby.lives_on_archive).then(|| "not streaming".to_owned())
         }
-        other => Some(format!("PostgreSQL state is \"{}\"", other.word())),
+        other => Some(format!("PostgreSQL state is \"{}\"", other.as_str())),
     }
 }

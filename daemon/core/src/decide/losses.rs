@@ -7,17 +7,17 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use crate::model::rule::{self, demanding};
+use crate::model::rule::{self, with_joint_quorums};
 use crate::model::settings::Mode;
 use crate::model::view::ClusterView;
-use crate::model::{MemberName, MemberReport, Rule};
+use crate::model::{MemberName, MemberReport, SyncQuorum};
 
 use super::candidate::{Assessment, assess, known_lag};
 use super::restore::awaited;
 
 /// How many members the cluster can lose now, in the worst case.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Survivable {
+pub struct FaultTolerance {
     /// Standbys that can fail at once without blocking commits or changing the sync quorum. `None`
     /// if commits are already blocked or there is no primary.
     pub standbys: Option<u32>,
@@ -31,15 +31,15 @@ pub struct Survivable {
 }
 
 /// Computes the fault tolerance, given the standbys that currently acknowledge commits.
-pub fn survivable(view: &ClusterView, acknowledging: &BTreeSet<MemberName>) -> Survivable {
+pub fn fault_tolerance(view: &ClusterView, acknowledging: &BTreeSet<MemberName>) -> FaultTolerance {
     let state = view.state;
     let Some(reign) = state.granted() else {
-        return Survivable::default();
+        return FaultTolerance::default();
     };
-    let reachable = heard_standbys(view, &reign.holder);
+    let reachable = reachable_standbys(view, &reign.holder);
     let spare = spare_votes(view);
     let of_epoch = state.live_rules.iter();
-    let of_epoch: Vec<&Rule> = of_epoch.filter(|rule| rule.epoch == reign.epoch).collect();
+    let of_epoch: Vec<&SyncQuorum> = of_epoch.filter(|rule| rule.epoch == reign.epoch).collect();
     // During a change, PostgreSQL may apply any of the live sync quorums.
     let by_rule = of_epoch
         .iter()
@@ -55,11 +55,11 @@ pub fn survivable(view: &ClusterView, acknowledging: &BTreeSet<MemberName>) -> S
     let standbys = by_rule.min(spare);
     let together = match state.settings.mode {
         Mode::Async => -1,
-        Mode::Sync | Mode::Strict => together(view, &reachable),
+        Mode::Sync | Mode::Strict => spare_with_primary(view, &reachable),
     };
     // The primary's own vote is lost too.
     let with_primary = together.min(spare - 1);
-    Survivable {
+    FaultTolerance {
         standbys: (by_rule >= 0).then(|| unsigned(standbys)),
         with_primary: u32::try_from(with_primary).ok(),
         votes_limit_standbys: by_rule >= 0 && standbys < by_rule,
@@ -69,7 +69,7 @@ pub fn survivable(view: &ClusterView, acknowledging: &BTreeSet<MemberName>) -> S
 
 /// How many reachable standbys can fail with the primary while the rest still block every live sync
 /// quorum and include a candidate. Negative if the primary alone cannot fail.
-fn together(view: &ClusterView, reachable: &[&MemberReport]) -> i64 {
+fn spare_with_primary(view: &ClusterView, reachable: &[&MemberReport]) -> i64 {
     let promotable = reachable
         .iter()
         .filter(|report| report.not_promotable.is_empty())
@@ -78,13 +78,13 @@ fn together(view: &ClusterView, reachable: &[&MemberReport]) -> i64 {
                 && view.state.tags_of(&report.member).priority() > 0
         });
     let spare_candidates = signed(promotable.count()) - 1;
-    let rules = demanding(&view.state.live_rules);
+    let rules = with_joint_quorums(&view.state.live_rules);
     let by_rules = rules.iter().map(|rule| spare_seals(rule, reachable));
     by_rules.fold(spare_candidates, i64::min)
 }
 
 /// How many more reachable standbys could seal than `rule` needs; negative if there are too few.
-pub(super) fn spare_seals(rule: &Rule, reachable: &[&MemberReport]) -> i64 {
+pub(super) fn spare_seals(rule: &SyncQuorum, reachable: &[&MemberReport]) -> i64 {
     let in_both = reachable
         .iter()
         .filter(|report| is_named(rule, report))
@@ -94,13 +94,13 @@ pub(super) fn spare_seals(rule: &Rule, reachable: &[&MemberReport]) -> i64 {
 }
 
 /// Whether `rule` names this member with its current data directory.
-pub(super) fn is_named(rule: &Rule, report: &MemberReport) -> bool {
+pub(super) fn is_named(rule: &SyncQuorum, report: &MemberReport) -> bool {
     rule.set.get(&report.member).copied() == report.incarnation
 }
 
 /// The reports of the standbys that could seal: reachable, not busy, and with the incarnation
 /// recorded in the cluster state.
-pub(super) fn heard_standbys<'a>(
+pub(super) fn reachable_standbys<'a>(
     view: &ClusterView<'a>,
     holder: &MemberName,
 ) -> Vec<&'a MemberReport> {
@@ -140,7 +140,7 @@ fn unsigned(count: i64) -> u32 {
     u32::try_from(count.max(0)).unwrap_or(u32::MAX)
 }
 
-impl Survivable {
+impl FaultTolerance {
     /// Two sentences for operators: the tolerance for losing standbys, and for losing the primary.
     pub fn sentences(&self, mode: Mode) -> [String; 2] {
         let votes = |limits: bool| {
@@ -183,7 +183,7 @@ impl Survivable {
 
 /// A failover that is blocked because it could lose acknowledged commits.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Blocked {
+pub struct BlockedFailover {
     /// The members whose seals are needed, each with the age of its last report; `None` if this
     /// leader has received none.
     pub missing: Vec<(MemberName, Option<Duration>)>,
@@ -193,7 +193,7 @@ pub struct Blocked {
     pub to: Option<MemberName>,
 }
 
-impl Blocked {
+impl BlockedFailover {
     /// The command that forces the failover and records the possible data loss.
     pub fn command(&self) -> Option<String> {
         let to = self.to.as_ref()?;
@@ -203,7 +203,7 @@ impl Blocked {
 
 /// Describes the blocked failover, if the cluster is waiting for members that may hold the only
 /// copy of an acknowledged commit.
-pub fn blocked(view: &ClusterView) -> Option<Blocked> {
+pub fn blocked(view: &ClusterView) -> Option<BlockedFailover> {
     let state = view.state;
     let is_between = state.granted().is_none() && state.reign.is_some();
     // A restore waits for other conditions and reports them itself.
@@ -218,7 +218,7 @@ pub fn blocked(view: &ClusterView) -> Option<Blocked> {
         .filter(|seal| ledger.position(seal.timeline, seal.end).is_some())
         .cloned()
         .collect();
-    let missing = rule::missing(state, &sealed);
+    let missing = rule::missing_seals(state, &sealed);
     // A reachable member that has not sealed yet will do so shortly and does not count as missing.
     if missing.is_empty()
         || assessment
@@ -230,7 +230,7 @@ pub fn blocked(view: &ClusterView) -> Option<Blocked> {
     }
     let (to, at_risk) = at_risk(view, &assessment, &missing);
     let report_age = |name: &MemberName| view.reports.get(name).map(|seen| seen.age);
-    Some(Blocked {
+    Some(BlockedFailover {
         missing: missing
             .iter()
             .map(|name| (name.clone(), report_age(name)))

@@ -21,23 +21,23 @@ use std::time::Duration;
 use crate::change::feature::CLEAN_RESTART;
 use crate::model::postgres::{Primary, Stopped};
 use crate::model::request::Step;
-use crate::model::view::{ClusterView, Lowering, LoweringRun, MemberView};
-use crate::model::{Lsn, MemberName, PostgresStatus, Reign, Request, RequestKind};
+use crate::model::view::{ClusterView, ParameterLowering, LoweringRun, MemberView};
+use crate::model::{Lsn, MemberName, PostgresStatus, EpochState, Request, RequestKind};
 
 use super::member::{Action, MemberVerdict, act, idle};
 use super::reason::Reason;
-use super::rolling::list;
+use super::rolling::format_pending;
 
 /// How long a primary that was stopped to lower parameters waits for its next grant. About as long
 /// as the leader waits for a requested target; a grant normally arrives much sooner.
-const GRANT_PATIENCE: Duration = Duration::from_secs(5);
+const GRANT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long the leader waits for the checkpoint and clean shutdown of a planned restart. Clients are
 /// served during the checkpoint.
 const SHUTDOWN_LIMIT: Duration = Duration::from_secs(600);
 
 /// The primary's part of a planned restart: a clean shutdown, whether or not values are lowered.
-pub fn stop(view: &MemberView, reign: &Reign, primary: &Primary) -> Option<MemberVerdict> {
+pub fn stop(view: &MemberView, reign: &EpochState, primary: &Primary) -> Option<MemberVerdict> {
     let mut open = view.state.open_requests().into_iter();
     open.find(|request| restarts(request, view.me) && !view.state.granted_since(request.index))?;
     let pending = view.health.pending_restart.iter();
@@ -51,7 +51,7 @@ pub fn stop(view: &MemberView, reign: &Reign, primary: &Primary) -> Option<Membe
         let reason = Reason::OnRequest(RequestKind::RESTART.to_owned());
         return Some(act(Action::StopForRestart { epoch }, reason));
     }
-    let reason = Reason::StopToLower(list(&held));
+    let reason = Reason::StopToLower(format_pending(&held));
     Some(act(Action::StopToLower { epoch }, reason))
 }
 
@@ -86,15 +86,15 @@ pub fn waits_for_grant(view: &MemberView) -> bool {
     view.lowering.is_some_and(|lowering| {
         lowering.run == LoweringRun::Due
             && lowering.epoch == view.state.epoch()
-            && view.now.since(lowering.since) < GRANT_PATIENCE
+            && view.now.since(lowering.since) < GRANT_TIMEOUT
             && view.state.fast_forward.is_none()
     })
 }
 
 /// Runs `postgres --single`. This requires a valid grant, a clean shutdown as primary, the
 /// incarnation that held the previous epoch, and WAL that ends on that epoch's timeline.
-pub fn record(view: &MemberView, reign: &Reign, stopped: &Stopped) -> Option<MemberVerdict> {
-    let lowering = of_reign(view, reign).filter(|lowering| lowering.run == LoweringRun::Due)?;
+pub fn record(view: &MemberView, reign: &EpochState, stopped: &Stopped) -> Option<MemberVerdict> {
+    let lowering = from_previous_epoch(view, reign).filter(|lowering| lowering.run == LoweringRun::Due)?;
     let (epoch, start) = (reign.epoch, reign.start);
     let own = view.state.ledger.of_epoch(lowering.epoch)?;
     let granted = view.state.ledger.of_epoch(epoch)?;
@@ -118,15 +118,15 @@ pub fn record(view: &MemberView, reign: &Reign, stopped: &Stopped) -> Option<Mem
 
 /// The LSN at which a granted member's WAL must end: the grant's start LSN, or the end of the
 /// single-user run.
-pub fn start(view: &MemberView, reign: &Reign) -> Lsn {
-    match of_reign(view, reign).map(|lowering| lowering.run) {
+pub fn start(view: &MemberView, reign: &EpochState) -> Lsn {
+    match from_previous_epoch(view, reign).map(|lowering| lowering.run) {
         Some(LoweringRun::Recorded(end)) => end,
         Some(LoweringRun::Due | LoweringRun::Failed) | None => reign.start,
     }
 }
 
 /// The lowering state, if the server was stopped in the immediately preceding epoch.
-fn of_reign<'a>(view: &MemberView<'a>, reign: &Reign) -> Option<&'a Lowering> {
+fn from_previous_epoch<'a>(view: &MemberView<'a>, reign: &EpochState) -> Option<&'a ParameterLowering> {
     view.lowering
         .filter(|lowering| lowering.epoch.next() == reign.epoch)
 }

@@ -7,7 +7,7 @@ use super::cluster::{Verdict, propose};
 use super::reason::Reason;
 
 /// Ends the first expired maintenance window.
-pub fn over(view: &ClusterView) -> Verdict {
+pub fn end_expired(view: &ClusterView) -> Verdict {
     let Some(now) = view.wall_unix_ms else {
         return Verdict::Pass;
     };

@@ -8,11 +8,11 @@ use crate::model::postgres::{Primary, Standby};
 use crate::model::request::Step;
 use crate::model::view::MemberView;
 use crate::model::{
-    Epoch, Incarnation, Lsn, MemberName, Phase, PostgresStatus, Reign, RequestId, RequestKind,
+    Epoch, Incarnation, Lsn, MemberName, Phase, PostgresStatus, EpochState, RequestId, RequestKind,
     TimelineId,
 };
 
-use super::fencing::{cannot_write, held};
+use super::fencing::{cannot_write, held_epoch};
 use super::pause::LEASE_EXPIRED;
 use super::reason::Reason;
 use super::{lowering, quarantine, rejoin, restore, seal, standby_cluster};
@@ -224,20 +224,20 @@ pub(super) fn idle(reason: Reason) -> MemberVerdict {
 /// Decides this member's next action.
 pub fn decide_member(view: &MemberView) -> MemberVerdict {
     let verdict = next_step(view);
-    restore::clear_up(view, &verdict).unwrap_or(verdict)
+    restore::clean_up(view, &verdict).unwrap_or(verdict)
 }
 
 fn next_step(view: &MemberView) -> MemberVerdict {
     if view.is_witness {
         return idle(Reason::Witness);
     }
-    if !view.truth_is_current || view.durable.used > view.state.epoch() {
-        return not_current(view);
+    if !view.state_is_current || view.durable.used > view.state.epoch() {
+        return with_stale_state(view);
     }
     if let Some(verdict) = must_stop(view) {
         return verdict;
     }
-    if let Some(epoch) = armed_for_the_past(view) {
+    if let Some(epoch) = stale_armed_epoch(view) {
         let why = "its processes belong to an epoch that has ended".to_owned();
         return act(Action::Fence { why }, Reason::Revoked(epoch));
     }
@@ -250,22 +250,22 @@ fn next_step(view: &MemberView) -> MemberVerdict {
     if view.set.has_foreign {
         return act(Action::KillForeign, Reason::ForeignProcess);
     }
-    if let Some(verdict) = restore::own_part(view) {
+    if let Some(verdict) = restore::member_step(view) {
         return verdict;
     }
     if let Some(marker) = view.durable.marker {
         return match quarantine::unreleased(view) {
-            Some(reign) => give_back(view, reign.epoch, "its data directory cannot be used"),
+            Some(reign) => release_grant(view, reign.epoch, "its data directory cannot be used"),
             None => rejoin::interrupted(view, marker),
         };
     }
     if view.state.system_identifier.is_none() {
-        return first_data(view);
+        return bootstrap(view);
     }
     if let Some(why) = quarantine::foreign_database(view) {
-        return not_ours(view, why);
+        return with_foreign_database(view, why);
     }
-    if let Some(why) = quarantine::strayed(view) {
+    if let Some(why) = quarantine::unauthorized_promotion(view) {
         let (why, reason) = (why.to_owned(), Reason::Strayed(why.to_owned()));
         return act(Action::Quarantine { why }, reason);
     }
@@ -281,11 +281,11 @@ fn next_step(view: &MemberView) -> MemberVerdict {
     };
     let is_holder = reign.holder == *view.me;
     match reign.phase {
-        Phase::Granted if is_holder => hold(view, reign),
+        Phase::Granted if is_holder => as_holder(view, reign),
         Phase::Granted if reign.fork.is_some() => rejoin::follow(view, reign),
         // Another member is granted but not promoted yet: stay sealed for that epoch.
         Phase::Granted => seal::seal(view, reign.epoch),
-        Phase::Revoked if is_holder => let_go(view, reign),
+        Phase::Revoked if is_holder => release_revoked(view, reign),
         Phase::Revoked | Phase::Released => seal::seal(view, reign.epoch.next()),
     }
 }
@@ -295,9 +295,9 @@ fn next_step(view: &MemberView) -> MemberVerdict {
 /// A promotion that was requested may still complete, however long PostgreSQL has been
 /// unresponsive, so `min_epoch` must not be raised until those processes are gone. After a clock
 /// jump the guard may not have killed them yet.
-fn armed_for_the_past(view: &MemberView) -> Option<Epoch> {
+fn stale_armed_epoch(view: &MemberView) -> Option<Epoch> {
     let armed = view.set.armed?;
-    let is_own = |reign: &&Reign| reign.holder == *view.me && reign.epoch == armed;
+    let is_own = |reign: &&EpochState| reign.holder == *view.me && reign.epoch == armed;
     // This member's own revoked epoch is released through the normal steps.
     match view.state.reign.as_ref().filter(is_own) {
         Some(_) => None,
@@ -306,7 +306,7 @@ fn armed_for_the_past(view: &MemberView) -> Option<Epoch> {
 }
 
 /// The daemon has just restarted and its cluster state may be stale, so it only enforces the lease.
-fn not_current(view: &MemberView) -> MemberVerdict {
+fn with_stale_state(view: &MemberView) -> MemberVerdict {
     let PostgresStatus::Primary(_) = view.postgres else {
         return idle(Reason::NotCurrent);
     };
@@ -324,7 +324,7 @@ fn must_stop(view: &MemberView) -> Option<MemberVerdict> {
     let PostgresStatus::Primary(primary) = view.postgres else {
         return None;
     };
-    if let Some(why) = quarantine::strayed(view) {
+    if let Some(why) = quarantine::unauthorized_promotion(view) {
         let why = why.to_owned();
         return Some(act(Action::Quarantine { why }, Reason::PrimaryWithoutGrant));
     }
@@ -336,7 +336,7 @@ fn must_stop(view: &MemberView) -> Option<MemberVerdict> {
             reason,
         ))
     };
-    let Some(reign) = held(view) else {
+    let Some(reign) = held_epoch(view) else {
         return match &view.state.reign {
             Some(reign) if reign.holder == *view.me => {
                 fence("the epoch was revoked", Reason::Revoked(reign.epoch))
@@ -357,13 +357,13 @@ fn must_stop(view: &MemberView) -> Option<MemberVerdict> {
         return fence("the lease has run out", Reason::LeaseLost(reign.epoch));
     }
     cannot_write(view)
-        .and_then(|failure| fence(&failure.why(), Reason::CannotWrite(failure.details())))
+        .and_then(|failure| fence(&failure.cause(), Reason::CannotWrite(failure.details())))
 }
 
 /// The data directory holds a foreign database, which is replaced only on request.
-fn not_ours(view: &MemberView, why: String) -> MemberVerdict {
+fn with_foreign_database(view: &MemberView, why: String) -> MemberVerdict {
     if let Some(reign) = quarantine::unreleased(view) {
-        return give_back(view, reign.epoch, &why);
+        return release_grant(view, reign.epoch, &why);
     }
     if !view.set.is_empty {
         return act(Action::Fence { why: why.clone() }, Reason::Unusable(why));
@@ -375,12 +375,12 @@ fn not_ours(view: &MemberView, why: String) -> MemberVerdict {
         .unwrap_or_else(|| idle(Reason::Unusable(why)))
 }
 
-fn first_data(view: &MemberView) -> MemberVerdict {
+fn bootstrap(view: &MemberView) -> MemberVerdict {
     if view.state.initializer.as_ref() != Some(view.me) {
         return idle(Reason::NoPrimaryYet);
     }
     match view.postgres {
-        PostgresStatus::Empty => standby_cluster::first_copy(view)
+        PostgresStatus::Empty => standby_cluster::bootstrap_clone(view)
             .unwrap_or_else(|| act(Action::Initdb, Reason::MakeFirstData)),
         PostgresStatus::Stopped(_) if view.durable.incarnation.is_none() => {
             act(Action::Adopt, Reason::AdoptData)
@@ -398,7 +398,7 @@ fn first_data(view: &MemberView) -> MemberVerdict {
 
 /// Releases a grant that cannot be used: marks it used durably, kills all processes, then sends
 /// `Release`.
-fn give_back(view: &MemberView, epoch: Epoch, why: &str) -> MemberVerdict {
+fn release_grant(view: &MemberView, epoch: Epoch, why: &str) -> MemberVerdict {
     let reason = Reason::GiveBack(epoch, why.to_owned());
     if view.durable.used < epoch {
         return act(Action::MarkUsed { epoch }, reason);
@@ -433,8 +433,8 @@ fn seal_meanwhile(view: &MemberView, epoch: Epoch) -> MemberVerdict {
 
 /// Kills PostgreSQL and releases a revoked epoch immediately, so that the leader need not wait for
 /// the lease to expire.
-fn let_go(view: &MemberView, reign: &Reign) -> MemberVerdict {
-    give_back(
+fn release_revoked(view: &MemberView, reign: &EpochState) -> MemberVerdict {
+    release_grant(
         view,
         reign.epoch,
         reign.ended_because.as_deref().unwrap_or("revoked"),
@@ -442,10 +442,10 @@ fn let_go(view: &MemberView, reign: &Reign) -> MemberVerdict {
 }
 
 /// The next action of the member that holds the latest epoch.
-fn hold(view: &MemberView, reign: &Reign) -> MemberVerdict {
+fn as_holder(view: &MemberView, reign: &EpochState) -> MemberVerdict {
     let epoch = reign.epoch;
     if Some(reign.incarnation) != view.durable.incarnation {
-        return give_back(
+        return release_grant(
             view,
             epoch,
             "the data directory was replaced after the grant",
@@ -456,13 +456,13 @@ fn hold(view: &MemberView, reign: &Reign) -> MemberVerdict {
     // it stopped.
     let has_stopped = is_used && matches!(view.postgres, PostgresStatus::Stopped(_));
     if view.durable.min_epoch > epoch && !has_stopped {
-        return give_back(view, epoch, "a newer epoch was promised");
+        return release_grant(view, epoch, "a newer epoch was promised");
     }
     match view.postgres {
         // `must_stop` has checked the grant, the timeline and the lease.
         PostgresStatus::Primary(primary) => serve(view, reign, primary),
         PostgresStatus::Standby(standby) if !is_used => promote(view, reign, standby),
-        PostgresStatus::Stopped(_) if !is_used && !view.set.is_empty => leftovers(),
+        PostgresStatus::Stopped(_) if !is_used && !view.set.is_empty => kill_leftovers(),
         PostgresStatus::Stopped(stopped) if !is_used => lowering::record(view, reign, stopped)
             .unwrap_or_else(|| act(Action::StartSealed, Reason::StartSealed)),
         PostgresStatus::Starting { .. } if !is_used => idle(Reason::Starting),
@@ -472,18 +472,18 @@ fn hold(view: &MemberView, reign: &Reign) -> MemberVerdict {
             let age = Duration::from_millis(*for_ms);
             match cannot_write(view) {
                 // Release immediately, so that the leader need not wait for missed renewals.
-                Some(failure) => give_back(view, epoch, &failure.why()),
+                Some(failure) => release_grant(view, epoch, &failure.cause()),
                 None if age < UNRESPONSIVE_LIMIT => idle(Reason::Unresponsive(age)),
-                None => give_back(view, epoch, "postgres-wedged"),
+                None => release_grant(view, epoch, "postgres-wedged"),
             }
         }
         PostgresStatus::Starting { .. } | PostgresStatus::Standby(_) => {
-            give_back(view, epoch, "the promotion was interrupted")
+            release_grant(view, epoch, "the promotion was interrupted")
         }
         PostgresStatus::Stopped(_) | PostgresStatus::Stopping => {
             // A server that the daemon stopped has not crashed.
             let gave_up = view
-                .gave_up
+                .abandoned_epoch
                 .filter(|(stopped_epoch, _)| *stopped_epoch == epoch);
             let is_clean =
                 matches!(view.postgres, PostgresStatus::Stopped(stopped) if stopped.clean);
@@ -494,15 +494,15 @@ fn hold(view: &MemberView, reign: &Reign) -> MemberVerdict {
                 (None, _) if !view.holder.may_serve(epoch, view.now, &view.times) => LEASE_EXPIRED,
                 (None, _) => "postgres-crashed",
             };
-            give_back(view, epoch, why)
+            release_grant(view, epoch, why)
         }
         PostgresStatus::Empty | PostgresStatus::Unusable { .. } => {
-            give_back(view, epoch, "the data directory cannot be used")
+            release_grant(view, epoch, "the data directory cannot be used")
         }
     }
 }
 
-fn promote(view: &MemberView, reign: &Reign, standby: &Standby) -> MemberVerdict {
+fn promote(view: &MemberView, reign: &EpochState, standby: &Standby) -> MemberVerdict {
     if view.durable.min_epoch < reign.epoch {
         let epoch = reign.epoch;
         return act(Action::Promise { epoch }, Reason::Promise(epoch));
@@ -520,9 +520,9 @@ fn promote(view: &MemberView, reign: &Reign, standby: &Standby) -> MemberVerdict
         return idle(Reason::ReadingWal);
     }
     let start = lowering::start(view, reign);
-    if standby.proven_end() != start {
-        let why = format!("WAL ends at {}, expected {start}", standby.proven_end());
-        return give_back(view, reign.epoch, &why);
+    if standby.verified_end() != start {
+        let why = format!("WAL ends at {}, expected {start}", standby.verified_end());
+        return release_grant(view, reign.epoch, &why);
     }
     if !view.holder.may_promote(reign.epoch, view.now, &view.times) {
         return idle(Reason::WaitingForLease(reign.epoch));
@@ -538,7 +538,7 @@ fn promote(view: &MemberView, reign: &Reign, standby: &Standby) -> MemberVerdict
 }
 
 /// The next action of a running primary, most urgent first.
-fn serve(view: &MemberView, reign: &Reign, primary: &Primary) -> MemberVerdict {
+fn serve(view: &MemberView, reign: &EpochState, primary: &Primary) -> MemberVerdict {
     let epoch = reign.epoch;
     if !primary.has_signal {
         return act(Action::RestoreSignal, Reason::RestoreSignal);
@@ -570,7 +570,7 @@ fn serve(view: &MemberView, reign: &Reign, primary: &Primary) -> MemberVerdict {
     if !reign.is_activated {
         return idle(Reason::WaitingForActivation(epoch));
     }
-    if let Some(verdict) = hand_over(view) {
+    if let Some(verdict) = switchover_step(view) {
         return verdict;
     }
     if !primary.is_open {
@@ -589,7 +589,7 @@ fn serve(view: &MemberView, reign: &Reign, primary: &Primary) -> MemberVerdict {
 }
 
 /// Drains the primary for a switchover, or cancels the drain.
-fn hand_over(view: &MemberView) -> Option<MemberVerdict> {
+fn switchover_step(view: &MemberView) -> Option<MemberVerdict> {
     let wanted = view
         .state
         .moving_request()
@@ -635,7 +635,7 @@ fn reload_request(view: &MemberView) -> Option<RequestId> {
 
 /// Kills processes that remain without a postmaster: orphaned backends, or a tool started by a
 /// previous daemon process. PostgreSQL must not start while they exist.
-pub(super) fn leftovers() -> MemberVerdict {
+pub(super) fn kill_leftovers() -> MemberVerdict {
     let why = "processes remain without a postmaster".to_owned();
     act(Action::Fence { why }, Reason::Stopping)
 }

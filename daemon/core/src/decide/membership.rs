@@ -11,7 +11,7 @@ use super::reason::Reason;
 use super::requests;
 
 /// Minimum interval between attempts to move leadership (`docs/internals/design.md`, section 4).
-pub const ELECT_EVERY: Duration = Duration::from_secs(30);
+pub const MIN_ELECTION_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Removes nodes that belong to no member, and adds new or replacement nodes.
 pub fn change(view: &ClusterView) -> Verdict {
@@ -20,7 +20,7 @@ pub fn change(view: &ClusterView) -> Verdict {
     }
     let members = view.state.members.iter();
     let mut steps: Vec<Verdict> = members
-        .filter_map(|(name, member)| Some(let_in(view, name, member, member.joining?)))
+        .filter_map(|(name, member)| Some(join_step(view, name, member, member.joining?)))
         .collect();
     // Joining members take turns, so that an unreachable one does not block the others.
     let turn = view.leading_for.as_secs() as usize % steps.len().max(1);
@@ -45,7 +45,7 @@ fn retired(view: &ClusterView) -> Option<NodeId> {
 
 /// The next step for a joining node: add it as a learner, wait for it to catch up, then make it an
 /// additional or replacement voter.
-fn let_in(view: &ClusterView, name: &MemberName, member: &Member, new: NodeId) -> Verdict {
+fn join_step(view: &ClusterView, name: &MemberName, member: &Member, new: NodeId) -> Verdict {
     let is_new = member.node == new;
     let reason = match is_new {
         true => Reason::Joining(name.clone()),
@@ -83,7 +83,7 @@ fn let_in(view: &ClusterView, name: &MemberName, member: &Member, new: NodeId) -
 /// It does not move during a switchover: step timeouts restart with each leader, so repeated moves
 /// could keep the switchover from ever ending.
 pub fn placement(view: &ClusterView) -> Verdict {
-    if requests::is_handing_over(view) {
+    if requests::is_moving_primary(view) {
         return Verdict::Pass;
     }
     let Some(reign) = view.state.granted().filter(|reign| reign.is_activated) else {
@@ -95,7 +95,7 @@ pub fn placement(view: &ClusterView) -> Verdict {
         .get(&reign.holder)
         .is_some_and(|member| member.node == view.me);
     let is_too_soon = view.leading_for < Duration::from_secs(3)
-        || view.elect_asked_age.is_some_and(|age| age < ELECT_EVERY);
+        || view.elect_asked_age.is_some_and(|age| age < MIN_ELECTION_INTERVAL);
     let lease_left = view.times.lease.saturating_sub(view.base_age);
     if !leads_on_primary || is_too_soon || lease_left <= view.times.election() * 2 {
         return Verdict::Pass;

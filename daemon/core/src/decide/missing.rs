@@ -3,7 +3,7 @@
 //! Each member is recorded once per epoch, so that a flapping member cannot flood the history.
 
 use crate::change::Command;
-use crate::model::missing::MissingTold;
+use crate::model::missing::MissingMembers;
 use crate::model::view::ClusterView;
 
 use super::cluster::{Verdict, propose};
@@ -12,14 +12,14 @@ use super::reason::Reason;
 
 /// Records a blocked failover once it has lasted a full lease; a shorter wait is part of a normal
 /// failover.
-pub fn tell(view: &ClusterView) -> Verdict {
+pub fn record(view: &ClusterView) -> Verdict {
     if view.ended_age < view.times.lease {
         return Verdict::Pass;
     }
     let Some(blockage) = blocked(view) else {
         return Verdict::Pass;
     };
-    let record = MissingTold {
+    let record = MissingMembers {
         epoch: view.state.epoch(),
         members: blockage.missing.into_iter().map(|(name, _)| name).collect(),
     };

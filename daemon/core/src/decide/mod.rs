@@ -46,12 +46,12 @@ pub mod sync_standbys;
 pub mod upkeep;
 pub mod wanted_rule;
 
-pub use cluster::{RULES, Rule, RuleVerdict, Verdict, VoterChange, decide_cluster};
-pub use confirming::{Confirmer, Confirming, confirming};
+pub use cluster::{RULES, DecisionRule, RuleVerdict, Verdict, VoterChange, decide_cluster};
+pub use confirming::{StandbySyncStatus, SyncStatus, sync_status};
 pub use explain::explain;
 pub use fencing::wants_renewal;
-pub use losses::{Blocked, Survivable, blocked};
+pub use losses::{BlockedFailover, FaultTolerance, blocked};
 pub use member::{Action, MemberVerdict, WalFrom, decide_member};
 pub use reason::Reason;
 pub use restore::cannot_undo;
-pub use room::given_up;
+pub use room::clone_abort_reason;

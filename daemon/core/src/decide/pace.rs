@@ -3,12 +3,12 @@
 //! The loops choose the intervals. The simulation uses the same predicates, so that simulated
 //! clusters react no faster than real ones.
 
-use crate::model::confirmation::{StandbySeen, SyncReport};
+use crate::model::confirmation::{ObservedStandby, SyncReport};
 use crate::model::{ClusterState, MemberReport, PostgresStatus};
 
 /// Whether a report has changed enough to be sent and evaluated immediately instead of at the next
 /// tick.
-pub fn is_news(before: &MemberReport, now: &MemberReport) -> bool {
+pub fn is_significant_change(before: &MemberReport, now: &MemberReport) -> bool {
     let kind = |report: &MemberReport| std::mem::discriminant(&report.postgres);
     kind(before) != kind(now)
         || before.min_epoch != now.min_epoch
@@ -23,12 +23,12 @@ pub fn is_news(before: &MemberReport, now: &MemberReport) -> bool {
         || before.not_promotable != now.not_promotable
         || before.tags != now.tags
         || before.addresses != now.addresses
-        || !confirms_alike(before, now)
+        || !same_sync_status(before, now)
 }
 
 /// Whether the synchronous replication status is unchanged, ignoring ages.
-fn confirms_alike(before: &MemberReport, now: &MemberReport) -> bool {
-    match (commits(before), commits(now)) {
+fn same_sync_status(before: &MemberReport, now: &MemberReport) -> bool {
+    match (sync_progress(before), sync_progress(now)) {
         (Some((before, caught_up_before)), Some((now, caught_up_now))) => {
             let SyncReport {
                 epoch,
@@ -45,7 +45,7 @@ fn confirms_alike(before: &MemberReport, now: &MemberReport) -> bool {
                 && *proven == now.proven
                 && *unusable == now.unusable
                 && standbys.len() == now.standbys.len()
-                && standbys.iter().zip(&now.standbys).all(is_alike)
+                && standbys.iter().zip(&now.standbys).all(same_standby_status)
         }
         (before, now) => before.is_none() && now.is_none(),
     }
@@ -53,7 +53,7 @@ fn confirms_alike(before: &MemberReport, now: &MemberReport) -> bool {
 
 /// A primary's sync report, and how many standbys have flushed the LSN needed to activate the
 /// verified sync quorum.
-fn commits(report: &MemberReport) -> Option<(&SyncReport, usize)> {
+fn sync_progress(report: &MemberReport) -> Option<(&SyncReport, usize)> {
     let sync = report.sync.as_ref()?;
     let PostgresStatus::Primary(primary) = &report.postgres else {
         return None;
@@ -65,8 +65,8 @@ fn commits(report: &MemberReport) -> Option<(&SyncReport, usize)> {
     Some((sync, caught_up))
 }
 
-fn is_alike((before, now): (&StandbySeen, &StandbySeen)) -> bool {
-    let StandbySeen {
+fn same_standby_status((before, now): (&ObservedStandby, &ObservedStandby)) -> bool {
+    let ObservedStandby {
         member,
         incarnation,
         is_connected,
@@ -83,13 +83,13 @@ fn is_alike((before, now): (&StandbySeen, &StandbySeen)) -> bool {
 }
 
 /// Whether the leader may poll slowly, because no failover or request is in progress.
-pub fn leader_may_rest(state: &ClusterState) -> bool {
+pub fn leader_may_idle(state: &ClusterState) -> bool {
     state.granted().is_some_and(|reign| reign.is_activated)
         && !state.requests.values().any(|request| request.is_open())
 }
 
 /// Whether a member may poll slowly, given the reason code of its latest verdict, if any.
-pub fn member_may_rest(state: &ClusterState, verdict: Option<&str>) -> bool {
+pub fn member_may_idle(state: &ClusterState, verdict: Option<&str>) -> bool {
     let is_open = state.granted().is_some_and(|reign| reign.is_activated);
     let is_steady = verdict.is_some_and(|code| matches!(code, "serving" | "following" | "witness"));
     let is_parked = matches!(

@@ -4,7 +4,7 @@
 //! server that stopped for any other reason is left to the operator.
 
 use crate::model::view::MemberView;
-use crate::model::{ClusterState, MemberName, PostgresStatus, Reign, RequestKind};
+use crate::model::{ClusterState, MemberName, PostgresStatus, EpochState, RequestKind};
 
 use super::failover::PRIMARY_SILENT;
 use super::member::{Action, MemberVerdict, idle};
@@ -58,13 +58,13 @@ impl PauseGuard {
 /// Whether a request, a grant or an expired lease requires this server to run.
 fn is_wanted(view: &MemberView) -> bool {
     let state = view.state;
-    let holds_or_handed_over = |reign: &Reign| {
+    let holds_or_handed_over = |reign: &EpochState| {
         let cause = reign.ended_because.as_deref();
         reign.holder == *view.me
             && cause.is_none_or(|cause| RequestKind::MOVING_VERBS.contains(&cause))
     };
     let is_requested = state.open_requests().iter().any(|request| {
-        request.kind.names() == Some(view.me) && !matches!(request.kind, RequestKind::Reload { .. })
+        request.kind.named_member() == Some(view.me) && !matches!(request.kind, RequestKind::Reload { .. })
     });
     is_requested
         || state.reign.as_ref().is_some_and(holds_or_handed_over)

@@ -5,7 +5,7 @@
 //! does the next grant, so the ledger cannot tell them apart.
 
 use crate::model::view::MemberView;
-use crate::model::{Epoch, Lsn, Phase, PostgresStatus, Reign, TimelineId};
+use crate::model::{Epoch, Lsn, Phase, PostgresStatus, EpochState, TimelineId};
 
 /// Why the data directory is foreign, if it is: it has another system identifier, or is a copy that
 /// was never adopted and may have been run read-write.
@@ -31,7 +31,7 @@ pub fn foreign_database(view: &MemberView) -> Option<String> {
 
 /// Evidence that the server left recovery without a grant. The next start overwrites the control
 /// file, so the caller must persist the finding immediately.
-pub fn strayed(view: &MemberView) -> Option<&'static str> {
+pub fn unauthorized_promotion(view: &MemberView) -> Option<&'static str> {
     view.state.reign.as_ref()?;
     match view.postgres {
         PostgresStatus::Primary(primary) if !was_granted(view, primary.timeline) => {
@@ -47,9 +47,9 @@ pub fn strayed(view: &MemberView) -> Option<&'static str> {
             if is_known && !stopped.was_in_recovery && view.durable.promoted == Epoch::NONE {
                 return Some("it was run read-write outside clusterd");
             }
-            has_left_its_line(view, newest)
+            unexplained_timeline(view, newest)
         }
-        PostgresStatus::Standby(standby) => has_left_its_line(view, standby.timeline),
+        PostgresStatus::Standby(standby) => unexplained_timeline(view, standby.timeline),
         PostgresStatus::Primary(_)
         | PostgresStatus::Unknown { .. }
         | PostgresStatus::Empty
@@ -69,12 +69,12 @@ pub fn rolled_back(view: &MemberView) -> Option<(Lsn, Lsn)> {
         return None;
     };
     let is_sealed = standby.follows.is_none() && standby.receiver.is_none();
-    let (end, reached) = (standby.proven_end(), view.high_water?);
+    let (end, reached) = (standby.verified_end(), view.high_water?);
     (is_sealed && standby.at_end_of_wal && end < reached).then_some((end, reached))
 }
 
 /// The epoch that this member holds and has not released yet.
-pub fn unreleased<'a>(view: &MemberView<'a>) -> Option<&'a Reign> {
+pub fn unreleased<'a>(view: &MemberView<'a>) -> Option<&'a EpochState> {
     view.state
         .reign
         .as_ref()
@@ -100,7 +100,7 @@ fn was_granted(view: &MemberView, timeline: TimelineId) -> bool {
 ///
 /// This is legitimate if its last primary was granted that epoch or a later one: a standby whose
 /// daemon is frozen reconnects to the same address and follows the timeline switches by itself.
-fn has_left_its_line(view: &MemberView, timeline: TimelineId) -> Option<&'static str> {
+fn unexplained_timeline(view: &MemberView, timeline: TimelineId) -> Option<&'static str> {
     let line = view.durable.line?;
     let ledger = &view.state.ledger;
     let newest = ledger.entry(timeline)?.epoch;
@@ -118,15 +118,15 @@ mod tests {
     use std::collections::BTreeMap;
 
     use super::*;
-    use crate::model::lease::{Holder, Moment};
+    use crate::model::lease::{Holder, BootTime};
     use crate::model::ledger::LedgerEntry;
     use crate::model::member::Health;
     use crate::model::postgres::Stopped;
-    use crate::model::view::{Durable, ProcessSet};
+    use crate::model::view::{DurableState, ProcessSet};
     use crate::model::{ClusterState, Incarnation, Lsn, MemberName};
 
     /// The state of a cluster whose epochs were held by these members, on timelines starting at 2.
-    fn ruled_by(holders: &[&str]) -> ClusterState {
+    fn state_with_primaries(holders: &[&str]) -> ClusterState {
         let mut state = ClusterState {
             system_identifier: Some(7),
             ..ClusterState::default()
@@ -142,7 +142,7 @@ mod tests {
                 start: Lsn(100),
                 fork: Some(Lsn(100)),
             };
-            state.reign = Some(Reign {
+            state.reign = Some(EpochState {
                 epoch: entry.epoch,
                 holder: entry.member.clone(),
                 incarnation: entry.incarnation,
@@ -173,34 +173,34 @@ mod tests {
 
     /// The result of `strayed` for member `b`, which last followed, held or was cloned from epoch
     /// `line`.
-    fn found(
+    fn check(
         state: &ClusterState,
         line: Option<u64>,
         promoted: u64,
         postgres: &PostgresStatus,
     ) -> Option<&'static str> {
-        let durable = Durable {
+        let durable = DurableState {
             incarnation: Some(Incarnation(1)),
             line: line.map(Epoch),
             promoted: Epoch(promoted),
-            ..Durable::default()
+            ..DurableState::default()
         };
-        look(state, &durable, postgres, strayed)
+        with_view(state, &durable, postgres, unauthorized_promotion)
     }
 
-    fn look<T>(
+    fn with_view<T>(
         state: &ClusterState,
-        durable: &Durable,
+        durable: &DurableState,
         postgres: &PostgresStatus,
         check: impl FnOnce(&MemberView) -> T,
     ) -> T {
         let me: MemberName = "b".parse().expect("name");
         check(&MemberView {
-            now: Moment::default(),
+            now: BootTime::default(),
             me: &me,
             is_witness: false,
             state,
-            truth_is_current: true,
+            state_is_current: true,
             times: state.settings.times(),
             durable,
             postgres,
@@ -217,12 +217,12 @@ mod tests {
             needs_rewind: false,
             rewind_impossible: false,
             high_water: None,
-            no_room: None,
-            spent_donor: None,
-            spent_source: None,
+            insufficient_space: None,
+            failed_clone_source: None,
+            failed_upstream: None,
             clones_in_place: false,
             reports: &BTreeMap::new(),
-            gave_up: None,
+            abandoned_epoch: None,
             lowering: None,
             releasing: None,
         })
@@ -230,59 +230,59 @@ mod tests {
 
     #[test]
     fn a_copy_that_nobody_made_a_members_is_left_alone() {
-        let state = ruled_by(&["a"]);
-        let adopted = Durable {
+        let state = state_with_primaries(&["a"]);
+        let adopted = DurableState {
             incarnation: Some(Incarnation(1)),
-            ..Durable::default()
+            ..DurableState::default()
         };
-        let unadopted = Durable::default();
-        let detect = |durable| look(&state, durable, &stopped(1, true), foreign_database);
+        let unadopted = DurableState::default();
+        let detect = |durable| with_view(&state, durable, &stopped(1, true), foreign_database);
         assert!(detect(&adopted).is_none());
         assert!(detect(&unadopted).is_some_and(|cause| cause.contains("--take-over")));
-        let empty = look(&state, &unadopted, &PostgresStatus::Empty, foreign_database);
+        let empty = with_view(&state, &unadopted, &PostgresStatus::Empty, foreign_database);
         assert!(empty.is_none(), "an empty directory can be cloned into");
     }
 
     #[test]
     fn a_number_that_was_granted_to_somebody_else_proves_nothing() {
-        let state = ruled_by(&["a", "c"]);
+        let state = state_with_primaries(&["a", "c"]);
         // Timeline 3 belongs to c; b last followed a, in epoch 1.
-        assert!(found(&state, Some(1), 0, &stopped(3, true)).is_some());
-        assert!(found(&state, Some(2), 0, &stopped(3, true)).is_none());
-        assert!(found(&state, Some(1), 0, &stopped(2, true)).is_none());
+        assert!(check(&state, Some(1), 0, &stopped(3, true)).is_some());
+        assert!(check(&state, Some(2), 0, &stopped(3, true)).is_none());
+        assert!(check(&state, Some(1), 0, &stopped(2, true)).is_none());
         assert!(
-            found(&state, None, 0, &stopped(3, true)).is_none(),
+            check(&state, None, 0, &stopped(3, true)).is_none(),
             "state written by an older version has no epoch to compare"
         );
     }
 
     #[test]
     fn a_primary_that_was_granted_again_in_place_is_followed_without_being_told() {
-        let state = ruled_by(&["a", "a", "a"]);
-        assert!(found(&state, Some(1), 0, &stopped(4, true)).is_none());
-        let state = ruled_by(&["a", "c", "a"]);
+        let state = state_with_primaries(&["a", "a", "a"]);
+        assert!(check(&state, Some(1), 0, &stopped(4, true)).is_none());
+        let state = state_with_primaries(&["a", "c", "a"]);
         assert!(
-            found(&state, Some(1), 0, &stopped(4, true)).is_none(),
+            check(&state, Some(1), 0, &stopped(4, true)).is_none(),
             "b's daemon was frozen throughout c's epoch"
         );
-        assert!(found(&state, Some(1), 0, &stopped(3, true)).is_none());
-        let state = ruled_by(&["a", "c", "d"]);
-        assert!(found(&state, Some(1), 0, &stopped(4, true)).is_some());
+        assert!(check(&state, Some(1), 0, &stopped(3, true)).is_none());
+        let state = state_with_primaries(&["a", "c", "d"]);
+        assert!(check(&state, Some(1), 0, &stopped(4, true)).is_some());
     }
 
     #[test]
     fn a_server_that_ran_out_of_recovery_needs_a_grant_to_show_for_it() {
-        let state = ruled_by(&["b", "a"]);
+        let state = state_with_primaries(&["b", "a"]);
         assert!(
-            found(&state, Some(1), 1, &stopped(2, false)).is_none(),
+            check(&state, Some(1), 1, &stopped(2, false)).is_none(),
             "a former primary"
         );
         assert!(
-            found(&state, Some(2), 0, &stopped(2, false)).is_some(),
+            check(&state, Some(2), 0, &stopped(2, false)).is_some(),
             "b has since followed a, so it was started without standby.signal"
         );
         assert!(
-            found(&state, None, 0, &stopped(1, false)).is_none(),
+            check(&state, None, 0, &stopped(1, false)).is_none(),
             "right after initdb"
         );
     }

@@ -928,10 +928,10 @@ impl Reason {
             | Reason::Restore(members)
             | Reason::TellsMissing(members)
             | Reason::RestoreWaits(members)
-            | Reason::MissingMembers(members) => names(members),
-            Reason::StandbyLeaves(leaving) | Reason::Degrade(leaving) => named(leaving),
+            | Reason::MissingMembers(members) => join_names(members),
+            Reason::StandbyLeaves(leaving) | Reason::Degrade(leaving) => join_with_causes(leaving),
             Reason::StandbySwapped(joining, leaving) => {
-                format!("adding {}; removing {}", names(joining), named(leaving))
+                format!("adding {}; removing {}", join_names(joining), join_with_causes(leaving))
             }
             Reason::ConfirmationsChange(from, to) => format!("from {from} to {to}"),
             Reason::BeginsOn(timeline) => format!("timeline {timeline}"),
@@ -950,7 +950,7 @@ impl Reason {
                 format!("{} ms left", left.as_millis())
             }
             Reason::Unresponsive(age) => format!("for {} ms", age.as_millis()),
-            Reason::NoCandidate(refused) | Reason::Degraded(refused) => named(refused),
+            Reason::NoCandidate(refused) | Reason::Degraded(refused) => join_with_causes(refused),
             Reason::WaitingForMember(member, what)
             | Reason::Clone(member, what)
             | Reason::CloneInPlace(member, what) => {
@@ -1033,7 +1033,7 @@ impl Reason {
     }
 }
 
-fn named(members: &[(MemberName, String)]) -> String {
+fn join_with_causes(members: &[(MemberName, String)]) -> String {
     members
         .iter()
         .map(|(member, cause)| format!("{member}: {cause}"))
@@ -1041,7 +1041,7 @@ fn named(members: &[(MemberName, String)]) -> String {
         .join("; ")
 }
 
-fn names(members: &[MemberName]) -> String {
+fn join_names(members: &[MemberName]) -> String {
     members
         .iter()
         .map(MemberName::as_str)

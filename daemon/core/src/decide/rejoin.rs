@@ -8,7 +8,7 @@ use crate::model::postgres::{Standby, Stopped};
 use crate::model::settings::Mode;
 use crate::model::view::{Marker, MemberView};
 use crate::model::{
-    Incarnation, Lsn, MemberName, PostgresStatus, Reign, RequestKind, Rule, TimelineId,
+    Incarnation, Lsn, MemberName, PostgresStatus, EpochState, RequestKind, SyncQuorum, TimelineId,
 };
 
 use super::member::{Action, MemberVerdict, WalFrom, act, idle};
@@ -18,21 +18,21 @@ use super::{archive_only, cascade, restore, rollback, room, seal};
 /// How long a standby tries to stream before a WAL gap is assumed. It first has to replay local
 /// WAL, and its report and the primary's are taken at different times. In a standby cluster, the
 /// divergence check is repeated after this time.
-pub const GAP_PATIENCE: Duration = Duration::from_secs(10);
+pub const WAL_GAP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long a standby waits for new WAL from the archive before it is cloned, so that a brief
 /// repository outage does not cause a full clone.
-pub const ARCHIVE_PATIENCE: Duration = Duration::from_secs(60);
+pub const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The check that fails while a standby cannot rejoin without an operator.
 pub const REJOIN_CHECK: &str = "rejoin";
 
 /// The next action towards following the promoted primary of `reign`.
-pub fn follow(view: &MemberView, reign: &Reign) -> MemberVerdict {
+pub fn follow(view: &MemberView, reign: &EpochState) -> MemberVerdict {
     if view.durable.min_epoch > reign.epoch {
         return idle(Reason::StaleTruth(reign.epoch));
     }
-    if let Some(verdict) = restore::keep(view, reign) {
+    if let Some(verdict) = restore::preserve_old_data(view, reign) {
         return verdict;
     }
     if let Some(verdict) = on_request(view, reign) {
@@ -40,7 +40,7 @@ pub fn follow(view: &MemberView, reign: &Reign) -> MemberVerdict {
     }
     match view.postgres {
         PostgresStatus::Standby(standby) => running(view, reign, standby),
-        PostgresStatus::Stopped(_) if !view.set.is_empty => super::member::leftovers(),
+        PostgresStatus::Stopped(_) if !view.set.is_empty => super::member::kill_leftovers(),
         PostgresStatus::Stopped(stopped) => stopped_server(view, reign, stopped),
         PostgresStatus::Empty => clone(view, reign, "no data directory"),
         PostgresStatus::Unusable {
@@ -74,7 +74,7 @@ pub fn follow(view: &MemberView, reign: &Reign) -> MemberVerdict {
 }
 
 /// Carries out a pending reinit request and ignores other kinds.
-pub(super) fn reinit(view: &MemberView, reign: &Reign) -> Option<MemberVerdict> {
+pub(super) fn reinit(view: &MemberView, reign: &EpochState) -> Option<MemberVerdict> {
     on_request(view, reign).filter(|verdict| matches!(verdict.action, Action::Clone { .. }))
 }
 
@@ -83,7 +83,7 @@ pub(super) fn reinit(view: &MemberView, reign: &Reign) -> Option<MemberVerdict> 
 ///
 /// A member reports only its last completed request. Two open requests would otherwise alternate
 /// indefinitely, and a standby that keeps restarting acknowledges no commits.
-fn on_request(view: &MemberView, reign: &Reign) -> Option<MemberVerdict> {
+fn on_request(view: &MemberView, reign: &EpochState) -> Option<MemberVerdict> {
     let request = view.state.next_request_of(view.me)?;
     if view.done_request == Some(&request.id) {
         return None;
@@ -94,7 +94,7 @@ fn on_request(view: &MemberView, reign: &Reign) -> Option<MemberVerdict> {
         // Without a running server there is nothing to restart. The normal rules first clean up
         // after a previous daemon process and start one.
         RequestKind::Restart { .. } if has_server(view) => {
-            if confirms(view, reign) && !view.state.is_spared(view.me) {
+            if streams_in_epoch(view, reign) && !view.state.can_stop_standby(view.me) {
                 let text = format!("{text}, once this member is no longer a synchronous standby");
                 return Some(idle(Reason::OnRequest(text)));
             }
@@ -106,7 +106,7 @@ fn on_request(view: &MemberView, reign: &Reign) -> Option<MemberVerdict> {
         RequestKind::Reload { .. } => {
             Some(act(Action::Reload { request: id }, Reason::OnRequest(text)))
         }
-        RequestKind::Reinit { .. } if may_copy(view, reign) => {
+        RequestKind::Reinit { .. } if may_overwrite_data(view, reign) => {
             // Without a source the old copy keeps following the primary.
             Some(room::clone(view, reign, Some(id), text))
                 .filter(|verdict| !matches!(verdict.reason, Reason::CorruptSource(_)))
@@ -120,7 +120,7 @@ fn on_request(view: &MemberView, reign: &Reign) -> Option<MemberVerdict> {
 }
 
 /// Whether the standby streams in this epoch, so that the leader can replace it in the sync quorum.
-fn confirms(view: &MemberView, reign: &Reign) -> bool {
+fn streams_in_epoch(view: &MemberView, reign: &EpochState) -> bool {
     let PostgresStatus::Standby(standby) = view.postgres else {
         return false;
     };
@@ -147,8 +147,8 @@ fn has_server(view: &MemberView) -> bool {
 /// sync quorum, so the primary has every acknowledged commit, and no member that might lack one is
 /// promoted before activation. Listed standbys whose incarnation has changed cannot acknowledge,
 /// and neither can this member, whose data does not match the primary's.
-pub(super) fn may_copy(view: &MemberView, reign: &Reign) -> bool {
-    let of_epoch = |rule: &&Rule| rule.epoch == reign.epoch;
+pub(super) fn may_overwrite_data(view: &MemberView, reign: &EpochState) -> bool {
+    let of_epoch = |rule: &&SyncQuorum| rule.epoch == reign.epoch;
     let newest = view.state.live_rules.iter().rev().find(of_epoch);
     let can_acknowledge = |(name, incarnation): &(&MemberName, &Incarnation)| {
         let member = view.state.members.get(*name);
@@ -160,25 +160,25 @@ pub(super) fn may_copy(view: &MemberView, reign: &Reign) -> bool {
     reign.is_activated || view.state.settings.mode == Mode::Strict && lacks_standbys
 }
 
-fn clone(view: &MemberView, reign: &Reign, why: &str) -> MemberVerdict {
-    if !may_copy(view, reign) {
+fn clone(view: &MemberView, reign: &EpochState, why: &str) -> MemberVerdict {
+    if !may_overwrite_data(view, reign) {
         return idle(Reason::WaitingForActivation(reign.epoch));
     }
     room::clone(view, reign, None, why.to_owned())
 }
 
-fn relation(view: &MemberView, timeline: TimelineId, end: Lsn, reign: &Reign) -> Relation {
+fn relation(view: &MemberView, timeline: TimelineId, end: Lsn, reign: &EpochState) -> Relation {
     // The ledger does not contain the remote cluster's timelines. History files are compared
     // instead before a standby is attached.
     if view.state.settings.standby_cluster.is_some() {
-        return Relation::OnLine;
+        return Relation::InHistory;
     }
     view.state.ledger.relation(timeline, end, reign.timeline)
 }
 
 /// The next action of a running standby. Divergence is checked at every start and every epoch
 /// change.
-fn running(view: &MemberView, reign: &Reign, standby: &Standby) -> MemberVerdict {
+fn running(view: &MemberView, reign: &EpochState, standby: &Standby) -> MemberVerdict {
     let is_attached = standby.follows.as_ref().is_some_and(|follows| {
         follows.epoch == reign.epoch && cascade::is_source(view, reign, &follows.member)
     });
@@ -193,7 +193,7 @@ fn running(view: &MemberView, reign: &Reign, standby: &Standby) -> MemberVerdict
             Relation::Diverged { fork } if standby.receiver.is_none() => {
                 diverged(view, reign, (standby.timeline, standby.replayed), fork)
             }
-            Relation::OnLine | Relation::Diverged { .. } | Relation::Unknown => {
+            Relation::InHistory | Relation::Diverged { .. } | Relation::Unknown => {
                 following(view, reign, standby)
             }
         };
@@ -204,14 +204,14 @@ fn running(view: &MemberView, reign: &Reign, standby: &Standby) -> MemberVerdict
             Reason::StopReceiving(reign.epoch),
         );
     }
-    let Some((timeline, end)) = proven_place(view, reign, standby) else {
-        return prove_place(view, reign, standby);
+    let Some((timeline, end)) = verified_end_of_wal(view, reign, standby) else {
+        return find_end_of_wal(view, reign, standby);
     };
     match relation(view, timeline, end, reign) {
-        Relation::OnLine if standby.replay_is_held && is_needed_for_commits(view, reign) => {
+        Relation::InHistory if standby.replay_is_held && is_needed_for_commits(view, reign) => {
             seal::replay_everything(reign.epoch)
         }
-        Relation::OnLine => {
+        Relation::InHistory => {
             let stream = || {
                 let to = cascade::source(view, reign);
                 let reason = Reason::Follow(to.clone(), reign.epoch);
@@ -226,7 +226,7 @@ fn running(view: &MemberView, reign: &Reign, standby: &Standby) -> MemberVerdict
 
 /// Whether a new primary in `strict` mode has too few synchronous standbys without this one. A standby
 /// starts no WAL receiver while its replay is blocked.
-fn is_needed_for_commits(view: &MemberView, reign: &Reign) -> bool {
+fn is_needed_for_commits(view: &MemberView, reign: &EpochState) -> bool {
     let can_stream = |name: &&MemberName| {
         let seen = view.reports.get(*name);
         let seen = seen.filter(|seen| *name != view.me && seen.age <= view.times.lease);
@@ -244,14 +244,14 @@ fn is_needed_for_commits(view: &MemberView, reign: &Reign) -> bool {
 }
 
 /// A diverged standby is stopped to be rewound, unless its WAL proves that a primary was rolled back.
-fn diverged(view: &MemberView, reign: &Reign, end: (TimelineId, Lsn), fork: Lsn) -> MemberVerdict {
+fn diverged(view: &MemberView, reign: &EpochState, end: (TimelineId, Lsn), fork: Lsn) -> MemberVerdict {
     match rollback::primary_that_lost(&view.state.ledger, end, reign.timeline) {
         Some(primary) => idle(Reason::RewindNeedsConsent(primary.clone(), fork)),
         None => act(Action::StopDiverged, Reason::Diverged(fork)),
     }
 }
 
-fn attach(to: MemberName, reign: &Reign, from: WalFrom, reason: Reason) -> MemberVerdict {
+fn attach(to: MemberName, reign: &EpochState, from: WalFrom, reason: Reason) -> MemberVerdict {
     let action = Action::Attach {
         to,
         epoch: reign.epoch,
@@ -262,7 +262,7 @@ fn attach(to: MemberName, reign: &Reign, from: WalFrom, reason: Reason) -> Membe
 
 /// The next action of an attached standby. If the primary has removed WAL that the standby needs,
 /// it falls back to the archive and then to a clone.
-fn following(view: &MemberView, reign: &Reign, standby: &Standby) -> MemberVerdict {
+fn following(view: &MemberView, reign: &EpochState, standby: &Standby) -> MemberVerdict {
     let changed = archive_only::change(view, reign, standby);
     if let Some(verdict) = changed.or_else(|| cascade::change(view, reign, standby)) {
         return verdict;
@@ -275,7 +275,7 @@ fn following(view: &MemberView, reign: &Reign, standby: &Standby) -> MemberVerdi
     let follows = || idle(Reason::Following(upstream.clone(), reign.epoch));
     let tries_for = standby.unattached_for_ms.map(Duration::from_millis);
     if view.state.settings.standby_cluster.is_some() {
-        let has_timed_out = tries_for.is_some_and(|tries_for| tries_for >= GAP_PATIENCE);
+        let has_timed_out = tries_for.is_some_and(|tries_for| tries_for >= WAL_GAP_TIMEOUT);
         return match (has_timed_out, standby.archive_silent_for_ms) {
             (false, _) => follows(),
             // Continue from the remote cluster's archive. Histories are compared as soon as the
@@ -301,7 +301,7 @@ fn following(view: &MemberView, reign: &Reign, standby: &Standby) -> MemberVerdi
         let reason = Reason::Follow(upstream.clone(), reign.epoch);
         return attach(upstream, reign, WalFrom::Primary, reason);
     }
-    let has_timed_out = tries_for.is_some_and(|tries_for| tries_for >= GAP_PATIENCE);
+    let has_timed_out = tries_for.is_some_and(|tries_for| tries_for >= WAL_GAP_TIMEOUT);
     if is_streaming || !standby.is_out_of_wal || !has_timed_out {
         return follows();
     }
@@ -316,7 +316,7 @@ fn following(view: &MemberView, reign: &Reign, standby: &Standby) -> MemberVerdi
             let reason = Reason::AsksArchive(why);
             return attach(reign.holder.clone(), reign, WalFrom::Both, reason);
         }
-        Some(silent_for) if silent_for < ARCHIVE_PATIENCE => {
+        Some(silent_for) if silent_for < ARCHIVE_TIMEOUT => {
             return idle(Reason::AsksArchive(why));
         }
         Some(_) | None => {}
@@ -330,7 +330,7 @@ fn following(view: &MemberView, reign: &Reign, standby: &Standby) -> MemberVerdi
 }
 
 /// The oldest WAL that the primary retains, according to its last report.
-fn oldest_wal(view: &MemberView, reign: &Reign) -> Option<Lsn> {
+fn oldest_wal(view: &MemberView, reign: &EpochState) -> Option<Lsn> {
     match &view.reports.get(&reign.holder)?.report.postgres {
         PostgresStatus::Primary(primary) if primary.timeline == reign.timeline => {
             primary.oldest_wal
@@ -341,26 +341,26 @@ fn oldest_wal(view: &MemberView, reign: &Reign) -> Option<Lsn> {
 
 /// The end of WAL of a detached standby: where replay ended or, if replay is blocked, the position
 /// read from `pg_wal`.
-fn proven_place(view: &MemberView, reign: &Reign, standby: &Standby) -> Option<(TimelineId, Lsn)> {
+fn verified_end_of_wal(view: &MemberView, reign: &EpochState, standby: &Standby) -> Option<(TimelineId, Lsn)> {
     if standby.at_end_of_wal {
-        return Some((standby.timeline, standby.proven_end()));
+        return Some((standby.timeline, standby.verified_end()));
     }
     let read = view.seal.filter(|seal| seal.target == reign.epoch)?;
     standby.replay_is_held.then_some((read.timeline, read.end))
 }
 
 /// The next action towards determining the end of WAL.
-fn prove_place(view: &MemberView, reign: &Reign, standby: &Standby) -> MemberVerdict {
+fn find_end_of_wal(view: &MemberView, reign: &EpochState, standby: &Standby) -> MemberVerdict {
     let epoch = reign.epoch;
     if standby.replay_is_held && view.durable.min_epoch < epoch {
         return act(Action::Promise { epoch }, Reason::Promise(epoch));
     }
-    seal::held(view, epoch, standby).unwrap_or_else(|| idle(Reason::ReadingWal))
+    seal::read_end_if_blocked(view, epoch, standby).unwrap_or_else(|| idle(Reason::ReadingWal))
 }
 
 /// A stopped server is first started without an upstream, because only recovery can determine its
 /// end of WAL. A server that was stopped for diverging is rewound.
-fn stopped_server(view: &MemberView, reign: &Reign, stopped: &Stopped) -> MemberVerdict {
+fn stopped_server(view: &MemberView, reign: &EpochState, stopped: &Stopped) -> MemberVerdict {
     let was_diverged = stopped.clean && stopped.was_in_recovery && view.needs_rewind;
     if !was_diverged {
         return act(Action::StartSealed, Reason::StartSealed);
@@ -368,7 +368,7 @@ fn stopped_server(view: &MemberView, reign: &Reign, stopped: &Stopped) -> Member
     if view.rewind_impossible {
         return clone(view, reign, "pg_rewind is not possible");
     }
-    if !may_copy(view, reign) {
+    if !may_overwrite_data(view, reign) {
         return idle(Reason::WaitingForActivation(reign.epoch));
     }
     let timeline = stopped
@@ -384,7 +384,7 @@ fn stopped_server(view: &MemberView, reign: &Reign, stopped: &Stopped) -> Member
     match relation(view, timeline, stopped.min_recovery_end, reign) {
         // The control file lags behind the diverged WAL records. `pg_rewind` would do nothing, and
         // the next start would replay them again.
-        Relation::OnLine => clone(view, reign, "pg_rewind would not detect the divergence"),
+        Relation::InHistory => clone(view, reign, "pg_rewind would not detect the divergence"),
         Relation::Diverged { fork } => act(
             Action::Rewind {
                 from: reign.holder.clone(),

@@ -5,7 +5,7 @@ use std::time::Duration;
 use crate::change::Command;
 use crate::model::request::{RequestKind, RequestOutcome, Step};
 use crate::model::view::ClusterView;
-use crate::model::{MemberName, PostgresStatus, Reign, Request};
+use crate::model::{MemberName, PostgresStatus, EpochState, Request};
 
 use super::cluster::{Verdict, propose};
 use super::lowering;
@@ -40,7 +40,7 @@ pub fn move_primary(view: &ClusterView) -> Verdict {
 }
 
 /// Whether an open request ends the primary's epoch, including a restart in place.
-pub fn is_handing_over(view: &ClusterView) -> bool {
+pub fn is_moving_primary(view: &ClusterView) -> bool {
     let open = view.state.open_requests();
     open.iter().any(|request| match &request.kind {
         RequestKind::Restart { member } => is_or_was_holder(view, request, member),
@@ -52,7 +52,7 @@ fn is_or_was_holder(view: &ClusterView, request: &Request, member: &MemberName) 
     // During a pause a stopped primary has no successor, and a restart brings it back.
     let stopped = view
         .state
-        .own_reign()
+        .own_epoch_state()
         .filter(|_| view.state.pause.is_some());
     let reign = view.state.granted().or(stopped);
     matches!(request.step, Step::Moving { .. })
@@ -172,7 +172,7 @@ pub(super) fn best_target(
 /// The member's rank as (priority, received LSN), or why it cannot take over.
 fn may_take_over(
     view: &ClusterView,
-    reign: &Reign,
+    reign: &EpochState,
     name: &MemberName,
 ) -> Result<(u32, u64), String> {
     let Some(report) = view.fresh(name) else {
@@ -186,7 +186,7 @@ fn may_take_over(
         return Err(why.clone());
     }
     let PostgresStatus::Standby(standby) = &report.postgres else {
-        return Err(format!("is {}", report.postgres.word()));
+        return Err(format!("is {}", report.postgres.as_str()));
     };
     // A switchover must not have to wait for a paused standby to replay its backlog.
     if standby.replay_paused {
@@ -345,7 +345,7 @@ fn failover(view: &ClusterView, request: &Request, to: &MemberName) -> Verdict {
 
 /// A restart of the primary is a new epoch on the same member.
 fn restart_primary(view: &ClusterView, request: &Request, member: &MemberName) -> Verdict {
-    if let Some(verdict) = over_its_limit(view, request) {
+    if let Some(verdict) = fail_if_timed_out(view, request) {
         return verdict;
     }
     match &request.step {
@@ -366,7 +366,7 @@ fn restart_primary(view: &ClusterView, request: &Request, member: &MemberName) -
 
 /// Fails a request that has exceeded its own timeout. The normal rules then apply, so a primary
 /// that does not come back is replaced.
-fn over_its_limit(view: &ClusterView, request: &Request) -> Option<Verdict> {
+fn fail_if_timed_out(view: &ClusterView, request: &Request) -> Option<Verdict> {
     let limit = Duration::from_millis(request.limit_ms?);
     let age = view.request_ages.get(&request.id)?;
     let why = || format!("timed out after {} s", limit.as_secs());
@@ -375,9 +375,9 @@ fn over_its_limit(view: &ClusterView, request: &Request) -> Option<Verdict> {
 
 /// Records the result of requests that a member carries out itself: standby restart, reload and
 /// reinit.
-pub fn members(view: &ClusterView) -> Verdict {
+pub fn member_requests(view: &ClusterView) -> Verdict {
     for request in view.state.open_requests() {
-        let Some(member) = request.kind.carried_out_by() else {
+        let Some(member) = request.kind.executor() else {
             continue;
         };
         let is_primary = view
@@ -387,7 +387,7 @@ pub fn members(view: &ClusterView) -> Verdict {
         if is_primary && matches!(request.kind, RequestKind::Reinit { .. }) {
             return fail(request, format!("{member} has become the primary"));
         }
-        if let Some(verdict) = over_its_limit(view, request) {
+        if let Some(verdict) = fail_if_timed_out(view, request) {
             return verdict;
         }
         let Some(report) = view.fresh(member) else {

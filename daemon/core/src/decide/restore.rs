@@ -9,25 +9,25 @@ use std::time::Duration;
 use crate::change::Command;
 use crate::model::restore::{Restore, RestoreStage};
 use crate::model::view::{ClusterView, MemberView};
-use crate::model::{ClusterState, Epoch, MemberName, MemberReport, PostgresStatus, Reign};
+use crate::model::{ClusterState, Epoch, MemberName, MemberReport, PostgresStatus, EpochState};
 
 use super::cluster::{Verdict, propose};
 use super::member::{Action, MemberVerdict, act, idle};
 use super::quarantine;
 use super::reason::Reason;
-use super::rejoin::may_copy;
+use super::rejoin::may_overwrite_data;
 
 /// How long the member preparing the restored copy may be unreachable. Longer than a reboot, after
 /// which it resumes; clients are not waiting.
-pub const SILENCE_LIMIT: Duration = Duration::from_secs(600);
+pub const UNREACHABLE_LIMIT: Duration = Duration::from_secs(600);
 
 /// How long an undo waits for members to move their pre-restore data back, which takes a shutdown
 /// and a few renames. Except in `async` mode, continuing without them loses no data.
-pub const RETURN_LIMIT: Duration = Duration::from_secs(60);
+pub const UNDO_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Leader rule: revokes the epoch and starts a new generation once the restored copy is ready, or
 /// when the restore is undone.
-pub fn turn(view: &ClusterView) -> Verdict {
+pub fn switch_generation(view: &ClusterView) -> Verdict {
     let Some(restore) = view
         .state
         .restore
@@ -37,10 +37,10 @@ pub fn turn(view: &ClusterView) -> Verdict {
         return Verdict::Pass;
     };
     if restore.stage == RestoreStage::Copying {
-        return copier_lost(view, restore);
+        return fail_if_unreachable(view, restore);
     }
     // A switchover in progress finishes first.
-    if !restore.wants_to_turn() || view.state.moving_request().is_some() {
+    if !restore.needs_new_generation() || view.state.moving_request().is_some() {
         return Verdict::Pass;
     }
     let command = match view.state.granted() {
@@ -58,16 +58,16 @@ pub fn turn(view: &ClusterView) -> Verdict {
     )
 }
 
-fn copier_lost(view: &ClusterView, restore: &Restore) -> Verdict {
+fn fail_if_unreachable(view: &ClusterView, restore: &Restore) -> Verdict {
     let member = &restore.wish.member;
     let seen = view.reports.get(member);
     let silent = seen.map_or(view.leading_for, |seen| seen.age);
-    if silent < SILENCE_LIMIT {
+    if silent < UNREACHABLE_LIMIT {
         return Verdict::Pass;
     }
     let why = format!(
         "{member} became unreachable for {} s while preparing the restore; no data was changed",
-        SILENCE_LIMIT.as_secs()
+        UNREACHABLE_LIMIT.as_secs()
     );
     let fail = Command::FailRestore {
         id: restore.id.clone(),
@@ -87,8 +87,8 @@ pub fn awaited(view: &ClusterView) -> Option<Reason> {
         return (!is_sealed).then(|| Reason::RestoreWaits(vec![member.clone()]));
     }
     let restore = view.state.restore.as_ref()?;
-    let is_undone = restore.stage == RestoreStage::Undone && view.state.has_turned();
-    if !is_undone || view.ended_age >= RETURN_LIMIT {
+    let is_undone = restore.stage == RestoreStage::Undone && view.state.is_new_generation();
+    if !is_undone || view.ended_age >= UNDO_TIMEOUT {
         return None;
     }
     let has_aside = |name: &&MemberName| {
@@ -109,7 +109,7 @@ pub fn cannot_undo(view: &ClusterView) -> Option<String> {
     }
     let has_old_data = |name: &MemberName| {
         view.fresh(name)
-            .is_some_and(|report| has_before(view.state, restore, report))
+            .is_some_and(|report| has_pre_restore_data(view.state, restore, report))
     };
     let all = || view.state.databases().map(|(name, _)| name);
     if all().any(has_old_data) {
@@ -130,7 +130,7 @@ pub fn cannot_undo(view: &ClusterView) -> Option<String> {
 
 /// Whether the member has pre-restore data, either moved aside or still in place because it has not
 /// joined the restored cluster yet.
-fn has_before(state: &ClusterState, restore: &Restore, report: &MemberReport) -> bool {
+fn has_pre_restore_data(state: &ClusterState, restore: &Restore, report: &MemberReport) -> bool {
     if report.health.keeps_aside.is_some() {
         return report.health.keeps_aside.as_ref() == Some(&restore.id);
     }
@@ -143,12 +143,12 @@ fn has_before(state: &ClusterState, restore: &Restore, report: &MemberReport) ->
         _ => return false,
     };
     let incarnation = report.incarnation;
-    incarnation.is_some_and(|incarnation| !state.counts((&report.member, incarnation), end_of_wal))
+    incarnation.is_some_and(|incarnation| !state.is_current_generation((&report.member, incarnation), end_of_wal))
 }
 
 /// The member's data directory swap for a restore or undo. It precedes any other use of the
 /// directory.
-pub fn own_part(view: &MemberView) -> Option<MemberVerdict> {
+pub fn member_step(view: &MemberView) -> Option<MemberVerdict> {
     let restore = view.state.restore.as_ref()?;
     if quarantine::unreleased(view).is_some() {
         return None;
@@ -198,7 +198,7 @@ fn set_aside(view: &MemberView, restore: &Restore) -> MemberVerdict {
 
 /// Protects pre-restore data from a rewind or clone by moving it aside before following the
 /// restored primary.
-pub fn keep(view: &MemberView, reign: &Reign) -> Option<MemberVerdict> {
+pub fn preserve_old_data(view: &MemberView, reign: &EpochState) -> Option<MemberVerdict> {
     let restore = view.state.restore.as_ref()?;
     let trunk = view.state.trunk.as_ref()?;
     let is_unconfirmed = matches!(
@@ -209,14 +209,14 @@ pub fn keep(view: &MemberView, reign: &Reign) -> Option<MemberVerdict> {
     if !is_unconfirmed || has_followed || view.durable.incarnation.is_none() {
         return None;
     }
-    Some(match may_copy(view, reign) {
+    Some(match may_overwrite_data(view, reign) {
         true => set_aside(view, restore),
         false => idle(Reason::WaitingForActivation(reign.epoch)),
     })
 }
 
 /// Removes the pre-restore data directory once it is no longer needed and the member is healthy.
-pub fn clear_up(view: &MemberView, verdict: &MemberVerdict) -> Option<MemberVerdict> {
+pub fn clean_up(view: &MemberView, verdict: &MemberVerdict) -> Option<MemberVerdict> {
     let aside = view.durable.aside.as_ref()?;
     let is_healthy = matches!(verdict.reason, Reason::Serving(_) | Reason::Following(..));
     let restore = view.state.restore.as_ref();

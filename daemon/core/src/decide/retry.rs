@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::change::Command;
 use crate::model::check::CheckResult;
-use crate::model::lease::Moment;
+use crate::model::lease::BootTime;
 use crate::model::view::MemberView;
 use crate::model::{Epoch, PostgresStatus, RequestId, RequestOutcome};
 
@@ -19,7 +19,7 @@ const ATTEMPTS: u32 = 3;
 /// A requested clone fails after this many attempts. An automatic one is retried indefinitely.
 const REQUESTED_CLONE_ATTEMPTS: u32 = 6;
 /// How long other candidates are preferred after a failed promotion or fast-forward.
-const STAND_BACK: Duration = Duration::from_secs(10);
+const FAILURE_PENALTY: Duration = Duration::from_secs(10);
 
 /// Actions whose failures are counted together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -61,7 +61,7 @@ impl Operation {
 #[derive(Clone, Debug, Default)]
 struct Failures {
     count: u32,
-    last: Moment,
+    last: BootTime,
     error: String,
 }
 
@@ -77,7 +77,7 @@ pub struct Retries {
 
 impl Retries {
     /// Records a failed action.
-    pub fn failed(&mut self, action: &Action, now: Moment, error: String) {
+    pub fn failed(&mut self, action: &Action, now: BootTime, error: String) {
         let failures = self.failures.entry(Operation::of(action)).or_default();
         *failures = Failures {
             count: failures.count.saturating_add(1),
@@ -96,7 +96,7 @@ impl Retries {
     }
 
     /// Follows a start to its result. `error` returns the server's last error message.
-    pub fn observe(&mut self, postgres: &PostgresStatus, now: Moment, error: impl Fn() -> String) {
+    pub fn observe(&mut self, postgres: &PostgresStatus, now: BootTime, error: impl Fn() -> String) {
         let has_started = match postgres {
             PostgresStatus::Standby(standby) => standby.at_end_of_wal || standby.replay_is_held,
             other => matches!(other, PostgresStatus::Primary(_)),
@@ -173,9 +173,9 @@ impl Retries {
     }
 
     /// Why another member should be promoted instead of this one.
-    pub fn not_promotable(&self, now: Moment) -> Option<&'static str> {
+    pub fn not_promotable(&self, now: BootTime) -> Option<&'static str> {
         self.failures.iter().find_map(|(operation, failures)| {
-            let is_recent = now.since(failures.last) < STAND_BACK;
+            let is_recent = now.since(failures.last) < FAILURE_PENALTY;
             match operation {
                 Operation::Start if failures.count >= ATTEMPTS => Some("cannot start PostgreSQL"),
                 Operation::Promote if failures.count >= ATTEMPTS && is_recent => {

@@ -9,23 +9,23 @@ use std::time::Duration;
 
 use crate::change::Command;
 use crate::model::access::{self, AccessChange};
-use crate::model::member::{PendingRestart, Refusal, RefusedParameter};
+use crate::model::member::{PendingRestart, ParameterRefusal, RefusedParameter};
 use crate::model::request::{RequestKind, RequestOutcome, Step};
 use crate::model::settings_change::ParameterChange;
 use crate::model::view::ClusterView;
 use crate::model::{
-    ClusterState, MemberName, PostgresStatus, Reign, Request, RequestId, Settings, SettingsChange,
+    ClusterState, MemberName, PostgresStatus, EpochState, Request, RequestId, Settings, SettingsChange,
 };
 
 use super::cluster::{Verdict, propose};
 use super::reason::Reason;
 use super::requests::{done, fail, switchover_target};
-use super::sync_standbys::{facts_of, sync_report};
-use super::wanted_rule::{StandbyFacts, Wanted, wanted};
+use super::sync_standbys::{standby_facts, sync_report};
+use super::wanted_rule::{StandbyFacts, Selection, select_quorum};
 
 /// How long a rolling restart waits for the cluster to be ready for its next step. A large standby
 /// can take minutes to start.
-const ROLL_LIMIT: Duration = Duration::from_secs(600);
+const ROLLING_STEP_LIMIT: Duration = Duration::from_secs(600);
 
 /// Restarts every member with a pending restart: the standbys first, then the primary, by
 /// switchover if possible.
@@ -38,12 +38,12 @@ pub fn restart_pending(view: &ClusterView) -> Verdict {
         .iter()
         .find(|request| request.kind == RequestKind::RestartPending)
     {
-        Some(request) => roll(view, request),
+        Some(request) => advance(view, request),
         None => Verdict::Pass,
     }
 }
 
-fn roll(view: &ClusterView, request: &Request) -> Verdict {
+fn advance(view: &ClusterView, request: &Request) -> Verdict {
     // Check this before the parameters are reverted, which removes the evidence of the failure.
     for (name, _) in view.state.databases() {
         if let Some(refusal) = view
@@ -53,7 +53,7 @@ fn roll(view: &ClusterView, request: &Request) -> Verdict {
             return fail(request, format!("{name} could not start with {refusal}"));
         }
     }
-    let asked = asked(view.state, request);
+    let asked = issued_requests(view.state, request);
     if asked.iter().any(|step_request| step_request.is_open()) {
         return Verdict::Pass;
     }
@@ -66,12 +66,12 @@ fn roll(view: &ClusterView, request: &Request) -> Verdict {
         }
     }
     let next = match next(view, &asked) {
-        Ok(Next::Nobody) => return done(request, told(&asked)),
+        Ok(NextStep::Finished) => return done(request, summary(&asked)),
         Ok(next) => next,
-        Err(Unfit::Never(why)) => return fail(request, why),
-        Err(Unfit::Yet(why)) => {
+        Err(NotReady::Permanent(why)) => return fail(request, why),
+        Err(NotReady::Temporary(why)) => {
             let age = view.request_ages.get(&request.id);
-            return if age.is_some_and(|age| *age > ROLL_LIMIT) {
+            return if age.is_some_and(|age| *age > ROLLING_STEP_LIMIT) {
                 fail(request, why)
             } else {
                 Verdict::Pass
@@ -79,14 +79,14 @@ fn roll(view: &ClusterView, request: &Request) -> Verdict {
         }
     };
     let (member, kind, parameters) = match next {
-        Next::Restart(member) => (member.clone(), RequestKind::Restart { member }, None),
-        Next::Lower(member, parameters) => (
+        NextStep::Restart(member) => (member.clone(), RequestKind::Restart { member }, None),
+        NextStep::Lower(member, parameters) => (
             member.clone(),
             RequestKind::Restart { member },
             Some(parameters),
         ),
-        Next::SwitchOver { from, to } => (from, RequestKind::Switchover { to: Some(to) }, None),
-        Next::Nobody => return Verdict::Pass,
+        NextStep::SwitchOver { from, to } => (from, RequestKind::Switchover { to: Some(to) }, None),
+        NextStep::Finished => return Verdict::Pass,
     };
     // Record the step before issuing its request, so that a new leader repeats the same request.
     let number = asked.len() + 1;
@@ -109,7 +109,7 @@ fn roll(view: &ClusterView, request: &Request) -> Verdict {
 }
 
 /// The requests that this rolling restart has issued, in order.
-fn asked<'a>(state: &'a ClusterState, request: &Request) -> Vec<&'a Request> {
+fn issued_requests<'a>(state: &'a ClusterState, request: &Request) -> Vec<&'a Request> {
     let prefix = format!("{}.", request.id);
     let mut asked: Vec<&Request> = state
         .requests
@@ -120,7 +120,7 @@ fn asked<'a>(state: &'a ClusterState, request: &Request) -> Vec<&'a Request> {
     asked
 }
 
-fn told(asked: &[&Request]) -> String {
+fn summary(asked: &[&Request]) -> String {
     let texts: Vec<&str> = asked
         .iter()
         .filter_map(|request| match &request.step {
@@ -135,7 +135,7 @@ fn told(asked: &[&Request]) -> String {
     }
 }
 
-enum Next {
+enum NextStep {
     Restart(MemberName),
     /// Restart the primary in place to lower the listed parameters.
     Lower(MemberName, String),
@@ -143,20 +143,20 @@ enum Next {
         from: MemberName,
         to: MemberName,
     },
-    Nobody,
+    Finished,
 }
 
-enum Unfit {
+enum NotReady {
     /// The condition may clear.
-    Yet(String),
+    Temporary(String),
     /// The condition is permanent.
-    Never(String),
+    Permanent(String),
 }
 
-fn next(view: &ClusterView, asked: &[&Request]) -> Result<Next, Unfit> {
+fn next(view: &ClusterView, asked: &[&Request]) -> Result<NextStep, NotReady> {
     let reign = view.state.granted().filter(|reign| reign.is_activated);
     let Some(reign) = reign else {
-        return Err(Unfit::Yet("there is no active primary".to_owned()));
+        return Err(NotReady::Temporary("there is no active primary".to_owned()));
     };
     let mut pending_changes = BTreeMap::new();
     for (name, _) in view.state.databases() {
@@ -179,7 +179,7 @@ fn next(view: &ClusterView, asked: &[&Request]) -> Result<Next, Unfit> {
             return Ok(next);
         }
         only_once(asked, holder, &own)?;
-        return Ok(Next::Lower(holder.clone(), list(&held)));
+        return Ok(NextStep::Lower(holder.clone(), format_pending(&held)));
     }
     if let Some(next) = next_standby(view, reign, asked, &pending_changes, |parameter| {
         !parameter.is_held
@@ -188,34 +188,34 @@ fn next(view: &ClusterView, asked: &[&Request]) -> Result<Next, Unfit> {
     }
     all_recorded(view, reign, &pending_changes)?;
     if own.is_empty() {
-        return Ok(Next::Nobody);
+        return Ok(NextStep::Finished);
     }
     only_once(asked, holder, &own)?;
     if view.state.databases().count() == 1 {
-        return Ok(Next::Restart(holder.clone()));
+        return Ok(NextStep::Restart(holder.clone()));
     }
     match switchover_target(view, None) {
-        Ok(to) => Ok(Next::SwitchOver {
+        Ok(to) => Ok(NextStep::SwitchOver {
             from: holder.clone(),
             to,
         }),
         // All standbys stream but none may be promoted, so restart in place.
-        Err(_) if nobody_may(view, holder) => Ok(Next::Restart(holder.clone())),
-        Err(why) => Err(Unfit::Yet(why)),
+        Err(_) if has_no_candidate(view, holder) => Ok(NextStep::Restart(holder.clone())),
+        Err(why) => Err(NotReady::Temporary(why)),
     }
 }
 
 /// The pending parameter changes of each standby.
-type Waits<'a> = BTreeMap<&'a MemberName, Vec<&'a PendingRestart>>;
+type PendingChanges<'a> = BTreeMap<&'a MemberName, Vec<&'a PendingRestart>>;
 
 /// The first standby with a pending change that matches the predicate.
 fn next_standby(
     view: &ClusterView,
-    reign: &Reign,
+    reign: &EpochState,
     asked: &[&Request],
-    pending_changes: &Waits,
+    pending_changes: &PendingChanges,
     matches: impl Fn(&PendingRestart) -> bool,
-) -> Result<Option<Next>, Unfit> {
+) -> Result<Option<NextStep>, NotReady> {
     for (name, parameters) in pending_changes {
         let parameters: Vec<_> = parameters
             .iter()
@@ -225,7 +225,7 @@ fn next_standby(
         if !parameters.is_empty() {
             only_once(since_lowered(asked, &reign.holder), name, &parameters)?;
             can_be_spared(view, reign, name)?;
-            return Ok(Some(Next::Restart((*name).clone())));
+            return Ok(Some(NextStep::Restart((*name).clone())));
         }
     }
     Ok(None)
@@ -245,7 +245,7 @@ fn since_lowered<'a, 'b>(asked: &'a [&'b Request], holder: &MemberName) -> &'a [
 /// Waits for standbys to replay the primary's lowered parameters, after which they need a restart.
 /// A standby configured below the primary's value is not waited for, because it keeps the primary's
 /// value.
-fn all_recorded(view: &ClusterView, reign: &Reign, pending_changes: &Waits) -> Result<(), Unfit> {
+fn all_recorded(view: &ClusterView, reign: &EpochState, pending_changes: &PendingChanges) -> Result<(), NotReady> {
     let known = view.fresh(&reign.holder).map(|report| &report.health);
     let known = known.and_then(|health| health.pending_restart.as_ref());
     for (name, parameters) in pending_changes {
@@ -253,7 +253,7 @@ fn all_recorded(view: &ClusterView, reign: &Reign, pending_changes: &Waits) -> R
             let has = known.and_then(|known| known.runs_with.get(&parameter.name));
             let wanted: Option<u32> = parameter.to.parse().ok();
             if wanted >= has.copied() {
-                return Err(Unfit::Yet(format!(
+                return Err(NotReady::Temporary(format!(
                     "{name} has not replayed the change {parameter} yet"
                 )));
             }
@@ -263,7 +263,7 @@ fn all_recorded(view: &ClusterView, reign: &Reign, pending_changes: &Waits) -> R
 }
 
 /// Whether tags exclude every other member from promotion.
-fn nobody_may(view: &ClusterView, holder: &MemberName) -> bool {
+fn has_no_candidate(view: &ClusterView, holder: &MemberName) -> bool {
     let mut others = view.state.databases().filter(|(name, _)| *name != holder);
     others.all(|(name, _)| view.state.tags_of(name).priority() == 0)
 }
@@ -271,10 +271,10 @@ fn nobody_may(view: &ClusterView, holder: &MemberName) -> bool {
 /// The member's pending parameter changes; an error while it is unhealthy or has not reported them.
 fn pending<'a>(
     view: &'a ClusterView,
-    reign: &Reign,
+    reign: &EpochState,
     name: &MemberName,
-) -> Result<Vec<&'a PendingRestart>, Unfit> {
-    let not_ready = |problem: &str| Unfit::Yet(format!("{name} {problem}"));
+) -> Result<Vec<&'a PendingRestart>, NotReady> {
+    let not_ready = |problem: &str| NotReady::Temporary(format!("{name} {problem}"));
     let report = view
         .fresh(name)
         .ok_or_else(|| not_ready("is unreachable"))?;
@@ -291,7 +291,7 @@ fn pending<'a>(
             }
             standby.started_unix_ms
         }
-        other => return Err(not_ready(&format!("is {}", other.word()))),
+        other => return Err(not_ready(&format!("is {}", other.as_str()))),
     };
     let known = report.health.pending_restart.as_ref();
     match known.filter(|known| known.of_unix_ms == started_unix_ms) {
@@ -303,7 +303,7 @@ fn pending<'a>(
 /// Checks that commits continue without this standby, where that is possible at all: the sync
 /// quorum without it must have enough standbys that acknowledge now. A standby that was just
 /// restarted joins that quorum immediately, without probation.
-fn can_be_spared(view: &ClusterView, reign: &Reign, name: &MemberName) -> Result<(), Unfit> {
+fn can_be_spared(view: &ClusterView, reign: &EpochState, name: &MemberName) -> Result<(), NotReady> {
     let others = view
         .state
         .databases()
@@ -315,19 +315,19 @@ fn can_be_spared(view: &ClusterView, reign: &Reign, name: &MemberName) -> Result
         // mode.
         return Ok(());
     }
-    let rule = view.state.activated_rule();
+    let rule = view.state.activated_quorum();
     let enough = rule.is_some_and(|rule| {
-        let mut facts = facts_of(view, sync_report(view));
+        let mut facts = standby_facts(view, sync_report(view));
         if let Some(standby) = facts.get_mut(name) {
             (standby.priority, standby.is_leaving) = (0, true);
         }
-        let (k, set) = match wanted(&view.state.settings, rule, &facts) {
-            Wanted::Same => (rule.k, rule.set.clone()),
-            Wanted::Other(change) => (change.k, change.set),
-            Wanted::TooFew { .. } | Wanted::PrimaryAlone { .. } => return false,
+        let (k, set) = match select_quorum(&view.state.settings, rule, &facts) {
+            Selection::Unchanged => (rule.k, rule.set.clone()),
+            Selection::Changed(change) => (change.k, change.set),
+            Selection::TooFew { .. } | Selection::PrimaryIsolated { .. } => return false,
         };
         let confirms = |other: &&MemberName| {
-            *other != name && facts.get(*other).is_some_and(StandbyFacts::confirms)
+            *other != name && facts.get(*other).is_some_and(StandbyFacts::acknowledges)
         };
         let acknowledging = set.keys().filter(confirms).count() as u64;
         k >= view.state.settings.wanted_k() && acknowledging >= u64::from(k)
@@ -335,7 +335,7 @@ fn can_be_spared(view: &ClusterView, reign: &Reign, name: &MemberName) -> Result
     if enough && view.state.live_rules.len() == 1 {
         return Ok(());
     }
-    Err(Unfit::Yet(format!(
+    Err(NotReady::Temporary(format!(
         "too few synchronous standbys would remain without {name}"
     )))
 }
@@ -345,13 +345,13 @@ fn only_once(
     asked: &[&Request],
     name: &MemberName,
     parameters: &[&PendingRestart],
-) -> Result<(), Unfit> {
+) -> Result<(), NotReady> {
     if !was_restarted(asked, name) {
         return Ok(());
     }
-    Err(Unfit::Never(format!(
+    Err(NotReady::Permanent(format!(
         "{name} still has a pending restart after being restarted: {}",
-        list(parameters)
+        format_pending(parameters)
     )))
 }
 
@@ -363,14 +363,14 @@ fn was_restarted(asked: &[&Request], name: &MemberName) -> bool {
 }
 
 /// Formats pending changes with their old and new values.
-pub(super) fn list(parameters: &[&PendingRestart]) -> String {
+pub(super) fn format_pending(parameters: &[&PendingRestart]) -> String {
     let names: Vec<String> = parameters.iter().map(ToString::to_string).collect();
     names.join(", ")
 }
 
 /// Reverts parameters that prevented a member from starting, cluster-wide, because they would fail
 /// on the next member too.
-pub fn take_back(view: &ClusterView) -> Verdict {
+pub fn revert_parameters(view: &ClusterView) -> Verdict {
     if view.state.pause.is_some() {
         return Verdict::Pass;
     }
@@ -381,7 +381,7 @@ pub fn take_back(view: &ClusterView) -> Verdict {
         else {
             continue;
         };
-        let change = taken_back(&view.state.settings, name, refusal);
+        let change = reverting_change(&view.state.settings, name, refusal);
         if change.applied_to(&view.state.settings) == view.state.settings {
             continue;
         }
@@ -402,7 +402,7 @@ pub fn take_back(view: &ClusterView) -> Verdict {
 }
 
 /// The settings change that replaces each rejected value with the one the member last ran with.
-fn taken_back(settings: &Settings, name: &MemberName, refusal: &Refusal) -> SettingsChange {
+fn reverting_change(settings: &Settings, name: &MemberName, refusal: &ParameterRefusal) -> SettingsChange {
     let back = |set: &BTreeMap<String, String>| -> ParameterChange {
         let refused = refusal.parameters.iter();
         refused

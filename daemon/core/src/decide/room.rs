@@ -5,9 +5,9 @@
 
 use std::time::Duration;
 
-use crate::model::view::{MemberView, NoRoom, Seen};
+use crate::model::view::{MemberView, InsufficientSpace, ReceivedReport};
 use crate::model::{
-    ClusterState, MemberName, MemberReport, PostgresStatus, Reign, Request, RequestId, RequestKind,
+    ClusterState, MemberName, MemberReport, PostgresStatus, EpochState, Request, RequestId, RequestKind,
 };
 
 use super::member::{Action, MemberVerdict, act, idle};
@@ -16,11 +16,11 @@ use super::reason::Reason;
 /// Clones this member for the given cause, or reports why it cannot be cloned.
 pub fn clone(
     view: &MemberView,
-    reign: &Reign,
+    reign: &EpochState,
     request: Option<RequestId>,
     why: String,
 ) -> MemberVerdict {
-    let is_primary_asked = is_primary_asked(view, request.as_ref());
+    let is_primary_asked = requests_primary(view, request.as_ref());
     let reinit_request = request.as_ref().and_then(|id| view.state.requests.get(id));
     let is_repair = reinit_request.is_some_and(Request::is_repair);
     let is_from_backup = reinit_request.is_some_and(|reinit_request| {
@@ -44,11 +44,11 @@ pub fn clone(
         request,
         in_place,
     };
-    let Some(shortage) = view.no_room else {
-        let is_eligible = |name: &MemberName, seen: &Seen| {
+    let Some(shortage) = view.insufficient_space else {
+        let is_eligible = |name: &MemberName, seen: &ReceivedReport| {
             let is_preferred =
-                avoids_primary || view.state.tags_in_force(name, &seen.report.tags).clonefrom;
-            refuses_primary || is_preferred && Some(name) != view.spent_donor
+                avoids_primary || view.state.effective_tags(name, &seen.report.tags).clonefrom;
+            refuses_primary || is_preferred && Some(name) != view.failed_clone_source
         };
         let donor = donor(view, reign, is_eligible).filter(|_| !is_primary_asked);
         if donor.is_none() && refuses_primary {
@@ -65,7 +65,7 @@ pub fn clone(
     );
     let corruption = (is_repair || avoids_primary)
         .then(|| "the old copy is kept because corruption was found".to_owned());
-    match must_stay(view, reign, shortage).or(corruption) {
+    match why_keep_old_data(view, reign, shortage).or(corruption) {
         Some(why) => idle(Reason::NoRoom(format!("{space}; {why}"))),
         None => act(
             clone(from.clone(), Some(shortage.needs_bytes)),
@@ -78,9 +78,9 @@ pub fn clone(
 pub(super) fn from_standby(view: &MemberView, mut verdict: MemberVerdict) -> MemberVerdict {
     if let Action::Clone { from, request, .. } = &mut verdict.action
         && let Reason::Clone(shown, _) = &mut verdict.reason
-        && !is_primary_asked(view, request.as_ref())
+        && !requests_primary(view, request.as_ref())
         && let Some(reign) = view.state.followable()
-        && let Some(standby) = donor(view, reign, |name, _| Some(name) != view.spent_donor)
+        && let Some(standby) = donor(view, reign, |name, _| Some(name) != view.failed_clone_source)
     {
         from.clone_from(standby);
         shown.clone_from(standby);
@@ -88,7 +88,7 @@ pub(super) fn from_standby(view: &MemberView, mut verdict: MemberVerdict) -> Mem
     verdict
 }
 
-fn is_primary_asked(view: &MemberView, request: Option<&RequestId>) -> bool {
+fn requests_primary(view: &MemberView, request: Option<&RequestId>) -> bool {
     let request = request.and_then(|id| view.state.requests.get(id));
     request.is_some_and(|request| {
         matches!(
@@ -103,7 +103,7 @@ fn is_primary_asked(view: &MemberView, request: Option<&RequestId>) -> bool {
 
 /// Why a clone in progress should be aborted: its request was cancelled, or a forced reinit
 /// supersedes it. A clone in place always continues, because the old data is already gone.
-pub fn given_up(state: &ClusterState, me: &MemberName, running: &Action) -> Option<String> {
+pub fn clone_abort_reason(state: &ClusterState, me: &MemberName, running: &Action) -> Option<String> {
     let Action::Clone {
         request,
         in_place: None,
@@ -133,10 +133,10 @@ pub fn given_up(state: &ClusterState, me: &MemberName, running: &Action) -> Opti
 /// because the clone catches up by streaming.
 fn donor<'a>(
     view: &MemberView<'a>,
-    reign: &Reign,
-    is_eligible: impl Fn(&MemberName, &Seen) -> bool,
+    reign: &EpochState,
+    is_eligible: impl Fn(&MemberName, &ReceivedReport) -> bool,
 ) -> Option<&'a MemberName> {
-    let fits = |(name, seen): &(&'a MemberName, &Seen)| {
+    let fits = |(name, seen): &(&'a MemberName, &ReceivedReport)| {
         *name != view.me
             && **name != reign.holder
             && is_eligible(name, seen)
@@ -154,7 +154,7 @@ fn donor<'a>(
 }
 
 /// Why the old data directory must not be removed before the clone.
-fn must_stay(view: &MemberView, reign: &Reign, shortage: &NoRoom) -> Option<String> {
+fn why_keep_old_data(view: &MemberView, reign: &EpochState, shortage: &InsufficientSpace) -> Option<String> {
     if !view.clones_in_place {
         return Some("postgres.clone_in_place is off".to_owned());
     }
@@ -175,7 +175,7 @@ fn must_stay(view: &MemberView, reign: &Reign, shortage: &NoRoom) -> Option<Stri
         ));
     }
     // Otherwise one disk failure on the primary would lose the last copy.
-    let streams = |(name, seen): (&MemberName, &Seen)| {
+    let streams = |(name, seen): (&MemberName, &ReceivedReport)| {
         name != view.me
             && *name != reign.holder
             && follows(seen, reign)
@@ -185,14 +185,14 @@ fn must_stay(view: &MemberView, reign: &Reign, shortage: &NoRoom) -> Option<Stri
         .then(|| "no other standby is streaming, so only one copy would remain".to_owned())
 }
 
-fn is_primary(view: &MemberView, reign: &Reign) -> bool {
+fn is_primary(view: &MemberView, reign: &EpochState) -> bool {
     view.reports.get(&reign.holder).is_some_and(|seen| {
         matches!(&seen.report.postgres, PostgresStatus::Primary(primary)
             if primary.timeline == reign.timeline)
     })
 }
 
-pub(super) fn follows(seen: &Seen, reign: &Reign) -> bool {
+pub(super) fn follows(seen: &ReceivedReport, reign: &EpochState) -> bool {
     let PostgresStatus::Standby(standby) = &seen.report.postgres else {
         return false;
     };

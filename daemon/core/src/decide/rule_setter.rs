@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use crate::model::confirmation::{FENCE, SyncName, names_text};
 use crate::model::postgres::{Primary, Sender};
-use crate::model::{ClusterState, Epoch, Rule, RuleId};
+use crate::model::{ClusterState, Epoch, SyncQuorum, SyncQuorumId};
 
 /// The inputs of [`next_step`].
 #[derive(Clone, Debug)]
@@ -19,11 +19,11 @@ pub struct SetterView<'a> {
     pub epoch: Epoch,
     /// The latest sync quorum id of this epoch according to the last lease renewal; `None` without
     /// a renewal whose lease is still valid.
-    pub confirmed_newest: Option<RuleId>,
+    pub confirmed_newest: Option<SyncQuorumId>,
     /// The observed state of the running server.
     pub primary: &'a Primary,
     /// The highest sync quorum id ever given to this postmaster, read back from the server.
-    pub given: RuleId,
+    pub given: SyncQuorumId,
     /// When the postmaster loaded the latest configuration, in Unix milliseconds; `None` while a
     /// reload is pending.
     pub reloaded_unix_ms: Option<u64>,
@@ -35,7 +35,7 @@ pub struct SetterView<'a> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SetterStep {
     /// Do nothing: the latest sync quorum is in effect, or no change is allowed.
-    Rest {
+    Idle {
         /// Why a possibly newer sync quorum is not applied; `None` if there is nothing to apply.
         why: Option<&'static str>,
     },
@@ -49,7 +49,7 @@ pub enum SetterStep {
     /// Store the quorum id in the server (`given`), then set the value and reload.
     Set {
         /// The sync quorum id.
-        rule: RuleId,
+        rule: SyncQuorumId,
         /// `synchronous_standby_names`.
         text: String,
     },
@@ -60,9 +60,9 @@ pub enum SetterStep {
     },
     /// The value is in effect. Read the flush LSN and report it with the epoch, quorum id and
     /// postmaster start time.
-    Prove {
+    ReportInEffect {
         /// The sync quorum id.
-        rule: RuleId,
+        rule: SyncQuorumId,
     },
     /// An unknown client counts as synchronous: its name is foreign, duplicated, or used without
     /// the member's slot. It does not satisfy the sync quorum.
@@ -85,28 +85,28 @@ pub enum SetterStep {
 }
 
 /// Decides the next step.
-pub fn rule_step(view: &SetterView) -> SetterStep {
+pub fn next_step(view: &SetterView) -> SetterStep {
     if let Some(name) = poisoned(view.primary) {
         return SetterStep::Poisoned { name };
     }
-    let of_epoch = |rule: &&Rule| rule.epoch == view.epoch;
+    let of_epoch = |rule: &&SyncQuorum| rule.epoch == view.epoch;
     let Some(newest) = view.state.live_rules.iter().rev().find(of_epoch) else {
-        return rest("the local cluster state has no sync quorum for this epoch");
+        return idle("the local cluster state has no sync quorum for this epoch");
     };
     let in_force = &view.primary.sync_names;
     let text = names_text(newest);
     if view.given == newest.id && *in_force == text {
-        return prove(view, newest);
+        return verify_in_effect(view, newest);
     }
     if view.given == newest.id && *in_force != FENCE {
         return SetterStep::Overridden;
     }
     if view.given >= newest.id {
-        return rest("the server already has a newer sync quorum, or this one was abandoned");
+        return idle("the server already has a newer sync quorum, or this one was abandoned");
     }
     let is_granted = view.state.granted().map(|reign| reign.epoch) == Some(view.epoch);
     if !is_granted {
-        return rest("the epoch has ended");
+        return idle("the epoch has ended");
     }
     if view.confirmed_newest != Some(newest.id) {
         return SetterStep::AwaitRenewal;
@@ -130,24 +130,24 @@ pub fn rule_step(view: &SetterView) -> SetterStep {
 pub fn first_value(
     state: &ClusterState,
     epoch: Epoch,
-    confirmed_newest: Option<RuleId>,
-) -> (RuleId, String) {
+    confirmed_newest: Option<SyncQuorumId>,
+) -> (SyncQuorumId, String) {
     let mut rules = state.live_rules.iter().rev();
     match rules.find(|rule| rule.epoch == epoch) {
         Some(rule) if rule.k == 0 || confirmed_newest == Some(rule.id) => {
             (rule.id, names_text(rule))
         }
-        Some(_) | None => (RuleId::default(), FENCE.to_owned()),
+        Some(_) | None => (SyncQuorumId::default(), FENCE.to_owned()),
     }
 }
 
-fn rest(why: &'static str) -> SetterStep {
-    SetterStep::Rest { why: Some(why) }
+fn idle(why: &'static str) -> SetterStep {
+    SetterStep::Idle { why: Some(why) }
 }
 
 /// Whether commits may still pass without waiting, because this server was given an empty sync
 /// quorum that is still live.
-fn was_empty(view: &SetterView, newest: &Rule) -> bool {
+fn was_empty(view: &SetterView, newest: &SyncQuorum) -> bool {
     view.state.live_rules.iter().any(|rule| {
         rule.epoch == view.epoch && rule.k == 0 && rule.id < newest.id && view.given >= rule.id
     })
@@ -164,7 +164,7 @@ fn poisoned(primary: &Primary) -> Option<String> {
 /// Verifies that the value is in effect: removed standbys have priority 0 or no walsender, added
 /// ones have a positive priority and, if `k` changed, the remaining ones have a walsender started
 /// after the reload.
-fn prove(view: &SetterView, newest: &Rule) -> SetterStep {
+fn verify_in_effect(view: &SetterView, newest: &SyncQuorum) -> SetterStep {
     let senders: Vec<(&Sender, Option<SyncName>)> = view
         .primary
         .senders
@@ -175,7 +175,7 @@ fn prove(view: &SetterView, newest: &Rule) -> SetterStep {
         return step;
     }
     let Some(reloaded) = view.reloaded_unix_ms else {
-        return rest("the reload is still pending");
+        return idle("the reload is still pending");
     };
     let older = view
         .state
@@ -184,7 +184,7 @@ fn prove(view: &SetterView, newest: &Rule) -> SetterStep {
         .filter(|rule| rule.epoch == view.epoch && rule.id < newest.id);
     let k_changes = older.clone().any(|rule| rule.k != newest.k);
     let late = |(sender, name): &&(&Sender, Option<SyncName>)| {
-        let is_in = |rule: &Rule| name.as_ref().is_some_and(|name| names_it(rule, name));
+        let is_in = |rule: &SyncQuorum| name.as_ref().is_some_and(|name| lists_name(rule, name));
         let is_named = is_in(newest);
         let was_named = || older.clone().any(is_in);
         let has_old_k = || k_changes && sender.started_unix_ms <= reloaded && was_named();
@@ -196,25 +196,25 @@ fn prove(view: &SetterView, newest: &Rule) -> SetterStep {
         .map(|(sender, _)| sender.application_name.clone())
         .collect();
     if late.is_empty() {
-        SetterStep::Prove { rule: newest.id }
+        SetterStep::ReportInEffect { rule: newest.id }
     } else {
         SetterStep::AwaitWalsenders { names: late }
     }
 }
 
 /// Whether the sync quorum lists exactly this name.
-fn names_it(rule: &Rule, name: &SyncName) -> bool {
+fn lists_name(rule: &SyncQuorum, name: &SyncName) -> bool {
     rule.epoch == name.epoch && rule.set.get(&name.member) == Some(&name.incarnation)
 }
 
 /// Finds synchronous walsenders that do not belong to a member.
-fn foreign(senders: &[(&Sender, Option<SyncName>)], newest: &Rule) -> Option<SetterStep> {
+fn foreign(senders: &[(&Sender, Option<SyncName>)], newest: &SyncQuorum) -> Option<SetterStep> {
     let mut seen = BTreeSet::new();
     let mut unknown: Vec<&Sender> = Vec::new();
     for (sender, name) in senders {
         let holds_own_slot = |ours: &&SyncName| sender.holds_slot_of(&ours.member);
         let ours = name.as_ref().filter(holds_own_slot);
-        let is_duplicate = ours.is_some_and(|ours| names_it(newest, ours) && !seen.insert(ours));
+        let is_duplicate = ours.is_some_and(|ours| lists_name(newest, ours) && !seen.insert(ours));
         if sender.sync_priority > 0 && ours.is_none() || is_duplicate {
             unknown.push(sender);
         }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::change::Command;
 use crate::model::member::SERVER_VERSION;
-use crate::model::schedule::{Conditions, Role, Work, version_number, version_text};
+use crate::model::schedule::{Conditions, Role, ScheduledAction, version_number, version_text};
 use crate::model::view::ClusterView;
 use crate::model::{MemberName, MemberReport, PostgresStatus, Schedule};
 
@@ -14,7 +14,7 @@ use super::reason::Reason;
 
 /// How late a scheduled operation may still start. This covers a leader change without leaving the
 /// chosen time window. Patroni allows 1.5 times `loop_wait`, 15 s by default.
-pub const LATEST: Duration = Duration::from_secs(30);
+pub const MAX_START_DELAY: Duration = Duration::from_secs(30);
 
 /// Starts or skips the first scheduled operation that is due.
 pub fn due(view: &ClusterView) -> Verdict {
@@ -27,11 +27,11 @@ pub fn due(view: &ClusterView) -> Verdict {
         };
         let late = Duration::from_millis(late_ms);
         let verdict = match ready(view, &schedule.work) {
-            Ok(()) if late <= LATEST => begin(schedule),
-            Err(NotNow::Never(why)) if late <= LATEST => drop(schedule, why),
-            Err(NotNow::Yet(_)) if late <= LATEST => Verdict::Pass,
-            Ok(()) => drop(schedule, too_late(late, "")),
-            Err(NotNow::Yet(why) | NotNow::Never(why)) => drop(schedule, too_late(late, &why)),
+            Ok(()) if late <= MAX_START_DELAY => begin(schedule),
+            Err(NotReady::Permanent(why)) if late <= MAX_START_DELAY => skip(schedule, why),
+            Err(NotReady::Temporary(_)) if late <= MAX_START_DELAY => Verdict::Pass,
+            Ok(()) => skip(schedule, too_late(late, "")),
+            Err(NotReady::Temporary(why) | NotReady::Permanent(why)) => skip(schedule, too_late(late, &why)),
         };
         if verdict != Verdict::Pass {
             return verdict;
@@ -49,7 +49,7 @@ fn begin(schedule: &Schedule) -> Verdict {
     )
 }
 
-fn drop(schedule: &Schedule, why: String) -> Verdict {
+fn skip(schedule: &Schedule, why: String) -> Verdict {
     let text = format!("{} at {}: {why}", schedule.work, schedule.due.text);
     propose(
         Command::DropScheduled {
@@ -64,7 +64,7 @@ fn too_late(late: Duration, why: &str) -> String {
     let mut text = format!(
         "overdue by {} s (the limit is {} s)",
         late.as_millis().div_ceil(1000),
-        LATEST.as_secs()
+        MAX_START_DELAY.as_secs()
     );
     if !why.is_empty() {
         text = format!("{text}; {why}");
@@ -72,37 +72,37 @@ fn too_late(late: Duration, why: &str) -> String {
     text
 }
 
-enum NotNow {
+enum NotReady {
     /// The condition may clear shortly.
-    Yet(String),
+    Temporary(String),
     /// A condition of the schedule is not met.
-    Never(String),
+    Permanent(String),
 }
 
-fn ready(view: &ClusterView, work: &Work) -> Result<(), NotNow> {
+fn ready(view: &ClusterView, work: &ScheduledAction) -> Result<(), NotReady> {
     if view.state.pause.is_some() {
-        return Err(NotNow::Yet("the cluster is paused".to_owned()));
+        return Err(NotReady::Temporary("the cluster is paused".to_owned()));
     }
     let is_open = view.state.granted().is_some_and(|reign| reign.is_activated);
     if !is_open && view.state.settings.standby_cluster.is_none() {
-        return Err(NotNow::Yet("there is no primary".to_owned()));
+        return Err(NotReady::Temporary("there is no primary".to_owned()));
     }
     match work {
-        Work::Switchover { .. } => Ok(()),
-        Work::Restart { member, conditions } => restart(view, member, conditions),
+        ScheduledAction::Switchover { .. } => Ok(()),
+        ScheduledAction::Restart { member, conditions } => restart(view, member, conditions),
     }
 }
 
-fn restart(view: &ClusterView, member: &MemberName, conditions: &Conditions) -> Result<(), NotNow> {
+fn restart(view: &ClusterView, member: &MemberName, conditions: &Conditions) -> Result<(), NotReady> {
     let Some(report) = view.fresh(member) else {
-        return Err(NotNow::Yet(format!("{member} is unreachable")));
+        return Err(NotReady::Temporary(format!("{member} is unreachable")));
     };
     let unmet = unmet(report, conditions);
     if unmet.is_empty() {
         return Ok(());
     }
     let text = format!("{member} {}", unmet.join(", and "));
-    Err(NotNow::Never(text))
+    Err(NotReady::Permanent(text))
 }
 
 /// Describes each condition that the member does not meet.
@@ -114,7 +114,7 @@ pub fn unmet(report: &MemberReport, conditions: &Conditions) -> Vec<String> {
     {
         unmet.push(match started(postgres) {
             Some(_) => "has been restarted since this was scheduled".to_owned(),
-            None => format!("is {}", postgres.word()),
+            None => format!("is {}", postgres.as_str()),
         });
     }
     if let Some(role) = conditions.role {
@@ -127,8 +127,8 @@ pub fn unmet(report: &MemberReport, conditions: &Conditions) -> Vec<String> {
             _ => None,
         };
         if actual != Some(role) {
-            let actual = actual.map_or(postgres.word(), Role::word);
-            unmet.push(format!("is {actual}, not {}", role.word()));
+            let actual = actual.map_or(postgres.as_str(), Role::as_str);
+            unmet.push(format!("is {actual}, not {}", role.as_str()));
         }
     }
     if let Some(wanted) = conditions.older_than {

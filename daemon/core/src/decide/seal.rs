@@ -5,7 +5,7 @@ use crate::model::Epoch;
 use crate::model::PostgresStatus;
 use crate::model::member::SealReport;
 use crate::model::postgres::Standby;
-use crate::model::rule::is_on_line;
+use crate::model::rule::is_wal_prefix;
 use crate::model::view::MemberView;
 
 use super::member::{Action, MemberVerdict, act, idle};
@@ -31,13 +31,13 @@ pub fn seal(view: &MemberView, target: Epoch) -> MemberVerdict {
                 );
             }
             match view.seal.filter(|seal| seal.target == target) {
-                Some(seal) => lend(view, target, seal, standby)
+                Some(seal) => unblock_source(view, target, seal, standby)
                     .or_else(|| fast_forward(view, target, seal, standby))
                     .unwrap_or_else(|| idle(Reason::Sealed(target, seal.end))),
-                None => held(view, target, standby).unwrap_or_else(|| idle(Reason::ReadingWal)),
+                None => read_end_if_blocked(view, target, standby).unwrap_or_else(|| idle(Reason::ReadingWal)),
             }
         }
-        PostgresStatus::Stopped(_) if !view.set.is_empty => super::member::leftovers(),
+        PostgresStatus::Stopped(_) if !view.set.is_empty => super::member::kill_leftovers(),
         PostgresStatus::Stopped(stopped) => match view.seal.filter(|seal| seal.target == target) {
             // A standby's end of WAL comes from its own recovery. A former primary's is read from
             // the files first, so that the leader has it while recovery starts.
@@ -72,7 +72,7 @@ pub fn seal(view: &MemberView, target: Epoch) -> MemberVerdict {
 
 /// Reads the end of WAL from the files if replay is blocked, which can last hours. The standby is
 /// detached, so no more WAL can arrive.
-pub(super) fn held(view: &MemberView, target: Epoch, standby: &Standby) -> Option<MemberVerdict> {
+pub(super) fn read_end_if_blocked(view: &MemberView, target: Epoch, standby: &Standby) -> Option<MemberVerdict> {
     (standby.replay_is_held && !view.cannot_read_wal).then(|| {
         act(
             Action::ReadEndOfWal { target },
@@ -83,7 +83,7 @@ pub(super) fn held(view: &MemberView, target: Epoch, standby: &Standby) -> Optio
 
 /// Unblocks replay on the source of a fast-forward. After a restart, a standby sends only the WAL
 /// that it has replayed.
-fn lend(
+fn unblock_source(
     view: &MemberView,
     target: Epoch,
     seal: &SealReport,
@@ -117,7 +117,7 @@ fn fast_forward(
             && Some(wanted.incarnation) == view.durable.incarnation
     })?;
     let is_done = (seal.timeline, seal.end) == (wanted.timeline, wanted.until);
-    let is_on_line = is_on_line(
+    let is_on_line = is_wal_prefix(
         &view.state.ledger,
         (seal.timeline, seal.end),
         (wanted.timeline, wanted.until),

@@ -7,39 +7,39 @@
 //! point, and catalog rows that the primary retains only once it knows about the copy. A consumer
 //! of an incomplete copy would silently miss changes.
 
-use crate::model::slots::{FoundSlot, KnownSlot, PermanentSlot, SlotReport};
+use crate::model::slots::{ObservedSlot, SlotRecord, PermanentSlot, SlotReport};
 
 use super::slots::{SlotPlan, SlotStep, SlotsView};
 
 /// How many consecutive checks must find the copy ahead of the primary's slot before it counts as
 /// stale. Reports from the primary can lag.
-const BELIEVED_AFTER: u32 = 5;
+const STALE_AFTER_CHECKS: u32 = 5;
 
 /// Plans the steps for one logical slot on a standby and returns its problem, if any.
 pub(super) fn on_standby(
     view: &SlotsView,
     (name, wanted): (&String, &PermanentSlot),
-    found: Option<&FoundSlot>,
-    known: &mut KnownSlot,
+    found: Option<&ObservedSlot>,
+    known: &mut SlotRecord,
     plan: &mut SlotPlan,
 ) -> Option<String> {
     let primary = view.primary.iter().find(|slot| slot.name == *name);
     let Some(found) = found else {
         if let Some(state) = primary.and_then(|slot| slot.state.as_ref()) {
-            plan.begins_with.insert(name.clone(), state.clone());
+            plan.install_at_start.insert(name.clone(), state.clone());
         }
         let problem = "is not on this standby yet; it is copied from the primary at the next restart \
          (clusterctl restart --pending)";
         return Some(problem.to_owned());
     };
-    if !found.is_same(wanted) {
+    if !found.matches_definition(wanted) {
         return Some("exists here with a different definition".to_owned());
     }
     let primary = primary?;
-    learn(view, primary, known);
+    track_catalog_xmin(view, primary, known);
     let is_ahead = found.confirmed > primary.confirmed;
     known.is_ahead_for = if is_ahead { known.is_ahead_for + 1 } else { 0 };
-    let is_useless = found.is_lost || known.is_ahead_for >= BELIEVED_AFTER;
+    let is_useless = found.is_lost || known.is_ahead_for >= STALE_AFTER_CHECKS;
     if is_useless && !found.is_active {
         plan.steps.push(SlotStep::Drop(name.clone()));
     }
@@ -50,10 +50,10 @@ pub(super) fn on_standby(
         let step = SlotStep::Decode(name.clone(), database.clone(), to);
         plan.steps.push(step);
     }
-    let problem = match is_whole(found, known) {
+    let problem = match is_complete(found, known) {
         _ if found.is_lost => "has been invalidated: required WAL was removed",
         // The copy is complete and may only seem ahead because the primary's report lags.
-        true if known.is_ahead_for < BELIEVED_AFTER => return None,
+        true if known.is_ahead_for < STALE_AFTER_CHECKS => return None,
         true => "is left over from when this server was the primary",
         false => "is not ready for failover until its consumer has advanced further",
     };
@@ -63,7 +63,7 @@ pub(super) fn on_standby(
 
 /// Records the oldest transaction whose catalog rows the primary retains for this standby: the
 /// `catalog_xmin` of the primary's slot when it first received this standby's feedback.
-fn learn(view: &SlotsView, primary: &SlotReport, known: &mut KnownSlot) {
+fn track_catalog_xmin(view: &SlotsView, primary: &SlotReport, known: &mut SlotRecord) {
     let own = view.me.slot_name();
     let mut slots = view.primary.iter();
     let is_known = slots.any(|slot| slot.name == own && slot.catalog_xmin.is_some());
@@ -75,7 +75,7 @@ fn learn(view: &SlotsView, primary: &SlotReport, known: &mut KnownSlot) {
     };
 }
 
-fn is_whole(found: &FoundSlot, known: &KnownSlot) -> bool {
+fn is_complete(found: &ObservedSlot, known: &SlotRecord) -> bool {
     let is_kept = known.kept_from.zip(found.catalog_xmin);
     found.has_snapshot && is_kept.is_some_and(|((_, from), needs)| !is_before(needs, from))
 }

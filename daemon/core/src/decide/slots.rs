@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use crate::model::settings::Role;
 use crate::model::slots::{
-    FoundSlot, KnownSlot, KnownSlots, OF_MEMBERS, PermanentSlot, SlotReport,
+    ObservedSlot, SlotRecord, SlotRecords, MEMBER_SLOT_PREFIX, PermanentSlot, SlotReport,
 };
 use crate::model::{ClusterState, Lsn, MemberName};
 
@@ -56,15 +56,15 @@ pub struct SlotsView<'a> {
     /// The role of this server.
     pub role: Role,
     /// The slots that exist on this server.
-    pub found: &'a [FoundSlot],
+    pub found: &'a [ObservedSlot],
     /// The primary's slots as last reported; empty on the primary or if unknown.
     pub primary: &'a [SlotReport],
     /// The state remembered from earlier checks.
-    pub known: &'a KnownSlots,
+    pub known: &'a SlotRecords,
     /// Why this server cannot create logical slots that survive a failover, if it cannot.
     pub cannot_decode: Option<String>,
     /// PostgreSQL synchronizes logical slots to standbys itself (version 17 and later).
-    pub copies_itself: bool,
+    pub has_native_sync: bool,
 }
 
 /// A change to one slot.
@@ -88,9 +88,9 @@ pub struct SlotPlan {
     /// The status of every slot that exists or should exist.
     pub reports: Vec<SlotReport>,
     /// The state for the next check.
-    pub known: KnownSlots,
+    pub known: SlotRecords,
     /// The primary's logical slot files, in base64, to install at this server's next start.
-    pub begins_with: BTreeMap<String, String>,
+    pub install_at_start: BTreeMap<String, String>,
     /// Slots whose consumers would miss changes. They are dropped before a promotion.
     pub unfinished: Vec<String>,
 }
@@ -100,12 +100,12 @@ pub fn permanent_slots(view: &SlotsView) -> SlotPlan {
     let mut plan = SlotPlan::default();
     for (name, wanted) in &view.state.settings.slots {
         let found = view.found.iter().find(|existing| existing.name == *name);
-        let mut known = learn(
+        let mut known = update_known(
             view,
             name,
-            found.is_some_and(|existing| existing.is_same(wanted)),
+            found.is_some_and(|existing| existing.matches_definition(wanted)),
         );
-        let is_ours = !view.copies_itself && *wanted != PermanentSlot::Physical;
+        let is_ours = !view.has_native_sync && *wanted != PermanentSlot::Physical;
         let (step, trouble) = match (view.role, &view.cannot_decode) {
             (Role::Primary, _) => on_primary(view, (name, wanted), found, known),
             (Role::Standby, None) if is_ours => {
@@ -120,7 +120,7 @@ pub fn permanent_slots(view: &SlotsView) -> SlotPlan {
         plan.reports.push(SlotReport {
             is_permanent: true,
             trouble,
-            ..told(name, found)
+            ..slot_report(name, found)
         });
     }
     let is_wanted = |name: &String| view.state.settings.slots.contains_key(name);
@@ -129,9 +129,9 @@ pub fn permanent_slots(view: &SlotsView) -> SlotPlan {
         .iter()
         .filter(|existing| !is_wanted(&existing.name))
     {
-        let mut report = told(&found.name, Some(found));
+        let mut report = slot_report(&found.name, Some(found));
         if let Some(known) = view.known.get(&found.name) {
-            let is_over = is_over(view, known);
+            let is_over = is_removed(view, known);
             let is_copy = found.is_copy && view.role == Role::Standby;
             if is_over && !found.is_active && !is_copy {
                 plan.steps.push(SlotStep::Drop(found.name.clone()));
@@ -146,7 +146,7 @@ pub fn permanent_slots(view: &SlotsView) -> SlotPlan {
         plan.reports.push(report);
     }
     for (name, known) in view.known {
-        if !is_over(view, known) {
+        if !is_removed(view, known) {
             plan.known.entry(name.clone()).or_insert(*known);
         }
     }
@@ -155,12 +155,12 @@ pub fn permanent_slots(view: &SlotsView) -> SlotPlan {
 
 /// Whether the settings are newer than those that defined the slot. A stale cluster state may
 /// simply not contain it yet.
-fn is_over(view: &SlotsView, known: &KnownSlot) -> bool {
+fn is_removed(view: &SlotsView, known: &SlotRecord) -> bool {
     view.state.settings_revision() > known.revision
 }
 
 /// Updates the remembered state of a configured slot.
-fn learn(view: &SlotsView, name: &str, is_here: bool) -> KnownSlot {
+fn update_known(view: &SlotsView, name: &str, is_here: bool) -> SlotRecord {
     let mut known = view.known.get(name).copied().unwrap_or_default();
     let revisions = view.state.settings_log.iter();
     let was_taken_out = revisions
@@ -187,14 +187,14 @@ fn position(view: &SlotsView, name: &str) -> Option<Lsn> {
     report.restart
 }
 
-type Judged = (Option<SlotStep>, Option<String>);
+type SlotDecision = (Option<SlotStep>, Option<String>);
 
 fn on_primary(
     view: &SlotsView,
     (name, wanted): (&String, &PermanentSlot),
-    found: Option<&FoundSlot>,
-    known: KnownSlot,
-) -> Judged {
+    found: Option<&ObservedSlot>,
+    known: SlotRecord,
+) -> SlotDecision {
     let create = || Some(SlotStep::Create(name.clone(), wanted.clone()));
     let is_logical = matches!(wanted, PermanentSlot::Logical { .. });
     let trouble = match found {
@@ -204,12 +204,12 @@ fn on_primary(
             None => return (create(), None),
             Some(cause) => cause.clone(),
         },
-        Some(found) if !found.is_same(wanted) => other(found),
+        Some(found) if !found.matches_definition(wanted) => describe_mismatch(found),
         Some(found) if found.is_lost && is_logical => {
             format!("has been invalidated because required WAL was removed, and {BEGIN_ANEW}")
         }
-        Some(found) if found.is_lost => return anew(found),
-        Some(found) if is_logical && view.copies_itself && !found.has_failover => {
+        Some(found) if found.is_lost => return recreate(found),
+        Some(found) if is_logical && view.has_native_sync && !found.has_failover => {
             "was created without the `failover` option and would be lost in a failover (run \
              ALTER SUBSCRIPTION … SET (failover = true), or drop the slot so that clusterd \
              recreates it)"
@@ -223,16 +223,16 @@ fn on_primary(
 fn on_standby(
     view: &SlotsView,
     (name, wanted): (&String, &PermanentSlot),
-    found: Option<&FoundSlot>,
-) -> Judged {
+    found: Option<&ObservedSlot>,
+) -> SlotDecision {
     if matches!(wanted, PermanentSlot::Physical) {
         return match found {
             None => {
                 let create = SlotStep::Create(name.clone(), wanted.clone());
                 (Some(create), None)
             }
-            Some(found) if !found.is_same(wanted) => (None, Some(other(found))),
-            Some(found) if found.is_lost => anew(found),
+            Some(found) if !found.matches_definition(wanted) => (None, Some(describe_mismatch(found))),
+            Some(found) if found.is_lost => recreate(found),
             Some(found) => {
                 let ahead =
                     position(view, name).filter(|restart_lsn| Some(*restart_lsn) > found.restart);
@@ -257,7 +257,7 @@ fn on_standby(
     }
 }
 
-fn other(found: &FoundSlot) -> String {
+fn describe_mismatch(found: &ObservedSlot) -> String {
     match &found.logical {
         None => "exists here as a physical slot".to_owned(),
         Some((database, plugin)) => {
@@ -268,7 +268,7 @@ fn other(found: &FoundSlot) -> String {
 
 /// Drops an invalidated physical slot so that it is recreated. This is safe because its client gets
 /// an error for missing WAL.
-fn anew(found: &FoundSlot) -> Judged {
+fn recreate(found: &ObservedSlot) -> SlotDecision {
     let step = (!found.is_active).then(|| SlotStep::Drop(found.name.clone()));
     (
         step,
@@ -278,7 +278,7 @@ fn anew(found: &FoundSlot) -> Judged {
 
 /// Whether the slot dates from when this standby was the primary. PostgreSQL does not synchronize
 /// over it.
-fn is_left_over(view: &SlotsView, found: &FoundSlot) -> bool {
+fn is_left_over(view: &SlotsView, found: &ObservedSlot) -> bool {
     view.role == Role::Standby
         && found.has_failover
         && !found.is_copy
@@ -286,7 +286,7 @@ fn is_left_over(view: &SlotsView, found: &FoundSlot) -> bool {
         && is_on_primary(view, &found.name)
 }
 
-fn told(name: &str, found: Option<&FoundSlot>) -> SlotReport {
+fn slot_report(name: &str, found: Option<&ObservedSlot>) -> SlotReport {
     SlotReport {
         name: name.to_owned(),
         is_active: found.is_some_and(|slot| slot.is_active),
@@ -301,7 +301,7 @@ fn told(name: &str, found: Option<&FoundSlot>) -> SlotReport {
 
 /// Space on the WAL volume, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct WalRoom {
+pub struct WalVolumeSpace {
     /// Space available to PostgreSQL.
     pub free: u64,
     /// The size of the volume.
@@ -310,7 +310,7 @@ pub struct WalRoom {
 
 /// The upper limit, in bytes, of the free space to maintain: about what a busy server writes while
 /// a slot is dropped and a checkpoint removes its WAL.
-const MOST_RESERVED: u64 = 1 << 30;
+const MAX_RESERVED_BYTES: u64 = 1 << 30;
 
 /// The next slot to drop while the WAL volume is nearly full, since a full volume stops the server.
 ///
@@ -318,12 +318,12 @@ const MOST_RESERVED: u64 = 1 << 30;
 /// return, then permanent physical slots. Within each class, the slot that retains the most WAL
 /// goes first. Logical slots are never dropped, because their consumers would not notice, and
 /// neither are unmanaged slots; `max_slot_wal_keep_size` limits those.
-pub fn given_up<'a>(
+pub fn slot_to_drop<'a>(
     state: &ClusterState,
-    found: &'a [FoundSlot],
-    space: WalRoom,
-) -> Option<&'a FoundSlot> {
-    let reserve = (space.total / 20).min(MOST_RESERVED);
+    found: &'a [ObservedSlot],
+    space: WalVolumeSpace,
+) -> Option<&'a ObservedSlot> {
+    let reserve = (space.total / 20).min(MAX_RESERVED_BYTES);
     if space.free >= reserve {
         return None;
     }
@@ -332,8 +332,8 @@ pub fn given_up<'a>(
         .filter(|(name, _)| is_counted_on(state, name))
         .map(|(name, _)| name.slot_name())
         .collect();
-    let drop_order = |slot: &&FoundSlot| {
-        if slot.name.starts_with(OF_MEMBERS) {
+    let drop_order = |slot: &&ObservedSlot| {
+        if slot.name.starts_with(MEMBER_SLOT_PREFIX) {
             (!counted_on.contains(&slot.name)).then_some(0)
         } else {
             let is_permanent = state.settings.slots.contains_key(&slot.name);

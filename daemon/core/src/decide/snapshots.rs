@@ -12,10 +12,10 @@ use super::reason::Reason;
 
 /// How long the member taking a snapshot may be unreachable. Longer than a daemon restart, after
 /// which the daemon reports the outcome itself.
-pub const SILENCE_LIMIT: Duration = Duration::from_secs(30);
+pub const UNREACHABLE_LIMIT: Duration = Duration::from_secs(30);
 
 /// Leader rule: fails a snapshot whose member has been unreachable for too long.
-pub fn taker_lost(view: &ClusterView) -> Verdict {
+pub fn fail_if_unreachable(view: &ClusterView) -> Verdict {
     let mut open = view
         .state
         .snapshots
@@ -26,7 +26,7 @@ pub fn taker_lost(view: &ClusterView) -> Verdict {
     };
     let seen = view.reports.get(&snapshot.taker);
     let silent = seen.map_or(view.leading_for, |seen| seen.age);
-    if silent < SILENCE_LIMIT {
+    if silent < UNREACHABLE_LIMIT {
         return Verdict::Pass;
     }
     let fail = Command::FailSnapshot {
@@ -34,7 +34,7 @@ pub fn taker_lost(view: &ClusterView) -> Verdict {
         why: format!(
             "{} became unreachable for {} s while taking the snapshot",
             snapshot.taker,
-            SILENCE_LIMIT.as_secs()
+            UNREACHABLE_LIMIT.as_secs()
         ),
     };
     propose(fail, Reason::SnapshotVoid(snapshot.taker.clone()))
@@ -46,11 +46,11 @@ pub fn taker_lost(view: &ClusterView) -> Verdict {
 /// # Errors
 ///
 /// A message that explains why no member can take it.
-pub fn taker(view: &ClusterView, wanted: Option<&MemberName>) -> Result<MemberName, String> {
+pub fn choose_member(view: &ClusterView, wanted: Option<&MemberName>) -> Result<MemberName, String> {
     if view.state.followable().is_none() {
         return Err("cannot take a consistent snapshot while there is no primary".to_owned());
     }
-    let rank = |name: &MemberName| copying_costs(view, name).filter(|_| !view.is_corrupt(name));
+    let rank = |name: &MemberName| copy_cost(view, name).filter(|_| !view.is_corrupt(name));
     if let Some(name) = wanted {
         if !view.state.members.contains_key(name) {
             return Err(format!("{name} is not a cluster member"));
@@ -72,7 +72,7 @@ pub fn taker(view: &ClusterView, wanted: Option<&MemberName>) -> Result<MemberNa
 
 /// The relative cost of copying this member's database: lower for a streaming standby than for the
 /// primary. `None` if it cannot be copied now.
-pub(super) fn copying_costs(view: &ClusterView, name: &MemberName) -> Option<u8> {
+pub(super) fn copy_cost(view: &ClusterView, name: &MemberName) -> Option<u8> {
     let reign = view.state.followable()?;
     match &view.fresh(name)?.postgres {
         PostgresStatus::Standby(standby) => {

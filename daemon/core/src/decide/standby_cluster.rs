@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::change::Command;
 use crate::model::standby_cluster::{REMOTE, RemotePrimary};
 use crate::model::view::{ClusterView, MemberView};
-use crate::model::{Epoch, Incarnation, Lsn, MemberName, Phase, PostgresStatus, Reign, TimelineId};
+use crate::model::{Epoch, Incarnation, Lsn, MemberName, Phase, PostgresStatus, EpochState, TimelineId};
 
 use super::cluster::{Verdict, propose};
 use super::member::{Action, MemberVerdict, act, idle};
@@ -18,14 +18,14 @@ use super::rejoin;
 const START_LIMIT: Duration = Duration::from_secs(30);
 
 /// Leader rule: chooses the standby leader and records the timeline at which the ledger starts.
-pub fn judge(view: &ClusterView) -> Verdict {
-    match lead(view) {
-        Verdict::Pass => settle(view),
+pub fn decide(view: &ClusterView) -> Verdict {
+    match choose_standby_leader(view) {
+        Verdict::Pass => update_base_timeline(view),
         verdict => verdict,
     }
 }
 
-fn lead(view: &ClusterView) -> Verdict {
+fn choose_standby_leader(view: &ClusterView) -> Verdict {
     let state = view.state;
     let has_primary = state.granted().is_some();
     if state.settings.standby_cluster.is_none() || state.system_identifier.is_none() || has_primary
@@ -35,7 +35,7 @@ fn lead(view: &ClusterView) -> Verdict {
     let Some(leader) = &state.standby_leader else {
         let last = state.reign.as_ref().map(|reign| &reign.holder);
         return match last.or(state.initializer.as_ref()) {
-            Some(first) => name(first.clone(), "it has the most recent data"),
+            Some(first) => propose_standby_leader(first.clone(), "it has the most recent data"),
             None => Verdict::Pass,
         };
     };
@@ -55,12 +55,12 @@ fn lead(view: &ClusterView) -> Verdict {
         Some((standby.end_of_wal(), priority, Reverse(name)))
     });
     match eligible.max() {
-        Some((_, _, Reverse(next))) => name(next.clone(), &format!("{leader} {why}")),
+        Some((_, _, Reverse(next))) => propose_standby_leader(next.clone(), &format!("{leader} {why}")),
         None => Verdict::Pass,
     }
 }
 
-fn name(member: MemberName, why: &str) -> Verdict {
+fn propose_standby_leader(member: MemberName, why: &str) -> Verdict {
     let command = Command::LeadStandbys {
         member: member.clone(),
         why: why.to_owned(),
@@ -99,7 +99,7 @@ fn cannot_lead(view: &ClusterView, leader: &MemberName) -> Option<String> {
 /// streamed timeline, and is checked against the seals when the standby cluster is promoted. The
 /// same applies to any bootstrap: the control file of a stopped server has the timeline of its last
 /// checkpoint, but its WAL may continue on a newer one.
-fn settle(view: &ClusterView) -> Verdict {
+fn update_base_timeline(view: &ClusterView) -> Verdict {
     let state = view.state;
     let is_unknown = |timeline: &TimelineId| state.ledger.position(*timeline, Lsn::ZERO).is_none();
     let timeline = match (&state.settings.standby_cluster, &state.standby_leader) {
@@ -107,7 +107,7 @@ fn settle(view: &ClusterView) -> Verdict {
         (Some(_), Some(leader)) => streamed(view, leader),
         (None, Some(_)) => sealed(view, |_| true).filter(is_unknown),
         // Only the bootstrap member defines the base; other members' data is compared with it.
-        (None, None) if state.begins() => {
+        (None, None) if state.awaits_first_grant() => {
             sealed(view, |name| state.initializer.as_ref() == Some(name)).filter(is_unknown)
         }
         _ => None,
@@ -149,7 +149,7 @@ fn sealed(view: &ClusterView, among: impl Fn(&MemberName) -> bool) -> Option<Tim
 }
 
 /// Bootstraps a standby cluster by cloning the remote primary.
-pub fn first_copy(view: &MemberView) -> Option<MemberVerdict> {
+pub fn bootstrap_clone(view: &MemberView) -> Option<MemberVerdict> {
     view.state.settings.standby_cluster.as_ref()?;
     let from = RemotePrimary::name();
     let clone = Action::Clone {
@@ -177,13 +177,13 @@ pub fn follow(view: &MemberView) -> Option<MemberVerdict> {
     };
     // The persisted `min_epoch` still applies, and no epoch is granted in a standby cluster.
     let epoch = view.state.epoch().max(view.durable.min_epoch);
-    let reign = stand_in(epoch, holder, view.state.ledger.base);
+    let reign = synthetic_epoch(epoch, holder, view.state.ledger.base);
     Some(rejoin::follow(view, &reign))
 }
 
 /// A synthetic epoch that was never granted, so that the normal rejoin logic can follow `holder`.
-fn stand_in(epoch: Epoch, holder: MemberName, timeline: TimelineId) -> Reign {
-    Reign {
+fn synthetic_epoch(epoch: Epoch, holder: MemberName, timeline: TimelineId) -> EpochState {
+    EpochState {
         epoch,
         holder,
         incarnation: Incarnation(0),

@@ -8,15 +8,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::model::confirmation::{StandbySeen, SyncName};
-use crate::model::lease::Moment;
+use crate::model::confirmation::{ObservedStandby, SyncName};
+use crate::model::lease::BootTime;
 use crate::model::postgres::{Primary, Sender};
-use crate::model::{Epoch, Lsn, Rule};
+use crate::model::{Epoch, Lsn, SyncQuorum};
 
-use super::wanted_rule::{GRAY_AFTER, PROVEN_FOR};
+use super::wanted_rule::{STALLED_AFTER, PROBATION};
 
 /// Shorter flush delays are not reported: every standby trails by one poll and one round trip.
-const WORTH_A_WORD: Duration = Duration::from_millis(100);
+const MIN_REPORTED_DELAY: Duration = Duration::from_millis(100);
 
 /// The state of one application name, connected or not.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -26,10 +26,10 @@ struct Track {
     is_connected: bool,
     /// The LSN that the standby must flush to count as on time.
     target: Lsn,
-    late_since: Option<Moment>,
+    late_since: Option<BootTime>,
     /// An LSN generated after the standby connected.
-    proof: Lsn,
-    proven_since: Option<Moment>,
+    verify_lsn: Lsn,
+    verified_since: Option<BootTime>,
     /// The standby was stalled or disconnected and has not completed its probation since.
     has_failed: bool,
 }
@@ -39,13 +39,13 @@ struct Track {
 pub struct StandbyWatch {
     epoch: Epoch,
     started_unix_ms: u64,
-    since: Moment,
+    since: BootTime,
     tracks: BTreeMap<SyncName, Track>,
 }
 
 impl StandbyWatch {
     /// Starts tracking the standbys of this server.
-    pub fn new(epoch: Epoch, primary: &Primary, now: Moment) -> StandbyWatch {
+    pub fn new(epoch: Epoch, primary: &Primary, now: BootTime) -> StandbyWatch {
         StandbyWatch {
             epoch,
             started_unix_ms: primary.started_unix_ms,
@@ -55,12 +55,12 @@ impl StandbyWatch {
     }
 
     /// Whether the tracked state belongs to this epoch and postmaster.
-    pub fn is_of(&self, epoch: Epoch, primary: &Primary) -> bool {
+    pub fn belongs_to(&self, epoch: Epoch, primary: &Primary) -> bool {
         self.epoch == epoch && self.started_unix_ms == primary.started_unix_ms
     }
 
     /// Records one poll. The walsenders must have been read before the server's own flush LSN.
-    pub fn look(&mut self, primary: &Primary, now: Moment) {
+    pub fn observe(&mut self, primary: &Primary, now: BootTime) {
         let mut connected = BTreeSet::new();
         for sender in &primary.senders {
             let Ok(name) = sender.application_name.parse::<SyncName>() else {
@@ -75,20 +75,20 @@ impl StandbyWatch {
             if !connected.contains(name) {
                 track.is_connected = false;
                 track.has_failed = true;
-                track.proven_since = None;
+                track.verified_since = None;
                 track.late_since.get_or_insert(now);
             }
         }
     }
 
-    fn connected(&mut self, name: &SyncName, sender: &Sender, flushed: Lsn, now: Moment) {
+    fn connected(&mut self, name: &SyncName, sender: &Sender, flushed: Lsn, now: BootTime) {
         let fresh = Track {
             started_unix_ms: sender.started_unix_ms,
             is_connected: true,
             target: flushed,
             late_since: None,
-            proof: Lsn(flushed.0 + 1),
-            proven_since: None,
+            verify_lsn: Lsn(flushed.0 + 1),
+            verified_since: None,
             has_failed: false,
         };
         let track = self.tracks.entry(name.clone()).or_insert(fresh.clone());
@@ -107,37 +107,37 @@ impl StandbyWatch {
         } else {
             track.late_since.get_or_insert(now);
         }
-        if sender.replayed >= track.proof {
-            track.proven_since.get_or_insert(now);
+        if sender.replayed >= track.verify_lsn {
+            track.verified_since.get_or_insert(now);
         }
         let lasts =
-            |since: Option<Moment>, long| since.is_some_and(|start| now.since(start) >= long);
-        if lasts(track.late_since, GRAY_AFTER) {
+            |since: Option<BootTime>, long| since.is_some_and(|start| now.since(start) >= long);
+        if lasts(track.late_since, STALLED_AFTER) {
             track.has_failed = true;
             // Streaming must be verified again.
-            track.proven_since = None;
-            track.proof = Lsn(flushed.0 + 1);
-        } else if lasts(track.proven_since, PROVEN_FOR) {
+            track.verified_since = None;
+            track.verify_lsn = Lsn(flushed.0 + 1);
+        } else if lasts(track.verified_since, PROBATION) {
             track.has_failed = false;
         }
     }
 
     /// The status of every standby seen, and of those in `newest` that have never connected.
-    pub fn standbys(&self, newest: Option<&Rule>, now: Moment) -> Vec<StandbySeen> {
-        let milliseconds = |since: Moment| {
+    pub fn standbys(&self, newest: Option<&SyncQuorum>, now: BootTime) -> Vec<ObservedStandby> {
+        let milliseconds = |since: BootTime| {
             let age = now.since(since);
             u64::try_from(age.as_millis()).unwrap_or(u64::MAX)
         };
         let late = |track: &Track| {
             let is_reported =
-                |since: &Moment| !track.is_connected || now.since(*since) >= WORTH_A_WORD;
+                |since: &BootTime| !track.is_connected || now.since(*since) >= MIN_REPORTED_DELAY;
             track.late_since.filter(is_reported).map(milliseconds)
         };
-        let seen = self.tracks.iter().map(|(name, track)| StandbySeen {
+        let seen = self.tracks.iter().map(|(name, track)| ObservedStandby {
             member: name.member.clone(),
             incarnation: name.incarnation,
             is_connected: track.is_connected,
-            proven_for_ms: track.proven_since.map(milliseconds),
+            proven_for_ms: track.verified_since.map(milliseconds),
             late_for_ms: late(track),
             has_failed: track.has_failed,
         });
@@ -147,7 +147,7 @@ impl StandbyWatch {
                 |name: &SyncName| name.member == **member && name.incarnation == **incarnation;
             !self.tracks.keys().any(is_same)
         });
-        let never = never.map(|(member, incarnation)| StandbySeen {
+        let never = never.map(|(member, incarnation)| ObservedStandby {
             member: member.clone(),
             incarnation: *incarnation,
             is_connected: false,
@@ -162,12 +162,12 @@ impl StandbyWatch {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::{Incarnation, RuleId, TimelineId};
+    use crate::model::{Incarnation, SyncQuorumId, TimelineId};
 
     const NAME: &str = "b~000000ab~3";
 
-    fn at(ms: u64) -> Moment {
-        Moment(Duration::from_millis(10_000 + ms))
+    fn at(ms: u64) -> BootTime {
+        BootTime(Duration::from_millis(10_000 + ms))
     }
 
     fn sender(started: u64, flushed: u64, replayed: u64) -> Sender {
@@ -206,12 +206,12 @@ mod tests {
     fn watch(polls: &[(u64, Primary)]) -> StandbyWatch {
         let mut watch = StandbyWatch::new(Epoch(3), &polls[0].1, at(0));
         for (ms, primary) in polls {
-            watch.look(primary, at(*ms));
+            watch.observe(primary, at(*ms));
         }
         watch
     }
 
-    fn only(watch: &StandbyWatch, ms: u64) -> StandbySeen {
+    fn only(watch: &StandbyWatch, ms: u64) -> ObservedStandby {
         let mut all = watch.standbys(None, at(ms));
         assert_eq!(all.len(), 1);
         all.remove(0)
@@ -226,7 +226,7 @@ mod tests {
             None,
             "streaming is not verified yet"
         );
-        tracker.look(&primary(150, vec![sender(1, 150, 150)]), at(400));
+        tracker.observe(&primary(150, vec![sender(1, 150, 150)]), at(400));
         assert_eq!(only(&tracker, 700).proven_for_ms, Some(300));
     }
 
@@ -236,7 +236,7 @@ mod tests {
             (0, primary(100, vec![sender(1, 100, 100)])),
             (200, primary(150, vec![sender(1, 150, 150)])),
         ]);
-        tracker.look(&primary(150, vec![sender(2, 150, 150)]), at(400));
+        tracker.observe(&primary(150, vec![sender(2, 150, 150)]), at(400));
         assert_eq!(only(&tracker, 400).proven_for_ms, None);
     }
 
@@ -248,13 +248,13 @@ mod tests {
         ]);
         let gone = only(&tracker, 500);
         assert_eq!((gone.is_connected, gone.late_for_ms), (false, Some(300)));
-        tracker.look(&primary(300, vec![sender(2, 100, 100)]), at(600));
+        tracker.observe(&primary(300, vec![sender(2, 100, 100)]), at(600));
         assert_eq!(
             only(&tracker, 700).late_for_ms,
             Some(500),
             "reconnected but still behind"
         );
-        tracker.look(&primary(400, vec![sender(2, 300, 300)]), at(800));
+        tracker.observe(&primary(400, vec![sender(2, 300, 300)]), at(800));
         assert_eq!(only(&tracker, 900).late_for_ms, None);
     }
 
@@ -280,16 +280,16 @@ mod tests {
         };
         let mut tracker = watch(&[(0, healthy(100, 1)), (200, healthy(150, 1))]);
         assert!(!only(&tracker, 200).has_failed, "new and verified");
-        tracker.look(&healthy(200, 2), at(400));
+        tracker.observe(&healthy(200, 2), at(400));
         assert!(only(&tracker, 400).has_failed, "it reconnected");
-        tracker.look(&healthy(250, 2), at(600));
-        tracker.look(&healthy(300, 2), at(20_000));
+        tracker.observe(&healthy(250, 2), at(600));
+        tracker.observe(&healthy(300, 2), at(20_000));
         assert!(only(&tracker, 20_000).has_failed);
-        tracker.look(&healthy(350, 2), at(30_700));
+        tracker.observe(&healthy(350, 2), at(30_700));
         assert!(!only(&tracker, 30_700).has_failed);
         let frozen = |at_primary| primary(at_primary, vec![sender(2, 350, 350)]);
         for ms in [31_000, 31_200, 32_300] {
-            tracker.look(&frozen(300 + ms), at(ms));
+            tracker.observe(&frozen(300 + ms), at(ms));
         }
         let stalled = only(&tracker, 32_300);
         assert!(stalled.has_failed && stalled.proven_for_ms.is_none());
@@ -308,8 +308,8 @@ mod tests {
     #[test]
     fn a_member_of_the_rule_that_was_never_seen_is_late_since_the_server_came() {
         let tracker = watch(&[(0, primary(100, vec![]))]);
-        let rule = Rule {
-            id: RuleId(1),
+        let rule = SyncQuorum {
+            id: SyncQuorumId(1),
             epoch: Epoch(3),
             k: 1,
             set: BTreeMap::from([("b".parse().expect("name"), Incarnation(0xab))]),

@@ -18,48 +18,48 @@ use crate::model::confirmation::{SyncReport, confirmed_by};
 use crate::model::member::Probe;
 use crate::model::postgres::Primary;
 use crate::model::view::ClusterView;
-use crate::model::{MemberName, MemberReport, PostgresStatus, Reign, RequestKind, Rule, RuleId};
+use crate::model::{MemberName, MemberReport, PostgresStatus, EpochState, RequestKind, SyncQuorum, SyncQuorumId};
 
 use super::cluster::{Verdict, propose};
-use super::failover::FLAPPING;
+use super::failover::FLAPPING_THRESHOLD;
 use super::reason::Reason;
 use super::rejoin::REJOIN_CHECK;
-use super::wanted_rule::{Change, GRAY_AFTER, Heard, STOOD_STILL, StandbyFacts, Wanted, wanted};
+use super::wanted_rule::{Change, STALLED_AFTER, Reachability, VOLUME_HUNG_AFTER, StandbyFacts, Selection, select_quorum};
 
 /// How long standbys get to connect after a grant before the sync quorum is reduced.
-const ATTACH_PATIENCE: Duration = Duration::from_secs(3);
+const ATTACH_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The recorded cause for revoking an epoch whose primary lost replication to reachable standbys.
 pub const REPLICATION_LOST: &str = "replication-lost";
 
 /// A standby without a report for this long is unreachable, as (renewal intervals, minimum). It is
 /// well above the report interval and no longer than a stalled standby may stay synchronous.
-const HEARD_WITHIN: (u32, Duration) = (2, Duration::from_secs(1));
+const REACHABLE_WITHIN: (u32, Duration) = (2, Duration::from_secs(1));
 
 /// For how many leases a synchronous standby's daemon may be unreachable: longer than its restart.
 const DAEMON_ABSENCE_LEASES: u32 = 2;
 
 /// The leader's view of synchronous replication on the primary.
-struct Seen<'a> {
-    reign: &'a Reign,
+struct PrimaryView<'a> {
+    reign: &'a EpochState,
     primary: &'a Primary,
     sync: &'a SyncReport,
     /// The latest sync quorum of the epoch.
-    newest: &'a Rule,
+    newest: &'a SyncQuorum,
     /// `newest` is only proposed: older sync quorums of the epoch are still live.
-    is_open: bool,
+    has_open_proposal: bool,
 }
 
 /// Advances the sync quorum change in progress, or proposes the next one.
 pub fn sync_standbys(view: &ClusterView) -> Verdict {
-    let Some(seen) = look(view) else {
+    let Some(seen) = primary_view(view) else {
         return Verdict::Pass;
     };
     let activation = activate(view, &seen);
     if activation != Verdict::Pass {
         return activation;
     }
-    if seen.is_open && seen.sync.unusable == Some(seen.newest.id) {
+    if seen.has_open_proposal && seen.sync.unusable == Some(seen.newest.id) {
         return propose(
             Command::Withdraw {
                 epoch: seen.reign.epoch,
@@ -68,16 +68,16 @@ pub fn sync_standbys(view: &ClusterView) -> Verdict {
             Reason::RuleWithdrawn(seen.newest.to_string()),
         );
     }
-    let facts = facts_of(view, Some(seen.sync));
-    match wanted(&view.state.settings, seen.newest, &facts) {
-        Wanted::Same => Verdict::Pass,
+    let facts = standby_facts(view, Some(seen.sync));
+    match select_quorum(&view.state.settings, seen.newest, &facts) {
+        Selection::Unchanged => Verdict::Pass,
         // Another rule reports this, and it must not delay later rules.
-        Wanted::TooFew { .. } => Verdict::Pass,
+        Selection::TooFew { .. } => Verdict::Pass,
         // A pause prevents failover. The sync quorum is still maintained, so that losing a standby
         // does not block commits.
-        Wanted::PrimaryAlone { .. } if view.state.pause.is_some() => Verdict::Pass,
-        Wanted::PrimaryAlone { lasted } => primary_alone(view, &seen, lasted),
-        Wanted::Other(change) => change_rule(view, &seen, &facts, change),
+        Selection::PrimaryIsolated { .. } if view.state.pause.is_some() => Verdict::Pass,
+        Selection::PrimaryIsolated { lasted } => primary_isolated(view, &seen, lasted),
+        Selection::Changed(change) => change_rule(view, &seen, &facts, change),
     }
 }
 
@@ -94,7 +94,7 @@ pub(super) fn sync_report<'a>(view: &'a ClusterView) -> Option<&'a SyncReport> {
         .filter(|sync| sync.epoch == reign.epoch && sync.started_unix_ms == primary.started_unix_ms)
 }
 
-fn look<'a>(view: &'a ClusterView) -> Option<Seen<'a>> {
+fn primary_view<'a>(view: &'a ClusterView) -> Option<PrimaryView<'a>> {
     let sync = sync_report(view)?;
     let reign = view.state.followable()?;
     let PostgresStatus::Primary(primary) = &view.fresh(&reign.holder)?.postgres else {
@@ -107,17 +107,17 @@ fn look<'a>(view: &'a ClusterView) -> Option<Seen<'a>> {
         .filter(|rule| rule.epoch == reign.epoch);
     let first = of_epoch.next()?;
     let newest = of_epoch.next_back().unwrap_or(first);
-    Some(Seen {
+    Some(PrimaryView {
         reign,
         primary,
         sync,
         newest,
-        is_open: newest.id != first.id,
+        has_open_proposal: newest.id != first.id,
     })
 }
 
 /// Activates the verified sync quorum once enough of its standbys have flushed the reported LSN.
-fn activate(view: &ClusterView, seen: &Seen) -> Verdict {
+fn activate(view: &ClusterView, seen: &PrimaryView) -> Verdict {
     let Some(proven) = seen.sync.proven else {
         return Verdict::Pass;
     };
@@ -156,25 +156,25 @@ fn activate(view: &ClusterView, seen: &Seen) -> Verdict {
 }
 
 /// Whether `given` is above `rule` only because a later proposal was abandoned.
-fn is_unusable(seen: &Seen, rule: RuleId) -> bool {
+fn is_unusable(seen: &PrimaryView, rule: SyncQuorumId) -> bool {
     seen.sync.unusable == Some(seen.sync.given) && rule < seen.sync.given
 }
 
 /// Collects the facts about every standby, from its own report and the primary's.
-pub(super) fn facts_of(
+pub(super) fn standby_facts(
     view: &ClusterView,
     sync: Option<&SyncReport>,
 ) -> BTreeMap<MemberName, StandbyFacts> {
     let zones = &view.state.settings.zones;
     let holder = view.state.granted().map(|reign| &reign.holder);
     let primary_zone = holder.and_then(|holder| zones.get(holder));
-    let (renewals, minimum) = HEARD_WITHIN;
+    let (renewals, minimum) = REACHABLE_WITHIN;
     let within = (view.times.renew * renewals).max(minimum);
     let reachability = |name| match view.reports.get(name) {
-        Some(seen) if seen.age <= within => Heard::Yes,
+        Some(seen) if seen.age <= within => Reachability::Reachable,
         // A newly elected leader does not have every member's report yet.
-        _ if view.leading_for < within => Heard::NotYet,
-        _ => Heard::No,
+        _ if view.leading_for < within => Reachability::Unknown,
+        _ => Reachability::Unreachable,
     };
     view.state
         .databases()
@@ -200,14 +200,14 @@ pub(super) fn facts_of(
                 is_leaving,
                 in_maintenance: view.state.maintenance.contains_key(name),
                 is_in_zone_of_primary: primary_zone.is_some() && zones.get(name) == primary_zone,
-                heard: reachability(name),
+                reachability: reachability(name),
                 cannot_seal: silent_for(view, name) > view.times.lease * DAEMON_ABSENCE_LEASES,
-                cannot_confirm: report.and_then(|report| cannot_confirm(report, late_for)),
+                cannot_acknowledge: report.and_then(|report| cannot_confirm(report, late_for)),
                 is_connected: found.is_some_and(|standby| standby.is_connected),
-                proven_for: found
+                verified_for: found
                     .and_then(|standby| standby.proven_for_ms)
                     .map(Duration::from_millis),
-                tries_for: report.and_then(|report| tries_for(view, report)),
+                connecting_for: report.and_then(|report| connecting_for(view, report)),
                 has_failed: found.is_some_and(|standby| standby.has_failed),
                 late_for,
             };
@@ -230,7 +230,7 @@ fn is_leaving(view: &ClusterView, name: &MemberName, report: Option<&MemberRepor
 
 /// How long a standby has been configured for this epoch's primary without streaming. Zero while it
 /// is configured for another epoch; `None` if it is streaming.
-fn tries_for(view: &ClusterView, report: &MemberReport) -> Option<Duration> {
+fn connecting_for(view: &ClusterView, report: &MemberReport) -> Option<Duration> {
     let PostgresStatus::Standby(standby) = &report.postgres else {
         return None;
     };
@@ -280,7 +280,7 @@ fn cannot_confirm(report: &MemberReport, late_for: Option<Duration>) -> Option<S
         | PostgresStatus::Stopping => {
             return Some(format!(
                 "its PostgreSQL state is \"{}\"",
-                report.postgres.word()
+                report.postgres.as_str()
             ));
         }
     }
@@ -290,7 +290,7 @@ fn cannot_confirm(report: &MemberReport, late_for: Option<Duration>) -> Option<S
     ];
     probes.into_iter().find_map(|(volume, probe)| {
         probe
-            .filter(|probe| probe.is_stuck || probe.has_failed || has_stood_still(probe, late_for))
+            .filter(|probe| probe.is_stuck || probe.has_failed || is_volume_hung(probe, late_for))
             .map(|_| format!("its {volume} volume does not accept writes"))
     })
 }
@@ -298,9 +298,9 @@ fn cannot_confirm(report: &MemberReport, late_for: Option<Duration>) -> Option<S
 /// Whether no write probe has completed since the standby became late, although several were due.
 /// This detects a hung volume before the probe is marked stuck and before the primary's network is
 /// blamed.
-fn has_stood_still(probe: &Probe, late_for: Option<Duration>) -> bool {
+fn is_volume_hung(probe: &Probe, late_for: Option<Duration>) -> bool {
     let idle = Duration::from_millis(probe.last_ok_age_ms);
-    late_for.is_some_and(|late| late >= GRAY_AFTER && idle >= late && idle >= STOOD_STILL)
+    late_for.is_some_and(|late| late >= STALLED_AFTER && idle >= late && idle >= VOLUME_HUNG_AFTER)
 }
 
 /// Whether this leader confirmed a lease renewal within the last renewal interval. `base_age` is
@@ -313,7 +313,7 @@ fn has_fresh_renewal(view: &ClusterView) -> bool {
 
 fn change_rule(
     view: &ClusterView,
-    seen: &Seen,
+    seen: &PrimaryView,
     facts: &BTreeMap<MemberName, StandbyFacts>,
     change: Change,
 ) -> Verdict {
@@ -323,7 +323,7 @@ fn change_rule(
     }
     // One change at a time, except that a removal may supersede a proposal that cannot be
     // activated.
-    if seen.is_open && !weakens {
+    if seen.has_open_proposal && !weakens {
         return Verdict::Pass;
     }
     if change.k < seen.newest.k
@@ -331,8 +331,8 @@ fn change_rule(
     {
         return verdict;
     }
-    let rule = Rule {
-        id: RuleId(view.state.last_rule.0 + 1),
+    let rule = SyncQuorum {
+        id: SyncQuorumId(view.state.last_rule.0 + 1),
         epoch: seen.reign.epoch,
         k: change.k,
         set: change.set.clone(),
@@ -347,7 +347,7 @@ fn change_rule(
 /// without them.
 fn while_standbys_attach(
     view: &ClusterView,
-    seen: &Seen,
+    seen: &PrimaryView,
     facts: &BTreeMap<MemberName, StandbyFacts>,
 ) -> Option<Verdict> {
     // After a restore no other member has the data, and none is cloned before activation.
@@ -356,16 +356,16 @@ fn while_standbys_attach(
         return None;
     }
     let may_connect = |standby: &&StandbyFacts| {
-        standby.priority > 0 && standby.cannot_confirm.is_none() && !standby.confirms()
+        standby.priority > 0 && standby.cannot_acknowledge.is_none() && !standby.acknowledges()
     };
     let mut expected = facts.values().filter(may_connect);
     let age = view.grant_age?;
-    if age < ATTACH_PATIENCE {
+    if age < ATTACH_TIMEOUT {
         return expected
-            .any(|standby| standby.heard != Heard::No)
+            .any(|standby| standby.reachability != Reachability::Unreachable)
             .then_some(Verdict::Pass);
     }
-    if !expected.any(|standby| standby.heard == Heard::Yes) || view.recent_grants.len() >= FLAPPING
+    if !expected.any(|standby| standby.reachability == Reachability::Reachable) || view.recent_grants.len() >= FLAPPING_THRESHOLD
     {
         return None;
     }
@@ -379,7 +379,7 @@ fn while_standbys_attach(
     )
 }
 
-fn reason(newest: &Rule, change: Change) -> Reason {
+fn reason(newest: &SyncQuorum, change: Change) -> Reason {
     match (change.joining.is_empty(), change.leaving.is_empty()) {
         _ if change.k == 0 => Reason::Degrade(change.leaving),
         _ if newest.k == 0 => Reason::Restore(change.joining),
@@ -393,7 +393,7 @@ fn reason(newest: &Rule, change: Change) -> Reason {
 /// Fails over after half a lease if the primary's network is at fault. A primary that is not
 /// activated gets longer, because its standbys have yet to connect and an early failover would only
 /// prolong the outage.
-fn primary_alone(view: &ClusterView, seen: &Seen, lasted: Duration) -> Verdict {
+fn primary_isolated(view: &ClusterView, seen: &PrimaryView, lasted: Duration) -> Verdict {
     let limit = if seen.reign.is_activated {
         view.times.lease / 2
     } else {
@@ -405,7 +405,7 @@ fn primary_alone(view: &ClusterView, seen: &Seen, lasted: Duration) -> Verdict {
     replication_lost(seen, lasted)
 }
 
-fn replication_lost(seen: &Seen, lasted: Duration) -> Verdict {
+fn replication_lost(seen: &PrimaryView, lasted: Duration) -> Verdict {
     propose(
         Command::Revoke {
             epoch: seen.reign.epoch,

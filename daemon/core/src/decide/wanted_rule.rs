@@ -7,31 +7,31 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use crate::model::settings::Mode;
-use crate::model::{Incarnation, MemberName, Rule, Settings};
+use crate::model::{Incarnation, MemberName, SyncQuorum, Settings};
 
 /// A standby that has not acknowledged WAL for this long is stalled. With the `lan` preset it
 /// leaves the sync quorum within 2 s.
-pub const GRAY_AFTER: Duration = Duration::from_secs(1);
+pub const STALLED_AFTER: Duration = Duration::from_secs(1);
 
 /// A volume counts as hung if no write probe has completed for this long; probes run every second
 /// and take milliseconds. This is less than the half lease after which the primary's network is
 /// blamed (1.5 s with `lan`).
-pub const STOOD_STILL: Duration = Duration::from_millis(1300);
+pub const VOLUME_HUNG_AFTER: Duration = Duration::from_millis(1300);
 
 /// How long a standby that was stalled or disconnected must stream before it joins a sync quorum
 /// that already has enough standbys.
-pub const PROVEN_FOR: Duration = Duration::from_secs(30);
+pub const PROBATION: Duration = Duration::from_secs(30);
 
 /// Whether the leader can reach a member.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Heard {
+pub enum Reachability {
     /// The leader has a recent report.
-    Yes,
+    Reachable,
     /// The leader has no recent report.
-    No,
+    Unreachable,
     /// There is no report, but the leader was elected too recently to tell.
     #[default]
-    NotYet,
+    Unknown,
 }
 
 /// The inputs for selecting one standby.
@@ -48,27 +48,27 @@ pub struct StandbyFacts {
     /// It is in the primary's zone. Always false if no zones are configured.
     pub is_in_zone_of_primary: bool,
     /// Whether the leader can reach it.
-    pub heard: Heard,
+    pub reachability: Reachability,
     /// Its daemon has been unreachable for long. A failover would wait for its seal in vain, so it
     /// stays synchronous only while no other standby can replace it.
     pub cannot_seal: bool,
     /// Why it cannot acknowledge commits, according to its own daemon.
-    pub cannot_confirm: Option<String>,
+    pub cannot_acknowledge: Option<String>,
     /// The primary has a walsender with its application name.
     pub is_connected: bool,
     /// How long it has been verified to stream without interruption.
-    pub proven_for: Option<Duration>,
+    pub verified_for: Option<Duration>,
     /// How long it has not acknowledged WAL, as seen by the primary.
     pub late_for: Option<Duration>,
     /// How long it has been trying to connect to this primary, by its own report.
-    pub tries_for: Option<Duration>,
+    pub connecting_for: Option<Duration>,
     /// It was stalled or disconnected in this epoch and has not completed its probation since.
     pub has_failed: bool,
 }
 
 impl StandbyFacts {
     /// Why its priority is 0.
-    pub fn kept_out(&self) -> &'static str {
+    pub fn exclusion_reason(&self) -> &'static str {
         match (self.in_maintenance, self.is_leaving) {
             (true, _) => "is in maintenance",
             (false, true) => "is about to be stopped",
@@ -82,16 +82,16 @@ impl StandbyFacts {
     }
 
     /// Whether it is connected and acknowledges WAL in time.
-    pub fn confirms(&self) -> bool {
-        self.is_connected && self.late_for.is_none_or(|late| late < GRAY_AFTER)
+    pub fn acknowledges(&self) -> bool {
+        self.is_connected && self.late_for.is_none_or(|late| late < STALLED_AFTER)
     }
 }
 
 /// The result of the selection.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Wanted {
+pub enum Selection {
     /// The sync quorum needs no change.
-    Same,
+    Unchanged,
     /// In `strict` mode, too few standbys acknowledge and `k` cannot be reduced.
     TooFew {
         /// How many standbys acknowledge now.
@@ -99,12 +99,12 @@ pub enum Wanted {
     },
     /// No synchronous standby acknowledges, although the leader can reach them: the primary's
     /// network is at fault.
-    PrimaryAlone {
+    PrimaryIsolated {
         /// How long this has been the case.
         lasted: Duration,
     },
     /// The sync quorum should change.
-    Other(Change),
+    Changed(Change),
 }
 
 /// The next sync quorum and how it differs from the current one.
@@ -122,25 +122,25 @@ pub struct Change {
 
 /// The classification of the current synchronous standbys.
 #[derive(Default)]
-struct Judged {
-    confirm: BTreeSet<MemberName>,
+struct Classified {
+    acknowledging: BTreeSet<MemberName>,
     /// Late or ineligible standbys that cannot be removed yet.
     kept: BTreeSet<MemberName>,
     leaving: BTreeMap<MemberName, String>,
-    alone_for: Option<Duration>,
+    isolated_for: Option<Duration>,
 }
 
 /// Selects the sync quorum to follow `current`, the latest one of the epoch.
-pub fn wanted(
+pub fn select_quorum(
     settings: &Settings,
-    current: &Rule,
+    current: &SyncQuorum,
     facts: &BTreeMap<MemberName, StandbyFacts>,
-) -> Wanted {
+) -> Selection {
     let k = settings.wanted_k();
     if k == 0 {
         let leaving = current.set.keys();
         let leaving = leaving.map(|name| (name.clone(), "the mode is async".to_owned()));
-        return other(
+        return compare(
             current,
             Change {
                 leaving: leaving.collect(),
@@ -148,9 +148,9 @@ pub fn wanted(
             },
         );
     }
-    let classified = judge(current, facts);
+    let classified = classify(current, facts);
     let mut pool: BTreeSet<MemberName> = classified
-        .confirm
+        .acknowledging
         .union(&classified.kept)
         .cloned()
         .collect();
@@ -160,8 +160,8 @@ pub fn wanted(
     for (name, standby) in facts {
         let is_member =
             current.set.get(name).copied() == standby.incarnation && is_member(current, name);
-        let is_proven = standby.proven_for.is_some_and(|proven| {
-            is_short || standby.heard == Heard::Yes && (!standby.has_failed || proven >= PROVEN_FOR)
+        let is_proven = standby.verified_for.is_some_and(|proven| {
+            is_short || standby.reachability == Reachability::Reachable && (!standby.has_failed || proven >= PROBATION)
         });
         if !is_member
             && standby.priority > 0
@@ -174,7 +174,7 @@ pub fn wanted(
     }
     let chosen = choose(&pool, k, facts);
     // Preferences by tag or zone apply only if enough of the preferred standbys acknowledge.
-    let confirmed = chosen.iter().filter(|name| confirms(facts, name)).count() as u64;
+    let confirmed = chosen.iter().filter(|name| acknowledges(facts, name)).count() as u64;
     let chosen = if confirmed >= u64::from(k) {
         chosen
     } else {
@@ -183,27 +183,27 @@ pub fn wanted(
     let possible = u32::try_from(chosen.len()).unwrap_or(u32::MAX);
     let next_k = k.min(possible);
     if settings.mode == Mode::Strict && next_k < settings.k_min {
-        return Wanted::TooFew {
-            confirm: classified.confirm.len(),
+        return Selection::TooFew {
+            confirm: classified.acknowledging.len(),
         };
     }
     let change = change(current, facts, &chosen, next_k, &classified.leaving);
-    match (other(current, change), classified.alone_for) {
-        (Wanted::Same, Some(lasted)) => Wanted::PrimaryAlone { lasted },
+    match (compare(current, change), classified.isolated_for) {
+        (Selection::Unchanged, Some(lasted)) => Selection::PrimaryIsolated { lasted },
         (answer, _) => answer,
     }
 }
 
-fn is_member(current: &Rule, name: &MemberName) -> bool {
+fn is_member(current: &SyncQuorum, name: &MemberName) -> bool {
     current.set.contains_key(name)
 }
 
-fn confirms(facts: &BTreeMap<MemberName, StandbyFacts>, name: &MemberName) -> bool {
-    facts.get(name).is_some_and(StandbyFacts::confirms)
+fn acknowledges(facts: &BTreeMap<MemberName, StandbyFacts>, name: &MemberName) -> bool {
+    facts.get(name).is_some_and(StandbyFacts::acknowledges)
 }
 
-fn judge(current: &Rule, facts: &BTreeMap<MemberName, StandbyFacts>) -> Judged {
-    let mut classified = Judged::default();
+fn classify(current: &SyncQuorum, facts: &BTreeMap<MemberName, StandbyFacts>) -> Classified {
+    let mut classified = Classified::default();
     let (mut late, mut ineligible) = (Vec::new(), Vec::new());
     let mut is_unclear = false;
     for (name, incarnation) in &current.set {
@@ -219,14 +219,14 @@ fn judge(current: &Rule, facts: &BTreeMap<MemberName, StandbyFacts>) -> Judged {
         } else if is_late(standby) {
             late.push((name, standby));
         } else if standby.priority > 0 {
-            classified.confirm.insert(name.clone());
+            classified.acknowledging.insert(name.clone());
         } else {
             ineligible.push((name, standby));
         }
     }
     // A standby that acknowledges shows that the primary's network works, and is kept until it has
     // a replacement.
-    let has_eligible = !classified.confirm.is_empty();
+    let has_eligible = !classified.acknowledging.is_empty();
     let has_any = has_eligible || !ineligible.is_empty();
     let late = late.into_iter().map(|entry| (entry, has_any));
     let ineligible = ineligible.into_iter().map(|entry| (entry, has_eligible));
@@ -237,30 +237,30 @@ fn judge(current: &Rule, facts: &BTreeMap<MemberName, StandbyFacts>) -> Judged {
             }
             None => {
                 classified.kept.insert(name.clone());
-                is_unclear |= standby.heard != Heard::Yes;
+                is_unclear |= standby.reachability != Reachability::Reachable;
                 // Time during which the standby was down or not configured for this primary does
                 // not count against the primary.
                 let late_for = standby.late_for.unwrap_or_default();
                 let lasted = standby
-                    .tries_for
+                    .connecting_for
                     .map_or(late_for, |tries| tries.min(late_for));
                 let shortest = classified
-                    .alone_for
+                    .isolated_for
                     .map_or(lasted, |shortest| shortest.min(lasted));
-                classified.alone_for = Some(shortest).filter(|_| standby.late_for.is_some());
+                classified.isolated_for = Some(shortest).filter(|_| standby.late_for.is_some());
             }
         }
     }
-    if !classified.confirm.is_empty() || is_unclear {
-        classified.alone_for = None;
+    if !classified.acknowledging.is_empty() || is_unclear {
+        classified.isolated_for = None;
     }
     classified
 }
 
 /// Whether the standby has been late for too long, or is late and known to be down.
 fn is_late(standby: &StandbyFacts) -> bool {
-    let is_down = standby.cannot_confirm.is_some() && !standby.is_connected;
-    is_down && standby.late_for.is_some() || standby.late_for.is_some_and(|late| late >= GRAY_AFTER)
+    let is_down = standby.cannot_acknowledge.is_some() && !standby.is_connected;
+    is_down && standby.late_for.is_some() || standby.late_for.is_some_and(|late| late >= STALLED_AFTER)
 }
 
 /// Why the standby can be removed: it reports a fault itself, the leader cannot reach it either, or
@@ -270,17 +270,17 @@ fn is_late(standby: &StandbyFacts) -> bool {
 /// its network could switch to asynchronous replication just before it disappears, and prevent a
 /// failover.
 fn why_drop(standby: &StandbyFacts, others_suffice: bool) -> Option<String> {
-    if let Some(cause) = &standby.cannot_confirm {
+    if let Some(cause) = &standby.cannot_acknowledge {
         return Some(cause.clone());
     }
-    if standby.heard == Heard::No {
+    if standby.reachability == Reachability::Unreachable {
         return Some("is unreachable".to_owned());
     }
     if !others_suffice {
         return None;
     }
     Some(if standby.priority == 0 {
-        standby.kept_out().to_owned()
+        standby.exclusion_reason().to_owned()
     } else {
         "is not acknowledging commits in time".to_owned()
     })
@@ -319,7 +319,7 @@ fn choose(
 }
 
 fn change(
-    current: &Rule,
+    current: &SyncQuorum,
     facts: &BTreeMap<MemberName, StandbyFacts>,
     chosen: &BTreeSet<MemberName>,
     k: u32,
@@ -338,7 +338,7 @@ fn change(
     let leaving = gone.map(|(name, _)| {
         let ineligible = facts.get(name).filter(|standby| standby.priority == 0);
         let cause = leaving.get(name).cloned();
-        let cause = cause.or_else(|| Some(ineligible?.kept_out().to_owned()));
+        let cause = cause.or_else(|| Some(ineligible?.exclusion_reason().to_owned()));
         let silent = facts.get(name).filter(|facts| facts.cannot_seal);
         let cause = cause.or_else(|| silent.map(|_| "its clusterd is unreachable".to_owned()));
         let cause =
@@ -353,10 +353,10 @@ fn change(
     }
 }
 
-fn other(current: &Rule, change: Change) -> Wanted {
+fn compare(current: &SyncQuorum, change: Change) -> Selection {
     if change.k == current.k && change.set == current.set {
-        Wanted::Same
+        Selection::Unchanged
     } else {
-        Wanted::Other(change)
+        Selection::Changed(change)
     }
 }

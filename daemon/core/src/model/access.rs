@@ -15,16 +15,16 @@ use super::settings::Role;
 pub type Lines = BTreeMap<u32, String>;
 
 /// The `pg_ident.conf` map through which the daemon connects as superuser.
-pub const OWN_MAP: &str = "clusterd";
+pub const DAEMON_MAP: &str = "clusterd";
 
 /// The highest allowed line number.
-const HIGHEST: u32 = 9999;
+const MAX_LINE_NUMBER: u32 = 9999;
 /// Maximum number of lines per list. PostgreSQL scans them sequentially for every connection.
-const MOST: usize = 500;
+const MAX_LINES: usize = 500;
 /// Maximum line length, in bytes.
-const LONGEST: usize = 2048;
+const MAX_LINE_BYTES: usize = 2048;
 /// The connection types that can start a `pg_hba.conf` line.
-const KINDS: [&str; 6] = [
+const CONNECTION_TYPES: [&str; 6] = [
     "host",
     "hostgssenc",
     "hostnogssenc",
@@ -70,7 +70,7 @@ impl AccessList {
     ];
 
     /// The prefix of this list's settings keys.
-    pub fn word(self) -> &'static str {
+    pub fn as_str(self) -> &'static str {
         match self {
             AccessList::Hba => "hba",
             AccessList::Ident => "ident",
@@ -104,8 +104,8 @@ impl AccessList {
         if line.contains(['\n', '\r', '\0']) {
             return Some("must be one line, without line breaks".to_owned());
         }
-        if line.len() > LONGEST {
-            return Some(format!("is too long (at most {LONGEST} bytes)"));
+        if line.len() > MAX_LINE_BYTES {
+            return Some(format!("is too long (at most {MAX_LINE_BYTES} bytes)"));
         }
         if line.trim_end().ends_with('\\') {
             return Some(
@@ -126,10 +126,10 @@ impl AccessList {
 }
 
 fn hba_problem(line: &str, first: &str) -> Option<String> {
-    if !KINDS.contains(&first) {
+    if !CONNECTION_TYPES.contains(&first) {
         return Some(format!(
             "invalid pg_hba.conf connection type `{first}` (expected one of {})",
-            KINDS.join(", ")
+            CONNECTION_TYPES.join(", ")
         ));
     }
     let secret = SECRETS.iter().find(|name| line.contains(**name))?;
@@ -145,9 +145,9 @@ fn ident_problem(words: &[String]) -> Option<String> {
             "invalid pg_ident.conf line (expected MAP SYSTEM-USER DATABASE-USER)".to_owned(),
         );
     };
-    (map == OWN_MAP).then(|| {
+    (map == DAEMON_MAP).then(|| {
         format!(
-            "map {OWN_MAP} is reserved for the daemon's superuser connection (use another name)"
+            "map {DAEMON_MAP} is reserved for the daemon's superuser connection (use another name)"
         )
     })
 }
@@ -192,7 +192,7 @@ pub(super) fn input_problems(access: &BTreeMap<AccessList, Lines>) -> Vec<String
             } else {
                 ident_problem(&tokens)
             };
-            messages.extend(problem.map(|why| format!("{}.{number}: {why}", list.word())));
+            messages.extend(problem.map(|why| format!("{}.{number}: {why}", list.as_str())));
         }
     }
     messages
@@ -244,7 +244,7 @@ impl AccessChange {
     /// The line number or the line is invalid.
     pub fn read(key: &str, value: &str) -> Option<Result<AccessChange, String>> {
         let split_key = |list: &AccessList| {
-            let rest = key.strip_prefix(list.word())?;
+            let rest = key.strip_prefix(list.as_str())?;
             Some((*list, rest)).filter(|(_, rest)| rest.is_empty() || rest.starts_with('.'))
         };
         let (list, rest) = AccessList::ALL.iter().find_map(split_key)?;
@@ -252,7 +252,7 @@ impl AccessChange {
     }
 
     fn of(list: AccessList, number: &str, value: &str) -> Result<AccessChange, String> {
-        let prefix = list.word();
+        let prefix = list.as_str();
         if number.is_empty() {
             return match value {
                 "" => Ok(AccessChange {
@@ -266,10 +266,10 @@ impl AccessChange {
         let parsed = number
             .parse()
             .ok()
-            .filter(|parsed_number| (1..=HIGHEST).contains(parsed_number));
+            .filter(|parsed_number| (1..=MAX_LINE_NUMBER).contains(parsed_number));
         let Some(number) = parsed else {
             return Err(format!(
-                "invalid line number `{number}` (expected 1 to {HIGHEST})"
+                "invalid line number `{number}` (expected 1 to {MAX_LINE_NUMBER})"
             ));
         };
         let line = (!value.is_empty()).then(|| value.to_owned());
@@ -284,7 +284,7 @@ impl AccessChange {
     }
 
     /// Applies this change to `access`.
-    pub fn put(&self, access: &mut BTreeMap<AccessList, Lines>) {
+    pub fn apply_to(&self, access: &mut BTreeMap<AccessList, Lines>) {
         let lines = access.entry(self.list).or_default();
         match (self.number, &self.line) {
             (Some(number), Some(line)) => drop(lines.insert(number, line.clone())),
@@ -298,7 +298,7 @@ impl AccessChange {
 /// All lines as settings keys and values, in order.
 pub fn rows(access: &BTreeMap<AccessList, Lines>) -> Vec<(String, String)> {
     let keyed = |(list, lines): (&AccessList, &Lines)| {
-        let prefix = list.word();
+        let prefix = list.as_str();
         let lines = lines.iter();
         let each = lines.map(|(number, line)| (format!("{prefix}.{number}"), line.clone()));
         each.collect::<Vec<_>>()
@@ -310,9 +310,9 @@ pub fn rows(access: &BTreeMap<AccessList, Lines>) -> Vec<(String, String)> {
 pub(super) fn problems(access: &BTreeMap<AccessList, Lines>) -> Vec<String> {
     let mut messages = Vec::new();
     for (list, lines) in access {
-        let prefix = list.word();
-        if lines.len() > MOST {
-            messages.push(format!("{prefix}: too many lines (at most {MOST})"));
+        let prefix = list.as_str();
+        if lines.len() > MAX_LINES {
+            messages.push(format!("{prefix}: too many lines (at most {MAX_LINES})"));
         }
         messages.extend(lines.iter().filter_map(|(number, line)| {
             let problem = list.problem(line)?;
@@ -340,11 +340,11 @@ mod tests {
             ("ident.1", "people /^(.*)@example$ \\1"),
             ("hba.20", ""),
         ] {
-            read(key, value).expect(value).put(&mut access);
+            read(key, value).expect(value).apply_to(&mut access);
         }
         let keys: Vec<String> = rows(&access).into_iter().map(|(key, _)| key).collect();
         assert_eq!(keys, ["hba.10", "ident.1", "standby.hba.5"]);
-        read("hba", "").expect("all").put(&mut access);
+        read("hba", "").expect("all").apply_to(&mut access);
         assert!(!access.contains_key(&AccessList::Hba));
         assert_eq!(AccessChange::read("primary.parameters.x", "1"), None);
         assert_eq!(AccessChange::read("hbase", "1"), None);

@@ -6,15 +6,15 @@ use super::member::Tags;
 pub const KEY: &str = "nostream";
 
 /// Whether `tags` enable archive-only replication.
-pub fn is_asked_for(tags: &Tags) -> bool {
+pub fn is_enabled(tags: &Tags) -> bool {
     tags.custom.get(KEY).is_some_and(|value| value == "true")
 }
 
 /// Returns the effective tags. An archive-only standby cannot acknowledge commits, so it is
 /// `nosync`.
-pub fn over(tags: Tags) -> Tags {
+pub fn effective_tags(tags: Tags) -> Tags {
     Tags {
-        nosync: tags.nosync || is_asked_for(&tags),
+        nosync: tags.nosync || is_enabled(&tags),
         ..tags
     }
 }

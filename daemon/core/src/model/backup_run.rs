@@ -15,7 +15,7 @@ use super::state::ClusterState;
 pub const RUNS_KEPT: usize = 20;
 /// Maximum attempts per scheduled time. A failure that survives three attempts needs an operator,
 /// and the schedule will fire again anyway.
-pub const ATTEMPTS: u32 = 3;
+pub const MAX_RUN_ATTEMPTS: u32 = 3;
 
 /// The kind of a scheduled run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -35,7 +35,7 @@ impl RunKind {
     pub const ALL: [RunKind; 3] = [RunKind::Backup, RunKind::Verify, RunKind::Prune];
 
     /// The name shown in output and history.
-    pub fn word(self) -> &'static str {
+    pub fn as_str(self) -> &'static str {
         match self {
             RunKind::Backup => "backup",
             RunKind::Verify => "verify",
@@ -176,7 +176,7 @@ pub enum Verdict {
 
 impl Verdict {
     /// The name shown in output and history.
-    pub fn word(self) -> &'static str {
+    pub fn as_str(self) -> &'static str {
         match self {
             Verdict::Successful => "SUCCESSFUL",
             Verdict::Failed => "FAILED",
@@ -187,7 +187,7 @@ impl Verdict {
 
 impl BackupOutcome {
     /// Whether the run succeeded.
-    pub fn is_good(&self) -> bool {
+    pub fn is_success(&self) -> bool {
         self.failure().is_none()
     }
 
@@ -200,7 +200,7 @@ impl BackupOutcome {
                 Verdict::Successful => None,
                 Verdict::Failed | Verdict::TimedOut => Some(format!(
                     "{}: {}",
-                    verification.verdict.word(),
+                    verification.verdict.as_str(),
                     verification.problems.join("; ")
                 )),
             },
@@ -208,7 +208,7 @@ impl BackupOutcome {
     }
 
     /// Whether a run of `kind` can have this outcome.
-    pub fn is_of(&self, kind: RunKind) -> bool {
+    pub fn matches_kind(&self, kind: RunKind) -> bool {
         match self {
             BackupOutcome::Stored { .. } => kind == RunKind::Backup,
             BackupOutcome::Verified(_) => kind == RunKind::Verify,
@@ -218,7 +218,7 @@ impl BackupOutcome {
     }
 
     /// Whether a retry could succeed. A timeout is not retried, because it would time out again.
-    fn is_worth_another(&self) -> bool {
+    fn is_retryable(&self) -> bool {
         match self {
             BackupOutcome::Stored { .. } | BackupOutcome::Pruned { .. } => false,
             BackupOutcome::Failed { .. } => true,
@@ -245,14 +245,14 @@ impl BackupRun {
     }
 
     /// Whether the run succeeded.
-    pub fn is_good(&self) -> bool {
-        self.ended().is_some_and(|(_, outcome)| outcome.is_good())
+    pub fn is_success(&self) -> bool {
+        self.ended().is_some_and(|(_, outcome)| outcome.is_success())
     }
 
     /// The end time, if the run failed with a retryable outcome.
     pub fn failed_at(&self) -> Option<u64> {
         let (at, outcome) = self.ended()?;
-        outcome.is_worth_another().then_some(at)
+        outcome.is_retryable().then_some(at)
     }
 }
 
@@ -269,7 +269,7 @@ impl ClusterState {
 
     /// The latest successful run of this kind.
     pub fn newest_success(&self, kind: RunKind) -> Option<&BackupRun> {
-        self.runs(kind).rev().find(|run| run.is_good())
+        self.runs(kind).rev().find(|run| run.is_success())
     }
 
     /// The latest scheduled backup that was stored successfully.

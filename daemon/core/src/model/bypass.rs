@@ -8,7 +8,7 @@ use super::member::Health;
 /// The bypasses that one daemon process on the primary has reported so far.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Bypass {
+pub struct SyncBypass {
     /// The primary.
     pub member: MemberName,
     /// Identifies the daemon process. The counters restart with each process.
@@ -23,10 +23,10 @@ pub struct Bypass {
     pub at_unix_ms: u64,
 }
 
-impl Bypass {
+impl SyncBypass {
     /// Extracts the bypasses from a health report made at `at_unix_ms`.
-    pub fn of(member: &MemberName, daemon_start: &str, health: &Health, at_unix_ms: u64) -> Bypass {
-        Bypass {
+    pub fn of(member: &MemberName, daemon_start: &str, health: &Health, at_unix_ms: u64) -> SyncBypass {
+        SyncBypass {
             member: member.clone(),
             daemon_start: daemon_start.to_owned(),
             overrides: health.commit_overrides.clone(),
@@ -37,13 +37,13 @@ impl Bypass {
     }
 
     /// Whether there is no bypass to report.
-    pub fn is_nothing(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         self.overrides.is_empty() && self.cancelled_waits == 0 && self.strangers_ended == 0
     }
 
     /// Whether both are equal apart from the report time.
-    pub fn says_as(&self, other: &Bypass) -> bool {
-        let untimed = |bypass: &Bypass| Bypass {
+    pub fn eq_ignoring_time(&self, other: &SyncBypass) -> bool {
+        let untimed = |bypass: &SyncBypass| SyncBypass {
             at_unix_ms: 0,
             ..bypass.clone()
         };

@@ -33,18 +33,18 @@ impl Collations {
 
 /// The collation versions of the latest primary, as last seen by a member.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct OfPrimary {
+pub struct PrimaryCollations {
     /// The primary.
     pub member: MemberName,
     /// The versions that the primary reported.
     pub collations: Collations,
 }
 
-impl OfPrimary {
+impl PrimaryCollations {
     /// Why `member`, with the collation versions `own`, must not be promoted. The last primary
     /// itself is always eligible, so that a primary can be chosen after all hosts were upgraded at
     /// once.
-    pub fn keeps_out(&self, member: &MemberName, own: &Collations) -> Option<String> {
+    pub fn promotion_blocker(&self, member: &MemberName, own: &Collations) -> Option<String> {
         if self.member == *member {
             return None;
         }
@@ -70,11 +70,11 @@ mod tests {
             Collations(pairs.collect())
         };
         let name = |name: &str| name.parse::<MemberName>().expect("valid name");
-        let primary = OfPrimary {
+        let primary = PrimaryCollations {
             member: name("m1"),
             collations: map(&[("de_DE.UTF-8", "2.36"), ("ICU de", "153.120")]),
         };
-        let blocker = |member: &str, own: &Collations| primary.keeps_out(&name(member), own);
+        let blocker = |member: &str, own: &Collations| primary.promotion_blocker(&name(member), own);
         let other = map(&[("ICU de", "153.120"), ("de_DE.UTF-8", "2.41")]);
         let reason = blocker("m2", &other).expect("collation mismatch");
         assert!(

@@ -8,12 +8,12 @@ use std::str::FromStr;
 use serde::{Deserialize, Serialize};
 
 use super::epoch::Epoch;
-use super::ids::{Incarnation, MemberName, RuleId};
+use super::ids::{Incarnation, MemberName, SyncQuorumId};
 use super::ledger::Ledger;
 use super::lsn::Lsn;
 use super::postgres::{PostgresStatus, Primary};
-use super::rule::{Rule, counts_for};
-use super::view::Seen;
+use super::rule::{SyncQuorum, has_flushed};
+use super::view::ReceivedReport;
 
 /// A `synchronous_standby_names` value that no standby can satisfy, so commits block. Used while no
 /// sync quorum is set, and for a quorum without members.
@@ -61,7 +61,7 @@ impl FromStr for SyncName {
 
 /// The `synchronous_standby_names` value for a sync quorum: empty only if k = 0, and [`FENCE`] if
 /// the quorum has no members.
-pub fn names_text(quorum: &Rule) -> String {
+pub fn names_text(quorum: &SyncQuorum) -> String {
     if quorum.k == 0 {
         return String::new();
     }
@@ -86,7 +86,7 @@ pub fn members_named(text: &str) -> Vec<MemberName> {
 }
 
 /// The application names of a sync quorum's standbys.
-pub fn names(quorum: &Rule) -> impl Iterator<Item = SyncName> {
+pub fn names(quorum: &SyncQuorum) -> impl Iterator<Item = SyncName> {
     quorum.set.iter().map(|(member, incarnation)| SyncName {
         member: member.clone(),
         incarnation: *incarnation,
@@ -97,9 +97,9 @@ pub fn names(quorum: &Rule) -> impl Iterator<Item = SyncName> {
 /// A sync quorum that is verified to be in effect on the primary, with the flush LSN at that point.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Proven {
+pub struct VerifiedQuorum {
     /// The quorum's id.
-    pub rule: RuleId,
+    pub rule: SyncQuorumId,
     /// `pg_current_wal_flush_lsn()`, read after the verification.
     pub x: Lsn,
 }
@@ -107,7 +107,7 @@ pub struct Proven {
 /// One standby as observed by the primary's daemon.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct StandbySeen {
+pub struct ObservedStandby {
     /// The standby.
     pub member: MemberName,
     /// Its incarnation, taken from its application name.
@@ -137,21 +137,21 @@ pub struct SyncReport {
     pub started_unix_ms: u64,
     /// The highest sync quorum id that was ever configured on this postmaster or made unusable for
     /// it.
-    pub given: RuleId,
+    pub given: SyncQuorumId,
     /// The latest sync quorum verified to be in effect.
-    pub proven: Option<Proven>,
+    pub proven: Option<VerifiedQuorum>,
     /// A proposed quorum that this postmaster will never use, because `given` was first raised past
     /// it.
-    pub unusable: Option<RuleId>,
+    pub unusable: Option<SyncQuorumId>,
     /// Every observed standby, including quorum members that have disconnected.
-    pub standbys: Vec<StandbySeen>,
+    pub standbys: Vec<ObservedStandby>,
 }
 
 impl SyncReport {
     /// Whether a connected standby needs a new commit to verify that it is streaming.
-    pub fn wants_a_commit(&self) -> bool {
+    pub fn needs_probe_commit(&self) -> bool {
         let is_unverified =
-            |standby: &StandbySeen| standby.is_connected && standby.proven_for_ms.is_none();
+            |standby: &ObservedStandby| standby.is_connected && standby.proven_for_ms.is_none();
         self.standbys.iter().any(is_unverified)
     }
 }
@@ -160,11 +160,11 @@ impl SyncReport {
 /// primary or their own report on the epoch's timeline. A position beyond the primary's flush LSN
 /// indicates divergence and does not count.
 pub fn confirmed_by(
-    quorum: &Rule,
+    quorum: &SyncQuorum,
     x: Lsn,
     primary: &Primary,
     ledger: &Ledger,
-    reports: &BTreeMap<MemberName, Seen>,
+    reports: &BTreeMap<MemberName, ReceivedReport>,
 ) -> BTreeMap<MemberName, Incarnation> {
     let timeline = ledger.of_epoch(quorum.epoch).map(|entry| entry.timeline);
     let is_confirmed = |member: &MemberName, incarnation: Incarnation| {
@@ -177,7 +177,7 @@ pub fn confirmed_by(
         let on_connection = primary.senders.iter().any(|sender| {
             sender.application_name == name
                 && sender.holds_slot_of(member)
-                && counts_for(x, sender.flushed, primary.flushed)
+                && has_flushed(x, sender.flushed, primary.flushed)
         });
         let in_report = reports
             .get(member)
@@ -187,7 +187,7 @@ pub fn confirmed_by(
                 PostgresStatus::Standby(standby) => {
                     standby.receiver.as_ref().is_some_and(|receiver| {
                         Some(receiver.timeline) == timeline
-                            && counts_for(x, receiver.flushed, primary.flushed)
+                            && has_flushed(x, receiver.flushed, primary.flushed)
                     })
                 }
                 _ => false,
@@ -206,9 +206,9 @@ pub fn confirmed_by(
 mod tests {
     use super::*;
 
-    fn rule(k: u32, names: &[&str]) -> Rule {
-        Rule {
-            id: RuleId(7),
+    fn rule(k: u32, names: &[&str]) -> SyncQuorum {
+        SyncQuorum {
+            id: SyncQuorumId(7),
             epoch: Epoch(12),
             k,
             set: names

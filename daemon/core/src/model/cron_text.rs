@@ -24,7 +24,7 @@ impl CronText {
         let first = DateTime::constant(1970, 1, 1, 0, 0, 0, 0);
         match cron.find_next_occurrence(&first, true) {
             Ok(_) => Ok(CronText(text.to_owned())),
-            Err(_) => Err(refused(text, "it never matches")),
+            Err(_) => Err(invalid_schedule(text, "it never matches")),
         }
     }
 
@@ -55,10 +55,10 @@ fn parse(text: &str) -> Result<Cron, String> {
         .build();
     parser
         .parse(text)
-        .map_err(|error| refused(text, &error.to_string()))
+        .map_err(|error| invalid_schedule(text, &error.to_string()))
 }
 
-fn refused(text: &str, reason: &str) -> String {
+fn invalid_schedule(text: &str, reason: &str) -> String {
     format!(
         "invalid schedule `{text}`: {reason} (expected minute, hour, day of month, month and \
          day of week, or a form such as `daily 02:00`)"

@@ -11,7 +11,7 @@ pub const PARAMETER: &str = "recovery_min_apply_delay";
 pub const KEY: &str = "apply_delay";
 
 /// The delay set for this specific member. A delay that applies to all standbys does not count.
-pub fn of<'a>(settings: &'a Settings, member: &MemberName) -> Option<&'a str> {
+pub fn apply_delay<'a>(settings: &'a Settings, member: &MemberName) -> Option<&'a str> {
     let delay = settings.members.get(member)?.parameters.get(PARAMETER)?;
     // PostgreSQL accepts more units than we parse, so an unparsable value counts as a delay.
     let is_zero = units::duration(delay).is_ok_and(|delay| delay.is_zero());
@@ -19,7 +19,7 @@ pub fn of<'a>(settings: &'a Settings, member: &MemberName) -> Option<&'a str> {
 }
 
 /// Returns the effective tags of a delayed standby: `nosync`, `nofailover` and the delay.
-pub fn over(tags: Tags, delay: &str) -> Tags {
+pub fn effective_tags(tags: Tags, delay: &str) -> Tags {
     let mut custom = tags.custom;
     custom.insert(KEY.to_owned(), delay.to_owned());
     Tags {

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 /// Text that is not a valid name.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("`{text}` is not a valid {what} (expected {expected})")]
-pub struct BadName {
+pub struct InvalidName {
     /// The rejected text.
     pub text: String,
     /// The kind of name, such as "member name".
@@ -67,11 +67,11 @@ macro_rules! checked_name {
         }
 
         impl FromStr for $name {
-            type Err = BadName;
+            type Err = InvalidName;
 
-            fn from_str(text: &str) -> Result<Self, BadName> {
+            fn from_str(text: &str) -> Result<Self, InvalidName> {
                 if !is_name(text, $longest) {
-                    return Err(BadName { text: text.to_owned(), what: $what, expected: $expected });
+                    return Err(InvalidName { text: text.to_owned(), what: $what, expected: $expected });
                 }
                 let mut bytes = [0; $longest];
                 bytes[..text.len()].copy_from_slice(text.as_bytes());
@@ -80,9 +80,9 @@ macro_rules! checked_name {
         }
 
         impl TryFrom<String> for $name {
-            type Error = BadName;
+            type Error = InvalidName;
 
-            fn try_from(text: String) -> Result<Self, BadName> {
+            fn try_from(text: String) -> Result<Self, InvalidName> {
                 text.parse()
             }
         }
@@ -178,9 +178,9 @@ impl fmt::Display for RequestId {
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
 #[serde(transparent)]
-pub struct RuleId(pub u64);
+pub struct SyncQuorumId(pub u64);
 
-impl fmt::Display for RuleId {
+impl fmt::Display for SyncQuorumId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}", self.0)
     }

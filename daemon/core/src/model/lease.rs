@@ -16,21 +16,21 @@ use super::epoch::Epoch;
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
 #[serde(transparent)]
-pub struct Moment(pub Duration);
+pub struct BootTime(pub Duration);
 
-impl Moment {
+impl BootTime {
     /// `self + by`.
-    pub fn after(self, by: Duration) -> Moment {
-        Moment(self.0.saturating_add(by))
+    pub fn after(self, by: Duration) -> BootTime {
+        BootTime(self.0.saturating_add(by))
     }
 
     /// `self - by`, saturating at boot.
-    pub fn before(self, by: Duration) -> Moment {
-        Moment(self.0.saturating_sub(by))
+    pub fn before(self, by: Duration) -> BootTime {
+        BootTime(self.0.saturating_sub(by))
     }
 
     /// The time elapsed since `earlier`, or zero if `earlier` is later.
-    pub fn since(self, earlier: Moment) -> Duration {
+    pub fn since(self, earlier: BootTime) -> Duration {
         self.0.saturating_sub(earlier.0)
     }
 }
@@ -43,7 +43,7 @@ pub const DRIFT_PER_MILLE: u32 = 5;
 pub const GRANULARITY: Duration = Duration::from_millis(5);
 
 /// The lower bound of the cap on the time credited for one tick.
-pub const LEAST_CREDIT: Duration = Duration::from_millis(100);
+pub const MIN_CREDIT_CAP: Duration = Duration::from_millis(100);
 
 /// W(D): how long a leader waits after the last confirmed renewal before it may grant the lease to
 /// another member: `D·(1+ρ)/(1−ρ) + 5 ms`, for lease length D and clock drift ρ.
@@ -127,7 +127,7 @@ impl Preset {
     }
 
     /// The name used in settings.
-    pub fn word(self) -> &'static str {
+    pub fn as_str(self) -> &'static str {
         match self {
             Preset::Fast => "fast",
             Preset::Lan => "lan",
@@ -142,7 +142,7 @@ impl FromStr for Preset {
     fn from_str(text: &str) -> Result<Preset, String> {
         [Preset::Fast, Preset::Lan, Preset::Wan]
             .into_iter()
-            .find(|preset| preset.word() == text)
+            .find(|preset| preset.as_str() == text)
             .ok_or_else(|| format!("invalid preset `{text}` (expected fast, lan or wan)"))
     }
 }
@@ -156,7 +156,7 @@ impl LeaseTimes {
 
     /// How long the primary's daemon may be down before the leader revokes the lease: `D − K_soft −
     /// S − 2R − 1.5·heartbeat`.
-    pub fn daemon_may_be_away(&self) -> Duration {
+    pub fn max_daemon_downtime(&self) -> Duration {
         self.lease
             .saturating_sub(self.stop_soft)
             .saturating_sub(self.suspect_early)
@@ -216,9 +216,9 @@ pub struct Holder {
     /// The epoch that `valid_until` applies to.
     pub epoch: Epoch,
     /// The lease expiry on this host's clock.
-    pub valid_until: Moment,
+    pub valid_until: BootTime,
     /// When the latest confirmed renewal was sent.
-    pub renewed_at: Moment,
+    pub renewed_at: BootTime,
 }
 
 impl Holder {
@@ -226,7 +226,7 @@ impl Holder {
     ///
     /// A reply for an older epoch is ignored. A newer epoch resets the lease: remaining time is
     /// never carried over between epochs.
-    pub fn confirmed(&mut self, epoch: Epoch, sent: Moment, lease: Duration) {
+    pub fn confirmed(&mut self, epoch: Epoch, sent: BootTime, lease: Duration) {
         if epoch < self.epoch {
             return;
         }
@@ -243,18 +243,18 @@ impl Holder {
     /// Drops the lease immediately, after a refusal, a revocation or a host pause that the clock
     /// missed.
     pub fn drop_lease(&mut self) {
-        self.valid_until = Moment::default();
+        self.valid_until = BootTime::default();
     }
 
     /// Whether this member may serve as primary of `epoch`: `now < valid_until − K_soft`.
-    pub fn may_serve(&self, epoch: Epoch, now: Moment, times: &LeaseTimes) -> bool {
+    pub fn may_serve(&self, epoch: Epoch, now: BootTime, times: &LeaseTimes) -> bool {
         epoch == self.epoch && now < self.valid_until.before(times.stop_soft)
     }
 
     /// Whether PostgreSQL may be promoted in `epoch`: the member may serve, and its latest renewal
     /// is at most two renewal intervals old. A grant has no expiry of its own, so this check is
     /// what stops a late promotion.
-    pub fn may_promote(&self, epoch: Epoch, now: Moment, times: &LeaseTimes) -> bool {
+    pub fn may_promote(&self, epoch: Epoch, now: BootTime, times: &LeaseTimes) -> bool {
         self.may_serve(epoch, now, times) && now.since(self.renewed_at) <= times.renew * 2
     }
 }
@@ -276,7 +276,7 @@ pub struct LeaderVote {
 /// and a backward step counts as zero.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Granter {
-    last_reading: Moment,
+    last_reading: BootTime,
     credited: Duration,
     leading: Option<LeaderVote>,
     is_ready: bool,
@@ -287,7 +287,7 @@ pub struct Granter {
 
 impl Granter {
     /// The state of a process that started at `now`.
-    pub fn started(now: Moment) -> Granter {
+    pub fn started(now: BootTime) -> Granter {
         Granter {
             last_reading: now,
             credited: Duration::ZERO,
@@ -300,8 +300,8 @@ impl Granter {
     }
 
     /// Credits the time elapsed up to `now`. `tick` is the maximum interval between calls.
-    pub fn pass(&mut self, now: Moment, tick: Duration) {
-        let cap = (tick * 2).max(LEAST_CREDIT);
+    pub fn advance_to(&mut self, now: BootTime, tick: Duration) {
+        let cap = (tick * 2).max(MIN_CREDIT_CAP);
         self.credited += now.since(self.last_reading).min(cap);
         self.last_reading = now;
     }
@@ -421,17 +421,17 @@ mod tests {
     fn a_renewal_counts_from_the_moment_before_it_was_sent() {
         let times = Preset::Lan.times();
         let mut holder = Holder::default();
-        let sent = Moment(Duration::from_secs(100));
+        let sent = BootTime(Duration::from_secs(100));
         holder.confirmed(Epoch(1), sent, times.lease);
-        assert_eq!(holder.valid_until, Moment(Duration::from_secs(103)));
+        assert_eq!(holder.valid_until, BootTime(Duration::from_secs(103)));
         holder.confirmed(Epoch(1), sent.before(Duration::from_secs(1)), times.lease);
         assert_eq!(
             holder.valid_until,
-            Moment(Duration::from_secs(103)),
+            BootTime(Duration::from_secs(103)),
             "the expiry never moves backwards"
         );
-        assert!(holder.may_serve(Epoch(1), Moment(Duration::from_millis(102_599)), &times));
-        assert!(!holder.may_serve(Epoch(1), Moment(Duration::from_millis(102_600)), &times));
+        assert!(holder.may_serve(Epoch(1), BootTime(Duration::from_millis(102_599)), &times));
+        assert!(!holder.may_serve(Epoch(1), BootTime(Duration::from_millis(102_600)), &times));
         assert!(!holder.may_serve(Epoch(2), sent, &times));
     }
 
@@ -439,11 +439,11 @@ mod tests {
     fn a_longer_lease_applied_after_the_election_is_waited_out_too() {
         let vote = LeaderVote { term: 2, node: 1 };
         let (short, long) = (Duration::from_millis(1250), Duration::from_secs(3));
-        let mut granter = Granter::started(Moment::default());
+        let mut granter = Granter::started(BootTime::default());
         granter.lead(vote, short);
         for tick in 1..=100 {
-            granter.pass(
-                Moment(Duration::from_millis(20 * tick)),
+            granter.advance_to(
+                BootTime(Duration::from_millis(20 * tick)),
                 Duration::from_millis(20),
             );
         }
@@ -454,11 +454,11 @@ mod tests {
 
     #[test]
     fn a_clock_jump_earns_no_waiting_credit() {
-        let mut granter = Granter::started(Moment(Duration::from_secs(10)));
+        let mut granter = Granter::started(BootTime(Duration::from_secs(10)));
         granter.lead(LeaderVote { term: 1, node: 1 }, Duration::from_secs(3));
-        granter.pass(Moment(Duration::from_secs(3600)), Duration::from_millis(20));
+        granter.advance_to(BootTime(Duration::from_secs(3600)), Duration::from_millis(20));
         assert!(!granter.lease_waited_out());
-        granter.pass(Moment(Duration::from_secs(1)), Duration::from_millis(20));
-        assert_eq!(granter.stamp(), LEAST_CREDIT);
+        granter.advance_to(BootTime(Duration::from_secs(1)), Duration::from_millis(20));
+        assert_eq!(granter.stamp(), MIN_CREDIT_CAP);
     }
 }

@@ -71,7 +71,7 @@ pub struct Position {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Relation {
     /// The WAL is a prefix of the target's history, or is on the target timeline itself.
-    OnLine,
+    InHistory,
     /// The WAL has diverged: the member must be rewound to `fork` or re-cloned.
     Diverged {
         /// The last common LSN.
@@ -123,13 +123,13 @@ impl Ledger {
             return Relation::Unknown;
         }
         if timeline == target {
-            return Relation::OnLine;
+            return Relation::InHistory;
         }
         let mut child = target;
         while let Some(entry) = self.entry(child) {
             if entry.parent == timeline {
                 return if end <= entry.fork() {
-                    Relation::OnLine
+                    Relation::InHistory
                 } else {
                     Relation::Diverged { fork: entry.fork() }
                 };
@@ -142,7 +142,7 @@ impl Ledger {
 
     /// The LSN at which two timelines diverge. `left` must not be an ancestor of `right`.
     fn common_ancestor(&self, left: TimelineId, right: TimelineId) -> Option<Lsn> {
-        let right_line = self.line(right);
+        let right_line = self.ancestry(right);
         let mut child = left;
         while let Some(entry) = self.entry(child) {
             if let Some(end_on_right) = right_line
@@ -158,7 +158,7 @@ impl Ledger {
     }
 
     /// `target` and its ancestors, newest first, each with its switch point (`None` for `target`).
-    pub fn line(&self, target: TimelineId) -> Vec<(TimelineId, Option<Lsn>)> {
+    pub fn ancestry(&self, target: TimelineId) -> Vec<(TimelineId, Option<Lsn>)> {
         let mut line = vec![(target, None)];
         let mut child = target;
         while let Some(entry) = self.entry(child) {
@@ -170,18 +170,18 @@ impl Ledger {
 
     /// `timeline` and its ancestors, newest first, except those on which the history of `target`
     /// continues after `fork`.
-    pub fn left_behind(
+    pub fn abandoned_timelines(
         &self,
         timeline: TimelineId,
         target: TimelineId,
         fork: Lsn,
     ) -> Vec<TimelineId> {
-        let followed = self.line(target);
+        let followed = self.ancestry(target);
         let continues = |id: TimelineId| {
             let found = followed.iter().find(|(timeline, _)| *timeline == id);
             found.is_some_and(|(_, end)| end.is_none_or(|end| end > fork))
         };
-        let own = self.line(timeline).into_iter().map(|(id, _)| id);
+        let own = self.ancestry(timeline).into_iter().map(|(id, _)| id);
         own.filter(|id| !continues(*id)).collect()
     }
 }
@@ -215,7 +215,7 @@ mod tests {
             ],
         };
         let left = |timeline, target, fork| {
-            let left = ledger.left_behind(TimelineId(timeline), TimelineId(target), Lsn(fork));
+            let left = ledger.abandoned_timelines(TimelineId(timeline), TimelineId(target), Lsn(fork));
             left.into_iter().map(|id| id.0).collect::<Vec<_>>()
         };
         assert_eq!(left(2, 3, 300), [2, 1], "continued after the fork");
@@ -249,7 +249,7 @@ mod tests {
         let main = TimelineId(4);
         assert_eq!(
             ledger.relation(TimelineId(2), Lsn(150), main),
-            Relation::OnLine
+            Relation::InHistory
         );
         assert_eq!(
             ledger.relation(TimelineId(2), Lsn(151), main),
@@ -261,7 +261,7 @@ mod tests {
         );
         assert_eq!(
             ledger.relation(TimelineId(1), Lsn(100), main),
-            Relation::OnLine
+            Relation::InHistory
         );
         assert_eq!(
             ledger.relation(TimelineId(4), Lsn(200), TimelineId(2)),

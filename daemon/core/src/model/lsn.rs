@@ -33,13 +33,13 @@ impl fmt::Display for Lsn {
 /// The text is not a WAL position.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("`{0}` is not a WAL position (expected the form 16/B374D848)")]
-pub struct NotAnLsn(pub String);
+pub struct InvalidLsn(pub String);
 
 impl FromStr for Lsn {
-    type Err = NotAnLsn;
+    type Err = InvalidLsn;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let bad = || NotAnLsn(text.to_owned());
+        let bad = || InvalidLsn(text.to_owned());
         let (high, low) = text.split_once('/').ok_or_else(bad)?;
         if high.is_empty() || low.is_empty() || high.len() > 8 || low.len() > 8 {
             return Err(bad());

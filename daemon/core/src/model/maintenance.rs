@@ -18,7 +18,7 @@ pub struct Maintenance {
 
 impl Maintenance {
     /// Returns the effective tags during maintenance: `nosync`, `nofailover` and `noloadbalance`.
-    pub fn over(announced: &Tags) -> Tags {
+    pub fn effective_tags(announced: &Tags) -> Tags {
         Tags {
             nofailover: true,
             nosync: true,

@@ -168,10 +168,10 @@ pub struct Health {
     pub strangers_ended: u64,
     /// Changes that require a restart, or `None` if not yet known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub pending_restart: Option<Pending>,
+    pub pending_restart: Option<PendingRestartReport>,
     /// Set if PostgreSQL failed to start with new parameters and runs with the previous ones.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub refusal: Option<Refusal>,
+    pub refusal: Option<ParameterRefusal>,
     /// WAL archiving progress, if this is a primary that archives.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub archive: Option<ArchiveReport>,
@@ -261,7 +261,7 @@ impl Health {
 
 /// The changes that a running server would pick up at a restart.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Pending {
+pub struct PendingRestartReport {
     /// The start time of the postmaster that this applies to, in Unix milliseconds.
     pub of_unix_ms: u64,
     /// The pending changes, ordered by name.
@@ -333,7 +333,7 @@ impl std::fmt::Display for PendingRestart {
 
 /// A PostgreSQL start that failed because of its parameters.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Refusal {
+pub struct ParameterRefusal {
     /// Every parameter that differs from the last successful start.
     pub parameters: Vec<RefusedParameter>,
     /// PostgreSQL's error message.
@@ -351,7 +351,7 @@ pub struct RefusedParameter {
     pub kept: Option<String>,
 }
 
-impl std::fmt::Display for Refusal {
+impl std::fmt::Display for ParameterRefusal {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let value = |value: &Option<String>| value.clone().unwrap_or_else(|| "default".to_owned());
         let assignments: Vec<String> = self
@@ -388,7 +388,7 @@ pub struct ArchiveFailure {
 
 /// A long-running operation on a member.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Busy {
+pub struct LongOperation {
     /// The operation: `initdb`, `clone`, `rewind`, …
     pub with: String,
     /// The elapsed time, in milliseconds.
@@ -439,7 +439,7 @@ pub struct MemberReport {
     /// Probe and check results.
     pub health: Health,
     /// The long-running operation in progress, if any.
-    pub busy: Option<Busy>,
+    pub busy: Option<LongOperation>,
     /// The members that were recently reachable from this one.
     pub hears: Vec<MemberName>,
     /// The switchover for which this primary has drained its writers, with the flush LSN

@@ -9,7 +9,7 @@ use super::{Epoch, MemberName};
 /// Unreachable members that may hold an acknowledged write.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct MissingTold {
+pub struct MissingMembers {
     /// The epoch that has ended.
     pub epoch: Epoch,
     /// All members reported missing since that epoch ended.

@@ -20,14 +20,14 @@ pub struct Objective {
     /// When the breach began, in Unix milliseconds. `None` if the objective is met or never was.
     pub since_unix_ms: Option<u64>,
     /// A description of what was measured, or of why there is no measurement.
-    pub of: String,
+    pub description: String,
     /// Whether the objective is met.
-    pub verdict: Kept,
+    pub verdict: ObjectiveStatus,
 }
 
 /// Whether an objective is met.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kept {
+pub enum ObjectiveStatus {
     /// The measured value is within the limit.
     Ok,
     /// The measured value exceeds the limit.
@@ -38,14 +38,14 @@ pub enum Kept {
     NotSet,
 }
 
-impl Kept {
+impl ObjectiveStatus {
     /// The name shown in output.
-    pub fn word(self) -> &'static str {
+    pub fn as_str(self) -> &'static str {
         match self {
-            Kept::Ok => "ok",
-            Kept::Breached => "breached",
-            Kept::NotMeasured => "not measured",
-            Kept::NotSet => "not set",
+            ObjectiveStatus::Ok => "ok",
+            ObjectiveStatus::Breached => "breached",
+            ObjectiveStatus::NotMeasured => "not measured",
+            ObjectiveStatus::NotSet => "not set",
         }
     }
 }
@@ -71,15 +71,15 @@ pub fn objectives(
     let verification = state.newest_success(RunKind::Verify);
     let verified_at = verification.and_then(|run| run.ended()).map(|(at, _)| at);
     vec![
-        judge(
+        evaluate(
             "rto-failover",
             limits.rto_ms,
             failover.as_ref().map(|result| result.0),
             failover.map_or_else(|| "no failover has occurred".to_owned(), |result| result.1),
-            Kept::NotMeasured,
+            ObjectiveStatus::NotMeasured,
             now_unix_ms,
         ),
-        judge(
+        evaluate(
             "rto-restore",
             limits.rto_ms,
             restore.as_ref().map(|result| result.0),
@@ -87,10 +87,10 @@ pub fn objectives(
                 || "no verification at level start has completed a restore".to_owned(),
                 |result| result.1,
             ),
-            Kept::NotMeasured,
+            ObjectiveStatus::NotMeasured,
             now_unix_ms,
         ),
-        judge(
+        evaluate(
             "rpo-archive",
             limits.rpo_ms,
             recoverable_unix_ms.map(Measured::Since),
@@ -98,10 +98,10 @@ pub fn objectives(
                 Some(_) => "latest commit known to be archived".to_owned(),
                 None => "archiving progress is unknown".to_owned(),
             },
-            Kept::NotMeasured,
+            ObjectiveStatus::NotMeasured,
             now_unix_ms,
         ),
-        judge(
+        evaluate(
             "backup-age",
             limits.backup_age_ms,
             backup.map(|run| Measured::Since(run.began_unix_ms)),
@@ -109,10 +109,10 @@ pub fn objectives(
                 Some((_, BackupOutcome::Stored { id, .. })) => id.clone(),
                 Some(_) | None => "no scheduled backup is stored".to_owned(),
             },
-            Kept::Breached,
+            ObjectiveStatus::Breached,
             now_unix_ms,
         ),
-        judge(
+        evaluate(
             "verification-age",
             limits.verification_age_ms,
             verified_at.map(Measured::Since),
@@ -120,18 +120,18 @@ pub fn objectives(
                 Some(run) => format!("by {}", run.taker),
                 None => "no scheduled verification has succeeded".to_owned(),
             },
-            Kept::Breached,
+            ObjectiveStatus::Breached,
             now_unix_ms,
         ),
     ]
 }
 
-fn judge(
+fn evaluate(
     name: &'static str,
     limit_ms: Option<u64>,
     measured: Option<Measured>,
     description: String,
-    missing: Kept,
+    missing: ObjectiveStatus,
     now_unix_ms: u64,
 ) -> Objective {
     let (measured_ms, at_unix_ms) = match measured {
@@ -140,17 +140,17 @@ fn judge(
         Some(Measured::Since(from)) => (Some(now_unix_ms.saturating_sub(from)), Some(from)),
     };
     let verdict = match (limit_ms, measured_ms) {
-        (None, _) => Kept::NotSet,
+        (None, _) => ObjectiveStatus::NotSet,
         (Some(_), None) => missing,
-        (Some(limit), Some(measured)) if measured > limit => Kept::Breached,
-        (Some(_), Some(_)) => Kept::Ok,
+        (Some(limit), Some(measured)) if measured > limit => ObjectiveStatus::Breached,
+        (Some(_), Some(_)) => ObjectiveStatus::Ok,
     };
     let since_unix_ms = match (verdict, measured) {
-        (Kept::Breached, Some(Measured::Took { at_unix_ms, .. })) => Some(at_unix_ms),
-        (Kept::Breached, Some(Measured::Since(from))) => {
+        (ObjectiveStatus::Breached, Some(Measured::Took { at_unix_ms, .. })) => Some(at_unix_ms),
+        (ObjectiveStatus::Breached, Some(Measured::Since(from))) => {
             Some(from.saturating_add(limit_ms.unwrap_or(0)))
         }
-        (Kept::Breached | Kept::Ok | Kept::NotMeasured | Kept::NotSet, _) => None,
+        (ObjectiveStatus::Breached | ObjectiveStatus::Ok | ObjectiveStatus::NotMeasured | ObjectiveStatus::NotSet, _) => None,
     };
     Objective {
         name,
@@ -158,7 +158,7 @@ fn judge(
         measured_ms,
         at_unix_ms,
         since_unix_ms,
-        of: description,
+        description,
         verdict,
     }
 }

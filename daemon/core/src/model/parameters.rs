@@ -4,7 +4,7 @@
 //! validates the other values on every member before a change is proposed.
 
 /// The reasons why clusterd manages a parameter. Each completes the sentence "it …".
-const PLACE: &str = "is derived from the member's config file";
+const FROM_CONFIG_FILE: &str = "is derived from the member's config file";
 const STREAMING: &str = "controls replication, which follows the current primary";
 const DURABILITY: &str =
     "affects the durability of acknowledged commits (use the settings mode, k and k_min)";
@@ -21,20 +21,20 @@ pub const MANAGED: &[(&str, &str)] = &[
     ("archive_command", ARCHIVE),
     ("archive_library", ARCHIVE),
     ("archive_mode", ARCHIVE),
-    ("cluster_name", PLACE),
+    ("cluster_name", FROM_CONFIG_FILE),
     ("clusterd.rule", DURABILITY),
-    ("config_file", PLACE),
-    ("data_directory", PLACE),
+    ("config_file", FROM_CONFIG_FILE),
+    ("data_directory", FROM_CONFIG_FILE),
     ("data_sync_retry", DURABILITY),
-    ("external_pid_file", PLACE),
+    ("external_pid_file", FROM_CONFIG_FILE),
     ("fsync", DURABILITY),
     ("full_page_writes", DURABILITY),
-    ("hba_file", PLACE),
+    ("hba_file", FROM_CONFIG_FILE),
     ("hot_standby", SUPERVISION),
-    ("ident_file", PLACE),
+    ("ident_file", FROM_CONFIG_FILE),
     ("lc_messages", SUPERVISION),
-    ("listen_addresses", PLACE),
-    ("port", PLACE),
+    ("listen_addresses", FROM_CONFIG_FILE),
+    ("port", FROM_CONFIG_FILE),
     ("primary_conninfo", STREAMING),
     ("primary_slot_name", STREAMING),
     ("promote_trigger_file", STREAMING),
@@ -52,9 +52,9 @@ pub const MANAGED: &[(&str, &str)] = &[
     ("sync_replication_slots", SLOTS),
     ("synchronized_standby_slots", SLOTS),
     ("synchronous_standby_names", DURABILITY),
-    ("unix_socket_directories", PLACE),
-    ("unix_socket_group", PLACE),
-    ("unix_socket_permissions", PLACE),
+    ("unix_socket_directories", FROM_CONFIG_FILE),
+    ("unix_socket_group", FROM_CONFIG_FILE),
+    ("unix_socket_permissions", FROM_CONFIG_FILE),
     ("update_process_title", SUPERVISION),
     ("wal_log_hints", DURABILITY),
 ];
@@ -70,7 +70,7 @@ pub const NEEDED_BY_RECOVERY: [&str; 5] = [
 ];
 
 /// Parameters that name a command or a library, or contain code to execute.
-const PROGRAMS: &[&str] = &[
+const CODE_PARAMETERS: &[&str] = &[
     "dynamic_library_path",
     "extension_control_path",
     "jit_provider",
@@ -81,7 +81,7 @@ const PROGRAMS: &[&str] = &[
     "ssl_passphrase_command",
 ];
 /// Name suffixes of extension parameters that execute code at startup.
-const PROGRAM_ENDINGS: &[&str] = &[
+const CODE_SUFFIXES: &[&str] = &[
     ".on_init",
     ".on_plperl_init",
     ".on_plperlu_init",
@@ -89,14 +89,14 @@ const PROGRAM_ENDINGS: &[&str] = &[
 ];
 
 /// The `synchronous_commit` values that preserve the durability guarantee of the mode.
-const WAITS: &[&str] = &["on", "remote_apply"];
+const DURABLE_COMMIT_LEVELS: &[&str] = &["on", "remote_apply"];
 /// The `log_min_messages` values that suppress warnings.
-const TELLS_NO_WARNINGS: &[&str] = &["error", "log", "fatal", "panic"];
+const LEVELS_WITHOUT_WARNINGS: &[&str] = &["error", "log", "fatal", "panic"];
 
 /// Maximum value length in bytes: enough for any list of names, yet small for the Raft log.
-const LONGEST: usize = 4096;
+const MAX_VALUE_BYTES: usize = 4096;
 /// Maximum number of parameters for the cluster, a role or a member. PostgreSQL has about 400.
-pub const MOST: usize = 500;
+pub const MAX_PARAMETERS: usize = 500;
 
 /// Why clusterd manages this parameter, or `None` if it does not. The name is case-insensitive.
 pub fn managed(name: &str) -> Option<&'static str> {
@@ -113,9 +113,9 @@ pub fn managed_names() -> Vec<&'static str> {
 }
 
 /// Whether the parameter can execute code, and so may be set only in a member's config file.
-pub fn names_a_program(name: &str) -> bool {
+pub fn executes_code(name: &str) -> bool {
     let name = name.to_ascii_lowercase();
-    PROGRAMS.contains(&name.as_str()) || PROGRAM_ENDINGS.iter().any(|end| name.ends_with(end))
+    CODE_PARAMETERS.contains(&name.as_str()) || CODE_SUFFIXES.iter().any(|end| name.ends_with(end))
 }
 
 /// Whether `postgresql.conf` treats this name as an instruction to read another file.
@@ -148,14 +148,14 @@ pub fn stored_problem(name: &str, value: &str) -> Option<String> {
     if value.contains(['\n', '\r', '\0']) {
         return Some("the value must not contain a line break".to_owned());
     }
-    if value.len() > LONGEST {
-        return Some(format!("the value is too long (at most {LONGEST} bytes)"));
+    if value.len() > MAX_VALUE_BYTES {
+        return Some(format!("the value is too long (at most {MAX_VALUE_BYTES} bytes)"));
     }
     if lower == "wal_level" && !["replica", "logical"].contains(&value) {
         return Some("standbys require replica or logical".to_owned());
     }
     let value = value.trim().to_ascii_lowercase();
-    if lower == "synchronous_commit" && !WAITS.contains(&value.as_str()) {
+    if lower == "synchronous_commit" && !DURABLE_COMMIT_LEVELS.contains(&value.as_str()) {
         return Some(
             "commits would be acknowledged before a standby has flushed them (use on or \
              remote_apply; a role or session that can tolerate data loss may set a lower \
@@ -163,7 +163,7 @@ pub fn stored_problem(name: &str, value: &str) -> Option<String> {
                 .to_owned(),
         );
     }
-    if lower == "log_min_messages" && TELLS_NO_WARNINGS.contains(&value.as_str()) {
+    if lower == "log_min_messages" && LEVELS_WITHOUT_WARNINGS.contains(&value.as_str()) {
         return Some(
             "must not suppress warnings, which are used to count cancelled waits for a \
              synchronous standby (use warning or below)"
@@ -174,7 +174,7 @@ pub fn stored_problem(name: &str, value: &str) -> Option<String> {
 }
 
 /// Like [`problem`], with the additional restrictions for parameters set over the network.
-pub fn problem_from_afar(name: &str, value: &str) -> Option<String> {
+pub fn remote_problem(name: &str, value: &str) -> Option<String> {
     problem(name, value).or_else(|| {
         // The collector could otherwise be made to append to a configuration file or a script.
         let is_log =
@@ -186,7 +186,7 @@ pub fn problem_from_afar(name: &str, value: &str) -> Option<String> {
                     .to_owned(),
             );
         }
-        names_a_program(name).then(|| {
+        executes_code(name).then(|| {
             "can execute code, so it may be set only in a member's config file \
              ([postgres.parameters])"
                 .to_owned()
@@ -209,7 +209,7 @@ mod tests {
     #[test]
     fn the_list_is_sorted_and_without_twins() {
         assert!(MANAGED.windows(2).all(|pair| pair[0].0 < pair[1].0));
-        assert!(PROGRAMS.windows(2).all(|pair| pair[0] < pair[1]));
+        assert!(CODE_PARAMETERS.windows(2).all(|pair| pair[0] < pair[1]));
     }
 
     #[test]
@@ -242,9 +242,9 @@ mod tests {
             "pltcl.start_proc",
         ] {
             assert_eq!(problem(name, "x"), None);
-            let error = problem_from_afar(name, "x").unwrap_or_default();
+            let error = remote_problem(name, "x").unwrap_or_default();
             assert!(error.contains("config file"), "{name}: {error}");
         }
-        assert_eq!(problem_from_afar("work_mem", "64MB"), None);
+        assert_eq!(remote_problem("work_mem", "64MB"), None);
     }
 }

@@ -237,7 +237,7 @@ impl PostgresStatus {
     }
 
     /// The Patroni-compatible state name, for display and for `/patroni`.
-    pub fn word(&self) -> &'static str {
+    pub fn as_str(&self) -> &'static str {
         match self {
             PostgresStatus::Unknown { .. } => "unknown",
             PostgresStatus::Empty => "uninitialized",
@@ -255,7 +255,7 @@ impl Standby {
     /// The end of WAL, valid once `at_end_of_wal` is set: the end of the last complete record,
     /// where a promotion forks. Anything received beyond it is a partial record and contains no
     /// acknowledged commit.
-    pub fn proven_end(&self) -> Lsn {
+    pub fn verified_end(&self) -> Lsn {
         self.replayed
     }
 

@@ -14,7 +14,7 @@ use super::units;
 
 /// The maximum of `incrementals`. A restore reads the whole chain, and one damaged backup
 /// invalidates all later ones.
-pub const INCREMENTALS: u32 = 100;
+pub const MAX_INCREMENTALS: u32 = 100;
 
 /// The default of `scrub_rate`, in bytes per second: a terabyte in about nine hours.
 const SCRUB_RATE: u64 = 32 << 20;
@@ -38,7 +38,7 @@ pub enum VerifyLevel {
 
 impl VerifyLevel {
     /// The name used in settings.
-    pub fn word(self) -> &'static str {
+    pub fn as_str(self) -> &'static str {
         match self {
             VerifyLevel::Files => "files",
             VerifyLevel::Archive => "archive",
@@ -59,7 +59,7 @@ impl FromStr for VerifyLevel {
             VerifyLevel::Replay,
         ]
         .into_iter()
-        .find(|level| level.word() == text)
+        .find(|level| level.as_str() == text)
         .ok_or_else(|| {
             format!(
                 "invalid verification level `{text}` (expected files, archive, start or replay)"
@@ -247,8 +247,8 @@ impl RecoverySettings {
                     "{}: must be greater than 0 (an empty value removes the objective)",
                     setting.key()
                 )),
-                One::Incrementals(count) if count > INCREMENTALS => messages.push(format!(
-                    "incrementals: a restore would need {} backups (at most {INCREMENTALS})",
+                One::Incrementals(count) if count > MAX_INCREMENTALS => messages.push(format!(
+                    "incrementals: a restore would need {} backups (at most {MAX_INCREMENTALS})",
                     u64::from(count) + 1
                 )),
                 One::Incrementals(_)
@@ -348,7 +348,7 @@ impl fmt::Display for RecoverySetting {
             | One::ScrubSchedule(schedule) => schedule.fmt(f),
             One::ScrubRate(rate) => f.write_str(&units::show_bytes(*rate)),
             One::CorruptionPolicy(policy) => policy.fmt(f),
-            One::VerifyLevel(level) => f.write_str(level.word()),
+            One::VerifyLevel(level) => f.write_str(level.as_str()),
             One::VerifyTimeoutMs(ms) | One::KeepWindowMs(ms) => f.write_str(&show(ms)),
             One::Incrementals(count) | One::KeepAtLeast(count) => count.fmt(f),
             One::FullBackupSchedule(schedule) | One::DifferentialBackupSchedule(schedule) => {

@@ -62,7 +62,7 @@ impl Recurrence {
         if let Recurrence::Cron(text) = self {
             return text.latest(now);
         }
-        let (period, offset) = self.grid()?;
+        let (period, offset) = self.period_and_offset()?;
         let since = now.checked_sub(offset)?;
         Some(since / period * period + offset)
     }
@@ -72,7 +72,7 @@ impl Recurrence {
         if let Recurrence::Cron(text) = self {
             return text.next(now);
         }
-        let (period, offset) = self.grid()?;
+        let (period, offset) = self.period_and_offset()?;
         match self.latest(now) {
             Some(latest) => latest.checked_add(period),
             None => Some(offset),
@@ -80,7 +80,7 @@ impl Recurrence {
     }
 
     /// The period and the first occurrence, if the schedule has a fixed period.
-    fn grid(&self) -> Option<(u64, u64)> {
+    fn period_and_offset(&self) -> Option<(u64, u64)> {
         match self {
             Recurrence::Off | Recurrence::Cron(_) => None,
             Recurrence::Every { period_ms } => Some((*period_ms, 0)),

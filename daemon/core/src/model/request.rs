@@ -69,16 +69,16 @@ impl RequestKind {
     }
 
     /// The member that the request names, if any.
-    pub fn names(&self) -> Option<&MemberName> {
+    pub fn named_member(&self) -> Option<&MemberName> {
         match self {
             RequestKind::Switchover { to } => to.as_ref(),
             RequestKind::Failover { to } => Some(to),
-            _ => self.carried_out_by(),
+            _ => self.executor(),
         }
     }
 
     /// The member that executes the request, or `None` if the leader does.
-    pub fn carried_out_by(&self) -> Option<&MemberName> {
+    pub fn executor(&self) -> Option<&MemberName> {
         match self {
             RequestKind::Restart { member }
             | RequestKind::Reload { member }

@@ -12,12 +12,12 @@ use super::epoch::Epoch;
 use super::ids::{Incarnation, MemberName, RequestId};
 use super::ledger::Ledger;
 use super::lsn::Lsn;
-use super::rule::{Rule, is_on_line};
+use super::rule::{SyncQuorum, is_wal_prefix};
 use super::state::ClusterState;
 use super::timeline::TimelineId;
 
 /// The file that marks a restored copy as complete and describes it.
-pub const READY: &str = "clusterd-rebuilt.json";
+pub const READY_FILE: &str = "clusterd-rebuilt.json";
 
 /// The recovery target.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -50,7 +50,7 @@ impl fmt::Display for RestoreTarget {
 /// The parameters of a restore.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct RestoreWish {
+pub struct RestoreSpec {
     /// The recovery target.
     pub target: RestoreTarget,
     /// The backup to restore, or `None` for the latest one completed before the target.
@@ -82,13 +82,13 @@ pub struct RestoredCopy {
 /// The cluster state that is needed to undo a restore.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Before {
+pub struct PreRestoreState {
     /// The latest epoch before the restore.
     pub epoch: Epoch,
     /// The lineage of the previous generation.
-    pub trunk: Option<Box<Trunk>>,
+    pub trunk: Option<Box<GenerationLineage>>,
     /// The sync quorums under which commits may have been acknowledged.
-    pub live_rules: Vec<Rule>,
+    pub live_rules: Vec<SyncQuorum>,
 }
 
 /// The progress of a restore.
@@ -104,10 +104,10 @@ pub enum RestoreStage {
         /// The restored copy.
         copy: RestoredCopy,
         /// The state before the restore.
-        before: Before,
+        before: PreRestoreState,
     },
     /// An undo was requested, and the primary is being stopped.
-    Undoing(Before),
+    Undoing(PreRestoreState),
     /// The pre-restore data is valid again.
     Undone,
     /// The restore is final, and the pre-restore data is discarded.
@@ -126,7 +126,7 @@ pub struct Restore {
     /// The id chosen by the client.
     pub id: RequestId,
     /// The requested parameters.
-    pub wish: RestoreWish,
+    pub wish: RestoreSpec,
     /// The start time, in Unix milliseconds on the proposer's clock. Display only.
     pub at_unix_ms: u64,
     /// The log index at which the restore began.
@@ -151,7 +151,7 @@ impl Restore {
     }
 
     /// Whether the primary must be stopped so that a new generation can start.
-    pub fn wants_to_turn(&self) -> bool {
+    pub fn needs_new_generation(&self) -> bool {
         matches!(
             self.stage,
             RestoreStage::Copied(_) | RestoreStage::Undoing(_)
@@ -166,11 +166,11 @@ impl Restore {
 /// that was abandoned long ago.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Trunk {
+pub struct GenerationLineage {
     /// The last epoch of the previous generation.
     pub after: Epoch,
     /// The generation's starting point.
-    pub root: Root,
+    pub root: LineageRoot,
     /// The only valid data directory until the generation's first primary is activated.
     pub copy: Option<(MemberName, Incarnation)>,
 }
@@ -178,7 +178,7 @@ pub struct Trunk {
 /// The starting point of a generation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub enum Root {
+pub enum LineageRoot {
     /// A WAL position and the history that leads to it.
     Place {
         /// The timeline.
@@ -193,17 +193,17 @@ pub enum Root {
         /// The latest epoch before the restore.
         epoch: Epoch,
         /// The lineage before the restore.
-        trunk: Option<Box<Trunk>>,
+        trunk: Option<Box<GenerationLineage>>,
     },
 }
 
-impl Trunk {
+impl GenerationLineage {
     /// Whether WAL that ends at this position belongs to the generation.
     fn has(&self, ledger: &Ledger, position: (TimelineId, Lsn), epoch: Epoch) -> bool {
         epoch > self.after
             || match &self.root {
-                Root::Place { timeline, end } => is_on_line(ledger, position, (*timeline, *end)),
-                Root::Undone { epoch: last, trunk } => {
+                LineageRoot::Place { timeline, end } => is_wal_prefix(ledger, position, (*timeline, *end)),
+                LineageRoot::Undone { epoch: last, trunk } => {
                     let before = trunk.as_ref();
                     epoch <= *last
                         && before.is_none_or(|lineage| lineage.has(ledger, position, epoch))
@@ -214,7 +214,7 @@ impl Trunk {
 
 impl ClusterState {
     /// Whether this data directory belongs to the current generation, and so counts in a failover.
-    pub fn counts(
+    pub fn is_current_generation(
         &self,
         (member, incarnation): (&MemberName, Incarnation),
         (timeline, end): (TimelineId, Lsn),
@@ -239,7 +239,7 @@ impl ClusterState {
 
     /// Whether a restore was undone and no primary has been activated since. Members may still have
     /// to put back their pre-restore data directories.
-    pub fn is_coming_back(&self) -> bool {
+    pub fn is_undo_in_progress(&self) -> bool {
         let restore = self.restore.as_ref();
         let is_undone = restore.is_some_and(|restore| restore.stage == RestoreStage::Undone);
         let after = self.trunk.as_ref().map_or(Epoch::NONE, |trunk| trunk.after);
@@ -247,7 +247,7 @@ impl ClusterState {
     }
 
     /// Whether a new generation has started and no epoch has been granted in it yet.
-    pub fn has_turned(&self) -> bool {
+    pub fn is_new_generation(&self) -> bool {
         let trunk = self.trunk.as_ref();
         trunk.is_some_and(|trunk| trunk.after == self.epoch())
     }

@@ -11,7 +11,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::epoch::Epoch;
-use super::ids::{Incarnation, MemberName, RuleId};
+use super::ids::{Incarnation, MemberName, SyncQuorumId};
 use super::ledger::{Ledger, Relation};
 use super::lsn::Lsn;
 use super::member::SealReport;
@@ -21,9 +21,9 @@ use super::timeline::TimelineId;
 /// A synchronous quorum: a commit is acknowledged once `k` standbys in `set` have flushed it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Rule {
+pub struct SyncQuorum {
     /// The quorum's id. Ids only increase.
-    pub id: RuleId,
+    pub id: SyncQuorumId,
     /// The epoch that the quorum belongs to.
     pub epoch: Epoch,
     /// The number of standbys that must acknowledge a commit.
@@ -35,7 +35,7 @@ pub struct Rule {
 /// The sealed members, by name and incarnation.
 pub type SealedSet = BTreeSet<(MemberName, Incarnation)>;
 
-impl Rule {
+impl SyncQuorum {
     /// Whether the sealed standbys alone block this quorum: `|set ∩ sealed| ≥ |set| − k + 1`.
     pub fn is_blocked_by_standbys(&self, sealed: &SealedSet) -> bool {
         let in_both = self
@@ -48,7 +48,7 @@ impl Rule {
 
     /// The joint quorum: the smallest `k` over the union of the sets. PostgreSQL can acknowledge
     /// commits under this mixture until every walsender has reloaded the latest quorum.
-    pub fn joint<'a>(rules: impl IntoIterator<Item = &'a Rule>) -> Option<Rule> {
+    pub fn joint<'a>(rules: impl IntoIterator<Item = &'a SyncQuorum>) -> Option<SyncQuorum> {
         let mut rules = rules.into_iter();
         let mut joint = rules.next()?.clone();
         for rule in rules {
@@ -64,10 +64,10 @@ impl Rule {
     }
 }
 
-impl Rule {
+impl SyncQuorum {
     /// Describes the fault tolerance with n healthy standbys: writes continue if n − k are lost,
     /// and no data is lost if k − 1 are lost together with the primary.
-    pub fn worth(&self) -> String {
+    pub fn describe_tolerance(&self) -> String {
         let spare = (self.set.len() as u64).saturating_sub(u64::from(self.k));
         match self.k {
             0 => "commits wait for nobody".to_owned(),
@@ -79,7 +79,7 @@ impl Rule {
     }
 }
 
-impl fmt::Display for Rule {
+impl fmt::Display for SyncQuorum {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let names: Vec<&str> = self.set.keys().map(MemberName::as_str).collect();
         write!(f, "rule {}: {} of [{}]", self.id, self.k, names.join(", "))
@@ -96,13 +96,13 @@ pub fn sealed_set(sealed: &[SealReport]) -> SealedSet {
 
 /// Every quorum under which a commit may have been acknowledged: the live quorums, plus the joint
 /// quorum of each epoch that has several.
-pub fn demanding(live: &[Rule]) -> Vec<Rule> {
+pub fn with_joint_quorums(live: &[SyncQuorum]) -> Vec<SyncQuorum> {
     let mut rules = live.to_vec();
     let epochs: BTreeSet<Epoch> = live.iter().map(|rule| rule.epoch).collect();
     for epoch in epochs {
-        let of_epoch: Vec<&Rule> = live.iter().filter(|rule| rule.epoch == epoch).collect();
+        let of_epoch: Vec<&SyncQuorum> = live.iter().filter(|rule| rule.epoch == epoch).collect();
         if of_epoch.len() > 1 {
-            rules.extend(Rule::joint(of_epoch));
+            rules.extend(SyncQuorum::joint(of_epoch));
         }
     }
     rules
@@ -119,7 +119,7 @@ pub fn demanding(live: &[Rule]) -> Vec<Rule> {
 ///
 /// Any later promoted epoch counts, not only the latest grant: a primary that crashes before
 /// activation and again during its next promotion has lost no data.
-pub fn unblocked(state: &ClusterState, sealed: &[SealReport]) -> Vec<Rule> {
+pub fn unblocked(state: &ClusterState, sealed: &[SealReport]) -> Vec<SyncQuorum> {
     let set = sealed_set(sealed);
     let promoted = state
         .ledger
@@ -130,7 +130,7 @@ pub fn unblocked(state: &ClusterState, sealed: &[SealReport]) -> Vec<Rule> {
         .filter(|entry| set.contains(&(entry.member.clone(), entry.incarnation)))
         .map(|entry| entry.epoch)
         .max();
-    demanding(&state.live_rules)
+    with_joint_quorums(&state.live_rules)
         .into_iter()
         .filter(|rule| {
             let primary = state.ledger.of_epoch(rule.epoch);
@@ -144,7 +144,7 @@ pub fn unblocked(state: &ClusterState, sealed: &[SealReport]) -> Vec<Rule> {
 
 /// The unsealed standbys and primaries of the unblocked quorums, whose seals would allow a
 /// failover.
-pub fn missing(state: &ClusterState, sealed: &[SealReport]) -> BTreeSet<MemberName> {
+pub fn missing_seals(state: &ClusterState, sealed: &[SealReport]) -> BTreeSet<MemberName> {
     let set = sealed_set(sealed);
     let mut missing = BTreeSet::new();
     for rule in unblocked(state, sealed) {
@@ -165,18 +165,18 @@ pub fn missing(state: &ClusterState, sealed: &[SealReport]) -> BTreeSet<MemberNa
 /// Whether WAL that ends at (`timeline`, `end`) is a prefix of WAL that ends at (`parent`,
 /// `start`). Only then may a standby stream as a synchronous standby of the epoch that starts
 /// there.
-pub fn is_on_line(
+pub fn is_wal_prefix(
     ledger: &Ledger,
     (timeline, end): (TimelineId, Lsn),
     (parent, start): (TimelineId, Lsn),
 ) -> bool {
-    ledger.relation(timeline, end, parent) == Relation::OnLine
+    ledger.relation(timeline, end, parent) == Relation::InHistory
         && (timeline != parent || end <= start)
 }
 
 /// Whether a standby's flush LSN shows that it has all WAL up to `x`. An LSN beyond the primary's
 /// flush LSN does not count, because only a diverged standby reports one.
-pub fn counts_for(x: Lsn, flushed: Lsn, primary_flushed: Lsn) -> bool {
+pub fn has_flushed(x: Lsn, flushed: Lsn, primary_flushed: Lsn) -> bool {
     flushed >= x && flushed <= primary_flushed
 }
 
@@ -185,13 +185,13 @@ mod tests {
     use super::*;
     use crate::model::ledger::LedgerEntry;
 
-    fn rule(k: u32, names: &[&str]) -> Rule {
+    fn rule(k: u32, names: &[&str]) -> SyncQuorum {
         let set = names
             .iter()
             .map(|n| (n.parse().expect("name"), Incarnation(1)))
             .collect();
-        Rule {
-            id: RuleId(1),
+        SyncQuorum {
+            id: SyncQuorumId(1),
             epoch: Epoch(1),
             k,
             set,
@@ -267,7 +267,7 @@ mod tests {
 
     #[test]
     fn the_joint_rule_asks_for_the_smallest_k_of_the_union() {
-        let joint = Rule::joint([&rule(2, &["b", "c"]), &rule(1, &["d"])]).expect("two quorums");
+        let joint = SyncQuorum::joint([&rule(2, &["b", "c"]), &rule(1, &["d"])]).expect("two quorums");
         assert_eq!(joint.k, 1);
         assert_eq!(joint.set.len(), 3);
     }

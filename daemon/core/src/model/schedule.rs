@@ -8,7 +8,7 @@ use super::request::RequestKind;
 /// A wall-clock time. It only determines when an action starts; safety never depends on it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Due {
+pub struct DueTime {
     /// The time in Unix milliseconds.
     pub unix_ms: u64,
     /// The time in the operator's time zone (ISO 8601), for display.
@@ -18,7 +18,7 @@ pub struct Due {
 /// A scheduled action.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub enum Work {
+pub enum ScheduledAction {
     /// A planned switchover.
     Switchover {
         /// The member that must be primary when the switchover is due; `None` skips the check.
@@ -74,7 +74,7 @@ impl Role {
     pub const ALL: [Role; 3] = [Role::Primary, Role::Replica, Role::StandbyLeader];
 
     /// The name used in the API and in output.
-    pub fn word(self) -> &'static str {
+    pub fn as_str(self) -> &'static str {
         match self {
             Role::Primary => "primary",
             Role::Replica => "replica",
@@ -83,15 +83,15 @@ impl Role {
     }
 
     /// Parses a role name.
-    pub fn of(name: &str) -> Option<Role> {
-        Role::ALL.into_iter().find(|role| role.word() == name)
+    pub fn from_name(name: &str) -> Option<Role> {
+        Role::ALL.into_iter().find(|role| role.as_str() == name)
     }
 }
 
 /// A schedule slot. Each slot holds at most one schedule.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub enum Slot {
+pub enum ScheduleSlot {
     /// The cluster's switchover.
     Switchover,
     /// This member's restart.
@@ -105,9 +105,9 @@ pub struct Schedule {
     /// The id of the resulting request, chosen by the client.
     pub id: RequestId,
     /// The action.
-    pub work: Work,
+    pub work: ScheduledAction,
     /// When the action is due.
-    pub due: Due,
+    pub due: DueTime,
     /// The actor and the reason, as given by the client.
     pub by: String,
     /// When the schedule was recorded, in Unix milliseconds on the proposer's clock. Display only.
@@ -116,20 +116,20 @@ pub struct Schedule {
     pub index: u64,
 }
 
-impl Work {
+impl ScheduledAction {
     /// The slot that this action occupies.
-    pub fn slot(&self) -> Slot {
+    pub fn slot(&self) -> ScheduleSlot {
         match self {
-            Work::Switchover { .. } => Slot::Switchover,
-            Work::Restart { member, .. } => Slot::Restart(member.clone()),
+            ScheduledAction::Switchover { .. } => ScheduleSlot::Switchover,
+            ScheduledAction::Restart { member, .. } => ScheduleSlot::Restart(member.clone()),
         }
     }
 
     /// The kind of the resulting request.
     pub fn kind(&self) -> RequestKind {
         match self {
-            Work::Switchover { to, .. } => RequestKind::Switchover { to: to.clone() },
-            Work::Restart { member, .. } => RequestKind::Restart {
+            ScheduledAction::Switchover { to, .. } => RequestKind::Switchover { to: to.clone() },
+            ScheduledAction::Restart { member, .. } => RequestKind::Restart {
                 member: member.clone(),
             },
         }
@@ -138,24 +138,24 @@ impl Work {
     /// The timeout of the resulting request, if one was given.
     pub fn limit_ms(&self) -> Option<u64> {
         match self {
-            Work::Switchover { .. } => None,
-            Work::Restart { conditions, .. } => conditions.limit_ms,
+            ScheduledAction::Switchover { .. } => None,
+            ScheduledAction::Restart { conditions, .. } => conditions.limit_ms,
         }
     }
 
     /// Every member that the action names.
     pub fn members(&self) -> Vec<&MemberName> {
         match self {
-            Work::Switchover { from, to } => from.iter().chain(to).collect(),
-            Work::Restart { member, .. } => vec![member],
+            ScheduledAction::Switchover { from, to } => from.iter().chain(to).collect(),
+            ScheduledAction::Restart { member, .. } => vec![member],
         }
     }
 }
 
-impl std::fmt::Display for Work {
+impl std::fmt::Display for ScheduledAction {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Work::Switchover { from, to } => {
+            ScheduledAction::Switchover { from, to } => {
                 f.write_str("switchover")?;
                 if let Some(from) = from {
                     write!(f, " from {from}")?;
@@ -165,7 +165,7 @@ impl std::fmt::Display for Work {
                     None => f.write_str(" to the best standby"),
                 }
             }
-            Work::Restart { member, conditions } => write!(f, "restart of {member}{conditions}"),
+            ScheduledAction::Restart { member, conditions } => write!(f, "restart of {member}{conditions}"),
         }
     }
 }
@@ -174,7 +174,7 @@ impl std::fmt::Display for Conditions {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let mut conditions = Vec::new();
         if let Some(role) = self.role {
-            conditions.push(format!("it is {}", role.word()));
+            conditions.push(format!("it is {}", role.as_str()));
         }
         if let Some(version) = self.older_than {
             conditions.push(format!("its version is below {}", version_text(version)));
@@ -251,7 +251,7 @@ mod tests {
     #[test]
     fn what_is_done_reads_as_a_sentence() {
         let name = |name: &str| name.parse::<MemberName>().ok();
-        let to_best = Work::Switchover {
+        let to_best = ScheduledAction::Switchover {
             from: name("a"),
             to: None,
         };

@@ -33,7 +33,7 @@ pub enum Mode {
 
 impl Mode {
     /// The name used in files and output.
-    pub fn word(self) -> &'static str {
+    pub fn as_str(self) -> &'static str {
         match self {
             Mode::Sync => "sync",
             Mode::Strict => "strict",
@@ -48,7 +48,7 @@ impl FromStr for Mode {
     fn from_str(text: &str) -> Result<Mode, String> {
         [Mode::Sync, Mode::Strict, Mode::Async]
             .into_iter()
-            .find(|mode| mode.word() == text)
+            .find(|mode| mode.as_str() == text)
             .ok_or_else(|| format!("invalid mode `{text}` (expected sync, strict or async)"))
     }
 }
@@ -99,7 +99,7 @@ pub struct MemberSettings {
 
 impl MemberSettings {
     /// Returns the announced tags with these overrides applied.
-    pub fn over(&self, announced: &Tags) -> Tags {
+    pub fn effective_tags(&self, announced: &Tags) -> Tags {
         let mut custom = announced.custom.clone();
         custom.extend(self.tags.clone());
         Tags {
@@ -115,7 +115,7 @@ impl MemberSettings {
 }
 
 /// The maximum of `k`. A larger value is never useful and is probably a typo.
-pub const MOST_CONFIRMATIONS: u32 = 8;
+pub const MAX_SYNC_STANDBYS: u32 = 8;
 
 /// All cluster settings. Unknown keys are rejected.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -251,13 +251,13 @@ impl Settings {
         let lists = AccessList::of(role, is_hba).into_iter();
         let lines = |list: AccessList| {
             let lines = self.access.get(&list).into_iter().flatten();
-            lines.map(move |(number, line)| (format!("{}.{number}", list.word()), line.clone()))
+            lines.map(move |(number, line)| (format!("{}.{number}", list.as_str()), line.clone()))
         };
         lists.flat_map(lines).collect()
     }
 
     /// Whether changing to `next` affects PostgreSQL's parameters, access rules or slots.
-    pub fn is_news_for_postgres(&self, next: &Settings) -> bool {
+    pub fn affects_postgres(&self, next: &Settings) -> bool {
         self.parameter_maps() != next.parameter_maps()
             || self.access != next.access
             || self.slots != next.slots

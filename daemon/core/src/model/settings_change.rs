@@ -17,7 +17,7 @@ use super::slots::PermanentSlot;
 use super::standby_cluster::RemotePrimary;
 
 /// Per-member values. `None` removes the override, so the member's config file applies again.
-pub type OfMembers<T> = BTreeMap<MemberName, Option<T>>;
+pub type PerMember<T> = BTreeMap<MemberName, Option<T>>;
 /// PostgreSQL parameter values. `None` removes the parameter.
 pub type ParameterChange = BTreeMap<String, Option<String>>;
 
@@ -66,25 +66,25 @@ pub struct SettingsChange {
     pub recovery: Vec<RecoverySetting>,
     /// See [`Settings::zones`].
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub zones: OfMembers<String>,
+    pub zones: PerMember<String>,
     /// See [`MemberSettings::nosync`].
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub nosync: OfMembers<bool>,
+    pub nosync: PerMember<bool>,
     /// See [`MemberSettings::sync_priority`].
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub sync_priority: OfMembers<u32>,
+    pub sync_priority: PerMember<u32>,
     /// See [`MemberSettings::nofailover`].
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub nofailover: OfMembers<bool>,
+    pub nofailover: PerMember<bool>,
     /// See [`MemberSettings::failover_priority`].
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub failover_priority: OfMembers<u32>,
+    pub failover_priority: PerMember<u32>,
     /// See [`MemberSettings::noloadbalance`].
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub noloadbalance: OfMembers<bool>,
+    pub noloadbalance: PerMember<bool>,
     /// See [`MemberSettings::clonefrom`].
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub clonefrom: OfMembers<bool>,
+    pub clonefrom: PerMember<bool>,
     /// See [`Settings::parameters`].
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub parameters: ParameterChange,
@@ -113,7 +113,7 @@ pub struct SettingsChange {
 
 impl SettingsChange {
     /// A change that replaces all settings.
-    pub fn to(settings: Settings) -> SettingsChange {
+    pub fn replace_all(settings: Settings) -> SettingsChange {
         SettingsChange {
             whole: Some(Box::new(settings)),
             ..SettingsChange::default()
@@ -147,39 +147,39 @@ impl SettingsChange {
         for entry in &self.recovery {
             next.recovery.set(entry);
         }
-        put(&self.zones, &mut next.zones);
-        put(&self.parameters, &mut next.parameters);
-        put(&self.primary_parameters, &mut next.primary_parameters);
-        put(&self.standby_parameters, &mut next.standby_parameters);
-        put(&self.slots, &mut next.slots);
+        merge_map(&self.zones, &mut next.zones);
+        merge_map(&self.parameters, &mut next.parameters);
+        merge_map(&self.primary_parameters, &mut next.primary_parameters);
+        merge_map(&self.standby_parameters, &mut next.standby_parameters);
+        merge_map(&self.slots, &mut next.slots);
         next.member_slots_ttl_ms = self.member_slots_ttl_ms.unwrap_or(next.member_slots_ttl_ms);
         for entry in &self.access {
-            entry.put(&mut next.access);
+            entry.apply_to(&mut next.access);
         }
         let members = &mut next.members;
-        each(&self.nosync, members, |overrides| &mut overrides.nosync);
-        each(&self.sync_priority, members, |overrides| {
+        merge_member_field(&self.nosync, members, |overrides| &mut overrides.nosync);
+        merge_member_field(&self.sync_priority, members, |overrides| {
             &mut overrides.sync_priority
         });
-        each(&self.nofailover, members, |overrides| {
+        merge_member_field(&self.nofailover, members, |overrides| {
             &mut overrides.nofailover
         });
-        each(&self.failover_priority, members, |overrides| {
+        merge_member_field(&self.failover_priority, members, |overrides| {
             &mut overrides.failover_priority
         });
-        each(&self.noloadbalance, members, |overrides| {
+        merge_member_field(&self.noloadbalance, members, |overrides| {
             &mut overrides.noloadbalance
         });
-        each(&self.clonefrom, members, |overrides| {
+        merge_member_field(&self.clonefrom, members, |overrides| {
             &mut overrides.clonefrom
         });
         for (member, change) in &self.member_parameters {
             let overrides = members.entry(member.clone()).or_default();
-            put(change, &mut overrides.parameters);
+            merge_map(change, &mut overrides.parameters);
         }
         for (member, change) in &self.member_tags {
             let overrides = members.entry(member.clone()).or_default();
-            put(change, &mut overrides.tags);
+            merge_map(change, &mut overrides.tags);
         }
         let empty = MemberSettings::default();
         members.retain(|_, overrides| *overrides != empty);
@@ -193,7 +193,7 @@ fn given<'de, D: Deserializer<'de>, T: Deserialize<'de>>(from: D) -> Result<Opti
 }
 
 /// Inserts the entries that have a value and removes those that are `None`.
-fn put<K: Ord + Clone, V: Clone>(change: &BTreeMap<K, Option<V>>, into: &mut BTreeMap<K, V>) {
+fn merge_map<K: Ord + Clone, V: Clone>(change: &BTreeMap<K, Option<V>>, into: &mut BTreeMap<K, V>) {
     for (key, value) in change {
         match value {
             Some(value) => drop(into.insert(key.clone(), value.clone())),
@@ -203,8 +203,8 @@ fn put<K: Ord + Clone, V: Clone>(change: &BTreeMap<K, Option<V>>, into: &mut BTr
 }
 
 /// Applies per-member values to one field of [`MemberSettings`].
-fn each<T: Clone>(
-    change: &OfMembers<T>,
+fn merge_member_field<T: Clone>(
+    change: &PerMember<T>,
     members: &mut BTreeMap<MemberName, MemberSettings>,
     field: impl Fn(&mut MemberSettings) -> &mut Option<T>,
 ) {

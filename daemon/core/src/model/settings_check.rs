@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::ids::MemberName;
 use super::member::MemberKind;
 use super::parameters;
-use super::settings::{Durability, MOST_CONFIRMATIONS, Mode, Settings};
+use super::settings::{Durability, MAX_SYNC_STANDBYS, Mode, Settings};
 use super::{SettingsChange, access, archive_only, cascade, slots, standby_cluster};
 
 impl Settings {
@@ -65,7 +65,7 @@ impl Settings {
                 ));
             }
             if let Some(upstream) = overrides.tags.get(cascade::KEY)
-                && let Some(reason) = self.no_source(name, upstream, members)
+                && let Some(reason) = self.upstream_problem(name, upstream, members)
             {
                 messages.push(format!("members.{name}.{}: {reason}", cascade::KEY));
             }
@@ -87,8 +87,8 @@ impl Settings {
             }
         }
         for (prefix, parameters) in self.parameter_maps() {
-            if parameters.len() > parameters::MOST {
-                messages.push(format!("{prefix}: too many (at most {})", parameters::MOST));
+            if parameters.len() > parameters::MAX_PARAMETERS {
+                messages.push(format!("{prefix}: too many (at most {})", parameters::MAX_PARAMETERS));
             }
             messages.extend(parameters.iter().filter_map(|(name, value)| {
                 let text = parameters::stored_problem(name, value)?;
@@ -99,7 +99,7 @@ impl Settings {
     }
 
     /// Why `member` cannot stream from the configured upstream, or `None` if it can.
-    fn no_source(
+    fn upstream_problem(
         &self,
         member: &MemberName,
         upstream: &str,
@@ -164,7 +164,7 @@ impl Settings {
     }
 
     /// Checks the values that `next` adds or changes against the restrictions for network input.
-    pub fn problems_from_afar(&self, next: &Settings) -> Vec<String> {
+    pub fn remote_problems(&self, next: &Settings) -> Vec<String> {
         let before: BTreeMap<String, String> = self.rows().into_iter().collect();
         let mut messages = next.input_problems();
         let unchanged = next
@@ -179,7 +179,7 @@ impl Settings {
                 let is_new = before.get(&key) != Some(value);
                 if is_new
                     && parameters::problem(name, value).is_none()
-                    && let Some(text) = parameters::problem_from_afar(name, value)
+                    && let Some(text) = parameters::remote_problem(name, value)
                 {
                     messages.push(format!("{key}: {text}"));
                 }
@@ -205,8 +205,8 @@ impl Durability {
                 "k: must be at least 1 (use mode `async` for no synchronous standby)".to_owned(),
             );
         }
-        if self.k > MOST_CONFIRMATIONS {
-            messages.push(format!("k: too many (at most {MOST_CONFIRMATIONS})"));
+        if self.k > MAX_SYNC_STANDBYS {
+            messages.push(format!("k: too many (at most {MAX_SYNC_STANDBYS})"));
         }
         if self.k_min == 0 {
             messages.push(

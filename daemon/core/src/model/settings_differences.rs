@@ -12,10 +12,10 @@ impl Settings {
     pub fn rows(&self) -> Vec<(String, String)> {
         let milliseconds = |ms: u64| show_duration(std::time::Duration::from_millis(ms));
         let mut rows: Vec<(String, String)> = [
-            ("mode", self.mode.word().to_owned()),
+            ("mode", self.mode.as_str().to_owned()),
             ("k", self.k.to_string()),
             ("k_min", self.k_min.to_string()),
-            ("preset", self.preset.word().to_owned()),
+            ("preset", self.preset.as_str().to_owned()),
             (
                 "maximum_lag_on_failover",
                 show_bytes(self.maximum_lag_on_failover_bytes),
@@ -47,12 +47,12 @@ impl Settings {
         }
         for (name, overrides) in &self.members {
             let key = |field: &str| format!("members.{name}.{field}");
-            put(key("nofailover"), shown(overrides.nofailover));
-            put(key("failover_priority"), shown(overrides.failover_priority));
-            put(key("noloadbalance"), shown(overrides.noloadbalance));
-            put(key("clonefrom"), shown(overrides.clonefrom));
-            put(key("nosync"), shown(overrides.nosync));
-            put(key("sync_priority"), shown(overrides.sync_priority));
+            put(key("nofailover"), optional_text(overrides.nofailover));
+            put(key("failover_priority"), optional_text(overrides.failover_priority));
+            put(key("noloadbalance"), optional_text(overrides.noloadbalance));
+            put(key("clonefrom"), optional_text(overrides.clonefrom));
+            put(key("nosync"), optional_text(overrides.nosync));
+            put(key("sync_priority"), optional_text(overrides.sync_priority));
             for (tag, value) in &overrides.tags {
                 put(key(&format!("tags.{tag}")), Some(value.clone()));
             }
@@ -93,7 +93,7 @@ impl Settings {
     }
 
     /// Describes each way in which `next` weakens durability, so that the operator can confirm it.
-    pub fn lowers(&self, next: &Settings) -> Vec<String> {
+    pub fn durability_warnings(&self, next: &Settings) -> Vec<String> {
         let mut warnings = Vec::new();
         match (self.mode, next.mode) {
             (Mode::Sync | Mode::Strict, Mode::Async) => warnings.push(
@@ -145,7 +145,7 @@ fn pairs(rows: &[(String, String)]) -> BTreeMap<&str, &str> {
         .collect()
 }
 
-fn shown<T: ToString>(value: Option<T>) -> Option<String> {
+fn optional_text<T: ToString>(value: Option<T>) -> Option<String> {
     value.map(|value| value.to_string())
 }
 

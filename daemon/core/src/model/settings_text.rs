@@ -11,7 +11,7 @@ use super::ids::MemberName;
 use super::parameters;
 use super::recovery::RecoverySetting;
 use super::recurrence::Recurrence;
-use super::settings_change::{OfMembers, ParameterChange, SettingsChange};
+use super::settings_change::{PerMember, ParameterChange, SettingsChange};
 use super::slots;
 use super::units;
 
@@ -88,12 +88,12 @@ impl Reader {
 
     fn take(&mut self, assignment: &Assignment) {
         match &assignment.member {
-            Some(member) => self.of_member(member, &assignment.key, assignment.value.trim()),
-            None => self.of_cluster(&assignment.key, assignment.value.trim()),
+            Some(member) => self.member_setting(member, &assignment.key, assignment.value.trim()),
+            None => self.cluster_setting(&assignment.key, assignment.value.trim()),
         }
     }
 
-    fn of_cluster(&mut self, key: &str, value: &str) {
+    fn cluster_setting(&mut self, key: &str, value: &str) {
         match key {
             "mode" => self.change.mode = self.parse_value(key, value),
             "preset" => self.change.preset = self.parse_value(key, value),
@@ -105,18 +105,18 @@ impl Reader {
                     Ok(bytes) => Ok(bytes),
                     Err(_) => units::bytes(value),
                 };
-                self.change.maximum_lag_on_failover_bytes = self.unit(key, read);
+                self.change.maximum_lag_on_failover_bytes = self.value_or_report(key, read);
             }
             "seal_patience" => self.change.seal_patience_ms = self.milliseconds(key, value),
             "member_slots_ttl" if value.is_empty() => self.change.member_slots_ttl_ms = Some(0),
             "member_slots_ttl" => self.change.member_slots_ttl_ms = self.milliseconds(key, value),
             "probe_limit" => self.change.probe_limit_ms = self.milliseconds(key, value),
-            "keep_standby_sessions" => match self.switch(key, value) {
+            "keep_standby_sessions" => match self.boolean(key, value) {
                 Some(None) => self.problem(key, "requires a value (true or false)"),
                 keeps => self.change.keep_standby_sessions = keeps.flatten(),
             },
             "accept_other_collations" => {
-                let accepts = self.switch(key, value);
+                let accepts = self.boolean(key, value);
                 self.change.accept_other_collations = accepts.map(Option::unwrap_or_default);
             }
             "standby_cluster" if value.is_empty() => self.change.standby_cluster = Some(None),
@@ -133,17 +133,17 @@ impl Reader {
             }
             _ => match RecoverySetting::read(key, value) {
                 Some(read) => {
-                    let read = self.unit(key, read);
+                    let read = self.value_or_report(key, read);
                     self.change.recovery.extend(read);
                 }
-                None => self.of_cluster_by_name(key, value),
+                None => self.prefixed_cluster_setting(key, value),
             },
         }
     }
 
-    fn of_cluster_by_name(&mut self, key: &str, value: &str) {
+    fn prefixed_cluster_setting(&mut self, key: &str, value: &str) {
         if let Some(read) = AccessChange::read(key, value) {
-            let read = self.unit(key, read);
+            let read = self.value_or_report(key, read);
             return self.change.access.extend(read);
         }
         if let Some(name) = key.strip_prefix("slots.") {
@@ -187,7 +187,7 @@ impl Reader {
         }
     }
 
-    fn of_member(&mut self, member: &str, key: &str, value: &str) {
+    fn member_setting(&mut self, member: &str, key: &str, value: &str) {
         let name = match member.parse::<MemberName>() {
             Ok(name) => name,
             Err(error) => return self.problem("--member", error),
@@ -207,7 +207,7 @@ impl Reader {
                 .extend(problem.map(|error| format!("{key}: {error}")));
         }
         if key == archive_only::KEY {
-            if let Some(switch) = self.switch(key, value) {
+            if let Some(switch) = self.boolean(key, value) {
                 let into = self.change.member_tags.entry(name).or_default();
                 into.insert(key.to_owned(), switch.map(|flag| flag.to_string()));
             }
@@ -233,7 +233,7 @@ impl Reader {
             let Some(number) = self.priority(key, value) else {
                 return;
             };
-            let into: &mut OfMembers<u32> = match key {
+            let into: &mut PerMember<u32> = match key {
                 "sync_priority" => &mut self.change.sync_priority,
                 _ => &mut self.change.failover_priority,
             };
@@ -246,10 +246,10 @@ impl Reader {
                 format!("is not a per-member setting (valid keys: {MEMBER_KEYS})"),
             );
         }
-        let Some(switch) = self.switch(key, value) else {
+        let Some(switch) = self.boolean(key, value) else {
             return;
         };
-        let into: &mut OfMembers<bool> = match key {
+        let into: &mut PerMember<bool> = match key {
             "nofailover" => &mut self.change.nofailover,
             "noloadbalance" => &mut self.change.noloadbalance,
             "clonefrom" => &mut self.change.clonefrom,
@@ -259,15 +259,15 @@ impl Reader {
     }
 
     fn parse_value<T: FromStr<Err = String>>(&mut self, key: &str, value: &str) -> Option<T> {
-        self.unit(key, value.parse())
+        self.value_or_report(key, value.parse())
     }
 
-    fn unit<T>(&mut self, key: &str, read: Result<T, String>) -> Option<T> {
+    fn value_or_report<T>(&mut self, key: &str, read: Result<T, String>) -> Option<T> {
         read.map_err(|error| self.problem(key, error)).ok()
     }
 
     fn milliseconds(&mut self, key: &str, value: &str) -> Option<u64> {
-        let time = self.unit(key, units::duration(value))?;
+        let time = self.value_or_report(key, units::duration(value))?;
         u64::try_from(time.as_millis()).ok()
     }
 
@@ -275,7 +275,7 @@ impl Reader {
         let read = value
             .parse()
             .map_err(|_| format!("invalid number `{value}` (expected a non-negative integer)"));
-        self.unit(key, read)
+        self.value_or_report(key, read)
     }
 
     /// Returns `None` for an invalid value and `Some(None)` for an empty one.
@@ -287,7 +287,7 @@ impl Reader {
     }
 
     /// Returns `None` for an invalid value and `Some(None)` for an empty one.
-    fn switch(&mut self, key: &str, value: &str) -> Option<Option<bool>> {
+    fn boolean(&mut self, key: &str, value: &str) -> Option<Option<bool>> {
         match value {
             "true" | "on" | "yes" => Some(Some(true)),
             "false" | "off" | "no" => Some(Some(false)),
@@ -308,7 +308,7 @@ impl Reader {
 fn parameter(name: &str, value: &str, into: &mut ParameterChange) -> Option<String> {
     let value = (!value.is_empty()).then(|| value.to_owned());
     let checked_value = value.as_deref().unwrap_or("on");
-    if let Some(error) = parameters::problem_from_afar(name, checked_value)
+    if let Some(error) = parameters::remote_problem(name, checked_value)
         // Removal is always allowed, except for managed parameters, which are never stored.
         && (value.is_some() || parameters::managed(name).is_some())
     {

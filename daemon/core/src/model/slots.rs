@@ -13,14 +13,14 @@ use super::epoch::Epoch;
 use super::lsn::Lsn;
 
 /// The name prefix reserved for members' slots.
-pub const OF_MEMBERS: &str = "clusterd_";
+pub const MEMBER_SLOT_PREFIX: &str = "clusterd_";
 
 /// The output plugins allowed in settings, sorted. A plugin is a library, and arbitrary libraries
 /// must not be configurable over the network; these only decode WAL.
 const PLUGINS: [&str; 4] = ["decoderbufs", "pgoutput", "test_decoding", "wal2json"];
 
 /// Maximum number of permanent slots. Each retains WAL, and PostgreSQL allows ten slots by default.
-pub const MOST_SLOTS: usize = 64;
+pub const MAX_SLOTS: usize = 64;
 
 /// The definition of a permanent slot.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -87,8 +87,8 @@ pub fn name_problem(name: &str) -> Option<String> {
              underscores)"
         ));
     }
-    name.starts_with(OF_MEMBERS).then(|| {
-        format!("the prefix {OF_MEMBERS} is reserved for members' slots (use another name)")
+    name.starts_with(MEMBER_SLOT_PREFIX).then(|| {
+        format!("the prefix {MEMBER_SLOT_PREFIX} is reserved for members' slots (use another name)")
     })
 }
 
@@ -98,15 +98,15 @@ pub(in crate::model) fn problems(slots: &BTreeMap<String, PermanentSlot>) -> Vec
         .keys()
         .filter_map(|name| Some(format!("slots.{name}: {}", name_problem(name)?)));
     let mut messages: Vec<String> = named.collect();
-    if slots.len() > MOST_SLOTS {
-        messages.push(format!("slots: too many (at most {MOST_SLOTS})"));
+    if slots.len() > MAX_SLOTS {
+        messages.push(format!("slots: too many (at most {MAX_SLOTS})"));
     }
     messages
 }
 
 /// A slot observed on a server. Sessions' temporary slots are ignored.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct FoundSlot {
+pub struct ObservedSlot {
     /// The slot name.
     pub name: String,
     /// The database and output plugin of a logical slot.
@@ -136,9 +136,9 @@ pub struct FoundSlot {
     pub state: Option<String>,
 }
 
-impl FoundSlot {
+impl ObservedSlot {
     /// Whether the slot's type, database and plugin match the definition, regardless of its health.
-    pub fn is_same(&self, wanted: &PermanentSlot) -> bool {
+    pub fn matches_definition(&self, wanted: &PermanentSlot) -> bool {
         match (wanted, &self.logical) {
             (PermanentSlot::Physical, None) => true,
             (PermanentSlot::Logical { database, plugin }, Some((slot_database, slot_plugin))) => {
@@ -181,11 +181,11 @@ pub struct SlotReport {
 }
 
 /// A member's own records about permanent slots, which survive daemon restarts.
-pub type KnownSlots = BTreeMap<String, KnownSlot>;
+pub type SlotRecords = BTreeMap<String, SlotRecord>;
 
 /// A member's record about one permanent slot.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct KnownSlot {
+pub struct SlotRecord {
     /// The settings revision that defines the slot. Only a newer revision may drop it.
     pub revision: u64,
     /// Whether the slot has existed on a primary. If it is then lost, recreating it would hide the

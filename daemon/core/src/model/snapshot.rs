@@ -10,14 +10,14 @@ use std::str::FromStr;
 use serde::{Deserialize, Serialize};
 
 use super::epoch::{Epoch, Generation};
-use super::ids::{BadName, ClusterId, Incarnation, MemberName, NodeId};
+use super::ids::{InvalidName, ClusterId, Incarnation, MemberName, NodeId};
 use super::lsn::Lsn;
 use super::member::{Addresses, MemberKind};
 use super::settings::Settings;
 use super::timeline::TimelineId;
 
 /// Number of snapshots kept in the catalog.
-pub const SNAPSHOTS_REMEMBERED: usize = 20;
+pub const SNAPSHOTS_KEPT: usize = 20;
 /// Number of most recent snapshot files that a member keeps. Each is as large as the compressed
 /// database and is stored on the daemon's disk.
 pub const FILES_KEPT: usize = 2;
@@ -49,15 +49,15 @@ impl SnapshotId {
 }
 
 impl FromStr for SnapshotId {
-    type Err = BadName;
+    type Err = InvalidName;
 
-    fn from_str(text: &str) -> Result<Self, BadName> {
+    fn from_str(text: &str) -> Result<Self, InvalidName> {
         let lengths: Vec<usize> = text.split('-').map(str::len).collect();
         let is_hex = |c: char| c == '-' || c.is_ascii_digit() || ('a'..='f').contains(&c);
         if lengths == [8, 4, 4, 4, 12] && text.chars().all(is_hex) {
             return Ok(Self(text.to_owned()));
         }
-        Err(BadName {
+        Err(InvalidName {
             text: text.to_owned(),
             what: "snapshot UUID",
             expected: "32 lower-case hexadecimal digits as 8-4-4-4-12",
@@ -66,9 +66,9 @@ impl FromStr for SnapshotId {
 }
 
 impl TryFrom<String> for SnapshotId {
-    type Error = BadName;
+    type Error = InvalidName;
 
-    fn try_from(text: String) -> Result<Self, BadName> {
+    fn try_from(text: String) -> Result<Self, InvalidName> {
         text.parse()
     }
 }
@@ -164,7 +164,7 @@ pub enum PartStatus {
 
 impl PartStatus {
     /// The name used in the API.
-    pub fn word(self) -> &'static str {
+    pub fn as_str(self) -> &'static str {
         match self {
             PartStatus::Processing => "processing",
             PartStatus::Completed => "completed",
@@ -201,7 +201,7 @@ pub struct Snapshot {
 }
 
 /// The reason given when a member's part is missing from a snapshot.
-pub const NOT_HEARD: &str = "the member was unreachable while the snapshot was taken";
+pub const MEMBER_UNREACHABLE: &str = "the member was unreachable while the snapshot was taken";
 
 impl Snapshot {
     /// Whether the snapshot is in progress.
@@ -237,7 +237,7 @@ impl Snapshot {
         }
         match &self.stage {
             Stage::Completed(_) if !self.parts.contains_key(member) => {
-                (PartStatus::Missing, Some(NOT_HEARD))
+                (PartStatus::Missing, Some(MEMBER_UNREACHABLE))
             }
             Stage::Processing | Stage::Completed(_) | Stage::Failed { .. } | Stage::Gone { .. } => {
                 self.status()

@@ -10,7 +10,7 @@ use std::str::FromStr;
 use serde::{Deserialize, Serialize};
 
 use super::MemberName;
-use super::state::{ClusterState, Reign};
+use super::state::{ClusterState, EpochState};
 
 /// The placeholder member name for the remote primary. No member of a standby cluster may use it.
 pub const REMOTE: &str = "remote-primary";
@@ -104,13 +104,13 @@ impl FromStr for RemotePrimary {
 
 impl ClusterState {
     /// The standby leader. `None` if this is not a standby cluster or none has been chosen yet.
-    pub fn leader_of_standbys(&self) -> Option<&MemberName> {
+    pub fn current_standby_leader(&self) -> Option<&MemberName> {
         self.settings.standby_cluster.as_ref()?;
         self.standby_leader.as_ref()
     }
 
     /// The latest epoch's state, or `None` if the cluster has since followed a remote primary.
-    pub fn own_reign(&self) -> Option<&Reign> {
+    pub fn own_epoch_state(&self) -> Option<&EpochState> {
         self.reign
             .as_ref()
             .filter(|_| self.standby_leader.is_none())

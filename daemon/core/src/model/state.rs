@@ -7,22 +7,22 @@ use serde::{Deserialize, Serialize};
 
 use super::archive_only;
 use super::backup_run::BackupRun;
-use super::bypass::Bypass;
+use super::bypass::SyncBypass;
 use super::cascade;
 use super::catalogue::CataloguedBackup;
 use super::delayed;
 use super::epoch::{Epoch, Generation};
-use super::ids::{ClusterId, ClusterName, Incarnation, MemberName, NodeId, RequestId, RuleId};
+use super::ids::{ClusterId, ClusterName, Incarnation, MemberName, NodeId, RequestId, SyncQuorumId};
 use super::integrity::IntegrityState;
 use super::ledger::Ledger;
 use super::lsn::Lsn;
 use super::maintenance::Maintenance;
 use super::member::{Member, MemberKind, Tags};
-use super::missing::MissingTold;
+use super::missing::MissingMembers;
 use super::request::Request;
-use super::restore::{Restore, Trunk};
-use super::rule::Rule;
-use super::schedule::{Schedule, Slot};
+use super::restore::{Restore, GenerationLineage};
+use super::rule::SyncQuorum;
+use super::schedule::{Schedule, ScheduleSlot};
 use super::settings::Settings;
 use super::snapshot::{Origin, Snapshot, SnapshotId};
 use super::timeline::TimelineId;
@@ -61,7 +61,7 @@ pub enum Phase {
 /// The state of the latest epoch: its primary, timeline and phase.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Reign {
+pub struct EpochState {
     /// The epoch number.
     pub epoch: Epoch,
     /// The member that may be primary.
@@ -171,14 +171,14 @@ pub struct ClusterState {
     /// The member that creates or supplies the initial data directory.
     pub initializer: Option<MemberName>,
     /// The state of the latest epoch.
-    pub reign: Option<Reign>,
+    pub reign: Option<EpochState>,
     /// The timeline ledger.
     pub ledger: Ledger,
     /// The live sync quorums: those under which commits may have been acknowledged that no later
     /// quorum is known to have flushed.
-    pub live_rules: Vec<Rule>,
+    pub live_rules: Vec<SyncQuorum>,
     /// The latest allocated sync quorum id.
-    pub last_rule: RuleId,
+    pub last_rule: SyncQuorumId,
     /// The failover candidate that is fetching WAL from a more advanced member before its grant.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fast_forward: Option<FastForward>,
@@ -208,11 +208,11 @@ pub struct ClusterState {
     pub catalogue: Vec<CataloguedBackup>,
     /// The synchronous replication bypasses last recorded in the history.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub bypass: Option<Bypass>,
+    pub bypass: Option<SyncBypass>,
     /// The members that a failover is waiting for, as last recorded in the history. `None` if no
     /// failover is blocked.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub missing_told: Option<MissingTold>,
+    pub missing_told: Option<MissingMembers>,
     /// The snapshot this cluster was restored from.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub origin: Option<Origin>,
@@ -225,7 +225,7 @@ pub struct ClusterState {
     pub standby_leader: Option<MemberName>,
     /// Which WAL belongs to the current generation. `None` means all WAL in the ledger.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub trunk: Option<Trunk>,
+    pub trunk: Option<GenerationLineage>,
     /// Scrub requests and confirmed corruption.
     #[serde(default, skip_serializing_if = "IntegrityState::is_empty")]
     pub integrity: IntegrityState,
@@ -238,24 +238,24 @@ impl ClusterState {
     }
 
     /// The latest epoch's state, if its lease can still be renewed.
-    pub fn granted(&self) -> Option<&Reign> {
+    pub fn granted(&self) -> Option<&EpochState> {
         self.reign
             .as_ref()
             .filter(|reign| reign.phase == Phase::Granted)
     }
 
     /// Whether the initial data directory exists but no epoch has ever been granted.
-    pub fn begins(&self) -> bool {
+    pub fn awaits_first_grant(&self) -> bool {
         self.system_identifier.is_some() && self.reign.is_none() && self.ledger.entries.is_empty()
     }
 
     /// The epoch whose primary standbys may follow: it is granted and promoted.
-    pub fn followable(&self) -> Option<&Reign> {
+    pub fn followable(&self) -> Option<&EpochState> {
         self.granted().filter(|reign| reign.fork.is_some())
     }
 
     /// The latest activated sync quorum. `None` while no primary accepts clients.
-    pub fn activated_rule(&self) -> Option<&Rule> {
+    pub fn activated_quorum(&self) -> Option<&SyncQuorum> {
         let reign = self.granted().filter(|reign| reign.is_activated)?;
         // Activation removes all older quorums, and proposals come after it in the list.
         let mut live = self.live_rules.iter();
@@ -295,17 +295,17 @@ impl ClusterState {
 
     /// A member's effective tags: the announced tags with run-time settings, replication
     /// restrictions and maintenance mode applied.
-    pub fn tags_in_force(&self, name: &MemberName, announced: &Tags) -> Tags {
+    pub fn effective_tags(&self, name: &MemberName, announced: &Tags) -> Tags {
         let tags = match self.settings.members.get(name) {
-            Some(overrides) => overrides.over(announced),
+            Some(overrides) => overrides.effective_tags(announced),
             None => announced.clone(),
         };
-        let tags = match delayed::of(&self.settings, name) {
-            Some(delay) => delayed::over(tags, delay),
-            None => archive_only::over(cascade::over(tags)),
+        let tags = match delayed::apply_delay(&self.settings, name) {
+            Some(delay) => delayed::effective_tags(tags, delay),
+            None => archive_only::effective_tags(cascade::effective_tags(tags)),
         };
         match self.maintenance.contains_key(name) {
-            true => Maintenance::over(&tags),
+            true => Maintenance::effective_tags(&tags),
             false => tags,
         }
     }
@@ -314,7 +314,7 @@ impl ClusterState {
     pub fn never_promoted(&self, name: &MemberName) -> Option<&'static str> {
         match self.tags_of(name).priority() {
             0 if self.maintenance.contains_key(name) => Some("is in maintenance"),
-            0 if delayed::of(&self.settings, name).is_some() => Some(
+            0 if delayed::apply_delay(&self.settings, name).is_some() => Some(
                 "is a delayed standby (remove the delay with `settings set --member NAME \
                  apply_delay=`)",
             ),
@@ -328,7 +328,7 @@ impl ClusterState {
     pub fn tags_of(&self, name: &MemberName) -> Tags {
         let member = self.members.get(name);
         member.map_or_else(Tags::default, |member| {
-            self.tags_in_force(name, &member.tags)
+            self.effective_tags(name, &member.tags)
         })
     }
 
@@ -336,14 +336,14 @@ impl ClusterState {
     pub fn sync_priority(&self, name: &MemberName) -> u32 {
         let member = self.members.get(name);
         member.map_or(0, |member| {
-            self.tags_in_force(name, &member.tags).sync_priority()
+            self.effective_tags(name, &member.tags).sync_priority()
         })
     }
 
     /// Whether the member's server may be stopped: it is in no live sync quorum in which another
     /// standby could take its place.
-    pub fn is_spared(&self, name: &MemberName) -> bool {
-        let needs_no_other = |rule: &Rule| rule.set.len() as u64 <= u64::from(rule.k);
+    pub fn can_stop_standby(&self, name: &MemberName) -> bool {
+        let needs_no_other = |rule: &SyncQuorum| rule.set.len() as u64 <= u64::from(rule.k);
         let mut rules = self.live_rules.iter();
         rules.all(|rule| !rule.set.contains_key(name) || needs_no_other(rule))
     }
@@ -356,7 +356,7 @@ impl ClusterState {
     }
 
     /// The schedule in this slot, if any.
-    pub fn scheduled(&self, slot: &Slot) -> Option<&Schedule> {
+    pub fn scheduled(&self, slot: &ScheduleSlot) -> Option<&Schedule> {
         let mut all = self.schedules.iter();
         all.find(|schedule| schedule.work.slot() == *slot)
     }
@@ -371,7 +371,7 @@ impl ClusterState {
     /// The next request that this member must execute.
     pub fn next_request_of(&self, name: &MemberName) -> Option<&Request> {
         let mut open = self.open_requests().into_iter();
-        open.find(|request| request.kind.carried_out_by() == Some(name))
+        open.find(|request| request.kind.executor() == Some(name))
     }
 
     /// The longest lease that may be outstanding: the longer of the current and the previous

@@ -8,23 +8,23 @@ use std::path::{Path, PathBuf};
 
 /// The prefix of clusterd's entries in PostgreSQL's directories. Base backups skip such entries,
 /// and pg_rewind removes them.
-pub const INSIDE: &str = "pgsql_tmp_clusterd_";
+pub const WORK_DIR_PREFIX: &str = "pgsql_tmp_clusterd_";
 
 /// The path of the working directory with this suffix inside a tablespace directory.
-pub fn within(tablespace_dir: &Path, suffix: &str) -> PathBuf {
-    tablespace_dir.join(format!("{INSIDE}{suffix}"))
+pub fn work_dir(tablespace_dir: &Path, suffix: &str) -> PathBuf {
+    tablespace_dir.join(format!("{WORK_DIR_PREFIX}{suffix}"))
 }
 
 /// The tablespace directory that contains `path`, if `path` is its working directory with this
 /// suffix.
-pub fn home_of<'a>(path: &'a Path, suffix: &str) -> Option<&'a Path> {
+pub fn tablespace_of<'a>(path: &'a Path, suffix: &str) -> Option<&'a Path> {
     let tablespace_dir = path.parent()?;
-    (within(tablespace_dir, suffix) == path).then_some(tablespace_dir)
+    (work_dir(tablespace_dir, suffix) == path).then_some(tablespace_dir)
 }
 
 /// Whether an entry with this name can be ignored when checking that a directory is empty.
-pub fn is_no_data(name: &str) -> bool {
-    name == "lost+found" || name.starts_with(INSIDE)
+pub fn is_ignorable(name: &str) -> bool {
+    name == "lost+found" || name.starts_with(WORK_DIR_PREFIX)
 }
 
 /// Formats a tablespace mapping as `OLDDIR=NEWDIR`, the syntax of PostgreSQL's tools.
@@ -38,7 +38,7 @@ pub fn mapping(old_dir: &Path, new_dir: &Path) -> String {
 /// # Errors
 ///
 /// The text does not consist of two absolute paths.
-pub fn read_mapping(text: &str) -> Result<(PathBuf, PathBuf), String> {
+pub fn parse_mapping(text: &str) -> Result<(PathBuf, PathBuf), String> {
     let is_separator = |at: &usize| text.as_bytes()[..*at].last() != Some(&b'\\');
     let separator = text
         .match_indices('=')
@@ -62,10 +62,10 @@ mod tests {
     #[test]
     fn what_lies_within_is_known_by_its_word() {
         let tablespace_dir = Path::new("/mnt/fast");
-        let aside = within(tablespace_dir, "aside");
-        assert_eq!(home_of(&aside, "aside"), Some(tablespace_dir));
-        assert_eq!(home_of(&aside, "clone"), None);
-        assert_eq!(home_of(tablespace_dir, "aside"), None);
+        let aside = work_dir(tablespace_dir, "aside");
+        assert_eq!(tablespace_of(&aside, "aside"), Some(tablespace_dir));
+        assert_eq!(tablespace_of(&aside, "clone"), None);
+        assert_eq!(tablespace_of(tablespace_dir, "aside"), None);
     }
 
     #[test]
@@ -74,9 +74,9 @@ mod tests {
         let text = mapping(old_dir, new_dir);
         assert_eq!(text, "/a\\=b/c=/srv/x\\=y");
         assert_eq!(
-            read_mapping(&text),
+            parse_mapping(&text),
             Ok((old_dir.to_owned(), new_dir.to_owned()))
         );
-        assert!(read_mapping("/a").is_err() && read_mapping("/a=b").is_err());
+        assert!(parse_mapping("/a").is_err() && parse_mapping("/a=b").is_err());
     }
 }

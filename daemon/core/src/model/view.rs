@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use super::epoch::Epoch;
 use super::ids::{Incarnation, MemberName, NodeId};
-use super::lease::{Holder, LeaseTimes, Moment};
-use super::member::{Busy, Health, MemberReport};
+use super::lease::{Holder, LeaseTimes, BootTime};
+use super::member::{LongOperation, Health, MemberReport};
 use super::postgres::PostgresStatus;
 use super::state::ClusterState;
 
 /// A member's latest report and its age on the leader's clock.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Seen {
+pub struct ReceivedReport {
     /// The report.
     pub report: MemberReport,
     /// The time since the report arrived.
@@ -29,7 +29,7 @@ pub struct ClusterView<'a> {
     /// The current lease and Raft timing.
     pub times: LeaseTimes,
     /// Each member's latest report. A member is absent if it has not reported to this leader.
-    pub reports: &'a BTreeMap<MemberName, Seen>,
+    pub reports: &'a BTreeMap<MemberName, ReceivedReport>,
     /// How long this process has been leader.
     pub leading_for: Duration,
     /// The time since the latest of: process start, becoming leader, and the last confirmed
@@ -68,7 +68,7 @@ impl<'a> ClusterView<'a> {
     pub fn settled(
         me: NodeId,
         state: &'a ClusterState,
-        reports: &'a BTreeMap<MemberName, Seen>,
+        reports: &'a BTreeMap<MemberName, ReceivedReport>,
         voters: &'a [NodeId],
         request_ages: &'a BTreeMap<super::ids::RequestId, Duration>,
     ) -> ClusterView<'a> {
@@ -132,7 +132,7 @@ pub enum Marker {
 /// The state that a member persists outside PGDATA.
 #[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Durable {
+pub struct DurableState {
     /// The incarnation of its data directory.
     pub incarnation: Option<Incarnation>,
     /// The member never acknowledges WAL from an epoch below this one.
@@ -151,13 +151,13 @@ pub struct Durable {
     pub marker: Option<Marker>,
     /// The data directory kept from before a cluster restore.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub aside: Option<Aside>,
+    pub aside: Option<PreRestoreData>,
 }
 
 /// A pre-restore data directory, kept unchanged next to the one in use.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Aside {
+pub struct PreRestoreData {
     /// The restore that replaced it.
     pub restore: super::ids::RequestId,
     /// Its incarnation, or `None` if the member had no data directory.
@@ -174,10 +174,10 @@ pub struct Aside {
     pub is_returning: bool,
 }
 
-impl Aside {
+impl PreRestoreData {
     /// The restore id, if the directory is intact (no interrupted rewind or clone) and can be used
     /// to undo the restore.
-    pub fn whole(&self) -> Option<&super::ids::RequestId> {
+    pub fn intact_restore_id(&self) -> Option<&super::ids::RequestId> {
         let is_whole = self.marker.is_none() && self.incarnation.is_some();
         is_whole.then_some(&self.restore)
     }
@@ -185,7 +185,7 @@ impl Aside {
 
 /// A clone that failed for lack of disk space.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct NoRoom {
+pub struct InsufficientSpace {
     /// The number of bytes still needed when the clone was aborted.
     pub needs_bytes: u64,
     /// The number of bytes free at that time.
@@ -201,11 +201,11 @@ pub struct NoRoom {
 /// or, if the single-user run had finished, the grant is released and the next epoch starts after
 /// that run's WAL records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Lowering {
+pub struct ParameterLowering {
     /// The epoch in which the server was primary.
     pub epoch: Epoch,
     /// When the server stopped.
-    pub since: Moment,
+    pub since: BootTime,
     /// The progress of the single-user run.
     pub run: LoweringRun,
 }
@@ -231,14 +231,14 @@ pub struct ProcessSet {
     /// Whether the data directory has processes that the guard did not start.
     pub has_foreign: bool,
     /// Whether the guard is responding.
-    pub guard_answers: bool,
+    pub guard_responds: bool,
 }
 
 /// The input of a member's control loop.
 #[derive(Clone, Debug)]
 pub struct MemberView<'a> {
     /// This host's clock.
-    pub now: Moment,
+    pub now: BootTime,
     /// This member's name.
     pub me: &'a MemberName,
     /// Whether this member is a witness, without PostgreSQL.
@@ -248,11 +248,11 @@ pub struct MemberView<'a> {
     /// Whether this process has caught up with a leader's commit index since it started. Until then
     /// the state may predate the restart, and PostgreSQL is neither started nor stopped based on
     /// it.
-    pub truth_is_current: bool,
+    pub state_is_current: bool,
     /// The current lease and Raft timing.
     pub times: LeaseTimes,
     /// The member's persisted state.
-    pub durable: &'a Durable,
+    pub durable: &'a DurableState,
     /// The state of the PostgreSQL server.
     pub postgres: &'a PostgresStatus,
     /// System identifier of the data directory, when it has one.
@@ -264,7 +264,7 @@ pub struct MemberView<'a> {
     /// Probe and check results.
     pub health: &'a Health,
     /// The long-running operation in progress.
-    pub busy: Option<&'a Busy>,
+    pub busy: Option<&'a LongOperation>,
     /// The seal for the current `min_epoch`, once verified.
     pub seal: Option<&'a super::member::SealReport>,
     /// Whether the post-promotion steps are complete: the timeline's fork LSN is known and the
@@ -277,9 +277,9 @@ pub struct MemberView<'a> {
     /// The epoch whose `Release` is being sent to the leader.
     pub releasing: Option<Epoch>,
     /// The epoch that this member abandoned by killing PostgreSQL, and the reason.
-    pub gave_up: Option<&'a (Epoch, String)>,
+    pub abandoned_epoch: Option<&'a (Epoch, String)>,
     /// Set if PostgreSQL was stopped in order to record lower parameter values.
-    pub lowering: Option<&'a Lowering>,
+    pub lowering: Option<&'a ParameterLowering>,
     /// Whether the stopped server's end of WAL could not be read from disk, so recovery must
     /// determine it.
     pub cannot_read_wal: bool,
@@ -290,14 +290,14 @@ pub struct MemberView<'a> {
     /// The flush mark of this incarnation, as known to this or any other member.
     pub high_water: Option<super::lsn::Lsn>,
     /// Set if a recent clone failed for lack of disk space.
-    pub no_room: Option<&'a NoRoom>,
+    pub insufficient_space: Option<&'a InsufficientSpace>,
     /// The standby from which the last clone failed. The next clone uses the primary.
-    pub spent_donor: Option<&'a MemberName>,
+    pub failed_clone_source: Option<&'a MemberName>,
     /// The `replicatefrom` upstream that recently sent no WAL. The member streams from the primary
     /// instead.
-    pub spent_source: Option<&'a MemberName>,
+    pub failed_upstream: Option<&'a MemberName>,
     /// Whether the old data directory may be removed before a clone if both do not fit.
     pub clones_in_place: bool,
     /// All members' reports, as last relayed by the leader.
-    pub reports: &'a BTreeMap<MemberName, Seen>,
+    pub reports: &'a BTreeMap<MemberName, ReceivedReport>,
 }

@@ -15,8 +15,8 @@ mod world;
 
 use std::time::Duration;
 
-use search::{Bounds, Found, Step, search};
-use world::{Content, Wrong};
+use search::{Bounds, SearchResult, Step, search};
+use world::{Quorum, Wrong};
 
 const SMALL: Bounds = Bounds {
     members: 3,
@@ -42,7 +42,7 @@ const RESTARTED: &[Step] = &[
     Step::Grant {
         member: 0,
         among: 0b111,
-        first: Content::nobody(1).with(1, 0).with(2, 0),
+        first: Quorum::empty(1).with(1, 0).with(2, 0),
     },
     Step::Promote {
         member: 0,
@@ -63,7 +63,7 @@ const DEAD_TAIL: &[Step] = &[
     Step::Grant {
         member: 1,
         among: 0b110,
-        first: Content::nobody(1).with(2, 0),
+        first: Quorum::empty(1).with(2, 0),
     },
     Step::Promote {
         member: 1,
@@ -76,13 +76,13 @@ const DEAD_TAIL: &[Step] = &[
     Step::Activate(1),
 ];
 
-fn told(name: &str, bounds: &Bounds, result: &Found) {
+fn print_result(name: &str, bounds: &Bounds, result: &SearchResult) {
     println!(
         "{name}: {} states, {} steps, depth {}, {} cluster states, {:.1?}{}",
         result.states,
         result.edges,
         result.depth,
-        result.truths,
+        result.cluster_states,
         result.took,
         if result.is_complete { ", complete" } else { "" }
     );
@@ -158,7 +158,7 @@ fn no_order_of_steps_loses_a_write_somebody_was_told_of() {
     let limit = Duration::from_secs(600);
     for bounds in USUAL {
         let result = search(*bounds, Wrong::Nothing, 2, limit);
-        told("protocol", bounds, &result);
+        print_result("protocol", bounds, &result);
         assert!(result.counterexample.is_none());
         assert!(result.is_complete, "not finished within {limit:?}");
         reached.extend(result.reached);
@@ -175,7 +175,7 @@ fn no_longer_order_of_steps_does_either() {
     };
     for bounds in DEEP {
         let result = search(*bounds, Wrong::Nothing, 2, limit);
-        told("protocol", bounds, &result);
+        print_result("protocol", bounds, &result);
         assert!(result.counterexample.is_none());
     }
 }
@@ -250,7 +250,7 @@ fn every_mutant_is_caught() {
     assert!(!wanted.is_empty(), "unknown mutant {only:?}");
     for (mutant, bounds) in wanted {
         let result = search(bounds, mutant, 2, Duration::from_secs(120));
-        told(&format!("{mutant:?}"), &bounds, &result);
+        print_result(&format!("{mutant:?}"), &bounds, &result);
         let Some((property, steps)) = &result.counterexample else {
             panic!("{mutant:?} is not caught");
         };

@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use cluster_core::model::Lsn;
 use cluster_core::model::ledger::Relation;
-use cluster_core::model::rule::counts_for;
+use cluster_core::model::rule::has_flushed;
 use stateright::{Checker, HasDiscoveries, Model, Property};
 
-use crate::truths::{Change, Truth, Truths, timeline};
-use crate::world::{Content, MOST, Member, World, Wrong};
+use crate::truths::{Change, StateSummary, StateCache, timeline};
+use crate::world::{Quorum, MAX_MEMBERS, Member, World, Wrong};
 
 /// The bounds of a search.
 #[derive(Clone, Copy, Debug)]
@@ -31,10 +31,10 @@ pub struct Bounds {
 }
 
 impl Bounds {
-    fn first(&self) -> Content {
+    fn first(&self) -> Quorum {
         let (k, set) = self.first;
         set.iter()
-            .fold(Content::nobody(k), |rule, member| rule.with(*member, 0))
+            .fold(Quorum::empty(k), |rule, member| rule.with(*member, 0))
     }
 }
 
@@ -56,13 +56,13 @@ pub enum Step {
     Grant {
         member: usize,
         among: u8,
-        first: Content,
+        first: Quorum,
     },
     Promote {
         member: usize,
         epoch: u8,
     },
-    Propose(Content),
+    Propose(Quorum),
     SetRule {
         member: usize,
         id: u8,
@@ -89,21 +89,21 @@ pub enum Step {
 
 pub struct Search {
     pub bounds: Bounds,
-    pub wrong: Wrong,
-    pub truths: Truths,
+    pub mutant: Wrong,
+    pub states: StateCache,
 }
 
 impl Search {
     pub fn new(bounds: Bounds, mutant: Wrong) -> Search {
         Search {
             bounds,
-            wrong: mutant,
-            truths: Truths::new(bounds.members, bounds.first(), mutant),
+            mutant,
+            states: StateCache::new(bounds.members, bounds.first(), mutant),
         }
     }
 
-    fn is_on_line(&self, cluster: &Truth, member: &Member, epoch: u8) -> bool {
-        if self.wrong == Wrong::NameBeforeProvenance {
+    fn is_in_history(&self, cluster: &StateSummary, member: &Member, epoch: u8) -> bool {
+        if self.mutant == Wrong::NameBeforeProvenance {
             return true;
         }
         let end = Lsn(u64::from(member.wal.len()));
@@ -111,11 +111,11 @@ impl Search {
             .state
             .ledger
             .relation(timeline(member.wal.line()), end, timeline(epoch))
-            == Relation::OnLine
+            == Relation::InHistory
     }
 
     /// Returns every sync quorum over the other members: empty, or `k` of a set of at least `k`.
-    fn contents(&self, world: &World, primary: usize, among: u8) -> Vec<Content> {
+    fn quorums(&self, world: &World, primary: usize, among: u8) -> Vec<Quorum> {
         let mut quorums = Vec::new();
         for mask in 0..1_u8 << self.bounds.members {
             if mask & 1 << primary != 0 || mask & among != mask {
@@ -130,8 +130,8 @@ impl Search {
                 if is_valid {
                     let rule = (0..self.bounds.members)
                         .filter(|member| mask & 1 << member != 0)
-                        .fold(Content::nobody(*k), |rule, member| {
-                            rule.with(member, world.members[member].life)
+                        .fold(Quorum::empty(*k), |rule, member| {
+                            rule.with(member, world.members[member].incarnation)
                         });
                     quorums.push(rule);
                 }
@@ -140,16 +140,16 @@ impl Search {
         quorums
     }
 
-    fn standby_steps(&self, world: &World, cluster: &Truth, at: usize, steps: &mut Vec<Step>) {
+    fn standby_steps(&self, world: &World, cluster: &StateSummary, at: usize, steps: &mut Vec<Step>) {
         let node = &world.members[at];
         let others = (0..self.bounds.members).filter(|other| *other != at);
         for to in others.clone() {
-            let Some(epoch) = world.members[to].reign else {
+            let Some(epoch) = world.members[to].primary_epoch else {
                 continue;
             };
             let is_new = node.follows != Some((to as u8, epoch));
-            let has_fork = cluster.reign(epoch).is_some_and(|reign| reign.4);
-            if is_new && node.promise <= epoch && has_fork && self.is_on_line(cluster, node, epoch)
+            let has_fork = cluster.epoch_entry(epoch).is_some_and(|reign| reign.4);
+            if is_new && node.promise <= epoch && has_fork && self.is_in_history(cluster, node, epoch)
             {
                 steps.push(Step::Attach { member: at, to });
             }
@@ -165,7 +165,7 @@ impl Search {
                 steps.push(Step::Promote { member: at, epoch });
             }
         }
-        if self.wrong == Wrong::GrantReused
+        if self.mutant == Wrong::GrantReused
             && node.used == cluster.epoch
             && self.may_promote(cluster, node, at, node.used)
         {
@@ -192,39 +192,39 @@ impl Search {
         }
     }
 
-    fn may_promote(&self, cluster: &Truth, node: &Member, at: usize, epoch: u8) -> bool {
-        let Some((member, incarnation, parent, start, _)) = cluster.reign(epoch) else {
+    fn may_promote(&self, cluster: &StateSummary, node: &Member, at: usize, epoch: u8) -> bool {
+        let Some((member, incarnation, parent, start, _)) = cluster.epoch_entry(epoch) else {
             return false;
         };
         let is_same_incarnation =
-            node.life == incarnation || self.wrong == Wrong::GrantWithoutIncarnation;
+            node.incarnation == incarnation || self.mutant == Wrong::GrantWithoutIncarnation;
         let is_at_start = node.wal.line() == parent && node.wal.len() == start;
         // These mutants promote at any LSN, because the position check would hide them.
         let skips_check = matches!(
-            self.wrong,
+            self.mutant,
             Wrong::GrantWithoutIncarnation | Wrong::GrantReused
         );
         member == at && is_same_incarnation && node.promise <= epoch && (is_at_start || skips_check)
     }
 
-    fn sealing_steps(&self, world: &World, cluster: &Truth, steps: &mut Vec<Step>) {
+    fn sealing_steps(&self, world: &World, cluster: &StateSummary, steps: &mut Vec<Step>) {
         let target = cluster.epoch + 1;
         let members = 0..self.bounds.members;
         for at in members.clone() {
             let node = &world.members[at];
-            if node.reign.is_some() && self.wrong != Wrong::RunningPrimarySeals {
+            if node.primary_epoch.is_some() && self.mutant != Wrong::RunningPrimarySeals {
                 continue;
             }
             if node.promise < target {
                 steps.push(Step::Promise(at));
-            } else if world.held[at] != Some(world.held_of(at, target))
-                && self.wrong != Wrong::ReportReused
-                || world.held[at].is_none()
+            } else if world.seals[at] != Some(world.seal_of(at, target))
+                && self.mutant != Wrong::ReportReused
+                || world.seals[at].is_none()
             {
                 steps.push(Step::Report(at));
             }
             let has_sealed =
-                |index: usize| world.held[index].is_some_and(|seal| seal.target == target);
+                |index: usize| world.seals[index].is_some_and(|seal| seal.target == target);
             for from in members.clone().filter(|from| *from != at) {
                 let source = world.members[from].wal;
                 if has_sealed(at)
@@ -240,23 +240,23 @@ impl Search {
     }
 
     /// Adds every grant that the core accepts, for every set of seals that the leader may use.
-    fn grants(&self, world: &World, cluster: &Truth, steps: &mut Vec<Step>) {
-        let seals: u8 = (0..MOST)
-            .filter(|at| world.held[*at].is_some())
+    fn grants(&self, world: &World, cluster: &StateSummary, steps: &mut Vec<Step>) {
+        let seals: u8 = (0..MAX_MEMBERS)
+            .filter(|at| world.seals[*at].is_some())
             .fold(0, |mask, at| mask | 1 << at);
         for member in 0..self.bounds.members {
             if seals & 1 << member == 0 {
                 continue;
             }
-            let mut firsts = self.contents(world, member, seals);
-            firsts.push(Content::nobody(1));
+            let mut firsts = self.quorums(world, member, seals);
+            firsts.push(Quorum::empty(1));
             for first in firsts.into_iter().filter(|first| first.k() > 0) {
                 let among = (1..1_u8 << self.bounds.members)
                     .rev()
                     .filter(|among| among & seals == *among && among & 1 << member != 0)
                     .find(|among| {
                         let change = self.grant(world, member, *among, first, cluster.epoch + 1);
-                        self.truths.after(world.truth, change).is_some()
+                        self.states.after(world.cluster_state, change).is_some()
                     });
                 if let Some(among) = among {
                     steps.push(Step::Grant {
@@ -269,13 +269,13 @@ impl Search {
         }
     }
 
-    fn grant(&self, world: &World, member: usize, among: u8, first: Content, epoch: u8) -> Change {
-        let mut sealed = world.held;
+    fn grant(&self, world: &World, member: usize, among: u8, first: Quorum, epoch: u8) -> Change {
+        let mut sealed = world.seals;
         for (at, seal) in sealed.iter_mut().enumerate() {
             if among & 1 << at == 0 {
                 *seal = None;
             }
-            if self.wrong == Wrong::ReportReused
+            if self.mutant == Wrong::ReportReused
                 && let Some(seal) = seal
             {
                 seal.target = epoch;
@@ -291,20 +291,20 @@ impl Search {
     fn primary_steps(
         &self,
         world: &World,
-        cluster: &Truth,
+        cluster: &StateSummary,
         at: usize,
         epoch: u8,
         steps: &mut Vec<Step>,
     ) {
         let server = &world.members[at].server;
-        if self.wrong == Wrong::DegradesAlone && server.open {
+        if self.mutant == Wrong::DegradesAlone && server.open {
             steps.push(Step::Degrade(at));
         }
         if server.open && world.writes < self.bounds.writes {
             steps.push(Step::Write(at));
         }
         for (id, of, rule) in &cluster.live {
-            let is_older = *id < server.given && self.wrong == Wrong::OlderRuleApplied;
+            let is_older = *id < server.given && self.mutant == Wrong::OlderRuleApplied;
             if *of == epoch && (*id > server.given || is_older) && server.newest != Some(*rule) {
                 steps.push(Step::SetRule {
                     member: at,
@@ -312,7 +312,7 @@ impl Search {
                 });
             }
         }
-        let is_proven = server.evaluated == server.newest && server.x.is_some();
+        let is_proven = server.evaluated == server.newest && server.activation_lsn.is_some();
         if server.newest.is_some() && !is_proven {
             steps.push(Step::InForce(at));
         }
@@ -322,15 +322,15 @@ impl Search {
             return;
         }
         if let Some(change) = self.activation(world, cluster, at)
-            && let Some(after) = self.truths.after(world.truth, change)
-            && after != world.truth
+            && let Some(after) = self.states.after(world.cluster_state, change)
+            && after != world.cluster_state
         {
             steps.push(Step::Activate(at));
         }
         for (id, _, _) in cluster.live.iter().filter(|live| live.1 == epoch) {
-            let was_set = *id <= server.given && self.wrong == Wrong::SetAndWithdrawn;
+            let was_set = *id <= server.given && self.mutant == Wrong::SetAndWithdrawn;
             let change = Change::Withdraw { rule: *id };
-            if (*id > server.given || was_set) && self.truths.after(world.truth, change).is_some() {
+            if (*id > server.given || was_set) && self.states.after(world.cluster_state, change).is_some() {
                 steps.push(Step::Withdraw {
                     member: at,
                     id: *id,
@@ -339,7 +339,7 @@ impl Search {
         }
         if world.changes < self.bounds.changes {
             let newest = cluster.live.last().map(|live| live.2);
-            for rule in self.contents(world, at, 0xF) {
+            for rule in self.quorums(world, at, 0xF) {
                 if newest != Some(rule) {
                     steps.push(Step::Propose(rule));
                 }
@@ -348,7 +348,7 @@ impl Search {
     }
 
     /// Returns the activation that follows from the primary's report on the newest sync quorum.
-    fn activation(&self, world: &World, cluster: &Truth, at: usize) -> Option<Change> {
+    fn activation(&self, world: &World, cluster: &StateSummary, at: usize) -> Option<Change> {
         let node = &world.members[at];
         // The activation LSN belongs to the newest sync quorum that was set. After a `Withdraw`,
         // `given` may be higher.
@@ -357,25 +357,25 @@ impl Search {
                 && live.0 <= node.server.given
                 && Some(live.2) == node.server.newest
         });
-        let (mut rule, mut x) = (set.map_or(0, |live| live.0), node.server.x);
-        if self.wrong == Wrong::OlderRuleApplied {
+        let (mut rule, mut x) = (set.map_or(0, |live| live.0), node.server.activation_lsn);
+        if self.mutant == Wrong::OlderRuleApplied {
             rule = node.server.given;
         }
         let is_first = !cluster.is_activated;
-        let is_premature = self.wrong == Wrong::ActivatedBeforeX && !is_first
-            || self.wrong == Wrong::NoActivationBarrier && is_first;
-        if is_premature && self.wrong == Wrong::NoActivationBarrier {
+        let is_premature = self.mutant == Wrong::ActivatedBeforeX && !is_first
+            || self.mutant == Wrong::NoActivationBarrier && is_first;
+        if is_premature && self.mutant == Wrong::NoActivationBarrier {
             rule = cluster.live.iter().find(|live| live.1 == cluster.epoch)?.0;
             x = Some(node.wal.len());
         }
         let (x, quorum) = (x?, cluster.live.iter().find(|live| live.0 == rule)?.2);
-        let mut by = Content::nobody(0);
+        let mut by = Quorum::empty(0);
         for member in 0..self.bounds.members {
-            if let Some(incarnation) = quorum.life_of(member) {
+            if let Some(incarnation) = quorum.incarnation_of(member) {
                 let flushed = node.server.replies[member][usize::from(incarnation)];
                 let lsn = |position: u8| Lsn(u64::from(position));
-                let counts = counts_for(lsn(x), lsn(flushed), lsn(node.wal.len()));
-                let skips_check = self.wrong == Wrong::NameBeforeProvenance && flushed >= x;
+                let counts = has_flushed(lsn(x), lsn(flushed), lsn(node.wal.len()));
+                let skips_check = self.mutant == Wrong::NameBeforeProvenance && flushed >= x;
                 if counts || is_premature || skips_check {
                     by = by.with(member, incarnation);
                 }
@@ -404,9 +404,9 @@ impl Model for Search {
     }
 
     fn actions(&self, world: &World, steps: &mut Vec<Step>) {
-        let cluster = self.truths.get(world.truth);
+        let cluster = self.states.get(world.cluster_state);
         for at in 0..self.bounds.members {
-            match world.members[at].reign {
+            match world.members[at].primary_epoch {
                 Some(epoch) => self.primary_steps(world, &cluster, at, epoch, steps),
                 None => self.standby_steps(world, &cluster, at, steps),
             }
@@ -421,36 +421,36 @@ impl Model for Search {
     }
 
     fn next_state(&self, before: &World, step: Step) -> Option<World> {
-        let cluster: Arc<Truth> = self.truths.get(before.truth);
+        let cluster: Arc<StateSummary> = self.states.get(before.cluster_state);
         let mut world = before.clone();
         let target = cluster.epoch + 1;
         match step {
             Step::Write(at) => {
                 world.members[at].wal.push(8 + world.writes);
                 world.writes += 1;
-                world.acknowledge(at, self.wrong);
+                world.acknowledge(at, self.mutant);
             }
             Step::Deliver(at) => {
                 let (to, _) = world.members[at].follows?;
                 let end = world.members[at].wal.len() + 1;
                 world.members[at].wal = world.members[usize::from(to)].wal.cut(end);
-                world.reply(to.into(), at, self.wrong);
+                world.reply(to.into(), at, self.mutant);
             }
             Step::Attach { member, to } => {
-                world.members[member].follows = Some((to as u8, world.members[to].reign?));
-                world.reply(to, member, self.wrong);
+                world.members[member].follows = Some((to as u8, world.members[to].primary_epoch?));
+                world.reply(to, member, self.mutant);
             }
-            Step::Revoke => world.truth = self.truths.after(world.truth, Change::Revoke)?,
+            Step::Revoke => world.cluster_state = self.states.after(world.cluster_state, Change::Revoke)?,
             Step::Promise(at) => world.members[at].promise = target,
             Step::Report(at) => {
-                if self.wrong != Wrong::SealedWithReceiver {
+                if self.mutant != Wrong::SealedWithReceiver {
                     world.members[at].follows = None;
                 }
-                world.held[at] = Some(world.held_of(at, target));
+                world.seals[at] = Some(world.seal_of(at, target));
             }
             Step::FastForward { member, from } => {
                 world.members[member].wal = world.members[from].wal;
-                world.held[member] = None;
+                world.seals[member] = None;
             }
             Step::Grant {
                 member,
@@ -458,9 +458,9 @@ impl Model for Search {
                 first,
             } => {
                 let change = self.grant(before, member, among, first, target);
-                world.truth = self.truths.after(world.truth, change)?;
-                if self.wrong != Wrong::ReportReused {
-                    world.held = [None; MOST];
+                world.cluster_state = self.states.after(world.cluster_state, change)?;
+                if self.mutant != Wrong::ReportReused {
+                    world.seals = [None; MAX_MEMBERS];
                 }
             }
             Step::Promote { member, epoch } => {
@@ -471,53 +471,53 @@ impl Model for Search {
                     epoch,
                     fork,
                 };
-                world.truth = self
-                    .truths
-                    .after(world.truth, change)
-                    .unwrap_or(world.truth);
+                world.cluster_state = self
+                    .states
+                    .after(world.cluster_state, change)
+                    .unwrap_or(world.cluster_state);
             }
             Step::Propose(rule) => {
                 world.changes += 1;
-                world.truth = self.truths.after(world.truth, Change::Propose(rule))?;
+                world.cluster_state = self.states.after(world.cluster_state, Change::Propose(rule))?;
             }
             Step::SetRule { member, id } => {
                 let rule = cluster.live.iter().find(|live| live.0 == id)?.2;
-                let keeps = (self.wrong == Wrong::OlderRuleApplied).then_some((
+                let keeps = (self.mutant == Wrong::OlderRuleApplied).then_some((
                     world.members[member].server.given,
-                    world.members[member].server.x,
+                    world.members[member].server.activation_lsn,
                 ));
-                world.set_rule(member, id, rule, self.wrong);
+                world.set_rule(member, id, rule, self.mutant);
                 // The leader still holds the activation LSN of the newer sync quorum.
                 if let Some((given, x)) = keeps.filter(|(given, _)| *given > id) {
                     world.members[member].server.given = given;
-                    world.members[member].server.x = x;
+                    world.members[member].server.activation_lsn = x;
                 }
             }
             Step::InForce(at) => world.in_force(at),
             Step::Activate(at) => {
                 let change = self.activation(before, &cluster, at)?;
-                world.truth = self.truths.after(world.truth, change)?;
+                world.cluster_state = self.states.after(world.cluster_state, change)?;
                 world.members[at].server.open = true;
                 // From now on clients can read all of its WAL, whether or not it was acknowledged.
                 if !cluster.is_activated {
                     let wal = world.members[at].wal;
-                    world.told |= wal.writes(wal.len());
+                    world.visible |= wal.writes(wal.len());
                 }
             }
             Step::Withdraw { member, id } => {
                 let server = &mut world.members[member].server;
                 server.given = server.given.max(id);
-                world.truth = self
-                    .truths
-                    .after(world.truth, Change::Withdraw { rule: id })?;
+                world.cluster_state = self
+                    .states
+                    .after(world.cluster_state, Change::Withdraw { rule: id })?;
             }
             Step::Stop(at) => world.stop(at),
             Step::Degrade(at) => {
-                world.members[at].server.evaluated = Some(Content::nobody(0));
-                world.acknowledge(at, self.wrong);
+                world.members[at].server.evaluated = Some(Quorum::empty(0));
+                world.acknowledge(at, self.mutant);
             }
-            Step::Clone { member, from } => self.renew(&mut world, member, from, false)?,
-            Step::Rewind { member, from } => self.renew(&mut world, member, from, true)?,
+            Step::Clone { member, from } => self.replace_data(&mut world, member, from, false)?,
+            Step::Rewind { member, from } => self.replace_data(&mut world, member, from, true)?,
         }
         Some(world)
     }
@@ -525,11 +525,11 @@ impl Model for Search {
     fn properties(&self) -> Vec<Property<Search>> {
         vec![
             Property::always("no visible write is lost", |search: &Search, world| {
-                search.has_all_told(world)
+                search.has_visible_writes(world)
             }),
             Property::always(
                 "a promoted member has every visible write",
-                |search: &Search, world| search.has_all_told_when_promoted(world),
+                |search: &Search, world| search.has_visible_writes_when_promoted(world),
             ),
             Property::always("a timeline is opened once", |_, world: &World| {
                 !world.is_opened_twice && world.has_one_history()
@@ -547,8 +547,8 @@ impl Model for Search {
                 "a write is acknowledged in a later epoch",
                 |search: &Search, world| {
                     search.serves(world, |cluster| cluster.epoch > 1)
-                        && world.told != 0
-                        && world.told & !world.members[0].wal.writes(u8::MAX) != 0
+                        && world.visible != 0
+                        && world.visible & !world.members[0].wal.writes(u8::MAX) != 0
                 },
             ),
             Property::sometimes(
@@ -565,7 +565,7 @@ impl Model for Search {
                 "a new incarnation is a synchronous standby",
                 |search: &Search, world| {
                     search.serves(world, |cluster| {
-                        (0..MOST).any(|member| cluster.live[0].2.life_of(member) > Some(0))
+                        (0..MAX_MEMBERS).any(|member| cluster.live[0].2.incarnation_of(member) > Some(0))
                     })
                 },
             ),
@@ -574,43 +574,43 @@ impl Model for Search {
 }
 
 impl Search {
-    fn renew(&self, world: &mut World, member: usize, from: usize, is_rewind: bool) -> Option<()> {
-        world.renew(member, from, is_rewind);
-        let incarnation = world.members[member].life;
+    fn replace_data(&self, world: &mut World, member: usize, from: usize, is_rewind: bool) -> Option<()> {
+        world.replace_data(member, from, is_rewind);
+        let incarnation = world.members[member].incarnation;
         let change = Change::Describe {
             member: member as u8,
             life: incarnation,
         };
-        world.truth = self.truths.after(world.truth, change)?;
+        world.cluster_state = self.states.after(world.cluster_state, change)?;
         Some(())
     }
 
     /// Whether there is an activated, open primary and `condition` holds.
-    fn serves(&self, world: &World, condition: impl Fn(&Truth) -> bool) -> bool {
-        let cluster = self.truths.get(world.truth);
+    fn serves(&self, world: &World, condition: impl Fn(&StateSummary) -> bool) -> bool {
+        let cluster = self.states.get(world.cluster_state);
         cluster.is_activated && world.members[cluster.holder].server.open && condition(&cluster)
     }
 
     /// The activated primary of the newest epoch has every write that a client has seen.
-    fn has_all_told(&self, world: &World) -> bool {
-        !self.truths.get(world.truth).is_activated || self.has_all_told_when_promoted(world)
+    fn has_visible_writes(&self, world: &World) -> bool {
+        !self.states.get(world.cluster_state).is_activated || self.has_visible_writes_when_promoted(world)
     }
 
     /// The same property from promotion on, which is stronger and fails sooner.
-    fn has_all_told_when_promoted(&self, world: &World) -> bool {
-        let cluster = self.truths.get(world.truth);
+    fn has_visible_writes_when_promoted(&self, world: &World) -> bool {
+        let cluster = self.states.get(world.cluster_state);
         let primary = &world.members[cluster.holder];
-        primary.reign != Some(cluster.epoch)
-            || world.told & !primary.wal.writes(primary.wal.len()) == 0
+        primary.primary_epoch != Some(cluster.epoch)
+            || world.visible & !primary.wal.writes(primary.wal.len()) == 0
     }
 }
 
 /// The result of a search.
-pub struct Found {
+pub struct SearchResult {
     pub states: usize,
     pub edges: usize,
     pub depth: usize,
-    pub truths: usize,
+    pub cluster_states: usize,
     pub took: Duration,
     pub is_complete: bool,
     /// The situations reached, which show that the search is not vacuous.
@@ -619,7 +619,7 @@ pub struct Found {
     pub counterexample: Option<(&'static str, Vec<Step>)>,
 }
 
-pub fn search(bounds: Bounds, mutant: Wrong, threads: usize, limit: Duration) -> Found {
+pub fn search(bounds: Bounds, mutant: Wrong, threads: usize, limit: Duration) -> SearchResult {
     let begun = std::time::Instant::now();
     let checker = Search::new(bounds, mutant)
         .checker()
@@ -644,11 +644,11 @@ pub fn search(bounds: Bounds, mutant: Wrong, threads: usize, limit: Duration) ->
         }
     }
     reached.sort_unstable();
-    Found {
+    SearchResult {
         states: checker.unique_state_count(),
         edges: checker.state_count(),
         depth: checker.max_depth(),
-        truths: checker.model().truths.count(),
+        cluster_states: checker.model().states.count(),
         is_complete: counterexample.is_none() && took < limit,
         took,
         reached,

@@ -5,17 +5,17 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, RwLock};
 
-use cluster_core::change::command::{COMMAND_VERSION, Founder, Grant};
-use cluster_core::change::{Command, Stamp, apply, invariants};
+use cluster_core::change::command::{COMMAND_VERSION, InitialMember, Grant};
+use cluster_core::change::{Command, StampedCommand, apply, invariants};
 use cluster_core::model::member::SealReport;
 use cluster_core::model::settings::Mode;
 use cluster_core::model::state::Identity;
 use cluster_core::model::{
     Addresses, ClusterId, ClusterState, Epoch, Generation, Incarnation, Lsn, MemberKind,
-    MemberName, NodeId, Phase, Rule, RuleId, Settings, Tags, TimelineId,
+    MemberName, NodeId, Phase, SyncQuorum, SyncQuorumId, Settings, Tags, TimelineId,
 };
 
-use crate::world::{Content, Held, MOST, Wrong};
+use crate::world::{Quorum, ReceivedSeal, MAX_MEMBERS, Wrong};
 
 /// A command that the model can commit. Members are indexes, and sets are packed incarnations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -23,19 +23,19 @@ pub enum Change {
     Revoke,
     Grant {
         member: u8,
-        sealed: [Option<Held>; MOST],
-        first: Content,
+        sealed: [Option<ReceivedSeal>; MAX_MEMBERS],
+        first: Quorum,
     },
     Promoted {
         member: u8,
         epoch: u8,
         fork: u8,
     },
-    Propose(Content),
+    Propose(Quorum),
     Activate {
         rule: u8,
         at: u8,
-        by: Content,
+        by: Quorum,
     },
     Withdraw {
         rule: u8,
@@ -48,25 +48,25 @@ pub enum Change {
 
 /// A cluster state, with the values that the search reads most often.
 #[derive(Debug)]
-pub struct Truth {
+pub struct StateSummary {
     pub state: ClusterState,
     pub epoch: u8,
     pub holder: usize,
     pub is_granted: bool,
     pub is_activated: bool,
     /// The live sync quorums: ID, epoch and content.
-    pub live: Vec<(u8, u8, Content)>,
+    pub live: Vec<(u8, u8, Quorum)>,
 }
 
 /// All cluster states seen so far, by ID.
-pub struct Truths {
-    wrong: Wrong,
-    known: RwLock<Known>,
+pub struct StateCache {
+    mutant: Wrong,
+    interned: RwLock<Interned>,
 }
 
 #[derive(Default)]
-struct Known {
-    truths: Vec<Arc<Truth>>,
+struct Interned {
+    states: Vec<Arc<StateSummary>>,
     numbers: BTreeMap<String, u32>,
     after: BTreeMap<(u32, Change), Option<u32>>,
 }
@@ -76,7 +76,7 @@ pub fn member_name(member: usize) -> MemberName {
 }
 
 fn number_of(name: &MemberName) -> usize {
-    (0..MOST)
+    (0..MAX_MEMBERS)
         .find(|member| member_name(*member) == *name)
         .expect("known member")
 }
@@ -91,27 +91,27 @@ pub fn timeline(epoch: u8) -> TimelineId {
     TimelineId(u32::from(epoch) + 1)
 }
 
-fn set(content: Content) -> BTreeMap<MemberName, Incarnation> {
-    (0..MOST)
+fn set(content: Quorum) -> BTreeMap<MemberName, Incarnation> {
+    (0..MAX_MEMBERS)
         .filter_map(|member| {
-            let ordinal = content.life_of(member)?;
+            let ordinal = content.incarnation_of(member)?;
             Some((member_name(member), incarnation(ordinal)))
         })
         .collect()
 }
 
-fn content(rule: &Rule) -> Content {
-    let mut content = Content::nobody(rule.k as u8);
+fn content(rule: &SyncQuorum) -> Quorum {
+    let mut content = Quorum::empty(rule.k as u8);
     for (name, incarnation_id) in &rule.set {
         content = content.with(number_of(name), (incarnation_id.0 - 1) as u8);
     }
     content
 }
 
-fn seal(member: usize, sealed_at: Held) -> SealReport {
+fn seal(member: usize, sealed_at: ReceivedSeal) -> SealReport {
     SealReport {
         member: member_name(member),
-        incarnation: incarnation(sealed_at.life),
+        incarnation: incarnation(sealed_at.incarnation),
         target: Epoch(u64::from(sealed_at.target)),
         timeline: timeline(sealed_at.line),
         end: Lsn(u64::from(sealed_at.end)),
@@ -120,7 +120,7 @@ fn seal(member: usize, sealed_at: Held) -> SealReport {
 }
 
 fn commit(state: &mut ClusterState, command: Command) -> bool {
-    let stamp = Stamp {
+    let stamp = StampedCommand {
         version: COMMAND_VERSION,
         at_unix_ms: 0,
         command,
@@ -128,12 +128,12 @@ fn commit(state: &mut ClusterState, command: Command) -> bool {
     apply(state, 1, &stamp).is_ok()
 }
 
-impl Truths {
+impl StateCache {
     /// Creates state 0: all members are at the start of epoch 1, with primary `a` and sync quorum
     /// `first`.
-    pub fn new(members: usize, first: Content, mutant: Wrong) -> Truths {
+    pub fn new(members: usize, first: Quorum, mutant: Wrong) -> StateCache {
         let mut state = ClusterState::default();
-        let founders = (0..members).map(|member| Founder {
+        let founders = (0..members).map(|member| InitialMember {
             name: member_name(member),
             node: NodeId(member as u64),
             kind: MemberKind::Database,
@@ -164,10 +164,10 @@ impl Truths {
             system_identifier: 1,
             timeline: TimelineId::FIRST,
         });
-        let mut sealed = [None; MOST];
+        let mut sealed = [None; MAX_MEMBERS];
         for sealed_at in sealed.iter_mut().take(members) {
-            *sealed_at = Some(Held {
-                life: 0,
+            *sealed_at = Some(ReceivedSeal {
+                incarnation: 0,
                 target: 1,
                 line: 0,
                 end: 0,
@@ -176,7 +176,7 @@ impl Truths {
         // A grant cannot have `k` = 0, so a search that starts with it proposes it right
         // afterwards.
         let granted = if first.k() == 0 {
-            Content::nobody(1)
+            Quorum::empty(1)
         } else {
             first
         };
@@ -190,8 +190,8 @@ impl Truths {
         });
         if first.k() == 0 {
             done(Command::Propose {
-                rule: Rule {
-                    id: RuleId(2),
+                rule: SyncQuorum {
+                    id: SyncQuorumId(2),
                     epoch: Epoch(1),
                     k: 0,
                     set: BTreeMap::new(),
@@ -208,45 +208,45 @@ impl Truths {
                 by: set(first),
             }
         ));
-        let mut interned = Known::default();
-        interned.keep(state);
-        Truths {
-            wrong: mutant,
-            known: RwLock::new(interned),
+        let mut interned = Interned::default();
+        interned.intern(state);
+        StateCache {
+            mutant,
+            interned: RwLock::new(interned),
         }
     }
 
-    pub fn get(&self, number: u32) -> Arc<Truth> {
-        let interned = self.known.read().expect("lock is not poisoned");
-        interned.truths[number as usize].clone()
+    pub fn get(&self, number: u32) -> Arc<StateSummary> {
+        let interned = self.interned.read().expect("lock is not poisoned");
+        interned.states[number as usize].clone()
     }
 
     pub fn count(&self) -> usize {
-        self.known
+        self.interned
             .read()
             .expect("lock is not poisoned")
-            .truths
+            .states
             .len()
     }
 
     /// Returns the state after a change, or `None` if `apply` rejects it.
     pub fn after(&self, number: u32, change: Change) -> Option<u32> {
         {
-            let interned = self.known.read().expect("lock is not poisoned");
+            let interned = self.interned.read().expect("lock is not poisoned");
             if let Some(after) = interned.after.get(&(number, change)) {
                 return *after;
             }
         }
         let mut state = self.get(number).state.clone();
         let is_done = self.change(&mut state, change);
-        let mut interned = self.known.write().expect("lock is not poisoned");
+        let mut interned = self.interned.write().expect("lock is not poisoned");
         let after = is_done.then(|| {
             let violations = invariants::check(&state);
             assert!(
-                violations.is_empty() || self.wrong != Wrong::Nothing,
+                violations.is_empty() || self.mutant != Wrong::Nothing,
                 "{violations:?} after {change:?}"
             );
-            interned.keep(state)
+            interned.intern(state)
         });
         interned.after.insert((number, change), after);
         after
@@ -284,7 +284,7 @@ impl Truths {
                 state,
                 Command::Activate {
                     epoch,
-                    rule: RuleId(u64::from(rule)),
+                    rule: SyncQuorumId(u64::from(rule)),
                     at: Lsn(u64::from(at)),
                     by: set(by),
                 },
@@ -293,7 +293,7 @@ impl Truths {
                 state,
                 Command::Withdraw {
                     epoch,
-                    rule: RuleId(u64::from(rule)),
+                    rule: SyncQuorumId(u64::from(rule)),
                 },
             ),
             Change::Describe {
@@ -303,10 +303,10 @@ impl Truths {
         }
     }
 
-    fn proposed(&self, state: &mut ClusterState, content: Content) -> bool {
+    fn proposed(&self, state: &mut ClusterState, content: Quorum) -> bool {
         let epoch = state.epoch();
-        let rule = Rule {
-            id: RuleId(state.last_rule.0 + 1),
+        let rule = SyncQuorum {
+            id: SyncQuorumId(state.last_rule.0 + 1),
             epoch,
             k: u32::from(content.k()),
             set: set(content),
@@ -315,7 +315,7 @@ impl Truths {
         if !commit(state, Command::Propose { rule }) {
             return false;
         }
-        if self.wrong == Wrong::ProposalSupersedes {
+        if self.mutant == Wrong::ProposalSupersedes {
             // Keep only the epoch's first sync quorum and the newest one.
             let first = state
                 .live_rules
@@ -334,12 +334,12 @@ impl Truths {
         &self,
         state: &mut ClusterState,
         member: usize,
-        sealed: [Option<Held>; MOST],
-        first: Content,
+        sealed: [Option<ReceivedSeal>; MAX_MEMBERS],
+        first: Quorum,
     ) -> bool {
         let live = state.live_rules.clone();
         let (oldest, newest) = (live.first().cloned(), live.last().cloned());
-        let one_by_one: Vec<Vec<Rule>> = match self.wrong {
+        let one_by_one: Vec<Vec<SyncQuorum>> = match self.mutant {
             Wrong::OldRuleNotBlocked => vec![newest.into_iter().collect()],
             Wrong::NewRuleNotBlocked => vec![oldest.into_iter().collect()],
             Wrong::NoJointRule => live.iter().map(|rule| vec![rule.clone()]).collect(),
@@ -349,8 +349,8 @@ impl Truths {
         for seen in one_by_one {
             let mut tried = state.clone();
             tried.live_rules = seen;
-            if self.wrong == Wrong::NamesWithoutLife {
-                name_whoever_is_there(&mut tried.live_rules, &sealed);
+            if self.mutant == Wrong::NamesWithoutLife {
+                use_current_incarnations(&mut tried.live_rules, &sealed);
             }
             let grant = grant(&tried, member, self.seen(sealed, member), first);
             if !commit(&mut tried, grant) {
@@ -362,7 +362,7 @@ impl Truths {
         *state = after;
         let given = state.live_rules.pop();
         state.live_rules = live;
-        if self.wrong == Wrong::LiveDroppedAtGrant {
+        if self.mutant == Wrong::LiveDroppedAtGrant {
             state.live_rules.clear();
         }
         state.live_rules.extend(given);
@@ -370,8 +370,8 @@ impl Truths {
     }
 
     /// Returns the seals as the mutant sees them.
-    fn seen(&self, mut sealed: [Option<Held>; MOST], chosen: usize) -> [Option<Held>; MOST] {
-        if self.wrong == Wrong::LsnWithoutTimeline
+    fn seen(&self, mut sealed: [Option<ReceivedSeal>; MAX_MEMBERS], chosen: usize) -> [Option<ReceivedSeal>; MAX_MEMBERS] {
+        if self.mutant == Wrong::LsnWithoutTimeline
             && let Some(line) = sealed[chosen].map(|sealed_at| sealed_at.line)
         {
             for sealed_at in sealed.iter_mut().flatten() {
@@ -383,34 +383,34 @@ impl Truths {
 }
 
 /// Makes each sync quorum refer to its members' current incarnations.
-fn name_whoever_is_there(rules: &mut [Rule], sealed: &[Option<Held>; MOST]) {
+fn use_current_incarnations(rules: &mut [SyncQuorum], sealed: &[Option<ReceivedSeal>; MAX_MEMBERS]) {
     for (name, incarnation_id) in rules.iter_mut().flat_map(|rule| &mut rule.set) {
         *incarnation_id = sealed[number_of(name)]
-            .map_or(*incarnation_id, |sealed_at| incarnation(sealed_at.life));
+            .map_or(*incarnation_id, |sealed_at| incarnation(sealed_at.incarnation));
     }
 }
 
-impl Known {
-    fn keep(&mut self, mut state: ClusterState) -> u32 {
+impl Interned {
+    fn intern(&mut self, mut state: ClusterState) -> u32 {
         // The history would make otherwise equal states differ.
         state.history.clear();
         let text = serde_json::to_string(&state).expect("the state serializes");
-        let next = self.truths.len() as u32;
+        let next = self.states.len() as u32;
         let number = *self.numbers.entry(text).or_insert(next);
         if number == next {
-            self.truths.push(Arc::new(Truth::of(state)));
+            self.states.push(Arc::new(StateSummary::of(state)));
         }
         number
     }
 }
 
-impl Truth {
-    fn of(state: ClusterState) -> Truth {
+impl StateSummary {
+    fn of(state: ClusterState) -> StateSummary {
         let reign = state
             .reign
             .as_ref()
             .expect("an epoch exists from the start");
-        Truth {
+        StateSummary {
             epoch: reign.epoch.0 as u8,
             holder: number_of(&reign.holder),
             is_granted: reign.phase == Phase::Granted,
@@ -426,7 +426,7 @@ impl Truth {
 
     /// Returns an epoch's member, incarnation, parent epoch and start LSN, and whether its fork is
     /// known.
-    pub fn reign(&self, epoch: u8) -> Option<(usize, u8, u8, u8, bool)> {
+    pub fn epoch_entry(&self, epoch: u8) -> Option<(usize, u8, u8, u8, bool)> {
         let entry = self.state.ledger.of_epoch(Epoch(u64::from(epoch)))?;
         Some((
             number_of(&entry.member),
@@ -450,25 +450,25 @@ fn describe(member: usize, ordinal: u8) -> Command {
 fn grant(
     state: &ClusterState,
     member: usize,
-    sealed: [Option<Held>; MOST],
-    first: Content,
+    sealed: [Option<ReceivedSeal>; MAX_MEMBERS],
+    first: Quorum,
 ) -> Command {
     let epoch = state.epoch().next();
     let own = sealed[member].expect("the grantee has sealed");
     Command::Grant(Box::new(Grant {
         epoch,
         member: member_name(member),
-        incarnation: incarnation(own.life),
+        incarnation: incarnation(own.incarnation),
         timeline: state.ledger.highest().next(),
         parent: timeline(own.line),
         start: Lsn(u64::from(own.end)),
-        first_rule: Rule {
-            id: RuleId(state.last_rule.0 + 1),
+        first_rule: SyncQuorum {
+            id: SyncQuorumId(state.last_rule.0 + 1),
             epoch,
             k: u32::from(first.k()),
             set: set(first),
         },
-        sealed: (0..MOST)
+        sealed: (0..MAX_MEMBERS)
             .filter_map(|other| Some(seal(other, sealed[other]?)))
             .collect(),
         live: state.live_rules.iter().map(|rule| rule.id).collect(),

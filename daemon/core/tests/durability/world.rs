@@ -7,9 +7,9 @@
 use std::fmt;
 
 /// Maximum number of members.
-pub const MOST: usize = 4;
+pub const MAX_MEMBERS: usize = 4;
 /// Maximum number of incarnations of a data directory.
-pub const LIVES: usize = 3;
+pub const MAX_INCARNATIONS: usize = 3;
 
 /// A deliberate protocol bug that the search must find.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -61,22 +61,22 @@ pub enum Wrong {
 
 /// A packed sync quorum: `k` and the incarnation of each member in the set.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Content {
+pub struct Quorum {
     k: u8,
     /// Four bits per member: incarnation + 1, or 0 if not in the set.
-    lives: u16,
+    incarnations: u16,
 }
 
-impl Content {
-    pub const fn nobody(k: u8) -> Content {
-        Content { k, lives: 0 }
+impl Quorum {
+    pub const fn empty(k: u8) -> Quorum {
+        Quorum { k, incarnations: 0 }
     }
 
-    pub const fn with(self, member: usize, incarnation: u8) -> Content {
+    pub const fn with(self, member: usize, incarnation: u8) -> Quorum {
         let shift = 4 * member;
-        Content {
+        Quorum {
             k: self.k,
-            lives: self.lives & !(0xF << shift) | (incarnation as u16 + 1) << shift,
+            incarnations: self.incarnations & !(0xF << shift) | (incarnation as u16 + 1) << shift,
         }
     }
 
@@ -84,24 +84,24 @@ impl Content {
         self.k
     }
 
-    pub fn life_of(self, member: usize) -> Option<u8> {
-        let nibble = (self.lives >> (4 * member) & 0xF) as u8;
+    pub fn incarnation_of(self, member: usize) -> Option<u8> {
+        let nibble = (self.incarnations >> (4 * member) & 0xF) as u8;
         nibble.checked_sub(1)
     }
 
     pub fn size(self) -> u8 {
-        (0..MOST)
-            .filter(|member| self.life_of(*member).is_some())
+        (0..MAX_MEMBERS)
+            .filter(|member| self.incarnation_of(*member).is_some())
             .count() as u8
     }
 
     /// Returns what PostgreSQL may apply while walsenders use different settings: the smaller `k`
     /// over both sets.
-    fn mixed(self, other: Content) -> Content {
+    fn mixed(self, other: Quorum) -> Quorum {
         let mut mixed = self;
         mixed.k = self.k.min(other.k);
-        for member in 0..MOST {
-            if let Some(incarnation) = other.life_of(member) {
+        for member in 0..MAX_MEMBERS {
+            if let Some(incarnation) = other.incarnation_of(member) {
                 mixed = mixed.with(member, incarnation);
             }
         }
@@ -109,11 +109,11 @@ impl Content {
     }
 }
 
-impl fmt::Debug for Content {
+impl fmt::Debug for Quorum {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} of [", self.k)?;
-        for member in 0..MOST {
-            if let Some(incarnation) = self.life_of(member) {
+        for member in 0..MAX_MEMBERS {
+            if let Some(incarnation) = self.incarnation_of(member) {
                 write!(f, "{}{incarnation}", ['a', 'b', 'c', 'd'][member])?;
             }
         }
@@ -171,7 +171,7 @@ impl Wal {
     }
 
     /// Returns the position after the promotion record of `epoch`.
-    fn behind(self, epoch: u8) -> u8 {
+    fn after_promotion(self, epoch: u8) -> u8 {
         (0..self.len)
             .find(|position| self.at(*position) == epoch)
             .map_or(0, |position| position + 1)
@@ -203,28 +203,28 @@ impl fmt::Debug for Wal {
 pub struct Server {
     /// The mixture of all sync quorums that walsenders may still be using. `None` blocks all
     /// commits.
-    pub evaluated: Option<Content>,
+    pub evaluated: Option<Quorum>,
     /// The sync quorum set last. `given` is its ID.
-    pub newest: Option<Content>,
+    pub newest: Option<Quorum>,
     pub given: u8,
     /// The activation LSN, read after the newest sync quorum was verified to be in effect.
-    pub x: Option<u8>,
+    pub activation_lsn: Option<u8>,
     /// Clients are admitted.
     pub open: bool,
     /// The highest flush position reported by each incarnation of each member.
-    pub replies: [[u8; LIVES]; MOST],
+    pub replies: [[u8; MAX_INCARNATIONS]; MAX_MEMBERS],
 }
 
 /// One data directory and its server.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Member {
     pub wal: Wal,
-    pub life: u8,
+    pub incarnation: u8,
     /// Durable: no older epoch is acknowledged, and no grant up to `used` is used again.
     pub promise: u8,
     pub used: u8,
     /// The epoch, while the server is out of recovery.
-    pub reign: Option<u8>,
+    pub primary_epoch: Option<u8>,
     pub server: Server,
     /// The WAL receiver's upstream, and the epoch in its application name.
     pub follows: Option<(u8, u8)>,
@@ -232,8 +232,8 @@ pub struct Member {
 
 /// A seal report as stored by the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Held {
-    pub life: u8,
+pub struct ReceivedSeal {
+    pub incarnation: u8,
     pub target: u8,
     /// The epoch of its last timeline.
     pub line: u8,
@@ -244,12 +244,12 @@ pub struct Held {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct World {
     /// The ID of the cluster state.
-    pub truth: u32,
-    pub members: [Member; MOST],
+    pub cluster_state: u32,
+    pub members: [Member; MAX_MEMBERS],
     /// The seals that the leader has received.
-    pub held: [Option<Held>; MOST],
+    pub seals: [Option<ReceivedSeal>; MAX_MEMBERS],
     /// Bit mask of the writes that a client has seen: acknowledged, or readable on an open primary.
-    pub told: u8,
+    pub visible: u8,
     pub writes: u8,
     pub changes: u8,
     pub clones: u8,
@@ -261,32 +261,32 @@ pub struct World {
 impl World {
     /// Returns the initial state: all members are at the start of epoch 1 and follow `a`, which
     /// uses the sync quorum `first`.
-    pub fn first(members: usize, first: Content) -> World {
-        let mut all = [Member::default(); MOST];
+    pub fn first(members: usize, first: Quorum) -> World {
+        let mut all = [Member::default(); MAX_MEMBERS];
         let mut wal = Wal::default();
         wal.push(1);
         for (number, member) in all.iter_mut().enumerate().take(members) {
             member.wal = wal;
             member.follows = (number > 0).then_some((0, 1));
         }
-        all[0].reign = Some(1);
+        all[0].primary_epoch = Some(1);
         all[0].used = 1;
         all[0].server = Server {
             evaluated: Some(first),
             newest: Some(first),
             given: if first.k() == 0 { 2 } else { 1 },
-            x: Some(1),
+            activation_lsn: Some(1),
             open: true,
-            replies: [[0; LIVES]; MOST],
+            replies: [[0; MAX_INCARNATIONS]; MAX_MEMBERS],
         };
         for replies in all[0].server.replies.iter_mut().take(members).skip(1) {
             replies[0] = 1;
         }
         World {
-            truth: 0,
+            cluster_state: 0,
             members: all,
-            held: [None; MOST],
-            told: 0,
+            seals: [None; MAX_MEMBERS],
+            visible: 0,
             writes: 0,
             changes: 0,
             clones: 0,
@@ -295,10 +295,10 @@ impl World {
         }
     }
 
-    pub fn held_of(&self, member: usize, target: u8) -> Held {
+    pub fn seal_of(&self, member: usize, target: u8) -> ReceivedSeal {
         let node = &self.members[member];
-        Held {
-            life: node.life,
+        ReceivedSeal {
+            incarnation: node.incarnation,
             target,
             line: node.wal.line(),
             end: node.wal.len(),
@@ -308,7 +308,7 @@ impl World {
     /// Delivers a flush position to the primary.
     pub fn reply(&mut self, primary: usize, from: usize, mutant: Wrong) {
         let member = &self.members[from];
-        let (incarnation, end) = (usize::from(member.life), member.wal.len());
+        let (incarnation, end) = (usize::from(member.incarnation), member.wal.len());
         let flushed = &mut self.members[primary].server.replies[from][incarnation];
         *flushed = (*flushed).max(end);
         self.acknowledge(primary, mutant);
@@ -317,14 +317,14 @@ impl World {
     /// Marks the writes that PostgreSQL may acknowledge now.
     pub fn acknowledge(&mut self, primary: usize, mutant: Wrong) {
         let member = &self.members[primary];
-        let (Some(epoch), Some(rule)) = (member.reign, member.server.evaluated) else {
+        let (Some(epoch), Some(rule)) = (member.primary_epoch, member.server.evaluated) else {
             return;
         };
         let wal = member.wal;
-        for end in wal.behind(epoch) + 1..=wal.len() {
-            let confirmed: u8 = (0..MOST)
+        for end in wal.after_promotion(epoch) + 1..=wal.len() {
+            let confirmed: u8 = (0..MAX_MEMBERS)
                 .filter(|other| {
-                    rule.life_of(*other).is_some_and(|incarnation| {
+                    rule.incarnation_of(*other).is_some_and(|incarnation| {
                         member.server.replies[*other][usize::from(incarnation)] >= end
                     })
                 })
@@ -338,13 +338,13 @@ impl World {
                 })
                 .sum();
             if confirmed >= rule.k() {
-                self.told |= wal.writes(end) & !wal.writes(end - 1);
+                self.visible |= wal.writes(end) & !wal.writes(end - 1);
             }
         }
     }
 
     /// Sets a sync quorum on the primary. Walsenders mix it with the previous ones.
-    pub fn set_rule(&mut self, primary: usize, id: u8, rule: Content, mutant: Wrong) {
+    pub fn set_rule(&mut self, primary: usize, id: u8, rule: Quorum, mutant: Wrong) {
         let end = self.members[primary].wal.len();
         let server = &mut self.members[primary].server;
         let is_fence = rule.k() > 0 && rule.size() == 0;
@@ -355,7 +355,7 @@ impl World {
         };
         server.newest = Some(rule);
         server.given = id;
-        server.x = (mutant == Wrong::XBeforeInForce).then_some(end);
+        server.activation_lsn = (mutant == Wrong::XBeforeInForce).then_some(end);
         self.acknowledge(primary, mutant);
     }
 
@@ -364,14 +364,14 @@ impl World {
         let end = self.members[primary].wal.len();
         let server = &mut self.members[primary].server;
         server.evaluated = server.newest;
-        server.x = Some(server.x.unwrap_or(end));
+        server.activation_lsn = Some(server.activation_lsn.unwrap_or(end));
     }
 
     pub fn promote(&mut self, member: usize, epoch: u8) {
         let node = &mut self.members[member];
         node.used = epoch;
         node.wal.push(epoch);
-        node.reign = Some(epoch);
+        node.primary_epoch = Some(epoch);
         node.server = Server::default();
         node.follows = None;
         let bit = 1 << epoch;
@@ -381,7 +381,7 @@ impl World {
 
     /// Stops a primary. It restarts in recovery, without an upstream.
     pub fn stop(&mut self, primary: usize) {
-        self.members[primary].reign = None;
+        self.members[primary].primary_epoch = None;
         self.members[primary].server = Server::default();
         for member in &mut self.members {
             if member
@@ -394,7 +394,7 @@ impl World {
     }
 
     /// Clones the data, or rewinds it to the common prefix. Both create a new incarnation.
-    pub fn renew(&mut self, member: usize, from: usize, is_rewind: bool) {
+    pub fn replace_data(&mut self, member: usize, from: usize, is_rewind: bool) {
         let source = self.members[from].wal;
         let node = &mut self.members[member];
         node.wal = if is_rewind {
@@ -402,7 +402,7 @@ impl World {
         } else {
             source
         };
-        node.life += 1;
+        node.incarnation += 1;
         node.follows = None;
         self.clones += 1;
     }

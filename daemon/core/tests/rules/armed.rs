@@ -6,7 +6,7 @@ use cluster_core::model::{Epoch, PostgresStatus};
 
 use crate::cluster::{revoke, serving};
 use crate::decisions::standby;
-use crate::held::acts;
+use crate::held::action_for;
 
 /// The daemon crashes after requesting a promotion, PostgreSQL hangs in it, and the guard's clock
 /// is slow. If the restarted daemon promised the next epoch, the old promotion could still
@@ -21,13 +21,13 @@ fn what_was_armed_for_an_epoch_that_is_over_is_killed_before_anything_is_promise
     };
     let armed = |epoch| ProcessSet {
         armed: epoch,
-        guard_answers: true,
+        guard_responds: true,
         ..ProcessSet::default()
     };
     for postgres in [&unresponsive, &standby(200)] {
-        let action = acts(&state, postgres, &armed(Some(Epoch(1))), None);
+        let action = action_for(&state, postgres, &armed(Some(Epoch(1))), None);
         assert!(matches!(action, Action::Fence { .. }), "{action:?}");
-        let action = acts(&state, postgres, &armed(None), None);
+        let action = action_for(&state, postgres, &armed(None), None);
         assert!(!matches!(action, Action::Fence { .. }), "{action:?}");
     }
 }

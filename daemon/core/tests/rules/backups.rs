@@ -4,13 +4,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use cluster_core::change::{Applied, Command, Rejected, Stamp, apply};
+use cluster_core::change::{Applied, Command, Rejected, StampedCommand, apply};
 use cluster_core::decide::backups::{RETRY_AFTER, scheduled};
-use cluster_core::decide::snapshots::SILENCE_LIMIT;
+use cluster_core::decide::snapshots::UNREACHABLE_LIMIT;
 use cluster_core::decide::{Reason, Verdict};
-use cluster_core::model::backup_run::{self, ATTEMPTS, RUNS_KEPT};
+use cluster_core::model::backup_run::{self, MAX_RUN_ATTEMPTS, RUNS_KEPT};
 use cluster_core::model::catalogue::{BACKUPS_KEPT, CataloguedBackup};
-use cluster_core::model::objectives::{Kept, Objective, objectives};
+use cluster_core::model::objectives::{ObjectiveStatus, Objective, objectives};
 use cluster_core::model::postgres::Follows;
 use cluster_core::model::state::HistoryEntry;
 use cluster_core::model::view::ClusterView;
@@ -19,27 +19,27 @@ use cluster_core::model::{
     RunKind, SettingsChange, TimelineId, Verification,
 };
 
-use crate::cluster::{grant, name, put, revoke, rule, seal};
-use crate::decisions::Look;
+use crate::cluster::{grant, name, commit_grant, revoke, rule, seal};
+use crate::decisions::Fixture;
 
 const HOUR: u64 = 3_600_000;
 /// 2026-11-23 06:00:00 UTC.
 const NOW: u64 = 1_795_413_600_000;
 
 /// A cluster with its leader and wall clock.
-struct Night {
-    look: Look,
+struct BackupFixture {
+    fixture: Fixture,
     leader: NodeId,
     now: u64,
     index: u64,
 }
 
 /// Long enough for every member to have reported.
-const HEARD: Duration = Duration::from_secs(5);
+const ALL_REPORTED: Duration = Duration::from_secs(5);
 
-impl Night {
-    fn new(schedule: &str) -> Night {
-        let mut fixture = Look::new();
+impl BackupFixture {
+    fn new(schedule: &str) -> BackupFixture {
+        let mut fixture = Fixture::new();
         for member in ["a", "b", "c"] {
             let report = fixture.report(member);
             report.health.has_repository = true;
@@ -52,8 +52,8 @@ impl Night {
                 });
             }
         }
-        let mut cluster = Night {
-            look: fixture,
+        let mut cluster = BackupFixture {
+            fixture,
             leader: NodeId(1),
             now: NOW,
             index: 100,
@@ -63,7 +63,7 @@ impl Night {
     }
 
     fn state(&self) -> &ClusterState {
-        &self.look.state
+        &self.fixture.state
     }
 
     fn set(&mut self, schedule: &str) -> Result<Applied, Rejected> {
@@ -80,25 +80,25 @@ impl Night {
 
     fn commit(&mut self, command: Command) -> Result<Applied, Rejected> {
         self.index += 1;
-        let stamp = Stamp {
+        let stamp = StampedCommand {
             version: 1,
             at_unix_ms: self.now,
             command,
         };
-        let before = self.look.state.clone();
-        let done = apply(&mut self.look.state, self.index, &stamp);
+        let before = self.fixture.state.clone();
+        let done = apply(&mut self.fixture.state, self.index, &stamp);
         if done.is_err() {
             assert_eq!(
-                self.look.state, before,
+                self.fixture.state, before,
                 "a rejected command must not change the state"
             );
         }
         done
     }
 
-    fn judge(&self, leading_for: Duration) -> Verdict {
+    fn decide(&self, leading_for: Duration) -> Verdict {
         let ages = BTreeMap::new();
-        let (state, reports) = (&self.look.state, &self.look.reports);
+        let (state, reports) = (&self.fixture.state, &self.fixture.reports);
         let view = ClusterView::settled(self.leader, state, reports, &[], &ages);
         scheduled(&ClusterView {
             leading_for,
@@ -107,19 +107,19 @@ impl Night {
         })
     }
 
-    fn is_quiet(&self) -> bool {
-        self.judge(SILENCE_LIMIT) == Verdict::Pass
+    fn is_idle(&self) -> bool {
+        self.decide(UNREACHABLE_LIMIT) == Verdict::Pass
     }
 
     /// Begins the run that is due and returns the member that takes it.
     fn begins(&mut self) -> MemberName {
-        let new_leader = self.judge(Duration::from_millis(100));
+        let new_leader = self.decide(Duration::from_millis(100));
         assert_eq!(
             new_leader,
             Verdict::Pass,
             "a new leader waits for all reports"
         );
-        let verdict = self.judge(HEARD);
+        let verdict = self.decide(ALL_REPORTED);
         let Verdict::Propose(command, Reason::BackupDue(taker)) = verdict else {
             panic!("expected a run to begin: {verdict:?}");
         };
@@ -185,16 +185,16 @@ fn stored() -> BackupOutcome {
 
 #[test]
 fn the_first_is_taken_at_once_and_each_moment_once_whoever_leads() {
-    let mut cluster = Night::new("daily 02:00");
+    let mut cluster = BackupFixture::new("daily 02:00");
     assert_eq!(
         cluster.begins(),
         name("c"),
         "prefers a standby that is not the leader"
     );
-    assert!(cluster.is_quiet(), "one at a time");
+    assert!(cluster.is_idle(), "one at a time");
     cluster.leader = NodeId(2);
     cluster.now += 20 * HOUR;
-    assert!(cluster.is_quiet(), "the next run waits for this one to end");
+    assert!(cluster.is_idle(), "the next run waits for this one to end");
     cluster.now -= 20 * HOUR;
     cluster.is_stored();
     assert_eq!(
@@ -202,9 +202,9 @@ fn the_first_is_taken_at_once_and_each_moment_once_whoever_leads() {
         Ok(Applied::Unchanged),
         "duplicate report"
     );
-    assert!(cluster.is_quiet(), "this scheduled time is done");
+    assert!(cluster.is_idle(), "this scheduled time is done");
     cluster.now = NOW + 20 * HOUR - 1;
-    assert!(cluster.is_quiet());
+    assert!(cluster.is_idle());
     cluster.now += 1;
     assert_eq!(cluster.begins(), name("b"), "the leader has changed");
     let runs = &cluster.state().backup_runs;
@@ -213,13 +213,13 @@ fn the_first_is_taken_at_once_and_each_moment_once_whoever_leads() {
 
 #[test]
 fn missed_moments_are_made_up_for_once() {
-    let mut cluster = Night::new("every 1h");
+    let mut cluster = BackupFixture::new("every 1h");
     cluster.begins();
     cluster.is_stored();
     cluster.now += 10 * HOUR + 1;
     cluster.begins();
     cluster.is_stored();
-    assert!(cluster.is_quiet(), "ten missed runs are replaced by one");
+    assert!(cluster.is_idle(), "ten missed runs are replaced by one");
     cluster.now += HOUR;
     cluster.begins();
 }
@@ -227,7 +227,7 @@ fn missed_moments_are_made_up_for_once() {
 #[test]
 fn of_moments_of_cron_that_were_missed_only_the_newest_is_made_up_for() {
     // NOW is a Monday, 06:00.
-    let mut cluster = Night::new("30 2 * * mon-fri");
+    let mut cluster = BackupFixture::new("30 2 * * mon-fri");
     cluster.begins();
     cluster.is_stored();
     // There was no leader from Tuesday to Saturday.
@@ -240,29 +240,29 @@ fn of_moments_of_cron_that_were_missed_only_the_newest_is_made_up_for() {
     assert_eq!(runs[1].due_unix_ms, friday);
     let monday = friday + 3 * 24 * HOUR;
     cluster.now = monday - 1;
-    assert!(cluster.is_quiet(), "no runs on the weekend");
+    assert!(cluster.is_idle(), "no runs on the weekend");
     cluster.now = monday;
     cluster.begins();
 }
 
 #[test]
 fn a_clock_that_goes_back_repeats_nothing() {
-    let mut cluster = Night::new("0 * * * *");
+    let mut cluster = BackupFixture::new("0 * * * *");
     cluster.begins();
     cluster.is_stored();
     cluster.now -= HOUR;
-    assert!(cluster.is_quiet(), "a later scheduled time is already done");
+    assert!(cluster.is_idle(), "a later scheduled time is already done");
     cluster.now += HOUR;
-    assert!(cluster.is_quiet());
+    assert!(cluster.is_idle());
     cluster.now += HOUR;
     cluster.begins();
 }
 
 #[test]
 fn a_failed_one_is_tried_again_a_few_times_and_then_with_the_next_moment() {
-    let mut cluster = Night::new("daily 02:00");
+    let mut cluster = BackupFixture::new("daily 02:00");
     let retry = u64::try_from(RETRY_AFTER.as_millis()).expect("short");
-    for attempt in 1..=ATTEMPTS {
+    for attempt in 1..=MAX_RUN_ATTEMPTS {
         cluster.begins();
         assert_eq!(
             cluster.state().backup_runs.last().expect("one").attempt,
@@ -270,10 +270,10 @@ fn a_failed_one_is_tried_again_a_few_times_and_then_with_the_next_moment() {
         );
         cluster.fails();
         cluster.now += retry - 1;
-        assert!(cluster.is_quiet(), "too early");
+        assert!(cluster.is_idle(), "too early");
         cluster.now += 1;
     }
-    assert!(cluster.is_quiet(), "no attempts are left");
+    assert!(cluster.is_idle(), "no attempts are left");
     cluster.now += 24 * HOUR;
     cluster.begins();
     assert_eq!(cluster.state().backup_runs.last().expect("one").attempt, 1);
@@ -281,28 +281,28 @@ fn a_failed_one_is_tried_again_a_few_times_and_then_with_the_next_moment() {
 
 #[test]
 fn one_across_a_change_of_the_primary_does_not_count() {
-    let mut cluster = Night::new("daily 02:00");
+    let mut cluster = BackupFixture::new("daily 02:00");
     cluster.begins();
-    let state = &mut cluster.look.state;
+    let state = &mut cluster.fixture.state;
     revoke(state);
     let sealed = vec![seal("b", 2, 200), seal("c", 2, 200)];
     let next = grant(state, "b", rule(2, 2, 1, &["c"]), sealed);
-    assert_eq!(put(state, next), Ok(Applied::Changed));
+    assert_eq!(commit_grant(state, next), Ok(Applied::Changed));
     cluster.is_stored();
     let run = cluster.state().backup_runs.last().expect("one");
     assert_eq!(run.failed_at(), Some(NOW));
     assert!(cluster.state().stored_backup().is_none());
-    assert!(cluster.is_quiet(), "there is no primary yet");
+    assert!(cluster.is_idle(), "there is no primary yet");
 }
 
 #[test]
 fn a_taker_that_is_gone_gives_it_up_after_a_while_and_not_before() {
-    let mut cluster = Night::new("daily 02:00");
+    let mut cluster = BackupFixture::new("daily 02:00");
     let taker = cluster.begins();
-    cluster.look.reports.remove(&taker);
-    let early = cluster.judge(SILENCE_LIMIT - Duration::from_millis(1));
+    cluster.fixture.reports.remove(&taker);
+    let early = cluster.decide(UNREACHABLE_LIMIT - Duration::from_millis(1));
     assert_eq!(early, Verdict::Pass);
-    let Verdict::Propose(command, reason) = cluster.judge(SILENCE_LIMIT) else {
+    let Verdict::Propose(command, reason) = cluster.decide(UNREACHABLE_LIMIT) else {
         panic!("expected a proposal");
     };
     assert_eq!(reason, Reason::BackupVoid(taker));
@@ -318,16 +318,16 @@ fn a_taker_that_is_gone_gives_it_up_after_a_while_and_not_before() {
 
 #[test]
 fn nobody_is_named_who_cannot_and_the_reason_is_told() {
-    let mut cluster = Night::new("daily 02:00");
+    let mut cluster = BackupFixture::new("daily 02:00");
     for standby in ["b", "c"] {
-        cluster.look.report(standby).health.has_repository = false;
+        cluster.fixture.report(standby).health.has_repository = false;
     }
-    let Verdict::Propose(_, reason) = cluster.judge(HEARD) else {
+    let Verdict::Propose(_, reason) = cluster.decide(ALL_REPORTED) else {
         panic!("expected the primary to take the backup");
     };
     assert_eq!(reason, Reason::BackupDue(name("a")));
-    cluster.look.report("a").health.has_repository = false;
-    let Verdict::Wait(Reason::BackupWaits(message)) = cluster.judge(HEARD) else {
+    cluster.fixture.report("a").health.has_repository = false;
+    let Verdict::Wait(Reason::BackupWaits(message)) = cluster.decide(ALL_REPORTED) else {
         panic!("expected the backup to wait");
     };
     assert!(message.contains("[backup]"), "{message}");
@@ -335,17 +335,17 @@ fn nobody_is_named_who_cannot_and_the_reason_is_told() {
 
 #[test]
 fn nothing_begins_while_paused_or_without_a_schedule() {
-    let mut cluster = Night::new("daily 02:00");
+    let mut cluster = BackupFixture::new("daily 02:00");
     let by = "a test".to_owned();
     assert_eq!(
         cluster.commit(Command::Pause { by: by.clone() }),
         Ok(Applied::Changed)
     );
-    assert!(cluster.is_quiet());
+    assert!(cluster.is_idle());
     assert_eq!(cluster.commit(Command::Resume { by }), Ok(Applied::Changed));
-    assert!(!cluster.is_quiet());
+    assert!(!cluster.is_idle());
     assert_eq!(cluster.set("off"), Ok(Applied::Changed));
-    assert!(cluster.is_quiet());
+    assert!(cluster.is_idle());
     let begin = Command::BeginBackup {
         what: RunKind::Backup,
         due_unix_ms: NOW,
@@ -360,7 +360,7 @@ fn nothing_begins_while_paused_or_without_a_schedule() {
 
 #[test]
 fn the_newest_stored_one_is_remembered_however_many_fail() {
-    let mut cluster = Night::new("every 1h");
+    let mut cluster = BackupFixture::new("every 1h");
     cluster.begins();
     cluster.is_stored();
     for _ in 0..2 * RUNS_KEPT {
@@ -391,10 +391,10 @@ fn verified(verdict: backup_run::Verdict) -> BackupOutcome {
 
 #[test]
 fn nothing_is_proven_before_the_first_backup_and_a_backup_and_a_proof_go_side_by_side() {
-    let mut cluster = Night::new("every 1h");
+    let mut cluster = BackupFixture::new("every 1h");
     cluster.change("verify_schedule", "0 5 * * *");
     assert_eq!(cluster.begins(), name("c"));
-    assert!(cluster.is_quiet(), "there is no backup to verify yet");
+    assert!(cluster.is_idle(), "there is no backup to verify yet");
     cluster.is_stored();
     cluster.begins();
     assert!(cluster.state().open_run(RunKind::Verify).is_some());
@@ -402,29 +402,29 @@ fn nothing_is_proven_before_the_first_backup_and_a_backup_and_a_proof_go_side_by
         cluster.end(stored()).is_err(),
         "a verification cannot end as a stored backup"
     );
-    assert!(cluster.is_quiet());
+    assert!(cluster.is_idle());
     cluster.now += HOUR;
     cluster.begins();
     assert!(cluster.state().open_run(RunKind::Backup).is_some());
     assert!(cluster.state().open_run(RunKind::Verify).is_some());
-    assert!(cluster.is_quiet(), "one run per kind");
+    assert!(cluster.is_idle(), "one run per kind");
 }
 
 #[test]
 fn a_proof_that_failed_is_tried_again_and_one_that_was_out_of_time_waits_for_its_next_moment() {
     for (verdict, attempts) in [
-        (backup_run::Verdict::Failed, ATTEMPTS),
+        (backup_run::Verdict::Failed, MAX_RUN_ATTEMPTS),
         (backup_run::Verdict::TimedOut, 1),
         (backup_run::Verdict::Successful, 1),
     ] {
-        let mut cluster = Night::new("off");
+        let mut cluster = BackupFixture::new("off");
         cluster.change("verify_schedule", "daily 02:00");
         for _ in 0..attempts {
             cluster.begins();
             assert_eq!(cluster.end(verified(verdict)), Ok(Applied::Changed));
             cluster.now += u64::try_from(RETRY_AFTER.as_millis()).expect("short");
         }
-        assert!(cluster.is_quiet(), "{verdict:?}");
+        assert!(cluster.is_idle(), "{verdict:?}");
         let last = cluster
             .state()
             .history
@@ -438,28 +438,28 @@ fn a_proof_that_failed_is_tried_again_and_one_that_was_out_of_time_waits_for_its
             "verify-failed"
         };
         assert_eq!(last.what, what);
-        assert!(last.reason.contains(verdict.word()), "{}", last.reason);
+        assert!(last.reason.contains(verdict.as_str()), "{}", last.reason);
         assert_eq!(last.reason.contains("damaged"), !is_good);
     }
 }
 
 #[test]
 fn who_cannot_read_the_repository_takes_backups_and_proves_and_prunes_nothing() {
-    let mut cluster = Night::new("off");
+    let mut cluster = BackupFixture::new("off");
     cluster.change("prune_schedule", "daily 02:00");
-    cluster.look.report("c").health.reads_repository = false;
+    cluster.fixture.report("c").health.reads_repository = false;
     assert_eq!(cluster.begins(), name("b"));
     let pruned = BackupOutcome::Pruned {
         what: "nothing deleted".to_owned(),
     };
     assert_eq!(cluster.end(pruned), Ok(Applied::Changed));
-    assert!(cluster.is_quiet());
+    assert!(cluster.is_idle());
     cluster.now += 24 * HOUR;
     for member in ["a", "b"] {
-        cluster.look.report(member).health.reads_repository = false;
+        cluster.fixture.report(member).health.reads_repository = false;
     }
-    let Verdict::Wait(Reason::BackupWaits(message)) = cluster.judge(HEARD) else {
-        panic!("expected the prune to wait: {:?}", cluster.judge(HEARD));
+    let Verdict::Wait(Reason::BackupWaits(message)) = cluster.decide(ALL_REPORTED) else {
+        panic!("expected the prune to wait: {:?}", cluster.decide(ALL_REPORTED));
     };
     assert!(
         message.contains("prune_schedule") && message.contains("identity"),
@@ -475,30 +475,30 @@ fn who_cannot_read_the_repository_takes_backups_and_proves_and_prunes_nothing() 
 
 #[test]
 fn ages_are_breached_from_the_beginning_and_from_a_moment_on() {
-    let mut cluster = Night::new("every 1h");
-    assert_eq!(cluster.objective("backup-age", None).verdict, Kept::NotSet);
+    let mut cluster = BackupFixture::new("every 1h");
+    assert_eq!(cluster.objective("backup-age", None).verdict, ObjectiveStatus::NotSet);
     cluster.change("backup_age", "2h");
     cluster.change("verification_age", "25h");
     for name in ["backup-age", "verification-age"] {
         let missing = cluster.objective(name, None);
         assert_eq!(
             (missing.verdict, missing.measured_ms),
-            (Kept::Breached, None)
+            (ObjectiveStatus::Breached, None)
         );
         assert_eq!(missing.since_unix_ms, None, "the objective was never met");
     }
     cluster.begins();
     cluster.is_stored();
     cluster.now += 2 * HOUR;
-    assert_eq!(cluster.objective("backup-age", None).verdict, Kept::Ok);
+    assert_eq!(cluster.objective("backup-age", None).verdict, ObjectiveStatus::Ok);
     cluster.now += 1;
     let late = cluster.objective("backup-age", None);
     assert_eq!(
         (late.verdict, late.measured_ms),
-        (Kept::Breached, Some(2 * HOUR + 1))
+        (ObjectiveStatus::Breached, Some(2 * HOUR + 1))
     );
     assert_eq!(late.since_unix_ms, Some(cluster.now - 1));
-    assert_eq!(late.of, "one");
+    assert_eq!(late.description, "one");
     cluster.change("verify_schedule", "daily 02:00");
     while cluster.state().open_run(RunKind::Verify).is_none() {
         cluster.begins();
@@ -511,30 +511,30 @@ fn ages_are_breached_from_the_beginning_and_from_a_moment_on() {
     let unverified = cluster.objective("verification-age", None);
     assert_eq!(
         unverified.verdict,
-        Kept::Breached,
+        ObjectiveStatus::Breached,
         "a failed verification does not count"
     );
 }
 
 #[test]
 fn recovery_is_judged_by_the_last_failover_the_last_restore_and_the_archive() {
-    let mut cluster = Night::new("off");
+    let mut cluster = BackupFixture::new("off");
     cluster.change("rto", "10s");
     cluster.change("rpo", "90s");
     for name in ["rto-failover", "rto-restore", "rpo-archive"] {
         assert_eq!(
             cluster.objective(name, None).verdict,
-            Kept::NotMeasured,
+            ObjectiveStatus::NotMeasured,
             "{name}"
         );
     }
     let now = cluster.now;
     assert_eq!(
         cluster.objective("rpo-archive", Some(now - 90_000)).verdict,
-        Kept::Ok
+        ObjectiveStatus::Ok
     );
     let late = cluster.objective("rpo-archive", Some(now - 90_001));
-    assert_eq!(late.verdict, Kept::Breached);
+    assert_eq!(late.verdict, ObjectiveStatus::Breached);
     assert_eq!(late.since_unix_ms, Some(now - 1));
     cluster.change("verify_schedule", "daily 02:00");
     cluster.begins();
@@ -543,7 +543,7 @@ fn recovery_is_judged_by_the_last_failover_the_last_restore_and_the_archive() {
     let slow = cluster.objective("rto-restore", None);
     assert_eq!(
         (slow.verdict, slow.measured_ms),
-        (Kept::Breached, Some(20_000))
+        (ObjectiveStatus::Breached, Some(20_000))
     );
     assert_eq!(
         slow.since_unix_ms,
@@ -560,18 +560,18 @@ fn recovery_is_judged_by_the_last_failover_the_last_restore_and_the_archive() {
         lsn: None,
         reason: String::new(),
     };
-    let history = &mut cluster.look.state.history;
+    let history = &mut cluster.fixture.state.history;
     history.push(entry("revoked", NOW));
     history.push(entry("granted", NOW + 3_000));
     history.push(entry("activated", NOW + 4_000));
     let failover = cluster.objective("rto-failover", None);
     assert_eq!(
         (failover.verdict, failover.measured_ms),
-        (Kept::Ok, Some(4_000))
+        (ObjectiveStatus::Ok, Some(4_000))
     );
     assert_eq!(failover.at_unix_ms, Some(NOW + 4_000));
     // A switchover does not count as a failover.
-    let history = &mut cluster.look.state.history;
+    let history = &mut cluster.fixture.state.history;
     history.push(entry("released", NOW + 10_000));
     history.push(entry("activated", NOW + 60_000));
     assert_eq!(cluster.objective("rto-failover", None), failover);
@@ -579,7 +579,7 @@ fn recovery_is_judged_by_the_last_failover_the_last_restore_and_the_archive() {
 
 #[test]
 fn the_catalogue_learns_what_is_new_and_what_is_gone() {
-    let mut cluster = Night::new("off");
+    let mut cluster = BackupFixture::new("off");
     let backup = |number: i64| CataloguedBackup {
         id: format!("{number}"),
         member: name("a"),

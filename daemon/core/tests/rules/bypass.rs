@@ -3,8 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use cluster_core::change::{Applied, Command, Stamp, apply};
-use cluster_core::decide::bypass::{EVERY, tell};
+use cluster_core::change::{Applied, Command, StampedCommand, apply};
+use cluster_core::decide::bypass::{MIN_RECORD_INTERVAL, record};
 use cluster_core::decide::cluster::RULES;
 use cluster_core::decide::{Reason, Verdict};
 use cluster_core::model::NodeId;
@@ -12,55 +12,55 @@ use cluster_core::model::member::Health;
 use cluster_core::model::view::ClusterView;
 
 use crate::cluster::name;
-use crate::decisions::Look;
+use crate::decisions::Fixture;
 
 /// 2026-11-23 06:00:00 UTC.
 const NOW: u64 = 1_795_413_600_000;
 const OVERRIDE: &str = "role app: synchronous_commit=off";
 
-struct Watch {
-    look: Look,
+struct BypassFixture {
+    fixture: Fixture,
     now: u64,
     index: u64,
 }
 
-impl Watch {
-    fn new() -> Watch {
-        let mut fixture = Look::new();
+impl BypassFixture {
+    fn new() -> BypassFixture {
+        let mut fixture = Fixture::new();
         fixture.report("a").health.commits_watched = true;
         let (now, index) = (NOW, 100);
-        Watch {
-            look: fixture,
+        BypassFixture {
+            fixture,
             now,
             index,
         }
     }
 
     fn health(&mut self) -> &mut Health {
-        &mut self.look.report("a").health
+        &mut self.fixture.report("a").health
     }
 
-    fn judge(&self) -> Verdict {
+    fn decide(&self) -> Verdict {
         let ages = BTreeMap::new();
-        let (state, reports) = (&self.look.state, &self.look.reports);
+        let (state, reports) = (&self.fixture.state, &self.fixture.reports);
         let view = ClusterView::settled(NodeId(2), state, reports, &[], &ages);
-        tell(&ClusterView {
+        record(&ClusterView {
             wall_unix_ms: Some(self.now),
             ..view
         })
     }
 
     /// Commits the pending record and returns the new history entries.
-    fn told(&mut self) -> Vec<(String, String)> {
-        let before = self.look.state.history.len();
-        let verdict = self.judge();
+    fn record(&mut self) -> Vec<(String, String)> {
+        let before = self.fixture.state.history.len();
+        let verdict = self.decide();
         let Verdict::Propose(command, Reason::CommitsBypassed(primary)) = verdict else {
             panic!("expected a record: {verdict:?}");
         };
         assert_eq!(primary, name("a"));
         self.commit(*command);
-        assert_eq!(self.judge(), Verdict::Pass, "recorded only once");
-        let new = &self.look.state.history[before..];
+        assert_eq!(self.decide(), Verdict::Pass, "recorded only once");
+        let new = &self.fixture.state.history[before..];
         let line = |entry: &cluster_core::model::state::HistoryEntry| {
             assert_eq!(entry.member, Some(name("a")));
             (entry.what.clone(), entry.reason.clone())
@@ -70,98 +70,98 @@ impl Watch {
 
     fn commit(&mut self, command: Command) {
         self.index += 1;
-        let stamp = Stamp {
+        let stamp = StampedCommand {
             version: 1,
             at_unix_ms: self.now,
             command,
         };
-        let done = apply(&mut self.look.state, self.index, &stamp);
+        let done = apply(&mut self.fixture.state, self.index, &stamp);
         assert_eq!(done, Ok(Applied::Changed));
     }
 
-    fn later(&mut self) {
-        self.now += u64::try_from(EVERY.as_millis()).expect("fits in u64");
+    fn skip_interval(&mut self) {
+        self.now += u64::try_from(MIN_RECORD_INTERVAL.as_millis()).expect("fits in u64");
     }
 }
 
 #[test]
 fn an_override_is_told_and_its_end_too() {
-    let mut cluster = Watch::new();
-    assert_eq!(cluster.judge(), Verdict::Pass, "nothing to record");
+    let mut cluster = BypassFixture::new();
+    assert_eq!(cluster.decide(), Verdict::Pass, "nothing to record");
     cluster.health().commit_overrides = vec![OVERRIDE.to_owned()];
-    let entries = cluster.told();
+    let entries = cluster.record();
     assert_eq!(entries.len(), 1, "{entries:?}");
     assert_eq!(entries[0].0, "commits-overridden");
     assert!(entries[0].1.contains(OVERRIDE), "{entries:?}");
 
     cluster.health().commit_overrides.clear();
     assert_eq!(
-        cluster.judge(),
+        cluster.decide(),
         Verdict::Pass,
         "rate-limited to once per minute"
     );
-    cluster.later();
-    let entries = cluster.told();
+    cluster.skip_interval();
+    let entries = cluster.record();
     assert!(entries[0].1.contains("waits again"), "{entries:?}");
-    cluster.later();
-    assert_eq!(cluster.judge(), Verdict::Pass);
+    cluster.skip_interval();
+    assert_eq!(cluster.decide(), Verdict::Pass);
 }
 
 #[test]
 fn counters_are_told_by_what_was_added_and_begin_anew_with_the_daemon() {
-    let mut cluster = Watch::new();
+    let mut cluster = BypassFixture::new();
     cluster.health().cancelled_waits = 3;
     cluster.health().strangers_ended = 1;
-    let entries = cluster.told();
+    let entries = cluster.record();
     assert!(entries[0].1.starts_with("3 commits"), "{entries:?}");
     assert!(entries[1].1.starts_with("1 connections"), "{entries:?}");
 
-    cluster.later();
+    cluster.skip_interval();
     cluster.health().cancelled_waits = 5;
-    let entries = cluster.told();
+    let entries = cluster.record();
     assert_eq!(entries.len(), 1, "{entries:?}");
     assert!(entries[0].1.starts_with("2 commits"), "{entries:?}");
 
-    cluster.later();
-    cluster.look.report("a").daemon_start = "second start".to_owned();
+    cluster.skip_interval();
+    cluster.fixture.report("a").daemon_start = "second start".to_owned();
     cluster.health().cancelled_waits = 1;
     cluster.health().strangers_ended = 0;
-    let entries = cluster.told();
+    let entries = cluster.record();
     assert!(entries[0].1.starts_with("1 commits"), "{entries:?}");
 }
 
 #[test]
 fn what_was_not_looked_at_says_nothing() {
-    let mut cluster = Watch::new();
+    let mut cluster = BypassFixture::new();
     cluster.health().commit_overrides = vec![OVERRIDE.to_owned()];
-    cluster.told();
-    cluster.later();
+    cluster.record();
+    cluster.skip_interval();
     // A daemon that has just started has not checked for overrides yet.
-    cluster.look.report("a").daemon_start = "second start".to_owned();
+    cluster.fixture.report("a").daemon_start = "second start".to_owned();
     cluster.health().commit_overrides.clear();
     cluster.health().commits_watched = false;
-    assert_eq!(cluster.judge(), Verdict::Pass);
+    assert_eq!(cluster.decide(), Verdict::Pass);
 }
 
 #[test]
 fn of_another_than_the_primary_nothing_is_told() {
-    let mut cluster = Watch::new();
+    let mut cluster = BypassFixture::new();
     cluster.health().cancelled_waits = 1;
-    let Verdict::Propose(command, _) = cluster.judge() else {
+    let Verdict::Propose(command, _) = cluster.decide() else {
         panic!("expected a proposal");
     };
     let Command::TellBypass(mut record) = *command else {
         panic!("unexpected command");
     };
     record.member = name("b");
-    let stamp = Stamp {
+    let stamp = StampedCommand {
         version: 1,
         at_unix_ms: NOW,
         command: Command::TellBypass(record),
     };
-    let before = cluster.look.state.clone();
-    assert!(apply(&mut cluster.look.state, 101, &stamp).is_err());
-    assert_eq!(cluster.look.state, before);
+    let before = cluster.fixture.state.clone();
+    assert!(apply(&mut cluster.fixture.state, 101, &stamp).is_err());
+    assert_eq!(cluster.fixture.state, before);
 }
 
 #[test]

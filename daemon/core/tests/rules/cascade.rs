@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 
 use cluster_core::decide::{Action, MemberVerdict};
 use cluster_core::model::postgres::Follows;
-use cluster_core::model::view::Seen;
+use cluster_core::model::view::ReceivedReport;
 use cluster_core::model::{ClusterState, Epoch, MemberName, PostgresStatus, Settings};
 
 use crate::cluster::{name, serving};
-use crate::decisions::{Look, standby};
+use crate::decisions::{Fixture, standby};
 use crate::room::member_b;
 
 /// Returns a standby that is attached to `member` in epoch 1, and may be streaming from it.
@@ -37,8 +37,8 @@ fn tagged(tags: &[(&str, &str)]) -> ClusterState {
     state
 }
 
-fn reports(c: PostgresStatus) -> BTreeMap<MemberName, Seen> {
-    let mut reports = Look::new().reports;
+fn reports(c: PostgresStatus) -> BTreeMap<MemberName, ReceivedReport> {
+    let mut reports = Fixture::new().reports;
     if let Some(seen) = reports.get_mut(&name("c")) {
         seen.report.postgres = c;
     }

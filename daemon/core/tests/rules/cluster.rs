@@ -2,14 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use cluster_core::change::command::{COMMAND_VERSION, Founder, Grant};
-use cluster_core::change::{Applied, Command, Rejected, Stamp, apply, invariants};
+use cluster_core::change::command::{COMMAND_VERSION, InitialMember, Grant};
+use cluster_core::change::{Applied, Command, Rejected, StampedCommand, apply, invariants};
 use cluster_core::model::member::SealReport;
 use cluster_core::model::settings::Mode;
 use cluster_core::model::state::Identity;
 use cluster_core::model::{
     Addresses, ClusterId, ClusterState, Epoch, Generation, Incarnation, Lsn, MemberKind,
-    MemberName, NodeId, Rule, RuleId, Settings, Tags, TimelineId,
+    MemberName, NodeId, SyncQuorum, SyncQuorumId, Settings, Tags, TimelineId,
 };
 
 pub fn name(text: &str) -> MemberName {
@@ -25,7 +25,7 @@ pub fn set(names: &[&str]) -> BTreeMap<MemberName, Incarnation> {
 
 pub fn commit(state: &mut ClusterState, command: Command) -> Result<Applied, Rejected> {
     let before = state.clone();
-    let stamp = Stamp {
+    let stamp = StampedCommand {
         version: COMMAND_VERSION,
         at_unix_ms: 0,
         command,
@@ -41,7 +41,7 @@ pub fn commit(state: &mut ClusterState, command: Command) -> Result<Applied, Rej
     result
 }
 
-pub fn done(state: &mut ClusterState, command: Command) {
+pub fn must_apply(state: &mut ClusterState, command: Command) {
     assert_eq!(commit(state, command), Ok(Applied::Changed));
 }
 
@@ -56,9 +56,9 @@ pub fn seal(member: &str, epoch: u64, end: u64) -> SealReport {
     }
 }
 
-pub fn rule(id: u64, epoch: u64, k: u32, names: &[&str]) -> Rule {
-    Rule {
-        id: RuleId(id),
+pub fn rule(id: u64, epoch: u64, k: u32, names: &[&str]) -> SyncQuorum {
+    SyncQuorum {
+        id: SyncQuorumId(id),
         epoch: Epoch(epoch),
         k,
         set: set(names),
@@ -68,7 +68,7 @@ pub fn rule(id: u64, epoch: u64, k: u32, names: &[&str]) -> Rule {
 pub fn grant(
     state: &ClusterState,
     member: &str,
-    first_rule: Rule,
+    first_rule: SyncQuorum,
     sealed: Vec<SealReport>,
 ) -> Grant {
     let own = sealed.iter().find(|report| report.member == name(member));
@@ -88,11 +88,11 @@ pub fn grant(
     }
 }
 
-pub fn put(state: &mut ClusterState, grant: Grant) -> Result<Applied, Rejected> {
+pub fn commit_grant(state: &mut ClusterState, grant: Grant) -> Result<Applied, Rejected> {
     commit(state, Command::Grant(Box::new(grant)))
 }
 
-pub fn propose(state: &mut ClusterState, rule: Rule) -> Result<Applied, Rejected> {
+pub fn propose(state: &mut ClusterState, rule: SyncQuorum) -> Result<Applied, Rejected> {
     commit(state, Command::Propose { rule })
 }
 
@@ -107,7 +107,7 @@ pub fn activate(
         state,
         Command::Activate {
             epoch,
-            rule: RuleId(rule),
+            rule: SyncQuorumId(rule),
             at: Lsn(at),
             by: set(by),
         },
@@ -116,20 +116,20 @@ pub fn activate(
 
 pub fn withdraw(state: &mut ClusterState, rule: u64) -> Result<Applied, Rejected> {
     let epoch = state.epoch();
-    let rule = RuleId(rule);
+    let rule = SyncQuorumId(rule);
     commit(state, Command::Withdraw { epoch, rule })
 }
 
 pub fn revoke(state: &mut ClusterState) {
     let epoch = state.epoch();
     let reason = "primary-silent".to_owned();
-    done(state, Command::Revoke { epoch, reason });
+    must_apply(state, Command::Revoke { epoch, reason });
 }
 
 /// Returns a cluster of a, b and c, bootstrapped on a, with no epoch granted yet.
 pub fn formed(mode: Mode) -> ClusterState {
     let mut state = ClusterState::default();
-    let founder = |(node, founder_name): (usize, &str)| Founder {
+    let founder = |(node, founder_name): (usize, &str)| InitialMember {
         name: name(founder_name),
         node: NodeId(node as u64),
         kind: MemberKind::Database,
@@ -139,7 +139,7 @@ pub fn formed(mode: Mode) -> ClusterState {
         mode,
         ..Settings::default()
     };
-    done(
+    must_apply(
         &mut state,
         Command::Form {
             identity: Identity {
@@ -159,8 +159,8 @@ pub fn formed(mode: Mode) -> ClusterState {
         describe(&mut state, member, 1);
     }
     let member = name("a");
-    done(&mut state, Command::Initialize { member });
-    done(
+    must_apply(&mut state, Command::Initialize { member });
+    must_apply(
         &mut state,
         Command::Initialized {
             member: name("a"),
@@ -179,7 +179,7 @@ pub fn describe(state: &mut ClusterState, member: &str, incarnation: u32) {
         tags: Tags::default(),
         incarnation: Some(Incarnation(incarnation)),
     };
-    done(state, command);
+    must_apply(state, command);
 }
 
 /// Returns a cluster in which a is the primary of epoch 1, starting at 0/64, with sync quorum 1:
@@ -188,8 +188,8 @@ pub fn serving() -> ClusterState {
     let mut state = formed(Mode::Sync);
     let sealed = ["a", "b", "c"].map(|member| seal(member, 1, 100)).to_vec();
     let first = grant(&state, "a", rule(1, 1, 1, &["b", "c"]), sealed);
-    assert_eq!(put(&mut state, first), Ok(Applied::Changed));
-    done(
+    assert_eq!(commit_grant(&mut state, first), Ok(Applied::Changed));
+    must_apply(
         &mut state,
         Command::Promoted {
             epoch: Epoch(1),

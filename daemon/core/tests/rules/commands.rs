@@ -6,10 +6,10 @@ use cluster_core::change::{Applied, Command, Rejected};
 use cluster_core::model::request::Step;
 use cluster_core::model::settings::{Durability, Mode};
 use cluster_core::model::state::FastForward;
-use cluster_core::model::{Epoch, Incarnation, Lsn, RequestId, RequestKind, RuleId, TimelineId};
+use cluster_core::model::{Epoch, Incarnation, Lsn, RequestId, RequestKind, SyncQuorumId, TimelineId};
 
 use crate::cluster::{
-    activate, commit, describe, done, formed, grant, name, propose, put, revoke, rule, seal,
+    activate, commit, describe, must_apply, formed, grant, name, propose, commit_grant, revoke, rule, seal,
     serving, withdraw,
 };
 
@@ -19,10 +19,10 @@ fn a_grant_needs_every_live_rule_blocked() {
     revoke(&mut state);
     let one = grant(&state, "b", rule(2, 2, 1, &[]), vec![seal("b", 2, 200)]);
     let missing = vec![name("a"), name("c")];
-    assert_eq!(put(&mut state, one), Err(Rejected::NotBlocked { missing }));
+    assert_eq!(commit_grant(&mut state, one), Err(Rejected::NotBlocked { missing }));
     let both = vec![seal("b", 2, 200), seal("c", 2, 150)];
     let both = grant(&state, "b", rule(2, 2, 1, &["c"]), both);
-    assert_eq!(put(&mut state, both), Ok(Applied::Changed));
+    assert_eq!(commit_grant(&mut state, both), Ok(Applied::Changed));
 }
 
 #[test]
@@ -30,14 +30,14 @@ fn the_old_primary_alone_blocks_its_own_rules_in_the_same_life_only() {
     let mut state = serving();
     revoke(&mut state);
     let own = grant(&state, "a", rule(2, 2, 1, &[]), vec![seal("a", 2, 200)]);
-    assert_eq!(put(&mut state.clone(), own), Ok(Applied::Changed));
+    assert_eq!(commit_grant(&mut state.clone(), own), Ok(Applied::Changed));
     describe(&mut state, "a", 2);
     let mut copy = seal("a", 2, 200);
     copy.incarnation = Incarnation(2);
     let mut again = grant(&state, "a", rule(2, 2, 1, &[]), vec![copy]);
     again.incarnation = Incarnation(2);
     assert!(matches!(
-        put(&mut state, again),
+        commit_grant(&mut state, again),
         Err(Rejected::NotBlocked { .. })
     ));
 }
@@ -47,13 +47,13 @@ fn joint_rule_of_an_open_change_must_be_blocked_too() {
     let mut state = formed(Mode::Sync);
     let sealed = ["a", "b", "c"].map(|member| seal(member, 1, 100)).to_vec();
     let first = grant(&state, "a", rule(1, 1, 1, &["b"]), sealed);
-    assert_eq!(put(&mut state, first), Ok(Applied::Changed));
+    assert_eq!(commit_grant(&mut state, first), Ok(Applied::Changed));
     let fork = Command::Promoted {
         epoch: Epoch(1),
         member: name("a"),
         fork: Lsn(100),
     };
-    done(&mut state, fork);
+    must_apply(&mut state, fork);
     assert_eq!(activate(&mut state, 1, 110, &["b"]), Ok(Applied::Changed));
     let two = rule(2, 1, 2, &["b", "c"]);
     assert_eq!(propose(&mut state, two), Ok(Applied::Changed));
@@ -63,7 +63,7 @@ fn joint_rule_of_an_open_change_must_be_blocked_too() {
     let alone = grant(&state, "b", rule(3, 2, 1, &[]), vec![seal("b", 2, 200)]);
     let missing = vec![name("a"), name("c")];
     assert_eq!(
-        put(&mut state, alone),
+        commit_grant(&mut state, alone),
         Err(Rejected::NotBlocked { missing })
     );
 }
@@ -78,19 +78,19 @@ fn a_grant_goes_to_nobody_who_is_behind_and_rests_on_no_seal_of_another_time() {
         member: name("c"),
         best: name("b"),
     });
-    assert_eq!(put(&mut state, behind), rejected);
+    assert_eq!(commit_grant(&mut state, behind), rejected);
     let mut old = grant(&state, "b", rule(2, 2, 1, &["c"]), sealed.clone());
     old.sealed[1].target = Epoch(1);
     let rejected =
         |result| matches!(result, Err(Rejected::BadSeal { member, .. }) if member == name("c"));
-    assert!(rejected(put(&mut state, old)));
+    assert!(rejected(commit_grant(&mut state, old)));
     let mut other_incarnation = grant(&state, "b", rule(2, 2, 1, &["c"]), sealed.clone());
     other_incarnation.sealed[1].incarnation = Incarnation(9);
-    assert!(rejected(put(&mut state, other_incarnation)));
+    assert!(rejected(commit_grant(&mut state, other_incarnation)));
     let mut elsewhere = grant(&state, "b", rule(2, 2, 1, &["c"]), sealed);
     elsewhere.start = Lsn(201);
     assert!(matches!(
-        put(&mut state, elsewhere),
+        commit_grant(&mut state, elsewhere),
         Err(Rejected::BadSeal { member, .. }) if member == name("b")
     ));
 }
@@ -102,7 +102,7 @@ fn first_rule_names_sealed_members_on_the_line_and_is_no_silent_degrade() {
     let sealed = vec![seal("a", 2, 300), seal("b", 2, 200), seal("c", 2, 150)];
     let degrades = grant(&state, "a", rule(2, 2, 0, &[]), sealed.clone());
     assert!(matches!(
-        put(&mut state, degrades),
+        commit_grant(&mut state, degrades),
         Err(Rejected::BadRule(_))
     ));
     // A forced failover promotes b although a is ahead, so a is not in b's history.
@@ -114,19 +114,19 @@ fn first_rule_names_sealed_members_on_the_line_and_is_no_silent_degrade() {
         kind,
         by,
     };
-    done(&mut state, ask);
+    must_apply(&mut state, ask);
     let step = Step::Moving { to: name("b") };
-    done(&mut state, Command::Step { id, step });
+    must_apply(&mut state, Command::Step { id, step });
     let forced = grant(&state, "b", rule(2, 2, 1, &["a"]), sealed.clone());
-    assert!(matches!(put(&mut state, forced), Err(Rejected::BadRule(_))));
+    assert!(matches!(commit_grant(&mut state, forced), Err(Rejected::BadRule(_))));
     let mut forced = grant(&state, "b", rule(2, 2, 1, &["c"]), sealed);
     // Data loss is accepted only if the grant records it.
     assert!(matches!(
-        put(&mut state, forced.clone()),
+        commit_grant(&mut state, forced.clone()),
         Err(Rejected::BehindBest { .. })
     ));
     forced.loss = Some("all WAL after 0/96".to_owned());
-    assert_eq!(put(&mut state, forced), Ok(Applied::Changed));
+    assert_eq!(commit_grant(&mut state, forced), Ok(Applied::Changed));
 }
 
 #[test]
@@ -137,7 +137,7 @@ fn a_rule_is_activated_by_k_of_its_own_members() {
         Ok(Applied::Changed)
     );
     let few = Err(Rejected::NotConfirmed {
-        rule: RuleId(2),
+        rule: SyncQuorumId(2),
         needed: 2,
         have: 1,
     });
@@ -190,11 +190,11 @@ fn only_an_open_proposal_is_withdrawn() {
     );
     assert_eq!(
         withdraw(&mut state, 1),
-        Err(Rejected::NotAProposal(RuleId(1)))
+        Err(Rejected::NotAProposal(SyncQuorumId(1)))
     );
     assert_eq!(
         withdraw(&mut state, 7),
-        Err(Rejected::NotAProposal(RuleId(7)))
+        Err(Rejected::NotAProposal(SyncQuorumId(7)))
     );
     assert_eq!(withdraw(&mut state, 2), Ok(Applied::Changed));
     assert_eq!(withdraw(&mut state, 2), Ok(Applied::Unchanged));
@@ -219,7 +219,7 @@ fn strict_has_no_rule_below_its_minimum() {
         k_min: 1,
         zones: BTreeMap::new(),
     };
-    done(&mut state, Command::SetDurability(Box::new(strict)));
+    must_apply(&mut state, Command::SetDurability(Box::new(strict)));
     let nobody = propose(&mut state, rule(2, 1, 0, &[]));
     assert_eq!(nobody, Err(Rejected::BelowMinimum { k: 0, k_min: 1 }));
 }
@@ -272,7 +272,7 @@ fn durability_settings_are_checked_as_a_whole() {
             "{wanted:?}"
         );
     }
-    done(&mut state, Command::SetDurability(Box::new(good.clone())));
+    must_apply(&mut state, Command::SetDurability(Box::new(good.clone())));
     assert_eq!(state.settings.durability(), good);
     assert_eq!(
         state.live_rules.len(),
@@ -302,9 +302,9 @@ fn fast_forward_belongs_between_two_reigns() {
     };
     let stale = commit(&mut state, ask(stale));
     assert!(matches!(stale, Err(Rejected::WrongEpoch { .. })));
-    done(&mut state, ask(wanted));
+    must_apply(&mut state, ask(wanted));
     let sealed = vec![seal("b", 2, 200), seal("c", 2, 200)];
     let next = grant(&state, "c", rule(2, 2, 1, &["b"]), sealed);
-    assert_eq!(put(&mut state, next), Ok(Applied::Changed));
+    assert_eq!(commit_grant(&mut state, next), Ok(Applied::Changed));
     assert_eq!(state.fast_forward, None);
 }

@@ -5,23 +5,23 @@ use std::time::Duration;
 
 use cluster_core::change::Command;
 use cluster_core::decide::{Verdict, decide_cluster};
-use cluster_core::model::confirmation::{Proven, StandbySeen, SyncName, SyncReport};
+use cluster_core::model::confirmation::{VerifiedQuorum, ObservedStandby, SyncName, SyncReport};
 use cluster_core::model::member::{Health, Probe, SealReport};
-use cluster_core::model::missing::MissingTold;
+use cluster_core::model::missing::MissingMembers;
 use cluster_core::model::postgres::{Primary, Receiver, Sender, Standby};
 use cluster_core::model::settings::{Durability, Mode};
-use cluster_core::model::view::{ClusterView, Seen};
+use cluster_core::model::view::{ClusterView, ReceivedReport};
 use cluster_core::model::{
     Addresses, ClusterState, Epoch, Incarnation, Lsn, MemberName, MemberReport, NodeId,
-    PostgresStatus, RequestId, Rule, RuleId, Tags, TimelineId,
+    PostgresStatus, RequestId, SyncQuorum, SyncQuorumId, Tags, TimelineId,
 };
 
-use crate::cluster::{activate, done, name, propose, revoke, rule, seal, serving};
+use crate::cluster::{activate, must_apply, name, propose, revoke, rule, seal, serving};
 
 /// The leader's view. Initially all members are healthy, and `a` is the primary with 0/C8 flushed.
-pub struct Look {
+pub struct Fixture {
     pub state: ClusterState,
-    pub reports: BTreeMap<MemberName, Seen>,
+    pub reports: BTreeMap<MemberName, ReceivedReport>,
     pub ages: BTreeMap<RequestId, Duration>,
     base_age: Duration,
     leading_for: Duration,
@@ -127,8 +127,8 @@ pub fn standby(flushed: u64) -> PostgresStatus {
     })
 }
 
-pub fn seen(member: &str) -> StandbySeen {
-    StandbySeen {
+pub fn seen(member: &str) -> ObservedStandby {
+    ObservedStandby {
         member: name(member),
         incarnation: Incarnation(1),
         is_connected: true,
@@ -138,12 +138,12 @@ pub fn seen(member: &str) -> StandbySeen {
     }
 }
 
-impl Look {
-    pub fn new() -> Look {
-        Look::at(serving())
+impl Fixture {
+    pub fn new() -> Fixture {
+        Fixture::at(serving())
     }
 
-    pub fn at(state: ClusterState) -> Look {
+    pub fn at(state: ClusterState) -> Fixture {
         let mut reports = BTreeMap::new();
         let senders = vec![sender("b", 1, 200), sender("c", 1, 200)];
         for (node, member) in ["a", "b", "c"].into_iter().enumerate() {
@@ -156,18 +156,18 @@ impl Look {
             report.sync = (node == 0).then(|| SyncReport {
                 epoch: Epoch(1),
                 started_unix_ms: STARTED,
-                given: RuleId(1),
-                proven: Some(Proven {
-                    rule: RuleId(1),
+                given: SyncQuorumId(1),
+                proven: Some(VerifiedQuorum {
+                    rule: SyncQuorumId(1),
                     x: Lsn(110),
                 }),
                 unusable: None,
                 standbys: vec![seen("b"), seen("c")],
             });
             let age = Duration::ZERO;
-            reports.insert(name(member), Seen { report, age });
+            reports.insert(name(member), ReceivedReport { report, age });
         }
-        Look {
+        Fixture {
             state,
             reports,
             ages: BTreeMap::new(),
@@ -190,18 +190,18 @@ impl Look {
             .expect("the primary has a sync report")
     }
 
-    pub fn of(&mut self, member: &str) -> &mut StandbySeen {
+    pub fn standby_mut(&mut self, member: &str) -> &mut ObservedStandby {
         let mut all = self.sync().standbys.iter_mut();
         all.find(|standby| standby.member == name(member))
             .expect("known standby")
     }
 
-    pub fn late(&mut self, member: &str, ms: u64) -> &mut Look {
-        self.of(member).late_for_ms = Some(ms);
+    pub fn late(&mut self, member: &str, ms: u64) -> &mut Fixture {
+        self.standby_mut(member).late_for_ms = Some(ms);
         self
     }
 
-    pub fn silent(&mut self, member: &str) -> &mut Look {
+    pub fn silent(&mut self, member: &str) -> &mut Fixture {
         let seen = self.reports.get_mut(&name(member)).expect("known member");
         seen.age = Duration::from_secs(5);
         self
@@ -226,7 +226,7 @@ impl Look {
     }
 
     /// Calls `ask` with the leader's view.
-    pub fn asked<T>(&self, voters: &[NodeId], ask: impl FnOnce(&ClusterView) -> T) -> T {
+    pub fn with_view<T>(&self, voters: &[NodeId], ask: impl FnOnce(&ClusterView) -> T) -> T {
         let view = ClusterView::settled(NodeId(1), &self.state, &self.reports, voters, &self.ages);
         ask(&view)
     }
@@ -239,7 +239,7 @@ impl Look {
         )
     }
 
-    pub fn proposes(&self, wanted: &Rule, reason: &str) {
+    pub fn proposes(&self, wanted: &SyncQuorum, reason: &str) {
         let (verdict, code) = self.verdict();
         let Verdict::Propose(command, _) = verdict else {
             panic!("{verdict:?}");
@@ -263,7 +263,7 @@ impl Look {
             k_min,
             zones: zones.collect(),
         };
-        done(&mut self.state, Command::SetDurability(Box::new(wanted)));
+        must_apply(&mut self.state, Command::SetDurability(Box::new(wanted)));
     }
 
     pub fn tag(&mut self, member: &str, tags: Tags) {
@@ -283,12 +283,12 @@ impl Look {
 
 #[test]
 fn a_healthy_rule_stays() {
-    assert!(Look::new().passes());
+    assert!(Fixture::new().passes());
 }
 
 #[test]
 fn gray_standby_leaves_when_another_confirms() {
-    let mut fixture = Look::new();
+    let mut fixture = Fixture::new();
     assert!(fixture.late("b", 900).passes());
     fixture
         .late("b", 1000)
@@ -300,7 +300,7 @@ fn gray_standby_leaves_when_another_confirms() {
 
 #[test]
 fn last_standby_is_given_up_when_the_leader_misses_it_too_and_only_then() {
-    let mut fixture = Look::new();
+    let mut fixture = Fixture::new();
     fixture.late("b", 1200).late("c", 1200);
     assert!(
         fixture.passes(),
@@ -314,8 +314,8 @@ fn last_standby_is_given_up_when_the_leader_misses_it_too_and_only_then() {
 
 #[test]
 fn a_standby_whose_postgres_is_gone_leaves_at_once() {
-    let mut fixture = Look::new();
-    fixture.of("b").is_connected = false;
+    let mut fixture = Fixture::new();
+    fixture.standby_mut("b").is_connected = false;
     fixture.late("b", 1);
     fixture.report("b").postgres = PostgresStatus::Stopping;
     fixture.proposes(&rule(2, 1, 1, &["c"]), "standby-leaves-rule");
@@ -323,7 +323,7 @@ fn a_standby_whose_postgres_is_gone_leaves_at_once() {
 
 #[test]
 fn a_leader_that_has_not_heard_a_standby_yet_neither_drops_it_nor_blames_the_primary() {
-    let mut fixture = Look::new();
+    let mut fixture = Fixture::new();
     fixture
         .late("b", 9000)
         .late("c", 9000)
@@ -337,7 +337,7 @@ fn a_leader_that_has_not_heard_a_standby_yet_neither_drops_it_nor_blames_the_pri
 
 #[test]
 fn a_primary_that_alone_lost_its_standbys_is_switched_away_from_not_degraded() {
-    let mut fixture = Look::new();
+    let mut fixture = Fixture::new();
     assert!(fixture.late("b", 1400).late("c", 1600).passes());
     fixture.late("b", 1500);
     let (verdict, code) = fixture.verdict();
@@ -358,7 +358,7 @@ fn a_stalled_disk_of_the_last_standby_is_not_the_primarys_fault() {
         is_stuck: false,
         has_failed: false,
     };
-    let mut fixture = Look::new();
+    let mut fixture = Fixture::new();
     fixture.late("b", 9000).silent("b").late("c", 1400);
     fixture.report("c").health.wal_volume = Some(probe(1500));
     fixture.proposes(&rule(2, 1, 0, &[]), "degrade");
@@ -370,34 +370,34 @@ fn a_stalled_disk_of_the_last_standby_is_not_the_primarys_fault() {
     fixture.report("c").health.wal_volume = Some(probe(1200));
     fixture.proposes(&rule(2, 1, 1, &["c"]), "standby-leaves-rule");
     // A slow probe is irrelevant while the standby keeps up.
-    fixture.of("c").late_for_ms = None;
+    fixture.standby_mut("c").late_for_ms = None;
     fixture.report("c").health.wal_volume = Some(probe(2000));
     fixture.proposes(&rule(2, 1, 1, &["c"]), "standby-leaves-rule");
 }
 
 #[test]
 fn a_standby_that_failed_returns_after_thirty_seconds_or_at_once_when_it_is_needed() {
-    let mut fixture = Look::new();
+    let mut fixture = Fixture::new();
     assert!(propose(&mut fixture.state, rule(2, 1, 1, &["c"])).is_ok());
     assert!(activate(&mut fixture.state, 2, 150, &["c"]).is_ok());
-    fixture.sync().given = RuleId(2);
-    fixture.of("b").proven_for_ms = Some(0);
+    fixture.sync().given = SyncQuorumId(2);
+    fixture.standby_mut("b").proven_for_ms = Some(0);
     fixture.proposes(&rule(3, 1, 1, &["b", "c"]), "standby-joins-rule");
-    fixture.of("b").has_failed = true;
-    fixture.of("b").proven_for_ms = Some(29_000);
+    fixture.standby_mut("b").has_failed = true;
+    fixture.standby_mut("b").proven_for_ms = Some(29_000);
     assert!(fixture.passes());
-    fixture.of("b").proven_for_ms = Some(30_000);
+    fixture.standby_mut("b").proven_for_ms = Some(30_000);
     fixture.proposes(&rule(3, 1, 1, &["b", "c"]), "standby-joins-rule");
-    fixture.of("b").proven_for_ms = Some(0);
+    fixture.standby_mut("b").proven_for_ms = Some(0);
     fixture.late("c", 1200).silent("c");
     fixture.proposes(&rule(3, 1, 1, &["b"]), "standby-swapped");
-    fixture.of("b").proven_for_ms = None;
+    fixture.standby_mut("b").proven_for_ms = None;
     fixture.proposes(&rule(3, 1, 0, &[]), "degrade");
 }
 
 #[test]
 fn sync_comes_back_from_nobody_and_strict_never_goes_there() {
-    let mut fixture = Look::new();
+    let mut fixture = Fixture::new();
     fixture.settings(Mode::Strict, 1, 1, &[]);
     fixture
         .late("b", 1200)
@@ -409,13 +409,13 @@ fn sync_comes_back_from_nobody_and_strict_never_goes_there() {
     fixture.proposes(&rule(2, 1, 0, &[]), "degrade");
     assert!(propose(&mut fixture.state, rule(2, 1, 0, &[])).is_ok());
     assert!(activate(&mut fixture.state, 2, 150, &[]).is_ok());
-    fixture.of("c").late_for_ms = None;
+    fixture.standby_mut("c").late_for_ms = None;
     fixture.proposes(&rule(3, 1, 1, &["c"]), "restore");
 }
 
 #[test]
 fn settings_move_the_rule_and_one_change_waits_for_the_other() {
-    let mut fixture = Look::new();
+    let mut fixture = Fixture::new();
     fixture.settings(Mode::Sync, 2, 1, &[]);
     fixture.proposes(&rule(2, 1, 2, &["b", "c"]), "confirmations-change");
     assert!(propose(&mut fixture.state, rule(2, 1, 2, &["b", "c"])).is_ok());
@@ -427,7 +427,7 @@ fn settings_move_the_rule_and_one_change_waits_for_the_other() {
 
 #[test]
 fn a_failover_in_async_says_since_when_writes_may_be_lost() {
-    let mut fixture = Look::new();
+    let mut fixture = Fixture::new();
     fixture.settings(Mode::Async, 1, 1, &[]);
     revoke(&mut fixture.state);
     fixture.silent("a");
@@ -449,7 +449,7 @@ fn a_failover_in_async_says_since_when_writes_may_be_lost() {
 
 #[test]
 fn tags_and_zones_say_who_confirms() {
-    let mut fixture = Look::new();
+    let mut fixture = Fixture::new();
     let nosync = Tags {
         nosync: true,
         ..Tags::default()
@@ -491,13 +491,13 @@ fn tags_and_zones_say_who_confirms() {
 
 #[test]
 fn a_proposal_is_activated_once_its_quorum_has_x() {
-    let mut fixture = Look::new();
+    let mut fixture = Fixture::new();
     fixture.settings(Mode::Sync, 2, 1, &[]);
     assert!(propose(&mut fixture.state, rule(2, 1, 2, &["b", "c"])).is_ok());
     assert!(fixture.passes(), "not yet verified to be in effect");
-    fixture.sync().given = RuleId(2);
-    fixture.sync().proven = Some(Proven {
-        rule: RuleId(2),
+    fixture.sync().given = SyncQuorumId(2);
+    fixture.sync().proven = Some(VerifiedQuorum {
+        rule: SyncQuorumId(2),
         x: Lsn(180),
     });
     fixture.report("c").postgres = standby(170);
@@ -519,7 +519,7 @@ fn a_proposal_is_activated_once_its_quorum_has_x() {
     let Command::Activate { rule, at, by, .. } = *command else {
         panic!("{command:?}")
     };
-    assert_eq!((rule, at, by.len()), (RuleId(2), Lsn(180), 2));
+    assert_eq!((rule, at, by.len()), (SyncQuorumId(2), Lsn(180), 2));
     // An activation LSN from an earlier postmaster does not count.
     fixture.sync().started_unix_ms = STARTED + 1;
     assert!(fixture.passes());
@@ -527,10 +527,10 @@ fn a_proposal_is_activated_once_its_quorum_has_x() {
 
 #[test]
 fn a_proposal_given_up_is_withdrawn() {
-    let mut fixture = Look::new();
+    let mut fixture = Fixture::new();
     assert!(propose(&mut fixture.state, rule(2, 1, 0, &[])).is_ok());
-    fixture.sync().given = RuleId(2);
-    fixture.sync().unusable = Some(RuleId(2));
+    fixture.sync().given = SyncQuorumId(2);
+    fixture.sync().unusable = Some(SyncQuorumId(2));
     let (verdict, code) = fixture.verdict();
     assert_eq!(code, "rule-withdrawn");
     let Verdict::Propose(command, _) = verdict else {
@@ -541,7 +541,7 @@ fn a_proposal_given_up_is_withdrawn() {
 
 #[test]
 fn nobody_is_promoted_before_every_live_rule_is_blocked() {
-    let mut fixture = Look::new();
+    let mut fixture = Fixture::new();
     revoke(&mut fixture.state);
     fixture.silent("a").silent("c");
     fixture.sealed("b", 200);
@@ -556,7 +556,7 @@ fn nobody_is_promoted_before_every_live_rule_is_blocked() {
         text.contains("(a, c)") && text.contains("clusterctl failover"),
         "{text}"
     );
-    let mut fixture = Look::new();
+    let mut fixture = Fixture::new();
     revoke(&mut fixture.state);
     fixture.silent("a");
     fixture.sealed("b", 200);
@@ -573,14 +573,14 @@ fn nobody_is_promoted_before_every_live_rule_is_blocked() {
     assert_eq!(grant.member, name("b"));
     assert_eq!(grant.first_rule, rule(2, 2, 1, &["c"]));
     assert_eq!((grant.sealed.len(), grant.loss.as_ref()), (2, None));
-    done(&mut fixture.state, *command);
+    must_apply(&mut fixture.state, *command);
 }
 
 /// The history records the missing members and the writes at risk, once, and not for a failover
 /// that is progressing.
 #[test]
 fn that_a_promotion_waits_for_members_is_told_once_it_has_lasted_a_lease() {
-    let mut fixture = Look::new();
+    let mut fixture = Fixture::new();
     revoke(&mut fixture.state);
     fixture.silent("a").silent("c");
     fixture.sealed("b", 200);
@@ -592,7 +592,7 @@ fn that_a_promotion_waits_for_members_is_told_once_it_has_lasted_a_lease() {
     let Verdict::Propose(command, _) = verdict else {
         panic!("{verdict:?}")
     };
-    done(&mut fixture.state, (*command).clone());
+    must_apply(&mut fixture.state, (*command).clone());
     let recorded = fixture.state.history.last().expect("history entry");
     assert_eq!(recorded.what, "members-missing");
     assert!(
@@ -603,7 +603,7 @@ fn that_a_promotion_waits_for_members_is_told_once_it_has_lasted_a_lease() {
     assert_eq!(fixture.verdict().1, "missing-members", "recorded only once");
     // A newly missing member is recorded. One that flaps is not recorded again.
     let recorded = fixture.state.missing_told.clone().expect("told");
-    let only = |member: &str| MissingTold {
+    let only = |member: &str| MissingMembers {
         members: [name(member)].into(),
         ..recorded.clone()
     };
@@ -613,10 +613,10 @@ fn that_a_promotion_waits_for_members_is_told_once_it_has_lasted_a_lease() {
     let Verdict::Propose(again, _) = verdict else {
         panic!("{verdict:?}")
     };
-    done(&mut fixture.state, *again);
+    must_apply(&mut fixture.state, *again);
     assert_eq!(fixture.state.missing_told.as_ref(), Some(&recorded));
     let again = Command::TellMissing(Box::new(only("c")), String::new());
-    done(&mut fixture.state, again);
+    must_apply(&mut fixture.state, again);
     assert_eq!(
         fixture.state.missing_told.as_ref(),
         Some(&recorded),
@@ -633,9 +633,9 @@ fn that_a_promotion_waits_for_members_is_told_once_it_has_lasted_a_lease() {
     let Verdict::Propose(grant, _) = verdict else {
         panic!("{verdict:?}")
     };
-    done(&mut fixture.state, *grant);
+    must_apply(&mut fixture.state, *grant);
     assert_eq!(fixture.state.missing_told, None, "over");
-    let late = cluster_core::change::Stamp {
+    let late = cluster_core::change::StampedCommand {
         version: 1,
         at_unix_ms: 0,
         command: *command,
@@ -645,7 +645,7 @@ fn that_a_promotion_waits_for_members_is_told_once_it_has_lasted_a_lease() {
 
 #[test]
 fn a_lagging_candidate_is_fast_forwarded_from_the_best() {
-    let mut fixture = Look::new();
+    let mut fixture = Fixture::new();
     revoke(&mut fixture.state);
     fixture.silent("a");
     let never = Tags {
@@ -660,7 +660,7 @@ fn a_lagging_candidate_is_fast_forwarded_from_the_best() {
     let Verdict::Propose(command, _) = verdict else {
         panic!("{verdict:?}")
     };
-    done(&mut fixture.state, *command);
+    must_apply(&mut fixture.state, *command);
     assert!(matches!(
         fixture.verdict(),
         (Verdict::Wait(_), "fast-forward")
@@ -671,7 +671,7 @@ fn a_lagging_candidate_is_fast_forwarded_from_the_best() {
     let Verdict::Propose(command, _) = verdict else {
         panic!("{verdict:?}")
     };
-    done(&mut fixture.state, *command);
+    must_apply(&mut fixture.state, *command);
     assert_eq!(
         fixture
             .state
@@ -684,7 +684,7 @@ fn a_lagging_candidate_is_fast_forwarded_from_the_best() {
 
 #[test]
 fn a_primary_that_comes_back_alone_keeps_k_and_lets_nobody_in_before_it_is_confirmed() {
-    let mut fixture = Look::new();
+    let mut fixture = Fixture::new();
     revoke(&mut fixture.state);
     fixture.silent("b").silent("c");
     fixture.sealed("a", 230);
@@ -697,19 +697,19 @@ fn a_primary_that_comes_back_alone_keeps_k_and_lets_nobody_in_before_it_is_confi
         panic!("{command:?}")
     };
     assert_eq!(grant.first_rule, rule(2, 2, 1, &[]));
-    done(&mut fixture.state, *command);
+    must_apply(&mut fixture.state, *command);
     let fork = Command::Promoted {
         epoch: Epoch(2),
         member: name("a"),
         fork: Lsn(230),
     };
-    done(&mut fixture.state, fork);
+    must_apply(&mut fixture.state, fork);
     let mut serving = primary(Vec::new());
     (serving.timeline, serving.flushed) = (TimelineId(3), Lsn(250));
     fixture.report("a").postgres = PostgresStatus::Primary(serving);
     let sync = fixture.sync();
     sync.epoch = Epoch(2);
-    sync.given = RuleId(2);
+    sync.given = SyncQuorumId(2);
     sync.standbys.clear();
     // No standby is reachable, so the sync quorum degrades.
     fixture.proposes(&rule(3, 2, 0, &[]), "degrade");

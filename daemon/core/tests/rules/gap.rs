@@ -5,24 +5,24 @@ use std::collections::BTreeMap;
 use cluster_core::decide::{Action, MemberVerdict, WalFrom};
 use cluster_core::model::member::Health;
 use cluster_core::model::postgres::{Follows, Receiver, Standby};
-use cluster_core::model::view::Seen;
+use cluster_core::model::view::ReceivedReport;
 use cluster_core::model::{ClusterState, Epoch, Lsn, MemberName, PostgresStatus};
 
 use crate::cluster::{name, serving};
-use crate::decisions::{Look, primary, report, standby};
-use crate::room::{healthy_b, without_b};
+use crate::decisions::{Fixture, primary, report, standby};
+use crate::room::{member_b_with_health, without_b};
 
 /// Returns the verdict of b, which follows a, ends at 0/96 and cannot stream. `oldest` is the start
 /// of the WAL that a keeps.
-fn asked(
+fn decide(
     state: &ClusterState,
     oldest: Option<u64>,
     change: impl Fn(&mut Standby),
 ) -> MemberVerdict {
-    asked_with(&Health::default(), state, oldest, change)
+    decide_with_health(&Health::default(), state, oldest, change)
 }
 
-fn asked_with(
+fn decide_with_health(
     health: &Health,
     state: &ClusterState,
     oldest: Option<u64>,
@@ -40,13 +40,13 @@ fn asked_with(
         });
         change(own);
     }
-    let mut reports: BTreeMap<MemberName, Seen> = Look::new().reports;
+    let mut reports: BTreeMap<MemberName, ReceivedReport> = Fixture::new().reports;
     let mut serving = primary(Vec::new());
     serving.oldest_wal = oldest.map(Lsn);
     if let Some(seen) = reports.get_mut(&name("a")) {
         seen.report = report("a", 1, PostgresStatus::Primary(serving));
     }
-    healthy_b(state, &own, None, false, &reports, health)
+    member_b_with_health(state, &own, None, false, &reports, health)
 }
 
 fn is_cloned(verdict: &MemberVerdict) -> bool {
@@ -55,7 +55,7 @@ fn is_cloned(verdict: &MemberVerdict) -> bool {
 
 #[test]
 fn what_the_primary_no_longer_keeps_is_cured_by_a_clone_and_said() {
-    let verdict = asked(&without_b(), Some(160), |_| ());
+    let verdict = decide(&without_b(), Some(160), |_| ());
     assert!(is_cloned(&verdict), "{verdict:?}");
     assert!(
         verdict
@@ -71,29 +71,29 @@ fn what_the_primary_no_longer_keeps_is_cured_by_a_clone_and_said() {
 fn nothing_is_cloned_while_it_may_still_go_on() {
     let state = without_b();
     assert!(
-        !is_cloned(&asked(&state, Some(150), |_| ())),
+        !is_cloned(&decide(&state, Some(150), |_| ())),
         "the primary still has the WAL"
     );
     assert!(
-        !is_cloned(&asked(&state, None, |_| ())),
+        !is_cloned(&decide(&state, None, |_| ())),
         "the primary's oldest WAL is unknown"
     );
-    let young = asked(&state, Some(160), |status| {
+    let young = decide(&state, Some(160), |status| {
         status.unattached_for_ms = Some(9_000)
     });
     assert!(!is_cloned(&young), "the timeout has not expired");
-    let replays = asked(&state, Some(160), |status| status.is_out_of_wal = false);
+    let replays = decide(&state, Some(160), |status| status.is_out_of_wal = false);
     assert!(!is_cloned(&replays), "replay is still progressing");
-    let has_more = asked(&state, Some(160), |status| status.received = Some(Lsn(170)));
+    let has_more = decide(&state, Some(160), |status| status.received = Some(Lsn(170)));
     assert!(!is_cloned(&has_more), "the standby has received more WAL");
 }
 
 #[test]
 fn a_copy_that_a_rule_counts_on_stays() {
     let state = serving();
-    let counts_on_b = |quorum: &cluster_core::model::Rule| quorum.set.contains_key(&name("b"));
+    let counts_on_b = |quorum: &cluster_core::model::SyncQuorum| quorum.set.contains_key(&name("b"));
     assert!(state.live_rules.iter().any(counts_on_b));
-    assert!(!is_cloned(&asked(&state, Some(160), |_| ())));
+    assert!(!is_cloned(&decide(&state, Some(160), |_| ())));
 }
 
 /// For an `Attach` action, returns whether it also reads from the archive.
@@ -115,7 +115,7 @@ fn the_archive_is_asked_first_and_a_copy_is_made_only_when_it_has_nothing_more()
     );
     let ask = |silent_for: Option<u64>| {
         let change = |status: &mut Standby| status.archive_silent_for_ms = silent_for;
-        asked_with(&with_archive, &state, Some(160), change)
+        decide_with_health(&with_archive, &state, Some(160), change)
     };
     let verdict = ask(None);
     assert_eq!(asks_archive(&verdict), Some(true), "{verdict:?}");
@@ -127,14 +127,14 @@ fn the_archive_is_asked_first_and_a_copy_is_made_only_when_it_has_nothing_more()
     );
     assert!(is_cloned(&ask(Some(61_000))));
     // This also applies to a synchronous standby, because reading the archive discards nothing.
-    let verdict = asked_with(&with_archive, &serving(), Some(160), |_| ());
+    let verdict = decide_with_health(&with_archive, &serving(), Some(160), |_| ());
     assert_eq!(asks_archive(&verdict), Some(true), "{verdict:?}");
 }
 
 #[test]
 fn the_archive_is_asked_no_more_once_the_standby_streams() {
     let streams = |silent_for: Option<u64>| {
-        asked(&without_b(), Some(100), |status| {
+        decide(&without_b(), Some(100), |status| {
             status.archive_silent_for_ms = silent_for;
             status.receiver = Some(Receiver {
                 pid: 7,
@@ -159,7 +159,7 @@ fn a_standby_with_the_tag_gets_its_wal_from_the_archive_alone_and_is_never_clone
     let own = tagged.settings.members.entry(name("b")).or_default();
     own.tags.insert("nostream".to_owned(), "true".to_owned());
     let ask = |health: &Health, state: &ClusterState, lives_on_archive: bool| {
-        let verdict = asked_with(health, state, Some(160), |status| {
+        let verdict = decide_with_health(health, state, Some(160), |status| {
             status.lives_on_archive = lives_on_archive;
             status.unattached_for_ms = None;
             status.archive_silent_for_ms = lives_on_archive.then_some(900_000);

@@ -13,15 +13,15 @@ use cluster_core::model::request::{RequestOutcome, Step};
 use cluster_core::model::view::ClusterView;
 use cluster_core::model::{Epoch, NodeId, PostgresStatus, RequestId, RequestKind};
 
-use crate::cluster::{done, name, revoke};
-use crate::decisions::Look;
+use crate::cluster::{must_apply, name, revoke};
+use crate::decisions::Fixture;
 
 fn id() -> RequestId {
     RequestId("r".to_owned())
 }
 
-fn asked(kind: RequestKind) -> Look {
-    let mut fixture = Look::new();
+fn with_request(kind: RequestKind) -> Fixture {
+    let mut fixture = Fixture::new();
     for member in ["b", "c"] {
         if let PostgresStatus::Standby(standby) = &mut fixture.report(member).postgres {
             standby.follows = Some(Follows {
@@ -31,22 +31,22 @@ fn asked(kind: RequestKind) -> Look {
         }
     }
     let by = "root@db1".to_owned();
-    done(&mut fixture.state, Command::Ask { id: id(), kind, by });
+    must_apply(&mut fixture.state, Command::Ask { id: id(), kind, by });
     fixture
 }
 
-fn draining() -> Look {
+fn draining() -> Fixture {
     let to = name("c");
-    let mut fixture = asked(RequestKind::Switchover {
+    let mut fixture = with_request(RequestKind::Switchover {
         to: Some(to.clone()),
     });
     let step = Step::Drain { to };
-    done(&mut fixture.state, Command::Step { id: id(), step });
+    must_apply(&mut fixture.state, Command::Step { id: id(), step });
     fixture
 }
 
-fn after(fixture: &Look, leading_for_ms: u64) -> Verdict {
-    fixture.asked(&[NodeId(1)], |view| {
+fn after(fixture: &Fixture, leading_for_ms: u64) -> Verdict {
+    fixture.with_view(&[NodeId(1)], |view| {
         move_primary(&ClusterView {
             leading_for: Duration::from_millis(leading_for_ms),
             ..view.clone()
@@ -72,7 +72,7 @@ fn a_drain_found_by_a_new_leader_waits_until_the_target_is_heard() {
     let mut fixture = draining();
     let report = fixture.reports.remove(&name("c")).expect("c has a report");
     assert_eq!(after(&fixture, 0), Verdict::Pass);
-    let timeout = fixture.asked(&[NodeId(1)], |view| view.fresh_within());
+    let timeout = fixture.with_view(&[NodeId(1)], |view| view.fresh_within());
     let timeout = u64::try_from(timeout.as_millis()).expect("fits in u64");
     assert_eq!(after(&fixture, timeout), Verdict::Pass);
     assert_eq!(fails_with(after(&fixture, timeout + 1)), "c is unreachable");
@@ -85,7 +85,7 @@ fn a_drain_found_by_a_new_leader_waits_until_the_target_is_heard() {
 
 #[test]
 fn a_failover_asked_of_a_new_leader_waits_until_the_target_is_heard() {
-    let mut fixture = asked(RequestKind::Failover { to: name("c") });
+    let mut fixture = with_request(RequestKind::Failover { to: name("c") });
     let report = fixture.reports.remove(&name("c")).expect("c has a report");
     assert_eq!(after(&fixture, 0), Verdict::Pass);
     assert_eq!(fails_with(after(&fixture, 60_000)), "c is unreachable");
@@ -97,8 +97,8 @@ fn a_failover_asked_of_a_new_leader_waits_until_the_target_is_heard() {
 /// Each leader restarts the step timers, so frequent leader changes would prevent a timeout.
 #[test]
 fn leadership_stays_where_it_is_in_the_middle_of_a_hand_over() {
-    let moves = |fixture: &Look| {
-        fixture.asked(&[0, 1, 2].map(NodeId), |view| {
+    let moves = |fixture: &Fixture| {
+        fixture.with_view(&[0, 1, 2].map(NodeId), |view| {
             let view = ClusterView {
                 me: NodeId(0),
                 leading_for: Duration::from_secs(100),
@@ -107,28 +107,28 @@ fn leadership_stays_where_it_is_in_the_middle_of_a_hand_over() {
             matches!(placement(&view), Verdict::Elect(..))
         })
     };
-    assert!(moves(&Look::new()), "the primary is the leader");
+    assert!(moves(&Fixture::new()), "the primary is the leader");
     assert!(!moves(&draining()));
     let restart = |member| RequestKind::Restart {
         member: name(member),
     };
-    assert!(!moves(&asked(restart("a"))), "restart of the primary");
-    assert!(moves(&asked(restart("b"))));
+    assert!(!moves(&with_request(restart("a"))), "restart of the primary");
+    assert!(moves(&with_request(restart("b"))));
 }
 
 /// Otherwise a restart of the primary would turn into a failover.
 #[test]
 fn a_leader_of_a_moment_ago_waits_for_the_member_that_is_to_be_primary() {
-    let mut fixture = asked(RequestKind::Restart { member: name("a") });
+    let mut fixture = with_request(RequestKind::Restart { member: name("a") });
     let step = Step::Moving { to: name("a") };
-    done(&mut fixture.state, Command::Step { id: id(), step });
+    must_apply(&mut fixture.state, Command::Step { id: id(), step });
     revoke(&mut fixture.state);
     for member in ["b", "c"] {
         fixture.sealed(member, 200);
     }
     fixture.reports.remove(&name("a"));
     let after = |leading_for_ms| {
-        fixture.asked(&[NodeId(1)], |view| {
+        fixture.with_view(&[NodeId(1)], |view| {
             succession(&ClusterView {
                 leading_for: Duration::from_millis(leading_for_ms),
                 ended_age: Duration::from_secs(10),
@@ -145,11 +145,11 @@ fn a_leader_of_a_moment_ago_waits_for_the_member_that_is_to_be_primary() {
 /// promoted.
 #[test]
 fn the_target_fetches_the_little_that_it_lacks() {
-    let mut fixture = asked(RequestKind::Switchover {
+    let mut fixture = with_request(RequestKind::Switchover {
         to: Some(name("c")),
     });
     let step = Step::Moving { to: name("c") };
-    done(&mut fixture.state, Command::Step { id: id(), step });
+    must_apply(&mut fixture.state, Command::Step { id: id(), step });
     revoke(&mut fixture.state);
     fixture.silent("a").sealed("b", 200);
     fixture.sealed("c", 190);
@@ -159,7 +159,7 @@ fn the_target_fetches_the_little_that_it_lacks() {
         panic!("{verdict:?}")
     };
     assert!(matches!(&*command, Command::FastForward(payload) if payload.member == name("c")));
-    done(&mut fixture.state, *command);
+    must_apply(&mut fixture.state, *command);
     fixture.sealed("c", 200);
     let (verdict, _) = fixture.verdict();
     assert!(

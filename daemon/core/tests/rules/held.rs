@@ -6,17 +6,17 @@ use std::collections::BTreeMap;
 
 use cluster_core::change::Command;
 use cluster_core::decide::{Action, Verdict, decide_member};
-use cluster_core::model::lease::{Holder, Moment};
+use cluster_core::model::lease::{Holder, BootTime};
 use cluster_core::model::member::{Health, SealReport};
 use cluster_core::model::postgres::Standby;
 use cluster_core::model::settings::Mode;
-use cluster_core::model::view::{Durable, MemberView, ProcessSet};
+use cluster_core::model::view::{DurableState, MemberView, ProcessSet};
 use cluster_core::model::{
     ClusterState, Epoch, Incarnation, Lsn, MemberName, PostgresStatus, Tags,
 };
 
-use crate::cluster::{done, grant, name, put, revoke, rule, seal, serving};
-use crate::decisions::{Look, standby};
+use crate::cluster::{must_apply, grant, name, commit_grant, revoke, rule, seal, serving};
+use crate::decisions::{Fixture, standby};
 
 /// Returns a detached standby whose replay is held at `replayed`.
 fn held(received: u64, replayed: u64) -> Standby {
@@ -31,26 +31,26 @@ fn held(received: u64, replayed: u64) -> Standby {
 }
 
 /// Returns the action of member b, which has promised epoch 2.
-fn asked(state: &ClusterState, standby: Standby, seal: Option<&SealReport>) -> Action {
+fn standby_action(state: &ClusterState, standby: Standby, seal: Option<&SealReport>) -> Action {
     let set = ProcessSet {
-        guard_answers: true,
+        guard_responds: true,
         ..ProcessSet::default()
     };
-    acts(state, &PostgresStatus::Standby(standby), &set, seal)
+    action_for(state, &PostgresStatus::Standby(standby), &set, seal)
 }
 
 /// Returns the action of member b for any server status and process set, after promising epoch 2.
-pub fn acts(
+pub fn action_for(
     state: &ClusterState,
     postgres: &PostgresStatus,
     set: &ProcessSet,
     seal: Option<&SealReport>,
 ) -> Action {
-    acts_having_promised(Epoch(2), state, postgres, set, seal)
+    action_after_promise(Epoch(2), state, postgres, set, seal)
 }
 
 /// Returns the action of member b after promising `min_epoch`.
-pub fn acts_having_promised(
+pub fn action_after_promise(
     min_epoch: Epoch,
     state: &ClusterState,
     postgres: &PostgresStatus,
@@ -58,18 +58,18 @@ pub fn acts_having_promised(
     seal: Option<&SealReport>,
 ) -> Action {
     let me: MemberName = name("b");
-    let durable = Durable {
+    let durable = DurableState {
         incarnation: Some(Incarnation(1)),
         min_epoch,
         line: Some(Epoch(1)),
-        ..Durable::default()
+        ..DurableState::default()
     };
     let verdict = decide_member(&MemberView {
-        now: Moment::default(),
+        now: BootTime::default(),
         me: &me,
         is_witness: false,
         state,
-        truth_is_current: true,
+        state_is_current: true,
         times: state.settings.times(),
         durable: &durable,
         postgres,
@@ -86,19 +86,19 @@ pub fn acts_having_promised(
         needs_rewind: false,
         rewind_impossible: false,
         high_water: None,
-        no_room: None,
-        spent_donor: None,
-        spent_source: None,
+        insufficient_space: None,
+        failed_clone_source: None,
+        failed_upstream: None,
         clones_in_place: false,
         reports: &BTreeMap::new(),
-        gave_up: None,
+        abandoned_epoch: None,
         lowering: None,
         releasing: None,
     });
     verdict.action
 }
 
-fn of_line(end: u64) -> SealReport {
+fn seal_at(end: u64) -> SealReport {
     SealReport {
         timeline: cluster_core::model::TimelineId(2),
         ..seal("b", 2, end)
@@ -116,29 +116,29 @@ fn a_held_standby_seals_by_its_files_and_one_that_still_replays_by_its_replay() 
     let state = revoked();
     let target = Epoch(2);
     assert_eq!(
-        asked(&state, held(200, 150), None),
+        standby_action(&state, held(200, 150), None),
         Action::ReadEndOfWal { target }
     );
     let replays = Standby {
         replay_is_held: false,
         ..held(200, 150)
     };
-    assert_eq!(asked(&state, replays, None), Action::Idle);
-    let known = of_line(200);
-    let sealed = asked(&state, held(200, 150), Some(&known));
+    assert_eq!(standby_action(&state, replays, None), Action::Idle);
+    let known = seal_at(200);
+    let sealed = standby_action(&state, held(200, 150), Some(&known));
     assert_eq!(sealed, Action::Idle, "stays sealed without replaying");
 }
 
 #[test]
 fn whoever_is_granted_replays_everything_before_it_is_promoted() {
     let mut state = revoked();
-    let sealed = vec![of_line(200), seal("c", 2, 190)];
+    let sealed = vec![seal_at(200), seal("c", 2, 190)];
     let mut wanted = grant(&state, "b", rule(2, 2, 1, &[]), sealed.clone());
     wanted.parent = sealed[0].timeline;
-    assert!(put(&mut state, wanted).is_ok());
+    assert!(commit_grant(&mut state, wanted).is_ok());
     let epoch = Epoch(2);
     assert_eq!(
-        asked(&state, held(200, 150), Some(&sealed[0])),
+        standby_action(&state, held(200, 150), Some(&sealed[0])),
         Action::ReplayEverything { epoch }
     );
 }
@@ -155,9 +155,9 @@ fn a_source_replays_only_what_it_could_not_hand_on_otherwise() {
         timeline: cluster_core::model::TimelineId(2),
         until: Lsn(200),
     };
-    done(&mut state, Command::FastForward(Box::new(fetch)));
-    let known = of_line(200);
-    let running = asked(&state, held(200, 150), Some(&known));
+    must_apply(&mut state, Command::FastForward(Box::new(fetch)));
+    let known = seal_at(200);
+    let running = standby_action(&state, held(200, 150), Some(&known));
     assert_eq!(
         running,
         Action::Idle,
@@ -169,20 +169,20 @@ fn a_source_replays_only_what_it_could_not_hand_on_otherwise() {
     };
     let epoch = Epoch(2);
     assert_eq!(
-        asked(&state, started, Some(&known)),
+        standby_action(&state, started, Some(&known)),
         Action::ReplayEverything { epoch }
     );
 }
 
-fn chosen(fixture: &mut Look) -> (Command, &'static str) {
+fn chosen(fixture: &mut Fixture) -> (Command, &'static str) {
     match fixture.verdict() {
         (Verdict::Propose(command, _), code) => (*command, code),
         other => panic!("{other:?}"),
     }
 }
 
-fn both_sealed(mode: Mode) -> Look {
-    let mut fixture = Look::new();
+fn both_sealed(mode: Mode) -> Fixture {
+    let mut fixture = Fixture::new();
     revoke(&mut fixture.state);
     fixture.state.settings.mode = mode;
     fixture.silent("a");
@@ -217,11 +217,11 @@ fn while_the_candidate_fetches_nobody_else_is_promoted() {
     // Only b is synchronous, so its seal alone blocks the sync quorum.
     fixture.state.live_rules = vec![rule(1, 1, 1, &["b"])];
     let (command, _) = chosen(&mut fixture);
-    done(&mut fixture.state, command);
+    must_apply(&mut fixture.state, command);
     fixture.report("c").seal = None;
     let timeout = fixture.state.settings.seal_patience();
     fixture.ended_age = timeout * 2;
-    let waits = |fixture: &Look| match fixture.verdict() {
+    let waits = |fixture: &Fixture| match fixture.verdict() {
         (Verdict::Wait(_), code) => code,
         other => panic!("{other:?}"),
     };
@@ -257,15 +257,15 @@ fn a_held_standby_is_promoted_when_nobody_else_can_be() {
 /// Otherwise every new primary that the standby cannot stream from would be failed over in turn.
 #[test]
 fn a_held_standby_that_cannot_attach_leaves_the_rule_and_the_primary_is_not_blamed() {
-    let mut fixture = Look::new();
+    let mut fixture = Fixture::new();
     fixture.report("b").postgres = PostgresStatus::Standby(held(200, 150));
     fixture.late("b", 9_000).late("c", 9_000).silent("c");
-    fixture.of("b").is_connected = false;
+    fixture.standby_mut("b").is_connected = false;
     fixture.proposes(&rule(2, 1, 0, &[]), "degrade");
     let PostgresStatus::Standby(receives) = standby(200) else {
         panic!("expected a standby")
     };
-    let mut fixture = Look::new();
+    let mut fixture = Fixture::new();
     fixture.report("b").postgres = PostgresStatus::Standby(Standby {
         replay_is_held: true,
         ..receives
@@ -298,13 +298,13 @@ fn a_held_standby_replays_before_attaching_only_if_strict_commits_need_it() {
         let sealed = ["a", "b", "c"]
             .map(|member| SealReport {
                 member: name(member),
-                ..of_line(200)
+                ..seal_at(200)
             })
             .to_vec();
         let wanted = grant(&state, "c", rule(2, 2, 1, &[named]), sealed);
-        assert!(put(&mut state, wanted).is_ok());
+        assert!(commit_grant(&mut state, wanted).is_ok());
         let (epoch, member, fork) = (Epoch(2), name("c"), Lsn(200));
-        done(
+        must_apply(
             &mut state,
             Command::Promoted {
                 epoch,
@@ -312,7 +312,7 @@ fn a_held_standby_replays_before_attaching_only_if_strict_commits_need_it() {
                 fork,
             },
         );
-        let action = asked(&state, held(200, 150), Some(&of_line(200)));
+        let action = standby_action(&state, held(200, 150), Some(&seal_at(200)));
         if is_needed {
             assert_eq!(action, Action::ReplayEverything { epoch });
         } else {

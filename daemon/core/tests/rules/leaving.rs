@@ -3,11 +3,11 @@
 use cluster_core::change::Command;
 use cluster_core::decide::Action;
 use cluster_core::model::postgres::Follows;
-use cluster_core::model::view::Seen;
+use cluster_core::model::view::ReceivedReport;
 use cluster_core::model::{ClusterState, Epoch, PostgresStatus, RequestId, RequestKind};
 
-use crate::cluster::{activate, done, name, propose, rule};
-use crate::decisions::{Look, standby};
+use crate::cluster::{activate, must_apply, name, propose, rule};
+use crate::decisions::{Fixture, standby};
 use crate::room::member_b;
 
 fn asks_for_restart(state: &mut ClusterState) {
@@ -16,30 +16,30 @@ fn asks_for_restart(state: &mut ClusterState) {
         kind: RequestKind::Restart { member: name("b") },
         by: "root@db1".to_owned(),
     };
-    done(state, restart);
+    must_apply(state, restart);
 }
 
 /// Returns the action and reason of b, which may be streaming from a.
-fn does(fixture: &Look, streams: bool) -> (Action, String) {
+fn decide(fixture: &Fixture, streams: bool) -> (Action, String) {
     let mut postgres = standby(200);
     if let PostgresStatus::Standby(standby) = &mut postgres {
         let (member, epoch) = (name("a"), Epoch(1));
         standby.follows = streams.then_some(Follows { member, epoch });
     }
-    let reports: std::collections::BTreeMap<_, Seen> = fixture.reports.clone();
+    let reports: std::collections::BTreeMap<_, ReceivedReport> = fixture.reports.clone();
     let verdict = member_b(&fixture.state, &postgres, None, false, &reports);
     (verdict.action, verdict.reason.to_string())
 }
 
-fn restarts(fixture: &Look) -> bool {
-    matches!(does(fixture, true).0, Action::RestartStandby { .. })
+fn restarts(fixture: &Fixture) -> bool {
+    matches!(decide(fixture, true).0, Action::RestartStandby { .. })
 }
 
 #[test]
 fn its_server_is_restarted_when_others_confirm_in_its_place() {
-    let mut fixture = Look::new();
+    let mut fixture = Fixture::new();
     asks_for_restart(&mut fixture.state);
-    let (action, reason) = does(&fixture, true);
+    let (action, reason) = decide(&fixture, true);
     assert_eq!(action, Action::Idle);
     assert!(
         reason.contains("no longer a synchronous standby"),
@@ -58,10 +58,10 @@ fn its_server_is_restarted_when_others_confirm_in_its_place() {
 
 #[test]
 fn one_that_confirms_nothing_or_alone_keeps_nobody_waiting() {
-    let mut fixture = Look::new();
+    let mut fixture = Fixture::new();
     asks_for_restart(&mut fixture.state);
     assert!(matches!(
-        does(&fixture, false).0,
+        decide(&fixture, false).0,
         Action::RestartStandby { .. }
     ));
     // No other standby could replace b.
@@ -73,7 +73,7 @@ fn one_that_confirms_nothing_or_alone_keeps_nobody_waiting() {
 
 #[test]
 fn one_that_was_told_to_leave_goes_first_and_is_not_taken_in() {
-    let mut fixture = Look::new();
+    let mut fixture = Fixture::new();
     fixture.report("b").health.is_leaving = true;
     fixture.proposes(&rule(2, 1, 1, &["c"]), "standby-leaves-rule");
     fixture.state.live_rules = vec![rule(1, 1, 1, &["c"])];
@@ -84,7 +84,7 @@ fn one_that_was_told_to_leave_goes_first_and_is_not_taken_in() {
 
 #[test]
 fn the_only_one_that_confirms_stays() {
-    let mut fixture = Look::new();
+    let mut fixture = Fixture::new();
     fixture.report("b").health.is_leaving = true;
     fixture.late("c", 1200);
     let (verdict, _) = fixture.verdict();

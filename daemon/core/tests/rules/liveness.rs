@@ -11,27 +11,27 @@ use cluster_core::decide::{Reason, decide_member};
 use cluster_core::model::Epoch;
 use cluster_core::model::check::CheckResult;
 use cluster_core::model::flush_marks::FlushMarks;
-use cluster_core::model::lease::Moment;
+use cluster_core::model::lease::BootTime;
 use cluster_core::model::member::Health;
 use cluster_core::model::postgres::Follows;
 use cluster_core::model::{Incarnation, Lsn, PostgresStatus, RequestId, RequestKind};
 
-use crate::cluster::{done, name, revoke};
-use crate::decisions::{Look, primary, report, standby};
+use crate::cluster::{must_apply, name, revoke};
+use crate::decisions::{Fixture, primary, report, standby};
 use crate::room::with_view;
 
-fn summary(fixture: &Look) -> &'static str {
-    fixture.asked(&[], summarize).reason().code()
+fn summary(fixture: &Fixture) -> &'static str {
+    fixture.with_view(&[], summarize).reason().code()
 }
 
 #[test]
 fn a_request_times_out_while_an_earlier_rule_waits() {
-    let mut fixture = Look::new();
+    let mut fixture = Fixture::new();
     let id = RequestId("r".to_owned());
     let kind = RequestKind::Reload { member: name("a") };
     let by = "operator".to_owned();
     fixture.ages.insert(id.clone(), Duration::from_secs(60));
-    done(&mut fixture.state, Command::Ask { id, kind, by });
+    must_apply(&mut fixture.state, Command::Ask { id, kind, by });
     revoke(&mut fixture.state);
     fixture.silent("a");
     assert_eq!(summary(&fixture), "sealing");
@@ -40,8 +40,8 @@ fn a_request_times_out_while_an_earlier_rule_waits() {
 
 #[test]
 fn the_leader_does_not_report_all_well_while_a_member_is_failing() {
-    assert_eq!(summary(&Look::new()), "all-well");
-    let faults: [fn(&mut Look); 3] = [
+    assert_eq!(summary(&Fixture::new()), "all-well");
+    let faults: [fn(&mut Fixture); 3] = [
         |fixture| _ = fixture.silent("c"),
         |fixture| fixture.report("c").postgres = PostgresStatus::Empty,
         |fixture| {
@@ -54,7 +54,7 @@ fn the_leader_does_not_report_all_well_while_a_member_is_failing() {
         },
     ];
     for fault in faults {
-        let mut fixture = Look::new();
+        let mut fixture = Fixture::new();
         fault(&mut fixture);
         assert_eq!(summary(&fixture), "degraded");
     }
@@ -62,12 +62,12 @@ fn the_leader_does_not_report_all_well_while_a_member_is_failing() {
 
 #[test]
 fn a_primary_that_has_less_than_it_sent_does_not_count_as_sealed() {
-    let mut fixture = Look::new();
+    let mut fixture = Fixture::new();
     revoke(&mut fixture.state);
     fixture.silent("c").sealed("b", 200);
     for (end, seals) in [(200, 2), (192, 1)] {
         fixture.sealed("a", end);
-        assert_eq!(fixture.asked(&[], assess).sealed.len(), seals);
+        assert_eq!(fixture.with_view(&[], assess).sealed.len(), seals);
     }
 }
 
@@ -84,8 +84,8 @@ fn a_flush_that_may_end_inside_a_record_is_no_mark() {
 
 #[test]
 fn a_new_feature_needs_every_member() {
-    let mut fixture = Look::new();
-    let check = |fixture: &Look, version| feature::check(version, &fixture.state, &fixture.reports);
+    let mut fixture = Fixture::new();
+    let check = |fixture: &Fixture, version| feature::check(version, &fixture.state, &fixture.reports);
     assert_eq!(
         check(&fixture, Command::SettleLease.feature_version()),
         Ok(())
@@ -106,7 +106,7 @@ fn a_new_feature_needs_every_member() {
 
 #[test]
 fn failed_clones_back_off_until_the_standby_streams() {
-    let (fixture, health) = (Look::new(), Health::default());
+    let (fixture, health) = (Fixture::new(), Health::default());
     let review = |retries: &mut Retries, postgres: &PostgresStatus| {
         with_view(
             &fixture.state,
@@ -132,7 +132,7 @@ fn failed_clones_back_off_until_the_standby_streams() {
     let mut retries = Retries::default();
     let clone = review(&mut retries, &PostgresStatus::Empty).action;
     for seconds in [1, 2, 4, 8, 16, 32, 64, 120, 120] {
-        retries.failed(&clone, Moment::default(), "cause".to_owned());
+        retries.failed(&clone, BootTime::default(), "cause".to_owned());
         assert_eq!(
             review(&mut retries, &following(false)).reason.code(),
             "following"

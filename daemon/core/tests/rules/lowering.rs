@@ -8,25 +8,25 @@ use std::time::Duration;
 use cluster_core::change::Command;
 use cluster_core::change::feature::CLEAN_RESTART;
 use cluster_core::decide::{Action, Verdict, decide_member};
-use cluster_core::model::lease::{Holder, Moment};
-use cluster_core::model::member::{Health, Pending, PendingRestart, SealReport};
+use cluster_core::model::lease::{Holder, BootTime};
+use cluster_core::model::member::{Health, PendingRestartReport, PendingRestart, SealReport};
 use cluster_core::model::postgres::Stopped;
 use cluster_core::model::request::Step;
-use cluster_core::model::view::{Durable, Lowering, LoweringRun, MemberView, ProcessSet};
+use cluster_core::model::view::{DurableState, ParameterLowering, LoweringRun, MemberView, ProcessSet};
 use cluster_core::model::{
     ClusterState, Epoch, Incarnation, Lsn, PostgresStatus, RequestId, RequestKind, TimelineId,
 };
 
-use crate::cluster::{done, grant, name, put, revoke, rule, seal, serving};
-use crate::decisions::{Look, STARTED, primary, standby};
+use crate::cluster::{must_apply, grant, name, commit_grant, revoke, rule, seal, serving};
+use crate::decisions::{Fixture, STARTED, primary, standby};
 
-const NOW: Moment = Moment(Duration::from_secs(100));
+const NOW: BootTime = BootTime(Duration::from_secs(100));
 
 /// The local state of member a.
 struct Member {
     state: ClusterState,
-    durable: Durable,
-    lowering: Option<Lowering>,
+    durable: DurableState,
+    lowering: Option<ParameterLowering>,
     health: Health,
     seal: Option<SealReport>,
 }
@@ -38,10 +38,10 @@ fn held(of_unix_ms: u64, is_held: bool) -> Health {
         to: "50".to_owned(),
         is_held,
     }];
-    let pending = Pending {
+    let pending = PendingRestartReport {
         of_unix_ms,
         what,
-        ..Pending::default()
+        ..PendingRestartReport::default()
     };
     Health {
         pending_restart: Some(pending),
@@ -53,7 +53,7 @@ fn held(of_unix_ms: u64, is_held: bool) -> Health {
 fn asked_to_restart() -> Member {
     let mut state = serving();
     restart(&mut state);
-    let durable = Durable {
+    let durable = DurableState {
         incarnation: Some(Incarnation(1)),
         min_epoch: Epoch(1),
         used: Epoch(1),
@@ -78,9 +78,9 @@ fn restart(state: &mut ClusterState) {
         kind: RequestKind::Restart { member: name("a") },
         by: String::new(),
     };
-    done(state, ask);
+    must_apply(state, ask);
     let step = Step::Moving { to: name("a") };
-    done(state, Command::Step { id, step });
+    must_apply(state, Command::Step { id, step });
 }
 
 /// Returns the member after it has stopped at 0/12C and been granted epoch 2.
@@ -93,9 +93,9 @@ fn granted_again() -> Member {
     };
     let sealed = vec![line("a", 300), line("b", 200), line("c", 200)];
     let again = grant(&member.state, "a", rule(2, 2, 1, &["b", "c"]), sealed);
-    put(&mut member.state, again).expect("granted");
+    commit_grant(&mut member.state, again).expect("granted");
     member.durable.min_epoch = Epoch(2);
-    member.lowering = Some(Lowering {
+    member.lowering = Some(ParameterLowering {
         epoch: Epoch(1),
         since: NOW,
         run: LoweringRun::Due,
@@ -129,11 +129,11 @@ impl Member {
         self.acts_at(NOW, postgres)
     }
 
-    fn acts_at(&self, now: Moment, postgres: &PostgresStatus) -> Action {
+    fn acts_at(&self, now: BootTime, postgres: &PostgresStatus) -> Action {
         let is_stopped = matches!(postgres, PostgresStatus::Stopped(_));
         let set = ProcessSet {
             is_empty: is_stopped,
-            guard_answers: true,
+            guard_responds: true,
             ..ProcessSet::default()
         };
         let holder = Holder {
@@ -146,7 +146,7 @@ impl Member {
             me: &name("a"),
             is_witness: false,
             state: &self.state,
-            truth_is_current: true,
+            state_is_current: true,
             times: self.state.settings.times(),
             durable: &self.durable,
             postgres,
@@ -163,12 +163,12 @@ impl Member {
             needs_rewind: false,
             rewind_impossible: false,
             high_water: None,
-            no_room: None,
-            spent_donor: None,
-            spent_source: None,
+            insufficient_space: None,
+            failed_clone_source: None,
+            failed_upstream: None,
             clones_in_place: false,
             reports: &BTreeMap::new(),
-            gave_up: None,
+            abandoned_epoch: None,
             lowering: self.lowering.as_ref(),
             releasing: None,
         });
@@ -213,7 +213,7 @@ fn it_stays_stopped_for_its_grant_and_not_for_ever() {
         member: name("a"),
         why: "restart".to_owned(),
     };
-    done(&mut member.state, release);
+    must_apply(&mut member.state, release);
     assert_eq!(member.acts(state), Action::Idle);
     let later = NOW.after(Duration::from_secs(6));
     assert_eq!(member.acts_at(later, state), Action::StartSealed);
@@ -248,7 +248,7 @@ fn lower_values_are_recorded_once_by_the_former_primary_after_a_clean_stop() {
     assert_eq!(acts(&member, elsewhere), Action::StartSealed);
     let mut other = granted_again();
     for run in [LoweringRun::Failed, LoweringRun::Recorded(Lsn(400))] {
-        other.lowering = other.lowering.map(|lowering| Lowering { run, ..lowering });
+        other.lowering = other.lowering.map(|lowering| ParameterLowering { run, ..lowering });
         assert_eq!(acts(&other, stopped()), Action::StartSealed, "once");
     }
     other.lowering = None;
@@ -263,7 +263,7 @@ fn lower_values_are_recorded_once_by_the_former_primary_after_a_clean_stop() {
 fn it_is_promoted_from_behind_its_record_and_by_nobody_who_does_not_know_of_it() {
     let mut member = granted_again();
     let recorded = LoweringRun::Recorded(Lsn(400));
-    member.lowering = member.lowering.map(|lowering| Lowering {
+    member.lowering = member.lowering.map(|lowering| ParameterLowering {
         run: recorded,
         ..lowering
     });
@@ -287,11 +287,11 @@ fn it_is_promoted_from_behind_its_record_and_by_nobody_who_does_not_know_of_it()
 
 #[test]
 fn the_leader_revokes_a_restart_only_when_the_primary_does_not_stop_by_itself() {
-    let revoked = |fixture: &Look| {
+    let revoked = |fixture: &Fixture| {
         matches!(fixture.verdict(), (Verdict::Propose(command, _), _)
             if matches!(*command, Command::Revoke { .. }))
     };
-    let mut fixture = Look::new();
+    let mut fixture = Fixture::new();
     restart(&mut fixture.state);
     assert!(revoked(&fixture));
     fixture.report("a").health = held(STARTED, true);

@@ -1,22 +1,22 @@
 //! Member maintenance: the member is excluded from all duties until the maintenance ends or
 //! expires.
 
-use cluster_core::change::command::{MaintenanceWish, Rejected};
+use cluster_core::change::command::{MaintenanceSpec, Rejected};
 use cluster_core::change::{Applied, Command};
 use cluster_core::decide::Verdict;
-use cluster_core::decide::maintenance::over;
+use cluster_core::decide::maintenance::end_expired;
 use cluster_core::decide::requests::switchover_target;
 use cluster_core::model::NodeId;
 use cluster_core::model::settings::Mode;
 use cluster_core::model::view::ClusterView;
 
-use crate::cluster::{commit, done, name, rule};
-use crate::decisions::Look;
+use crate::cluster::{commit, must_apply, name, rule};
+use crate::decisions::Fixture;
 
 const END: u64 = 1_000_000_000_000;
 
-fn wish(member: &str) -> MaintenanceWish {
-    MaintenanceWish {
+fn maintenance_spec(member: &str) -> MaintenanceSpec {
+    MaintenanceSpec {
         member: name(member),
         until_unix_ms: END,
         until: "2001-09-09T01:46:40Z".to_owned(),
@@ -25,7 +25,7 @@ fn wish(member: &str) -> MaintenanceWish {
     }
 }
 
-fn begin(request: MaintenanceWish) -> Command {
+fn begin(request: MaintenanceSpec) -> Command {
     Command::BeginMaintenance(Box::new(request))
 }
 
@@ -36,7 +36,7 @@ fn end(member: &str) -> Command {
     }
 }
 
-fn refused(fixture: &mut Look, command: Command) -> String {
+fn rejection(fixture: &mut Fixture, command: Command) -> String {
     let before = fixture.state.clone();
     let error = commit(&mut fixture.state, command).expect_err("the command is rejected");
     assert_eq!(
@@ -48,15 +48,15 @@ fn refused(fixture: &mut Look, command: Command) -> String {
 
 #[test]
 fn the_member_leaves_the_rule_first_and_comes_back_when_it_ends() {
-    let mut fixture = Look::new();
-    done(&mut fixture.state, begin(wish("b")));
+    let mut fixture = Fixture::new();
+    must_apply(&mut fixture.state, begin(maintenance_spec("b")));
     fixture.proposes(&rule(2, 1, 1, &["c"]), "standby-leaves-rule");
-    let mut fixture = Look::new();
+    let mut fixture = Fixture::new();
     fixture.state.live_rules = vec![rule(1, 1, 1, &["c"])];
     assert!(!fixture.passes(), "b should join the sync quorum");
-    done(&mut fixture.state, begin(wish("b")));
+    must_apply(&mut fixture.state, begin(maintenance_spec("b")));
     assert!(fixture.passes(), "the sync quorum is complete");
-    done(&mut fixture.state, end("b"));
+    must_apply(&mut fixture.state, end("b"));
     assert!(!fixture.passes(), "b should rejoin the sync quorum");
     let events: Vec<&str> = fixture
         .state
@@ -72,11 +72,11 @@ fn the_member_leaves_the_rule_first_and_comes_back_when_it_ends() {
 
 #[test]
 fn nobody_switches_over_to_it_and_its_readers_are_sent_elsewhere() {
-    let mut fixture = Look::new();
-    done(&mut fixture.state, begin(wish("b")));
+    let mut fixture = Fixture::new();
+    must_apply(&mut fixture.state, begin(maintenance_spec("b")));
     let tags = fixture.state.tags_of(&name("b"));
     assert!(tags.noloadbalance);
-    let to_b = fixture.asked(&[NodeId(1)], |view| {
+    let to_b = fixture.with_view(&[NodeId(1)], |view| {
         switchover_target(view, Some(&name("b")))
     });
     assert_eq!(to_b, Err("b is in maintenance".to_owned()));
@@ -85,16 +85,16 @@ fn nobody_switches_over_to_it_and_its_readers_are_sent_elsewhere() {
 
 #[test]
 fn what_cannot_be_is_refused_with_the_reason() {
-    let mut fixture = Look::new();
-    let error = refused(&mut fixture, begin(wish("a")));
+    let mut fixture = Fixture::new();
+    let error = rejection(&mut fixture, begin(maintenance_spec("a")));
     assert!(
         error.contains("a is the primary: switch over first"),
         "{error}"
     );
-    let error = refused(&mut fixture, end("b"));
+    let error = rejection(&mut fixture, end("b"));
     assert_eq!(error, "b is not in maintenance");
     assert_eq!(
-        commit(&mut fixture.state, begin(wish("x"))),
+        commit(&mut fixture.state, begin(maintenance_spec("x"))),
         Err(Rejected::UnknownMember(name("x")))
     );
     assert_eq!(
@@ -105,9 +105,9 @@ fn what_cannot_be_is_refused_with_the_reason() {
 
 #[test]
 fn the_last_that_could_confirm_or_take_over_needs_force() {
-    let mut fixture = Look::new();
-    done(&mut fixture.state, begin(wish("b")));
-    let error = refused(&mut fixture, begin(wish("c")));
+    let mut fixture = Fixture::new();
+    must_apply(&mut fixture.state, begin(maintenance_spec("b")));
+    let error = rejection(&mut fixture, begin(maintenance_spec("c")));
     assert!(
         error.contains("without c, only 0 of the 1 required"),
         "{error}"
@@ -116,25 +116,25 @@ fn the_last_that_could_confirm_or_take_over_needs_force() {
         error.contains("without c, no standby could be promoted"),
         "{error}"
     );
-    let forced = MaintenanceWish {
+    let forced = MaintenanceSpec {
         force: true,
-        ..wish("c")
+        ..maintenance_spec("c")
     };
     assert_eq!(
         commit(&mut fixture.state, begin(forced)),
         Ok(Applied::Changed)
     );
     // In `async` mode, another failover candidate is enough.
-    let mut fixture = Look::new();
+    let mut fixture = Fixture::new();
     fixture.settings(Mode::Async, 1, 1, &[]);
     assert_eq!(
-        commit(&mut fixture.state, begin(wish("b"))),
+        commit(&mut fixture.state, begin(maintenance_spec("b"))),
         Ok(Applied::Changed)
     );
     // With `k` = 2, both standbys are needed.
-    let mut fixture = Look::new();
+    let mut fixture = Fixture::new();
     fixture.settings(Mode::Sync, 2, 1, &[]);
-    let error = refused(&mut fixture, begin(wish("b")));
+    let error = rejection(&mut fixture, begin(maintenance_spec("b")));
     assert!(
         error.contains("only 1 of the 2 required synchronous standbys"),
         "{error}"
@@ -143,15 +143,15 @@ fn the_last_that_could_confirm_or_take_over_needs_force() {
 
 #[test]
 fn asked_again_it_gets_another_end_and_the_same_question_changes_nothing() {
-    let mut fixture = Look::new();
-    done(&mut fixture.state, begin(wish("b")));
+    let mut fixture = Fixture::new();
+    must_apply(&mut fixture.state, begin(maintenance_spec("b")));
     assert_eq!(
-        commit(&mut fixture.state, begin(wish("b"))),
+        commit(&mut fixture.state, begin(maintenance_spec("b"))),
         Ok(Applied::Unchanged)
     );
-    let longer = MaintenanceWish {
+    let longer = MaintenanceSpec {
         until_unix_ms: END + 5,
-        ..wish("b")
+        ..maintenance_spec("b")
     };
     assert_eq!(
         commit(&mut fixture.state, begin(longer)),
@@ -162,11 +162,11 @@ fn asked_again_it_gets_another_end_and_the_same_question_changes_nothing() {
 
 #[test]
 fn it_ends_by_itself_when_its_time_is_up() {
-    let mut fixture = Look::new();
-    done(&mut fixture.state, begin(wish("b")));
-    let at = |fixture: &Look, wall_unix_ms| {
-        fixture.asked(&[NodeId(1)], |view| {
-            over(&ClusterView {
+    let mut fixture = Fixture::new();
+    must_apply(&mut fixture.state, begin(maintenance_spec("b")));
+    let at = |fixture: &Fixture, wall_unix_ms| {
+        fixture.with_view(&[NodeId(1)], |view| {
+            end_expired(&ClusterView {
                 wall_unix_ms,
                 ..view.clone()
             })
@@ -178,7 +178,7 @@ fn it_ends_by_itself_when_its_time_is_up() {
         panic!("expected a proposal");
     };
     assert_eq!(reason.code(), "maintenance-over");
-    done(&mut fixture.state, *command);
+    must_apply(&mut fixture.state, *command);
     assert!(fixture.state.maintenance.is_empty());
     assert_eq!(at(&fixture, Some(END)), Verdict::Pass);
 }

@@ -1,6 +1,6 @@
 //! Adding and removing members.
 
-use cluster_core::change::command::{COMMAND_VERSION, Rejected, Stamp};
+use cluster_core::change::command::{COMMAND_VERSION, Rejected, StampedCommand};
 use cluster_core::change::{Applied, Command, apply, invariants};
 use cluster_core::decide::membership::change;
 use cluster_core::decide::{Verdict, VoterChange};
@@ -8,11 +8,11 @@ use cluster_core::model::view::ClusterView;
 use cluster_core::model::{ClusterState, MemberKind, NodeId};
 
 use crate::cluster::{name, rule};
-use crate::decisions::Look;
+use crate::decisions::Fixture;
 
 /// Commits at a given log index, from which node IDs are derived.
 fn commit(state: &mut ClusterState, index: u64, command: Command) -> Result<Applied, Rejected> {
-    let stamp = Stamp {
+    let stamp = StampedCommand {
         version: COMMAND_VERSION,
         at_unix_ms: 0,
         command,
@@ -48,7 +48,7 @@ fn remove(member: &str, force: bool) -> Command {
 
 /// Returns the leader's membership change and its reason code.
 fn nodes(
-    fixture: &Look,
+    fixture: &Fixture,
     voters: &[u64],
     learners: &[(u64, bool)],
 ) -> (Option<VoterChange>, String) {
@@ -57,7 +57,7 @@ fn nodes(
         .iter()
         .map(|(id, caught_up)| (NodeId(*id), *caught_up))
         .collect();
-    fixture.asked(&voters, |view| {
+    fixture.with_view(&voters, |view| {
         let view = ClusterView {
             learners: &learners,
             ..view.clone()
@@ -72,7 +72,7 @@ fn nodes(
 
 #[test]
 fn a_new_host_catches_up_and_then_votes_beside_the_others() {
-    let mut fixture = Look::new();
+    let mut fixture = Fixture::new();
     assert_eq!(
         commit(&mut fixture.state, 70, add("d")),
         Ok(Applied::Changed)
@@ -113,7 +113,7 @@ fn a_new_host_catches_up_and_then_votes_beside_the_others() {
 
 #[test]
 fn a_name_and_an_address_belong_to_one_member() {
-    let mut fixture = Look::new();
+    let mut fixture = Fixture::new();
     let error = commit(&mut fixture.state, 70, add("b")).expect_err("b already exists");
     assert!(error.to_string().contains("members replace b"), "{error}");
     commit(&mut fixture.state, 70, add("d")).expect("d is new");
@@ -136,7 +136,7 @@ fn a_name_and_an_address_belong_to_one_member() {
 
 #[test]
 fn a_member_that_nobody_needs_is_forgotten_and_its_node_leaves() {
-    let mut fixture = Look::new();
+    let mut fixture = Fixture::new();
     commit(&mut fixture.state, 70, add("d")).expect("d is new");
     fixture
         .state
@@ -166,7 +166,7 @@ fn a_member_that_nobody_needs_is_forgotten_and_its_node_leaves() {
 
 #[test]
 fn nobody_is_forgotten_who_may_have_what_was_acknowledged() {
-    let mut fixture = Look::new();
+    let mut fixture = Fixture::new();
     let mut rejection = |member: &str, force: bool| {
         let error = commit(&mut fixture.state, 70, remove(member, force));
         error.expect_err("the member is needed").to_string()
@@ -185,7 +185,7 @@ fn nobody_is_forgotten_who_may_have_what_was_acknowledged() {
         error.to_string().contains("use --force to proceed anyway"),
         "{error}"
     );
-    let mut alone = Look::new();
+    let mut alone = Fixture::new();
     alone.state.live_rules = vec![rule(1, 1, 1, &["b"])];
     commit(&mut alone.state, 70, remove("c", true)).expect("forced removal");
     crate::cluster::revoke(&mut fixture.state);

@@ -2,25 +2,25 @@
 //! undo.
 
 use cluster_core::change::{Applied, Command, Rejected};
-use cluster_core::model::restore::{RestoreTarget, RestoreWish, RestoredCopy};
+use cluster_core::model::restore::{RestoreTarget, RestoreSpec, RestoredCopy};
 use cluster_core::model::{
-    ClusterState, Epoch, Generation, Incarnation, Lsn, RequestId, RestoreStage, RuleId, TimelineId,
+    ClusterState, Epoch, Generation, Incarnation, Lsn, RequestId, RestoreStage, SyncQuorumId, TimelineId,
 };
 
 use cluster_core::decide::cannot_undo;
 use cluster_core::model::PostgresStatus;
 
 use crate::cluster::{
-    activate, commit, describe, done, grant, name, put, revoke, rule, seal, serving,
+    activate, commit, describe, must_apply, grant, name, commit_grant, revoke, rule, seal, serving,
 };
-use crate::decisions::Look;
+use crate::decisions::Fixture;
 
 fn id() -> RequestId {
     RequestId("r1".to_owned())
 }
 
 fn begin(of: &str, member: &str) -> Command {
-    let spec = RestoreWish {
+    let spec = RestoreSpec {
         target: RestoreTarget::Lsn(Lsn(150)),
         backup: None,
         member: name(member),
@@ -65,22 +65,22 @@ fn confirm() -> Command {
 /// Returns a cluster in which b has swapped in the copy and is granted epoch 2.
 fn restored() -> ClusterState {
     let mut state = serving();
-    done(&mut state, begin("r1", "b"));
-    done(&mut state, copied("b"));
+    must_apply(&mut state, begin("r1", "b"));
+    must_apply(&mut state, copied("b"));
     revoke(&mut state);
-    done(&mut state, turn());
+    must_apply(&mut state, turn());
     describe(&mut state, "b", 9);
     let mut own = seal("b", 2, 150);
     own.incarnation = Incarnation(9);
     let mut first = grant(&state, "b", rule(3, 2, 1, &[]), vec![own]);
     first.incarnation = Incarnation(9);
-    assert_eq!(put(&mut state, first), Ok(Applied::Changed));
+    assert_eq!(commit_grant(&mut state, first), Ok(Applied::Changed));
     state
 }
 
 fn opened() -> ClusterState {
     let mut state = restored();
-    done(
+    must_apply(
         &mut state,
         Command::Promoted {
             epoch: Epoch(2),
@@ -89,7 +89,7 @@ fn opened() -> ClusterState {
         },
     );
     let nobody = rule(4, 2, 0, &[]);
-    done(&mut state, Command::Propose { rule: nobody });
+    must_apply(&mut state, Command::Propose { rule: nobody });
     assert_eq!(activate(&mut state, 4, 150, &[]), Ok(Applied::Changed));
     state
 }
@@ -98,7 +98,7 @@ fn opened() -> ClusterState {
 fn nothing_changes_before_the_copy_is_there_and_one_is_made_at_a_time() {
     let mut state = serving();
     let rules = state.live_rules.clone();
-    done(&mut state, begin("r1", "b"));
+    must_apply(&mut state, begin("r1", "b"));
     assert_eq!(commit(&mut state, begin("r1", "b")), Ok(Applied::Unchanged));
     let second = commit(&mut state, begin("r2", "c")).expect_err("a restore is already open");
     assert!(second.to_string().contains("restore undo"), "{second}");
@@ -111,27 +111,27 @@ fn nothing_changes_before_the_copy_is_there_and_one_is_made_at_a_time() {
         commit(&mut state, confirm()).is_err(),
         "there is nothing to confirm"
     );
-    done(&mut state, undo());
+    must_apply(&mut state, undo());
     assert_eq!((&state.live_rules, &state.trunk), (&rules, &None));
     assert!(
         commit(&mut state, copied("b")).is_err(),
         "the restore was cancelled"
     );
-    done(&mut state, begin("r2", "c"));
+    must_apply(&mut state, begin("r2", "c"));
 }
 
 #[test]
 fn a_generation_does_not_begin_under_a_primary() {
     let mut state = serving();
-    done(&mut state, begin("r1", "b"));
-    done(&mut state, copied("b"));
+    must_apply(&mut state, begin("r1", "b"));
+    must_apply(&mut state, copied("b"));
     let early = commit(&mut state, turn());
     assert!(
         matches!(early, Err(Rejected::WrongPhase { .. })),
         "{early:?}"
     );
     revoke(&mut state);
-    done(&mut state, turn());
+    must_apply(&mut state, turn());
     assert!(commit(&mut state, turn()).is_err(), "once");
     assert_eq!(state.identity.expect("formed").generation, Generation(2));
 }
@@ -139,20 +139,20 @@ fn a_generation_does_not_begin_under_a_primary() {
 #[test]
 fn only_the_copy_is_granted_however_much_others_have() {
     let mut state = serving();
-    done(&mut state, begin("r1", "b"));
-    done(&mut state, copied("b"));
+    must_apply(&mut state, begin("r1", "b"));
+    must_apply(&mut state, copied("b"));
     revoke(&mut state);
-    done(&mut state, turn());
+    must_apply(&mut state, turn());
     let both = vec![seal("a", 2, 200), seal("c", 2, 200)];
     let longer = grant(&state, "a", rule(3, 2, 1, &["c"]), both);
-    let rejected = put(&mut state, longer);
+    let rejected = commit_grant(&mut state, longer);
     assert!(
         matches!(rejected, Err(Rejected::BadSeal { .. })),
         "{rejected:?}"
     );
     // b's pre-restore data is rejected too.
     let old = grant(&state, "b", rule(3, 2, 1, &[]), vec![seal("b", 2, 200)]);
-    let rejected = put(&mut state, old);
+    let rejected = commit_grant(&mut state, old);
     assert!(
         matches!(rejected, Err(Rejected::BadSeal { .. })),
         "{rejected:?}"
@@ -166,14 +166,14 @@ fn a_restore_whose_primary_is_lost_can_be_undone_and_not_confirmed() {
     revoke(&mut state);
     let error = commit(&mut state, confirm()).expect_err("the only restored copy may be lost");
     assert!(error.to_string().contains("restore undo"), "{error}");
-    done(&mut state, undo());
-    done(&mut state, turn());
+    must_apply(&mut state, undo());
+    must_apply(&mut state, turn());
 }
 
 #[test]
 fn what_was_given_up_never_counts_again() {
     let mut state = opened();
-    done(&mut state, confirm());
+    must_apply(&mut state, confirm());
     assert_eq!(commit(&mut state, confirm()), Ok(Applied::Unchanged));
     assert!(
         commit(&mut state, undo()).is_err(),
@@ -181,7 +181,7 @@ fn what_was_given_up_never_counts_again() {
     );
     let counts = |timeline, end| {
         let incarnation = Incarnation(1);
-        state.counts((&name("c"), incarnation), (TimelineId(timeline), Lsn(end)))
+        state.is_current_generation((&name("c"), incarnation), (TimelineId(timeline), Lsn(end)))
     };
     assert!(!counts(2, 200), "c missed the restore and has later WAL");
     assert!(
@@ -196,11 +196,11 @@ fn what_was_given_up_never_counts_again() {
 fn undone_what_was_before_counts_again_with_its_rules() {
     let before = serving().live_rules;
     let mut state = opened();
-    done(&mut state, undo());
+    must_apply(&mut state, undo());
     assert_eq!(commit(&mut state, undo()), Ok(Applied::Unchanged));
     assert!(commit(&mut state, turn()).is_err(), "b is still primary");
     revoke(&mut state);
-    done(&mut state, turn());
+    must_apply(&mut state, turn());
     assert_eq!(state.live_rules, before);
     assert_eq!(
         state.restore.as_ref().map(|restore| &restore.stage),
@@ -216,12 +216,12 @@ fn undone_what_was_before_counts_again_with_its_rules() {
     own.incarnation = Incarnation(9);
     let mut again = grant(&state, "b", rule(5, 3, 1, &[]), vec![own]);
     again.incarnation = Incarnation(9);
-    assert!(put(&mut state, again).is_err(), "the restore was undone");
+    assert!(commit_grant(&mut state, again).is_err(), "the restore was undone");
     // c's seal alone does not block the pre-restore sync quorum. a's does.
     let mut last = seal("c", 3, 190);
     last.timeline = TimelineId(2);
     let alone = grant(&state, "c", rule(5, 3, 1, &[]), vec![last.clone()]);
-    let rejected = put(&mut state, alone);
+    let rejected = commit_grant(&mut state, alone);
     assert!(
         matches!(rejected, Err(Rejected::NotBlocked { .. })),
         "{rejected:?}"
@@ -229,8 +229,8 @@ fn undone_what_was_before_counts_again_with_its_rules() {
     let mut first = seal("a", 3, 200);
     first.timeline = TimelineId(2);
     let both = grant(&state, "a", rule(5, 3, 1, &["c"]), vec![first, last]);
-    assert_eq!(put(&mut state, both), Ok(Applied::Changed));
-    assert_eq!(state.last_rule, RuleId(5));
+    assert_eq!(commit_grant(&mut state, both), Ok(Applied::Changed));
+    assert_eq!(state.last_rule, SyncQuorumId(5));
     assert!(
         commit(&mut state, begin("r2", "a")).is_err(),
         "the primary is not open yet"
@@ -254,8 +254,8 @@ fn nobody_moves_the_primary_meanwhile() {
 
 #[test]
 fn what_nobody_has_any_more_is_not_gone_back_to() {
-    let mut fixture = Look::at(opened());
-    let undo_obstacle = |fixture: &Look| fixture.asked(&[], cannot_undo);
+    let mut fixture = Fixture::at(opened());
+    let undo_obstacle = |fixture: &Fixture| fixture.with_view(&[], cannot_undo);
     for (member, report) in &mut fixture.reports {
         report.report.incarnation = None;
         report.report.postgres = PostgresStatus::Empty;

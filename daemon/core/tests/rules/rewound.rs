@@ -7,7 +7,7 @@ use cluster_core::model::{Epoch, PostgresStatus};
 
 use crate::cluster::{name, serving};
 use crate::decisions::standby;
-use crate::held::acts_having_promised;
+use crate::held::action_after_promise;
 
 /// A rewound server must replay up to its source's end of WAL. If that WAL is lost with the source,
 /// the server would never finish starting.
@@ -15,14 +15,14 @@ use crate::held::acts_having_promised;
 fn a_rewound_server_whose_source_is_no_longer_the_primary_is_stopped_to_be_cloned() {
     let state = serving();
     let set = ProcessSet {
-        guard_answers: true,
+        guard_responds: true,
         ..ProcessSet::default()
     };
     let starting = |rewound_for| PostgresStatus::Starting {
         for_ms: 500,
         rewound_for,
     };
-    let act = |postgres| acts_having_promised(Epoch(1), &state, &postgres, &set, None);
+    let act = |postgres| action_after_promise(Epoch(1), &state, &postgres, &set, None);
     assert_eq!(act(starting(Some(Epoch::NONE))), Action::StopDiverged);
     assert_eq!(act(starting(Some(Epoch(1)))), Action::Idle);
     assert_eq!(act(starting(None)), Action::Idle);
@@ -34,7 +34,7 @@ fn a_rewound_server_whose_source_is_no_longer_the_primary_is_stopped_to_be_clone
 fn a_standby_whose_replay_is_paused_for_a_parameter_starts_anew_by_itself() {
     let state = serving();
     let set = ProcessSet {
-        guard_answers: true,
+        guard_responds: true,
         ..ProcessSet::default()
     };
     let following = |has_too_little| {
@@ -48,7 +48,7 @@ fn a_standby_whose_replay_is_paused_for_a_parameter_starts_anew_by_itself() {
         standby.replay_paused = has_too_little;
         standby.has_too_little = has_too_little;
         let postgres = PostgresStatus::Standby(standby);
-        acts_having_promised(Epoch(1), &state, &postgres, &set, None)
+        action_after_promise(Epoch(1), &state, &postgres, &set, None)
     };
     assert_eq!(following(false), Action::Idle);
     assert_eq!(following(true), Action::RestartStandby { request: None });

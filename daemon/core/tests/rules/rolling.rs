@@ -2,21 +2,21 @@
 
 use cluster_core::change::{Applied, Command};
 use cluster_core::decide::Verdict;
-use cluster_core::model::member::{Pending, PendingRestart, Refusal, RefusedParameter};
+use cluster_core::model::member::{PendingRestartReport, PendingRestart, ParameterRefusal, RefusedParameter};
 use cluster_core::model::postgres::Follows;
 use cluster_core::model::request::{RequestOutcome, Step};
 use cluster_core::model::{Epoch, PostgresStatus, RequestId, RequestKind, SettingsChange};
 
-use crate::cluster::{commit, done, name};
-use crate::decisions::{Look, STARTED};
+use crate::cluster::{commit, must_apply, name};
+use crate::decisions::{Fixture, STARTED};
 
 fn roll() -> RequestId {
     RequestId("r".to_owned())
 }
 
 /// Returns a cluster in which all standbys stream and all members have a pending restart.
-fn waiting() -> Look {
-    let mut fixture = Look::new();
+fn waiting() -> Fixture {
+    let mut fixture = Fixture::new();
     for member in ["a", "b", "c"] {
         if let PostgresStatus::Standby(standby) = &mut fixture.report(member).postgres {
             standby.follows = Some(Follows {
@@ -24,9 +24,9 @@ fn waiting() -> Look {
                 epoch: Epoch(1),
             });
         }
-        waits(&mut fixture, member, &["shared_buffers"]);
+        set_pending(&mut fixture, member, &["shared_buffers"]);
     }
-    done(
+    must_apply(
         &mut fixture.state,
         Command::Ask {
             id: roll(),
@@ -37,7 +37,7 @@ fn waiting() -> Look {
     fixture
 }
 
-fn waits(fixture: &mut Look, member: &str, names: &[&str]) {
+fn set_pending(fixture: &mut Fixture, member: &str, names: &[&str]) {
     let of_unix_ms = if member == "a" { STARTED } else { 0 };
     let changes = names.iter().map(|parameter| PendingRestart {
         name: (*parameter).to_owned(),
@@ -46,15 +46,15 @@ fn waits(fixture: &mut Look, member: &str, names: &[&str]) {
         is_held: false,
     });
     let changes = changes.collect();
-    fixture.report(member).health.pending_restart = Some(Pending {
+    fixture.report(member).health.pending_restart = Some(PendingRestartReport {
         of_unix_ms,
         what: changes,
-        ..Pending::default()
+        ..PendingRestartReport::default()
     });
 }
 
 /// Commits the leader's next proposal.
-fn carries_out(fixture: &mut Look) -> Command {
+fn commit_next(fixture: &mut Fixture) -> Command {
     match fixture.verdict() {
         (Verdict::Propose(command, _), _) => {
             assert_eq!(
@@ -69,13 +69,13 @@ fn carries_out(fixture: &mut Look) -> Command {
 }
 
 /// Expects the step that names the next member, followed by a request for that member.
-fn asks(fixture: &mut Look, number: u32, member: &str, kind: RequestKind) -> RequestId {
+fn expect_request(fixture: &mut Fixture, number: u32, member: &str, kind: RequestKind) -> RequestId {
     let step = Step::Rolling {
         member: name(member),
         number,
     };
-    assert_eq!(carries_out(fixture), Command::Step { id: roll(), step });
-    match carries_out(fixture) {
+    assert_eq!(commit_next(fixture), Command::Step { id: roll(), step });
+    match commit_next(fixture) {
         Command::Ask {
             id,
             kind: actual,
@@ -89,11 +89,11 @@ fn asks(fixture: &mut Look, number: u32, member: &str, kind: RequestKind) -> Req
     }
 }
 
-fn ends(fixture: &mut Look, id: RequestId, outcome: RequestOutcome) {
-    done(&mut fixture.state, Command::End { id, outcome });
+fn ends(fixture: &mut Fixture, id: RequestId, outcome: RequestOutcome) {
+    must_apply(&mut fixture.state, Command::End { id, outcome });
 }
 
-fn well(text: &str) -> RequestOutcome {
+fn success(text: &str) -> RequestOutcome {
     RequestOutcome::Done {
         text: text.to_owned(),
     }
@@ -109,26 +109,26 @@ fn restart(member: &str) -> RequestKind {
 fn standbys_first_then_a_switchover_and_the_end_tells_all() {
     let mut fixture = waiting();
     for (number, member) in [(1, "b"), (2, "c")] {
-        let id = asks(&mut fixture, number, member, restart(member));
+        let id = expect_request(&mut fixture, number, member, restart(member));
         // One member at a time, and it leaves the sync quorum first.
-        carries_out_until_rule(&mut fixture);
+        expect_quorum_change(&mut fixture);
         ends(
             &mut fixture,
             id,
-            well(&format!("restart of {member} completed")),
+            success(&format!("restart of {member} completed")),
         );
-        waits(&mut fixture, member, &[]);
+        set_pending(&mut fixture, member, &[]);
     }
     let to = Some(name("b"));
-    let id = asks(&mut fixture, 3, "a", RequestKind::Switchover { to });
-    ends(&mut fixture, id, well("switched over"));
-    waits(&mut fixture, "a", &[]);
-    let outcome = well("restart of b completed; restart of c completed; switched over");
+    let id = expect_request(&mut fixture, 3, "a", RequestKind::Switchover { to });
+    ends(&mut fixture, id, success("switched over"));
+    set_pending(&mut fixture, "a", &[]);
+    let outcome = success("restart of b completed; restart of c completed; switched over");
     let end = Command::End {
         id: roll(),
         outcome,
     };
-    assert_eq!(carries_out(&mut fixture), end);
+    assert_eq!(commit_next(&mut fixture), end);
     assert!(fixture.passes());
 }
 
@@ -138,13 +138,13 @@ fn it_waits_until_others_would_confirm_commits_and_everybody_has_spoken() {
     // The new postmaster has not reported its pending changes yet.
     fixture.report("c").health.pending_restart = None;
     assert!(fixture.passes());
-    waits(&mut fixture, "c", &[]);
+    set_pending(&mut fixture, "c", &[]);
     fixture.silent("c");
     assert!(fixture.passes(), "c is unreachable");
     let mut fixture = waiting();
     fixture.settings(cluster_core::model::settings::Mode::Sync, 2, 1, &[]);
     // With `k` = 2 and two standbys, waiting for a replacement would not help.
-    carries_out_until_rule(&mut fixture);
+    expect_quorum_change(&mut fixture);
     let mut fixture = waiting();
     fixture.state.live_rules[0].set.remove(&name("c"));
     assert!(
@@ -157,17 +157,17 @@ fn it_waits_until_others_would_confirm_commits_and_everybody_has_spoken() {
 #[test]
 fn one_that_was_just_restarted_is_waited_for_until_it_streams_and_no_longer() {
     let mut fixture = waiting();
-    waits(&mut fixture, "b", &[]);
+    set_pending(&mut fixture, "b", &[]);
     fixture.state.live_rules[0].set.remove(&name("b"));
-    fixture.of("b").has_failed = true;
-    fixture.of("b").proven_for_ms = None;
+    fixture.standby_mut("b").has_failed = true;
+    fixture.standby_mut("b").proven_for_ms = None;
     assert!(fixture.passes(), "b does not stream yet");
-    fixture.of("b").proven_for_ms = Some(100);
-    asks(&mut fixture, 1, "c", restart("c"));
+    fixture.standby_mut("b").proven_for_ms = Some(100);
+    expect_request(&mut fixture, 1, "c", restart("c"));
 }
 
 /// Asserts that the leader proposes a sync quorum change, not a restart.
-fn carries_out_until_rule(fixture: &mut Look) {
+fn expect_quorum_change(fixture: &mut Fixture) {
     let (verdict, code) = fixture.verdict();
     assert!(
         matches!(&verdict, Verdict::Propose(command, _) if matches!(**command, Command::Propose { .. })),
@@ -178,19 +178,19 @@ fn carries_out_until_rule(fixture: &mut Look) {
 #[test]
 fn it_fails_with_the_words_of_what_failed_and_goes_no_further() {
     let mut fixture = waiting();
-    let id = asks(&mut fixture, 1, "b", restart("b"));
+    let id = expect_request(&mut fixture, 1, "b", restart("b"));
     let why = "b is unreachable".to_owned();
     ends(&mut fixture, id, RequestOutcome::Failed { why });
-    let Command::End { outcome, .. } = carries_out(&mut fixture) else {
+    let Command::End { outcome, .. } = commit_next(&mut fixture) else {
         panic!("expected the request to end")
     };
     let why = "restart failed: b is unreachable".to_owned();
     assert_eq!(outcome, RequestOutcome::Failed { why });
 
     let mut fixture = waiting();
-    let id = asks(&mut fixture, 1, "b", restart("b"));
-    ends(&mut fixture, id, well("restart of b completed"));
-    let Command::End { outcome, .. } = carries_out(&mut fixture) else {
+    let id = expect_request(&mut fixture, 1, "b", restart("b"));
+    ends(&mut fixture, id, success("restart of b completed"));
+    let Command::End { outcome, .. } = commit_next(&mut fixture) else {
         panic!("expected the request to end")
     };
     let RequestOutcome::Failed { why } = outcome else {
@@ -217,13 +217,13 @@ fn two_rolls_at_once_are_refused() {
 
 #[test]
 fn what_a_member_could_not_start_with_is_taken_back_and_nothing_else() {
-    let mut fixture = Look::new();
+    let mut fixture = Fixture::new();
     let mut change = SettingsChange::default();
     for (parameter, value) in [("shared_buffers", "1PB"), ("work_mem", "8MB")] {
         let value = Some(value.to_owned());
         change.parameters.insert(parameter.to_owned(), value);
     }
-    done(
+    must_apply(
         &mut fixture.state,
         Command::ChangeSettings {
             change: Box::new(change),
@@ -232,7 +232,7 @@ fn what_a_member_could_not_start_with_is_taken_back_and_nothing_else() {
         },
     );
     assert!(fixture.passes());
-    fixture.report("b").health.refusal = Some(Refusal {
+    fixture.report("b").health.refusal = Some(ParameterRefusal {
         parameters: vec![RefusedParameter {
             name: "shared_buffers".to_owned(),
             wanted: Some("1PB".to_owned()),
@@ -240,7 +240,7 @@ fn what_a_member_could_not_start_with_is_taken_back_and_nothing_else() {
         }],
         why: "could not map memory".to_owned(),
     });
-    let command = carries_out(&mut fixture);
+    let command = commit_next(&mut fixture);
     assert!(
         matches!(&command, Command::ChangeSettings { by, expected: Some(_), .. }
         if by == "clusterd: b could not start with the new parameters: could not map memory")
@@ -251,8 +251,8 @@ fn what_a_member_could_not_start_with_is_taken_back_and_nothing_else() {
 }
 
 /// Gives the member a pending lower value. While `is_held`, a restart alone does not apply it.
-fn lowers(fixture: &mut Look, member: &str, is_held: bool) {
-    waits(fixture, member, &["max_connections"]);
+fn lowers(fixture: &mut Fixture, member: &str, is_held: bool) {
+    set_pending(fixture, member, &["max_connections"]);
     let pending = &mut fixture.report(member).health.pending_restart;
     let changes = pending.as_mut().expect("pending restart");
     (changes.what[0].from, changes.what[0].to) = ("100".to_owned(), "50".to_owned());
@@ -260,8 +260,8 @@ fn lowers(fixture: &mut Look, member: &str, is_held: bool) {
 }
 
 /// Marks the lower value as recorded by the primary.
-fn recorded(fixture: &mut Look) {
-    waits(fixture, "a", &[]);
+fn recorded(fixture: &mut Fixture) {
+    set_pending(fixture, "a", &[]);
     let pending = &mut fixture.report("a").health.pending_restart;
     let has = ("max_connections".to_owned(), 50);
     pending
@@ -272,11 +272,11 @@ fn recorded(fixture: &mut Look) {
 }
 
 /// Expects a restart of the primary, with the lowered parameter named for the history.
-fn asks_to_lower(fixture: &mut Look, number: u32) -> RequestId {
+fn expect_lowering_request(fixture: &mut Fixture, number: u32) -> RequestId {
     let member = name("a");
     let step = Step::Rolling { member, number };
-    assert_eq!(carries_out(fixture), Command::Step { id: roll(), step });
-    match carries_out(fixture) {
+    assert_eq!(commit_next(fixture), Command::Step { id: roll(), step });
+    match commit_next(fixture) {
         Command::Ask { id, kind, by } => {
             assert_eq!(kind, restart("a"));
             assert_eq!(
@@ -295,8 +295,8 @@ fn what_is_lowered_the_primary_records_in_place_before_the_standbys() {
     for member in ["a", "b", "c"] {
         lowers(&mut fixture, member, true);
     }
-    let id = asks_to_lower(&mut fixture, 1);
-    ends(&mut fixture, id, well("restarted a"));
+    let id = expect_lowering_request(&mut fixture, 1);
+    ends(&mut fixture, id, success("restarted a"));
     recorded(&mut fixture);
     assert!(
         fixture.passes(),
@@ -304,26 +304,26 @@ fn what_is_lowered_the_primary_records_in_place_before_the_standbys() {
     );
     for (number, member) in [(2, "b"), (3, "c")] {
         lowers(&mut fixture, member, false);
-        let id = asks(&mut fixture, number, member, restart(member));
+        let id = expect_request(&mut fixture, number, member, restart(member));
         ends(
             &mut fixture,
             id,
-            well(&format!("restart of {member} completed")),
+            success(&format!("restart of {member} completed")),
         );
-        waits(&mut fixture, member, &[]);
+        set_pending(&mut fixture, member, &[]);
     }
-    let outcome = well("restarted a; restart of b completed; restart of c completed");
+    let outcome = success("restarted a; restart of b completed; restart of c completed");
     let end = Command::End {
         id: roll(),
         outcome,
     };
-    assert_eq!(carries_out(&mut fixture), end, "no switchover");
+    assert_eq!(commit_next(&mut fixture), end, "no switchover");
 }
 
 #[test]
 fn what_is_raised_with_it_reaches_the_standbys_before() {
     let mut fixture = waiting();
-    waits(&mut fixture, "c", &[]);
+    set_pending(&mut fixture, "c", &[]);
     for member in ["a", "b"] {
         lowers(&mut fixture, member, true);
         let pending = &mut fixture.report(member).health.pending_restart;
@@ -335,28 +335,28 @@ fn what_is_raised_with_it_reaches_the_standbys_before() {
         };
         pending.as_mut().expect("pending restart").what.push(raised);
     }
-    let id = asks(&mut fixture, 1, "b", restart("b"));
-    ends(&mut fixture, id, well("restart of b completed"));
+    let id = expect_request(&mut fixture, 1, "b", restart("b"));
+    ends(&mut fixture, id, success("restart of b completed"));
     lowers(&mut fixture, "b", true);
-    let id = asks_to_lower(&mut fixture, 2);
-    ends(&mut fixture, id, well("restarted a"));
+    let id = expect_lowering_request(&mut fixture, 2);
+    ends(&mut fixture, id, success("restarted a"));
     recorded(&mut fixture);
     lowers(&mut fixture, "b", false);
-    asks(&mut fixture, 3, "b", restart("b"));
+    expect_request(&mut fixture, 3, "b", restart("b"));
 }
 
 #[test]
 fn a_standby_that_is_to_have_less_than_its_primary_keeps_nobody_waiting() {
     let mut fixture = waiting();
     recorded(&mut fixture);
-    waits(&mut fixture, "c", &[]);
+    set_pending(&mut fixture, "c", &[]);
     lowers(&mut fixture, "b", true);
     let pending = &mut fixture.report("b").health.pending_restart;
     pending.as_mut().expect("pending restart").what[0].to = "40".to_owned();
-    let outcome = well("no member has a pending restart");
+    let outcome = success("no member has a pending restart");
     let end = Command::End {
         id: roll(),
         outcome,
     };
-    assert_eq!(carries_out(&mut fixture), end);
+    assert_eq!(commit_next(&mut fixture), end);
 }

@@ -6,21 +6,21 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use cluster_core::change::Command;
-use cluster_core::change::command::MaintenanceWish;
-use cluster_core::decide::{Action, MemberVerdict, decide_member, given_up};
-use cluster_core::model::lease::{Holder, Moment};
+use cluster_core::change::command::MaintenanceSpec;
+use cluster_core::decide::{Action, MemberVerdict, decide_member, clone_abort_reason};
+use cluster_core::model::lease::{Holder, BootTime};
 use cluster_core::model::member::Health;
 use cluster_core::model::postgres::Follows;
-use cluster_core::model::view::{Durable, MemberView, NoRoom, ProcessSet, Seen};
+use cluster_core::model::view::{DurableState, MemberView, InsufficientSpace, ProcessSet, ReceivedReport};
 use cluster_core::model::{
     ClusterState, Epoch, Incarnation, MemberName, PostgresStatus, RequestId, RequestKind,
     RequestOutcome,
 };
 
-use crate::cluster::{activate, done, name, propose, rule, serving};
-use crate::decisions::{Look, report, standby};
+use crate::cluster::{activate, must_apply, name, propose, rule, serving};
+use crate::decisions::{Fixture, report, standby};
 
-const ROOM: NoRoom = NoRoom {
+const TOO_LITTLE_SPACE: InsufficientSpace = InsufficientSpace {
     needs_bytes: 2000,
     has_bytes: 1000,
     even_in_place: false,
@@ -35,8 +35,8 @@ pub fn without_b() -> ClusterState {
 }
 
 /// Returns reports in which a is the primary and c may be streaming from it.
-fn reports(c_streams: bool) -> BTreeMap<MemberName, Seen> {
-    let mut all = Look::new().reports;
+fn reports(c_streams: bool) -> BTreeMap<MemberName, ReceivedReport> {
+    let mut all = Fixture::new().reports;
     let mut postgres = standby(200);
     if let PostgresStatus::Standby(standby) = &mut postgres {
         standby.follows = c_streams.then(|| Follows {
@@ -46,14 +46,14 @@ fn reports(c_streams: bool) -> BTreeMap<MemberName, Seen> {
     }
     let report = report("c", 2, postgres);
     let age = Duration::ZERO;
-    all.insert(name("c"), Seen { report, age });
+    all.insert(name("c"), ReceivedReport { report, age });
     all
 }
 
 /// Returns the verdict of member b, whose data only a clone can fix.
-fn asked(
+fn decide(
     state: &ClusterState,
-    space: Option<&NoRoom>,
+    space: Option<&InsufficientSpace>,
     in_place: bool,
     c_streams: bool,
 ) -> MemberVerdict {
@@ -68,11 +68,11 @@ fn asked(
 pub fn member_b(
     state: &ClusterState,
     postgres: &PostgresStatus,
-    space: Option<&NoRoom>,
+    space: Option<&InsufficientSpace>,
     in_place: bool,
-    reports: &BTreeMap<MemberName, Seen>,
+    reports: &BTreeMap<MemberName, ReceivedReport>,
 ) -> MemberVerdict {
-    healthy_b(
+    member_b_with_health(
         state,
         postgres,
         space,
@@ -83,12 +83,12 @@ pub fn member_b(
 }
 
 /// Like [`member_b`], with a given health report.
-pub fn healthy_b(
+pub fn member_b_with_health(
     state: &ClusterState,
     postgres: &PostgresStatus,
-    space: Option<&NoRoom>,
+    space: Option<&InsufficientSpace>,
     in_place: bool,
-    reports: &BTreeMap<MemberName, Seen>,
+    reports: &BTreeMap<MemberName, ReceivedReport>,
     health: &Health,
 ) -> MemberVerdict {
     with_view(
@@ -106,30 +106,30 @@ pub fn healthy_b(
 pub fn with_view<T>(
     state: &ClusterState,
     postgres: &PostgresStatus,
-    space: Option<&NoRoom>,
+    space: Option<&InsufficientSpace>,
     in_place: bool,
-    reports: &BTreeMap<MemberName, Seen>,
+    reports: &BTreeMap<MemberName, ReceivedReport>,
     health: &Health,
     ask: impl FnOnce(&MemberView) -> T,
 ) -> T {
     let me: MemberName = name("b");
-    let durable = Durable {
+    let durable = DurableState {
         incarnation: Some(Incarnation(1)),
         min_epoch: state.epoch().min(Epoch(1)),
         line: Some(Epoch(1)),
-        ..Durable::default()
+        ..DurableState::default()
     };
     let set = ProcessSet {
-        guard_answers: true,
+        guard_responds: true,
         is_empty: !matches!(postgres, PostgresStatus::Standby(_)),
         ..ProcessSet::default()
     };
     ask(&MemberView {
-        now: Moment::default(),
+        now: BootTime::default(),
         me: &me,
         is_witness: false,
         state,
-        truth_is_current: true,
+        state_is_current: true,
         times: state.settings.times(),
         durable: &durable,
         postgres,
@@ -146,12 +146,12 @@ pub fn with_view<T>(
         needs_rewind: false,
         rewind_impossible: false,
         high_water: None,
-        gave_up: None,
+        abandoned_epoch: None,
         lowering: None,
         releasing: None,
-        no_room: space,
-        spent_donor: None,
-        spent_source: None,
+        insufficient_space: space,
+        failed_clone_source: None,
+        failed_upstream: None,
         clones_in_place: in_place,
         reports,
     })
@@ -164,7 +164,7 @@ fn in_place(verdict: &MemberVerdict) -> Option<u64> {
     }
 }
 
-fn waits(verdict: &MemberVerdict, expected: &str) {
+fn assert_waits_for_space(verdict: &MemberVerdict, expected: &str) {
     assert_eq!(
         (&verdict.action, verdict.reason.code()),
         (&Action::Idle, "no-room")
@@ -177,20 +177,20 @@ fn waits(verdict: &MemberVerdict, expected: &str) {
 #[test]
 fn a_clone_is_made_beside_the_old_copy_as_long_as_nothing_is_known_against_it() {
     let state = without_b();
-    assert_eq!(in_place(&asked(&state, None, true, true)), None);
+    assert_eq!(in_place(&decide(&state, None, true, true)), None);
 }
 
 #[test]
 fn without_room_it_waits_and_says_how_much_is_missing() {
-    waits(
-        &asked(&without_b(), Some(&ROOM), false, true),
+    assert_waits_for_space(
+        &decide(&without_b(), Some(&TOO_LITTLE_SPACE), false, true),
         "clone_in_place is off",
     );
 }
 
 #[test]
 fn where_it_is_allowed_and_others_have_good_copies_the_old_one_goes_first() {
-    let verdict = asked(&without_b(), Some(&ROOM), true, true);
+    let verdict = decide(&without_b(), Some(&TOO_LITTLE_SPACE), true, true);
     assert_eq!(in_place(&verdict), Some(2000));
     assert_eq!(verdict.reason.code(), "clone-in-place");
 }
@@ -198,28 +198,28 @@ fn where_it_is_allowed_and_others_have_good_copies_the_old_one_goes_first() {
 #[test]
 fn the_last_good_copies_are_never_removed_first() {
     let state = without_b();
-    waits(
-        &asked(&state, Some(&ROOM), true, false),
+    assert_waits_for_space(
+        &decide(&state, Some(&TOO_LITTLE_SPACE), true, false),
         "only one copy would remain",
     );
     // Sync quorum 1 includes b, which may be the only standby that acknowledged a commit.
-    waits(
-        &asked(&serving(), Some(&ROOM), true, true),
+    assert_waits_for_space(
+        &decide(&serving(), Some(&TOO_LITTLE_SPACE), true, true),
         "this copy may still be needed",
     );
-    let hopeless = NoRoom {
+    let hopeless = InsufficientSpace {
         even_in_place: true,
-        ..ROOM
+        ..TOO_LITTLE_SPACE
     };
-    waits(
-        &asked(&state, Some(&hopeless), true, true),
+    assert_waits_for_space(
+        &decide(&state, Some(&hopeless), true, true),
         "would not fit even without",
     );
 }
 
 /// Returns reports in which c streams, with its `clonefrom` tag and the epoch of the primary's last
 /// checkpoint as given.
-fn with_donor(clonefrom: bool, checkpointed: Epoch) -> BTreeMap<MemberName, Seen> {
+fn with_donor(clonefrom: bool, checkpointed: Epoch) -> BTreeMap<MemberName, ReceivedReport> {
     let mut all = reports(true);
     if let Some(seen) = all.get_mut(&name("c")) {
         seen.report.tags.clonefrom = clonefrom;
@@ -243,14 +243,14 @@ fn a_standby_with_the_tag_spares_the_primary_the_work() {
         why: "its control file cannot be read".to_owned(),
         clone_would_cure: true,
     };
-    let ask = |state: &ClusterState, space, reports: &BTreeMap<MemberName, Seen>| {
+    let ask = |state: &ClusterState, space, reports: &BTreeMap<MemberName, ReceivedReport>| {
         member_b(state, &broken, space, true, reports)
     };
     let state = without_b();
     let good = with_donor(true, Epoch(1));
     assert_eq!(cloned_from(&ask(&state, None, &good)), "c");
     // An in-place clone copies only from the primary.
-    assert_eq!(cloned_from(&ask(&state, Some(&ROOM), &good)), "a");
+    assert_eq!(cloned_from(&ask(&state, Some(&TOO_LITTLE_SPACE), &good)), "a");
     let mut unreachable_donor = with_donor(true, Epoch(1));
     if let Some(seen) = unreachable_donor.get_mut(&name("c")) {
         seen.age = Duration::from_secs(5);
@@ -269,19 +269,19 @@ fn a_standby_with_the_tag_spares_the_primary_the_work() {
         assert_eq!(cloned_from(&ask(&state, None, &reports)), "a", "{why}");
     }
     let mut maintained = without_b();
-    let spec = MaintenanceWish {
+    let spec = MaintenanceSpec {
         member: name("c"),
         until_unix_ms: 1,
         until: String::new(),
         force: true,
         by: "root@db1".to_owned(),
     };
-    done(&mut maintained, Command::BeginMaintenance(Box::new(spec)));
+    must_apply(&mut maintained, Command::BeginMaintenance(Box::new(spec)));
     assert_eq!(cloned_from(&ask(&maintained, None, &good)), "a");
 }
 
 /// Requests a reinit of b.
-fn asks_for_copy(state: &mut ClusterState, id: &str, from_primary: bool, force: bool) {
+fn request_reinit(state: &mut ClusterState, id: &str, from_primary: bool, force: bool) {
     let kind = RequestKind::Reinit {
         member: name("b"),
         from_backup: false,
@@ -289,7 +289,7 @@ fn asks_for_copy(state: &mut ClusterState, id: &str, from_primary: bool, force: 
         force,
     };
     let (id, by) = (RequestId(id.to_owned()), "root@db1".to_owned());
-    done(state, Command::Ask { id, kind, by });
+    must_apply(state, Command::Ask { id, kind, by });
 }
 
 fn copy_of_b(state: &ClusterState) -> Action {
@@ -301,7 +301,7 @@ fn copy_of_b(state: &ClusterState) -> Action {
 fn a_copy_is_made_of_the_primary_alone_when_that_is_asked() {
     for (from_primary, wanted) in [(false, "c"), (true, "a")] {
         let mut state = without_b();
-        asks_for_copy(&mut state, "r", from_primary, false);
+        request_reinit(&mut state, "r", from_primary, false);
         match copy_of_b(&state) {
             Action::Clone { from, .. } => assert_eq!(from, name(wanted)),
             other => panic!("{other:?}"),
@@ -312,12 +312,12 @@ fn a_copy_is_made_of_the_primary_alone_when_that_is_asked() {
 #[test]
 fn a_copy_under_way_is_given_up_when_it_is_taken_back_or_another_one_is_insisted_on() {
     let mut state = without_b();
-    asks_for_copy(&mut state, "first", false, false);
+    request_reinit(&mut state, "first", false, false);
     let first = copy_of_b(&state);
     let me = name("b");
-    assert_eq!(given_up(&state, &me, &first), None);
-    asks_for_copy(&mut state, "second", true, true);
-    assert!(given_up(&state, &me, &first).is_some());
+    assert_eq!(clone_abort_reason(&state, &me, &first), None);
+    request_reinit(&mut state, "second", true, true);
+    assert!(clone_abort_reason(&state, &me, &first).is_some());
     let open: Vec<RequestId> = state
         .open_requests()
         .iter()
@@ -329,7 +329,7 @@ fn a_copy_under_way_is_given_up_when_it_is_taken_back_or_another_one_is_insisted
         "only the new request is open"
     );
     let second = copy_of_b(&state);
-    assert_eq!(given_up(&state, &me, &second), None);
+    assert_eq!(clone_abort_reason(&state, &me, &second), None);
     // An automatic clone is cancelled too, unless it is in place.
     let automatic = |in_place| Action::Clone {
         from: name("a"),
@@ -337,15 +337,15 @@ fn a_copy_under_way_is_given_up_when_it_is_taken_back_or_another_one_is_insisted
         request: None,
         in_place,
     };
-    let why = given_up(&state, &me, &automatic(None)).expect("the clone is cancelled");
+    let why = clone_abort_reason(&state, &me, &automatic(None)).expect("the clone is cancelled");
     assert_eq!(why, "superseded by a forced reinit from root@db1");
-    assert_eq!(given_up(&state, &me, &automatic(Some(1))), None);
+    assert_eq!(clone_abort_reason(&state, &me, &automatic(Some(1))), None);
     let (id, why) = (
         RequestId("second".to_owned()),
         "cancelled by operator".to_owned(),
     );
     let outcome = RequestOutcome::Failed { why };
-    done(&mut state, Command::End { id, outcome });
-    assert_eq!(given_up(&state, &me, &automatic(None)), None);
-    assert!(given_up(&state, &me, &second).is_some());
+    must_apply(&mut state, Command::End { id, outcome });
+    assert_eq!(clone_abort_reason(&state, &me, &automatic(None)), None);
+    assert!(clone_abort_reason(&state, &me, &second).is_some());
 }

@@ -2,27 +2,27 @@
 
 use std::time::Duration;
 
-use cluster_core::change::command::{Rejected, Scheduling};
+use cluster_core::change::command::{Rejected, ScheduleSpec};
 use cluster_core::change::{Applied, Command};
-use cluster_core::decide::schedules::{LATEST, due};
+use cluster_core::decide::schedules::{MAX_START_DELAY, due};
 use cluster_core::decide::{Verdict, decide_cluster};
-use cluster_core::model::member::{Pending, PendingRestart, SERVER_VERSION};
-use cluster_core::model::schedule::{Conditions, Due, Role, Slot, Work};
+use cluster_core::model::member::{PendingRestartReport, PendingRestart, SERVER_VERSION};
+use cluster_core::model::schedule::{Conditions, DueTime, Role, ScheduleSlot, ScheduledAction};
 use cluster_core::model::view::ClusterView;
 use cluster_core::model::{
     ClusterState, NodeId, PostgresStatus, RequestId, RequestKind, RequestOutcome,
 };
 
-use crate::cluster::{commit, done, name, serving};
-use crate::decisions::{Look, STARTED};
+use crate::cluster::{commit, must_apply, name, serving};
+use crate::decisions::{Fixture, STARTED};
 
 const DUE: u64 = 1_000_000_000_000;
 
-fn scheduling(id: &str, work: Work) -> Scheduling {
-    Scheduling {
+fn scheduling(id: &str, work: ScheduledAction) -> ScheduleSpec {
+    ScheduleSpec {
         id: RequestId(id.to_owned()),
         work,
-        due: Due {
+        due: DueTime {
             unix_ms: DUE,
             text: "2001-09-09T03:46:40+02:00".to_owned(),
         },
@@ -31,34 +31,34 @@ fn scheduling(id: &str, work: Work) -> Scheduling {
     }
 }
 
-fn schedule(id: &str, work: Work) -> Command {
+fn schedule(id: &str, work: ScheduledAction) -> Command {
     Command::Schedule(Box::new(scheduling(id, work)))
 }
 
-fn to(member: &str) -> Work {
-    Work::Switchover {
+fn to(member: &str) -> ScheduledAction {
+    ScheduledAction::Switchover {
         from: None,
         to: Some(name(member)),
     }
 }
 
-fn from_a() -> Work {
-    Work::Switchover {
+fn from_a() -> ScheduledAction {
+    ScheduledAction::Switchover {
         from: Some(name("a")),
         to: None,
     }
 }
 
-fn restart(member: &str, conditions: Conditions) -> Work {
-    Work::Restart {
+fn restart(member: &str, conditions: Conditions) -> ScheduledAction {
+    ScheduledAction::Restart {
         member: name(member),
         conditions,
     }
 }
 
 /// Returns the rule's verdict `ms` after the due time, or before it if negative.
-fn after(fixture: &Look, ms: i64) -> Verdict {
-    fixture.asked(&[NodeId(1)], |view| {
+fn after(fixture: &Fixture, ms: i64) -> Verdict {
+    fixture.with_view(&[NodeId(1)], |view| {
         due(&ClusterView {
             wall_unix_ms: Some(DUE.saturating_add_signed(ms)),
             ..view.clone()
@@ -67,16 +67,16 @@ fn after(fixture: &Look, ms: i64) -> Verdict {
 }
 
 /// Commits the proposal made `ms` after the due time.
-fn carried_out(fixture: &mut Look, ms: i64) -> Command {
+fn commit_due(fixture: &mut Fixture, ms: i64) -> Command {
     let Verdict::Propose(command, _) = after(fixture, ms) else {
         panic!("expected a proposal: {:?}", after(fixture, ms));
     };
-    done(&mut fixture.state, (*command).clone());
+    must_apply(&mut fixture.state, (*command).clone());
     *command
 }
 
-fn dropped(fixture: &mut Look, ms: i64) -> String {
-    match carried_out(fixture, ms) {
+fn dropped(fixture: &mut Fixture, ms: i64) -> String {
+    match commit_due(fixture, ms) {
         Command::DropScheduled { why, .. } => {
             let last = fixture.state.history.last().expect("history entry");
             assert_eq!(last.what, "schedule-dropped");
@@ -89,22 +89,22 @@ fn dropped(fixture: &mut Look, ms: i64) -> String {
     }
 }
 
-fn look(work: Work) -> Look {
-    let mut fixture = Look::new();
-    done(&mut fixture.state, schedule("s", work));
+fn with_schedule(work: ScheduledAction) -> Fixture {
+    let mut fixture = Fixture::new();
+    must_apply(&mut fixture.state, schedule("s", work));
     fixture
 }
 
-fn told(state: &ClusterState) -> (&str, &str) {
+fn last_event(state: &ClusterState) -> (&str, &str) {
     let last = state.history.last().expect("history entry");
     (&last.what, &last.reason)
 }
 
 #[test]
 fn nothing_before_its_time_and_then_a_request_like_any_other() {
-    let mut fixture = look(to("b"));
+    let mut fixture = with_schedule(to("b"));
     assert_eq!(after(&fixture, -1), Verdict::Pass);
-    carried_out(&mut fixture, 0);
+    commit_due(&mut fixture, 0);
     assert!(fixture.state.schedules.is_empty());
     let request = &fixture.state.requests[&RequestId("s".to_owned())];
     let kind = RequestKind::Switchover {
@@ -121,21 +121,21 @@ fn nothing_before_its_time_and_then_a_request_like_any_other() {
 
 #[test]
 fn it_is_begun_a_little_late_and_dropped_when_it_is_too_late() {
-    let latest = i64::try_from(LATEST.as_millis()).expect("short");
-    let mut first = look(to("b"));
+    let latest = i64::try_from(MAX_START_DELAY.as_millis()).expect("short");
+    let mut first = with_schedule(to("b"));
     assert!(matches!(
-        carried_out(&mut first, latest),
+        commit_due(&mut first, latest),
         Command::BeginScheduled { .. }
     ));
-    let mut second = look(to("b"));
+    let mut second = with_schedule(to("b"));
     let why = dropped(&mut second, latest + 5000);
     assert_eq!(why, "overdue by 35 s (the limit is 30 s)");
 }
 
 #[test]
 fn a_pause_holds_it_up_until_it_is_too_late() {
-    let mut fixture = look(to("b"));
-    done(&mut fixture.state, Command::Pause { by: "x".to_owned() });
+    let mut fixture = with_schedule(to("b"));
+    must_apply(&mut fixture.state, Command::Pause { by: "x".to_owned() });
     assert_eq!(after(&fixture, 0), Verdict::Pass);
     assert_eq!(
         dropped(&mut fixture, 31_000),
@@ -145,8 +145,8 @@ fn a_pause_holds_it_up_until_it_is_too_late() {
 
 #[test]
 fn a_lost_primary_comes_first() {
-    let fixture = look(to("b"));
-    let verdict = fixture.asked(&[NodeId(1)], |view| {
+    let fixture = with_schedule(to("b"));
+    let verdict = fixture.with_view(&[NodeId(1)], |view| {
         decide_cluster(&ClusterView {
             wall_unix_ms: Some(DUE),
             base_age: Duration::from_secs(60),
@@ -162,7 +162,7 @@ fn what_refuses_a_request_by_hand_drops_it_with_the_same_words() {
     let cases = [
         (to("a"), "a is already the primary"),
         (
-            Work::Switchover {
+            ScheduledAction::Switchover {
                 from: Some(name("b")),
                 to: None,
             },
@@ -170,21 +170,21 @@ fn what_refuses_a_request_by_hand_drops_it_with_the_same_words() {
         ),
     ];
     for (work, why) in cases {
-        let mut fixture = look(work);
-        carried_out(&mut fixture, 0);
+        let mut fixture = with_schedule(work);
+        commit_due(&mut fixture, 0);
         assert!(fixture.state.requests.is_empty() && fixture.state.schedules.is_empty());
-        let (event, reason) = told(&fixture.state);
+        let (event, reason) = last_event(&fixture.state);
         assert_eq!(event, "schedule-dropped");
         assert!(reason.ends_with(why), "{reason}");
     }
     // Another switchover is in progress.
-    let mut fixture = look(from_a());
+    let mut fixture = with_schedule(from_a());
     let kind = RequestKind::Switchover { to: None };
     let by = String::new();
     let id = RequestId("by-hand".to_owned());
-    done(&mut fixture.state, Command::Ask { id, kind, by });
-    carried_out(&mut fixture, 0);
-    let (event, reason) = told(&fixture.state);
+    must_apply(&mut fixture.state, Command::Ask { id, kind, by });
+    commit_due(&mut fixture, 0);
+    let (event, reason) = last_event(&fixture.state);
     assert_eq!(event, "schedule-dropped");
     assert!(reason.contains("a switchover is in progress"), "{reason}");
 }
@@ -198,9 +198,9 @@ fn a_restart_is_bound_to_its_conditions() {
         limit_ms: Some(60_000),
         of_unix_ms: Some(STARTED),
     };
-    let mut good = look(restart("a", all.clone()));
+    let mut good = with_schedule(restart("a", all.clone()));
     good.report("a").server_version = Some(150_021);
-    good.report("a").health.pending_restart = Some(Pending {
+    good.report("a").health.pending_restart = Some(PendingRestartReport {
         of_unix_ms: STARTED,
         what: vec![PendingRestart {
             name: "shared_buffers".to_owned(),
@@ -208,13 +208,13 @@ fn a_restart_is_bound_to_its_conditions() {
             to: "2".to_owned(),
             is_held: false,
         }],
-        ..Pending::default()
+        ..PendingRestartReport::default()
     });
-    carried_out(&mut good, 0);
+    commit_due(&mut good, 0);
     let request = &good.state.requests[&RequestId("s".to_owned())];
     assert_eq!(request.limit_ms, Some(60_000));
 
-    let mut bad = look(restart(
+    let mut bad = with_schedule(restart(
         "b",
         Conditions {
             of_unix_ms: Some(17),
@@ -227,7 +227,7 @@ fn a_restart_is_bound_to_its_conditions() {
         "b has been restarted since this was scheduled, and is replica, not primary, and runs \
          version 15.22, which is not older than 15.22, and has no pending restart"
     );
-    let mut stopped = look(restart(
+    let mut stopped = with_schedule(restart(
         "b",
         Conditions {
             of_unix_ms: Some(0),
@@ -250,11 +250,11 @@ fn a_restart_bound_to_a_version_goes_by_the_server_that_runs() {
         older_than: Some(150_022),
         ..Conditions::default()
     };
-    let mut upgraded = look(restart("a", older));
+    let mut upgraded = with_schedule(restart("a", older));
     let report = upgraded.report("a");
     // The packages are already upgraded, and the daemon was restarted with them.
     report.server_version = Some(150_022);
-    report.health.pending_restart = Some(Pending {
+    report.health.pending_restart = Some(PendingRestartReport {
         of_unix_ms: STARTED,
         what: vec![PendingRestart {
             name: SERVER_VERSION.to_owned(),
@@ -262,14 +262,14 @@ fn a_restart_bound_to_a_version_goes_by_the_server_that_runs() {
             to: "15.22 (Debian 15.22-0+deb12u1)".to_owned(),
             is_held: false,
         }],
-        ..Pending::default()
+        ..PendingRestartReport::default()
     });
-    carried_out(&mut upgraded, 0);
+    commit_due(&mut upgraded, 0);
 }
 
 #[test]
 fn a_member_that_is_not_heard_is_waited_for() {
-    let mut fixture = look(restart("b", Conditions::default()));
+    let mut fixture = with_schedule(restart("b", Conditions::default()));
     fixture.silent("b");
     assert_eq!(after(&fixture, 10_000), Verdict::Pass);
     assert_eq!(
@@ -285,15 +285,15 @@ fn a_restart_that_takes_too_long_has_failed() {
         ..Conditions::default()
     };
     for member in ["a", "b"] {
-        let mut fixture = look(restart(member, conditions.clone()));
-        carried_out(&mut fixture, 0);
+        let mut fixture = with_schedule(restart(member, conditions.clone()));
+        commit_due(&mut fixture, 0);
         if member == "a" {
             let (verdict, code) = fixture.verdict();
             assert_eq!(code, "restart-requested");
             let Verdict::Propose(command, _) = verdict else {
                 panic!("{verdict:?}");
             };
-            done(&mut fixture.state, *command);
+            must_apply(&mut fixture.state, *command);
         } else {
             // The standby has left the sync quorum, which comes first.
             fixture.state.live_rules[0].set.remove(&name(member));
@@ -314,12 +314,12 @@ fn a_restart_that_takes_too_long_has_failed() {
 #[test]
 fn there_is_one_of_each_and_the_same_question_is_answered_once() {
     let mut state = serving();
-    done(&mut state, schedule("1", to("b")));
-    done(
+    must_apply(&mut state, schedule("1", to("b")));
+    must_apply(
         &mut state,
         schedule("2", restart("b", Conditions::default())),
     );
-    done(
+    must_apply(
         &mut state,
         schedule("3", restart("c", Conditions::default())),
     );
@@ -340,18 +340,18 @@ fn there_is_one_of_each_and_the_same_question_is_answered_once() {
         let text = why.to_string();
         assert!(text.contains("2001-09-09T03:46:40+02:00"), "{text}");
     }
-    let instead = Scheduling {
+    let instead = ScheduleSpec {
         replaces: true,
         ..scheduling("6", to("c"))
     };
-    done(&mut state, Command::Schedule(Box::new(instead)));
+    must_apply(&mut state, Command::Schedule(Box::new(instead)));
     assert_eq!(state.schedules.len(), 3);
-    let (event, reason) = told(&state);
+    let (event, reason) = last_event(&state);
     assert_eq!(event, "scheduled");
     assert!(reason.contains("instead of switchover to b"), "{reason}");
     assert_eq!(
         state
-            .scheduled(&Slot::Switchover)
+            .scheduled(&ScheduleSlot::Switchover)
             .map(|schedule_entry| schedule_entry.id.0.as_str()),
         Some("6")
     );
@@ -362,12 +362,12 @@ fn what_cannot_be_scheduled_is_refused_at_once() {
     let mut state = serving();
     let unknown = commit(&mut state, schedule("1", to("zz")));
     assert_eq!(unknown, Err(Rejected::UnknownMember(name("zz"))));
-    let itself = Work::Switchover {
+    let itself = ScheduledAction::Switchover {
         from: Some(name("b")),
         to: Some(name("b")),
     };
     assert!(commit(&mut state, schedule("1", itself)).is_err());
-    done(&mut state, Command::Pause { by: "x".to_owned() });
+    must_apply(&mut state, Command::Pause { by: "x".to_owned() });
     let paused = commit(&mut state, schedule("1", to("b")));
     assert!(
         paused.is_err_and(|why| why.to_string().contains("paused")),
@@ -378,8 +378,8 @@ fn what_cannot_be_scheduled_is_refused_at_once() {
 #[test]
 fn what_is_taken_back_is_told_and_only_that_is() {
     let mut state = serving();
-    done(&mut state, schedule("1", to("b")));
-    done(
+    must_apply(&mut state, schedule("1", to("b")));
+    must_apply(
         &mut state,
         schedule("2", restart("b", Conditions::default())),
     );
@@ -387,12 +387,12 @@ fn what_is_taken_back_is_told_and_only_that_is() {
         slot,
         by: "root@db2".to_owned(),
     };
-    let none = commit(&mut state, unschedule(Slot::Restart(name("c"))));
+    let none = commit(&mut state, unschedule(ScheduleSlot::Restart(name("c"))));
     let none = none.map_err(|why| why.to_string());
     assert_eq!(none, Err("no restart of c is scheduled".to_owned()));
-    done(&mut state, unschedule(Slot::Switchover));
-    assert_eq!(told(&state).0, "unscheduled");
+    must_apply(&mut state, unschedule(ScheduleSlot::Switchover));
+    assert_eq!(last_event(&state).0, "unscheduled");
     assert_eq!(state.schedules.len(), 1);
-    let none = commit(&mut state, unschedule(Slot::Switchover));
+    let none = commit(&mut state, unschedule(ScheduleSlot::Switchover));
     assert!(matches!(none, Err(Rejected::NotScheduled(_))));
 }

@@ -1,9 +1,9 @@
 //! The primary's steps in a sync quorum change.
 
-use cluster_core::decide::rule_setter::{SetterStep, SetterView, rule_step};
+use cluster_core::decide::rule_setter::{SetterStep, SetterView, next_step};
 use cluster_core::model::confirmation::{FENCE, names_text};
 use cluster_core::model::postgres::Primary;
-use cluster_core::model::{ClusterState, Epoch, Lsn, RuleId};
+use cluster_core::model::{ClusterState, Epoch, Lsn, SyncQuorumId};
 
 use crate::cluster::{activate, propose, revoke, rule, serving};
 use crate::decisions::{STARTED, primary, sender};
@@ -39,12 +39,12 @@ impl Server {
     }
 
     fn step(&self) -> SetterStep {
-        rule_step(&SetterView {
+        next_step(&SetterView {
             state: &self.state,
             epoch: Epoch(1),
-            confirmed_newest: self.confirmed.map(RuleId),
+            confirmed_newest: self.confirmed.map(SyncQuorumId),
             primary: &self.primary,
-            given: RuleId(self.given),
+            given: SyncQuorumId(self.given),
             reloaded_unix_ms: self.reloaded,
             canary_waited: self.canary_waited,
         })
@@ -64,14 +64,14 @@ impl Server {
     fn awaits(&self) -> usize {
         match self.step() {
             SetterStep::AwaitWalsenders { names } => names.len(),
-            SetterStep::Prove { .. } => 0,
+            SetterStep::ReportInEffect { .. } => 0,
             other => panic!("{other:?}"),
         }
     }
 }
 
-fn rests(step: &SetterStep) -> bool {
-    matches!(step, SetterStep::Rest { .. } | SetterStep::AwaitRenewal)
+fn is_idle(step: &SetterStep) -> bool {
+    matches!(step, SetterStep::Idle { .. } | SetterStep::AwaitRenewal)
 }
 
 #[test]
@@ -81,7 +81,7 @@ fn a_member_that_leaves_is_waited_for_until_its_priority_is_gone() {
     server.set();
     assert_eq!(server.awaits(), 1);
     server.primary.senders[0].sync_priority = 0;
-    assert_eq!(server.step(), SetterStep::Prove { rule: RuleId(2) });
+    assert_eq!(server.step(), SetterStep::ReportInEffect { rule: SyncQuorumId(2) });
 }
 
 #[test]
@@ -90,7 +90,7 @@ fn another_k_needs_walsenders_started_after_the_reload() {
     server.propose(2, 2, &["b", "c"]);
     server.set();
     server.reloaded = None;
-    assert!(rests(&server.step()));
+    assert!(is_idle(&server.step()));
     server.reloaded = Some(STARTED + 5);
     assert_eq!(server.awaits(), 2);
     server.primary.senders[0].started_unix_ms = STARTED + 6;
@@ -124,18 +124,18 @@ fn an_older_rule_an_unconfirmed_one_and_one_of_a_reign_that_ended_are_not_set() 
     server.propose(2, 1, &["b"]);
     server.confirmed = Some(1);
     assert!(
-        rests(&server.step()),
+        is_idle(&server.step()),
         "the last renewal predates the proposal"
     );
     server.confirmed = None;
-    assert!(rests(&server.step()));
+    assert!(is_idle(&server.step()));
     server.confirmed = Some(2);
     server.given = 3;
-    assert!(rests(&server.step()), "a newer sync quorum was already set");
+    assert!(is_idle(&server.step()), "a newer sync quorum was already set");
     server.given = 1;
     assert!(matches!(server.step(), SetterStep::Set { .. }));
     revoke(&mut server.state);
-    assert!(rests(&server.step()));
+    assert!(is_idle(&server.step()));
 }
 
 #[test]
@@ -147,7 +147,7 @@ fn a_value_that_somebody_set_over_the_rule_is_taken_away() {
     assert_eq!(server.step(), SetterStep::Overridden);
     // The value that blocks all commits is set by the daemon itself, between two sync quorums.
     server.primary.sync_names = FENCE.to_owned();
-    assert!(rests(&server.step()));
+    assert!(is_idle(&server.step()));
 }
 
 #[test]
@@ -162,7 +162,7 @@ fn a_flush_beyond_the_primary_is_poison_under_a_sync_name_only() {
 #[test]
 fn a_name_twice_or_a_foreign_one_proves_nothing() {
     let mut server = Server::new();
-    assert_eq!(server.step(), SetterStep::Prove { rule: RuleId(1) });
+    assert_eq!(server.step(), SetterStep::ReportInEffect { rule: SyncQuorumId(1) });
     server.primary.senders.push(sender("b", 1, 150));
     assert!(matches!(server.step(), SetterStep::Foreign { .. }));
     server.primary.senders[2].application_name = "walreceiver".to_owned();
@@ -173,7 +173,7 @@ fn a_name_twice_or_a_foreign_one_proves_nothing() {
     };
     assert_eq!(server.step(), found);
     server.primary.senders[2].sync_priority = 0;
-    assert_eq!(server.step(), SetterStep::Prove { rule: RuleId(1) });
+    assert_eq!(server.step(), SetterStep::ReportInEffect { rule: SyncQuorumId(1) });
 }
 
 #[test]

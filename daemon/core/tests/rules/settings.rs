@@ -3,14 +3,14 @@
 use std::time::Duration;
 
 use cluster_core::change::{Applied, Command, Rejected};
-use cluster_core::decide::{Confirming, confirming};
+use cluster_core::decide::{SyncStatus, sync_status};
 use cluster_core::model::lease::Preset;
 use cluster_core::model::settings::{MemberSettings, Mode};
 use cluster_core::model::settings_text::Assignment;
 use cluster_core::model::{ClusterState, Settings, SettingsChange};
 
-use crate::cluster::{commit, done, name, rule, serving};
-use crate::decisions::Look;
+use crate::cluster::{commit, must_apply, name, rule, serving};
+use crate::decisions::Fixture;
 
 fn set(pairs: &[(&str, &str, Option<&str>)]) -> SettingsChange {
     let assignments: Vec<Assignment> = pairs
@@ -34,7 +34,7 @@ fn change(pairs: &[(&str, &str, Option<&str>)]) -> Command {
     }
 }
 
-fn refused(state: &mut ClusterState, command: Command) -> Vec<String> {
+fn rejection(state: &mut ClusterState, command: Command) -> Vec<String> {
     match commit(state, command) {
         Err(Rejected::BadSettings(problems)) => problems,
         other => panic!("{other:?}"),
@@ -44,11 +44,11 @@ fn refused(state: &mut ClusterState, command: Command) -> Vec<String> {
 #[test]
 fn only_what_is_named_changes_and_the_history_tells_who_and_why() {
     let mut state = serving();
-    done(
+    must_apply(
         &mut state,
         change(&[("k", "2", None), ("zones.b", "east", None)]),
     );
-    done(&mut state, change(&[("mode", "strict", None)]));
+    must_apply(&mut state, change(&[("mode", "strict", None)]));
     assert_eq!((state.settings.mode, state.settings.k), (Mode::Strict, 2));
     assert_eq!(state.settings.zones[&name("b")], "east");
     let reasons: Vec<&str> = state
@@ -80,7 +80,7 @@ fn only_what_is_named_changes_and_the_history_tells_who_and_why() {
 #[test]
 fn one_bad_key_keeps_all_of_them_out_and_every_one_is_told() {
     let mut state = serving();
-    let problems = refused(
+    let problems = rejection(
         &mut state,
         change(&[
             ("k", "9", None),
@@ -102,7 +102,7 @@ fn one_bad_key_keeps_all_of_them_out_and_every_one_is_told() {
         );
     }
     assert_eq!(state.settings.zones.len(), 0);
-    let problems = refused(
+    let problems = rejection(
         &mut state,
         change(&[
             ("nosync", "true", Some("b")),
@@ -115,25 +115,25 @@ fn one_bad_key_keeps_all_of_them_out_and_every_one_is_told() {
 #[test]
 fn a_changed_preset_counts_the_old_lease_until_it_is_settled() {
     let mut state = serving();
-    done(&mut state, change(&[("preset", "fast", None)]));
+    must_apply(&mut state, change(&[("preset", "fast", None)]));
     assert_eq!(state.settings.preset, Preset::Fast);
     assert_eq!(state.longest_lease(), Duration::from_secs(3));
-    let problems = refused(
+    let problems = rejection(
         &mut state,
         change(&[("preset", "wan", None), ("k", "0", None)]),
     );
     assert_eq!(problems.len(), 2, "{problems:?}");
-    done(&mut state, change(&[("k", "2", None)]));
-    done(&mut state, Command::SettleLease);
-    done(&mut state, change(&[("preset", "wan", None)]));
+    must_apply(&mut state, change(&[("k", "2", None)]));
+    must_apply(&mut state, Command::SettleLease);
+    must_apply(&mut state, change(&[("preset", "wan", None)]));
 }
 
 #[test]
 fn what_is_set_for_a_member_counts_over_what_it_announces_and_can_be_taken_back() {
-    let mut fixture = Look::new();
+    let mut fixture = Fixture::new();
     let b = name("b");
     assert_eq!(fixture.state.sync_priority(&b), 1);
-    done(
+    must_apply(
         &mut fixture.state,
         change(&[("sync_priority", "5", Some("b"))]),
     );
@@ -142,9 +142,9 @@ fn what_is_set_for_a_member_counts_over_what_it_announces_and_can_be_taken_back(
         ("nosync", "on", Some("b")),
         ("sync_priority", "", Some("b")),
     ];
-    done(&mut fixture.state, change(&both));
+    must_apply(&mut fixture.state, change(&both));
     assert_eq!(fixture.state.sync_priority(&b), 0);
-    done(&mut fixture.state, change(&[("nosync", "", Some("b"))]));
+    must_apply(&mut fixture.state, change(&[("nosync", "", Some("b"))]));
     assert_eq!(
         fixture.state.sync_priority(&b),
         1,
@@ -154,10 +154,10 @@ fn what_is_set_for_a_member_counts_over_what_it_announces_and_can_be_taken_back(
 
 #[test]
 fn a_member_that_is_set_to_nosync_leaves_the_rule_whatever_its_file_says() {
-    let mut fixture = Look::new();
-    done(&mut fixture.state, change(&[("nosync", "true", Some("b"))]));
+    let mut fixture = Fixture::new();
+    must_apply(&mut fixture.state, change(&[("nosync", "true", Some("b"))]));
     fixture.proposes(&rule(2, 1, 1, &["c"]), "standby-leaves-rule");
-    done(&mut fixture.state, change(&[("nosync", "", Some("b"))]));
+    must_apply(&mut fixture.state, change(&[("nosync", "", Some("b"))]));
     assert_eq!(fixture.state.settings.members.len(), 0);
     assert!(fixture.passes());
     fixture.tag(
@@ -168,12 +168,12 @@ fn a_member_that_is_set_to_nosync_leaves_the_rule_whatever_its_file_says() {
         },
     );
     fixture.proposes(&rule(2, 1, 1, &["c"]), "standby-leaves-rule");
-    done(
+    must_apply(
         &mut fixture.state,
         change(&[("nosync", "false", Some("b"))]),
     );
     assert!(fixture.passes());
-    let found: Confirming = fixture.asked(&[], confirming);
+    let found: SyncStatus = fixture.with_view(&[], sync_status);
     assert_eq!(found.names().count(), 2);
 }
 
@@ -185,7 +185,7 @@ fn lowering_is_named_and_nothing_else_is() {
         ..Settings::default()
     };
     let lowers = |before: &Settings, pairs: &[(&str, &str, Option<&str>)]| {
-        before.lowers(&set(pairs).applied_to(before))
+        before.durability_warnings(&set(pairs).applied_to(before))
     };
     assert_eq!(lowers(&sync, &[("mode", "async", None)]).len(), 1);
     assert_eq!(lowers(&sync, &[("k", "1", None)]).len(), 1);
@@ -216,10 +216,10 @@ fn lowering_is_named_and_nothing_else_is() {
 
 #[test]
 fn a_standby_that_replays_late_on_purpose_confirms_nothing_and_is_never_promoted() {
-    let mut fixture = Look::new();
+    let mut fixture = Fixture::new();
     let b = name("b");
     let delay = |value| change(&[("apply_delay", value, Some("b"))]);
-    done(&mut fixture.state, delay("4h"));
+    must_apply(&mut fixture.state, delay("4h"));
     let tags = fixture.state.tags_of(&b);
     assert_eq!((tags.priority(), fixture.state.sync_priority(&b)), (0, 0));
     assert_eq!(tags.custom["apply_delay"], "4h");
@@ -231,14 +231,14 @@ fn a_standby_that_replays_late_on_purpose_confirms_nothing_and_is_never_promoted
     let parameters = fixture.state.settings.parameters_of_member(&b);
     assert_eq!(parameters["recovery_min_apply_delay"], "4h");
     for none in ["0", ""] {
-        done(&mut fixture.state, delay(none));
+        must_apply(&mut fixture.state, delay(none));
         assert_eq!(fixture.state.tags_of(&b).priority(), 1, "{none:?}");
-        done(&mut fixture.state, delay("1h"));
+        must_apply(&mut fixture.state, delay("1h"));
     }
-    done(&mut fixture.state, delay(""));
+    must_apply(&mut fixture.state, delay(""));
     // A delay that applies to all standbys excludes none of them.
     let global_delay = ("parameters.recovery_min_apply_delay", "1min", None);
-    done(&mut fixture.state, change(&[global_delay]));
+    must_apply(&mut fixture.state, change(&[global_delay]));
     assert_eq!(fixture.state.sync_priority(&b), 1);
     let assignment = cluster_core::model::Assignment {
         key: "apply_delay".to_owned(),

@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use cluster_core::change::command::COMMAND_VERSION;
-use cluster_core::change::{Applied, Command, Stamp, apply};
+use cluster_core::change::{Applied, Command, StampedCommand, apply};
 use cluster_core::decide::slots::{
-    SlotPlan, SlotStep, SlotsView, WalRoom, given_up, members_with_slots, permanent_slots,
+    SlotPlan, SlotStep, SlotsView, WalVolumeSpace, slot_to_drop, members_with_slots, permanent_slots,
 };
 use cluster_core::model::settings::Role;
-use cluster_core::model::slots::{FoundSlot, KnownSlots, SlotReport};
+use cluster_core::model::slots::{ObservedSlot, SlotRecords, SlotReport};
 use cluster_core::model::{Assignment, ClusterState, Lsn, SettingsChange};
 
 use crate::cluster::{name, serving};
@@ -26,7 +26,7 @@ fn set(state: &mut ClusterState, key: &str, value: &str) {
     };
     let (change, problems) = SettingsChange::read(&[one]);
     assert_eq!(problems, Vec::<String>::new());
-    let stamp = Stamp {
+    let stamp = StampedCommand {
         version: COMMAND_VERSION,
         at_unix_ms: 0,
         command: Command::ChangeSettings {
@@ -40,17 +40,17 @@ fn set(state: &mut ClusterState, key: &str, value: &str) {
     assert_eq!(apply(state, index, &stamp), Ok(Applied::Changed));
 }
 
-fn found(name: &str, restart: u64) -> FoundSlot {
-    FoundSlot {
+fn found(name: &str, restart: u64) -> ObservedSlot {
+    ObservedSlot {
         name: name.to_owned(),
         restart: Some(Lsn(restart)),
         kept_bytes: 1000,
-        ..FoundSlot::default()
+        ..ObservedSlot::default()
     }
 }
 
-fn cdc(is_copy: bool) -> FoundSlot {
-    FoundSlot {
+fn cdc(is_copy: bool) -> ObservedSlot {
+    ObservedSlot {
         logical: Some(("app".to_owned(), "pgoutput".to_owned())),
         has_failover: true,
         is_copy,
@@ -59,16 +59,16 @@ fn cdc(is_copy: bool) -> FoundSlot {
 }
 
 /// Plans the slots once and updates `known`.
-fn look(
+fn plan_slots(
     state: &ClusterState,
     role: Role,
-    found: &[FoundSlot],
+    found: &[ObservedSlot],
     primary: &[SlotReport],
-    known: &mut KnownSlots,
+    known: &mut SlotRecords,
 ) -> SlotPlan {
     let plan = permanent_slots(&SlotsView {
         me: &name("b"),
-        copies_itself: true,
+        has_native_sync: true,
         state,
         role,
         found,
@@ -80,7 +80,7 @@ fn look(
     plan
 }
 
-fn trouble(plan: &SlotPlan) -> &str {
+fn problem(plan: &SlotPlan) -> &str {
     plan.reports[0].trouble.as_deref().unwrap_or_default()
 }
 
@@ -109,9 +109,9 @@ fn a_vanished_member_keeps_its_slot_for_the_time_that_is_set_and_while_commits_c
 #[test]
 fn a_physical_slot_is_on_every_member_and_moves_with_the_primarys() {
     let state = with("slots.receiver", "physical");
-    let mut known = KnownSlots::new();
+    let mut known = SlotRecords::new();
     for role in [Role::Primary, Role::Standby] {
-        let plan = look(&state, role, &[], &[], &mut known);
+        let plan = plan_slots(&state, role, &[], &[], &mut known);
         assert!(matches!(&plan.steps[..], [SlotStep::Create(name, _)] if name == "receiver"));
     }
     let primary = [SlotReport {
@@ -120,9 +120,9 @@ fn a_physical_slot_is_on_every_member_and_moves_with_the_primarys() {
         ..SlotReport::default()
     }];
     let has = [found("receiver", 20)];
-    let plan = look(&state, Role::Standby, &has, &primary, &mut known);
+    let plan = plan_slots(&state, Role::Standby, &has, &primary, &mut known);
     assert_eq!(plan.steps, [SlotStep::Advance("receiver".into(), Lsn(30))]);
-    let plan = look(&state, Role::Primary, &has, &[], &mut known);
+    let plan = plan_slots(&state, Role::Primary, &has, &[], &mut known);
     assert_eq!(
         plan.steps,
         [],
@@ -133,45 +133,45 @@ fn a_physical_slot_is_on_every_member_and_moves_with_the_primarys() {
 #[test]
 fn a_logical_slot_is_never_made_again_behind_its_consumers_back() {
     let state = with("slots.cdc", "logical app pgoutput");
-    let mut known = KnownSlots::new();
-    let plan = look(&state, Role::Standby, &[], &[], &mut known);
+    let mut known = SlotRecords::new();
+    let plan = plan_slots(&state, Role::Standby, &[], &[], &mut known);
     assert_eq!(plan.steps, [], "PostgreSQL synchronizes the slot");
-    assert!(trouble(&plan).contains("not synchronized to this standby yet"));
+    assert!(problem(&plan).contains("not synchronized to this standby yet"));
     // The primary has the slot, and this standby is promoted without a copy of it.
     let on_primary = [SlotReport {
         name: "cdc".to_owned(),
         restart: Some(Lsn(30)),
         ..SlotReport::default()
     }];
-    look(&state, Role::Standby, &[], &on_primary, &mut known);
-    let plan = look(&state, Role::Primary, &[], &[], &mut known);
+    plan_slots(&state, Role::Standby, &[], &on_primary, &mut known);
+    let plan = plan_slots(&state, Role::Primary, &[], &[], &mut known);
     assert_eq!(plan.steps, []);
     assert!(
-        trouble(&plan).contains("must resynchronize"),
+        problem(&plan).contains("must resynchronize"),
         "{}",
-        trouble(&plan)
+        problem(&plan)
     );
     // Removing the slot from the settings and adding it again, however quickly, is consent to
     // recreate it.
     let mut again = state.clone();
     set(&mut again, "slots.cdc", "");
     set(&mut again, "slots.cdc", "logical app pgoutput");
-    let plan = look(&again, Role::Primary, &[], &[], &mut known);
+    let plan = plan_slots(&again, Role::Primary, &[], &[], &mut known);
     assert!(matches!(&plan.steps[..], [SlotStep::Create(name, _)] if name == "cdc"));
 }
 
 #[test]
 fn what_an_old_primary_has_left_makes_room_for_the_copy() {
     let state = with("slots.cdc", "logical app pgoutput");
-    let mut known = KnownSlots::new();
+    let mut known = SlotRecords::new();
     let on_primary = [SlotReport {
         name: "cdc".to_owned(),
         restart: Some(Lsn(30)),
         ..SlotReport::default()
     }];
-    let plan = look(&state, Role::Standby, &[cdc(false)], &[], &mut known);
+    let plan = plan_slots(&state, Role::Standby, &[cdc(false)], &[], &mut known);
     assert_eq!(plan.steps, [], "this may be the only copy of the slot");
-    let plan = look(
+    let plan = plan_slots(
         &state,
         Role::Standby,
         &[cdc(false)],
@@ -179,15 +179,15 @@ fn what_an_old_primary_has_left_makes_room_for_the_copy() {
         &mut known,
     );
     assert_eq!(plan.steps, [SlotStep::Drop("cdc".into())]);
-    let plan = look(&state, Role::Standby, &[cdc(true)], &on_primary, &mut known);
-    assert_eq!((plan.steps.len(), trouble(&plan)), (0, ""));
+    let plan = plan_slots(&state, Role::Standby, &[cdc(true)], &on_primary, &mut known);
+    assert_eq!((plan.steps.len(), problem(&plan)), (0, ""));
     // The same applies to a slot that a subscription created.
-    let plan = look(
+    let plan = plan_slots(
         &serving(),
         Role::Standby,
         &[cdc(false)],
         &on_primary,
-        &mut KnownSlots::new(),
+        &mut SlotRecords::new(),
     );
     assert_eq!(plan.steps, [SlotStep::Drop("cdc".into())]);
 }
@@ -195,21 +195,21 @@ fn what_an_old_primary_has_left_makes_room_for_the_copy() {
 #[test]
 fn what_is_taken_out_of_the_settings_goes_when_nobody_uses_it_and_strangers_stay() {
     let mut state = with("slots.receiver", "physical");
-    let mut known = KnownSlots::new();
+    let mut known = SlotRecords::new();
     let has = [found("receiver", 20), found("somebody_elses", 20)];
-    look(&state, Role::Primary, &has, &[], &mut known);
+    plan_slots(&state, Role::Primary, &has, &[], &mut known);
     let lagging = serving();
-    let plan = look(&lagging, Role::Primary, &has, &[], &mut known.clone());
+    let plan = plan_slots(&lagging, Role::Primary, &has, &[], &mut known.clone());
     assert_eq!(plan.steps, [], "a stale cluster state must not drop slots");
     set(&mut state, "slots.receiver", "");
     let mut used = has.clone();
     used[0].is_active = true;
-    let plan = look(&state, Role::Primary, &used, &[], &mut known);
+    let plan = plan_slots(&state, Role::Primary, &used, &[], &mut known);
     assert_eq!(plan.steps, []);
-    assert!(trouble(&plan).contains("dropped once it is inactive"));
-    let plan = look(&state, Role::Primary, &has, &[], &mut known);
+    assert!(problem(&plan).contains("dropped once it is inactive"));
+    let plan = plan_slots(&state, Role::Primary, &has, &[], &mut known);
     assert_eq!(plan.steps, [SlotStep::Drop("receiver".into())]);
-    look(&state, Role::Primary, &has[1..], &[], &mut known);
+    plan_slots(&state, Role::Primary, &has[1..], &[], &mut known);
     assert!(known.is_empty());
 }
 
@@ -218,7 +218,7 @@ fn when_the_volume_is_nearly_full_the_cheapest_loss_comes_first() {
     let mut state = without_b();
     set(&mut state, "slots.receiver", "physical");
     set(&mut state, "slots.cdc", "logical app pgoutput");
-    let big = |name: &str, kept_bytes: u64| FoundSlot {
+    let big = |name: &str, kept_bytes: u64| ObservedSlot {
         kept_bytes,
         ..found(name, 1)
     };
@@ -227,36 +227,36 @@ fn when_the_volume_is_nearly_full_the_cheapest_loss_comes_first() {
         big("receiver", 800),
         big("clusterd_b", 300),
         big("somebody_elses", 950),
-        FoundSlot {
+        ObservedSlot {
             kept_bytes: 990,
             ..cdc(false)
         },
     ];
-    let full = WalRoom {
+    let full = WalVolumeSpace {
         free: 40,
         total: 1000,
     };
-    let spacious = WalRoom { free: 50, ..full };
-    assert_eq!(given_up(&state, &all, spacious), None);
+    let spacious = WalVolumeSpace { free: 50, ..full };
+    assert_eq!(slot_to_drop(&state, &all, spacious), None);
     let mut order = Vec::new();
-    while let Some(dropped) = given_up(&state, &all, full) {
+    while let Some(dropped) = slot_to_drop(&state, &all, full) {
         let dropped = dropped.name.clone();
         all.retain(|slot| slot.name != dropped);
         order.push(dropped);
     }
     // c is a synchronous standby, and the other slots are logical or unmanaged.
     assert_eq!(order, ["clusterd_b", "receiver"]);
-    let used = [FoundSlot {
+    let used = [ObservedSlot {
         is_active: true,
         ..big("clusterd_b", 300)
     }];
-    assert_eq!(given_up(&state, &used, full), None);
+    assert_eq!(slot_to_drop(&state, &used, full), None);
 }
 
 /// A PostgreSQL 15 standby that copies the slot `cdc`, with the primary's slot reports.
 struct Copying {
     state: ClusterState,
-    known: KnownSlots,
+    known: SlotRecords,
     primary: [SlotReport; 2],
 }
 
@@ -277,15 +277,15 @@ impl Copying {
         };
         Copying {
             state: with("slots.cdc", "logical app pgoutput"),
-            known: KnownSlots::new(),
+            known: SlotRecords::new(),
             primary: [primary, of_member],
         }
     }
 
-    fn look(&mut self, found: &[FoundSlot]) -> SlotPlan {
+    fn plan_slots(&mut self, found: &[ObservedSlot]) -> SlotPlan {
         let plan = permanent_slots(&SlotsView {
             me: &name("b"),
-            copies_itself: false,
+            has_native_sync: false,
             state: &self.state,
             role: Role::Standby,
             found,
@@ -298,8 +298,8 @@ impl Copying {
     }
 }
 
-fn copy(confirmed: u64, catalog_xmin: u32, has_snapshot: bool) -> [FoundSlot; 1] {
-    [FoundSlot {
+fn copy(confirmed: u64, catalog_xmin: u32, has_snapshot: bool) -> [ObservedSlot; 1] {
+    [ObservedSlot {
         has_failover: false,
         confirmed: Some(Lsn(confirmed)),
         catalog_xmin: Some(catalog_xmin),
@@ -311,21 +311,21 @@ fn copy(confirmed: u64, catalog_xmin: u32, has_snapshot: bool) -> [FoundSlot; 1]
 #[test]
 fn before_17_a_standby_begins_with_the_primarys_logical_slot_and_moves_it_along() {
     let mut copying = Copying::new();
-    let plan = copying.look(&[]);
-    assert_eq!(plan.begins_with["cdc"], "c2xvdA==");
-    assert!(trouble(&plan).contains("restart --pending"));
-    let plan = copying.look(&copy(15, 700, true));
+    let plan = copying.plan_slots(&[]);
+    assert_eq!(plan.install_at_start["cdc"], "c2xvdA==");
+    assert!(problem(&plan).contains("restart --pending"));
+    let plan = copying.plan_slots(&copy(15, 700, true));
     let (slot, database) = ("cdc".to_owned(), "app".to_owned());
     assert_eq!(plan.steps, [SlotStep::Decode(slot, database, Lsn(20))]);
-    assert_eq!((trouble(&plan), plan.unfinished.len()), ("", 0));
-    assert!(plan.begins_with.is_empty());
+    assert_eq!((problem(&plan), plan.unfinished.len()), ("", 0));
+    assert!(plan.install_at_start.is_empty());
 }
 
 #[test]
 fn a_copy_counts_once_it_holds_what_its_consumer_would_need() {
-    let counts = |copying: &mut Copying, found: &[FoundSlot]| {
-        let plan = copying.look(found);
-        assert_eq!(plan.unfinished.is_empty(), trouble(&plan).is_empty());
+    let counts = |copying: &mut Copying, found: &[ObservedSlot]| {
+        let plan = copying.plan_slots(found);
+        assert_eq!(plan.unfinished.is_empty(), problem(&plan).is_empty());
         plan.unfinished.is_empty()
     };
     let mut copying = Copying::new();
@@ -355,17 +355,17 @@ fn a_slot_of_an_old_primary_that_is_ahead_goes_when_that_lasts() {
     let ahead = copy(30, 700, true);
     for _ in 0..4 {
         assert_eq!(
-            copying.look(&ahead).steps,
+            copying.plan_slots(&ahead).steps,
             [],
             "the primary's reports may lag"
         );
     }
-    let plan = copying.look(&ahead);
+    let plan = copying.plan_slots(&ahead);
     assert_eq!(plan.steps, [SlotStep::Drop("cdc".to_owned())]);
     assert_eq!(plan.unfinished, ["cdc"]);
     let mut copying = Copying::new();
-    copying.look(&ahead);
+    copying.plan_slots(&ahead);
     copying.primary[0].confirmed = Some(Lsn(40));
-    let plan = copying.look(&ahead);
+    let plan = copying.plan_slots(&ahead);
     assert!(matches!(&plan.steps[..], [SlotStep::Decode(.., to)] if *to == Lsn(40)));
 }

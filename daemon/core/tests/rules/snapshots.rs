@@ -4,13 +4,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use cluster_core::change::command::SnapshotWish;
+use cluster_core::change::command::SnapshotSpec;
 use cluster_core::change::{Applied, Command, Rejected};
-use cluster_core::decide::snapshots::{SILENCE_LIMIT, taker_lost};
+use cluster_core::decide::snapshots::{UNREACHABLE_LIMIT, fail_if_unreachable};
 use cluster_core::decide::{Reason, Verdict};
 use cluster_core::model::settings::{MemberSettings, Mode};
 use cluster_core::model::snapshot::{
-    FILES_KEPT, MemberPart, NOT_HEARD, Origin, PartStatus, SNAPSHOTS_REMEMBERED, SnapshotFile,
+    FILES_KEPT, MemberPart, MEMBER_UNREACHABLE, Origin, PartStatus, SNAPSHOTS_KEPT, SnapshotFile,
 };
 use cluster_core::model::view::ClusterView;
 use cluster_core::model::{
@@ -18,7 +18,7 @@ use cluster_core::model::{
     SnapshotId, TimelineId,
 };
 
-use crate::cluster::{commit, done, formed, grant, name, put, revoke, rule, seal, serving};
+use crate::cluster::{commit, must_apply, formed, grant, name, commit_grant, revoke, rule, seal, serving};
 
 fn id(number: u128) -> SnapshotId {
     SnapshotId::from_random(number)
@@ -27,7 +27,7 @@ fn id(number: u128) -> SnapshotId {
 fn begin(number: u128, taker: &str) -> Command {
     Command::BeginSnapshot {
         id: id(number),
-        wish: SnapshotWish {
+        wish: SnapshotSpec {
             taker: name(taker),
             recipients: Vec::new(),
             by: "a test".to_owned(),
@@ -70,14 +70,14 @@ fn complete(number: u128, taker: &str) -> Command {
     }
 }
 
-fn void(number: u128) -> Command {
+fn fail_snapshot(number: u128) -> Command {
     Command::FailSnapshot {
         id: id(number),
         why: "no disk space".to_owned(),
     }
 }
 
-fn word(state: &ClusterState, number: u128, member: &str) -> (PartStatus, Option<String>) {
+fn part_status(state: &ClusterState, number: u128, member: &str) -> (PartStatus, Option<String>) {
     let (status, reason) = state.snapshots[&id(number)].status_of(&name(member));
     (status, reason.map(str::to_owned))
 }
@@ -85,36 +85,36 @@ fn word(state: &ClusterState, number: u128, member: &str) -> (PartStatus, Option
 #[test]
 fn who_was_not_heard_is_missing_and_the_rest_is_complete() {
     let mut state = serving();
-    done(&mut state, begin(1, "b"));
+    must_apply(&mut state, begin(1, "b"));
     assert_eq!(commit(&mut state, begin(1, "b")), Ok(Applied::Unchanged));
-    assert_eq!(word(&state, 1, "a"), (PartStatus::Processing, None));
-    done(&mut state, part(1, "a"));
+    assert_eq!(part_status(&state, 1, "a"), (PartStatus::Processing, None));
+    must_apply(&mut state, part(1, "a"));
     let early = commit(&mut state, complete(1, "b"));
     assert!(matches!(early, Err(Rejected::Refused(_))), "{early:?}");
-    done(&mut state, part(1, "b"));
+    must_apply(&mut state, part(1, "b"));
     let other = commit(&mut state, complete(1, "a"));
     assert!(matches!(other, Err(Rejected::Refused(_))), "{other:?}");
-    done(&mut state, complete(1, "b"));
+    must_apply(&mut state, complete(1, "b"));
     assert_eq!(commit(&mut state, complete(1, "b")), Ok(Applied::Unchanged));
     for (member, status, reason) in [
         ("a", PartStatus::Completed, None),
         ("b", PartStatus::Completed, None),
-        ("c", PartStatus::Missing, Some(NOT_HEARD.to_owned())),
+        ("c", PartStatus::Missing, Some(MEMBER_UNREACHABLE.to_owned())),
     ] {
-        assert_eq!(word(&state, 1, member), (status, reason), "{member}");
+        assert_eq!(part_status(&state, 1, member), (status, reason), "{member}");
     }
-    assert_eq!(word(&state, 1, "nobody").0, PartStatus::Missing);
+    assert_eq!(part_status(&state, 1, "nobody").0, PartStatus::Missing);
     // A failure reported by a lagging member undoes nothing. A lost file has its own command.
-    let behind = commit(&mut state, void(1));
+    let behind = commit(&mut state, fail_snapshot(1));
     assert!(matches!(behind, Err(Rejected::Refused(_))), "{behind:?}");
-    assert_eq!(word(&state, 1, "a"), (PartStatus::Completed, None));
+    assert_eq!(part_status(&state, 1, "a"), (PartStatus::Completed, None));
     let gone = Command::LoseSnapshot {
         id: id(1),
         why: "gone".to_owned(),
     };
-    done(&mut state, gone.clone());
+    must_apply(&mut state, gone.clone());
     assert_eq!(
-        word(&state, 1, "a"),
+        part_status(&state, 1, "a"),
         (PartStatus::Missing, Some("gone".to_owned()))
     );
     assert!(
@@ -128,16 +128,16 @@ fn who_was_not_heard_is_missing_and_the_rest_is_complete() {
 #[test]
 fn one_at_a_time_and_only_under_a_primary() {
     let mut state = serving();
-    done(&mut state, begin(1, "b"));
+    must_apply(&mut state, begin(1, "b"));
     let second = commit(&mut state, begin(2, "c")).expect_err("a snapshot is already open");
     assert!(
         second.to_string().contains("only one can run at a time"),
         "{second}"
     );
-    done(&mut state, void(1));
-    assert_eq!(word(&state, 1, "b").0, PartStatus::Failed);
-    done(&mut state, begin(2, "c"));
-    done(&mut state, void(2));
+    must_apply(&mut state, fail_snapshot(1));
+    assert_eq!(part_status(&state, 1, "b").0, PartStatus::Failed);
+    must_apply(&mut state, begin(2, "c"));
+    must_apply(&mut state, fail_snapshot(2));
     revoke(&mut state);
     let without = commit(&mut state, begin(3, "b")).expect_err("no primary");
     assert!(without.to_string().contains("no primary"), "{without}");
@@ -147,12 +147,12 @@ fn one_at_a_time_and_only_under_a_primary() {
 #[test]
 fn another_epoch_voids_what_is_under_way() {
     let mut state = serving();
-    done(&mut state, begin(1, "b"));
-    done(&mut state, part(1, "b"));
+    must_apply(&mut state, begin(1, "b"));
+    must_apply(&mut state, part(1, "b"));
     revoke(&mut state);
     let both = vec![seal("b", 2, 200), seal("c", 2, 150)];
     let next = grant(&state, "b", rule(2, 2, 1, &["c"]), both);
-    assert_eq!(put(&mut state, next), Ok(Applied::Changed));
+    assert_eq!(commit_grant(&mut state, next), Ok(Applied::Changed));
     let rejected = commit(&mut state, complete(1, "b"));
     assert!(
         matches!(rejected, Err(Rejected::WrongEpoch { .. })),
@@ -163,10 +163,10 @@ fn another_epoch_voids_what_is_under_way() {
 #[test]
 fn only_the_newest_files_of_a_member_are_kept_and_the_catalogue_is_bounded() {
     let mut state = serving();
-    let last = SNAPSHOTS_REMEMBERED as u128 + 5;
+    let last = SNAPSHOTS_KEPT as u128 + 5;
     for number in 1..=last {
         let mut take = |command| {
-            let stamp = cluster_core::change::Stamp {
+            let stamp = cluster_core::change::StampedCommand {
                 version: 1,
                 at_unix_ms: 0,
                 command,
@@ -178,7 +178,7 @@ fn only_the_newest_files_of_a_member_are_kept_and_the_catalogue_is_bounded() {
         take(part(number, "b"));
         take(complete(number, "b"));
     }
-    assert_eq!(state.snapshots.len(), SNAPSHOTS_REMEMBERED);
+    assert_eq!(state.snapshots.len(), SNAPSHOTS_KEPT);
     let with_file: BTreeSet<SnapshotId> = state
         .snapshots
         .iter()
@@ -187,7 +187,7 @@ fn only_the_newest_files_of_a_member_are_kept_and_the_catalogue_is_bounded() {
         .collect();
     let newest = (last - FILES_KEPT as u128 + 1..=last).map(id).collect();
     assert_eq!(with_file, newest);
-    assert_eq!(word(&state, last - 2, "b").0, PartStatus::Missing);
+    assert_eq!(part_status(&state, last - 2, "b").0, PartStatus::Missing);
 }
 
 #[test]
@@ -196,27 +196,27 @@ fn a_silent_taker_voids_its_snapshot_after_a_while_and_not_before() {
     let decide = |state: &ClusterState, leading_for| {
         let (reports, requests) = (BTreeMap::new(), BTreeMap::new());
         let view = ClusterView::settled(NodeId(1), state, &reports, &[], &requests);
-        taker_lost(&ClusterView {
+        fail_if_unreachable(&ClusterView {
             leading_for,
             ..view
         })
     };
     assert_eq!(
-        decide(&state, SILENCE_LIMIT),
+        decide(&state, UNREACHABLE_LIMIT),
         Verdict::Pass,
         "no snapshot is open"
     );
-    done(&mut state, begin(1, "b"));
-    let early = decide(&state, SILENCE_LIMIT - Duration::from_millis(1));
+    must_apply(&mut state, begin(1, "b"));
+    let early = decide(&state, UNREACHABLE_LIMIT - Duration::from_millis(1));
     assert_eq!(early, Verdict::Pass);
-    let Verdict::Propose(command, reason) = decide(&state, SILENCE_LIMIT) else {
+    let Verdict::Propose(command, reason) = decide(&state, UNREACHABLE_LIMIT) else {
         panic!("expected a proposal");
     };
     assert_eq!(reason, Reason::SnapshotVoid(name("b")));
-    done(&mut state, *command);
-    assert_eq!(word(&state, 1, "c").0, PartStatus::Failed);
+    must_apply(&mut state, *command);
+    assert_eq!(part_status(&state, 1, "c").0, PartStatus::Failed);
     assert_eq!(
-        decide(&state, SILENCE_LIMIT),
+        decide(&state, UNREACHABLE_LIMIT),
         Verdict::Pass,
         "the snapshot has ended"
     );
@@ -254,10 +254,10 @@ fn settings_of_a_snapshot_come_back_as_far_as_they_fit() {
     state.initializer = None;
     let early = commit(&mut state, restored("a", settings.clone()));
     assert!(matches!(early, Err(Rejected::WrongMoment(_))), "{early:?}");
-    done(&mut state, Command::Initialize { member: name("a") });
+    must_apply(&mut state, Command::Initialize { member: name("a") });
     let other = commit(&mut state, restored("b", settings.clone()));
     assert!(matches!(other, Err(Rejected::WrongMoment(_))), "{other:?}");
-    done(&mut state, restored("a", settings.clone()));
+    must_apply(&mut state, restored("a", settings.clone()));
     assert_eq!(state.settings.mode, Mode::Sync);
     assert_eq!(state.settings.maximum_lag_on_failover_bytes, 5);
     assert_eq!(state.settings.zones.len(), 1);
@@ -276,7 +276,7 @@ fn settings_of_a_snapshot_come_back_as_far_as_they_fit() {
         system_identifier: 7,
         timeline: TimelineId(3),
     };
-    done(&mut state, data);
+    must_apply(&mut state, data);
     state.origin = None;
     let late = commit(&mut state, restored("a", Settings::default()));
     assert!(matches!(late, Err(Rejected::WrongMoment(_))), "{late:?}");
@@ -295,7 +295,7 @@ fn settings_that_do_not_fit_do_not_keep_the_data_from_coming_back() {
         k_min: 8,
         ..Settings::default()
     };
-    done(&mut state, restored("a", settings));
+    must_apply(&mut state, restored("a", settings));
     assert_eq!(state.settings.mode, Mode::Async);
     assert!(state.origin.is_some());
     let entry = state.history.last().expect("noted");

@@ -13,8 +13,8 @@ use cluster_core::model::{
     TimelineId,
 };
 
-use crate::cluster::{commit, done, formed, grant, name, put, rule, seal, serving};
-use crate::decisions::{Look, standby};
+use crate::cluster::{commit, must_apply, formed, grant, name, commit_grant, rule, seal, serving};
+use crate::decisions::{Fixture, standby};
 use crate::room::member_b;
 
 fn follows(member: &str) -> PostgresStatus {
@@ -32,7 +32,7 @@ fn follows(member: &str) -> PostgresStatus {
 fn following() -> ClusterState {
     let mut state = formed(Mode::Sync);
     state.settings.standby_cluster = Some("db1:5432".parse().expect("valid address"));
-    done(&mut state, leads("a"));
+    must_apply(&mut state, leads("a"));
     state
 }
 
@@ -59,8 +59,8 @@ fn set(value: &str) -> Command {
     }
 }
 
-fn look(state: &ClusterState) -> Look {
-    let mut fixture = Look::at(state.clone());
+fn fixture_for(state: &ClusterState) -> Fixture {
+    let mut fixture = Fixture::at(state.clone());
     for (member, lsn) in [("a", 200), ("b", 180), ("c", 190)] {
         if let Some(received) = fixture.reports.get_mut(&name(member)) {
             received.report.postgres = standby(lsn);
@@ -73,7 +73,7 @@ fn look(state: &ClusterState) -> Look {
 fn one_streams_from_the_other_cluster_and_the_others_from_it() {
     let mut state = following();
     let ask = |state: &ClusterState, own: &PostgresStatus| {
-        member_b(state, own, None, false, &look(state).reports).action
+        member_b(state, own, None, false, &fixture_for(state).reports).action
     };
     assert_eq!(ask(&state, &follows("a")), Action::Idle);
     let Action::Clone { from, .. } = ask(&state, &PostgresStatus::Empty) else {
@@ -81,7 +81,7 @@ fn one_streams_from_the_other_cluster_and_the_others_from_it() {
     };
     assert_eq!(from, name("a"));
     // As the new standby leader, b detaches from a and then streams from the remote cluster.
-    done(&mut state, leads("b"));
+    must_apply(&mut state, leads("b"));
     assert!(matches!(ask(&state, &follows("a")), Action::Detach { .. }));
     assert_eq!(ask(&state, &follows(REMOTE)), Action::Idle);
     // The remote cluster may be on any timeline by now.
@@ -99,7 +99,7 @@ fn one_streams_from_the_other_cluster_and_the_others_from_it() {
 #[test]
 fn another_one_leads_when_the_leader_is_lost_and_nobody_is_promoted() {
     let state = following();
-    let mut fixture = look(&state);
+    let mut fixture = fixture_for(&state);
     assert_eq!(
         fixture.verdict().0,
         Verdict::Pass,
@@ -122,7 +122,7 @@ fn nobody_is_primary_before_it_ends_and_then_the_ledger_begins_where_they_are() 
     let mut state = following();
     let sealed = || ["a", "b"].map(|member| seal(member, 1, 100)).to_vec();
     let first = grant(&state, "a", rule(1, 1, 1, &["b"]), sealed());
-    assert!(matches!(put(&mut state, first), Err(Rejected::Refused(_))));
+    assert!(matches!(commit_grant(&mut state, first), Err(Rejected::Refused(_))));
     let ask = Command::Ask {
         id: RequestId("r".to_owned()),
         kind: RequestKind::Failover { to: name("b") },
@@ -131,10 +131,10 @@ fn nobody_is_primary_before_it_ends_and_then_the_ledger_begins_where_they_are() 
     let result = commit(&mut state, ask).expect_err("a standby cluster rejects a failover");
     assert!(result.to_string().contains("promote-cluster"), "{result}");
 
-    done(&mut state, set(""));
+    must_apply(&mut state, set(""));
     assert_eq!(state.settings.standby_cluster, None);
     // The members were cloned on timeline 1, and the remote cluster has moved on to 7.
-    let mut fixture = look(&state);
+    let mut fixture = fixture_for(&state);
     for (member, report) in &mut fixture.reports {
         let mut own = seal(member.as_str(), 1, 100);
         own.timeline = TimelineId(7);
@@ -142,7 +142,7 @@ fn nobody_is_primary_before_it_ends_and_then_the_ledger_begins_where_they_are() 
     }
     assert_eq!(fixture.verdict().1, "begins-on");
     let timeline = TimelineId(7);
-    done(&mut state, Command::BeginOn { timeline });
+    must_apply(&mut state, Command::BeginOn { timeline });
     fixture.state = state.clone();
     let (Verdict::Propose(command, _), _) = fixture.verdict() else {
         panic!("{:?}", fixture.verdict());
@@ -151,7 +151,7 @@ fn nobody_is_primary_before_it_ends_and_then_the_ledger_begins_where_they_are() 
         panic!("{command:?}");
     };
     assert_eq!((first.parent, first.timeline), (timeline, TimelineId(8)));
-    assert_eq!(put(&mut state, *first), Ok(Applied::Changed));
+    assert_eq!(commit_grant(&mut state, *first), Ok(Applied::Changed));
     assert_eq!(state.standby_leader, None);
     assert!(commit(&mut state, Command::BeginOn { timeline }).is_err());
     let result = commit(&mut state, set("db1:5432"));
@@ -168,7 +168,7 @@ fn nobody_is_primary_before_it_ends_and_then_the_ledger_begins_where_they_are() 
 #[test]
 fn a_new_cluster_begins_with_the_timeline_its_first_data_has_sealed_on() {
     let mut state = formed(Mode::Sync);
-    let mut fixture = look(&state);
+    let mut fixture = fixture_for(&state);
     let mut own = seal("a", 1, 100);
     own.timeline = TimelineId(3);
     fixture.report("a").seal = Some(own.clone());
@@ -181,7 +181,7 @@ fn a_new_cluster_begins_with_the_timeline_its_first_data_has_sealed_on() {
     };
     let timeline = TimelineId(3);
     assert_eq!(*command, Command::BeginOn { timeline });
-    done(&mut state, *command);
+    must_apply(&mut state, *command);
     fixture.state = state.clone();
     let (Verdict::Propose(command, _), _) = fixture.verdict() else {
         panic!("{:?}", fixture.verdict());
@@ -190,7 +190,7 @@ fn a_new_cluster_begins_with_the_timeline_its_first_data_has_sealed_on() {
         panic!("{command:?}");
     };
     assert_eq!((&first.member, first.parent), (&name("a"), timeline));
-    assert_eq!(put(&mut state, *first), Ok(Applied::Changed));
+    assert_eq!(commit_grant(&mut state, *first), Ok(Applied::Changed));
     assert!(commit(&mut state, Command::BeginOn { timeline }).is_err());
 }
 
@@ -215,14 +215,14 @@ fn the_first_copy_comes_from_there() {
 #[test]
 fn a_cluster_with_a_primary_ends_it_and_forgets_what_counted_once_it_streams() {
     let mut state = serving();
-    done(&mut state, set("db1:5432"));
-    let mut fixture = look(&state);
+    must_apply(&mut state, set("db1:5432"));
+    let mut fixture = fixture_for(&state);
     assert_eq!(
         fixture.verdict().0,
         Verdict::Pass,
         "the primary stops by itself"
     );
-    done(
+    must_apply(
         &mut state,
         Command::Release {
             epoch: Epoch(1),
@@ -234,7 +234,7 @@ fn a_cluster_with_a_primary_ends_it_and_forgets_what_counted_once_it_streams() {
     let (Verdict::Propose(command, _), "standby-leader") = fixture.verdict() else {
         panic!("{:?}", fixture.verdict());
     };
-    done(&mut state, *command);
+    must_apply(&mut state, *command);
     assert_eq!(
         state.standby_leader,
         Some(name("a")),
@@ -247,7 +247,7 @@ fn a_cluster_with_a_primary_ends_it_and_forgets_what_counted_once_it_streams() {
     fixture.report("a").postgres = follows(REMOTE);
     assert_eq!(fixture.verdict().1, "begins-on");
     let timeline = TimelineId(2);
-    done(&mut state, Command::BeginOn { timeline });
+    must_apply(&mut state, Command::BeginOn { timeline });
     assert!(state.live_rules.is_empty() && state.ledger.entries.is_empty());
     assert_eq!(state.epoch(), Epoch(1), "the epoch is not reset");
 }
@@ -261,7 +261,7 @@ fn who_cannot_stream_for_long_proves_its_place_anew() {
         own.unattached_for_ms = Some(11_000);
     }
     let ask =
-        |own: &PostgresStatus| member_b(&state, own, None, false, &look(&state).reports).action;
+        |own: &PostgresStatus| member_b(&state, own, None, false, &fixture_for(&state).reports).action;
     let asked = ask(&own);
     assert!(matches!(asked, Action::Detach { .. }), "{asked:?}");
     // With an archive available, the standby stays attached so that replay continues.

@@ -11,9 +11,9 @@ use cluster_core::model::view::ClusterView;
 use cluster_core::model::{NodeId, PostgresStatus, Tags};
 
 use crate::cluster::{name, revoke};
-use crate::decisions::{Look, primary};
+use crate::decisions::{Fixture, primary};
 
-fn chosen(fixture: &Look) -> String {
+fn chosen(fixture: &Fixture) -> String {
     let (verdict, code) = fixture.verdict();
     let Verdict::Propose(command, _) = verdict else {
         panic!("{code}: {verdict:?}")
@@ -27,7 +27,7 @@ fn chosen(fixture: &Look) -> String {
 #[test]
 fn among_those_that_are_equally_far_the_higher_priority_is_chosen() {
     for mode in [Mode::Async, Mode::Sync] {
-        let mut fixture = Look::new();
+        let mut fixture = Fixture::new();
         if mode != fixture.state.settings.mode {
             fixture.settings(mode, 1, 1, &[]);
         }
@@ -48,7 +48,7 @@ fn among_those_that_are_equally_far_the_higher_priority_is_chosen() {
 
 #[test]
 fn in_async_one_that_lacks_more_than_the_limit_is_never_chosen() {
-    let mut fixture = Look::new();
+    let mut fixture = Fixture::new();
     fixture.settings(Mode::Async, 1, 1, &[]);
     let limit = fixture.state.settings.maximum_lag_on_failover_bytes;
     let mut last_status = primary(Vec::new());
@@ -59,7 +59,7 @@ fn in_async_one_that_lacks_more_than_the_limit_is_never_chosen() {
     assert_eq!(chosen(&fixture), "b", "exactly the limit");
     last_status.flushed.0 += 1;
     fixture.report("a").postgres = PostgresStatus::Primary(last_status);
-    let refused = fixture.asked(&[], |view| assess(view).refused);
+    let refused = fixture.with_view(&[], |view| assess(view).excluded);
     let reason = refused.iter().find(|(member, _)| *member == name("b"));
     let reason = reason
         .map(|(_, reason)| reason.as_str())
@@ -73,7 +73,7 @@ fn in_async_one_that_lacks_more_than_the_limit_is_never_chosen() {
 
 #[test]
 fn after_three_failovers_in_a_row_a_silent_primary_gets_its_whole_lease() {
-    let fixture = Look::new();
+    let fixture = Fixture::new();
     let ask = |grants: &[Duration], silent_for: Duration| {
         let view = ClusterView::settled(
             NodeId(1),
@@ -94,9 +94,9 @@ fn after_three_failovers_in_a_row_a_silent_primary_gets_its_whole_lease() {
         }
     };
     let minute = Duration::from_secs(60);
-    let lease = fixture.asked(&[], |view| view.times.lease);
+    let lease = fixture.with_view(&[], |view| view.times.lease);
     let suspicious =
-        fixture.asked(&[], |view| view.times.suspect_after()) + Duration::from_millis(1);
+        fixture.with_view(&[], |view| view.times.suspect_after()) + Duration::from_millis(1);
     assert_eq!(ask(&[minute; 2], suspicious), "primary-silent");
     assert_eq!(ask(&[minute; 3], suspicious), "flapping");
     assert_eq!(ask(&[minute; 3], lease), "flapping");

@@ -10,21 +10,21 @@ use crate::log_line;
 use super::Guard;
 
 /// How long the guard waits for PostgreSQL's immediate shutdown before killing it.
-const ENDING_GRACE_NS: u64 = 1_000_000_000;
+const SHUTDOWN_GRACE_NS: u64 = 1_000_000_000;
 
 impl Guard {
     pub(super) fn read_signals(&mut self) {
         while let Ok(Some(signal)) = self.signals.read_signal() {
             let number = signal.ssi_signo.cast_signed();
-            if number == NixSignal::SIGTERM as i32 && self.ending_since.is_none() {
+            if number == NixSignal::SIGTERM as i32 && self.shutdown_since.is_none() {
                 log_line!("received SIGTERM, shutting down the guard");
-                self.begin_ending();
+                self.begin_shutdown();
             }
         }
     }
 
-    fn begin_ending(&mut self) {
-        self.ending_since = Some(clock::boottime_ns());
+    fn begin_shutdown(&mut self) {
+        self.shutdown_since = Some(clock::boottime_ns());
         let postmaster = self.set.as_ref().and_then(|set| set.postmaster);
         if let Some(pid) = postmaster.and_then(|process| Pid::from_raw(process.pid)) {
             let _ = kill_process(pid, Signal::QUIT);
@@ -37,21 +37,21 @@ impl Guard {
     }
 
     /// Whether the guard is shutting down, and so starts no more processes.
-    pub(crate) fn is_ending(&self) -> bool {
-        self.ending_since.is_some()
+    pub(crate) fn is_shutting_down(&self) -> bool {
+        self.shutdown_since.is_some()
     }
 
-    pub(super) fn has_ended(&mut self) -> bool {
-        let Some(since) = self.ending_since else {
+    pub(super) fn poll_shutdown(&mut self) -> bool {
+        let Some(since) = self.shutdown_since else {
             return false;
         };
-        let is_late = clock::boottime_ns() > since + ENDING_GRACE_NS;
+        let is_late = clock::boottime_ns() > since + SHUTDOWN_GRACE_NS;
         if is_late {
             self.tools.kill_all();
         }
         if self.set.is_some() {
             if is_late && self.killing.is_none() {
-                self.begin_kill(Cause::Ending, Scope::Everything);
+                self.begin_kill(Cause::Shutdown, Scope::Everything);
             }
             return false;
         }

@@ -2,16 +2,16 @@
 
 use crate::census;
 use crate::clock;
-use crate::kill::{Cause, Found, Killing, Scope};
+use crate::kill::{Cause, KillProgress, Killing, Scope};
 use crate::log_line;
-use crate::processes::Identity;
+use crate::processes::DirectoryId;
 use crate::protocol::{Answer, Event};
 use crate::server::ClientId;
 
 use super::Guard;
 
 /// Kill rounds per step, without a pause: one to stop, one to kill and two that find no process.
-const STRIKES_A_STEP: u32 = 4;
+const ROUNDS_PER_STEP: u32 = 4;
 
 impl Guard {
     /// Starts a kill that no client requested.
@@ -32,16 +32,16 @@ impl Guard {
         let groups = self.groups.as_ref();
         let text = cause.text();
         let is_sweep = matches!(cause, Cause::PostmasterExited | Cause::LeftOver);
-        if cause.burns()
+        if cause.fences_epoch()
             && let Some(armed) = self.set.as_ref().and_then(|set| set.armed)
         {
-            self.burnt.burn(armed.epoch);
+            self.fenced_epochs.fence(armed.epoch);
         }
         match &mut self.killing {
             Some(killing) => {
                 killing.widen(scope, set_id, groups);
                 // If the kill was already reported, the next step replies to the new client.
-                killing.is_told &= waiting.is_none();
+                killing.is_reported &= waiting.is_none();
                 killing.waiting.extend(waiting);
             }
             None => {
@@ -74,27 +74,27 @@ impl Guard {
         let Some(mut killing) = self.killing.take() else {
             return;
         };
-        let mut progress = Found::LookAgain;
+        let mut progress = KillProgress::Rescan;
         if killing.is_group_dying(self.groups.as_ref()) {
-            killing.strike_newcomers(self.groups.as_ref());
-            if !killing.is_told && killing.is_harmless(self.groups.as_ref()) {
-                killing.relent();
-                self.tell_killed(&mut killing);
+            killing.kill_new_processes(self.groups.as_ref());
+            if !killing.is_reported && killing.is_harmless(self.groups.as_ref()) {
+                killing.lower_priority();
+                self.report_kill(&mut killing);
             }
             self.killing = Some(killing);
             return;
         }
-        for _ in 0..STRIKES_A_STEP {
+        for _ in 0..ROUNDS_PER_STEP {
             let scan = if killing.is_quick() {
-                census::take_quickly(&self.directories())
+                census::scan_postgres_only(&self.directories())
             } else {
-                self.census()
+                self.scan_processes()
             };
             // A failed scan proves nothing, so the next step scans again.
-            progress = scan.map_or(Found::Dying, |scan| {
-                killing.strike(&scan, self.groups.as_ref())
+            progress = scan.map_or(KillProgress::Dying, |scan| {
+                killing.kill_round(&scan, self.groups.as_ref())
             });
-            if progress != Found::LookAgain {
+            if progress != KillProgress::Rescan {
                 break;
             }
         }
@@ -103,7 +103,7 @@ impl Guard {
                 .set
                 .as_ref()
                 .is_some_and(|set| set.postmaster.is_some());
-        if progress == Found::Nobody && !must_be_reaped {
+        if progress == KillProgress::Complete && !must_be_reaped {
             self.finish_kill(killing);
         } else {
             self.killing = Some(killing);
@@ -111,11 +111,11 @@ impl Guard {
     }
 
     /// Reports the kill as soon as no process can run any more. The set may not be empty yet.
-    fn tell_killed(&mut self, killing: &mut Killing) {
-        killing.is_told = true;
+    fn report_kill(&mut self, killing: &mut Killing) {
+        killing.is_reported = true;
         if killing.scope == Scope::Everything {
             if let Some(set) = &mut self.set {
-                set.is_spent = true;
+                set.is_killed = true;
             }
             self.watchdog.disarm();
         }
@@ -123,7 +123,7 @@ impl Guard {
         for (client, id) in killing.waiting.drain(..) {
             self.answer(client, Some(id), Ok(Answer::Killed(report.clone())));
         }
-        if report.killed > 0 || killing.cause.burns() {
+        if report.killed > 0 || killing.cause.fences_epoch() {
             log_line!(
                 "killed and verified: {} processes in {} us ({})",
                 report.killed,
@@ -136,8 +136,8 @@ impl Guard {
     }
 
     fn finish_kill(&mut self, mut killing: Killing) {
-        if !killing.is_told || !killing.waiting.is_empty() {
-            self.tell_killed(&mut killing);
+        if !killing.is_reported || !killing.waiting.is_empty() {
+            self.report_kill(&mut killing);
         }
         let ended = match killing.scope {
             Scope::Everything => self.set.take(),
@@ -145,7 +145,7 @@ impl Guard {
         };
         if killing.scope == Scope::Everything {
             self.set_directory = None;
-            self.path_directory = Identity::of(&self.arguments.data_dir).ok();
+            self.path_directory = DirectoryId::of(&self.arguments.data_dir).ok();
         }
         if let Some(set) = ended {
             log_line!("process set {} is empty", set.id);

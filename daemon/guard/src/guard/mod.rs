@@ -19,14 +19,14 @@ use rustix::time::{
 };
 
 use crate::arguments::Arguments;
-use crate::census::{self, Census};
+use crate::census::{self, ProcessScan};
 use crate::cgroup::Groups;
 use crate::clock;
 use crate::kill::{Cause, Killing, Scope};
 use crate::log_line;
 use crate::mutants::{self, Mutant};
-use crate::process_set::{Burnt, ProcessSet};
-use crate::processes::Identity;
+use crate::process_set::{FencedEpochs, ProcessSet};
+use crate::processes::DirectoryId;
 use crate::protocol::{
     Answer, Event, Exit, Granted, GuardLine, KillReport, Outcome, PostmasterExit, Refusal,
 };
@@ -37,7 +37,7 @@ use crate::watchdog::Watchdog;
 
 /// The pause between kill steps: short relative to the lease's kill margin (`stop_hard`), but long
 /// enough to give exiting processes CPU time.
-const STRIKE_PAUSE: Duration = Duration::from_millis(1);
+const KILL_STEP_PAUSE: Duration = Duration::from_millis(1);
 
 /// Time for PostgreSQL's log collector to write the postmaster's last messages, which explain a failed start.
 const DRAIN_NS: u64 = 300_000_000;
@@ -72,20 +72,20 @@ pub struct Guard {
     pub(crate) tools: Tools,
     pub(crate) set: Option<ProcessSet>,
     /// The data directory in which the current process set was started.
-    pub(crate) set_directory: Option<Identity>,
+    pub(crate) set_directory: Option<DirectoryId>,
     /// The directory that the data directory path resolves to. Refreshed only while no process set
     /// depends on it.
-    pub(crate) path_directory: Option<Identity>,
-    pub(crate) burnt: Burnt,
+    pub(crate) path_directory: Option<DirectoryId>,
+    pub(crate) fenced_epochs: FencedEpochs,
     pub(crate) killing: Option<Killing>,
     pub(crate) last_exit: Option<PostmasterExit>,
     pub(crate) last_kill: Option<KillReport>,
     pub(crate) last_id: u64,
     /// The cached process scan that answers `Status` while the postmaster is running.
-    pub(crate) last_census: Option<LastCensus>,
+    pub(crate) cached_scan: Option<CachedScan>,
     pub(crate) watchdog: Watchdog,
     pub(crate) server: Option<Server>,
-    ending_since: Option<u64>,
+    shutdown_since: Option<u64>,
     /// A set whose log collector may still be writing, and when it is killed regardless.
     draining: Option<(u64, u64)>,
     signals: SignalFd,
@@ -94,7 +94,7 @@ pub struct Guard {
 
 /// A cached process scan. It may be stale, which is acceptable while the server is running.
 #[derive(Debug, Clone)]
-pub(crate) struct LastCensus {
+pub(crate) struct CachedScan {
     pub(crate) taken_ns: u64,
     pub(crate) set_id: u64,
     pub(crate) own: usize,
@@ -120,7 +120,7 @@ impl Guard {
         )?;
         let watchdog = Watchdog::new(arguments.watchdog.clone(), arguments.watchdog_timeout);
         Ok(Self {
-            path_directory: Identity::of(&arguments.data_dir).ok(),
+            path_directory: DirectoryId::of(&arguments.data_dir).ok(),
             arguments,
             privileges,
             pid: rustix::process::getpid().as_raw_nonzero().get(),
@@ -129,15 +129,15 @@ impl Guard {
             tools: Tools::default(),
             set: None,
             set_directory: None,
-            burnt: Burnt::default(),
+            fenced_epochs: FencedEpochs::default(),
             killing: None,
             last_exit: None,
             last_kill: None,
-            last_census: None,
+            cached_scan: None,
             last_id: 0,
             watchdog,
             server: None,
-            ending_since: None,
+            shutdown_since: None,
             draining: None,
             signals,
             timer,
@@ -153,7 +153,7 @@ impl Guard {
         while self.killing.is_some() && clock::boottime_ns() < end_ns {
             self.reap();
             self.step_kill();
-            self.wait_for(Some(STRIKE_PAUSE));
+            self.wait_for(Some(KILL_STEP_PAUSE));
         }
     }
 
@@ -163,15 +163,15 @@ impl Guard {
         loop {
             self.check_deadline();
             self.step_kill();
-            if self.has_ended() {
+            if self.poll_shutdown() {
                 return;
             }
-            let pause = match (&self.killing, self.ending_since) {
+            let pause = match (&self.killing, self.shutdown_since) {
                 // No process can run any more, so leave the CPU to the kernel's cleanup.
-                (Some(killing), _) if killing.is_told => Some(STRIKE_PAUSE * 5),
-                (Some(_), _) => Some(STRIKE_PAUSE),
-                (None, Some(_)) => Some(STRIKE_PAUSE * 10),
-                (None, None) => self.draining.map(|_| STRIKE_PAUSE * 10),
+                (Some(killing), _) if killing.is_reported => Some(KILL_STEP_PAUSE * 5),
+                (Some(_), _) => Some(KILL_STEP_PAUSE),
+                (None, Some(_)) => Some(KILL_STEP_PAUSE * 10),
+                (None, None) => self.draining.map(|_| KILL_STEP_PAUSE * 10),
             };
             self.wait_for(pause);
             self.check_deadline();
@@ -183,11 +183,11 @@ impl Guard {
     }
 
     fn serve(&mut self) {
-        let received = self.server.as_mut().map(Server::turn).unwrap_or_default();
+        let received = self.server.as_mut().map(Server::process_io).unwrap_or_default();
         for received in received {
             // The deadline may pass while a long queue of requests is processed.
             self.check_deadline();
-            self.obey(received);
+            self.handle_request(received);
         }
     }
 
@@ -214,7 +214,7 @@ impl Guard {
             .killing
             .as_ref()
             .is_some_and(|killing| killing.scope == Scope::Everything);
-        let is_over = self.burnt.highest() >= Some(armed.epoch) && is_killing;
+        let is_over = self.fenced_epochs.highest() >= Some(armed.epoch) && is_killing;
         if clock::boottime_ns() >= armed.kill_at_ns
             && !is_over
             && !mutants::is_on(Mutant::GuardNeverKills)
@@ -253,8 +253,8 @@ impl Guard {
     }
 
     /// Scans for all processes that could write to the data directory.
-    pub(crate) fn census(&self) -> io::Result<Census> {
-        census::take(
+    pub(crate) fn scan_processes(&self) -> io::Result<ProcessScan> {
+        census::scan_all(
             self.groups.as_ref(),
             &self.directories(),
             &self.tools,
@@ -264,8 +264,8 @@ impl Guard {
 
     /// The directory at the data directory path, and the one that the set was started in, which may
     /// have been moved.
-    fn directories(&self) -> Vec<Identity> {
-        let mut directories: Vec<Identity> = self.set_directory.into_iter().collect();
+    fn directories(&self) -> Vec<DirectoryId> {
+        let mut directories: Vec<DirectoryId> = self.set_directory.into_iter().collect();
         directories.extend(
             self.path_directory
                 .filter(|identity| Some(*identity) != self.set_directory),
@@ -289,8 +289,8 @@ impl Guard {
                 .and_then(|set| set.postmaster)
                 .is_some_and(|postmaster| postmaster.pid == pid);
             if is_postmaster {
-                self.note_postmaster_exit(pid, exit, at_ns);
-            } else if let Some(ended) = self.tools.note_end(pid, exit, at_ns) {
+                self.on_postmaster_exit(pid, exit, at_ns);
+            } else if let Some(ended) = self.tools.on_child_exit(pid, exit, at_ns) {
                 log_line!("tool {} (pid {pid}) {exit}", ended.id);
                 self.publish(&Event::ToolExited(ended));
             }
@@ -314,14 +314,14 @@ impl Guard {
     }
 
     /// The postmaster's children must not outlive it, because a busy backend would keep committing.
-    fn note_postmaster_exit(&mut self, pid: i32, exit: Exit, at_ns: u64) {
+    fn on_postmaster_exit(&mut self, pid: i32, exit: Exit, at_ns: u64) {
         let Some(set) = &mut self.set else { return };
         set.postmaster = None;
         // A clean shutdown leaves the epoch usable for a restart under the same grant.
         if exit != Exit::Code(0)
             && let Some(armed) = set.armed
         {
-            self.burnt.burn(armed.epoch);
+            self.fenced_epochs.fence(armed.epoch);
         }
         // No child can commit after a clean shutdown, or in a set that was never armed.
         let may_drain = matches!(

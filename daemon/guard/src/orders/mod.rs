@@ -28,22 +28,22 @@ fn refuse<T>(code: RefusalCode, message: impl Into<String>) -> Result<T, Refusal
 
 impl Guard {
     /// Executes one request and replies. The reply to a kill is sent once the kill is verified.
-    pub(crate) fn obey(&mut self, received: Received) {
+    pub(crate) fn handle_request(&mut self, received: Received) {
         let client = received.client;
         match received.line {
             Ok(line) => {
-                if let Some(result) = self.carry_out(client, line.id, line.request) {
+                if let Some(result) = self.execute(client, line.id, line.request) {
                     self.answer(client, Some(line.id), result);
                 }
             }
             Err(line) => {
-                self.answer(client, line.id, refuse(RefusalCode::Malformed, line.why));
+                self.answer(client, line.id, refuse(RefusalCode::Malformed, line.error));
             }
         }
     }
 
     /// Returns `None` if the reply is deferred.
-    fn carry_out(
+    fn execute(
         &mut self,
         client: ClientId,
         id: u64,
@@ -62,10 +62,10 @@ impl Guard {
             Request::Stop { set_id, mode } => self.stop(set_id, mode),
             Request::Reload { set_id } => self.signal_postmaster(set_id, Signal::HUP),
             Request::Promote { set_id, epoch } => self.promote(set_id, epoch),
-            Request::Hasten { set_id, pid } => self.hasten(set_id, pid),
+            Request::Hasten { set_id, pid } => self.raise_child_priority(set_id, pid),
             Request::Kill { reason } => {
                 let waiting = Some((client, id));
-                self.begin_kill_for(Cause::Ordered(reason), Scope::Everything, waiting);
+                self.begin_kill_for(Cause::Requested(reason), Scope::Everything, waiting);
                 return None;
             }
             Request::KillForeign => {
@@ -125,7 +125,7 @@ impl Guard {
     }
 
     fn arm(&mut self, requested: Arm) -> Result<Answer, Refusal> {
-        let (fenced, is_killing) = (self.burnt, self.killing.is_some());
+        let (fenced, is_killing) = (self.fenced_epochs, self.killing.is_some());
         let set = self.current_set(requested.set_id)?;
         let before = set.armed;
         if set.postmaster.is_none() {
@@ -158,7 +158,7 @@ impl Guard {
             StopMode::Immediate => {
                 let answer = self.signal_postmaster(set_id, Signal::QUIT)?;
                 if let Some(armed) = self.current_set(set_id)?.armed {
-                    self.burnt.burn(armed.epoch);
+                    self.fenced_epochs.fence(armed.epoch);
                 }
                 Ok(answer)
             }
@@ -167,7 +167,7 @@ impl Guard {
 
     /// A promotion requires an armed deadline. Otherwise nothing would stop the new primary.
     fn promote(&mut self, set_id: u64, epoch: u64) -> Result<Answer, Refusal> {
-        let fenced = self.burnt.highest();
+        let fenced = self.fenced_epochs.highest();
         let now_ns = clock::boottime_ns();
         match self.current_set(set_id)?.armed {
             Some(armed) if armed.epoch == epoch && armed.kill_at_ns > now_ns => {}
@@ -182,7 +182,7 @@ impl Guard {
         self.signal_postmaster(set_id, Signal::USR1)
     }
 
-    fn hasten(&mut self, set_id: u64, pid: i32) -> Result<Answer, Refusal> {
+    fn raise_child_priority(&mut self, set_id: u64, pid: i32) -> Result<Answer, Refusal> {
         let postmaster = self
             .current_set(set_id)?
             .postmaster
@@ -192,7 +192,7 @@ impl Guard {
             let message = format!("process {pid} is not a child of the postmaster");
             return refuse(RefusalCode::NotOurs, message);
         }
-        processes::prefer(pid, NICE);
+        processes::set_nice(pid, NICE);
         Ok(Answer::Acknowledged)
     }
 

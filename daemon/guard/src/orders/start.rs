@@ -7,7 +7,7 @@ use crate::guard::Guard;
 use crate::log_line;
 use crate::mutants::{self, Mutant};
 use crate::process_set::ProcessSet;
-use crate::processes::{self, Identity};
+use crate::processes::{self, DirectoryId};
 use crate::protocol::{Answer, ProcessId, Refusal, RefusalCode, StartPostmaster};
 use crate::sys::{self, ChildPlan};
 
@@ -18,7 +18,7 @@ impl Guard {
         &mut self,
         request: &StartPostmaster,
     ) -> Result<Answer, Refusal> {
-        self.refuse_start_now()?;
+        self.check_can_start()?;
         let directory = self.checked_directory(request)?;
         if let Err(message) = self
             .locks
@@ -27,14 +27,14 @@ impl Guard {
             return refuse(RefusalCode::DataDirectoryLocked, message);
         }
         self.path_directory = Some(directory);
-        match self.census() {
+        match self.scan_processes() {
             Ok(scan) if scan.is_empty() => {}
             Ok(scan) => {
                 let pids: Vec<String> = scan
                     .own
                     .iter()
                     .chain(&scan.foreign)
-                    .chain(&scan.of_tools)
+                    .chain(&scan.tool_processes)
                     .map(|process| process.pid.to_string())
                     .collect();
                 let message = format!(
@@ -75,7 +75,7 @@ impl Guard {
             postmaster: Some(postmaster),
             started_ns: clock::boottime_ns(),
             armed: None,
-            is_spent: false,
+            is_killed: false,
         });
         self.set_directory = Some(directory);
         self.set_timer();
@@ -86,8 +86,8 @@ impl Guard {
         Ok(Answer::Started { set_id, postmaster })
     }
 
-    fn refuse_start_now(&self) -> Result<(), Refusal> {
-        if self.is_ending() {
+    fn check_can_start(&self) -> Result<(), Refusal> {
+        if self.is_shutting_down() {
             return refuse(RefusalCode::Ending, "the guard is shutting down");
         }
         if let Some(killing) = &self.killing {
@@ -105,10 +105,10 @@ impl Guard {
 
     /// Checks that the requested directory, the one on disk and the guard's own data directory are
     /// the same, and that the server will start as a standby.
-    fn checked_directory(&self, request: &StartPostmaster) -> Result<Identity, Refusal> {
+    fn checked_directory(&self, request: &StartPostmaster) -> Result<DirectoryId, Refusal> {
         let own = &self.arguments.data_dir;
         let wrong = |message| refuse(RefusalCode::WrongDataDirectory, message);
-        let found = match (Identity::of(&request.data_dir), Identity::of(own)) {
+        let found = match (DirectoryId::of(&request.data_dir), DirectoryId::of(own)) {
             (Ok(requested), Ok(configured)) if requested == configured => configured,
             (Ok(_), Ok(_)) => {
                 return wrong(format!(
@@ -124,7 +124,7 @@ impl Guard {
                 ));
             }
         };
-        let expected = Identity {
+        let expected = DirectoryId {
             dev: request.data_dir_dev,
             ino: request.data_dir_ino,
         };

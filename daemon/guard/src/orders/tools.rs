@@ -13,11 +13,11 @@ use super::{refuse, send};
 
 impl Guard {
     pub(super) fn run_tool(&mut self, request: RunTool) -> Result<Answer, Refusal> {
-        if self.is_ending() {
+        if self.is_shutting_down() {
             return refuse(RefusalCode::Ending, "the guard is shutting down");
         }
-        if self.tools.running().count() >= tools::MOST_RUNNING {
-            let message = format!("{} tools are already running", tools::MOST_RUNNING);
+        if self.tools.running().count() >= tools::MAX_RUNNING {
+            let message = format!("{} tools are already running", tools::MAX_RUNNING);
             return refuse(RefusalCode::TooManyTools, message);
         }
         let id = self.fresh_id();

@@ -12,7 +12,7 @@ use std::time::Duration;
 use clusterd_guard::clock;
 use clusterd_guard::connection::GuardConnection;
 use clusterd_guard::privileges::Account;
-use clusterd_guard::processes::{self, Identity};
+use clusterd_guard::processes::{self, DirectoryId};
 use clusterd_guard::protocol::{
     Answer, Arm, ProcessId, Request, RunTool, StartPostmaster, StopMode,
 };
@@ -33,7 +33,7 @@ pub fn bin(name: &str) -> PathBuf {
 }
 
 pub fn account() -> Account {
-    Account::of_name("postgres").expect("the tests run as root and need the user postgres")
+    Account::by_name("postgres").expect("the tests run as root and need the user postgres")
 }
 
 pub fn wait_until<T>(what: &str, mut condition: impl FnMut() -> Result<T, String>) -> T {
@@ -231,7 +231,7 @@ pub fn send(pid: i32, signal: &str) {
         .status();
 }
 
-pub fn start_order(data: &Path, socket_dir: &Path) -> StartPostmaster {
+pub fn start_request(data: &Path, socket_dir: &Path) -> StartPostmaster {
     let metadata = fs::metadata(data).expect("the data directory");
     StartPostmaster {
         program: bin("postgres"),
@@ -272,7 +272,7 @@ pub struct Started {
 
 pub fn start_standby(connection: &mut GuardConnection, data: &Path, scratch: &Scratch) -> Started {
     put_standby_signal(data);
-    let request = start_order(data, &scratch.0);
+    let request = start_request(data, &scratch.0);
     match connection.call(Request::StartPostmaster(request)) {
         Ok(Answer::Started { set_id, postmaster }) => {
             wait_until("PostgreSQL accepts connections", || {
@@ -367,7 +367,7 @@ pub fn try_sql(socket_dir: &Path, text: &str) -> Result<String, String> {
 
 /// Returns the PostgreSQL processes whose working directory is `data`.
 pub fn processes_in(data: &Path) -> Vec<i32> {
-    let identity = Identity::of(data).expect("the data directory");
+    let identity = DirectoryId::of(data).expect("the data directory");
     processes::scan(&[identity], processes::Depth::InDirectories)
         .expect("/proc")
         .iter()

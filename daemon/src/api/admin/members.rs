@@ -2,22 +2,22 @@
 
 use cluster_core::change::Command;
 use cluster_core::model::MemberKind;
-use cluster_core::model::lease::Moment;
+use cluster_core::model::lease::BootTime;
 use cluster_proto::v1;
 use tonic::Status;
 
 use super::{invalid, topology};
-use crate::board::Board;
+use crate::board::LocalStatus;
 use crate::wire;
 
 /// A membership command and the description returned to the client.
-pub(super) struct Wanted {
+pub(super) struct MembershipChange {
     pub command: Command,
     pub text: String,
     pub dry_run: bool,
 }
 
-pub(super) fn add(local_status: &Board, params: v1::AddMemberRequest) -> Result<Wanted, Status> {
+pub(super) fn add(local_status: &LocalStatus, params: v1::AddMemberRequest) -> Result<MembershipChange, Status> {
     let member = wire::member_name("member", &params.member).map_err(invalid)?;
     if local_status.state.identity.is_none() {
         // On `UNAVAILABLE` the client tries the next member.
@@ -41,9 +41,9 @@ pub(super) fn add(local_status: &Board, params: v1::AddMemberRequest) -> Result<
             )));
         }
     };
-    check(&peer)?;
+    check_peer_address(&peer)?;
     let voters = local_status.raft.voters.len() + 1;
-    Ok(Wanted {
+    Ok(MembershipChange {
         text: format!(
             "{member} joins from {peer}; the cluster then has {voters} voters and tolerates \
              the loss of {}",
@@ -60,10 +60,10 @@ pub(super) fn add(local_status: &Board, params: v1::AddMemberRequest) -> Result<
 }
 
 pub(super) fn remove(
-    local_status: &Board,
-    now: Moment,
+    local_status: &LocalStatus,
+    now: BootTime,
     params: v1::RemoveMemberRequest,
-) -> Result<Wanted, Status> {
+) -> Result<MembershipChange, Status> {
     let member = wire::member_name("member", &params.member).map_err(invalid)?;
     let all = topology::members(local_status, now);
     if all
@@ -76,7 +76,7 @@ pub(super) fn remove(
         )));
     }
     let voters = all.len().saturating_sub(1);
-    Ok(Wanted {
+    Ok(MembershipChange {
         text: format!(
             "{member} is removed; the cluster then has {voters} voters and tolerates the loss \
              of {}",
@@ -92,10 +92,10 @@ pub(super) fn remove(
 }
 
 pub(super) fn replace(
-    local_status: &Board,
-    now: Moment,
+    local_status: &LocalStatus,
+    now: BootTime,
     params: v1::ReplaceMemberRequest,
-) -> Result<Wanted, Status> {
+) -> Result<MembershipChange, Status> {
     let member = wire::member_name("member", &params.member).map_err(invalid)?;
     let existing = local_status.state.members.get(&member);
     let peer = match existing {
@@ -103,8 +103,8 @@ pub(super) fn replace(
         Some(_) | None => params.peer,
     };
     if let Some(existing) = existing {
-        check(&peer)?;
-        let node = local_status.look(now, |view| view.fresh(&member).map(|report| report.node));
+        check_peer_address(&peer)?;
+        let node = local_status.with_view(now, |view| view.fresh(&member).map(|report| report.node));
         // A host that was just wiped still has a fresh report from before the wipe.
         let mut joiners = local_status.joiners.iter();
         let is_wiped =
@@ -116,7 +116,7 @@ pub(super) fn replace(
             )));
         }
     }
-    Ok(Wanted {
+    Ok(MembershipChange {
         text: format!("{member} may join under a new id from {peer} with an empty store"),
         command: Command::ReplaceMember {
             member,
@@ -127,7 +127,7 @@ pub(super) fn replace(
     })
 }
 
-fn check(peer: &str) -> Result<(), Status> {
+fn check_peer_address(peer: &str) -> Result<(), Status> {
     match topology::host_and_port(peer) {
         Some(_) => Ok(()),
         None => Err(Status::invalid_argument(format!(

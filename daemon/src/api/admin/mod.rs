@@ -18,43 +18,43 @@ use futures_util::Stream;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
-use super::asks::{Asks, new_request_id};
+use super::asks::{ClusterHandle, new_request_id};
 use super::backup_control::BackupControl;
-use super::local_control::{Collected, LocalControl};
-use super::settings::Wish;
+use super::local_control::{Diagnostics, LocalControl};
+use super::settings::SettingsUpdate;
 use super::topology::{self, DsnRole};
 use super::{documents, explain, objectives, settings, status};
-use crate::board::{Foresight, LeaseView, TrySettings};
+use crate::board::{FailoverForecast, LeaseView, ValidateSettings};
 use crate::secret::AdminToken;
 use crate::wire;
 
-use refusals::{NO_REPOSITORY, invalid, refused};
-pub(super) use refusals::{authorize, not_proposed};
+use refusals::{NO_REPOSITORY, invalid, rejection_status};
+pub(super) use refusals::{authorize, propose_error_status};
 use replies::{backup, changed, send_progress};
 
 /// Upper limit on the wait time that a client may request.
-const LONGEST_WAIT: Duration = Duration::from_secs(24 * 3600);
+const MAX_WAIT: Duration = Duration::from_secs(24 * 3600);
 
 /// The gRPC admin service.
 pub struct AdminService {
     /// Reads the local status and proposes commands.
-    pub asks: Asks,
+    pub cluster: ClusterHandle,
     /// The local view of the lease.
     pub lease: Arc<dyn LeaseView>,
     /// Operations on this member only.
     pub local: Arc<dyn LocalControl>,
     /// Validates settings against PostgreSQL on every member.
-    pub try_settings: Arc<dyn TrySettings>,
+    pub try_settings: Arc<dyn ValidateSettings>,
     /// Predicts the outcome of a failover.
-    pub foresight: Arc<dyn Foresight>,
+    pub foresight: Arc<dyn FailoverForecast>,
     /// Backup operations; `None` if no repository is configured.
     pub backups: Option<Arc<dyn BackupControl>>,
     /// The admin token. Without one, all changes are rejected.
     pub token: Option<AdminToken>,
 }
 
-type TakenBackups = Pin<Box<dyn Stream<Item = Result<v1::Backup, Status>> + Send>>;
-type Progresses = Pin<Box<dyn Stream<Item = Result<v1::AskProgress, Status>> + Send>>;
+type BackupStream = Pin<Box<dyn Stream<Item = Result<v1::Backup, Status>> + Send>>;
+type ProgressStream = Pin<Box<dyn Stream<Item = Result<v1::AskProgress, Status>> + Send>>;
 
 impl AdminService {
     fn authorize<T>(&self, request: &Request<T>) -> Result<(), Status> {
@@ -73,17 +73,17 @@ impl AdminService {
     async fn change(&self, command: Command, dry_run: bool) -> Result<(), Status> {
         if dry_run {
             return self
-                .asks
-                .rehearse(command)
+                .cluster
+                .dry_run(command)
                 .map(|_| ())
-                .map_err(|error| refused(&error));
+                .map_err(|error| rejection_status(&error));
         }
-        self.asks.propose(command).await.map_err(not_proposed)
+        self.cluster.propose(command).await.map_err(propose_error_status)
     }
 
     async fn change_members(
         &self,
-        membership_change: members::Wanted,
+        membership_change: members::MembershipChange,
     ) -> Result<Response<v1::ChangeReply>, Status> {
         self.change(membership_change.command, membership_change.dry_run)
             .await?;
@@ -97,10 +97,10 @@ impl v1::admin_server::Admin for AdminService {
         &self,
         _request: Request<v1::GetStatusRequest>,
     ) -> Result<Response<v1::Status>, Status> {
-        let local_status = self.asks.board();
-        let mut reply = status::of(&local_status, self.lease.as_ref(), self.foresight.as_ref());
+        let local_status = self.cluster.local_status();
+        let mut reply = status::build(&local_status, self.lease.as_ref(), self.foresight.as_ref());
         let wall = SystemTime::now().duration_since(UNIX_EPOCH);
-        let evaluated = objectives::of(&local_status, self.lease.now(), wall.unwrap_or_default());
+        let evaluated = objectives::evaluate(&local_status, self.lease.now(), wall.unwrap_or_default());
         reply.objectives = objectives::encode(evaluated);
         Ok(Response::new(reply))
     }
@@ -109,7 +109,7 @@ impl v1::admin_server::Admin for AdminService {
         &self,
         request: Request<v1::GetHistoryRequest>,
     ) -> Result<Response<v1::History>, Status> {
-        let local_status = self.asks.board();
+        let local_status = self.cluster.local_status();
         let limit = match request.into_inner().limit {
             0 => usize::MAX,
             limit => limit as usize,
@@ -128,8 +128,8 @@ impl v1::admin_server::Admin for AdminService {
     ) -> Result<Response<v1::Explanation>, Status> {
         let name = request.into_inner().member;
         if !name.is_empty() {
-            let local_status = self.asks.board();
-            let status = status::of(&local_status, self.lease.as_ref(), self.foresight.as_ref());
+            let local_status = self.cluster.local_status();
+            let status = status::build(&local_status, self.lease.as_ref(), self.foresight.as_ref());
             let member = status.members.iter().find(|member| member.name == name);
             let Some(member) = member else {
                 let known: Vec<&str> = status
@@ -148,7 +148,7 @@ impl v1::admin_server::Admin for AdminService {
         }
         let lines = self
             .foresight
-            .explain(&self.asks.board())
+            .explain(&self.cluster.local_status())
             .into_iter()
             .map(|(code, text)| v1::explanation::Line { code, text })
             .collect();
@@ -166,7 +166,7 @@ impl v1::admin_server::Admin for AdminService {
                 )));
             }
         };
-        let local_status = self.asks.board();
+        let local_status = self.cluster.local_status();
         let dsn = topology::dsn(&local_status, self.lease.now(), role)
             .ok_or_else(|| Status::unavailable("no PostgreSQL server is available"))?;
         Ok(Response::new(v1::Dsn {
@@ -179,7 +179,7 @@ impl v1::admin_server::Admin for AdminService {
         &self,
         _request: Request<v1::VersionRequest>,
     ) -> Result<Response<v1::Version>, Status> {
-        let local_status = self.asks.board();
+        let local_status = self.cluster.local_status();
         Ok(Response::new(v1::Version {
             version: documents::VERSION.to_owned(),
             member: local_status.me.to_string(),
@@ -191,7 +191,7 @@ impl v1::admin_server::Admin for AdminService {
         &self,
         _request: Request<v1::LocalMayRestartRequest>,
     ) -> Result<Response<v1::LocalMayRestartReply>, Status> {
-        let local_status = self.asks.board();
+        let local_status = self.cluster.local_status();
         let all = topology::members(&local_status, self.lease.now());
         let (may, text) = match topology::voters(&local_status, &all).may_restart() {
             Ok(text) => (true, text),
@@ -204,7 +204,7 @@ impl v1::admin_server::Admin for AdminService {
         &self,
         _request: Request<v1::GetSettingsRequest>,
     ) -> Result<Response<v1::SettingsReply>, Status> {
-        let local_status = self.asks.board();
+        let local_status = self.cluster.local_status();
         let state = &local_status.state;
         let priorities = state.databases().map(|(name, _)| v1::SyncPriority {
             member: name.to_string(),
@@ -248,9 +248,9 @@ impl v1::admin_server::Admin for AdminService {
                     "assignments cannot be combined with a revision to restore",
                 ));
             }
-            (Some(revision), _) => Wish::Restore(revision),
-            (None, true) => Wish::Replace(assignments),
-            (None, false) => Wish::Assign(assignments),
+            (Some(revision), _) => SettingsUpdate::Restore(revision),
+            (None, true) => SettingsUpdate::Replace(assignments),
+            (None, false) => SettingsUpdate::Assign(assignments),
         };
         let by = match restore_revision {
             Some(revision) => format!("{by} (back to revision {revision})"),
@@ -258,23 +258,23 @@ impl v1::admin_server::Admin for AdminService {
         };
         let now = self.lease.now();
         let validator = self.try_settings.as_ref();
-        let planned = settings::plan(&self.asks, validator, now, &update, expected_revision)
+        let planned = settings::plan(&self.cluster, validator, now, &update, expected_revision)
             .await
             .map_err(|problems| Status::failed_precondition(problems.join("\n")))?;
         if !dry_run {
-            let result = settings::carry_out(&self.asks, &planned, &by).await;
-            result.map_err(not_proposed)?;
+            let result = settings::apply(&self.cluster, &planned, &by).await;
+            result.map_err(propose_error_status)?;
         }
         Ok(Response::new(v1::ChangeSettingsReply {
             changes: planned.changes,
-            lowers: planned.lowers,
+            lowers: planned.durability_reductions,
             notes: planned.notes,
             settings: Some(wire::encode_settings(&planned.next)),
-            revision: self.asks.board().state.settings_revision(),
+            revision: self.cluster.local_status().state.settings_revision(),
         }))
     }
 
-    type AskStream = Progresses;
+    type AskStream = ProgressStream;
 
     async fn ask(
         &self,
@@ -286,7 +286,7 @@ impl v1::admin_server::Admin for AdminService {
         let expected =
             wire::optional_name("expected_primary", &params.expected_primary).map_err(invalid)?;
         if let Some(expected) = expected
-            && self.asks.holder().as_ref() != Some(&expected)
+            && self.cluster.holder().as_ref() != Some(&expected)
         {
             return Err(Status::failed_precondition(format!(
                 "{expected} is not the current primary (see `clusterctl list`)"
@@ -308,15 +308,15 @@ impl v1::admin_server::Admin for AdminService {
         let first = v1::AskProgress {
             request_id: id.to_string(),
             step: v1::RequestStep::Accepted.into(),
-            to: kind.names().map(ToString::to_string).unwrap_or_default(),
-            epoch: self.asks.board().state.epoch().0,
+            to: kind.named_member().map(ToString::to_string).unwrap_or_default(),
+            epoch: self.cluster.local_status().state.epoch().0,
             ..v1::AskProgress::default()
         };
         if params.dry_run || params.wait_ms == 0 {
             let notes = if params.dry_run {
                 {
                     status::notes(
-                        &self.asks.board(),
+                        &self.cluster.local_status(),
                         self.lease.now(),
                         self.foresight.as_ref(),
                         &kind,
@@ -328,11 +328,11 @@ impl v1::admin_server::Admin for AdminService {
             let only = Ok(v1::AskProgress { notes, ..first });
             return Ok(Response::new(Box::pin(tokio_stream::once(only))));
         }
-        let limit = Duration::from_millis(u64::from(params.wait_ms)).min(LONGEST_WAIT);
-        let progress = self.asks.watch(id, limit);
+        let limit = Duration::from_millis(u64::from(params.wait_ms)).min(MAX_WAIT);
+        let progress = self.cluster.watch(id, limit);
         // A small buffer is enough: a request has few steps, and a slow client skips to the latest.
         let (sender, receiver) = tokio::sync::mpsc::channel(4);
-        tokio::spawn(send_progress(self.asks.clone(), kind, progress, sender));
+        tokio::spawn(send_progress(self.cluster.clone(), kind, progress, sender));
         Ok(Response::new(Box::pin(ReceiverStream::new(receiver))))
     }
 
@@ -366,7 +366,7 @@ impl v1::admin_server::Admin for AdminService {
         request: Request<v1::AddMemberRequest>,
     ) -> Result<Response<v1::ChangeReply>, Status> {
         self.authorize(&request)?;
-        let membership_change = members::add(&self.asks.board(), request.into_inner())?;
+        let membership_change = members::add(&self.cluster.local_status(), request.into_inner())?;
         self.change_members(membership_change).await
     }
 
@@ -375,7 +375,7 @@ impl v1::admin_server::Admin for AdminService {
         request: Request<v1::RemoveMemberRequest>,
     ) -> Result<Response<v1::ChangeReply>, Status> {
         self.authorize(&request)?;
-        let local_status = self.asks.board();
+        let local_status = self.cluster.local_status();
         let membership_change =
             members::remove(&local_status, self.lease.now(), request.into_inner())?;
         self.change_members(membership_change).await
@@ -387,7 +387,7 @@ impl v1::admin_server::Admin for AdminService {
     ) -> Result<Response<v1::ChangeReply>, Status> {
         self.authorize(&request)?;
         let membership_change =
-            members::replace(&self.asks.board(), self.lease.now(), request.into_inner())?;
+            members::replace(&self.cluster.local_status(), self.lease.now(), request.into_inner())?;
         self.change_members(membership_change).await
     }
 
@@ -432,7 +432,7 @@ impl v1::admin_server::Admin for AdminService {
     ) -> Result<Response<v1::ChangeReply>, Status> {
         self.authorize_local(&request)?;
         let v1::LocalLeaveRequest { by, wait_ms } = request.into_inner();
-        let limit = Duration::from_millis(u64::from(wait_ms)).min(LONGEST_WAIT);
+        let limit = Duration::from_millis(u64::from(wait_ms)).min(MAX_WAIT);
         self.local
             .leave(&by, limit)
             .await
@@ -447,7 +447,7 @@ impl v1::admin_server::Admin for AdminService {
         self.authorize(&request)?;
         let extra_files = request.into_inner().also.into_iter();
         let extra_files = extra_files.map(|file| (file.name, file.text)).collect();
-        let Collected { files, problems } = self.local.collect(extra_files).await;
+        let Diagnostics { files, problems } = self.local.collect(extra_files).await;
         let files = files
             .into_iter()
             .map(|(name, text)| v1::CollectedFile { name, text });
@@ -457,7 +457,7 @@ impl v1::admin_server::Admin for AdminService {
         }))
     }
 
-    type CreateBackupStream = TakenBackups;
+    type CreateBackupStream = BackupStream;
 
     async fn create_backup(
         &self,
@@ -469,7 +469,7 @@ impl v1::admin_server::Admin for AdminService {
         let Some(backups) = self.backups.clone() else {
             return Err(Status::failed_precondition(NO_REPOSITORY));
         };
-        Ok(Response::new(Box::pin(backups::take(
+        Ok(Response::new(Box::pin(backups::create(
             backups,
             by,
             backup_type,
@@ -487,7 +487,7 @@ impl v1::admin_server::Admin for AdminService {
         Ok(Response::new(v1::ListBackupsReply {
             backups: listing.backups.iter().map(backup).collect(),
             repository: listing.repository,
-            not_read: listing.not_read,
+            not_read: listing.read_error,
         }))
     }
 }

@@ -3,7 +3,7 @@
 use cluster_core::change::Rejected;
 use tonic::{Request, Status};
 
-use crate::api::{NO_TOKEN_CONFIGURED, NOT_FROM_HERE, bearer};
+use crate::api::{NO_TOKEN_CONFIGURED, ADDRESS_NOT_ALLOWED, bearer_token};
 use crate::board::ProposeError;
 use crate::secret::AdminToken;
 use crate::wire;
@@ -12,13 +12,13 @@ pub(super) fn invalid(error: wire::Error) -> Status {
     Status::invalid_argument(error.to_string())
 }
 
-pub(super) fn refused(rejection: &Rejected) -> Status {
+pub(super) fn rejection_status(rejection: &Rejected) -> Status {
     Status::failed_precondition(rejection.to_string())
 }
 
-pub(in crate::api) fn not_proposed(error: ProposeError) -> Status {
+pub(in crate::api) fn propose_error_status(error: ProposeError) -> Status {
     match error {
-        ProposeError::Rejected(rejection) => refused(&rejection),
+        ProposeError::Rejected(rejection) => rejection_status(&rejection),
         error @ ProposeError::NoLeader(_) => Status::unavailable(error.to_string()),
         error @ ProposeError::Unknown => Status::deadline_exceeded(error.to_string()),
     }
@@ -35,8 +35,8 @@ pub(in crate::api) fn authorize<T>(
     let Some(token) = token else {
         return Err(Status::permission_denied(NO_TOKEN_CONFIGURED));
     };
-    if !token.counts_from(request.remote_addr().map(|address| address.ip())) {
-        return Err(Status::permission_denied(NOT_FROM_HERE));
+    if !token.is_allowed_from(request.remote_addr().map(|address| address.ip())) {
+        return Err(Status::permission_denied(ADDRESS_NOT_ALLOWED));
     }
     let given = request
         .metadata()
@@ -45,8 +45,8 @@ pub(in crate::api) fn authorize<T>(
         .ok_or_else(|| {
             Status::unauthenticated("this operation requires the admin token (see --token-file)")
         })?;
-    match bearer(given) {
-        Some(given) if token.is(given) => Ok(()),
+    match bearer_token(given) {
+        Some(given) if token.matches(given) => Ok(()),
         Some(_) | None => Err(Status::permission_denied(
             "the token does not match this member's admin token",
         )),

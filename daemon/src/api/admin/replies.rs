@@ -5,7 +5,7 @@ use cluster_core::model::{CataloguedBackup, RequestKind};
 use cluster_proto::v1;
 use tonic::{Response, Status};
 
-use crate::api::asks::{Asks, Progress};
+use crate::api::asks::{ClusterHandle, RequestProgress};
 use crate::wire;
 
 pub(super) fn changed(text: impl Into<String>) -> Response<v1::ChangeReply> {
@@ -31,9 +31,9 @@ pub(super) fn backup(backup: &CataloguedBackup) -> v1::Backup {
 
 /// Streams the steps of a request until it ends, the client disconnects or the wait times out.
 pub(super) async fn send_progress(
-    cluster: Asks,
+    cluster: ClusterHandle,
     kind: RequestKind,
-    mut progress: Progress,
+    mut progress: RequestProgress,
     sender: tokio::sync::mpsc::Sender<Result<v1::AskProgress, Status>>,
 ) {
     loop {
@@ -47,9 +47,9 @@ pub(super) async fn send_progress(
             let _ = sender.send(Err(Status::deadline_exceeded(text))).await;
             return;
         };
-        let local_status = cluster.board();
+        let local_status = cluster.local_status();
         let (step, text) = wire::step(&request.step);
-        let target = request.target().or_else(|| kind.names());
+        let target = request.target().or_else(|| kind.named_member());
         let busy = target.and_then(|name| {
             let report = local_status.reports.get(name).map(|seen| &seen.report);
             report

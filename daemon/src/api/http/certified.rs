@@ -15,21 +15,21 @@ use tower::Layer as _;
 
 /// Request extension: whether the connection has a client certificate.
 #[derive(Clone, Copy, Debug)]
-pub struct Certified(pub bool);
+pub struct HasClientCert(pub bool);
 
 /// A TLS acceptor that attaches [`HasClientCert`] to every request.
 #[derive(Clone, Debug)]
-pub struct CertifiedAcceptor(pub RustlsAcceptor);
+pub struct ClientCertAcceptor(pub RustlsAcceptor);
 
-type Accepted<Stream, Service> = io::Result<(Stream, AddExtension<Service, Certified>)>;
+type Accepted<Stream, Service> = io::Result<(Stream, AddExtension<Service, HasClientCert>)>;
 
-impl<I, S> Accept<I, S> for CertifiedAcceptor
+impl<I, S> Accept<I, S> for ClientCertAcceptor
 where
     I: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     S: Send + 'static,
 {
     type Stream = <RustlsAcceptor as Accept<I, S>>::Stream;
-    type Service = AddExtension<S, Certified>;
+    type Service = AddExtension<S, HasClientCert>;
     type Future = Pin<Box<dyn Future<Output = Accepted<Self::Stream, S>> + Send>>;
 
     fn accept(&self, stream: I, service: S) -> Self::Future {
@@ -37,7 +37,7 @@ where
         Box::pin(async move {
             let (stream, service) = accepting.await?;
             let certificates = stream.get_ref().1.peer_certificates();
-            let has_cert = Certified(certificates.is_some_and(|chain| !chain.is_empty()));
+            let has_cert = HasClientCert(certificates.is_some_and(|chain| !chain.is_empty()));
             Ok((stream, Extension(has_cert).layer(service)))
         })
     }

@@ -6,17 +6,17 @@ use cluster_core::change::Rejected;
 use cluster_core::model::Settings;
 
 use crate::api::config_document;
-use crate::api::settings::{self, Wish};
+use crate::api::settings::{self, SettingsUpdate};
 use crate::board::ProposeError;
 
-use super::answer::{Answer, unsupported};
-use super::{Http, first_segment};
+use super::answer::{HttpReply, unsupported};
+use super::{HttpState, first_segment};
 
-impl Http {
+impl HttpState {
     /// Handles `PATCH /config` (partial document) and `PUT /config` (full document), and returns
     /// the full document. With `If-Match`, the change is rejected if the revision has changed since
     /// it was read.
-    pub(super) async fn configure(&self, request: Request) -> Answer {
+    pub(super) async fn configure(&self, request: Request) -> HttpReply {
         if first_segment(request.uri()) != "config" {
             return unsupported();
         }
@@ -27,7 +27,7 @@ impl Http {
             Err(reply) => return reply,
         };
         let bad_request = |problems: Vec<String>| {
-            Answer::text(
+            HttpReply::text(
                 StatusCode::BAD_REQUEST,
                 format!("{}\n", problems.join("\n")),
             )
@@ -49,29 +49,29 @@ impl Http {
             Err(problems) => return bad_request(problems),
         };
         let update = if replaces {
-            Wish::Replace(assignments)
+            SettingsUpdate::Replace(assignments)
         } else {
-            Wish::Assign(assignments)
+            SettingsUpdate::Assign(assignments)
         };
-        let current = self.asks.board().state.settings_revision();
+        let current = self.cluster.local_status().state.settings_revision();
         if expected.is_some_and(|expected| expected != current) {
-            return moved(&Rejected::SettingsMoved {
+            return revision_conflict(&Rejected::SettingsMoved {
                 expected: expected.unwrap_or_default(),
                 revision: current,
             });
         }
         let (validator, now) = (self.try_settings.as_ref(), self.lease.now());
-        let planned = match settings::plan(&self.asks, validator, now, &update, expected).await {
+        let planned = match settings::plan(&self.cluster, validator, now, &update, expected).await {
             Ok(planned) => planned,
             Err(problems) => return bad_request(problems),
         };
-        match settings::carry_out(&self.asks, &planned, "HTTP API").await {
-            Ok(()) => configured(&planned.next, self.asks.board().state.settings_revision()),
+        match settings::apply(&self.cluster, &planned, "HTTP API").await {
+            Ok(()) => settings_reply(&planned.next, self.cluster.local_status().state.settings_revision()),
             Err(ProposeError::Rejected(rejection @ Rejected::SettingsMoved { .. })) => {
-                moved(&rejection)
+                revision_conflict(&rejection)
             }
             Err(ProposeError::Rejected(rejection)) => bad_request(vec![rejection.to_string()]),
-            Err(error) => Answer::text(StatusCode::SERVICE_UNAVAILABLE, error.to_string()),
+            Err(error) => HttpReply::text(StatusCode::SERVICE_UNAVAILABLE, error.to_string()),
         }
     }
 }
@@ -82,13 +82,13 @@ pub(super) fn revision(header: &HeaderValue) -> Option<u64> {
 }
 
 /// Returns the settings document with its revision as the `ETag`.
-pub(super) fn configured(settings: &Settings, revision: u64) -> Answer {
-    Answer {
+pub(super) fn settings_reply(settings: &Settings, revision: u64) -> HttpReply {
+    HttpReply {
         revision: Some(revision),
-        ..Answer::json(StatusCode::OK, &config_document::document(settings))
+        ..HttpReply::json(StatusCode::OK, &config_document::document(settings))
     }
 }
 
-fn moved(rejection: &Rejected) -> Answer {
-    Answer::text(StatusCode::PRECONDITION_FAILED, rejection.to_string())
+fn revision_conflict(rejection: &Rejected) -> HttpReply {
+    HttpReply::text(StatusCode::PRECONDITION_FAILED, rejection.to_string())
 }

@@ -20,9 +20,9 @@ use axum::extract::{ConnectInfo, Query as AxumQuery, Request, State};
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, header};
 use axum::response::{IntoResponse as _, Response};
 
-use super::asks::Asks;
+use super::asks::ClusterHandle;
 use super::documents;
-use super::events::{Followers, Start};
+use super::events::{Subscribers, Start};
 use super::events_sse::server_sent;
 use super::health::{self, Health, Query};
 use super::planned;
@@ -30,35 +30,35 @@ use super::snapshots;
 use super::topology::{self, DsnRole};
 use super::ui;
 use super::writes::{self, Endpoint};
-use crate::board::{Board, Foresight, LeaseView, TrySettings};
+use crate::board::{LocalStatus, FailoverForecast, LeaseView, ValidateSettings};
 use crate::metrics;
 use crate::secret::AdminToken;
 
 pub use answer::EPOCH_HEADER;
 use answer::common_headers;
-pub(super) use answer::{Answer, unsupported};
-use certified::Certified;
-pub use certified::CertifiedAcceptor;
-use config::configured;
+pub(super) use answer::{HttpReply, unsupported};
+use certified::HasClientCert;
+pub use certified::ClientCertAcceptor;
+use config::settings_reply;
 
 /// Maximum size of a request body, in bytes.
 const BODY_LIMIT: usize = 64 * 1024;
 
 /// Default number of past events sent to a new subscriber of `/events`.
-const EVENTS_FIRST: u64 = 50;
+const DEFAULT_EVENT_COUNT: u64 = 50;
 
 /// State shared by the HTTP handlers.
-pub struct Http {
+pub struct HttpState {
     /// Reads the local status and proposes commands.
-    pub asks: Asks,
+    pub cluster: ClusterHandle,
     /// The event subscribers, shared with the gRPC API.
-    pub followers: Followers,
+    pub subscribers: Subscribers,
     /// The local view of the lease.
     pub lease: Arc<dyn LeaseView>,
     /// Predicts the outcome of a failover.
-    pub foresight: Arc<dyn Foresight>,
+    pub foresight: Arc<dyn FailoverForecast>,
     /// Validates settings against PostgreSQL on every member.
-    pub try_settings: Arc<dyn TrySettings>,
+    pub try_settings: Arc<dyn ValidateSettings>,
     /// The admin token. Without one, all writes are rejected.
     pub token: Option<AdminToken>,
     /// Whether this listener uses TLS; selects the scheme of the URLs it returns.
@@ -68,15 +68,15 @@ pub struct Http {
     /// Configured headers added to every response; they override the built-in ones.
     pub headers: HeaderMap,
     /// The snapshot files on this member.
-    pub snapshots: snapshots::Shelf,
+    pub snapshots: snapshots::SnapshotStore,
 }
 
 /// Builds the router for the HTTP API.
-pub fn router(http: Arc<Http>) -> Router {
+pub fn router(http: Arc<HttpState>) -> Router {
     Router::new().fallback(handle).with_state(http)
 }
 
-async fn handle(State(http): State<Arc<Http>>, request: Request) -> Response {
+async fn handle(State(http): State<Arc<HttpState>>, request: Request) -> Response {
     let mut response = respond(&http, request).await;
     let headers = response.headers_mut();
     for (name, value) in &http.headers {
@@ -85,14 +85,14 @@ async fn handle(State(http): State<Arc<Http>>, request: Request) -> Response {
     response
 }
 
-async fn respond(http: &Http, request: Request) -> Response {
-    let local_status = http.asks.board();
+async fn respond(http: &HttpState, request: Request) -> Response {
+    let local_status = http.cluster.local_status();
     let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
     let reply = match first_segment(request.uri()) {
         "events" if is_read => return http.events(&request, local_status.state.epoch().0),
         "ui" if is_read => return http.page(&local_status, &request),
         "snapshot" => return http.snapshot(&local_status, request).await,
-        _ => http.answer(&local_status, request).await,
+        _ => http.dispatch(&local_status, request).await,
     };
     reply.into_response(local_status.state.epoch().0)
 }
@@ -111,18 +111,18 @@ fn query_of(uri: &Uri) -> Query {
         .unwrap_or_default()
 }
 
-fn wall() -> Duration {
+fn wall_clock() -> Duration {
     SystemTime::now()
         .duration_since(UNIX_EPOCH)
         .unwrap_or_default()
 }
 
-impl Http {
-    async fn answer(&self, local_status: &Board, request: Request) -> Answer {
+impl HttpState {
+    async fn dispatch(&self, local_status: &LocalStatus, request: Request) -> HttpReply {
         match *request.method() {
             Method::GET | Method::HEAD | Method::OPTIONS => self.read(local_status, &request),
             Method::POST => self.write(request).await,
-            Method::DELETE => self.take_back(request).await,
+            Method::DELETE => self.cancel_scheduled(request).await,
             Method::PATCH | Method::PUT => self.configure(request).await,
             _ => unsupported(),
         }
@@ -138,35 +138,35 @@ impl Http {
             None => query.first("after"),
         };
         let number = |text: &str| text.trim().parse::<u64>();
-        let limit = query.first("limit").map_or(Ok(EVENTS_FIRST), number);
+        let limit = query.first("limit").map_or(Ok(DEFAULT_EVENT_COUNT), number);
         let start = match (last_index.map(number), limit) {
             (Some(Ok(index)), _) => Start::After(index),
             (None, Ok(limit)) => Start::Newest(usize::try_from(limit).unwrap_or(usize::MAX)),
             (Some(Err(_)), _) | (None, Err(_)) => {
                 let text = "Last-Event-ID, after and limit must be numbers\n";
-                return Answer::text(StatusCode::BAD_REQUEST, text).into_response(epoch);
+                return HttpReply::text(StatusCode::BAD_REQUEST, text).into_response(epoch);
             }
         };
         let stops_at_end = request.method() == Method::HEAD;
-        match self.followers.follow(start, stops_at_end) {
+        match self.subscribers.subscribe(start, stops_at_end) {
             Ok(stream) => {
                 let mut response = server_sent(stream).into_response();
                 common_headers(response.headers_mut(), epoch);
                 response
             }
-            Err(error) => Answer::text(StatusCode::SERVICE_UNAVAILABLE, error).into_response(epoch),
+            Err(error) => HttpReply::text(StatusCode::SERVICE_UNAVAILABLE, error).into_response(epoch),
         }
     }
 
     /// Handles `/ui` and `/ui/state`.
-    fn page(&self, local_status: &Board, request: &Request) -> Response {
+    fn page(&self, local_status: &LocalStatus, request: &Request) -> Response {
         let epoch = local_status.state.epoch().0;
         match request.uri().path().trim_end_matches('/') {
             "/ui" => {
                 let (page, policy) = ui::page();
-                let reply = Answer {
-                    kind: "text/html; charset=utf-8",
-                    ..Answer::text(StatusCode::OK, page)
+                let reply = HttpReply {
+                    content_type: "text/html; charset=utf-8",
+                    ..HttpReply::text(StatusCode::OK, page)
                 };
                 let mut response = reply.into_response(epoch);
                 let headers = response.headers_mut();
@@ -182,58 +182,58 @@ impl Http {
             }
             "/ui/state" => {
                 let lease = self.lease.as_ref();
-                let state = ui::state(local_status, lease, self.foresight.as_ref(), wall());
-                Answer::json(StatusCode::OK, &state).into_response(epoch)
+                let state = ui::state(local_status, lease, self.foresight.as_ref(), wall_clock());
+                HttpReply::json(StatusCode::OK, &state).into_response(epoch)
             }
             _ => {
                 let text = "not found; available paths are /ui and /ui/state\n";
-                Answer::text(StatusCode::NOT_FOUND, text).into_response(epoch)
+                HttpReply::text(StatusCode::NOT_FOUND, text).into_response(epoch)
             }
         }
     }
 
-    fn read(&self, local_status: &Board, request: &Request) -> Answer {
+    fn read(&self, local_status: &LocalStatus, request: &Request) -> HttpReply {
         let lease = self.lease.as_ref();
         let query = query_of(request.uri());
-        let status = || documents::status(local_status, lease, wall());
+        let status = || documents::status(local_status, lease, wall_clock());
         match first_segment(request.uri()) {
-            "patroni" => Answer::json(StatusCode::OK, &status()),
-            "cluster" => Answer::json(
+            "patroni" => HttpReply::json(StatusCode::OK, &status()),
+            "cluster" => HttpReply::json(
                 StatusCode::OK,
                 &documents::cluster(local_status, lease, self.is_https),
             ),
             "config" if local_status.state.identity.is_none() => {
-                Answer::text(StatusCode::BAD_GATEWAY, "the cluster has not formed yet")
+                HttpReply::text(StatusCode::BAD_GATEWAY, "the cluster has not formed yet")
             }
-            "config" => configured(
+            "config" => settings_reply(
                 &local_status.state.settings,
                 local_status.state.settings_revision(),
             ),
-            "history" => Answer::json(StatusCode::OK, &documents::history(local_status)),
+            "history" => HttpReply::json(StatusCode::OK, &documents::history(local_status)),
             "dsn" => dsn(local_status, lease, &query),
-            "metrics" => Answer {
-                kind: "text/plain; version=0.0.4; charset=utf-8",
-                ..Answer::text(StatusCode::OK, metrics::text(local_status, lease, wall()))
+            "metrics" => HttpReply {
+                content_type: "text/plain; version=0.0.4; charset=utf-8",
+                ..HttpReply::text(StatusCode::OK, metrics::render(local_status, lease, wall_clock()))
             },
-            "liveness" => Answer::code_alone(health::is_alive(local_status, lease.now())),
+            "liveness" => HttpReply::status_only(health::is_alive(local_status, lease.now())),
             "readiness" => {
                 let limit = local_status.state.settings.maximum_lag_on_failover_bytes;
-                Answer::code_alone(Health::of(local_status, lease).is_ready(&query, limit))
+                HttpReply::status_only(Health::of(local_status, lease).is_ready(&query, limit))
             }
-            "failsafe" => Answer::text(StatusCode::BAD_GATEWAY, "failsafe mode is not supported"),
+            "failsafe" => HttpReply::text(StatusCode::BAD_GATEWAY, "failsafe mode is not supported"),
             _ => {
                 let is_ok = Health::of(local_status, lease).is_ok(request.uri().path(), &query);
-                let reply = Answer::code_alone(is_ok);
+                let reply = HttpReply::status_only(is_ok);
                 match *request.method() {
-                    Method::GET => Answer::json(reply.code, &status()),
+                    Method::GET => HttpReply::json(reply.code, &status()),
                     _ => reply,
                 }
             }
         }
     }
 
-    async fn write(&self, request: Request) -> Answer {
-        let Some(endpoint) = Endpoint::of(first_segment(request.uri())) else {
+    async fn write(&self, request: Request) -> HttpReply {
+        let Some(endpoint) = Endpoint::from_segment(first_segment(request.uri())) else {
             return unsupported();
         };
         let body = match self.authorized_body(request).await {
@@ -241,82 +241,82 @@ impl Http {
             Err(reply) => return reply,
         };
         let (code, text) =
-            writes::answer(endpoint, &body, &self.asks, self.foresight.as_ref()).await;
-        Answer::text(code, text)
+            writes::handle(endpoint, &body, &self.cluster, self.foresight.as_ref()).await;
+        HttpReply::text(code, text)
     }
 
     /// Handles `DELETE /switchover` and `DELETE /restart`, which cancel a scheduled operation.
-    async fn take_back(&self, request: Request) -> Answer {
-        let endpoint = match Endpoint::of(first_segment(request.uri())) {
+    async fn cancel_scheduled(&self, request: Request) -> HttpReply {
+        let endpoint = match Endpoint::from_segment(first_segment(request.uri())) {
             Some(endpoint @ (Endpoint::Switchover | Endpoint::Restart)) => endpoint,
             Some(_) | None => return unsupported(),
         };
         if let Err(reply) = self.authorize(&request) {
             return reply;
         }
-        let (code, text) = planned::http::take_back(endpoint, &self.asks).await;
-        Answer::text(code, text)
+        let (code, text) = planned::http::cancel(endpoint, &self.cluster).await;
+        HttpReply::text(code, text)
     }
 
     pub(super) async fn authorized_body(
         &self,
         request: Request,
-    ) -> Result<axum::body::Bytes, Answer> {
+    ) -> Result<axum::body::Bytes, HttpReply> {
         self.authorize(&request)?;
         let body = axum::body::to_bytes(request.into_body(), BODY_LIMIT).await;
         body.map_err(|_| {
             let text = format!("the request body could not be read or exceeds {BODY_LIMIT} bytes");
-            Answer::text(StatusCode::BAD_REQUEST, text)
+            HttpReply::text(StatusCode::BAD_REQUEST, text)
         })
     }
 
     /// Checks the client address, the client certificate and the token, in Patroni's order and with
     /// its messages.
-    pub(super) fn authorize(&self, request: &Request) -> Result<(), Answer> {
-        let forbidden = |text| Err(Answer::text(StatusCode::FORBIDDEN, text));
+    pub(super) fn authorize(&self, request: &Request) -> Result<(), HttpReply> {
+        let forbidden = |text| Err(HttpReply::text(StatusCode::FORBIDDEN, text));
         let Some(token) = &self.token else {
             return forbidden(super::NO_TOKEN_CONFIGURED);
         };
         let extensions = request.extensions();
         let client = extensions.get::<ConnectInfo<SocketAddr>>();
-        if !token.counts_from(client.map(|ConnectInfo(address)| address.ip())) {
+        if !token.is_allowed_from(client.map(|ConnectInfo(address)| address.ip())) {
             return forbidden("Access is denied");
         }
-        let has_certificate = extensions.get::<Certified>().is_some_and(|cert| cert.0);
+        let has_certificate = extensions.get::<HasClientCert>().is_some_and(|cert| cert.0);
         if self.writers_need_certificate && !has_certificate {
             return forbidden("client certificate required");
         }
-        let unauthorized = |text| Answer {
-            asks_for_token: true,
-            ..Answer::text(StatusCode::UNAUTHORIZED, text)
+        let unauthorized = |text| HttpReply {
+            requests_authentication: true,
+            ..HttpReply::text(StatusCode::UNAUTHORIZED, text)
         };
         let given = request
             .headers()
             .get(header::AUTHORIZATION)
             .and_then(|value| value.to_str().ok())
             .ok_or_else(|| unauthorized("no auth header received"))?;
-        let bearer_token = super::bearer(given).map(str::to_owned);
-        match bearer_token.or_else(|| super::basic(given)) {
-            Some(given) if token.is(&given) => Ok(()),
+        let bearer_token = super::bearer_token(given).map(str::to_owned);
+        match bearer_token.or_else(|| super::basic_password(given)) {
+            Some(given) if token.matches(&given) => Ok(()),
             Some(_) | None => Err(unauthorized("not authenticated")),
         }
     }
 }
 
-fn dsn(local_status: &Board, lease: &dyn LeaseView, query: &Query) -> Answer {
+fn dsn(local_status: &LocalStatus, lease: &dyn LeaseView, query: &Query) -> HttpReply {
     let role = match query.first("role") {
         None | Some("any") => DsnRole::Any,
         Some("primary" | "leader") => DsnRole::Primary,
         Some("replica" | "standby") => DsnRole::Replica,
         Some(_) => {
             let text = "role: expected any, primary or replica";
-            return Answer::text(StatusCode::BAD_REQUEST, text);
+            return HttpReply::text(StatusCode::BAD_REQUEST, text);
         }
     };
     let found = topology::dsn(local_status, lease.now(), role);
-    let plain = |code, text: String| Answer {
-        kind: "text/plain",
-        ..Answer::text(code, text)
+    let plain = |code, text: String| HttpReply {
+        content_type: "text/plain",
+        ..HttpReply::text(code, text)
     };
     match found {
         Some(dsn) => plain(StatusCode::OK, format!("{dsn}\n")),

@@ -4,33 +4,33 @@ use std::sync::Arc;
 
 use cluster_core::change::{Command, Rejected};
 use cluster_core::model::request::RequestKind;
-use cluster_core::model::schedule::{Conditions, Role, Slot, Work, version_number};
+use cluster_core::model::schedule::{Conditions, Role, ScheduleSlot, ScheduledAction, version_number};
 use cluster_core::model::{MemberName, RequestId};
 use cluster_proto::v1;
 use tonic::{Request, Response, Status};
 
-use super::{bound, command, due, known, maintenance, report, wall};
-use crate::api::admin::{authorize, not_proposed};
-use crate::api::asks::{Asks, new_request_id};
+use super::{bind_to_postmaster, schedule_command, parse_due, find_schedule, maintenance, latest_report, wall_clock};
+use crate::api::admin::{authorize, propose_error_status};
+use crate::api::asks::{ClusterHandle, new_request_id};
 use crate::api::status;
-use crate::board::{Board, Foresight, LeaseView, ProposeError};
+use crate::board::{LocalStatus, FailoverForecast, LeaseView, ProposeError};
 use crate::secret::AdminToken;
 use crate::wire;
 
 /// The gRPC service for planned operations.
 pub struct PlannedService {
     /// Reads the local status and proposes commands.
-    pub asks: Asks,
+    pub cluster: ClusterHandle,
     /// Provides the monotonic clock.
     pub lease: Arc<dyn LeaseView>,
     /// Predicts the outcome of a failover.
-    pub foresight: Arc<dyn Foresight>,
+    pub foresight: Arc<dyn FailoverForecast>,
     /// The admin token. Without one, all changes are rejected.
     pub token: Option<AdminToken>,
 }
 
 /// Parses an optional member name, adding any error to `problems`.
-fn name(field: &str, text: &str, problems: &mut Vec<String>) -> Option<MemberName> {
+fn optional_member(field: &str, text: &str, problems: &mut Vec<String>) -> Option<MemberName> {
     if text.is_empty() {
         return None;
     }
@@ -39,21 +39,21 @@ fn name(field: &str, text: &str, problems: &mut Vec<String>) -> Option<MemberNam
         .ok()
 }
 
-fn switchover(params: &v1::ScheduledSwitchover, problems: &mut Vec<String>) -> Work {
-    Work::Switchover {
-        from: name("from", &params.from, problems),
-        to: name("to", &params.to, problems),
+fn switchover(params: &v1::ScheduledSwitchover, problems: &mut Vec<String>) -> ScheduledAction {
+    ScheduledAction::Switchover {
+        from: optional_member("from", &params.from, problems),
+        to: optional_member("to", &params.to, problems),
     }
 }
 
-fn restart(params: &v1::ScheduledRestart, problems: &mut Vec<String>) -> Option<Work> {
-    let member = name("member", &params.member, problems);
+fn restart(params: &v1::ScheduledRestart, problems: &mut Vec<String>) -> Option<ScheduledAction> {
+    let member = optional_member("member", &params.member, problems);
     if params.member.is_empty() {
         problems.push("member: a member name is required".to_owned());
     }
-    let role = Role::of(&params.role);
+    let role = Role::from_name(&params.role);
     if role.is_none() && !params.role.is_empty() {
-        let names = Role::ALL.map(Role::word);
+        let names = Role::ALL.map(Role::as_str);
         let role = &params.role;
         problems.push(format!(
             "role: invalid value `{role}`, expected one of {}",
@@ -74,13 +74,13 @@ fn restart(params: &v1::ScheduledRestart, problems: &mut Vec<String>) -> Option<
         limit_ms: (params.limit_ms > 0).then_some(params.limit_ms),
         of_unix_ms: None,
     };
-    Some(Work::Restart {
+    Some(ScheduledAction::Restart {
         member: member?,
         conditions,
     })
 }
 
-fn no_such_member(local_status: &Board, work: &Work, problems: &mut Vec<String>) {
+fn check_members_exist(local_status: &LocalStatus, work: &ScheduledAction, problems: &mut Vec<String>) {
     for name in work.members() {
         if !local_status.state.members.contains_key(name) {
             problems.push(Rejected::UnknownMember(name.clone()).to_string());
@@ -90,14 +90,14 @@ fn no_such_member(local_status: &Board, work: &Work, problems: &mut Vec<String>)
 
 impl PlannedService {
     /// Lists what would prevent `work` if it were due now.
-    fn notes(&self, local_status: &Board, work: &Work) -> Vec<String> {
+    fn notes(&self, local_status: &LocalStatus, work: &ScheduledAction) -> Vec<String> {
         match work {
-            Work::Switchover { .. } => {
+            ScheduledAction::Switchover { .. } => {
                 let kind = work.kind();
                 let now = self.lease.now();
                 status::notes(local_status, now, self.foresight.as_ref(), &kind)
             }
-            Work::Restart { member, conditions } => match report(local_status, member) {
+            ScheduledAction::Restart { member, conditions } => match latest_report(local_status, member) {
                 None => vec![format!("{member} is unreachable")],
                 Some(report) => {
                     let unmet = cluster_core::decide::schedules::unmet(report, conditions);
@@ -130,7 +130,7 @@ impl v1::planned_server::Planned for PlannedService {
     ) -> Result<Response<v1::ScheduleReply>, Status> {
         authorize(self.token.as_ref(), &request)?;
         let params = request.into_inner();
-        let local_status = self.asks.board();
+        let local_status = self.cluster.local_status();
         let mut problems = Vec::new();
         let (work, action) = match &params.work {
             Some(v1::schedule_request::Work::Switchover(spec)) => {
@@ -145,11 +145,11 @@ impl v1::planned_server::Planned for PlannedService {
             }
         };
         if let Some(work) = &work {
-            no_such_member(&local_status, work, &mut problems);
+            check_members_exist(&local_status, work, &mut problems);
         }
-        let due = due(&params.at, wall());
+        let due = parse_due(&params.at, wall_clock());
         if let Err(error) = due {
-            problems.push(format!("at: `{}`: {}", params.at, error.sentence(action)));
+            problems.push(format!("at: `{}`: {}", params.at, error.message(action)));
         }
         if params.request_id.len() > 64 {
             problems.push("request_id: longer than 64 bytes".to_owned());
@@ -157,7 +157,7 @@ impl v1::planned_server::Planned for PlannedService {
         let (Some(work), Ok(due), true) = (work, due, problems.is_empty()) else {
             return Err(Status::invalid_argument(problems.join("\n")));
         };
-        let work = bound(&local_status, work);
+        let work = bind_to_postmaster(&local_status, work);
         let id = match params.request_id.as_str() {
             "" => new_request_id(),
             id => RequestId(id.to_owned()),
@@ -172,12 +172,12 @@ impl v1::planned_server::Planned for PlannedService {
             text: work.to_string(),
         };
         let notes = self.notes(&local_status, &work);
-        let command = command(id, work, due, params.replaces, &params.by);
+        let command = schedule_command(id, work, due, params.replaces, &params.by);
         if params.dry_run {
-            let result = self.asks.rehearse(command);
+            let result = self.cluster.dry_run(command);
             result.map_err(|error| Status::failed_precondition(error.to_string()))?;
         } else {
-            self.asks.propose(command).await.map_err(not_proposed)?;
+            self.cluster.propose(command).await.map_err(propose_error_status)?;
         }
         Ok(Response::new(v1::ScheduleReply {
             schedule: Some(scheduled),
@@ -190,7 +190,7 @@ impl v1::planned_server::Planned for PlannedService {
         request: Request<v1::BeginMaintenanceRequest>,
     ) -> Result<Response<v1::MaintenanceReply>, Status> {
         authorize(self.token.as_ref(), &request)?;
-        let reply = maintenance::begin(&self.asks, &request.into_inner()).await?;
+        let reply = maintenance::begin(&self.cluster, &request.into_inner()).await?;
         Ok(Response::new(reply))
     }
 
@@ -199,7 +199,7 @@ impl v1::planned_server::Planned for PlannedService {
         request: Request<v1::EndMaintenanceRequest>,
     ) -> Result<Response<v1::MaintenanceReply>, Status> {
         authorize(self.token.as_ref(), &request)?;
-        let reply = maintenance::end(&self.asks, &request.into_inner()).await?;
+        let reply = maintenance::end(&self.cluster, &request.into_inner()).await?;
         Ok(Response::new(reply))
     }
 
@@ -210,10 +210,10 @@ impl v1::planned_server::Planned for PlannedService {
         authorize(self.token.as_ref(), &request)?;
         let params = request.into_inner();
         let slot = match params.what {
-            Some(v1::unschedule_request::What::Switchover(true)) => Slot::Switchover,
+            Some(v1::unschedule_request::What::Switchover(true)) => ScheduleSlot::Switchover,
             Some(v1::unschedule_request::What::RestartOf(member)) => {
                 let member = wire::member_name("restart_of", &member);
-                Slot::Restart(
+                ScheduleSlot::Restart(
                     member.map_err(|rejection| Status::invalid_argument(rejection.to_string()))?,
                 )
             }
@@ -223,19 +223,19 @@ impl v1::planned_server::Planned for PlannedService {
                 ));
             }
         };
-        let schedule = known(&self.asks.board(), &slot).map(wire::schedule);
+        let schedule = find_schedule(&self.cluster.local_status(), &slot).map(wire::schedule);
         let by = params.by;
         let command = Command::Unschedule { slot, by };
         if params.dry_run {
-            let result = self.asks.rehearse(command);
+            let result = self.cluster.dry_run(command);
             result.map_err(|rejection| Status::not_found(rejection.to_string()))?;
         } else {
-            self.asks
+            self.cluster
                 .propose(command)
                 .await
                 .map_err(|rejection| match rejection {
                     ProposeError::Rejected(rejection) => Status::not_found(rejection.to_string()),
-                    error => not_proposed(error),
+                    error => propose_error_status(error),
                 })?;
         }
         Ok(Response::new(v1::UnscheduleReply { schedule }))

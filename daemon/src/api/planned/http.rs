@@ -8,21 +8,21 @@ use std::time::Duration;
 use axum::http::StatusCode;
 use cluster_core::change::Command;
 use cluster_core::decide::schedules;
-use cluster_core::model::schedule::{Conditions, Due, Role, Slot, Work, version_number};
+use cluster_core::model::schedule::{Conditions, DueTime, Role, ScheduleSlot, ScheduledAction, version_number};
 use cluster_core::model::{MemberKind, MemberName};
 use serde_json::{Map, Value};
 
-use super::{BadTime, bound, command, due, wall};
-use crate::api::asks::{Asks, PROPOSE_LIMIT, new_request_id};
-use crate::api::writes::{Answer, Endpoint, is_true, refused, unknown};
-use crate::board::{Board, ProposeError};
+use super::{InvalidTime, bind_to_postmaster, schedule_command, parse_due, wall_clock};
+use crate::api::asks::{ClusterHandle, PROPOSE_TIMEOUT, new_request_id};
+use crate::api::writes::{TextReply, Endpoint, is_true, text_reply, unknown_outcome};
+use crate::board::{LocalStatus, ProposeError};
 
 /// The actor recorded in the history.
-const BY: &str = "HTTP API";
+const ACTOR: &str = "HTTP API";
 
 /// The validation errors of a request body.
 #[derive(Debug, Default)]
-pub(in crate::api) struct Problems(Vec<Answer>);
+pub(in crate::api) struct Problems(Vec<TextReply>);
 
 impl Problems {
     pub(in crate::api) fn add(&mut self, code: StatusCode, text: impl Into<String>) {
@@ -30,7 +30,7 @@ impl Problems {
     }
 
     /// Fails with the first status code and all messages, if there are any.
-    pub(in crate::api) fn check(self) -> Result<(), Answer> {
+    pub(in crate::api) fn check(self) -> Result<(), TextReply> {
         let Some((code, _)) = self.0.first() else {
             return Ok(());
         };
@@ -40,19 +40,19 @@ impl Problems {
 }
 
 /// Parses a scheduled time, adding any error to `problems`.
-fn time(value: &Value, action: &str, problems: &mut Problems) -> Option<Due> {
+fn parse_time(value: &Value, action: &str, problems: &mut Problems) -> Option<DueTime> {
     let parsed = match value.as_str() {
-        Some(text) => due(text, wall()),
-        None => Err(BadTime::Unreadable),
+        Some(text) => parse_due(text, wall_clock()),
+        None => Err(InvalidTime::Malformed),
     };
     match parsed {
         Ok(due) => Some(due),
         Err(error) => {
             let code = match error {
-                BadTime::NoZone => StatusCode::BAD_REQUEST,
-                BadTime::Unreadable | BadTime::Past => StatusCode::UNPROCESSABLE_ENTITY,
+                InvalidTime::NoZone => StatusCode::BAD_REQUEST,
+                InvalidTime::Malformed | InvalidTime::Past => StatusCode::UNPROCESSABLE_ENTITY,
             };
-            problems.add(code, error.sentence(action));
+            problems.add(code, error.message(action));
             None
         }
     }
@@ -60,52 +60,52 @@ fn time(value: &Value, action: &str, problems: &mut Problems) -> Option<Due> {
 
 /// Handles `POST /switchover` with `scheduled_at`. As in Patroni, it replaces an existing schedule.
 pub(in crate::api) async fn switchover(
-    cluster: &Asks,
+    cluster: &ClusterHandle,
     at: &Value,
     leader: &str,
     candidate: Option<&str>,
-) -> Result<Answer, Answer> {
-    let local_status = cluster.board();
+) -> Result<TextReply, TextReply> {
+    let local_status = cluster.local_status();
     let mut problems = Problems::default();
     if local_status.state.pause.is_some() {
         let text = "Can't schedule switchover in the paused state";
         problems.add(StatusCode::BAD_REQUEST, text);
     }
-    let due = time(at, "switchover", &mut problems);
+    let due = parse_time(at, "switchover", &mut problems);
     if candidate == Some(leader) {
         let text = "Switchover target and source are the same";
         problems.add(StatusCode::BAD_REQUEST, text);
     }
-    let from = database(&local_status, leader);
+    let from = database_member(&local_status, leader);
     if from.is_none() {
         let text = "leader name does not match";
         problems.add(StatusCode::PRECONDITION_FAILED, text);
     }
-    let to = candidate.and_then(|name| database(&local_status, name));
+    let to = candidate.and_then(|name| database_member(&local_status, name));
     if candidate.is_some() && to.is_none() {
         let text = "candidate does not exists";
         problems.add(StatusCode::PRECONDITION_FAILED, text);
     }
     problems.check()?;
     let Some(due) = due else {
-        return Err(refused(
+        return Err(text_reply(
             StatusCode::UNPROCESSABLE_ENTITY,
             "the scheduled time is missing",
         ));
     };
-    let work = Work::Switchover { from, to };
-    let command = command(new_request_id(), work, due, true, BY);
+    let work = ScheduledAction::Switchover { from, to };
+    let command = schedule_command(new_request_id(), work, due, true, ACTOR);
     match cluster.propose(command).await {
-        Ok(()) => Ok(refused(StatusCode::ACCEPTED, "Switchover scheduled")),
+        Ok(()) => Ok(text_reply(StatusCode::ACCEPTED, "Switchover scheduled")),
         Err(ProposeError::Rejected(rejection)) => {
             Err((StatusCode::PRECONDITION_FAILED, rejection.to_string()))
         }
-        Err(error) => Err(not_proposed("Switchover", &error)),
+        Err(error) => Err(propose_error_reply("Switchover", &error)),
     }
 }
 
 /// Returns the name if it belongs to a member that runs PostgreSQL.
-fn database(local_status: &Board, name: &str) -> Option<MemberName> {
+fn database_member(local_status: &LocalStatus, name: &str) -> Option<MemberName> {
     let name: MemberName = name.parse().ok()?;
     let member = local_status.state.members.get(&name)?;
     (member.kind == MemberKind::Database).then_some(name)
@@ -113,38 +113,38 @@ fn database(local_status: &Board, name: &str) -> Option<MemberName> {
 
 /// Handles `POST /restart` with `schedule`.
 pub(in crate::api) async fn restart(
-    cluster: &Asks,
+    cluster: &ClusterHandle,
     at: &Value,
     conditions: Conditions,
     mut problems: Problems,
-) -> Result<Answer, Answer> {
-    let local_status = cluster.board();
+) -> Result<TextReply, TextReply> {
+    let local_status = cluster.local_status();
     if local_status.state.pause.is_some() {
         let text = "Can't schedule restart in the paused state";
-        return Err(refused(StatusCode::INTERNAL_SERVER_ERROR, text));
+        return Err(text_reply(StatusCode::INTERNAL_SERVER_ERROR, text));
     }
-    let due = time(at, "restart", &mut problems);
+    let due = parse_time(at, "restart", &mut problems);
     problems.check()?;
     let Some(due) = due else {
-        return Err(refused(
+        return Err(text_reply(
             StatusCode::UNPROCESSABLE_ENTITY,
             "the scheduled time is missing",
         ));
     };
     let member = local_status.me.clone();
-    let work = bound(&local_status, Work::Restart { member, conditions });
-    let command = command(new_request_id(), work, due, false, BY);
+    let work = bind_to_postmaster(&local_status, ScheduledAction::Restart { member, conditions });
+    let command = schedule_command(new_request_id(), work, due, false, ACTOR);
     match cluster.propose(command).await {
-        Ok(()) => Ok(refused(StatusCode::ACCEPTED, "Restart scheduled")),
+        Ok(()) => Ok(text_reply(StatusCode::ACCEPTED, "Restart scheduled")),
         // All other causes of a rejection were checked above.
-        Err(ProposeError::Rejected(_)) if cluster.board().state.pause.is_none() => Err(refused(
+        Err(ProposeError::Rejected(_)) if cluster.local_status().state.pause.is_none() => Err(text_reply(
             StatusCode::CONFLICT,
             "Another restart is already scheduled",
         )),
         Err(ProposeError::Rejected(rejection)) => {
             Err((StatusCode::INTERNAL_SERVER_ERROR, rejection.to_string()))
         }
-        Err(error) => Err(not_proposed("Restart", &error)),
+        Err(error) => Err(propose_error_reply("Restart", &error)),
     }
 }
 
@@ -160,7 +160,7 @@ pub(in crate::api) fn conditions(
         match key.as_str() {
             "schedule" => {}
             "role" => {
-                conditions.role = value.as_str().and_then(Role::of);
+                conditions.role = value.as_str().and_then(Role::from_name);
                 if conditions.role.is_none() {
                     bad(
                         "PostgreSQL role should be either primary, standby_leader, or replica"
@@ -192,33 +192,33 @@ pub(in crate::api) fn conditions(
 }
 
 /// Whether this member currently meets the restart conditions.
-pub(in crate::api) fn are_met(local_status: &Board, conditions: &Conditions) -> bool {
+pub(in crate::api) fn conditions_are_met(local_status: &LocalStatus, conditions: &Conditions) -> bool {
     schedules::unmet(&local_status.own, conditions).is_empty()
 }
 
 /// Handles `DELETE /switchover` and `DELETE /restart`.
-pub(in crate::api) async fn take_back(endpoint: Endpoint, cluster: &Asks) -> Answer {
+pub(in crate::api) async fn cancel(endpoint: Endpoint, cluster: &ClusterHandle) -> TextReply {
     let (slot, operation, not_scheduled) = match endpoint {
-        Endpoint::Switchover => (Slot::Switchover, "switchover", "no switchover is scheduled"),
+        Endpoint::Switchover => (ScheduleSlot::Switchover, "switchover", "no switchover is scheduled"),
         Endpoint::Restart => {
-            let me = cluster.board().me.clone();
-            (Slot::Restart(me), "restart", "no restarts are scheduled")
+            let me = cluster.local_status().me.clone();
+            (ScheduleSlot::Restart(me), "restart", "no restarts are scheduled")
         }
         Endpoint::Failover | Endpoint::Reload | Endpoint::Reinitialize => {
-            return refused(StatusCode::NOT_IMPLEMENTED, "Unsupported method");
+            return text_reply(StatusCode::NOT_IMPLEMENTED, "Unsupported method");
         }
     };
-    let by = BY.to_owned();
+    let by = ACTOR.to_owned();
     match cluster.propose(Command::Unschedule { slot, by }).await {
         Ok(()) => (StatusCode::OK, format!("scheduled {operation} deleted")),
-        Err(ProposeError::Rejected(_)) => refused(StatusCode::NOT_FOUND, not_scheduled),
-        Err(error) => not_proposed(operation, &error),
+        Err(ProposeError::Rejected(_)) => text_reply(StatusCode::NOT_FOUND, not_scheduled),
+        Err(error) => propose_error_reply(operation, &error),
     }
 }
 
-fn not_proposed(operation: &str, error: &ProposeError) -> Answer {
+fn propose_error_reply(operation: &str, error: &ProposeError) -> TextReply {
     match error {
-        ProposeError::Unknown => unknown(operation, PROPOSE_LIMIT),
+        ProposeError::Unknown => unknown_outcome(operation, PROPOSE_TIMEOUT),
         error => (StatusCode::SERVICE_UNAVAILABLE, error.to_string()),
     }
 }

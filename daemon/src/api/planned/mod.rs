@@ -10,40 +10,40 @@ mod maintenance;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use cluster_core::change::Command;
-use cluster_core::change::command::Scheduling;
+use cluster_core::change::command::ScheduleSpec;
 use cluster_core::decide::schedules;
-use cluster_core::model::schedule::{Due, Slot, Work};
+use cluster_core::model::schedule::{DueTime, ScheduleSlot, ScheduledAction};
 use cluster_core::model::{MemberName, MemberReport, RequestId, Schedule};
 use jiff::Timestamp;
 use jiff::fmt::temporal::Pieces;
 use jiff::tz::Offset;
 
-use crate::board::Board;
+use crate::board::LocalStatus;
 
 /// Why a scheduled time is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum BadTime {
+pub enum InvalidTime {
     /// The time could not be parsed.
-    Unreadable,
+    Malformed,
     /// The time has no UTC offset and is therefore ambiguous.
     NoZone,
     /// The time is in the past.
     Past,
 }
 
-impl BadTime {
+impl InvalidTime {
     /// Returns Patroni's error message. `action` is `switchover` or `restart`.
-    pub fn sentence(self, action: &str) -> String {
+    pub fn message(self, action: &str) -> String {
         match self {
-            BadTime::Unreadable => {
+            InvalidTime::Malformed => {
                 "Unable to parse scheduled timestamp. It should be in an unambiguous \
                                     format, e.g. ISO 8601"
                     .to_owned()
             }
-            BadTime::NoZone => {
+            InvalidTime::NoZone => {
                 format!("Timezone information is mandatory for the scheduled {action}")
             }
-            BadTime::Past => format!("Cannot schedule {action} in the past"),
+            InvalidTime::Past => format!("Cannot schedule {action} in the past"),
         }
     }
 }
@@ -52,35 +52,35 @@ impl BadTime {
 ///
 /// # Errors
 /// The time is malformed, has no offset or is in the past.
-pub fn due(text: &str, now: Duration) -> Result<Due, BadTime> {
-    let pieces = Pieces::parse(text.trim()).map_err(|_| BadTime::Unreadable)?;
-    let time = pieces.time().ok_or(BadTime::Unreadable)?;
-    let offset = pieces.to_numeric_offset().ok_or(BadTime::NoZone)?;
+pub fn parse_due(text: &str, now: Duration) -> Result<DueTime, InvalidTime> {
+    let pieces = Pieces::parse(text.trim()).map_err(|_| InvalidTime::Malformed)?;
+    let time = pieces.time().ok_or(InvalidTime::Malformed)?;
+    let offset = pieces.to_numeric_offset().ok_or(InvalidTime::NoZone)?;
     let at = offset.to_timestamp(pieces.date().to_datetime(time));
-    let at = at.map_err(|_| BadTime::Unreadable)?;
-    let unix_ms = u64::try_from(at.as_millisecond()).map_err(|_| BadTime::Past)?;
+    let at = at.map_err(|_| InvalidTime::Malformed)?;
+    let unix_ms = u64::try_from(at.as_millisecond()).map_err(|_| InvalidTime::Past)?;
     if u128::from(unix_ms) < now.as_millis() {
-        return Err(BadTime::Past);
+        return Err(InvalidTime::Past);
     }
-    Ok(Due {
+    Ok(DueTime {
         unix_ms,
-        text: written(at, offset),
+        text: format_with_offset(at, offset),
     })
 }
 
-fn written(at: Timestamp, offset: Offset) -> String {
+fn format_with_offset(at: Timestamp, offset: Offset) -> String {
     at.display_with_offset(offset).to_string()
 }
 
 /// Returns this host's time since the Unix epoch.
-pub(crate) fn wall() -> Duration {
+pub(crate) fn wall_clock() -> Duration {
     SystemTime::now()
         .duration_since(UNIX_EPOCH)
         .unwrap_or_default()
 }
 
 /// Returns the latest report of a member.
-pub(crate) fn report<'a>(local_status: &'a Board, member: &MemberName) -> Option<&'a MemberReport> {
+pub(crate) fn latest_report<'a>(local_status: &'a LocalStatus, member: &MemberName) -> Option<&'a MemberReport> {
     if *member == local_status.me {
         return Some(&local_status.own);
     }
@@ -89,22 +89,22 @@ pub(crate) fn report<'a>(local_status: &'a Board, member: &MemberName) -> Option
 
 /// Ties a restart to the currently running postmaster, so that it is skipped if PostgreSQL restarts
 /// before it is due.
-pub(crate) fn bound(local_status: &Board, work: Work) -> Work {
+pub(crate) fn bind_to_postmaster(local_status: &LocalStatus, work: ScheduledAction) -> ScheduledAction {
     match work {
-        Work::Restart {
+        ScheduledAction::Restart {
             member,
             mut conditions,
         } => {
-            let report = report(local_status, &member);
+            let report = latest_report(local_status, &member);
             conditions.of_unix_ms = report.and_then(|report| schedules::started(&report.postgres));
-            Work::Restart { member, conditions }
+            ScheduledAction::Restart { member, conditions }
         }
-        Work::Switchover { .. } => work,
+        ScheduledAction::Switchover { .. } => work,
     }
 }
 
-pub(crate) fn command(id: RequestId, work: Work, due: Due, replaces: bool, by: &str) -> Command {
-    Command::Schedule(Box::new(Scheduling {
+pub(crate) fn schedule_command(id: RequestId, work: ScheduledAction, due: DueTime, replaces: bool, by: &str) -> Command {
+    Command::Schedule(Box::new(ScheduleSpec {
         id,
         work,
         due,
@@ -114,7 +114,7 @@ pub(crate) fn command(id: RequestId, work: Work, due: Due, replaces: bool, by: &
 }
 
 /// Returns the schedule in `slot`, according to the local status.
-pub(crate) fn known<'a>(local_status: &'a Board, slot: &Slot) -> Option<&'a Schedule> {
+pub(crate) fn find_schedule<'a>(local_status: &'a LocalStatus, slot: &ScheduleSlot) -> Option<&'a Schedule> {
     local_status.state.scheduled(slot)
 }
 
@@ -147,7 +147,7 @@ mod tests {
                 "2026-11-24T02:00:00.25+00:00",
             ),
         ] {
-            let due = due(text, now).unwrap_or_else(|error| panic!("{text}: {error:?}"));
+            let due = parse_due(text, now).unwrap_or_else(|error| panic!("{text}: {error:?}"));
             assert_eq!(
                 (due.unix_ms, due.text.as_str()),
                 (unix_ms, written),
@@ -160,16 +160,16 @@ mod tests {
     fn a_time_that_will_not_do_says_why() {
         let now = Duration::from_secs(1_795_000_000);
         for (text, error) in [
-            ("tomorrow", BadTime::Unreadable),
-            ("", BadTime::Unreadable),
-            ("2026-11-24", BadTime::Unreadable),
-            ("2026-02-30T03:00:00Z", BadTime::Unreadable),
-            ("2026-11-24T03:00:00", BadTime::NoZone),
-            ("2026-11-24 03:00", BadTime::NoZone),
-            ("2016-08-27T12:45:00+00:00", BadTime::Past),
-            ("1916-08-27T12:45:00+00:00", BadTime::Past),
+            ("tomorrow", InvalidTime::Malformed),
+            ("", InvalidTime::Malformed),
+            ("2026-11-24", InvalidTime::Malformed),
+            ("2026-02-30T03:00:00Z", InvalidTime::Malformed),
+            ("2026-11-24T03:00:00", InvalidTime::NoZone),
+            ("2026-11-24 03:00", InvalidTime::NoZone),
+            ("2016-08-27T12:45:00+00:00", InvalidTime::Past),
+            ("1916-08-27T12:45:00+00:00", InvalidTime::Past),
         ] {
-            assert_eq!(due(text, now), Err(error), "{text}");
+            assert_eq!(parse_due(text, now), Err(error), "{text}");
         }
     }
 }

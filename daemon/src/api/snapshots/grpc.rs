@@ -8,41 +8,41 @@ use cluster_proto::v1;
 use futures_util::{Stream, StreamExt};
 use tonic::{Request, Response, Status};
 
-use super::{NoFile, Refused, Shelf, Wish, begin, here, read};
-use crate::api::admin::{authorize, not_proposed};
-use crate::api::asks::Asks;
-use crate::board::{Board, LeaseView};
+use super::{FileUnavailable, BeginError, SnapshotStore, CreateSnapshot, begin, local_file_size, read};
+use crate::api::admin::{authorize, propose_error_status};
+use crate::api::asks::ClusterHandle;
+use crate::board::{LocalStatus, LeaseView};
 use crate::secret::AdminToken;
 
 /// The gRPC snapshot service.
 pub struct SnapshotService {
     /// Reads the local status and proposes commands.
-    pub asks: Asks,
+    pub cluster: ClusterHandle,
     /// Provides the monotonic clock.
     pub lease: Arc<dyn LeaseView>,
     /// The snapshot files on this member.
-    pub shelf: Shelf,
+    pub store: SnapshotStore,
     /// The admin token. Without one, all changes are rejected.
     pub token: Option<AdminToken>,
 }
 
 type Chunks = Pin<Box<dyn Stream<Item = Result<v1::SnapshotChunk, Status>> + Send>>;
 
-fn id_of(text: &str) -> Result<SnapshotId, Status> {
+fn parse_id(text: &str) -> Result<SnapshotId, Status> {
     text.parse()
-        .map_err(|error: cluster_core::model::ids::BadName| {
+        .map_err(|error: cluster_core::model::ids::InvalidName| {
             Status::invalid_argument(error.to_string())
         })
 }
 
 /// Converts a snapshot to its protobuf form.
-fn message(local_status: &Board, id: &SnapshotId, snapshot: &Snapshot) -> v1::Snapshot {
+fn message(local_status: &LocalStatus, id: &SnapshotId, snapshot: &Snapshot) -> v1::Snapshot {
     let (status, reason) = snapshot.status();
     let members = snapshot.asked.iter().map(|name| {
         let (status, reason) = snapshot.status_of(name);
         v1::SnapshotMember {
             name: name.to_string(),
-            status: status.word().to_owned(),
+            status: status.as_str().to_owned(),
             why: reason.unwrap_or_default().to_owned(),
         }
     });
@@ -52,7 +52,7 @@ fn message(local_status: &Board, id: &SnapshotId, snapshot: &Snapshot) -> v1::Sn
         .unwrap_or_default();
     v1::Snapshot {
         id: id.to_string(),
-        status: status.word().to_owned(),
+        status: status.as_str().to_owned(),
         why: reason.unwrap_or_default().to_owned(),
         by: snapshot.by.clone(),
         at_unix_ms: snapshot.at_unix_ms,
@@ -81,17 +81,17 @@ impl v1::snapshots_server::Snapshots for SnapshotService {
     ) -> Result<Response<v1::Snapshot>, Status> {
         authorize(self.token.as_ref(), &request)?;
         let params = request.into_inner();
-        let snapshot_request = Wish {
+        let snapshot_request = CreateSnapshot {
             member: Some(params.member),
             recipients: params.recipients,
             plain: params.plain,
             by: params.by,
         };
-        match begin(&self.asks, &self.shelf, self.lease.now(), snapshot_request).await {
-            Ok((id, snapshot)) => Ok(Response::new(message(&self.asks.board(), &id, &snapshot))),
-            Err(Refused::Wish(problems)) => Err(Status::invalid_argument(problems.join("; "))),
-            Err(Refused::Now(reason)) => Err(Status::failed_precondition(reason)),
-            Err(Refused::Propose(error)) => Err(not_proposed(error)),
+        match begin(&self.cluster, &self.store, self.lease.now(), snapshot_request).await {
+            Ok((id, snapshot)) => Ok(Response::new(message(&self.cluster.local_status(), &id, &snapshot))),
+            Err(BeginError::InvalidRequest(problems)) => Err(Status::invalid_argument(problems.join("; "))),
+            Err(BeginError::Unavailable(reason)) => Err(Status::failed_precondition(reason)),
+            Err(BeginError::Propose(error)) => Err(propose_error_status(error)),
         }
     }
 
@@ -99,8 +99,8 @@ impl v1::snapshots_server::Snapshots for SnapshotService {
         &self,
         request: Request<v1::GetSnapshotRequest>,
     ) -> Result<Response<v1::Snapshot>, Status> {
-        let id = id_of(&request.into_inner().id)?;
-        let local_status = self.asks.board();
+        let id = parse_id(&request.into_inner().id)?;
+        let local_status = self.cluster.local_status();
         match local_status.state.snapshots.get(&id) {
             Some(snapshot) => Ok(Response::new(message(&local_status, &id, snapshot))),
             None => Err(Status::not_found(format!("snapshot {id} does not exist"))),
@@ -111,7 +111,7 @@ impl v1::snapshots_server::Snapshots for SnapshotService {
         &self,
         _request: Request<v1::ListSnapshotsRequest>,
     ) -> Result<Response<v1::ListSnapshotsReply>, Status> {
-        let local_status = self.asks.board();
+        let local_status = self.cluster.local_status();
         let mut all: Vec<_> = local_status.state.snapshots.iter().collect();
         all.sort_by_key(|(_, snapshot)| std::cmp::Reverse(snapshot.index));
         let origin = local_status.state.origin.as_ref();
@@ -138,11 +138,11 @@ impl v1::snapshots_server::Snapshots for SnapshotService {
         request: Request<v1::DownloadSnapshotRequest>,
     ) -> Result<Response<Chunks>, Status> {
         authorize(self.token.as_ref(), &request)?;
-        let id = id_of(&request.into_inner().id)?;
-        let bytes = match here(&self.asks.board(), &id) {
+        let id = parse_id(&request.into_inner().id)?;
+        let bytes = match local_file_size(&self.cluster.local_status(), &id) {
             Ok(bytes) => bytes,
-            Err(NoFile::None(reason)) => return Err(Status::not_found(reason)),
-            Err(NoFile::Elsewhere(name, _)) => {
+            Err(FileUnavailable::Missing(reason)) => return Err(Status::not_found(reason)),
+            Err(FileUnavailable::Elsewhere(name, _)) => {
                 return Err(Status::failed_precondition(format!(
                     "the file of snapshot {id} is stored on {name}"
                 )));
@@ -151,7 +151,7 @@ impl v1::snapshots_server::Snapshots for SnapshotService {
         let failed = |error: std::io::Error| {
             Status::data_loss(format!("could not read snapshot {id}: {error}"))
         };
-        let content = read(&self.shelf, &id, bytes).await.map_err(failed)?;
+        let content = read(&self.store, &id, bytes).await.map_err(failed)?;
         let chunks = content.map(|chunk| match chunk {
             Ok(data) => Ok(v1::SnapshotChunk {
                 data: data.to_vec(),

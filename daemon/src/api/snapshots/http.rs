@@ -12,16 +12,16 @@ use axum::response::Response;
 use cluster_core::model::{Snapshot, SnapshotId};
 use serde_json::{Map, Value, json};
 
-use super::{NoFile, Refused, Wish, begin, here, read};
-use crate::api::http::{Answer, EPOCH_HEADER, Http, unsupported};
-use crate::board::{Board, ProposeError};
+use super::{FileUnavailable, BeginError, CreateSnapshot, begin, local_file_size, read};
+use crate::api::http::{HttpReply, EPOCH_HEADER, HttpState, unsupported};
+use crate::board::{LocalStatus, ProposeError};
 
 /// Converts a snapshot to JSON.
 fn document(id: &SnapshotId, snapshot: &Snapshot) -> Value {
     let (status, reason) = snapshot.status();
     let members = snapshot.asked.iter().map(|name| {
         let (status, reason) = snapshot.status_of(name);
-        let mut member = json!({ "status": status.word() });
+        let mut member = json!({ "status": status.as_str() });
         if let Some(reason) = reason {
             member["reason"] = reason.into();
         }
@@ -30,7 +30,7 @@ fn document(id: &SnapshotId, snapshot: &Snapshot) -> Value {
     let members: Map<String, Value> = members.collect();
     let mut document = json!({
         "uuid": id.as_str(),
-        "status": status.word(),
+        "status": status.as_str(),
         "member": snapshot.taker.as_str(),
         "epoch": snapshot.epoch.0,
         "encrypted": !snapshot.recipients.is_empty(),
@@ -48,11 +48,11 @@ fn document(id: &SnapshotId, snapshot: &Snapshot) -> Value {
     document
 }
 
-impl Http {
+impl HttpState {
     /// Handles all paths under `/snapshot`.
     pub(in crate::api) async fn snapshot(
         &self,
-        local_status: &Board,
+        local_status: &LocalStatus,
         request: Request,
     ) -> Response {
         let epoch = local_status.state.epoch().0;
@@ -62,13 +62,13 @@ impl Http {
         let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
         let answer = match (name.strip_suffix(".tar"), name.as_str()) {
             (None, "") if *request.method() == Method::POST => self.begin(request).await,
-            (None, "") if is_read => catalogue(local_status),
+            (None, "") if is_read => list(local_status),
             (None, id) if is_read => status(local_status, id),
             (Some(id), _) if is_read => match self.authorize(&request) {
                 Err(reply) => reply,
                 Ok(()) => {
                     let is_head = *request.method() == Method::HEAD;
-                    match self.file(local_status, id, is_head).await {
+                    match self.download(local_status, id, is_head).await {
                         Ok(response) => return response,
                         Err(answer) => answer,
                     }
@@ -79,51 +79,51 @@ impl Http {
         answer.into_response(epoch)
     }
 
-    async fn begin(&self, request: Request) -> Answer {
+    async fn begin(&self, request: Request) -> HttpReply {
         let body = match self.authorized_body(request).await {
             Ok(body) => body,
             Err(reply) => return reply,
         };
         let bad_request = |problems: Vec<String>| {
-            Answer::text(
+            HttpReply::text(
                 StatusCode::BAD_REQUEST,
                 format!("{}\n", problems.join("\n")),
             )
         };
-        let snapshot_request = match wish(&body) {
+        let snapshot_request = match parse_request(&body) {
             Ok(snapshot_request) => snapshot_request,
             Err(problems) => return bad_request(problems),
         };
         match begin(
-            &self.asks,
+            &self.cluster,
             &self.snapshots,
             self.lease.now(),
             snapshot_request,
         )
         .await
         {
-            Ok((id, snapshot)) => Answer::json(StatusCode::OK, &document(&id, &snapshot)),
-            Err(Refused::Wish(problems)) => bad_request(problems),
-            Err(Refused::Now(reason)) => Answer::text(StatusCode::PRECONDITION_FAILED, reason),
-            Err(Refused::Propose(ProposeError::Rejected(reason))) => {
-                Answer::text(StatusCode::PRECONDITION_FAILED, reason.to_string())
+            Ok((id, snapshot)) => HttpReply::json(StatusCode::OK, &document(&id, &snapshot)),
+            Err(BeginError::InvalidRequest(problems)) => bad_request(problems),
+            Err(BeginError::Unavailable(reason)) => HttpReply::text(StatusCode::PRECONDITION_FAILED, reason),
+            Err(BeginError::Propose(ProposeError::Rejected(reason))) => {
+                HttpReply::text(StatusCode::PRECONDITION_FAILED, reason.to_string())
             }
-            Err(Refused::Propose(error)) => {
-                Answer::text(StatusCode::SERVICE_UNAVAILABLE, error.to_string())
+            Err(BeginError::Propose(error)) => {
+                HttpReply::text(StatusCode::SERVICE_UNAVAILABLE, error.to_string())
             }
         }
     }
 
-    async fn file(
+    async fn download(
         &self,
-        local_status: &Board,
+        local_status: &LocalStatus,
         id: &str,
         is_head: bool,
-    ) -> Result<Response, Answer> {
-        let missing = |reason: String| Answer::text(StatusCode::NOT_FOUND, reason);
+    ) -> Result<Response, HttpReply> {
+        let missing = |reason: String| HttpReply::text(StatusCode::NOT_FOUND, reason);
         let id: SnapshotId = id
             .parse()
-            .map_err(|error: cluster_core::model::ids::BadName| missing(error.to_string()))?;
+            .map_err(|error: cluster_core::model::ids::InvalidName| missing(error.to_string()))?;
         let mut response = Response::new(Body::empty());
         let headers = response.headers_mut();
         headers.insert(
@@ -131,10 +131,10 @@ impl Http {
             HeaderValue::from(local_status.state.epoch().0),
         );
         headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
-        let bytes = match here(local_status, &id) {
+        let bytes = match local_file_size(local_status, &id) {
             Ok(bytes) => bytes,
-            Err(NoFile::None(reason)) => return Err(missing(reason)),
-            Err(NoFile::Elsewhere(_, address)) => {
+            Err(FileUnavailable::Missing(reason)) => return Err(missing(reason)),
+            Err(FileUnavailable::Elsewhere(_, address)) => {
                 let scheme = if self.is_https { "https" } else { "http" };
                 let location = format!("{scheme}://{address}/snapshot/{id}.tar");
                 let location = HeaderValue::try_from(location).map_err(|_| {
@@ -166,25 +166,25 @@ impl Http {
     }
 }
 
-fn catalogue(local_status: &Board) -> Answer {
+fn list(local_status: &LocalStatus) -> HttpReply {
     let mut all: Vec<_> = local_status.state.snapshots.iter().collect();
     all.sort_by_key(|(_, snapshot)| std::cmp::Reverse(snapshot.index));
     let all: Vec<Value> = all
         .into_iter()
         .map(|(id, snapshot)| document(id, snapshot))
         .collect();
-    Answer::json(StatusCode::OK, &Value::from(all))
+    HttpReply::json(StatusCode::OK, &Value::from(all))
 }
 
-fn status(local_status: &Board, text: &str) -> Answer {
+fn status(local_status: &LocalStatus, text: &str) -> HttpReply {
     let id = text.parse::<SnapshotId>();
     let found = id.ok().and_then(|id| {
         let snapshot = local_status.state.snapshots.get(&id)?;
         Some(document(&id, snapshot))
     });
     match found {
-        Some(document) => Answer::json(StatusCode::OK, &document),
-        None => Answer::text(
+        Some(document) => HttpReply::json(StatusCode::OK, &document),
+        None => HttpReply::text(
             StatusCode::NOT_FOUND,
             format!("snapshot {text} does not exist"),
         ),
@@ -192,10 +192,10 @@ fn status(local_status: &Board, text: &str) -> Answer {
 }
 
 /// Parses `{"member": "m2", "recipients": ["age1…"], "plain": false}`. Every key is optional.
-fn wish(body: &[u8]) -> Result<Wish, Vec<String>> {
-    let mut snapshot_request = Wish {
+fn parse_request(body: &[u8]) -> Result<CreateSnapshot, Vec<String>> {
+    let mut snapshot_request = CreateSnapshot {
         by: "HTTP API".to_owned(),
-        ..Wish::default()
+        ..CreateSnapshot::default()
     };
     if body.iter().all(u8::is_ascii_whitespace) {
         return Ok(snapshot_request);

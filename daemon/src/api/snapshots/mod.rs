@@ -10,31 +10,31 @@ use std::sync::Arc;
 use axum::body::Bytes;
 use cluster_backup::Recipient;
 use cluster_core::change::Command;
-use cluster_core::change::command::SnapshotWish;
-use cluster_core::decide::snapshots::taker;
-use cluster_core::model::lease::Moment;
+use cluster_core::change::command::SnapshotSpec;
+use cluster_core::decide::snapshots::choose_member;
+use cluster_core::model::lease::BootTime;
 use cluster_core::model::{MemberName, Snapshot, SnapshotId};
 use futures_util::Stream;
 use tokio::io::AsyncReadExt;
 
-use super::asks::Asks;
-use crate::board::{Board, ProposeError};
+use super::asks::ClusterHandle;
+use crate::board::{LocalStatus, ProposeError};
 
 /// Read size in bytes. A download holds about two chunks in memory.
-const CHUNK: usize = 256 * 1024;
+const CHUNK_BYTES: usize = 256 * 1024;
 
 /// The location of this member's snapshot files, and its default encryption keys.
 #[derive(Clone, Debug)]
-pub struct Shelf {
+pub struct SnapshotStore {
     /// The directory that holds the files.
-    pub folder: PathBuf,
+    pub directory: PathBuf,
     /// The public keys used when a request specifies none.
     pub recipients: Vec<String>,
 }
 
 /// A request to create a snapshot.
 #[derive(Clone, Debug, Default)]
-pub struct Wish {
+pub struct CreateSnapshot {
     /// The member whose PostgreSQL is copied.
     pub member: Option<String>,
     /// The public keys to encrypt for.
@@ -47,11 +47,11 @@ pub struct Wish {
 
 /// Why a snapshot was not started.
 #[derive(Debug)]
-pub enum Refused {
+pub enum BeginError {
     /// The request is invalid; holds all validation errors.
-    Wish(Vec<String>),
+    InvalidRequest(Vec<String>),
     /// No suitable member can take the snapshot now.
-    Now(String),
+    Unavailable(String),
     /// The proposal was rejected or did not complete.
     Propose(ProposeError),
 }
@@ -61,50 +61,50 @@ pub enum Refused {
 /// # Errors
 /// See [`BeginError`].
 pub async fn begin(
-    cluster: &Asks,
-    store: &Shelf,
-    now: Moment,
-    request: Wish,
-) -> Result<(SnapshotId, Snapshot), Refused> {
-    let recipients = recipients(store, &request).map_err(Refused::Wish)?;
+    cluster: &ClusterHandle,
+    store: &SnapshotStore,
+    now: BootTime,
+    request: CreateSnapshot,
+) -> Result<(SnapshotId, Snapshot), BeginError> {
+    let recipients = recipients(store, &request).map_err(BeginError::InvalidRequest)?;
     let wanted: Option<MemberName> = match request.member.as_deref() {
         None | Some("") => None,
         Some(name) => Some(
             name.parse()
-                .map_err(|error: cluster_core::model::ids::BadName| {
-                    Refused::Wish(vec![format!("member: {error}")])
+                .map_err(|error: cluster_core::model::ids::InvalidName| {
+                    BeginError::InvalidRequest(vec![format!("member: {error}")])
                 })?,
         ),
     };
-    let local_status = cluster.board();
-    let taker = local_status.look(now, |view| taker(view, wanted.as_ref()));
-    let taker = taker.map_err(Refused::Now)?;
+    let local_status = cluster.local_status();
+    let taker = local_status.with_view(now, |view| choose_member(view, wanted.as_ref()));
+    let taker = taker.map_err(BeginError::Unavailable)?;
     let id = SnapshotId::from_random(rand::random());
     let command = Command::BeginSnapshot {
         id: id.clone(),
-        wish: SnapshotWish {
+        wish: SnapshotSpec {
             taker,
             recipients,
             by: request.by,
         },
     };
-    cluster.propose(command).await.map_err(Refused::Propose)?;
+    cluster.propose(command).await.map_err(BeginError::Propose)?;
     // The leader has applied the command; wait until this member has too.
-    let mut local_status = cluster.receiver();
+    let mut local_status = cluster.subscribe();
     let applied =
         local_status.wait_for(|local_status| local_status.state.snapshots.contains_key(&id));
-    let applied = tokio::time::timeout(super::asks::PROPOSE_LIMIT, applied).await;
+    let applied = tokio::time::timeout(super::asks::PROPOSE_TIMEOUT, applied).await;
     let local_status = match applied {
         Ok(Ok(local_status)) => Arc::clone(&local_status),
-        Ok(Err(_)) | Err(_) => return Err(Refused::Propose(ProposeError::Unknown)),
+        Ok(Err(_)) | Err(_) => return Err(BeginError::Propose(ProposeError::Unknown)),
     };
     match local_status.state.snapshots.get(&id) {
         Some(snapshot) => Ok((id, snapshot.clone())),
-        None => Err(Refused::Propose(ProposeError::Unknown)),
+        None => Err(BeginError::Propose(ProposeError::Unknown)),
     }
 }
 
-fn recipients(store: &Shelf, request: &Wish) -> Result<Vec<String>, Vec<String>> {
+fn recipients(store: &SnapshotStore, request: &CreateSnapshot) -> Result<Vec<String>, Vec<String>> {
     if request.plain {
         return match request.recipients.is_empty() {
             true => Ok(Vec::new()),
@@ -136,9 +136,9 @@ fn recipients(store: &Shelf, request: &Wish) -> Result<Vec<String>, Vec<String>>
 
 /// Why this member cannot serve a snapshot file.
 #[derive(Debug, PartialEq, Eq)]
-pub enum NoFile {
+pub enum FileUnavailable {
     /// The file does not exist or is incomplete; holds the reason.
-    None(String),
+    Missing(String),
     /// Another member has the file; holds its name and HTTP address.
     Elsewhere(MemberName, String),
 }
@@ -147,17 +147,17 @@ pub enum NoFile {
 ///
 /// # Errors
 /// See [`FileUnavailable`].
-pub fn here(local_status: &Board, id: &SnapshotId) -> Result<u64, NoFile> {
+pub fn local_file_size(local_status: &LocalStatus, id: &SnapshotId) -> Result<u64, FileUnavailable> {
     let Some(snapshot) = local_status.state.snapshots.get(id) else {
-        return Err(NoFile::None(format!("snapshot {id} does not exist")));
+        return Err(FileUnavailable::Missing(format!("snapshot {id} does not exist")));
     };
     let Some(file) = snapshot.file() else {
         let (status, reason) = snapshot.status();
         let reason = reason
             .map(|reason| format!(": {reason}"))
             .unwrap_or_default();
-        let text = format!("snapshot {id} is {}{reason}", status.word());
-        return Err(NoFile::None(text));
+        let text = format!("snapshot {id} is {}{reason}", status.as_str());
+        return Err(FileUnavailable::Missing(text));
     };
     if snapshot.taker == local_status.me {
         return Ok(file.bytes);
@@ -166,7 +166,7 @@ pub fn here(local_status: &Board, id: &SnapshotId) -> Result<u64, NoFile> {
     let address = member
         .map(|member| member.addresses.http.clone())
         .unwrap_or_default();
-    Err(NoFile::Elsewhere(snapshot.taker.clone(), address))
+    Err(FileUnavailable::Elsewhere(snapshot.taker.clone(), address))
 }
 
 /// Streams a snapshot file in chunks, reading the next only when the previous one has been
@@ -175,11 +175,11 @@ pub fn here(local_status: &Board, id: &SnapshotId) -> Result<u64, NoFile> {
 /// # Errors
 /// The file could not be opened, or its size differs from the catalog.
 pub async fn read(
-    store: &Shelf,
+    store: &SnapshotStore,
     id: &SnapshotId,
     bytes: u64,
 ) -> io::Result<impl Stream<Item = io::Result<Bytes>> + Send + 'static> {
-    let file = tokio::fs::File::open(store.folder.join(format!("{id}.tar"))).await?;
+    let file = tokio::fs::File::open(store.directory.join(format!("{id}.tar"))).await?;
     let actual = file.metadata().await?.len();
     if actual != bytes {
         let reason = format!("the file has {actual} bytes, expected {bytes}");
@@ -188,7 +188,7 @@ pub async fn read(
     Ok(futures_util::stream::try_unfold(
         file,
         |mut file| async move {
-            let mut buffer = vec![0; CHUNK];
+            let mut buffer = vec![0; CHUNK_BYTES];
             let read = file.read(&mut buffer).await?;
             buffer.truncate(read);
             Ok((read > 0).then(|| (Bytes::from(buffer), file)))

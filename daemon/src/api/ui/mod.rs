@@ -13,10 +13,10 @@ use serde_json::{Value, json};
 use super::documents::VERSION;
 use super::timestamp::timestamp_iso;
 use super::{events, explain, status};
-use crate::board::{Board, Foresight, LeaseView};
+use crate::board::{LocalStatus, FailoverForecast, LeaseView};
 
 /// Number of recent events in `/ui/state`.
-const EVENTS: usize = 60;
+const EVENT_COUNT: usize = 60;
 
 /// The reason code when a failover candidate would be promoted.
 const CHOSEN: &str = "chosen";
@@ -50,12 +50,12 @@ pub fn page() -> (String, String) {
 /// Builds `/ui/state`: the public parts of the cluster status, the predicted failover and the
 /// recent events.
 pub fn state(
-    local_status: &Board,
+    local_status: &LocalStatus,
     lease: &dyn LeaseView,
-    foresight: &dyn Foresight,
+    foresight: &dyn FailoverForecast,
     wall: Duration,
 ) -> Value {
-    let cluster_status = status::of(local_status, lease, foresight);
+    let cluster_status = status::build(local_status, lease, foresight);
     let now = lease.now();
     let open = |request: &&v1::Request| {
         let step = request.step();
@@ -72,16 +72,16 @@ pub fn state(
         .iter()
         .filter(|candidate| candidate.is_eligible);
     let successor = eligible.next().filter(|_| can_fail_over);
-    let events = events::newest(&local_status.state, EVENTS);
+    let events = events::newest(&local_status.state, EVENT_COUNT);
     json!({
         "cluster": cluster_status.cluster,
         "answered_by": cluster_status.answered_by,
         "version": VERSION,
         "time": timestamp_iso(millis(wall)),
         "at_unix_ms": millis(wall),
-        "old_because": old_because(local_status, &cluster_status, now),
+        "old_because": stale_reason(local_status, &cluster_status, now),
         "epoch": cluster_status.epoch,
-        "primary": some(&cluster_status.primary),
+        "primary": non_empty(&cluster_status.primary),
         "reign": cluster_status.reign.as_ref().map(|epoch_state| json!({
             "holder": epoch_state.holder,
             "phase": epoch_state.phase,
@@ -98,7 +98,7 @@ pub fn state(
             "up": cluster_status.voters_up,
             "total": cluster_status.voters_total,
             "tolerance": cluster_status.failure_tolerance,
-            "leader": some(&cluster_status.raft_leader),
+            "leader": non_empty(&cluster_status.raft_leader),
         }),
         "pause": cluster_status.pause.as_ref().map(|pause| json!({
             "by": pause.by,
@@ -128,7 +128,7 @@ pub fn state(
             "rule": line.rule, "code": line.code, "text": line.text, "age_ms": line.age_ms,
         })).collect::<Vec<_>>(),
         "requests": cluster_status.requests.iter().filter(open).map(|request| json!({
-            "id": request.id, "by": request.by, "to": some(&request.to), "text": request.text,
+            "id": request.id, "by": request.by, "to": non_empty(&request.to), "text": request.text,
         })).collect::<Vec<_>>(),
         "events": events.iter().map(events::json).collect::<Vec<_>>(),
     })
@@ -138,16 +138,16 @@ fn millis(length: Duration) -> u64 {
     u64::try_from(length.as_millis()).unwrap_or(u64::MAX)
 }
 
-fn some(text: &str) -> Option<&str> {
+fn non_empty(text: &str) -> Option<&str> {
     (!text.is_empty()).then_some(text)
 }
 
 /// Explains why this member's view may be stale, or returns `None` while it is in contact with the
 /// cluster.
-fn old_because(
-    local_status: &Board,
+fn stale_reason(
+    local_status: &LocalStatus,
     cluster_status: &v1::Status,
-    now: cluster_core::model::lease::Moment,
+    now: cluster_core::model::lease::BootTime,
 ) -> Option<String> {
     let me = &local_status.me;
     if local_status.state.identity.is_none() {
@@ -216,7 +216,7 @@ fn member(cluster_status: &v1::Status, member_status: &v1::MemberStatus) -> Valu
     let lsn = |at: Option<u64>| at.map(|at| cluster_core::model::Lsn(at).to_string());
     json!({
         "name": member_status.name,
-        "role": explain::role_word(member_status.role()),
+        "role": explain::role_name(member_status.role()),
         "state": member_status.state,
         "is_heard": member_status.report_age_ms.is_some_and(|age| age <= cluster_status.lease_ms),
         "report_age_ms": member_status.report_age_ms,

@@ -7,29 +7,29 @@ use std::time::Duration;
 
 use cluster_backup::{Options, Recipient, pgbackrest};
 
-use super::super::file::{BackupTable, CopyTable, File};
-use super::super::{BackupConfig, CopyConfig, ExternalArchiver, ReadRepository, Secret};
-use super::Check;
+use super::super::file::{BackupTable, MirrorTable, ConfigFile};
+use super::super::{BackupConfig, MirrorConfig, ExternalArchiver, ReadRepository, Secret};
+use super::Validator;
 
 /// Each interval costs one query, plus one uploaded object if WAL was written.
 const STREAM_INTERVALS: RangeInclusive<Duration> =
     Duration::from_millis(50)..=Duration::from_secs(60);
 
 /// Each synchronization lists both repositories.
-const SHORTEST_COPY_INTERVAL: Duration = Duration::from_secs(1);
+const MIN_MIRROR_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Each chunk costs one object and one manifest line.
-const SMALLEST_PIECE: u64 = 1 << 20;
+const MIN_CHUNK_BYTES: u64 = 1 << 20;
 
-impl Check<'_> {
+impl Validator<'_> {
     pub(super) fn backup(&mut self, table: &BackupTable) -> BackupConfig {
         let location = &table.repository;
         self.repository("backup", location, table.credentials.as_deref());
-        if pgbackrest::is_place(location) {
-            self.left_to_pgbackrest(table);
+        if pgbackrest::is_stanza_location(location) {
+            self.reject_pgbackrest_conflicts(table);
         }
         let copies = (table.copies.iter().enumerate())
-            .map(|(number, copy)| self.copy(number, copy, location))
+            .map(|(number, copy)| self.mirror(number, copy, location))
             .collect();
         let mut recipients = Vec::new();
         for text in &table.recipients {
@@ -42,13 +42,13 @@ impl Check<'_> {
         let max_rate = max_rate.map(|text| self.bytes("backup.max_rate", text));
         let piece = table.piece_size.as_deref().map(|text| {
             let bytes = self.bytes("backup.piece_size", text);
-            if (1..SMALLEST_PIECE).contains(&bytes) {
+            if (1..MIN_CHUNK_BYTES).contains(&bytes) {
                 self.problem(
                     "backup.piece_size",
                     format!("`{text}` is too small (at least 1MB)"),
                 );
             }
-            bytes.max(SMALLEST_PIECE)
+            bytes.max(MIN_CHUNK_BYTES)
         });
         if let Some(binary) = &table.binary {
             self.readable("backup.binary", binary);
@@ -59,7 +59,7 @@ impl Check<'_> {
             ("backup.identity", &table.identity),
         ] {
             if let Some(file) = file {
-                self.private(key, file);
+                self.private_file(key, file);
             }
         }
         let audit_interval = self.duration("backup.audit_interval", &table.audit_interval);
@@ -83,9 +83,9 @@ impl Check<'_> {
                 recipients,
                 identity: None,
                 max_rate: max_rate.filter(|rate| *rate > 0),
-                piece,
+                chunk_bytes: piece,
             },
-            binary: binary_of(Some(table)),
+            binary: backup_binary(Some(table)),
             copies,
         }
     }
@@ -114,33 +114,33 @@ impl Check<'_> {
         ExternalArchiver {
             archive_command: take("archive_command"),
             restore_command: take("restore_command"),
-            binary: binary_of(None),
+            binary: backup_binary(None),
         }
     }
 
-    pub(super) fn followed(&mut self, file: &File) -> Option<ReadRepository> {
+    pub(super) fn upstream_repository(&mut self, file: &ConfigFile) -> Option<ReadRepository> {
         let table = file.standby_cluster.as_ref()?;
         let location = &table.repository;
         self.repository("standby_cluster", location, table.credentials.as_deref());
         let backup = file.backup.as_ref();
-        if backup.is_some_and(|backup| is_same_place(&backup.repository, location)) {
+        if backup.is_some_and(|backup| is_same_location(&backup.repository, location)) {
             let text = "same as backup.repository; after promotion this cluster must not write to the \
              upstream cluster's repository (use a different repository for backups)";
             self.problem("standby_cluster.repository", text);
         }
         if let Some(file) = &table.identity {
-            self.private("standby_cluster.identity", file);
+            self.private_file("standby_cluster.identity", file);
         }
         Some(ReadRepository {
             repository: location.clone(),
             credentials: table.credentials.clone(),
             identity: table.identity.clone(),
-            binary: binary_of(backup),
+            binary: backup_binary(backup),
         })
     }
 
     /// Rejects the keys whose function belongs in pgBackRest's own configuration.
-    fn left_to_pgbackrest(&mut self, table: &BackupTable) {
+    fn reject_pgbackrest_conflicts(&mut self, table: &BackupTable) {
         for (key, is_given, pgbackrest_option) in [
             (
                 "recipients",
@@ -172,7 +172,7 @@ impl Check<'_> {
 
     /// Validates the `repository` and `credentials` keys of `table`.
     pub(super) fn repository(&mut self, table: &str, location: &str, credentials: Option<&Path>) {
-        let is_path = !location.contains("://") && !pgbackrest::is_place(location);
+        let is_path = !location.contains("://") && !pgbackrest::is_stanza_location(location);
         if is_path {
             self.directory(&format!("{table}.repository"), Path::new(location));
         }
@@ -186,22 +186,22 @@ impl Check<'_> {
         }
     }
 
-    fn copy(&mut self, number: usize, copy: &CopyTable, main_location: &str) -> CopyConfig {
+    fn mirror(&mut self, number: usize, copy: &MirrorTable, main_location: &str) -> MirrorConfig {
         let table = format!("backup.copies[{number}]");
         self.repository(&table, &copy.repository, copy.credentials.as_deref());
-        if is_same_place(&copy.repository, main_location) {
+        if is_same_location(&copy.repository, main_location) {
             let text = "same as backup.repository (use a different location)";
             self.problem(&format!("{table}.repository"), text);
         }
         let key = format!("{table}.interval");
         let interval = self.duration(&key, &copy.interval);
-        if interval < SHORTEST_COPY_INTERVAL {
+        if interval < MIN_MIRROR_INTERVAL {
             self.problem(
                 &key,
                 format!("`{}` is too short (at least 1s)", copy.interval),
             );
         }
-        CopyConfig {
+        MirrorConfig {
             repository: copy.repository.clone(),
             credentials: copy.credentials.clone(),
             interval,
@@ -209,12 +209,12 @@ impl Check<'_> {
     }
 }
 
-pub(super) fn is_same_place(one: &str, other: &str) -> bool {
+pub(super) fn is_same_location(one: &str, other: &str) -> bool {
     one.trim_end_matches('/') == other.trim_end_matches('/')
 }
 
 /// Returns the configured `clusterd-backup` binary, or the one next to the running executable.
-pub(super) fn binary_of(table: Option<&BackupTable>) -> PathBuf {
+pub(super) fn backup_binary(table: Option<&BackupTable>) -> PathBuf {
     let named = table.and_then(|table| table.binary.clone());
     named.unwrap_or_else(|| {
         let current_exe = std::env::current_exe().unwrap_or_default();

@@ -7,9 +7,9 @@ use cluster_core::model::{Lsn, MemberKind};
 
 use super::super::BootstrapConfig;
 use super::super::file::{BackupTable, BootstrapRestoreTable, BootstrapTable};
-use super::Check;
-use super::backup::{binary_of, is_same_place};
-use super::callbacks::no_program;
+use super::Validator;
+use super::backup::{backup_binary, is_same_location};
+use super::callbacks::executable_problem;
 
 /// The allowed `initdb` options (PostgreSQL 13 to 18). clusterd itself controls paths, names,
 /// passwords, authentication, checksums and parameters. Options that only write to
@@ -24,9 +24,9 @@ const INITDB_OPTIONS: [&str; 6] = [
 ];
 
 /// Generous, because restoring a large backup takes hours.
-const LONGEST: Duration = Duration::from_secs(7 * 24 * 3600);
+const MAX_TIME_LIMIT: Duration = Duration::from_secs(7 * 24 * 3600);
 
-impl Check<'_> {
+impl Validator<'_> {
     pub(super) fn bootstrap(
         &mut self,
         table: &BootstrapTable,
@@ -66,7 +66,7 @@ impl Check<'_> {
         ];
         for (key, command) in programs {
             let program = command.first().map(Path::new);
-            if let Some(problem) = program.and_then(no_program) {
+            if let Some(problem) = program.and_then(executable_problem) {
                 self.problem(key, problem);
             }
         }
@@ -74,7 +74,7 @@ impl Check<'_> {
             self.readable("bootstrap.post_sql", file);
         }
         let time_limit = self.duration("bootstrap.time_limit", &table.time_limit);
-        if !(Duration::from_secs(1)..=LONGEST).contains(&time_limit) {
+        if !(Duration::from_secs(1)..=MAX_TIME_LIMIT).contains(&time_limit) {
             self.problem("bootstrap.time_limit", "out of range (1s to 168h)");
         }
         BootstrapConfig {
@@ -98,13 +98,13 @@ impl Check<'_> {
     ) -> Vec<String> {
         let location = &table.repository;
         self.repository("bootstrap.restore", location, table.credentials.as_deref());
-        if backup.is_some_and(|backup| is_same_place(&backup.repository, location)) {
+        if backup.is_some_and(|backup| is_same_location(&backup.repository, location)) {
             let text = "same as backup.repository; the new cluster must not write to the old cluster's \
              repository (use a different repository for backups)";
             self.problem("bootstrap.restore.repository", text);
         }
         if let Some(file) = &table.identity {
-            self.private("bootstrap.restore.identity", file);
+            self.private_file("bootstrap.restore.identity", file);
         }
         if let Some(text) = &table.to
             && let Err(error) = cluster_backup::time::parse(text)
@@ -141,7 +141,7 @@ impl Check<'_> {
             ("--backup", table.backup.clone()),
         ];
         let mut command = vec![
-            binary_of(backup).display().to_string(),
+            backup_binary(backup).display().to_string(),
             "rebuild".to_owned(),
             "--unattended".to_owned(),
         ];

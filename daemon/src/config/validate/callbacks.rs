@@ -7,27 +7,27 @@ use std::time::Duration;
 
 use cluster_core::model::MemberKind;
 
-use super::super::CallbackProgram;
+use super::super::CallbackConfig;
 use super::super::file::{CallbackTable, CallbacksTable};
-use super::Check;
+use super::Validator;
 
 /// Long enough to move a virtual IP or update DNS, short enough to notice a hung callback within a
 /// minute.
-const TIME_LIMIT: Duration = Duration::from_secs(60);
+const DEFAULT_TIME_LIMIT: Duration = Duration::from_secs(60);
 /// The default for blocking callbacks, which delay a switchover.
-const AWAITED_LIMIT: Duration = Duration::from_secs(10);
+const DEFAULT_BLOCKING_LIMIT: Duration = Duration::from_secs(10);
 /// The switchover step that a blocking callback delays has 30 s, and needs some of that for other
 /// work.
-const LONGEST_AWAITED: Duration = Duration::from_secs(20);
+const MAX_BLOCKING_LIMIT: Duration = Duration::from_secs(20);
 /// A callback that needs longer should start a background job and exit.
-const LONGEST: Duration = Duration::from_secs(3600);
+const MAX_TIME_LIMIT: Duration = Duration::from_secs(3600);
 
-impl Check<'_> {
+impl Validator<'_> {
     pub(super) fn callbacks(
         &mut self,
         table: Option<&CallbacksTable>,
         kind: MemberKind,
-    ) -> BTreeMap<&'static str, CallbackProgram> {
+    ) -> BTreeMap<&'static str, CallbackConfig> {
         let Some(table) = table else {
             return BTreeMap::new();
         };
@@ -37,8 +37,8 @@ impl Check<'_> {
                 "a witness has no PostgreSQL and runs no callbacks (remove this table)",
             );
         }
-        let background = (TIME_LIMIT, LONGEST);
-        let blocking = (AWAITED_LIMIT, LONGEST_AWAITED);
+        let background = (DEFAULT_TIME_LIMIT, MAX_TIME_LIMIT);
+        let blocking = (DEFAULT_BLOCKING_LIMIT, MAX_BLOCKING_LIMIT);
         let named = [
             ("on_start", &table.on_start, background),
             ("on_stop", &table.on_stop, background),
@@ -63,7 +63,7 @@ impl Check<'_> {
         name: &str,
         table: &CallbackTable,
         (default, longest): (Duration, Duration),
-    ) -> CallbackProgram {
+    ) -> CallbackConfig {
         let key = format!("callbacks.{name}.command");
         match table.command.first() {
             None => self.problem(
@@ -71,7 +71,7 @@ impl Check<'_> {
                 "empty (expected a list: the executable, then its arguments)",
             ),
             Some(program) => {
-                if let Some(problem) = no_program(Path::new(program)) {
+                if let Some(problem) = executable_problem(Path::new(program)) {
                     self.problem(&key, problem);
                 }
             }
@@ -86,7 +86,7 @@ impl Check<'_> {
             let seconds = longest.as_secs();
             self.problem(&key, format!("out of range (1s to {seconds}s)"));
         }
-        CallbackProgram {
+        CallbackConfig {
             command: table.command.clone(),
             time_limit,
         }
@@ -95,7 +95,7 @@ impl Check<'_> {
 
 /// Returns why `path` must not be run, if anything. A world-writable executable would give every
 /// user the privileges of the PostgreSQL user.
-pub(super) fn no_program(path: &Path) -> Option<String> {
+pub(super) fn executable_problem(path: &Path) -> Option<String> {
     let shown = path.display();
     if !path.is_absolute() {
         return Some(format!("`{shown}` is relative (use an absolute path)"));

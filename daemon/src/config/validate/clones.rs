@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use super::super::file::PostgresTable;
-use super::Check;
-use super::callbacks::no_program;
+use super::Validator;
+use super::callbacks::executable_problem;
 
 /// The allowed `pg_basebackup` options (PostgreSQL 13 to 18) and whether each takes a value.
 /// clusterd itself controls paths, WAL, rate and compression, and needs the manifest to verify the
@@ -18,7 +18,7 @@ const CLONE_OPTIONS: [(&str, bool); 5] = [
     ("--no-verify-checksums", false),
 ];
 
-impl Check<'_> {
+impl Validator<'_> {
     /// Returns whether the repository is tried first. `basebackup` must be the last method, because
     /// otherwise a missing backup would leave the cluster with a single copy of its data.
     pub(super) fn clone_methods(&mut self, table: &PostgresTable) -> bool {
@@ -33,7 +33,7 @@ impl Check<'_> {
         if let Some(problem) = table
             .clone_command
             .first()
-            .and_then(|program| no_program(Path::new(program)))
+            .and_then(|program| executable_problem(Path::new(program)))
         {
             self.problem("postgres.clone_command", problem);
         }

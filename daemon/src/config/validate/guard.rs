@@ -5,9 +5,9 @@ use std::path::Path;
 use crate::config::file::GuardTable;
 use crate::config::{CgroupConfig, GuardConfig, GuardStarter};
 
-use super::Check;
+use super::Validator;
 
-impl Check<'_> {
+impl Validator<'_> {
     pub(super) fn guard(&mut self, table: &GuardTable, state_dir: &Path) -> GuardConfig {
         let started_by = match table.started_by.as_str() {
             "daemon" => GuardStarter::Daemon,

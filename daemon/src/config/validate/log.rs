@@ -1,16 +1,16 @@
 //! Validates `[log]`.
 
-use super::super::file::File;
+use super::super::file::ConfigFile;
 use super::super::{LogConfig, LogFormat};
-use super::{Check, scalar};
+use super::{Validator, scalar};
 
 /// The built-in fields of every log line.
-const TAKEN: [&str; 7] = [
+const RESERVED_FIELDS: [&str; 7] = [
     "time", "level", "target", "message", "member", "epoch", "span",
 ];
 
-impl Check<'_> {
-    pub(super) fn log(&mut self, file: &File) -> LogConfig {
+impl Validator<'_> {
+    pub(super) fn log(&mut self, file: &ConfigFile) -> LogConfig {
         let format = match file.log.format.as_str() {
             "text" => LogFormat::Text,
             "json" => LogFormat::Json,
@@ -39,7 +39,7 @@ impl Check<'_> {
         for (name, value) in &file.log.fields {
             let key = format!("log.fields.{name}");
             match scalar(value) {
-                _ if TAKEN.contains(&name.as_str()) => {
+                _ if RESERVED_FIELDS.contains(&name.as_str()) => {
                     self.problem(&key, "already a built-in log field (choose another name)");
                 }
                 Some(text) => drop(fields.insert(name.clone(), text)),

@@ -3,14 +3,14 @@
 use cluster_core::model::address::Address;
 use cluster_core::model::{Addresses, MemberKind, MemberName};
 
-use crate::config::file::File;
+use crate::config::file::ConfigFile;
 use crate::config::{ListedMember, Listen, PostgresConfig};
 
-use super::Check;
+use super::Validator;
 
 /// Defaults unset listeners to the wildcard address, using IPv6 if this member's peer address is
 /// IPv6.
-pub(in crate::config) fn default_listeners(file: &mut File) {
+pub(in crate::config) fn default_listeners(file: &mut ConfigFile) {
     let listed = file.members.iter().find(|member| member.name == file.name);
     let peer = file
         .advertise
@@ -30,10 +30,10 @@ pub(in crate::config) fn default_listeners(file: &mut File) {
     }
 }
 
-impl Check<'_> {
+impl Validator<'_> {
     pub(super) fn members(
         &mut self,
-        file: &File,
+        file: &ConfigFile,
         name: &MemberName,
         kind: MemberKind,
     ) -> Vec<ListedMember> {
@@ -96,7 +96,7 @@ impl Check<'_> {
 
     pub(super) fn advertise(
         &mut self,
-        file: &File,
+        file: &ConfigFile,
         own_peer: Option<String>,
         listen: Listen,
         postgres: Option<&PostgresConfig>,

@@ -27,15 +27,15 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue};
 use cluster_core::model::address::Address;
 use cluster_core::model::{ClusterName, MemberKind, MemberName, Tags, archive_only, cascade};
 
-use super::file::File;
+use super::file::ConfigFile;
 use super::{Config, Environment, Listen, units};
 
 /// Validates the file and converts it to a [`Config`].
 ///
 /// # Errors
 /// All problems, each as `key: problem (hint)`.
-pub fn check(mut file: File, environment: Environment<'_>) -> Result<Config, Vec<String>> {
-    let mut validator = Check {
+pub fn check(mut file: ConfigFile, environment: Environment<'_>) -> Result<Config, Vec<String>> {
+    let mut validator = Validator {
         environment,
         problems: Vec::new(),
     };
@@ -67,7 +67,7 @@ pub fn check(mut file: File, environment: Environment<'_>) -> Result<Config, Vec
     if let (Some(postgres), Some(backup)) = (&mut postgres, &backup) {
         postgres.archiver.binary.clone_from(&backup.binary);
     }
-    let followed = validator.followed(&file);
+    let followed = validator.upstream_repository(&file);
     let callbacks = validator.callbacks(file.callbacks.as_ref(), kind);
     let pgbouncer = file.pgbouncer.as_mut();
     let pgbouncer = pgbouncer.map(|table| validator.pgbouncer(table, kind));
@@ -99,7 +99,7 @@ pub fn check(mut file: File, environment: Environment<'_>) -> Result<Config, Vec
         bootstrap,
         guard,
         backup,
-        followed,
+        upstream_repository: followed,
         callbacks,
         pgbouncer,
         webhooks,
@@ -111,7 +111,7 @@ pub fn check(mut file: File, environment: Environment<'_>) -> Result<Config, Vec
 }
 
 /// Returns a problem if a file that contains a secret is accessible to all users.
-pub fn too_open(path: &Path) -> Option<String> {
+pub fn permission_problem(path: &Path) -> Option<String> {
     let mode = std::fs::metadata(path).ok()?.permissions().mode();
     (mode & 0o007 != 0).then(|| {
         format!(
@@ -122,12 +122,12 @@ pub fn too_open(path: &Path) -> Option<String> {
     })
 }
 
-struct Check<'a> {
+struct Validator<'a> {
     environment: Environment<'a>,
     problems: Vec<String>,
 }
 
-impl Check<'_> {
+impl Validator<'_> {
     fn problem(&mut self, key: &str, text: impl std::fmt::Display) {
         self.problems.push(format!("{key}: {text}"));
     }
@@ -189,9 +189,9 @@ impl Check<'_> {
     }
 
     /// Checks that a file is readable, and accessible only to its owner and group.
-    fn private(&mut self, key: &str, path: &Path) {
+    fn private_file(&mut self, key: &str, path: &Path) {
         self.readable(key, path);
-        if let Some(error) = too_open(path) {
+        if let Some(error) = permission_problem(path) {
             self.problem(key, error);
         }
     }
@@ -246,7 +246,7 @@ impl Check<'_> {
         })
     }
 
-    fn tags(&mut self, file: &File) -> Tags {
+    fn tags(&mut self, file: &ConfigFile) -> Tags {
         let configured = &file.tags;
         let mut custom = BTreeMap::new();
         for (name, value) in &configured.custom {
@@ -299,7 +299,7 @@ impl Check<'_> {
     }
 }
 
-impl File {
+impl ConfigFile {
     /// Whether the file contains an inline secret.
     pub(super) fn holds_secrets(&self) -> bool {
         let security = &self.security;

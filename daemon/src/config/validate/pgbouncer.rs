@@ -6,17 +6,17 @@ use cluster_core::model::MemberKind;
 
 use super::super::file::PgbouncerTable;
 use super::super::{LocalPgbouncer, PgbouncerConfig};
-use super::Check;
+use super::Validator;
 use super::security::SecretSource;
 
 /// PgBouncer's conventional admin user.
-const USER: &str = "pgbouncer";
+const DEFAULT_USER: &str = "pgbouncer";
 /// Enough for the transactions of a typical web application to finish.
-const PAUSE_LIMIT: Duration = Duration::from_secs(3);
+const DEFAULT_PAUSE_LIMIT: Duration = Duration::from_secs(3);
 /// The switchover step that the pause delays has 30 s in total.
-const LONGEST: Duration = Duration::from_secs(10);
+const MAX_PAUSE_LIMIT: Duration = Duration::from_secs(10);
 
-impl Check<'_> {
+impl Validator<'_> {
     pub(super) fn pgbouncer(
         &mut self,
         table: &mut PgbouncerTable,
@@ -40,7 +40,7 @@ impl Check<'_> {
             }
         }
         let local = self.local_pgbouncer(table);
-        let user = table.user.clone().unwrap_or_else(|| USER.to_owned());
+        let user = table.user.clone().unwrap_or_else(|| DEFAULT_USER.to_owned());
         if user.is_empty() {
             self.problem(
                 "pgbouncer.user",
@@ -53,12 +53,12 @@ impl Check<'_> {
             inline: &mut table.password,
             file: &table.password_file,
         });
-        let mut pause_limit = PAUSE_LIMIT;
+        let mut pause_limit = DEFAULT_PAUSE_LIMIT;
         if let Some(text) = &table.pause_limit {
             pause_limit = self.duration("pgbouncer.pause_limit", text);
             let shortest = Duration::from_millis(100);
-            if !(shortest..=LONGEST).contains(&pause_limit) {
-                let text = format!("out of range (100ms to {}s)", LONGEST.as_secs());
+            if !(shortest..=MAX_PAUSE_LIMIT).contains(&pause_limit) {
+                let text = format!("out of range (100ms to {}s)", MAX_PAUSE_LIMIT.as_secs());
                 self.problem("pgbouncer.pause_limit", text);
             }
         }

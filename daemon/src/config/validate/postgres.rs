@@ -7,10 +7,10 @@ use cluster_core::model::address::without_brackets;
 use cluster_core::model::{MemberKind, parameters};
 use nix::unistd::{Uid, User};
 
-use super::super::file::{File, PostgresTable};
+use super::super::file::{ConfigFile, PostgresTable};
 use super::super::{AppConfig, PostgresConfig, ReplicationTls, RoleConfig};
 use super::security::SecretSource;
-use super::{Check, scalar};
+use super::{Validator, scalar};
 
 /// The binaries that must be in `bin_dir`.
 pub(crate) const PROGRAMS: [&str; 6] = [
@@ -23,7 +23,7 @@ pub(crate) const PROGRAMS: [&str; 6] = [
 ];
 
 /// The connection types that can start a line of `pg_hba.conf`.
-const HBA_WORDS: [&str; 6] = [
+const HBA_CONNECTION_TYPES: [&str; 6] = [
     "local",
     "host",
     "hostssl",
@@ -65,10 +65,10 @@ const SSL_MODES: [&str; 6] = [
     "verify-full",
 ];
 
-impl Check<'_> {
+impl Validator<'_> {
     pub(super) fn postgres_of(
         &mut self,
-        file: &mut File,
+        file: &mut ConfigFile,
         kind: MemberKind,
     ) -> Option<PostgresConfig> {
         let state_dir = file.state_dir.clone();
@@ -338,7 +338,7 @@ impl Check<'_> {
             let first = line.split_whitespace().next().unwrap_or_default();
             if line.contains('\n') {
                 self.problem(&key, "contains a line break (use one entry per line)");
-            } else if !first.starts_with('#') && !HBA_WORDS.contains(&first) {
+            } else if !first.starts_with('#') && !HBA_CONNECTION_TYPES.contains(&first) {
                 self.problem(
                     &key,
                     format!(
@@ -411,7 +411,7 @@ impl Check<'_> {
             }
         }
         ReplicationTls {
-            more: table.conninfo.clone(),
+            extra_conninfo: table.conninfo.clone(),
             sslmode: table.sslmode.clone(),
             certificate: table.ssl_cert.clone(),
             key: table.ssl_key.clone(),

@@ -7,12 +7,12 @@ use ipnet::IpNet;
 
 use super::super::file::SecurityTable;
 use super::super::{Secret, Security};
-use super::Check;
+use super::Validator;
 use crate::tls::{HttpClientAuth, Tls, TlsFiles};
 
 /// Minimum length of the cluster secret and the admin token. 16 random bytes are 24 characters in
 /// base64.
-const SECRET_LEAST: usize = 16;
+const MIN_SECRET_LENGTH: usize = 16;
 
 /// The places from which a secret can come.
 pub(super) struct SecretSource<'a> {
@@ -30,7 +30,7 @@ pub(super) struct SecretSource<'a> {
 /// Some editors prepend this to a file; it is not part of the secret.
 const BYTE_ORDER_MARK: char = '\u{feff}';
 
-impl Check<'_> {
+impl Validator<'_> {
     pub(super) fn secret(&mut self, source: SecretSource<'_>) -> Option<Secret> {
         let SecretSource {
             key,
@@ -45,7 +45,7 @@ impl Check<'_> {
         let text = if let Some(text) = (self.environment)(variable) {
             Some(text)
         } else if let Some(path) = file {
-            self.private(&file_key, path);
+            self.private_file(&file_key, path);
             std::fs::read_to_string(path).ok().map(|text| {
                 text.trim_start_matches(BYTE_ORDER_MARK)
                     .trim_end()
@@ -64,13 +64,13 @@ impl Check<'_> {
         secret
     }
 
-    fn long_enough(&mut self, key: &str, secret: Option<&Secret>) {
+    fn check_secret_length(&mut self, key: &str, secret: Option<&Secret>) {
         if let Some(secret) = secret
-            && (1..SECRET_LEAST).contains(&secret.expose().len())
+            && (1..MIN_SECRET_LENGTH).contains(&secret.expose().len())
         {
             self.problem(
                 key,
-                format!("too short (use a random value of at least {SECRET_LEAST} characters)"),
+                format!("too short (use a random value of at least {MIN_SECRET_LENGTH} characters)"),
             );
         }
     }
@@ -89,14 +89,14 @@ impl Check<'_> {
                  every member)",
             );
         }
-        self.long_enough("security.cluster_secret", cluster_secret.as_ref());
+        self.check_secret_length("security.cluster_secret", cluster_secret.as_ref());
         let admin_token = self.secret(SecretSource {
             key: "security.admin_token",
             variable: "CLUSTERD_ADMIN_TOKEN",
             inline: &mut table.admin_token,
             file: &table.admin_token_file,
         });
-        self.long_enough("security.admin_token", admin_token.as_ref());
+        self.check_secret_length("security.admin_token", admin_token.as_ref());
         Security {
             cluster_secret: cluster_secret.unwrap_or_else(|| Secret::new("")),
             admin_token,
@@ -162,7 +162,7 @@ impl Check<'_> {
                     &key,
                     "missing (tls_cert, tls_key and tls_ca must be set together)",
                 ),
-                Some(path) if key.ends_with("_key") => self.private(&key, path),
+                Some(path) if key.ends_with("_key") => self.private_file(&key, path),
                 Some(path) => self.readable(&key, path),
             }
         }

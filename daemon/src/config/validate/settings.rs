@@ -10,9 +10,9 @@ use cluster_core::model::{MemberName, RecoverySettings, Recurrence, Settings};
 use crate::config::ListedMember;
 use crate::config::file::SettingsTable;
 
-use super::Check;
+use super::Validator;
 
-impl Check<'_> {
+impl Validator<'_> {
     pub(super) fn settings(
         &mut self,
         table: &SettingsTable,

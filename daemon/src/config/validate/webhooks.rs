@@ -2,13 +2,13 @@
 
 use super::super::file::WebhookTable;
 use super::super::{Severity, WebhookConfig, WebhookFormat};
-use super::Check;
+use super::Validator;
 use super::security::SecretSource;
 
-const PAGERDUTY: &str = "https://events.pagerduty.com/v2/enqueue";
-const OPSGENIE: &str = "https://api.opsgenie.com/v2/alerts";
+const PAGERDUTY_URL: &str = "https://events.pagerduty.com/v2/enqueue";
+const OPSGENIE_URL: &str = "https://api.opsgenie.com/v2/alerts";
 
-impl Check<'_> {
+impl Validator<'_> {
     pub(super) fn webhooks(&mut self, tables: &mut [WebhookTable]) -> Vec<WebhookConfig> {
         let names: Vec<String> = tables.iter().map(|table| table.name.clone()).collect();
         let entries = tables.iter_mut().enumerate();
@@ -30,8 +30,8 @@ impl Check<'_> {
         }
         let (format, default_url) = match table.format.as_str() {
             "json" | "" => (WebhookFormat::Json, None),
-            "pagerduty" => (WebhookFormat::Pagerduty, Some(PAGERDUTY)),
-            "opsgenie" => (WebhookFormat::Opsgenie, Some(OPSGENIE)),
+            "pagerduty" => (WebhookFormat::Pagerduty, Some(PAGERDUTY_URL)),
+            "opsgenie" => (WebhookFormat::Opsgenie, Some(OPSGENIE_URL)),
             other => {
                 let text =
                     format!("unknown format `{other}` (expected json, pagerduty or opsgenie)");
@@ -76,7 +76,7 @@ impl Check<'_> {
             format,
             url,
             key,
-            least: min_severity,
+            min_severity,
         }
     }
 }

@@ -20,7 +20,7 @@ use super::swap::remove_tree;
 use super::{Error, Postgres, durable_file};
 
 /// Depth limit when measuring a data directory, because symbolic links may form a cycle.
-const DEEPEST: u32 = 12;
+const MAX_DEPTH: u32 = 12;
 
 /// The manifest that pg_basebackup writes.
 const MANIFEST: &str = "backup_manifest";
@@ -63,7 +63,7 @@ impl Postgres {
     ) -> Result<BaseBackup, Error> {
         remove_tree(path)?;
         durable_file::make_directory(path, self.owner())?;
-        self.require_room(path).await?;
+        self.require_backup_space(path).await?;
         self.wait_for_new_tablespaces().await?;
         let options = self.options();
         let login = format!(
@@ -87,11 +87,11 @@ impl Postgres {
             "--progress".to_owned(),
             "--verbose".to_owned(),
         ];
-        self.copy(arguments, path, progress).await?;
-        describe(path)
+        self.run_basebackup(arguments, path, progress).await?;
+        read_manifest(path)
     }
 
-    async fn require_room(&self, path: &Path) -> Result<(), Error> {
+    async fn require_backup_space(&self, path: &Path) -> Result<(), Error> {
         let postgres = self.clone();
         let needed = tokio::task::spawn_blocking(move || postgres.data_bytes()).await;
         // An unknown size is not an error: pg_basebackup reports a full disk itself.
@@ -100,7 +100,7 @@ impl Postgres {
             true => Ok(()),
             false => {
                 remove_tree(path)?;
-                Err(Error::NoRoom {
+                Err(Error::NoSpace {
                     needs_bytes: needed,
                     has_bytes: available,
                 })
@@ -111,8 +111,8 @@ impl Postgres {
     /// The approximate size of a backup: the data directory and its tablespaces, without WAL. Walks
     /// the whole tree, so it may block for a while.
     pub fn data_bytes(&self) -> u64 {
-        let all = bytes_below(&self.options().data_dir, DEEPEST);
-        all.saturating_sub(bytes_below(&self.wal_directory(), DEEPEST))
+        let all = bytes_below(&self.options().data_dir, MAX_DEPTH);
+        all.saturating_sub(bytes_below(&self.wal_directory(), MAX_DEPTH))
     }
 
     /// The file in which a restore recorded the origin of the data, if there is one.
@@ -127,7 +127,7 @@ impl Postgres {
     ///
     /// # Errors
     /// The file could not be removed.
-    pub fn forget_restored_note(&self) -> Result<(), Error> {
+    pub fn remove_restored_note(&self) -> Result<(), Error> {
         durable_file::remove(&self.data_path(RESTORED_NOTE))
     }
 
@@ -138,7 +138,7 @@ impl Postgres {
     /// `newest` is the timeline of the WAL, which ends at `end`. The existing status files cannot
     /// be trusted: a standby also marks the incomplete last segment of a timeline it has left as
     /// done, and a segment that ends exactly at `end` has no status file yet.
-    pub(super) fn archive_again(
+    pub(super) fn resubmit_wal_for_archiving(
         &self,
         newest: TimelineId,
         end: Lsn,
@@ -168,7 +168,7 @@ impl Postgres {
             }
             let attempt = match done.exists() {
                 true => std::fs::rename(&done, &ready),
-                false => std::fs::write(&ready, "").and_then(|()| self.owner().take(&ready)),
+                false => std::fs::write(&ready, "").and_then(|()| self.owner().chown(&ready)),
             };
             attempt.map_err(|source| Error::File {
                 verb: "write",
@@ -224,8 +224,8 @@ fn names_in(path: &Path) -> Result<Vec<String>, Error> {
     Ok(names)
 }
 
-fn describe(path: &Path) -> Result<BaseBackup, Error> {
-    let invalid = |why: &str| Error::BadCopy {
+fn read_manifest(path: &Path) -> Result<BaseBackup, Error> {
+    let invalid = |why: &str| Error::InvalidCopy {
         why: format!("{MANIFEST}: {why}"),
     };
     let text = durable_file::read(&path.join(MANIFEST))?.ok_or_else(|| invalid("is missing"))?;
@@ -290,7 +290,7 @@ mod tests {
         let text = r#"{ "PostgreSQL-Backup-Manifest-Version": 1, "Files": [],
             "WAL-Ranges": [{ "Timeline": 3, "Start-LSN": "0/2000028", "End-LSN": "0/2000100" }] }"#;
         std::fs::write(path.path().join(MANIFEST), text).expect("written");
-        let found = describe(path.path()).expect("described");
+        let found = read_manifest(path.path()).expect("described");
         assert_eq!(found.timeline, TimelineId(3));
         assert_eq!((found.start, found.end), (Lsn(0x200_0028), Lsn(0x200_0100)));
         // A standby that switched timelines during the backup.
@@ -298,10 +298,10 @@ mod tests {
             { "Timeline": 4, "Start-LSN": "0/2000090", "End-LSN": "0/2000200" },
             { "Timeline": 3, "Start-LSN": "0/2000028", "End-LSN": "0/2000090" }] }"#;
         std::fs::write(path.path().join(MANIFEST), text).expect("written");
-        let found = describe(path.path()).expect("described");
+        let found = read_manifest(path.path()).expect("described");
         assert_eq!(found.timeline, TimelineId(4));
         assert_eq!((found.start, found.end), (Lsn(0x200_0028), Lsn(0x200_0200)));
         std::fs::write(path.path().join(MANIFEST), "{}").expect("written");
-        assert!(describe(path.path()).is_err());
+        assert!(read_manifest(path.path()).is_err());
     }
 }

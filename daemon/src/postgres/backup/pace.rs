@@ -14,17 +14,17 @@ use crate::postgres::Postgres;
 use crate::postgres::processes::parent;
 
 /// A process stopped with SIGSTOP. Dropping this resumes it.
-struct Held(Pid);
+struct PausedProcess(Pid);
 
-impl Held {
-    fn hold(pid: i32) -> Held {
+impl PausedProcess {
+    fn pause(pid: i32) -> PausedProcess {
         let pid = Pid::from_raw(pid);
         let _ = kill(pid, Signal::SIGSTOP);
-        Held(pid)
+        PausedProcess(pid)
     }
 }
 
-impl Drop for Held {
+impl Drop for PausedProcess {
     fn drop(&mut self) {
         let _ = kill(self.0, Signal::SIGCONT);
     }
@@ -40,7 +40,7 @@ impl Postgres {
             let should_pause = *is_paused.borrow_and_update();
             paused = match should_pause {
                 false => None,
-                true => paused.or_else(|| copier(&path).map(Held::hold)),
+                true => paused.or_else(|| basebackup_pid(&path).map(PausedProcess::pause)),
             };
             if is_paused.changed().await.is_err() {
                 return;
@@ -50,15 +50,15 @@ impl Postgres {
 
     /// Kills a backup into this spool directory that an earlier daemon process started and may have
     /// left paused.
-    pub fn end_left_over_copy(&self, directory: &str) {
-        if let Some(pid) = copier(&self.spool(directory)) {
+    pub fn kill_leftover_backup(&self, directory: &str) {
+        if let Some(pid) = basebackup_pid(&self.spool(directory)) {
             let _ = kill(Pid::from_raw(pid), Signal::SIGKILL);
         }
     }
 }
 
 /// The pg_basebackup process that writes into `path`.
-fn copier(path: &Path) -> Option<i32> {
+fn basebackup_pid(path: &Path) -> Option<i32> {
     let wanted = format!("--pgdata={}", path.display());
     let has_argument = |pid: i32| {
         let arguments = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
@@ -93,9 +93,9 @@ mod tests {
         let mut shell = shell.stdin(Stdio::piped()).spawn().expect("started");
         let pid = i32::try_from(shell.id()).expect("a pid");
         // The arguments appear in `/proc` shortly after the process starts.
-        let found = std::iter::repeat_with(|| copier(path)).find_map(|found| found);
+        let found = std::iter::repeat_with(|| basebackup_pid(path)).find_map(|found| found);
         assert_eq!(found, Some(pid));
-        let paused = Held::hold(pid);
+        let paused = PausedProcess::pause(pid);
         while !is_frozen(pid) {
             std::thread::yield_now();
         }
@@ -105,6 +105,6 @@ mod tests {
         }
         drop(shell.stdin.take());
         shell.wait().expect("wait for the shell");
-        assert_eq!(copier(path), None);
+        assert_eq!(basebackup_pid(path), None);
     }
 }

@@ -41,7 +41,7 @@ impl Postgres {
             .create(true)
             .mode(0o600)
             .open(&path)
-            .and_then(|file| self.owner().take(&path).map(|()| file))
+            .and_then(|file| self.owner().chown(&path).map(|()| file))
             .map_err(|source| Error::File {
                 verb: "open",
                 path,

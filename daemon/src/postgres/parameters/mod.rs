@@ -22,7 +22,7 @@ impl Postgres {
     /// `postgres` reads them from a scratch configuration file, so the running server is not
     /// affected. Whether the host has enough memory is checked only at the next start.
     pub async fn validate_parameters(&self, inputs: &ConfigInputs) -> Result<Vec<String>, Error> {
-        let mut problems = self.refuse_managed(inputs);
+        let mut problems = self.disallowed_parameters(inputs);
         if !problems.is_empty() {
             return Ok(problems);
         }
@@ -31,7 +31,7 @@ impl Postgres {
         // PostgreSQL rejects a file with unknown names before it checks any value. Remove them and
         // retry, to report all problems at once.
         loop {
-            let found = self.read_as_config(&wanted).await?;
+            let found = self.parser_errors(&wanted).await?;
             let unknown: Vec<String> = found
                 .iter()
                 .filter_map(|message| unknown_name(message))
@@ -53,7 +53,7 @@ impl Postgres {
     ///
     /// # Errors
     /// `postgres` could not be run.
-    pub async fn validate_hidden(
+    pub async fn validate_overridden(
         &self,
         inputs: &ConfigInputs,
         map: &BTreeMap<String, String>,
@@ -79,15 +79,15 @@ impl Postgres {
     ///
     /// # Errors
     /// The server is not running.
-    pub async fn need_a_start(&self, names: &[String]) -> Result<Vec<String>, Error> {
+    pub async fn restart_only_parameters(&self, names: &[String]) -> Result<Vec<String>, Error> {
         let session = self.session().await?;
         let limit = self.limits().statement;
-        let rows = session.query(limit, sql::NEEDS_A_START, &[&names]).await?;
+        let rows = session.query(limit, sql::REQUIRES_RESTART, &[&names]).await?;
         Ok(rows.iter().map(|row| row.get(0)).collect())
     }
 
     /// The errors that PostgreSQL's parser reports for a file with these parameters.
-    async fn read_as_config(
+    async fn parser_errors(
         &self,
         wanted: &BTreeMap<String, String>,
     ) -> Result<Vec<String>, Error> {

@@ -15,7 +15,7 @@ use nix::errno::Errno;
 use nix::fcntl::OFlag;
 use tokio::time::{sleep, timeout};
 
-use super::{Error, QUERY_LIMIT, Run, ScrubError};
+use super::{Error, QUERY_LIMIT, ScrubRun, ScrubError};
 
 /// The size of one read; a multiple of every block size.
 const CHUNK: usize = 1 << 20;
@@ -45,7 +45,7 @@ struct BadPage {
     contents: Vec<u8>,
 }
 
-impl Run<'_> {
+impl ScrubRun<'_> {
     pub(super) async fn check_pages(&mut self) -> Result<(), ScrubError> {
         let session = self.postgres.session().await?;
         let row = session.query_one(QUERY_LIMIT, LAYOUT, &[]).await?;

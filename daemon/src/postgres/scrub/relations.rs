@@ -8,7 +8,7 @@ use tokio::time::{Instant, sleep};
 use tokio_postgres::Row;
 use tokio_postgres::error::SqlState;
 
-use super::{Error, QUERY_LIMIT, Run, ScrubError};
+use super::{Error, QUERY_LIMIT, ScrubRun, ScrubError};
 use crate::postgres::Postgres;
 use crate::postgres::session::{Session, Text};
 use crate::postgres::sql::OWN_PID;
@@ -52,7 +52,7 @@ SELECT pg_terminate_backend(own.pid) FROM pg_stat_get_activity($1) own WHERE EXI
   WHERE NOT l.granted AND own.pid = ANY(pg_blocking_pids(l.pid)) \
   OR l.classid = 'pg_database'::regclass AND l.objid = own.datid AND l.mode IN ('ShareLock', 'AccessExclusiveLock'))";
 
-impl Run<'_> {
+impl ScrubRun<'_> {
     pub(super) async fn check_relations(&mut self) -> Result<(), ScrubError> {
         let names = self
             .postgres

@@ -16,24 +16,24 @@ use tokio::time::{Instant, sleep};
 use super::super::{Error, Postgres, durable_file, sql};
 
 /// The subdirectory of the state directory with one file per staged slot.
-const FOLDER: &str = "logical-slots";
+const STAGING_DIR: &str = "logical-slots";
 /// The suffix of an empty marker file: the slot exists here, but its consumer would miss changes.
 const UNFINISHED: &str = ".unfinished";
 /// How long to wait for a terminated session to release a slot. Short, because it delays a
 /// promotion.
-const USER_GONE: Duration = Duration::from_millis(500);
+const RELEASE_TIMEOUT: Duration = Duration::from_millis(500);
 
 impl Postgres {
     /// The slot's state file, in Base64. PostgreSQL replaces the file atomically.
     pub(in crate::postgres) fn state_of_slot(&self, name: &str) -> Option<String> {
-        if self.copies_slots_itself() {
+        if self.has_native_slot_sync() {
             return None;
         }
-        let bytes = std::fs::read(self.slot_folder(name).join("state")).ok()?;
+        let bytes = std::fs::read(self.slot_directory(name).join("state")).ok()?;
         Some(BASE64_STANDARD.encode(bytes))
     }
 
-    fn slot_folder(&self, name: &str) -> PathBuf {
+    fn slot_directory(&self, name: &str) -> PathBuf {
         self.data_path("pg_replslot").join(name)
     }
 
@@ -42,12 +42,12 @@ impl Postgres {
     ///
     /// # Errors
     /// A file could not be written.
-    pub fn note_logical_slots(
+    pub fn stage_logical_slots(
         &self,
         to_install: &BTreeMap<String, String>,
         unfinished: &[String],
     ) -> Result<(), Error> {
-        let directory = self.state_path(FOLDER);
+        let directory = self.state_path(STAGING_DIR);
         let unfinished = unfinished
             .iter()
             .map(|name| (format!("{name}{UNFINISHED}"), ""));
@@ -55,7 +55,7 @@ impl Postgres {
             .iter()
             .map(|(name, state)| (name.clone(), state.as_str()));
         let wanted: BTreeMap<String, &str> = to_install.chain(unfinished).collect();
-        let existing = self.noted();
+        let existing = self.staged_slot_files();
         for name in existing.iter().filter(|name| !wanted.contains_key(*name)) {
             durable_file::remove(&directory.join(name))?;
         }
@@ -72,8 +72,8 @@ impl Postgres {
         Ok(())
     }
 
-    fn noted(&self) -> Vec<String> {
-        let entries = std::fs::read_dir(self.state_path(FOLDER))
+    fn staged_slot_files(&self) -> Vec<String> {
+        let entries = std::fs::read_dir(self.state_path(STAGING_DIR))
             .into_iter()
             .flatten();
         let names = entries.filter_map(|entry| entry.ok()?.file_name().into_string().ok());
@@ -81,8 +81,8 @@ impl Postgres {
     }
 
     /// The staged slots, as changes that wait for a restart.
-    pub(in crate::postgres) fn slots_to_begin_with(&self) -> Vec<PendingRestart> {
-        let mut waiting = self.noted();
+    pub(in crate::postgres) fn slots_pending_restart(&self) -> Vec<PendingRestart> {
+        let mut waiting = self.staged_slot_files();
         waiting.retain(|name| !name.ends_with(UNFINISHED));
         waiting.sort();
         let waiting = waiting.into_iter().map(|name| PendingRestart {
@@ -95,27 +95,27 @@ impl Postgres {
     }
 
     /// Installs the staged slots in `pg_replslot` before a start. Existing slots are kept.
-    pub(in crate::postgres) fn place_logical_slots(&self) -> Result<(), Error> {
+    pub(in crate::postgres) fn install_logical_slots(&self) -> Result<(), Error> {
         let parameters = self.user_parameters(&self.inputs());
-        for name in self.noted() {
-            let directory = self.slot_folder(&name);
+        for name in self.staged_slot_files() {
+            let directory = self.slot_directory(&name);
             if name.ends_with(UNFINISHED) || directory.exists() {
                 continue;
             }
             // With a lower `wal_level`, the slot would prevent the server from starting.
-            if self.cannot_decode_with(&parameters).is_some() {
+            if self.logical_slot_problem_with(&parameters).is_some() {
                 return Ok(());
             }
-            let staged_file = self.state_path(FOLDER).join(&name);
+            let staged_file = self.state_path(STAGING_DIR).join(&name);
             let text = durable_file::read(&staged_file)?.unwrap_or_default();
             let Ok(state) = BASE64_STANDARD.decode(text) else {
                 continue;
             };
-            let marker = self.state_path(FOLDER).join(format!("{name}{UNFINISHED}"));
+            let marker = self.state_path(STAGING_DIR).join(format!("{name}{UNFINISHED}"));
             durable_file::write(&marker, b"", 0o600, self.owner())?;
             // A slot directory without a state file prevents startup, but PostgreSQL removes one
             // whose name ends in `.tmp`.
-            let temporary = self.slot_folder(&format!("{name}.tmp"));
+            let temporary = self.slot_directory(&format!("{name}.tmp"));
             durable_file::make_directory(&temporary, self.owner())?;
             durable_file::write(&temporary.join("state"), &state, 0o600, self.owner())?;
             let renamed = std::fs::rename(&temporary, &directory)
@@ -140,7 +140,7 @@ impl Postgres {
     /// # Errors
     /// The server could not drop a slot.
     pub async fn drop_unfinished_slots(&self) -> Result<(), Error> {
-        let noted = self.noted();
+        let noted = self.staged_slot_files();
         for name in noted
             .iter()
             .filter_map(|name| name.strip_suffix(UNFINISHED))
@@ -150,26 +150,26 @@ impl Postgres {
                 "dropping incomplete logical slot before the promotion: its consumer would \
                  miss changes"
             );
-            self.drop_used_slot(name).await?;
+            self.force_drop_slot(name).await?;
         }
         Ok(())
     }
 
     /// Terminates the slot's user first. That can only be clusterd, which may be advancing the
     /// slot.
-    async fn drop_used_slot(&self, name: &str) -> Result<(), Error> {
+    async fn force_drop_slot(&self, name: &str) -> Result<(), Error> {
         let session = self.session().await?;
         let limit = self.limits().statement;
-        let deadline = Instant::now() + USER_GONE;
+        let deadline = Instant::now() + RELEASE_TIMEOUT;
         loop {
             session
-                .query(limit, sql::END_USER_OF_SLOT, &[&name])
+                .query(limit, sql::TERMINATE_SLOT_USER, &[&name])
                 .await?;
             let dropped = session
-                .query(limit, sql::DROP_SLOT_IF_THERE, &[&name])
+                .query(limit, sql::DROP_SLOT_IF_EXISTS, &[&name])
                 .await;
             match dropped {
-                Err(_) if Instant::now() < deadline => sleep(USER_GONE / 50).await,
+                Err(_) if Instant::now() < deadline => sleep(RELEASE_TIMEOUT / 50).await,
                 other => return other.map(drop),
             }
         }

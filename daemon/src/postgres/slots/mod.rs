@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use cluster_core::decide::slots::SlotStep;
 use cluster_core::model::Lsn;
-use cluster_core::model::slots::{FoundSlot, OF_MEMBERS, PermanentSlot};
+use cluster_core::model::slots::{ObservedSlot, MEMBER_SLOT_PREFIX, PermanentSlot};
 
 use super::options::ConfigInputs;
 use super::session::Text;
@@ -59,7 +59,7 @@ impl Postgres {
         }
         for (name, active, _, is_lost) in &found {
             let is_wanted = wanted.iter().any(|slot| slot.name == *name);
-            if name.starts_with(OF_MEMBERS) && !active && (!is_wanted || *is_lost) {
+            if name.starts_with(MEMBER_SLOT_PREFIX) && !active && (!is_wanted || *is_lost) {
                 session.query(limit, sql::DROP_SLOT, &[name]).await?;
             }
         }
@@ -90,7 +90,7 @@ impl Postgres {
     ///
     /// # Errors
     /// The server does not respond.
-    pub async fn found_slots(&self) -> Result<Vec<FoundSlot>, Error> {
+    pub async fn list_slots(&self) -> Result<Vec<ObservedSlot>, Error> {
         let session = self.session().await?;
         let rows = session
             .query(self.limits().statement, sql::ALL_SLOTS, &[])
@@ -98,7 +98,7 @@ impl Postgres {
         let number = |value: Option<i64>| value.and_then(|value| u64::try_from(value).ok());
         let found = rows.iter().map(|row| {
             let logical: (Option<Text>, Option<String>) = (row.get("database"), row.get("plugin"));
-            FoundSlot {
+            ObservedSlot {
                 name: row.get("name"),
                 logical: logical.0.map(|name| name.0).zip(logical.1),
                 is_active: row.get("active"),
@@ -121,7 +121,7 @@ impl Postgres {
         });
         // A synchronized copy is a temporary slot until it is complete.
         Ok(found
-            .filter(|slot: &FoundSlot| slot.is_copy || !slot.is_unfinished)
+            .filter(|slot: &ObservedSlot| slot.is_copy || !slot.is_unfinished)
             // A logical slot has no confirmed position while it is being created, which may still fail.
             .filter(|slot| {
                 slot.logical.is_none() || slot.confirmed.is_some() || slot.is_lost || slot.is_copy
@@ -133,7 +133,7 @@ impl Postgres {
     ///
     /// # Errors
     /// The server's error message, suitable for the operator.
-    pub async fn take_slot_step(&self, step: &SlotStep) -> Result<(), String> {
+    pub async fn apply_slot_step(&self, step: &SlotStep) -> Result<(), String> {
         let limit = self.limits().statement;
         let result = async {
             match step {
@@ -141,9 +141,9 @@ impl Postgres {
                     let session = self.connect_to(database, LOGICAL_LIMIT).await?;
                     // Creation waits for the lock of every running transaction.
                     session.batch(limit, "SET lock_timeout = 0").await?;
-                    let create = match self.copies_slots_itself() {
+                    let create = match self.has_native_slot_sync() {
                         true => sql::CREATE_LOGICAL_SLOT,
-                        false => sql::CREATE_LONELY_SLOT,
+                        false => sql::CREATE_LOCAL_LOGICAL_SLOT,
                     };
                     session.query(LOGICAL_LIMIT, create, &[name, plugin]).await
                 }
@@ -169,16 +169,16 @@ impl Postgres {
                 }
             }
         };
-        result.await.map(drop).map_err(|error: Error| error.said())
+        result.await.map(drop).map_err(|error: Error| error.short_message())
     }
 
     /// Why a server configured with `wanted` cannot have logical slots that survive a failover, if
     /// it cannot.
-    pub fn cannot_decode(&self, wanted: &ConfigInputs) -> Option<String> {
-        self.cannot_decode_with(&self.wanted_parameters(wanted))
+    pub fn logical_slot_problem(&self, wanted: &ConfigInputs) -> Option<String> {
+        self.logical_slot_problem_with(&self.wanted_parameters(wanted))
     }
 
-    pub(super) fn cannot_decode_with(
+    pub(super) fn logical_slot_problem_with(
         &self,
         parameters: &BTreeMap<String, String>,
     ) -> Option<String> {
@@ -195,11 +195,11 @@ impl Postgres {
     /// Whether PostgreSQL's slot synchronization is enabled for a standby that starts now.
     pub(super) fn copies_logical_slots(&self) -> bool {
         let parameters = self.user_parameters(&self.inputs());
-        self.copies_slots_itself() && self.cannot_decode_with(&parameters).is_none()
+        self.has_native_slot_sync() && self.logical_slot_problem_with(&parameters).is_none()
     }
 
     /// Whether PostgreSQL can synchronize logical slots itself. Otherwise clusterd copies them.
-    pub fn copies_slots_itself(&self) -> bool {
+    pub fn has_native_slot_sync(&self) -> bool {
         self.major().has_failover_slots()
     }
 }

@@ -40,7 +40,7 @@ pub(super) struct Observer {
     retry_seen: Option<(i32, Lsn)>,
     /// The postmaster PID and replay position of a pause, and whether too low a parameter caused
     /// it.
-    paused_short: Option<((i32, Lsn), bool)>,
+    paused_for_parameters: Option<((i32, Lsn), bool)>,
     /// No new session is opened before this time, so that a hung server does not accumulate
     /// backends.
     reconnect_after: Option<Instant>,
@@ -136,7 +136,7 @@ impl Postgres {
                     Ok(status) => status,
                     Err(error) => {
                         let status = self
-                            .explain_silence(&mut observer, pid, for_ms, &error)
+                            .status_after_error(&mut observer, pid, for_ms, &error)
                             .await;
                         if matches!(
                             status,
@@ -159,10 +159,10 @@ impl Postgres {
         pid: i32,
     ) -> Result<PostgresStatus, Error> {
         let limit = self.limits().observe;
-        let mut answer = timeout(limit, self.ask(observer, pid)).await;
+        let mut answer = timeout(limit, self.query_server(observer, pid)).await;
         if matches!(&answer, Ok(Err(error)) if error.is_disconnect()) {
             self.drop_session().await;
-            answer = timeout(limit, self.ask(observer, pid)).await;
+            answer = timeout(limit, self.query_server(observer, pid)).await;
         }
         let answer = answer.unwrap_or(Err(Error::SqlTimedOut { limit }));
         if answer.as_ref().is_err_and(|error| !error.is_refusal()) {
@@ -180,11 +180,11 @@ impl Postgres {
         observer.retry_seen = None;
         let inspection = self.on_disk(|postgres| {
             let is_copy = postgres.data_path("backup_label").is_file();
-            let flags = (postgres.has_standby_signal(), is_copy, postgres.rewound());
+            let flags = (postgres.has_standby_signal(), is_copy, postgres.rewind_state());
             (
                 postgres.kind_by_files(),
                 flags,
-                postgres.known_control_data().ok(),
+                postgres.cached_control_data().ok(),
             )
         });
         let (kind, (has_signal, is_copy, rewound), cached) = match inspection.await {
@@ -269,11 +269,11 @@ impl Postgres {
         }
     }
 
-    async fn ask(&self, observer: &mut Observer, pid: i32) -> Result<PostgresStatus, Error> {
+    async fn query_server(&self, observer: &mut Observer, pid: i32) -> Result<PostgresStatus, Error> {
         if let Some(after) = observer.reconnect_after
             && Instant::now() < after
             && self
-                .kept_session()
+                .shared_session()
                 .lock()
                 .await
                 .as_ref()
@@ -327,16 +327,16 @@ impl Postgres {
         observer.last_answer = Some((pid, Instant::now(), is_primary));
         observer.reconnect_after = None;
         if self.is_on_trial() {
-            self.on_disk(|postgres| postgres.note_answer()).await??;
+            self.on_disk(|postgres| postgres.note_start_succeeded()).await??;
         }
-        if self.has_rewind_note() {
-            self.on_disk(Postgres::forget_rewind).await??;
+        if self.has_rewind_flag() {
+            self.on_disk(Postgres::clear_rewind_flag).await??;
         }
         Ok(())
     }
 
     /// The status of a server that refuses SQL, if its files and processes establish one.
-    async fn explain_refusal(
+    async fn status_after_refusal(
         &self,
         observer: &mut Observer,
         pid: i32,
@@ -353,7 +353,7 @@ impl Postgres {
         Some(status)
     }
 
-    async fn explain_silence(
+    async fn status_after_error(
         &self,
         observer: &mut Observer,
         pid: i32,
@@ -373,7 +373,7 @@ impl Postgres {
                 return PostgresStatus::Stopping;
             }
             if error.is_refusal()
-                && let Some(status) = self.explain_refusal(observer, pid, &file).await
+                && let Some(status) = self.status_after_refusal(observer, pid, &file).await
             {
                 return status;
             }

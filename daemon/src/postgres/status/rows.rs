@@ -69,7 +69,7 @@ impl Postgres {
             replay_paused,
             replay_is_held: is_held && !at_end_of_wal,
             has_too_little: replay_paused
-                && self.is_paused_short(observer, (pid, replayed)).await?,
+                && self.is_paused_for_parameters(observer, (pid, replayed)).await?,
             is_out_of_wal: seen_twice,
             unattached_for_ms: observer.unattached_for_ms(&conninfo, receiver.as_ref()),
             archive_silent_for_ms: observer
@@ -86,18 +86,18 @@ impl Postgres {
     }
 
     /// Whether too low a parameter paused replay. Checked once per pause position.
-    async fn is_paused_short(
+    async fn is_paused_for_parameters(
         &self,
         observer: &mut Observer,
         position: (i32, Lsn),
     ) -> Result<bool, Error> {
-        if let Some((known, answer)) = observer.paused_short
+        if let Some((known, answer)) = observer.paused_for_parameters
             && known == position
         {
             return Ok(answer);
         }
-        let answer = self.has_too_little().await?;
-        observer.paused_short = Some((position, answer));
+        let answer = self.has_insufficient_parameters().await?;
+        observer.paused_for_parameters = Some((position, answer));
         Ok(answer)
     }
 
@@ -111,7 +111,7 @@ impl Postgres {
         if let Some(receiver) = receiver
             && receiver.is_streaming
             && self
-                .fork_known(observer, receiver.timeline)
+                .cached_fork(observer, receiver.timeline)
                 .await?
                 .is_none_or(|fork| fork < end)
         {
@@ -133,7 +133,7 @@ impl Postgres {
         Ok(self.control_data().await?.checkpoint_timeline)
     }
 
-    pub(super) async fn fork_known(
+    pub(super) async fn cached_fork(
         &self,
         observer: &mut Observer,
         timeline: TimelineId,
@@ -178,7 +178,7 @@ impl Postgres {
         Ok(PostgresStatus::Primary(Primary {
             timeline,
             flushed: lsn(row, "flushed").unwrap_or(Lsn::ZERO),
-            fork: self.fork_known(observer, timeline).await?,
+            fork: self.cached_fork(observer, timeline).await?,
             is_open: is_open && !self.is_opening(),
             has_signal,
             sync_names: row.get("sync_names"),

@@ -319,7 +319,7 @@ impl Postgres {
             .filter(|(_, text)| !is_placeholder(text))
             .map(|(timeline, _)| *timeline)
             .fold(control.checkpoint_timeline, TimelineId::max);
-        let fork = self.fork_known(observer, timeline).await?;
+        let fork = self.cached_fork(observer, timeline).await?;
         let evidence = &mut observer.evidence;
         let bounds = [
             Some(control.checkpoint),

@@ -21,7 +21,7 @@ use super::{DataDir, GroupStatus, Joiner, MemberList};
 
 /// The response to a probe.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Told {
+pub struct ProbeResponse {
     /// This member's name.
     pub name: String,
     /// This member's Raft identity, if it has one.
@@ -42,7 +42,7 @@ pub struct Told {
 
 /// A request to assign an identity to this member.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Offer {
+pub struct IdentityOffer {
     /// The sender's name.
     pub from: String,
     /// Echoes [`ProbeResponse::nonce`].
@@ -55,11 +55,11 @@ pub struct Offer {
 
 /// Handles group formation and join requests. Clones share their state.
 #[derive(Clone)]
-pub struct Door {
-    pub(in crate::raft) shared: Arc<Doorway>,
+pub struct JoinHandler {
+    pub(in crate::raft) shared: Arc<JoinState>,
 }
 
-pub(in crate::raft) struct Doorway {
+pub(in crate::raft) struct JoinState {
     pub own: MemberName,
     pub secret: ClusterSecret,
     pub list: MemberList,
@@ -72,7 +72,7 @@ pub(in crate::raft) struct Doorway {
     pub(super) adopting: tokio::sync::Mutex<()>,
 }
 
-impl Door {
+impl JoinHandler {
     pub(in crate::raft) fn new(
         own: MemberName,
         secret: ClusterSecret,
@@ -80,9 +80,9 @@ impl Door {
         data_dir: DataDir,
         store: LogStore,
         status: Arc<watch::Sender<GroupStatus>>,
-    ) -> Door {
+    ) -> JoinHandler {
         let boot_id = crate::raft::boot_id();
-        let shared = Doorway {
+        let shared = JoinState {
             own,
             secret,
             list,
@@ -94,13 +94,13 @@ impl Door {
             joiners: Mutex::default(),
             adopting: tokio::sync::Mutex::default(),
         };
-        Door {
+        JoinHandler {
             shared: Arc::new(shared),
         }
     }
 
     /// Authenticates the caller and checks that the request is addressed to this member.
-    fn admit(&self, method: &str, from: &str, to: &str, proof: &str) -> Result<(), Refusal> {
+    fn authenticate(&self, method: &str, from: &str, to: &str, proof: &str) -> Result<(), Refusal> {
         let call = Call {
             cluster_id: "",
             generation: 0,
@@ -108,11 +108,11 @@ impl Door {
             to,
             method,
         };
-        if !self.shared.secret.is_proven(&call, proof) {
-            return Err(Refusal::NotProven);
+        if !self.shared.secret.verify(&call, proof) {
+            return Err(Refusal::Unauthenticated);
         }
         if to != self.shared.own.as_str() {
-            return Err(Refusal::NotForUs(format!(
+            return Err(Refusal::WrongRecipient(format!(
                 "this is member {}, not {to}",
                 self.shared.own
             )));
@@ -125,14 +125,14 @@ impl Door {
     /// # Errors
     ///
     /// Authentication failed, or the probe is addressed to another member.
-    pub fn probed(&self, from: &str, to: &str, proof: &str) -> Result<Told, Refusal> {
-        self.admit("Probe", from, to, proof)?;
+    pub fn handle_probe(&self, from: &str, to: &str, proof: &str) -> Result<ProbeResponse, Refusal> {
+        self.authenticate("Probe", from, to, proof)?;
         let identity = self.shared.store.identity();
-        Ok(Told {
+        Ok(ProbeResponse {
             name: self.shared.own.to_string(),
             store_is_empty: identity.is_none() && self.shared.store.is_pristine(),
             identity,
-            data_dir: self.shared.data_dir.word().to_owned(),
+            data_dir: self.shared.data_dir.as_str().to_owned(),
             system_identifier: self.shared.data_dir.system_identifier().unwrap_or(0),
             list_hash: self.shared.list.hash().to_owned(),
             boot_id: self.shared.boot_id.clone(),
@@ -146,8 +146,8 @@ impl Door {
     ///
     /// Authentication failed, the store is not empty, or the offer does not match this member's
     /// list.
-    pub async fn offered(&self, offer: Offer, to: &str, proof: &str) -> Result<(), Refusal> {
-        self.admit("Adopt", &offer.from, to, proof)?;
+    pub async fn handle_adopt(&self, offer: IdentityOffer, to: &str, proof: &str) -> Result<(), Refusal> {
+        self.authenticate("Adopt", &offer.from, to, proof)?;
         let _one_at_a_time = self.shared.adopting.lock().await;
         if let Some(known) = self.shared.store.identity() {
             let same = known.cluster_id == offer.identity.cluster_id
@@ -156,14 +156,14 @@ impl Door {
             return if same {
                 Ok(())
             } else {
-                Err(Refusal::NotForUs(format!(
+                Err(Refusal::WrongRecipient(format!(
                     "this Raft store belongs to node {} of cluster {}",
                     known.node_id, known.cluster_id
                 )))
             };
         }
-        if let Some(cause) = self.objection(&offer) {
-            return Err(Refusal::NotForUs(cause));
+        if let Some(cause) = self.rejection_reason(&offer) {
+            return Err(Refusal::WrongRecipient(cause));
         }
         self.shared
             .store
@@ -178,8 +178,8 @@ impl Door {
         Ok(())
     }
 
-    fn objection(&self, offer: &Offer) -> Option<String> {
-        let Doorway {
+    fn rejection_reason(&self, offer: &IdentityOffer) -> Option<String> {
+        let JoinState {
             list,
             own,
             data_dir,
@@ -201,7 +201,7 @@ impl Door {
             if offer.from != list.first().as_str() {
                 return Some(format!("only {} may form the Raft group", list.first()));
             }
-            if list.place_of(own) != Some(offer.identity.node_id) {
+            if list.initial_node_id(own) != Some(offer.identity.node_id) {
                 return Some(
                     "the node ID does not match this member's position in the member list"
                         .to_owned(),
@@ -210,7 +210,7 @@ impl Door {
             if matches!(data_dir, DataDir::Ours | DataDir::Foreign) {
                 return Some(format!(
                     "the data directory has state \"{}\"",
-                    data_dir.word()
+                    data_dir.as_str()
                 ));
             }
         } else if *data_dir == DataDir::Foreign {
@@ -224,10 +224,10 @@ impl Door {
     /// # Errors
     ///
     /// Authentication failed, or this member does not belong to a cluster.
-    pub fn asked_to_join(&self, joiner: Joiner, to: &str, proof: &str) -> Result<String, Refusal> {
-        self.admit("Join", joiner.name.as_str(), to, proof)?;
+    pub fn handle_join(&self, joiner: Joiner, to: &str, proof: &str) -> Result<String, Refusal> {
+        self.authenticate("Join", joiner.name.as_str(), to, proof)?;
         if self.shared.store.identity().is_none() {
-            return Err(Refusal::NotNow(
+            return Err(Refusal::Unavailable(
                 "this member does not belong to a cluster yet".to_owned(),
             ));
         }
@@ -261,7 +261,7 @@ impl Door {
             .unwrap_or_else(PoisonError::into_inner);
         joiners
             .values()
-            .filter(|joiner| now.saturating_duration_since(joiner.heard) <= within)
+            .filter(|joiner| now.saturating_duration_since(joiner.last_request) <= within)
             .cloned()
             .collect()
     }

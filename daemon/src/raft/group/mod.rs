@@ -10,8 +10,8 @@ use tokio::time::Instant;
 
 use super::types::Identity;
 
-pub(super) use door::Doorway;
-pub use door::{Door, Offer, Told};
+pub(super) use door::JoinState;
+pub use door::{JoinHandler, IdentityOffer, ProbeResponse};
 
 /// A member as listed in the config file.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -54,7 +54,7 @@ pub(super) const STANDBY: &str = "standby";
 
 impl DataDir {
     /// The value on the wire.
-    pub fn word(self) -> &'static str {
+    pub fn as_str(self) -> &'static str {
         match self {
             DataDir::None => "none",
             DataDir::Empty => "empty",
@@ -90,7 +90,7 @@ pub enum GroupError {
     },
     /// A name or address is listed twice.
     #[error("members: `{what}` is listed twice")]
-    Twice {
+    Duplicate {
         /// The name or address.
         what: String,
     },
@@ -127,7 +127,7 @@ pub struct Joiner {
     /// Database or witness, as reported by the member.
     pub kind: String,
     /// The time of its last request.
-    pub heard: Instant,
+    pub last_request: Instant,
 }
 
 /// The sorted, validated member list from the config file.
@@ -152,12 +152,12 @@ impl MemberList {
         for (index, member) in members.iter().enumerate() {
             for other in &members[index + 1..] {
                 if other.name == member.name {
-                    return Err(GroupError::Twice {
+                    return Err(GroupError::Duplicate {
                         what: member.name.to_string(),
                     });
                 }
                 if other.address == member.address {
-                    return Err(GroupError::Twice {
+                    return Err(GroupError::Duplicate {
                         what: member.address.clone(),
                     });
                 }
@@ -193,7 +193,7 @@ impl MemberList {
     }
 
     /// The initial Raft node id of `name`: its 1-based position in the list.
-    pub fn place_of(&self, name: &MemberName) -> Option<u64> {
+    pub fn initial_node_id(&self, name: &MemberName) -> Option<u64> {
         (1..)
             .zip(&self.members)
             .find(|(_, member)| member.name == *name)

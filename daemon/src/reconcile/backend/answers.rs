@@ -12,7 +12,7 @@ use crate::postgres::{ConfigInputs, Postgres};
 use crate::raft::RenewRefused;
 use crate::reconcile::parameters;
 
-use super::{Backend, forwarded};
+use super::{Backend, to_propose_error};
 
 #[async_trait]
 impl PeerBackend for Backend {
@@ -21,13 +21,13 @@ impl PeerBackend for Backend {
             return Vec::new();
         };
         let me = self.me.clone();
-        let task = io_runtime.spawn(async move { tried(&postgres, &me, &settings).await });
+        let task = io_runtime.spawn(async move { validate_locally(&postgres, &me, &settings).await });
         task.await
             .unwrap_or_else(|error| vec![format!("the validation was aborted: {error}")])
     }
 
     async fn report(&self, report: MemberReport) -> Result<MergedView, NotLeader> {
-        self.reports.take(report);
+        self.reports.insert(report);
         self.merged_view().ok_or_else(|| NotLeader {
             leader: self.name_of(self.store.role().borrow().leader),
             why: "this member is not the Raft leader".to_owned(),
@@ -40,7 +40,7 @@ impl PeerBackend for Backend {
                 "{from} is not allowed to propose this command"
             ))));
         }
-        self.propose_here(command).await.map_err(forwarded)
+        self.propose_here(command).await.map_err(to_propose_error)
     }
 
     async fn renew(&self, request: RenewRequest) -> RenewAnswer {
@@ -57,7 +57,7 @@ impl PeerBackend for Backend {
             }
             Err(refused) => refused,
         };
-        self.refused
+        self.renewals_refused
             .fetch_add(1, std::sync::atomic::Ordering::Relaxed);
         let newest = self.store.state().state.epoch();
         let (code, leader) = match refused {
@@ -76,11 +76,11 @@ impl PeerBackend for Backend {
 }
 
 /// The problems that this server finds in `settings`, as a primary or as a standby.
-async fn tried(postgres: &Postgres, me: &MemberName, settings: &Settings) -> Vec<String> {
-    let mut problems = start_only(postgres, settings).await;
+async fn validate_locally(postgres: &Postgres, me: &MemberName, settings: &Settings) -> Vec<String> {
+    let mut problems = restart_only_problems(postgres, settings).await;
     for role in [Role::Primary, Role::Standby] {
         let mut inputs = ConfigInputs::default();
-        parameters::of(me, settings, role).put(&mut inputs);
+        parameters::for_member(me, settings, role).apply_to(&mut inputs);
         let found = postgres.validate_parameters(&inputs).await;
         let mut found = found.unwrap_or_else(|error| vec![error.to_string()]);
         let of_role = match role {
@@ -88,7 +88,7 @@ async fn tried(postgres: &Postgres, me: &MemberName, settings: &Settings) -> Vec
             Role::Standby => &settings.standby_parameters,
         };
         for map in [&settings.parameters, of_role] {
-            let hidden = postgres.validate_hidden(&inputs, map).await;
+            let hidden = postgres.validate_overridden(&inputs, map).await;
             found.extend(hidden.unwrap_or_else(|error| vec![error.to_string()]));
         }
         // A stopped server cannot check the access lines; it does so when they are applied.
@@ -99,7 +99,7 @@ async fn tried(postgres: &Postgres, me: &MemberName, settings: &Settings) -> Vec
             .slots
             .iter()
             .filter(|(_, slot)| **slot != PermanentSlot::Physical);
-        let decode_problem = postgres.cannot_decode(&inputs);
+        let decode_problem = postgres.logical_slot_problem(&inputs);
         found.extend(
             logical.filter_map(|(name, _)| {
                 Some(format!("slots.{name}: {}", decode_problem.as_ref()?))
@@ -115,7 +115,7 @@ async fn tried(postgres: &Postgres, me: &MemberName, settings: &Settings) -> Vec
 }
 
 /// Rejects role-specific parameters that need a restart to change.
-async fn start_only(postgres: &Postgres, settings: &Settings) -> Vec<String> {
+async fn restart_only_problems(postgres: &Postgres, settings: &Settings) -> Vec<String> {
     let maps = [
         ("primary", &settings.primary_parameters),
         ("standby", &settings.standby_parameters),
@@ -124,7 +124,7 @@ async fn start_only(postgres: &Postgres, settings: &Settings) -> Vec<String> {
     for (role, map) in maps {
         let names: Vec<String> = map.keys().cloned().collect();
         // If this server is not running, another member reports the problem.
-        let found = postgres.need_a_start(&names).await.unwrap_or_default();
+        let found = postgres.restart_only_parameters(&names).await.unwrap_or_default();
         problems.extend(found.into_iter().map(|name| {
             format!(
                 "{role}.parameters.{name}: this parameter requires a restart and cannot \

@@ -29,13 +29,13 @@ pub use reporter::Reporter;
 
 /// How long a proposal waits for a leader to be elected. Longer than any preset's election timeout
 /// (1.6 s in `wan`) and shorter than the callers' timeouts.
-const LEADER_LIMIT: Duration = Duration::from_secs(2);
+const ELECTION_WAIT: Duration = Duration::from_secs(2);
 /// Timeout for one forwarded proposal.
-const FORWARD_LIMIT: Duration = Duration::from_secs(3);
+const FORWARD_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The leader loop's latest results, included in the merged view.
 #[derive(Clone, Debug, Default)]
-pub struct LeaderWords {
+pub struct LeaderStatus {
     /// The current verdicts.
     pub verdicts: Vec<VerdictLine>,
     /// The member that should take over Raft leadership.
@@ -59,15 +59,15 @@ pub struct Backend {
     /// The latest report from each member.
     pub reports: Arc<Reports>,
     /// What this process publishes while it is the leader.
-    pub words: Mutex<LeaderWords>,
+    pub leader_status: Mutex<LeaderStatus>,
     /// Renewals this process refused, for the metrics.
-    pub refused: std::sync::atomic::AtomicU64,
+    pub renewals_refused: std::sync::atomic::AtomicU64,
     /// The local PostgreSQL and the runtime for its I/O; `None` on a witness.
     pub postgres: Option<(Postgres, Handle)>,
 }
 
 /// The leader's name and address.
-struct LeaderAt {
+struct LeaderAddress {
     identity: Identity,
     name: MemberName,
     address: String,
@@ -75,14 +75,14 @@ struct LeaderAt {
 
 impl Backend {
     /// Whether this process believes that it is the ready leader. Advisory only.
-    pub fn leads(&self) -> bool {
+    pub fn is_ready_leader(&self) -> bool {
         let role = self.store.role();
         let role = role.borrow();
         role.is_leader && role.is_ready
     }
 
     /// The last known leader.
-    fn leader(&self) -> Option<LeaderAt> {
+    fn leader(&self) -> Option<LeaderAddress> {
         let applied = self.store.state();
         let identity = applied.state.identity.clone()?;
         let role = self.store.role();
@@ -92,7 +92,7 @@ impl Backend {
         };
         let (name, member) = applied.state.member_of(leader)?;
         let address = known_address.unwrap_or_else(|| member.addresses.peer.clone());
-        Some(LeaderAt {
+        Some(LeaderAddress {
             identity,
             name: name.clone(),
             address,
@@ -115,7 +115,7 @@ impl Backend {
             (role.is_leader && role.is_ready).then_some(role.term)?
         };
         let status = self
-            .words
+            .leader_status
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
             .clone();
@@ -123,7 +123,7 @@ impl Backend {
         Some(MergedView {
             leader: self.me.clone(),
             term,
-            reports: self.reports.seen(),
+            reports: self.reports.with_ages(),
             verdicts: status
                 .verdicts
                 .iter()
@@ -138,8 +138,8 @@ impl Backend {
 
     /// Submits this member's report to the leader, which may be this process, and returns the
     /// merged view.
-    pub async fn tell(&self, report: MemberReport, limit: Duration) -> Option<MergedView> {
-        self.reports.take(report.clone());
+    pub async fn submit_report(&self, report: MemberReport, limit: Duration) -> Option<MergedView> {
+        self.reports.insert(report.clone());
         if let Some(view) = self.merged_view() {
             return Some(view);
         }
@@ -162,10 +162,10 @@ impl Backend {
     pub(super) async fn propose_here(&self, command: Command) -> Result<(), RaftProposeError> {
         let state = Arc::clone(&self.store.state().state);
         if let Err(rejected) =
-            feature::check(command.feature_version(), &state, &self.reports.seen())
+            feature::check(command.feature_version(), &state, &self.reports.with_ages())
         {
             // Only the leader has the reports of all members.
-            return Err(if self.leads() {
+            return Err(if self.is_ready_leader() {
                 RaftProposeError::Rejected(rejected)
             } else {
                 RaftProposeError::NotLeader {
@@ -178,7 +178,7 @@ impl Backend {
     }
 }
 
-fn forwarded(error: RaftProposeError) -> ProposeError {
+fn to_propose_error(error: RaftProposeError) -> ProposeError {
     match error {
         RaftProposeError::Rejected(rejected) => ProposeError::Rejected(rejected),
         RaftProposeError::NotLeader { .. } => {
@@ -192,13 +192,13 @@ fn forwarded(error: RaftProposeError) -> ProposeError {
 #[async_trait]
 impl Propose for Backend {
     async fn propose(&self, command: Command) -> Result<(), ProposeError> {
-        let deadline = Instant::now() + LEADER_LIMIT;
+        let deadline = Instant::now() + ELECTION_WAIT;
         let mut role = self.store.role();
         let leader = loop {
             role.borrow_and_update();
             match self.propose_here(command.clone()).await {
                 Err(RaftProposeError::NotLeader { .. }) => {}
-                other => return other.map_err(forwarded),
+                other => return other.map_err(to_propose_error),
             }
             if let Some(leader) = self.leader().filter(|leader| leader.name != self.me) {
                 break leader;
@@ -216,6 +216,6 @@ impl Propose for Backend {
             name: &leader.name,
             address: &leader.address,
         };
-        self.peers.propose(target, &command, FORWARD_LIMIT).await
+        self.peers.propose(target, &command, FORWARD_TIMEOUT).await
     }
 }

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_core::model::view::Seen;
+use cluster_core::model::view::ReceivedReport;
 use cluster_core::model::{MemberName, MemberReport};
 use tokio::sync::watch;
 
 use crate::exchange::MergedView;
 use crate::lease::now;
-use crate::reconcile::member_loop::Looked;
+use crate::reconcile::member_loop::LoopStatus;
 
 use super::Backend;
 
@@ -22,11 +22,11 @@ pub struct Reporter {
     /// The member loop's reports.
     pub own: watch::Receiver<Option<MemberReport>>,
     /// When the member loop last ran. Nothing is sent while it is stalled.
-    pub looked: watch::Receiver<Looked>,
+    pub loop_status: watch::Receiver<LoopStatus>,
     /// The member loop counts as stalled when it has not run for this long.
-    pub stands_still_after: Duration,
+    pub stalled_after: Duration,
     /// Receives the merged reports.
-    pub merged: watch::Sender<Arc<BTreeMap<MemberName, Seen>>>,
+    pub merged: watch::Sender<Arc<BTreeMap<MemberName, ReceivedReport>>>,
     /// Receives the complete merged view.
     pub view: watch::Sender<Option<Arc<MergedView>>>,
     /// Set once, when this member has applied everything that the leader had at first contact.
@@ -36,7 +36,7 @@ pub struct Reporter {
 }
 
 /// Minimum interval between unchanged reports; slightly below the member loop's idle interval.
-const REPORT_EVERY: Duration = Duration::from_millis(190);
+const REPORT_INTERVAL: Duration = Duration::from_millis(190);
 
 impl Reporter {
     /// Runs until `shutdown`.
@@ -59,21 +59,21 @@ impl Reporter {
             };
             let has_changed = sent
                 .as_ref()
-                .is_none_or(|before| cluster_core::decide::pace::is_news(before, &report));
+                .is_none_or(|before| cluster_core::decide::pace::is_significant_change(before, &report));
             let now = tokio::time::Instant::now();
             if !has_changed && now < due {
                 repeat_at = due;
                 continue;
             }
-            (due, repeat_at) = (now + REPORT_EVERY, now + self.limit);
-            if self.stands_still() {
+            (due, repeat_at) = (now + REPORT_INTERVAL, now + self.limit);
+            if self.is_loop_stalled() {
                 continue;
             }
-            let answer = self.backend.tell(report.clone(), self.limit).await;
+            let answer = self.backend.submit_report(report.clone(), self.limit).await;
             let Some(view) = answer else {
                 // Retry soon: a new leader may have been elected.
                 sent = None;
-                due = tokio::time::Instant::now() + REPORT_EVERY / 2;
+                due = tokio::time::Instant::now() + REPORT_INTERVAL / 2;
                 repeat_at = due;
                 continue;
             };
@@ -99,8 +99,8 @@ impl Reporter {
     }
 
     /// A stalled loop's old report must not be sent, because the leader would treat it as fresh.
-    fn stands_still(&self) -> bool {
-        let looked_at = self.looked.borrow().looked_at;
-        looked_at.is_some_and(|at| now().since(at) > self.stands_still_after)
+    fn is_loop_stalled(&self) -> bool {
+        let looked_at = self.loop_status.borrow().ran_at;
+        looked_at.is_some_and(|at| now().since(at) > self.stalled_after)
     }
 }

@@ -7,25 +7,25 @@ use cluster_core::model::state::Identity;
 use cluster_core::model::{MemberName, Settings};
 use futures_util::future::join_all;
 
-use crate::board::{Tried, TrySettings};
+use crate::board::{SettingsValidation, ValidateSettings};
 use crate::exchange::PeerBackend;
 use crate::peers::Target;
 
 use super::Backend;
 
 /// Timeout for one member, whose PostgreSQL parses the parameters twice.
-const TRY_LIMIT: Duration = Duration::from_secs(10);
+const VALIDATION_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[async_trait]
-impl TrySettings for Backend {
-    async fn try_settings(&self, settings: &Settings) -> Tried {
-        let mut validation = Tried::default();
+impl ValidateSettings for Backend {
+    async fn validate_settings(&self, settings: &Settings) -> SettingsValidation {
+        let mut validation = SettingsValidation::default();
         let Some((identity, others)) = self.other_databases() else {
             return validation;
         };
         let calls = others
             .iter()
-            .map(|other| self.try_at(&identity, other, settings));
+            .map(|other| self.validate_on(&identity, other, settings));
         let own = PeerBackend::try_parameters(self, settings.clone());
         let (own, answers) = tokio::join!(own, join_all(calls));
         let all = answers.into_iter().zip(&others);
@@ -38,7 +38,7 @@ impl TrySettings for Backend {
                     }
                 }
                 Err(error) => validation
-                    .not_tried
+                    .unchecked
                     .push(format!("not validated on {name}: {error}")),
             }
         }
@@ -57,7 +57,7 @@ impl Backend {
         Some((identity, others.collect()))
     }
 
-    async fn try_at(
+    async fn validate_on(
         &self,
         identity: &Identity,
         (name, address): &(MemberName, String),
@@ -68,7 +68,7 @@ impl Backend {
             name,
             address,
         };
-        let answer = self.peers.try_parameters(target, settings, TRY_LIMIT).await;
+        let answer = self.peers.try_parameters(target, settings, VALIDATION_TIMEOUT).await;
         answer.map_err(|error| error.to_string())
     }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use cluster_core::model::ids::RequestId;
-use cluster_core::model::lease::{LeaderVote, Moment};
+use cluster_core::model::lease::{LeaderVote, BootTime};
 use cluster_core::model::request::Step;
 use cluster_core::model::{ClusterState, Epoch, MemberName, Phase};
 use tokio::task::JoinHandle;
@@ -13,27 +13,27 @@ use crate::board::VerdictLine;
 use crate::lease::now;
 
 /// Grants within this window count towards the flapping limit.
-const GRANTS_WITHIN: Duration = Duration::from_secs(600);
+const FLAPPING_WINDOW: Duration = Duration::from_secs(600);
 
 /// State kept for the duration of one leadership.
-pub(super) struct Memory {
+pub(super) struct LeaderMemory {
     pub(super) vote: Option<LeaderVote>,
-    pub(super) leading_since: Moment,
-    pub(super) ended: Option<(Epoch, Moment)>,
-    pub(super) requests: BTreeMap<RequestId, (Step, Moment)>,
-    pub(super) elect_asked: Option<(MemberName, Moment)>,
-    pub(super) grants: Vec<Moment>,
+    pub(super) leading_since: BootTime,
+    pub(super) ended: Option<(Epoch, BootTime)>,
+    pub(super) requests: BTreeMap<RequestId, (Step, BootTime)>,
+    pub(super) elect_asked: Option<(MemberName, BootTime)>,
+    pub(super) grants: Vec<BootTime>,
     pub(super) newest_grant: Epoch,
     /// The granter's credited time when the changed lease was first seen.
     pub(super) lease_changed: Option<Duration>,
     pub(super) replacing: Option<JoinHandle<()>>,
     pub(super) verdict: Option<VerdictLine>,
-    pub(super) failover_began: Option<Moment>,
+    pub(super) failover_began: Option<BootTime>,
 }
 
-impl Memory {
-    pub(super) fn new() -> Memory {
-        Memory {
+impl LeaderMemory {
+    pub(super) fn new() -> LeaderMemory {
+        LeaderMemory {
             vote: None,
             leading_since: now(),
             ended: None,
@@ -49,10 +49,10 @@ impl Memory {
     }
 }
 
-impl Memory {
+impl LeaderMemory {
     /// Records when this leader first saw each change of state; `stamp` is the granter's credited
     /// time.
-    pub(super) fn learn(&mut self, state: &ClusterState, stamp: Duration) {
+    pub(super) fn update(&mut self, state: &ClusterState, stamp: Duration) {
         let at = now();
         let ended = state
             .reign
@@ -94,7 +94,7 @@ impl Memory {
             }
             self.newest_grant = state.epoch();
         }
-        self.grants.retain(|grant| at.since(*grant) < GRANTS_WITHIN);
+        self.grants.retain(|grant| at.since(*grant) < FLAPPING_WINDOW);
         self.lease_changed = match (state.previous_lease, self.lease_changed) {
             (Some(_), None) => Some(stamp),
             (Some(_), known) => known,

@@ -12,8 +12,8 @@ use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use cluster_core::change::Command;
-use cluster_core::change::command::Founder;
-use cluster_core::decide::pace::leader_may_rest;
+use cluster_core::change::command::InitialMember;
+use cluster_core::decide::pace::leader_may_idle;
 use cluster_core::decide::{RuleVerdict, Verdict, VoterChange};
 use cluster_core::model::ids::ClusterId;
 use cluster_core::model::lease::LeaderVote;
@@ -30,25 +30,25 @@ use crate::coalesced;
 use crate::lease::now;
 use crate::raft::{ClusterStore, ProposeError};
 
-use memory::Memory;
+use memory::LeaderMemory;
 
 /// Interval when nothing is happening; shortened when the primary is about to be considered lost.
-const CALM: Duration = Duration::from_millis(250);
+const NORMAL_INTERVAL: Duration = Duration::from_millis(250);
 /// Interval while another member is the leader; winning an election wakes the loop.
-const IDLE: Duration = Duration::from_secs(1);
+const FOLLOWER_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval during a switchover or failover. Reports also wake the loop, as does the expiry of a
 /// lease.
-const BRISK: Duration = Duration::from_millis(20);
+const FAST_INTERVAL: Duration = Duration::from_millis(20);
 /// The shortest interval.
-const SOONEST: Duration = Duration::from_millis(5);
+const MIN_INTERVAL: Duration = Duration::from_millis(5);
 /// Delay after a failed proposal.
-const AFTER_FAILURE: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Timeout for replacing a voter, including its catch-up.
-const REPLACE_LIMIT: Duration = Duration::from_secs(120);
+const REPLACE_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The initial cluster definition from the configuration file.
 #[derive(Clone, Debug)]
-pub struct Founding {
+pub struct InitialCluster {
     /// The cluster name.
     pub cluster: ClusterName,
     /// The initial settings.
@@ -58,7 +58,7 @@ pub struct Founding {
 }
 
 /// The leader loop.
-pub struct ClusterLoop {
+pub struct LeaderLoop {
     /// This member's Raft node id.
     pub me: NodeId,
     /// The replicated cluster state.
@@ -66,13 +66,13 @@ pub struct ClusterLoop {
     /// Provides the members' reports and publishes the leader's status.
     pub backend: Arc<Backend>,
     /// Used for the first log entry.
-    pub founding: Founding,
+    pub initial_cluster: InitialCluster,
 }
 
-impl ClusterLoop {
+impl LeaderLoop {
     /// Runs until `shutdown`.
     pub async fn run(self, mut shutdown: watch::Receiver<bool>) {
-        let mut memory = Memory::new();
+        let mut memory = LeaderMemory::new();
         let mut state = self.store.watch();
         let mut role = self.store.role();
         let reports = Arc::clone(&self.backend.reports);
@@ -82,30 +82,30 @@ impl ClusterLoop {
                 _ = shutdown.wait_for(|stop| *stop) => return,
                 _ = state.changed() => {}
                 _ = role.changed() => {}
-                () = reports.news() => {}
+                () = reports.changed() => {}
                 () = sleep_until(next) => {}
             }
-            let delay = self.turn(&mut memory).await;
+            let delay = self.iterate(&mut memory).await;
             next = coalesced::after(delay);
         }
     }
 
-    async fn turn(&self, memory: &mut Memory) -> Duration {
+    async fn iterate(&self, memory: &mut LeaderMemory) -> Duration {
         let leading = {
             let role = self.store.role();
             let role = role.borrow();
             role.vote.filter(|_| role.is_leader && role.is_ready)
         };
         let Some(vote) = leading else {
-            self.step_back(memory);
-            return IDLE;
+            self.clear_leadership(memory);
+            return FOLLOWER_INTERVAL;
         };
         if memory.vote != Some(vote) {
             let grants = std::mem::take(&mut memory.grants);
-            *memory = Memory {
+            *memory = LeaderMemory {
                 vote: Some(vote),
                 grants,
-                ..Memory::new()
+                ..LeaderMemory::new()
             };
             tracing::info!(term = vote.term, "became the Raft leader");
         }
@@ -113,25 +113,25 @@ impl ClusterLoop {
         if state.identity.is_none() {
             return self.form().await;
         }
-        memory.learn(&state, self.store.granter(|granter, _| granter.stamp()));
-        self.count_failovers(memory, &state);
-        let (verdict, summary) = self.judge_and_summarize(memory, &state);
-        self.note(memory, &summary);
+        memory.update(&state, self.store.granter(|granter, _| granter.stamp()));
+        self.track_failover(memory, &state);
+        let (verdict, summary) = self.decide_and_summarize(memory, &state);
+        self.publish_verdict(memory, &summary);
         if !is_action(&verdict, memory) {
-            return if leader_may_rest(&state) {
+            return if leader_may_idle(&state) {
                 self.until_suspect(&state)
             } else {
-                self.until_waited_out()
+                self.until_lease_expiry()
             };
         }
         // The verdict may rest on stale state: confirm leadership with a quorum, then decide again.
         if !self.confirm(vote).await {
-            return AFTER_FAILURE;
+            return RETRY_DELAY;
         }
         let state = self.store.state().state.clone();
-        memory.learn(&state, self.store.granter(|granter, _| granter.stamp()));
-        let verdict = self.judge(memory, &state);
-        self.carry_out(memory, verdict).await
+        memory.update(&state, self.store.granter(|granter, _| granter.stamp()));
+        let verdict = self.decide(memory, &state);
+        self.execute(memory, verdict).await
     }
 
     /// Time until the primary, if it stays silent, is considered lost.
@@ -139,23 +139,23 @@ impl ClusterLoop {
         let suspect_after = state.settings.times().suspect_after();
         let silent_for = self.store.granter(|granter, _| granter.base_age());
         match suspect_after.checked_sub(silent_for) {
-            Some(left) => (left + Duration::from_millis(1)).clamp(SOONEST, CALM),
+            Some(left) => (left + Duration::from_millis(1)).clamp(MIN_INTERVAL, NORMAL_INTERVAL),
             // It is already considered lost and the verdict is still to wait, so poll at a moderate
             // rate.
-            None => CALM / 4,
+            None => NORMAL_INTERVAL / 4,
         }
     }
 
     /// Time until the next iteration, shortened to wake exactly when the previous holder's lease
     /// expires.
-    fn until_waited_out(&self) -> Duration {
+    fn until_lease_expiry(&self) -> Duration {
         match self.store.granter(|granter, _| granter.wait_left()) {
-            Duration::ZERO => BRISK,
-            left => (left + Duration::from_millis(1)).min(BRISK),
+            Duration::ZERO => FAST_INTERVAL,
+            left => (left + Duration::from_millis(1)).min(FAST_INTERVAL),
         }
     }
 
-    fn step_back(&self, memory: &mut Memory) {
+    fn clear_leadership(&self, memory: &mut LeaderMemory) {
         if memory.vote.take().is_some() {
             tracing::info!("no longer the Raft leader");
             if let Some(task) = memory.replacing.take() {
@@ -163,7 +163,7 @@ impl ClusterLoop {
             }
             let mut status = self
                 .backend
-                .words
+                .leader_status
                 .lock()
                 .unwrap_or_else(PoisonError::into_inner);
             status.verdicts.clear();
@@ -187,11 +187,11 @@ impl ClusterLoop {
     async fn form(&self) -> Duration {
         let identity = self.store.identity();
         let members = self
-            .founding
+            .initial_cluster
             .members
             .iter()
             .zip(1..)
-            .map(|((name, kind, peer), node)| Founder {
+            .map(|((name, kind, peer), node)| InitialMember {
                 name: name.clone(),
                 node: NodeId(node),
                 kind: *kind,
@@ -201,59 +201,59 @@ impl ClusterLoop {
         let form = Command::Form {
             identity: Identity {
                 id: ClusterId(identity.cluster_id.clone()),
-                name: self.founding.cluster.clone(),
+                name: self.initial_cluster.cluster.clone(),
                 generation: Generation(identity.generation),
             },
             members,
-            settings: Box::new(self.founding.settings.clone()),
+            settings: Box::new(self.initial_cluster.settings.clone()),
         };
         match self.store.propose(form).await {
             Ok(_) => Duration::ZERO,
             Err(error) => {
                 tracing::warn!(%error, "could not write the first Raft log entry");
-                AFTER_FAILURE
+                RETRY_DELAY
             }
         }
     }
 
-    async fn carry_out(&self, memory: &mut Memory, verdict: RuleVerdict) -> Duration {
+    async fn execute(&self, memory: &mut LeaderMemory, verdict: RuleVerdict) -> Duration {
         match verdict.verdict {
-            Verdict::Pass | Verdict::Wait(_) => BRISK,
+            Verdict::Pass | Verdict::Wait(_) => FAST_INTERVAL,
             Verdict::Propose(command, reason) => {
                 tracing::info!(rule = verdict.rule, reason = reason.code(), "{reason}");
                 match self.backend.propose_here(*command).await {
                     Ok(()) => Duration::ZERO,
                     Err(ProposeError::Rejected(why)) => {
                         tracing::warn!(rule = verdict.rule, %why, "the proposal was rejected");
-                        AFTER_FAILURE
+                        RETRY_DELAY
                     }
                     Err(error) => {
                         tracing::warn!(rule = verdict.rule, %error, "the proposal failed");
-                        AFTER_FAILURE
+                        RETRY_DELAY
                     }
                 }
             }
             Verdict::Voters(change, reason) => {
                 self.change_voters(memory, &change, &reason.to_string());
-                BRISK
+                FAST_INTERVAL
             }
             Verdict::Elect(member, reason) => {
                 tracing::info!(reason = reason.code(), "{reason}");
                 let mut status = self
                     .backend
-                    .words
+                    .leader_status
                     .lock()
                     .unwrap_or_else(PoisonError::into_inner);
                 status.asked_to_lead = Some(member.clone());
                 memory.elect_asked = Some((member, now()));
-                CALM
+                NORMAL_INTERVAL
             }
         }
     }
 
     /// Starts one task that adds the learner, waits for it to catch up and swaps the voters. Later
     /// iterations observe its progress.
-    fn change_voters(&self, memory: &mut Memory, change: &VoterChange, why: &str) {
+    fn change_voters(&self, memory: &mut LeaderMemory, change: &VoterChange, why: &str) {
         if memory
             .replacing
             .as_ref()
@@ -266,7 +266,7 @@ impl ClusterLoop {
             | VoterChange::Swap { new: node, .. }
             | VoterChange::Add(node) => *node,
             VoterChange::Remove(node) => {
-                memory.replacing = Some(self.retire(*node, why));
+                memory.replacing = Some(self.spawn_voter_removal(*node, why));
                 return;
             }
         };
@@ -283,7 +283,7 @@ impl ClusterLoop {
         tracing::info!(member = %name, "{why}");
         let store = self.store.clone();
         memory.replacing = Some(tokio::spawn(async move {
-            match store.let_in(&name, &peer, old, new, REPLACE_LIMIT).await {
+            match store.admit_node(&name, &peer, old, new, REPLACE_TIMEOUT).await {
                 Ok(()) => {
                     tracing::info!(member = %name, "member is now a Raft voter with node id {new}")
                 }
@@ -297,12 +297,12 @@ impl ClusterLoop {
     }
 }
 
-impl ClusterLoop {
-    fn retire(&self, node: NodeId, why: &str) -> JoinHandle<()> {
+impl LeaderLoop {
+    fn spawn_voter_removal(&self, node: NodeId, why: &str) -> JoinHandle<()> {
         tracing::info!("{why}");
         let store = self.store.clone();
         tokio::spawn(async move {
-            if let Err(error) = store.remove_voter(node, REPLACE_LIMIT).await {
+            if let Err(error) = store.remove_voter(node, REPLACE_TIMEOUT).await {
                 tracing::warn!(%node, %error, "could not remove the node from the Raft group; will retry");
                 // Limit the retry rate; the next iteration tries again.
                 tokio::time::sleep(Duration::from_secs(1)).await;
@@ -311,7 +311,7 @@ impl ClusterLoop {
     }
 }
 
-fn is_action(verdict: &RuleVerdict, memory: &Memory) -> bool {
+fn is_action(verdict: &RuleVerdict, memory: &LeaderMemory) -> bool {
     match verdict.verdict {
         Verdict::Pass | Verdict::Wait(_) => false,
         Verdict::Voters(..) => memory

@@ -6,38 +6,38 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use cluster_core::decide::cluster::summarize;
 use cluster_core::decide::{RuleVerdict, decide_cluster};
-use cluster_core::model::view::{ClusterView, Seen};
+use cluster_core::model::view::{ClusterView, ReceivedReport};
 use cluster_core::model::{ClusterState, MemberName, NodeId};
 
 use crate::lease::now;
 
-use super::ClusterLoop;
-use super::memory::Memory;
+use super::LeaderLoop;
+use super::memory::LeaderMemory;
 
-impl ClusterLoop {
-    pub(super) fn judge(&self, memory: &Memory, state: &Arc<ClusterState>) -> RuleVerdict {
-        let reports = self.backend.reports.seen();
-        self.view(memory, state, &reports, decide_cluster)
+impl LeaderLoop {
+    pub(super) fn decide(&self, memory: &LeaderMemory, state: &Arc<ClusterState>) -> RuleVerdict {
+        let reports = self.backend.reports.with_ages();
+        self.with_view(memory, state, &reports, decide_cluster)
     }
 
     /// Returns the verdict to act on and the verdict to report.
-    pub(super) fn judge_and_summarize(
+    pub(super) fn decide_and_summarize(
         &self,
-        memory: &Memory,
+        memory: &LeaderMemory,
         state: &Arc<ClusterState>,
     ) -> (RuleVerdict, RuleVerdict) {
-        let reports = self.backend.reports.seen();
-        self.view(memory, state, &reports, |view| {
+        let reports = self.backend.reports.with_ages();
+        self.with_view(memory, state, &reports, |view| {
             (decide_cluster(view), summarize(view))
         })
     }
 
     /// Builds a view and passes it to `query`. The lease facts are read in one critical section.
-    fn view<T>(
+    fn with_view<T>(
         &self,
-        memory: &Memory,
+        memory: &LeaderMemory,
         state: &Arc<ClusterState>,
-        reports: &BTreeMap<MemberName, Seen>,
+        reports: &BTreeMap<MemberName, ReceivedReport>,
         query: impl FnOnce(&ClusterView) -> T,
     ) -> T {
         let at = now();
@@ -48,7 +48,7 @@ impl ClusterLoop {
             .map(|(id, (_, since))| (id.clone(), at.since(*since)))
             .collect();
         let recent: Vec<Duration> = memory.grants.iter().map(|grant| at.since(*grant)).collect();
-        let facts = self.store.granter(|granter, _| Facts {
+        let facts = self.store.granter(|granter, _| LeaseFacts {
             base_age: granter.base_age(),
             grant_age: granter.grant_age(),
             lease_waited_out: granter.lease_waited_out(),
@@ -83,7 +83,7 @@ impl ClusterLoop {
     }
 }
 
-struct Facts {
+struct LeaseFacts {
     base_age: Duration,
     grant_age: Option<Duration>,
     lease_waited_out: bool,

@@ -10,12 +10,12 @@ use cluster_core::model::{ClusterState, Epoch, RequestKind};
 use crate::board::VerdictLine;
 use crate::lease::now;
 
-use super::ClusterLoop;
-use super::memory::Memory;
+use super::LeaderLoop;
+use super::memory::LeaderMemory;
 
-impl ClusterLoop {
+impl LeaderLoop {
     /// Publishes a verdict, and logs it if it has changed.
-    pub(super) fn note(&self, memory: &mut Memory, verdict: &RuleVerdict) {
+    pub(super) fn publish_verdict(&self, memory: &mut LeaderMemory, verdict: &RuleVerdict) {
         let reason = verdict.reason();
         let (code, text) = (reason.code(), reason.to_string());
         let is_same = memory
@@ -38,7 +38,7 @@ impl ClusterLoop {
         memory.verdict = Some(line.clone());
         let mut status = self
             .backend
-            .words
+            .leader_status
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
         status.verdicts = vec![line];
@@ -55,7 +55,7 @@ impl ClusterLoop {
 
     /// Logs and times each change of primary, from `Revoke` or `Release` to `Activate`, as seen by
     /// this leader.
-    pub(super) fn count_failovers(&self, memory: &mut Memory, state: &ClusterState) {
+    pub(super) fn track_failover(&self, memory: &mut LeaderMemory, state: &ClusterState) {
         let is_open = state
             .granted()
             .is_some_and(|epoch_state| epoch_state.is_activated);
@@ -86,7 +86,7 @@ impl ClusterLoop {
                 );
                 let mut status = self
                     .backend
-                    .words
+                    .leader_status
                     .lock()
                     .unwrap_or_else(PoisonError::into_inner);
                 status.last_failover = Some(took);

@@ -6,19 +6,19 @@ use cluster_core::model::check::CheckResult;
 
 use crate::coalesced::interval;
 use crate::postgres::parameters::LastPassed;
-use crate::reconcile::probes::Chores;
+use crate::reconcile::probes::BackgroundTasks;
 use crate::telemetry;
 
 use super::role;
 
-const EVERY: Duration = Duration::from_secs(5);
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// A problem must still exist after this time: a file may have been read while it was being replaced.
 const CONFIRM_AFTER: Duration = Duration::from_millis(500);
 
-impl Chores {
+impl BackgroundTasks {
     pub(super) async fn check_startable(self) {
         let mut last = LastPassed::default();
-        let mut tick = interval(EVERY);
+        let mut tick = interval(CHECK_INTERVAL);
         loop {
             tick.tick().await;
             let mut result = self.startable(&mut last).await;
@@ -32,7 +32,7 @@ impl Chores {
 
     async fn startable(&self, last: &mut LastPassed) -> Option<CheckResult> {
         // A server that is down reports the error of its real start.
-        role(&self.seen.borrow())?;
+        role(&self.postgres_status.borrow())?;
         match self.postgres.restart_problem(last).await {
             Ok(None) => Some(CheckResult::Passed),
             Ok(Some(problem)) => Some(CheckResult::failed(
@@ -48,7 +48,7 @@ impl Chores {
 
     /// Periodic, because a tablespace can be created on a new file system at any time.
     pub(super) async fn check_data_directory(self) {
-        let mut tick = interval(EVERY);
+        let mut tick = interval(CHECK_INTERVAL);
         loop {
             tick.tick().await;
             let postgres = self.postgres.clone();

@@ -11,15 +11,15 @@ use tokio::time::timeout;
 
 use crate::postgres::Error;
 use crate::reconcile::neighbours::member_addresses;
-use crate::reconcile::probes::Chores;
+use crate::reconcile::probes::BackgroundTasks;
 
 use super::role;
 
-const EVERY: Duration = Duration::from_secs(2);
+const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
 /// Long enough for the resolver to try a second name server.
 const LOOKUP_LIMIT: Duration = Duration::from_secs(12);
 
-impl Chores {
+impl BackgroundTasks {
     pub(super) async fn follow_host_names(mut self) {
         let mut needs_reload = false;
         loop {
@@ -38,7 +38,7 @@ impl Chores {
             let pause = if names.is_empty() {
                 Duration::MAX
             } else {
-                EVERY
+                REFRESH_INTERVAL
             };
             if let Ok(Err(_closed)) = timeout(pause, self.state.changed()).await {
                 return;
@@ -61,7 +61,7 @@ impl Chores {
             }
         }
         *needs_reload |= self.postgres.record_addresses(resolved).await?;
-        if *needs_reload && role(&self.seen.borrow()).is_some() {
+        if *needs_reload && role(&self.postgres_status.borrow()).is_some() {
             self.postgres.edit_config(|_| {}).await?;
             *needs_reload = false;
         }

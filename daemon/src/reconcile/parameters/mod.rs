@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_core::model::member::Refusal;
+use cluster_core::model::member::ParameterRefusal;
 use cluster_core::model::settings::{Role, Settings};
 use cluster_core::model::{ClusterState, MemberName, PostgresStatus};
 use tokio::time::{sleep, timeout};
@@ -16,18 +16,18 @@ use tokio::time::{sleep, timeout};
 use crate::postgres::{AccessLines, ConfigInputs};
 
 use super::neighbours::member_addresses;
-use super::probes::Chores;
+use super::probes::BackgroundTasks;
 
 /// Delay before retrying after a failure.
-const EVERY: Duration = Duration::from_secs(5);
+const RETRY_DELAY: Duration = Duration::from_secs(5);
 /// Interval for querying pending restarts; a newly started postmaster is queried immediately.
-const ASK_EVERY: Duration = Duration::from_secs(5);
+const PENDING_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// Delay between writing a change and querying pending restarts.
-const SETTLE: Duration = Duration::from_millis(200);
+const SETTLE_DELAY: Duration = Duration::from_millis(200);
 
 /// The part of a server's configuration that comes from the cluster settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct FromSettings {
+pub struct ServerSettings {
     parameters: BTreeMap<String, String>,
     member_parameters: BTreeMap<String, String>,
     access: AccessLines,
@@ -35,8 +35,8 @@ pub struct FromSettings {
 }
 
 /// The configuration that the settings give member `me` in `role`.
-pub fn of(me: &MemberName, settings: &Settings, role: Role) -> FromSettings {
-    FromSettings {
+pub fn for_member(me: &MemberName, settings: &Settings, role: Role) -> ServerSettings {
+    ServerSettings {
         parameters: settings.parameters_of(role),
         member_parameters: settings.parameters_of_member(me),
         access: AccessLines {
@@ -53,20 +53,20 @@ pub fn start_inputs(me: &MemberName, state: &ClusterState) -> ConfigInputs {
         members: member_addresses(me, state),
         ..ConfigInputs::default()
     };
-    of(me, &state.settings, Role::Standby).put(&mut inputs);
+    for_member(me, &state.settings, Role::Standby).apply_to(&mut inputs);
     inputs
 }
 
-impl FromSettings {
+impl ServerSettings {
     /// Copies these values into the inputs of the configuration files.
-    pub fn put(&self, inputs: &mut ConfigInputs) {
+    pub fn apply_to(&self, inputs: &mut ConfigInputs) {
         inputs.parameters = self.parameters.clone();
         inputs.member_parameters = self.member_parameters.clone();
         inputs.access = self.access.clone();
         inputs.keeps_sessions = self.keeps_sessions;
     }
 
-    fn is_in(&self, inputs: &ConfigInputs) -> bool {
+    fn is_applied(&self, inputs: &ConfigInputs) -> bool {
         inputs.parameters == self.parameters
             && inputs.member_parameters == self.member_parameters
             && inputs.access == self.access
@@ -85,7 +85,7 @@ fn role(status: &PostgresStatus) -> Option<(Role, u64)> {
 
 /// Removes role-specific parameters from a refusal: they never need a restart, so they cannot have
 /// prevented a start.
-fn without_roles(mut refusal: Refusal, settings: &Settings) -> Option<Refusal> {
+fn without_roles(mut refusal: ParameterRefusal, settings: &Settings) -> Option<ParameterRefusal> {
     let of_roles = [&settings.primary_parameters, &settings.standby_parameters];
     let is_of_role = |name: &String| of_roles.iter().any(|map| map.contains_key(name));
     refusal
@@ -94,7 +94,7 @@ fn without_roles(mut refusal: Refusal, settings: &Settings) -> Option<Refusal> {
     (!refusal.parameters.is_empty()).then_some(refusal)
 }
 
-impl Chores {
+impl BackgroundTasks {
     /// Applies the settings to the running server whenever they or its role change.
     pub(super) async fn follow_settings(mut self) {
         tokio::spawn(self.clone().follow_host_names());
@@ -103,16 +103,16 @@ impl Chores {
         let mut is_compared = false;
         loop {
             self.state.borrow_and_update();
-            let before = role(&self.seen.borrow()).map(|(role, _)| role);
+            let before = role(&self.postgres_status.borrow()).map(|(role, _)| role);
             let outcome = self.follow_once(&mut is_compared).await;
             if let Err(error) = &outcome {
                 tracing::warn!(%error, "could not apply the cluster settings to PostgreSQL");
-                sleep(EVERY).await;
+                sleep(RETRY_DELAY).await;
                 continue;
             }
             let is_closed = tokio::select! {
                 changed = self.state.changed() => changed.is_err(),
-                changed = self.seen.wait_for(|seen| role(seen).map(|(role, _)| role) != before) => {
+                changed = self.postgres_status.wait_for(|seen| role(seen).map(|(role, _)| role) != before) => {
                     changed.is_err()
                 }
             };
@@ -125,7 +125,7 @@ impl Chores {
     /// Applies the settings if they differ. The first time, also compares the member's own
     /// configuration file, which may have changed.
     async fn follow_once(&self, is_compared: &mut bool) -> Result<(), crate::postgres::Error> {
-        let Some((role, _)) = role(&self.seen.borrow()) else {
+        let Some((role, _)) = role(&self.postgres_status.borrow()) else {
             return Ok(());
         };
         let state = Arc::clone(&self.state.borrow().state);
@@ -133,9 +133,9 @@ impl Chores {
         if state.identity.is_none() || state.moving_request().is_some() {
             return Ok(());
         }
-        let wanted = of(&self.me, &state.settings, role);
+        let wanted = for_member(&self.me, &state.settings, role);
         let is_current = *is_compared || self.postgres.is_config_current().await;
-        if is_current && wanted.is_in(&self.postgres.inputs()) {
+        if is_current && wanted.is_applied(&self.postgres.inputs()) {
             *is_compared = true;
             return Ok(());
         }
@@ -146,22 +146,22 @@ impl Chores {
             );
         }
         self.postgres
-            .edit_config(|inputs| wanted.put(inputs))
+            .edit_config(|inputs| wanted.apply_to(inputs))
             .await?;
         *is_compared = true;
         tracing::info!("applied the cluster settings and the configuration file to PostgreSQL");
-        self.findings.ask_again();
+        self.findings.invalidate_pending();
         Ok(())
     }
 
     /// Tracks the parameters that are pending a restart and those that prevented a start.
     pub(super) async fn watch_pending(mut self) {
         loop {
-            let invalidated = self.findings.asked_again();
-            let started = role(&self.seen.borrow()).map(|(_, started)| started);
+            let invalidated = self.findings.pending_invalidated();
+            let started = role(&self.postgres_status.borrow()).map(|(_, started)| started);
             let state = Arc::clone(&self.state.borrow().state);
             let mut start = self.postgres.inputs();
-            of(&self.me, &state.settings, Role::Standby).put(&mut start);
+            for_member(&self.me, &state.settings, Role::Standby).apply_to(&mut start);
             let refusal = self.postgres.refusal(&start);
             let refusal = refusal.and_then(|refusal| without_roles(refusal, &state.settings));
             self.findings.set_refusal(refusal);
@@ -180,14 +180,14 @@ impl Chores {
             let restarted = async {
                 let is_other =
                     |seen: &PostgresStatus| role(seen).map(|(_, started_at)| started_at) != started;
-                self.seen.wait_for(is_other).await.map(drop)
+                self.postgres_status.wait_for(is_other).await.map(drop)
             };
             let waited = tokio::select! {
-                waited = timeout(ASK_EVERY, restarted) => waited,
+                waited = timeout(PENDING_CHECK_INTERVAL, restarted) => waited,
                 () = invalidated => Ok(Ok(())),
             };
             match waited {
-                Ok(Ok(())) => sleep(SETTLE).await,
+                Ok(Ok(())) => sleep(SETTLE_DELAY).await,
                 Ok(Err(_)) => return,
                 Err(_elapsed) => {}
             }

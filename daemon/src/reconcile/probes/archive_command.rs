@@ -6,12 +6,12 @@ use cluster_core::model::check::CheckResult;
 
 use crate::coalesced::interval;
 
-use super::Chores;
+use super::BackgroundTasks;
 
 const CHECK: &str = "archive-command";
 const CHECK_EVERY: Duration = Duration::from_secs(5);
 
-impl Chores {
+impl BackgroundTasks {
     /// Runs until the runtime ends.
     pub async fn watch_archive_command(self) {
         let mut tick = interval(CHECK_EVERY);

@@ -10,18 +10,18 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use cluster_core::decide::slots::WalRoom;
+use cluster_core::decide::slots::WalVolumeSpace;
 use cluster_core::model::check::CheckResult;
-use cluster_core::model::collations::{Collations, OfPrimary};
+use cluster_core::model::collations::{Collations, PrimaryCollations};
 use cluster_core::model::integrity::IntegrityReport;
-use cluster_core::model::lease::Moment;
+use cluster_core::model::lease::BootTime;
 use cluster_core::model::member::{
-    ArchiveReport, Health, Pending, Probe, Refusal, RepositoryIdentity,
+    ArchiveReport, Health, PendingRestartReport, Probe, ParameterRefusal, RepositoryIdentity,
 };
 use cluster_core::model::request::Step;
 use cluster_core::model::settings::Mode;
 use cluster_core::model::slots::SlotReport;
-use cluster_core::model::view::Seen;
+use cluster_core::model::view::ReceivedReport;
 use cluster_core::model::{ArchiveAudit, Epoch, MemberName, PostgresStatus};
 use tokio::sync::futures::Notified;
 use tokio::sync::{Notify, watch};
@@ -37,20 +37,20 @@ use super::neighbours::member_addresses;
 
 /// Interval between write probes of the volumes and of a commit. One small write per second is
 /// negligible.
-const PROBE_EVERY: Duration = Duration::from_secs(1);
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// Timeout for one probe.
-const PROBE_LIMIT: Duration = Duration::from_secs(2);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// A volume with fewer free bytes counts as full: two WAL segments of a new cluster.
-const FULL: u64 = 8 << 20;
+const FULL_VOLUME_BYTES: u64 = 8 << 20;
 /// Interval for checking whether member addresses have changed.
-const MEMBERS_EVERY: Duration = Duration::from_secs(2);
+const MEMBER_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// Interval for checking for managed parameters that were overridden.
-const SETTINGS_EVERY: Duration = Duration::from_secs(5);
+const OVERRIDE_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// Timeout for the first checkpoint of an epoch, which competes with other work.
 const CHECKPOINT_LIMIT: Duration = Duration::from_secs(300);
 /// Delay before a new primary's first checkpoint. Clients reconnect within this time, and it is
 /// short because a member that needs a rewind waits for the checkpoint.
-const CLIENTS_FIRST: Duration = Duration::from_secs(1);
+const FIRST_CHECKPOINT_DELAY: Duration = Duration::from_secs(1);
 
 /// The latest results of the background tasks.
 #[derive(Default)]
@@ -67,31 +67,31 @@ pub struct Findings {
 
 #[derive(Default)]
 struct Inner {
-    data: Track,
-    wal: Track,
-    commit: Track,
+    data: ProbeHistory,
+    wal: ProbeHistory,
+    commit: ProbeHistory,
     checkpointed: Epoch,
     free_bytes: Option<u64>,
     commits: CommitFindings,
     strangers_ended: u64,
-    pending: Option<Pending>,
-    refusal: Option<Refusal>,
+    pending: Option<PendingRestartReport>,
+    refusal: Option<ParameterRefusal>,
     slots: Vec<SlotReport>,
     collations: Option<Collations>,
-    of_primary: Option<OfPrimary>,
+    of_primary: Option<PrimaryCollations>,
     checks: BTreeMap<String, CheckResult>,
     repository: Option<RepositoryIdentity>,
     integrity: Option<Box<IntegrityReport>>,
 }
 
 #[derive(Default)]
-struct Track {
-    last_ok: Option<(Moment, Duration)>,
+struct ProbeHistory {
+    last_ok: Option<(BootTime, Duration)>,
     has_failed: bool,
 }
 
-impl Track {
-    fn took<E: std::fmt::Display>(&mut self, what: &str, outcome: Result<Duration, E>) {
+impl ProbeHistory {
+    fn record<E: std::fmt::Display>(&mut self, what: &str, outcome: Result<Duration, E>) {
         match outcome {
             Ok(took) => {
                 self.last_ok = Some((now(), took));
@@ -113,7 +113,7 @@ impl Track {
         Some(Probe {
             last_ok_age_ms: milliseconds(age),
             took_ms: milliseconds(took),
-            is_stuck: age > PROBE_EVERY + PROBE_LIMIT,
+            is_stuck: age > PROBE_INTERVAL + PROBE_TIMEOUT,
             has_failed: self.has_failed,
         })
     }
@@ -205,11 +205,11 @@ impl Findings {
         self.lock().integrity = Some(Box::new(report));
     }
 
-    pub(super) fn set_pending(&self, found: Option<Pending>) {
+    pub(super) fn set_pending(&self, found: Option<PendingRestartReport>) {
         self.lock().pending = found;
     }
 
-    pub(super) fn set_refusal(&self, found: Option<Refusal>) {
+    pub(super) fn set_refusal(&self, found: Option<ParameterRefusal>) {
         self.lock().refusal = found;
     }
 
@@ -221,12 +221,12 @@ impl Findings {
         self.lock().collations.clone()
     }
 
-    pub(super) fn set_collations_of_primary(&self, collations: Option<OfPrimary>) {
+    pub(super) fn set_collations_of_primary(&self, collations: Option<PrimaryCollations>) {
         self.lock().of_primary = collations;
     }
 
     /// The collations of the last primary that reported them.
-    pub(super) fn collations_of_primary(&self) -> Option<OfPrimary> {
+    pub(super) fn collations_of_primary(&self) -> Option<PrimaryCollations> {
         self.lock().of_primary.clone()
     }
 
@@ -235,13 +235,13 @@ impl Findings {
     }
 
     /// Discards the pending restarts after parameters were written, so that they are queried again.
-    pub(super) fn ask_again(&self) {
+    pub(super) fn invalidate_pending(&self) {
         self.lock().pending = None;
         self.written.notify_one();
     }
 
     /// Resolves at the next call of `invalidate_pending`.
-    pub(super) fn asked_again(&self) -> Notified<'_> {
+    pub(super) fn pending_invalidated(&self) -> Notified<'_> {
         self.written.notified()
     }
 
@@ -254,7 +254,7 @@ impl Findings {
         self.lock().commits = found;
     }
 
-    pub(super) fn add_strangers(&self, count: usize) {
+    pub(super) fn count_foreign_walsenders(&self, count: usize) {
         self.lock().strangers_ended += count as u64;
     }
 
@@ -270,47 +270,47 @@ impl Findings {
 
 /// The inputs shared by all background tasks.
 #[derive(Clone)]
-pub struct Chores {
+pub struct BackgroundTasks {
     /// This member's name.
     pub me: MemberName,
     /// The local PostgreSQL.
     pub postgres: Postgres,
     /// Its status as last observed by the member loop.
-    pub seen: watch::Receiver<PostgresStatus>,
+    pub postgres_status: watch::Receiver<PostgresStatus>,
     /// The applied cluster state.
     pub state: watch::Receiver<Arc<AppliedState>>,
     /// The merged reports.
-    pub merged: watch::Receiver<Arc<BTreeMap<MemberName, Seen>>>,
+    pub merged: watch::Receiver<Arc<BTreeMap<MemberName, ReceivedReport>>>,
     /// Receives the results.
     pub findings: Arc<Findings>,
 }
 
-impl Chores {
+impl BackgroundTasks {
     /// Starts all background tasks; they stop with the runtime.
     pub fn start(&self) {
-        self.postgres.remove_doomed();
+        self.postgres.empty_trash();
         tokio::spawn(self.clone().probe_volumes());
         tokio::spawn(self.clone().probe_sql());
         tokio::spawn(self.clone().maintain_session());
         tokio::spawn(self.clone().maintain_roles());
         tokio::spawn(self.clone().check_logins());
-        tokio::spawn(self.clone().keep_slots());
-        tokio::spawn(self.clone().keep_permanent_slots());
+        tokio::spawn(self.clone().maintain_member_slots());
+        tokio::spawn(self.clone().maintain_permanent_slots());
         tokio::spawn(self.clone().admit_members());
         tokio::spawn(self.clone().watch_settings());
         tokio::spawn(self.clone().follow_settings());
         tokio::spawn(self.clone().watch_pending());
         tokio::spawn(self.clone().watch_commits());
         tokio::spawn(self.clone().checkpoint_each_epoch());
-        tokio::spawn(self.clone().make_way());
+        tokio::spawn(self.clone().prioritize_replay());
         tokio::spawn(self.clone().discard_replaced());
     }
 
     async fn probe_volumes(self) {
-        let mut tick = interval(PROBE_EVERY);
+        let mut tick = interval(PROBE_INTERVAL);
         loop {
             tick.tick().await;
-            let outcome = self.postgres.probe_volumes(PROBE_LIMIT).await;
+            let outcome = self.postgres.probe_volumes(PROBE_TIMEOUT).await;
             let free = self.free_bytes().await;
             let mut found = self.findings.lock();
             found.free_bytes = free;
@@ -319,16 +319,16 @@ impl Chores {
                     // The probe overwrites an existing block, which succeeds on a full volume where
                     // PostgreSQL could not extend a file.
                     let data = match free {
-                        Some(free) if free < FULL => Err(format!("only {free} bytes are free")),
+                        Some(free) if free < FULL_VOLUME_BYTES => Err(format!("only {free} bytes are free")),
                         Some(_) | None => Ok(took.data),
                     };
-                    found.data.took("data volume", data);
-                    found.wal.took("WAL volume", Ok::<_, String>(took.wal));
+                    found.data.record("data volume", data);
+                    found.wal.record("WAL volume", Ok::<_, String>(took.wal));
                 }
                 Err(error) => {
                     let text = error.to_string();
-                    found.data.took("data volume", Err(text.clone()));
-                    found.wal.took("WAL volume", Err(text));
+                    found.data.record("data volume", Err(text.clone()));
+                    found.wal.record("WAL volume", Err(text));
                 }
             }
         }
@@ -339,7 +339,7 @@ impl Chores {
     async fn free_bytes(&self) -> Option<u64> {
         let data_dir = self.postgres.options().data_dir.clone();
         let task = tokio::task::spawn_blocking(move || free_bytes(&data_dir));
-        timeout(PROBE_LIMIT, task).await.ok()?.ok()?
+        timeout(PROBE_TIMEOUT, task).await.ok()?.ok()?
     }
 
     /// Whether a switchover or a similar request is open.
@@ -352,10 +352,10 @@ impl Chores {
     /// On the primary, keeps member addresses in `pg_hba.conf` current. Otherwise a member that was
     /// unreachable at promotion, or has moved to another host, could not stream.
     async fn admit_members(self) {
-        let mut tick = interval(MEMBERS_EVERY);
+        let mut tick = interval(MEMBER_CHECK_INTERVAL);
         loop {
             tick.tick().await;
-            if !matches!(*self.seen.borrow(), PostgresStatus::Primary(_)) {
+            if !matches!(*self.postgres_status.borrow(), PostgresStatus::Primary(_)) {
                 continue;
             }
             let state = Arc::clone(&self.state.borrow().state);
@@ -372,17 +372,17 @@ impl Chores {
 
     /// Removes and logs overrides of the parameters that the daemon manages.
     async fn watch_settings(self) {
-        let mut tick = interval(SETTINGS_EVERY);
+        let mut tick = interval(OVERRIDE_CHECK_INTERVAL);
         loop {
             tick.tick().await;
             let is_up = matches!(
-                *self.seen.borrow(),
+                *self.postgres_status.borrow(),
                 PostgresStatus::Primary(_) | PostgresStatus::Standby(_)
             );
             if !is_up {
                 continue;
             }
-            match self.postgres.take_foreign_settings().await {
+            match self.postgres.remove_foreign_settings().await {
                 Ok(names) if !names.is_empty() => {
                     tracing::warn!(
                         names = names.join(", "),
@@ -399,7 +399,7 @@ impl Chores {
 
     /// Raises the priority of WAL replay when a switchover to this member starts, before the outage
     /// begins.
-    async fn make_way(mut self) {
+    async fn prioritize_replay(mut self) {
         let mut handled = None;
         while self.state.changed().await.is_ok() {
             let state = Arc::clone(&self.state.borrow_and_update().state);
@@ -410,7 +410,7 @@ impl Chores {
                 continue;
             };
             if handled.replace(id.clone()) != Some(id)
-                && let Err(error) = self.postgres.hasten_replay().await
+                && let Err(error) = self.postgres.prioritize_replay().await
             {
                 tracing::debug!(%error, "could not raise the priority of WAL replay");
             }
@@ -425,7 +425,7 @@ impl Chores {
             if let Some(epoch) = epoch.filter(|epoch| *epoch > self.findings.checkpointed()) {
                 // The checkpoint is immediate and would compete for the disk with reconnecting
                 // clients.
-                sleep(CLIENTS_FIRST).await;
+                sleep(FIRST_CHECKPOINT_DELAY).await;
                 match self.postgres.checkpoint(CHECKPOINT_LIMIT).await {
                     Ok(()) if self.serving_epoch() == Some(epoch) => {
                         self.findings.lock().checkpointed = epoch;
@@ -438,7 +438,7 @@ impl Chores {
                 }
                 continue;
             }
-            if self.seen.changed().await.is_err() {
+            if self.postgres_status.changed().await.is_err() {
                 return;
             }
         }
@@ -446,7 +446,7 @@ impl Chores {
 
     /// The epoch in which this member is the primary and can serve as a source, if any.
     pub(super) fn serving_epoch(&self) -> Option<Epoch> {
-        let seen = self.seen.borrow();
+        let seen = self.postgres_status.borrow();
         let PostgresStatus::Primary(primary) = &*seen else {
             return None;
         };
@@ -462,13 +462,13 @@ impl Chores {
 
 /// Bytes available to an unprivileged user on the volume of `path`.
 fn free_bytes(path: &std::path::Path) -> Option<u64> {
-    room(path).map(|space| space.free)
+    disk_space(path).map(|space| space.free)
 }
 
 /// Free and total bytes of the volume of `path`.
-pub(super) fn room(path: &std::path::Path) -> Option<WalRoom> {
+pub(super) fn disk_space(path: &std::path::Path) -> Option<WalVolumeSpace> {
     let volume = rustix::fs::statvfs(path).ok()?;
-    Some(WalRoom {
+    Some(WalVolumeSpace {
         free: volume.f_bavail.saturating_mul(volume.f_frsize),
         total: volume.f_blocks.saturating_mul(volume.f_frsize),
     })

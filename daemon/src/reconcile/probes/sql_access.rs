@@ -8,7 +8,7 @@ use cluster_core::model::check::CheckResult;
 use crate::coalesced::interval;
 use crate::lease::now;
 
-use super::{Chores, PROBE_EVERY, PROBE_LIMIT, Track};
+use super::{BackgroundTasks, PROBE_INTERVAL, PROBE_TIMEOUT, ProbeHistory};
 
 const SQL_ACCESS: &str = "sql-access";
 const ON_PRIMARY: &str =
@@ -16,13 +16,13 @@ const ON_PRIMARY: &str =
 const ON_STANDBY: &str = "remove the cause in PostgreSQL; if hot standby has not opened, end the \
                           primary's oldest write transaction. This member can still be promoted";
 
-impl Chores {
+impl BackgroundTasks {
     pub(super) async fn probe_sql(self) {
-        let mut tick = interval(PROBE_EVERY);
+        let mut tick = interval(PROBE_INTERVAL);
         let mut was_refused = false;
         loop {
             tick.tick().await;
-            let seen = self.seen.borrow().clone();
+            let seen = self.postgres_status.borrow().clone();
             let (refusal, remedy) = match seen {
                 PostgresStatus::Primary(_) => (self.probe_commit().await, ON_PRIMARY),
                 PostgresStatus::Standby(_) => {
@@ -64,7 +64,7 @@ impl Chores {
             self.reset_commit_probe();
             return refusal;
         }
-        match self.postgres.probe_commit(PROBE_LIMIT).await {
+        match self.postgres.probe_commit(PROBE_TIMEOUT).await {
             Err(error) if error.is_refusal() => {
                 self.reset_commit_probe();
                 Some(error.server_message())
@@ -73,23 +73,23 @@ impl Chores {
                 let commit = &mut self.findings.lock().commit;
                 // The limit counts from the first attempt, not from an earlier epoch.
                 commit.last_ok.get_or_insert((now(), Duration::ZERO));
-                commit.took("local commit", outcome);
+                commit.record("local commit", outcome);
                 None
             }
         }
     }
 
     fn reset_commit_probe(&self) {
-        self.findings.lock().commit = Track::default();
+        self.findings.lock().commit = ProbeHistory::default();
     }
 
     /// Keeps the daemon's session in a suitable database, and finishes work that had to wait for SQL.
     pub(super) async fn maintain_session(self) {
-        let mut tick = interval(PROBE_EVERY);
+        let mut tick = interval(PROBE_INTERVAL);
         loop {
             tick.tick().await;
             let is_up = matches!(
-                *self.seen.borrow(),
+                *self.postgres_status.borrow(),
                 PostgresStatus::Primary(_) | PostgresStatus::Standby(_)
             );
             if !is_up || self.postgres.sql_refusal().is_some() {

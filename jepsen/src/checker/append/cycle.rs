@@ -8,46 +8,46 @@ use std::collections::{BTreeMap, HashMap, VecDeque};
 use petgraph::algo::tarjan_scc;
 use petgraph::graph::DiGraph;
 
-use super::graph::{Because, Edge, Graph};
+use super::graph::{Dependency, Edge, Graph};
 
 /// A class of cycle: one edge of type `first`, then a path back over edges of the types in `rest`.
 #[derive(Clone, Copy, Debug)]
 pub struct Shape {
-    begins: Because,
-    goes_on: &'static [Because],
+    first: Dependency,
+    rest: &'static [Dependency],
     /// Forbids two consecutive `Rw` edges.
-    is_spaced: bool,
+    is_nonadjacent: bool,
 }
 
 /// Cycles of write-write dependencies only.
 pub const G0: Shape = Shape {
-    begins: Because::Ww,
-    goes_on: &[Because::Ww],
-    is_spaced: false,
+    first: Dependency::Ww,
+    rest: &[Dependency::Ww],
+    is_nonadjacent: false,
 };
 /// Cycles of write-write and write-read dependencies.
 pub const G1C: Shape = Shape {
-    begins: Because::Wr,
-    goes_on: &[Because::Ww, Because::Wr],
-    is_spaced: false,
+    first: Dependency::Wr,
+    rest: &[Dependency::Ww, Dependency::Wr],
+    is_nonadjacent: false,
 };
 /// Cycles with exactly one anti-dependency.
 pub const G_SINGLE: Shape = Shape {
-    begins: Because::Rw,
-    goes_on: &[Because::Ww, Because::Wr],
-    is_spaced: false,
+    first: Dependency::Rw,
+    rest: &[Dependency::Ww, Dependency::Wr],
+    is_nonadjacent: false,
 };
 /// Cycles with several anti-dependencies, none of them adjacent.
 pub const G_NONADJACENT: Shape = Shape {
-    begins: Because::Rw,
-    goes_on: &[Because::Ww, Because::Wr, Because::Rw],
-    is_spaced: true,
+    first: Dependency::Rw,
+    rest: &[Dependency::Ww, Dependency::Wr, Dependency::Rw],
+    is_nonadjacent: true,
 };
 /// Cycles with any number of anti-dependencies (write skew).
 pub const G2: Shape = Shape {
-    begins: Because::Rw,
-    goes_on: &[Because::Ww, Because::Wr, Because::Rw],
-    is_spaced: false,
+    first: Dependency::Rw,
+    rest: &[Dependency::Ww, Dependency::Wr, Dependency::Rw],
+    is_nonadjacent: false,
 };
 
 /// The nodes of a cycle, each with its outgoing edge.
@@ -68,21 +68,21 @@ pub fn search(graph: &Graph, shape: Shape, steps: usize) -> Cycles {
     let mut cycles = Cycles::default();
     let mut steps_left = steps;
     for with_real_time in [false, true] {
-        let is_used = |dependency: Because| {
-            shape.begins == dependency
-                || shape.goes_on.contains(&dependency)
-                || with_real_time && dependency == Because::Rt
+        let is_used = |dependency: Dependency| {
+            shape.first == dependency
+                || shape.rest.contains(&dependency)
+                || with_real_time && dependency == Dependency::Rt
         };
         let component = components(graph, is_used);
         for (from, edges) in graph.edges.iter().enumerate() {
             let first_edges = edges.iter().filter(|edge| {
-                edge.because == shape.begins && component[from] == component[edge.to]
+                edge.dependency == shape.first && component[from] == component[edge.to]
             });
             for edge in first_edges {
                 let inside = |next: &Edge| {
-                    is_goes_on(shape, with_real_time, next) && component[next.to] == component[from]
+                    can_follow(shape, with_real_time, next) && component[next.to] == component[from]
                 };
-                let Some(back) = way(graph, (edge.to, from), shape, inside, &mut steps_left) else {
+                let Some(back) = shortest_path(graph, (edge.to, from), shape, inside, &mut steps_left) else {
                     continue;
                 };
                 let mut cycle = vec![(from, *edge)];
@@ -104,16 +104,16 @@ pub fn search(graph: &Graph, shape: Shape, steps: usize) -> Cycles {
     cycles
 }
 
-fn is_goes_on(shape: Shape, with_real_time: bool, edge: &Edge) -> bool {
-    shape.goes_on.contains(&edge.because) || with_real_time && edge.because == Because::Rt
+fn can_follow(shape: Shape, with_real_time: bool, edge: &Edge) -> bool {
+    shape.rest.contains(&edge.dependency) || with_real_time && edge.dependency == Dependency::Rt
 }
 
 /// Maps each node to the index of its strongly connected component.
-fn components(graph: &Graph, is_used: impl Fn(Because) -> bool) -> Vec<usize> {
+fn components(graph: &Graph, is_used: impl Fn(Dependency) -> bool) -> Vec<usize> {
     let mut plain = DiGraph::<(), ()>::with_capacity(graph.edges.len(), graph.edges.len());
     let nodes: Vec<_> = graph.edges.iter().map(|_| plain.add_node(())).collect();
     for (from, edges) in graph.edges.iter().enumerate() {
-        for edge in edges.iter().filter(|candidate| is_used(candidate.because)) {
+        for edge in edges.iter().filter(|candidate| is_used(candidate.dependency)) {
             plain.add_edge(nodes[from], nodes[edge.to], ());
         }
     }
@@ -128,7 +128,7 @@ fn components(graph: &Graph, is_used: impl Fn(Because) -> bool) -> Vec<usize> {
 
 /// Finds the path with the fewest transactions between two nodes; time nodes are free. If the shape
 /// forbids adjacent `Rw` edges, the path neither starts nor ends with one.
-fn way(
+fn shortest_path(
     graph: &Graph,
     (from, to): (usize, usize),
     shape: Shape,
@@ -145,12 +145,12 @@ fn way(
             .filter(|candidate| is_inside(candidate))
         {
             *steps_left = steps_left.checked_sub(1)?;
-            let is_rw = edge.because == Because::Rw;
-            if shape.is_spaced && is_rw && after_rw {
+            let is_rw = edge.dependency == Dependency::Rw;
+            if shape.is_nonadjacent && is_rw && after_rw {
                 continue;
             }
-            let next = (edge.to, shape.is_spaced && is_rw);
-            if edge.to == to && !(shape.is_spaced && is_rw) {
+            let next = (edge.to, shape.is_nonadjacent && is_rw);
+            if edge.to == to && !(shape.is_nonadjacent && is_rw) {
                 let mut cycle = vec![(node, *edge)];
                 let mut back = at;
                 while back != start {
@@ -175,20 +175,20 @@ fn way(
 
 /// Names the anomaly that a cycle represents.
 fn name(cycle: &Cycle) -> String {
-    let kinds: Vec<Because> = cycle.iter().map(|(_, edge)| edge.because).collect();
-    let reads = kinds.iter().filter(|kind| **kind == Because::Rw).count();
+    let kinds: Vec<Dependency> = cycle.iter().map(|(_, edge)| edge.dependency).collect();
+    let reads = kinds.iter().filter(|kind| **kind == Dependency::Rw).count();
     let around = kinds.iter().zip(kinds.iter().cycle().skip(1));
     let is_adjacent = around
         .into_iter()
-        .any(|pair| pair == (&Because::Rw, &Because::Rw));
+        .any(|pair| pair == (&Dependency::Rw, &Dependency::Rw));
     let name = match reads {
-        0 if kinds.contains(&Because::Wr) => "G1c",
+        0 if kinds.contains(&Dependency::Wr) => "G1c",
         0 => "G0",
         1 => "G-single",
         _ if is_adjacent => "G2-item",
         _ => "G-nonadjacent",
     };
-    match kinds.contains(&Because::Rt) {
+    match kinds.contains(&Dependency::Rt) {
         true => format!("{name}-realtime"),
         false => name.to_owned(),
     }

@@ -6,7 +6,7 @@ use crate::history::Kind;
 
 /// Why one transaction must precede another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Because {
+pub enum Dependency {
     /// The first appended the element directly before the second's.
     Ww,
     /// The second read what the first appended.
@@ -17,14 +17,14 @@ pub enum Because {
     Rt,
 }
 
-impl Because {
+impl Dependency {
     /// The name used in the literature.
-    pub fn word(self) -> &'static str {
+    pub fn as_str(self) -> &'static str {
         match self {
-            Because::Ww => "ww",
-            Because::Wr => "wr",
-            Because::Rw => "rw",
-            Because::Rt => "real time",
+            Dependency::Ww => "ww",
+            Dependency::Wr => "wr",
+            Dependency::Rw => "rw",
+            Dependency::Rt => "real time",
         }
     }
 }
@@ -35,7 +35,7 @@ pub struct Edge {
     /// The later node.
     pub to: usize,
     /// The type of dependency.
-    pub because: Because,
+    pub dependency: Dependency,
     /// The list and element that show the dependency.
     pub seen_in: (i64, i64),
 }
@@ -65,12 +65,12 @@ impl Graph {
             for pair in order.windows(2) {
                 if let (Some(before), Some(after)) = (writer(*key, pair[0]), writer(*key, pair[1]))
                 {
-                    graph.add(before, after, Because::Ww, (*key, pair[1]));
+                    graph.add(before, after, Dependency::Ww, (*key, pair[1]));
                 }
             }
         }
         for (reader, transaction) in all.iter().enumerate().filter(|(_, txn)| txn.is_ok()) {
-            for (key, list) in transaction.outer_reads() {
+            for (key, list) in transaction.external_reads() {
                 let order = orders.get(&key).map(Vec::as_slice).unwrap_or_default();
                 if !order.starts_with(list) {
                     continue;
@@ -79,13 +79,13 @@ impl Graph {
                     .last()
                     .and_then(|last| Some((*last, writer(key, *last)?)))
                 {
-                    graph.add(by, reader, Because::Wr, (key, element));
+                    graph.add(by, reader, Dependency::Wr, (key, element));
                 }
                 if let Some((element, by)) = order
                     .get(list.len())
                     .and_then(|next| Some((*next, writer(key, *next)?)))
                 {
-                    graph.add(reader, by, Because::Rw, (key, element));
+                    graph.add(reader, by, Dependency::Rw, (key, element));
                 }
             }
         }
@@ -93,11 +93,11 @@ impl Graph {
         graph
     }
 
-    fn add(&mut self, from: usize, to: usize, dependency: Because, seen_in: (i64, i64)) {
+    fn add(&mut self, from: usize, to: usize, dependency: Dependency, seen_in: (i64, i64)) {
         if from != to {
             self.edges[from].push(Edge {
                 to,
-                because: dependency,
+                dependency,
                 seen_in,
             });
         }
@@ -112,16 +112,16 @@ impl Graph {
         let first = self.edges.len();
         self.edges.resize_with(first + ends.len(), Vec::new);
         for (number, (_, index)) in ends.iter().enumerate() {
-            self.add(*index, first + number, Because::Rt, (0, 0));
+            self.add(*index, first + number, Dependency::Rt, (0, 0));
             if number > 0 {
-                self.add(first + number - 1, first + number, Because::Rt, (0, 0));
+                self.add(first + number - 1, first + number, Dependency::Rt, (0, 0));
             }
         }
         for (index, transaction) in all.iter().enumerate() {
             let begun = transaction.operation.invoked;
             let before = ends.partition_point(|(completed, _)| *completed < begun);
             if before > 0 {
-                self.add(first + before - 1, index, Because::Rt, (0, 0));
+                self.add(first + before - 1, index, Dependency::Rt, (0, 0));
             }
         }
     }

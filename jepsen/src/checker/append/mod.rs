@@ -21,39 +21,39 @@ use crate::history::Operation;
 use crate::workload::Isolation;
 
 use self::cycle::{Cycle, Shape};
-use self::graph::{Because, Graph};
-use self::order::Repeat;
+use self::graph::{Dependency, Graph};
+use self::order::Reread;
 use self::transaction::Transaction;
 use super::verdict::{Finding, Verdict};
 
 /// Step limit of the search for each forbidden cycle shape.
 const STEPS: usize = 30_000_000;
 /// Step limit for allowed shapes, which are only reported.
-const STEPS_OF_ALLOWED: usize = 1_000_000;
+const ALLOWED_STEPS: usize = 1_000_000;
 
 /// Checks a history against an isolation level.
 pub fn check(operations: &[Operation], isolation: Isolation) -> Verdict {
     let (all, unreadable) = transaction::transactions(operations);
     let ok = all.iter().filter(|txn| txn.is_ok()).count();
     let summary = format!("{ok} of {} transactions committed", all.len());
-    let mut verdict = Verdict::new(&format!("append at {}", isolation.word()), summary);
+    let mut verdict = Verdict::new(&format!("append at {}", isolation.as_str()), summary);
     verdict.unknown = unreadable;
     let writers = transaction::writers(&all);
     let (orders, incompatible) = order::orders(&all);
     let repeat = match isolation {
-        Isolation::ReadCommitted => Repeat::Newer,
-        Isolation::RepeatableRead | Isolation::Serializable => Repeat::Same,
+        Isolation::ReadCommitted => Reread::Newer,
+        Isolation::RepeatableRead | Isolation::Serializable => Reread::Same,
     };
     verdict.violations = incompatible;
     verdict
         .violations
-        .extend(order::wrong_reads(&all, &writers));
+        .extend(order::invalid_reads(&all, &writers));
     verdict.violations.extend(order::inconsistent(&all, repeat));
     verdict.violations.extend(order::lost(&all));
     let updates = order::lost_updates(&all);
     match repeat {
-        Repeat::Same => verdict.violations.extend(updates),
-        Repeat::Newer => verdict.allowed.extend(updates),
+        Reread::Same => verdict.violations.extend(updates),
+        Reread::Newer => verdict.allowed.extend(updates),
     }
     let graph = Graph::new(&all, &orders, &writers);
     let (forbidden, allowed) = shapes(isolation);
@@ -65,11 +65,11 @@ pub fn check(operations: &[Operation], isolation: Isolation) -> Verdict {
                 .push(format!("the search for {shape:?} exceeded {STEPS} steps"));
         }
         let found = cycles.found.iter();
-        let findings = found.map(|(name, cycle)| told(name, cycle, &all, &graph));
+        let findings = found.map(|(name, cycle)| describe_cycle(name, cycle, &all, &graph));
         add_new(&mut verdict.violations, findings);
     }
     for shape in allowed {
-        let cycles = cycle::search(&graph, *shape, STEPS_OF_ALLOWED);
+        let cycles = cycle::search(&graph, *shape, ALLOWED_STEPS);
         let is_new = |name: &String| {
             verdict
                 .violations
@@ -77,7 +77,7 @@ pub fn check(operations: &[Operation], isolation: Isolation) -> Verdict {
                 .all(|known| known.anomaly != *name)
         };
         let found = cycles.found.iter().filter(|(name, _)| is_new(name));
-        let findings = found.map(|(name, cycle)| told(name, cycle, &all, &graph));
+        let findings = found.map(|(name, cycle)| describe_cycle(name, cycle, &all, &graph));
         add_new(&mut verdict.allowed, findings.collect::<Vec<_>>());
     }
     verdict
@@ -112,7 +112,7 @@ fn add_new(findings: &mut Vec<Finding>, found: impl IntoIterator<Item = Finding>
 }
 
 /// Lists the transactions of a cycle and explains why each precedes the next.
-fn told(name: &str, cycle: &Cycle, all: &[Transaction], graph: &Graph) -> Finding {
+fn describe_cycle(name: &str, cycle: &Cycle, all: &[Transaction], graph: &Graph) -> Finding {
     let steps: Vec<_> = cycle
         .iter()
         .filter(|(node, _)| *node < graph.transactions)
@@ -126,22 +126,22 @@ fn told(name: &str, cycle: &Cycle, all: &[Transaction], graph: &Graph) -> Findin
     };
     let mut lines = Vec::new();
     for (index, (node, _)) in steps.iter().enumerate() {
-        lines.push(format!("T{}: {}", index + 1, all[*node].operation.told()));
+        lines.push(format!("T{}: {}", index + 1, all[*node].operation.describe()));
     }
     for (index, (node, edge)) in steps.iter().enumerate() {
         let next = number(steps[(index + 1) % steps.len()].0);
         let (key, element) = edge.seen_in;
-        let reason = match edge.because {
-            Because::Ww => {
+        let reason = match edge.dependency {
+            Dependency::Ww => {
                 format!("T{next} appended {element} to list {key} directly after its append")
             }
-            Because::Wr => format!("T{next} read its element {element} in list {key}"),
-            Because::Rw => {
+            Dependency::Wr => format!("T{next} read its element {element} in list {key}"),
+            Dependency::Rw => {
                 format!("it did not see {element} in list {key}, which T{next} appended")
             }
-            Because::Rt => format!("it completed before T{next} began"),
+            Dependency::Rt => format!("it completed before T{next} began"),
         };
-        let (label, from) = (edge.because.word(), number(*node));
+        let (label, from) = (edge.dependency.as_str(), number(*node));
         lines.push(format!("T{from} before T{next} ({label}): {reason}"));
     }
     Finding::new(name, lines)

@@ -25,7 +25,7 @@ pub fn orders(all: &[Transaction]) -> (Orders, Vec<Finding>) {
         for (key, list) in transaction.reads() {
             let (whole, by) = longest[&key];
             if !whole.starts_with(list) {
-                let evidence = [transaction.operation.told(), all[by].operation.told()];
+                let evidence = [transaction.operation.describe(), all[by].operation.describe()];
                 found.push(named(
                     &format!("incompatible-order of list {key}"),
                     evidence,
@@ -41,11 +41,11 @@ pub fn orders(all: &[Transaction]) -> (Orders, Vec<Finding>) {
 /// Finds invalid reads: elements of failed transactions (G1a), intermediate states (G1b), elements
 /// that were never appended, duplicates, and committed elements that follow a failed one (dirty
 /// update).
-pub fn wrong_reads(all: &[Transaction], writers: &Writers) -> Vec<Finding> {
+pub fn invalid_reads(all: &[Transaction], writers: &Writers) -> Vec<Finding> {
     let mut found = Vec::new();
     for (reader, transaction) in all.iter().enumerate() {
         for (key, list) in transaction.reads() {
-            let describe = || transaction.operation.told();
+            let describe = || transaction.operation.describe();
             let mut seen = HashSet::new();
             if let Some(twice) = list.iter().find(|item| !seen.insert(**item)) {
                 found.push(named(
@@ -63,11 +63,11 @@ pub fn wrong_reads(all: &[Transaction], writers: &Writers) -> Vec<Finding> {
                 let by = &all[*writer];
                 match (by.operation.kind, dirty) {
                     (Kind::Fail, _) => {
-                        found.push(named("G1a aborted-read", [by.operation.told(), describe()]));
+                        found.push(named("G1a aborted-read", [by.operation.describe(), describe()]));
                         dirty = Some(by);
                     }
                     (Kind::Ok, Some(failed)) => {
-                        let evidence = [failed.operation.told(), by.operation.told(), describe()];
+                        let evidence = [failed.operation.describe(), by.operation.describe(), describe()];
                         found.push(named("dirty-update", evidence));
                     }
                     _ => {}
@@ -79,7 +79,7 @@ pub fn wrong_reads(all: &[Transaction], writers: &Writers) -> Vec<Finding> {
             if let Some((element, writer)) = last.filter(|(_, writer)| **writer != reader)
                 && all[*writer].appended(key).last() != Some(*element)
             {
-                let evidence = [all[*writer].operation.told(), describe()];
+                let evidence = [all[*writer].operation.describe(), describe()];
                 found.push(named("G1b intermediate-read", evidence));
             }
         }
@@ -89,7 +89,7 @@ pub fn wrong_reads(all: &[Transaction], writers: &Writers) -> Vec<Finding> {
 
 /// Finds internally inconsistent transactions. A read must end with the transaction's own appends.
 /// With repeatable reads, it must also equal the previous read plus those appends.
-pub fn inconsistent(all: &[Transaction], reads_repeat: Repeat) -> Vec<Finding> {
+pub fn inconsistent(all: &[Transaction], reads_repeat: Reread) -> Vec<Finding> {
     let mut found = Vec::new();
     for transaction in all.iter().filter(|txn| txn.is_ok()) {
         let mut read: HashMap<i64, Vec<i64>> = HashMap::new();
@@ -109,8 +109,8 @@ pub fn inconsistent(all: &[Transaction], reads_repeat: Repeat) -> Vec<Finding> {
                     let is_own = own.get(key).is_none_or(|own| list.ends_with(own));
                     let before = read.insert(*key, list.clone());
                     let is_same = before.is_none_or(|before| before == *list);
-                    if !is_own || reads_repeat == Repeat::Same && !is_same {
-                        found.push(named("internal", [transaction.operation.told()]));
+                    if !is_own || reads_repeat == Reread::Same && !is_same {
+                        found.push(named("internal", [transaction.operation.describe()]));
                     }
                 }
                 Step::Read { .. } => {}
@@ -122,7 +122,7 @@ pub fn inconsistent(all: &[Transaction], reads_repeat: Repeat) -> Vec<Finding> {
 
 /// What a transaction sees when it reads a list again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Repeat {
+pub enum Reread {
     /// The same snapshot, regardless of concurrent commits.
     Same,
     /// Possibly the effects of concurrent commits.
@@ -152,7 +152,7 @@ pub fn lost(all: &[Transaction]) -> Vec<Finding> {
                 .filter(|(completed, ..)| *completed < transaction.operation.invoked)
                 .find(|(_, element, _)| !present.contains(element));
             if let Some((_, element, writer)) = missing {
-                let evidence = [all[*writer].operation.told(), transaction.operation.told()];
+                let evidence = [all[*writer].operation.describe(), transaction.operation.describe()];
                 found.push(named(
                     &format!("lost-write {element} of list {key}"),
                     evidence,
@@ -170,12 +170,12 @@ pub fn lost_updates(all: &[Transaction]) -> Vec<Finding> {
     let mut found = Vec::new();
     for (index, transaction) in all.iter().enumerate().filter(|(_, txn)| txn.is_ok()) {
         let mut read = HashSet::new();
-        for (key, list) in transaction.outer_reads() {
+        for (key, list) in transaction.external_reads() {
             if !read.insert(key) || transaction.appended(key).next().is_none() {
                 continue;
             }
             if let Some(other) = readers.insert((key, list.len()), index) {
-                let evidence = [all[other].operation.told(), transaction.operation.told()];
+                let evidence = [all[other].operation.describe(), transaction.operation.describe()];
                 found.push(named(&format!("lost-update of list {key}"), evidence));
             }
         }

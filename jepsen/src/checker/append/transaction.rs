@@ -59,7 +59,7 @@ impl Transaction<'_> {
 
     /// Reads of lists that the transaction had not yet appended to, which show only other
     /// transactions' writes.
-    pub fn outer_reads(&self) -> Vec<(i64, &[i64])> {
+    pub fn external_reads(&self) -> Vec<(i64, &[i64])> {
         let mut found = Vec::new();
         let mut own: Vec<i64> = Vec::new();
         for step in &self.steps {
@@ -84,7 +84,7 @@ pub fn transactions(operations: &[Operation]) -> (Vec<Transaction<'_>>, Vec<Stri
         let steps = operation.value.elements();
         match steps.and_then(|steps| steps.iter().map(step).collect()) {
             Some(steps) => all.push(Transaction { operation, steps }),
-            None => unreadable.push(format!("could not parse operation: {}", operation.told())),
+            None => unreadable.push(format!("could not parse operation: {}", operation.describe())),
         }
     }
     (all, unreadable)
@@ -95,7 +95,7 @@ fn step(value: &Edn) -> Option<Step> {
         return None;
     };
     let key = key.integer()?;
-    match (f.word()?, value) {
+    match (f.as_str()?, value) {
         ("append", element) => Some(Step::Append {
             key,
             element: element.integer()?,

@@ -6,7 +6,7 @@ use super::Translated;
 
 impl Translated {
     /// Discards settings for built-in behavior and for the external DCS.
-    pub(super) fn not_needed(
+    pub(super) fn discard_unneeded(
         &mut self,
         file: &mut Source,
         postgresql: &mut Source,
@@ -25,7 +25,7 @@ impl Translated {
             "thread_pool_size",
             "thread_stack_size",
         ] {
-            file.drop(key);
+            file.discard(key);
         }
         for source in [&mut *postgresql, &mut *shared] {
             for key in [
@@ -38,7 +38,7 @@ impl Translated {
                 "remove_data_directory_on_diverged_timelines",
                 "pg_ctl_timeout",
             ] {
-                source.drop(key);
+                source.discard(key);
             }
         }
         for key in [
@@ -52,23 +52,23 @@ impl Translated {
             "master_stop_timeout",
             "maximum_lag_on_syncnode",
         ] {
-            dynamic.drop(key);
+            dynamic.discard(key);
         }
-        if dynamic.switch("pause") == Some(true) {
-            self.leave("pause", "the new cluster starts unpaused");
+        if dynamic.boolean("pause") == Some(true) {
+            self.skip_with_advice("pause", "the new cluster starts unpaused");
         }
     }
 
     /// Converts `pg_basebackup` options, given as a list of flags and pairs or as a mapping.
     fn basebackup(&mut self, source: &mut Source) {
-        const SAME: [&str; 5] = [
+        const PASSED_THROUGH: [&str; 5] = [
             "checkpoint",
             "label",
             "manifest-checksums",
             "no-estimate-size",
             "no-verify-checksums",
         ];
-        let path = source.place_of("basebackup");
+        let path = source.path_of("basebackup");
         let mut written = source.list("basebackup");
         let pairs = source.map("basebackup").texts().into_iter();
         written.extend(pairs.map(|(name, value)| format!("{name}: {value}")));
@@ -84,15 +84,15 @@ impl Translated {
                     let unit = if rate.ends_with('M') { "MB" } else { "kB" };
                     self.put("postgres", "clone_rate_limit", format!("{bytes}{unit}"));
                 }
-                (name, Some(value)) if SAME.contains(&name) => {
+                (name, Some(value)) if PASSED_THROUGH.contains(&name) => {
                     options.push(format!("--{name}={value}").into());
                 }
-                (name, None) if SAME.contains(&name) => options.push(format!("--{name}").into()),
+                (name, None) if PASSED_THROUGH.contains(&name) => options.push(format!("--{name}").into()),
                 ("verbose" | "progress", _) => {}
                 (name, _) => {
                     let text =
                         format!("{name}: see postgres.clone_options, clone_compression, wal_dir");
-                    self.leave(&path, text);
+                    self.skip_with_advice(&path, text);
                 }
             }
         }
@@ -102,7 +102,7 @@ impl Translated {
     }
 
     /// Reports settings that have no direct equivalent.
-    pub(super) fn not_there(
+    pub(super) fn report_unsupported(
         &mut self,
         postgresql: &mut Source,
         shared: &mut Source,
@@ -152,9 +152,9 @@ impl Translated {
                     "the binaries in postgres.bin_dir must have their standard names",
                 ),
             ] {
-                if source.drop(key) {
-                    let path = source.place_of(key);
-                    self.leave(&path, advice);
+                if source.discard(key) {
+                    let path = source.path_of(key);
+                    self.skip_with_advice(&path, advice);
                 }
             }
         }
@@ -168,8 +168,8 @@ impl Translated {
                 "a standby cluster must start from empty hosts; see settings.standby_cluster",
             ),
         ] {
-            if dynamic.drop(key) {
-                self.leave(key, advice);
+            if dynamic.discard(key) {
+                self.skip_with_advice(key, advice);
             }
         }
         for (key, advice) in [
@@ -190,8 +190,8 @@ impl Translated {
                 "applies only to a new cluster; this one already has data",
             ),
         ] {
-            if bootstrap.drop(key) {
-                self.leave(&format!("bootstrap.{key}"), advice);
+            if bootstrap.discard(key) {
+                self.skip_with_advice(&format!("bootstrap.{key}"), advice);
             }
         }
     }

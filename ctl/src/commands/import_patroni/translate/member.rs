@@ -5,15 +5,15 @@ use toml::{Table, Value};
 
 use crate::commands::import_patroni::source::Source;
 
-use super::{FOLDER, Listed, Translated};
+use super::{FOLDER, MemberSpec, Translated};
 
 impl Translated {
-    pub(super) fn names(&mut self, file: &mut Source, members: &[Listed]) {
+    pub(super) fn names(&mut self, file: &mut Source, members: &[MemberSpec]) {
         match file.text("scope") {
             Some(scope) => {
-                let name = our_name(&scope);
+                let name = normalize_name(&scope);
                 if name != scope {
-                    self.leave(
+                    self.skip_with_advice(
                         "scope",
                         format!("`{scope}` is not a valid cluster name; using `{name}`"),
                     );
@@ -23,9 +23,9 @@ impl Translated {
             None => self.problem("scope: missing".to_owned()),
         }
         let name = file.text("name").unwrap_or_default();
-        let normalized = our_name(&name);
+        let normalized = normalize_name(&name);
         if normalized != name {
-            self.leave(
+            self.skip_with_advice(
                 "name",
                 format!("`{name}` is not a valid member name; using `{normalized}`"),
             );
@@ -93,7 +93,7 @@ impl Translated {
                 self.put("security", "tls_ca", authority);
             }
             [None, None, None] => {}
-            _ => self.leave(
+            _ => self.skip_with_advice(
                 "restapi.certfile",
                 "TLS requires a certificate, a key and a CA, and also applies to members and \
                  clusterctl; set security.tls_cert, tls_key and tls_ca",
@@ -113,27 +113,27 @@ impl Translated {
                 self.put("listen.headers", &name, value);
             }
         }
-        if restapi.drop("ciphers") {
+        if restapi.discard("ciphers") {
             let advice = "ciphers are not configurable: only TLS 1.2 and 1.3 with forward secrecy are \
              supported";
-            self.leave("restapi.ciphers", advice);
+            self.skip_with_advice("restapi.ciphers", advice);
         }
-        if restapi.drop("keyfile_password") {
+        if restapi.discard("keyfile_password") {
             let advice = "the password is not imported; decrypt the key (openssl pkey) and keep it at \
              mode 0600";
-            self.leave("restapi.keyfile_password", advice);
+            self.skip_with_advice("restapi.keyfile_password", advice);
         }
-        if restapi.drop("authentication") {
-            self.leave(
+        if restapi.discard("authentication") {
+            self.skip_with_advice(
                 "restapi.authentication",
                 "replaced by the admin token (security.admin_token_file); scripts must send \
                  `Authorization: Bearer TOKEN`",
             );
         }
-        for path in restapi.left() {
-            self.leave(&path, "has no equivalent");
+        for path in restapi.remaining() {
+            self.skip_with_advice(&path, "has no equivalent");
         }
-        file.drop("ctl");
+        file.discard("ctl");
     }
 
     fn allowlist(&mut self, restapi: &mut Source) {
@@ -148,16 +148,16 @@ impl Translated {
                 "{}: security.write_allowlist accepts addresses and networks, not host names",
                 names.join(", ")
             );
-            self.leave("restapi.allowlist", text);
+            self.skip_with_advice("restapi.allowlist", text);
         }
         if !networks.is_empty() {
             let networks: Vec<Value> = networks.into_iter().map(Value::from).collect();
             self.put("security", "write_allowlist", networks);
         }
-        if restapi.switch("allowlist_include_members") == Some(true) {
+        if restapi.boolean("allowlist_include_members") == Some(true) {
             let advice = "traffic between members needs no entry; add their addresses if you run \
              clusterctl on them";
-            self.leave("restapi.allowlist_include_members", advice);
+            self.skip_with_advice("restapi.allowlist_include_members", advice);
         }
     }
 
@@ -169,7 +169,7 @@ impl Translated {
             "nosync",
             "nostream",
         ] {
-            if let Some(value) = tags.switch(name) {
+            if let Some(value) = tags.boolean(name) {
                 self.put("tags", name, value);
             }
         }
@@ -179,13 +179,13 @@ impl Translated {
             }
         }
         if let Some(source) = tags.text("replicatefrom") {
-            self.put("tags", "replicatefrom", our_name(&source));
+            self.put("tags", "replicatefrom", normalize_name(&source));
         }
         for (name, value) in tags.texts() {
             self.put("tags.custom", &name, value);
         }
-        for path in tags.left() {
-            self.leave(&path, "is not a scalar value");
+        for path in tags.remaining() {
+            self.skip_with_advice(&path, "is not a scalar value");
         }
     }
 
@@ -210,17 +210,17 @@ impl Translated {
             if let Some(files) = files.filter(|files| *files > 0) {
                 self.put("log", "keep", files);
             }
-            if log.drop("file_size") {
+            if log.discard("file_size") {
                 let advice =
                     "log files are rotated daily, not by size; log.keep sets how many are kept";
-                self.leave("log.file_size", advice);
+                self.skip_with_advice("log.file_size", advice);
             }
         }
         for (name, value) in log.map("static_fields").texts() {
             self.put("log.fields", &name, value);
         }
-        for path in log.left() {
-            self.leave(
+        for path in log.remaining() {
+            self.skip_with_advice(
                 &path,
                 "the log format is fixed (text or JSON), and logs always go to stderr as well",
             );
@@ -232,7 +232,7 @@ impl Translated {
         let device = watchdog.text("device");
         if mode == "required" || mode == "automatic" {
             let device = device.unwrap_or_else(|| "/dev/watchdog".to_owned());
-            self.leave(
+            self.skip_with_advice(
                 "watchdog",
                 format!(
                     "clusterd-guard stops PostgreSQL without a watchdog; to use one as well, set \
@@ -240,12 +240,12 @@ impl Translated {
                 ),
             );
         }
-        watchdog.drop("safety_margin");
+        watchdog.discard("safety_margin");
     }
 }
 
 /// Converts `name` to a valid name: lower-case letters, digits and hyphens, starting with a letter.
-pub fn our_name(name: &str) -> String {
+pub fn normalize_name(name: &str) -> String {
     let plain: String = name
         .to_ascii_lowercase()
         .chars()

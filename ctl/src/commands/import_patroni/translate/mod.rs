@@ -13,7 +13,7 @@ use toml::{Table, Value};
 
 use super::source::Source;
 
-pub use member::our_name;
+pub use member::normalize_name;
 
 /// The result of a conversion.
 #[derive(Clone, Debug, Default)]
@@ -25,7 +25,7 @@ pub struct Translated {
     /// Commands to run after the cluster has formed.
     pub commands: Vec<String>,
     /// Unconverted settings: key path and advice.
-    pub left: Vec<(String, String)>,
+    pub unconverted: Vec<(String, String)>,
     /// Errors that prevent the import.
     pub problems: Vec<String>,
 }
@@ -35,7 +35,7 @@ pub const FOLDER: &str = "/etc/clusterd";
 
 /// A member of the new cluster, from `--members`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Listed {
+pub struct MemberSpec {
     /// The member name.
     pub name: MemberName,
     /// The gRPC address, as `host:port`.
@@ -46,7 +46,7 @@ pub struct Listed {
 
 /// Converts one member's file. `dynamic` is the output of `patronictl show-config` and defaults to
 /// `bootstrap.dcs`.
-pub fn translate(mut file: Source, dynamic: Option<Source>, members: &[Listed]) -> Translated {
+pub fn translate(mut file: Source, dynamic: Option<Source>, members: &[MemberSpec]) -> Translated {
     let mut result = Translated::default();
     result.names(&mut file, members);
     let mut bootstrap = file.map("bootstrap");
@@ -65,11 +65,11 @@ pub fn translate(mut file: Source, dynamic: Option<Source>, members: &[Listed]) 
     result.watchdog(&mut file.map("watchdog"));
     result.access(&mut postgresql, &mut shared);
     result.slots(&mut dynamic);
-    result.not_needed(&mut file, &mut postgresql, &mut shared, &mut dynamic);
-    result.not_there(&mut postgresql, &mut shared, &mut dynamic, &mut bootstrap);
+    result.discard_unneeded(&mut file, &mut postgresql, &mut shared, &mut dynamic);
+    result.report_unsupported(&mut postgresql, &mut shared, &mut dynamic, &mut bootstrap);
     for rest in [&file, &bootstrap, &postgresql, &dynamic, &shared] {
-        for path in rest.left() {
-            result.leave(
+        for path in rest.remaining() {
+            result.skip_with_advice(
                 &path,
                 "unknown setting; check whether anything depends on it",
             );
@@ -99,8 +99,8 @@ impl Translated {
         current.get(key)
     }
 
-    fn leave(&mut self, path: &str, advice: impl Into<String>) {
-        self.left.push((path.to_owned(), advice.into()));
+    fn skip_with_advice(&mut self, path: &str, advice: impl Into<String>) {
+        self.unconverted.push((path.to_owned(), advice.into()));
     }
 
     fn problem(&mut self, text: String) {
@@ -117,7 +117,7 @@ impl Translated {
         }
         let count = dynamic.text("synchronous_node_count");
         let k = count.and_then(|text| text.parse::<i64>().ok()).unwrap_or(1);
-        let is_strict = dynamic.switch("synchronous_mode_strict") == Some(true);
+        let is_strict = dynamic.boolean("synchronous_mode_strict") == Some(true);
         let mode = dynamic.text("synchronous_mode").unwrap_or_default();
         match mode.to_ascii_lowercase().as_str() {
             "on" | "true" | "quorum" if is_strict => {
@@ -131,7 +131,7 @@ impl Translated {
             }
             _ => {
                 self.put("settings", "mode", "async");
-                self.leave(
+                self.skip_with_advice(
                     "synchronous_mode",
                     "is off, so replication stays asynchronous and a failover may lose the \
                      latest commits; to prevent that, run `clusterctl settings set mode=sync`",
@@ -140,7 +140,7 @@ impl Translated {
         }
         for key in ["ttl", "loop_wait", "retry_timeout"] {
             if let Some(value) = dynamic.text(key) {
-                self.leave(
+                self.skip_with_advice(
                     key,
                     format!(
                         "{value}: timeouts are set together by a preset; the default is `lan` (3 \

@@ -52,8 +52,8 @@ impl Translated {
                     self.put("postgres", clusterd_key, value);
                 }
             }
-            for path in credentials.left() {
-                self.leave(&path, "has no equivalent");
+            for path in credentials.remaining() {
+                self.skip_with_advice(&path, "has no equivalent");
             }
         }
     }
@@ -71,8 +71,8 @@ impl Translated {
         if lines.is_empty() {
             lines = bootstrap.list("pg_hba");
         }
-        shared.drop("pg_hba");
-        bootstrap.drop("pg_hba");
+        shared.discard("pg_hba");
+        bootstrap.discard("pg_hba");
         let replication = self.get("postgres", "replication_user");
         let replication = replication.and_then(Value::as_str).unwrap_or("replicator");
         let is_members = |line: &String| {
@@ -88,7 +88,7 @@ impl Translated {
             lines.into_iter().partition(is_members);
         for line in member_lines {
             let text = format!("`{line}`: not needed, clusterd adds the entries for its members");
-            self.leave("postgresql.pg_hba", text);
+            self.skip_with_advice("postgresql.pg_hba", text);
         }
         let client_lines: Vec<Value> = client_lines.into_iter().map(Value::from).collect();
         self.put("postgres", "hba", client_lines);
@@ -97,10 +97,10 @@ impl Translated {
     /// Keeps the Unix socket where local clients expect it.
     fn socket(&mut self, local: &mut Source, cluster_wide: &mut Source) {
         const NAME: &str = "unix_socket_directories";
-        let path = local.place_of(NAME);
+        let path = local.path_of(NAME);
         let (local, cluster_wide) = (local.text(NAME), cluster_wide.text(NAME));
         let Some(list) = local.or(cluster_wide) else {
-            self.leave(
+            self.skip_with_advice(
                 &path,
                 "is not set, so the socket is in PostgreSQL's built-in directory (Debian: \
                  /var/run/postgresql). clusterd puts it under state_dir; set \
@@ -114,20 +114,20 @@ impl Translated {
             .filter(|entry| !entry.is_empty());
         match directories.next() {
             Some(first) if first.starts_with('/') => self.put("postgres", "socket_dir", first),
-            Some(first) => self.leave(
+            Some(first) => self.skip_with_advice(
                 &path,
                 format!(
                     "`{first}` is not an absolute path, so the socket will be under \
                      state_dir; set postgres.socket_dir if local clients use it"
                 ),
             ),
-            None => self.leave(
+            None => self.skip_with_advice(
                 &path,
                 "is empty, but clusterd always creates a socket, under state_dir",
             ),
         }
         for other in directories {
-            self.leave(
+            self.skip_with_advice(
                 &path,
                 format!("`{other}`: postgres.socket_dir supports only one directory"),
             );
@@ -146,18 +146,18 @@ impl Translated {
             ("parameters_replica", "standby"),
         ] {
             for (name, value) in shared.map(patroni_key).texts() {
-                match parameters::problem_from_afar(&name, &value) {
+                match parameters::remote_problem(&name, &value) {
                     None => self.commands.push(format!(
                         "clusterctl settings set {}",
                         quoted(&format!("{clusterd_key}.parameters.{name}={value}"))
                     )),
                     Some(problem) => {
-                        self.leave(&format!("postgresql.{patroni_key}.{name}"), problem)
+                        self.skip_with_advice(&format!("postgresql.{patroni_key}.{name}"), problem)
                     }
                 }
             }
             for (name, _) in postgresql.map(patroni_key).texts() {
-                self.leave(
+                self.skip_with_advice(
                     &format!("postgresql.{patroni_key}.{name}"),
                     format!(
                         "can only be set cluster-wide: clusterctl settings set \
@@ -176,9 +176,9 @@ impl Translated {
                 format!("postgresql.parameters.{name}")
             };
             match parameters::problem(&name, &value) {
-                Some(problem) => self.leave(&path, problem),
-                None if is_shared && parameters::names_a_program(&name) => {
-                    self.leave(
+                Some(problem) => self.skip_with_advice(&path, problem),
+                None if is_shared && parameters::executes_code(&name) => {
+                    self.skip_with_advice(
                         &path,
                         "names a command or library, so it was moved to \
                          [postgres.parameters]; keep it the same on every member",
@@ -199,7 +199,7 @@ impl Translated {
                 Some(("encoding", value)) => self.put("postgres", "encoding", value),
                 Some(("locale", value)) => self.put("postgres", "locale", value),
                 None if option == "data-checksums" => {}
-                _ => self.leave(
+                _ => self.skip_with_advice(
                     "bootstrap.initdb",
                     format!("`{option}` is not passed to initdb"),
                 ),

@@ -11,7 +11,7 @@ use super::Translated;
 use super::postgres::quoted;
 
 /// Step between the numbers given to consecutive `hba` and `ident` lines.
-const APART: usize = 10;
+const LINE_NUMBER_STEP: usize = 10;
 
 impl Translated {
     fn set(&mut self, assignment: &str) {
@@ -32,16 +32,16 @@ impl Translated {
             if lines.is_empty() {
                 lines = all;
             }
-            let path = local.place_of(patroni_key);
+            let path = local.path_of(patroni_key);
             if clusterd_key.contains('.') && !lines.is_empty() {
                 let text = "these lines are placed before the lines common to all members instead of \
                  replacing them";
-                self.leave(&path, text);
+                self.skip_with_advice(&path, text);
             }
             for (number, line) in lines.iter().enumerate() {
-                let key = format!("{clusterd_key}.{}", (number + 1) * APART);
+                let key = format!("{clusterd_key}.{}", (number + 1) * LINE_NUMBER_STEP);
                 match AccessChange::read(&key, line) {
-                    Some(Err(error)) => self.leave(&path, format!("`{line}`: {error}")),
+                    Some(Err(error)) => self.skip_with_advice(&path, format!("`{line}`: {error}")),
                     Some(Ok(_)) | None => self.set(&format!("{key}={line}")),
                 }
             }
@@ -53,15 +53,15 @@ impl Translated {
         for key in ["slots", "permanent_slots", "permanent_replication_slots"] {
             let mut slots = dynamic.map(key);
             for (name, mut slot) in slots.maps() {
-                slot.drop("cluster_type");
+                slot.discard("cluster_type");
                 let kind = slot.text("type").unwrap_or_else(|| "physical".to_owned());
                 let parts = [Some(kind), slot.text("database"), slot.text("plugin")];
                 let parts: Vec<String> = parts.into_iter().flatten().collect();
-                self.slot(&slots.place_of(&name), &name, &parts.join(" "));
+                self.slot(&slots.path_of(&name), &name, &parts.join(" "));
             }
             // A scalar entry such as `name: 0` is a physical slot.
             for (name, _) in slots.texts() {
-                self.slot(&slots.place_of(&name), &name, "physical");
+                self.slot(&slots.path_of(&name), &name, "physical");
             }
         }
         if let Some(ttl) = dynamic.text("member_slots_ttl") {
@@ -74,7 +74,7 @@ impl Translated {
             };
             match units::duration(&ttl) {
                 Ok(_) => self.set(&format!("member_slots_ttl={ttl}")),
-                Err(error) => self.leave("member_slots_ttl", error),
+                Err(error) => self.skip_with_advice("member_slots_ttl", error),
             }
         }
     }
@@ -89,11 +89,11 @@ impl Translated {
                 if slot != PermanentSlot::Physical {
                     let text = "before PostgreSQL 17, a standby gets a logical slot only at its next \
                      start; run `clusterctl restart --pending`";
-                    self.leave(path, text);
+                    self.skip_with_advice(path, text);
                 }
                 self.set(&format!("slots.{name}={slot}"));
             }
-            Err(error) => self.leave(path, error),
+            Err(error) => self.skip_with_advice(path, error),
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Failover readiness: the checks of the whole cluster, together with those that members report.
 //! They are shown to operators; no decision depends on them.
 
-use crate::decide::confirming::confirming;
+use crate::decide::confirming::sync_status;
 use crate::decide::corruption;
 use crate::model::check::{DATA_INTEGRITY, Problem, STATE_VOLUME};
 use crate::model::view::ClusterView;
@@ -143,12 +143,12 @@ fn eligible(view: &ClusterView) -> usize {
 
 /// `None` in `async` mode.
 fn synchronous(view: &ClusterView) -> Option<Outcome> {
-    let found = confirming(view);
+    let found = sync_status(view);
     let wanted = found.wanted_k as usize;
     if wanted == 0 {
         return None;
     }
-    let active = view.state.activated_rule().map_or(0, |rule| rule.k);
+    let active = view.state.activated_quorum().map_or(0, |rule| rule.k);
     let have = found.names().count().min(active as usize);
     let mut message = format!("{have} of {wanted} required standbys acknowledge commits");
     for standby in &found.standbys {

@@ -7,15 +7,15 @@ mod checks;
 use std::fmt;
 
 use crate::model::member::SealReport;
-use crate::model::rule::demanding;
+use crate::model::rule::with_joint_quorums;
 use crate::model::settings::Mode;
-use crate::model::view::{ClusterView, Seen};
+use crate::model::view::{ClusterView, ReceivedReport};
 use crate::model::{ClusterState, Epoch, MemberName, MemberReport, Phase, PostgresStatus};
 
 use super::candidate::{Assessment, assess};
 use super::cluster::{RuleVerdict, Verdict};
 use super::failover::succession;
-use super::losses::{heard_standbys, is_named, spare_seals};
+use super::losses::{reachable_standbys, is_named, spare_seals};
 use super::reason::Reason;
 
 pub use checks::{Check, Outcome, checks};
@@ -110,8 +110,8 @@ pub fn obstacle(view: &ClusterView) -> Option<Obstacle> {
             missing.map(|(name, _)| name).collect(),
         ));
     };
-    let reachable = heard_standbys(view, holder);
-    let rules = demanding(&state.live_rules);
+    let reachable = reachable_standbys(view, holder);
+    let rules = with_joint_quorums(&state.live_rules);
     let rule = rules
         .iter()
         .find(|rule| spare_seals(rule, &reachable) < 0)?;
@@ -129,7 +129,7 @@ pub fn obstacle(view: &ClusterView) -> Option<Obstacle> {
 
 /// What the leader would do if the primary's host were lost now and its lease had run out.
 pub fn explain(view: &ClusterView) -> (RuleVerdict, Assessment) {
-    if let Some(leader) = view.state.leader_of_standbys() {
+    if let Some(leader) = view.state.current_standby_leader() {
         let verdict = RuleVerdict {
             rule: "standby-cluster",
             verdict: Verdict::Wait(Reason::StandbyLeader(leader.clone())),
@@ -148,14 +148,14 @@ pub fn explain(view: &ClusterView) -> (RuleVerdict, Assessment) {
         .iter()
         .filter(|(name, _)| Some(*name) != holder.as_ref())
         .map(|(name, seen)| {
-            let seal = imagined_seal(&seen.report, target).or_else(|| seen.report.seal.clone());
+            let seal = predicted_seal(&seen.report, target).or_else(|| seen.report.seal.clone());
             let report = MemberReport {
                 seal,
                 ..seen.report.clone()
             };
             (
                 name.clone(),
-                Seen {
+                ReceivedReport {
                     report,
                     age: seen.age,
                 },
@@ -181,7 +181,7 @@ pub fn explain(view: &ClusterView) -> (RuleVerdict, Assessment) {
 }
 
 /// The seal a running standby would report.
-fn imagined_seal(report: &MemberReport, target: Epoch) -> Option<SealReport> {
+fn predicted_seal(report: &MemberReport, target: Epoch) -> Option<SealReport> {
     let PostgresStatus::Standby(standby) = &report.postgres else {
         return None;
     };
