@@ -119,7 +119,7 @@ const BORDERS: &[Border] = &[
         ],
     },
     Border {
-        place: "daemon/src/coalesced.rs",
+        place: "daemon/src/sys/timers.rs",
         must_not: &["crate::", "cluster_core", "cluster_proto"],
     },
     Border {
@@ -170,7 +170,7 @@ const BORDERS: &[Border] = &[
         ],
     },
     Border {
-        place: "daemon/src/peers.rs",
+        place: "daemon/src/peer/client.rs",
         must_not: &[
             "crate::raft",
             "crate::postgres",
@@ -179,7 +179,7 @@ const BORDERS: &[Border] = &[
         ],
     },
     Border {
-        place: "daemon/src/lease.rs",
+        place: "daemon/src/fencing/lease.rs",
         must_not: &[
             "crate::api",
             "crate::reconcile",
@@ -388,12 +388,15 @@ const LONGEST_FILE: usize = 500;
 
 /// Longer ones, and why.
 const LONGER: &[(&str, &str)] = &[
-    ("ctl/src/args.rs", "a table: every verb and flag"),
+    ("ctl/src/cli.rs", "a table: every verb and flag"),
     ("daemon/core/src/decide/reason.rs", "a table: every reason"),
     ("daemon/core/src/change/apply.rs", "to be split"),
     ("daemon/core/src/change/command.rs", "to be split"),
-    ("daemon/core/src/decide/failover.rs", "to be split"),
-    ("daemon/core/src/decide/member.rs", "to be split"),
+    (
+        "daemon/core/src/decide/leader/failover/mod.rs",
+        "to be split",
+    ),
+    ("daemon/core/src/decide/member/mod.rs", "to be split"),
 ];
 
 /// Lines before the tests that a file ends with.

@@ -3,14 +3,9 @@
 //! `cli` defines the arguments, `client` connects to members, `output` formats the results and
 //! `commands` implements the commands. Data goes to stdout, messages to stderr.
 
-pub mod args;
-pub mod ask;
+pub mod cli;
 pub mod client;
 pub mod commands;
-pub mod confirm;
 pub mod exit;
 pub mod output;
-pub mod places;
-pub mod quorum;
-pub mod time;
-pub mod view;
+pub mod units;

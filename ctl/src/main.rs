@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use clap::Parser as _;
-use clusterctl::args::Arguments;
+use clusterctl::cli::Arguments;
 use clusterctl::{commands, exit};
 
 fn main() -> ExitCode {

@@ -424,7 +424,12 @@ async fn any_member_that_answers_will_do() {
         ..Fake::default()
     })
     .await;
-    let output = clusterctl(&[unused_address().await, deaf, good], None, &["list", "-o", "tsv"]).await;
+    let output = clusterctl(
+        &[unused_address().await, deaf, good],
+        None,
+        &["list", "-o", "tsv"],
+    )
+    .await;
     assert_exit(&output, 0, "");
     assert!(
         stdout(&output).starts_with("Cluster\tMember\tHost\tRole"),

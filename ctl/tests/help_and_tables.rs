@@ -5,14 +5,15 @@ use std::path::Path;
 
 use clap::CommandFactory as _;
 use cluster_proto::v1;
-use clusterctl::args::{Arguments, ChangeArgs, Diff, Format, SetSettings, Wait};
+use clusterctl::cli::{Arguments, ChangeArgs, Diff, Format, SetSettings, Wait};
+use clusterctl::commands::backup::{dr, snapshot};
+use clusterctl::commands::cluster::{operations, schedule as scheduled, wait};
+use clusterctl::commands::inspect::{doctor, explain, history, list, overview, status};
+use clusterctl::commands::member::membership;
+use clusterctl::commands::settings;
 use clusterctl::commands::settings::{edit, revisions};
-use clusterctl::commands::{
-    doctor, dr, explain, history, list, members, overview, planned as scheduled, requests,
-    settings, snapshot, status, wait,
-};
+use clusterctl::output::view::{SettingsView, StatusView};
 use clusterctl::output::{Paint, Report};
-use clusterctl::view::{SettingsView, StatusView};
 
 /// 2026-11-22 00:00:00 UTC.
 const NOW: u64 = 1_795_305_600_000;
@@ -853,7 +854,10 @@ fn topology_is_a_tree() {
 #[test]
 fn members_in_every_format() {
     let view = StatusView::from(&healthy_cluster());
-    assert_golden("members.txt", &members::list(&view, Paint::plain()).human);
+    assert_golden(
+        "members.txt",
+        &membership::list(&view, Paint::plain()).human,
+    );
 }
 
 #[test]
@@ -1064,12 +1068,12 @@ fn explain_in_every_format() {
 #[test]
 fn a_failover_says_what_is_at_risk() {
     let view = StatusView::from(&degraded_cluster());
-    let text = requests::at_risk(&view, "n2");
+    let text = operations::at_risk(&view, "n2");
     assert!(
         text.contains("received all WAL") && text.contains("8.4 s ago"),
         "{text}"
     );
-    assert!(requests::at_risk(&view, "n9").contains("no member n9"));
+    assert!(operations::at_risk(&view, "n9").contains("no member n9"));
 }
 
 #[test]

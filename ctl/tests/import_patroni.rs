@@ -5,7 +5,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
-use clusterctl::args::ImportPatroni;
+use clusterctl::cli::ImportPatroni;
 use clusterctl::commands::import_patroni::run;
 
 fn sample(name: &str) -> PathBuf {

@@ -17,33 +17,17 @@
 //! | `api` | The gRPC and HTTP servers, metrics and web UI |
 //! | `runtime` | Startup, wiring and shutdown |
 
-pub mod anew;
 pub mod api;
 pub mod backup;
-pub mod board;
-pub mod callbacks;
-pub mod coalesced;
 pub mod config;
-pub mod deadline;
-pub mod exchange;
-pub mod forget;
-pub mod guard_client;
-pub mod init;
-pub mod late;
-pub mod lease;
-pub mod local;
-pub mod metrics;
-pub mod peers;
-pub mod poolers;
+pub mod fencing;
+pub mod notify;
+pub mod ops;
+pub mod peer;
 pub mod postgres;
 pub mod raft;
 pub mod reconcile;
 pub mod runtime;
-pub mod secret;
-pub mod snapshot;
-pub mod startup;
+pub mod status;
+pub mod sys;
 pub mod takeover;
-pub mod telemetry;
-pub mod tls;
-pub mod webhooks;
-pub mod wire;

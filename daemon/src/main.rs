@@ -5,12 +5,15 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::Parser;
-use clusterd::anew::Reexec;
 use clusterd::config::{self, Config, LogFormat};
-use clusterd::postgres::mounts;
+use clusterd::postgres::datadir::mounts;
+use clusterd::runtime;
+use clusterd::runtime::{forget, pid1, startup};
+use clusterd::sys::reexec::Reexec;
+use clusterd::sys::telemetry;
+use clusterd::sys::telemetry::{Style, Telemetry};
+use clusterd::sys::timers;
 use clusterd::takeover::{self, Mode};
-use clusterd::telemetry::{self, Style, Telemetry};
-use clusterd::{coalesced, forget, init, runtime, startup};
 use clusterd_guard::privileges::{self, Account};
 use tokio::runtime::Handle;
 use tokio::signal::unix::{SignalKind, signal};
@@ -86,8 +89,8 @@ impl Flags {
 
 fn main() -> ExitCode {
     let flags = Flags::parse();
-    if init::is_needed() {
-        return init::run().unwrap_or_else(|error| {
+    if pid1::is_needed() {
+        return pid1::run().unwrap_or_else(|error| {
             eprintln!("clusterd: {error:#}");
             ExitCode::FAILURE
         });
@@ -195,7 +198,7 @@ fn as_postgres_user<T>(
     {
         privileges::drop_to(&Account::by_name(&postgres.os_user)?)?;
     }
-    coalesced::runtime()?.0.block_on(work)
+    timers::runtime()?.0.block_on(work)
 }
 
 /// Must run before privileges are dropped.
@@ -222,7 +225,7 @@ fn outlive_rollback() -> std::io::Result<()> {
         return Ok(());
     }
     eprintln!("clusterd: idle until stopped; first restart PostgreSQL under its own service");
-    coalesced::runtime()?.0.block_on(async {
+    timers::runtime()?.0.block_on(async {
         let mut terminate = signal(SignalKind::terminate())?;
         tokio::select! {
             _ = terminate.recv() => Ok(()),
@@ -254,14 +257,15 @@ fn serve(config: Config, path: &Path, takeover_request: TakeoverRequest) -> anyh
     // One thread runs Raft, lease renewals and the APIs; another handles PostgreSQL and its files,
     // which may stall. A thread pool would wake a worker for every other message, which costs as
     // much as the work itself.
-    let (runtime, origin) = coalesced::runtime()?;
-    coalesced::set_origin(origin);
+    let (runtime, origin) = timers::runtime()?;
+    timers::set_origin(origin);
     let (io_runtime, keep_alive) = spawn_io_runtime()?;
     let result = runtime.block_on(async {
         let take_over = match (mode, takeover_request) {
             (Mode::TakeOver, TakeoverRequest::TakeOver { is_confirmed }) => {
-                let start_guard: takeover::StartGuard =
-                    |config| Box::pin(async move { startup::connect_guard(config).await.map(drop) });
+                let start_guard: takeover::StartGuard = |config| {
+                    Box::pin(async move { startup::connect_guard(config).await.map(drop) })
+                };
                 Some(takeover::prepare(&config, is_confirmed, start_guard).await?)
             }
             (Mode::TakeOver | Mode::Ordinary, _) => None,
@@ -282,13 +286,13 @@ fn serve(config: Config, path: &Path, takeover_request: TakeoverRequest) -> anyh
 
 /// Starts the I/O runtime on its own thread. It stops when the returned sender is dropped.
 fn spawn_io_runtime() -> std::io::Result<(Handle, oneshot::Sender<Infallible>)> {
-    let (runtime, origin) = coalesced::runtime()?;
+    let (runtime, origin) = timers::runtime()?;
     let handle = runtime.handle().clone();
     let (keep_alive, stopped) = oneshot::channel();
     std::thread::Builder::new()
         .name("clusterd-pg".to_owned())
         .spawn(move || {
-            coalesced::set_origin(origin);
+            timers::set_origin(origin);
             // Nothing is ever sent, so this returns an error when the sender is dropped.
             let _ = runtime.block_on(stopped);
             // A stalled disk must not delay the exit.

@@ -8,13 +8,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_core::change::Command;
-use cluster_core::model::member::{ArchiveFailure, ArchiveReport};
-use cluster_core::model::state::HISTORY_KEPT;
+use cluster_core::model::cluster::member::{ArchiveFailure, ArchiveReport};
+use cluster_core::model::cluster::state::HISTORY_KEPT;
 use cluster_proto::v1;
 use cluster_proto::v1::admin_client::AdminClient;
 use cluster_proto::v1::events_client::EventsClient;
 use cluster_proto::v1::follow_events_reply::Told;
-use clusterd::api::events::{Subscribers, MAX_SUBSCRIBERS, Start};
+use clusterd::status::events::{MAX_SUBSCRIBERS, Start, Subscribers};
 use edges::*;
 use futures_util::StreamExt as _;
 use serde_json::Value;
@@ -121,7 +121,9 @@ async fn what_is_forgotten_is_said() {
     let followers = Subscribers::new(world.board.subscribe());
     let oldest = world.now().state.history[0].index;
     let events = async |start| {
-        let stream = followers.subscribe(start, true).expect("a free follower slot");
+        let stream = followers
+            .subscribe(start, true)
+            .expect("a free follower slot");
         let events: Vec<_> = stream.collect().await;
         events
             .into_iter()

@@ -7,20 +7,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_core::change::{Command, Rejected};
-use cluster_core::model::member::SealReport;
+use cluster_core::model::cluster::member::SealReport;
 use cluster_core::model::{
-    ClusterId, Epoch, Generation, Incarnation, Lsn, MemberKind, MemberName, RequestKind, SyncQuorumId,
-    TimelineId,
+    ClusterId, Epoch, Generation, Incarnation, Lsn, MemberKind, MemberName, RequestKind,
+    SyncQuorumId, TimelineId,
 };
 use cluster_proto::v1;
 use cluster_proto::v1::admin_client::AdminClient;
 use cluster_proto::v1::discovery_client::DiscoveryClient;
 use clusterd::api;
-use clusterd::board::{Joiner, ProposeError};
-use clusterd::exchange::{RenewAnswer, RenewRequest};
-use clusterd::peers::{Error, Peers, Target};
-use clusterd::secret::ClusterSecret;
-use clusterd::tls::{HttpClientAuth, Tls, TlsFiles};
+use clusterd::peer::client::{Error, Peers, Target};
+use clusterd::peer::messages::{RenewAnswer, RenewRequest};
+use clusterd::status::model::{Joiner, ProposeError};
+use clusterd::sys::secret::ClusterSecret;
+use clusterd::sys::tls::{HttpClientAuth, Tls, TlsFiles};
 use edges::*;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request};
@@ -40,7 +40,7 @@ fn with_token<T>(token: &str, body: T) -> Request<T> {
 }
 
 fn kind(kind: &RequestKind) -> Option<v1::RequestKind> {
-    Some(clusterd::wire::encode_kind(kind))
+    Some(clusterd::peer::wire::encode_kind(kind))
 }
 
 fn switchover(wait_ms: u32) -> v1::AskRequest {

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use clusterd::guard_client::{
+use clusterd::fencing::guard_client::{
     Error, Guard, GuardConnection, GuardOptions, kill_cgroup, spawn_guard,
 };
 use clusterd_guard::clock;
@@ -196,7 +196,10 @@ async fn a_tool_is_waited_for_and_a_lost_guard_is_noticed() {
     let id = guard.run_tool(tool("sleep 100")).await.expect("started");
     guard.stop_tool(id, ToolStop::Kill).await.expect("killed");
     assert_eq!(
-        guard.wait_for_tool(id, hello.pid).await.expect("the tool exits"),
+        guard
+            .wait_for_tool(id, hello.pid)
+            .await
+            .expect("the tool exits"),
         Exit::Signal(9)
     );
     let id = guard.run_tool(tool("sleep 100")).await.expect("started");

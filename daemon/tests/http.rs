@@ -8,14 +8,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_core::change::Command;
-use cluster_core::model::member::{ArchiveReport, PendingRestartReport, PendingRestart};
-use cluster_core::model::schedule::ScheduledAction;
-use cluster_core::model::snapshot::{MemberPart, SnapshotFile};
+use cluster_core::model::backup::snapshot::{MemberPart, SnapshotFile};
+use cluster_core::model::cluster::member::{ArchiveReport, PendingRestart, PendingRestartReport};
+use cluster_core::model::operations::schedule::ScheduledAction;
 use cluster_core::model::{
     Addresses, Lsn, MemberKind, NodeId, PostgresStatus, RequestKind, TimelineId,
 };
-use clusterd::board::{LocalStatus, Propose};
-use clusterd::secret::AdminToken;
+use clusterd::status::model::{LocalStatus, Propose};
+use clusterd::sys::secret::AdminToken;
 use edges::*;
 use serde_json::Value;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -1249,7 +1249,7 @@ async fn liveness_fails_when_the_loop_hangs_and_not_while_paused() {
     let running = serve(&world, None, None).await;
     assert_eq!(get(running.http, "/liveness").await.code, 503);
     let mut state = (*hung.state).clone();
-    state.pause = Some(cluster_core::model::state::Pause {
+    state.pause = Some(cluster_core::model::cluster::state::Pause {
         by: "me".to_owned(),
         at_unix_ms: 1,
     });
@@ -1262,7 +1262,7 @@ async fn liveness_fails_when_the_loop_hangs_and_not_while_paused() {
 #[tokio::test]
 async fn a_member_without_data_says_so() {
     let mut empty = board("b", PostgresStatus::Empty);
-    empty.own.busy = Some(cluster_core::model::member::LongOperation {
+    empty.own.busy = Some(cluster_core::model::cluster::member::LongOperation {
         with: "clone".to_owned(),
         for_ms: 1000,
         bytes: None,

@@ -5,11 +5,11 @@ mod edges;
 
 use cluster_core::change::Command;
 use cluster_core::model::PostgresStatus;
-use cluster_core::model::schedule::{Conditions, Role, ScheduleSlot, ScheduledAction};
+use cluster_core::model::operations::schedule::{Conditions, Role, ScheduleSlot, ScheduledAction};
 use cluster_proto::v1;
 use cluster_proto::v1::admin_client::AdminClient;
 use cluster_proto::v1::planned_client::PlannedClient;
-use clusterd::board::Propose as _;
+use clusterd::status::model::Propose as _;
 use edges::*;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request};

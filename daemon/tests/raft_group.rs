@@ -11,13 +11,13 @@ use std::time::Duration;
 
 use cluster_core::change::Command;
 use cluster_core::change::command::Grant;
-use cluster_core::model::lease::{LeaseTimes, Preset};
-use cluster_core::model::member::SealReport;
+use cluster_core::model::cluster::lease::{LeaseTimes, Preset};
+use cluster_core::model::cluster::member::SealReport;
+use cluster_core::model::cluster::state::Identity as ClusterIdentity;
 use cluster_core::model::settings::Mode;
-use cluster_core::model::state::Identity as ClusterIdentity;
 use cluster_core::model::{
-    ClusterId, Epoch, Generation, Incarnation, Lsn, MemberKind, MemberName, NodeId, SyncQuorum, SyncQuorumId,
-    Settings, TimelineId,
+    ClusterId, Epoch, Generation, Incarnation, Lsn, MemberKind, MemberName, NodeId, Settings,
+    SyncQuorum, SyncQuorumId, TimelineId,
 };
 use clusterd::api;
 use clusterd::raft::{
@@ -172,7 +172,7 @@ impl Group {
         assert!(host.running.is_none());
         let inbox = Inbox::new(ClusterSecret::new(SECRET));
         let listener = TcpListener::bind(host.address).await.unwrap();
-        let service = api::raft::service(inbox.clone());
+        let service = api::grpc::raft::service(inbox.clone());
         let (end_server, ended) = tokio::sync::oneshot::channel();
         let server = tokio::spawn(async move {
             tonic::transport::Server::builder()
@@ -324,12 +324,14 @@ async fn grant_to_a(leader: &ClusterStore) {
     let members = leader
         .nodes()
         .into_iter()
-        .map(|(node, peer)| cluster_core::change::command::InitialMember {
-            name: name(&peer.name),
-            node: NodeId(node),
-            kind: MemberKind::Database,
-            peer: peer.address,
-        })
+        .map(
+            |(node, peer)| cluster_core::change::command::InitialMember {
+                name: name(&peer.name),
+                node: NodeId(node),
+                kind: MemberKind::Database,
+                peer: peer.address,
+            },
+        )
         .collect();
     let form = Command::Form {
         identity: ClusterIdentity {
@@ -940,7 +942,7 @@ async fn a_stranger_without_the_secret_is_not_answered() {
     let inbox = Inbox::new(ClusterSecret::new(b"another secret altogether"));
     let host = &group.hosts[index];
     let handler = host.running.as_ref().unwrap().inbox.join_handler().unwrap();
-    let call = clusterd::raft::handshake::Call {
+    let call = clusterd::raft::transport::handshake::Call {
         cluster_id: "",
         generation: 0,
         from: "b",
@@ -948,9 +950,17 @@ async fn a_stranger_without_the_secret_is_not_answered() {
         method: "Probe",
     };
     let proof = inbox.secret().proof(&call);
-    assert!(handler.handle_probe("b", host.name.as_str(), &proof).is_err());
+    assert!(
+        handler
+            .handle_probe("b", host.name.as_str(), &proof)
+            .is_err()
+    );
     let proof = ClusterSecret::new(SECRET).proof(&call);
-    assert!(handler.handle_probe("b", host.name.as_str(), &proof).is_ok());
+    assert!(
+        handler
+            .handle_probe("b", host.name.as_str(), &proof)
+            .is_ok()
+    );
 }
 
 /// Sends a vote request for `term`, authenticated with the cluster secret.
@@ -962,7 +972,7 @@ async fn ask_for_vote(
 ) -> Result<(), tonic::Status> {
     let (cluster_id, generation) = cluster;
     let vote = openraft::raft::VoteRequest::new(openraft::Vote::new(term, from), None);
-    let proof = ClusterSecret::new(SECRET).proof(&raft::handshake::Call {
+    let proof = ClusterSecret::new(SECRET).proof(&raft::transport::handshake::Call {
         cluster_id,
         generation,
         from: &from.to_string(),
@@ -976,12 +986,12 @@ async fn ask_for_vote(
         to,
         mark: None,
         seen: None,
-        payload: raft::codec::to_json(&vote).unwrap(),
+        payload: raft::storage::codec::to_json(&vote).unwrap(),
     });
     let proof = proof.parse().unwrap();
     request
         .metadata_mut()
-        .insert(raft::handshake::PROOF_KEY, proof);
+        .insert(raft::transport::handshake::PROOF_KEY, proof);
     let address = format!("http://{}", host.address);
     let client = cluster_proto::v1::raft_client::RaftClient::connect(address).await;
     client.unwrap().vote(request).await.map(drop)
@@ -1050,7 +1060,8 @@ async fn a_forming_that_was_cut_off_goes_on_with_the_same_cluster() {
         let host = &group.hosts[index];
         let failure = raft::Failure::new(Arc::new(|_| {}));
         let store =
-            raft::log_store::LogStore::open(&host.folder, host.name.as_str(), failure).unwrap();
+            raft::storage::log_store::LogStore::open(&host.folder, host.name.as_str(), failure)
+                .unwrap();
         store.adopt(mine).await.unwrap();
         store.close().await;
     }
@@ -1109,7 +1120,7 @@ async fn an_identity_is_taken_once_and_only_for_the_process_that_was_asked() {
     };
     let secret = ClusterSecret::new(SECRET);
     let proof = |method| {
-        let call = clusterd::raft::handshake::Call {
+        let call = clusterd::raft::transport::handshake::Call {
             cluster_id: "",
             generation: 0,
             from: "a",
@@ -1119,7 +1130,7 @@ async fn an_identity_is_taken_once_and_only_for_the_process_that_was_asked() {
         secret.proof(&call)
     };
     let probe = handler.handle_probe("a", "b", &proof("Probe")).unwrap();
-    let offer = raft::group::IdentityOffer {
+    let offer = raft::membership::IdentityOffer {
         from: "a".to_owned(),
         nonce: probe.nonce,
         identity: raft::Identity {
@@ -1159,7 +1170,12 @@ async fn an_identity_is_taken_once_and_only_for_the_process_that_was_asked() {
         .unwrap();
     let mut other = offer;
     other.identity.cluster_id = "beef".to_owned();
-    assert!(handler.handle_adopt(other, "b", &proof("Adopt")).await.is_err());
+    assert!(
+        handler
+            .handle_adopt(other, "b", &proof("Adopt"))
+            .await
+            .is_err()
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -13,8 +13,8 @@ use axum::http::{HeaderMap, StatusCode};
 use cluster_core::change::command::COMMAND_VERSION;
 use cluster_core::change::{Command, StampedCommand, apply};
 use clusterd::config::{WebhookConfig, WebhookFormat};
-use clusterd::webhooks;
-use clusterd::webhooks::payload::Severity;
+use clusterd::notify::webhooks;
+use clusterd::notify::webhooks::payload::Severity;
 use edges::*;
 use serde_json::Value;
 use tokio::net::TcpListener;
@@ -30,7 +30,9 @@ impl Endpoint {
     async fn open(answers: &[StatusCode]) -> (Endpoint, String) {
         let endpoint = Endpoint::default();
         *lock(&endpoint.answers) = answers.to_vec();
-        let routes = Router::new().fallback(handle_request).with_state(endpoint.clone());
+        let routes = Router::new()
+            .fallback(handle_request)
+            .with_state(endpoint.clone());
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let address = listener.local_addr().expect("an address");
         tokio::spawn(async move { axum::serve(listener, routes).await });
@@ -50,7 +52,11 @@ impl Endpoint {
     }
 }
 
-async fn handle_request(State(endpoint): State<Endpoint>, headers: HeaderMap, body: Bytes) -> StatusCode {
+async fn handle_request(
+    State(endpoint): State<Endpoint>,
+    headers: HeaderMap,
+    body: Bytes,
+) -> StatusCode {
     let token = headers.get("authorization");
     let token = token
         .and_then(|value| value.to_str().ok())

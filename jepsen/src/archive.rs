@@ -26,7 +26,8 @@ pub fn check(cluster: &Cluster, history: &History) -> Result<Verdict> {
     }
     let summary = format!("{} rows in the restored copy", found.len());
     let mut verdict = Verdict::new("archive", summary);
-    let is_missing = |row: &&cluster_tests::writer::Row| !found.contains(&(row.writer, row.number));
+    let is_missing =
+        |row: &&cluster_tests::clients::writer::Row| !found.contains(&(row.writer, row.number));
     let missing: Vec<_> = history.rows.iter().filter(is_missing).collect();
     if let Some(first) = missing.first() {
         let name = format!(

@@ -8,7 +8,7 @@ use cluster_tests::production::Profile;
 use cluster_tests::{Baseline, ClusterBuilder};
 
 use crate::checker::Mode;
-use crate::coverage::{Requested, Minimums};
+use crate::coverage::{Minimums, Requested};
 use crate::nemesis::{Class, Fault, Menu};
 use crate::workload::{WorkloadKind, WorkloadOptions};
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::nemesis::{Injection, Fault};
+use crate::nemesis::{Fault, Injection};
 
 /// The minimum activity required for a run to pass.
 #[derive(Clone, Debug, Default)]
@@ -67,7 +67,11 @@ impl Requested {
     /// Lists the requested faults or classes that did not occur. If the run had fewer faults than
     /// the menu has classes, it is enough that each fault was of a different class.
     pub fn missing(&self, injections: &[Injection]) -> Vec<String> {
-        let hit = || injections.iter().filter(|injection| injection.took_effect());
+        let hit = || {
+            injections
+                .iter()
+                .filter(|injection| injection.took_effect())
+        };
         match self {
             Requested::Any => Vec::new(),
             Requested::Named(faults) => {
@@ -111,7 +115,10 @@ mod tests {
     #[test]
     fn a_fault_that_missed_is_none() {
         let requested = Requested::Named(vec![Fault::KillHost, Fault::Mute]);
-        let hit = [injection(Fault::KillHost, None), injection(Fault::Mute, None)];
+        let hit = [
+            injection(Fault::KillHost, None),
+            injection(Fault::Mute, None),
+        ];
         assert!(requested.missing(&hit).is_empty());
         let missed = [
             injection(Fault::KillHost, None),

@@ -15,8 +15,8 @@ mod history;
 mod nemesis;
 mod page;
 mod report;
+mod resource_usage;
 mod results;
-mod soak;
 mod workload;
 
 use std::process::ExitCode;
@@ -24,18 +24,18 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use clap::Parser;
+use cluster_tests::clients::writer::clock;
 use cluster_tests::production::Application;
-use cluster_tests::writer::clock;
-use cluster_tests::{Cluster, Baseline, wait_until};
+use cluster_tests::{Baseline, Cluster, wait_until};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 
 use crate::arguments::Arguments;
 use crate::checker::{Mode, Staleness};
-use crate::nemesis::{Injection, FaultQueue, Round};
+use crate::nemesis::{FaultQueue, Injection, Round};
 use crate::page::Page;
 use crate::report::Report;
-use crate::soak::ResourceUsage;
+use crate::resource_usage::ResourceUsage;
 use crate::workload::Workloads;
 
 fn main() -> ExitCode {
@@ -54,7 +54,10 @@ fn main() -> ExitCode {
         }
         // A harness failure is never a pass; see OUTCOMES.md.
         Err(error) => {
-            eprintln!("harness failure: {error:#}\nrepeat: {}", arguments.repeat_command());
+            eprintln!(
+                "harness failure: {error:#}\nrepeat: {}",
+                arguments.repeat_command()
+            );
             ExitCode::from(2)
         }
     }

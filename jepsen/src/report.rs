@@ -235,7 +235,10 @@ impl Report {
             .is_none_or(|count| count >= minimums.operations);
         let has_enough_faults =
             self.injections.len() >= minimums.faults && self.changes >= minimums.changes;
-        is_busy && has_enough_faults && self.rows >= minimums.rows && self.never_injected().is_empty()
+        is_busy
+            && has_enough_faults
+            && self.rows >= minimums.rows
+            && self.never_injected().is_empty()
     }
 
     /// Whether the run passed: no violations, no inconclusive checks and sufficient coverage. A
@@ -323,8 +326,11 @@ impl fmt::Display for Report {
             writeln!(
                 f,
                 "{}",
-                self.coverage_message()
-                    .replacen("insufficient coverage", "INSUFFICIENT COVERAGE", 1)
+                self.coverage_message().replacen(
+                    "insufficient coverage",
+                    "INSUFFICIENT COVERAGE",
+                    1
+                )
             )?;
         }
         write!(f, "{}; repeat: {}", self.outcome(), self.repeat)

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use cluster_tests::programs::{binary_path, target_folder};
-use cluster_tests::{Cluster, Baseline};
+use cluster_tests::{Baseline, Cluster};
 use serde_json::{Value, json};
 
 use crate::arguments::{Arguments, cli_name};

@@ -7,10 +7,10 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
-use cluster_tests::host::Host;
-use cluster_tests::member::chown_to_postgres;
+use cluster_tests::cluster::host::Host;
+use cluster_tests::cluster::member::chown_to_postgres;
 
-use crate::room::Fixture;
+use crate::fixture::Fixture;
 use crate::tool::{self, Tool};
 
 /// Rows per statement; about 25 MB of WAL.

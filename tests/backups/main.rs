@@ -6,15 +6,15 @@
 //! release build.
 
 mod backlog;
+mod fixture;
 mod incremental;
 mod report;
-mod room;
 mod tool;
 
 use anyhow::{Result, ensure};
 use clap::Parser;
 
-use room::Fixture;
+use fixture::Fixture;
 use tool::Tool;
 
 /// Compare backup and restore performance with other tools.
@@ -74,7 +74,7 @@ fn main() -> Result<()> {
         let (heading, text) = incremental::compare(&fixture, &arguments)?;
         println!("{text}");
         if !arguments.dry_run {
-            cluster_tests::benchmarks::write_section(&heading, &text)?;
+            cluster_tests::measure::benchmarks::write_section(&heading, &text)?;
         }
         return fixture.finish();
     }

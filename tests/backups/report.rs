@@ -3,9 +3,9 @@
 use std::fmt::Write as _;
 
 use anyhow::Result;
-use cluster_tests::benchmarks;
+use cluster_tests::measure::benchmarks;
 
-use crate::room::Fixture;
+use crate::fixture::Fixture;
 use crate::tool::{LEVEL, Tool};
 use crate::{Arguments, Campaign, Run};
 

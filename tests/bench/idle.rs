@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::Result;
-use cluster_tests::cost::{self, ResourceUsage};
-use cluster_tests::writer::clock;
+use cluster_tests::clients::writer::clock;
+use cluster_tests::measure::usage;
+use cluster_tests::measure::usage::ResourceUsage;
 use cluster_tests::{Cluster, WAIT_TIMEOUT};
 
 /// Returns a summary line with each member's CPU share and memory.
@@ -42,7 +43,7 @@ fn costs(cluster: &Cluster) -> Result<BTreeMap<String, ResourceUsage>> {
         } else {
             "standby"
         };
-        let sum = cost::of_host(&member.host, cost::DAEMON_PROCESSES)?;
+        let sum = usage::of_host(&member.host, usage::DAEMON_PROCESSES)?;
         all.insert(format!("{} ({role})", member.name), sum);
     }
     Ok(all)

@@ -5,9 +5,9 @@
 //! Writes its table to `docs/internals/benchmarks.md`. Results are meaningful only for a release
 //! build.
 
-mod calm;
 mod event;
 mod idle;
+mod load;
 mod measure;
 mod report;
 
@@ -15,8 +15,8 @@ use std::time::Duration;
 
 use anyhow::Result;
 use clap::Parser;
-use cluster_tests::huge_pages::HugePages;
-use cluster_tests::{Cluster, WAIT_TIMEOUT, ClusterBuilder};
+use cluster_tests::measure::huge_pages::HugePages;
+use cluster_tests::{Cluster, ClusterBuilder, WAIT_TIMEOUT};
 
 use crate::event::Event;
 use crate::measure::Measured;
@@ -103,7 +103,9 @@ impl Arguments {
         if self.no_realtime {
             guard.push_str("realtime_priority = 0\n");
         }
-        let mut builder = ClusterBuilder::new(name).preset(&self.preset).mode(&self.mode);
+        let mut builder = ClusterBuilder::new(name)
+            .preset(&self.preset)
+            .mode(&self.mode);
         builder.major = self.major;
         match self.variant() {
             "" => builder,
@@ -123,7 +125,7 @@ fn main() -> Result<()> {
     if let Some(minutes) = arguments.calm {
         println!(
             "{}",
-            calm::measure(&arguments, Duration::from_secs(60 * minutes))?
+            load::measure(&arguments, Duration::from_secs(60 * minutes))?
         );
         return Ok(());
     }

@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use cluster_tests::proxy::{Proxy, WRITE_PORT};
-use cluster_tests::writer::{TABLE, WriterOptions, clock, require_no_overlap};
+use cluster_tests::clients::writer::{TABLE, WriterOptions, clock, require_no_overlap};
+use cluster_tests::services::haproxy::{Proxy, WRITE_PORT};
 use cluster_tests::{Cluster, History, WAIT_TIMEOUT, wait_until};
 
 use crate::Arguments;
-use crate::calm;
 use crate::event::Event;
+use crate::load;
 
 /// The longest wait for writes to resume after a fault.
 const HORIZON: Duration = Duration::from_secs(90);
@@ -137,8 +137,8 @@ fn one_round(event: Event, arguments: &Arguments, cluster: &mut Cluster) -> Resu
     })?;
     let load = match is_under_load {
         true => {
-            calm::fill(cluster, primary)?;
-            let load = calm::pgbench(cluster, primary, HORIZON)?;
+            load::fill(cluster, primary)?;
+            let load = load::pgbench(cluster, primary, HORIZON)?;
             std::thread::sleep(UNDER_LOAD);
             Some(load)
         }
@@ -152,7 +152,7 @@ fn one_round(event: Event, arguments: &Arguments, cluster: &mut Cluster) -> Resu
         let settled = clock()
             .checked_sub(Duration::from_millis(500))
             .unwrap_or_default();
-        let is_back = |newest: Option<cluster_tests::writer::Row>| newest.is_some();
+        let is_back = |newest: Option<cluster_tests::clients::writer::Row>| newest.is_some();
         match clock() > over
             && is_back(direct.newest_after(settled))
             && (proxied_count == 0 || is_back(proxied.newest_after(settled)))

@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 use std::time::Duration;
 
 use anyhow::Result;
-use cluster_tests::benchmarks;
+use cluster_tests::measure::benchmarks;
 
 use crate::Arguments;
 use crate::event::Event;

@@ -88,29 +88,29 @@ formats! {
     cluster_state: model::ClusterState, Exact;
     member_report: model::MemberReport, Extensible;
     raft_identity: raft::Identity, Exact;
-    raft_store_mark: raft::mark::StoreMark, Exact;
+    raft_store_mark: raft::storage::mark::StoreMark, Exact;
     raft_snapshot_meta: raft::types::SnapshotMeta, Exact;
     raft_vote: raft::types::Vote, Exact;
     guard_request: guard::RequestLine, Exact;
     guard_reply: guard::GuardLine, Extensible;
 
     config_file: config::file::ConfigFile, Extensible;
-    member_record: model::view::DurableState, Extensible;
-    known_slot: model::slots::SlotRecord, Extensible;
-    restored_note: model::snapshot::RestoredNote, Extensible;
+    member_record: model::cluster::view::DurableState, Extensible;
+    known_slot: model::replication::slots::SlotRecord, Extensible;
+    restored_note: model::backup::snapshot::RestoredNote, Extensible;
     postgres_access: postgres::AccessLines, Extensible;
     postgres_config_inputs: postgres::ConfigInputs, Extensible;
     postgres_imported: postgres::Imported, Extensible;
 
     backup_manifest: backup::Manifest, Extensible;
-    backup_unfinished: backup::pieces::BackupUpload, Extensible;
-    backup_pin: backup::holds::Pin, Extensible;
-    backup_lease: backup::holds::Lease, Extensible;
-    backup_prune_record: backup::prune::Record, Extensible;
+    backup_unfinished: backup::storage::chunks::BackupUpload, Extensible;
+    backup_pin: backup::storage::holds::Pin, Extensible;
+    backup_lease: backup::storage::holds::Lease, Extensible;
+    backup_prune_record: backup::retention::prune::Record, Extensible;
     backup_verify_report: backup::verify::Report, Extensible;
-    backup_audit: backup::survey::AuditReport, Extensible;
-    backup_copy_report: backup::copy::Copied, Extensible;
-    backup_rebuild_progress: backup::rebuilt::RestoreMessage, Extensible;
+    backup_audit: backup::wal::gaps::AuditReport, Extensible;
+    backup_copy_report: backup::mirror::Copied, Extensible;
+    backup_rebuild_progress: backup::format::restore_messages::RestoreMessage, Extensible;
     snapshot_document: backup::snapshot::Document, Extensible;
 }
 
@@ -119,7 +119,10 @@ fn feature_version_3() -> Result<()> {
     check::<change::StampedCommand>("feature-3/command", Policy::Exact)?;
     check::<model::ClusterState>("feature-3/cluster_state", Policy::Exact)?;
     check::<model::MemberReport>("feature-3/member_report", Policy::Extensible)?;
-    check::<model::integrity::IntegrityReport>("feature-3/integrity", Policy::Extensible)
+    check::<model::operations::integrity::IntegrityReport>(
+        "feature-3/integrity",
+        Policy::Extensible,
+    )
 }
 
 /// The previous release cannot decode a message with an unknown variant, and these are sent unconditionally.

@@ -6,7 +6,7 @@ use anyhow::Result;
 use clap::CommandFactory;
 use cluster_core::decide::reason;
 use cluster_core::model::{Assignment, SettingsChange};
-use cluster_tests::host::Host;
+use cluster_tests::cluster::host::Host;
 use cluster_tests::programs;
 use prost::Message;
 use prost_types::{DescriptorProto, EnumDescriptorProto, FileDescriptorSet};
@@ -17,7 +17,7 @@ use crate::fixtures::{Names, require_no_removals};
 fn commands_and_flags() -> Result<()> {
     let mut names = Names::new();
     from_clap(
-        &clusterctl::args::Arguments::command(),
+        &clusterctl::cli::Arguments::command(),
         "clusterctl",
         &mut names,
     );

@@ -5,9 +5,9 @@ use std::process::Command;
 use std::sync::Arc;
 
 use anyhow::Result;
-use cluster_tests::host::Host;
-use clusterd::raft::log_store::LogStore;
-use clusterd::raft::machine::StateMachine;
+use cluster_tests::cluster::host::Host;
+use clusterd::raft::storage::log_store::LogStore;
+use clusterd::raft::storage::state_machine::StateMachine;
 use clusterd::raft::types::{Entry, Founder, LogId, Vote};
 use clusterd::raft::{Failure, Identity, PeerNode};
 use openraft::storage::{RaftLogStorage, RaftLogStorageExt, RaftStateMachine};

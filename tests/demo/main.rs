@@ -9,10 +9,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use clap::Parser;
-use cluster_tests::config::{PASSWORD, TOKEN};
+use cluster_tests::clients::writer::clock;
+use cluster_tests::cluster::config::{PASSWORD, TOKEN};
 use cluster_tests::programs;
-use cluster_tests::writer::clock;
-use cluster_tests::{Cluster, WAIT_TIMEOUT, ClusterBuilder, wait_until};
+use cluster_tests::{Cluster, ClusterBuilder, WAIT_TIMEOUT, wait_until};
 
 /// First of the members' addresses, `127.0.0.11`.
 const FIRST_ADDRESS: u8 = 11;

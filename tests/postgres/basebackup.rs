@@ -3,7 +3,7 @@
 
 use anyhow::Result;
 use cluster_core::model::TimelineId;
-use clusterd::postgres::{ExpectedSource, Error, Progress, Upstream};
+use clusterd::postgres::{Error, ExpectedSource, Progress, Upstream};
 use tokio::sync::watch;
 
 use crate::place::{LIMIT, Server, on_every_major};

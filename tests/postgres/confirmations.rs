@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use cluster_core::model::SyncQuorumId;
-use cluster_core::model::postgres::Sender;
+use cluster_core::model::cluster::postgres::Sender;
 use clusterd::postgres::{CommitOverrides, ConfigInputs, Error};
 use tokio::time::{Instant, sleep};
 

@@ -2,7 +2,7 @@
 //! new values in WAL.
 
 use anyhow::{Context, Result};
-use cluster_core::model::member::PendingRestart;
+use cluster_core::model::cluster::member::PendingRestart;
 use cluster_core::model::{Lsn, TimelineId};
 use clusterd::postgres::ConfigInputs;
 
@@ -58,7 +58,9 @@ fn lower_values_are_recorded_by_the_primary_and_followed_by_its_standby() {
         let name = "max_connections";
         let (lower, of_b) = (inputs_with(&a, name, "40"), inputs_with(&b, name, "40"));
         a.postgres.apply_config(&lower).await?;
-        let held = pending_change(&a, name).await?.context("a restart is pending")?;
+        let held = pending_change(&a, name)
+            .await?
+            .context("a restart is pending")?;
         assert_eq!(held.to_string(), "max_connections 100 -> 40");
         assert!(held.is_held, "a plain restart cannot lower the value");
 
@@ -97,7 +99,9 @@ fn lower_values_are_recorded_by_the_primary_and_followed_by_its_standby() {
         a.run("CREATE TABLE later (i int)").await?;
         b.wait_replayed(a.flushed().await?).await?;
         assert_eq!(b.text("SHOW max_connections").await?, "100");
-        let free = pending_change(&b, name).await?.context("a restart is pending")?;
+        let free = pending_change(&b, name)
+            .await?
+            .context("a restart is pending")?;
         assert!(
             !free.is_held,
             "after replaying the record, a plain restart lowers the value"

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
-use cluster_core::model::postgres::{Primary, Standby};
+use cluster_core::model::cluster::postgres::{Primary, Standby};
 use cluster_core::model::{Epoch, Incarnation, Lsn, MemberName, PostgresStatus, TimelineId};
 use clusterd::postgres::{
     ConfigInputs, GuardSupervisor, MemberAddress, Postgres, PostgresOptions, Promotion, Role,

@@ -1,8 +1,8 @@
 //! Tests rejoining an old primary, and impossible or interrupted rewinds.
 
 use anyhow::{Context, Result, ensure};
-use cluster_core::decide::rule_setter::{SetterStep, SetterView, next_step};
-use cluster_core::model::postgres::Primary;
+use cluster_core::decide::sync::standby_names::{SetterStep, SetterView, next_step};
+use cluster_core::model::cluster::postgres::Primary;
 use cluster_core::model::{ClusterState, Epoch, PostgresStatus, SyncQuorumId, TimelineId};
 use clusterd::postgres::{ConfigInputs, Error, Postgres, Promotion, Supervisor, WantedSlot};
 

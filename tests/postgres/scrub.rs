@@ -4,7 +4,7 @@ use std::fs;
 use std::path::PathBuf;
 
 use anyhow::Result;
-use cluster_core::model::integrity::Coverage;
+use cluster_core::model::operations::integrity::Coverage;
 use clusterd::postgres::{ScrubControl, ScrubError};
 
 use crate::place::{Server, on_every_major};

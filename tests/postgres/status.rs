@@ -136,7 +136,9 @@ fn x21_a_fence_set_on_a_standby_holds_the_first_commit_after_its_promotion() {
             ..a.inputs()
         };
         a.postgres.start_standby(&inputs).await?;
-        a.postgres.wait_until_responding(crate::place::LIMIT).await?;
+        a.postgres
+            .wait_until_responding(crate::place::LIMIT)
+            .await?;
         a.wait_end_of_wal().await?;
         a.promote(1, 2).await?;
         // The daemon's own sessions do not wait for standbys.

@@ -20,7 +20,10 @@ const BUDGET: Duration = Duration::from_secs(5);
 /// Asserts that a fast stop hangs although the control file says `shut down`, and that a budgeted
 /// stop finishes.
 async fn is_held_up_and_ends_within_its_budget(server: &Server) -> Result<()> {
-    let held_up = server.postgres.stop(StopMode::Fast, FAST_STOP_TIMEOUT).await;
+    let held_up = server
+        .postgres
+        .stop(StopMode::Fast, FAST_STOP_TIMEOUT)
+        .await;
     ensure!(
         matches!(held_up, Err(Error::TimedOut { .. })),
         "test setup failed: the fast stop was not blocked: {held_up:?}"

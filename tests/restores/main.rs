@@ -2,7 +2,8 @@
 
 use anyhow::{Result, ensure};
 use clap::Parser;
-use cluster_tests::points::{self, Campaign, Event};
+use cluster_tests::restore_campaign;
+use cluster_tests::restore_campaign::{Campaign, Event};
 
 /// Restore random targets from a seeded history, and check every copy and every refusal.
 #[derive(Debug, Parser)]
@@ -30,7 +31,7 @@ fn main() -> Result<()> {
         seed,
     } = Arguments::parse();
     let events = Event::schedule(rounds, seed);
-    let outcome = points::run(&Campaign {
+    let outcome = restore_campaign::run(&Campaign {
         events,
         points,
         major,

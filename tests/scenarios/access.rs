@@ -4,8 +4,9 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use cluster_tests::member::POSTGRES_PORT;
-use cluster_tests::{Cluster, WAIT_TIMEOUT, ClusterBuilder, sql, wait_until};
+use cluster_tests::clients::sql;
+use cluster_tests::cluster::member::POSTGRES_PORT;
+use cluster_tests::{Cluster, ClusterBuilder, WAIT_TIMEOUT, wait_until};
 
 /// Tries to connect to a member's PostgreSQL as `reader`.
 fn connect_as_reader(cluster: &Cluster, member: usize) -> Result<(), String> {
@@ -21,16 +22,20 @@ fn connect_as_reader(cluster: &Cluster, member: usize) -> Result<(), String> {
 }
 
 fn wait_accepted(cluster: &Cluster, member: usize) -> Result<()> {
-    wait_until("reader can connect", WAIT_TIMEOUT, || connect_as_reader(cluster, member))
+    wait_until("reader can connect", WAIT_TIMEOUT, || {
+        connect_as_reader(cluster, member)
+    })
 }
 
 fn wait_rejected(cluster: &Cluster, member: usize) -> Result<()> {
-    wait_until("reader is rejected", WAIT_TIMEOUT, || {
-        match connect_as_reader(cluster, member) {
+    wait_until(
+        "reader is rejected",
+        WAIT_TIMEOUT,
+        || match connect_as_reader(cluster, member) {
             Err(message) if message.contains("reject") => Ok(()),
             other => Err(format!("{other:?}")),
-        }
-    })
+        },
+    )
 }
 
 #[test]

@@ -5,9 +5,9 @@
 use std::path::PathBuf;
 
 use anyhow::{Context, Result, ensure};
-use cluster_tests::host::Host;
-use cluster_tests::store::StoreFault;
-use cluster_tests::{Cluster, WAIT_TIMEOUT, ClusterBuilder, wait_until};
+use cluster_tests::cluster::host::Host;
+use cluster_tests::services::object_store::StoreFault;
+use cluster_tests::{Cluster, ClusterBuilder, WAIT_TIMEOUT, wait_until};
 
 /// Sizes in megabytes of each host's disk, and of a table that fits on it only once.
 const DISK: u32 = 1200;

@@ -1,7 +1,7 @@
 //! A standby tagged `nostream` replays from the archive only.
 
 use anyhow::{Result, ensure};
-use cluster_tests::{Cluster, WAIT_TIMEOUT, ClusterBuilder, wait_until};
+use cluster_tests::{Cluster, ClusterBuilder, WAIT_TIMEOUT, wait_until};
 
 /// Writes a row, switches the segment, and waits until the standby has it from the archive.
 fn wait_rows(cluster: &Cluster, primary: usize, standby: usize) -> Result<()> {

@@ -6,10 +6,10 @@ use std::process::Command;
 use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::{Context, Result, ensure};
+use cluster_tests::cluster::host::Host;
+use cluster_tests::cluster::member::chown_to_postgres;
 use cluster_tests::cluster::write_private;
-use cluster_tests::host::Host;
-use cluster_tests::member::chown_to_postgres;
-use cluster_tests::{Cluster, WAIT_TIMEOUT, ClusterBuilder, orphans, wait_until};
+use cluster_tests::{Cluster, ClusterBuilder, WAIT_TIMEOUT, orphans, wait_until};
 use serde_json::Value;
 
 /// A cluster with a repository and a test table.
@@ -291,13 +291,17 @@ fn a_repository_that_is_away_stops_neither_daemon_nor_commits() -> Result<()> {
         message.contains("invalid repository") || message.contains("could not"),
         "{message}"
     );
-    wait_until("PostgreSQL sees that it cannot archive", WAIT_TIMEOUT, || {
-        let failed = fixture.one("SELECT failed_count::text FROM pg_stat_archiver");
-        match failed.map_err(|error| error.to_string())?.as_str() {
-            "0" => Err("no failure".to_owned()),
-            _ => Ok(()),
-        }
-    })?;
+    wait_until(
+        "PostgreSQL sees that it cannot archive",
+        WAIT_TIMEOUT,
+        || {
+            let failed = fixture.one("SELECT failed_count::text FROM pg_stat_archiver");
+            match failed.map_err(|error| error.to_string())?.as_str() {
+                "0" => Err("no failure".to_owned()),
+                _ => Ok(()),
+            }
+        },
+    )?;
     wait_until("status reports the failure", WAIT_TIMEOUT, || {
         let status = fixture
             .cluster
@@ -310,20 +314,24 @@ fn a_repository_that_is_away_stops_neither_daemon_nor_commits() -> Result<()> {
     })?;
     std::fs::rename(&aside, &repository)?;
     fixture.cluster.wait_archived()?;
-    wait_until("status reports that archiving resumed", WAIT_TIMEOUT, || {
-        // Segments archived before this daemon's first poll do not count as a success.
-        fixture
-            .run("SELECT pg_switch_wal()")
-            .map_err(|error| error.to_string())?;
-        let status = fixture
-            .cluster
-            .status()
-            .map_err(|error| error.to_string())?;
-        match status.contains("ago) are archived") && !status.contains("FAILING for") {
-            true => Ok(()),
-            false => Err(status),
-        }
-    })?;
+    wait_until(
+        "status reports that archiving resumed",
+        WAIT_TIMEOUT,
+        || {
+            // Segments archived before this daemon's first poll do not count as a success.
+            fixture
+                .run("SELECT pg_switch_wal()")
+                .map_err(|error| error.to_string())?;
+            let status = fixture
+                .cluster
+                .status()
+                .map_err(|error| error.to_string())?;
+            match status.contains("ago) are archived") && !status.contains("FAILING for") {
+                true => Ok(()),
+                false => Err(status),
+            }
+        },
+    )?;
     fixture.cluster.ctl(&["backup", "create"])?;
     let found = fixture.restore(&["--latest"])?;
     ensure!(found == ["1 200 200"], "{found:?}");
@@ -384,8 +392,9 @@ fn archiving_is_switched_on_while_the_cluster_runs() -> Result<()> {
 #[test]
 fn a_backup_is_proven_and_pruning_leaves_what_a_restore_needs() -> Result<()> {
     let mut fixture = Fixture::new("proven")?;
-    let copies =
-        |fixture: &Fixture| -> Result<usize> { Ok(std::fs::read_dir(fixture.restore_root()?)?.count()) };
+    let copies = |fixture: &Fixture| -> Result<usize> {
+        Ok(std::fs::read_dir(fixture.restore_root()?)?.count())
+    };
     fixture.fill(1, 100)?;
     fixture.cluster.ctl(&["backup", "create"])?;
     fixture.fill(101, 200)?;
@@ -603,7 +612,7 @@ fn a_backup_is_proven_by_what_a_running_standby_holds() -> Result<()> {
     let writers = fixture.cluster.start_writers(4)?;
     let primary = fixture.cluster.wait_healthy(WAIT_TIMEOUT)?;
     let standby = &fixture.cluster.members[(primary + 1) % 3];
-    let against = |member: &cluster_tests::member::Member| {
+    let against = |member: &cluster_tests::cluster::member::Member| {
         let socket = member.state_dir().join("socket");
         format!("host='{}' user=postgres dbname=postgres", socket.display())
     };
@@ -661,7 +670,7 @@ fn a_copy_has_its_tablespaces_for_itself_and_cannot_write_into_those_of_the_live
     // Otherwise the live server flushes these pages during the comparison.
     fixture.run("CHECKPOINT")?;
     fixture.cluster.wait_archived()?;
-    let all = |folder: &std::path::Path| cluster_tests::member::fingerprint(folder);
+    let all = |folder: &std::path::Path| cluster_tests::cluster::member::fingerprint(folder);
     let before = all(&fast)?;
     let output = Host::run(fixture.verify(&[])?)?;
     ensure!(output.contains("SUCCESSFUL"), "{output}");

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::process::Stdio;
 
 use anyhow::{Context, Result, ensure};
-use cluster_tests::{Cluster, WAIT_TIMEOUT, ClusterBuilder, wait_until};
+use cluster_tests::{Cluster, ClusterBuilder, WAIT_TIMEOUT, wait_until};
 use serde_json::Value;
 
 /// Slow enough to kill the daemon between two chunks.
@@ -45,7 +45,9 @@ fn listed(cluster: &Cluster) -> Result<Vec<String>> {
 
 #[test]
 fn a_backup_whose_daemon_died_goes_on_with_the_pieces_that_are_missing() -> Result<()> {
-    let mut cluster = ClusterBuilder::new("interrupted").repository_with(SLOW).start()?;
+    let mut cluster = ClusterBuilder::new("interrupted")
+        .repository_with(SLOW)
+        .start()?;
     let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
     cluster.sql(primary, ROWS)?;
     let source = (primary + 1) % 3;
@@ -101,12 +103,14 @@ fn the_cluster_knows_it_without_the_repository(cluster: &Cluster) -> Result<()> 
     let there = listed(cluster)?;
     ensure!(there.len() == 1, "{there:?}");
     cluster.close_repository()?;
-    wait_until("the catalog lists the backup", WAIT_TIMEOUT, || {
-        match listed(cluster) {
+    wait_until(
+        "the catalog lists the backup",
+        WAIT_TIMEOUT,
+        || match listed(cluster) {
             Ok(known) if known == there => Ok(()),
             other => Err(format!("{other:?}")),
-        }
-    })?;
+        },
+    )?;
     let output = cluster.ctl_command(&["backup", "list"])?.output()?;
     let output = String::from_utf8_lossy(&output.stderr).into_owned();
     ensure!(output.contains("Could not read the repository"), "{output}");

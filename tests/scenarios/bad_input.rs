@@ -4,11 +4,11 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use cluster_tests::cluster::host::Host;
+use cluster_tests::cluster::logs::tail;
+use cluster_tests::cluster::member::fingerprint;
 use cluster_tests::cluster::write_private;
-use cluster_tests::host::Host;
-use cluster_tests::logs::tail;
-use cluster_tests::member::fingerprint;
-use cluster_tests::{Cluster, WAIT_TIMEOUT, ClusterBuilder, wait_until};
+use cluster_tests::{Cluster, ClusterBuilder, WAIT_TIMEOUT, wait_until};
 
 /// Text to replace in the config file, its replacement, and what the error must mention.
 const CONFIGS: &[(&str, &str, &str)] = &[
@@ -52,7 +52,10 @@ fn bad_configurations_are_refused_and_change_nothing() -> Result<()> {
             "{to}: nothing about {expected}: {log}"
         );
         std::fs::remove_file(cluster.members[0].log())?;
-        ensure!(fingerprints(&cluster)? == before, "{to}: a directory changed");
+        ensure!(
+            fingerprints(&cluster)? == before,
+            "{to}: a directory changed"
+        );
     }
     cluster.finish()
 }
@@ -70,20 +73,18 @@ fn member_with_another_secret_is_kept_out() -> Result<()> {
     let mut cluster = ClusterBuilder::new("bad-secret").make()?;
     let file = cluster.members[2].config_file();
     let text = std::fs::read_to_string(&file)?;
-    let secret = cluster_tests::config::SECRET;
+    let secret = cluster_tests::cluster::config::SECRET;
     write_private(
         &file,
         &text.replace(secret, "another-secret-of-the-tests-0123456789"),
     )?;
     cluster.start_all()?;
-    cluster_tests::holds_for(
-        "no cluster forms",
-        Duration::from_secs(4),
-        || match cluster.primaries()[..] {
-            [] => Ok(()),
-            ref some => Err(format!("{some:?}")),
-        },
-    )?;
+    cluster_tests::holds_for("no cluster forms", Duration::from_secs(4), || match cluster
+        .primaries()[..]
+    {
+        [] => Ok(()),
+        ref some => Err(format!("{some:?}")),
+    })?;
     wait_until("a message about the secret", WAIT_TIMEOUT, || {
         let logs: Vec<String> = cluster
             .members
@@ -196,13 +197,15 @@ fn requests_to_members_that_do_not_exist_or_are_not_there_change_nothing() -> Re
     ensure!(fingerprint(&volume)? == files, "its files changed");
     // A request accepted before the member counted as unreachable has fenced the writers; wait
     // until the primary serves again.
-    let after = wait_until("the primary serves as before", WAIT_TIMEOUT, || {
-        match epoch(&cluster) {
+    let after = wait_until(
+        "the primary serves as before",
+        WAIT_TIMEOUT,
+        || match epoch(&cluster) {
             Ok(now) if cluster.primaries() == [primary] => Ok(now),
             Ok(_) => Err(cluster.describe()),
             Err(error) => Err(format!("{error:#}")),
-        }
-    })?;
+        },
+    )?;
     ensure!(after == before, "there was a promotion");
     cluster.members[gone].start()?;
     ensure!(
@@ -261,7 +264,11 @@ fn member_with_the_store_of_another_cluster_is_refused_by_both_sides() -> Result
             && cluster
                 .get(primary, "/history")
                 .is_ok_and(|answer| answer.body == history);
-        if is_same { Ok(()) } else { Err(cluster.describe()) }
+        if is_same {
+            Ok(())
+        } else {
+            Err(cluster.describe())
+        }
     })?;
     ensure!(
         files(&cluster)? == before,
@@ -298,14 +305,12 @@ fn data_directory_of_another_major_is_refused_and_left_alone() -> Result<()> {
             Err(log)
         }
     })?;
-    cluster_tests::holds_for(
-        "no cluster forms",
-        Duration::from_secs(3),
-        || match cluster.primaries()[..] {
-            [] => Ok(()),
-            ref some => Err(format!("{some:?}")),
-        },
-    )?;
+    cluster_tests::holds_for("no cluster forms", Duration::from_secs(3), || match cluster
+        .primaries()[..]
+    {
+        [] => Ok(()),
+        ref some => Err(format!("{some:?}")),
+    })?;
     ensure!(
         fingerprint(&cluster.members[1].volume())? == before,
         "the directory changed"

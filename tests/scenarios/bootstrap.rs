@@ -5,7 +5,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use cluster_tests::{WAIT_TIMEOUT, ClusterBuilder, holds_for, wait_until};
+use cluster_tests::{ClusterBuilder, WAIT_TIMEOUT, holds_for, wait_until};
 
 #[test]
 fn members_start_in_any_order_and_form_one_cluster() -> Result<()> {

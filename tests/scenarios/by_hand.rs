@@ -3,9 +3,9 @@
 use std::path::PathBuf;
 
 use anyhow::{Result, ensure};
-use cluster_tests::host::Host;
-use cluster_tests::logs::tail;
-use cluster_tests::{Cluster, WAIT_TIMEOUT, ClusterBuilder, wait_until};
+use cluster_tests::cluster::host::Host;
+use cluster_tests::cluster::logs::tail;
+use cluster_tests::{Cluster, ClusterBuilder, WAIT_TIMEOUT, wait_until};
 
 /// Runs `pg_ctl promote` on a member.
 fn promote_by_hand(cluster: &Cluster, member: usize) -> Result<()> {
@@ -95,11 +95,13 @@ fn standby_promoted_by_hand_while_nobody_looked_never_follows_with_its_own_rows(
         "the primary changed"
     );
     ensure!(!marker.exists(), "it was not cloned");
-    wait_until("only the granted primary's row", WAIT_TIMEOUT, || match cluster
-        .sql(standby, "SELECT string_agg(name, ',') FROM who")
-    {
-        Ok(rows) if rows == ["granted"] => Ok(()),
-        seen => Err(format!("{seen:?}")),
-    })?;
+    wait_until(
+        "only the granted primary's row",
+        WAIT_TIMEOUT,
+        || match cluster.sql(standby, "SELECT string_agg(name, ',') FROM who") {
+            Ok(rows) if rows == ["granted"] => Ok(()),
+            seen => Err(format!("{seen:?}")),
+        },
+    )?;
     cluster.finish()
 }

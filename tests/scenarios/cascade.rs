@@ -1,7 +1,7 @@
 //! Cascading replication with the `replicatefrom` tag.
 
 use anyhow::{Result, ensure};
-use cluster_tests::{Cluster, WAIT_TIMEOUT, ClusterBuilder, wait_until};
+use cluster_tests::{Cluster, ClusterBuilder, WAIT_TIMEOUT, wait_until};
 
 /// Waits until `standby` streams from `member`.
 fn wait_streams(cluster: &Cluster, standby: usize, member: usize) -> Result<()> {
@@ -10,9 +10,11 @@ fn wait_streams(cluster: &Cluster, standby: usize, member: usize) -> Result<()> 
         "SELECT count(*) FROM pg_stat_replication WHERE state = 'streaming' AND application_name LIKE '{name}~%'"
     );
     let what = format!("{name} streams from {}", cluster.members[member].name);
-    wait_until(&what, 2 * WAIT_TIMEOUT, || match cluster.sql(member, &ask) {
-        Ok(found) if found == ["1"] => Ok(()),
-        other => Err(format!("{other:?}")),
+    wait_until(&what, 2 * WAIT_TIMEOUT, || {
+        match cluster.sql(member, &ask) {
+            Ok(found) if found == ["1"] => Ok(()),
+            other => Err(format!("{other:?}")),
+        }
     })
 }
 

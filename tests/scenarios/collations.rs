@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
-use cluster_tests::{WAIT_TIMEOUT, ClusterBuilder, wait_until};
+use cluster_tests::{ClusterBuilder, WAIT_TIMEOUT, wait_until};
 
 /// The ICU function that returns a collation's version. The symbol name ends with the library
 /// version.
@@ -22,7 +22,9 @@ fn other_icu(bin: &Path, folder: &Path) -> Result<PathBuf> {
     }
     let server = bin.join("postgres").canonicalize()?;
     let bytes = fs::read(&server)?;
-    let at = bytes.windows(VERSION_SYMBOL.len()).position(|it| it == VERSION_SYMBOL);
+    let at = bytes
+        .windows(VERSION_SYMBOL.len())
+        .position(|it| it == VERSION_SYMBOL);
     let name = &bytes[at.context("this PostgreSQL has no ICU")?..];
     let end = name.iter().position(|byte| *byte == 0).context("a name")?;
     let name = std::str::from_utf8(&name[..end])?;

@@ -5,8 +5,8 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Result, ensure};
-use cluster_tests::member::chown_to_postgres;
-use cluster_tests::{Cluster, WAIT_TIMEOUT, ClusterBuilder, orphans, wait_until};
+use cluster_tests::cluster::member::chown_to_postgres;
+use cluster_tests::{Cluster, ClusterBuilder, WAIT_TIMEOUT, orphans, wait_until};
 
 /// The relative paths of all objects below a directory.
 fn objects(folder: &Path) -> BTreeSet<String> {
@@ -40,7 +40,9 @@ fn when_the_repository_is_lost_its_copy_has_every_backup_and_all_wal() -> Result
         "[[backup.copies]]\nrepository = \"{}\"\ninterval = \"1s\"\n",
         far.path().display()
     );
-    let cluster = ClusterBuilder::new("copies").repository_with(&config).start()?;
+    let cluster = ClusterBuilder::new("copies")
+        .repository_with(&config)
+        .start()?;
     let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
     cluster.sql(
         primary,
@@ -72,19 +74,23 @@ fn when_the_repository_is_lost_its_copy_has_every_backup_and_all_wal() -> Result
 
     let aside = cluster.folder.join("lost");
     std::fs::rename(&near, &aside)?;
-    wait_until("a member reports that mirroring fails", WAIT_TIMEOUT, || {
-        let is_failing = |index: usize| -> Result<bool> {
-            let text = cluster.get(index, "/metrics")?.body;
-            let mut lines = text.lines();
-            Ok(lines.any(|it| {
-                it.starts_with("clusterd_repository_copy_failing{") && it.ends_with(" 1")
-            }))
-        };
-        match (0..cluster.members.len()).any(|index| is_failing(index).unwrap_or(false)) {
-            true => Ok(()),
-            false => Err("no member reports it".to_owned()),
-        }
-    })?;
+    wait_until(
+        "a member reports that mirroring fails",
+        WAIT_TIMEOUT,
+        || {
+            let is_failing = |index: usize| -> Result<bool> {
+                let text = cluster.get(index, "/metrics")?.body;
+                let mut lines = text.lines();
+                Ok(lines.any(|it| {
+                    it.starts_with("clusterd_repository_copy_failing{") && it.ends_with(" 1")
+                }))
+            };
+            match (0..cluster.members.len()).any(|index| is_failing(index).unwrap_or(false)) {
+                true => Ok(()),
+                false => Err("no member reports it".to_owned()),
+            }
+        },
+    )?;
     let scratch = cluster.folder.join("scratch");
     std::fs::create_dir(&scratch)?;
     chown_to_postgres(&scratch)?;

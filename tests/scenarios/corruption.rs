@@ -5,7 +5,7 @@ use std::os::unix::fs::FileExt as _;
 
 use anyhow::{Context as _, Result, ensure};
 use cluster_tests::production::{Application, Profile};
-use cluster_tests::{Cluster, WAIT_TIMEOUT, ClusterBuilder, orphans, wait_until};
+use cluster_tests::{Cluster, ClusterBuilder, WAIT_TIMEOUT, orphans, wait_until};
 use serde_json::Value;
 
 use crate::drill::Drill;

@@ -1,9 +1,9 @@
 //! Follows the runbooks docs/runbooks/mistaken-delete.md and docs/runbooks/lost-site.md.
 
 use anyhow::{Context, Result, ensure};
-use cluster_tests::host::Host;
-use cluster_tests::member::{fingerprint, chown_to_postgres};
-use cluster_tests::{Cluster, WAIT_TIMEOUT, ClusterBuilder, wait_until};
+use cluster_tests::cluster::host::Host;
+use cluster_tests::cluster::member::{chown_to_postgres, fingerprint};
+use cluster_tests::{Cluster, ClusterBuilder, WAIT_TIMEOUT, wait_until};
 
 /// Runs a binary as the PostgreSQL user.
 fn run(cluster: &Cluster, program: &std::path::Path, arguments: &[&str]) -> Result<String> {

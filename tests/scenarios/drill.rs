@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use cluster_tests::writer::{clock, require_no_overlap};
+use cluster_tests::clients::writer::{clock, require_no_overlap};
 use cluster_tests::{Cluster, History, WAIT_TIMEOUT, Writers, wait_until};
 
 /// Length of a lease in preset `lan`.
@@ -55,12 +55,14 @@ impl Drill {
         let databases =
             (0..cluster.members.len()).filter(|index| !cluster.members[*index].is_witness);
         let canaries = databases.map(|member| cluster.canary(member)).collect();
-        wait_until("the writers are writing", WAIT_TIMEOUT, || {
-            match following.count() {
+        wait_until(
+            "the writers are writing",
+            WAIT_TIMEOUT,
+            || match following.count() {
                 rows if rows >= 100 => Ok(()),
                 rows => Err(format!("{rows} rows")),
-            }
-        })?;
+            },
+        )?;
         Ok(Self {
             primary,
             following,
@@ -73,11 +75,12 @@ impl Drill {
     pub fn wait_takeover(&self, cluster: &Cluster) -> Result<usize> {
         let new = cluster.wait_other_primary(self.primary, WAIT_TIMEOUT)?;
         let address = cluster.members[new].host.address.clone();
-        wait_until("writers found the new primary", WAIT_TIMEOUT, || {
-            match self.following.newest_after(self.began) {
-                Some(row) if row.server == address => Ok(()),
-                newest => Err(format!("{newest:?}")),
-            }
+        wait_until("writers found the new primary", WAIT_TIMEOUT, || match self
+            .following
+            .newest_after(self.began)
+        {
+            Some(row) if row.server == address => Ok(()),
+            newest => Err(format!("{newest:?}")),
         })?;
         Ok(new)
     }

@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use cluster_tests::writer::clock;
-use cluster_tests::{Cluster, WAIT_TIMEOUT, ClusterBuilder};
+use cluster_tests::clients::writer::clock;
+use cluster_tests::{Cluster, ClusterBuilder, WAIT_TIMEOUT};
 
 use crate::drill::{Drill, LONGEST_OUTAGE, NO_FAILOVER};
 

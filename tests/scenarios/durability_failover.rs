@@ -2,9 +2,9 @@
 //! acknowledged row and all members are equal.
 
 use anyhow::{Context, Result, bail, ensure};
-use cluster_tests::host::Host;
-use cluster_tests::writer::clock;
-use cluster_tests::{Cluster, Cut, WAIT_TIMEOUT, ClusterBuilder, holds_for, wait_until};
+use cluster_tests::clients::writer::clock;
+use cluster_tests::cluster::host::Host;
+use cluster_tests::{Cluster, ClusterBuilder, Cut, WAIT_TIMEOUT, holds_for, wait_until};
 use std::time::Duration;
 
 use crate::drill::{Drill, LEASE, LONGEST_OUTAGE};
@@ -45,7 +45,7 @@ const CUT_OFF: Fault = Fault {
 const WITHOUT_PEERS: Fault = Fault {
     what: "it is cut off from its peers while replication continues",
     inject: |cluster, primary| {
-        cluster.members[primary].cut(&Cut::Port(cluster_tests::member::GRPC_PORT))
+        cluster.members[primary].cut(&Cut::Port(cluster_tests::cluster::member::GRPC_PORT))
     },
     repair: |cluster, old| cluster.members[old].heal(),
 };
@@ -54,7 +54,12 @@ const WITHOUT_PEERS: Fault = Fault {
 /// compares.
 fn loses_nothing(name: &str, mode: &str, faults: &[Fault]) -> Result<()> {
     let mut cluster = ClusterBuilder::new(name).mode(mode).start()?;
-    for Fault { what, inject: blow, repair } in faults {
+    for Fault {
+        what,
+        inject: blow,
+        repair,
+    } in faults
+    {
         let drill = Drill::begin_confirmed(&cluster, 1, 1)?;
         let old = drill.primary;
         blow(&mut cluster, old)?;
@@ -159,7 +164,7 @@ fn in_sync_an_old_primary_that_returns_in_the_middle_of_the_election_loses_nothi
     cluster.members[old].kill_host()?;
     wait_until("the epoch is revoked", WAIT_TIMEOUT, || {
         let is_logged = |index: &usize| {
-            let log = cluster_tests::logs::tail(&cluster.members[*index].log(), 200);
+            let log = cluster_tests::cluster::logs::tail(&cluster.members[*index].log(), 200);
             *index != old && log.contains("primary-silent")
         };
         match (0..3).any(|index| is_logged(&index)) {
@@ -198,17 +203,19 @@ fn in_sync_an_idle_primary_with_wal_of_its_own_is_replaced_at_once() -> Result<(
 /// that only the other standby had acknowledged.
 #[test]
 fn in_sync_switchovers_under_load_lose_nothing_whoever_confirmed() -> Result<()> {
-    let cluster = ClusterBuilder::new("sync-switchover").mode("sync").start()?;
+    let cluster = ClusterBuilder::new("sync-switchover")
+        .mode("sync")
+        .start()?;
     let drill = Drill::begin_confirmed(&cluster, 1, 1)?;
     for turn in 0..3 {
         let primary = cluster.wait_stable_quorum(1, 1, WAIT_TIMEOUT)?;
         let target = (primary + 1 + turn % 2) % 3;
         // Stop the target's WAL receiver briefly, so that the other standby acknowledges.
         let receiver = cluster.members[target].postgres_process("walreceiver")?;
-        cluster_tests::member::signal(receiver, nix::sys::signal::Signal::SIGSTOP)?;
+        cluster_tests::cluster::member::signal(receiver, nix::sys::signal::Signal::SIGSTOP)?;
         let since = clock();
         drill.wait_writing(since)?;
-        cluster_tests::member::signal(receiver, nix::sys::signal::Signal::SIGCONT)?;
+        cluster_tests::cluster::member::signal(receiver, nix::sys::signal::Signal::SIGCONT)?;
         let name = cluster.members[target].name.clone();
         // Whether it is refused, completed or aborted, nothing may be lost.
         let output = cluster.ctl(&["switchover", "--to", &name, "--yes"]);
@@ -224,7 +231,9 @@ fn in_sync_switchovers_under_load_lose_nothing_whoever_confirmed() -> Result<()>
 /// that too, or the old primary is ahead of it and remains primary.
 #[test]
 fn in_sync_every_switchover_under_load_reaches_its_target() -> Result<()> {
-    let cluster = ClusterBuilder::new("sync-switchovers").mode("sync").start()?;
+    let cluster = ClusterBuilder::new("sync-switchovers")
+        .mode("sync")
+        .start()?;
     let drill = Drill::begin_confirmed(&cluster, 1, 1)?;
     for _ in 0..4 {
         let old = cluster.wait_stable_quorum(1, 1, WAIT_TIMEOUT)?;

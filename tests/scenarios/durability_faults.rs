@@ -5,10 +5,10 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use cluster_tests::host::Host;
-use cluster_tests::member::{GRPC_PORT, signal};
-use cluster_tests::writer::clock;
-use cluster_tests::{Cluster, Cut, WAIT_TIMEOUT, ClusterBuilder, holds_for, wait_until};
+use cluster_tests::clients::writer::clock;
+use cluster_tests::cluster::host::Host;
+use cluster_tests::cluster::member::{GRPC_PORT, signal};
+use cluster_tests::{Cluster, ClusterBuilder, Cut, WAIT_TIMEOUT, holds_for, wait_until};
 use nix::sys::signal::Signal;
 
 use crate::drill::{Drill, LEASE};
@@ -157,7 +157,7 @@ fn x7_a_stranger_with_a_standbys_name_is_not_let_in_to_confirm() -> Result<()> {
     let conninfo = format!(
         "host={} port=5432 user=replicator password={} application_name={name}",
         member.host.address,
-        cluster_tests::config::PASSWORD
+        cluster_tests::cluster::config::PASSWORD
     );
     let mut stranger = cluster.clients.command(Path::new("timeout"));
     stranger.arg("10").arg(member.bin.join("pg_receivewal"));
@@ -194,7 +194,7 @@ fn x7_a_stranger_on_a_members_own_host_is_ended_and_counted() -> Result<()> {
     let conninfo = format!(
         "host={} port=5432 user=replicator password={} application_name={name}",
         member.host.address,
-        cluster_tests::config::PASSWORD
+        cluster_tests::cluster::config::PASSWORD
     );
     let mut stranger = cluster.members[standby].host.command(Path::new("timeout"));
     stranger.arg("20").arg(member.bin.join("pg_receivewal"));
@@ -233,7 +233,7 @@ fn x3_a_cancelled_wait_is_told() -> Result<()> {
     let (sender, receiver) = std::sync::mpsc::channel();
     cluster.start_task(async move {
         if let Ok((client, notices)) =
-            cluster_tests::sql::connect_and_listen(&config, WAIT_TIMEOUT).await
+            cluster_tests::clients::sql::connect_and_listen(&config, WAIT_TIMEOUT).await
         {
             let answer = client.simple_query("INSERT INTO kept VALUES (1)").await;
             // The test may be over.
@@ -294,7 +294,7 @@ fn x4_x5_no_timeout_ends_a_wait_and_a_terminated_one_is_not_acknowledged() -> Re
         .config(&cluster.members[primary].host.address, 5432);
     let (sender, receiver) = std::sync::mpsc::channel();
     cluster.start_task(async move {
-        if let Ok(client) = cluster_tests::sql::connect(&config, WAIT_TIMEOUT).await {
+        if let Ok(client) = cluster_tests::clients::sql::connect(&config, WAIT_TIMEOUT).await {
             // The test may be over.
             let _ = client.simple_query("SET statement_timeout = '300ms'").await;
             let answer = client.simple_query("INSERT INTO kept VALUES (1)").await;

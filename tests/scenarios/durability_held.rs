@@ -2,9 +2,9 @@
 //! others fetch it, and the promoted member replays all of it.
 
 use anyhow::{Result, ensure};
-use cluster_tests::member::signal;
-use cluster_tests::writer::clock;
-use cluster_tests::{Cluster, WAIT_TIMEOUT, ClusterBuilder, wait_until};
+use cluster_tests::clients::writer::clock;
+use cluster_tests::cluster::member::signal;
+use cluster_tests::{Cluster, ClusterBuilder, WAIT_TIMEOUT, wait_until};
 use nix::sys::signal::Signal;
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -99,7 +99,9 @@ fn x1_a_confirming_standby_that_dies_with_the_primary_is_not_read_as_behind() ->
 
 #[test]
 fn a_paused_standby_seals_after_a_transient_wal_read_error() -> Result<()> {
-    let mut cluster = ClusterBuilder::new("held-unreadable").members(2, 1).start()?;
+    let mut cluster = ClusterBuilder::new("held-unreadable")
+        .members(2, 1)
+        .start()?;
     let drill = Drill::begin_confirmed(&cluster, 1, 1)?;
     let (old, paused) = (drill.primary, 1 - drill.primary);
     pause(&cluster, paused)?;
@@ -189,10 +191,14 @@ fn a_standby_that_is_late_on_purpose_still_has_what_was_deleted_and_is_not_promo
             other => Err(format!("{other:?}")),
         }
     })?;
-    let names_it = |rule: &cluster_tests::rule::SyncStandbyNames| rule.members.contains(&name);
-    cluster.wait_sync_quorum(primary, "no commit waits for it", 2 * WAIT_TIMEOUT, |rule| {
-        !names_it(rule)
-    })?;
+    let names_it =
+        |rule: &cluster_tests::cluster::sync_quorum::SyncStandbyNames| rule.members.contains(&name);
+    cluster.wait_sync_quorum(
+        primary,
+        "no commit waits for it",
+        2 * WAIT_TIMEOUT,
+        |rule| !names_it(rule),
+    )?;
     cluster.sql(primary, "DELETE FROM kept")?;
     wait_rows(&cluster, other, "0")?;
     ensure!(

@@ -6,9 +6,9 @@ use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
-use cluster_tests::member::signal;
-use cluster_tests::writer::clock;
-use cluster_tests::{Cluster, Cut, WAIT_TIMEOUT, ClusterBuilder, holds_for, wait_until};
+use cluster_tests::clients::writer::clock;
+use cluster_tests::cluster::member::signal;
+use cluster_tests::{Cluster, ClusterBuilder, Cut, WAIT_TIMEOUT, holds_for, wait_until};
 use nix::sys::signal::Signal;
 
 use crate::drill::{Drill, LEASE};
@@ -58,7 +58,7 @@ fn insert_and_wait(cluster: &Cluster, primary: usize, row: u32) -> Receiver<bool
     let (sender, acknowledged) = channel();
     cluster.start_task(async move {
         if let Ok((client, notices)) =
-            cluster_tests::sql::connect_and_listen(&config, WAIT_TIMEOUT).await
+            cluster_tests::clients::sql::connect_and_listen(&config, WAIT_TIMEOUT).await
         {
             let insert = format!("INSERT INTO kept VALUES ({row})");
             let answer = client.simple_query(&insert).await;

@@ -4,10 +4,10 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Result, ensure};
-use cluster_tests::host::Host;
-use cluster_tests::logs::tail;
-use cluster_tests::writer::clock;
-use cluster_tests::{WAIT_TIMEOUT, ClusterBuilder, holds_for, wait_until};
+use cluster_tests::clients::writer::clock;
+use cluster_tests::cluster::host::Host;
+use cluster_tests::cluster::logs::tail;
+use cluster_tests::{ClusterBuilder, WAIT_TIMEOUT, holds_for, wait_until};
 
 use crate::drill::{Drill, LEASE};
 
@@ -15,7 +15,10 @@ use crate::drill::{Drill, LEASE};
 /// survivor of the sync quorum and would claim to have everything.
 #[test]
 fn a14_a_standby_put_back_to_an_older_state_is_not_promoted() -> Result<()> {
-    let mut cluster = ClusterBuilder::new("put-back").members(2, 1).mode("sync").start()?;
+    let mut cluster = ClusterBuilder::new("put-back")
+        .members(2, 1)
+        .mode("sync")
+        .start()?;
     let drill = Drill::begin_confirmed(&cluster, 1, 1)?;
     let (primary, standby) = (drill.primary, 1 - drill.primary);
     let data = cluster.members[standby].data_dir();

@@ -6,9 +6,9 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use cluster_tests::member::signal;
-use cluster_tests::writer::clock;
-use cluster_tests::{Cluster, Cut, WAIT_TIMEOUT, ClusterBuilder, holds_for, wait_until};
+use cluster_tests::clients::writer::clock;
+use cluster_tests::cluster::member::signal;
+use cluster_tests::{Cluster, ClusterBuilder, Cut, WAIT_TIMEOUT, holds_for, wait_until};
 use nix::sys::signal::Signal;
 
 use crate::drill::{Drill, LEASE, LONGEST_OUTAGE, NO_FAILOVER};
@@ -44,7 +44,9 @@ fn wait_removed_from_quorum(
 /// The quorum is then below k, so a returning standby rejoins right after verification.
 #[test]
 fn a_standby_that_cannot_confirm_leaves_the_rule_and_comes_back_without_a_failover() -> Result<()> {
-    let wanted = ClusterBuilder::new("standby-lost").mode("sync").setting("k = 2");
+    let wanted = ClusterBuilder::new("standby-lost")
+        .mode("sync")
+        .setting("k = 2");
     let mut cluster = wanted.start()?;
     let drill = Drill::begin_confirmed(&cluster, 2, 2)?;
     let [one, other] = [1, 2].map(|it| (drill.primary + it) % 3);
@@ -170,7 +172,9 @@ fn slow_standby_leaves_the_rule_and_stays_out_as_long_as_it_is_slow() -> Result<
 /// rejoins.
 #[test]
 fn gray_standby_that_is_not_needed_comes_back_only_after_half_a_minute() -> Result<()> {
-    let cluster = ClusterBuilder::new("standby-not-needed").mode("sync").start()?;
+    let cluster = ClusterBuilder::new("standby-not-needed")
+        .mode("sync")
+        .start()?;
     let drill = Drill::begin_confirmed(&cluster, 1, 2)?;
     let (primary, standby) = (drill.primary, (drill.primary + 1) % 3);
     let name = cluster.members[standby].name.clone();
@@ -270,7 +274,9 @@ fn while_nobody_confirms_a_lost_primary_is_waited_for_and_nothing_is_lost() -> R
 /// degrade to asynchronous commits.
 #[test]
 fn primary_cut_from_its_standbys_only_is_replaced_and_nothing_is_degraded() -> Result<()> {
-    let cluster = ClusterBuilder::new("cut-from-standbys").mode("sync").start()?;
+    let cluster = ClusterBuilder::new("cut-from-standbys")
+        .mode("sync")
+        .start()?;
     let drill = Drill::begin_confirmed(&cluster, 1, 1)?;
     let old = drill.primary;
     cluster.members[old].cut(&Cut::PeersPort(cluster.peers_of(old), 5432))?;
@@ -298,7 +304,10 @@ fn primary_cut_from_its_standbys_only_is_replaced_and_nothing_is_degraded() -> R
 /// the quorum.
 #[test]
 fn standby_that_flaps_and_a_primary_lost_at_each_return_lose_nothing() -> Result<()> {
-    let mut cluster = ClusterBuilder::new("flapping").members(2, 1).mode("sync").start()?;
+    let mut cluster = ClusterBuilder::new("flapping")
+        .members(2, 1)
+        .mode("sync")
+        .start()?;
     for _ in 0..3 {
         let drill = Drill::begin_confirmed(&cluster, 1, 1)?;
         let (primary, standby) = (drill.primary, 1 - drill.primary);

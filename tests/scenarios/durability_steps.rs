@@ -7,9 +7,9 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use cluster_tests::member::{Member, signal};
-use cluster_tests::writer::clock;
-use cluster_tests::{Cluster, Cut, WAIT_TIMEOUT, ClusterBuilder, wait_until};
+use cluster_tests::clients::writer::clock;
+use cluster_tests::cluster::member::{Member, signal};
+use cluster_tests::{Cluster, ClusterBuilder, Cut, WAIT_TIMEOUT, wait_until};
 use nix::sys::signal::Signal;
 use serde_json::Value;
 
@@ -58,17 +58,21 @@ pub fn live_rules(cluster: &Cluster, member: usize) -> Result<Vec<u64>> {
 }
 
 fn wait_raft_leader(cluster: &Cluster, primary: usize) -> Result<usize> {
-    wait_until("a Raft leader that is not the primary", WAIT_TIMEOUT, || {
-        let output = cluster.ctl(&["status", "-o", "json"]);
-        let output = output.map_err(|error| format!("{error:#}"))?;
-        let status: Value = serde_json::from_str(&output).map_err(|error| error.to_string())?;
-        let leader = &status["raft_leader"];
-        let is_leader = |member: &Member| leader == member.name.as_str();
-        match cluster.members.iter().position(is_leader) {
-            Some(index) if index != primary => Ok(index),
-            _ => Err(format!("{leader}")),
-        }
-    })
+    wait_until(
+        "a Raft leader that is not the primary",
+        WAIT_TIMEOUT,
+        || {
+            let output = cluster.ctl(&["status", "-o", "json"]);
+            let output = output.map_err(|error| format!("{error:#}"))?;
+            let status: Value = serde_json::from_str(&output).map_err(|error| error.to_string())?;
+            let leader = &status["raft_leader"];
+            let is_leader = |member: &Member| leader == member.name.as_str();
+            match cluster.members.iter().position(is_leader) {
+                Some(index) if index != primary => Ok(index),
+                _ => Err(format!("{leader}")),
+            }
+        },
+    )
 }
 
 /// Changes k without contacting the primary, whose daemon may be stopped.
@@ -78,7 +82,7 @@ fn set_k(cluster: &Cluster, primary: usize, k: u32) -> Result<()> {
     let endpoints: Vec<String> = others.map(|(_, member)| member.grpc()).collect();
     let mut command = cluster.ctl_command(&["settings", "set", &format!("k={k}"), "--yes"])?;
     command.env("CLUSTERCTL_ENDPOINTS", endpoints.join(","));
-    cluster_tests::host::Host::run(command).map(drop)
+    cluster_tests::cluster::host::Host::run(command).map(drop)
 }
 
 /// One change with one crash.

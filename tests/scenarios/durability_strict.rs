@@ -4,14 +4,17 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use cluster_tests::writer::clock;
-use cluster_tests::{Cluster, WAIT_TIMEOUT, ClusterBuilder, holds_for, wait_until};
+use cluster_tests::clients::writer::clock;
+use cluster_tests::{Cluster, ClusterBuilder, WAIT_TIMEOUT, holds_for, wait_until};
 
 use crate::drill::{Drill, LEASE};
 
 /// Two databases and a witness, so there is only one standby.
 fn pair(name: &str) -> Result<(Cluster, Drill, usize)> {
-    let cluster = ClusterBuilder::new(name).members(2, 1).mode("strict").start()?;
+    let cluster = ClusterBuilder::new(name)
+        .members(2, 1)
+        .mode("strict")
+        .start()?;
     let drill = Drill::begin_confirmed(&cluster, 1, 1)?;
     let standby = 1 - drill.primary;
     Ok((cluster, drill, standby))
@@ -111,8 +114,8 @@ fn x6_a_row_that_waited_when_the_server_crashed_is_shown_to_nobody_before_a_stan
     let login = cluster.login();
     let address = cluster.members[primary].host.address.clone();
     cluster.start_task(async move {
-        let config = login.config(&address, cluster_tests::member::POSTGRES_PORT);
-        if let Ok(client) = cluster_tests::sql::connect(&config, WAIT_TIMEOUT).await {
+        let config = login.config(&address, cluster_tests::cluster::member::POSTGRES_PORT);
+        if let Ok(client) = cluster_tests::clients::sql::connect(&config, WAIT_TIMEOUT).await {
             // It waits until the server dies.
             let _ = client.simple_query("INSERT INTO seen VALUES (1)").await;
         }

@@ -6,9 +6,9 @@ use std::process::{Child, Command, Stdio};
 use std::sync::{Arc, Mutex};
 
 use anyhow::{Context, Result, ensure};
-use cluster_tests::config::{PASSWORD, SECRET, TOKEN};
-use cluster_tests::host::Host;
-use cluster_tests::{Cluster, WAIT_TIMEOUT, ClusterBuilder, wait_until};
+use cluster_tests::cluster::config::{PASSWORD, SECRET, TOKEN};
+use cluster_tests::cluster::host::Host;
+use cluster_tests::{Cluster, ClusterBuilder, WAIT_TIMEOUT, wait_until};
 use serde_json::Value;
 
 /// `clusterctl events --follow`, read line by line.

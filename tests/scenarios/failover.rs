@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use cluster_tests::writer::clock;
-use cluster_tests::{WAIT_TIMEOUT, ClusterBuilder};
+use cluster_tests::clients::writer::clock;
+use cluster_tests::{ClusterBuilder, WAIT_TIMEOUT};
 
 use crate::drill::{Drill, LONGEST_OUTAGE, NO_FAILOVER};
 

@@ -6,8 +6,8 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use cluster_tests::host::Host;
-use cluster_tests::{Cluster, WAIT_TIMEOUT, ClusterBuilder, wait_until};
+use cluster_tests::cluster::host::Host;
+use cluster_tests::{Cluster, ClusterBuilder, WAIT_TIMEOUT, wait_until};
 
 use crate::drill::{Drill, LEASE, LONGEST_OUTAGE};
 
@@ -29,7 +29,9 @@ fn replaced(cluster: &mut Cluster, inject: Step, repair: Step) -> Result<()> {
 
 #[test]
 fn daemon_stopped_for_long_guard_ends_the_reign() -> Result<()> {
-    let mut cluster = ClusterBuilder::new("daemon-stopped").mode("async").start()?;
+    let mut cluster = ClusterBuilder::new("daemon-stopped")
+        .mode("async")
+        .start()?;
     replaced(
         &mut cluster,
         |cluster, primary| cluster.members[primary].stop_daemon(),
@@ -42,7 +44,7 @@ fn daemon_stopped_for_long_guard_ends_the_reign() -> Result<()> {
 fn guard_killed_postgres_dies_with_it() -> Result<()> {
     let mut cluster = ClusterBuilder::new("guard-killed").start()?;
     let drill = Drill::begin(&cluster)?;
-    let fault_at = cluster_tests::writer::clock();
+    let fault_at = cluster_tests::clients::writer::clock();
     cluster.expect_error("the guard has died");
     cluster.members[drill.primary].kill_guard()?;
     cluster.members[drill.primary].restart_after_exit(WAIT_TIMEOUT)?;

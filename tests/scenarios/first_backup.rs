@@ -1,11 +1,14 @@
 //! A new cluster bootstraps from another cluster's repository, up to a recovery target.
 
 use anyhow::{Context, Result, ensure};
-use cluster_tests::{WAIT_TIMEOUT, ClusterBuilder, wait_until};
+use cluster_tests::{ClusterBuilder, WAIT_TIMEOUT, wait_until};
 
 #[test]
 fn a_new_cluster_begins_with_what_another_one_had_at_a_moment() -> Result<()> {
-    let old = ClusterBuilder::new("old-one").members(1, 0).repository().start()?;
+    let old = ClusterBuilder::new("old-one")
+        .members(1, 0)
+        .repository()
+        .start()?;
     old.sql(
         0,
         "CREATE TABLE kept AS SELECT generate_series(1, 100) number",

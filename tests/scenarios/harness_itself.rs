@@ -5,10 +5,10 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use cluster_tests::host::Host;
+use cluster_tests::clients::writer::{TABLE, clock};
+use cluster_tests::cluster::host::Host;
 use cluster_tests::reaper::cgroup_root;
-use cluster_tests::writer::{TABLE, clock};
-use cluster_tests::{Cut, WAIT_TIMEOUT, ClusterBuilder, wait_until};
+use cluster_tests::{ClusterBuilder, Cut, WAIT_TIMEOUT, wait_until};
 
 fn reaches(from: &Host, to: &Host) -> bool {
     let script = format!("timeout 0.5 bash -c 'exec 3<>/dev/tcp/{}/7'", to.address);

@@ -3,9 +3,9 @@
 use std::os::unix::fs::FileExt;
 
 use anyhow::{Context, Result, ensure};
-use cluster_tests::host::Host;
-use cluster_tests::member::chown_to_postgres;
-use cluster_tests::{Cluster, WAIT_TIMEOUT, ClusterBuilder, wait_until};
+use cluster_tests::cluster::host::Host;
+use cluster_tests::cluster::member::chown_to_postgres;
+use cluster_tests::{Cluster, ClusterBuilder, WAIT_TIMEOUT, wait_until};
 use serde_json::Value;
 
 const FILLER: &str =
@@ -198,7 +198,9 @@ fn chain_of(major: u32) -> Result<()> {
 
 #[test]
 fn a_chain_continues_on_standbys_after_a_switchover_and_after_a_restore() -> Result<()> {
-    let cluster = ClusterBuilder::new("incremental-moves").repository().start()?;
+    let cluster = ClusterBuilder::new("incremental-moves")
+        .repository()
+        .start()?;
     let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
     let (next, standby) = ((primary + 1) % 3, (primary + 2) % 3);
     change(&cluster, &[FILLER])?;

@@ -4,7 +4,7 @@
 use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
-use cluster_tests::{Cluster, WAIT_TIMEOUT, ClusterBuilder, wait_until};
+use cluster_tests::{Cluster, ClusterBuilder, WAIT_TIMEOUT, wait_until};
 use serde_json::Value;
 
 use crate::drill::{Drill, LONGEST_OUTAGE};
@@ -61,7 +61,10 @@ fn a_lower_value_reaches_every_member_while_clients_write() -> Result<()> {
         cluster.wait_healthy(WAIT_TIMEOUT)? == primary,
         "in place: {output}"
     );
-    ensure!(incarnations(&cluster)? == before, "a member was cloned or rewound");
+    ensure!(
+        incarnations(&cluster)? == before,
+        "a member was cloned or rewound"
+    );
     let history = cluster.ctl(&["history", "-o", "json"])?;
     ensure!(
         history.contains("lowers max_connections 100 -> 60"),
@@ -93,7 +96,9 @@ fn recording(data_dir: &Path) -> bool {
 /// is a primary again, nothing is lost, and a second request completes.
 #[test]
 fn a_daemon_that_dies_while_values_are_recorded_leaves_a_healthy_cluster() -> Result<()> {
-    let mut cluster = ClusterBuilder::new("lowering-killed").mode("sync").start()?;
+    let mut cluster = ClusterBuilder::new("lowering-killed")
+        .mode("sync")
+        .start()?;
     let drill = Drill::begin_confirmed(&cluster, 1, 2)?;
     let primary = drill.primary;
     let lower = format!("parameters.max_connections={WANTED}");
@@ -118,7 +123,10 @@ fn a_daemon_that_dies_while_values_are_recorded_leaves_a_healthy_cluster() -> Re
     cluster.members[primary].kill_daemon()?;
     cluster.members[primary].start()?;
     cluster.wait_healthy(WAIT_TIMEOUT)?;
-    ensure!(incarnations(&cluster)? == before, "a member was cloned or rewound");
+    ensure!(
+        incarnations(&cluster)? == before,
+        "a member was cloned or rewound"
+    );
     wait_until("every member has the lower value", 4 * WAIT_TIMEOUT, || {
         let all: Result<Vec<String>, String> = (0..3).map(|it| shown(&cluster, it)).collect();
         match all? {

@@ -3,10 +3,10 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
-use cluster_tests::host::Host;
-use cluster_tests::member::Member;
+use cluster_tests::cluster::host::Host;
+use cluster_tests::cluster::member::Member;
 use cluster_tests::programs::postgres_bin;
-use cluster_tests::{Cluster, WAIT_TIMEOUT, ClusterBuilder, wait_until};
+use cluster_tests::{Cluster, ClusterBuilder, WAIT_TIMEOUT, wait_until};
 
 /// A member's binary and data directories.
 struct Paths {
@@ -145,9 +145,11 @@ fn a_cluster_goes_to_another_major_and_back() -> Result<()> {
     let version = cluster.sql(primary, "SHOW server_version_num")?;
     ensure!(version[0].starts_with("17"), "{version:?}");
     for standby in &standbys {
-        wait_until("the rows", WAIT_TIMEOUT, || match count(&cluster, *standby) {
-            Ok(found) if found == before => Ok(()),
-            other => Err(format!("{other:?}")),
+        wait_until("the rows", WAIT_TIMEOUT, || {
+            match count(&cluster, *standby) {
+                Ok(found) if found == before => Ok(()),
+                other => Err(format!("{other:?}")),
+            }
         })?;
     }
     let file = cluster.folder.join("settings.tsv");

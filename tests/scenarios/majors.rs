@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use cluster_tests::writer::clock;
-use cluster_tests::{WAIT_TIMEOUT, ClusterBuilder};
+use cluster_tests::clients::writer::clock;
+use cluster_tests::{ClusterBuilder, WAIT_TIMEOUT};
 
 use crate::drill::{Drill, LONGEST_OUTAGE};
 
@@ -64,7 +64,10 @@ fn lifecycle(major: u32, rewinds: bool) -> Result<()> {
 
     let name = cluster.members[old].name.clone();
     cluster.ctl(&["switchover", "--to", &name, "--yes"])?;
-    ensure!(cluster.wait_healthy(WAIT_TIMEOUT)? == old, "asked for {name}");
+    ensure!(
+        cluster.wait_healthy(WAIT_TIMEOUT)? == old,
+        "asked for {name}"
+    );
     let (history, outage) = drill.end(&cluster)?;
     ensure!(outage < LONGEST_OUTAGE, "{outage:?}");
     ensure!(history.timelines().len() == 3, "{:?}", history.timelines());

@@ -1,7 +1,7 @@
 //! Witnesses, replaced hosts, and adding and removing members.
 
 use anyhow::{Context, Result, ensure};
-use cluster_tests::{Cluster, WAIT_TIMEOUT, ClusterBuilder, holds_for, wait_until};
+use cluster_tests::{Cluster, ClusterBuilder, WAIT_TIMEOUT, holds_for, wait_until};
 
 use crate::drill::{Drill, LONGEST_OUTAGE};
 

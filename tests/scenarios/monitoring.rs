@@ -10,8 +10,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
-use cluster_tests::host::Host;
-use cluster_tests::{Cluster, WAIT_TIMEOUT, ClusterBuilder, programs, wait_until};
+use cluster_tests::cluster::host::Host;
+use cluster_tests::{Cluster, ClusterBuilder, WAIT_TIMEOUT, programs, wait_until};
 use serde_json::{Value, json};
 
 /// Metrics that are served only in some states, with the reason.
@@ -341,7 +341,10 @@ fn metrics_alerts_and_runbooks_are_documented_and_nothing_else_is() -> Result<()
         .collect();
     ensure!(idle.is_empty(), "special, and not used: {idle:?}");
     let (page, rules) = (read("docs/reference/metrics.md")?, rules()?);
-    let (alerts, runbooks) = (values_of(&rules, "- alert:"), values_of(&rules, "runbook_url:"));
+    let (alerts, runbooks) = (
+        values_of(&rules, "- alert:"),
+        values_of(&rules, "runbook_url:"),
+    );
     ensure!(
         !alerts.is_empty() && alerts.len() == runbooks.len(),
         "{alerts:?}, {runbooks:?}"

@@ -2,7 +2,7 @@
 
 use anyhow::{Result, ensure};
 use cluster_tests::storm::{self, Storm};
-use cluster_tests::{Cluster, WAIT_TIMEOUT, ClusterBuilder, wait_until};
+use cluster_tests::{Cluster, ClusterBuilder, WAIT_TIMEOUT, wait_until};
 use serde_json::Value;
 
 use crate::drill::{Drill, LONGEST_OUTAGE};

@@ -4,9 +4,9 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use cluster_tests::member::GRPC_PORT;
-use cluster_tests::writer::clock;
-use cluster_tests::{Cut, WAIT_TIMEOUT, ClusterBuilder};
+use cluster_tests::clients::writer::clock;
+use cluster_tests::cluster::member::GRPC_PORT;
+use cluster_tests::{ClusterBuilder, Cut, WAIT_TIMEOUT};
 
 use crate::drill::{Drill, LONGEST_OUTAGE, NO_FAILOVER};
 

@@ -7,13 +7,14 @@ use std::os::unix::fs::MetadataExt;
 use std::process::Child;
 
 use anyhow::{Context, Result, ensure};
+use cluster_tests::clients::writer;
+use cluster_tests::clients::writer::{Writers, clock, require_no_overlap};
+use cluster_tests::cluster::config::{PASSWORD, SECRET, TOKEN};
+use cluster_tests::cluster::host::{Host, log_file};
+use cluster_tests::cluster::member::signal;
 use cluster_tests::cluster::write_private;
-use cluster_tests::config::{PASSWORD, SECRET, TOKEN};
-use cluster_tests::host::{Host, log_file};
-use cluster_tests::member::signal;
-use cluster_tests::patroni::{Patroni, name};
-use cluster_tests::writer::{self, Writers, clock, require_no_overlap};
-use cluster_tests::{Cluster, Member, WAIT_TIMEOUT, ClusterBuilder, orphans, programs, wait_until};
+use cluster_tests::services::patroni::{Patroni, name};
+use cluster_tests::{Cluster, ClusterBuilder, Member, WAIT_TIMEOUT, orphans, programs, wait_until};
 use nix::sys::signal::Signal;
 use std::time::Duration;
 
@@ -167,7 +168,9 @@ fn put_files(member: &Member) -> Result<()> {
 /// Starts the guard as its unit would; it waits until there is a server to guard.
 fn start_guard(member: &Member) -> Result<Child> {
     let log = log_file(&member.folder.join("guard.log"))?;
-    let mut guard = member.host.command(&programs::binary_path("clusterd-guard")?);
+    let mut guard = member
+        .host
+        .command(&programs::binary_path("clusterd-guard")?);
     guard.arg("--socket").arg(member.folder.join("guard.sock"));
     guard.arg("--data-dir").arg(member.data_dir());
     let record = member.state_dir().join("member.json");

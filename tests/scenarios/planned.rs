@@ -3,7 +3,7 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context as _, Result, ensure};
-use cluster_tests::{Cluster, WAIT_TIMEOUT, ClusterBuilder, holds_for, wait_until};
+use cluster_tests::{Cluster, ClusterBuilder, WAIT_TIMEOUT, holds_for, wait_until};
 use jiff::Timestamp;
 use jiff::tz::Offset;
 use serde_json::{Value, json};
@@ -202,12 +202,14 @@ fn restarts_are_scheduled_over_http_and_bound_to_their_conditions() -> Result<()
     let list = cluster.ctl(&["list"])?;
     ensure!(list.contains("Scheduled restart"), "{list}");
 
-    wait_until("another postmaster", SOON + WAIT_TIMEOUT, || {
-        match cluster.sql(free, started) {
+    wait_until(
+        "another postmaster",
+        SOON + WAIT_TIMEOUT,
+        || match cluster.sql(free, started) {
             Ok(now) if now != before[1] => Ok(()),
             seen => Err(format!("{seen:?}")),
-        }
-    })?;
+        },
+    )?;
     ensure!(wall() >= due, "the restart ran early");
     wait_until("the other one is dropped", WAIT_TIMEOUT, || {
         let dropped =

@@ -7,12 +7,12 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use cluster_tests::config::PASSWORD;
-use cluster_tests::host::{Host, log_file};
-use cluster_tests::member::{chown_to_postgres, signal};
-use cluster_tests::proxy::Proxy;
-use cluster_tests::writer::clock;
-use cluster_tests::{Cluster, WAIT_TIMEOUT, ClusterBuilder, wait_until};
+use cluster_tests::clients::writer::clock;
+use cluster_tests::cluster::config::PASSWORD;
+use cluster_tests::cluster::host::{Host, log_file};
+use cluster_tests::cluster::member::{chown_to_postgres, signal};
+use cluster_tests::services::haproxy::Proxy;
+use cluster_tests::{Cluster, ClusterBuilder, WAIT_TIMEOUT, wait_until};
 use nix::sys::signal::Signal;
 
 const ADMIN_PASSWORD: &str = "told-to-pause";
@@ -160,9 +160,11 @@ impl Load {
             .stderr(output);
         let child = command.spawn().context("start pgbench")?;
         let load = Load { child, folder };
-        wait_until("transactions", WAIT_TIMEOUT, || match counted(cluster, host) {
-            Ok(some) if some > 0 => Ok(()),
-            other => Err(format!("{other:?}")),
+        wait_until("transactions", WAIT_TIMEOUT, || {
+            match counted(cluster, host) {
+                Ok(some) if some > 0 => Ok(()),
+                other => Err(format!("{other:?}")),
+            }
         })?;
         Ok(load)
     }
@@ -269,12 +271,14 @@ fn a_pgbouncer_on_a_database_host_leads_to_the_primary_and_its_clients_notice_no
         cluster.members[old].kill_host()?;
         let new = cluster.wait_other_primary(old, WAIT_TIMEOUT)?;
         let address = "SELECT host(inet_server_addr())";
-        wait_until("it leads to the next primary", WAIT_TIMEOUT, || {
-            match psql_at(&cluster, host, "postgres", address) {
+        wait_until(
+            "it leads to the next primary",
+            WAIT_TIMEOUT,
+            || match psql_at(&cluster, host, "postgres", address) {
                 Ok(found) if found == cluster.members[new].host.address => Ok(()),
                 other => Err(format!("{other:?}")),
-            }
-        })?;
+            },
+        )?;
         cluster.members[old].start()?;
         cluster.wait_healthy(WAIT_TIMEOUT)?;
     }

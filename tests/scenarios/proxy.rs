@@ -4,11 +4,11 @@
 use std::path::Path;
 
 use anyhow::{Result, ensure};
-use cluster_tests::config::PASSWORD;
-use cluster_tests::host::Host;
-use cluster_tests::proxy::{Proxy, READ_PORT, WRITE_PORT};
-use cluster_tests::vip::{ADDRESS, Keepalived};
-use cluster_tests::{Cluster, WAIT_TIMEOUT, ClusterBuilder, wait_until};
+use cluster_tests::cluster::config::PASSWORD;
+use cluster_tests::cluster::host::Host;
+use cluster_tests::services::haproxy::{Proxy, READ_PORT, WRITE_PORT};
+use cluster_tests::services::keepalived::{ADDRESS, Keepalived};
+use cluster_tests::{Cluster, ClusterBuilder, WAIT_TIMEOUT, wait_until};
 
 /// Runs a query with a connection string, as an application would.
 fn psql(cluster: &Cluster, conninfo: &str, sql: &str) -> Result<String> {
@@ -146,11 +146,13 @@ fn an_address_that_moves_leads_to_the_primary_after_a_switchover_and_a_partition
     let conninfo = format!("host={ADDRESS} port=5432 target_session_attrs=read-write");
     let leads_to = |member: usize| {
         let name = &cluster.members[member].name;
-        wait_until("the address is the primary's", WAIT_TIMEOUT, || {
-            match psql(&cluster, &conninfo, "SHOW cluster_name") {
-                Ok(found) if found == *name => Ok(()),
-                seen => Err(format!("{seen:?}, not {name}")),
-            }
+        wait_until("the address is the primary's", WAIT_TIMEOUT, || match psql(
+            &cluster,
+            &conninfo,
+            "SHOW cluster_name",
+        ) {
+            Ok(found) if found == *name => Ok(()),
+            seen => Err(format!("{seen:?}, not {name}")),
         })
     };
     let first = cluster.wait_healthy(WAIT_TIMEOUT)?;

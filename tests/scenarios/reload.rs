@@ -5,10 +5,11 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
+use cluster_tests::clients::{sql, writer};
+use cluster_tests::cluster::host::Host;
+use cluster_tests::cluster::member::{POSTGRES_PORT, signal};
 use cluster_tests::cluster::write_private;
-use cluster_tests::host::Host;
-use cluster_tests::member::{POSTGRES_PORT, signal};
-use cluster_tests::{Cluster, WAIT_TIMEOUT, ClusterBuilder, sql, wait_until, writer};
+use cluster_tests::{Cluster, ClusterBuilder, WAIT_TIMEOUT, wait_until};
 use nix::sys::signal::Signal;
 
 fn site(cluster: &Cluster, member: usize) -> Result<Option<String>, String> {

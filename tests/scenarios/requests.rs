@@ -1,9 +1,9 @@
 //! Operator requests through clusterctl.
 
 use anyhow::{Context, Result, ensure};
-use cluster_tests::member::POSTGRES_PORT;
-use cluster_tests::network::Cut;
-use cluster_tests::{Cluster, WAIT_TIMEOUT, ClusterBuilder, holds_for, wait_until};
+use cluster_tests::cluster::member::POSTGRES_PORT;
+use cluster_tests::faults::network::Cut;
+use cluster_tests::{Cluster, ClusterBuilder, WAIT_TIMEOUT, holds_for, wait_until};
 use serde_json::Value;
 
 use crate::drill::{Drill, LEASE, LONGEST_OUTAGE};
@@ -322,13 +322,17 @@ fn status_tells_who_confirms_what_is_missing_and_what_overrides_it() -> Result<(
     ensure!(command.starts_with(&expected), "{blocked}");
     let screen = cluster.ctl(&["status"])?;
     ensure!(screen.contains(&command), "{screen}");
-    wait_until("the history records the missing members", WAIT_TIMEOUT, || {
-        let history = cluster.ctl(&["history"]);
-        match history.map_err(|error| format!("{error:#}"))? {
-            output if output.contains("members-missing") => Ok(()),
-            output => Err(output),
-        }
-    })?;
+    wait_until(
+        "the history records the missing members",
+        WAIT_TIMEOUT,
+        || {
+            let history = cluster.ctl(&["history"]);
+            match history.map_err(|error| format!("{error:#}"))? {
+                output if output.contains("members-missing") => Ok(()),
+                output => Err(output),
+            }
+        },
+    )?;
     cluster.ctl(&[
         "failover",
         "--to",

@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use cluster_tests::host::Host;
-use cluster_tests::{Cluster, WAIT_TIMEOUT, ClusterBuilder, wait_until};
+use cluster_tests::cluster::host::Host;
+use cluster_tests::{Cluster, ClusterBuilder, WAIT_TIMEOUT, wait_until};
 
 /// Restoring a backup, replaying WAL and promoting are slow on a busy machine.
 const LONG: &str = "10min";
@@ -166,7 +166,9 @@ fn a_restore_is_taken_back_with_everything_that_was_there_before() -> Result<()>
 
 #[test]
 fn a_restore_goes_on_whichever_daemon_dies_in_it() -> Result<()> {
-    let mut cluster = ClusterBuilder::new("put-back-killed").repository().start()?;
+    let mut cluster = ClusterBuilder::new("put-back-killed")
+        .repository()
+        .start()?;
     let time = make_a_mistake(&cluster)?;
     let restore = ["restore", "--yes", "--to", &time, "--no-wait"];
     let output = cluster.ctl(&restore)?;

@@ -6,9 +6,9 @@ use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail, ensure};
+use cluster_tests::cluster::member::chown_to_postgres;
 use cluster_tests::cluster::write_private;
-use cluster_tests::member::chown_to_postgres;
-use cluster_tests::{Cluster, WAIT_TIMEOUT, ClusterBuilder, orphans, wait_until};
+use cluster_tests::{Cluster, ClusterBuilder, WAIT_TIMEOUT, orphans, wait_until};
 
 /// Runs `clusterd-backup` as the PostgreSQL user. Returns whether it succeeded, and all its output.
 fn tool(cluster: &Cluster, arguments: &[&str]) -> Result<(bool, String)> {
@@ -58,12 +58,14 @@ fn damage(cluster: &Cluster, member: usize) -> Result<()> {
     cluster.sql(primary, "CHECKPOINT")?;
     let is_replayed =
         "SELECT NOT pg_is_in_recovery() OR pg_last_wal_replay_lsn() >= pg_last_wal_receive_lsn()";
-    wait_until("the checkpoint is replayed", WAIT_TIMEOUT, || {
-        match cluster.sql(member, is_replayed) {
+    wait_until(
+        "the checkpoint is replayed",
+        WAIT_TIMEOUT,
+        || match cluster.sql(member, is_replayed) {
             Ok(found) if found == ["t"] => Ok(()),
             other => Err(format!("{other:?}")),
-        }
-    })?;
+        },
+    )?;
     cluster.sql(member, "CHECKPOINT")?;
     let relation = cluster.sql(member, "SELECT pg_relation_filepath('kept')")?;
     let relation = cluster.members[member].data_dir().join(&relation[0]);
@@ -81,12 +83,14 @@ fn damage(cluster: &Cluster, member: usize) -> Result<()> {
 
 fn wait_whole(cluster: &Cluster) -> Result<()> {
     for member in 0..cluster.members.len() {
-        wait_until("the table is read everywhere", WAIT_TIMEOUT, || {
-            match cluster.sql(member, "SELECT sum(length(note)) FROM kept") {
+        wait_until(
+            "the table is read everywhere",
+            WAIT_TIMEOUT,
+            || match cluster.sql(member, "SELECT sum(length(note)) FROM kept") {
                 Ok(found) if found == ["100000"] => Ok(()),
                 other => Err(format!("{member}: {other:?}")),
-            }
-        })?;
+            },
+        )?;
     }
     Ok(())
 }

@@ -10,10 +10,11 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use cluster_tests::clients::sql;
+use cluster_tests::cluster::host::Host;
+use cluster_tests::cluster::member::{POSTGRES_PORT, chown_to_postgres, fingerprint, signal};
 use cluster_tests::cluster::write_private;
-use cluster_tests::host::Host;
-use cluster_tests::member::{POSTGRES_PORT, fingerprint, chown_to_postgres, signal};
-use cluster_tests::{Cluster, WAIT_TIMEOUT, ClusterBuilder, orphans, programs, sql, wait_until};
+use cluster_tests::{Cluster, ClusterBuilder, WAIT_TIMEOUT, orphans, programs, wait_until};
 use nix::sys::signal::Signal;
 use serde_json::Value;
 
@@ -447,7 +448,7 @@ fn a_snapshot_is_refused_for_what_is_wrong_and_completes_without_a_member_that_i
     }
     let open = cluster.members[0].http();
     let open = cluster.run(async move {
-        cluster_tests::http::request("POST", &open, "/snapshot", WAIT_TIMEOUT).await
+        cluster_tests::clients::http::request("POST", &open, "/snapshot", WAIT_TIMEOUT).await
     })?;
     ensure!(open.status == 401, "{}", open.status);
     let no_options = cluster.send(0, "POST", "/snapshot", "")?;
@@ -534,7 +535,9 @@ fn a_snapshot_whose_taker_fails_is_failed_with_the_reason() -> Result<()> {
     println!("{found:#}");
     ensure!(found["status"] == "failed", "{found}");
     ensure!(
-        member_status(&found, &small).1.contains("not enough disk space"),
+        member_status(&found, &small)
+            .1
+            .contains("not enough disk space"),
         "{found}"
     );
     let left = std::fs::read_dir(cluster.members[second].state_dir().join("snapshots"))?;
@@ -593,7 +596,9 @@ fn a_snapshot_whose_taker_fails_is_failed_with_the_reason() -> Result<()> {
     println!("{found:#}");
     ensure!(found["status"] == "failed", "{found}");
     ensure!(
-        member_status(&found, &source).1.contains("became unreachable"),
+        member_status(&found, &source)
+            .1
+            .contains("became unreachable"),
         "{found}"
     );
     cluster.members[first].start()?;

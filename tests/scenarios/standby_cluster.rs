@@ -2,8 +2,8 @@
 //! promoted.
 
 use anyhow::{Context, Result, ensure};
-use cluster_tests::proxy::{Proxy, WRITE_PORT};
-use cluster_tests::{Cluster, WAIT_TIMEOUT, ClusterBuilder, wait_until};
+use cluster_tests::services::haproxy::{Proxy, WRITE_PORT};
+use cluster_tests::{Cluster, ClusterBuilder, WAIT_TIMEOUT, wait_until};
 
 /// Waits until exactly one member answers 200 on `/standby-leader` and all stream. Returns that
 /// member.
@@ -208,7 +208,9 @@ fn without_a_line_a_standby_cluster_is_made_of_the_other_ones_repository_and_goe
         active.repository().display()
     );
     let setting = format!("standby_cluster = \"127.0.0.1:{WRITE_PORT}\"");
-    let passive = ClusterBuilder::new("fetching").on_loopback(71).config(&table);
+    let passive = ClusterBuilder::new("fetching")
+        .on_loopback(71)
+        .config(&table);
     let mut passive = passive.setting(&setting).make()?;
     passive.start_all()?;
     let all = [0, 1, 2];

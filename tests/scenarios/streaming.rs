@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use cluster_tests::writer::clock;
-use cluster_tests::{Cluster, WAIT_TIMEOUT, ClusterBuilder, wait_until};
+use cluster_tests::clients::writer::clock;
+use cluster_tests::{Cluster, ClusterBuilder, WAIT_TIMEOUT, wait_until};
 
 /// The guaranteed maximum loss with an interval of 250 ms.
 const LAG: Duration = Duration::from_secs(1);
@@ -35,9 +35,11 @@ fn lose_all(cluster: &mut Cluster, round: u32) -> Result<Duration> {
     let writers = cluster.start_writers(4)?;
     cluster.wait_archived()?;
     let begun = clock();
-    wait_until("writes for a while", WAIT_TIMEOUT, || match clock() - begun {
-        passed if passed > WRITES => Ok(()),
-        passed => Err(format!("{passed:?}")),
+    wait_until("writes for a while", WAIT_TIMEOUT, || {
+        match clock() - begun {
+            passed if passed > WRITES => Ok(()),
+            passed => Err(format!("{passed:?}")),
+        }
     })?;
     let lost_at = clock();
     let mut members = cluster.members.iter_mut();

@@ -6,11 +6,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use cluster_tests::booted::SystemdContainer;
-use cluster_tests::host::Host;
-use cluster_tests::member::{POSTGRES_PORT, signal};
-use cluster_tests::writer::clock;
-use cluster_tests::{Cluster, WAIT_TIMEOUT, ClusterBuilder, sql, wait_until};
+use cluster_tests::clients::sql;
+use cluster_tests::clients::writer::clock;
+use cluster_tests::cluster::host::Host;
+use cluster_tests::cluster::member::{POSTGRES_PORT, signal};
+use cluster_tests::cluster::systemd::SystemdContainer;
+use cluster_tests::{Cluster, ClusterBuilder, WAIT_TIMEOUT, wait_until};
 use nix::sys::signal::Signal;
 
 use crate::drill::{Drill, LONGEST_OUTAGE};

@@ -6,10 +6,10 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
-use cluster_tests::config::PASSWORD;
-use cluster_tests::host::Host;
-use cluster_tests::member::{Member, fingerprint, chown_to_postgres};
-use cluster_tests::{Cluster, WAIT_TIMEOUT, ClusterBuilder, wait_until};
+use cluster_tests::cluster::config::PASSWORD;
+use cluster_tests::cluster::host::Host;
+use cluster_tests::cluster::member::{Member, chown_to_postgres, fingerprint};
+use cluster_tests::{Cluster, ClusterBuilder, WAIT_TIMEOUT, wait_until};
 
 const LONG: &str = "10min";
 
@@ -67,7 +67,8 @@ impl Fixture {
     }
 
     fn run(&self, sql: &str) -> Result<Vec<String>> {
-        self.cluster.sql(self.cluster.wait_primary(WAIT_TIMEOUT)?, sql)
+        self.cluster
+            .sql(self.cluster.wait_primary(WAIT_TIMEOUT)?, sql)
     }
 
     /// Backs up a standby, which waits for the next checkpoint because the backup must start after

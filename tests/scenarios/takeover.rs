@@ -6,11 +6,12 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use cluster_tests::clients::writer;
+use cluster_tests::clients::writer::{clock, require_no_overlap};
+use cluster_tests::cluster::host::{Host, log_file};
+use cluster_tests::cluster::member::signal;
 use cluster_tests::cluster::write_private;
-use cluster_tests::host::{Host, log_file};
-use cluster_tests::member::signal;
-use cluster_tests::writer::{self, clock, require_no_overlap};
-use cluster_tests::{Cluster, Member, WAIT_TIMEOUT, ClusterBuilder, orphans, programs, wait_until};
+use cluster_tests::{Cluster, ClusterBuilder, Member, WAIT_TIMEOUT, orphans, programs, wait_until};
 use nix::sys::signal::Signal;
 
 /// Enough for a clone on a busy machine.
@@ -27,7 +28,11 @@ pub(crate) struct UnmanagedServer {
 
 impl UnmanagedServer {
     /// Runs `initdb` with these arguments, appends the configuration, and starts the server.
-    pub(crate) fn start(member: &Member, initdb: &[&str], configuration: &str) -> Result<UnmanagedServer> {
+    pub(crate) fn start(
+        member: &Member,
+        initdb: &[&str],
+        configuration: &str,
+    ) -> Result<UnmanagedServer> {
         let data = member.data_dir();
         let mut make = tool(member, "initdb");
         make.arg("-D")
@@ -266,7 +271,10 @@ fn a_running_server_is_taken_over_with_one_measured_restart() -> Result<()> {
     let history = writers.stop();
     require_no_overlap(&history)?;
     ensure!(cluster.missing(0, &history)?.is_empty(), "rows are lost");
-    let (gap, outage) = (reported_outage(&cluster.members[0])?, history.outage(began, until));
+    let (gap, outage) = (
+        reported_outage(&cluster.members[0])?,
+        history.outage(began, until),
+    );
     eprintln!("reported outage {gap:?}, outage seen by writers {outage:?}");
     ensure!(
         outage + Duration::from_millis(300) > gap,
@@ -416,7 +424,9 @@ fn a_guard_of_the_service_manager_waits_for_a_strangers_server_and_serves_after_
     write_private(&file, &text)?;
     fill(&cluster)?;
     let log = member.folder.join("guard.log");
-    let mut guard = member.host.command(&programs::binary_path("clusterd-guard")?);
+    let mut guard = member
+        .host
+        .command(&programs::binary_path("clusterd-guard")?);
     guard
         .arg("--socket")
         .arg(member.state_dir().join("guard.sock"));

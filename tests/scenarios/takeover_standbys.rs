@@ -7,15 +7,17 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
+use cluster_tests::clients::writer;
+use cluster_tests::clients::writer::{clock, require_no_overlap};
+use cluster_tests::cluster::host::Host;
+use cluster_tests::cluster::member::signal;
 use cluster_tests::cluster::write_private;
-use cluster_tests::host::Host;
-use cluster_tests::member::signal;
-use cluster_tests::writer::{self, clock, require_no_overlap};
-use cluster_tests::{Cluster, Member, WAIT_TIMEOUT, ClusterBuilder, wait_until};
+use cluster_tests::{Cluster, ClusterBuilder, Member, WAIT_TIMEOUT, wait_until};
 use nix::sys::signal::Signal;
 
 use crate::takeover::{
-    LONG, UnmanagedServer, fill, has_everything, is_untouched, fingerprint_of, reported_outage, tool, wait_for_everything,
+    LONG, UnmanagedServer, fill, fingerprint_of, has_everything, is_untouched, reported_outage,
+    tool, wait_for_everything,
 };
 
 /// A marker file that a clone of the primary would lack.
@@ -23,7 +25,12 @@ const MARK: &str = "only-here";
 
 /// Clones one member's old primary to another member, with extra arguments, and starts it as a
 /// standby.
-fn standby_of(cluster: &Cluster, from: usize, index: usize, more: &[String]) -> Result<UnmanagedServer> {
+fn standby_of(
+    cluster: &Cluster,
+    from: usize,
+    index: usize,
+    more: &[String],
+) -> Result<UnmanagedServer> {
     let member = &cluster.members[index];
     let mut copy = tool(member, "pg_basebackup");
     copy.args(["-h", &cluster.members[from].host.address, "-U", "postgres"]);
@@ -119,7 +126,10 @@ fn an_old_standby_is_taken_over_with_its_data_after_its_primary() -> Result<()> 
     })?;
     let history = writers.stop();
     require_no_overlap(&history)?;
-    let (gap, outage) = (reported_outage(&cluster.members[0])?, history.outage(began, until));
+    let (gap, outage) = (
+        reported_outage(&cluster.members[0])?,
+        history.outage(began, until),
+    );
     let gaps = history.gaps(began, until, gap.mul_f64(0.6));
     eprintln!("reported outage {gap:?}, observed {outage:?}, gaps of that size {gaps:?}");
     ensure!(gaps.len() == 1, "not one gap: {gaps:?}");
@@ -158,7 +168,9 @@ fn an_old_standby_is_taken_over_with_its_data_after_its_primary() -> Result<()> 
 /// the same path, so none is made here.
 #[test]
 fn an_old_pair_with_a_tablespace_is_taken_over_beside_a_witness() -> Result<()> {
-    let mut cluster = ClusterBuilder::new("take-over-space").members(2, 1).make()?;
+    let mut cluster = ClusterBuilder::new("take-over-space")
+        .members(2, 1)
+        .make()?;
     UnmanagedServer::start(&cluster.members[0], &["--data-checksums"], "")?;
     fill(&cluster)?;
     let spaces = [0, 1].map(|index: usize| cluster.members[index].volume().join("space"));
@@ -197,7 +209,9 @@ fn an_old_pair_with_a_tablespace_is_taken_over_beside_a_witness() -> Result<()> 
 
 #[test]
 fn the_printed_way_back_of_a_standby_leads_to_the_old_one() -> Result<()> {
-    let mut cluster = ClusterBuilder::new("take-over-standby-back").members(2, 1).make()?;
+    let mut cluster = ClusterBuilder::new("take-over-standby-back")
+        .members(2, 1)
+        .make()?;
     old_pair(&cluster)?;
     let wanted = cluster.sql(1, "SHOW primary_conninfo")?;
     cluster.members[2].start()?;

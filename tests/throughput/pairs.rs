@@ -3,10 +3,12 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use cluster_tests::cost::{self, DAEMON_PROCESSES};
-use cluster_tests::host::Host;
-use cluster_tests::writer::clock;
-use cluster_tests::{Cluster, WAIT_TIMEOUT, benchmarks};
+use cluster_tests::clients::writer::clock;
+use cluster_tests::cluster::host::Host;
+use cluster_tests::measure::benchmarks;
+use cluster_tests::measure::usage;
+use cluster_tests::measure::usage::DAEMON_PROCESSES;
+use cluster_tests::{Cluster, WAIT_TIMEOUT};
 
 use crate::plain::Plain;
 use crate::{Arguments, Mode};
@@ -189,8 +191,7 @@ impl Sides<'_> {
 
     fn on_plain(&mut self) -> Result<Run> {
         if self.arguments.alone {
-            self.plain
-                .start_again(self.arguments.num_sync(self.mode))?;
+            self.plain.start_again(self.arguments.num_sync(self.mode))?;
             measure(&self.plain.hosts, 0, self.arguments, self.arguments.warm)?;
             checkpoint(&self.plain.hosts, 0)?;
         }
@@ -246,7 +247,7 @@ fn measure(side: &Cluster, index: usize, arguments: &Arguments, seconds: u64) ->
 fn pgbench(side: &Cluster, index: usize, options: &[&str]) -> Result<String> {
     let member = &side.members[index];
     let mut command = side.clients.command(&member.bin.join("pgbench"));
-    command.env("PGPASSWORD", cluster_tests::config::PASSWORD);
+    command.env("PGPASSWORD", cluster_tests::cluster::config::PASSWORD);
     command.args(["-h", &member.host.address, "-U", "postgres"]);
     command.args(options).arg("postgres");
     Host::run(command)
@@ -269,7 +270,10 @@ fn parse(output: &str) -> Result<Run> {
 
 /// The total CPU time of the daemons and guards so far.
 fn busy(ours: &Cluster) -> Result<Duration> {
-    let costs = ours.members.iter().map(|m| cost::of_host(&m.host, DAEMON_PROCESSES));
+    let costs = ours
+        .members
+        .iter()
+        .map(|m| usage::of_host(&m.host, DAEMON_PROCESSES));
     costs.map(|cost| Ok(cost?.cpu_time)).sum()
 }
 

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
 use anyhow::{Context, Result, ensure};
+use cluster_tests::cluster::host::Host;
 use cluster_tests::cluster::write_private;
-use cluster_tests::host::Host;
 use cluster_tests::{Cluster, Member, WAIT_TIMEOUT, wait_until};
 
 use crate::Arguments;
@@ -210,7 +210,7 @@ fn start(member: &Member) -> Result<()> {
     shell.args(["-c", &command]);
     let started = Host::run(shell);
     let log = member.volume().join("server.log");
-    started.with_context(|| cluster_tests::logs::tail(&log, 20))?;
+    started.with_context(|| cluster_tests::cluster::logs::tail(&log, 20))?;
     ensure!(member.postmaster_pid().is_ok(), "the server did not start");
     Ok(())
 }

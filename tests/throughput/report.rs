@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 
 use anyhow::Result;
-use cluster_tests::benchmarks;
+use cluster_tests::measure::benchmarks;
 
 use crate::Arguments;
 use crate::pairs::{Campaign, Pair};

@@ -1,7 +1,7 @@
 //! A running cluster still has the routes, JSON keys, TSV columns, exit codes and metrics of the previous release.
 
 use anyhow::{Context, Result};
-use cluster_tests::{Cluster, WAIT_TIMEOUT, ClusterBuilder, orphans, wait_until};
+use cluster_tests::{Cluster, ClusterBuilder, WAIT_TIMEOUT, orphans, wait_until};
 use serde_json::Value;
 
 use crate::fixtures::{Names, require_no_removals};
@@ -166,7 +166,10 @@ impl Survey<'_> {
 
 #[test]
 fn released_routes_keys_columns_exit_codes_and_metrics_remain() -> Result<()> {
-    let cluster = ClusterBuilder::new("outputs").preset("wan").repository().start()?;
+    let cluster = ClusterBuilder::new("outputs")
+        .preset("wan")
+        .repository()
+        .start()?;
     cluster.ctl(&[
         "settings",
         "set",

@@ -4,8 +4,9 @@ use std::fs;
 use std::path::PathBuf;
 
 use anyhow::{Context, Result, ensure};
-use cluster_tests::host::Host;
-use cluster_tests::{Cluster, Member, config, programs};
+use cluster_tests::cluster::config;
+use cluster_tests::cluster::host::Host;
+use cluster_tests::{Cluster, Member, programs};
 
 /// The directory that holds them.
 pub fn folder() -> Result<PathBuf> {
@@ -13,7 +14,8 @@ pub fn folder() -> Result<PathBuf> {
         .context("MATRIARCH_EARLIER_PROGRAMS is not set: run `cargo xtask test --only upgrade`")?;
     let folder = fs::canonicalize(folder).context("resolve MATRIARCH_EARLIER_PROGRAMS")?;
     ensure!(
-        folder.join("clusterd").canonicalize()? != programs::binary_path("clusterd")?.canonicalize()?,
+        folder.join("clusterd").canonicalize()?
+            != programs::binary_path("clusterd")?.canonicalize()?,
         "MATRIARCH_EARLIER_PROGRAMS names the binaries under test"
     );
     Ok(folder)

@@ -1,8 +1,8 @@
 //! Rolling upgrades under write load lose no acknowledged row.
 
 use anyhow::{Result, ensure};
-use cluster_tests::writer::clock;
-use cluster_tests::{Cluster, WAIT_TIMEOUT, ClusterBuilder, wait_until};
+use cluster_tests::clients::writer::clock;
+use cluster_tests::{Cluster, ClusterBuilder, WAIT_TIMEOUT, wait_until};
 
 use crate::drill::Drill;
 use crate::release;
@@ -68,7 +68,9 @@ fn rolling_upgrade_under_load_loses_nothing_and_causes_no_failover() -> Result<(
 
 #[test]
 fn mixed_cluster_fails_over_in_both_directions_without_loss() -> Result<()> {
-    let wanted = ClusterBuilder::new("upgrade-mixed").members(2, 1).mode("sync");
+    let wanted = ClusterBuilder::new("upgrade-mixed")
+        .members(2, 1)
+        .mode("sync");
     let mut cluster = wanted.programs(release::folder()?).start()?;
     let drill = Drill::begin(&cluster)?;
     let (old, new) = (drill.primary, 1 - drill.primary);

@@ -6,9 +6,9 @@ use std::fs::{self, File};
 use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
-use cluster_tests::host::Host;
-use cluster_tests::member::chown_to_postgres;
-use cluster_tests::{Cluster, WAIT_TIMEOUT, ClusterBuilder, programs, wait_until};
+use cluster_tests::cluster::host::Host;
+use cluster_tests::cluster::member::chown_to_postgres;
+use cluster_tests::{Cluster, ClusterBuilder, WAIT_TIMEOUT, programs, wait_until};
 
 use crate::release;
 
@@ -101,7 +101,9 @@ fn wait_settings(cluster: &Cluster, member: usize) -> Result<()> {
 
 #[test]
 fn released_state_directories_and_encrypted_repository_survive_an_upgrade() -> Result<()> {
-    let wanted = ClusterBuilder::new("upgrade-stored").preset("wan").repository();
+    let wanted = ClusterBuilder::new("upgrade-stored")
+        .preset("wan")
+        .repository();
     let mut cluster = wanted.programs(release::folder()?).make()?;
     let key = encrypt_repository(&cluster)?;
     cluster.start_all()?;
@@ -209,7 +211,9 @@ fn released_snapshot_starts_a_current_cluster() -> Result<()> {
     old.wait_replayed(primary, WAIT_TIMEOUT)?;
     let uuid = take_snapshot(&old)?;
 
-    let mut new = ClusterBuilder::new("upgrade-restored").members(2, 1).make()?;
+    let mut new = ClusterBuilder::new("upgrade-restored")
+        .members(2, 1)
+        .make()?;
     let file = new.folder.join("snapshot.tar");
     let mut download = old.ctl_command(&["snapshot", "download", &uuid])?;
     ensure!(
@@ -218,7 +222,10 @@ fn released_snapshot_starts_a_current_cluster() -> Result<()> {
     );
     old.finish()?;
 
-    fs::copy(programs::binary_path("clusterd-backup")?, new.backup_program())?;
+    fs::copy(
+        programs::binary_path("clusterd-backup")?,
+        new.backup_program(),
+    )?;
     let (into, bin) = (new.members[0].data_dir(), &new.members[0].bin);
     backup_tool(
         &new,

@@ -32,7 +32,7 @@ pub fn fix() -> Result<()> {
 /// Runs the simulation on one seed or on a range of seeds.
 pub fn simulate(options: &Simulate) -> Result<()> {
     let mut command = cargo(&["test", "--release", "-p", "cluster-core", "--test", "sim"]);
-    command.args(["--", "campaign::campaign", "--exact"]);
+    command.args(["--", "runner::campaign::campaign", "--exact"]);
     command.args(["--ignored", "--nocapture"]);
     command.env("SIM_MODE", &options.mode);
     command.env("SIM_FIRST", options.first.to_string());

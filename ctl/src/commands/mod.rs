@@ -1,44 +1,26 @@
 //! Dispatches commands and implements `--watch`.
 
 pub mod backup;
-pub mod bundle;
-pub mod doctor;
-pub mod dr;
-pub mod events;
-pub mod explain;
-pub mod history;
+pub mod cluster;
 pub mod import_patroni;
-pub mod list;
-pub mod local;
-pub mod maintenance;
-pub mod members;
-pub mod other;
-pub mod overview;
-pub mod planned;
-mod query;
-pub mod requests;
-pub mod restore;
-mod sandbox;
-mod scrub;
+pub mod inspect;
+pub mod member;
+pub mod request;
 pub mod settings;
-pub mod snapshot;
-pub mod standby_cluster;
-pub mod status;
-pub mod wait;
 
 use std::io::IsTerminal as _;
 use std::time::Duration;
 
-use crate::args::{
+use crate::cli::{
     Arguments, Command, DrCommand, Format, Global, MaintenanceCommand, MembersCommand, Snapshot,
     SnapshotCommand, WatchArgs,
 };
 use crate::client::Client;
+use crate::client::config::ClientConfig;
 use crate::exit::CliError;
+use crate::output::view::StatusView;
 use crate::output::{Paint, Report};
-use crate::places::ClientConfig;
-use crate::time::{format_timestamp, now_unix_ms};
-use crate::view::StatusView;
+use crate::units::{format_timestamp, now_unix_ms};
 
 /// State shared by all commands.
 pub struct Context {
@@ -99,19 +81,19 @@ impl Context {
 /// The command fails. The error determines the exit code.
 pub async fn run(arguments: Arguments) -> Result<(), CliError> {
     if let Command::Demo = arguments.command {
-        return other::demo().write(arguments.global.output);
+        return inspect::info::demo().write(arguments.global.output);
     }
     if let Command::ImportPatroni(args) = &arguments.command {
         return import_patroni::run(args)?.write(arguments.global.output);
     }
     if let Command::Local(local) = &arguments.command {
-        return local::run(&arguments.global, local).await;
+        return member::local::run(&arguments.global, local).await;
     }
     if let Command::Snapshot(Snapshot {
         command: SnapshotCommand::Restore(args),
     }) = &arguments.command
     {
-        return Err(snapshot::restore(args));
+        return Err(backup::snapshot::restore(args));
     }
     let context = Context::new(arguments.global)?;
     match arguments.command {
@@ -120,11 +102,12 @@ pub async fn run(arguments: Arguments) -> Result<(), CliError> {
                 .show(args.watch, async |context| {
                     let status = context.status().await?;
                     let mut report = match args.extended {
-                        true => list::extended(&status, context.paint),
-                        false => list::list(&status, context.paint),
+                        true => inspect::list::extended(&status, context.paint),
+                        false => inspect::list::list(&status, context.paint),
                     };
                     if args.timestamp {
-                        report.human = format!("{}\n{}", format_timestamp(now_unix_ms()), report.human);
+                        report.human =
+                            format!("{}\n{}", format_timestamp(now_unix_ms()), report.human);
                     }
                     Ok(report)
                 })
@@ -133,61 +116,65 @@ pub async fn run(arguments: Arguments) -> Result<(), CliError> {
         Command::Topology(watch) => {
             context
                 .show(watch, async |context| {
-                    Ok(list::topology(&context.status().await?, context.paint))
+                    Ok(inspect::list::topology(
+                        &context.status().await?,
+                        context.paint,
+                    ))
                 })
                 .await
         }
-        Command::Status(watch) => context.show(watch, status::report).await,
-        Command::Doctor => doctor::run(&context).await,
-        Command::Scrub(args) => scrub::run(&context, &args).await,
+        Command::Status(watch) => context.show(watch, inspect::status::report).await,
+        Command::Doctor => inspect::doctor::run(&context).await,
+        Command::Scrub(args) => cluster::scrub::run(&context, &args).await,
         Command::Explain(args) => {
             let member = args.member.unwrap_or_default();
             context
                 .show(args.watch, async |context| {
-                    explain::report(context, &member).await
+                    inspect::explain::report(context, &member).await
                 })
                 .await
         }
-        Command::Events(args) => events::run(&context, args).await,
+        Command::Events(args) => inspect::events::run(&context, args).await,
         Command::History(history) => {
             context
                 .show(history.watch, async |context| {
-                    history::report(context, history.limit).await
+                    inspect::history::report(context, history.limit).await
                 })
                 .await
         }
-        Command::Switchover(args) => requests::switchover(&context, &args).await,
-        Command::Failover(args) => requests::failover(&context, &args).await,
-        Command::DemoteCluster(args) => standby_cluster::demote(&context, &args).await,
-        Command::PromoteCluster(args) => standby_cluster::promote(&context, &args).await,
-        Command::Restart(args) => requests::restart(&context, &args).await,
-        Command::Reload(args) => requests::reload(&context, &args).await,
-        Command::Reinit(args) => requests::reinit(&context, &args).await,
-        Command::Pause(change) => requests::pause(&context, &change).await,
-        Command::Resume(change) => requests::resume(&context, &change).await,
-        Command::Cancel(args) => requests::cancel(&context, &args).await,
-        Command::Flush(args) => planned::flush(&context, &args).await,
+        Command::Switchover(args) => cluster::operations::switchover(&context, &args).await,
+        Command::Failover(args) => cluster::operations::failover(&context, &args).await,
+        Command::DemoteCluster(args) => cluster::standby_cluster::demote(&context, &args).await,
+        Command::PromoteCluster(args) => cluster::standby_cluster::promote(&context, &args).await,
+        Command::Restart(args) => cluster::operations::restart(&context, &args).await,
+        Command::Reload(args) => cluster::operations::reload(&context, &args).await,
+        Command::Reinit(args) => cluster::operations::reinit(&context, &args).await,
+        Command::Pause(change) => cluster::operations::pause(&context, &change).await,
+        Command::Resume(change) => cluster::operations::resume(&context, &change).await,
+        Command::Cancel(args) => cluster::operations::cancel(&context, &args).await,
+        Command::Flush(args) => cluster::schedule::flush(&context, &args).await,
         Command::Maintenance(args) => match args.command {
-            MaintenanceCommand::On(args) => maintenance::on(&context, &args).await,
-            MaintenanceCommand::Off(args) => maintenance::off(&context, &args).await,
+            MaintenanceCommand::On(args) => member::maintenance::on(&context, &args).await,
+            MaintenanceCommand::Off(args) => member::maintenance::off(&context, &args).await,
         },
         Command::Settings(args) => settings::run(&context, &args.command).await,
         Command::Members(args) => match args.command {
-            MembersCommand::List => {
-                context.write(&members::list(&context.status().await?, context.paint))
-            }
-            MembersCommand::Add(args) => members::add(&context, &args).await,
-            MembersCommand::Remove(args) => members::remove(&context, &args).await,
-            MembersCommand::Replace(args) => members::replace(&context, &args).await,
+            MembersCommand::List => context.write(&member::membership::list(
+                &context.status().await?,
+                context.paint,
+            )),
+            MembersCommand::Add(args) => member::membership::add(&context, &args).await,
+            MembersCommand::Remove(args) => member::membership::remove(&context, &args).await,
+            MembersCommand::Replace(args) => member::membership::replace(&context, &args).await,
         },
         Command::Backup(args) => backup::run(&context, &args.command).await,
-        Command::Restore(args) => restore::run(&context, &args).await,
-        Command::Snapshot(args) => snapshot::run(&context, &args.command).await,
+        Command::Restore(args) => backup::restore::run(&context, &args).await,
+        Command::Snapshot(args) => backup::snapshot::run(&context, &args.command).await,
         Command::Dr(args) => match args.command {
             DrCommand::Status(watch) => {
                 context
                     .show(watch, async |context| {
-                        Ok(dr::report(
+                        Ok(backup::dr::report(
                             &context.status().await?,
                             now_unix_ms(),
                             context.paint,
@@ -199,15 +186,18 @@ pub async fn run(arguments: Arguments) -> Result<(), CliError> {
         Command::Overview(watch) => {
             context
                 .show(watch, async |context| {
-                    Ok(overview::report(&context.status().await?, context.paint))
+                    Ok(inspect::overview::report(
+                        &context.status().await?,
+                        context.paint,
+                    ))
                 })
                 .await
         }
-        Command::Wait(args) => wait::run(&context, &args).await,
-        Command::Dsn(args) => other::dsn(&context, args).await,
-        Command::Query(args) => query::run(&context, &args).await,
-        Command::Version => other::version(&context).await,
-        Command::Bundle(args) => bundle::run(&context, &args).await,
+        Command::Wait(args) => cluster::wait::run(&context, &args).await,
+        Command::Dsn(args) => inspect::info::dsn(&context, args).await,
+        Command::Query(args) => inspect::query::run(&context, &args).await,
+        Command::Version => inspect::info::version(&context).await,
+        Command::Bundle(args) => inspect::bundle::run(&context, &args).await,
         Command::Local(_) | Command::ImportPatroni(_) | Command::Demo => Ok(()),
     }
 }

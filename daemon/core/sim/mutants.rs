@@ -2,9 +2,9 @@
 //!
 //! `cargo xtask mutants` runs them one at a time. `SIM_FIRST` sets the first seed.
 
-use crate::kinds::Kind;
-use crate::mistakes::Mutant;
-use crate::schedules::run;
+use crate::faults::mutant::Mutant;
+use crate::runner::kinds::Kind;
+use crate::runner::schedules::run;
 
 /// A mutant must be caught within this many schedules.
 const MUTANT_SCHEDULES: u64 = 400;

@@ -7,10 +7,10 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
-use crate::census::ProcessScan;
 use crate::cgroup::Groups;
 use crate::clock;
 use crate::log_line;
+use crate::process_scan::ProcessScan;
 use crate::processes::{self, Process};
 use crate::protocol::KillReport;
 use crate::server::ClientId;

@@ -9,7 +9,6 @@
 //! allocate more than a list of pids.
 
 pub mod arguments;
-pub mod census;
 pub mod cgroup;
 pub mod clock;
 pub mod connection;
@@ -17,14 +16,15 @@ pub mod guard;
 pub mod kill;
 pub mod log;
 pub mod mutants;
-pub mod orders;
 pub mod privileges;
+pub mod process_scan;
 pub mod process_set;
 pub mod processes;
 pub mod protocol;
+pub mod requests;
 pub mod server;
 pub mod startup;
-pub mod stranger;
 pub mod sys;
 pub mod tools;
+pub mod unmanaged;
 pub mod watchdog;

@@ -21,12 +21,12 @@ use crate::cgroup::Groups;
 use crate::clock;
 use crate::guard::{Guard, Privileges};
 use crate::log_line;
-use crate::orders::lock_path;
 use crate::processes::DirectoryId;
 use crate::protocol::Granted;
+use crate::requests::lock_path;
 use crate::server::Server;
-use crate::stranger;
 use crate::sys::{self, ChildPlan};
+use crate::unmanaged;
 
 /// A hidden argument that starts this binary as the child used to measure kill latency.
 pub const WAIT_TO_BE_KILLED: &str = "--wait-to-be-killed";
@@ -145,7 +145,7 @@ pub fn start(arguments: Arguments) -> Result<(Guard, Server), Error> {
     if let Some(record) = &arguments.member_record {
         // Signal readiness before waiting: the service manager starts the daemon only afterwards,
         // and the daemon is what stops the running server.
-        stranger::wait_until_gone(record, &arguments.data_dir, notify_ready);
+        unmanaged::wait_until_gone(record, &arguments.data_dir, notify_ready);
     }
     set_child_subreaper(Pid::from_raw(1))
         .map_err(|error| system("become a child subreaper")(error.into()))?;

@@ -60,7 +60,9 @@ impl Watchdog {
                 .open(path);
             match opened {
                 Ok(device) => self.device = Some(self.prepared(device)),
-                Err(error) => return self.record_problem(format!("could not open the device: {error}")),
+                Err(error) => {
+                    return self.record_problem(format!("could not open the device: {error}"));
+                }
             }
         }
         if let Some(device) = &mut self.device {

@@ -3,33 +3,10 @@
 //!
 //! Handlers only translate requests and read the local status; they make no decisions.
 
-pub mod admin;
-pub mod asks;
-pub mod backup_control;
-pub mod config_document;
-pub mod discovery;
-pub mod documents;
-pub mod events;
-pub mod events_service;
-mod events_sse;
-pub mod explain;
-pub mod health;
+pub mod grpc;
 pub mod http;
-pub mod local_control;
-mod local_socket;
-pub mod objectives;
-pub mod peer;
-pub mod planned;
-pub mod raft;
-pub mod restores;
-mod scrubs;
-pub mod settings;
-pub mod snapshots;
-pub mod status;
-pub mod timestamp;
-pub mod topology;
+pub mod metrics;
 pub mod ui;
-pub mod writes;
 
 use std::future::Future;
 use std::io;
@@ -47,15 +24,15 @@ use tokio::sync::watch;
 use tonic::service::RoutesBuilder;
 use tonic::transport::server::TcpIncoming;
 
-use crate::board::{LocalStatus, FailoverForecast, LeaseView, Propose, ValidateSettings};
-use crate::exchange::PeerBackend;
-use crate::secret::{AdminToken, ClusterSecret};
-use crate::tls::{HttpClientAuth, Tls};
+use crate::peer::messages::PeerBackend;
+use crate::status::model::{FailoverForecast, LeaseView, LocalStatus, Propose, ValidateSettings};
+use crate::sys::secret::{AdminToken, ClusterSecret};
+use crate::sys::tls::{HttpClientAuth, Tls};
 
-pub use backup_control::{
-    BackupControl, BackupProgress, RequestedBackupType, ListedBackups, RestoreControl,
+pub use crate::backup::control::{
+    BackupControl, BackupProgress, ListedBackups, RequestedBackupType, RestoreControl,
 };
-pub use local_control::{Diagnostics, LocalControl};
+pub use crate::ops::local_control::{Diagnostics, LocalControl};
 
 /// How long open connections may take to finish at shutdown.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
@@ -106,7 +83,7 @@ pub struct Dependencies {
     /// Restore operations; `None` if this member has no readable repository.
     pub restores: Option<Arc<dyn RestoreControl>>,
     /// The snapshot files on this member.
-    pub snapshots: snapshots::SnapshotStore,
+    pub snapshots: crate::ops::snapshots::SnapshotStore,
     /// Adds further gRPC services, such as Raft's.
     pub extend: Box<dyn FnOnce(&mut RoutesBuilder) + Send>,
 }
@@ -115,7 +92,10 @@ pub struct Dependencies {
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// An address could not be bound.
-    #[error("{key}: could not listen on {address} ({})", cause(source))]
+    #[error(
+        "{key}: could not listen on {address} ({})",
+        describe_bind_error(source)
+    )]
     Listen {
         /// The key in the configuration file.
         key: &'static str,
@@ -213,8 +193,11 @@ impl Listeners {
         deps: Dependencies,
         shutdown: watch::Receiver<bool>,
     ) -> Result<(), Error> {
-        let cluster = asks::ClusterHandle::new(deps.local_status.clone(), Arc::clone(&deps.propose));
-        let subscribers = events::Subscribers::new(deps.local_status.clone());
+        let cluster = crate::ops::handle::ClusterHandle::new(
+            deps.local_status.clone(),
+            Arc::clone(&deps.propose),
+        );
+        let subscribers = crate::status::events::Subscribers::new(deps.local_status.clone());
         let http = http::HttpState {
             cluster: cluster.clone(),
             subscribers: subscribers.clone(),
@@ -288,24 +271,27 @@ async fn serve_grpc(
     local: Option<UnixListener>,
     options: &Options,
     deps: Dependencies,
-    (cluster, subscribers): (asks::ClusterHandle, events::Subscribers),
+    (cluster, subscribers): (
+        crate::ops::handle::ClusterHandle,
+        crate::status::events::Subscribers,
+    ),
     stop: impl Future<Output = ()>,
 ) -> Result<(), Error> {
     let (reporter, health) = tonic_health::server::health_reporter();
     reporter
-        .set_serving::<v1::peer_server::PeerServer<peer::PeerService>>()
+        .set_serving::<v1::peer_server::PeerServer<grpc::peer::PeerService>>()
         .await;
     reporter
-        .set_serving::<v1::admin_server::AdminServer<admin::AdminService>>()
+        .set_serving::<v1::admin_server::AdminServer<grpc::admin::AdminService>>()
         .await;
     reporter
-        .set_serving::<v1::planned_server::PlannedServer<planned::grpc::PlannedService>>()
+        .set_serving::<v1::planned_server::PlannedServer<grpc::planned::PlannedService>>()
         .await;
     reporter
-        .set_serving::<v1::discovery_server::DiscoveryServer<discovery::DiscoveryService>>()
+        .set_serving::<v1::discovery_server::DiscoveryServer<grpc::discovery::DiscoveryService>>()
         .await;
     reporter
-        .set_serving::<v1::events_server::EventsServer<events_service::EventsService>>()
+        .set_serving::<v1::events_server::EventsServer<grpc::events::EventsService>>()
         .await;
     let reflection = tonic_reflection::server::Builder::configure()
         .register_encoded_file_descriptor_set(cluster_proto::FILE_DESCRIPTOR_SET)
@@ -316,20 +302,16 @@ async fn serve_grpc(
         .add_service(health)
         .add_service(reflection)
         .add_service(v1::discovery_server::DiscoveryServer::new(
-            discovery::DiscoveryService::new(cluster.clone(), Arc::clone(&deps.lease)),
+            grpc::discovery::DiscoveryService::new(cluster.clone(), Arc::clone(&deps.lease)),
         ))
         .add_service(v1::events_server::EventsServer::new(
-            events_service::EventsService {
-                subscribers,
-            },
+            grpc::events::EventsService { subscribers },
         ))
-        .add_service(v1::peer_server::PeerServer::new(peer::PeerService::new(
-            cluster.clone(),
-            options.secret.clone(),
-            deps.peer,
-        )))
+        .add_service(v1::peer_server::PeerServer::new(
+            grpc::peer::PeerService::new(cluster.clone(), options.secret.clone(), deps.peer),
+        ))
         .add_service(v1::snapshots_server::SnapshotsServer::new(
-            snapshots::grpc::SnapshotService {
+            grpc::snapshots::SnapshotService {
                 cluster: cluster.clone(),
                 lease: Arc::clone(&deps.lease),
                 store: deps.snapshots,
@@ -337,27 +319,29 @@ async fn serve_grpc(
             },
         ))
         .add_service(v1::restores_server::RestoresServer::new(
-            restores::RestoreService {
+            grpc::restores::RestoreService {
                 cluster: cluster.clone(),
                 lease: Arc::clone(&deps.lease),
                 planner: deps.restores,
                 token: options.token.clone(),
             },
         ))
-        .add_service(v1::scrubs_server::ScrubsServer::new(scrubs::ScrubService {
-            cluster: cluster.clone(),
-            lease: Arc::clone(&deps.lease),
-            token: options.token.clone(),
-        }))
+        .add_service(v1::scrubs_server::ScrubsServer::new(
+            grpc::scrubs::ScrubService {
+                cluster: cluster.clone(),
+                lease: Arc::clone(&deps.lease),
+                token: options.token.clone(),
+            },
+        ))
         .add_service(v1::planned_server::PlannedServer::new(
-            planned::grpc::PlannedService {
+            grpc::planned::PlannedService {
                 cluster: cluster.clone(),
                 lease: Arc::clone(&deps.lease),
                 foresight: Arc::clone(&deps.foresight),
                 token: options.token.clone(),
             },
         ));
-    let admin = v1::admin_server::AdminServer::new(admin::AdminService {
+    let admin = v1::admin_server::AdminServer::new(grpc::admin::AdminService {
         cluster,
         lease: deps.lease,
         local: deps.local,
@@ -380,7 +364,7 @@ async fn serve_grpc(
     // Watch streams never end on their own, so gRPC connections are not drained.
     tokio::select! {
         result = serving => result.map_err(Error::from),
-        result = local_socket::serve(local, admin) => result.map_err(Error::from),
+        result = grpc::local_socket::serve(local, admin) => result.map_err(Error::from),
         () = stop => Ok(()),
     }
 }

@@ -4,53 +4,41 @@
 //! running server and the cluster state. They run on a separate thread, so that a stalled
 //! repository delays neither the member loop nor startup.
 
-mod archiver;
-mod auditor;
-mod backlog;
-mod capture;
-mod cataloguer;
-mod copier;
-mod coverage;
-pub mod external;
-mod final_wal;
+pub mod archiving;
+mod cli;
+pub mod control;
 mod identity;
-mod keeper;
-mod parent;
-mod policy;
-mod programs;
-mod rebuilder;
-mod requests;
-mod shelf;
-mod streamer;
-mod taker;
-mod teller;
+pub(crate) mod jobs;
+mod lazy_repository;
+mod restore;
+pub mod snapshot;
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use anyhow::Context;
-use cluster_core::model::lease::BootTime;
-use cluster_core::model::member::ArchiveReport;
+use cluster_core::model::cluster::lease::BootTime;
+use cluster_core::model::cluster::member::ArchiveReport;
 use cluster_core::model::{ClusterState, MemberName};
 use tokio::sync::watch;
 
-use crate::board::LocalStatus;
 use crate::postgres::{FlushWatch, Postgres};
 use crate::reconcile::durable::DurableRecord;
+use crate::status::model::LocalStatus;
 
-use archiver::Archiver;
-pub use archiver::command;
-pub use auditor::Auditor;
-pub use cataloguer::{CatalogUpdater, CatalogUpdates};
-pub use copier::{MirrorTask, MirrorTarget};
-pub use keeper::ScheduleRunner;
-pub use programs::BackupCli;
-pub use rebuilder::{UpstreamRepository, RestorePlanner, RestoreRunner};
-use shelf::LazyRepository;
-use streamer::Streamer;
-pub use taker::{Backups, now_unix_ms};
-use teller::ArchiveProgress;
+use archiving::archiver::Archiver;
+pub use archiving::archiver::command;
+use archiving::progress::ArchiveProgress;
+use archiving::streamer::Streamer;
+pub use cli::BackupCli;
+pub use jobs::auditor::Auditor;
+pub use jobs::base_backup::{Backups, now_unix_ms};
+pub use jobs::catalog::{CatalogUpdater, CatalogUpdates};
+pub use jobs::mirror::{MirrorTarget, MirrorTask};
+pub use jobs::schedule_runner::ScheduleRunner;
+use lazy_repository::LazyRepository;
+pub use restore::{RestorePlanner, RestoreRunner, UpstreamRepository};
 
 /// Rejects the repository of the cluster that this one was restored from. Both have the same system
 /// identifier and may reuse the same epoch and timeline numbers, so they must not share an archive.
@@ -140,7 +128,7 @@ pub fn start(context: BackupContext, shutdown: watch::Receiver<bool>) -> anyhow:
         published: report,
         state: Mutex::default(),
     });
-    runtime.spawn(final_wal::run(
+    runtime.spawn(archiving::final_wal::run(
         Arc::clone(&verifier),
         context.durable.clone(),
     ));

@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use cluster_core::model::settings::Mode;
 use serde::{Deserialize, Serialize};
 
-pub use super::file_beside::*;
+pub use super::file_tables::*;
 use super::secret::Secret;
 
 /// The whole configuration file.

@@ -10,9 +10,9 @@
 //! `CLUSTERD_REPLICATION_PASSWORD`, `CLUSTERD_REWIND_PASSWORD`, `CLUSTERD_APP_PASSWORD`.
 //! `CLUSTERD_ACCEPT_NO_FAILOVER=1` sets `accept_no_failover`.
 
-mod beside;
 pub mod file;
-mod file_beside;
+mod file_tables;
+mod integrations;
 mod read;
 pub mod secret;
 pub mod units;
@@ -28,18 +28,18 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use axum::http::HeaderMap;
-use cluster_core::model::lease::Preset;
+use cluster_core::model::cluster::lease::Preset;
 use cluster_core::model::{Addresses, ClusterName, MemberKind, MemberName, Settings, Tags};
 use ipnet::IpNet;
 
-pub use beside::{
-    BackupConfig, CallbackConfig, MirrorConfig, ExternalArchiver, LocalPgbouncer, PgbouncerConfig,
+use file::ConfigFile;
+pub use integrations::{
+    BackupConfig, CallbackConfig, ExternalArchiver, LocalPgbouncer, MirrorConfig, PgbouncerConfig,
     ReadRepository, Severity, WebhookConfig, WebhookFormat,
 };
-use file::ConfigFile;
 pub use secret::Secret;
 
-use crate::tls::Tls;
+use crate::sys::tls::Tls;
 
 /// Looks up an environment variable.
 pub type Environment<'a> = &'a dyn Fn(&str) -> Option<String>;

@@ -27,8 +27,10 @@ pub(super) fn file(path: &Path) -> Result<(ConfigFile, Vec<String>), Error> {
                 1 => "(this file)".to_owned(),
                 _ => file_path.display().to_string(),
             };
-            problems
-                .extend(validate::permission_problem(file_path).map(|problem| format!("{label}: {problem}")));
+            problems.extend(
+                validate::permission_problem(file_path)
+                    .map(|problem| format!("{label}: {problem}")),
+            );
         }
         if files.len() == 1 {
             return Ok((file, problems));

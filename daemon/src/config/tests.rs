@@ -393,7 +393,8 @@ fn the_sample_documents_every_key_and_no_other() {
         })
         .collect();
     let text = uncommented.join("\n");
-    toml::from_str::<ConfigFile>(&text).expect("every line of the sample, uncommented, is accepted");
+    toml::from_str::<ConfigFile>(&text)
+        .expect("every line of the sample, uncommented, is accepted");
     let sample: toml::Table = text.parse().expect("TOML");
     let expect = |name: &str, table: &toml::Table, keys: BTreeSet<String>| {
         let shown: BTreeSet<String> = table.keys().cloned().collect();
@@ -440,9 +441,9 @@ fn the_sample_documents_every_key_and_no_other() {
 /// The commented-out values in the sample match the real defaults.
 #[test]
 fn the_sample_shows_the_true_defaults() {
-    let mut defaults = file::ConfigFile {
-        postgres: Some(file::PostgresTable::default()),
-        ..file::ConfigFile::default()
+    let mut defaults = super::file::ConfigFile {
+        postgres: Some(super::file::PostgresTable::default()),
+        ..super::file::ConfigFile::default()
     };
     super::validate::members::default_listeners(&mut defaults);
     let defaults = toml::Table::try_from(defaults).expect("serialises");

@@ -9,9 +9,11 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tokio_postgres::error::SqlState;
 
+use super::conf::conninfo;
 use super::options::Upstream;
+use super::server::processes;
 use super::session::{Session, Text};
-use super::{Error, Postgres, conninfo, lock, processes};
+use super::{Error, Postgres, lock};
 
 const DEFAULT: &str = "postgres";
 const FALLBACK: &str = "clusterd";

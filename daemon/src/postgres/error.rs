@@ -113,7 +113,7 @@ pub enum Error {
         why: String,
     },
     /// The data directory has the marker of an interrupted operation.
-    #[error("an earlier {} was interrupted; the data directory must be cloned again", marker.word())]
+    #[error("an earlier {} was interrupted; the data directory must be cloned again", marker.as_str())]
     Unfinished {
         /// The interrupted operation.
         marker: Marker,

@@ -6,97 +6,59 @@
 //! `standby.signal`, never with the marker of an interrupted operation, and it leaves recovery only
 //! through [`Postgres::promote`].
 
-mod access;
-mod archiver;
-mod aside;
 mod backup;
-mod basebackup;
-mod clone_in_place;
-mod collations;
-mod config_files;
-mod confirmations;
-mod conninfo;
-mod control_data;
-mod data_dir;
+pub(crate) mod conf;
 mod databases;
-mod detach;
+pub mod datadir;
 mod durable_file;
-mod end_of_wal;
 mod error;
-mod first_data;
-mod flushed;
-mod guard;
-mod hba;
-mod held_replay;
-mod import;
-mod initdb;
-mod line;
 pub mod logging;
-mod logins;
-mod lowering;
-pub mod mounts;
-mod old_facts;
-mod old_pace;
-mod old_server;
-mod old_standby;
-mod oldest_wal;
 mod options;
 pub mod parameters;
-mod pending;
-mod probe;
-mod processes;
-mod promote;
-mod rebuilt;
-mod refusal;
-mod reload;
-mod rewind;
-mod rewound;
-mod roles;
+pub(crate) mod provision;
+pub(crate) mod replication;
 mod scrub;
-mod server;
+pub(crate) mod server;
 mod session;
 mod slots;
 mod sql;
-mod start_repairs;
+mod sql_refusal;
 mod status;
-mod supervisor;
-mod swap;
-mod tablespaces;
-mod tool;
-mod trial;
+pub(crate) mod unmanaged;
 mod version;
+pub(crate) mod wal;
 
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-pub use access::AccessLines;
 pub use backup::BaseBackup;
-pub use basebackup::{ExpectedSource, free_bytes};
-pub use confirmations::{CommitOverrides, LoadedSyncQuorum};
-pub use control_data::ControlData;
-pub use data_dir::{DataDirKind, Marker};
+pub use conf::access_rules::AccessLines;
+pub use conf::import::Imported;
+pub use datadir::control_data::ControlData;
+pub use datadir::state::{DataDirKind, Marker};
 pub use error::Error;
-pub use first_data::BootstrapOptions;
-pub use flushed::{FlushWatch, FlushPosition};
-pub use guard::{GuardSupervisor, server_process};
-pub use import::Imported;
-pub use old_facts::{ServerFacts, ExistingParameter, ExistingRole, ExistingSlot};
-pub use old_pace::ServerActivity;
-pub use old_server::UnmanagedServer;
-pub use old_standby::UnmanagedStandby;
 pub use options::{
     AppDatabase, ConfigInputs, FENCE, Gate, Limits, MemberAddress, PostgresOptions, Progress,
     ReplicationTls, Role, Secret, StopMode, Upstream,
 };
-pub use probe::ProbeLatencies;
-pub use promote::Promotion;
-pub use rebuilt::RebuildTarget;
-pub use rewind::RewindOutcome;
+pub use provision::basebackup::{ExpectedSource, free_bytes};
+pub use provision::bootstrap::BootstrapOptions;
+pub use provision::rebuild::RebuildTarget;
+pub use provision::rewind::RewindOutcome;
+pub use replication::sync_quorum::{CommitOverrides, LoadedSyncQuorum};
 pub use scrub::{ScrubControl, ScrubError};
+pub use server::guard::{GuardSupervisor, server_process};
+pub use server::probe::ProbeLatencies;
+pub use server::promote::Promotion;
+pub use server::supervisor::{Program, ServerProcess, Supervisor, SupervisorError, ToolExit};
 pub use slots::WantedSlot;
-pub use supervisor::{Program, ServerProcess, Supervisor, SupervisorError, ToolExit};
+pub use unmanaged::activity::ServerActivity;
+pub use unmanaged::facts::{ExistingParameter, ExistingRole, ExistingSlot, ServerFacts};
+pub use unmanaged::server::UnmanagedServer;
+pub use unmanaged::standby::UnmanagedStandby;
 pub use version::Major;
+pub use wal::flush_position::{FlushPosition, FlushWatch};
 
 use durable_file::Owner;
 use session::Session;
@@ -125,7 +87,7 @@ struct Inner {
     /// The latest reload was done without SQL, so its hba lines were not validated.
     is_reload_unverified: std::sync::atomic::AtomicBool,
     /// The cached control data, and the version of the file that it was read from.
-    control: Mutex<Option<(data_dir::FileVersion, ControlData)>>,
+    control: Mutex<Option<(datadir::state::FileVersion, ControlData)>>,
     /// Serializes changes, so that, for example, a start cannot overlap a rewind.
     change_lock: tokio::sync::Mutex<()>,
     swaps: std::sync::atomic::AtomicU64,
@@ -139,11 +101,11 @@ struct Inner {
     is_opening: std::sync::atomic::AtomicBool,
     /// The directory was rewound, and the server has not accepted a session since.
     is_rewound: std::sync::atomic::AtomicBool,
-    probes: probe::Workers,
+    probes: server::probe::Workers,
     /// Which parameters the server did and did not start with.
-    trials: Mutex<trial::StartTrials>,
+    trials: Mutex<conf::start_trials::StartTrials>,
     /// Which access rules the server accepted and rejected.
-    access: Mutex<access::AccessValidation>,
+    access: Mutex<conf::access_rules::AccessValidation>,
     /// The modification time and version of the installed `postgres` binary.
     installed: Mutex<Option<(std::time::SystemTime, String)>>,
     /// Serializes parameter validation, which writes a file.
@@ -182,7 +144,7 @@ impl Postgres {
             stopping: Mutex::default(),
             is_opening: std::sync::atomic::AtomicBool::default(),
             is_rewound: std::sync::atomic::AtomicBool::default(),
-            probes: probe::Workers::default(),
+            probes: server::probe::Workers::default(),
             trials: Mutex::default(),
             access: Mutex::default(),
             installed: Mutex::default(),
@@ -248,7 +210,9 @@ pub async fn binaries_major(bin_dir: &Path, os_user: &str) -> Result<Major, Erro
 
 async fn find_major(bin_dir: &Path, owner: Owner) -> Result<Major, Error> {
     let program = bin_dir.join("postgres");
-    let run = tool::command(&program, owner).arg("--version").output();
+    let run = server::tool::command(&program, owner)
+        .arg("--version")
+        .output();
     let limit = Duration::from_secs(10);
     let output = tokio::time::timeout(limit, run)
         .await

@@ -9,11 +9,12 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use cluster_core::model::{Epoch, Incarnation, MemberName, SyncQuorumId, standby_cluster};
+use cluster_core::model::replication::standby_cluster;
+use cluster_core::model::{Epoch, Incarnation, MemberName, SyncQuorumId};
 use serde::{Deserialize, Serialize};
 
-use super::access::AccessLines;
-use super::first_data::BootstrapOptions;
+use super::conf::access_rules::AccessLines;
+use super::provision::bootstrap::BootstrapOptions;
 
 /// A string that is redacted in debug output.
 #[derive(Clone, PartialEq, Eq)]
@@ -288,8 +289,8 @@ pub struct ConfigInputs {
     pub replays_at_once: bool,
 }
 
-pub use cluster_core::model::confirmation::FENCE;
-use cluster_core::model::confirmation::SyncName;
+pub use cluster_core::model::replication::sync_standbys::FENCE;
+use cluster_core::model::replication::sync_standbys::SyncName;
 
 impl Default for ConfigInputs {
     /// An isolated server: no upstream, no commit acknowledged, no clients admitted.

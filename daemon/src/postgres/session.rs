@@ -11,7 +11,7 @@ use tokio::time::timeout;
 use tokio_postgres::types::{FromSql, ToSql, Type};
 use tokio_postgres::{Client, Config, NoTls, Row, Statement};
 
-use super::sql::{SWITCHOVER_STATEMENTS, OWN_PID};
+use super::sql::{OWN_PID, SWITCHOVER_STATEMENTS};
 use super::{Error, Major, Postgres, lock};
 
 /// Settings that any role may choose, in every supported version. Options in the startup packet
@@ -168,7 +168,9 @@ impl Postgres {
     /// session lives.
     pub async fn prepare_switchover_statements(&self) -> Result<(), Error> {
         let session = self.session().await?;
-        session.prepare(self.limits().statement, SWITCHOVER_STATEMENTS).await
+        session
+            .prepare(self.limits().statement, SWITCHOVER_STATEMENTS)
+            .await
     }
 
     /// Opens a session as superuser.

@@ -7,45 +7,30 @@
 //! leadership in the same term. No authority is therefore derived from the role that openraft
 //! reports.
 
-pub mod answers;
-mod beat;
-mod clock;
-pub mod codec;
-mod durable;
+mod async_runtime;
 pub mod failure;
-mod forming;
-pub mod group;
-pub mod handshake;
-pub mod inbox;
-pub mod log_store;
-pub mod machine;
-pub mod mark;
-pub mod network;
-mod pulse;
-mod reach;
-pub mod records;
-mod reserve;
-mod round;
-pub mod silence;
+pub mod leadership;
+pub mod membership;
+pub mod results;
 pub mod start;
+pub mod storage;
 pub mod store;
-pub mod store_open;
-pub mod stream;
+pub mod transport;
 pub mod types;
 
-use cluster_core::model::lease::BootTime;
+use cluster_core::model::cluster::lease::BootTime;
 
-pub use answers::{MembershipError, ProposeError, LeaseRenewal, RenewRefused, Role, Written};
 pub use failure::{Failure, OnFailure};
-pub use group::{DataDir, GroupError, GroupStatus, Joiner, ListedMember};
-pub use handshake::ClusterSecret;
-pub use inbox::Inbox;
-pub use machine::AppliedState;
-pub use network::LinkFaults;
-pub use reserve::Reserve;
+pub use membership::{DataDir, GroupError, GroupStatus, Joiner, ListedMember};
+pub use results::{LeaseRenewal, MembershipError, ProposeError, RenewRefused, Role, Written};
 pub use start::{RaftOptions, StartError, start, start_with_timers};
+pub use storage::open::StoreError;
+pub use storage::reserve::Reserve;
+pub use storage::state_machine::AppliedState;
 pub use store::ClusterStore;
-pub use store_open::StoreError;
+pub use transport::handshake::ClusterSecret;
+pub use transport::inbox::Inbox;
+pub use transport::network::LinkFaults;
 pub use types::{Identity, PeerNode};
 
 /// The current time on `CLOCK_BOOTTIME`.

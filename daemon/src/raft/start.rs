@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use cluster_core::change::Command;
-use cluster_core::model::lease::{LeaseTimes, Preset};
+use cluster_core::model::cluster::lease::{LeaseTimes, Preset};
 use cluster_core::model::{MemberName, NodeId};
 use openraft::error::{InitializeError, RaftError};
 use openraft::{Config, SnapshotPolicy};
@@ -14,21 +14,24 @@ use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 use tonic::transport::ClientTlsConfig;
 
-use super::answers::{MembershipError, Role};
-use super::beat::HeartbeatSchedule;
 use super::failure::{Failure, OnFailure};
-use super::forming::{self, JoinClient};
-use super::group::{DataDir, JoinHandler, GroupError, GroupStatus, Joiner, ListedMember, MemberList};
-use super::handshake::SeenMarks;
-use super::inbox::{Attached, Inbox};
-use super::log_store::LogStore;
-use super::machine::StateMachine;
-use super::network::{Channels, LinkFaults, TransportContext, Network};
-use super::pulse::Ticker;
-use super::silence::QuorumMonitor;
+use super::leadership::check_quorum::QuorumMonitor;
+use super::leadership::heartbeat::HeartbeatSchedule;
+use super::leadership::ticker::Ticker;
+use super::membership::formation;
+use super::membership::formation::JoinClient;
+use super::membership::{
+    DataDir, GroupError, GroupStatus, JoinHandler, Joiner, ListedMember, MemberList,
+};
+use super::results::{MembershipError, Role};
+use super::storage::log_store::LogStore;
+use super::storage::open::StoreError;
+use super::storage::state_machine::StateMachine;
 use super::store::{ClusterStore, Shared};
-use super::store_open::StoreError;
-use super::stream::AppendStreams;
+use super::transport::append_stream::AppendStreams;
+use super::transport::handshake::SeenMarks;
+use super::transport::inbox::{Attached, Inbox};
+use super::transport::network::{Channels, LinkFaults, Network, TransportContext};
 use super::types::{Identity, PeerNode, Raft};
 
 /// The number of entries between snapshots. The state is small, and frequent snapshots keep startup
@@ -133,7 +136,7 @@ pub async fn start_with_timers(
         own: options.member.to_string(),
         secret: inbox.secret().clone(),
     };
-    let identity = forming::find_identity(&join_handler, &join_client).await;
+    let identity = formation::find_identity(&join_handler, &join_client).await;
     let of_cluster = times_in_force(&options, &log, &machine);
     let faster = raft_preset
         .map(Preset::times)
@@ -151,7 +154,10 @@ pub async fn start_with_timers(
     run(options, inbox, opened).await
 }
 
-async fn open(options: &RaftOptions, failure: &Failure) -> Result<(LogStore, StateMachine), StartError> {
+async fn open(
+    options: &RaftOptions,
+    failure: &Failure,
+) -> Result<(LogStore, StateMachine), StartError> {
     let (directory, member) = (options.directory.clone(), options.member.to_string());
     let failure = failure.clone();
     let open_once = move || {

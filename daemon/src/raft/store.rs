@@ -9,7 +9,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use cluster_core::change::command::COMMAND_VERSION;
 use cluster_core::change::{Applied, Command, Rejected, StampedCommand};
-use cluster_core::model::lease::{Granter, LeaderVote, LeaseTimes};
+use cluster_core::model::cluster::lease::{Granter, LeaderVote, LeaseTimes};
 use cluster_core::model::{ClusterState, Epoch, Incarnation, MemberName, NodeId};
 use openraft::error::{ClientWriteError, RaftError};
 use openraft::{ChangeMembers, ServerState};
@@ -17,16 +17,16 @@ use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-use super::answers::{MembershipError, ProposeError, LeaseRenewal, RenewRefused, Role, Written};
-use super::beat::HeartbeatSchedule;
 use super::failure::Failure;
-use super::forming::JoinClient;
-use super::group::JoinHandler;
-use super::inbox::Inbox;
-use super::log_store::LogStore;
-use super::machine::{AppliedState, StateMachine};
-use super::network::TransportContext;
-use super::silence::QuorumMonitor;
+use super::leadership::check_quorum::QuorumMonitor;
+use super::leadership::heartbeat::HeartbeatSchedule;
+use super::membership::JoinHandler;
+use super::membership::formation::JoinClient;
+use super::results::{LeaseRenewal, MembershipError, ProposeError, RenewRefused, Role, Written};
+use super::storage::log_store::LogStore;
+use super::storage::state_machine::{AppliedState, StateMachine};
+use super::transport::inbox::Inbox;
+use super::transport::network::TransportContext;
 use super::types::{Identity, LogId, PeerNode, Raft, Vote};
 
 /// The minimum interval between elections started by [`ClusterStore::elect`]
@@ -207,7 +207,8 @@ impl ClusterStore {
                 .lock()
                 .unwrap_or_else(std::sync::PoisonError::into_inner);
             let now = Instant::now();
-            if last.is_some_and(|last| now.saturating_duration_since(last) < MIN_ELECTION_INTERVAL) {
+            if last.is_some_and(|last| now.saturating_duration_since(last) < MIN_ELECTION_INTERVAL)
+            {
                 return false;
             }
             *last = Some(now);
@@ -391,8 +392,12 @@ impl Shared {
         let leader = metrics.current_leader;
         let age = is_leader
             .then(|| {
-                self.quorum_monitor
-                    .quorum_age(metrics.vote, own, membership.get_joint_config(), now)
+                self.quorum_monitor.quorum_age(
+                    metrics.vote,
+                    own,
+                    membership.get_joint_config(),
+                    now,
+                )
             })
             .flatten();
         let role = Role {

@@ -16,7 +16,7 @@ openraft::declare_raft_types!(
         Node = PeerNode,
         Entry = openraft::Entry<TypeConfig>,
         SnapshotData = Cursor<Vec<u8>>,
-        AsyncRuntime = super::clock::CoalescedRuntime,
+        AsyncRuntime = super::async_runtime::CoalescedRuntime,
 );
 
 /// The openraft handle.

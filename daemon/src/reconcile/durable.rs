@@ -9,7 +9,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use cluster_core::model::view::DurableState;
+use cluster_core::model::cluster::view::DurableState;
 use clusterd_guard::mutants::{self, Mutant};
 
 /// File name in the state directory. The guard also reads it.

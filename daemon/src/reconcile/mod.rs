@@ -15,35 +15,11 @@
 //! necessary, fencing. Background tasks run next to the member loop; on the primary, one of them
 //! applies the latest sync quorum.
 
-pub mod act;
+pub mod actions;
 pub mod backend;
-pub mod cluster_loop;
-mod collations;
-mod commit_watch;
-mod copying;
-mod credentials;
+pub mod background;
 pub mod durable;
-pub mod foresight;
-mod handing_over;
-pub mod high_water;
-mod loop_checks;
-mod lowering;
-pub mod member_loop;
-mod memory;
-pub(crate) mod neighbours;
+pub mod leader;
+pub mod member;
 pub mod observe;
-pub mod parameters;
-pub mod probes;
-mod promoting;
-pub mod readiness;
-mod rejoining;
-mod reloading;
-mod replaced;
-pub mod reports;
-mod restoring;
-pub mod rule_keeper;
-mod running;
-pub mod scrubber;
-mod sealing;
-mod slots;
-mod telling;
+pub(crate) mod other_members;

@@ -2,11 +2,11 @@
 
 use cluster_core::model::Epoch;
 use cluster_core::model::PostgresStatus;
-use cluster_core::model::lease::BootTime;
-use cluster_core::model::view::ProcessSet;
+use cluster_core::model::cluster::lease::BootTime;
+use cluster_core::model::cluster::view::ProcessSet;
 use clusterd_guard::protocol::Status;
 
-use crate::lease::now;
+use crate::fencing::lease::now;
 use crate::postgres::{GuardSupervisor, Postgres, server_process};
 
 /// One observation of this member.

@@ -4,47 +4,47 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use cluster_core::model::member::ArchiveReport;
-use cluster_core::model::view::ReceivedReport;
+use cluster_core::model::cluster::member::ArchiveReport;
+use cluster_core::model::cluster::view::ReceivedReport;
 use cluster_core::model::{MemberKind, MemberName, NodeId, PostgresStatus};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
-use crate::anew::Reexec;
 use crate::backup;
-use crate::board::{LocalStatus, Propose};
-use crate::callbacks::Callbacks;
+use crate::backup::snapshot;
 use crate::config::Config;
-use crate::guard_client::Guard;
-use crate::late::DeferredBackend;
-use crate::lease::now;
-use crate::peers::Peers;
-use crate::poolers::PgBouncers;
+use crate::fencing::guard_client::Guard;
+use crate::fencing::lease::now;
+use crate::notify::callbacks::Callbacks;
+use crate::notify::pgbouncer::PgBouncers;
+use crate::notify::webhooks;
+use crate::peer::client::Peers;
 use crate::postgres::{GuardSupervisor, Postgres};
 use crate::raft::{ClusterStore, Reserve};
-use crate::reconcile::act::{ActionExecutor, Repository};
+use crate::reconcile::actions::{ActionExecutor, Repository};
 use crate::reconcile::backend::{Backend, LeaderStatus, Reporter};
-use crate::reconcile::cluster_loop::{LeaderLoop, InitialCluster};
+use crate::reconcile::background::readiness;
+use crate::reconcile::background::scrubber::Scrubber;
+use crate::reconcile::background::sync_quorum::{QuorumApplier, QuorumStatus};
+use crate::reconcile::background::{BackgroundTasks, Findings};
 use crate::reconcile::durable::DurableRecord;
-use crate::reconcile::high_water::FlushMarkStore;
-use crate::reconcile::member_loop::{MemberIdentity, LoopStatus, MemberLoop, LoopOutputs};
-use crate::reconcile::probes::{BackgroundTasks, Findings};
-use crate::reconcile::readiness;
-use crate::reconcile::reports::Reports;
-use crate::reconcile::rule_keeper::{QuorumStatus, QuorumApplier};
-use crate::reconcile::scrubber::Scrubber;
-use crate::secret::ClusterSecret;
-use crate::snapshot;
-use crate::startup::Prepared;
+use crate::reconcile::leader::reports::Reports;
+use crate::reconcile::leader::{InitialCluster, LeaderLoop};
+use crate::reconcile::member::flush_marks::FlushMarkStore;
+use crate::reconcile::member::{LoopOutputs, LoopStatus, MemberIdentity, MemberLoop};
+use crate::runtime::deferred::DeferredBackend;
+use crate::runtime::startup::Prepared;
+use crate::status::model::{LocalStatus, Propose};
+use crate::sys::reexec::Reexec;
+use crate::sys::secret::ClusterSecret;
+use crate::sys::telemetry::Telemetry;
+use crate::sys::tls::Tls;
 use crate::takeover::RuntimeHold;
-use crate::telemetry::Telemetry;
-use crate::tls::Tls;
-use crate::webhooks;
 
-use super::boarder::StatusPublisher;
-use super::parts::{
+use super::from_config::{
     backs_up_primary_only, backup_programs, copies_of, followed_programs, reads_repository,
 };
+use super::publisher::StatusPublisher;
 
 /// The components that `start_loops` connects.
 pub(super) struct Components<'a> {
@@ -74,7 +74,7 @@ pub(super) struct Components<'a> {
 
 /// Handles to the running components.
 pub(super) struct Running {
-    pub(super) lease: crate::lease::LeaseKeeper,
+    pub(super) lease: crate::fencing::lease::LeaseKeeper,
     pub(super) guard: Option<Guard>,
     pub(super) cgroup: Option<std::path::PathBuf>,
 }
@@ -103,7 +103,7 @@ impl Running {
         }
         if let Some(group) = self.cgroup.clone() {
             let killed = tokio::task::spawn_blocking(move || {
-                crate::guard_client::kill_cgroup(&group, Duration::from_secs(5))
+                crate::fencing::guard_client::kill_cgroup(&group, Duration::from_secs(5))
             });
             let outcome = match killed.await {
                 Ok(Ok(true)) => "killed PostgreSQL".to_owned(),
@@ -121,7 +121,9 @@ impl Running {
 
 /// Starts all tasks. Those that touch PostgreSQL or its data directory wait until the returned hold
 /// is released.
-pub(super) fn start_loops(components: Components) -> (Running, RuntimeHold, snapshot::SnapshotContext) {
+pub(super) fn start_loops(
+    components: Components,
+) -> (Running, RuntimeHold, snapshot::SnapshotContext) {
     let Components {
         config,
         prepared,
@@ -168,12 +170,14 @@ pub(super) fn start_loops(components: Components) -> (Running, RuntimeHold, snap
     let archiver = config.postgres.as_ref().map(|postgres| &postgres.archiver);
     let has_archive_command = archiver.is_some_and(|archiver| archiver.archive_command.is_some());
     if has_archive_command {
-        let socket = backup::external::socket(&config.state_dir);
-        components.io_runtime.spawn(backup::external::check_epochs(
-            socket,
-            durable.clone(),
-            components.status.subscribe(),
-        ));
+        let socket = backup::archiving::external::socket(&config.state_dir);
+        components
+            .io_runtime
+            .spawn(backup::archiving::external::check_epochs(
+                socket,
+                durable.clone(),
+                components.status.subscribe(),
+            ));
     }
     let findings = Arc::new(Findings::with_archive(
         components.archive,
@@ -424,7 +428,7 @@ async fn run_when_released(mut release: watch::Receiver<bool>, task: impl Future
 /// Propagates a change of the timing preset to the lease thread and the renewal timeout.
 async fn follow_times(
     store: ClusterStore,
-    lease: crate::lease::LeaseKeeper,
+    lease: crate::fencing::lease::LeaseKeeper,
     limit: watch::Sender<Duration>,
 ) {
     let mut applied = store.watch();

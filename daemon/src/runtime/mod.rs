@@ -3,39 +3,43 @@
 //! The startup order is disk, listeners, Raft, PostgreSQL, control loops. Shutdown runs in reverse
 //! and leaves PostgreSQL running.
 
-mod boarder;
+pub mod deferred;
+pub mod forget;
+mod from_config;
 mod loops;
-mod parts;
+pub mod pid1;
+mod publisher;
 mod signals;
+pub mod startup;
 
 use std::sync::Arc;
 
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
-use crate::anew::Reexec;
 use crate::api::{self, Listeners};
 use crate::backup;
+use crate::backup::snapshot;
 use crate::config::Config;
-use crate::late::DeferredBackend;
-use crate::lease::now;
-use crate::local::LocalOperations;
-use crate::poolers::PgBouncers;
+use crate::fencing::lease::now;
+use crate::notify::pgbouncer::PgBouncers;
+use crate::ops::local::LocalOperations;
 use crate::raft::{self, Inbox};
 use crate::reconcile::durable::DurableRecord;
-use crate::reconcile::foresight::DecisionForecast;
-use crate::secret::{AdminToken, ClusterSecret, Redactor};
-use crate::snapshot;
-use crate::startup::{self, Prepared};
-use crate::takeover::{TakeoverContext, TakeOver};
-use crate::telemetry::Telemetry;
+use crate::reconcile::leader::forecast::DecisionForecast;
+use crate::runtime::deferred::DeferredBackend;
+use crate::runtime::startup::Prepared;
+use crate::sys::reexec::Reexec;
+use crate::sys::secret::{AdminToken, ClusterSecret, Redactor};
+use crate::sys::telemetry::Telemetry;
+use crate::takeover::{TakeOver, TakeoverContext};
 
-use boarder::{initial_status, initial_report};
-use loops::{Components, start_loops};
-use parts::{
-    backup_programs, backup_recipients, classify_data_dir, open_postgres, raft_options, read_options,
-    reads_repository, start_callbacks,
+use from_config::{
+    backup_programs, backup_recipients, classify_data_dir, open_postgres, raft_options,
+    read_options, reads_repository, start_callbacks,
 };
+use loops::{Components, start_loops};
+use publisher::{initial_report, initial_status};
 use signals::Signals;
 
 /// The inputs to `run`.
@@ -166,14 +170,14 @@ pub async fn run(inputs: Inputs, io_runtime: Handle) -> anyhow::Result<()> {
         restores: planner
             .clone()
             .map(|planner| Arc::new(planner) as Arc<dyn api::RestoreControl>),
-        snapshots: api::snapshots::SnapshotStore {
+        snapshots: crate::ops::snapshots::SnapshotStore {
             directory: snapshot::directory(&config.state_dir),
             recipients: backup_recipients(&config),
         },
         extend: {
             let inbox = inbox.clone();
             Box::new(move |routes| {
-                routes.add_service(api::raft::service(inbox));
+                routes.add_service(api::grpc::raft::service(inbox));
             })
         },
     };

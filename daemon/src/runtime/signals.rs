@@ -2,7 +2,7 @@
 
 use anyhow::Context;
 
-use crate::anew::Reexec;
+use crate::sys::reexec::Reexec;
 
 /// SIGTERM and SIGINT stop the daemon but not PostgreSQL. SIGHUP re-executes it to reload the
 /// configuration.

@@ -12,11 +12,11 @@ use tokio::time::Instant;
 
 use crate::config::Config;
 use crate::postgres::Error;
-use crate::reconcile::parameters::start_inputs;
+use crate::reconcile::background::parameters::start_inputs;
 
 use super::Inspection;
-use super::handover::{TakeoverContext, STOP_LIMIT};
-use super::way_back::ROLLBACK_DIR;
+use super::handover::{STOP_LIMIT, TakeoverContext};
+use super::rollback::ROLLBACK_DIR;
 
 /// A server that is still in recovery after this time has accepted its configuration.
 const START_LIMIT: Duration = Duration::from_secs(10);

@@ -15,14 +15,14 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
 use crate::config::Config;
-use crate::exchange::MergedView;
+use crate::peer::messages::MergedView;
 use crate::postgres::{Postgres, StopMode};
 use crate::raft::{ClusterStore, DataDir};
 use crate::reconcile::durable::DurableRecord;
-use crate::telemetry;
+use crate::sys::telemetry;
 
 use super::first_start::{StartGuard, replace_server};
-use super::way_back::ROLLBACK_DIR;
+use super::rollback::ROLLBACK_DIR;
 use super::{Inspection, preflight, standby};
 
 /// The timeout of the checkpoint before the shutdown. It can be slow on a large server, but clients
@@ -224,12 +224,18 @@ impl TakeOver {
     ) {
         match handed_over {
             HandedOver::Primary(downtime) => self.report_downtime(downtime, status_updates).await,
-            HandedOver::Standby => standby::report_streaming(&self.inspection, status_updates).await,
+            HandedOver::Standby => {
+                standby::report_streaming(&self.inspection, status_updates).await
+            }
         }
     }
 
     /// Waits until clients are admitted, and logs the downtime.
-    async fn report_downtime(self, downtime: Downtime, mut status_updates: watch::Receiver<PostgresStatus>) {
+    async fn report_downtime(
+        self,
+        downtime: Downtime,
+        mut status_updates: watch::Receiver<PostgresStatus>,
+    ) {
         let is_open = |status: &PostgresStatus| matches!(status, PostgresStatus::Primary(primary) if primary.is_open);
         let rollback_steps = self.inspection.rollback_steps.join("\n  ");
         match timeout(OPEN_LIMIT, status_updates.wait_for(is_open)).await {

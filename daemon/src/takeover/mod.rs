@@ -6,16 +6,16 @@
 //! directory that it did not start. For the same reason, a normal start is refused while an
 //! unmanaged server is running ([`ensure_no_unmanaged_server`]).
 
+mod autostart;
 mod checks;
-mod distribution;
 mod estimate;
 mod first_start;
 mod handover;
 mod preflight;
 mod report;
+mod rollback;
 mod sample;
 mod standby;
-mod way_back;
 
 use std::io::{BufRead as _, IsTerminal as _, Write as _};
 use std::path::Path;
@@ -25,11 +25,11 @@ use anyhow::{Context, bail};
 use crate::config::{Config, PostgresConfig};
 use crate::postgres::{self, ServerFacts, UnmanagedServer};
 use crate::reconcile::durable::DurableRecord;
-use crate::telemetry;
+use crate::sys::telemetry;
 
-use checks::{Findings, Blocker, AssessmentInput};
+use checks::{AssessmentInput, Blocker, Findings};
 pub use first_start::{RolledBack, StartGuard};
-pub use handover::{RuntimeHold, TakeoverContext, TakeOver};
+pub use handover::{RuntimeHold, TakeOver, TakeoverContext};
 pub use preflight::config_problems;
 pub use sample::sample;
 
@@ -202,10 +202,13 @@ async fn inspect_server(config: &Config) -> anyhow::Result<Inspection> {
     let major = postgres::binaries_major(&own.bin_dir, &own.os_user).await?;
     let (facts, unreadable) = match old.facts(&own.superuser).await {
         Ok(facts) => (facts, None),
-        Err(error) => (ServerFacts::default(), Some(unreadable_blocker(own, &old, &error))),
+        Err(error) => (
+            ServerFacts::default(),
+            Some(unreadable_blocker(own, &old, &error)),
+        ),
     };
     let autostarts =
-        distribution::find_autostarts(Path::new("/"), old.unit.as_deref(), &facts.config_file);
+        autostart::find_autostarts(Path::new("/"), old.unit.as_deref(), &facts.config_file);
     let findings = match unreadable {
         Some(blocker) => Findings {
             blockers: vec![blocker],
@@ -221,8 +224,8 @@ async fn inspect_server(config: &Config) -> anyhow::Result<Inspection> {
         }),
     };
     let way_back = match facts.standby {
-        Some(_) => way_back::standby_steps(config, own, &old, &facts.config_file),
-        None => way_back::primary_steps(config, own, &old, &facts.config_file),
+        Some(_) => rollback::standby_steps(config, own, &old, &facts.config_file),
+        None => rollback::primary_steps(config, own, &old, &facts.config_file),
     };
     Ok(Inspection {
         old,
@@ -232,7 +235,11 @@ async fn inspect_server(config: &Config) -> anyhow::Result<Inspection> {
     })
 }
 
-fn unreadable_blocker(own: &PostgresConfig, old: &UnmanagedServer, error: &postgres::Error) -> Blocker {
+fn unreadable_blocker(
+    own: &PostgresConfig,
+    old: &UnmanagedServer,
+    error: &postgres::Error,
+) -> Blocker {
     let socket = old
         .socket_dir
         .as_ref()

@@ -6,12 +6,13 @@ use std::net::TcpListener;
 use std::os::unix::fs::DirBuilderExt;
 
 use anyhow::Context;
+use cluster_core::model::Settings;
 use cluster_core::model::settings::Role;
-use cluster_core::model::{Settings, access};
+use cluster_core::model::settings::access;
 
 use crate::config::{Config, PostgresConfig};
-use crate::postgres::parameters::{StartCheck, unmanaged_auto_conf};
 use crate::postgres::binaries_major;
+use crate::postgres::parameters::{StartCheck, unmanaged_auto_conf};
 
 use super::checks::add_blocker;
 use super::{Inspection, inspect_server, own_postgres};

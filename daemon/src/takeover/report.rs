@@ -56,7 +56,11 @@ pub fn report(
         &mut text,
         "Parameters overridden by this member's config file",
         findings.overridden.iter().map(|(name, old, new)| {
-            format!("{name} = {} (was {})", display_value(name, new), display_value(name, old))
+            format!(
+                "{name} = {} (was {})",
+                display_value(name, new),
+                display_value(name, old)
+            )
         }),
     );
     section(&mut text, "Warnings", findings.warnings.iter().cloned());

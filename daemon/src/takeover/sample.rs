@@ -33,7 +33,11 @@ pub fn sample(data_dir: &Path) -> anyhow::Result<String> {
         .as_ref()
         .and_then(|server| std::fs::read_link(format!("/proc/{}/exe", server.pid)).ok())
         .and_then(|program| program.parent().map(Path::to_path_buf))
-        .unwrap_or_else(|| PathBuf::from(DEBIAN_BIN_ROOT).join(major.trim()).join("bin"));
+        .unwrap_or_else(|| {
+            PathBuf::from(DEBIAN_BIN_ROOT)
+                .join(major.trim())
+                .join("bin")
+        });
     let system = rustix::system::uname();
     let host = system.nodename().to_string_lossy().to_ascii_lowercase();
     let name = host.split('.').next().unwrap_or_default();

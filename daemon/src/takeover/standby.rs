@@ -20,9 +20,9 @@ use crate::config::Config;
 use crate::postgres::UnmanagedStandby;
 use crate::raft::ClusterStore;
 
-use super::checks::{Findings, AssessmentInput, add_blocker};
+use super::checks::{AssessmentInput, Findings, add_blocker};
 use super::first_start::{StartGuard, replace_server};
-use super::handover::{RuntimeHold, OPEN_LIMIT, TakeoverContext, save_rollback_files};
+use super::handover::{OPEN_LIMIT, RuntimeHold, TakeoverContext, save_rollback_files};
 use super::{Inspection, inspect_server};
 
 /// How long the standby may take to replay its primary's last WAL.
@@ -337,7 +337,10 @@ pub async fn report_streaming(
                 reason = "taken-over",
                 "takeover completed; the standby is streaming from the cluster's primary"
             );
-            println!("\nRollback steps\n  {}", inspection.rollback_steps.join("\n  "));
+            println!(
+                "\nRollback steps\n  {}",
+                inspection.rollback_steps.join("\n  ")
+            );
         }
         Ok(Err(_)) | Err(_) => tracing::warn!(
             reason = "take-over",
@@ -350,7 +353,7 @@ pub async fn report_streaming(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use cluster_core::model::ledger::LedgerEntry;
+    use cluster_core::model::wal::ledger::LedgerEntry;
     use cluster_core::model::{Epoch, TimelineId};
 
     /// A cluster taken over on timeline 3 at LSN 500, and promoted onto timeline 4 there.
@@ -435,7 +438,10 @@ mod tests {
             "another server promoted at the same LSN"
         );
         for fork in [Some(480), Some(520), None] {
-            assert!(matches!(proof(4, 700, fork), WalCheck::Diverged(_)), "{fork:?}");
+            assert!(
+                matches!(proof(4, 700, fork), WalCheck::Diverged(_)),
+                "{fork:?}"
+            );
         }
     }
 }

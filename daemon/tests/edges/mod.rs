@@ -9,26 +9,28 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use axum::http::HeaderMap;
-use cluster_core::change::command::{COMMAND_VERSION, InitialMember, Grant};
+use cluster_core::change::command::{COMMAND_VERSION, Grant, InitialMember};
 use cluster_core::change::{Command, StampedCommand, apply};
-use cluster_core::model::confirmation::{VerifiedQuorum, ObservedStandby, SyncReport};
-use cluster_core::model::lease::{Holder, BootTime, Preset};
-use cluster_core::model::postgres::{Primary, Receiver, Sender, Standby, Stopped};
-use cluster_core::model::request::Step;
-use cluster_core::model::settings::Mode;
-use cluster_core::model::state::Identity;
-use cluster_core::model::view::ReceivedReport;
-use cluster_core::model::*;
-use clusterd::api::{Diagnostics, Listeners, LocalControl, Options, Dependencies};
-use clusterd::board::{
-    LocalStatus, Candidate, FailoverForecast, LeaseView, Propose, ProposeError, RaftSummary, SettingsValidation, ValidateSettings,
-    VerdictLine,
+use cluster_core::model::cluster::lease::{BootTime, Holder, Preset};
+use cluster_core::model::cluster::postgres::{Primary, Receiver, Sender, Standby, Stopped};
+use cluster_core::model::cluster::state::Identity;
+use cluster_core::model::cluster::view::ReceivedReport;
+use cluster_core::model::operations::request::Step;
+use cluster_core::model::replication::sync_standbys::{
+    ObservedStandby, SyncReport, VerifiedQuorum,
 };
-use clusterd::exchange::{
+use cluster_core::model::settings::Mode;
+use cluster_core::model::*;
+use clusterd::api::{Dependencies, Diagnostics, Listeners, LocalControl, Options};
+use clusterd::peer::messages::{
     AgedVerdict, MergedView, NotLeader, PeerBackend, RenewAnswer, RenewRequest,
 };
-use clusterd::secret::{AdminToken, ClusterSecret};
-use clusterd::tls::Tls;
+use clusterd::status::model::{
+    Candidate, FailoverForecast, LeaseView, LocalStatus, Propose, ProposeError, RaftSummary,
+    SettingsValidation, ValidateSettings, VerdictLine,
+};
+use clusterd::sys::secret::{AdminToken, ClusterSecret};
+use clusterd::sys::tls::Tls;
 use tokio::sync::watch;
 
 pub const TOKEN: &str = "open sesame";
@@ -677,7 +679,7 @@ pub async fn serve_with(world: &Arc<World>, options: Options) -> Running {
         foresight: world.clone(),
         backups: None,
         restores: None,
-        snapshots: clusterd::api::snapshots::SnapshotStore {
+        snapshots: clusterd::ops::snapshots::SnapshotStore {
             directory: world.snapshots.path().to_owned(),
             recipients: Vec::new(),
         },

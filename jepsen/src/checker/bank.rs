@@ -18,7 +18,10 @@ pub fn check(operations: &[Operation], total: i64) -> Verdict {
             Some(_) => "wrong-total",
             None => "unreadable",
         };
-        verdict.add_violation(found, [read.describe(), format!("expected a total of {total}")]);
+        verdict.add_violation(
+            found,
+            [read.describe(), format!("expected a total of {total}")],
+        );
     }
     verdict
 }

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use cluster_tests::writer::Row;
+use cluster_tests::clients::writer::Row;
 use serde_json::Value;
 
 use super::{Finding, Verdict};
@@ -39,7 +39,8 @@ impl Granted {
             Some(Duration::from_secs_f64(number))
         });
         let age = self.at.saturating_sub(row.acknowledged);
-        loss.starts_with("at least ") || seconds.is_none_or(|estimate| age <= estimate + REPORT_DELAY)
+        loss.starts_with("at least ")
+            || seconds.is_none_or(|estimate| age <= estimate + REPORT_DELAY)
     }
 }
 

@@ -3,6 +3,7 @@
 
 mod append;
 mod bank;
+mod convergence;
 mod ddl;
 mod estimate;
 mod monotonic;
@@ -11,7 +12,6 @@ mod one_primary;
 #[cfg(test)]
 mod recorded;
 mod register;
-mod same_everywhere;
 mod sequential;
 mod set_full;
 mod verdict;
@@ -20,11 +20,11 @@ use std::time::{Duration, SystemTime};
 
 use anyhow::Result;
 use clap::ValueEnum;
-use cluster_tests::writer::clock;
+use cluster_tests::clients::writer::clock;
 use cluster_tests::{Cluster, History};
 
 use crate::history::{Event, operations};
-use crate::nemesis::{Injection, Fault};
+use crate::nemesis::{Fault, Injection};
 use crate::report::Report;
 use crate::workload::{ACCOUNTS, BALANCE, Isolation};
 
@@ -84,7 +84,7 @@ pub fn check_members(
         let lost_rows = found.missing.iter().flat_map(|(_, rows)| rows);
         report.add(estimate::check(&grants, lost_rows));
     }
-    report.add(same_everywhere::check(&found));
+    report.add(convergence::check(&found));
     Ok(())
 }
 

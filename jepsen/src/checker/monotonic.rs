@@ -24,10 +24,7 @@ impl Staleness {
     pub fn outside(bound: Duration, first: Duration, recovered: Duration) -> Self {
         let nanoseconds = |time: Duration| u64::try_from(time.as_nanos()).unwrap_or(u64::MAX);
         let fault_free = vec![(0, nanoseconds(first)), (nanoseconds(recovered), u64::MAX)];
-        Self {
-            bound,
-            fault_free,
-        }
+        Self { bound, fault_free }
     }
 }
 
@@ -99,7 +96,10 @@ pub fn check(operations: &[Operation], staleness: &Staleness) -> Verdict {
 }
 
 /// Returns the oldest acknowledged write that the read lacks, and its age when the read began.
-fn oldest_missing_write<'a>(seen: &ParsedRead, writes: &[&'a Operation]) -> Option<(u64, &'a Operation)> {
+fn oldest_missing_write<'a>(
+    seen: &ParsedRead,
+    writes: &[&'a Operation],
+) -> Option<(u64, &'a Operation)> {
     let is_missing = |op: &&&Operation| {
         op.kind == Kind::Ok && op.value.integer().is_some_and(|value| value > seen.value)
     };

@@ -4,7 +4,7 @@
 //! is still a violation.
 
 use cluster_tests::History;
-use cluster_tests::compare::Comparison;
+use cluster_tests::cluster::compare::Comparison;
 
 use super::{Finding, Mode, Verdict};
 
@@ -37,7 +37,7 @@ pub fn check(mode: Mode, history: &History, found: &Comparison) -> Verdict {
 mod tests {
     use std::time::Duration;
 
-    use cluster_tests::writer::Row;
+    use cluster_tests::clients::writer::Row;
 
     use super::*;
 

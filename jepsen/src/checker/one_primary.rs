@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use cluster_tests::History;
-use cluster_tests::writer::Row;
+use cluster_tests::clients::writer::Row;
 
 use super::{Finding, Verdict};
 
@@ -107,7 +107,10 @@ mod tests {
         assert_eq!(count_findings(&good, &[]), (0, 0));
         let late = [(1, 0, 1, "a"), (2, 1, 2, "b"), (1, 1, 3, "a")];
         assert_eq!(count_findings(&late, &[]), (1, 0));
-        assert_eq!(count_findings(&[(1, 0, 1, "a"), (1, 1, 2, "b")], &[]), (1, 0));
+        assert_eq!(
+            count_findings(&[(1, 0, 1, "a"), (1, 1, 2, "b")], &[]),
+            (1, 0)
+        );
     }
 
     #[test]

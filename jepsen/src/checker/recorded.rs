@@ -92,7 +92,10 @@ fn an_element_dropped_from_every_list_is_a_lost_write() {
     change_lists(&mut events, |key, list| {
         list.retain(|element| key != list_key || *element != removed)
     });
-    assert!(has(&run_checker("append-serializable", &events), "lost-write"));
+    assert!(has(
+        &run_checker("append-serializable", &events),
+        "lost-write"
+    ));
 }
 
 #[test]
@@ -198,7 +201,13 @@ fn one_coin_too_many_is_seen_by_the_bank() {
 #[test]
 fn two_reads_of_a_session_that_change_places_went_back() {
     let mut events = events(MONOTONIC);
-    let session = |entry: &Event| entry.extra.iter().find(|(key, _)| key == "session").cloned();
+    let session = |entry: &Event| {
+        entry
+            .extra
+            .iter()
+            .find(|(key, _)| key == "session")
+            .cloned()
+    };
     let is_read = |entry: &Event| entry.kind == Kind::Ok && entry.f == "read";
     let pair = (0..events.len()).find_map(|index| {
         let one = Some(&events[index]).filter(|entry| is_read(entry))?;

@@ -48,9 +48,10 @@ pub fn check(operations: &[Operation], steps: usize) -> Verdict {
             // A read with an unknown result constrains nothing.
             Some((_, Action::Read(_))) if operation.kind == Kind::Info => {}
             Some((key, action)) => keys.entry(key).or_default().push((operation, action)),
-            None => verdict
-                .unknown
-                .push(format!("could not parse operation: {}", operation.describe())),
+            None => verdict.unknown.push(format!(
+                "could not parse operation: {}",
+                operation.describe()
+            )),
         }
     }
     let counted: usize = keys.values().map(Vec::len).sum();
@@ -212,7 +213,9 @@ fn evidence(operations: &[(&Operation, Action)], at: usize) -> Vec<String> {
     }
     before.sort_by_key(|op| op.completed);
     let last = before.iter().rev().take(3).rev();
-    let mut lines: Vec<String> = last.map(|op| format!("before: {}", op.describe())).collect();
+    let mut lines: Vec<String> = last
+        .map(|op| format!("before: {}", op.describe()))
+        .collect();
     lines.extend(
         concurrent
             .iter()

@@ -80,7 +80,8 @@ fn check_set(set: &Set, vanishing: Vanishing, verdict: &mut Verdict) {
                     verdict.add_violation("failed-add-read", vec![add.describe(), read.describe()]);
                 }
                 Some(add) if add.invoked < *completed => {}
-                _ => verdict.add_violation("never-added", vec![format!("{element}"), read.describe()]),
+                _ => verdict
+                    .add_violation("never-added", vec![format!("{element}"), read.describe()]),
             }
         }
     }
@@ -94,7 +95,11 @@ fn check_set(set: &Set, vanishing: Vanishing, verdict: &mut Verdict) {
             if acknowledged.is_some_and(|at| at < read.invoked) {
                 verdict.add_violation(
                     "missing-after-acknowledged",
-                    vec![add.describe(), read.describe(), format!("the read lacks {element}")],
+                    vec![
+                        add.describe(),
+                        read.describe(),
+                        format!("the read lacks {element}"),
+                    ],
                 );
             }
             let may_vanish = vanishing == Vanishing::IfUnknown && add.kind == Kind::Info;
@@ -104,7 +109,12 @@ fn check_set(set: &Set, vanishing: Vanishing, verdict: &mut Verdict) {
             {
                 verdict.add_violation(
                     "vanished",
-                    vec![add.describe(), before.describe(), read.describe(), format!("{element}")],
+                    vec![
+                        add.describe(),
+                        before.describe(),
+                        read.describe(),
+                        format!("{element}"),
+                    ],
                 );
             }
         }

@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use cluster_tests::Cluster;
-use cluster_tests::member::POSTGRES_PORT;
-use cluster_tests::sql::{self, Login, Notices};
-use cluster_tests::writer::CANCELLED;
+use cluster_tests::clients::sql;
+use cluster_tests::clients::sql::{Login, Notices};
+use cluster_tests::clients::writer::CANCELLED;
+use cluster_tests::cluster::member::POSTGRES_PORT;
 use tokio_postgres::config::TargetSessionAttrs;
 use tokio_postgres::{Client, NoTls, SimpleQueryMessage};
 

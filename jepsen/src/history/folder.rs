@@ -48,7 +48,9 @@ impl Folder {
                     *number += first;
                     next = next.max(*number + 1);
                 }
-                event.extra.push(("workload".to_owned(), Edn::keyword(name)));
+                event
+                    .extra
+                    .push(("workload".to_owned(), Edn::keyword(name)));
                 all.push(event);
             }
             first = next;

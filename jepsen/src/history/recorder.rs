@@ -2,7 +2,7 @@
 
 use std::sync::{Mutex, MutexGuard};
 
-use cluster_tests::writer::clock;
+use cluster_tests::clients::writer::clock;
 
 use super::{Edn, Event, Kind, Process};
 

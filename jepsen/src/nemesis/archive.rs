@@ -2,7 +2,7 @@
 
 use anyhow::Result;
 use cluster_tests::Cluster;
-use cluster_tests::store::StoreFault;
+use cluster_tests::services::object_store::StoreFault;
 
 use super::Fault;
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use cluster_tests::Member;
-use cluster_tests::clocks::ClockSkew;
+use cluster_tests::faults::clocks::ClockSkew;
 
 use super::Fault;
 

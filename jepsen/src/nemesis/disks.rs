@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use cluster_tests::Member;
-use cluster_tests::writer::clock;
+use cluster_tests::clients::writer::clock;
 
 use super::Fault;
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use cluster_tests::member::signal;
+use cluster_tests::cluster::member::signal;
 use cluster_tests::{Cluster, Member};
 use nix::sys::signal::Signal;
 

@@ -2,15 +2,15 @@
 
 mod archive;
 mod clocks;
-mod copies;
-mod deck;
 mod degrade;
 mod disks;
 mod fault;
 mod kill;
+mod operator;
 mod partition;
 mod pause;
-mod people;
+mod queue;
+mod rollback;
 mod round;
 
 use std::fmt;
@@ -22,8 +22,8 @@ use cluster_tests::Cluster;
 
 use crate::history::{Edn, Event, Kind, Process};
 
-pub use deck::FaultQueue;
 pub use fault::{Class, Fault, Menu};
+pub use queue::FaultQueue;
 pub use round::{Round, run_round};
 
 /// The record of one injected and healed fault.
@@ -111,7 +111,7 @@ pub fn heal_all(cluster: &mut Cluster) -> Result<()> {
         clocks::end(member)?;
     }
     cluster.start_all()?;
-    copies::replace_lost(cluster)
+    rollback::replace_lost(cluster)
 }
 
 fn begin(fault: Fault, cluster: &mut Cluster, target: usize, delay: Duration) -> Result<()> {
@@ -120,9 +120,9 @@ fn begin(fault: Fault, cluster: &mut Cluster, target: usize, delay: Duration) ->
         Class::Stop => pause::begin(fault, &cluster.members[target]),
         Class::Cut | Class::Split => partition::begin(fault, cluster, target),
         Class::Degrade => degrade::begin(fault, cluster, target, delay),
-        Class::ByHand => people::by_hand(fault, cluster, target),
-        Class::Operator => people::run_ctl(fault, cluster, target, delay),
-        Class::Copy => copies::begin(fault, cluster, target),
+        Class::ByHand => operator::by_hand(fault, cluster, target),
+        Class::Operator => operator::run_ctl(fault, cluster, target, delay),
+        Class::Copy => rollback::begin(fault, cluster, target),
         Class::Disk => disks::begin(fault, &mut cluster.members[target]),
         Class::Power => cluster.cut_power(),
         Class::Archive | Class::Store => archive::begin(fault, cluster),

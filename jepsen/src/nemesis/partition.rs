@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use anyhow::Result;
-use cluster_tests::member::{GRPC_PORT, POSTGRES_PORT};
-use cluster_tests::writer::clock;
+use cluster_tests::clients::writer::clock;
+use cluster_tests::cluster::member::{GRPC_PORT, POSTGRES_PORT};
 use cluster_tests::{Cluster, Cut};
 
 use super::Fault;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::Result;
-use cluster_tests::member::{is_stopped, signal};
+use cluster_tests::cluster::member::{is_stopped, signal};
 use cluster_tests::{Member, wait_until};
 use nix::sys::signal::Signal;
 

@@ -3,14 +3,14 @@
 use std::time::Duration;
 
 use anyhow::Result;
-use cluster_tests::writer::clock;
-use cluster_tests::{Cluster, Baseline, wait_until};
+use cluster_tests::clients::writer::clock;
+use cluster_tests::{Baseline, Cluster, wait_until};
 use rand::rngs::StdRng;
 use rand::{Rng, RngExt as _};
 use serde_json::Value;
 
 use super::fault::Target;
-use super::{Injection, FaultQueue, Fault, begin, disks, heal_all, partition, verify};
+use super::{Fault, FaultQueue, Injection, begin, disks, heal_all, partition, verify};
 use crate::checker::Mode;
 use crate::workload::Workloads;
 
@@ -177,7 +177,9 @@ pub fn run_round(
         Some((target, injection)) if injection.fault == Fault::Flap => {
             partition::flap(cluster, *target, duration)?;
         }
-        Some((target, injection)) if injection.fault == Fault::SlowDisk && injection.took_effect() => {
+        Some((target, injection))
+            if injection.fault == Fault::SlowDisk && injection.took_effect() =>
+        {
             disks::slow_down(&cluster.members[*target], duration)?;
         }
         _ => std::thread::sleep(duration),
@@ -233,7 +235,9 @@ fn wait_stable(cluster: &Cluster, round: &Round) -> Result<()> {
     if round.mode == Mode::Async {
         return cluster.wait_healthy(RECOVERY_TIMEOUT).map(drop);
     }
-    cluster.wait_stable_quorum(round.k, 1, RECOVERY_TIMEOUT).map(drop)
+    cluster
+        .wait_stable_quorum(round.k, 1, RECOVERY_TIMEOUT)
+        .map(drop)
 }
 
 fn wait_rows(workload: &Workloads, since: Duration, limit: Duration) -> Result<()> {

@@ -182,7 +182,7 @@ fn escaped(text: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use cluster_tests::writer::Row;
+    use cluster_tests::clients::writer::Row;
 
     use super::*;
     use crate::coverage::Minimums;

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use anyhow::{Context, Result};
 use rand::RngExt as _;
 
-use super::crew::{Client, FinalRead, Workload};
+use super::clients::{Client, FinalRead, Workload};
 use crate::client::{Outcome, Session, Stage, array};
 use crate::history::{Edn, Kind};
 

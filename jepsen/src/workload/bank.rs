@@ -3,7 +3,7 @@
 use anyhow::Result;
 use rand::RngExt as _;
 
-use super::crew::{Client, FinalRead, Workload};
+use super::clients::{Client, FinalRead, Workload};
 use crate::client::{Outcome, Session, Stage};
 use crate::history::{Edn, Kind};
 

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicI64, Ordering};
 
 use anyhow::Result;
 
-use super::crew::{Client, FinalRead, Workload};
+use super::clients::{Client, FinalRead, Workload};
 use crate::client::Session;
 use crate::history::{Edn, Kind};
 

@@ -3,7 +3,7 @@
 
 mod append;
 mod bank;
-mod crew;
+mod clients;
 mod ddl;
 mod monotonic;
 mod register;
@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use clap::ValueEnum;
-use cluster_tests::writer::Row;
+use cluster_tests::clients::writer::Row;
 use cluster_tests::{Cluster, History};
 
 pub use append::Isolation;
@@ -25,7 +25,7 @@ pub use bank::{ACCOUNTS, BALANCE};
 use crate::history::Event;
 use append::Append;
 use bank::Bank;
-use crew::ClientGroup;
+use clients::ClientGroup;
 use ddl::Ddl;
 use monotonic::{CounterReader, CounterWriter};
 use register::Register;
@@ -88,7 +88,11 @@ impl Workloads {
     ///
     /// # Errors
     /// There is no primary, or the tables could not be created.
-    pub fn start(cluster: &Cluster, choice: WorkloadKind, options: WorkloadOptions) -> Result<Self> {
+    pub fn start(
+        cluster: &Cluster,
+        choice: WorkloadKind,
+        options: WorkloadOptions,
+    ) -> Result<Self> {
         let is_chosen = |kind: WorkloadKind| choice == kind || choice == WorkloadKind::All;
         let mut all: Vec<ClientGroup> = Vec::new();
         if is_chosen(WorkloadKind::Append) {
@@ -108,8 +112,13 @@ impl Workloads {
             all.push(group);
         }
         if is_chosen(WorkloadKind::Monotonic) {
-            let mut group =
-                ClientGroup::start(cluster, "monotonic", Arc::new(CounterWriter::default()), 1, options)?;
+            let mut group = ClientGroup::start(
+                cluster,
+                "monotonic",
+                Arc::new(CounterWriter::default()),
+                1,
+                options,
+            )?;
             group.add_on_each(cluster, Arc::new(CounterReader), options);
             all.push(group);
         }

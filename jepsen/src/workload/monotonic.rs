@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicI64, Ordering};
 
 use anyhow::{Context, Result};
 
-use super::crew::{Client, FinalRead, Workload};
+use super::clients::{Client, FinalRead, Workload};
 use crate::client::{Session, Stage};
 use crate::history::{Edn, Kind};
 

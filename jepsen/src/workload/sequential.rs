@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use anyhow::Result;
 use rand::RngExt as _;
 
-use super::crew::{Client, FinalRead, Workload};
+use super::clients::{Client, FinalRead, Workload};
 use crate::client::{Session, Stage, array};
 use crate::history::{Edn, Kind};
 

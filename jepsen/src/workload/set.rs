@@ -6,8 +6,8 @@
 use std::time::Duration;
 
 use anyhow::Result;
-use cluster_tests::proxy::{Proxy, WRITE_PORT};
-use cluster_tests::writer::Row;
+use cluster_tests::clients::writer::Row;
+use cluster_tests::services::haproxy::{Proxy, WRITE_PORT};
 use cluster_tests::{Cluster, History, Writers};
 
 use super::WorkloadOptions;

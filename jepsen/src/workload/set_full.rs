@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use rand::RngExt as _;
 
-use super::crew::{Client, FinalRead, Workload};
+use super::clients::{Client, FinalRead, Workload};
 use crate::client::{Session, Stage};
 use crate::history::{Edn, Kind};
 
@@ -71,7 +71,13 @@ impl Workload for SetFull {
             let read = |rows: &[Vec<String>]| Some(keyed(key, elements(rows).ok()?));
             let session = session.cancelling(None);
             return client
-                .statement(session, Stage::BeforeCommit, request, &self.select(key), read)
+                .statement(
+                    session,
+                    Stage::BeforeCommit,
+                    request,
+                    &self.select(key),
+                    read,
+                )
                 .await;
         }
         let sql = format!("INSERT INTO {} VALUES ({newest}, {begun})", self.table);

@@ -12,9 +12,9 @@ use anyhow::{Context, Result, ensure};
 use super::Profile;
 use super::consumer::Consumer;
 use super::libpq::Libpq;
+use crate::clients::writer::CANCELLED;
 use crate::cluster::{Cluster, WAIT_TIMEOUT};
 use crate::wait::wait_until;
-use crate::writer::CANCELLED;
 
 /// Pause between two sessions of a client.
 const PAUSE: Duration = Duration::from_secs(1);

@@ -11,8 +11,8 @@ use rustls::pki_types::pem::PemObject as _;
 use rustls::{ClientConfig, RootCertStore};
 
 use super::{dns_name, mounts};
-use crate::host::Host;
-use crate::member::chown_to_postgres;
+use crate::cluster::host::Host;
+use crate::cluster::member::chown_to_postgres;
 
 /// The authority; its files are in the cluster's directory.
 pub(crate) struct Authority(PathBuf);

@@ -8,8 +8,8 @@ use std::process::Command;
 use anyhow::{Context, Result};
 
 use super::{Profile, TLS_DIR};
-use crate::host::{Host, log_file};
-use crate::member::Member;
+use crate::cluster::host::{Host, log_file};
+use crate::cluster::member::Member;
 
 /// The superuser that the harness connects as. It overrides the defaults that other roles get.
 pub(crate) const ADMINISTRATOR: &str = "dba";

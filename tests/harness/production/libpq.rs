@@ -9,8 +9,8 @@ use anyhow::{Context, Result, ensure};
 
 use super::{TLS_DIR, dns_name};
 use crate::cluster::Cluster;
-use crate::config::PASSWORD;
-use crate::host::Host;
+use crate::cluster::config::PASSWORD;
+use crate::cluster::host::Host;
 
 /// How often a running client is checked.
 const POLL: Duration = Duration::from_millis(100);

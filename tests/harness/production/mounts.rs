@@ -8,7 +8,7 @@ use std::process::{Child, Command, Stdio};
 use anyhow::{Context, Result, ensure};
 
 use super::dns_name;
-use crate::host::Host;
+use crate::cluster::host::Host;
 use crate::reaper::scratch;
 
 /// Sets up a namespace and keeps it alive until stdin closes. `$1` is the cluster's directory, `$2`

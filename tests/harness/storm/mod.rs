@@ -14,7 +14,7 @@ use anyhow::{Context, Result, bail, ensure};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng};
 
-use crate::{Cluster, WAIT_TIMEOUT, ClusterBuilder, wait_until};
+use crate::{Cluster, ClusterBuilder, WAIT_TIMEOUT, wait_until};
 
 pub use changes::{Change, ExpectedOutcome, draw};
 

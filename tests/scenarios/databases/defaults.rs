@@ -1,7 +1,7 @@
 //! Users' defaults, privileges and databases do not affect the daemon or pg_rewind.
 
 use anyhow::{Result, ensure};
-use cluster_tests::{WAIT_TIMEOUT, ClusterBuilder};
+use cluster_tests::{ClusterBuilder, WAIT_TIMEOUT};
 
 use super::{Session, diverge_and_rewind, others, wait_replayed};
 

@@ -1,14 +1,16 @@
 //! Logins between members are checked, repaired and rotated.
 
 use anyhow::{Result, ensure};
-use cluster_tests::config::PASSWORD;
-use cluster_tests::{WAIT_TIMEOUT, ClusterBuilder};
+use cluster_tests::cluster::config::PASSWORD;
+use cluster_tests::{ClusterBuilder, WAIT_TIMEOUT};
 
 use super::{Session, diverge_and_rewind, wait_status};
 
 #[test]
 fn passwords_rotate_on_reload_and_broken_logins_are_reported() -> Result<()> {
-    let mut cluster = ClusterBuilder::new("password-rotation").mode("sync").start()?;
+    let mut cluster = ClusterBuilder::new("password-rotation")
+        .mode("sync")
+        .start()?;
     let old = cluster.wait_synchronous(1, 2, WAIT_TIMEOUT)?;
     let session = Session::open(&cluster, old, "postgres")?;
 

@@ -9,8 +9,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use cluster_tests::member::POSTGRES_PORT;
-use cluster_tests::{Cluster, WAIT_TIMEOUT, sql, wait_until};
+use cluster_tests::clients::sql;
+use cluster_tests::cluster::member::POSTGRES_PORT;
+use cluster_tests::{Cluster, WAIT_TIMEOUT, wait_until};
 use tokio_postgres::Client;
 
 /// A superuser session that stays open.

@@ -1,7 +1,7 @@
 //! Standbys that accept no connections, or whose replay is blocked, still take over.
 
 use anyhow::{Result, ensure};
-use cluster_tests::{WAIT_TIMEOUT, ClusterBuilder};
+use cluster_tests::{ClusterBuilder, WAIT_TIMEOUT};
 
 use super::{Session, diverge_and_rewind, exhaust_connections, others, wait_replayed, wait_status};
 

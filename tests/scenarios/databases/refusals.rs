@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use cluster_tests::wait::holds_for;
-use cluster_tests::{Cluster, WAIT_TIMEOUT, ClusterBuilder};
+use cluster_tests::{Cluster, ClusterBuilder, WAIT_TIMEOUT};
 
 use super::{Session, exhaust_connections, wait_status};
 

@@ -3,7 +3,7 @@
 use std::fs;
 
 use anyhow::Result;
-use cluster_tests::{Cluster, WAIT_TIMEOUT, ClusterBuilder};
+use cluster_tests::{Cluster, ClusterBuilder, WAIT_TIMEOUT};
 
 use super::{shell, wait_sql, wait_status};
 

@@ -1,7 +1,7 @@
 //! Stock defaults, and configurations that PostgreSQL would not start with.
 
 use anyhow::{Result, ensure};
-use cluster_tests::{WAIT_TIMEOUT, ClusterBuilder, wait_until};
+use cluster_tests::{ClusterBuilder, WAIT_TIMEOUT, wait_until};
 
 use super::{set, shell, wait_sql, wait_status};
 

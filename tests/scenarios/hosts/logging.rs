@@ -1,7 +1,7 @@
 //! PostgreSQL's logging options, and rotation of the default log.
 
 use anyhow::{Result, ensure};
-use cluster_tests::{Cluster, WAIT_TIMEOUT, ClusterBuilder};
+use cluster_tests::{Cluster, ClusterBuilder, WAIT_TIMEOUT};
 
 use super::{eventually, set, shell, wait_sql, wait_status};
 

@@ -9,7 +9,7 @@ mod takeover;
 use std::path::Path;
 
 use anyhow::{Result, ensure};
-use cluster_tests::host::Host;
+use cluster_tests::cluster::host::Host;
 use cluster_tests::{Cluster, Member, WAIT_TIMEOUT, wait_until};
 
 /// Retries until `attempt` succeeds.

@@ -1,7 +1,7 @@
 //! Data, WAL and tablespace directories on new file systems.
 
 use anyhow::{Result, ensure};
-use cluster_tests::{WAIT_TIMEOUT, ClusterBuilder};
+use cluster_tests::{ClusterBuilder, WAIT_TIMEOUT};
 
 use super::{eventually, shell, wait_sql, wait_status};
 

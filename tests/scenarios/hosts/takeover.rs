@@ -1,7 +1,7 @@
 //! A takeover that cannot succeed leaves the old server running.
 
 use anyhow::{Result, ensure};
-use cluster_tests::{WAIT_TIMEOUT, ClusterBuilder};
+use cluster_tests::{ClusterBuilder, WAIT_TIMEOUT};
 
 use super::{eventually, wait_sql};
 use crate::takeover::UnmanagedServer;
@@ -10,7 +10,9 @@ const PARAMETERS: &str = "[postgres.parameters]\n";
 
 #[test]
 fn a_failing_takeover_is_refused_or_rolled_back() -> Result<()> {
-    let mut cluster = ClusterBuilder::new("take-over-fails").members(1, 0).make()?;
+    let mut cluster = ClusterBuilder::new("take-over-fails")
+        .members(1, 0)
+        .make()?;
     cluster.expect_error("the takeover failed");
     let configuration =
         "wal_level = logical\nstatement_timeout = 1h\napp.tenant = 'a'\nlogging_collector = on";

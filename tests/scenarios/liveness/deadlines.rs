@@ -4,8 +4,8 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 
 use anyhow::{Result, ensure};
-use cluster_tests::member::signal;
-use cluster_tests::{WAIT_TIMEOUT, ClusterBuilder, wait_until};
+use cluster_tests::cluster::member::signal;
+use cluster_tests::{ClusterBuilder, WAIT_TIMEOUT, wait_until};
 use nix::sys::signal::Signal;
 
 use super::{require_value, wait_status};

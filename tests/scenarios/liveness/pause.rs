@@ -1,8 +1,8 @@
 //! A paused cluster undoes its own stops and leaves the operator's alone.
 
 use anyhow::{Result, ensure};
-use cluster_tests::member::signal;
-use cluster_tests::{Cluster, WAIT_TIMEOUT, ClusterBuilder, holds_for, wait_until};
+use cluster_tests::cluster::member::signal;
+use cluster_tests::{Cluster, ClusterBuilder, WAIT_TIMEOUT, holds_for, wait_until};
 use nix::sys::signal::Signal;
 
 use crate::drill::LEASE;

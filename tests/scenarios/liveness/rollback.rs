@@ -4,8 +4,8 @@ use std::fs;
 use std::process::Command;
 
 use anyhow::{Result, ensure};
-use cluster_tests::host::Host;
-use cluster_tests::{Cluster, WAIT_TIMEOUT, ClusterBuilder, wait_until};
+use cluster_tests::cluster::host::Host;
+use cluster_tests::{Cluster, ClusterBuilder, WAIT_TIMEOUT, wait_until};
 
 use super::{require_value, wait_status};
 
@@ -15,7 +15,10 @@ const COUNT: &str = "SELECT count(*)::text FROM kept";
 
 /// A stopped cluster whose primary has lost 100 acknowledged rows and its own flush marks.
 fn rolled_back(name: &str) -> Result<(Cluster, usize)> {
-    let mut cluster = ClusterBuilder::new(name).members(2, 1).mode("sync").start()?;
+    let mut cluster = ClusterBuilder::new(name)
+        .members(2, 1)
+        .mode("sync")
+        .start()?;
     let primary = cluster.wait_stable_quorum(1, 1, WAIT_TIMEOUT)?;
     cluster.sql(primary, "CREATE TABLE kept (n int)")?;
     cluster.sql(primary, "CHECKPOINT")?;

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
+use cluster_tests::clients::writer::require_no_overlap;
 use cluster_tests::production::{Application, Profile};
-use cluster_tests::writer::require_no_overlap;
-use cluster_tests::{WAIT_TIMEOUT, ClusterBuilder};
+use cluster_tests::{ClusterBuilder, WAIT_TIMEOUT};
 
 #[test]
 fn adopted_database_survives_failover_and_power_loss_on_15() -> Result<()> {

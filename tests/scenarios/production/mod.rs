@@ -6,7 +6,7 @@ mod reported_replication;
 mod slots;
 
 use anyhow::Result;
-use cluster_tests::member::signal;
+use cluster_tests::cluster::member::signal;
 use cluster_tests::{Cluster, WAIT_TIMEOUT, wait_until};
 use nix::sys::signal::Signal;
 

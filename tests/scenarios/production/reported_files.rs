@@ -6,8 +6,8 @@ use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::Path;
 
 use anyhow::{Result, ensure};
-use cluster_tests::host::{Host, log_file};
-use cluster_tests::{Cluster, WAIT_TIMEOUT, ClusterBuilder, wait_until};
+use cluster_tests::cluster::host::{Host, log_file};
+use cluster_tests::{Cluster, ClusterBuilder, WAIT_TIMEOUT, wait_until};
 
 use super::{diverge, require_replication, wait_status, wait_value};
 

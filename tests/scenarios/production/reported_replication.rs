@@ -5,8 +5,8 @@ use std::os::unix::fs::MetadataExt;
 use std::process::{Command, Stdio};
 
 use anyhow::{Result, ensure};
-use cluster_tests::member::signal;
-use cluster_tests::{Cluster, WAIT_TIMEOUT, ClusterBuilder, wait_until};
+use cluster_tests::cluster::member::signal;
+use cluster_tests::{Cluster, ClusterBuilder, WAIT_TIMEOUT, wait_until};
 use nix::sys::signal::Signal;
 
 use super::{diverge, require_replication, wait_status, wait_value};

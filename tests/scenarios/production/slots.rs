@@ -1,7 +1,7 @@
 //! Permanent logical slots under long transactions.
 
 use anyhow::Result;
-use cluster_tests::{WAIT_TIMEOUT, ClusterBuilder};
+use cluster_tests::{ClusterBuilder, WAIT_TIMEOUT};
 
 use super::wait_value;
 

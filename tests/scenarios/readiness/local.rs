@@ -5,9 +5,9 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Result, ensure};
+use cluster_tests::cluster::host::Host;
 use cluster_tests::cluster::write_private;
-use cluster_tests::host::Host;
-use cluster_tests::{Member, ClusterBuilder, programs};
+use cluster_tests::{ClusterBuilder, Member, programs};
 
 use super::{eventually, run};
 

@@ -7,7 +7,10 @@ use super::{ctl, eventually, json, wait_check};
 
 #[test]
 fn a_faster_preset_needs_faster_raft_timers_on_every_member() -> Result<()> {
-    let mut cluster = ClusterBuilder::new("preset").members(1, 2).preset("wan").start()?;
+    let mut cluster = ClusterBuilder::new("preset")
+        .members(1, 2)
+        .preset("wan")
+        .start()?;
     let set = ["settings", "set", "--yes", "preset=lan"];
     // A whole document that omits the preset resets it to `lan`.
     for (method, body) in [

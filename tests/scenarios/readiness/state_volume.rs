@@ -7,8 +7,8 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
-use cluster_tests::host::Host;
-use cluster_tests::{WAIT_TIMEOUT, ClusterBuilder};
+use cluster_tests::cluster::host::Host;
+use cluster_tests::{ClusterBuilder, WAIT_TIMEOUT};
 
 use super::{ctl, eventually, json, wait_check};
 

@@ -1,8 +1,8 @@
 //! `status`, `explain`, `doctor` and `wait` agree with each other and with what the cluster can do.
 
 use anyhow::{Context, Result, ensure};
-use cluster_tests::config::SECRET;
-use cluster_tests::{Cluster, WAIT_TIMEOUT, ClusterBuilder};
+use cluster_tests::cluster::config::SECRET;
+use cluster_tests::{Cluster, ClusterBuilder, WAIT_TIMEOUT};
 
 use super::{ctl, eventually, json, wait_check};
 
@@ -33,7 +33,10 @@ fn wait_no_failover(cluster: &Cluster, code: &str) -> Result<()> {
 
 #[test]
 fn failover_is_promised_only_when_it_would_happen() -> Result<()> {
-    let mut cluster = ClusterBuilder::new("promises").members(2, 1).mode("sync").make()?;
+    let mut cluster = ClusterBuilder::new("promises")
+        .members(2, 1)
+        .mode("sync")
+        .make()?;
     cluster.start_all()?;
     cluster.ctl(&["wait", "--healthy", "--timeout", "2min"])?;
     let primary = cluster.wait_primary(WAIT_TIMEOUT)?;

@@ -1,11 +1,12 @@
 //! A short run of `cargo xtask restores`.
 
 use anyhow::{Result, ensure};
-use cluster_tests::points::{self, Campaign, Event};
+use cluster_tests::restore_campaign;
+use cluster_tests::restore_campaign::{Campaign, Event};
 
 #[test]
 fn random_targets_are_exact_or_refused_with_the_true_reason() -> Result<()> {
-    let outcome = points::run(&Campaign {
+    let outcome = restore_campaign::run(&Campaign {
         events: vec![
             Event::FullBackup,
             Event::Backup,

@@ -95,7 +95,10 @@ pub fn run(options: &Options) -> Result<()> {
     let build = match &options.programs {
         Some(folder) => Build::copy(folder)?,
         None => {
-            let arguments: Vec<_> = chosen.iter().flat_map(|profile| profile.arguments).collect();
+            let arguments: Vec<_> = chosen
+                .iter()
+                .flat_map(|profile| profile.arguments)
+                .collect();
             tools::build_release(TOOL, &arguments)?;
             Build::copy(&target_folder().join("release"))?
         }
@@ -140,7 +143,8 @@ fn work(
             let free = chosen
                 .iter()
                 .filter(|candidate| !shared.running.contains(candidate.name));
-            let Some(next) = free.min_by_key(|candidate| shared.record.progress(candidate.name).0) else {
+            let Some(next) = free.min_by_key(|candidate| shared.record.progress(candidate.name).0)
+            else {
                 return Ok(());
             };
             let seed = shared.record.progress(next.name).1 + 1;
@@ -205,7 +209,13 @@ fn run_one(options: &Options, build: &Build, profile: &Profile, seed: u64) -> Re
 }
 
 /// Builds a run's entry for the record, with the reason if the run failed.
-fn record_entry(build: &Build, profile: &Profile, seed: u64, folder: &Path, has_passed: bool) -> Value {
+fn record_entry(
+    build: &Build,
+    profile: &Profile,
+    seed: u64,
+    folder: &Path,
+    has_passed: bool,
+) -> Value {
     let text = std::fs::read_to_string(folder.join("run.json")).unwrap_or_default();
     let run: Value = serde_json::from_str(&text).unwrap_or_default();
     let mut line = json!({

@@ -34,8 +34,8 @@ impl Component {
     fn definition(self) -> (&'static str, &'static str) {
         match self {
             Component::Programs => ("daemon/guard/src/mutants.rs", "pub enum Mutant {"),
-            Component::Schedules => ("daemon/core/sim/mistakes.rs", "pub enum Mutant {"),
-            Component::Lease => ("daemon/core/sim/lease_model.rs", "pub enum Wrong {"),
+            Component::Schedules => ("daemon/core/sim/faults/mutant.rs", "pub enum Mutant {"),
+            Component::Lease => ("daemon/core/sim/lease_model/mod.rs", "pub enum Wrong {"),
             Component::Durability => ("daemon/core/tests/durability/world.rs", "pub enum Wrong {"),
         }
     }
@@ -200,51 +200,51 @@ pub const ROWS: &[Row] = &[
     ),
     lease(
         "CountedFromTheReply",
-        "lease_search::a_lease_counted_from_the_reply_is_caught",
+        "lease_model::search::a_lease_counted_from_the_reply_is_caught",
     ),
     lease(
         "AnswersWithoutQuorum",
-        "lease_search::a_leader_that_answers_without_a_quorum_is_caught",
+        "lease_model::search::a_leader_that_answers_without_a_quorum_is_caught",
     ),
     lease(
         "RoundBegunBeforeTheRequest",
-        "lease_search::a_round_begun_before_the_request_is_caught",
+        "lease_model::search::a_round_begun_before_the_request_is_caught",
     ),
     lease(
         "NewLeaderDoesNotWait",
-        "lease_search::a_new_leader_that_does_not_wait_is_caught",
+        "lease_model::search::a_new_leader_that_does_not_wait_is_caught",
     ),
     lease(
         "RestartedLeaderCountsFromZero",
-        "lease_search::a_restarted_leader_that_counts_from_zero_is_caught",
+        "lease_model::search::a_restarted_leader_that_counts_from_zero_is_caught",
     ),
     lease(
         "WaitWithoutDrift",
-        "lease_search::a_wait_without_drift_is_caught",
+        "lease_model::search::a_wait_without_drift_is_caught",
     ),
     lease(
         "GuardDependsOnTheDaemon",
-        "lease_search::a_guard_that_depends_on_the_daemon_is_caught",
+        "lease_model::search::a_guard_that_depends_on_the_daemon_is_caught",
     ),
     lease(
         "LeaseLengthNotInTheAnswer",
-        "lease_search::a_lease_length_that_is_not_in_the_answer_is_caught",
+        "lease_model::search::a_lease_length_that_is_not_in_the_answer_is_caught",
     ),
     lease(
         "ReadyForgetsALongerLease",
-        "lease_search::a_longer_lease_applied_only_after_the_restart_is_caught",
+        "lease_model::search::a_longer_lease_applied_only_after_the_restart_is_caught",
     ),
     lease(
         "ForgetsThePreviousLength",
-        "lease_search::a_new_leader_that_forgets_the_previous_length_is_caught",
+        "lease_model::search::a_new_leader_that_forgets_the_previous_length_is_caught",
     ),
     lease(
         "ReadyAfterARestart",
-        "lease_search::a_leader_that_is_ready_at_once_after_a_restart_is_caught",
+        "lease_model::search::a_leader_that_is_ready_at_once_after_a_restart_is_caught",
     ),
     lease(
         "PromotesWithoutARenewal",
-        "lease_search::a_promotion_without_a_renewal_is_caught",
+        "lease_model::search::a_promotion_without_a_renewal_is_caught",
     ),
     durability("OldRuleNotBlocked"),
     durability("NewRuleNotBlocked"),

@@ -17,7 +17,7 @@ use anyhow::{Context, Result, bail};
 use crate::run::{cargo, run, target_folder};
 use crate::{majors, root, targets};
 use list::{Component, ROWS, Row};
-use report::{Outcome, MutantResult};
+use report::{MutantResult, Outcome};
 
 /// Options of `cargo xtask mutants`.
 #[derive(clap::Args)]
@@ -82,7 +82,9 @@ fn build_programs() -> Result<()> {
     root::require()?;
     let mut build = cargo(&["test", "--no-run"]);
     build.args(FEATURE);
-    let program_rows = ROWS.iter().filter(|row| row.component == Component::Programs);
+    let program_rows = ROWS
+        .iter()
+        .filter(|row| row.component == Component::Programs);
     let mut test_targets: BTreeSet<String> =
         program_rows.map(|row| row.target.to_owned()).collect();
     for package in ["clusterctl", "cluster-backup"] {
@@ -98,9 +100,11 @@ fn try_one(row: &Row, seed: u64, logs: &Path) -> Result<MutantResult> {
     let log = row.log(logs);
     let begun = Instant::now();
     let (passed, text) = run_test(row, Some(seed), &log)?;
-    let found = text
-        .lines()
-        .find(|line| row.expected.split('|').any(|pattern| line.contains(pattern)));
+    let found = text.lines().find(|line| {
+        row.expected
+            .split('|')
+            .any(|pattern| line.contains(pattern))
+    });
     let outcome = match (row.component, passed, found) {
         (Component::Programs, true, _) | (_, false, None) => Outcome::Survived,
         (Component::Programs, false, Some(_)) => run_control(row, &log)?,
@@ -119,7 +123,11 @@ fn try_one(row: &Row, seed: u64, logs: &Path) -> Result<MutantResult> {
 /// Runs the test without the mutant, to confirm that the mutant caused the failure.
 fn run_control(row: &Row, log: &Path) -> Result<Outcome> {
     let (passed, _) = run_test(row, None, &log.with_extension("control.log"))?;
-    Ok(if passed { Outcome::Killed } else { Outcome::Unclear })
+    Ok(if passed {
+        Outcome::Killed
+    } else {
+        Outcome::Unclear
+    })
 }
 
 /// Runs the test, with the mutant enabled if `seed` is set. Returns whether it passed, and its
@@ -128,7 +136,9 @@ fn run_test(row: &Row, seed: Option<u64>, log: &PathBuf) -> Result<(bool, String
     let mut command = cargo(&["test"]);
     match row.component {
         Component::Programs => command.args(FEATURE),
-        Component::Schedules | Component::Lease | Component::Durability => command.arg("--workspace"),
+        Component::Schedules | Component::Lease | Component::Durability => {
+            command.arg("--workspace")
+        }
     };
     command.args([
         "--test",

@@ -15,10 +15,10 @@ use cluster_core::model::MemberName;
 pub use source::Source;
 pub use translate::{FOLDER, MemberSpec, Translated, normalize_name, translate};
 
-use cluster_core::model::address::Address;
+use cluster_core::model::cluster::address::Address;
 
-use crate::args::ImportPatroni;
-use crate::exit::{ExitKind, CliError};
+use crate::cli::ImportPatroni;
+use crate::exit::{CliError, ExitKind};
 use crate::output::Report;
 
 /// Default gRPC port of a member.
@@ -116,7 +116,12 @@ fn write(folder: &Path, translated: &Translated) -> Result<(), CliError> {
     for (name, secret) in &translated.secrets {
         write_file(folder, name, &format!("{secret}\n"), 0o600)?;
     }
-    write_file(folder, "not-carried-over.txt", &manual_steps(translated), 0o644)
+    write_file(
+        folder,
+        "not-carried-over.txt",
+        &manual_steps(translated),
+        0o644,
+    )
 }
 
 fn write_file(folder: &Path, name: &str, text: &str, mode: u32) -> Result<(), CliError> {

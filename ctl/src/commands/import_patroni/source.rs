@@ -32,10 +32,7 @@ impl Source {
                 entries.insert(text(&key).unwrap_or_default(), value);
             }
         }
-        Source {
-            path,
-            entries,
-        }
+        Source { path, entries }
     }
 
     /// Returns the dotted path of `key` within the document.

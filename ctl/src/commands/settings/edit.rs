@@ -7,10 +7,10 @@ use std::process::Command;
 use cluster_proto::v1;
 
 use super::Context;
-use crate::args::{ApplySettings, ChangeArgs};
-use crate::ask::requester;
-use crate::confirm;
-use crate::exit::{ExitKind, CliError};
+use crate::cli::{ApplySettings, ChangeArgs};
+use crate::commands::request::requester;
+use crate::exit::{CliError, ExitKind};
+use crate::output::confirm;
 
 /// Opens the settings in an editor until they are accepted or the operator cancels.
 ///
@@ -74,7 +74,8 @@ async fn replace(
     expected_revision: Option<u64>,
 ) -> Result<(), CliError> {
     let read = assignments(text);
-    let assignments = read.map_err(|problems| CliError::new(ExitKind::Refused, problems.join("\n")))?;
+    let assignments =
+        read.map_err(|problems| CliError::new(ExitKind::Refused, problems.join("\n")))?;
     let message = v1::ChangeSettingsRequest {
         assignments,
         by: requester(change.reason.as_deref()),

@@ -8,12 +8,12 @@ use std::fmt::Write as _;
 use cluster_proto::v1;
 
 use super::Context;
-use crate::args::{SetSettings, SettingsCommand};
-use crate::ask::requester;
-use crate::confirm;
-use crate::exit::{ExitKind, CliError};
+use crate::cli::{SetSettings, SettingsCommand};
+use crate::commands::request::requester;
+use crate::exit::{CliError, ExitKind};
+use crate::output::confirm;
+use crate::output::view::SettingsView;
 use crate::output::{Align, Paint, Report, table};
-use crate::view::SettingsView;
 
 /// Runs a `settings` subcommand.
 ///

@@ -6,11 +6,11 @@ use cluster_proto::v1;
 use serde::Serialize;
 
 use super::Context;
-use crate::args::{Diff, Rollback};
-use crate::ask::requester;
-use crate::exit::{ExitKind, CliError};
+use crate::cli::{Diff, Rollback};
+use crate::commands::request::requester;
+use crate::exit::{CliError, ExitKind};
 use crate::output::{Align, Paint, Report, table};
-use crate::time::format_timestamp;
+use crate::units::format_timestamp;
 
 #[derive(Clone, Debug, Serialize)]
 struct RevisionView {
@@ -72,7 +72,10 @@ pub fn diff(reply: &v1::SettingsReply, args: &Diff) -> Result<Report, CliError> 
         let mut retained = reply.revisions.iter();
         match retained.find(|entry| entry.revision == revision) {
             Some(found) => Ok(map(&found.rows)),
-            None => Err(CliError::new(ExitKind::Usage, missing_revision_message(reply, revision))),
+            None => Err(CliError::new(
+                ExitKind::Usage,
+                missing_revision_message(reply, revision),
+            )),
         }
     };
     let from = rows_of(args.from)?;

@@ -5,17 +5,23 @@
 //! on every timeline that was in use during the window, and every kept backup keeps the WAL it
 //! needs. If that cannot be established, nothing is deleted.
 
+pub mod prune;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use cluster_core::model::{Lsn, TimelineId};
 use serde::{Deserialize, Serialize};
 
-use crate::archive::{self, Archive};
-use crate::holds::{Lease, Pin};
-use crate::lineage::{self, Segment, SegmentSize, TimelineSpan};
-use crate::manifest::Manifest;
-use crate::names::{self, WalName};
-use crate::{chain, stream};
+use crate::format::lineage;
+use crate::format::lineage::{Segment, SegmentSize, TimelineSpan};
+use crate::format::names;
+use crate::format::names::WalName;
+use crate::storage::chain;
+use crate::storage::holds::{Lease, Pin};
+use crate::storage::manifest::Manifest;
+use crate::wal::archive;
+use crate::wal::archive::Archive;
+use crate::wal::partial;
 
 /// A backup without a manifest counts as aborted once no object has been added for this many
 /// milliseconds.
@@ -146,12 +152,15 @@ pub fn plan(inventory: &Inventory, policy: Policy, now_unix_ms: i64) -> Result<P
     plan.wal = names.filter(|name| !is_kept(name)).cloned().collect();
     plan.wal_kept -= plan.wal.len();
     let is_needed = |object: &&String| {
-        let segment = stream::segment_of(object);
+        let segment = partial::segment_of(object);
         segment.is_some_and(|segment| {
             is_kept(&segment) && !inventory.archive.objects.contains_key(&segment)
         })
     };
-    let pieces = inventory.partial_wal.iter().filter(|object| !is_needed(object));
+    let pieces = inventory
+        .partial_wal
+        .iter()
+        .filter(|object| !is_needed(object));
     plan.partial_wal = pieces.cloned().collect();
     Ok(plan)
 }
@@ -261,7 +270,9 @@ fn reasons<'a>(
 ) -> Result<BTreeMap<&'a String, Vec<KeepReason>>, Refused> {
     let mut keep: BTreeMap<&String, Vec<KeepReason>> = BTreeMap::new();
     let mut add = |id: &'a String, text: String, is_base| {
-        keep.entry(id).or_default().push(KeepReason { text, is_base });
+        keep.entry(id)
+            .or_default()
+            .push(KeepReason { text, is_base });
     };
     // A backup with a missing ancestor expires like any other, but does not count toward the
     // policy.
@@ -325,7 +336,9 @@ fn reasons<'a>(
     for (id, dependent) in needed.collect::<Vec<_>>() {
         let text = format!("{dependent} depends on it");
         let is_base = false;
-        keep.entry(id).or_default().push(KeepReason { text, is_base });
+        keep.entry(id)
+            .or_default()
+            .push(KeepReason { text, is_base });
     }
     Ok(keep)
 }
@@ -339,7 +352,8 @@ fn keys(inventory: &Inventory, plan: &Plan) -> Vec<String> {
         backups.partition(|backup| plan.backups.contains(&backup.id));
     let parts = |deleted: bool| {
         let parts = inventory.incomplete.iter();
-        let parts = parts.filter(move |incomplete| plan.aborted.contains(&incomplete.id) == deleted);
+        let parts =
+            parts.filter(move |incomplete| plan.aborted.contains(&incomplete.id) == deleted);
         parts.flat_map(|incomplete| &incomplete.objects)
     };
     let wal = inventory.archive.objects.values().flatten();
@@ -361,7 +375,8 @@ fn keys(inventory: &Inventory, plan: &Plan) -> Vec<String> {
 
 /// The IDs of incomplete backups that are no longer being written.
 fn aborted_backups(inventory: &Inventory, now: i64) -> Vec<String> {
-    let is_old = |parts: &&IncompleteBackup| now.saturating_sub(parts.newest_unix_ms) > ABORTED_AFTER_MS;
+    let is_old =
+        |parts: &&IncompleteBackup| now.saturating_sub(parts.newest_unix_ms) > ABORTED_AFTER_MS;
     let old = inventory.incomplete.iter().filter(is_old);
     old.map(|parts| parts.id.clone()).collect()
 }

@@ -1,7 +1,7 @@
 //! Tests retention on fixed inventories and on random cluster histories.
 
 use cluster_core::model::Epoch;
-use cluster_core::model::timeline::HistoryLine;
+use cluster_core::model::wal::timeline::HistoryLine;
 
 use super::*;
 use crate::Extent;
@@ -328,8 +328,9 @@ fn a_chain_stays_as_long_as_its_last_backup_does() {
     let chain = |ids: &[&str]| Extent::Since(ids.iter().map(|id| (*id).to_owned()).collect());
     cluster.inventory.backups[1].extent = chain(&["b001"]);
     cluster.inventory.backups[2].extent = chain(&["b001", "b002"]);
-    let plan =
-        |cluster: &SimulatedCluster| super::plan(&cluster.inventory, days(0, 1), cluster.now).expect("a plan");
+    let plan = |cluster: &SimulatedCluster| {
+        super::plan(&cluster.inventory, days(0, 1), cluster.now).expect("a plan")
+    };
     let kept = plan(&cluster);
     assert!(kept.backups.is_empty(), "{kept:?}");
     assert_eq!(kept.keep["b001"], ["b003 depends on it"]);

@@ -7,10 +7,10 @@ use std::path::Path;
 
 use super::DOCUMENT;
 use super::document::{Document, FORMAT, WITH_TABLESPACES};
+use super::framing::{FOOTER, footer, footer_hash};
 use super::pack::file_error;
-use super::stream::{FOOTER, footer, footer_hash};
 use crate::Error;
-use crate::streams::HashingReader;
+use crate::storage::pipeline::HashingReader;
 
 /// The size limit of `snapshot.json`.
 const LARGEST_DOCUMENT: u64 = 16 << 20;
@@ -79,7 +79,10 @@ fn verify_hash(path: &Path) -> Result<(), Error> {
     }
     match footer(&expected_hash).map_err(&read)? == end {
         true => Ok(()),
-        false => Err(damaged(path, "the footer (the last 2048 bytes) was modified")),
+        false => Err(damaged(
+            path,
+            "the footer (the last 2048 bytes) was modified",
+        )),
     }
 }
 
@@ -102,7 +105,8 @@ fn document(path: &Path) -> Result<Document, Error> {
         .take(LARGEST_DOCUMENT)
         .read_to_end(&mut text)
         .map_err(invalid_tar)?;
-    let parse_error = |reason: String| damaged(path, format!("could not parse {DOCUMENT}: {reason}"));
+    let parse_error =
+        |reason: String| damaged(path, format!("could not parse {DOCUMENT}: {reason}"));
     let found: Document =
         serde_json::from_slice(&text).map_err(|error| parse_error(error.to_string()))?;
     match found.format {

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use cluster_core::model::snapshot::{MemberPart, Origin};
+use cluster_core::model::backup::snapshot::{MemberPart, Origin};
 use cluster_core::model::{ClusterName, MemberName};
 use serde::{Deserialize, Serialize};
 
-use crate::tablespaces::TablespaceDirs;
+use crate::restore::tablespaces::TablespaceDirs;
 
 /// The format version of a snapshot without tablespaces.
 pub(super) const FORMAT: u32 = 1;

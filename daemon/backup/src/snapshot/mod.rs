@@ -16,13 +16,13 @@
 
 mod check;
 mod document;
+mod framing;
 mod pack;
 mod restore;
-mod stream;
 
 pub use check::check;
 pub use document::{Document, MemberEntry, SnapshotEntry};
-pub use pack::{SnapshotMetadata, Packed, pack};
+pub use pack::{Packed, SnapshotMetadata, pack};
 pub use restore::{Restore, Restored, restore};
 
 /// The first entry, which describes the others.

@@ -9,17 +9,19 @@ use std::fs::File;
 use std::io::{BufWriter, Read, Write};
 use std::path::{Path, PathBuf};
 
-use cluster_core::model::snapshot::{Origin, SnapshotId};
+use cluster_core::model::backup::snapshot::{Origin, SnapshotId};
 use cluster_core::model::{ClusterName, ClusterState, Lsn, MemberName, TimelineId};
 
 use super::document::{Document, FORMAT, MemberEntry, SnapshotEntry, WITH_TABLESPACES};
-use super::stream::{HashingWriter, footer, header, padding};
+use super::framing::{HashingWriter, footer, header, padding};
 use super::{DOCUMENT, SETTINGS, STATE};
-use crate::compress::FrameWriter;
-use crate::seal::EncryptingWriter;
-use crate::streams::HashingReader;
-use crate::tablespaces::{self, TablespaceDirs};
-use crate::{Error, Recipient, manifest};
+use crate::codec::compress::FrameWriter;
+use crate::codec::encrypt::EncryptingWriter;
+use crate::restore::tablespaces;
+use crate::restore::tablespaces::TablespaceDirs;
+use crate::storage::manifest;
+use crate::storage::pipeline::HashingReader;
+use crate::{Error, Recipient};
 
 /// The metadata of a snapshot.
 #[derive(Clone, Debug)]
@@ -57,7 +59,12 @@ pub struct Packed {
 ///
 /// # Errors
 /// Fails if a file does not belong to a base backup, or if the cluster has not been bootstrapped.
-pub fn pack(metadata: &SnapshotMetadata, dir: &Path, files: &[String], into: &Path) -> Result<Packed, Error> {
+pub fn pack(
+    metadata: &SnapshotMetadata,
+    dir: &Path,
+    files: &[String],
+    into: &Path,
+) -> Result<Packed, Error> {
     let (name, origin, database) = origin_of(metadata)?;
     const KNOWN: [&str; 3] = ["base.tar", "pg_wal.tar", "backup_manifest"];
     let is_known = |file: &str| KNOWN.contains(&file) || manifest::tablespace(file).is_some();
@@ -164,7 +171,10 @@ fn members(metadata: &SnapshotMetadata) -> BTreeMap<MemberName, MemberEntry> {
         let part = snapshot.parts.get(name).cloned();
         let (status, reason) = match part {
             Some(_) => ("completed", None),
-            None => ("missing", Some(cluster_core::model::snapshot::MEMBER_UNREACHABLE)),
+            None => (
+                "missing",
+                Some(cluster_core::model::backup::snapshot::MEMBER_UNREACHABLE),
+            ),
         };
         MemberEntry {
             status: status.to_owned(),
@@ -176,7 +186,10 @@ fn members(metadata: &SnapshotMetadata) -> BTreeMap<MemberName, MemberEntry> {
     asked.map(|name| (name.clone(), note(name))).collect()
 }
 
-pub(super) fn file_error(verb: &'static str, path: &Path) -> impl Fn(std::io::Error) -> Error + use<> {
+pub(super) fn file_error(
+    verb: &'static str,
+    path: &Path,
+) -> impl Fn(std::io::Error) -> Error + use<> {
     let path: PathBuf = path.to_owned();
     move |source| Error::File {
         verb,
@@ -195,7 +208,8 @@ fn encode_file(dir: &Path, name: &str, recipients: &[Recipient]) -> Result<Snaps
     let write_error = file_error("write", &to);
     let mut content = HashingReader::new(File::open(&from).map_err(file_error("read", &from))?);
     let file = BufWriter::new(File::create(&to).map_err(&write_error)?);
-    let encryptor = EncryptingWriter::begin_for(HashingWriter::new(file), recipients).map_err(&write_error)?;
+    let encryptor =
+        EncryptingWriter::begin_for(HashingWriter::new(file), recipients).map_err(&write_error)?;
     let mut encoder = FrameWriter::begin(encryptor).map_err(&write_error)?;
     copy(&mut content, &mut encoder, &from, &to)?;
     let encryptor = encoder.finish().map_err(&write_error)?;

@@ -11,16 +11,21 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use cluster_core::model::Settings;
-use cluster_core::model::snapshot::{RESTORED_NOTE, RestoredNote};
+use cluster_core::model::backup::snapshot::{RESTORED_NOTE, RestoredNote};
 
 use super::SETTINGS;
-use super::check::{damaged, check};
+use super::check::{check, damaged};
 use super::document::{Document, SnapshotEntry};
 use super::pack::file_error;
-use crate::keys::{self, Identities};
-use crate::streams::HashingReader;
-use crate::tablespaces::{self, TablespaceDirs};
-use crate::{Error, compress, manifest, room, seal};
+use crate::Error;
+use crate::codec::keys;
+use crate::codec::keys::Identities;
+use crate::codec::{compress, encrypt};
+use crate::local::disk_space;
+use crate::restore::tablespaces;
+use crate::restore::tablespaces::TablespaceDirs;
+use crate::storage::manifest;
+use crate::storage::pipeline::HashingReader;
 
 /// The parameters of a snapshot restore.
 #[derive(Clone, Debug)]
@@ -64,7 +69,7 @@ pub fn restore(request: &Restore<'_>, on_start: impl FnOnce(&Document)) -> Resul
     }
     // This also verifies the keys before anything is written.
     let settings = settings(request.file, &document, &identities)?;
-    crate::folders::remove_lost_and_found(request.into)?;
+    crate::local::dirs::remove_lost_and_found(request.into)?;
     on_start(&document);
     let folders = tablespace_dirs
         .values()
@@ -87,8 +92,8 @@ pub fn restore(request: &Restore<'_>, on_start: impl FnOnce(&Document)) -> Resul
 /// The destination of each tablespace.
 fn tablespace_destinations(document: &Document, map: &[(PathBuf, PathBuf)]) -> TablespaceDirs {
     let originals = document.tablespaces.iter();
-    let mapped =
-        originals.map(|(number, original)| (number.clone(), tablespaces::mapped_location(original, map)));
+    let mapped = originals
+        .map(|(number, original)| (number.clone(), tablespaces::mapped_location(original, map)));
     mapped.collect()
 }
 
@@ -105,7 +110,7 @@ fn problems(
     }
     match std::fs::read_dir(request.into) {
         Ok(mut entries) => {
-            if entries.any(|entry| crate::folders::is_content(&entry)) {
+            if entries.any(|entry| crate::local::dirs::is_content(&entry)) {
                 found.push(format!("{into} is not empty (move its content elsewhere)"));
             }
         }
@@ -131,7 +136,7 @@ fn problems(
         let dir = number.and_then(|number| tablespace_dirs.get(number));
         (dir.map_or(request.into, PathBuf::as_path), piece.bytes)
     });
-    found.extend(room::shortfalls(needs));
+    found.extend(disk_space::shortfalls(needs));
     found
 }
 
@@ -167,7 +172,7 @@ fn read_piece<T>(
             continue;
         }
         let stored: Box<dyn Read> = match piece.entry.ends_with(".age") {
-            true => seal::decrypt_with(entry, identities).map_err(&read)?,
+            true => encrypt::decrypt_with(entry, identities).map_err(&read)?,
             false => Box::new(entry),
         };
         let mut content = HashingReader::new(compress::decompress(stored).map_err(&read)?);
@@ -213,8 +218,8 @@ fn unpack_and_verify(
         origin: document.origin.clone(),
         settings,
     };
-    let text =
-        serde_json::to_vec_pretty(&note).map_err(|error| damaged(request.file, error.to_string()))?;
+    let text = serde_json::to_vec_pretty(&note)
+        .map_err(|error| damaged(request.file, error.to_string()))?;
     let write = |name: &str, text: &[u8]| {
         let path = into.join(name);
         std::fs::write(&path, text).map_err(file_error("write", &path))
@@ -234,7 +239,9 @@ fn unpack_and_verify(
             let mut archive = tar::Archive::new(content);
             archive.set_preserve_permissions(true);
             archive.set_overwrite(true);
-            archive.unpack(&dir).map_err(file_error("unpack into", &dir))
+            archive
+                .unpack(&dir)
+                .map_err(file_error("unpack into", &dir))
         })?;
     }
     let manifest = piece(request.file, document, "backup_manifest")?;
@@ -259,7 +266,9 @@ fn unpack_and_verify(
 
 fn remove(path: &Path) -> Result<(), Error> {
     match std::fs::remove_file(path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(file_error("remove", path)(error)),
+        Err(error) if error.kind() != io::ErrorKind::NotFound => {
+            Err(file_error("remove", path)(error))
+        }
         Ok(()) | Err(_) => Ok(()),
     }
 }

@@ -2,12 +2,13 @@
 
 use std::path::{Path, PathBuf};
 
-use cluster_core::model::snapshot::SnapshotId;
-use cluster_core::model::state::Identity;
+use cluster_core::model::backup::snapshot::SnapshotId;
+use cluster_core::model::cluster::state::Identity;
 use cluster_core::model::{ClusterId, ClusterState, Generation, Lsn, TimelineId};
 
-use super::{SnapshotMetadata, Restore, check, pack, restore};
-use crate::{Recipient, keys};
+use super::{Restore, SnapshotMetadata, check, pack, restore};
+use crate::Recipient;
+use crate::codec::keys;
 
 struct Fixture {
     temp_dir: tempfile::TempDir,
@@ -41,7 +42,7 @@ fn metadata(recipients: Vec<Recipient>) -> SnapshotMetadata {
 fn tar_of(files: &[(&str, &[u8])]) -> Vec<u8> {
     let mut builder = tar::Builder::new(Vec::new());
     for (name, content) in files {
-        let header = super::stream::header(name, content.len() as u64);
+        let header = super::framing::header(name, content.len() as u64);
         builder
             .append(&header.expect("a header"), *content)
             .expect("appended");
@@ -81,7 +82,7 @@ impl Fixture {
         assert_eq!(std::fs::read_dir(&spool).expect("listed").count(), 0);
         let bytes = std::fs::read(&file).expect("read");
         assert_eq!(packed.bytes, bytes.len() as u64);
-        assert_eq!(packed.sha256, crate::streams::hash(&bytes));
+        assert_eq!(packed.sha256, crate::storage::pipeline::hash(&bytes));
         Fixture {
             temp_dir,
             file,

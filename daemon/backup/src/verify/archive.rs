@@ -7,12 +7,15 @@ use std::io::Read;
 use tokio::time::Instant;
 
 use super::report::{Findings, Level, Measurements};
-use crate::archive::{Archive, SegmentHeader, error_chain};
-use crate::audit::{self, ContinuityQuery};
-use crate::lineage::SegmentSize;
-use crate::manifest::Manifest;
-use crate::names::WalName;
-use crate::{Error, Repository, names, streams};
+use crate::format::lineage::SegmentSize;
+use crate::format::names;
+use crate::format::names::WalName;
+use crate::storage::manifest::Manifest;
+use crate::storage::pipeline;
+use crate::wal::archive::{Archive, SegmentHeader, error_chain};
+use crate::wal::continuity;
+use crate::wal::continuity::ContinuityQuery;
+use crate::{Error, Repository};
 
 const CONCURRENCY: usize = 4;
 
@@ -57,7 +60,7 @@ async fn follow(
         archived: None,
         size,
     };
-    let found = audit::follow(&archive, query);
+    let found = continuity::follow(&archive, query);
     findings.problems.extend(found.problems);
     measured.segment_bytes = Some(size.bytes());
     measured.timeline = Some(found.timeline);
@@ -104,8 +107,8 @@ async fn read(
     object: &str,
 ) -> Result<Result<u64, String>, Error> {
     let expected_hash = names::hash_of(object).unwrap_or_default().to_owned();
-    let failed = streams::stream_error("read", object);
-    let read = streams::read_object(repository, object, Some(&expected_hash), move |content| {
+    let failed = pipeline::stream_error("read", object);
+    let read = pipeline::read_object(repository, object, Some(&expected_hash), move |content| {
         let mut head = Vec::new();
         let limit = SegmentHeader::BYTES as u64;
         let head_bytes = content.take(limit).read_to_end(&mut head);

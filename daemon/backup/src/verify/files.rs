@@ -8,10 +8,12 @@ use tokio::time::Instant;
 
 use super::postgres_manifest::{self, PostgresManifest};
 use super::report::{Findings, Level};
-use crate::archive::error_chain;
-use crate::chain::missing_ancestor;
-use crate::manifest::{self, Manifest, StoredFile};
-use crate::{Error, Repository, blocks, streams};
+use crate::storage::chain::missing_ancestor;
+use crate::storage::manifest;
+use crate::storage::manifest::{Manifest, StoredFile};
+use crate::storage::pipeline;
+use crate::wal::archive::error_chain;
+use crate::{Error, Repository, blocks};
 
 /// The result of the `files` level.
 #[derive(Debug)]
@@ -163,8 +165,8 @@ async fn read_tar(
         Some(tablespace) => format!("pg_tblspc/{tablespace}/"),
     };
     let (name, has_files) = (object.to_owned(), file.name != blocks::BLOCKS);
-    let read = streams::read_file(repository, backup, file, move |content| {
-        let mut counted = streams::HashingReader::new(content);
+    let read = pipeline::read_file(repository, backup, file, move |content| {
+        let mut counted = pipeline::HashingReader::new(content);
         let mut files = BTreeMap::new();
         let unpacked = if has_files {
             entries(&mut counted, &folder, &mut files)
@@ -173,7 +175,7 @@ async fn read_tar(
         };
         // Drain the rest, so that the hash covers the whole file.
         let rest = std::io::copy(&mut counted, &mut std::io::sink());
-        rest.map_err(streams::stream_error("read", &name))?;
+        rest.map_err(pipeline::stream_error("read", &name))?;
         Ok(Unpacked {
             files,
             problem: unpacked.err().map(|error| error.to_string()),
@@ -207,11 +209,11 @@ async fn read_manifest(
 ) -> Result<(Unpacked, Option<PostgresManifest>), Error> {
     let is_postgres_manifest = file.name == "backup_manifest";
     let (name, of) = (object.to_owned(), backup.clone());
-    let read = streams::read_file(repository, backup, file, move |content| {
+    let read = pipeline::read_file(repository, backup, file, move |content| {
         let mut text = Vec::new();
         content
             .read_to_end(&mut text)
-            .map_err(streams::stream_error("read", &name))?;
+            .map_err(pipeline::stream_error("read", &name))?;
         let listed = is_postgres_manifest.then(|| postgres_manifest::read(&text, &of));
         let read = Unpacked {
             files: BTreeMap::new(),

@@ -5,16 +5,18 @@
 
 pub mod archive;
 pub mod files;
-pub mod kept;
 mod postgres_manifest;
 pub mod report;
+pub mod stored_reports;
 
 pub use report::{Findings, Level, Measurements, Outcome, Report, Verdict};
 
-use crate::archive::error_chain;
-use crate::manifest::{self, Manifest};
+use crate::format::names;
 use crate::restore::Target;
-use crate::{Error, Repository, names};
+use crate::storage::manifest;
+use crate::storage::manifest::Manifest;
+use crate::wal::archive::error_chain;
+use crate::{Error, Repository};
 
 /// Chooses the named backup, or the one that a restore would use. An unreadable manifest is
 /// returned as a problem, not as an error.

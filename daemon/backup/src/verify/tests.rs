@@ -5,8 +5,9 @@ use std::path::{Path, PathBuf};
 use cluster_core::model::{Epoch, Lsn, TimelineId};
 
 use super::*;
-use crate::names::WalName;
-use crate::{Extent, manifest, streams, wal};
+use crate::format::names::WalName;
+use crate::storage::{manifest, pipeline};
+use crate::{Extent, wal};
 
 const DATABASE: u64 = 7;
 const MIB: u64 = 1 << 20;
@@ -47,7 +48,7 @@ fn postgres_manifest() -> String {
         { \"Path\": \"base/1/1\", \"Size\": 4, \"Last-Modified\": \"x\" }\n],\n\
         \"WAL-Ranges\": [\n\
         { \"Timeline\": 1, \"Start-LSN\": \"0/300028\", \"End-LSN\": \"0/300100\" }\n],\n";
-    let hash = streams::hash(body.as_bytes());
+    let hash = pipeline::hash(body.as_bytes());
     format!("{body}\"Manifest-Checksum\": \"{hash}\"}}\n")
 }
 
@@ -109,9 +110,11 @@ impl Fixture {
             .await
             .expect("listed");
         if let Some(backup) = chosen {
-            let files_result = files::verify_files(&self.repository, &backup).await;
+            let files_result = super::files::verify_files(&self.repository, &backup).await;
             let mut measured = Measurements::default();
-            let found = archive::verify_archive(&self.repository, &backup, None, &mut measured).await;
+            let found =
+                super::archive::verify_archive(&self.repository, &backup, None, &mut measured)
+                    .await;
             problems.extend(files_result.findings.problems);
             problems.extend(found.problems);
         }
@@ -146,7 +149,9 @@ async fn what_is_whole_has_no_problem() {
     let fixture = Fixture::new().await;
     assert_eq!(fixture.problems().await, "");
     let mut measured = Measurements::default();
-    let found = archive::verify_archive(&fixture.repository, &fixture.backup, None, &mut measured).await;
+    let found =
+        super::archive::verify_archive(&fixture.repository, &fixture.backup, None, &mut measured)
+            .await;
     println!("{found:?}");
     assert_eq!(measured.first, Some(fixture.backup.end));
     assert_eq!(measured.last, Some(Lsn(7 * MIB)));
@@ -160,7 +165,7 @@ async fn what_is_whole_has_no_problem() {
 }
 
 fn pack(content: &[u8]) -> Vec<u8> {
-    streams::pack(content, None).expect("compresses")
+    pipeline::pack(content, None).expect("compresses")
 }
 
 fn other_tar(fixture: &Fixture) -> Vec<u8> {
@@ -306,7 +311,7 @@ fn a_backup_manifest_that_was_changed_before_it_was_stored_is_seen() {
         files: Vec::new(),
     };
     let good = postgres_manifest();
-    let read = |text: &str| postgres_manifest::read(text.as_bytes(), &backup).problems;
+    let read = |text: &str| super::postgres_manifest::read(text.as_bytes(), &backup).problems;
     assert!(read(&good).is_empty());
     assert!(read(&good.replace("\"Size\": 4", "\"Size\": 5"))[0].contains("own checksum"));
     assert!(read("{}")[0].contains("could not parse"));
@@ -316,7 +321,7 @@ fn a_backup_manifest_that_was_changed_before_it_was_stored_is_seen() {
 async fn a_result_is_kept_once_and_listed() {
     let fixture = Fixture::new().await;
     let mut report = Report {
-        format: report::FORMAT,
+        format: super::report::FORMAT,
         id: "x".to_owned(),
         database: DATABASE,
         backup: Some(fixture.backup.id.clone()),
@@ -333,16 +338,22 @@ async fn a_result_is_kept_once_and_listed() {
         problems: Vec::new(),
         levels: Vec::new(),
     };
-    let name = kept::store(&fixture.repository, &report)
+    let name = super::stored_reports::store(&fixture.repository, &report)
         .await
         .expect("kept");
     assert_eq!(name, "7/verification/19700101T000005Z-x.json");
-    assert!(kept::store(&fixture.repository, &report).await.is_err());
+    assert!(
+        super::stored_reports::store(&fixture.repository, &report)
+            .await
+            .is_err()
+    );
     report.began_unix_ms = 4000;
-    kept::store(&fixture.repository, &report)
+    super::stored_reports::store(&fixture.repository, &report)
         .await
         .expect("kept");
-    let listed = kept::list(&fixture.repository).await.expect("listed");
+    let listed = super::stored_reports::list(&fixture.repository)
+        .await
+        .expect("listed");
     assert_eq!(listed.len(), 2);
     assert_eq!(listed[0].began_unix_ms, 4000);
 }

@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-use cluster_backup::names::WalName;
-use cluster_backup::{Put, stream, wal};
+use cluster_backup::format::names::WalName;
+use cluster_backup::wal::partial;
+use cluster_backup::{Put, wal};
 use cluster_core::model::Epoch;
 use tokio::time::Instant;
 
@@ -87,7 +88,7 @@ async fn who_may_only_put_streams_and_recovery_reads_the_pieces_where_the_archiv
     for (from, to) in [(0, 100_000), (100_000, 700_000)] {
         let piece = whole[from..to].to_vec();
         let position = (&segment(3), from as u64);
-        let pushed = stream::push(&archiver, DATABASE, Epoch(1), position, piece).await;
+        let pushed = partial::push(&archiver, DATABASE, Epoch(1), position, piece).await;
         pushed.expect("put");
     }
     let (succeeded, output) = fixture.ask(&segment(3), true);

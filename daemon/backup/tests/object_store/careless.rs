@@ -4,7 +4,7 @@
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 
-use cluster_backup::check;
+use cluster_backup::storage::probe;
 
 use crate::server::Server;
 use crate::{open, with_credentials};
@@ -49,14 +49,14 @@ async fn a_store_that_replaces_what_is_there_is_found_out() {
     let server = Server::start();
     let credentials = folder.path().join("credentials");
     server.credentials("any", "hush", "", &credentials);
-    let good = check::check(&open(with_credentials(&credentials)), "good").await;
+    let good = probe::check(&open(with_credentials(&credentials)), "good").await;
     assert!(good.expect("tried").is_writable());
 
     let careless = without_conditions(server.address());
     let text = std::fs::read_to_string(&credentials).expect("read");
     let text = text.replace(&server.address().to_string(), &careless.to_string());
     std::fs::write(&credentials, text).expect("written");
-    let found = check::check(&open(with_credentials(&credentials)), "careless").await;
+    let found = probe::check(&open(with_credentials(&credentials)), "careless").await;
     let found = found.expect("tried");
     assert!(found.is_overwritten && !found.is_writable(), "{found:?}");
 }

@@ -4,7 +4,8 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::{Arc, Mutex};
 
-use cluster_backup::{Put, Repository, manifest};
+use cluster_backup::storage::manifest;
+use cluster_backup::{Put, Repository};
 
 use crate::server::Server;
 use crate::{noise, open, with_credentials};

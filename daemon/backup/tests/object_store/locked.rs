@@ -1,7 +1,8 @@
 //! Tests a bucket with object lock: archiving, backups and pruning work, and deleted objects can be
 //! recovered.
 
-use cluster_backup::{Put, Repository, check, wal};
+use cluster_backup::storage::probe;
+use cluster_backup::{Put, Repository, wal};
 
 use crate::server::Server;
 use crate::{back_up, noise, push, segment, with_credentials};
@@ -27,7 +28,7 @@ async fn what_is_deleted_under_object_lock_comes_back() {
     server.credentials("any", "hush", more, &credentials);
     let url = format!("s3://{BUCKET}/prefix");
     let repository = Repository::open_with(&url, with_credentials(&credentials)).expect("opens");
-    let tried = check::check(&repository, "1").await.expect("tried");
+    let tried = probe::check(&repository, "1").await.expect("tried");
     assert!(tried.is_writable(), "{tried:?}");
 
     let file = path("segment");

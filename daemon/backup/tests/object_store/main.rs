@@ -10,11 +10,11 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use cluster_backup::names::WalName;
-use cluster_backup::restore::{self, Target, RestoreRequest};
-use cluster_backup::{
-    Error, Extent, Manifest, Options, Put, Repository, check, keys, manifest, wal,
-};
+use cluster_backup::codec::keys;
+use cluster_backup::format::names::WalName;
+use cluster_backup::restore::{self, RestoreRequest, Target};
+use cluster_backup::storage::{manifest, probe};
+use cluster_backup::{Error, Extent, Manifest, Options, Put, Repository, wal};
 use cluster_core::model::{Epoch, Lsn, TimelineId};
 use tokio::time::Instant;
 
@@ -90,7 +90,13 @@ async fn back_up(repository: &Repository, folder: &Path) -> Result<Manifest, Err
         archive.into_inner().expect("whole"),
     )
     .expect("written");
-    manifest::store(repository, sample_manifest(), folder, &["base.tar".to_owned()]).await
+    manifest::store(
+        repository,
+        sample_manifest(),
+        folder,
+        &["base.tar".to_owned()],
+    )
+    .await
 }
 
 fn sample_manifest() -> Manifest {
@@ -186,13 +192,16 @@ async fn who_may_only_put_archives_and_backs_up_and_who_may_read_restores() {
     std::fs::write(&file, noise(1 << 20)).expect("written");
     let archiver = fixture.archiver();
     assert_eq!(push(&archiver, 1, &file).await.expect("put"), Put::Stored);
-    assert_eq!(push(&archiver, 1, &file).await.expect("put"), Put::AlreadyExists);
+    assert_eq!(
+        push(&archiver, 1, &file).await.expect("put"),
+        Put::AlreadyExists
+    );
     let backup = back_up(&archiver, fixture.folder.path())
         .await
         .expect("put");
     assert_eq!(backup.files.len(), 1);
 
-    let tried = check::check(&archiver, "1").await.expect("tried");
+    let tried = probe::check(&archiver, "1").await.expect("tried");
     assert!(tried.is_writable(), "{tried:?}");
     let may_not = tried
         .steps
@@ -226,7 +235,7 @@ async fn who_may_only_put_archives_and_backs_up_and_who_may_read_restores() {
         into: &into,
         timeline: None,
         bin_dir: None,
-        tablespace_layout: cluster_backup::tablespaces::TablespaceLayout::Standalone,
+        tablespace_layout: cluster_backup::restore::tablespaces::TablespaceLayout::Standalone,
     };
     let plan = restore::plan(&restorer, asked).await;
     let performed = restore::perform(&restorer, &plan.expect("a plan")).await;

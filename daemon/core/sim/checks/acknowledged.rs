@@ -11,9 +11,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use cluster_core::change::Command;
-use cluster_core::model::restore::LineageRoot;
+use cluster_core::model::backup::restore::LineageRoot;
 use cluster_core::model::{
-    ClusterState, Epoch, Incarnation, Lsn, MemberName, RestoreStage, SyncQuorum, SyncQuorumId, TimelineId,
+    ClusterState, Epoch, Incarnation, Lsn, MemberName, RestoreStage, SyncQuorum, SyncQuorumId,
+    TimelineId,
 };
 
 use crate::world::World;
@@ -30,7 +31,9 @@ impl World {
         match &restore.stage {
             RestoreStage::Turned { copy, .. } => {
                 let acknowledged = std::mem::take(&mut self.history.acknowledged);
-                self.history.acknowledged_before.push((trunk.after, acknowledged));
+                self.history
+                    .acknowledged_before
+                    .push((trunk.after, acknowledged));
                 let position = (copy.timeline, copy.end);
                 self.history.acknowledged.insert(trunk.after, position);
             }
@@ -57,7 +60,11 @@ impl World {
             known.1 = known.1.max(upto);
             return;
         }
-        let known = self.history.acknowledged.entry(epoch).or_insert((timeline, upto));
+        let known = self
+            .history
+            .acknowledged
+            .entry(epoch)
+            .or_insert((timeline, upto));
         let has_grown = upto > known.1;
         known.1 = known.1.max(upto);
         if has_grown {
@@ -100,7 +107,10 @@ impl World {
         let Some(data) = &host.postgres.data else {
             return;
         };
-        let index = data.history.iter().position(|(known, _)| *known == timeline);
+        let index = data
+            .history
+            .iter()
+            .position(|(known, _)| *known == timeline);
         let left = index.map(|index| data.history.get(index + 1).map_or(data.end, |next| next.1));
         if left.is_none_or(|left| left < upto) {
             let text = format!(
@@ -131,7 +141,10 @@ impl World {
             let Some(data) = host.postgres.data.as_ref().filter(|_| is_same) else {
                 continue;
             };
-            let has_timeline = data.history.iter().any(|(known, _)| Some(*known) == timeline);
+            let has_timeline = data
+                .history
+                .iter()
+                .any(|(known, _)| Some(*known) == timeline);
             if !has_timeline || data.end < at {
                 let text = format!(
                     "S8: {name} is counted for {at} in epoch {epoch} but its WAL ends at {} \
@@ -148,7 +161,13 @@ impl World {
         let Some(commits) = &self.nodes[node].postgres.commits else {
             return;
         };
-        let required = |rule: &SyncQuorum| self.history.k_min.get(&rule.id).copied().unwrap_or_default();
+        let required = |rule: &SyncQuorum| {
+            self.history
+                .k_min
+                .get(&rule.id)
+                .copied()
+                .unwrap_or_default()
+        };
         let required = commits
             .evaluated
             .iter()

@@ -9,9 +9,9 @@
 use cluster_core::change::Command;
 use cluster_core::model::{Epoch, MemberKind, RequestKind, RestoreStage};
 
-use crate::network::SECOND;
-use crate::postgres::Process;
 use crate::world::World;
+use crate::world::network::SECOND;
+use crate::world::postgres::Process;
 
 /// Recovery deadline after the last fault. It covers one unresponsive server (10 s) or one request
 /// step (30 s), elections, one failover and one clone.
@@ -134,13 +134,17 @@ impl World {
         if is_open || waits != "no-candidate" && !(is_undone && waits == "missing-members") {
             return;
         }
-        let best = self.nodes[leader].leader_state.reports.values().filter_map(|seen| {
-            let seal = seen.report.seal.as_ref()?;
-            Some((
-                state.ledger.position(seal.timeline, seal.end)?,
-                seal.member.clone(),
-            ))
-        });
+        let best = self.nodes[leader]
+            .leader_state
+            .reports
+            .values()
+            .filter_map(|seen| {
+                let seal = seen.report.seal.as_ref()?;
+                Some((
+                    state.ledger.position(seal.timeline, seal.end)?,
+                    seal.member.clone(),
+                ))
+            });
         let Some((_, to)) = best.max() else { return };
         self.coverage.count("world", "operator accepted a loss");
         let id = self.new_request();

@@ -2,16 +2,16 @@
 //! safety, `L` for liveness), which the module that checks it explains.
 
 pub mod acknowledged;
+pub mod failover;
 pub mod liveness;
 pub mod one_primary;
 pub mod requests;
 pub mod seals;
 pub mod starts;
-pub mod take_over;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cluster_core::model::lease::LeaderVote;
+use cluster_core::model::cluster::lease::LeaderVote;
 use cluster_core::model::{Epoch, Incarnation, Lsn, RequestId, SyncQuorumId, TimelineId};
 
 /// Where each epoch's acknowledged WAL ends.

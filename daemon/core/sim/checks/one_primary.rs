@@ -23,12 +23,7 @@ impl World {
             }
             open += u32::from(process.is_open);
             if self.holder != Some(node) && !self.kind.jumps {
-                let holder = self
-                    .log
-                    .newest()
-                    .reign
-                    .as_ref()
-                    .map(|reign| &reign.holder);
+                let holder = self.log.newest().reign.as_ref().map(|reign| &reign.holder);
                 let text = format!(
                     "S3: {} is out of recovery, but the epoch holder is {holder:?}",
                     host.name

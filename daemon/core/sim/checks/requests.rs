@@ -1,9 +1,9 @@
 //! S15: a paused cluster changes its primary only on request.
 
 use cluster_core::change::Command;
-use cluster_core::decide::pause::resumable_primary;
+use cluster_core::decide::member::pause::resumable_primary;
 use cluster_core::decide::{RuleVerdict, Verdict};
-use cluster_core::model::request::Step;
+use cluster_core::model::operations::request::Step;
 use cluster_core::model::{ClusterState, RequestKind};
 
 use crate::world::World;

@@ -2,9 +2,9 @@
 //! receives no more WAL of earlier epochs.
 
 use cluster_core::model::Epoch;
-use cluster_core::model::member::SealReport;
+use cluster_core::model::cluster::member::SealReport;
 
-use crate::mistakes::Mutant;
+use crate::faults::mutant::Mutant;
 use crate::world::World;
 
 impl World {

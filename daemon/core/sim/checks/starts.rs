@@ -7,8 +7,8 @@
 use cluster_core::model::settings::Mode;
 use cluster_core::model::{Epoch, TimelineId};
 
-use crate::postgres::Process;
 use crate::world::World;
+use crate::world::postgres::Process;
 
 impl World {
     /// Runs before PostgreSQL starts.

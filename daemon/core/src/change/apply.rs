@@ -2,18 +2,18 @@
 //!
 //! [`apply`] uses no clock and no randomness, and a rejected command changes nothing.
 
-use crate::model::ledger::LedgerEntry;
-use crate::model::request::Step;
-use crate::model::state::{HISTORY_KEPT, HistoryEntry, Pause, REQUESTS_KEPT};
+use crate::model::cluster::state::{HISTORY_KEPT, HistoryEntry, Pause, REQUESTS_KEPT};
+use crate::model::operations::request::Step;
+use crate::model::wal::ledger::LedgerEntry;
 use crate::model::{
-    Addresses, ClusterState, Epoch, Incarnation, Lsn, Member, MemberKind, MemberName, Phase, EpochState,
-    Request, RequestId, RequestKind, RequestOutcome, Tags, TimelineId,
+    Addresses, ClusterState, Epoch, EpochState, Incarnation, Lsn, Member, MemberKind, MemberName,
+    Phase, Request, RequestId, RequestKind, RequestOutcome, Tags, TimelineId,
 };
 
-use super::command::{Command, InitialMember, Grant, Rejected, StampedCommand};
-use super::{
-    backup, bypass, catalogue, integrity, maintenance, members, missing, restore, rules, schedule,
-    settings, snapshot, standby_cluster,
+use super::command::{Command, Grant, InitialMember, Rejected, StampedCommand};
+use super::handlers::{
+    backup, catalog, integrity, maintenance, members, missing_members, restore, schedule, settings,
+    snapshot, standby_cluster, sync_bypass, sync_quorum,
 };
 
 /// The effect of an applied command.
@@ -30,7 +30,11 @@ pub enum Applied {
 /// # Errors
 ///
 /// The command is [`Rejected`], and the state is unchanged.
-pub fn apply(state: &mut ClusterState, index: u64, stamp: &StampedCommand) -> Result<Applied, Rejected> {
+pub fn apply(
+    state: &mut ClusterState,
+    index: u64,
+    stamp: &StampedCommand,
+) -> Result<Applied, Rejected> {
     let at = EntryContext {
         index,
         unix_ms: stamp.at_unix_ms,
@@ -72,7 +76,7 @@ pub fn apply(state: &mut ClusterState, index: u64, stamp: &StampedCommand) -> Re
             timeline,
         } => initialized(state, at, member, *system_identifier, *timeline),
         Command::Grant(grant) => apply_grant(state, at, grant),
-        Command::FastForward(payload) => rules::fast_forward(state, at, payload),
+        Command::FastForward(payload) => sync_quorum::fast_forward(state, at, payload),
         Command::Revoke { epoch, reason } => revoke(state, at, *epoch, reason),
         Command::Release { epoch, member, why } => release(state, at, *epoch, member, why),
         Command::Promoted {
@@ -80,15 +84,15 @@ pub fn apply(state: &mut ClusterState, index: u64, stamp: &StampedCommand) -> Re
             member,
             fork,
         } => promoted(state, at, *epoch, member, *fork),
-        Command::Propose { rule } => rules::propose(state, at, rule),
+        Command::Propose { rule } => sync_quorum::propose(state, at, rule),
         Command::Activate {
             epoch,
             rule,
             at: position,
             by,
-        } => rules::activate(state, at, *epoch, *rule, *position, by),
-        Command::Withdraw { epoch, rule } => rules::withdraw(state, at, *epoch, *rule),
-        Command::SetDurability(payload) => rules::set_durability(state, at, payload),
+        } => sync_quorum::activate(state, at, *epoch, *rule, *position, by),
+        Command::Withdraw { epoch, rule } => sync_quorum::withdraw(state, at, *epoch, *rule),
+        Command::SetDurability(payload) => sync_quorum::set_durability(state, at, payload),
         Command::ChangeSettings {
             change,
             expected,
@@ -156,10 +160,14 @@ pub fn apply(state: &mut ClusterState, index: u64, stamp: &StampedCommand) -> Re
             member,
             outcome,
         } => backup::end(state, at, *run, member, outcome),
-        Command::TellBackups { stored, gone } => Ok(catalogue::update(state, stored, gone)),
-        Command::TellBypass(report) => bypass::record(state, at, report),
-        Command::TellMissing(report, at_risk) => missing::record(state, at, report, at_risk),
-        Command::LeadStandbys { member, why } => standby_cluster::set_leader(state, at, member, why),
+        Command::TellBackups { stored, gone } => Ok(catalog::update(state, stored, gone)),
+        Command::TellBypass(report) => sync_bypass::record(state, at, report),
+        Command::TellMissing(report, at_risk) => {
+            missing_members::record(state, at, report, at_risk)
+        }
+        Command::LeadStandbys { member, why } => {
+            standby_cluster::set_leader(state, at, member, why)
+        }
         Command::BeginOn { timeline } => standby_cluster::reset_ledger(state, at, *timeline),
         Command::Restored {
             member,
@@ -258,7 +266,11 @@ fn describe(
     Ok(changed(*member != before))
 }
 
-fn initialize(state: &mut ClusterState, at: EntryContext, name: &MemberName) -> Result<Applied, Rejected> {
+fn initialize(
+    state: &mut ClusterState,
+    at: EntryContext,
+    name: &MemberName,
+) -> Result<Applied, Rejected> {
     if state.system_identifier.is_some() {
         return Err(Rejected::WrongMoment(
             "the cluster is already initialized".to_owned(),
@@ -324,7 +336,11 @@ fn phase_name(phase: Phase) -> String {
 
 /// Starts a new epoch, provided that the epoch, phase, incarnation and live sync quorums are
 /// unchanged since the leader decided (compare-and-set).
-fn apply_grant(state: &mut ClusterState, at: EntryContext, grant: &Grant) -> Result<Applied, Rejected> {
+fn apply_grant(
+    state: &mut ClusterState,
+    at: EntryContext,
+    grant: &Grant,
+) -> Result<Applied, Rejected> {
     let expected = state.epoch().next();
     if grant.epoch != expected {
         return Err(Rejected::WrongEpoch {
@@ -365,7 +381,7 @@ fn apply_grant(state: &mut ClusterState, at: EntryContext, grant: &Grant) -> Res
         return Err(Rejected::TimelineUsed(grant.timeline));
     }
     standby_cluster::check_own_primary(state)?;
-    rules::check_grant(state, grant)?;
+    sync_quorum::check_grant(state, grant)?;
     state.standby_leader = None;
     state.missing_told = None;
     state.last_rule = grant.first_rule.id;
@@ -408,7 +424,10 @@ fn apply_grant(state: &mut ClusterState, at: EntryContext, grant: &Grant) -> Res
 }
 
 /// The latest epoch's state, provided that it is `epoch`.
-pub(super) fn epoch_state_mut(state: &mut ClusterState, epoch: Epoch) -> Result<&mut EpochState, Rejected> {
+pub(super) fn epoch_state_mut(
+    state: &mut ClusterState,
+    epoch: Epoch,
+) -> Result<&mut EpochState, Rejected> {
     let current = state.epoch();
     match &mut state.reign {
         Some(epoch_state) if epoch_state.epoch == epoch => Ok(epoch_state),

@@ -4,21 +4,21 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::model::backup_run::{BackupOutcome, RunKind};
-use crate::model::bypass::SyncBypass;
-use crate::model::catalogue::CataloguedBackup;
-use crate::model::lease::Preset;
-use crate::model::member::{Addresses, SealReport, Tags};
-use crate::model::missing::MissingMembers;
-use crate::model::request::{RequestKind, RequestOutcome, Step};
-use crate::model::restore::{RestoreSpec, RestoredCopy};
-use crate::model::schedule::{DueTime, ScheduleSlot, ScheduledAction};
+use crate::model::backup::catalog::CataloguedBackup;
+use crate::model::backup::restore::{RestoreSpec, RestoredCopy};
+use crate::model::backup::run::{BackupOutcome, RunKind};
+use crate::model::backup::snapshot::{MemberPart, Origin, SnapshotFile};
+use crate::model::cluster::lease::Preset;
+use crate::model::cluster::member::{Addresses, SealReport, Tags};
+use crate::model::cluster::missing_members::MissingMembers;
+use crate::model::cluster::state::{FastForward, Identity};
+use crate::model::operations::request::{RequestKind, RequestOutcome, Step};
+use crate::model::operations::schedule::{DueTime, ScheduleSlot, ScheduledAction};
+use crate::model::replication::sync_bypass::SyncBypass;
 use crate::model::settings::Durability;
-use crate::model::snapshot::{MemberPart, Origin, SnapshotFile};
-use crate::model::state::{FastForward, Identity};
 use crate::model::{
-    Epoch, Incarnation, Lsn, MemberKind, MemberName, NodeId, RequestId, SyncQuorum, SyncQuorumId, Settings,
-    SettingsChange, SnapshotId, TimelineId,
+    Epoch, Incarnation, Lsn, MemberKind, MemberName, NodeId, RequestId, Settings, SettingsChange,
+    SnapshotId, SyncQuorum, SyncQuorumId, TimelineId,
 };
 
 /// A command with its format version and the proposer's wall-clock time. The time is only displayed

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::model::view::ReceivedReport;
+use crate::model::cluster::view::ReceivedReport;
 use crate::model::{ClusterState, MemberName, RecoverySetting, SettingsChange};
 
 use super::command::{Command, Rejected};

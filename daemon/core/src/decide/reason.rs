@@ -931,7 +931,11 @@ impl Reason {
             | Reason::MissingMembers(members) => join_names(members),
             Reason::StandbyLeaves(leaving) | Reason::Degrade(leaving) => join_with_causes(leaving),
             Reason::StandbySwapped(joining, leaving) => {
-                format!("adding {}; removing {}", join_names(joining), join_with_causes(leaving))
+                format!(
+                    "adding {}; removing {}",
+                    join_names(joining),
+                    join_with_causes(leaving)
+                )
             }
             Reason::ConfirmationsChange(from, to) => format!("from {from} to {to}"),
             Reason::BeginsOn(timeline) => format!("timeline {timeline}"),

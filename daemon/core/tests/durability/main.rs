@@ -10,7 +10,7 @@
 )]
 
 mod search;
-mod truths;
+mod states;
 mod world;
 
 use std::time::Duration;

@@ -7,12 +7,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_core::model::Lsn;
-use cluster_core::model::ledger::Relation;
-use cluster_core::model::rule::has_flushed;
+use cluster_core::model::replication::sync_quorum::has_flushed;
+use cluster_core::model::wal::ledger::Relation;
 use stateright::{Checker, HasDiscoveries, Model, Property};
 
-use crate::truths::{Change, StateSummary, StateCache, timeline};
-use crate::world::{Quorum, MAX_MEMBERS, Member, World, Wrong};
+use crate::states::{Change, StateCache, StateSummary, timeline};
+use crate::world::{MAX_MEMBERS, Member, Quorum, World, Wrong};
 
 /// The bounds of a search.
 #[derive(Clone, Copy, Debug)]
@@ -140,7 +140,13 @@ impl Search {
         quorums
     }
 
-    fn standby_steps(&self, world: &World, cluster: &StateSummary, at: usize, steps: &mut Vec<Step>) {
+    fn standby_steps(
+        &self,
+        world: &World,
+        cluster: &StateSummary,
+        at: usize,
+        steps: &mut Vec<Step>,
+    ) {
         let node = &world.members[at];
         let others = (0..self.bounds.members).filter(|other| *other != at);
         for to in others.clone() {
@@ -149,7 +155,10 @@ impl Search {
             };
             let is_new = node.follows != Some((to as u8, epoch));
             let has_fork = cluster.epoch_entry(epoch).is_some_and(|reign| reign.4);
-            if is_new && node.promise <= epoch && has_fork && self.is_in_history(cluster, node, epoch)
+            if is_new
+                && node.promise <= epoch
+                && has_fork
+                && self.is_in_history(cluster, node, epoch)
             {
                 steps.push(Step::Attach { member: at, to });
             }
@@ -330,7 +339,9 @@ impl Search {
         for (id, _, _) in cluster.live.iter().filter(|live| live.1 == epoch) {
             let was_set = *id <= server.given && self.mutant == Wrong::SetAndWithdrawn;
             let change = Change::Withdraw { rule: *id };
-            if (*id > server.given || was_set) && self.states.after(world.cluster_state, change).is_some() {
+            if (*id > server.given || was_set)
+                && self.states.after(world.cluster_state, change).is_some()
+            {
                 steps.push(Step::Withdraw {
                     member: at,
                     id: *id,
@@ -440,7 +451,9 @@ impl Model for Search {
                 world.members[member].follows = Some((to as u8, world.members[to].primary_epoch?));
                 world.reply(to, member, self.mutant);
             }
-            Step::Revoke => world.cluster_state = self.states.after(world.cluster_state, Change::Revoke)?,
+            Step::Revoke => {
+                world.cluster_state = self.states.after(world.cluster_state, Change::Revoke)?
+            }
             Step::Promise(at) => world.members[at].promise = target,
             Step::Report(at) => {
                 if self.mutant != Wrong::SealedWithReceiver {
@@ -478,7 +491,9 @@ impl Model for Search {
             }
             Step::Propose(rule) => {
                 world.changes += 1;
-                world.cluster_state = self.states.after(world.cluster_state, Change::Propose(rule))?;
+                world.cluster_state = self
+                    .states
+                    .after(world.cluster_state, Change::Propose(rule))?;
             }
             Step::SetRule { member, id } => {
                 let rule = cluster.live.iter().find(|live| live.0 == id)?.2;
@@ -565,7 +580,8 @@ impl Model for Search {
                 "a new incarnation is a synchronous standby",
                 |search: &Search, world| {
                     search.serves(world, |cluster| {
-                        (0..MAX_MEMBERS).any(|member| cluster.live[0].2.incarnation_of(member) > Some(0))
+                        (0..MAX_MEMBERS)
+                            .any(|member| cluster.live[0].2.incarnation_of(member) > Some(0))
                     })
                 },
             ),
@@ -574,7 +590,13 @@ impl Model for Search {
 }
 
 impl Search {
-    fn replace_data(&self, world: &mut World, member: usize, from: usize, is_rewind: bool) -> Option<()> {
+    fn replace_data(
+        &self,
+        world: &mut World,
+        member: usize,
+        from: usize,
+        is_rewind: bool,
+    ) -> Option<()> {
         world.replace_data(member, from, is_rewind);
         let incarnation = world.members[member].incarnation;
         let change = Change::Describe {
@@ -593,7 +615,8 @@ impl Search {
 
     /// The activated primary of the newest epoch has every write that a client has seen.
     fn has_visible_writes(&self, world: &World) -> bool {
-        !self.states.get(world.cluster_state).is_activated || self.has_visible_writes_when_promoted(world)
+        !self.states.get(world.cluster_state).is_activated
+            || self.has_visible_writes_when_promoted(world)
     }
 
     /// The same property from promotion on, which is stronger and fails sooner.

@@ -5,21 +5,22 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use cluster_core::change::{Applied, Command, Rejected, StampedCommand, apply};
-use cluster_core::decide::backups::{RETRY_AFTER, scheduled};
-use cluster_core::decide::snapshots::UNREACHABLE_LIMIT;
+use cluster_core::decide::leader::backups::{RETRY_AFTER, scheduled};
+use cluster_core::decide::leader::snapshots::UNREACHABLE_LIMIT;
 use cluster_core::decide::{Reason, Verdict};
-use cluster_core::model::backup_run::{self, MAX_RUN_ATTEMPTS, RUNS_KEPT};
-use cluster_core::model::catalogue::{BACKUPS_KEPT, CataloguedBackup};
-use cluster_core::model::objectives::{ObjectiveStatus, Objective, objectives};
-use cluster_core::model::postgres::Follows;
-use cluster_core::model::state::HistoryEntry;
-use cluster_core::model::view::ClusterView;
+use cluster_core::model::backup::catalog::{BACKUPS_KEPT, CataloguedBackup};
+use cluster_core::model::backup::objectives::{Objective, ObjectiveStatus, objectives};
+use cluster_core::model::backup::run;
+use cluster_core::model::backup::run::{MAX_RUN_ATTEMPTS, RUNS_KEPT};
+use cluster_core::model::cluster::postgres::Follows;
+use cluster_core::model::cluster::state::HistoryEntry;
+use cluster_core::model::cluster::view::ClusterView;
 use cluster_core::model::{
     BackupOutcome, ClusterState, Epoch, Lsn, MemberName, NodeId, PostgresStatus, RecoverySetting,
     RunKind, SettingsChange, TimelineId, Verification,
 };
 
-use crate::cluster::{grant, name, commit_grant, revoke, rule, seal};
+use crate::cluster::{commit_grant, grant, name, revoke, rule, seal};
 use crate::decisions::Fixture;
 
 const HOUR: u64 = 3_600_000;
@@ -373,10 +374,10 @@ fn the_newest_stored_one_is_remembered_however_many_fail() {
     assert_eq!(kept.due_unix_ms, NOW);
 }
 
-fn verified(verdict: backup_run::Verdict) -> BackupOutcome {
+fn verified(verdict: run::Verdict) -> BackupOutcome {
     BackupOutcome::Verified(Box::new(Verification {
         verdict,
-        level: cluster_core::model::recovery::VerifyLevel::Start,
+        level: cluster_core::model::settings::recovery::VerifyLevel::Start,
         backup: Some("one".to_owned()),
         bytes: 9,
         rto_ms: Some(20_000),
@@ -413,9 +414,9 @@ fn nothing_is_proven_before_the_first_backup_and_a_backup_and_a_proof_go_side_by
 #[test]
 fn a_proof_that_failed_is_tried_again_and_one_that_was_out_of_time_waits_for_its_next_moment() {
     for (verdict, attempts) in [
-        (backup_run::Verdict::Failed, MAX_RUN_ATTEMPTS),
-        (backup_run::Verdict::TimedOut, 1),
-        (backup_run::Verdict::Successful, 1),
+        (run::Verdict::Failed, MAX_RUN_ATTEMPTS),
+        (run::Verdict::TimedOut, 1),
+        (run::Verdict::Successful, 1),
     ] {
         let mut cluster = BackupFixture::new("off");
         cluster.change("verify_schedule", "daily 02:00");
@@ -431,7 +432,7 @@ fn a_proof_that_failed_is_tried_again_and_one_that_was_out_of_time_waits_for_its
             .last()
             .expect("history entry")
             .clone();
-        let is_good = verdict == backup_run::Verdict::Successful;
+        let is_good = verdict == run::Verdict::Successful;
         let what = if is_good {
             "verify-completed"
         } else {
@@ -459,7 +460,10 @@ fn who_cannot_read_the_repository_takes_backups_and_proves_and_prunes_nothing() 
         cluster.fixture.report(member).health.reads_repository = false;
     }
     let Verdict::Wait(Reason::BackupWaits(message)) = cluster.decide(ALL_REPORTED) else {
-        panic!("expected the prune to wait: {:?}", cluster.decide(ALL_REPORTED));
+        panic!(
+            "expected the prune to wait: {:?}",
+            cluster.decide(ALL_REPORTED)
+        );
     };
     assert!(
         message.contains("prune_schedule") && message.contains("identity"),
@@ -476,7 +480,10 @@ fn who_cannot_read_the_repository_takes_backups_and_proves_and_prunes_nothing() 
 #[test]
 fn ages_are_breached_from_the_beginning_and_from_a_moment_on() {
     let mut cluster = BackupFixture::new("every 1h");
-    assert_eq!(cluster.objective("backup-age", None).verdict, ObjectiveStatus::NotSet);
+    assert_eq!(
+        cluster.objective("backup-age", None).verdict,
+        ObjectiveStatus::NotSet
+    );
     cluster.change("backup_age", "2h");
     cluster.change("verification_age", "25h");
     for name in ["backup-age", "verification-age"] {
@@ -490,7 +497,10 @@ fn ages_are_breached_from_the_beginning_and_from_a_moment_on() {
     cluster.begins();
     cluster.is_stored();
     cluster.now += 2 * HOUR;
-    assert_eq!(cluster.objective("backup-age", None).verdict, ObjectiveStatus::Ok);
+    assert_eq!(
+        cluster.objective("backup-age", None).verdict,
+        ObjectiveStatus::Ok
+    );
     cluster.now += 1;
     let late = cluster.objective("backup-age", None);
     assert_eq!(
@@ -506,7 +516,7 @@ fn ages_are_breached_from_the_beginning_and_from_a_moment_on() {
             cluster.is_stored();
         }
     }
-    let done = cluster.end(verified(backup_run::Verdict::Failed));
+    let done = cluster.end(verified(run::Verdict::Failed));
     assert_eq!(done, Ok(Applied::Changed));
     let unverified = cluster.objective("verification-age", None);
     assert_eq!(
@@ -538,7 +548,7 @@ fn recovery_is_judged_by_the_last_failover_the_last_restore_and_the_archive() {
     assert_eq!(late.since_unix_ms, Some(now - 1));
     cluster.change("verify_schedule", "daily 02:00");
     cluster.begins();
-    let done = cluster.end(verified(backup_run::Verdict::Successful));
+    let done = cluster.end(verified(run::Verdict::Successful));
     assert_eq!(done, Ok(Applied::Changed));
     let slow = cluster.objective("rto-restore", None);
     assert_eq!(

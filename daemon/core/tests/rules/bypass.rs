@@ -4,12 +4,12 @@
 use std::collections::BTreeMap;
 
 use cluster_core::change::{Applied, Command, StampedCommand, apply};
-use cluster_core::decide::bypass::{MIN_RECORD_INTERVAL, record};
-use cluster_core::decide::cluster::RULES;
+use cluster_core::decide::leader::RULES;
+use cluster_core::decide::sync::bypass::{MIN_RECORD_INTERVAL, record};
 use cluster_core::decide::{Reason, Verdict};
 use cluster_core::model::NodeId;
-use cluster_core::model::member::Health;
-use cluster_core::model::view::ClusterView;
+use cluster_core::model::cluster::member::Health;
+use cluster_core::model::cluster::view::ClusterView;
 
 use crate::cluster::name;
 use crate::decisions::Fixture;
@@ -61,7 +61,7 @@ impl BypassFixture {
         self.commit(*command);
         assert_eq!(self.decide(), Verdict::Pass, "recorded only once");
         let new = &self.fixture.state.history[before..];
-        let line = |entry: &cluster_core::model::state::HistoryEntry| {
+        let line = |entry: &cluster_core::model::cluster::state::HistoryEntry| {
             assert_eq!(entry.member, Some(name("a")));
             (entry.what.clone(), entry.reason.clone())
         };

@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 
 use cluster_core::decide::{Action, MemberVerdict};
-use cluster_core::model::postgres::Follows;
-use cluster_core::model::view::ReceivedReport;
+use cluster_core::model::cluster::postgres::Follows;
+use cluster_core::model::cluster::view::ReceivedReport;
 use cluster_core::model::{ClusterState, Epoch, MemberName, PostgresStatus, Settings};
 
+use crate::clone::member_b;
 use crate::cluster::{name, serving};
 use crate::decisions::{Fixture, standby};
-use crate::room::member_b;
 
 /// Returns a standby that is attached to `member` in epoch 1, and may be streaming from it.
 fn follows(member: &str, streams: bool) -> PostgresStatus {

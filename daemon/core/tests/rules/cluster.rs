@@ -2,14 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use cluster_core::change::command::{COMMAND_VERSION, InitialMember, Grant};
+use cluster_core::change::command::{COMMAND_VERSION, Grant, InitialMember};
 use cluster_core::change::{Applied, Command, Rejected, StampedCommand, apply, invariants};
-use cluster_core::model::member::SealReport;
+use cluster_core::model::cluster::member::SealReport;
+use cluster_core::model::cluster::state::Identity;
 use cluster_core::model::settings::Mode;
-use cluster_core::model::state::Identity;
 use cluster_core::model::{
     Addresses, ClusterId, ClusterState, Epoch, Generation, Incarnation, Lsn, MemberKind,
-    MemberName, NodeId, SyncQuorum, SyncQuorumId, Settings, Tags, TimelineId,
+    MemberName, NodeId, Settings, SyncQuorum, SyncQuorumId, Tags, TimelineId,
 };
 
 pub fn name(text: &str) -> MemberName {

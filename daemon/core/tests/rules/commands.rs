@@ -3,14 +3,16 @@
 use std::collections::BTreeMap;
 
 use cluster_core::change::{Applied, Command, Rejected};
-use cluster_core::model::request::Step;
+use cluster_core::model::cluster::state::FastForward;
+use cluster_core::model::operations::request::Step;
 use cluster_core::model::settings::{Durability, Mode};
-use cluster_core::model::state::FastForward;
-use cluster_core::model::{Epoch, Incarnation, Lsn, RequestId, RequestKind, SyncQuorumId, TimelineId};
+use cluster_core::model::{
+    Epoch, Incarnation, Lsn, RequestId, RequestKind, SyncQuorumId, TimelineId,
+};
 
 use crate::cluster::{
-    activate, commit, describe, must_apply, formed, grant, name, propose, commit_grant, revoke, rule, seal,
-    serving, withdraw,
+    activate, commit, commit_grant, describe, formed, grant, must_apply, name, propose, revoke,
+    rule, seal, serving, withdraw,
 };
 
 #[test]
@@ -19,7 +21,10 @@ fn a_grant_needs_every_live_rule_blocked() {
     revoke(&mut state);
     let one = grant(&state, "b", rule(2, 2, 1, &[]), vec![seal("b", 2, 200)]);
     let missing = vec![name("a"), name("c")];
-    assert_eq!(commit_grant(&mut state, one), Err(Rejected::NotBlocked { missing }));
+    assert_eq!(
+        commit_grant(&mut state, one),
+        Err(Rejected::NotBlocked { missing })
+    );
     let both = vec![seal("b", 2, 200), seal("c", 2, 150)];
     let both = grant(&state, "b", rule(2, 2, 1, &["c"]), both);
     assert_eq!(commit_grant(&mut state, both), Ok(Applied::Changed));
@@ -118,7 +123,10 @@ fn first_rule_names_sealed_members_on_the_line_and_is_no_silent_degrade() {
     let step = Step::Moving { to: name("b") };
     must_apply(&mut state, Command::Step { id, step });
     let forced = grant(&state, "b", rule(2, 2, 1, &["a"]), sealed.clone());
-    assert!(matches!(commit_grant(&mut state, forced), Err(Rejected::BadRule(_))));
+    assert!(matches!(
+        commit_grant(&mut state, forced),
+        Err(Rejected::BadRule(_))
+    ));
     let mut forced = grant(&state, "b", rule(2, 2, 1, &["c"]), sealed);
     // Data loss is accepted only if the grant records it.
     assert!(matches!(

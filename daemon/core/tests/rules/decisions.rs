@@ -5,12 +5,14 @@ use std::time::Duration;
 
 use cluster_core::change::Command;
 use cluster_core::decide::{Verdict, decide_cluster};
-use cluster_core::model::confirmation::{VerifiedQuorum, ObservedStandby, SyncName, SyncReport};
-use cluster_core::model::member::{Health, Probe, SealReport};
-use cluster_core::model::missing::MissingMembers;
-use cluster_core::model::postgres::{Primary, Receiver, Sender, Standby};
+use cluster_core::model::cluster::member::{Health, Probe, SealReport};
+use cluster_core::model::cluster::missing_members::MissingMembers;
+use cluster_core::model::cluster::postgres::{Primary, Receiver, Sender, Standby};
+use cluster_core::model::cluster::view::{ClusterView, ReceivedReport};
+use cluster_core::model::replication::sync_standbys::{
+    ObservedStandby, SyncName, SyncReport, VerifiedQuorum,
+};
 use cluster_core::model::settings::{Durability, Mode};
-use cluster_core::model::view::{ClusterView, ReceivedReport};
 use cluster_core::model::{
     Addresses, ClusterState, Epoch, Incarnation, Lsn, MemberName, MemberReport, NodeId,
     PostgresStatus, RequestId, SyncQuorum, SyncQuorumId, Tags, TimelineId,

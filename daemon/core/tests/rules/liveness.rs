@@ -4,21 +4,21 @@ use std::time::Duration;
 
 use cluster_core::change::Command;
 use cluster_core::change::feature::{self, FEATURE_VERSION};
-use cluster_core::decide::candidate::assess;
-use cluster_core::decide::cluster::summarize;
-use cluster_core::decide::retry::Retries;
+use cluster_core::decide::leader::failover::candidate::assess;
+use cluster_core::decide::leader::summarize;
+use cluster_core::decide::member::retry::Retries;
 use cluster_core::decide::{Reason, decide_member};
 use cluster_core::model::Epoch;
-use cluster_core::model::check::CheckResult;
-use cluster_core::model::flush_marks::FlushMarks;
-use cluster_core::model::lease::BootTime;
-use cluster_core::model::member::Health;
-use cluster_core::model::postgres::Follows;
+use cluster_core::model::cluster::check::CheckResult;
+use cluster_core::model::cluster::lease::BootTime;
+use cluster_core::model::cluster::member::Health;
+use cluster_core::model::cluster::postgres::Follows;
+use cluster_core::model::wal::flush_marks::FlushMarks;
 use cluster_core::model::{Incarnation, Lsn, PostgresStatus, RequestId, RequestKind};
 
+use crate::clone::with_view;
 use crate::cluster::{must_apply, name, revoke};
 use crate::decisions::{Fixture, primary, report, standby};
-use crate::room::with_view;
 
 fn summary(fixture: &Fixture) -> &'static str {
     fixture.with_view(&[], summarize).reason().code()
@@ -85,7 +85,8 @@ fn a_flush_that_may_end_inside_a_record_is_no_mark() {
 #[test]
 fn a_new_feature_needs_every_member() {
     let mut fixture = Fixture::new();
-    let check = |fixture: &Fixture, version| feature::check(version, &fixture.state, &fixture.reports);
+    let check =
+        |fixture: &Fixture, version| feature::check(version, &fixture.state, &fixture.reports);
     assert_eq!(
         check(&fixture, Command::SettleLease.feature_version()),
         Ok(())

@@ -8,16 +8,20 @@ use std::time::Duration;
 use cluster_core::change::Command;
 use cluster_core::change::feature::CLEAN_RESTART;
 use cluster_core::decide::{Action, Verdict, decide_member};
-use cluster_core::model::lease::{Holder, BootTime};
-use cluster_core::model::member::{Health, PendingRestartReport, PendingRestart, SealReport};
-use cluster_core::model::postgres::Stopped;
-use cluster_core::model::request::Step;
-use cluster_core::model::view::{DurableState, ParameterLowering, LoweringRun, MemberView, ProcessSet};
+use cluster_core::model::cluster::lease::{BootTime, Holder};
+use cluster_core::model::cluster::member::{
+    Health, PendingRestart, PendingRestartReport, SealReport,
+};
+use cluster_core::model::cluster::postgres::Stopped;
+use cluster_core::model::cluster::view::{
+    DurableState, LoweringRun, MemberView, ParameterLowering, ProcessSet,
+};
+use cluster_core::model::operations::request::Step;
 use cluster_core::model::{
     ClusterState, Epoch, Incarnation, Lsn, PostgresStatus, RequestId, RequestKind, TimelineId,
 };
 
-use crate::cluster::{must_apply, grant, name, commit_grant, revoke, rule, seal, serving};
+use crate::cluster::{commit_grant, grant, must_apply, name, revoke, rule, seal, serving};
 use crate::decisions::{Fixture, STARTED, primary, standby};
 
 const NOW: BootTime = BootTime(Duration::from_secs(100));
@@ -248,7 +252,9 @@ fn lower_values_are_recorded_once_by_the_former_primary_after_a_clean_stop() {
     assert_eq!(acts(&member, elsewhere), Action::StartSealed);
     let mut other = granted_again();
     for run in [LoweringRun::Failed, LoweringRun::Recorded(Lsn(400))] {
-        other.lowering = other.lowering.map(|lowering| ParameterLowering { run, ..lowering });
+        other.lowering = other
+            .lowering
+            .map(|lowering| ParameterLowering { run, ..lowering });
         assert_eq!(acts(&other, stopped()), Action::StartSealed, "once");
     }
     other.lowering = None;

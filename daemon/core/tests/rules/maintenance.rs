@@ -4,11 +4,11 @@
 use cluster_core::change::command::{MaintenanceSpec, Rejected};
 use cluster_core::change::{Applied, Command};
 use cluster_core::decide::Verdict;
-use cluster_core::decide::maintenance::end_expired;
-use cluster_core::decide::requests::switchover_target;
+use cluster_core::decide::leader::maintenance::end_expired;
+use cluster_core::decide::leader::requests::switchover_target;
 use cluster_core::model::NodeId;
+use cluster_core::model::cluster::view::ClusterView;
 use cluster_core::model::settings::Mode;
-use cluster_core::model::view::ClusterView;
 
 use crate::cluster::{commit, must_apply, name, rule};
 use crate::decisions::Fixture;

@@ -2,9 +2,9 @@
 
 use cluster_core::change::command::{COMMAND_VERSION, Rejected, StampedCommand};
 use cluster_core::change::{Applied, Command, apply, invariants};
-use cluster_core::decide::membership::change;
+use cluster_core::decide::leader::membership::change;
 use cluster_core::decide::{Verdict, VoterChange};
-use cluster_core::model::view::ClusterView;
+use cluster_core::model::cluster::view::ClusterView;
 use cluster_core::model::{ClusterState, MemberKind, NodeId};
 
 use crate::cluster::{name, rule};

@@ -2,16 +2,17 @@
 //! undo.
 
 use cluster_core::change::{Applied, Command, Rejected};
-use cluster_core::model::restore::{RestoreTarget, RestoreSpec, RestoredCopy};
+use cluster_core::model::backup::restore::{RestoreSpec, RestoreTarget, RestoredCopy};
 use cluster_core::model::{
-    ClusterState, Epoch, Generation, Incarnation, Lsn, RequestId, RestoreStage, SyncQuorumId, TimelineId,
+    ClusterState, Epoch, Generation, Incarnation, Lsn, RequestId, RestoreStage, SyncQuorumId,
+    TimelineId,
 };
 
 use cluster_core::decide::cannot_undo;
 use cluster_core::model::PostgresStatus;
 
 use crate::cluster::{
-    activate, commit, describe, must_apply, grant, name, commit_grant, revoke, rule, seal, serving,
+    activate, commit, commit_grant, describe, grant, must_apply, name, revoke, rule, seal, serving,
 };
 use crate::decisions::Fixture;
 
@@ -216,7 +217,10 @@ fn undone_what_was_before_counts_again_with_its_rules() {
     own.incarnation = Incarnation(9);
     let mut again = grant(&state, "b", rule(5, 3, 1, &[]), vec![own]);
     again.incarnation = Incarnation(9);
-    assert!(commit_grant(&mut state, again).is_err(), "the restore was undone");
+    assert!(
+        commit_grant(&mut state, again).is_err(),
+        "the restore was undone"
+    );
     // c's seal alone does not block the pre-restore sync quorum. a's does.
     let mut last = seal("c", 3, 190);
     last.timeline = TimelineId(2);

@@ -1,13 +1,13 @@
 //! A rewound data directory that is not yet consistent.
 
 use cluster_core::decide::Action;
-use cluster_core::model::postgres::Follows;
-use cluster_core::model::view::ProcessSet;
+use cluster_core::model::cluster::postgres::Follows;
+use cluster_core::model::cluster::view::ProcessSet;
 use cluster_core::model::{Epoch, PostgresStatus};
 
 use crate::cluster::{name, serving};
 use crate::decisions::standby;
-use crate::held::action_after_promise;
+use crate::held_replay::action_after_promise;
 
 /// A rewound server must replay up to its source's end of WAL. If that WAL is lost with the source,
 /// the server would never finish starting.

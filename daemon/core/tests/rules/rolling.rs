@@ -2,9 +2,11 @@
 
 use cluster_core::change::{Applied, Command};
 use cluster_core::decide::Verdict;
-use cluster_core::model::member::{PendingRestartReport, PendingRestart, ParameterRefusal, RefusedParameter};
-use cluster_core::model::postgres::Follows;
-use cluster_core::model::request::{RequestOutcome, Step};
+use cluster_core::model::cluster::member::{
+    ParameterRefusal, PendingRestart, PendingRestartReport, RefusedParameter,
+};
+use cluster_core::model::cluster::postgres::Follows;
+use cluster_core::model::operations::request::{RequestOutcome, Step};
 use cluster_core::model::{Epoch, PostgresStatus, RequestId, RequestKind, SettingsChange};
 
 use crate::cluster::{commit, must_apply, name};
@@ -69,7 +71,12 @@ fn commit_next(fixture: &mut Fixture) -> Command {
 }
 
 /// Expects the step that names the next member, followed by a request for that member.
-fn expect_request(fixture: &mut Fixture, number: u32, member: &str, kind: RequestKind) -> RequestId {
+fn expect_request(
+    fixture: &mut Fixture,
+    number: u32,
+    member: &str,
+    kind: RequestKind,
+) -> RequestId {
     let step = Step::Rolling {
         member: name(member),
         number,

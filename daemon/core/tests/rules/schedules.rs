@@ -4,11 +4,13 @@ use std::time::Duration;
 
 use cluster_core::change::command::{Rejected, ScheduleSpec};
 use cluster_core::change::{Applied, Command};
-use cluster_core::decide::schedules::{MAX_START_DELAY, due};
+use cluster_core::decide::leader::schedules::{MAX_START_DELAY, due};
 use cluster_core::decide::{Verdict, decide_cluster};
-use cluster_core::model::member::{PendingRestartReport, PendingRestart, SERVER_VERSION};
-use cluster_core::model::schedule::{Conditions, DueTime, Role, ScheduleSlot, ScheduledAction};
-use cluster_core::model::view::ClusterView;
+use cluster_core::model::cluster::member::{PendingRestart, PendingRestartReport, SERVER_VERSION};
+use cluster_core::model::cluster::view::ClusterView;
+use cluster_core::model::operations::schedule::{
+    Conditions, DueTime, Role, ScheduleSlot, ScheduledAction,
+};
 use cluster_core::model::{
     ClusterState, NodeId, PostgresStatus, RequestId, RequestKind, RequestOutcome,
 };

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use cluster_core::change::{Applied, Command, Rejected};
 use cluster_core::decide::{SyncStatus, sync_status};
-use cluster_core::model::lease::Preset;
+use cluster_core::model::cluster::lease::Preset;
+use cluster_core::model::settings::parse::Assignment;
 use cluster_core::model::settings::{MemberSettings, Mode};
-use cluster_core::model::settings_text::Assignment;
 use cluster_core::model::{ClusterState, Settings, SettingsChange};
 
 use crate::cluster::{commit, must_apply, name, rule, serving};

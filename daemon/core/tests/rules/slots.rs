@@ -6,15 +6,16 @@ use std::time::Duration;
 
 use cluster_core::change::command::COMMAND_VERSION;
 use cluster_core::change::{Applied, Command, StampedCommand, apply};
-use cluster_core::decide::slots::{
-    SlotPlan, SlotStep, SlotsView, WalVolumeSpace, slot_to_drop, members_with_slots, permanent_slots,
+use cluster_core::decide::member::slots::{
+    SlotPlan, SlotStep, SlotsView, WalVolumeSpace, members_with_slots, permanent_slots,
+    slot_to_drop,
 };
+use cluster_core::model::replication::slots::{ObservedSlot, SlotRecords, SlotReport};
 use cluster_core::model::settings::Role;
-use cluster_core::model::slots::{ObservedSlot, SlotRecords, SlotReport};
 use cluster_core::model::{Assignment, ClusterState, Lsn, SettingsChange};
 
+use crate::clone::without_b;
 use crate::cluster::{name, serving};
-use crate::room::without_b;
 
 const MINUTE: Duration = Duration::from_secs(60);
 

@@ -6,19 +6,21 @@ use std::time::Duration;
 
 use cluster_core::change::command::SnapshotSpec;
 use cluster_core::change::{Applied, Command, Rejected};
-use cluster_core::decide::snapshots::{UNREACHABLE_LIMIT, fail_if_unreachable};
+use cluster_core::decide::leader::snapshots::{UNREACHABLE_LIMIT, fail_if_unreachable};
 use cluster_core::decide::{Reason, Verdict};
-use cluster_core::model::settings::{MemberSettings, Mode};
-use cluster_core::model::snapshot::{
-    FILES_KEPT, MemberPart, MEMBER_UNREACHABLE, Origin, PartStatus, SNAPSHOTS_KEPT, SnapshotFile,
+use cluster_core::model::backup::snapshot::{
+    FILES_KEPT, MEMBER_UNREACHABLE, MemberPart, Origin, PartStatus, SNAPSHOTS_KEPT, SnapshotFile,
 };
-use cluster_core::model::view::ClusterView;
+use cluster_core::model::cluster::view::ClusterView;
+use cluster_core::model::settings::{MemberSettings, Mode};
 use cluster_core::model::{
     Addresses, ClusterId, ClusterState, Epoch, Generation, Lsn, MemberKind, NodeId, Settings,
     SnapshotId, TimelineId,
 };
 
-use crate::cluster::{commit, must_apply, formed, grant, name, commit_grant, revoke, rule, seal, serving};
+use crate::cluster::{
+    commit, commit_grant, formed, grant, must_apply, name, revoke, rule, seal, serving,
+};
 
 fn id(number: u128) -> SnapshotId {
     SnapshotId::from_random(number)
@@ -99,7 +101,11 @@ fn who_was_not_heard_is_missing_and_the_rest_is_complete() {
     for (member, status, reason) in [
         ("a", PartStatus::Completed, None),
         ("b", PartStatus::Completed, None),
-        ("c", PartStatus::Missing, Some(MEMBER_UNREACHABLE.to_owned())),
+        (
+            "c",
+            PartStatus::Missing,
+            Some(MEMBER_UNREACHABLE.to_owned()),
+        ),
     ] {
         assert_eq!(part_status(&state, 1, member), (status, reason), "{member}");
     }

@@ -5,17 +5,17 @@ use std::time::Duration;
 
 use cluster_core::change::{Applied, Command, Rejected};
 use cluster_core::decide::{Action, Verdict};
-use cluster_core::model::postgres::Follows;
+use cluster_core::model::cluster::postgres::Follows;
+use cluster_core::model::replication::standby_cluster::REMOTE;
 use cluster_core::model::settings::Mode;
-use cluster_core::model::standby_cluster::REMOTE;
 use cluster_core::model::{
     Assignment, ClusterState, Epoch, PostgresStatus, RequestId, RequestKind, SettingsChange,
     TimelineId,
 };
 
-use crate::cluster::{commit, must_apply, formed, grant, name, commit_grant, rule, seal, serving};
+use crate::clone::member_b;
+use crate::cluster::{commit, commit_grant, formed, grant, must_apply, name, rule, seal, serving};
 use crate::decisions::{Fixture, standby};
-use crate::room::member_b;
 
 fn follows(member: &str) -> PostgresStatus {
     let mut own = standby(200);
@@ -122,7 +122,10 @@ fn nobody_is_primary_before_it_ends_and_then_the_ledger_begins_where_they_are() 
     let mut state = following();
     let sealed = || ["a", "b"].map(|member| seal(member, 1, 100)).to_vec();
     let first = grant(&state, "a", rule(1, 1, 1, &["b"]), sealed());
-    assert!(matches!(commit_grant(&mut state, first), Err(Rejected::Refused(_))));
+    assert!(matches!(
+        commit_grant(&mut state, first),
+        Err(Rejected::Refused(_))
+    ));
     let ask = Command::Ask {
         id: RequestId("r".to_owned()),
         kind: RequestKind::Failover { to: name("b") },
@@ -260,8 +263,9 @@ fn who_cannot_stream_for_long_proves_its_place_anew() {
         own.receiver = None;
         own.unattached_for_ms = Some(11_000);
     }
-    let ask =
-        |own: &PostgresStatus| member_b(&state, own, None, false, &fixture_for(&state).reports).action;
+    let ask = |own: &PostgresStatus| {
+        member_b(&state, own, None, false, &fixture_for(&state).reports).action
+    };
     let asked = ask(&own);
     assert!(matches!(asked, Action::Detach { .. }), "{asked:?}");
     // With an archive available, the standby stays attached so that replay continues.

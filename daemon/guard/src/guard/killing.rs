@@ -1,9 +1,9 @@
 //! Starts, advances and completes a kill from the guard's event loop.
 
-use crate::census;
 use crate::clock;
 use crate::kill::{Cause, KillProgress, Killing, Scope};
 use crate::log_line;
+use crate::process_scan;
 use crate::processes::DirectoryId;
 use crate::protocol::{Answer, Event};
 use crate::server::ClientId;
@@ -86,7 +86,7 @@ impl Guard {
         }
         for _ in 0..ROUNDS_PER_STEP {
             let scan = if killing.is_quick() {
-                census::scan_postgres_only(&self.directories())
+                process_scan::scan_postgres_only(&self.directories())
             } else {
                 self.scan_processes()
             };

@@ -4,8 +4,8 @@
 //! loop, and the clock comparison decides. The loop advances a kill step by step, so clients are
 //! still served while a process is slow to die. Client requests are handled in `requests`.
 
-mod ending;
 mod killing;
+mod shutdown;
 
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
@@ -19,12 +19,13 @@ use rustix::time::{
 };
 
 use crate::arguments::Arguments;
-use crate::census::{self, ProcessScan};
 use crate::cgroup::Groups;
 use crate::clock;
 use crate::kill::{Cause, Killing, Scope};
 use crate::log_line;
 use crate::mutants::{self, Mutant};
+use crate::process_scan;
+use crate::process_scan::ProcessScan;
 use crate::process_set::{FencedEpochs, ProcessSet};
 use crate::processes::DirectoryId;
 use crate::protocol::{
@@ -183,7 +184,11 @@ impl Guard {
     }
 
     fn serve(&mut self) {
-        let received = self.server.as_mut().map(Server::process_io).unwrap_or_default();
+        let received = self
+            .server
+            .as_mut()
+            .map(Server::process_io)
+            .unwrap_or_default();
         for received in received {
             // The deadline may pass while a long queue of requests is processed.
             self.check_deadline();
@@ -254,7 +259,7 @@ impl Guard {
 
     /// Scans for all processes that could write to the data directory.
     pub(crate) fn scan_processes(&self) -> io::Result<ProcessScan> {
-        census::scan_all(
+        process_scan::scan_all(
             self.groups.as_ref(),
             &self.directories(),
             &self.tools,

@@ -5,11 +5,12 @@ use axum::http::{HeaderValue, Method, StatusCode, header};
 use cluster_core::change::Rejected;
 use cluster_core::model::Settings;
 
-use crate::api::config_document;
-use crate::api::settings::{self, SettingsUpdate};
-use crate::board::ProposeError;
+use crate::api::http::config_document;
+use crate::ops::settings;
+use crate::ops::settings::SettingsUpdate;
+use crate::status::model::ProposeError;
 
-use super::answer::{HttpReply, unsupported};
+use super::reply::{HttpReply, unsupported};
 use super::{HttpState, first_segment};
 
 impl HttpState {
@@ -66,7 +67,10 @@ impl HttpState {
             Err(problems) => return bad_request(problems),
         };
         match settings::apply(&self.cluster, &planned, "HTTP API").await {
-            Ok(()) => settings_reply(&planned.next, self.cluster.local_status().state.settings_revision()),
+            Ok(()) => settings_reply(
+                &planned.next,
+                self.cluster.local_status().state.settings_revision(),
+            ),
             Err(ProposeError::Rejected(rejection @ Rejected::SettingsMoved { .. })) => {
                 revision_conflict(&rejection)
             }

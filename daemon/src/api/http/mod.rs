@@ -7,9 +7,15 @@
 //! and HEAD on a health check endpoint return only a status code. Unlike in Patroni, HEAD and
 //! OPTIONS on other paths behave like GET.
 
-mod answer;
-mod certified;
+mod client_cert;
 mod config;
+pub mod config_document;
+pub mod documents;
+pub(super) mod events;
+mod reply;
+pub(crate) mod schedule;
+pub mod snapshots;
+pub mod writes;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -20,26 +26,26 @@ use axum::extract::{ConnectInfo, Query as AxumQuery, Request, State};
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, header};
 use axum::response::{IntoResponse as _, Response};
 
-use super::asks::ClusterHandle;
-use super::documents;
-use super::events::{Subscribers, Start};
-use super::events_sse::server_sent;
-use super::health::{self, Health, Query};
-use super::planned;
-use super::snapshots;
-use super::topology::{self, DsnRole};
-use super::ui;
-use super::writes::{self, Endpoint};
-use crate::board::{LocalStatus, FailoverForecast, LeaseView, ValidateSettings};
-use crate::metrics;
-use crate::secret::AdminToken;
+use crate::ops::handle::ClusterHandle;
 
-pub use answer::EPOCH_HEADER;
-use answer::common_headers;
-pub(super) use answer::{HttpReply, unsupported};
-use certified::HasClientCert;
-pub use certified::ClientCertAcceptor;
+use super::http::events::server_sent;
+use super::http::writes::Endpoint;
+use super::ui;
+use crate::api::metrics;
+use crate::status::events::{Start, Subscribers};
+use crate::status::health;
+use crate::status::health::{Health, Query};
+use crate::status::model::{FailoverForecast, LeaseView, LocalStatus, ValidateSettings};
+use crate::status::topology;
+use crate::status::topology::DsnRole;
+use crate::sys::secret::AdminToken;
+
+pub use client_cert::ClientCertAcceptor;
+use client_cert::HasClientCert;
 use config::settings_reply;
+pub use reply::EPOCH_HEADER;
+use reply::common_headers;
+pub(super) use reply::{HttpReply, unsupported};
 
 /// Maximum size of a request body, in bytes.
 const BODY_LIMIT: usize = 64 * 1024;
@@ -68,7 +74,7 @@ pub struct HttpState {
     /// Configured headers added to every response; they override the built-in ones.
     pub headers: HeaderMap,
     /// The snapshot files on this member.
-    pub snapshots: snapshots::SnapshotStore,
+    pub snapshots: crate::ops::snapshots::SnapshotStore,
 }
 
 /// Builds the router for the HTTP API.
@@ -154,7 +160,9 @@ impl HttpState {
                 common_headers(response.headers_mut(), epoch);
                 response
             }
-            Err(error) => HttpReply::text(StatusCode::SERVICE_UNAVAILABLE, error).into_response(epoch),
+            Err(error) => {
+                HttpReply::text(StatusCode::SERVICE_UNAVAILABLE, error).into_response(epoch)
+            }
         }
     }
 
@@ -213,14 +221,19 @@ impl HttpState {
             "dsn" => dsn(local_status, lease, &query),
             "metrics" => HttpReply {
                 content_type: "text/plain; version=0.0.4; charset=utf-8",
-                ..HttpReply::text(StatusCode::OK, metrics::render(local_status, lease, wall_clock()))
+                ..HttpReply::text(
+                    StatusCode::OK,
+                    metrics::render(local_status, lease, wall_clock()),
+                )
             },
             "liveness" => HttpReply::status_only(health::is_alive(local_status, lease.now())),
             "readiness" => {
                 let limit = local_status.state.settings.maximum_lag_on_failover_bytes;
                 HttpReply::status_only(Health::of(local_status, lease).is_ready(&query, limit))
             }
-            "failsafe" => HttpReply::text(StatusCode::BAD_GATEWAY, "failsafe mode is not supported"),
+            "failsafe" => {
+                HttpReply::text(StatusCode::BAD_GATEWAY, "failsafe mode is not supported")
+            }
             _ => {
                 let is_ok = Health::of(local_status, lease).is_ok(request.uri().path(), &query);
                 let reply = HttpReply::status_only(is_ok);
@@ -254,11 +267,11 @@ impl HttpState {
         if let Err(reply) = self.authorize(&request) {
             return reply;
         }
-        let (code, text) = planned::http::cancel(endpoint, &self.cluster).await;
+        let (code, text) = schedule::cancel(endpoint, &self.cluster).await;
         HttpReply::text(code, text)
     }
 
-    pub(super) async fn authorized_body(
+    pub(crate) async fn authorized_body(
         &self,
         request: Request,
     ) -> Result<axum::body::Bytes, HttpReply> {
@@ -272,7 +285,7 @@ impl HttpState {
 
     /// Checks the client address, the client certificate and the token, in Patroni's order and with
     /// its messages.
-    pub(super) fn authorize(&self, request: &Request) -> Result<(), HttpReply> {
+    pub(crate) fn authorize(&self, request: &Request) -> Result<(), HttpReply> {
         let forbidden = |text| Err(HttpReply::text(StatusCode::FORBIDDEN, text));
         let Some(token) = &self.token else {
             return forbidden(super::NO_TOKEN_CONFIGURED);

@@ -10,10 +10,10 @@ use std::time::Duration;
 use cluster_proto::v1;
 use serde_json::{Value, json};
 
-use super::documents::VERSION;
-use super::timestamp::timestamp_iso;
-use super::{events, explain, status};
-use crate::board::{LocalStatus, FailoverForecast, LeaseView};
+use super::http::documents::VERSION;
+use crate::status::model::{FailoverForecast, LeaseView, LocalStatus};
+use crate::status::timestamp::timestamp_iso;
+use crate::status::{cluster, events, explain};
 
 /// Number of recent events in `/ui/state`.
 const EVENT_COUNT: usize = 60;
@@ -55,7 +55,7 @@ pub fn state(
     foresight: &dyn FailoverForecast,
     wall: Duration,
 ) -> Value {
-    let cluster_status = status::build(local_status, lease, foresight);
+    let cluster_status = cluster::build(local_status, lease, foresight);
     let now = lease.now();
     let open = |request: &&v1::Request| {
         let step = request.step();
@@ -147,7 +147,7 @@ fn non_empty(text: &str) -> Option<&str> {
 fn stale_reason(
     local_status: &LocalStatus,
     cluster_status: &v1::Status,
-    now: cluster_core::model::lease::BootTime,
+    now: cluster_core::model::cluster::lease::BootTime,
 ) -> Option<String> {
     let me = &local_status.me;
     if local_status.state.identity.is_none() {

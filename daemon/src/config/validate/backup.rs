@@ -5,10 +5,11 @@ use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use cluster_backup::{Options, Recipient, pgbackrest};
+use cluster_backup::storage::pgbackrest;
+use cluster_backup::{Options, Recipient};
 
-use super::super::file::{BackupTable, MirrorTable, ConfigFile};
-use super::super::{BackupConfig, MirrorConfig, ExternalArchiver, ReadRepository, Secret};
+use super::super::file::{BackupTable, ConfigFile, MirrorTable};
+use super::super::{BackupConfig, ExternalArchiver, MirrorConfig, ReadRepository, Secret};
 use super::Validator;
 
 /// Each interval costs one query, plus one uploaded object if WAL was written.

@@ -1,6 +1,6 @@
 //! Validates the member list and this member's addresses.
 
-use cluster_core::model::address::Address;
+use cluster_core::model::cluster::address::Address;
 use cluster_core::model::{Addresses, MemberKind, MemberName};
 
 use crate::config::file::ConfigFile;

@@ -24,8 +24,9 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use axum::http::{HeaderMap, HeaderName, HeaderValue};
-use cluster_core::model::address::Address;
-use cluster_core::model::{ClusterName, MemberKind, MemberName, Tags, archive_only, cascade};
+use cluster_core::model::cluster::address::Address;
+use cluster_core::model::replication::{archive_only, cascade};
+use cluster_core::model::{ClusterName, MemberKind, MemberName, Tags};
 
 use super::file::ConfigFile;
 use super::{Config, Environment, Listen, units};

@@ -40,7 +40,10 @@ impl Validator<'_> {
             }
         }
         let local = self.local_pgbouncer(table);
-        let user = table.user.clone().unwrap_or_else(|| DEFAULT_USER.to_owned());
+        let user = table
+            .user
+            .clone()
+            .unwrap_or_else(|| DEFAULT_USER.to_owned());
         if user.is_empty() {
             self.problem(
                 "pgbouncer.user",

@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use cluster_core::model::address::without_brackets;
-use cluster_core::model::{MemberKind, parameters};
+use cluster_core::model::MemberKind;
+use cluster_core::model::cluster::address::without_brackets;
+use cluster_core::model::settings::parameters;
 use nix::unistd::{Uid, User};
 
 use super::super::file::{ConfigFile, PostgresTable};

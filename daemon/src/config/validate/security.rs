@@ -8,7 +8,7 @@ use ipnet::IpNet;
 use super::super::file::SecurityTable;
 use super::super::{Secret, Security};
 use super::Validator;
-use crate::tls::{HttpClientAuth, Tls, TlsFiles};
+use crate::sys::tls::{HttpClientAuth, Tls, TlsFiles};
 
 /// Minimum length of the cluster secret and the admin token. 16 random bytes are 24 characters in
 /// base64.
@@ -70,7 +70,9 @@ impl Validator<'_> {
         {
             self.problem(
                 key,
-                format!("too short (use a random value of at least {MIN_SECRET_LENGTH} characters)"),
+                format!(
+                    "too short (use a random value of at least {MIN_SECRET_LENGTH} characters)"
+                ),
             );
         }
     }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use cluster_core::model::lease::Preset;
+use cluster_core::model::cluster::lease::Preset;
 use cluster_core::model::settings::Mode;
 use cluster_core::model::{MemberName, RecoverySettings, Recurrence, Settings};
 

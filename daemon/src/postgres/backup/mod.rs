@@ -2,21 +2,21 @@
 //! across a promotion.
 
 mod mode;
-mod pace;
 mod repository_identity;
+mod throttle;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use cluster_core::model::snapshot::RESTORED_NOTE;
-use cluster_core::model::timeline::parse_history;
+use cluster_core::model::backup::snapshot::RESTORED_NOTE;
+use cluster_core::model::wal::timeline::parse_history;
 use cluster_core::model::{Lsn, TimelineId};
 use tokio::sync::watch;
 
-use super::basebackup::free_bytes;
-use super::data_dir::is_placeholder;
+use super::datadir::state::is_placeholder;
+use super::datadir::swap::remove_tree;
 use super::options::Progress;
-use super::swap::remove_tree;
+use super::provision::basebackup::free_bytes;
 use super::{Error, Postgres, durable_file};
 
 /// Depth limit when measuring a data directory, because symbolic links may form a cycle.

@@ -1,6 +1,6 @@
 //! The state file that records which backup repository this member uses.
 
-use cluster_core::model::member::RepositoryIdentity;
+use cluster_core::model::cluster::member::RepositoryIdentity;
 
 use crate::postgres::{Error, Postgres, durable_file};
 

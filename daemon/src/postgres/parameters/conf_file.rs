@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::postgres::conninfo::quote_setting;
+use crate::postgres::conf::conninfo::quote_setting;
 
 /// The text of a file that sets these parameters.
 pub fn render(parameters: &BTreeMap<String, String>) -> String {

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use super::options::ConfigInputs;
 use super::{Error, Postgres, durable_file, sql};
 
-pub use super::config_files::unmanaged_auto_conf;
+pub use super::conf::config_files::unmanaged_auto_conf;
 pub use start_check::StartCheck;
 pub(super) use start_check::blocking;
 pub use startable::LastPassed;
@@ -82,15 +82,14 @@ impl Postgres {
     pub async fn restart_only_parameters(&self, names: &[String]) -> Result<Vec<String>, Error> {
         let session = self.session().await?;
         let limit = self.limits().statement;
-        let rows = session.query(limit, sql::REQUIRES_RESTART, &[&names]).await?;
+        let rows = session
+            .query(limit, sql::REQUIRES_RESTART, &[&names])
+            .await?;
         Ok(rows.iter().map(|row| row.get(0)).collect())
     }
 
     /// The errors that PostgreSQL's parser reports for a file with these parameters.
-    async fn parser_errors(
-        &self,
-        wanted: &BTreeMap<String, String>,
-    ) -> Result<Vec<String>, Error> {
+    async fn parser_errors(&self, wanted: &BTreeMap<String, String>) -> Result<Vec<String>, Error> {
         let directory = self.state_path("validate");
         durable_file::make_directory(&directory, self.owner())?;
         let file = directory.join("postgresql.conf");
@@ -114,7 +113,7 @@ impl Postgres {
         let output = self.read_tool("postgres", &args).await?;
         let mut problems: Vec<String> = output.stderr.lines().filter_map(problem).collect();
         if !output.success && problems.is_empty() {
-            problems.push(super::tool::tail(&output.stderr));
+            problems.push(super::server::tool::tail(&output.stderr));
         }
         Ok(problems)
     }

@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use crate::postgres::durable_file::{self, Owner};
 use crate::postgres::logging::cause_in_stderr;
-use crate::postgres::{Error, Major, tool};
+use crate::postgres::server::tool;
+use crate::postgres::{Error, Major};
 
 use super::{conf_file, host};
 

@@ -34,7 +34,7 @@ impl Postgres {
             }
             let check = postgres
                 .start_check(&postgres.inputs())
-                .map_err(|error| crate::telemetry::chain(&error))?;
+                .map_err(|error| crate::sys::telemetry::chain(&error))?;
             Ok((
                 fingerprint(&check) + &postgres.hba(&postgres.inputs()),
                 check,
@@ -92,7 +92,7 @@ impl Postgres {
             data_dir: options.data_dir.clone(),
             scratch: self.state_path("start-check"),
             parameters: self.user_parameters(inputs),
-            auto_conf: crate::postgres::config_files::unmanaged_auto_conf(&options.data_dir)?,
+            auto_conf: crate::postgres::conf::config_files::unmanaged_auto_conf(&options.data_dir)?,
         })
     }
 }

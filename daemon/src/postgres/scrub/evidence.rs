@@ -1,6 +1,6 @@
 //! Evidence of corruption from outside a scrub, and the file that keeps it across restarts.
 
-use cluster_core::model::integrity::IntegrityReport;
+use cluster_core::model::operations::integrity::IntegrityReport;
 
 use super::is_corruption;
 use crate::postgres::{Error, Postgres, durable_file, lock};

@@ -10,12 +10,12 @@ use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use cluster_core::model::page::PageFormat;
+use cluster_core::model::operations::page::PageFormat;
 use nix::errno::Errno;
 use nix::fcntl::OFlag;
 use tokio::time::{sleep, timeout};
 
-use super::{Error, QUERY_LIMIT, ScrubRun, ScrubError};
+use super::{Error, QUERY_LIMIT, ScrubError, ScrubRun};
 
 /// The size of one read; a multiple of every block size.
 const CHUNK: usize = 1 << 20;

@@ -8,7 +8,7 @@ use tokio::time::{Instant, sleep};
 use tokio_postgres::Row;
 use tokio_postgres::error::SqlState;
 
-use super::{Error, QUERY_LIMIT, ScrubRun, ScrubError};
+use super::{Error, QUERY_LIMIT, ScrubError, ScrubRun};
 use crate::postgres::Postgres;
 use crate::postgres::session::{Session, Text};
 use crate::postgres::sql::OWN_PID;

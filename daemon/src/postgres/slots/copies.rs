@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
-use cluster_core::model::member::PendingRestart;
+use cluster_core::model::cluster::member::PendingRestart;
 use tokio::time::{Instant, sleep};
 
 use super::super::{Error, Postgres, durable_file, sql};
@@ -111,7 +111,9 @@ impl Postgres {
             let Ok(state) = BASE64_STANDARD.decode(text) else {
                 continue;
             };
-            let marker = self.state_path(STAGING_DIR).join(format!("{name}{UNFINISHED}"));
+            let marker = self
+                .state_path(STAGING_DIR)
+                .join(format!("{name}{UNFINISHED}"));
             durable_file::write(&marker, b"", 0o600, self.owner())?;
             // A slot directory without a state file prevents startup, but PostgreSQL removes one
             // whose name ends in `.tmp`.

@@ -9,9 +9,9 @@ mod copies;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use cluster_core::decide::slots::SlotStep;
+use cluster_core::decide::member::slots::SlotStep;
 use cluster_core::model::Lsn;
-use cluster_core::model::slots::{ObservedSlot, MEMBER_SLOT_PREFIX, PermanentSlot};
+use cluster_core::model::replication::slots::{MEMBER_SLOT_PREFIX, ObservedSlot, PermanentSlot};
 
 use super::options::ConfigInputs;
 use super::session::Text;
@@ -169,7 +169,10 @@ impl Postgres {
                 }
             }
         };
-        result.await.map(drop).map_err(|error: Error| error.short_message())
+        result
+            .await
+            .map(drop)
+            .map_err(|error: Error| error.short_message())
     }
 
     /// Why a server configured with `wanted` cannot have logical slots that survive a failover, if

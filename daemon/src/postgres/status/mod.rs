@@ -11,14 +11,14 @@ mod without_sql;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use cluster_core::model::postgres::{Primary, Receiver};
+use cluster_core::model::cluster::postgres::{Primary, Receiver};
 use cluster_core::model::{Lsn, PostgresStatus, TimelineId};
 use tokio::time::{Instant, timeout};
 
 use self::without_sql::{Evidence, PidFile};
-use super::control_data::ControlData;
-use super::data_dir::DataDirKind;
-use super::supervisor::ServerProcess;
+use super::datadir::control_data::ControlData;
+use super::datadir::state::DataDirKind;
+use super::server::supervisor::ServerProcess;
 use super::{Error, Postgres, lock, sql};
 
 /// The timeout for reading files, including the control file.
@@ -180,7 +180,11 @@ impl Postgres {
         observer.retry_seen = None;
         let inspection = self.on_disk(|postgres| {
             let is_copy = postgres.data_path("backup_label").is_file();
-            let flags = (postgres.has_standby_signal(), is_copy, postgres.rewind_state());
+            let flags = (
+                postgres.has_standby_signal(),
+                is_copy,
+                postgres.rewind_state(),
+            );
             (
                 postgres.kind_by_files(),
                 flags,
@@ -269,7 +273,11 @@ impl Postgres {
         }
     }
 
-    async fn query_server(&self, observer: &mut Observer, pid: i32) -> Result<PostgresStatus, Error> {
+    async fn query_server(
+        &self,
+        observer: &mut Observer,
+        pid: i32,
+    ) -> Result<PostgresStatus, Error> {
         if let Some(after) = observer.reconnect_after
             && Instant::now() < after
             && self
@@ -327,7 +335,8 @@ impl Postgres {
         observer.last_answer = Some((pid, Instant::now(), is_primary));
         observer.reconnect_after = None;
         if self.is_on_trial() {
-            self.on_disk(|postgres| postgres.note_start_succeeded()).await??;
+            self.on_disk(|postgres| postgres.note_start_succeeded())
+                .await??;
         }
         if self.has_rewind_flag() {
             self.on_disk(Postgres::clear_rewind_flag).await??;

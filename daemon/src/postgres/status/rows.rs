@@ -2,15 +2,17 @@
 
 use std::time::Duration;
 
-use cluster_core::model::postgres::{Follows, Primary, Receiver, Sender, Standby};
+use cluster_core::model::cluster::postgres::{Follows, Primary, Receiver, Sender, Standby};
 use cluster_core::model::{Lsn, PostgresStatus, TimelineId};
 use clusterd_guard::mutants::{self, Mutant};
 use tokio_postgres::Row;
 
 use super::{Observer, unchanged_for};
-use crate::postgres::held_replay::is_in_conflict;
+use crate::postgres::conf::conninfo;
+use crate::postgres::replication::blocked_replay::is_in_conflict;
+use crate::postgres::server::processes;
 use crate::postgres::session::Text;
-use crate::postgres::{Error, Postgres, conninfo, processes};
+use crate::postgres::{Error, Postgres};
 
 /// A detached standby whose replay makes no progress for this long is blocked, whatever the cause.
 const STALLED_AFTER: Duration = Duration::from_secs(1);
@@ -69,7 +71,9 @@ impl Postgres {
             replay_paused,
             replay_is_held: is_held && !at_end_of_wal,
             has_too_little: replay_paused
-                && self.is_paused_for_parameters(observer, (pid, replayed)).await?,
+                && self
+                    .is_paused_for_parameters(observer, (pid, replayed))
+                    .await?,
             is_out_of_wal: seen_twice,
             unattached_for_ms: observer.unattached_for_ms(&conninfo, receiver.as_ref()),
             archive_silent_for_ms: observer

@@ -10,15 +10,16 @@
 use std::time::Duration;
 
 use cluster_core::decide::member::UNRESPONSIVE_LIMIT;
-use cluster_core::model::postgres::{Follows, Primary, Receiver, Standby};
+use cluster_core::model::cluster::postgres::{Follows, Primary, Receiver, Standby};
 use cluster_core::model::{Epoch, Lsn, PostgresStatus, TimelineId};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::{Observer, milliseconds};
-use crate::postgres::control_data::ControlData;
-use crate::postgres::data_dir::is_placeholder;
-use crate::postgres::processes::{self, Replay};
+use crate::postgres::datadir::control_data::ControlData;
+use crate::postgres::datadir::state::is_placeholder;
+use crate::postgres::server::processes;
+use crate::postgres::server::processes::Replay;
 use crate::postgres::{Error, Postgres, durable_file};
 
 /// An ordinary start opens hot standby within this time after replay has caught up.

@@ -1,10 +1,10 @@
 //! Connects the control loops to the other members: forwards proposals, reports and lease renewals
 //! to the leader, and answers them when this member is the leader.
 
-mod answers;
+mod handlers;
 mod renewals;
 mod reporter;
-mod trial;
+mod validation;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -12,18 +12,18 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use cluster_core::change::{Command, feature};
-use cluster_core::model::state::Identity;
+use cluster_core::model::cluster::state::Identity;
 use cluster_core::model::{MemberName, MemberReport, NodeId};
 use tokio::runtime::Handle;
 use tokio::time::{Instant, timeout_at};
 
-use super::reports::Reports;
-use crate::board::{Propose, ProposeError, VerdictLine};
-use crate::exchange::{AgedVerdict, MergedView};
-use crate::lease::now;
-use crate::peers::{Peers, Target};
+use super::leader::reports::Reports;
+use crate::fencing::lease::now;
+use crate::peer::client::{Peers, Target};
+use crate::peer::messages::{AgedVerdict, MergedView};
 use crate::postgres::Postgres;
 use crate::raft::{ClusterStore, ProposeError as RaftProposeError};
+use crate::status::model::{Propose, ProposeError, VerdictLine};
 
 pub use reporter::Reporter;
 

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use tokio::sync::{mpsc, watch};
 
-use crate::exchange::{RenewAnswer, RenewRequest};
-use crate::lease::{LeaseKeeper, RenewOrder, RenewOutcome};
-use crate::peers::Target;
+use crate::fencing::lease::{LeaseKeeper, RenewOrder, RenewOutcome};
+use crate::peer::client::Target;
+use crate::peer::messages::{RenewAnswer, RenewRequest};
 use crate::raft::RenewRefused;
 
 use super::Backend;

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_core::model::view::ReceivedReport;
+use cluster_core::model::cluster::view::ReceivedReport;
 use cluster_core::model::{MemberName, MemberReport};
 use tokio::sync::watch;
 
-use crate::exchange::MergedView;
-use crate::lease::now;
-use crate::reconcile::member_loop::LoopStatus;
+use crate::fencing::lease::now;
+use crate::peer::messages::MergedView;
+use crate::reconcile::member::LoopStatus;
 
 use super::Backend;
 
@@ -57,9 +57,9 @@ impl Reporter {
             let Some(report) = self.own.borrow_and_update().clone() else {
                 continue;
             };
-            let has_changed = sent
-                .as_ref()
-                .is_none_or(|before| cluster_core::decide::pace::is_significant_change(before, &report));
+            let has_changed = sent.as_ref().is_none_or(|before| {
+                cluster_core::decide::pacing::is_significant_change(before, &report)
+            });
             let now = tokio::time::Instant::now();
             if !has_changed && now < due {
                 repeat_at = due;

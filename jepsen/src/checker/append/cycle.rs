@@ -82,7 +82,9 @@ pub fn search(graph: &Graph, shape: Shape, steps: usize) -> Cycles {
                 let inside = |next: &Edge| {
                     can_follow(shape, with_real_time, next) && component[next.to] == component[from]
                 };
-                let Some(back) = shortest_path(graph, (edge.to, from), shape, inside, &mut steps_left) else {
+                let Some(back) =
+                    shortest_path(graph, (edge.to, from), shape, inside, &mut steps_left)
+                else {
                     continue;
                 };
                 let mut cycle = vec![(from, *edge)];
@@ -113,7 +115,10 @@ fn components(graph: &Graph, is_used: impl Fn(Dependency) -> bool) -> Vec<usize>
     let mut plain = DiGraph::<(), ()>::with_capacity(graph.edges.len(), graph.edges.len());
     let nodes: Vec<_> = graph.edges.iter().map(|_| plain.add_node(())).collect();
     for (from, edges) in graph.edges.iter().enumerate() {
-        for edge in edges.iter().filter(|candidate| is_used(candidate.dependency)) {
+        for edge in edges
+            .iter()
+            .filter(|candidate| is_used(candidate.dependency))
+        {
             plain.add_edge(nodes[from], nodes[edge.to], ());
         }
     }

@@ -126,7 +126,11 @@ fn describe_cycle(name: &str, cycle: &Cycle, all: &[Transaction], graph: &Graph)
     };
     let mut lines = Vec::new();
     for (index, (node, _)) in steps.iter().enumerate() {
-        lines.push(format!("T{}: {}", index + 1, all[*node].operation.describe()));
+        lines.push(format!(
+            "T{}: {}",
+            index + 1,
+            all[*node].operation.describe()
+        ));
     }
     for (index, (node, edge)) in steps.iter().enumerate() {
         let next = number(steps[(index + 1) % steps.len()].0);

@@ -25,7 +25,10 @@ pub fn orders(all: &[Transaction]) -> (Orders, Vec<Finding>) {
         for (key, list) in transaction.reads() {
             let (whole, by) = longest[&key];
             if !whole.starts_with(list) {
-                let evidence = [transaction.operation.describe(), all[by].operation.describe()];
+                let evidence = [
+                    transaction.operation.describe(),
+                    all[by].operation.describe(),
+                ];
                 found.push(named(
                     &format!("incompatible-order of list {key}"),
                     evidence,
@@ -63,11 +66,18 @@ pub fn invalid_reads(all: &[Transaction], writers: &Writers) -> Vec<Finding> {
                 let by = &all[*writer];
                 match (by.operation.kind, dirty) {
                     (Kind::Fail, _) => {
-                        found.push(named("G1a aborted-read", [by.operation.describe(), describe()]));
+                        found.push(named(
+                            "G1a aborted-read",
+                            [by.operation.describe(), describe()],
+                        ));
                         dirty = Some(by);
                     }
                     (Kind::Ok, Some(failed)) => {
-                        let evidence = [failed.operation.describe(), by.operation.describe(), describe()];
+                        let evidence = [
+                            failed.operation.describe(),
+                            by.operation.describe(),
+                            describe(),
+                        ];
                         found.push(named("dirty-update", evidence));
                     }
                     _ => {}
@@ -152,7 +162,10 @@ pub fn lost(all: &[Transaction]) -> Vec<Finding> {
                 .filter(|(completed, ..)| *completed < transaction.operation.invoked)
                 .find(|(_, element, _)| !present.contains(element));
             if let Some((_, element, writer)) = missing {
-                let evidence = [all[*writer].operation.describe(), transaction.operation.describe()];
+                let evidence = [
+                    all[*writer].operation.describe(),
+                    transaction.operation.describe(),
+                ];
                 found.push(named(
                     &format!("lost-write {element} of list {key}"),
                     evidence,
@@ -175,7 +188,10 @@ pub fn lost_updates(all: &[Transaction]) -> Vec<Finding> {
                 continue;
             }
             if let Some(other) = readers.insert((key, list.len()), index) {
-                let evidence = [all[other].operation.describe(), transaction.operation.describe()];
+                let evidence = [
+                    all[other].operation.describe(),
+                    transaction.operation.describe(),
+                ];
                 found.push(named(&format!("lost-update of list {key}"), evidence));
             }
         }

@@ -84,7 +84,10 @@ pub fn transactions(operations: &[Operation]) -> (Vec<Transaction<'_>>, Vec<Stri
         let steps = operation.value.elements();
         match steps.and_then(|steps| steps.iter().map(step).collect()) {
             Some(steps) => all.push(Transaction { operation, steps }),
-            None => unreadable.push(format!("could not parse operation: {}", operation.describe())),
+            None => unreadable.push(format!(
+                "could not parse operation: {}",
+                operation.describe()
+            )),
         }
     }
     (all, unreadable)

@@ -1,6 +1,6 @@
 //! Converts per-member settings: name, addresses, tags, logging and watchdog.
 
-use cluster_core::model::address::Address;
+use cluster_core::model::cluster::address::Address;
 use toml::{Table, Value};
 
 use crate::commands::import_patroni::source::Source;

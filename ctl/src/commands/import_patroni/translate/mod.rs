@@ -1,10 +1,10 @@
 //! Converts Patroni settings to clusterd settings. Those that cannot be converted are reported with
 //! advice.
 
-mod absent;
 mod member;
 mod postgres;
 mod shared;
+mod unsupported;
 
 use std::collections::BTreeMap;
 

@@ -1,6 +1,6 @@
 //! Converts PostgreSQL settings: directories, roles, `pg_hba.conf` and parameters.
 
-use cluster_core::model::parameters;
+use cluster_core::model::settings::parameters;
 use toml::Value;
 
 use crate::commands::import_patroni::source::Source;

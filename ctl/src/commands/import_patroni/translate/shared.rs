@@ -1,8 +1,9 @@
 //! Converts cluster-wide settings that have no configuration file key into commands to run after
 //! the cluster has formed.
 
-use cluster_core::model::access::AccessChange;
-use cluster_core::model::slots::{self, PermanentSlot};
+use cluster_core::model::replication::slots;
+use cluster_core::model::replication::slots::PermanentSlot;
+use cluster_core::model::settings::access::AccessChange;
 use cluster_core::model::units;
 
 use crate::commands::import_patroni::source::Source;

@@ -1,10 +1,10 @@
 //! Failover readiness: the checks of the whole cluster, together with those that members report.
 //! They are shown to operators; no decision depends on them.
 
-use crate::decide::confirming::sync_status;
-use crate::decide::corruption;
-use crate::model::check::{DATA_INTEGRITY, Problem, STATE_VOLUME};
-use crate::model::view::ClusterView;
+use crate::decide::explain::sync_status::sync_status;
+use crate::decide::leader::corruption;
+use crate::model::cluster::check::{DATA_INTEGRITY, Problem, STATE_VOLUME};
+use crate::model::cluster::view::ClusterView;
 use crate::model::{MemberKind, MemberName, MemberReport, PostgresStatus};
 
 use super::{Obstacle, explain, obstacle};

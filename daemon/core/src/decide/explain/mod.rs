@@ -3,19 +3,22 @@
 //! The failover prediction runs the real decision rules on a view without the primary's report.
 
 mod checks;
+pub mod fault_tolerance;
+pub(super) mod health;
+pub mod sync_status;
 
 use std::fmt;
 
-use crate::model::member::SealReport;
-use crate::model::rule::with_joint_quorums;
+use crate::model::cluster::member::SealReport;
+use crate::model::cluster::view::{ClusterView, ReceivedReport};
+use crate::model::replication::sync_quorum::with_joint_quorums;
 use crate::model::settings::Mode;
-use crate::model::view::{ClusterView, ReceivedReport};
 use crate::model::{ClusterState, Epoch, MemberName, MemberReport, Phase, PostgresStatus};
 
-use super::candidate::{Assessment, assess};
-use super::cluster::{RuleVerdict, Verdict};
-use super::failover::succession;
-use super::losses::{reachable_standbys, is_named, spare_seals};
+use super::explain::fault_tolerance::{is_named, reachable_standbys, spare_seals};
+use super::leader::failover::candidate::{Assessment, assess};
+use super::leader::failover::succession;
+use super::leader::{RuleVerdict, Verdict};
 use super::reason::Reason;
 
 pub use checks::{Check, Outcome, checks};

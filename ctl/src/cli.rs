@@ -1,0 +1,1075 @@
+//! Command-line arguments and help text.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::{Args, Parser, Subcommand, ValueEnum};
+
+use crate::exit::EXIT_CODES_HELP;
+use crate::units::parse_duration;
+
+const CONNECTION_HELP: &str = "\
+Member addresses come from --endpoints, then CLUSTERCTL_ENDPOINTS, then the first existing file of
+~/.config/clusterctl.toml and /etc/clusterd/clusterctl.toml, and default to localhost:8009. Any
+member accepts commands and forwards changes to the leader. Example file (all keys are optional):
+
+  endpoints = [\"db1.example:8009\", \"db2.example:8009\", \"db3.example:8009\"]
+  token_file = \"/etc/clusterd/admin-token\"
+  tls_ca = \"/etc/clusterd/tls/ca.crt\"
+  tls_cert = \"/etc/clusterd/tls/client.crt\"
+  tls_key = \"/etc/clusterd/tls/client.key\"
+
+Data goes to stdout, everything else to stderr.
+";
+
+/// The parsed command line.
+#[derive(Debug, Parser)]
+#[command(
+    name = "clusterctl",
+    version,
+    about = "Inspect and manage a Matriarch high-availability PostgreSQL cluster",
+    after_help = format!("{CONNECTION_HELP}\n{EXIT_CODES_HELP}"),
+    max_term_width = 100,
+    disable_help_subcommand = true
+)]
+pub struct Arguments {
+    /// Options shared by all commands.
+    #[command(flatten)]
+    pub global: Global,
+    /// The command to run.
+    #[command(subcommand)]
+    pub command: Command,
+}
+
+/// Options shared by all commands.
+#[derive(Clone, Debug, Args)]
+pub struct Global {
+    /// Connect to these members (gRPC addresses); the first one with a quorum is used
+    #[arg(
+        long,
+        global = true,
+        value_name = "HOST:PORT",
+        value_delimiter = ',',
+        env = "CLUSTERCTL_ENDPOINTS",
+        hide_env_values = true
+    )]
+    pub endpoints: Vec<String>,
+    /// Set the output format
+    #[arg(
+        short,
+        long,
+        global = true,
+        value_enum,
+        default_value = "table",
+        value_name = "FORMAT"
+    )]
+    pub output: Format,
+    /// Skip confirmation prompts
+    #[arg(short, long, global = true)]
+    pub yes: bool,
+    /// Read the admin token, required for changes, from this file (or set CLUSTERCTL_TOKEN)
+    #[arg(long, global = true, value_name = "PATH")]
+    pub token_file: Option<PathBuf>,
+    /// Use TLS and verify members against the CA certificates in this file (PEM)
+    #[arg(long, global = true, value_name = "PATH")]
+    pub tls_ca: Option<PathBuf>,
+    /// Present this client certificate (PEM); requires --tls-key
+    #[arg(long, global = true, value_name = "PATH", requires = "tls_key")]
+    pub tls_cert: Option<PathBuf>,
+    /// Use this private key (PEM) with --tls-cert
+    #[arg(long, global = true, value_name = "PATH", requires = "tls_cert")]
+    pub tls_key: Option<PathBuf>,
+}
+
+/// Output format.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum Format {
+    /// Human-readable text
+    Table,
+    /// A JSON document
+    Json,
+    /// A YAML document
+    Yaml,
+    /// Tab-separated values with a header row
+    Tsv,
+}
+
+/// The top-level commands.
+#[derive(Debug, Subcommand)]
+pub enum Command {
+    /// List members with their role, state, timeline, LSNs and lag
+    List(List),
+    /// Show whether each member is consistent with the cluster, and if not, why
+    Overview(WatchArgs),
+    /// Show the replication topology as a tree
+    Topology(WatchArgs),
+    /// Show cluster health: primary, lease, fault tolerance and failover candidates
+    Status(WatchArgs),
+    /// Check that the cluster is ready for a failover, and show how to fix each problem
+    Doctor,
+    /// Check every member's data for corruption (page checksums, amcheck)
+    Scrub(Scrub),
+    /// Explain what would happen if the primary failed now, or why a member is not promotable or
+    /// not synchronous
+    Explain(Explain),
+    /// Show the cluster history: epochs, requests and their reasons
+    History(History),
+    /// Show or follow cluster events, including who caused them
+    Events(Events),
+    /// Switch the primary role to the named standby, or to the best one
+    Switchover(Switchover),
+    /// Force a failover that the cluster would not perform automatically; may lose transactions
+    Failover(Failover),
+    /// Demote the primary and turn this cluster into a standby cluster of another one
+    DemoteCluster(DemoteCluster),
+    /// Promote a standby cluster: stop following the other cluster and start accepting writes
+    PromoteCluster(PromoteCluster),
+    /// Restart PostgreSQL on members, one at a time
+    Restart(Restart),
+    /// Regenerate and reload the PostgreSQL configuration on members
+    Reload(ReloadArgs),
+    /// Reinitialize a standby from a fresh copy of the data
+    Reinit(Reinit),
+    /// Pause automatic failover and all other automatic actions
+    Pause(ChangeArgs),
+    /// Resume automatic actions after a pause
+    Resume(ChangeArgs),
+    /// Cancel a request that is in progress
+    Cancel(Cancel),
+    /// Cancel a scheduled switchover or restart
+    Flush(Flush),
+    /// Put a member into or out of maintenance (not synchronous, not promoted, no new readers)
+    Maintenance(Maintenance),
+    /// Show and change cluster-wide settings: durability mode, zones, timing, parameters
+    Settings(Settings),
+    /// List, add, remove and replace members
+    Members(Members),
+    /// Create and list base backups
+    Backup(Backup),
+    /// Restore the running cluster to a point in time (PITR); can be undone until confirmed
+    Restore(Restore),
+    /// Create, download and restore snapshots (the whole cluster in one file)
+    Snapshot(Snapshot),
+    /// Compare recovery objectives (RPO, RTO) with measured values
+    Dr(Dr),
+    /// Wait until the cluster reaches a given state
+    Wait(Wait),
+    /// Print a connection string for the cluster
+    Dsn(Dsn),
+    /// Run psql against a member (default: the primary)
+    Query(Query),
+    /// Collect diagnostics from every member into a support bundle
+    Bundle(Bundle),
+    /// Manage the member on this host
+    Local(Local),
+    /// Convert a Patroni configuration file to a clusterd configuration (offline)
+    ImportPatroni(ImportPatroni),
+    /// Show the versions of clusterctl and of every member
+    Version,
+    /// Show how to run a demo cluster on this machine
+    Demo,
+}
+
+/// The `--watch` option of read-only commands.
+#[derive(Clone, Copy, Debug, Args)]
+pub struct WatchArgs {
+    /// Refresh at this interval until interrupted
+    #[arg(
+        short,
+        long,
+        value_name = "SECONDS",
+        num_args = 0..=1,
+        default_missing_value = "2",
+        value_parser = clap::value_parser!(u32).range(1..=3600)
+    )]
+    pub watch: Option<u32>,
+}
+
+/// Arguments of `list`.
+#[derive(Clone, Copy, Debug, Args)]
+pub struct List {
+    /// Show all columns, including empty ones and the reason for a pending restart
+    #[arg(short, long)]
+    pub extended: bool,
+    /// Print the current time above the table
+    #[arg(short, long)]
+    pub timestamp: bool,
+    /// Refresh interval.
+    #[command(flatten)]
+    pub watch: WatchArgs,
+}
+
+/// Arguments of `import-patroni`.
+#[derive(Clone, Debug, Args)]
+pub struct ImportPatroni {
+    /// Read this member's Patroni configuration file
+    #[arg(value_name = "PATRONI.YML")]
+    pub file: PathBuf,
+    /// List all members of the new cluster, comma-separated:
+    /// db1=10.0.0.1,db2=10.0.0.2,db3=10.0.0.3:witness
+    #[arg(
+        long,
+        required = true,
+        value_delimiter = ',',
+        value_name = "NAME=HOST[:PORT][:witness]"
+    )]
+    pub members: Vec<String>,
+    /// Read the output of `patronictl show-config` from this file (default: use bootstrap.dcs)
+    #[arg(long, value_name = "FILE")]
+    pub dynamic: Option<PathBuf>,
+    /// Write the configuration, the secrets and the list of unconverted settings to this new
+    /// directory
+    #[arg(long, value_name = "FOLDER", default_value = "clusterd-config")]
+    pub folder: PathBuf,
+}
+
+/// Arguments of `dr`.
+#[derive(Clone, Debug, Args)]
+pub struct Dr {
+    /// The subcommand to run.
+    #[command(subcommand)]
+    pub command: DrCommand,
+}
+
+/// Disaster recovery subcommands.
+#[derive(Clone, Copy, Debug, Subcommand)]
+pub enum DrCommand {
+    /// Show each recovery objective, its latest measurement, and whether and since when it is
+    /// breached
+    Status(WatchArgs),
+}
+
+/// Arguments of `explain`.
+#[derive(Clone, Debug, Args)]
+pub struct Explain {
+    /// Explain why this member is not promotable or not synchronous, and what it is waiting for
+    #[arg(value_name = "MEMBER")]
+    pub member: Option<String>,
+    /// Refresh interval.
+    #[command(flatten)]
+    pub watch: WatchArgs,
+}
+
+/// Arguments of `events`.
+#[derive(Clone, Copy, Debug, Args)]
+pub struct Events {
+    /// Stream new events until interrupted, reconnecting to another member if necessary
+    #[arg(short, long)]
+    pub follow: bool,
+    /// Start with this many of the latest events (0: all retained events)
+    #[arg(short = 'n', long, value_name = "COUNT", default_value_t = 20)]
+    pub limit: u32,
+    /// Start after the event with this index
+    #[arg(long, value_name = "INDEX", conflicts_with = "limit")]
+    pub after: Option<u64>,
+}
+
+/// Arguments of `bundle`.
+#[derive(Clone, Debug, Args)]
+pub struct Bundle {
+    /// Write the bundle to this file, which must end in .tar.zst and must not exist
+    #[arg(value_name = "FILE.tar.zst")]
+    pub file: Option<PathBuf>,
+}
+
+/// Arguments of `history`.
+#[derive(Clone, Copy, Debug, Args)]
+pub struct History {
+    /// Show only this many of the latest entries
+    #[arg(
+        short = 'n',
+        long,
+        value_name = "COUNT",
+        default_value_t = 0,
+        hide_default_value = true
+    )]
+    pub limit: u32,
+    /// Refresh interval.
+    #[command(flatten)]
+    pub watch: WatchArgs,
+}
+
+/// Options shared by commands that change the cluster.
+#[derive(Clone, Debug, Args)]
+pub struct ChangeArgs {
+    /// Show what would happen without changing anything
+    #[arg(long)]
+    pub dry_run: bool,
+    /// Record this reason in the history
+    #[arg(long, value_name = "TEXT")]
+    pub reason: Option<String>,
+}
+
+/// Options that control waiting for a request to finish.
+#[derive(Clone, Copy, Debug, Args)]
+pub struct WaitOptions {
+    /// Wait this long for the request to finish, e.g. 30, 30s, 5min
+    #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "60s")]
+    pub timeout: Duration,
+    /// Return as soon as the request is recorded
+    #[arg(long)]
+    pub no_wait: bool,
+}
+
+/// Arguments of `switchover`.
+#[derive(Clone, Debug, Args)]
+pub struct Switchover {
+    /// Promote this member (default: the best standby)
+    #[arg(long, value_name = "MEMBER", alias = "candidate")]
+    pub to: Option<String>,
+    /// Proceed only if this member is the primary when the switchover starts
+    #[arg(long, value_name = "MEMBER", aliases = ["leader", "primary"])]
+    pub from: Option<String>,
+    /// Schedule for this time, in ISO 8601 with a time zone: 2026-11-24T03:00:00+01:00
+    #[arg(long, value_name = "TIME")]
+    pub scheduled: Option<String>,
+    /// Dry run and reason.
+    #[command(flatten)]
+    pub change: ChangeArgs,
+    /// Wait options.
+    #[command(flatten)]
+    pub waiting: WaitOptions,
+}
+
+/// Arguments of `failover`.
+#[derive(Clone, Debug, Args)]
+pub struct Failover {
+    /// Promote this member
+    #[arg(long, value_name = "MEMBER", alias = "candidate")]
+    pub to: String,
+    /// Dry run and reason.
+    #[command(flatten)]
+    pub change: ChangeArgs,
+    /// Wait options.
+    #[command(flatten)]
+    pub waiting: WaitOptions,
+}
+
+/// Arguments of `demote-cluster`.
+#[derive(Clone, Debug, Args)]
+pub struct DemoteCluster {
+    /// Follow the cluster with these hosts and PostgreSQL port, optionally through a replication
+    /// slot
+    #[arg(long, value_name = "HOST[,HOST…]:PORT [slot=NAME]")]
+    pub to: String,
+    /// Dry run and reason.
+    #[command(flatten)]
+    pub change: ChangeArgs,
+    /// Wait this long for the demotion to finish, e.g. 30, 30s, 5min
+    #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "60s")]
+    pub timeout: Duration,
+}
+
+/// Arguments of `promote-cluster`.
+#[derive(Clone, Debug, Args)]
+pub struct PromoteCluster {
+    /// Dry run and reason.
+    #[command(flatten)]
+    pub change: ChangeArgs,
+    /// Wait this long for a primary, e.g. 30, 30s, 5min
+    #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "60s")]
+    pub timeout: Duration,
+}
+
+/// Arguments of `reload`.
+#[derive(Clone, Debug, Args)]
+pub struct ReloadArgs {
+    /// Reload these members (default: all except witnesses)
+    #[arg(value_name = "MEMBER")]
+    pub members: Vec<String>,
+    /// Select only members with this role
+    #[arg(short, long, value_name = "ROLE", value_parser = ["primary", "replica"])]
+    pub role: Option<String>,
+    /// Dry run and reason.
+    #[command(flatten)]
+    pub change: ChangeArgs,
+    /// Wait options.
+    #[command(flatten)]
+    pub waiting: WaitOptions,
+}
+
+/// Arguments of `flush`.
+#[derive(Clone, Debug, Args)]
+pub struct Flush {
+    /// Select what to cancel: `switchover`, or `restart` followed by member names
+    #[arg(required = true, value_name = "switchover | restart MEMBER")]
+    pub words: Vec<String>,
+    /// Dry run and reason.
+    #[command(flatten)]
+    pub change: ChangeArgs,
+}
+
+/// Arguments of `maintenance`.
+#[derive(Clone, Debug, Args)]
+pub struct Maintenance {
+    /// The subcommand to run.
+    #[command(subcommand)]
+    pub command: MaintenanceCommand,
+}
+
+/// Subcommands of `maintenance`.
+#[derive(Clone, Debug, Subcommand)]
+pub enum MaintenanceCommand {
+    /// Start maintenance and wait until no commit depends on the member, so that it is safe to stop
+    On(MaintenanceOn),
+    /// End maintenance and return the member to normal service
+    Off(MaintenanceOff),
+}
+
+/// Arguments of `maintenance on`.
+#[derive(Clone, Debug, Args)]
+pub struct MaintenanceOn {
+    /// Put this member into maintenance; for the primary, run `clusterctl switchover` first
+    #[arg(value_name = "MEMBER")]
+    pub member: String,
+    /// End maintenance automatically after this time, e.g. 30min, 4h (at most 30 days); repeat the
+    /// command to extend it
+    #[arg(long = "for", value_name = "TIME", value_parser = parse_duration, default_value = "1h")]
+    pub length: Duration,
+    /// Proceed even if too few synchronous standbys or no failover candidate would remain
+    #[arg(long)]
+    pub force: bool,
+    /// Dry run and reason.
+    #[command(flatten)]
+    pub change: ChangeArgs,
+    /// Wait options.
+    #[command(flatten)]
+    pub waiting: WaitOptions,
+}
+
+/// Arguments of `maintenance off`.
+#[derive(Clone, Debug, Args)]
+pub struct MaintenanceOff {
+    /// Take this member out of maintenance
+    #[arg(value_name = "MEMBER")]
+    pub member: String,
+    /// Dry run and reason.
+    #[command(flatten)]
+    pub change: ChangeArgs,
+}
+
+/// Conditions that a member must meet to be restarted.
+#[derive(Clone, Debug, Default, Args)]
+pub struct RestartConditions {
+    /// Restart only members with this role
+    #[arg(
+        short,
+        long,
+        value_name = "ROLE",
+        value_parser = ["primary", "replica", "standby_leader"],
+        conflicts_with = "pending"
+    )]
+    pub role: Option<String>,
+    /// Restart only members that run a PostgreSQL version older than this, e.g. 15.21
+    #[arg(long, value_name = "VERSION", conflicts_with = "pending")]
+    pub pg_version: Option<String>,
+    /// Restart only members with a pending restart
+    #[arg(long, conflicts_with = "pending")]
+    pub if_pending: bool,
+}
+
+/// Arguments of `restart`.
+#[derive(Clone, Debug, Args)]
+pub struct Restart {
+    /// Restart these members (default with --role or --any: all except witnesses)
+    #[arg(
+        required_unless_present_any = ["pending", "role", "any"],
+        conflicts_with = "pending",
+        value_name = "MEMBER"
+    )]
+    pub members: Vec<String>,
+    /// Restart only the first matching member
+    #[arg(long, conflicts_with_all = ["pending", "scheduled"])]
+    pub any: bool,
+    /// Perform a rolling restart of all members with a pending restart: the standbys one at a time
+    /// while others acknowledge commits, then the primary through a switchover
+    #[arg(long)]
+    pub pending: bool,
+    /// Schedule for this time, in ISO 8601 with a time zone: 2026-11-24T03:00:00+01:00
+    #[arg(long, value_name = "TIME", conflicts_with = "pending")]
+    pub scheduled: Option<String>,
+    /// Conditions, evaluated when the restart is due.
+    #[command(flatten)]
+    pub conditions: RestartConditions,
+    /// Fail a scheduled restart that takes longer than this
+    #[arg(long, value_name = "TIME", value_parser = parse_duration, requires = "scheduled")]
+    pub limit: Option<Duration>,
+    /// Dry run and reason.
+    #[command(flatten)]
+    pub change: ChangeArgs,
+    /// Wait this long for the restart to finish, e.g. 10min, 1h
+    #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "10min")]
+    pub timeout: Duration,
+    /// Return as soon as the request is recorded
+    #[arg(long)]
+    pub no_wait: bool,
+}
+
+/// Arguments of `reinit`.
+#[derive(Clone, Debug, Args)]
+pub struct Reinit {
+    /// Reinitialize this standby
+    #[arg(value_name = "MEMBER")]
+    pub member: String,
+    /// Restore from the latest backup and the WAL archive instead of copying a running server
+    #[arg(long)]
+    pub from_backup: bool,
+    /// Clone from the primary, regardless of the member's configuration and tags
+    #[arg(long, alias = "from-leader", conflicts_with = "from_backup")]
+    pub from_primary: bool,
+    /// Abort any clone that is in progress on the member
+    #[arg(long)]
+    pub force: bool,
+    /// Dry run and reason.
+    #[command(flatten)]
+    pub change: ChangeArgs,
+    /// Wait this long for the copy to finish, e.g. 30min, 6h
+    #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "1h")]
+    pub timeout: Duration,
+    /// Return as soon as the request is recorded
+    #[arg(long)]
+    pub no_wait: bool,
+}
+
+/// Arguments of `cancel`.
+#[derive(Clone, Debug, Args)]
+pub struct Cancel {
+    /// Cancel the request with this ID, as shown by `status`
+    #[arg(value_name = "REQUEST")]
+    pub request: String,
+    /// Record this reason in the history
+    #[arg(long, value_name = "TEXT")]
+    pub reason: Option<String>,
+}
+
+/// Arguments of `settings`.
+#[derive(Clone, Debug, Args)]
+pub struct Settings {
+    /// The subcommand to run.
+    #[command(subcommand)]
+    pub command: SettingsCommand,
+}
+
+/// Subcommands of `settings`.
+#[derive(Clone, Debug, Subcommand)]
+pub enum SettingsCommand {
+    /// Show all settings and each member's synchronous priority
+    Show,
+    /// Change one or more settings atomically
+    #[command(after_help = SETTINGS_KEYS)]
+    Set(SetSettings),
+    /// Edit all settings in an editor (VISUAL or EDITOR)
+    #[command(after_help = SETTINGS_KEYS)]
+    Edit(ChangeArgs),
+    /// Replace all settings with the contents of a file
+    Apply(ApplySettings),
+    /// Show the latest 20 revisions: who changed what, when and why
+    History,
+    /// Compare two revisions, or one revision with the current settings
+    Diff(Diff),
+    /// Restore an earlier revision as a new revision
+    Rollback(Rollback),
+}
+
+/// Arguments of `settings diff`.
+#[derive(Clone, Debug, Args)]
+pub struct Diff {
+    /// Compare from this revision (see `settings history`)
+    #[arg(value_name = "REVISION")]
+    pub from: u64,
+    /// Compare to this revision (default: the current settings)
+    #[arg(value_name = "REVISION")]
+    pub to: Option<u64>,
+}
+
+/// Arguments of `settings apply`.
+#[derive(Clone, Debug, Args)]
+pub struct ApplySettings {
+    /// Read KEY = VALUE lines, or the output of `settings show -o tsv`, from this file (`-`:
+    /// standard input). Omitted settings are reset to their defaults
+    pub file: PathBuf,
+    /// Dry run and reason.
+    #[command(flatten)]
+    pub change: ChangeArgs,
+}
+
+/// Arguments of `settings rollback`.
+#[derive(Clone, Debug, Args)]
+pub struct Rollback {
+    /// Restore this revision (see `settings history`)
+    #[arg(value_name = "REVISION")]
+    pub revision: u64,
+    /// Dry run and reason.
+    #[command(flatten)]
+    pub change: ChangeArgs,
+}
+
+const SETTINGS_KEYS: &str = "\
+Keys:
+  mode           durability mode: sync (commits wait for k standbys, or as many as are available),
+                 strict (never fewer than k_min; otherwise writes block), async (commits do not
+                 wait)
+  k              number of synchronous standbys, 1 to 8
+  k_min          minimum number of synchronous standbys in strict mode
+  preset         lease and Raft timing: fast, lan or wan
+  zones.MEMBER   failure domain of a member; empty removes it
+  parameters.NAME
+                 PostgreSQL parameter for all members; empty removes it. Validated on every member
+                 first. A member's configuration file overrides it
+  primary.parameters.NAME, standby.parameters.NAME
+                 parameter for the current primary only, or for standbys only; overrides
+                 parameters.NAME
+  hba.NUMBER, ident.NUMBER
+                 pg_hba.conf or pg_ident.conf line for all members, ordered by NUMBER (1 to 9999)
+                 and placed before the lines from configuration files. Validated on every member
+                 first
+  primary.hba.NUMBER, standby.hba.NUMBER, primary.ident.NUMBER, standby.ident.NUMBER
+                 line for the current primary only, or for standbys only; placed before hba.NUMBER
+                 and ident.NUMBER
+  slots.NAME     replication slot that survives failovers: physical, or logical DATABASE PLUGIN;
+                 empty drops it
+  member_slots_ttl
+                 drop the slots of a member that is unreachable for longer; it is re-cloned if it
+                 lacks WAL when it returns. 0: keep them until the member is removed
+  accept_other_collations
+                 true: allow promoting a member whose collation library version differs from the
+                 primary's; indexes on text must then be rebuilt
+  maximum_lag_on_failover, seal_patience, probe_limit, keep_standby_sessions
+                 see the [settings] table of the configuration file
+  backup_schedule
+                 when to take a base backup, in UTC: \"every 6h\", \"daily 02:00\", \"weekly sun
+                 02:00\", five cron fields (\"30 2 * * mon-fri\") or off
+  full_backup_schedule, differential_backup_schedule
+                 the first backup after each of these times has that type; the others are
+                 incremental
+  incrementals   without full_backup_schedule: the number of backups between two full ones; 0:
+                 every backup is full
+  verify_schedule, prune_schedule
+                 when to verify the latest backup, and when to delete expired backups and WAL;
+                 same syntax as backup_schedule
+  verify_level, verify_timeout
+                 depth of a verification (files, archive, start or replay) and its time limit
+  keep_window, keep_at_least
+                 retention: the point-in-time recovery window and the minimum number of backups
+  rto, rpo, backup_age, verification_age
+                 recovery objectives, each a duration or off; see `dr status`
+  scrub_schedule, scrub_rate
+                 when members check their data for corruption, and how much they read per second
+                 (32MB)
+  corruption_policy
+                 alert: report and avoid a corrupt member; repair: also rebuild it from a verified
+                 one
+With --member (overrides the member's configuration file; empty removes the override):
+  parameters.NAME    PostgreSQL parameter for this member; overrides all others
+  nofailover         true: never promote this member
+  failover_priority  among equally advanced standbys the highest is promoted; 0 means never
+  noloadbalance      true: return 503 on the replica health check paths
+  clonefrom          true: prefer this member as the source of clones
+  nosync             true: never use this member as a synchronous standby
+  sync_priority      higher is preferred as a synchronous standby; 0 is the same as nosync
+  apply_delay        delay replay by this long, e.g. 4h; never synchronous and never promoted
+  replicatefrom      stream from this standby to keep load off the primary; never synchronous
+  nostream           true: fetch WAL only from the archive; never synchronous
+  tags.NAME          custom tag, for tag_NAME= in health checks";
+
+/// Arguments of `settings set`.
+#[derive(Clone, Debug, Args)]
+pub struct SetSettings {
+    /// Set these keys to these values
+    #[arg(required = true, value_name = "KEY=VALUE")]
+    pub assignments: Vec<String>,
+    /// Change the settings of this member only
+    #[arg(long, value_name = "NAME")]
+    pub member: Option<String>,
+    /// Refuse the change if the settings have changed since this revision
+    #[arg(long, value_name = "REVISION")]
+    pub expected_revision: Option<u64>,
+    /// Dry run and reason.
+    #[command(flatten)]
+    pub change: ChangeArgs,
+}
+
+/// Arguments of `members`.
+#[derive(Clone, Debug, Args)]
+pub struct Members {
+    /// The subcommand to run.
+    #[command(subcommand)]
+    pub command: MembersCommand,
+}
+
+/// Subcommands of `members`.
+#[derive(Clone, Debug, Subcommand)]
+pub enum MembersCommand {
+    /// List members with their Raft IDs, addresses, versions and incarnations
+    List,
+    /// Add a new host, which catches up with Raft, becomes a voter and starts a standby
+    Add(Add),
+    /// Remove a member permanently
+    Remove(Remove),
+    /// Replace a member that lost its disk; the host rejoins under a new Raft ID
+    Replace(Replace),
+}
+
+/// Arguments of `members add`.
+#[derive(Clone, Debug, Args)]
+pub struct Add {
+    /// Add the host that has this name in its configuration file
+    #[arg(value_name = "NAME")]
+    pub member: String,
+    /// Use this gRPC address; required if the host has not requested to join yet
+    #[arg(long, value_name = "HOST:PORT")]
+    pub peer: Option<String>,
+    /// Add the host as a witness (a voter without PostgreSQL)
+    #[arg(long, requires = "peer")]
+    pub witness: bool,
+    /// Dry run and reason.
+    #[command(flatten)]
+    pub change: ChangeArgs,
+}
+
+/// Arguments of `members remove`.
+#[derive(Clone, Debug, Args)]
+pub struct Remove {
+    /// Remove this member
+    #[arg(value_name = "NAME")]
+    pub member: String,
+    /// Proceed even if this reduces the cluster's fault tolerance or durability
+    #[arg(long)]
+    pub force: bool,
+    /// Dry run and reason.
+    #[command(flatten)]
+    pub change: ChangeArgs,
+}
+
+/// Arguments of `members replace`.
+#[derive(Clone, Debug, Args)]
+pub struct Replace {
+    /// Replace this member
+    #[arg(value_name = "NAME")]
+    pub member: String,
+    /// Use this new gRPC address (default: keep the current one)
+    #[arg(long, value_name = "HOST:PORT")]
+    pub peer: Option<String>,
+    /// Dry run and reason.
+    #[command(flatten)]
+    pub change: ChangeArgs,
+}
+
+/// Arguments of `wait`.
+#[derive(Clone, Debug, Args)]
+#[group(id = "what", required = true, multiple = true, args = ["healthy", "primary", "streaming"])]
+pub struct Wait {
+    /// Wait until a primary accepts writes, all standbys stream, the synchronous standbys are
+    /// stable and no check fails
+    #[arg(long)]
+    pub healthy: bool,
+    /// Wait until this member is the primary and accepts writes
+    #[arg(long, value_name = "NAME")]
+    pub primary: Option<String>,
+    /// Wait until every standby streams in the current epoch
+    #[arg(long)]
+    pub streaming: bool,
+    /// Wait until any member is the primary and accepts writes
+    #[arg(long)]
+    pub open: bool,
+    /// Wait at most this long, e.g. 30, 30s, 5min
+    #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "60s")]
+    pub timeout: Duration,
+}
+
+/// Arguments of `scrub`.
+#[derive(Clone, Debug, Args)]
+pub struct Scrub {
+    /// Show the latest results without starting a scrub
+    #[arg(long, conflicts_with_all = ["no_wait", "reason"])]
+    pub status: bool,
+    /// Return as soon as the request is recorded
+    #[arg(long)]
+    pub no_wait: bool,
+    /// Wait this long for the results, e.g. 30s, 5min, 2h
+    #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "24h")]
+    pub timeout: Duration,
+    /// Record this reason in the history
+    #[arg(long, value_name = "TEXT")]
+    pub reason: Option<String>,
+}
+
+/// Arguments of `dsn`.
+#[derive(Clone, Copy, Debug, Args)]
+pub struct Dsn {
+    /// Select the members to connect to
+    #[arg(long, value_enum, default_value = "any", value_name = "ROLE")]
+    pub role: DsnRole,
+}
+
+/// The members that a connection string points to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum DsnRole {
+    /// All members; the client finds the primary, even after a failover
+    Any,
+    /// The current primary
+    Primary,
+    /// All current standbys
+    Replica,
+}
+
+/// Arguments of `query`.
+#[derive(Clone, Debug, Args)]
+pub struct Query {
+    /// Run this SQL (without --command or --file, psql is interactive)
+    #[arg(short, long, value_name = "SQL", conflicts_with = "file")]
+    pub command: Option<String>,
+    /// Run the SQL in this file
+    #[arg(long, value_name = "FILE")]
+    pub file: Option<PathBuf>,
+    /// Connect to a member with this role
+    #[arg(
+        short,
+        long,
+        value_enum,
+        default_value = "primary",
+        value_name = "ROLE"
+    )]
+    pub role: DsnRole,
+    /// Connect to this member, whatever its role
+    #[arg(short, long, value_name = "NAME", conflicts_with = "role")]
+    pub member: Option<String>,
+    /// Connect to this database
+    #[arg(short, long, value_name = "NAME", default_value = "postgres")]
+    pub dbname: String,
+    /// Connect as this PostgreSQL user (default: chosen by psql)
+    #[arg(short = 'U', long, value_name = "NAME")]
+    pub username: Option<String>,
+}
+
+/// Arguments of `backup`.
+#[derive(Clone, Debug, Args)]
+pub struct Backup {
+    /// The subcommand to run.
+    #[command(subcommand)]
+    pub command: BackupCommand,
+}
+
+/// Subcommands of `backup`.
+#[derive(Clone, Debug, Subcommand)]
+pub enum BackupCommand {
+    /// Take a base backup from a standby, or from the primary if there is no standby
+    Create(CreateBackup),
+    /// List the backups in the repository
+    List,
+}
+
+/// Arguments of `backup create`.
+#[derive(Clone, Debug, Args)]
+pub struct CreateBackup {
+    /// Take the backup from this member
+    #[arg(long, value_name = "NAME")]
+    pub member: Option<String>,
+    /// Take a full backup, regardless of the settings
+    #[arg(long, group = "type")]
+    pub full: bool,
+    /// Store the blocks changed since the latest full backup
+    #[arg(long, group = "type")]
+    pub differential: bool,
+    /// Store the blocks changed since the latest backup
+    #[arg(long, group = "type")]
+    pub incremental: bool,
+    /// Record this reason in the member's log
+    #[arg(long, value_name = "TEXT")]
+    pub reason: Option<String>,
+}
+
+/// Arguments of `restore`.
+#[derive(Clone, Debug, Args)]
+#[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
+pub struct Restore {
+    /// The subcommand to run; without one, a restore is started.
+    #[command(subcommand)]
+    pub command: Option<RestoreCommand>,
+    /// The recovery target.
+    #[command(flatten)]
+    pub target: RestoreTarget,
+    /// Restore from this backup (default: the latest one completed before the target)
+    #[arg(long, value_name = "BACKUP")]
+    pub backup: Option<String>,
+    /// Restore on this member, which becomes the new primary (default: a standby)
+    #[arg(long, value_name = "NAME")]
+    pub member: Option<String>,
+    /// Leave the cluster untouched and start a temporary read-only copy on a member's host
+    #[arg(long, conflicts_with_all = ["dry_run", "no_wait"])]
+    pub sandbox: bool,
+    /// Remove the sandbox after this time, e.g. 30min, 6h (at most a week)
+    #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "2h", requires = "sandbox")]
+    pub keep_for: Duration,
+    /// Dry run and reason.
+    #[command(flatten)]
+    pub change: ChangeArgs,
+    /// Wait this long for the restored cluster to accept connections, e.g. 30min, 6h
+    #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "24h")]
+    pub timeout: Duration,
+    /// Return as soon as the request is recorded
+    #[arg(long)]
+    pub no_wait: bool,
+}
+
+/// The recovery target; exactly one is required.
+#[derive(Clone, Debug, Args)]
+#[group(required = true, multiple = false)]
+pub struct RestoreTarget {
+    /// Recover up to and including this time: "2026-11-21 10:00:00 UTC", "15 minutes ago"
+    #[arg(long, value_name = "TIME")]
+    pub to: Option<String>,
+    /// Recover up to and including this LSN
+    #[arg(long, value_name = "LSN")]
+    pub lsn: Option<String>,
+    /// Recover up to and including this transaction
+    #[arg(long, value_name = "XID")]
+    pub xid: Option<u64>,
+    /// Recover up to this named restore point
+    #[arg(long, value_name = "NAME")]
+    pub name: Option<String>,
+    /// Recover to the end of the WAL archive
+    #[arg(long)]
+    pub latest: bool,
+}
+
+/// Subcommands of `restore`.
+#[derive(Clone, Debug, Subcommand)]
+pub enum RestoreCommand {
+    /// Show the progress of the restore and what it is waiting for
+    Status(WatchArgs),
+    /// Keep the restored data and delete the pre-restore data directories
+    Confirm(ChangeArgs),
+    /// Cancel the restore, or revert to the pre-restore data directories
+    Undo(ChangeArgs),
+}
+
+/// Arguments of `snapshot`.
+#[derive(Clone, Debug, Args)]
+pub struct Snapshot {
+    /// The subcommand to run.
+    #[command(subcommand)]
+    pub command: SnapshotCommand,
+}
+
+/// Subcommands of `snapshot`.
+#[derive(Clone, Debug, Subcommand)]
+pub enum SnapshotCommand {
+    /// Start a snapshot of a standby (or of the primary if there is none) and print its UUID
+    Create(CreateSnapshot),
+    /// Show a snapshot's status on each member: processing, completed, missing or failed
+    Status(SnapshotStatus),
+    /// List all recorded snapshots, newest first
+    List,
+    /// Write a completed snapshot to stdout and verify its checksum
+    Download {
+        /// Download the snapshot with this UUID
+        #[arg(value_name = "UUID")]
+        uuid: String,
+    },
+    /// Create a new cluster's data directory from a snapshot file; run on its host as the
+    /// PostgreSQL user
+    Restore(RestoreSnapshot),
+}
+
+/// Arguments of `snapshot create`.
+#[derive(Clone, Debug, Args)]
+pub struct CreateSnapshot {
+    /// Take the snapshot from this member
+    #[arg(long, value_name = "NAME")]
+    pub member: Option<String>,
+    /// Encrypt for this public key (see `clusterd-backup key generate`); repeatable. Defaults to
+    /// backup.recipients of the member that receives the request
+    #[arg(long = "recipient", value_name = "KEY", conflicts_with = "plain")]
+    pub recipients: Vec<String>,
+    /// Do not encrypt the snapshot
+    #[arg(long)]
+    pub plain: bool,
+    /// Record this reason in the history
+    #[arg(long, value_name = "TEXT")]
+    pub reason: Option<String>,
+}
+
+/// Arguments of `snapshot status`.
+#[derive(Clone, Debug, Args)]
+pub struct SnapshotStatus {
+    /// Show the snapshot with this UUID
+    #[arg(value_name = "UUID")]
+    pub uuid: String,
+    /// Refresh interval.
+    #[command(flatten)]
+    pub watch: WatchArgs,
+}
+
+/// Arguments of `snapshot restore`.
+#[derive(Clone, Debug, Args)]
+pub struct RestoreSnapshot {
+    /// Restore this snapshot file
+    #[arg(value_name = "FILE")]
+    pub file: PathBuf,
+    /// Restore into this empty or new directory (absolute path): postgres.data_dir of one member of
+    /// the new cluster
+    #[arg(long, value_name = "DIR")]
+    pub into: PathBuf,
+    /// Use the PostgreSQL binaries in this directory
+    #[arg(long, value_name = "DIR")]
+    pub bin_dir: PathBuf,
+    /// Decrypt with the private key in this file
+    #[arg(long, value_name = "FILE")]
+    pub identity: Option<PathBuf>,
+    /// Relocate a tablespace (default: its original directory); repeatable
+    #[arg(long, value_name = "THEIRS=OURS")]
+    pub tablespace_mapping: Vec<String>,
+}
+
+/// Arguments of `local`.
+#[derive(Clone, Debug, Args)]
+pub struct Local {
+    /// Read the daemon's configuration from this file or directory [default:
+    /// /etc/clusterd/clusterd.toml]
+    #[arg(
+        long,
+        global = true,
+        value_name = "PATH",
+        env = "CLUSTERD_CONFIG",
+        hide_env_values = true
+    )]
+    pub config: Option<PathBuf>,
+    /// The subcommand to run.
+    #[command(subcommand)]
+    pub command: LocalCommand,
+}
+
+/// Subcommands of `local`.
+#[derive(Clone, Debug, Subcommand)]
+pub enum LocalCommand {
+    /// Switch over if this member is the primary, then stop PostgreSQL
+    Leave(Leave),
+    /// Check whether the quorum would survive a restart of this daemon (exit code 0: yes, 3: no)
+    MayRestart,
+    /// Change the daemon's log level until it restarts
+    LogLevel(LogLevel),
+}
+
+/// Arguments of `local leave`.
+#[derive(Clone, Debug, Args)]
+pub struct Leave {
+    /// Run as ExecStop of this systemd unit: skip the prompt, and do nothing if the unit is
+    /// restarting or its daemon has already exited
+    #[arg(long, value_name = "UNIT")]
+    pub unit: Option<String>,
+    /// Stop PostgreSQL anyway if the switchover takes longer than this
+    #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "30s")]
+    pub timeout: Duration,
+    /// Record this reason in the history
+    #[arg(long, value_name = "TEXT")]
+    pub reason: Option<String>,
+}
+
+/// Arguments of `local log-level`.
+#[derive(Clone, Debug, Args)]
+pub struct LogLevel {
+    /// Set this level (error, warn, info, debug, trace) or filter (info,clusterd::raft=debug)
+    #[arg(value_name = "LEVEL")]
+    pub level: String,
+}

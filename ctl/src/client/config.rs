@@ -1,0 +1,214 @@
+//! Connection settings, taken from flags, the environment and `clusterctl.toml`, in that order of
+//! precedence.
+
+use std::path::{Path, PathBuf};
+
+use cluster_core::model::cluster::address::Address;
+use serde::Deserialize;
+
+use crate::cli::Global;
+use crate::exit::{CliError, ExitKind};
+
+/// Default address of the member on this host.
+pub const DEFAULT_ENDPOINT: &str = "localhost:8009";
+
+/// The contents of `clusterctl.toml`.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+struct ConfigFile {
+    endpoints: Vec<String>,
+    token_file: Option<PathBuf>,
+    tls_ca: Option<PathBuf>,
+    tls_cert: Option<PathBuf>,
+    tls_key: Option<PathBuf>,
+}
+
+/// TLS certificates and keys, in PEM format.
+#[derive(Clone, Debug)]
+pub struct Tls {
+    /// The CA certificates used to verify members.
+    pub authority: Vec<u8>,
+    /// The client certificate and its private key.
+    pub identity: Option<(Vec<u8>, Vec<u8>)>,
+    /// The name to verify in the member's certificate; `None` uses the host of the endpoint.
+    pub server_name: Option<String>,
+}
+
+/// Everything needed to reach the cluster.
+#[derive(Clone)]
+pub struct ClientConfig {
+    /// Addresses as `host:port`, in the order in which they are tried. Never empty.
+    pub endpoints: Vec<String>,
+    /// The admin token, required for changes.
+    pub token: Option<String>,
+    /// TLS settings; `None` connects in plain text.
+    pub tls: Option<Tls>,
+}
+
+fn usage(text: impl Into<String>) -> CliError {
+    CliError::new(ExitKind::Usage, text)
+}
+
+pub(crate) fn read(option: &str, path: &Path) -> Result<Vec<u8>, CliError> {
+    std::fs::read(path).map_err(|error| {
+        usage(format!(
+            "{option}: could not read {}: {error}",
+            path.display()
+        ))
+    })
+}
+
+impl ClientConfig {
+    /// Combines flags, environment and configuration file.
+    ///
+    /// # Errors
+    /// A specified file is unreadable or invalid.
+    pub fn load(global: &Global) -> Result<Self, CliError> {
+        let variable = |name: &str| std::env::var(name).ok().filter(|text| !text.is_empty());
+        let home = variable("HOME").map(|home| PathBuf::from(home).join(".config/clusterctl.toml"));
+        let system = PathBuf::from("/etc/clusterd/clusterctl.toml");
+        let files: Vec<PathBuf> = home.into_iter().chain([system]).collect();
+        Self::from_sources(global, &files, variable("CLUSTERCTL_TOKEN"))
+    }
+
+    /// Like [`ClientConfig::load`], with the candidate files and the environment's token passed in.
+    ///
+    /// # Errors
+    /// A specified file is unreadable or invalid.
+    pub fn from_sources(
+        global: &Global,
+        files: &[PathBuf],
+        token: Option<String>,
+    ) -> Result<Self, CliError> {
+        let file = match files.iter().find(|path| path.is_file()) {
+            Some(path) => read_config_file(path)?,
+            None => ConfigFile::default(),
+        };
+        let mut endpoints = global.endpoints.clone();
+        if endpoints.is_empty() {
+            endpoints = file.endpoints;
+        }
+        if endpoints.is_empty() {
+            endpoints = vec![DEFAULT_ENDPOINT.to_owned()];
+        }
+        for endpoint in &endpoints {
+            if endpoint.parse::<Address>().is_err() {
+                return Err(usage(format!(
+                    "endpoint `{endpoint}` is not of the form host:port"
+                )));
+            }
+        }
+        // A flag wins over the environment, which wins over the file.
+        let token = match (&global.token_file, token, &file.token_file) {
+            (Some(path), _, _) => Some(read_token(path)?),
+            (None, Some(token), _) => Some(token),
+            // Reads need no token, so a token file that only root can read is not an error here.
+            (None, None, Some(path)) => read_token(path).ok(),
+            (None, None, None) => None,
+        };
+        let tls_ca = global.tls_ca.clone().or(file.tls_ca);
+        let tls_cert = global.tls_cert.clone().or(file.tls_cert);
+        let tls_key = global.tls_key.clone().or(file.tls_key);
+        let tls = match tls_ca {
+            None if tls_cert.is_some() => {
+                return Err(usage(
+                    "a TLS client certificate also requires --tls-ca (or tls_ca)",
+                ));
+            }
+            None => None,
+            Some(path) => Some(Tls {
+                server_name: None,
+                authority: read("--tls-ca", &path)?,
+                identity: match (tls_cert, tls_key) {
+                    (Some(certificate), Some(key)) => {
+                        Some((read("--tls-cert", &certificate)?, read("--tls-key", &key)?))
+                    }
+                    _ => None,
+                },
+            }),
+        };
+        Ok(Self {
+            endpoints,
+            token,
+            tls,
+        })
+    }
+
+    /// Restricts the endpoints to the member on this host: the first of `--endpoints`, or
+    /// localhost.
+    pub fn local(mut self, global: &Global) -> Self {
+        self.endpoints = match global.endpoints.first() {
+            Some(endpoint) => vec![endpoint.clone()],
+            None => vec![DEFAULT_ENDPOINT.to_owned()],
+        };
+        self
+    }
+}
+
+fn read_config_file(path: &Path) -> Result<ConfigFile, CliError> {
+    let text = std::fs::read_to_string(path)
+        .map_err(|error| usage(format!("could not read {}: {error}", path.display())))?;
+    toml::from_str(&text).map_err(|error| usage(format!("{}: {error}", path.display())))
+}
+
+pub(crate) fn read_token(path: &Path) -> Result<String, CliError> {
+    let bytes = read("--token-file", path)?;
+    // Strip a byte order mark, as the members do.
+    let text = String::from_utf8_lossy(&bytes);
+    let text = text.trim_start_matches('\u{feff}').trim_end().to_owned();
+    if text.is_empty() {
+        return Err(usage(format!("--token-file: {} is empty", path.display())));
+    }
+    Ok(text)
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser as _;
+
+    use super::*;
+    use crate::cli::Arguments;
+
+    fn global(args: &[&str]) -> Global {
+        let args = [&["clusterctl"], args, &["list"]].concat();
+        Arguments::try_parse_from(args).expect("parses").global
+    }
+
+    #[test]
+    fn flags_win_over_the_environment_and_the_environment_over_the_file() {
+        let dir = tempfile::tempdir().expect("temporary directory");
+        let path = dir.path().join("clusterctl.toml");
+        let token = dir.path().join("token");
+        std::fs::write(&token, "\u{feff}from-file\r\n").expect("written");
+        let text = format!("endpoints = [\"a:1\", \"b:2\"]\ntoken_file = {token:?}\n");
+        std::fs::write(&path, text).expect("written");
+        let files = [dir.path().join("absent.toml"), path];
+
+        let config = ClientConfig::from_sources(&global(&[]), &files, None).expect("found");
+        assert_eq!(config.endpoints, ["a:1", "b:2"]);
+        assert_eq!(config.token.as_deref(), Some("from-file"));
+
+        let args = ["--endpoints", "c:3,d:4"];
+        let config =
+            ClientConfig::from_sources(&global(&args), &files, Some("env".into())).expect("found");
+        assert_eq!(config.endpoints, ["c:3", "d:4"]);
+        assert_eq!(config.token.as_deref(), Some("env"));
+    }
+
+    #[test]
+    fn what_will_not_do_is_a_usage_error() {
+        let dir = tempfile::tempdir().expect("temporary directory");
+        let path = dir.path().join("clusterctl.toml");
+        std::fs::write(&path, "endpoint = \"a:1\"\n").expect("written");
+        for (args, files) in [
+            (vec!["--endpoints", "http://db1:8009/"], vec![]),
+            (vec!["--token-file", "/nonexistent/token"], vec![]),
+            (vec![], vec![path]),
+        ] {
+            let error = ClientConfig::from_sources(&global(&args), &files, None)
+                .err()
+                .expect("refused");
+            assert_eq!(error.kind, ExitKind::Usage, "{error}");
+        }
+    }
+}

@@ -1,0 +1,62 @@
+//! Chooses the member to query. A partitioned member still responds, but with stale data.
+
+use std::cmp::Reverse;
+use std::time::Duration;
+
+use cluster_proto::v1;
+
+use crate::client::{Client, no_member_responded};
+use crate::exit::{CliError, ExitKind};
+
+/// Members report several times a second, so an older report suggests a broken link.
+const MAX_REPORT_AGE: Duration = Duration::from_secs(1);
+
+/// Returns whether the responding member has been without a quorum for at least one lease duration.
+pub fn is_stale(status: &v1::Status) -> bool {
+    status.voters_total > 0 && !has_quorum(status)
+}
+
+fn has_quorum(status: &v1::Status) -> bool {
+    status.voters_up > status.voters_total / 2
+}
+
+/// Returns whether the view is recent enough that no other member can have a better one.
+fn is_current(status: &v1::Status) -> bool {
+    let voters = status.members.iter().filter(|member| member.is_voter);
+    let ages = voters.filter_map(|member| member.report_age_ms);
+    let recent = ages.filter(|age| Duration::from_millis(*age) <= MAX_REPORT_AGE);
+    has_quorum(status) && recent.count() > status.voters_total as usize / 2
+}
+
+/// Returns the first endpoint with a current view, or else the one with the newest view, and its
+/// status. All endpoints are queried concurrently, so that the timeouts of unreachable hosts do not
+/// add up.
+///
+/// # Errors
+/// No member responds.
+pub async fn best_member(client: &Client) -> Result<(String, v1::Status), CliError> {
+    let query = |address: &String| {
+        let (client, address) = (client.clone(), address.clone());
+        tokio::spawn(async move {
+            client
+                .status_of(&address)
+                .await
+                .map(|status| (address, status))
+        })
+    };
+    let tasks: Vec<_> = client.endpoints().iter().map(query).collect();
+    let (mut responses, mut failures) = (Vec::new(), Vec::new());
+    for response in tasks {
+        match response.await.map_err(CliError::unexpected)? {
+            Ok(response) if is_current(&response.1) => return Ok(response),
+            Ok(response) => responses.push(response),
+            Err(error) if error.kind == ExitKind::Unreachable => failures.push(error.message),
+            Err(error) if responses.is_empty() => return Err(error),
+            Err(_) => {}
+        }
+    }
+    let best = responses
+        .into_iter()
+        .min_by_key(|(_, status)| Reverse((has_quorum(status), status.applied_index)));
+    best.ok_or_else(|| no_member_responded(&failures))
+}

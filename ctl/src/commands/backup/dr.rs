@@ -1,0 +1,256 @@
+//! `dr status`: shows the recovery objectives and whether they are met, as evaluated by the
+//! responding member.
+
+use std::fmt::Write as _;
+
+use serde_json::json;
+
+use crate::output::view::{AuditView, BackupRunView, ObjectiveView, ScheduledJobView, StatusView};
+use crate::output::{Align, Paint, Report, table};
+use crate::units::{format_bytes, format_duration, format_timestamp};
+
+const COLUMNS: [(&str, Align); 6] = [
+    ("Objective", Align::Left),
+    ("At most", Align::Right),
+    ("Measured", Align::Right),
+    ("When", Align::Left),
+    ("Verdict", Align::Left),
+    ("What", Align::Left),
+];
+
+/// Renders the report.
+pub fn report(status: &StatusView, now: u64, paint: Paint) -> Report {
+    let cells: Vec<Vec<String>> = status.objectives.iter().map(cells).collect();
+    let mut rows = vec![COLUMNS.iter().map(|(name, _)| (*name).to_owned()).collect()];
+    rows.extend(cells.clone());
+    let mut human = table("", &COLUMNS, &cells, paint);
+    let (is_met, text) = summarize_objectives(&status.objectives, now);
+    human.push_str(&match is_met {
+        true => paint.good(&text),
+        false => paint.bad(&text),
+    });
+    human.push('\n');
+    if let Some(audit) = &status.audit {
+        let (is_good, text) = describe_recovery_window(audit, now);
+        let line = match is_good {
+            true => text,
+            false => paint.bad(&text),
+        };
+        let _ = writeln!(human, "{:<13}{line}", "Restorable");
+    }
+    for (name, job) in schedules(status) {
+        let (is_good, text) = describe_job(name, job, now);
+        let line = match is_good {
+            true => text,
+            false => paint.bad(&text),
+        };
+        let _ = writeln!(human, "{name:<13}{line}");
+    }
+    Report {
+        human,
+        data: json!({
+            "summary": text,
+            "is_kept": is_met,
+            "objectives": status.objectives,
+            "audit": status.audit,
+            "backups": status.backups,
+            "verifications": status.verifications,
+            "prunings": status.prunings,
+        }),
+        rows,
+    }
+}
+
+/// Returns whether the WAL archive audit is clean, and a description of the recovery window.
+pub fn describe_recovery_window(audit: &AuditView, now: u64) -> (bool, String) {
+    let age = |at: u64| format_duration(now.saturating_sub(at));
+    let mut parts = Vec::new();
+    if let Some(audited_at) = audit.found_unix_ms {
+        parts.push(match (&audit.first_backup, audit.first_unix_ms) {
+            (Some(backup), Some(at)) => {
+                format!("any point since {} (backup {backup})", format_timestamp(at))
+            }
+            _ if audit.backups == 0 => "nothing: no backup exists".to_owned(),
+            _ => "nothing after the WAL gap: take a new backup".to_owned(),
+        });
+        if audit.missing > 0 {
+            let named = audit.missing_names.len() as u64;
+            let more = match audit.missing.saturating_sub(named) {
+                0 => String::new(),
+                more => format!(" and {more} more"),
+            };
+            parts.push(format!(
+                "WAL GAP in the archive: {} missing: {}{more}",
+                match audit.missing {
+                    1 => "1 segment is".to_owned(),
+                    many => format!("{many} segments are"),
+                },
+                audit.missing_names.join(", ")
+            ));
+        }
+        parts.extend(
+            audit
+                .problems
+                .iter()
+                .map(|problem| format!("ERROR: {problem}")),
+        );
+        parts.push(format!(
+            "{} segments checked {} ago by {}",
+            audit.segments,
+            age(audited_at),
+            audit.member
+        ));
+    }
+    if let Some(error) = &audit.failure {
+        let ago = age(audit.looked_unix_ms);
+        parts.push(format!(
+            "audit by {} FAILED {ago} ago: {error}",
+            audit.member
+        ));
+    }
+    let is_good = audit.failure.is_none() && audit.missing == 0 && audit.problems.is_empty();
+    (is_good, parts.join("; "))
+}
+
+/// Returns the scheduled jobs (backup, verification, pruning) with their labels.
+pub fn schedules(status: &StatusView) -> Vec<(&'static str, &ScheduledJobView)> {
+    [
+        ("Backup", &status.backups),
+        ("Verification", &status.verifications),
+        ("Pruning", &status.prunings),
+    ]
+    .into_iter()
+    .filter_map(|(name, job)| Some((name, job.as_ref()?)))
+    .collect()
+}
+
+/// Returns whether no objective is breached, and a one-line summary of all objectives.
+pub fn summarize_objectives(objectives: &[ObjectiveView], now: u64) -> (bool, String) {
+    let named = |verdict: &str| -> Vec<&ObjectiveView> {
+        let all = objectives.iter();
+        all.filter(|objective| objective.verdict == verdict)
+            .collect()
+    };
+    let (met, breached, unknown) = (named("ok"), named("breached"), named("not measured"));
+    let names = |all: &[&ObjectiveView]| -> String {
+        let names: Vec<&str> = all
+            .iter()
+            .map(|objective| objective.name.as_str())
+            .collect();
+        names.join(", ")
+    };
+    if met.is_empty() && breached.is_empty() && unknown.is_empty() {
+        let text = "No recovery objectives are set; set them with `clusterctl settings set rto=10min \
+         rpo=2min`";
+        return (true, text.to_owned());
+    }
+    let mut parts = Vec::new();
+    if !met.is_empty() {
+        parts.push(format!("met: {}", names(&met)));
+    }
+    for objective in &breached {
+        parts.push(match objective.since_unix_ms {
+            Some(at) => format!(
+                "BREACHED: {} since {} ({})",
+                objective.name,
+                format_timestamp(at),
+                format_duration(now.saturating_sub(at))
+            ),
+            None => format!("BREACHED: {}, never met: {}", objective.name, objective.of),
+        });
+    }
+    for objective in &unknown {
+        parts.push(format!(
+            "not measured: {}, {}",
+            objective.name, objective.of
+        ));
+    }
+    (breached.is_empty(), parts.join("; "))
+}
+
+fn cells(objective: &ObjectiveView) -> Vec<String> {
+    let time = |ms: Option<u64>| ms.map(format_duration).unwrap_or_default();
+    vec![
+        objective.name.clone(),
+        time(objective.limit_ms),
+        time(objective.measured_ms),
+        objective
+            .at_unix_ms
+            .map(format_timestamp)
+            .unwrap_or_default(),
+        objective.verdict.clone(),
+        objective.of.clone(),
+    ]
+}
+
+/// Describes a scheduled job: its last success, its schedule and its latest run. The flag is false
+/// if the latest run failed.
+pub fn describe_job(name: &str, job: &ScheduledJobView, now: u64) -> (bool, String) {
+    let age = |at: u64| format_duration(now.saturating_sub(at));
+    let mut text = match &job.newest_stored {
+        Some(run) => format!(
+            "{} {} ago by {}{}",
+            describe_result(run),
+            age(run.ended_unix_ms.unwrap_or(now)),
+            run.member,
+            size(run)
+        ),
+        None if name == "Backup" => "no scheduled backup has completed yet".to_owned(),
+        None => "no scheduled run has succeeded yet".to_owned(),
+    };
+    let _ = write!(text, "; schedule {}", job.schedule);
+    if let Some(at) = job.next_unix_ms {
+        let _ = write!(text, ", next {}", format_timestamp(at));
+    }
+    let Some(run) = &job.newest else {
+        return (true, text);
+    };
+    if run.ended_unix_ms.is_none() {
+        let activity = match name {
+            "Backup" => "has been taking a backup",
+            _ => "has been running it",
+        };
+        let _ = write!(
+            text,
+            "; {} {activity} for {}",
+            run.member,
+            age(run.began_unix_ms)
+        );
+        return (true, text);
+    }
+    let Some(error) = &run.failure else {
+        return (true, text);
+    };
+    let ended = age(run.ended_unix_ms.unwrap_or(now));
+    let _ = write!(
+        text,
+        "; attempt {} on {} FAILED {ended} ago: {error}",
+        run.attempt, run.member
+    );
+    (false, text)
+}
+
+/// Describes the result of a successful run.
+fn describe_result(run: &BackupRunView) -> String {
+    match (&run.verification, &run.pruned) {
+        (Some(verification), _) => {
+            let backup = verification.backup.as_deref().unwrap_or_default();
+            let rto = verification.rto_ms.map(format_duration);
+            let rto = rto.map(|duration| format!(", first query after {duration}"));
+            format!(
+                "{} {backup}, level {}, {}{},",
+                verification.verdict,
+                verification.level,
+                format_bytes(verification.bytes),
+                rto.unwrap_or_default()
+            )
+        }
+        (None, Some(summary)) => format!("{},", summary.trim_end_matches('.')),
+        (None, None) => format!("{} completed", run.id.as_deref().unwrap_or_default()),
+    }
+}
+
+fn size(run: &BackupRunView) -> String {
+    run.bytes
+        .map_or_else(String::new, |bytes| format!(", {bytes} bytes"))
+}

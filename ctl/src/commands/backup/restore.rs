@@ -1,0 +1,362 @@
+//! `restore`: in-place point-in-time recovery of the whole cluster, and its `status`, `confirm` and
+//! `undo` subcommands.
+
+use std::time::Duration;
+
+use cluster_proto::v1;
+use cluster_proto::v1::restore_target::Target;
+use cluster_proto::v1::restores_client::RestoresClient;
+use tokio::time::Instant;
+use tonic::transport::Channel;
+use tonic::{Request, Response, Status};
+
+use super::sandbox;
+use crate::cli::{ChangeArgs, Restore, RestoreCommand, RestoreTarget};
+use crate::commands::Context;
+use crate::commands::request::requester;
+use crate::exit::{CliError, ExitKind};
+use crate::output::Report;
+use crate::output::confirm;
+use crate::output::view::StatusView;
+use crate::units::{format_bytes, format_duration, format_timestamp, now_unix_ms};
+
+/// Long, because the member may have to search the WAL archive for a transaction.
+const PLAN_TIMEOUT: Duration = Duration::from_secs(660);
+/// Timeout for `confirm` and `undo`. Members revert by renaming directories, which is fast.
+const FINISH_TIMEOUT: Duration = Duration::from_secs(120);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Time allowed for a member to learn of a restore that the leader has accepted.
+const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Runs `restore` or one of its subcommands.
+///
+/// # Errors
+/// The operator declines, or the request is refused, fails, reaches no member or times out.
+pub async fn run(context: &Context, args: &Restore) -> Result<(), CliError> {
+    match &args.command {
+        None if args.sandbox => sandbox::start(context, args).await,
+        None => begin(context, args).await,
+        Some(RestoreCommand::Status(watch)) => {
+            context
+                .show(*watch, async |context| {
+                    Ok(report(get(context).await?.as_ref()))
+                })
+                .await
+        }
+        Some(RestoreCommand::Confirm(change)) => {
+            let question = "Keep the restored cluster. The pre-restore data directory of every member is \
+             deleted permanently.";
+            confirm_or_undo(context, change, question, true).await
+        }
+        Some(RestoreCommand::Undo(change)) => {
+            let question = "Revert to the state before the restore. Everything written since the restore is \
+             discarded, sessions are terminated and writes pause for a few seconds.";
+            confirm_or_undo(context, change, question, false).await
+        }
+    }
+}
+
+pub(crate) fn target(args: &RestoreTarget) -> v1::RestoreTarget {
+    let time = args.to.clone().map(Target::Time);
+    let lsn = args.lsn.clone().map(Target::Lsn);
+    let xid = args.xid.map(Target::Xid);
+    let name = args.name.clone().map(Target::Name);
+    let target = time.or(lsn).or(xid).or(name);
+    v1::RestoreTarget {
+        target: Some(target.unwrap_or(Target::Latest(args.latest))),
+    }
+}
+
+async fn begin(context: &Context, args: &Restore) -> Result<(), CliError> {
+    let yes = context.global.yes || args.change.dry_run;
+    confirm::require_terminal(yes, "restore")?;
+    let status = context.status().await?;
+    let plan = plan(context, args, &status).await?;
+    let text = describe_plan(&plan, &status);
+    if args.change.dry_run {
+        let human = format!("{text}Nothing was changed.\n");
+        return context.write(&plan_report(&plan, human));
+    }
+    if !context.global.yes {
+        eprint!("{text}");
+        confirm::prompt(&format!(
+            "Restore the whole cluster {} to {}.",
+            status.cluster, plan.target
+        ))?;
+    }
+    let mut confirmed = target(&args.target);
+    // A relative time must not move between the plan and its confirmation.
+    if let Some(v1::restore_target::Target::Time(time)) = &mut confirmed.target {
+        time.clone_from(&plan.target);
+    }
+    let message = v1::BeginRestoreRequest {
+        request_id: format!("{:016x}", rand::random::<u64>()),
+        target: Some(confirmed),
+        backup: plan.backup.clone(),
+        member: plan.member.clone(),
+        by: requester(args.change.reason.as_deref()),
+    };
+    let id = message.request_id.clone();
+    context
+        .client
+        .change_on(None, message, |channel, request| async move {
+            RestoresClient::new(channel).begin(request).await
+        })
+        .await?;
+    let is_over = |restore: &v1::Restore| {
+        restore.id == id && (args.no_wait || matches!(&*restore.stage, "open" | "failed"))
+    };
+    // Even with --no-wait, the polled member may learn of the restore slightly later.
+    let timeout = match args.no_wait {
+        true => PROPAGATION_TIMEOUT,
+        false => args.timeout,
+    };
+    follow(context, timeout, is_over).await
+}
+
+async fn plan(
+    context: &Context,
+    args: &Restore,
+    status: &StatusView,
+) -> Result<v1::RestorePlan, CliError> {
+    let message = v1::PlanRestoreRequest {
+        target: Some(target(&args.target)),
+        backup: args.backup.clone().unwrap_or_default(),
+    };
+    let call = async |mut client: RestoresClient<Channel>, request| client.plan(request).await;
+    call_first_capable_member(context, args, status, PLAN_TIMEOUT, message, call).await
+}
+
+/// Sends `message` to each eligible member until one accepts it. Standbys come first, to keep the
+/// load off the primary.
+pub(crate) async fn call_first_capable_member<M: Clone, T>(
+    context: &Context,
+    args: &Restore,
+    status: &StatusView,
+    timeout: Duration,
+    message: M,
+    call: impl AsyncFn(RestoresClient<Channel>, Request<M>) -> Result<Response<T>, Status>,
+) -> Result<T, CliError> {
+    let is_wanted = |name: &str| args.member.as_deref().is_none_or(|wanted| wanted == name);
+    let mut members: Vec<_> = status.members.iter().collect();
+    members.retain(|member| is_wanted(&member.name) && member.role != "witness");
+    members.sort_by_key(|member| (member.is_primary(), member.state != "streaming"));
+    let mut refused: Vec<String> = Vec::new();
+    for member in members {
+        let channel = match context.client.channel(&member.peer).await {
+            Ok(channel) => channel,
+            Err(error) => {
+                refused.push(error.message);
+                continue;
+            }
+        };
+        let request = context.client.authorised(message.clone())?;
+        let response = call(RestoresClient::new(channel), request);
+        match tokio::time::timeout(timeout, response).await {
+            Ok(Ok(response)) => return Ok(response.into_inner()),
+            Ok(Err(status)) if status.code() != tonic::Code::FailedPrecondition => {
+                return Err(CliError::from_status(&status));
+            }
+            Ok(Err(status)) => refused.push(status.message().to_owned()),
+            Err(_) => refused.push(format!("{} did not respond in time", member.name)),
+        }
+    }
+    refused.dedup();
+    let reason = match refused.as_slice() {
+        [] => "no matching member runs PostgreSQL".to_owned(),
+        reason => reason.join("\n"),
+    };
+    Err(CliError::new(ExitKind::Refused, reason))
+}
+
+fn describe_plan(plan: &v1::RestorePlan, status: &StatusView) -> String {
+    let complete = u64::try_from(plan.complete_unix_ms).unwrap_or(0);
+    let mut text = format!(
+        "Restore plan for cluster {}, target {}\n  - {} restores backup {} (completed {}, \
+         {}), then replays WAL along timeline {}\n",
+        status.cluster,
+        plan.target,
+        plan.member,
+        plan.backup,
+        format_timestamp(complete),
+        format_bytes(plan.bytes),
+        plan.timeline
+    );
+    let verified = status.verifications.as_ref();
+    let verified = verified.and_then(|job| job.newest_stored.as_ref()?.verification.as_ref());
+    if let Some((result, rto)) =
+        verified.and_then(|verification| Some((verification, verification.rto_ms?)))
+    {
+        text.push_str(&format!(
+            "  - the latest verification restored {} in {}\n",
+            format_bytes(result.bytes),
+            format_duration(rto)
+        ));
+    }
+    for note in &plan.notes {
+        text.push_str(&format!("  - {note}\n"));
+    }
+    text
+}
+
+fn plan_report(plan: &v1::RestorePlan, human: String) -> Report {
+    let columns = ["member", "target", "backup", "timeline", "bytes"];
+    let cells = [
+        plan.member.clone(),
+        plan.target.clone(),
+        plan.backup.clone(),
+        plan.timeline.to_string(),
+        plan.bytes.to_string(),
+    ];
+    Report {
+        human,
+        data: serde_json::json!({
+            "dry_run": true, "member": plan.member, "target": plan.target, "backup": plan.backup,
+            "complete_unix_ms": plan.complete_unix_ms, "timeline": plan.timeline, "bytes": plan.bytes,
+            "notes": plan.notes,
+        }),
+        rows: vec![columns.map(str::to_owned).to_vec(), cells.to_vec()],
+    }
+}
+
+async fn get(context: &Context) -> Result<Option<v1::Restore>, CliError> {
+    let reply = context
+        .client
+        .read_on(|channel| async move {
+            let mut client = RestoresClient::new(channel);
+            client.get(v1::GetRestoreRequest {}).await
+        })
+        .await?;
+    Ok(reply.restore)
+}
+
+/// Prints each change of progress on stderr until `is_over` returns true.
+async fn follow(
+    context: &Context,
+    timeout: Duration,
+    is_over: impl Fn(&v1::Restore) -> bool,
+) -> Result<(), CliError> {
+    let deadline = Instant::now() + timeout;
+    let mut last_line = String::new();
+    loop {
+        let restore = match get(context).await {
+            Ok(restore) => restore,
+            // Members may be briefly unreachable while the primary is being stopped.
+            Err(error) if error.kind == ExitKind::Unreachable && Instant::now() < deadline => None,
+            Err(error) => return Err(error),
+        };
+        if let Some(restore) = &restore {
+            if restore.stage == "failed" && is_over(restore) {
+                return Err(CliError::new(ExitKind::Failed, restore.text.clone()));
+            }
+            if is_over(restore) {
+                return context.write(&report(Some(restore)));
+            }
+            let line = format!("{}: {}", restore.stage, restore.text);
+            if line != last_line {
+                eprintln!("{line}");
+                last_line = line;
+            }
+        }
+        if Instant::now() + POLL_INTERVAL >= deadline {
+            let text = format!(
+                "the restore has not finished ({last_line}) and is still running; follow it with \
+                 `clusterctl restore status`"
+            );
+            return Err(CliError::new(ExitKind::TimedOut, text));
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+async fn confirm_or_undo(
+    context: &Context,
+    change: &ChangeArgs,
+    question: &str,
+    should_keep: bool,
+) -> Result<(), CliError> {
+    if !change.dry_run && !context.global.yes {
+        confirm::require_terminal(false, "restore")?;
+        if let Some(restore) = get(context).await? {
+            eprint!("{}", report(Some(&restore)).human);
+        }
+        confirm::prompt(question)?;
+    }
+    let message = v1::EndRestoreRequest {
+        by: requester(change.reason.as_deref()),
+        dry_run: change.dry_run,
+    };
+    let response = context
+        .client
+        .change_on(None, message, |channel, request| async move {
+            let mut client = RestoresClient::new(channel);
+            match should_keep {
+                true => client.confirm(request).await,
+                false => client.undo(request).await,
+            }
+        })
+        .await?;
+    if change.dry_run {
+        return context.write(&report(Some(&response)));
+    }
+    let ended = ["confirmed", "undone", "failed"];
+    let is_over = |restore: &v1::Restore| {
+        ended.contains(&restore.stage.as_str()) && restore.id == response.id
+    };
+    match follow(context, FINISH_TIMEOUT, is_over).await {
+        // An undo before anything was changed ends in stage `failed`, which is the requested
+        // outcome.
+        Err(error) if error.kind == ExitKind::Failed && !should_keep => {
+            context.write(&Report::single("text", &error.message))
+        }
+        ended => ended,
+    }
+}
+
+/// Renders `restore status`.
+pub fn report(restore: Option<&v1::Restore>) -> Report {
+    let Some(restore) = restore else {
+        return Report::single("text", "The cluster has never been restored");
+    };
+    let mut human = format!(
+        "Restore to {}: {}\n{}\nrequested {} ({} ago) by {}\n",
+        restore.target,
+        restore.stage,
+        restore.text,
+        format_timestamp(restore.at_unix_ms),
+        format_duration(now_unix_ms().saturating_sub(restore.at_unix_ms)),
+        restore.by
+    );
+    if !restore.end.is_empty() {
+        let newest = restore.newest_commit_unix_ms;
+        let newest = newest.map(|at| format!("; last commit at {}", format_timestamp(at)));
+        human.push_str(&format!(
+            "restored on {} from backup {}, up to {} on timeline {}{}\n",
+            restore.member,
+            restore.backup,
+            restore.end,
+            restore.timeline,
+            newest.unwrap_or_default()
+        ));
+    }
+    if !restore.keep_aside.is_empty() {
+        let names = restore.keep_aside.join(", ");
+        human.push_str(&format!(
+            "pre-restore data directories are kept on {names}\n"
+        ));
+    }
+    let columns = ["id", "target", "stage", "text"]
+        .map(str::to_owned)
+        .to_vec();
+    let cells = [&restore.id, &restore.target, &restore.stage, &restore.text];
+    Report {
+        human,
+        data: serde_json::json!({
+            "id": restore.id, "target": restore.target, "member": restore.member, "by": restore.by,
+            "at_unix_ms": restore.at_unix_ms, "stage": restore.stage, "text": restore.text,
+            "backup": restore.backup, "end": restore.end, "timeline": restore.timeline,
+            "newest_commit_unix_ms": restore.newest_commit_unix_ms, "keep_aside": restore.keep_aside,
+        }),
+        rows: vec![columns, cells.map(Clone::clone).to_vec()],
+    }
+}

@@ -1,0 +1,64 @@
+//! `restore --sandbox`: starts a temporary read-only copy of the cluster at an earlier point, for
+//! example to recover one table.
+
+use cluster_proto::v1;
+use cluster_proto::v1::restores_client::RestoresClient;
+use tonic::transport::Channel;
+
+use super::restore::{call_first_capable_member, target};
+use crate::cli::Restore;
+use crate::commands::Context;
+use crate::commands::request::requester;
+use crate::exit::CliError;
+use crate::output::Report;
+use crate::units::format_timestamp;
+
+/// Starts the sandbox and prints how to connect to it.
+///
+/// # Errors
+/// No member can start the sandbox. The error lists each member's reason.
+pub async fn start(context: &Context, args: &Restore) -> Result<(), CliError> {
+    let status = context.status().await?;
+    let message = v1::StartSandboxRequest {
+        target: Some(target(&args.target)),
+        backup: args.backup.clone().unwrap_or_default(),
+        keep_ms: u64::try_from(args.keep_for.as_millis()).unwrap_or(u64::MAX),
+        by: requester(args.change.reason.as_deref()),
+    };
+    eprintln!("Creating the sandbox; this takes as long as a restore …");
+    let call =
+        async |mut client: RestoresClient<Channel>, request| client.start_sandbox(request).await;
+    let sandbox =
+        call_first_capable_member(context, args, &status, args.timeout, message, call).await?;
+    context.write(&report(&sandbox))
+}
+
+fn report(sandbox: &v1::Sandbox) -> Report {
+    let at = |unix_ms: i64| format_timestamp(u64::try_from(unix_ms).unwrap_or(0));
+    let newest = match sandbox.newest_commit_unix_ms {
+        Some(commit) => format!("last commit at {}", at(commit)),
+        None => "state as of the backup".to_owned(),
+    };
+    let v1::Sandbox { member, folder, .. } = sandbox;
+    let until = at(sandbox.until_unix_ms);
+    let columns = ["member", "dsn", "at", "backup", "until"];
+    let dsn = format!("host={folder} dbname=postgres");
+    let cells = [member, &dsn, &sandbox.at, &sandbox.backup, &until];
+    Report {
+        human: format!(
+            "A read-only copy is running on {member}: {newest}, LSN {}. It will be removed \
+             at {until}.\nOn {member}, as the PostgreSQL user:\n  psql '{dsn}'\n  pg_dump \
+             'host={folder} dbname=DATABASE' --table=TABLE > table.sql\n  pg_ctl -D {folder} \
+             stop    # stops and removes it early\n",
+            sandbox.at
+        ),
+        data: serde_json::json!({
+            "member": member, "folder": folder, "dsn": dsn, "at": sandbox.at, "backup": sandbox.backup,
+            "newest_commit_unix_ms": sandbox.newest_commit_unix_ms, "until_unix_ms": sandbox.until_unix_ms,
+        }),
+        rows: vec![
+            columns.map(str::to_owned).to_vec(),
+            cells.map(String::clone).to_vec(),
+        ],
+    }
+}

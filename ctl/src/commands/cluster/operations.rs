@@ -1,0 +1,388 @@
+//! The `switchover`, `failover`, `restart`, `reload`, `reinit`, `pause`, `resume` and `cancel`
+//! commands.
+
+use cluster_proto::v1::{self, request_kind::Kind as RequestKind};
+
+use super::schedule;
+use crate::cli::{
+    Cancel, ChangeArgs, Failover, Reinit, ReloadArgs, Restart, Switchover, WaitOptions,
+};
+use crate::commands::Context;
+use crate::commands::request;
+use crate::commands::request::{OperatorRequest, requester};
+use crate::exit::CliError;
+use crate::output::Report;
+use crate::output::confirm;
+use crate::output::view::StatusView;
+use crate::units::{format_bytes, format_duration};
+
+/// Side effects of every restart of the primary, shown before the prompt.
+const START_COSTS: &str =
+    "Restarting the primary ends open sessions, empties UNLOGGED tables and starts a new timeline.";
+
+impl Context {
+    /// Shows the member list and prompts for confirmation, unless `--yes` or `--dry-run` is given.
+    async fn confirm(
+        &self,
+        verb: &str,
+        change: &ChangeArgs,
+        question: impl FnOnce(&StatusView) -> String,
+    ) -> Result<(), CliError> {
+        if change.dry_run || self.global.yes {
+            return Ok(());
+        }
+        confirm::require_terminal(self.global.yes, verb)?;
+        let status = self.status().await?;
+        eprint!(
+            "{}",
+            crate::commands::inspect::list::list(&status, crate::output::Paint::plain()).human
+        );
+        confirm::prompt(&question(&status))
+    }
+
+    async fn submit(
+        &self,
+        kind: RequestKind,
+        description: String,
+        expected_primary: Option<&String>,
+        change: &ChangeArgs,
+        waiting: WaitOptions,
+    ) -> Result<(), CliError> {
+        let operation = OperatorRequest {
+            kind,
+            description,
+            expected_primary: expected_primary.cloned().unwrap_or_default(),
+        };
+        let report = request::submit(&self.client, operation, change, waiting).await?;
+        self.write(&report)
+    }
+}
+
+/// Runs `switchover`.
+///
+/// # Errors
+/// The operator declines, or the request is refused, fails, reaches no member or times out.
+pub async fn switchover(context: &Context, args: &Switchover) -> Result<(), CliError> {
+    let to = args.to.as_deref().unwrap_or("the best standby");
+    let at = schedule::scheduled_time(args.scheduled.as_ref());
+    context
+        .confirm("switchover", &args.change, |status| {
+            let primary = status.primary.as_deref().unwrap_or("(no primary)");
+            let (from, when) = match (at, &args.from) {
+                (None, _) => (primary, String::new()),
+                (Some(at), None) => ("the primary at that time", format!(" at {at}")),
+                (Some(at), Some(from)) => (from.as_str(), format!(" at {at}")),
+            };
+            format!(
+                "Switch over{when} from {from} to {to}. Sessions on the old primary are \
+                 terminated and writes pause briefly."
+            )
+        })
+        .await?;
+    if let Some(at) = at {
+        return schedule::switchover(context, args, at).await;
+    }
+    let kind = RequestKind::Switchover(v1::Switchover {
+        to: args.to.clone().unwrap_or_default(),
+    });
+    let description = format!("switchover to {to}");
+    context
+        .submit(
+            kind,
+            description,
+            args.from.as_ref(),
+            &args.change,
+            args.waiting,
+        )
+        .await
+}
+
+/// Runs `failover`.
+///
+/// # Errors
+/// The operator declines, or the request is refused, fails, reaches no member or times out.
+pub async fn failover(context: &Context, args: &Failover) -> Result<(), CliError> {
+    let to = &args.to;
+    context
+        .confirm("failover", &args.change, |status| {
+            format!(
+                "Force a failover to {to}, overriding the cluster's safety checks. {} To \
+                 avoid data loss, use `clusterctl switchover`.",
+                at_risk(status, to)
+            )
+        })
+        .await?;
+    let kind = RequestKind::Failover(v1::Failover { to: to.clone() });
+    context
+        .submit(
+            kind,
+            format!("failover to {to}"),
+            None,
+            &args.change,
+            args.waiting,
+        )
+        .await
+}
+
+/// Describes the known risk of data loss when failing over to `to`.
+pub fn at_risk(status: &StatusView, to: &str) -> String {
+    let Some(member) = status.member(to) else {
+        return format!("This cluster has no member {to}.");
+    };
+    let lag = match member.receive_lag_bytes {
+        Some(0) => "It had received all WAL up to the primary's last reported position.".to_owned(),
+        Some(lag) => format!(
+            "It is {} of WAL behind the primary's last reported position.",
+            format_bytes(lag)
+        ),
+        None => "Its replication lag is unknown.".to_owned(),
+    };
+    let holder = status
+        .reign
+        .as_ref()
+        .and_then(|epoch| status.member(&epoch.holder));
+    let last_seen = match holder.and_then(|holder| holder.report_age_ms) {
+        Some(age) => format!("The primary was last seen {} ago.", format_duration(age)),
+        None => "The primary has not been seen.".to_owned(),
+    };
+    let blocked = match &status.blocked {
+        Some(blocked) => format!(" At risk: {}.", blocked.at_risk),
+        None => String::new(),
+    };
+    format!(
+        "{lag} {last_seen}{blocked} Transactions that the new primary has not received are LOST; the \
+     loss is recorded."
+    )
+}
+
+/// Runs `restart`.
+///
+/// # Errors
+/// The operator declines, or the request is refused, fails, reaches no member or times out.
+pub async fn restart(context: &Context, args: &Restart) -> Result<(), CliError> {
+    if args.pending {
+        return restart_pending(context, args).await;
+    }
+    let at = schedule::scheduled_time(args.scheduled.as_ref());
+    let members = match at {
+        Some(_) if args.members.is_empty() => {
+            schedule::members_or_all(&[], &context.status().await?)
+        }
+        Some(_) => args.members.clone(),
+        None => schedule::matching_members(context, args).await?,
+    };
+    if members.is_empty() {
+        return context.write(&Report::single(
+            "text",
+            "no member matches the conditions; nothing was restarted",
+        ));
+    }
+    context
+        .confirm("restart", &args.change, |status| {
+            let when = at.map_or_else(String::new, |at| format!(" at {at}"));
+            let mut question = format!("Restart PostgreSQL{when} on {}.", members.join(", "));
+            if members
+                .iter()
+                .any(|name| Some(name) == status.primary.as_ref())
+            {
+                question = format!("{question} This includes the primary. {START_COSTS}");
+            }
+            question
+        })
+        .await?;
+    if let Some(at) = at {
+        return schedule::restart(context, args, at).await;
+    }
+    let waiting = wait_options(args);
+    for member in &members {
+        let kind = RequestKind::Restart(v1::OnMember {
+            member: member.clone(),
+        });
+        let description = format!("restart of PostgreSQL on {member}");
+        context
+            .submit(kind, description, None, &args.change, waiting)
+            .await?;
+    }
+    Ok(())
+}
+
+async fn restart_pending(context: &Context, args: &Restart) -> Result<(), CliError> {
+    context
+        .confirm("restart --pending", &args.change, |status| {
+            let pending = status
+                .members
+                .iter()
+                .filter(|member| member.pending_restart);
+            let lines: Vec<String> = pending
+                .map(|member| format!("  {}: {}\n", member.name, member.pending_text()))
+                .collect();
+            // A standby refuses to lower some parameters until the primary has done so.
+            let is_primary = |name: &String| Some(name) == status.primary.as_ref();
+            let lowers_parameter = status.members.iter().any(|member| {
+                is_primary(&member.name)
+                    && member
+                        .pending_restart_reason
+                        .iter()
+                        .any(|parameter| parameter.held)
+            });
+            let order = if lowers_parameter {
+                "The primary is restarted first, in place, because it must record the lower \
+                 value before the standbys can use it"
+            } else {
+                "The primary is restarted last, through a switchover"
+            };
+            format!(
+                "Restart the members with a pending restart, one at a time:\n{}{order}: its \
+                 sessions are terminated and writes pause briefly. {START_COSTS}",
+                lines.concat()
+            )
+        })
+        .await?;
+    let waiting = wait_options(args);
+    let kind = RequestKind::RestartPending(v1::Everybody {});
+    let description = "rolling restart of members with a pending restart".to_owned();
+    context
+        .submit(kind, description, None, &args.change, waiting)
+        .await
+}
+
+fn wait_options(args: &Restart) -> WaitOptions {
+    WaitOptions {
+        timeout: args.timeout,
+        no_wait: args.no_wait,
+    }
+}
+
+/// Runs `reload`.
+///
+/// # Errors
+/// The request is refused, fails, reaches no member or times out.
+pub async fn reload(context: &Context, args: &ReloadArgs) -> Result<(), CliError> {
+    let mut members = args.members.clone();
+    if members.is_empty() || args.role.is_some() {
+        let status = context.status().await?;
+        members = schedule::members_or_all(&members, &status);
+        if let Some(role) = &args.role {
+            let is_primary = |name: &String| {
+                status
+                    .member(name)
+                    .is_some_and(|member| member.is_primary())
+            };
+            members.retain(|name| is_primary(name) == (role == "primary"));
+        }
+    }
+    for member in &members {
+        let kind = RequestKind::Reload(v1::OnMember {
+            member: member.clone(),
+        });
+        let description = format!("reload on {member}");
+        context
+            .submit(kind, description, None, &args.change, args.waiting)
+            .await?;
+    }
+    Ok(())
+}
+
+/// Runs `reinit`.
+///
+/// # Errors
+/// The operator declines, or the request is refused, fails, reaches no member or times out.
+pub async fn reinit(context: &Context, args: &Reinit) -> Result<(), CliError> {
+    let member = &args.member;
+    context
+        .confirm("reinit", &args.change, |_| {
+            let source = match args.from_backup {
+                true => "the latest backup and the WAL archive",
+                false => "the primary",
+            };
+            let abort_note = match args.force {
+                true => " Any clone in progress on it is aborted.",
+                false => "",
+            };
+            format!(
+                "Reinitialize {member} from {source}. The old data directory of {member} is \
+                 kept until the new copy is replicating, then deleted.{abort_note}"
+            )
+        })
+        .await?;
+    let kind = RequestKind::Reinit(v1::Reinit {
+        member: member.clone(),
+        from_backup: args.from_backup,
+        from_primary: args.from_primary,
+        force: args.force,
+    });
+    let waiting = WaitOptions {
+        timeout: args.timeout,
+        no_wait: args.no_wait,
+    };
+    context
+        .submit(
+            kind,
+            format!("reinit of {member}"),
+            None,
+            &args.change,
+            waiting,
+        )
+        .await
+}
+
+/// Runs `pause`.
+///
+/// # Errors
+/// The operator declines, or the request is refused, fails, reaches no member or times out.
+pub async fn pause(context: &Context, change: &ChangeArgs) -> Result<(), CliError> {
+    context
+        .confirm("pause", change, |_| {
+            "While the cluster is paused, there is no automatic failover. A primary that \
+             loses its lease is still stopped."
+                .to_owned()
+        })
+        .await?;
+    let message = v1::PauseRequest {
+        by: requester(change.reason.as_deref()),
+        dry_run: change.dry_run,
+    };
+    let response = context
+        .client
+        .change(None, message, |mut admin, request| async move {
+            admin.pause(request).await
+        })
+        .await?;
+    context.write(&Report::single("text", &response.text))
+}
+
+/// Runs `resume`.
+///
+/// # Errors
+/// The request is refused, reaches no member or times out.
+pub async fn resume(context: &Context, change: &ChangeArgs) -> Result<(), CliError> {
+    let message = v1::ResumeRequest {
+        by: requester(change.reason.as_deref()),
+        dry_run: change.dry_run,
+    };
+    let response = context
+        .client
+        .change(None, message, |mut admin, request| async move {
+            admin.resume(request).await
+        })
+        .await?;
+    context.write(&Report::single("text", &response.text))
+}
+
+/// Runs `cancel`.
+///
+/// # Errors
+/// The request is refused, reaches no member or times out.
+pub async fn cancel(context: &Context, args: &Cancel) -> Result<(), CliError> {
+    let message = v1::CancelRequestRequest {
+        request_id: args.request.clone(),
+        by: requester(args.reason.as_deref()),
+    };
+    let response = context
+        .client
+        .change(None, message, |mut admin, request| async move {
+            admin.cancel_request(request).await
+        })
+        .await?;
+    context.write(&Report::single("text", &response.text))
+}

@@ -1,0 +1,267 @@
+//! Schedules and cancels switchovers and restarts, and selects the members to restart.
+
+use cluster_proto::v1;
+use cluster_proto::v1::planned_client::PlannedClient;
+use cluster_proto::v1::schedule_request::Work;
+use cluster_proto::v1::unschedule_request::What;
+
+use crate::cli::{Flush, Restart, Switchover};
+use crate::commands::Context;
+use crate::commands::request::requester;
+use crate::exit::{CliError, ExitKind};
+use crate::output::Report;
+use crate::output::view::{MemberView, ScheduleView, StatusView};
+
+/// Returns the time given with `--scheduled`, or `None` if it is absent or `now`.
+pub fn scheduled_time(scheduled: Option<&String>) -> Option<&str> {
+    scheduled.map(String::as_str).filter(|at| *at != "now")
+}
+
+/// Runs `switchover --scheduled`.
+///
+/// # Errors
+/// The request is refused, reaches no member or times out.
+pub async fn switchover(context: &Context, args: &Switchover, at: &str) -> Result<(), CliError> {
+    let work = Work::Switchover(v1::ScheduledSwitchover {
+        from: args.from.clone().unwrap_or_default(),
+        to: args.to.clone().unwrap_or_default(),
+    });
+    let reason = args.change.reason.as_deref();
+    schedule(context, work, at, reason, args.change.dry_run).await
+}
+
+/// Runs `restart --scheduled` for each member.
+///
+/// # Errors
+/// A request is refused, reaches no member or times out. Earlier members stay scheduled.
+pub async fn restart(context: &Context, args: &Restart, at: &str) -> Result<(), CliError> {
+    for member in &args.members {
+        let limit = args.limit.unwrap_or_default();
+        let work = Work::Restart(v1::ScheduledRestart {
+            member: member.clone(),
+            role: args.conditions.role.clone().unwrap_or_default(),
+            older_than: args.conditions.pg_version.clone().unwrap_or_default(),
+            pending: args.conditions.if_pending,
+            limit_ms: u64::try_from(limit.as_millis()).unwrap_or(u64::MAX),
+        });
+        let reason = args.change.reason.as_deref();
+        schedule(context, work, at, reason, args.change.dry_run).await?;
+    }
+    Ok(())
+}
+
+async fn schedule(
+    context: &Context,
+    work: Work,
+    at: &str,
+    reason: Option<&str>,
+    dry_run: bool,
+) -> Result<(), CliError> {
+    let message = v1::ScheduleRequest {
+        request_id: format!("{:016x}", rand::random::<u64>()),
+        work: Some(work),
+        at: at.to_owned(),
+        by: requester(reason),
+        dry_run,
+        replaces: false,
+    };
+    let reply = context
+        .client
+        .change_on(None, message, |channel, request| async move {
+            PlannedClient::new(channel).schedule(request).await
+        })
+        .await?;
+    let scheduled = reply.schedule.unwrap_or_default();
+    context.write(&scheduled_report(&scheduled, &reply.notes, dry_run))
+}
+
+/// Renders what was, or would be, scheduled.
+pub fn scheduled_report(scheduled: &v1::Schedule, notes: &[String], dry_run: bool) -> Report {
+    let view = ScheduleView::from(scheduled);
+    let verb = if dry_run {
+        "Would schedule"
+    } else {
+        "Scheduled"
+    };
+    let mut human = format!("{verb}: {} at {}\n", view.what, view.due);
+    for note in notes {
+        human.push_str(&format!("  - {note}\n"));
+    }
+    human.push_str(if dry_run {
+        "Nothing was changed.\n"
+    } else {
+        "It is checked again when it is due. Show it with `clusterctl status`; cancel it \
+         with `clusterctl flush`.\n"
+    });
+    let mut data = serde_json::to_value(&view).unwrap_or_default();
+    data["dry_run"] = dry_run.into();
+    data["notes"] = notes.into();
+    let columns = ["id", "what", "due"].map(str::to_owned).to_vec();
+    let rows = vec![columns, vec![view.id, view.what, view.due]];
+    Report { human, data, rows }
+}
+
+/// Runs `flush`.
+///
+/// # Errors
+/// Nothing is scheduled, or the request is refused, reaches no member or times out.
+pub async fn flush(context: &Context, args: &Flush) -> Result<(), CliError> {
+    for what in parse_flush_targets(&args.words)? {
+        let message = v1::UnscheduleRequest {
+            what: Some(what),
+            by: requester(args.change.reason.as_deref()),
+            dry_run: args.change.dry_run,
+        };
+        let reply = context
+            .client
+            .change_on(None, message, |channel, request| async move {
+                PlannedClient::new(channel).unschedule(request).await
+            })
+            .await?;
+        let cancelled = reply.schedule.unwrap_or_default();
+        context.write(&flushed_report(&cancelled, args.change.dry_run))?;
+    }
+    Ok(())
+}
+
+fn flushed_report(cancelled: &v1::Schedule, dry_run: bool) -> Report {
+    let view = ScheduleView::from(cancelled);
+    let verb = if dry_run { "Would cancel" } else { "Cancelled" };
+    let mut data = serde_json::to_value(&view).unwrap_or_default();
+    data["dry_run"] = dry_run.into();
+    let columns = ["id", "what", "due"].map(str::to_owned).to_vec();
+    Report {
+        human: format!("{verb}: {} at {}\n", view.what, view.due),
+        data,
+        rows: vec![columns, vec![view.id, view.what, view.due]],
+    }
+}
+
+/// Parses `switchover`, or `restart` with member names before or after it.
+fn parse_flush_targets(words: &[String]) -> Result<Vec<What>, CliError> {
+    let usage_error =
+        |reason: &str| Err(CliError::new(ExitKind::Usage, format!("flush: {reason}")));
+    let is_operation = |word: &String| word == "switchover" || word == "restart";
+    let (what, members): (Vec<&String>, Vec<&String>) =
+        words.iter().partition(|word| is_operation(word));
+    match (what.as_slice(), members.as_slice()) {
+        ([what], []) if *what == "switchover" => Ok(vec![What::Switchover(true)]),
+        ([what], [_, ..]) if *what == "switchover" => {
+            usage_error("`switchover` takes no member names")
+        }
+        ([_], []) => usage_error("`restart` requires at least one member name"),
+        ([_], members) => Ok(members
+            .iter()
+            .map(|member| What::RestartOf((*member).clone()))
+            .collect()),
+        ([] | [_, ..], _) => usage_error("expected `switchover` or `restart MEMBER…`"),
+    }
+}
+
+/// Returns the members that meet the restart conditions now, and reports the others on stderr.
+///
+/// # Errors
+/// A condition is invalid, a member does not exist, or no member responds.
+pub async fn matching_members(context: &Context, args: &Restart) -> Result<Vec<String>, CliError> {
+    let conditions = &args.conditions;
+    let is_unconditional =
+        conditions.role.is_none() && conditions.pg_version.is_none() && !conditions.if_pending;
+    if is_unconditional && !args.any {
+        return Ok(args.members.clone());
+    }
+    let older_than = match &conditions.pg_version {
+        Some(text) => Some(
+            cluster_core::model::operations::schedule::version_number(text).map_err(|reason| {
+                CliError::new(ExitKind::Usage, format!("--pg-version: {reason}"))
+            })?,
+        ),
+        None => None,
+    };
+    let status = context.status().await?;
+    let mut fitting = Vec::new();
+    for name in &members_or_all(&args.members, &status) {
+        let Some(member) = status.member(name) else {
+            return Err(CliError::new(
+                ExitKind::Refused,
+                format!("member `{name}` does not exist (see `clusterctl list`)"),
+            ));
+        };
+        match unmet_condition(member, args, older_than) {
+            None => fitting.push(name.clone()),
+            Some(reason) => eprintln!("skipped: {name} {reason}"),
+        }
+    }
+    if args.any {
+        fitting.truncate(1);
+    }
+    Ok(fitting)
+}
+
+/// Returns `members`, or all members except witnesses if it is empty.
+pub fn members_or_all(members: &[String], status: &StatusView) -> Vec<String> {
+    if !members.is_empty() {
+        return members.to_vec();
+    }
+    let databases = status.members.iter().filter(|member| !member.is_witness());
+    databases.map(|member| member.name.clone()).collect()
+}
+
+fn unmet_condition(member: &MemberView, args: &Restart, older_than: Option<u32>) -> Option<String> {
+    let conditions = &args.conditions;
+    if let Some(role) = &conditions.role {
+        let actual = if member.is_primary() {
+            "primary"
+        } else {
+            "replica"
+        };
+        if actual != role {
+            return Some(format!("is {actual}, not {role}"));
+        }
+    }
+    if let Some(wanted) = older_than
+        && member.server_version.is_none_or(|actual| actual >= wanted)
+    {
+        let version = conditions.pg_version.as_deref().unwrap_or_default();
+        return Some(format!("does not run a version older than {version}"));
+    }
+    if conditions.if_pending && !member.pending_restart {
+        return Some("has no pending restart".to_owned());
+    }
+    None
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn flushes(words: &[&str]) -> Result<Vec<What>, String> {
+        let words: Vec<String> = words.iter().map(|word| (*word).to_owned()).collect();
+        parse_flush_targets(&words).map_err(|error| error.message)
+    }
+
+    #[test]
+    fn what_is_flushed_is_said_as_patronis_users_say_it() {
+        let of = |member: &str| What::RestartOf(member.to_owned());
+        assert_eq!(flushes(&["switchover"]), Ok(vec![What::Switchover(true)]));
+        assert_eq!(flushes(&["n2", "restart"]), Ok(vec![of("n2")]));
+        assert_eq!(
+            flushes(&["restart", "n2", "n3"]),
+            Ok(vec![of("n2"), of("n3")])
+        );
+        for words in [
+            &["restart"][..],
+            &["n2"],
+            &["n2", "switchover"],
+            &["restart", "switchover"],
+        ] {
+            assert!(flushes(words).is_err(), "{words:?}");
+        }
+    }
+
+    #[test]
+    fn now_is_no_time() {
+        assert_eq!(scheduled_time(Some(&"now".to_owned())), None);
+        assert_eq!(scheduled_time(Some(&"then".to_owned())), Some("then"));
+        assert_eq!(scheduled_time(None), None);
+    }
+}

@@ -1,0 +1,131 @@
+//! `scrub`: checks every member's data for corruption.
+
+use std::time::Duration;
+
+use cluster_proto::v1::{self, scrubs_client::ScrubsClient};
+use serde_json::json;
+
+use crate::cli::Scrub;
+use crate::commands::Context;
+use crate::commands::request::requester;
+use crate::exit::{CliError, ExitKind};
+use crate::output::{Align, Paint, Report, table};
+use crate::units::{format_bytes, format_timestamp};
+
+const POLL_EVERY: Duration = Duration::from_millis(500);
+
+/// Starts a scrub, or shows the latest results.
+///
+/// # Errors
+/// The request failed or timed out, or a member's result is not `clean`.
+pub async fn run(context: &Context, args: &Scrub) -> Result<(), CliError> {
+    let since_index = if args.status {
+        0
+    } else {
+        start(context, args).await?
+    };
+    if args.no_wait {
+        let text = "Scrub requested; follow it with `clusterctl scrub --status`";
+        return context.write(&Report::single("text", text));
+    }
+    let members = tokio::time::timeout(args.timeout, results(context, since_index))
+        .await
+        .map_err(|_| {
+            CliError::new(
+                ExitKind::TimedOut,
+                "the scrub is still running; see `clusterctl scrub --status`",
+            )
+        })??;
+    context.write(&render(&members, context.paint))?;
+    let clean = members
+        .iter()
+        .filter(|member| member.result == "clean")
+        .count();
+    if clean == 0 || clean < members.len() {
+        let text = format!("{clean} of {} members passed a scrub", members.len());
+        return Err(CliError::new(ExitKind::NotReady, text));
+    }
+    Ok(())
+}
+
+async fn start(context: &Context, args: &Scrub) -> Result<u64, CliError> {
+    let message = v1::StartScrubRequest {
+        by: requester(args.reason.as_deref()),
+    };
+    let call =
+        |channel, request| async move { ScrubsClient::new(channel).start_scrub(request).await };
+    Ok(context.client.change_on(None, message, call).await?.index)
+}
+
+async fn results(context: &Context, since_index: u64) -> Result<Vec<v1::MemberScrub>, CliError> {
+    let request = v1::ListScrubsRequest { since_index };
+    let call = |channel| async move { ScrubsClient::new(channel).list_scrubs(request).await };
+    loop {
+        let members = context.client.read_on(call).await?.members;
+        if !members.iter().any(|member| member.is_pending) {
+            return Ok(members);
+        }
+        tokio::time::sleep(POLL_EVERY).await;
+    }
+}
+
+fn render(members: &[v1::MemberScrub], paint: Paint) -> Report {
+    let columns = [
+        "Member", "Result", "Running", "Ended", "Read", "Pages", "amcheck", "Detail",
+    ];
+    let cells: Vec<_> = members.iter().map(cells).collect();
+    let data = members.iter().map(|member| {
+        json!({
+            "member": member.member,
+            "result": member.result,
+            "detail": member.detail,
+            "is_running": member.is_running,
+            "last_scrub": member.ended_unix_ms.map(|ended| json!({
+                "ended_unix_ms": ended,
+                "bytes": member.bytes,
+                "has_checksums": member.has_checksums,
+                "databases": member.databases,
+                "amcheck_databases": member.amcheck_databases,
+            })),
+        })
+    });
+    Report {
+        human: table(
+            "Scrubs",
+            &columns.map(|name| (name, Align::Left)),
+            &cells,
+            paint,
+        ),
+        data: data.collect(),
+        rows: [vec![columns.map(str::to_lowercase).to_vec()], cells].concat(),
+    }
+}
+
+fn cells(member: &v1::MemberScrub) -> Vec<String> {
+    let running = if member.is_running { "yes" } else { "no" };
+    let pages = if member.has_checksums {
+        "checksums"
+    } else {
+        "headers only"
+    };
+    let last = member.ended_unix_ms.map(|ended| {
+        let amcheck = format!(
+            "{} of {} databases",
+            member.amcheck_databases, member.databases
+        );
+        [
+            format_timestamp(ended),
+            format_bytes(member.bytes),
+            pages.to_owned(),
+            amcheck,
+        ]
+    });
+    let mut cells = vec![
+        member.member.clone(),
+        member.result.clone(),
+        running.to_owned(),
+    ];
+    cells.extend(last.unwrap_or_default());
+    cells.push(member.detail.clone().unwrap_or_default());
+    cells
+}

@@ -1,0 +1,91 @@
+//! `promote-cluster` and `demote-cluster`: swaps the roles of a primary cluster and its standby
+//! cluster.
+
+use cluster_proto::v1;
+
+use super::wait;
+use crate::cli::{ChangeArgs, DemoteCluster, PromoteCluster, Wait};
+use crate::commands::request::requester;
+use crate::commands::{Context, settings};
+use crate::exit::{CliError, ExitKind};
+use crate::output::Report;
+
+/// Stops following the other cluster and waits until a member accepts writes.
+///
+/// # Errors
+/// This is not a standby cluster, no member responds, or there is no primary before the timeout.
+pub async fn promote(context: &Context, args: &PromoteCluster) -> Result<(), CliError> {
+    let current = settings::settings(context).await?;
+    if upstream_cluster(&current).is_none() {
+        return Err(CliError::new(
+            ExitKind::Refused,
+            "this is not a standby cluster, so it chooses its primary automatically (see \
+             `clusterctl status`)",
+        ));
+    }
+    if !set_upstream_cluster(context, &current, "", &args.change, "promote-cluster").await? {
+        return Ok(());
+    }
+    let wanted = Wait {
+        healthy: false,
+        primary: None,
+        streaming: false,
+        open: true,
+        timeout: args.timeout,
+    };
+    wait::run(context, &wanted).await
+}
+
+/// Shuts the primary down cleanly and waits for a standby leader.
+///
+/// # Errors
+/// This is already a standby cluster, no member responds, or there is no standby leader before the
+/// timeout.
+pub async fn demote(context: &Context, args: &DemoteCluster) -> Result<(), CliError> {
+    let current = settings::settings(context).await?;
+    if let Some(other) = upstream_cluster(&current) {
+        let text = format!("this is already a standby cluster of {other}");
+        return Err(CliError::new(ExitKind::Refused, text));
+    }
+    if !set_upstream_cluster(context, &current, &args.to, &args.change, "demote-cluster").await? {
+        return Ok(());
+    }
+    let status = wait::until(context, args.timeout, |status| {
+        match status.standby_leader() {
+            Some(_) => Vec::new(),
+            None => vec!["a standby leader (see `clusterctl status`)".to_owned()],
+        }
+    })
+    .await?;
+    let leader = status
+        .standby_leader()
+        .map_or("", |member| member.name.as_str());
+    context.write(&Report::single("standby_leader", leader))
+}
+
+fn upstream_cluster(current: &v1::SettingsReply) -> Option<&String> {
+    current.settings.as_ref()?.standby_cluster.as_ref()
+}
+
+/// Sets `standby_cluster`. Returns false for a dry run.
+async fn set_upstream_cluster(
+    context: &Context,
+    current: &v1::SettingsReply,
+    to: &str,
+    change: &ChangeArgs,
+    verb: &str,
+) -> Result<bool, CliError> {
+    let message = v1::ChangeSettingsRequest {
+        assignments: vec![v1::Assignment {
+            key: "standby_cluster".to_owned(),
+            value: to.to_owned(),
+            member: String::new(),
+        }],
+        by: requester(change.reason.as_deref()),
+        dry_run: change.dry_run,
+        expected_revision: Some(current.revision),
+        ..v1::ChangeSettingsRequest::default()
+    };
+    settings::change(context, message, verb).await?;
+    Ok(!change.dry_run)
+}

@@ -1,0 +1,132 @@
+//! `wait`: blocks until the cluster reaches a given state. Intended for scripts.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use crate::cli::Wait;
+use crate::client::quorum::best_member;
+use crate::commands::Context;
+use crate::exit::{CliError, ExitKind};
+use crate::output::Report;
+use crate::output::view::{MemberView, StatusView};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Waits until all conditions hold, then prints the name of the primary.
+///
+/// # Errors
+/// See [`until`].
+pub async fn run(context: &Context, wanted: &Wait) -> Result<(), CliError> {
+    let status = until(context, wanted.timeout, |status| unmet(status, wanted)).await?;
+    let primary = status.primary.as_deref().unwrap_or("");
+    context.write(&Report::single("primary", primary))
+}
+
+/// Polls the status until `unmet` returns nothing. Keeps polling while the cluster is unreachable.
+///
+/// # Errors
+/// The conditions are not met before the timeout. The error lists the unmet ones.
+pub async fn until(
+    context: &Context,
+    timeout: Duration,
+    unmet: impl Fn(&StatusView) -> Vec<String>,
+) -> Result<StatusView, CliError> {
+    let deadline = Instant::now() + timeout;
+    let mut missing = Vec::new();
+    let mut last_error = None;
+    loop {
+        // No warning about a stale view: that is normal while members start.
+        match tokio::time::timeout_at(deadline, best_member(&context.client)).await {
+            Ok(Ok((_, status))) => {
+                let status = StatusView::from(&status);
+                last_error = None;
+                missing = unmet(&status);
+                if missing.is_empty() {
+                    return Ok(status);
+                }
+            }
+            Ok(Err(error)) if error.kind == ExitKind::Unreachable => last_error = Some(error),
+            Ok(Err(error)) => return Err(error),
+            Err(_) => {}
+        }
+        if Instant::now() + POLL_INTERVAL >= deadline {
+            return Err(match last_error {
+                Some(error) if missing.is_empty() => error,
+                Some(error) => CliError::new(ExitKind::TimedOut, error.message),
+                None => CliError::new(
+                    ExitKind::TimedOut,
+                    format!("still waiting for: {}", missing.join("; ")),
+                ),
+            });
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Returns a description of each unmet condition.
+pub fn unmet(status: &StatusView, wanted: &Wait) -> Vec<String> {
+    let mut missing = Vec::new();
+    if status.is_stale {
+        missing.push("a member that has a quorum".to_owned());
+    }
+    let is_open = status
+        .reign
+        .as_ref()
+        .is_some_and(|epoch| epoch.is_activated);
+    let primary = status.primary.as_deref().filter(|_| is_open);
+    if let Some(name) = &wanted.primary
+        && primary != Some(name)
+    {
+        let current = primary.unwrap_or("none");
+        missing.push(format!("{name} as primary (current primary: {current})"));
+    }
+    // A standby cluster has no primary; it is healthy when all members stream.
+    let needs_primary = wanted.open || status.standby_cluster.is_none();
+    if (wanted.healthy || wanted.streaming || wanted.open) && needs_primary && primary.is_none() {
+        missing.push("a primary that accepts writes".to_owned());
+    }
+    let standbys = status
+        .members
+        .iter()
+        .filter(|member| !member.is_primary() && !member.is_witness());
+    if wanted.healthy || wanted.streaming {
+        for member in standbys.filter(|member| !streams(member, status)) {
+            missing.push(format!(
+                "{} streaming in epoch {} (state: {})",
+                member.name, status.epoch, member.state
+            ));
+        }
+    }
+    if wanted.healthy {
+        if status.voters_up < status.voters_total {
+            missing.push(format!(
+                "{} voters ({} reachable)",
+                status.voters_total, status.voters_up
+            ));
+        }
+        if status.raft_leader.is_none() {
+            missing.push("a Raft leader".to_owned());
+        }
+        for member in status.members.iter().filter(|member| member.busy.is_some()) {
+            missing.push(format!(
+                "the operation in progress on {} to finish",
+                member.name
+            ));
+        }
+        if status.confirming.is_settling {
+            missing.push("a stable set of synchronous standbys".to_owned());
+        }
+        for check in status.failed_checks() {
+            missing.push(format!("a fix for {} {}", check.subject(), check.summary()));
+        }
+    }
+    missing
+}
+
+/// Returns whether `member` streams in the current epoch. A standby cluster has no epoch to
+/// compare.
+fn streams(member: &MemberView, status: &StatusView) -> bool {
+    let is_current = status.standby_cluster.is_some() || member.epoch == Some(status.epoch);
+    member.state == "streaming" && is_current
+}

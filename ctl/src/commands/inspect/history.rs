@@ -1,0 +1,59 @@
+//! `history`: shows the cluster history, oldest first.
+
+use cluster_proto::v1;
+
+use crate::commands::Context;
+use crate::exit::CliError;
+use crate::output::view::HistoryView;
+use crate::output::{Align, Paint, Report, table};
+
+/// Fetches and renders the history.
+///
+/// # Errors
+/// No member responds.
+pub async fn report(context: &Context, limit: u32) -> Result<Report, CliError> {
+    let response = context
+        .client
+        .read(|mut admin| async move { admin.get_history(v1::GetHistoryRequest { limit }).await })
+        .await?;
+    Ok(render(&response, context.paint))
+}
+
+/// Renders the history as a table.
+pub fn render(history: &v1::History, paint: Paint) -> Report {
+    let entries: Vec<HistoryView> = history.entries.iter().map(HistoryView::from).collect();
+    let columns = [
+        ("Time", Align::Left),
+        ("Epoch", Align::Right),
+        ("What", Align::Left),
+        ("Member", Align::Left),
+        ("TL", Align::Right),
+        ("LSN", Align::Right),
+        ("Reason", Align::Left),
+    ];
+    let cells: Vec<Vec<String>> = entries
+        .iter()
+        .map(|entry| {
+            vec![
+                entry.at.clone(),
+                entry.epoch.to_string(),
+                entry.what.clone(),
+                entry.member.clone().unwrap_or_default(),
+                entry
+                    .timeline
+                    .map(|timeline| timeline.to_string())
+                    .unwrap_or_default(),
+                entry.lsn.clone().unwrap_or_default(),
+                entry.reason.clone(),
+            ]
+        })
+        .collect();
+    let human = table("", &columns, &cells, paint);
+    let mut rows = vec![columns.iter().map(|(name, _)| (*name).to_owned()).collect()];
+    rows.extend(cells);
+    Report {
+        human,
+        data: serde_json::to_value(&entries).unwrap_or_default(),
+        rows,
+    }
+}

@@ -1,0 +1,92 @@
+//! The `dsn`, `version` and `demo` commands.
+
+use cluster_proto::v1;
+
+use crate::cli::{Dsn, DsnRole};
+use crate::commands::Context;
+use crate::commands::member::membership::server_version;
+use crate::exit::CliError;
+use crate::output::{Align, Report, table};
+
+/// Runs `dsn`.
+///
+/// # Errors
+/// No member responds, or no member currently has the role.
+pub async fn dsn(context: &Context, args: Dsn) -> Result<(), CliError> {
+    let response = dsn_for_role(context, args.role).await?;
+    let mut report = Report::single("dsn", &response.dsn);
+    report.data = serde_json::json!({ "dsn": response.dsn, "epoch": response.epoch });
+    context.write(&report)
+}
+
+/// Returns the connection string for the members that have `role`.
+///
+/// # Errors
+/// No member responds, or no member currently has the role.
+pub async fn dsn_for_role(context: &Context, role: DsnRole) -> Result<v1::Dsn, CliError> {
+    let role = match role {
+        DsnRole::Any => "any",
+        DsnRole::Primary => "primary",
+        DsnRole::Replica => "replica",
+    };
+    let request = v1::DsnRequest {
+        role: role.to_owned(),
+    };
+    context
+        .client
+        .read(|mut admin| {
+            let request = request.clone();
+            async move { admin.get_dsn(request).await }
+        })
+        .await
+}
+
+/// Prints the version of clusterctl and, if the cluster is reachable, of each member.
+///
+/// # Errors
+/// Writing to stdout fails.
+pub async fn version(context: &Context) -> Result<(), CliError> {
+    let own_version = env!("CARGO_PKG_VERSION");
+    let mut cells = vec![vec![
+        "clusterctl".to_owned(),
+        own_version.to_owned(),
+        String::new(),
+    ]];
+    match context.status().await {
+        Ok(status) => cells.extend(status.members.iter().map(|member| {
+            let server = member
+                .server_version
+                .map(server_version)
+                .unwrap_or_default();
+            vec![member.name.clone(), member.version.clone(), server]
+        })),
+        Err(error) => eprintln!("clusterctl: {error}"),
+    }
+    let columns = [
+        ("Who", Align::Left),
+        ("Matriarch", Align::Left),
+        ("PostgreSQL", Align::Left),
+    ];
+    let data = cells
+        .iter()
+        .map(|row| serde_json::json!({ "who": row[0], "version": row[1], "postgresql": row[2] }))
+        .collect::<Vec<_>>();
+    let mut rows = vec![columns.iter().map(|(name, _)| (*name).to_owned()).collect()];
+    rows.extend(cells.clone());
+    context.write(&Report {
+        human: table("", &columns, &cells, context.paint),
+        data: data.into(),
+        rows,
+    })
+}
+
+/// Returns the instructions printed by `demo`.
+pub fn demo() -> Report {
+    Report::single(
+        "text",
+        "In a source checkout, `cargo xtask demo` starts three members with real PostgreSQL \
+         on this\nmachine, prints the primary and a connection string for psql, and suggests \
+         what to kill.\n`cargo xtask demo --kill-primary` runs a failover and prints how \
+         long writes were unavailable.",
+    )
+}

@@ -1,0 +1,47 @@
+//! The replication slot lines of `status`: where permanent slots are usable, and inactive slots
+//! that retain much WAL.
+
+use std::collections::BTreeMap;
+
+use crate::output::view::StatusView;
+use crate::units::format_bytes;
+
+use super::Screen;
+
+/// An inactive slot is reported once it retains this many bytes of WAL: a quarter of clusterd's
+/// default `max_slot_wal_keep_size`.
+const RETAINED_WAL_WARNING_BYTES: u64 = 1 << 30;
+
+impl Screen {
+    pub(super) fn slots(&mut self, status: &StatusView) {
+        let mut permanent: BTreeMap<&str, (Vec<&str>, Vec<String>)> = BTreeMap::new();
+        for member in &status.members {
+            for slot in member.slots.iter().filter(|slot| slot.is_permanent) {
+                let (usable, unusable) = permanent.entry(&slot.name).or_default();
+                match &slot.trouble {
+                    None => usable.push(&member.name),
+                    Some(problem) => unusable.push(format!("{}: {problem}", member.name)),
+                }
+            }
+        }
+        for (name, (usable, unusable)) in permanent {
+            let mut text = match usable[..] {
+                [] => format!("{name}: not usable on any member"),
+                _ => format!("{name}: on {}", usable.join(", ")),
+            };
+            if !unusable.is_empty() {
+                text = self.paint.warn(&format!("{text}; {}", unusable.join("; ")));
+            }
+            self.line("Slot", &text);
+        }
+        for member in status.members.iter().filter(|member| member.is_primary()) {
+            let idle = member.slots.iter().filter(|slot| !slot.is_active);
+            for slot in idle.filter(|slot| slot.kept_bytes >= RETAINED_WAL_WARNING_BYTES) {
+                let retained = format_bytes(slot.kept_bytes);
+                let text = format!("{} is inactive and retains {retained} of WAL", slot.name);
+                let text = self.paint.warn(&text);
+                self.line("Slot", &text);
+            }
+        }
+    }
+}

@@ -1,0 +1,142 @@
+//! `maintenance`: takes a member out of service so that it can be stopped without affecting
+//! clients.
+
+use std::time::Duration;
+
+use cluster_proto::v1;
+use cluster_proto::v1::planned_client::PlannedClient;
+use tokio::time::Instant;
+
+use crate::cli::{MaintenanceOff, MaintenanceOn};
+use crate::commands::Context;
+use crate::commands::request::requester;
+use crate::exit::{CliError, ExitKind};
+use crate::output::Report;
+use crate::output::view::{MaintenanceView, StatusView};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Runs `maintenance on`.
+///
+/// # Errors
+/// The request is refused, reaches no member, or commits still depend on the member at the timeout.
+pub async fn on(context: &Context, args: &MaintenanceOn) -> Result<(), CliError> {
+    let message = v1::BeginMaintenanceRequest {
+        member: args.member.clone(),
+        for_s: args.length.as_secs(),
+        force: args.force,
+        by: requester(args.change.reason.as_deref()),
+        dry_run: args.change.dry_run,
+    };
+    let reply = context
+        .client
+        .change_on(None, message, |channel, request| async move {
+            PlannedClient::new(channel).begin_maintenance(request).await
+        })
+        .await?;
+    let view = MaintenanceView::from(&reply.maintenance.unwrap_or_default());
+    if args.change.dry_run {
+        let human = format!(
+            "Would start maintenance of {} until {}\nNothing was changed.\n",
+            view.member, view.until
+        );
+        return context.write(&report(&view, human, true));
+    }
+    if args.waiting.no_wait || args.force {
+        let human = format!(
+            "Started maintenance of {} until {}; commits may still depend on it (see \
+             `clusterctl status`)\n",
+            view.member, view.until
+        );
+        return context.write(&report(&view, human, false));
+    }
+    wait_until_safe_to_stop(context, args).await?;
+    let human = format!(
+        "{} is safe to stop until {}: no commit waits for it and it will not be promoted\n",
+        view.member, view.until
+    );
+    context.write(&report(&view, human, false))
+}
+
+/// Waits until the member is in no sync quorum.
+async fn wait_until_safe_to_stop(context: &Context, args: &MaintenanceOn) -> Result<(), CliError> {
+    let deadline = Instant::now() + args.waiting.timeout;
+    loop {
+        let reason = match tokio::time::timeout_at(deadline, context.status()).await {
+            Ok(Ok(status)) => match still_needed_reason(&status, &args.member) {
+                None => return Ok(()),
+                Some(reason) => reason,
+            },
+            Ok(Err(error)) if error.kind == ExitKind::Unreachable => error.message,
+            Ok(Err(error)) => return Err(error),
+            Err(_) => "no member responded".to_owned(),
+        };
+        if Instant::now() + POLL_INTERVAL >= deadline {
+            let text = format!(
+                "maintenance has started, but the member is not safe to stop yet: {reason}; see \
+                 `clusterctl status`"
+            );
+            return Err(CliError::new(ExitKind::TimedOut, text));
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Returns why the member is not safe to stop yet, if there is a reason.
+fn still_needed_reason(status: &StatusView, member: &str) -> Option<String> {
+    if !status
+        .maintenance
+        .iter()
+        .any(|entry| entry.member == member)
+    {
+        return Some(format!(
+            "{} has not applied the change yet",
+            status.answered_by
+        ));
+    }
+    let includes_member = |quorum: &&crate::output::view::SyncQuorumView| {
+        quorum.members.iter().any(|name| name == member)
+    };
+    let sync_quorum = status.rules.iter().find(includes_member)?;
+    Some(format!(
+        "{member} may still acknowledge commits (sync quorum {})",
+        sync_quorum.id
+    ))
+}
+
+/// Runs `maintenance off`.
+///
+/// # Errors
+/// The request is refused, reaches no member or times out.
+pub async fn off(context: &Context, args: &MaintenanceOff) -> Result<(), CliError> {
+    let message = v1::EndMaintenanceRequest {
+        member: args.member.clone(),
+        by: requester(args.change.reason.as_deref()),
+        dry_run: args.change.dry_run,
+    };
+    let reply = context
+        .client
+        .change_on(None, message, |channel, request| async move {
+            PlannedClient::new(channel).end_maintenance(request).await
+        })
+        .await?;
+    let view = MaintenanceView::from(&reply.maintenance.unwrap_or_default());
+    let verb = match args.change.dry_run {
+        true => "Would end",
+        false => "Ended",
+    };
+    let human = format!("{verb} maintenance of {}\n", args.member);
+    context.write(&report(&view, human, args.change.dry_run))
+}
+
+fn report(view: &MaintenanceView, human: String, dry_run: bool) -> Report {
+    let mut data = serde_json::to_value(view).unwrap_or_default();
+    data["dry_run"] = dry_run.into();
+    let columns = ["member", "until", "by"].map(str::to_owned).to_vec();
+    let row = vec![view.member.clone(), view.until.clone(), view.by.clone()];
+    Report {
+        human,
+        data,
+        rows: vec![columns, row],
+    }
+}

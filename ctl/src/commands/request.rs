@@ -1,0 +1,369 @@
+//! Submits an operator request and follows it to completion, showing progress on stderr.
+//!
+//! The client chooses the request ID, so the request can be resent safely after a broken connection
+//! or a leader change.
+
+use std::io::IsTerminal as _;
+use std::time::Duration;
+
+use cluster_proto::v1::{AskProgress, AskRequest, RequestKind, RequestStep, request_kind};
+use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
+use tokio::time::Instant;
+
+use crate::cli::{ChangeArgs, WaitOptions};
+use crate::client::{Client, is_broken_connection};
+use crate::exit::{CliError, ExitKind};
+use crate::output::Report;
+use crate::output::view::step_name;
+use crate::units::{format_bytes, format_duration};
+
+/// Time allowed for recording a request, in addition to the time spent waiting for it to finish.
+const RECORD_TIMEOUT: Duration = Duration::from_secs(10);
+const RETRY_INTERVAL: Duration = Duration::from_millis(300);
+
+/// Returns `user@host`, followed by the reason if there is one, for the history.
+pub fn requester(reason: Option<&str>) -> String {
+    let user = nix::unistd::User::from_uid(nix::unistd::Uid::effective())
+        .ok()
+        .flatten();
+    let user = user.map_or_else(|| "unknown".to_owned(), |user| user.name);
+    let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
+    match reason {
+        Some(reason) => format!("{user}@{}: {reason}", host.trim()),
+        None => format!("{user}@{}", host.trim()),
+    }
+}
+
+/// A request to submit.
+pub struct OperatorRequest {
+    /// The operation, as sent to the member.
+    pub kind: request_kind::Kind,
+    /// A description for the operator, such as `switchover to n2`.
+    pub description: String,
+    /// The member that must be the primary; empty disables the check.
+    pub expected_primary: String,
+}
+
+/// Submits the request, waits for it to finish and reports the outcome.
+///
+/// # Errors
+/// The request is refused, fails, reaches no member or times out.
+pub async fn submit(
+    client: &Client,
+    operation: OperatorRequest,
+    change: &ChangeArgs,
+    waiting: WaitOptions,
+) -> Result<Report, CliError> {
+    let timeout = if waiting.no_wait || change.dry_run {
+        Duration::ZERO
+    } else {
+        waiting.timeout
+    };
+    let request = AskRequest {
+        request_id: format!("{:016x}", rand::random::<u64>()),
+        kind: Some(RequestKind {
+            kind: Some(operation.kind),
+        }),
+        by: requester(change.reason.as_deref()),
+        dry_run: change.dry_run,
+        wait_ms: u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX),
+        expected_primary: operation.expected_primary,
+    };
+    let mut attempt = Submission {
+        client,
+        deadline: Instant::now() + timeout + RECORD_TIMEOUT,
+        display: ProgressDisplay::new(&operation.description),
+        was_sent: false,
+        last: None,
+        request,
+    };
+    let end = attempt.run_to_completion().await;
+    attempt.display.clear();
+    let last = end?;
+    match last.step() {
+        RequestStep::Failed => Err(CliError::new(
+            ExitKind::Failed,
+            format!("{}: {}", operation.description, last.text),
+        )),
+        _ if change.dry_run => Ok(dry_run_report(&operation.description, &last)),
+        _ => Ok(done_report(
+            &operation.description,
+            &attempt.request.request_id,
+            &last,
+        )),
+    }
+}
+
+fn dry_run_report(description: &str, last: &AskProgress) -> Report {
+    let mut human = format!("Dry run: {description}\n");
+    if !last.text.is_empty() {
+        human.push_str(&format!("  {}\n", last.text));
+    }
+    for note in &last.notes {
+        human.push_str(&format!("  - {note}\n"));
+    }
+    human.push_str("Nothing was changed.\n");
+    let mut rows = vec![vec!["note".to_owned()]];
+    rows.extend(last.notes.iter().map(|note| vec![note.clone()]));
+    let data = serde_json::json!({
+        "dry_run": true, "what": description, "to": last.to, "text": last.text, "notes": last.notes,
+    });
+    Report { human, data, rows }
+}
+
+fn done_report(description: &str, id: &str, last: &AskProgress) -> Report {
+    let step = step_name(last.step());
+    let human = match (last.step(), last.text.as_str()) {
+        (RequestStep::Done, "") => format!("Done: {description}\n"),
+        (RequestStep::Done, text) => format!("Done: {text}\n"),
+        (_, _) => {
+            format!(
+                "Recorded as request {id}: {description}. Follow its progress with `clusterctl status`.\n"
+            )
+        }
+    };
+    let columns = ["request", "step", "to", "epoch", "text"];
+    let cells = [id, step, &last.to, &last.epoch.to_string(), &last.text];
+    Report {
+        human,
+        data: serde_json::json!({
+            "request": id, "step": step, "to": last.to, "epoch": last.epoch, "text": last.text,
+        }),
+        rows: vec![
+            columns.map(str::to_owned).to_vec(),
+            cells.map(str::to_owned).to_vec(),
+        ],
+    }
+}
+
+/// Resends one request until its outcome is known.
+struct Submission<'a> {
+    client: &'a Client,
+    request: AskRequest,
+    deadline: Instant,
+    display: ProgressDisplay,
+    /// Whether the request may have been recorded.
+    was_sent: bool,
+    last: Option<AskProgress>,
+}
+
+impl Submission<'_> {
+    async fn run_to_completion(&mut self) -> Result<AskProgress, CliError> {
+        // Fail before contacting any member if the token is missing or invalid.
+        self.client.authorised(())?;
+        let mut attempt = 0;
+        loop {
+            let response = tokio::time::timeout_at(self.deadline, self.try_once(attempt)).await;
+            attempt += 1;
+            match response {
+                Ok(Ok(Some(last))) => return Ok(last),
+                // The stream ended early or no member could record the request. Retry with the same
+                // ID.
+                Ok(Ok(None)) => {}
+                Ok(Err(error)) if error.kind == ExitKind::Unreachable && !self.was_sent => {
+                    if self.deadline.saturating_duration_since(Instant::now()) < RETRY_INTERVAL
+                        || attempt >= 3
+                    {
+                        return Err(error);
+                    }
+                }
+                Ok(Err(error)) if error.kind == ExitKind::Unreachable => {}
+                Ok(Err(error)) => return Err(error),
+                Err(_) => return Err(self.timeout_error()),
+            }
+            if self.deadline.saturating_duration_since(Instant::now()) < RETRY_INTERVAL {
+                return Err(self.timeout_error());
+            }
+            tokio::time::sleep(RETRY_INTERVAL).await;
+        }
+    }
+
+    fn timeout_error(&self) -> CliError {
+        let id = &self.request.request_id;
+        let progress = match &self.last {
+            Some(last) => format!("last step: {} {}", step_name(last.step()), last.text),
+            None if self.was_sent => "no progress was reported".to_owned(),
+            None => return CliError::new(ExitKind::Unreachable, "no member accepted the request"),
+        };
+        CliError::new(
+            ExitKind::TimedOut,
+            format!(
+                "request {id} has not finished ({}) and is still running; follow it with \
+                 `clusterctl status` or cancel it with `clusterctl cancel {id}`",
+                progress.trim()
+            ),
+        )
+    }
+
+    /// Sends the request over one connection. Returns `None` if the connection ends first.
+    async fn try_once(&mut self, attempt: usize) -> Result<Option<AskProgress>, CliError> {
+        let order = rotated(&self.client.best_first().await?, attempt);
+        let mut last_error = CliError::new(ExitKind::Unreachable, "no member responded");
+        for address in &order {
+            let mut admin = match self.client.connect(address).await {
+                Ok(admin) => admin,
+                Err(error) if error.kind == ExitKind::Unreachable => {
+                    last_error = error;
+                    continue;
+                }
+                Err(error) => return Err(error),
+            };
+            let request = self.client.authorised(self.request.clone())?;
+            let mut stream = match admin.ask(request).await {
+                Ok(response) => response.into_inner(),
+                Err(status) if is_broken_connection(&status) => {
+                    self.was_sent = true;
+                    return Ok(None);
+                }
+                Err(status) => return Err(CliError::from_status(&status)),
+            };
+            self.was_sent = true;
+            loop {
+                match stream.message().await {
+                    Ok(Some(progress)) => {
+                        self.display.show(&progress);
+                        let is_end =
+                            matches!(progress.step(), RequestStep::Done | RequestStep::Failed);
+                        self.last = Some(progress);
+                        if is_end {
+                            return Ok(self.last.clone());
+                        }
+                    }
+                    Ok(None) if self.request.dry_run || self.request.wait_ms == 0 => {
+                        return Ok(self.last.clone());
+                    }
+                    Ok(None) => return Ok(None),
+                    Err(status) if is_broken_connection(&status) => return Ok(None),
+                    Err(status) => {
+                        let error = CliError::from_status(&status);
+                        return match error.kind {
+                            ExitKind::TimedOut => Err(self.timeout_error()),
+                            _ => Err(error),
+                        };
+                    }
+                }
+            }
+        }
+        Err(last_error)
+    }
+}
+
+/// Starts with a different member on each attempt, so that a hung member is not retried forever.
+fn rotated(endpoints: &[String], attempt: usize) -> Vec<String> {
+    let start = attempt % endpoints.len().max(1);
+    endpoints[start..]
+        .iter()
+        .chain(&endpoints[..start])
+        .cloned()
+        .collect()
+}
+
+/// Shows a spinner or progress bar on a terminal, and one line per step otherwise.
+struct ProgressDisplay {
+    bar: Option<ProgressBar>,
+    last_line: String,
+}
+
+impl ProgressDisplay {
+    fn new(description: &str) -> Self {
+        let bar = std::io::stderr().is_terminal().then(|| {
+            let bar = ProgressBar::with_draw_target(None, ProgressDrawTarget::stderr());
+            bar.set_style(spinner());
+            bar.set_message(description.to_owned());
+            bar.enable_steady_tick(Duration::from_millis(120));
+            bar
+        });
+        Self {
+            bar,
+            last_line: String::new(),
+        }
+    }
+
+    fn show(&mut self, progress: &AskProgress) {
+        let mut line = step_name(progress.step()).to_owned();
+        if !progress.text.is_empty() {
+            line = format!("{line}: {}", progress.text);
+        }
+        let Some(bar) = &self.bar else {
+            if line != self.last_line {
+                eprintln!("{line}");
+                self.last_line = line;
+            }
+            return;
+        };
+        if let Some(busy) = &progress.busy {
+            match (busy.done_bytes, busy.total_bytes) {
+                (Some(done), Some(total)) if total > 0 => {
+                    bar.set_style(bytes_bar());
+                    bar.set_length(total);
+                    bar.set_position(done);
+                    line = format!(
+                        "{} {} of {}",
+                        busy.with,
+                        format_bytes(done),
+                        format_bytes(total)
+                    );
+                }
+                _ => line = format!("{} for {}", busy.with, format_duration(busy.for_ms)),
+            }
+        } else {
+            bar.set_style(spinner());
+        }
+        bar.set_message(line);
+    }
+
+    fn clear(&self) {
+        if let Some(bar) = &self.bar {
+            bar.finish_and_clear();
+        }
+    }
+}
+
+/// A progress bar with bytes, rate and remaining time. Shown only on a terminal.
+pub struct BytesBar(Option<ProgressBar>);
+
+impl BytesBar {
+    /// Creates a bar that stays hidden until the first [`BytesBar::show`].
+    pub fn new(description: &str) -> Self {
+        let bar = std::io::stderr().is_terminal().then(|| {
+            let bar = ProgressBar::with_draw_target(None, ProgressDrawTarget::stderr());
+            bar.with_message(description.to_owned())
+        });
+        Self(bar)
+    }
+
+    /// Updates the bar. `total` is 0 if unknown.
+    pub fn show(&self, done: u64, total: u64) {
+        let Some(bar) = &self.0 else { return };
+        if total > 0 && bar.length().is_none() {
+            let style = "{bar:30} {bytes} of {total_bytes} {msg}, {bytes_per_sec}, {eta} left";
+            bar.set_style(styled(style));
+        }
+        if total > 0 {
+            // The total is an estimate until the copy is complete.
+            bar.set_length(total.max(done));
+        }
+        bar.set_position(done);
+    }
+}
+
+impl Drop for BytesBar {
+    fn drop(&mut self) {
+        if let Some(bar) = &self.0 {
+            bar.finish_and_clear();
+        }
+    }
+}
+
+fn styled(template: &str) -> ProgressStyle {
+    ProgressStyle::with_template(template).unwrap_or_else(|_| ProgressStyle::default_bar())
+}
+
+fn spinner() -> ProgressStyle {
+    ProgressStyle::with_template("{spinner} {msg} ({elapsed})")
+        .unwrap_or_else(|_| ProgressStyle::default_spinner())
+}
+
+fn bytes_bar() -> ProgressStyle {
+    styled("{bar:30} {percent}% {msg} ({eta} left)")
+}

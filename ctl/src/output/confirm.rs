@@ -1,0 +1,43 @@
+//! Confirmation prompts for dangerous commands.
+
+use std::io::{self, BufRead as _, IsTerminal as _, Write as _};
+
+use crate::exit::{CliError, ExitKind};
+
+/// Checks that a prompt is either possible or unnecessary. Call this before sending anything, so
+/// that a script without `--yes` fails the same way whatever the state of the cluster.
+///
+/// # Errors
+/// There is no terminal and `--yes` was not given.
+pub fn require_terminal(yes: bool, command: &str) -> Result<(), CliError> {
+    if yes || (io::stdin().is_terminal() && io::stderr().is_terminal()) {
+        return Ok(());
+    }
+    Err(CliError::new(
+        ExitKind::Usage,
+        format!(
+            "{command} requires confirmation, but there is no terminal; repeat the command with --yes"
+        ),
+    ))
+}
+
+/// Prompts on stderr.
+///
+/// # Errors
+/// The answer is not yes.
+pub fn prompt(question: &str) -> Result<(), CliError> {
+    eprint!("{question}\nContinue? [y/N] ");
+    io::stderr().flush().map_err(CliError::unexpected)?;
+    let mut answer = String::new();
+    io::stdin()
+        .lock()
+        .read_line(&mut answer)
+        .map_err(CliError::unexpected)?;
+    match answer.trim().to_ascii_lowercase().as_str() {
+        "y" | "yes" => Ok(()),
+        _ => Err(CliError::new(
+            ExitKind::Usage,
+            "not confirmed; nothing was changed",
+        )),
+    }
+}

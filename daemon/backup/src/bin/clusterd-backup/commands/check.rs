@@ -1,0 +1,34 @@
+//! `clusterd-backup check`: probes a store and the permissions of its credentials.
+
+use std::process::ExitCode;
+
+use anyhow::Result;
+use cluster_backup::storage::holds::now_unix_ms;
+use cluster_backup::storage::probe;
+
+use crate::{IdentityArgs, RepositoryArgs};
+
+/// Exits with 0 only if a member can archive WAL and take backups in this store.
+pub async fn run(args: &RepositoryArgs) -> Result<ExitCode> {
+    let repository = args.open_unchecked(&IdentityArgs { identity: None })?;
+    let run_id = format!("{}-{}", now_unix_ms(), std::process::id());
+    let report = probe::check(&repository, &run_id).await?;
+    for step in &report.steps {
+        match &step.problem {
+            None => println!("{:32} yes", step.operation),
+            Some(reason) => println!("{:32} NO: {reason}", step.operation),
+        }
+    }
+    let can_be_written = report.is_writable();
+    println!(
+        "{}",
+        match can_be_written {
+            true => "With these credentials, members can archive WAL and take backups here.",
+            false => "With these credentials, members can NOT archive WAL and take backups here.",
+        }
+    );
+    Ok(match can_be_written {
+        true => ExitCode::SUCCESS,
+        false => ExitCode::FAILURE,
+    })
+}

@@ -1,0 +1,139 @@
+//! `clusterd-backup external`: runs the operator's own `archive_command` and `restore_command`.
+//!
+//! PostgreSQL starts it in the data directory, so the commands run as they would without a cluster.
+
+use std::fs::{self, File};
+use std::io::Read as _;
+use std::path::PathBuf;
+use std::process::{Command, ExitCode};
+
+use anyhow::{Context, Result, ensure};
+use clap::Subcommand;
+use cluster_backup::format::lineage::SegmentSize;
+use cluster_backup::format::names::WalName;
+use cluster_backup::wal::archive::timeline_of;
+use cluster_core::model::TimelineId;
+use cluster_core::model::wal::timeline::parse_history;
+
+/// The temporary copy of an archived file, for comparison.
+const ARCHIVED_COPY: &str = "pg_wal/clusterd-archived";
+
+#[derive(Subcommand)]
+pub enum External {
+    /// Archive a file, if the daemon confirms this server's epoch.
+    Archive {
+        #[arg(long)]
+        socket: PathBuf,
+        #[arg(long)]
+        archive_command: String,
+        #[arg(long)]
+        restore_command: Option<String>,
+        name: String,
+    },
+    /// Fetch a file for a standby, if it leads to the primary's timeline.
+    Restore {
+        #[arg(long)]
+        restore_command: String,
+        #[arg(long)]
+        timeline: u32,
+        name: String,
+        path: String,
+    },
+}
+
+pub fn run(command: External) -> Result<ExitCode> {
+    let is_done = match command {
+        External::Archive {
+            socket,
+            archive_command,
+            restore_command,
+            name,
+        } => {
+            crate::commands::push::run(&socket, &name)?;
+            let path = format!("pg_wal/{name}");
+            shell(&archive_command, &name, &path)?
+                || restore_command
+                    .map_or(Ok(false), |restore| is_archived(&restore, &name, &path))?
+        }
+        External::Restore {
+            restore_command,
+            timeline,
+            name,
+            path,
+        } => restore(
+            &restore_command,
+            TimelineId(timeline),
+            &WalName::parse(&name)?,
+            &path,
+        )?,
+    };
+    Ok(if is_done {
+        ExitCode::SUCCESS
+    } else {
+        ExitCode::FAILURE
+    })
+}
+
+/// A new primary submits segments again, and many archive commands refuse a file that exists.
+fn is_archived(restore_command: &str, name: &str, path: &str) -> Result<bool> {
+    // An interrupted comparison may have left one.
+    let _ = fs::remove_file(ARCHIVED_COPY);
+    if !shell(restore_command, name, ARCHIVED_COPY)? {
+        return Ok(false);
+    }
+    let files = [File::open(ARCHIVED_COPY)?, File::open(path)?];
+    fs::remove_file(ARCHIVED_COPY)?;
+    loop {
+        let mut chunks = [Vec::new(), Vec::new()];
+        for (file, chunk) in files.iter().zip(&mut chunks) {
+            file.take(1 << 20).read_to_end(chunk)?;
+        }
+        ensure!(
+            chunks[0] == chunks[1],
+            "{name} is in the archive with different content"
+        );
+        if chunks[0].is_empty() {
+            return Ok(true);
+        }
+    }
+}
+
+/// Hides later timelines, and segments that an earlier timeline continued after it was abandoned.
+fn restore(command: &str, timeline: TimelineId, name: &WalName, path: &str) -> Result<bool> {
+    let file_timeline = timeline_of(name).context("the WAL file name has no timeline")?;
+    if file_timeline > timeline || !shell(command, name.as_str(), path)? {
+        return Ok(false);
+    }
+    if file_timeline == timeline || !name.is_segment() {
+        return Ok(true);
+    }
+    let size =
+        SegmentSize::new(fs::metadata(path)?.len()).context("the WAL segment is incomplete")?;
+    let number = size.segment(name).context("invalid segment name")?.number;
+    let file = format!("pg_wal/{}", timeline.history_file());
+    let history = fs::read(&file).with_context(|| format!("could not read {file}"))?;
+    let history =
+        parse_history(&String::from_utf8_lossy(&history)).context("invalid timeline history")?;
+    Ok(history
+        .iter()
+        .any(|line| line.parent == file_timeline && size.begin(number + 1) <= line.end))
+}
+
+fn shell(template: &str, name: &str, path: &str) -> Result<bool> {
+    // `%r` allows removing older files, which other members may need, so it names the first possible one.
+    let expand = |part: &str| {
+        part.replace("%f", name)
+            .replace("%p", path)
+            .replace("%r", &"0".repeat(24))
+    };
+    let command = template
+        .split("%%")
+        .map(expand)
+        .collect::<Vec<_>>()
+        .join("%");
+    Ok(Command::new("/bin/sh")
+        .args(["-c", &command])
+        .status()
+        .context("could not run /bin/sh")?
+        .success())
+}

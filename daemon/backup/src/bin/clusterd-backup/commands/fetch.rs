@@ -1,0 +1,155 @@
+//! `clusterd-backup fetch`: PostgreSQL's `restore_command`, with optional prefetching.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::Result;
+use clap::Args;
+use cluster_backup::format::names::WalName;
+use cluster_backup::format::shell;
+use cluster_backup::storage::identity;
+use cluster_backup::wal::partial;
+use cluster_core::model::TimelineId;
+
+use crate::commands::ahead::PrefetchDir;
+use crate::{IdentityArgs, RepositoryArgs};
+
+/// A standby falls back to streaming if the archive does not respond within this time.
+const STANDBY_LIMIT: Duration = Duration::from_secs(30);
+
+/// Arguments of `fetch`.
+#[derive(Args)]
+pub struct Flags {
+    #[command(flatten)]
+    archive: ArchiveArgs,
+    /// Follow this timeline, ignoring WAL that its ancestors wrote after the fork.
+    #[arg(long)]
+    timeline: Option<u32>,
+    /// Prefetch up to 128 MiB of the following segments into a directory next to PATH.
+    #[arg(long)]
+    ahead: bool,
+    /// Fetch for a standby that can also stream: treat any error, or no response within 30 seconds,
+    /// as a missing file.
+    #[arg(long, requires = "timeline", conflicts_with = "ahead")]
+    standby: bool,
+    /// Follow the newest archived timeline that descends from --timeline.
+    #[arg(long, requires = "standby")]
+    newest: bool,
+    /// Name the last segment that recovery replays. A later one that cannot be read counts as
+    /// missing.
+    #[arg(long, value_name = "SEGMENT")]
+    until: Option<String>,
+    /// Fetch the WAL file with this name (%f).
+    name: String,
+    /// Write the file to this path (%p).
+    path: PathBuf,
+}
+
+/// The WAL archive to fetch from.
+#[derive(Args)]
+pub struct ArchiveArgs {
+    #[command(flatten)]
+    pub repository: RepositoryArgs,
+    #[command(flatten)]
+    pub unlock: IdentityArgs,
+    /// Select the database by its system identifier.
+    #[arg(long)]
+    pub database: u64,
+}
+
+/// Returns false if the archive does not have the file.
+pub async fn fetch(flags: &Flags) -> Result<bool> {
+    let name = WalName::parse(&flags.name)?;
+    if let Some(timeline) = flags.timeline.filter(|_| flags.standby) {
+        return Ok(fetch_for_standby(flags, &name, TimelineId(timeline)).await);
+    }
+    let ahead = (flags.ahead && name.is_segment()).then(|| PrefetchDir::next_to(&flags.path));
+    let was_prefetched = ahead
+        .as_ref()
+        .is_some_and(|prefetched| prefetched.take(&name, &flags.path));
+    if !was_prefetched {
+        // PostgreSQL reads ahead of its target. The first eight digits are the timeline.
+        let is_after = |last: &String| {
+            last.get(8..)
+                .is_some_and(|last| Some(last) < flags.name.get(8..))
+        };
+        match fetch_now(flags, &name).await {
+            Ok(true) => {}
+            Err(error) if name.is_segment() && flags.until.as_ref().is_some_and(is_after) => {
+                eprintln!(
+                    "clusterd-backup: ignoring {}, which is after the target: {error:#}",
+                    flags.name
+                );
+                return Ok(false);
+            }
+            other => return other,
+        }
+    }
+    if let Some(ahead) = ahead {
+        // Without prefetching, recovery is slower but still correct.
+        if let Err(error) = ahead.advance(&flags.archive, &name, &flags.path) {
+            eprintln!("clusterd-backup: could not prefetch WAL: {error:#}");
+        }
+    }
+    Ok(true)
+}
+
+/// Never fails, because an error would stop the standby.
+async fn fetch_for_standby(flags: &Flags, name: &WalName, timeline: TimelineId) -> bool {
+    let fetched = async {
+        let archive = &flags.archive;
+        let repository = archive.repository.open_unchecked(&archive.unlock)?;
+        let timeline = match flags.newest {
+            true => partial::newest(&repository, archive.database, timeline).await?,
+            false => timeline,
+        };
+        let fetching =
+            partial::fetch_for_standby(&repository, archive.database, name, timeline, &flags.path);
+        anyhow::Ok(fetching.await?)
+    };
+    let reason = match tokio::time::timeout(STANDBY_LIMIT, fetched).await {
+        Ok(Ok(is_found)) => return is_found,
+        Ok(Err(error)) => format!("{error:#}"),
+        Err(_) => format!("timed out after {STANDBY_LIMIT:?}"),
+    };
+    eprintln!(
+        "clusterd-backup: could not fetch {}: {reason}",
+        name.as_str()
+    );
+    false
+}
+
+async fn fetch_now(flags: &Flags, name: &WalName) -> Result<bool> {
+    let archive = &flags.archive;
+    let repository = archive.repository.open_unchecked(&archive.unlock)?;
+    let timeline = flags.timeline.map(TimelineId);
+    let is_found =
+        partial::fetch(&repository, archive.database, name, timeline, &flags.path).await?;
+    if !is_found {
+        // Recovery would take an absent repository for the end of the archive.
+        identity::require_present(&repository).await?;
+    }
+    Ok(is_found)
+}
+
+/// Builds `restore_command` without `%f` and `%p`. PostgreSQL runs it in the data directory.
+pub fn command_line(
+    repository: &RepositoryArgs,
+    unlock: &IdentityArgs,
+    database: u64,
+    timeline: TimelineId,
+) -> Result<String> {
+    let binary = std::env::current_exe()?;
+    let mut arguments = vec![
+        shell::quote(&binary.display().to_string()),
+        "fetch".to_owned(),
+    ];
+    for argument in crate::repository_arguments(repository, unlock)? {
+        arguments.push(shell::quote(&argument));
+    }
+    arguments.push(format!(
+        "--database {database} --timeline {} --ahead",
+        timeline.0
+    ));
+    Ok(arguments.join(" "))
+}

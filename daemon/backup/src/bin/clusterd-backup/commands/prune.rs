@@ -1,0 +1,162 @@
+//! `clusterd-backup prune`: applies a retention policy.
+
+use std::time::Duration;
+
+use anyhow::{Result, bail, ensure};
+use clap::Args;
+use cluster_backup::Repository;
+use cluster_backup::retention::prune;
+use cluster_backup::retention::{self, Inventory, Plan, Policy};
+use cluster_backup::storage::holds::{Pin, now_unix_ms};
+use cluster_backup::storage::pgbackrest::Stanza;
+
+use crate::{IdentityArgs, RepositoryArgs, common};
+
+#[derive(Args)]
+pub struct Flags {
+    #[command(flatten)]
+    repository: RepositoryArgs,
+    #[command(flatten)]
+    unlock: IdentityArgs,
+    /// Keep point-in-time recovery possible this far back ("7d", "36h").
+    #[arg(long, value_parser = common::duration)]
+    keep_window: Duration,
+    /// Prune only the database with this system identifier.
+    #[arg(long)]
+    database: Option<u64>,
+    /// Keep at least this many backups, regardless of age.
+    #[arg(long, default_value = "2")]
+    keep_at_least: usize,
+    /// Also keep this backup, in this run only. Use `pin` to keep it permanently.
+    #[arg(long)]
+    pin: Vec<String>,
+    /// Print what would be deleted, and change nothing (the default without --yes).
+    #[arg(long, conflicts_with = "yes")]
+    dry_run: bool,
+    /// Delete the objects.
+    #[arg(long)]
+    yes: bool,
+    /// Record this name as the requester. Defaults to the current user.
+    #[arg(long)]
+    by: Option<String>,
+}
+
+/// Plans for each database, and deletes with `--yes`.
+pub async fn prune(flags: &Flags) -> Result<()> {
+    let repository = flags.repository.open(&flags.unlock).await?;
+    if let Some(stanza) = repository.stanza() {
+        return expire(flags, stanza).await;
+    }
+    ensure!(
+        flags.keep_at_least > 0,
+        "--keep-at-least must be at least 1"
+    );
+    let policy = Policy {
+        window_ms: i64::try_from(flags.keep_window.as_millis())?,
+        at_least: flags.keep_at_least,
+    };
+    let by = flags.by.clone().unwrap_or_else(common::user);
+    // Plan every database before deleting anything.
+    let mut plans = Vec::new();
+    let mut databases = databases(&repository).await?;
+    databases.retain(|database| flags.database.is_none_or(|selected| selected == *database));
+    for database in databases {
+        let mut inventory = prune::read_inventory(&repository, database).await?;
+        let now = now_unix_ms();
+        inventory.pins.extend(flags.pin.iter().map(|id| Pin {
+            backup: id.clone(),
+            why: "--pin".to_owned(),
+            by: by.clone(),
+            at_unix_ms: now,
+        }));
+        let plan = retention::plan(&inventory, policy, now)?;
+        print_plan(database, &inventory, &plan);
+        plans.push((database, inventory, plan, now));
+    }
+    let known = |id: &String| {
+        let mut backups = plans
+            .iter()
+            .flat_map(|(_, inventory, _, _)| &inventory.backups);
+        backups.any(|backup| backup.id == *id)
+    };
+    if let Some(id) = flags.pin.iter().find(|id| !known(id)) {
+        bail!("--pin {id}: there is no backup with this ID; nothing was changed");
+    }
+    if !flags.yes {
+        println!("Dry run: nothing was changed. Use --yes to delete.");
+        return Ok(());
+    }
+    for (database, inventory, plan, now) in plans {
+        if plan.is_empty() {
+            continue;
+        }
+        let by = format!("{by} on {}", common::host());
+        let record = prune::record(&inventory, &plan, policy, by, now);
+        let deleted = prune::perform(&repository, database, &inventory, &plan, record).await?;
+        println!("Deleted {deleted} objects of database {database}.");
+    }
+    Ok(())
+}
+
+/// Delegates to pgBackRest, which tracks the dependencies of its own backups.
+async fn expire(flags: &Flags, stanza: &Stanza) -> Result<()> {
+    ensure!(
+        flags.pin.is_empty(),
+        "--pin is not supported with pgBackRest"
+    );
+    let days = flags.keep_window.as_secs().div_ceil(24 * 3600);
+    if !flags.yes {
+        println!(
+            "Dry run: nothing was changed. Use --yes to have pgBackRest expire backups older \
+             than {days} days."
+        );
+        return Ok(());
+    }
+    stanza.expire(days).await?;
+    println!("Deleted by pgBackRest: backups older than {days} days.");
+    Ok(())
+}
+
+fn print_plan(database: u64, inventory: &Inventory, plan: &Plan) {
+    println!("Database {database}:");
+    for (id, reasons) in &plan.keep {
+        println!("  keep    {id}  ({})", reasons.join("; "));
+    }
+    for id in &plan.backups {
+        println!("  delete  {id}");
+    }
+    for id in &plan.aborted {
+        println!("  delete  {id}  (files of an aborted backup)");
+    }
+    for (timeline, first, last, count) in prune::ranges(&plan.wal) {
+        let (first, last) = (first.as_str(), last.as_str());
+        println!("  delete  {count} WAL files of timeline {timeline}, {first} to {last}");
+    }
+    if !plan.partial_wal.is_empty() {
+        println!(
+            "  delete  {} partial WAL chunks of archived or deleted segments",
+            plan.partial_wal.len()
+        );
+    }
+    if !plan.keys.is_empty() {
+        println!("  delete  {} data keys of deleted backups", plan.keys.len());
+    }
+    println!("  keep    {} WAL files", plan.wal_kept);
+    for pin in &inventory.pins {
+        if !inventory
+            .backups
+            .iter()
+            .any(|backup| backup.id == pin.backup)
+        {
+            println!("  note    pinned backup {} does not exist", pin.backup);
+        }
+    }
+}
+
+async fn databases(repository: &Repository) -> Result<Vec<u64>> {
+    let folders = repository.folders("").await?;
+    Ok(folders
+        .iter()
+        .filter_map(|name| name.parse().ok())
+        .collect())
+}

@@ -1,0 +1,285 @@
+//! `clusterd-backup`: PostgreSQL's archive and restore commands, and repository administration that
+//! works without a daemon, even after every host is lost.
+
+mod commands;
+mod common;
+mod recovery;
+mod tool;
+
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use clap::builder::TypedValueParser as _;
+use clap::{Args, Parser, Subcommand};
+use cluster_backup::restore::Target;
+use cluster_backup::storage::identity;
+use cluster_backup::{Options, Repository};
+use cluster_core::model::{Lsn, TimelineId};
+
+/// Recovery treats an ordinary failure of `restore_command` as a missing file and ends normally. An
+/// exit code above 125 aborts it (see `restore_command` in the PostgreSQL manual).
+const STOP_RECOVERY: u8 = 255;
+
+/// Manage backups and archived WAL, and run point-in-time recovery (PITR).
+#[derive(Parser)]
+#[command(name = "clusterd-backup", version)]
+struct Flags {
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Subcommand)]
+enum Command {
+    /// Archive a WAL file through the local clusterd (PostgreSQL's archive_command).
+    Push {
+        /// Connect to the daemon's socket at this path.
+        #[arg(long)]
+        socket: PathBuf,
+        /// Name the tool that clusterd archives with. pgBackRest checks that archive_command
+        /// contains its name.
+        #[arg(long, hide = true)]
+        with: Option<String>,
+        /// Archive the WAL file with this name (%f).
+        name: String,
+    },
+    /// Fetch a WAL file from the archive (PostgreSQL's restore_command).
+    Fetch(commands::fetch::Flags),
+    /// Run the operator's archive_command or restore_command.
+    #[command(hide = true, subcommand)]
+    External(commands::external::External),
+    /// Prefetch the segments that recovery needs next. Started by `fetch --ahead`.
+    #[command(hide = true)]
+    Ahead(commands::ahead::Flags),
+    /// Run a command, such as pg_ctl on a restored copy, that can write only below the given
+    /// directories.
+    Confined(commands::confined::Flags),
+    /// Initialize a directory or bucket as a repository. A new cluster does this automatically.
+    Init {
+        #[command(flatten)]
+        repository: RepositoryArgs,
+        /// Use this identifier, which the cluster expects, to replace a lost repository.
+        #[arg(long)]
+        id: Option<String>,
+    },
+    /// List the backups in a repository.
+    List {
+        #[command(flatten)]
+        repository: RepositoryArgs,
+        /// Print JSON.
+        #[arg(long)]
+        json: bool,
+    },
+    /// Restore a standalone server into an empty directory, up to a recovery target.
+    Restore(commands::restore::Flags),
+    /// Run a temporary standalone restore, and remove it after a time limit. Started by clusterd.
+    #[command(hide = true)]
+    Sandbox(commands::sandbox::Flags),
+    /// Restore a member's data directory so that its WAL ends exactly at a recovery target. Started
+    /// by clusterd.
+    #[command(hide = true)]
+    Rebuild(commands::rebuild::Flags),
+    /// Check or restore a cluster snapshot file.
+    #[command(subcommand)]
+    Snapshot(commands::snapshot::SnapshotCommand),
+    /// Manage the keys of an encrypted repository.
+    #[command(subcommand)]
+    Key(commands::key::KeyCommand),
+    /// Verify a backup. Exits with 0 only if verification succeeds.
+    Verify(commands::verify::Flags),
+    /// Delete the backups and WAL that the retention policy no longer needs.
+    Prune(commands::prune::Flags),
+    /// Keep a backup regardless of its age.
+    Pin(commands::pin::PinFlags),
+    /// Return a pinned backup to the retention policy.
+    Unpin {
+        #[command(flatten)]
+        repository: RepositoryArgs,
+        /// Unpin the backup with this ID.
+        id: String,
+    },
+    /// Test whether a store can serve as a repository, and what the credentials allow. Writes
+    /// temporary objects.
+    Check(RepositoryArgs),
+    /// Check the WAL archive for gaps since the oldest backup. Exits with 0 only if it finds no
+    /// problem.
+    Audit(commands::audit::Flags),
+    /// Copy missing objects to another repository, such as an off-site mirror.
+    Copy(commands::copy::Flags),
+    /// List the stored verification results.
+    Verifications {
+        #[command(flatten)]
+        repository: RepositoryArgs,
+        /// Print JSON.
+        #[arg(long)]
+        json: bool,
+    },
+}
+
+#[derive(Args)]
+struct RepositoryArgs {
+    /// Use this repository: the absolute path of a directory, or the URL of an object store.
+    #[arg(long, env = "CLUSTERD_REPOSITORY")]
+    repository: String,
+    /// Read the object store's options and credentials from this file, which only its owner may
+    /// access.
+    #[arg(long, value_name = "FILE", env = "CLUSTERD_REPOSITORY_CREDENTIALS")]
+    credentials: Option<PathBuf>,
+}
+
+#[derive(Args)]
+struct IdentityArgs {
+    /// Decrypt the repository with the private key in this file, which only its owner may access.
+    #[arg(long, value_name = "FILE", env = "CLUSTERD_BACKUP_IDENTITY")]
+    identity: Option<PathBuf>,
+}
+
+impl RepositoryArgs {
+    /// Opens a repository that must exist.
+    async fn open(&self, unlock: &IdentityArgs) -> anyhow::Result<Repository> {
+        let repository = self.open_unchecked(unlock)?;
+        identity::require_present(&repository).await?;
+        Ok(repository)
+    }
+
+    fn open_unchecked(&self, unlock: &IdentityArgs) -> anyhow::Result<Repository> {
+        let options = Options {
+            credentials: self.credentials.clone(),
+            identity: unlock.identity.clone(),
+            ..Options::default()
+        };
+        Ok(Repository::open_with(&self.repository, options)?)
+    }
+}
+
+/// The database that was named, or else the only one in the repository.
+async fn database_of(repository: &Repository, named: Option<u64>) -> anyhow::Result<u64> {
+    if let Some(database) = named {
+        return Ok(database);
+    }
+    let all = identity::databases(repository).await?;
+    match all.as_slice() {
+        [one] => Ok(*one),
+        [] => anyhow::bail!("repository {} is empty", repository.location()),
+        _ => anyhow::bail!(
+            "the repository contains several databases ({}): select one with --database",
+            all.iter()
+                .map(u64::to_string)
+                .collect::<Vec<_>>()
+                .join(", ")
+        ),
+    }
+}
+
+/// The arguments with which a child process opens the same repository.
+fn repository_arguments(
+    args: &RepositoryArgs,
+    unlock: &IdentityArgs,
+) -> anyhow::Result<Vec<String>> {
+    let mut arguments = vec!["--repository".to_owned(), args.repository.clone()];
+    for (flag, file) in [
+        ("--credentials", &args.credentials),
+        ("--identity", &unlock.identity),
+    ] {
+        if let Some(file) = file {
+            let file = std::path::absolute(file)?.display().to_string();
+            arguments.extend([flag.to_owned(), file]);
+        }
+    }
+    Ok(arguments)
+}
+
+/// The recovery target.
+#[derive(Args)]
+struct TargetFlags {
+    /// Recover up to and including this time: "2026-11-21 10:00:00 UTC", "15 minutes ago".
+    #[arg(long, group = "target")]
+    to: Option<String>,
+    /// Recover up to and including this LSN.
+    #[arg(long, group = "target")]
+    lsn: Option<Lsn>,
+    /// Recover up to and including this transaction.
+    #[arg(long, group = "target")]
+    xid: Option<u64>,
+    /// Recover up to the restore point with this name.
+    #[arg(long, group = "target")]
+    name: Option<String>,
+    /// Recover to the end of the WAL archive (the default).
+    #[arg(long, group = "target")]
+    latest: bool,
+    /// Follow this timeline instead of the one that the target implies.
+    #[arg(long, value_parser = clap::value_parser!(u32).map(TimelineId))]
+    timeline: Option<TimelineId>,
+}
+
+fn main() -> ExitCode {
+    let flags = Flags::parse();
+    let result = match flags.command {
+        Command::Push { socket, name, .. } => {
+            commands::push::run(&socket, &name).map(|()| ExitCode::SUCCESS)
+        }
+        Command::Fetch(flags) => match run(commands::fetch::fetch(&flags)) {
+            Ok(true) => Ok(ExitCode::SUCCESS),
+            Ok(false) => Ok(ExitCode::FAILURE),
+            Err(error) => {
+                eprintln!("clusterd-backup: {error:#}");
+                return ExitCode::from(STOP_RECOVERY);
+            }
+        },
+        Command::External(command) => commands::external::run(command),
+        Command::Ahead(flags) => run(commands::ahead::run(&flags)).map(|()| ExitCode::SUCCESS),
+        Command::Confined(flags) => match commands::confined::exec_confined(&flags) {
+            Ok(never) => match never {},
+            Err(error) => Err(error),
+        },
+        Command::Init { repository, id } => {
+            run(commands::init::run(&repository, id)).map(|()| ExitCode::SUCCESS)
+        }
+        Command::List { repository, json } => {
+            run(commands::list::run(&repository, json)).map(|()| ExitCode::SUCCESS)
+        }
+        Command::Restore(flags) => run(commands::restore::run(&flags)).map(|()| ExitCode::SUCCESS),
+        Command::Sandbox(flags) => run(commands::sandbox::run(&flags)).map(|()| ExitCode::SUCCESS),
+        Command::Rebuild(flags) => {
+            run(commands::rebuild::rebuild(&flags)).map(|()| ExitCode::SUCCESS)
+        }
+        Command::Snapshot(command) => Ok(commands::snapshot::run(&command)),
+        Command::Key(command) => commands::key::key(command).map(|()| ExitCode::SUCCESS),
+        Command::Prune(flags) => run(commands::prune::prune(&flags)).map(|()| ExitCode::SUCCESS),
+        Command::Pin(flags) => run(commands::pin::pin(&flags)).map(|()| ExitCode::SUCCESS),
+        Command::Unpin { repository, id } => {
+            run(commands::pin::unpin(&repository, &id)).map(|()| ExitCode::SUCCESS)
+        }
+        Command::Verify(flags) => run(commands::verify::verify(&flags)),
+        Command::Copy(flags) => run(commands::copy::run(&flags)).map(|()| ExitCode::SUCCESS),
+        Command::Check(args) => run(commands::check::run(&args)),
+        Command::Audit(flags) => run(commands::audit::audit(&flags)),
+        Command::Verifications { repository, json } => {
+            run(commands::verifications::run(&repository, json)).map(|()| ExitCode::SUCCESS)
+        }
+    };
+    result.unwrap_or_else(|error| {
+        eprintln!("clusterd-backup: {error:#}");
+        ExitCode::FAILURE
+    })
+}
+
+fn run<T>(work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()?;
+    let outcome = runtime.block_on(Box::pin(work));
+    // A cancelled search may still be waiting for the repository.
+    runtime.shutdown_timeout(Duration::from_secs(5));
+    outcome
+}
+
+fn target(flags: &TargetFlags) -> anyhow::Result<Target> {
+    if let Some(text) = &flags.to {
+        return Ok(Target::Time(cluster_backup::format::time::parse(text)?));
+    }
+    let lsn = flags.lsn.map(Target::Lsn);
+    let xid = flags.xid.map(Target::Xid);
+    let name = flags.name.clone().map(Target::Name);
+    Ok(lsn.or(xid).or(name).unwrap_or(Target::Latest))
+}

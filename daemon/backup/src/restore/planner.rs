@@ -1,0 +1,458 @@
+//! Plans a restore: the backup, the timeline and the directories. Changes nothing.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+
+use cluster_core::model::TimelineId;
+use jiff::Timestamp;
+
+use crate::local::disk_space;
+use crate::restore::tablespaces;
+use crate::restore::tablespaces::{TablespaceDirs, TablespaceLayout};
+use crate::restore::target;
+use crate::restore::target::{Route, Target};
+use crate::storage::chain;
+use crate::storage::manifest;
+use crate::storage::manifest::{BackupListing, Manifest};
+use crate::wal::archive;
+use crate::{Error, Repository};
+
+/// A restore that is ready to run.
+#[derive(Clone, Debug)]
+pub struct Plan {
+    /// The backup, the timeline and the target.
+    pub route: Route,
+    /// The backup's ancestors, starting with the full backup.
+    pub builds_on: Vec<Manifest>,
+    /// The path of `pg_combinebackup`, if it is needed.
+    pub combine: Option<PathBuf>,
+    /// The destination data directory.
+    pub into: PathBuf,
+    /// The destination of each tablespace.
+    pub tablespaces: TablespaceDirs,
+    /// The disk space that unpacking needs, in bytes.
+    pub bytes: u64,
+    /// Why other backups and timelines are not used.
+    pub skipped: Vec<String>,
+}
+
+/// The parameters of a restore.
+#[derive(Clone, Debug)]
+pub struct RestoreRequest<'a> {
+    /// The recovery target.
+    pub target: Target,
+    /// The system identifier. If `None`, the repository must contain only one database.
+    pub database: Option<u64>,
+    /// The backup ID. Defaults to the newest backup that ended before the target.
+    pub backup: Option<&'a str>,
+    /// The destination data directory.
+    pub into: &'a Path,
+    /// Follow this timeline instead of the one that the target implies.
+    pub timeline: Option<TimelineId>,
+    /// The directory of `pg_combinebackup`.
+    pub bin_dir: Option<&'a Path>,
+    /// Where to restore tablespaces.
+    pub tablespace_layout: TablespaceLayout<'a>,
+}
+
+/// Chooses the backup, and validates the target and the destination.
+///
+/// # Errors
+/// Returns [`Error::Refused`] with the reason and, where possible, a remedy.
+pub async fn plan(repository: &Repository, request: RestoreRequest<'_>) -> Result<Plan, Error> {
+    let (listed, route) = choose(repository, &request).await?;
+    let chosen = &route.backup;
+    let (builds_on, combine, bytes) = chain_requirements(&listed, chosen, request.bin_dir)?;
+    for backup in builds_on.iter().chain([chosen]) {
+        if let Some(key) = &backup.key {
+            // Fail before anything is written.
+            repository.open_key(backup.database, key).await?;
+        }
+    }
+    require_empty(request.into)?;
+    let tablespaces =
+        tablespaces::destinations(repository, chosen, request.into, request.tablespace_layout)
+            .await?;
+    let all = builds_on
+        .iter()
+        .filter(|_| combine.is_some())
+        .chain([chosen]);
+    require_disk_space(request.into, bytes, all, &tablespaces)?;
+    let damaged = listed
+        .damaged
+        .iter()
+        .map(|error| archive::error_chain(error));
+    let passed_over = damaged.chain(route.alternatives.clone()).collect();
+    Ok(Plan {
+        tablespaces,
+        route,
+        builds_on,
+        combine,
+        into: request.into.to_owned(),
+        bytes,
+        skipped: passed_over,
+    })
+}
+
+/// Chooses only the backup and the timeline.
+pub async fn route(repository: &Repository, request: RestoreRequest<'_>) -> Result<Route, Error> {
+    Ok(choose(repository, &request).await?.1)
+}
+
+async fn choose(
+    repository: &Repository,
+    request: &RestoreRequest<'_>,
+) -> Result<(BackupListing, Route), Error> {
+    let mut listed = chain::retain_restorable(manifest::read_all(repository).await?);
+    let is_wanted = |backup: &Manifest| {
+        request
+            .database
+            .is_none_or(|database| database == backup.database)
+    };
+    listed.backups.retain(is_wanted);
+    let backups = of_one_database(repository, &listed, request.backup)?;
+    let is_named = request.backup.is_some();
+    let route = target::choose(
+        repository,
+        backups,
+        is_named,
+        request.target.clone(),
+        request.timeline,
+    )
+    .await?;
+    Ok((listed, route))
+}
+
+/// Returns the backup's ancestors, `pg_combinebackup` if it is needed, and the required disk space.
+fn chain_requirements(
+    listed: &BackupListing,
+    chosen: &Manifest,
+    bin_dir: Option<&Path>,
+) -> Result<(Vec<Manifest>, Option<PathBuf>, u64), Error> {
+    let needed = chain::resolve(&listed.backups, chosen)
+        .map_err(|missing| Error::Refused(chain::missing_ancestor(&chosen.id, missing)))?;
+    let files = needed.iter().flat_map(|backup| &backup.files);
+    let bytes: u64 = files.map(|file| file.bytes).sum();
+    let before = needed.iter().filter(|backup| backup.id != chosen.id);
+    let builds_on: Vec<Manifest> = before.map(|backup| (*backup).clone()).collect();
+    if builds_on.is_empty() || chosen.has_blocks() {
+        return Ok((builds_on, None, chosen.restored_bytes()));
+    }
+    // The unpacked backups and the combined result exist at the same time.
+    Ok((
+        builds_on,
+        Some(combine_program(chosen, bin_dir)?),
+        2 * bytes,
+    ))
+}
+
+fn combine_program(backup: &Manifest, bin_dir: Option<&Path>) -> Result<PathBuf, Error> {
+    let binary = bin_dir.map(|dir| dir.join("pg_combinebackup"));
+    binary.filter(|path| path.exists()).ok_or_else(|| {
+        Error::Refused(format!(
+            "backup {} is incremental ({}): --bin-dir must name the directory with \
+             pg_combinebackup of PostgreSQL {}",
+            backup.id,
+            backup.kind(),
+            backup.major
+        ))
+    })
+}
+
+/// The candidate backups: the named one, or all of the only database. Never empty.
+fn of_one_database(
+    repository: &Repository,
+    listed: &BackupListing,
+    wanted: Option<&str>,
+) -> Result<Vec<Manifest>, Error> {
+    let damaged = listed.damaged.iter();
+    let damaged: Vec<String> = damaged.map(|error| archive::error_chain(error)).collect();
+    let refused = |reason: String| {
+        let reason = [&[reason][..], &damaged].concat().join("; ");
+        Err(Error::Refused(reason))
+    };
+    let backups = &listed.backups;
+    if let Some(id) = wanted {
+        let named = backups.iter().filter(|backup| backup.id == id);
+        let named: Vec<Manifest> = named.cloned().collect();
+        return match named.is_empty() {
+            true => refused(format!("there is no backup named {id}")),
+            false => Ok(named),
+        };
+    }
+    let databases: BTreeSet<u64> = backups.iter().map(|backup| backup.database).collect();
+    match databases.len() {
+        0 => refused(format!("there is no backup in {}", repository.location())),
+        1 => Ok(backups.clone()),
+        _ => refused(format!(
+            "the repository contains backups of several databases ({}): select \
+             one with --backup",
+            databases
+                .iter()
+                .map(u64::to_string)
+                .collect::<Vec<_>>()
+                .join(", ")
+        )),
+    }
+}
+
+/// Checks the free space on each destination volume. `bytes` is the total, including the output of
+/// `pg_combinebackup`.
+fn require_disk_space<'a>(
+    into: &Path,
+    bytes: u64,
+    backups: impl Iterator<Item = &'a Manifest>,
+    tablespaces: &TablespaceDirs,
+) -> Result<(), Error> {
+    let elsewhere = |number: &str| tablespaces.get(number).filter(|dir| !dir.starts_with(into));
+    let files = backups.flat_map(Manifest::restored_sizes);
+    let outside: Vec<(&Path, u64)> = files
+        .filter_map(|(name, bytes)| {
+            let dir = elsewhere(manifest::tablespace(name)?)?;
+            Some((dir.as_path(), bytes))
+        })
+        .collect();
+    if outside.is_empty() && tablespaces.keys().any(|number| elsewhere(number).is_some()) {
+        // pgBackRest reports only the total size.
+        return Ok(());
+    }
+    let own = bytes.saturating_sub(outside.iter().map(|(_, bytes)| bytes).sum());
+    let shortfalls = disk_space::shortfalls(outside.into_iter().chain([(into, own)]));
+    match shortfalls.is_empty() {
+        true => Ok(()),
+        false => Err(Error::Refused(shortfalls.join("; "))),
+    }
+}
+
+fn require_empty(into: &Path) -> Result<(), Error> {
+    match std::fs::read_dir(into) {
+        Ok(mut entries) => match entries.find(crate::local::dirs::is_content) {
+            None => Ok(()),
+            Some(_) => Err(Error::Refused(format!(
+                "could not restore into {}: the directory is not empty",
+                into.display()
+            ))),
+        },
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
+        Err(source) => Err(Error::File {
+            verb: "read directory",
+            path: into.to_owned(),
+            source,
+        }),
+    }
+}
+
+/// Formats Unix milliseconds as an RFC 3339 timestamp.
+pub fn format_time(unix_ms: i64) -> String {
+    Timestamp::from_millisecond(unix_ms).map_or_else(|_| unix_ms.to_string(), |at| at.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use cluster_core::model::{Epoch, Lsn, TimelineId};
+
+    use crate::format::names;
+    use crate::format::names::WalName;
+    use crate::{Extent, StoredFile, wal};
+
+    use super::*;
+
+    fn backup(id: &str, end: u64, ended_unix_ms: i64) -> Manifest {
+        Manifest {
+            format: 1,
+            id: id.to_owned(),
+            database: 7,
+            major: 15,
+            member: "m1".parse().expect("a name"),
+            epoch: Epoch(1),
+            timeline: TimelineId(2),
+            start: Lsn(end - 100),
+            end: Lsn(end),
+            began_unix_ms: ended_unix_ms - 5000,
+            ended_unix_ms,
+            key: None,
+            extent: Extent::Full,
+            files: vec![StoredFile {
+                pieces: Vec::new(),
+                name: "base.tar".to_owned(),
+                bytes: 10,
+                sha256: String::new(),
+            }],
+        }
+    }
+
+    fn request_for<'a>(
+        target: Target,
+        backup: Option<&'a str>,
+        into: &'a Path,
+    ) -> RestoreRequest<'a> {
+        RestoreRequest {
+            target,
+            database: None,
+            backup,
+            into,
+            timeline: None,
+            bin_dir: None,
+            tablespace_layout: TablespaceLayout::Standalone,
+        }
+    }
+
+    async fn filled(dir: &Path) -> Repository {
+        let repository = Repository::open(&dir.display().to_string()).expect("a directory");
+        for manifest in [
+            backup("a", 1000, 1_700_000_000_000),
+            backup("b", 2000, 1_700_001_000_000),
+        ] {
+            let name = names::of_backup(7, &manifest.id, names::MANIFEST);
+            let text = serde_json::to_vec(&manifest).expect("encodes");
+            repository.put_new(&name, text.into()).await.expect("put");
+        }
+        repository
+    }
+
+    #[tokio::test]
+    async fn the_newest_backup_before_the_target_is_taken() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let repository = filled(dir.path()).await;
+        let into = dir.path().join("new");
+        let at = |unix| Target::Time(Timestamp::from_second(unix).expect("a moment"));
+        for (target, chosen) in [
+            (Target::Latest, "b"),
+            (at(1_700_000_999), "a"),
+            (at(1_700_001_000), "b"),
+            (Target::Lsn(Lsn(1999)), "a"),
+            (Target::Lsn(Lsn(2000)), "b"),
+        ] {
+            let found = plan(&repository, request_for(target.clone(), None, &into)).await;
+            assert_eq!(found.expect("a plan").route.backup.id, chosen, "{target:?}");
+        }
+    }
+
+    #[tokio::test]
+    async fn what_cannot_be_done_is_refused_before_anything_is_touched() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let repository = filled(dir.path()).await;
+        let into = dir.path().join("new");
+        let at = |unix| Target::Time(Timestamp::from_second(unix).expect("a moment"));
+        let reason = async |target, wanted, into: &Path| {
+            let refused = plan(&repository, request_for(target, wanted, into)).await;
+            refused.expect_err("refused").to_string()
+        };
+        assert!(
+            reason(at(1_600_000_000), None, &into)
+                .await
+                .contains("first recoverable")
+        );
+        assert!(
+            reason(at(1_700_000_500), Some("b"), &into)
+                .await
+                .contains("after the target")
+        );
+        assert!(
+            reason(at(32_503_680_000), None, &into)
+                .await
+                .contains("future")
+        );
+        assert!(
+            reason(Target::Latest, Some("c"), &into)
+                .await
+                .contains("no backup named c")
+        );
+        assert!(!into.exists());
+        std::fs::create_dir(&into).expect("made");
+        std::fs::write(into.join("PG_VERSION"), "15").expect("written");
+        assert!(
+            reason(Target::Latest, None, &into)
+                .await
+                .contains("not empty")
+        );
+        let empty = tempfile::tempdir().expect("a directory");
+        let nothing = Repository::open(&empty.path().display().to_string()).expect("opens");
+        let refused = plan(
+            &nothing,
+            request_for(Target::Latest, None, &empty.path().join("x")),
+        )
+        .await;
+        assert!(
+            refused
+                .expect_err("refused")
+                .to_string()
+                .contains("no backup in")
+        );
+    }
+
+    /// A grant that never led to a promotion leaves an unused timeline ID, for which other members
+    /// may have archived a placeholder.
+    #[tokio::test]
+    async fn the_newest_timeline_is_found_beyond_numbers_that_nobody_used() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let repository = filled(dir.path()).await;
+        let store = async |timeline: u32, text: &str| {
+            let file = dir.path().join("history");
+            std::fs::write(&file, text).expect("written");
+            let name = WalName::parse(&TimelineId(timeline).history_file()).expect("a name");
+            let stored = wal::push(&repository, 7, Epoch(9), &name, &file).await;
+            stored.expect("stored");
+        };
+        let newest = async || {
+            let into = dir.path().join("new");
+            let found = plan(&repository, request_for(Target::Latest, None, &into)).await;
+            found.expect("a plan").route.timeline
+        };
+        assert_eq!(newest().await, TimelineId(2));
+        store(2, "1\t0/100\tno\n").await;
+        store(4, "1\t0/0\tnobody used it\n").await;
+        store(5, "1\t0/100\tno\n2\t0/900\tno\n").await;
+        assert_eq!(newest().await, TimelineId(5));
+        // Timeline 6 forked from timeline 2 before either backup was consistent.
+        store(6, "1\t0/100\tno\n2\t0/10\tno\n").await;
+        store(7, "1\t0/0\tnobody used it\n").await;
+        let into = dir.path().join("new");
+        let left = plan(&repository, request_for(Target::Latest, None, &into)).await;
+        let reason = left.expect_err("refused").to_string();
+        assert!(
+            reason.contains("leads to timeline 6") && reason.contains("(the newest is b)"),
+            "{reason}"
+        );
+        let named = plan(&repository, request_for(Target::Latest, Some("b"), &into)).await;
+        assert_eq!(named.expect("a plan").route.timeline, TimelineId(5));
+    }
+
+    #[tokio::test]
+    async fn a_backup_of_a_line_that_was_left_is_not_chosen() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let repository = filled(dir.path()).await;
+        // Timeline 3 forked from timeline 2 between the two backups.
+        let file = dir.path().join("history");
+        std::fs::write(&file, "2\t0/500\tno\n").expect("written");
+        let name = WalName::parse(&TimelineId(3).history_file()).expect("a name");
+        let stored = wal::push(&repository, 7, Epoch(9), &name, &file).await;
+        stored.expect("stored");
+        let into = dir.path().join("new");
+        let found = plan(&repository, request_for(Target::Latest, None, &into)).await;
+        let found = found.expect("a plan");
+        assert_eq!(
+            (found.route.backup.id.as_str(), found.route.timeline),
+            ("a", TimelineId(3))
+        );
+    }
+
+    #[tokio::test]
+    async fn a_damaged_manifest_keeps_nobody_from_the_other_backups() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let repository = filled(dir.path()).await;
+        let name = names::of_backup(7, "b", names::MANIFEST);
+        std::fs::write(dir.path().join(name), "{").expect("damaged");
+        let into = dir.path().join("new");
+        let found = plan(&repository, request_for(Target::Latest, None, &into)).await;
+        let found = found.expect("a plan");
+        assert_eq!(found.route.backup.id, "a");
+        assert!(found.skipped[0].contains("/b/"), "{:?}", found.skipped);
+        let named = plan(&repository, request_for(Target::Latest, Some("b"), &into)).await;
+        let reason = named.expect_err("refused").to_string();
+        assert!(
+            reason.contains("no backup named b") && reason.contains("could not parse"),
+            "{reason}"
+        );
+    }
+}

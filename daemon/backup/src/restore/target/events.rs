@@ -1,0 +1,187 @@
+//! Decodes the WAL records that matter for a recovery target.
+//!
+//! The layouts are those of `xlogrecord.h`, `xact.h` and `pg_control.h` in PostgreSQL 13 to 18.
+
+use std::io;
+
+use cluster_core::model::Lsn;
+use jiff::Timestamp;
+
+use crate::format::limits::Limits;
+use crate::wal::wal_reader::Record;
+
+/// Resource managers and record types.
+const XACT: u8 = 1;
+const CHECKPOINT_SHUTDOWN: (u8, u8) = (0, 0x00);
+const CHECKPOINT_ONLINE: (u8, u8) = (0, 0x10);
+const PARAMETER_CHANGE: (u8, u8) = (0, 0x60);
+const RESTORE_POINT: (u8, u8) = (0, 0x70);
+const END_OF_RECOVERY: (u8, u8) = (0, 0x90);
+const HEAP_DELETE: (u8, u8) = (10, 0x10);
+const HEAP_INPLACE: (u8, u8) = (10, 0x70);
+/// Operations of `XACT`.
+const OPERATION_MASK: u8 = 0x70;
+const COMMIT: u8 = 0x00;
+const PREPARE: u8 = 0x10;
+const ABORT: u8 = 0x20;
+const COMMIT_PREPARED: u8 = 0x30;
+const ABORT_PREPARED: u8 = 0x40;
+
+const GLOBAL_TABLESPACE: u32 = 1664;
+/// 2000-01-01, PostgreSQL's epoch, in Unix microseconds.
+const EPOCH: i64 = 946_684_800_000_000;
+
+/// Tablespace, database, relation file and block number.
+type Block = [u8; 16];
+
+#[derive(Clone, Debug)]
+pub(super) struct Event {
+    pub start: Lsn,
+    pub end: Lsn,
+    pub time: Option<Timestamp>,
+    pub kind: Kind,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Kind {
+    Commit(u32),
+    Abort(u32),
+    Prepare,
+    RestorePoint(String),
+    Checkpoint,
+    /// A shutdown or the end of recovery: no transaction is running.
+    Restart,
+    Limits(Limits),
+    /// An in-place update in a shared catalog, which can only be `pg_database`.
+    SharedUpdate(Block),
+    /// This transaction deleted a row of a shared catalog.
+    SharedDelete(Block, u32),
+}
+
+impl Event {
+    pub fn commit_time(&self) -> Option<Timestamp> {
+        self.time.filter(|_| matches!(self.kind, Kind::Commit(_)))
+    }
+
+    pub fn is_transaction(&self) -> bool {
+        matches!(self.kind, Kind::Commit(_) | Kind::Abort(_) | Kind::Prepare)
+    }
+}
+
+pub(super) fn needs_body(manager: u8, info: u8) -> bool {
+    match (manager, info) {
+        (XACT, _) => info & OPERATION_MASK <= ABORT_PREPARED,
+        CHECKPOINT_SHUTDOWN | CHECKPOINT_ONLINE | PARAMETER_CHANGE | RESTORE_POINT
+        | END_OF_RECOVERY | HEAP_INPLACE | HEAP_DELETE => true,
+        _ => false,
+    }
+}
+
+/// `None` for a record of no interest.
+pub(super) fn decode(record: &Record, major: u32) -> io::Result<Option<Event>> {
+    let start = Lsn(record.start);
+    let (time, kind) = match record.kind() {
+        (manager, info) if !needs_body(manager, info) => return Ok(None),
+        HEAP_INPLACE | HEAP_DELETE => match shared_block(&record.body) {
+            Some(block) if record.kind() == HEAP_INPLACE => (None, Kind::SharedUpdate(block)),
+            Some(block) => (None, Kind::SharedDelete(block, record.xid())),
+            None => return Ok(None),
+        },
+        _ => content(record, major)
+            .ok_or_else(|| io::Error::other(format!("could not decode the record at {start}")))?,
+    };
+    Ok(Some(Event {
+        start,
+        end: Lsn(record.end),
+        time,
+        kind,
+    }))
+}
+
+fn content(record: &Record, major: u32) -> Option<(Option<Timestamp>, Kind)> {
+    let data = main_data(&record.body)?;
+    let time_at =
+        |offset| Timestamp::from_microsecond(i64_at(data, offset)?.checked_add(EPOCH)?).ok();
+    let checkpoint_time = || Timestamp::from_second(i64_at(data, 64)?).ok();
+    let (time, kind) = match record.kind() {
+        PARAMETER_CHANGE => return Some((None, Kind::Limits(Limits::parse(data)?))),
+        CHECKPOINT_SHUTDOWN => (checkpoint_time(), Kind::Restart),
+        CHECKPOINT_ONLINE => (checkpoint_time(), Kind::Checkpoint),
+        END_OF_RECOVERY => (time_at(0), Kind::Restart),
+        RESTORE_POINT => {
+            let name = data.get(8..)?.split(|byte| *byte == 0).next()?;
+            (
+                time_at(0),
+                Kind::RestorePoint(String::from_utf8_lossy(name).into_owned()),
+            )
+        }
+        (_, info) => match info & OPERATION_MASK {
+            COMMIT => (time_at(0), Kind::Commit(record.xid())),
+            ABORT => (time_at(0), Kind::Abort(record.xid())),
+            PREPARE => (time_at(16), Kind::Prepare),
+            COMMIT_PREPARED => (time_at(0), Kind::Commit(prepared_xid(data, major)?)),
+            _ => (time_at(0), Kind::Abort(prepared_xid(data, major)?)),
+        },
+    };
+    Some((Some(time?), kind))
+}
+
+/// The main data of a record without block references.
+fn main_data(mut body: &[u8]) -> Option<&[u8]> {
+    loop {
+        body = match body.first()? {
+            255 => return body.get(2..), // XLR_BLOCK_ID_DATA_SHORT
+            254 => return body.get(5..), // XLR_BLOCK_ID_DATA_LONG
+            253 => body.get(3..)?,       // XLR_BLOCK_ID_ORIGIN
+            252 => body.get(5..)?,       // XLR_BLOCK_ID_TOPLEVEL_XID
+            _ => return None,
+        };
+    }
+}
+
+/// The first block that a record refers to, if it belongs to a shared catalog.
+fn shared_block(body: &[u8]) -> Option<Block> {
+    const HAS_IMAGE: u8 = 0x10;
+    const HAS_HOLE: u8 = 0x01;
+    let mut offset = 4;
+    if body.get(1)? & HAS_IMAGE != 0 {
+        // The image's flags differ between versions. Besides HAS_HOLE and APPLY there is only the
+        // compression method, with which the length of a hole is stored too.
+        let flags = body.get(8)?;
+        offset += if flags & HAS_HOLE != 0 && flags.count_ones() > 2 {
+            7
+        } else {
+            5
+        };
+    }
+    let block = *body.get(offset..)?.first_chunk()?;
+    (u32_at(body, offset)? == GLOBAL_TABLESPACE).then_some(block)
+}
+
+/// The XID of a prepared transaction follows the optional parts that `xinfo` lists.
+fn prepared_xid(data: &[u8], major: u32) -> Option<u32> {
+    const HAS_DBINFO: u32 = 1;
+    let xinfo = u32_at(data, 8)?;
+    let mut offset = if xinfo & HAS_DBINFO == 0 { 12 } else { 20 };
+    let statistics = if major >= 18 { 16 } else { 12 };
+    // Subtransactions, relation files, dropped statistics, invalidation messages.
+    for (flag, item_bytes) in [
+        (1 << 1, 4),
+        (1 << 2, 12),
+        (1 << 8, statistics),
+        (1 << 3, 16),
+    ] {
+        if xinfo & flag != 0 {
+            offset += 4 + u32_at(data, offset)? as usize * item_bytes;
+        }
+    }
+    u32_at(data, offset)
+}
+
+fn u32_at(data: &[u8], offset: usize) -> Option<u32> {
+    Some(u32::from_ne_bytes(*data.get(offset..)?.first_chunk()?))
+}
+
+fn i64_at(data: &[u8], offset: usize) -> Option<i64> {
+    Some(i64::from_ne_bytes(*data.get(offset..)?.first_chunk()?))
+}

@@ -1,0 +1,221 @@
+//! Backup chains: a full backup and the incremental backups that depend on it. Restoring a backup
+//! needs all of its ancestors.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::format::names;
+use crate::storage::manifest::{BackupListing, Manifest};
+use crate::{Error, Repository};
+
+/// Whether a backup is full or incremental.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Extent {
+    /// A full backup.
+    #[default]
+    Full,
+    /// An incremental backup that fell back to a full one, with the reason.
+    FullBecause(String),
+    /// The output of `pg_basebackup --incremental`, as version 0.1.0 stored it, with its chain.
+    Since(Vec<String>),
+    /// The blocks that differ from the parent; see [`crate::blocks`].
+    Blocks {
+        /// From the full backup to the parent.
+        since: Vec<String>,
+        /// Restored sizes in bytes, under the names that the archives of a full backup would have.
+        sizes: BTreeMap<String, u64>,
+    },
+    /// An incremental pgBackRest backup, with a description. pgBackRest resolves the chain itself.
+    OfEngine(String),
+}
+
+impl Extent {
+    /// Whether this is a plain full backup. The field is then omitted, so that older versions can
+    /// read the manifest.
+    pub fn is_plain(&self) -> bool {
+        *self == Extent::Full
+    }
+}
+
+/// The type of a backup, which determines its parent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum BackupType {
+    /// Has no parent.
+    Full,
+    /// Its parent is the newest full backup.
+    Differential,
+    /// Its parent is the newest backup.
+    Incremental,
+}
+
+impl BackupType {
+    /// The type of a backup with these ancestors.
+    pub fn of_chain(ancestors: &[String]) -> BackupType {
+        match ancestors {
+            [] => BackupType::Full,
+            [_] => BackupType::Differential,
+            _ => BackupType::Incremental,
+        }
+    }
+}
+
+impl Manifest {
+    /// Whether it is a block-level incremental or differential backup.
+    pub fn has_blocks(&self) -> bool {
+        matches!(self.extent, Extent::Blocks { .. })
+    }
+
+    /// The IDs of this backup's ancestors, starting with the full backup.
+    pub fn builds_on(&self) -> &[String] {
+        match &self.extent {
+            Extent::Full | Extent::FullBecause(_) | Extent::OfEngine(_) => &[],
+            Extent::Since(chain) | Extent::Blocks { since: chain, .. } => chain,
+        }
+    }
+
+    /// Describes the backup's type for display.
+    pub fn kind(&self) -> String {
+        match &self.extent {
+            Extent::Full => "full".to_owned(),
+            Extent::FullBecause(reason) => format!("full, because {reason}"),
+            Extent::OfEngine(text) => text.clone(),
+            Extent::Since(chain) | Extent::Blocks { since: chain, .. } => match chain.last() {
+                Some(last) => format!("since {last}"),
+                None => "since nothing".to_owned(),
+            },
+        }
+    }
+}
+
+/// The backups needed to restore `last`, ending with `last` itself.
+///
+/// # Errors
+/// Returns the ID of the first missing ancestor.
+pub fn resolve<'a>(
+    backups: &'a [Manifest],
+    last: &'a Manifest,
+) -> Result<Vec<&'a Manifest>, &'a str> {
+    let found = last.builds_on().iter().map(|id| {
+        let mut all = backups.iter();
+        let found = all.find(|backup| backup.id == *id && backup.database == last.database);
+        found.ok_or(id.as_str())
+    });
+    found.chain([Ok(last)]).collect()
+}
+
+/// Moves backups with a missing ancestor from `backups` to `damaged`.
+pub fn retain_restorable(listed: BackupListing) -> BackupListing {
+    let BackupListing {
+        backups,
+        mut damaged,
+    } = listed;
+    let broken = backups.iter().filter_map(|backup| {
+        let missing = resolve(&backups, backup).err()?;
+        Some(Error::Refused(missing_ancestor(&backup.id, missing)))
+    });
+    damaged.extend(broken.collect::<Vec<_>>());
+    let is_complete = |backup: &&Manifest| resolve(&backups, backup).is_ok();
+    let backups = backups.iter().filter(is_complete).cloned().collect();
+    BackupListing { backups, damaged }
+}
+
+/// Checks that a block-level backup, stored through `writer`, could be restored on top of `chain`.
+/// Only the names of objects are read.
+pub async fn require_extensible(
+    reader: &Repository,
+    writer: &Repository,
+    chain: &[Manifest],
+) -> Result<(), Error> {
+    for backup in chain {
+        let refuse = |reason: &str| Err(Error::Refused(format!("backup {} {reason}", backup.id)));
+        if matches!(backup.extent, Extent::Since(_)) {
+            return refuse("has the incremental format of version 0.1.0");
+        }
+        let present = reader
+            .list(&names::of_backup(backup.database, &backup.id, ""))
+            .await?;
+        for (object, _) in backup.files.iter().flat_map(|file| backup.objects(file)) {
+            if present.binary_search(&object).is_err() {
+                return refuse(&format!("is missing {object}"));
+            }
+        }
+        if backup.key.is_some() == writer.recipients().is_empty() {
+            return refuse("was taken before encryption was turned on or off");
+        }
+        let Some(key) = &backup.key else { continue };
+        for recipient in writer.recipients() {
+            let name = names::wrapped_key(backup.database, key, &recipient.to_string());
+            if reader.size(&name).await?.is_none() {
+                return refuse(&format!("is not encrypted for {recipient}"));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// The error message for a backup whose ancestor is missing.
+pub fn missing_ancestor(id: &str, missing: &str) -> String {
+    format!("backup {id} depends on backup {missing}, which is missing")
+}
+
+#[cfg(test)]
+mod tests {
+    use cluster_core::model::{Epoch, Lsn, TimelineId};
+
+    use super::*;
+
+    fn backup(id: &str, extent: Extent) -> Manifest {
+        Manifest {
+            format: 1,
+            id: id.to_owned(),
+            database: 7,
+            major: 17,
+            member: "m1".parse().expect("a name"),
+            epoch: Epoch(1),
+            timeline: TimelineId(1),
+            start: Lsn(100),
+            end: Lsn(200),
+            began_unix_ms: 0,
+            ended_unix_ms: 0,
+            key: None,
+            extent,
+            files: Vec::new(),
+        }
+    }
+
+    fn since(ids: &[&str]) -> Extent {
+        Extent::Since(ids.iter().map(|id| (*id).to_owned()).collect())
+    }
+
+    #[test]
+    fn a_backup_whose_base_is_gone_is_told_and_not_used() {
+        let backups = vec![
+            backup("a", Extent::Full),
+            backup("b", since(&["a"])),
+            backup("c", since(&["a", "b"])),
+            backup("d", since(&["x"])),
+        ];
+        let needed = resolve(&backups, &backups[2]).expect("whole");
+        let ids: Vec<&str> = needed.iter().map(|backup| backup.id.as_str()).collect();
+        assert_eq!(ids, ["a", "b", "c"]);
+        let damaged = Vec::new();
+        let listed = retain_restorable(BackupListing { backups, damaged });
+        assert_eq!(listed.backups.len(), 3);
+        assert_eq!(
+            listed.damaged[0].to_string(),
+            "backup d depends on backup x, which is missing"
+        );
+    }
+
+    #[test]
+    fn a_full_backup_is_written_as_it_always_was() {
+        let text = serde_json::to_string(&backup("a", Extent::Full)).expect("encodes");
+        assert!(!text.contains("extent"), "{text}");
+        let other = backup("b", since(&["a"]));
+        let text = serde_json::to_string(&other).expect("encodes");
+        let back: Manifest = serde_json::from_str(&text).expect("decodes");
+        assert_eq!((back.kind().as_str(), back), ("since a", other));
+    }
+}

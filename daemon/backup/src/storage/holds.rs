@@ -1,0 +1,164 @@
+//! Protects backups from pruning: operators set pins, and running restores and verifications take
+//! leases that expire.
+//!
+//! A restore writes its lease and then rereads the manifest. Pruning deletes the manifests and then
+//! rereads the leases. At least one of them therefore sees the other.
+
+use jiff::Timestamp;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use crate::storage::manifest::Manifest;
+use crate::{Error, Put, Repository};
+
+/// Keeps a backup until an operator unpins it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Pin {
+    /// The backup ID.
+    pub backup: String,
+    /// The operator's reason.
+    pub why: String,
+    /// The user who pinned the backup.
+    pub by: String,
+    /// When the backup was pinned, in Unix milliseconds.
+    pub at_unix_ms: i64,
+}
+
+/// Keeps a backup while an operation uses it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Lease {
+    /// The lease ID.
+    pub id: String,
+    /// The backup ID.
+    pub backup: String,
+    /// The operation: `restore` or `verify`.
+    pub what: String,
+    /// The user and host that started the operation.
+    pub by: String,
+    /// When the lease expires, in Unix milliseconds.
+    pub expires_unix_ms: i64,
+}
+
+fn pin_name(database: u64, backup: &str) -> String {
+    format!("{database}/pin/{backup}.json")
+}
+
+fn lease_name(database: u64, id: &str) -> String {
+    format!("{database}/lease/{id}.json")
+}
+
+/// The current time in Unix milliseconds.
+pub fn now_unix_ms() -> i64 {
+    Timestamp::now().as_millisecond()
+}
+
+/// Pins a backup.
+///
+/// # Errors
+/// Fails on a store error, or if the backup is already pinned.
+pub async fn pin(repository: &Repository, database: u64, pin: &Pin) -> Result<(), Error> {
+    let name = pin_name(database, &pin.backup);
+    match put(repository, &name, pin).await? {
+        Put::Stored => Ok(()),
+        Put::AlreadyExists => {
+            let existing: Option<Pin> = get(repository, &name).await?;
+            let existing =
+                existing.map_or_else(String::new, |pin| format!(" by {}: {}", pin.by, pin.why));
+            Err(Error::Refused(format!(
+                "backup {} is already pinned{existing}",
+                pin.backup
+            )))
+        }
+    }
+}
+
+/// Removes a pin.
+///
+/// # Errors
+/// Fails on a store error, or if the backup is not pinned.
+pub async fn unpin(repository: &Repository, database: u64, backup: &str) -> Result<(), Error> {
+    let name = pin_name(database, backup);
+    match repository.get(&name).await? {
+        Some(_) => repository.delete(&name).await,
+        None => Err(Error::Refused(format!("backup {backup} is not pinned"))),
+    }
+}
+
+/// Lists the pins of a database.
+///
+/// # Errors
+/// Fails on a store error or an unreadable pin, because the backup that it protects is then
+/// unknown.
+pub async fn pins(repository: &Repository, database: u64) -> Result<Vec<Pin>, Error> {
+    read_all(repository, &format!("{database}/pin")).await
+}
+
+/// Lists the leases of a database, including expired ones.
+///
+/// # Errors
+/// Fails on a store error or an unreadable lease.
+pub async fn leases(repository: &Repository, database: u64) -> Result<Vec<Lease>, Error> {
+    read_all(repository, &format!("{database}/lease")).await
+}
+
+/// Takes a lease, then checks that the backup still exists.
+///
+/// # Errors
+/// Fails on a store error, such as read-only credentials, or if the backup has just been pruned.
+pub async fn take(repository: &Repository, backup: &Manifest, lease: &Lease) -> Result<(), Error> {
+    put(repository, &lease_name(backup.database, &lease.id), lease).await?;
+    match crate::storage::manifest::read(repository, backup.database, &backup.id).await? {
+        Some(_) => Ok(()),
+        None => {
+            release(repository, backup.database, &lease.id).await;
+            Err(Error::Refused(format!(
+                "backup {} has just been pruned",
+                backup.id
+            )))
+        }
+    }
+}
+
+/// Releases a lease. One that cannot be deleted is left to expire.
+pub async fn release(repository: &Repository, database: u64, id: &str) {
+    if let Err(error) = repository.delete(&lease_name(database, id)).await {
+        tracing::debug!(%error, id, "could not release the backup lease; it will expire");
+    }
+}
+
+async fn put<T: Serialize>(
+    repository: &Repository,
+    name: &str,
+    document: &T,
+) -> Result<Put, Error> {
+    let text = serde_json::to_vec_pretty(document).map_err(|error| document_error(name)(error))?;
+    repository.put_new(name, text.into()).await
+}
+
+async fn get<T: DeserializeOwned>(repository: &Repository, name: &str) -> Result<Option<T>, Error> {
+    let text = repository.get(name).await?;
+    text.map(|text| serde_json::from_slice(&text).map_err(document_error(name)))
+        .transpose()
+}
+
+async fn read_all<T: DeserializeOwned>(
+    repository: &Repository,
+    folder: &str,
+) -> Result<Vec<T>, Error> {
+    let mut found = Vec::new();
+    for name in repository.list(folder).await? {
+        // A hold may have been removed since the listing.
+        found.extend(get(repository, &name).await?);
+    }
+    Ok(found)
+}
+
+fn document_error(name: &str) -> impl Fn(serde_json::Error) -> Error + use<> {
+    let name = name.to_owned();
+    move |error| Error::BadDocument {
+        name: name.clone(),
+        reason: error.to_string(),
+    }
+}

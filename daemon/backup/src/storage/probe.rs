@@ -1,0 +1,139 @@
+//! Probes whether a store can serve as a repository, and which operations the credentials allow.
+
+use std::io::Write as _;
+
+use bytes::Bytes;
+
+use crate::storage::repository::Put;
+use crate::storage::upload;
+use crate::wal::archive::error_chain;
+use crate::{Error, Repository};
+
+/// The prefix of the test objects. It cannot clash with a system identifier.
+const FOLDER: &str = "check";
+
+/// Larger than one part of a multipart upload, in bytes.
+const LARGE: usize = 9 << 20;
+
+/// The result of one operation.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ProbeStep {
+    /// A short description of the operation.
+    pub operation: &'static str,
+    /// The error, or `None` if the operation succeeded.
+    pub problem: Option<String>,
+}
+
+/// The results of a probe.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ProbeReport {
+    /// The operations, in the order they were attempted.
+    pub steps: Vec<ProbeStep>,
+    /// The store overwrote an existing object, so archiving to it could destroy data.
+    pub is_overwritten: bool,
+}
+
+const PUT: &str = "store an object";
+const NO_OVERWRITE: &str = "refuse to overwrite an object";
+const MULTIPART: &str = "store a multipart object";
+const READ: &str = "read";
+const LIST: &str = "list";
+const DELETE: &str = "delete";
+
+impl ProbeReport {
+    /// Whether a member can archive WAL and take backups with these credentials.
+    pub fn is_writable(&self) -> bool {
+        let can = |operation: &str| {
+            let tried = self.steps.iter().find(|step| step.operation == operation);
+            tried.is_some_and(|step| step.problem.is_none())
+        };
+        can(PUT) && can(NO_OVERWRITE) && can(MULTIPART) && !self.is_overwritten
+    }
+
+    fn record<T>(&mut self, operation: &'static str, outcome: Result<T, Error>) -> Option<T> {
+        let (found, problem) = match outcome {
+            Ok(found) => (Some(found), None),
+            Err(error) => (None, Some(error_chain(&error))),
+        };
+        self.steps.push(ProbeStep { operation, problem });
+        found
+    }
+}
+
+/// Probes the store with test objects, and removes them if permitted.
+///
+/// # Errors
+/// Fails if the repository is managed by pgBackRest or is of a read-only kind.
+pub async fn check(repository: &Repository, run_id: &str) -> Result<ProbeReport, Error> {
+    repository.require_writable()?;
+    let name = |of: &str| format!("{FOLDER}/{run_id}/{of}");
+    let (small, large) = (name("small"), name("large"));
+    let mut check = ProbeReport::default();
+    let put = repository.put_new(&small, Bytes::from_static(b"first"));
+    if check.record(PUT, put.await).is_none() {
+        // No test object exists, so only the permissions can be checked.
+        check.record(READ, repository.get(&small).await);
+        check.record(LIST, repository.list(FOLDER).await);
+        return Ok(check);
+    }
+    let again = repository.put_new(&small, Bytes::from_static(b"second"));
+    let again = again.await.and_then(|put| match put {
+        Put::AlreadyExists => Ok(()),
+        Put::Stored => Err(overwrites()),
+    });
+    check.is_overwritten = matches!(again, Err(Error::Refused(_)));
+    check.record(NO_OVERWRITE, again);
+    let stored = upload::upload(repository, &large, LARGE as u64, |mut parts| {
+        let written = parts
+            .write_all(&vec![7; LARGE])
+            .and_then(|()| parts.finish());
+        written.map_err(|_| Error::Aborted("an upload"))
+    });
+    check.record(MULTIPART, stored.await);
+    let read = repository.get(&small).await.and_then(|found| match found {
+        Some(text) if text == "first" => Ok(()),
+        Some(_) => Err(overwrites()),
+        None => Err(Error::Refused("the test object is missing".to_owned())),
+    });
+    check.record(READ, read);
+    let listed = repository.list(&format!("{FOLDER}/{run_id}")).await;
+    let listed = listed.and_then(|names| match names.contains(&small) {
+        true => Ok(()),
+        false => Err(Error::Refused(format!(
+            "{small} is missing from the listing"
+        ))),
+    });
+    check.record(LIST, listed);
+    let mut deleted = Ok(());
+    for name in [&small, &large] {
+        deleted = deleted.and(repository.delete(name).await);
+    }
+    check.record(DELETE, deleted);
+    Ok(check)
+}
+
+fn overwrites() -> Error {
+    let reason = "the store overwrote an existing object; a repository requires conditional writes";
+    Error::Refused(reason.to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_directory_can_be_a_repository_and_nothing_is_left() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let repository = Repository::open(&dir.path().display().to_string()).expect("opens");
+        let found = check(&repository, "1").await.expect("tried");
+        assert!(found.is_writable(), "{found:?}");
+        assert!(
+            found.steps.iter().all(|step| step.problem.is_none()),
+            "{found:?}"
+        );
+        assert_eq!(
+            repository.list("").await.expect("listed"),
+            Vec::<String>::new()
+        );
+    }
+}

@@ -1,0 +1,91 @@
+//! The encryption keys of an open repository.
+
+use std::collections::BTreeMap;
+use std::sync::PoisonError;
+
+use crate::codec::keys;
+use crate::codec::keys::{Identities, Recipient};
+use crate::format::names;
+use crate::{Error, Repository};
+
+/// The configured keys, and a cache of the data keys in use.
+pub(super) struct Keyring {
+    recipients: Vec<Recipient>,
+    identities: Identities,
+    /// The system identifier and data key for the WAL that this process archives.
+    wal_key: tokio::sync::Mutex<Option<(u64, Recipient)>>,
+    opened: std::sync::Mutex<BTreeMap<String, age::x25519::Identity>>,
+}
+
+impl Keyring {
+    pub fn new(recipients: Vec<Recipient>, identities: Identities) -> Keyring {
+        Keyring {
+            recipients,
+            identities,
+            wal_key: tokio::sync::Mutex::default(),
+            opened: std::sync::Mutex::default(),
+        }
+    }
+}
+
+impl Repository {
+    pub(crate) fn recipients(&self) -> &[Recipient] {
+        &self.keyring.recipients
+    }
+
+    pub(crate) fn identities(&self) -> &Identities {
+        &self.keyring.identities
+    }
+
+    /// Creates a data key. Returns `None` if encryption is disabled.
+    pub(crate) async fn new_data_key(&self, database: u64) -> Result<Option<Recipient>, Error> {
+        match self.keyring.recipients.as_slice() {
+            [] => Ok(None),
+            readers => keys::create_data_key(self, database, readers)
+                .await
+                .map(Some),
+        }
+    }
+
+    /// The data key for the WAL that this process archives, created on first use. Its private half
+    /// is stored before any object that needs it.
+    pub(crate) async fn data_key_of_wal(&self, database: u64) -> Result<Option<Recipient>, Error> {
+        let mut cached = self.keyring.wal_key.lock().await;
+        match &*cached {
+            Some((key_database, key)) if *key_database == database => Ok(Some(key.clone())),
+            Some(_) | None => {
+                let key = self.new_data_key(database).await?;
+                *cached = key.clone().map(|key| (database, key));
+                Ok(key)
+            }
+        }
+    }
+
+    /// The key that decrypts an object, or `None` if the object is not encrypted.
+    pub(crate) async fn key_of(&self, name: &str) -> Result<Option<age::x25519::Identity>, Error> {
+        let (Some(data), Some(database)) = (names::data_key(name), names::database_of(name)) else {
+            return Ok(None);
+        };
+        self.open_key(database, data).await.map(Some)
+    }
+
+    /// The private half of a data key.
+    pub(crate) async fn open_key(
+        &self,
+        database: u64,
+        data: &str,
+    ) -> Result<age::x25519::Identity, Error> {
+        let opened = || {
+            self.keyring
+                .opened
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner)
+        };
+        if let Some(key) = opened().get(data).cloned() {
+            return Ok(key);
+        }
+        let key = keys::open(self, database, data).await?;
+        opened().insert(data.to_owned(), key.clone());
+        Ok(key)
+    }
+}

@@ -1,0 +1,302 @@
+//! Lists the WAL archive of one database and reads its timeline history files.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::Read;
+use std::time::Duration;
+
+use cluster_core::model::TimelineId;
+use cluster_core::model::wal::timeline::parse_history;
+
+use crate::format::lineage;
+use crate::format::lineage::{Histories, SegmentSize};
+use crate::format::names;
+use crate::format::names::WalName;
+use crate::storage::manifest::Manifest;
+use crate::storage::pipeline;
+use crate::{Error, Repository};
+
+/// The archiver uploads up to this many segments at once, so they may appear in any order.
+pub(crate) const IN_FLIGHT: u64 = 9;
+/// How long after a later segment was stored an earlier one is still expected, in milliseconds.
+const UPLOAD_GRACE_MS: i64 = 10_000;
+
+/// The long page header at the start of each WAL segment (`XLogLongPageHeaderData` in PostgreSQL 14
+/// to 18).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SegmentHeader {
+    /// System identifier of the database.
+    pub database: u64,
+    /// The LSN at which the segment starts.
+    pub begin: u64,
+    /// `wal_segment_size`, in bytes.
+    pub bytes: u32,
+}
+
+impl SegmentHeader {
+    /// The size of the header.
+    pub const BYTES: usize = 40;
+
+    /// Returns `None` unless `head` is the start of a segment.
+    pub fn parse(head: &[u8]) -> Option<SegmentHeader> {
+        /// XLP_LONG_HEADER.
+        const IS_LONG: u16 = 2;
+        let info = u16::from_le_bytes(head.get(2..4)?.try_into().ok()?);
+        let u64_at = |at: usize| Some(u64::from_le_bytes(head.get(at..at + 8)?.try_into().ok()?));
+        let bytes = u32::from_le_bytes(head.get(32..36)?.try_into().ok()?);
+        (info & IS_LONG != 0).then_some(SegmentHeader {
+            database: u64_at(24)?,
+            begin: u64_at(8)?,
+            bytes,
+        })
+    }
+}
+
+/// A listing of the WAL archive.
+#[derive(Clone, Debug, Default)]
+pub struct Archive {
+    /// The sorted object names of each WAL file.
+    pub objects: BTreeMap<WalName, Vec<String>>,
+    /// The timeline history files that could be read.
+    pub histories: Histories,
+    /// The errors for history files that could not be read.
+    pub problems: Vec<String>,
+}
+
+impl Archive {
+    /// Lists the archive and reads its timeline history files.
+    ///
+    /// # Errors
+    /// Fails if the archive cannot be listed.
+    pub async fn read(repository: &Repository, database: u64) -> Result<Archive, Error> {
+        let mut archive = Archive::default();
+        for object in repository.list(&names::wal(database)).await? {
+            let folder = object.rsplit('/').nth(1);
+            let name = WalName::parse(folder.unwrap_or_default())?;
+            archive.objects.entry(name).or_default().push(object);
+        }
+        let histories = archive.objects.iter();
+        let histories: Vec<_> = histories
+            .filter_map(|(name, objects)| Some((history_of(name)?, objects.clone())))
+            .collect();
+        for (timeline, objects) in histories {
+            archive.read_history(repository, timeline, &objects).await;
+        }
+        Ok(archive)
+    }
+
+    async fn read_history(
+        &mut self,
+        repository: &Repository,
+        timeline: TimelineId,
+        objects: &[String],
+    ) {
+        let (mut texts, mut read, mut locked) = (BTreeSet::new(), BTreeSet::new(), Vec::new());
+        for object in objects {
+            let hash = names::hash_of(object);
+            match read_text(repository, object).await {
+                Ok(text) => {
+                    texts.insert(text);
+                    read.insert(hash);
+                }
+                Err(error @ Error::Locked { .. }) => locked.push((hash, error_chain(&error))),
+                Err(error) => self.problems.push(error_chain(&error)),
+            }
+        }
+        // After a key is lost, the same content may be archived again under another key.
+        locked.retain(|(hash, _)| !read.contains(hash));
+        self.problems
+            .extend(locked.into_iter().map(|(_, reason)| reason));
+        let lines = texts.first().and_then(|text| parse_history(text));
+        match (texts.len(), lines) {
+            (0, _) => {}
+            (1, Some(lines)) => {
+                self.histories.insert(timeline, lines);
+            }
+            (1, None) => self.problems.push(format!(
+                "{} is not a valid timeline history file ({})",
+                timeline.history_file(),
+                objects.join(", ")
+            )),
+            _ => self.problems.push(error_chain(&Error::ConflictingWal {
+                name: timeline.history_file(),
+                objects: objects.to_vec(),
+            })),
+        }
+    }
+
+    /// Waits briefly for missing segments that may still be uploading, and adds those that arrive.
+    pub(crate) async fn await_uploads(
+        &mut self,
+        repository: &Repository,
+        database: u64,
+        missing: &[WalName],
+    ) -> Result<(), Error> {
+        let newest = self.objects.values().flatten().next_back();
+        let Some(newest) = newest.filter(|_| (1..=IN_FLIGHT).contains(&(missing.len() as u64)))
+        else {
+            return Ok(());
+        };
+        let stored = repository.stored_unix_ms(newest).await?.unwrap_or(0);
+        let now = || jiff::Timestamp::now().as_millisecond();
+        let deadline = stored.min(now()) + UPLOAD_GRACE_MS;
+        for name in missing {
+            loop {
+                let objects = repository.list(&name.folder(database)).await?;
+                if !objects.is_empty() {
+                    self.objects.insert(name.clone(), objects);
+                    break;
+                }
+                if now() >= deadline {
+                    break;
+                }
+                tokio::time::sleep(Duration::from_millis(250)).await;
+            }
+        }
+        Ok(())
+    }
+
+    /// The newest timeline that has been used.
+    pub fn newest_timeline(&self, backups: &[Manifest]) -> TimelineId {
+        let archived = self.objects.keys().filter(|name| name.is_segment());
+        let real = self.histories.iter();
+        let real = real.filter(|(_, lines)| lineage::was_used(lines));
+        archived
+            .filter_map(timeline_of)
+            .chain(real.map(|(timeline, _)| *timeline))
+            .chain(backups.iter().map(|backup| backup.timeline))
+            .max()
+            .unwrap_or(TimelineId::FIRST)
+    }
+
+    /// The timelines that have segments but no readable history file, so their ancestry is unknown.
+    pub fn without_history(&self) -> BTreeSet<TimelineId> {
+        let with_segments = self.objects.keys().filter(|name| name.is_segment());
+        with_segments
+            .filter_map(timeline_of)
+            .filter(|timeline| {
+                *timeline > TimelineId::FIRST && !self.histories.contains_key(timeline)
+            })
+            .collect()
+    }
+
+    /// The distinct content hashes of a WAL file, taken from its object names.
+    pub fn contents(&self, name: &WalName) -> BTreeSet<&str> {
+        let objects = self.objects.get(name).map_or(&[][..], Vec::as_slice);
+        objects
+            .iter()
+            .filter_map(|object| names::hash_of(object))
+            .collect()
+    }
+
+    /// Reads the segment size from a segment at either end of the archive. Returns `None` if there
+    /// are no segments.
+    ///
+    /// # Errors
+    /// Fails if none of the sampled segments can be read.
+    pub async fn segment_size(
+        &self,
+        repository: &Repository,
+    ) -> Result<Option<SegmentSize>, Error> {
+        /// Damage is rare, so a few samples are enough.
+        const SAMPLES: usize = 5;
+        let segments = self.objects.iter().filter(|(name, _)| name.is_segment());
+        let samples: Vec<_> = (segments.clone().rev().take(SAMPLES))
+            .chain(segments.take(SAMPLES))
+            .collect();
+        let mut last = Ok(None);
+        for (_, objects) in samples {
+            for object in objects {
+                match read_header(repository, object).await {
+                    Ok(found) => {
+                        let size = found.and_then(|header| SegmentSize::new(header.bytes.into()));
+                        if size.is_some() {
+                            return Ok(size);
+                        }
+                        last = Err(Error::Refused(format!(
+                            "{object} has an invalid WAL segment header"
+                        )));
+                    }
+                    Err(error) => last = Err(error),
+                }
+            }
+        }
+        last
+    }
+}
+
+/// The WAL files that `prune` has set out to delete since a backup began. It may have been
+/// interrupted, so this only explains files that are missing. An invalid record explains nothing.
+pub(crate) async fn pruned_since(
+    repository: &Repository,
+    backup: &Manifest,
+) -> Result<BTreeSet<WalName>, Error> {
+    #[derive(Default, serde::Deserialize)]
+    struct Record {
+        wal: Vec<String>,
+    }
+    let directory = format!("{}/pruned", backup.database);
+    let began = jiff::Timestamp::from_millisecond(backup.began_unix_ms).unwrap_or_default();
+    let first = format!("{directory}/{}", began.strftime("%Y%m%d"));
+    let mut pruned = BTreeSet::new();
+    for name in repository.list(&directory).await? {
+        if name >= first
+            && let Some(text) = repository.get(&name).await?
+        {
+            let record: Record = serde_json::from_slice(&text).unwrap_or_default();
+            pruned.extend(record.wal.iter().flat_map(|name| WalName::parse(name)));
+        }
+    }
+    Ok(pruned)
+}
+
+/// The timeline of a history file, or `None` for another kind of file.
+fn history_of(name: &WalName) -> Option<TimelineId> {
+    let digits = name.as_str().strip_suffix(".history")?;
+    u32::from_str_radix(digits, 16).ok().map(TimelineId)
+}
+
+/// The timeline in the name of a WAL file.
+pub fn timeline_of(name: &WalName) -> Option<TimelineId> {
+    let digits = name.as_str().get(..8)?;
+    u32::from_str_radix(digits, 16).ok().map(TimelineId)
+}
+
+pub(crate) async fn read_text(repository: &Repository, object: &str) -> Result<String, Error> {
+    let expected_hash = names::hash_of(object).unwrap_or_default().to_owned();
+    let failed = pipeline::stream_error("read", object);
+    let text = pipeline::read_object(repository, object, Some(&expected_hash), move |content| {
+        // A timeline history may name a restore point in any encoding.
+        let mut bytes = Vec::new();
+        content.read_to_end(&mut bytes).map_err(failed)?;
+        Ok(String::from_utf8_lossy(&bytes).into_owned())
+    });
+    text.await
+}
+
+pub(crate) async fn read_header(
+    repository: &Repository,
+    object: &str,
+) -> Result<Option<SegmentHeader>, Error> {
+    let failed = pipeline::stream_error("read", object);
+    let head = pipeline::read_beginning(repository, object, move |content| {
+        let mut head = Vec::new();
+        let limit = SegmentHeader::BYTES as u64;
+        content.take(limit).read_to_end(&mut head).map_err(failed)?;
+        Ok(SegmentHeader::parse(&head))
+    });
+    head.await
+}
+
+/// Formats an error and its causes on one line.
+pub fn error_chain(error: &dyn std::error::Error) -> String {
+    let mut text = error.to_string();
+    let mut cause = error.source();
+    while let Some(inner) = cause {
+        // Object store errors already include their causes.
+        if !text.contains(&inner.to_string()) {
+            text = format!("{text}: {inner}");
+        }
+        cause = inner.source();
+    }
+    text
+}

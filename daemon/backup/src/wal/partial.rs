@@ -1,0 +1,539 @@
+//! Archives the current WAL segment in chunks as it is written, so that the archive lags by less
+//! than a second instead of a whole segment.
+//!
+//! A chunk is stored as `<database>/stream/<timeline>/<segment>/<epoch>-<from>-<to>-<hash>.zst`,
+//! and becomes obsolete once the complete segment is archived. Recovery reads chunks only at the
+//! end of the archive.
+
+use std::io::{Read, Seek, SeekFrom, Write};
+use std::path::Path;
+
+use bytes::Bytes;
+use cluster_core::model::wal::timeline::parse_history;
+use cluster_core::model::{Epoch, Lsn, TimelineId};
+
+use crate::format::lineage;
+use crate::format::lineage::SegmentSize;
+use crate::format::names;
+use crate::format::names::WalName;
+use crate::storage::pipeline;
+use crate::wal::archive;
+use crate::wal::archive::SegmentHeader;
+use crate::{Error, Repository, wal};
+
+/// The WAL between two byte offsets of a segment.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct WalChunk {
+    from: u64,
+    to: u64,
+    hash: String,
+    object: String,
+}
+
+impl WalChunk {
+    /// Returns `None` if `object` is not the name of a chunk.
+    fn parse(object: &str) -> Option<WalChunk> {
+        let mut parts = names::hash_of(object)?.splitn(3, '-');
+        let mut next_offset = || u64::from_str_radix(parts.next()?, 16).ok();
+        let (from, to) = (next_offset()?, next_offset()?);
+        (from < to).then_some(WalChunk {
+            from,
+            to,
+            hash: parts.next()?.to_owned(),
+            object: object.to_owned(),
+        })
+    }
+}
+
+/// Stores the WAL that starts at offset `from`, and returns the object name. Idempotent.
+///
+/// # Errors
+/// Fails on a store error.
+pub async fn push(
+    repository: &Repository,
+    database: u64,
+    epoch: Epoch,
+    (segment, from): (&WalName, u64),
+    content: Vec<u8>,
+) -> Result<String, Error> {
+    let key = repository.data_key_of_wal(database).await?;
+    let to = from + content.len() as u64;
+    let recipient = key.clone();
+    let packed = tokio::task::spawn_blocking(move || {
+        let hash = pipeline::hash(&content);
+        Ok((
+            hash,
+            pipeline::pack(content.as_slice(), recipient.as_ref())?,
+        ))
+    });
+    let folder = segment.partial_folder(database);
+    let (hash, packed) = packed
+        .await
+        .map_err(|_| Error::Aborted("WAL compression"))?
+        .map_err(pipeline::stream_error("store", &folder))?;
+    let hash = names::short(&hash);
+    let plain = format!("{folder}/{:08}-{from:08X}-{to:08X}-{hash}.zst", epoch.0);
+    let object = key.map_or_else(
+        || plain.clone(),
+        |key| names::encrypted(&plain, key.as_str()),
+    );
+    repository.put_new(&object, Bytes::from(packed)).await?;
+    Ok(object)
+}
+
+/// Fetches a WAL file from the archive or, at the end of the archive, assembles it from chunks and
+/// pads it with zeros. `along` is the recovery target timeline. Returns false if neither exists.
+///
+/// # Errors
+/// See [`wal::fetch`].
+pub async fn fetch(
+    repository: &Repository,
+    database: u64,
+    name: &WalName,
+    along: Option<TimelineId>,
+    to: &Path,
+) -> Result<bool, Error> {
+    /// Chunks are deleted once their segment is archived, so a retry finds the segment.
+    const MAX_ATTEMPTS: u32 = 3;
+    let mut attempts = 0;
+    loop {
+        attempts += 1;
+        if wal::fetch(repository, database, name, to).await? {
+            return Ok(true);
+        }
+        if !name.is_segment() {
+            return Ok(false);
+        }
+        match assemble(repository, database, name, along, to).await {
+            Err(Error::Store {
+                source: object_store::Error::NotFound { .. },
+                ..
+            }) if attempts < MAX_ATTEMPTS => {}
+            Ok(false) if attempts == 1 && repository.stanza().is_none() => {}
+            other => return other,
+        }
+    }
+}
+
+/// The newest archived descendant of `since`. Like PostgreSQL, this stops searching at the first
+/// missing history file.
+///
+/// # Errors
+/// Fails on a store error.
+pub async fn newest(
+    repository: &Repository,
+    database: u64,
+    since: TimelineId,
+) -> Result<TimelineId, Error> {
+    let mut newest = since;
+    for number in since.0.saturating_add(1).. {
+        let next = TimelineId(number);
+        let history = WalName::parse(&next.history_file())?;
+        let Some(object) = wal::find(repository, database, &history).await? else {
+            break;
+        };
+        let text = archive::read_text(repository, &object).await?;
+        let lines = parse_history(&text).unwrap_or_default();
+        if lineage::was_used(&lines) && lines.iter().any(|line| line.parent == since) {
+            newest = next;
+        }
+    }
+    Ok(newest)
+}
+
+/// Fetches a WAL file for a standby that can also stream. Hides timelines newer than `along`, and
+/// the parent's version of a segment in which a timeline forks. Returns false if the file is
+/// missing or hidden.
+///
+/// # Errors
+/// See [`wal::fetch`].
+pub async fn fetch_for_standby(
+    repository: &Repository,
+    database: u64,
+    name: &WalName,
+    along: TimelineId,
+    to: &Path,
+) -> Result<bool, Error> {
+    let is_newer =
+        archive::timeline_of(name).is_none_or(|segment_timeline| segment_timeline > along);
+    if is_newer || !wal::fetch(repository, database, name, to).await? {
+        return Ok(false);
+    }
+    if !name.is_segment() {
+        return Ok(true);
+    }
+    let bytes = std::fs::metadata(to).map_or(0, |file| file.len());
+    let size = SegmentSize::new(bytes).ok_or_else(|| {
+        Error::Refused(format!(
+            "WAL segment {} has an invalid size of {bytes} bytes",
+            name.as_str()
+        ))
+    })?;
+    let is_complete = end_of(repository, database, name, size, Some(along)).await? >= size.bytes();
+    if !is_complete {
+        // PostgreSQL goes by the exit code, but could still find the file later.
+        let _ = std::fs::remove_file(to);
+    }
+    Ok(is_complete)
+}
+
+/// Assembles the start of a segment from its chunks. Returns false if there are none.
+///
+/// # Errors
+/// Fails on conflicting or damaged chunks, or on a store or file error. The destination is created
+/// atomically.
+pub async fn assemble(
+    repository: &Repository,
+    database: u64,
+    name: &WalName,
+    along: Option<TimelineId>,
+    to: &Path,
+) -> Result<bool, Error> {
+    let objects = repository.list(&name.partial_folder(database)).await?;
+    let mut chunks: Vec<WalChunk> = objects
+        .iter()
+        .filter_map(|object| WalChunk::parse(object))
+        .collect();
+    chunks.sort();
+    require_one_content(name, &chunks)?;
+    let chunks = contiguous_chunks(&chunks);
+    let Some(first) = chunks.first() else {
+        return Ok(false);
+    };
+    let temporary = wal::temporary_path(to);
+    write(&temporary, |file| file.set_len(0))?;
+    let header = write_chunk(repository, first, u64::MAX, &temporary).await?;
+    let size = header.and_then(|header| SegmentSize::new(header.bytes.into()));
+    let size = size.ok_or_else(|| {
+        Error::Refused(format!(
+            "{} has an invalid WAL segment header",
+            first.object
+        ))
+    })?;
+    let end = end_of(repository, database, name, size, along).await?;
+    for chunk in &chunks[1..] {
+        write_chunk(repository, chunk, end, &temporary).await?;
+    }
+    write(&temporary, |file| {
+        // Discard WAL that the timeline has after the fork.
+        file.set_len(end.min(size.bytes()))?;
+        file.set_len(size.bytes())?;
+        file.sync_all()
+    })?;
+    wal::rename_into_place(&temporary, to)?;
+    Ok(true)
+}
+
+/// Lists the partial WAL chunks of a database.
+///
+/// # Errors
+/// Fails on a store error.
+pub async fn list(repository: &Repository, database: u64) -> Result<Vec<String>, Error> {
+    repository.list(&names::stream(database)).await
+}
+
+/// The segment size according to a chunk, for an archive without a complete segment.
+pub(crate) async fn segment_size(
+    repository: &Repository,
+    database: u64,
+) -> Result<Option<SegmentSize>, Error> {
+    let objects = list(repository, database).await?;
+    let mut chunks = objects.iter().filter_map(|object| WalChunk::parse(object));
+    let Some(first) = chunks.rfind(|chunk| chunk.from == 0) else {
+        return Ok(None);
+    };
+    let header = archive::read_header(repository, &first.object).await?;
+    Ok(header.and_then(|header| SegmentSize::new(header.bytes.into())))
+}
+
+/// The segment that a chunk belongs to.
+pub fn segment_of(object: &str) -> Option<WalName> {
+    WalName::parse(object.rsplit('/').nth(1)?).ok()
+}
+
+/// The fewest chunks that cover the segment from its start without a gap.
+fn contiguous_chunks(chunks: &[WalChunk]) -> Vec<&WalChunk> {
+    let mut found: Vec<&WalChunk> = Vec::new();
+    loop {
+        let end = found.last().map_or(0, |last| last.to);
+        let next = chunks
+            .iter()
+            .filter(|chunk| chunk.from <= end && chunk.to > end);
+        match next.max_by_key(|chunk| chunk.to) {
+            Some(next) => found.push(next),
+            None => return found,
+        }
+    }
+}
+
+/// A timeline has one writer, so chunks of the same range must have the same content.
+fn require_one_content(name: &WalName, sorted: &[WalChunk]) -> Result<(), Error> {
+    let differ = |pair: &&[WalChunk]| {
+        (pair[0].from, pair[0].to) == (pair[1].from, pair[1].to) && pair[0].hash != pair[1].hash
+    };
+    match sorted.windows(2).find(differ) {
+        None => Ok(()),
+        Some(pair) => Err(Error::ConflictingWal {
+            name: name.as_str().to_owned(),
+            objects: pair.iter().map(|chunk| chunk.object.clone()).collect(),
+        }),
+    }
+}
+
+/// The offset in this segment at which the path to `along` forks, or else the segment size. An
+/// isolated primary may have uploaded WAL beyond the fork.
+async fn end_of(
+    repository: &Repository,
+    database: u64,
+    name: &WalName,
+    size: SegmentSize,
+    along: Option<TimelineId>,
+) -> Result<u64, Error> {
+    let segment_timeline = archive::timeline_of(name);
+    let (Some(along), Some(segment)) = (
+        along.filter(|timeline| Some(*timeline) != segment_timeline),
+        size.segment(name),
+    ) else {
+        return Ok(size.bytes());
+    };
+    let history = WalName::parse(&along.history_file())?;
+    let Some(object) = wal::find(repository, database, &history).await? else {
+        return Ok(size.bytes());
+    };
+    let text = archive::read_text(repository, &object).await?;
+    let lines = parse_history(&text).unwrap_or_default();
+    let fork = lines
+        .iter()
+        .find(|line| Some(line.parent) == segment_timeline);
+    let Lsn(begin) = size.begin(segment.number);
+    Ok(fork.map_or(size.bytes(), |line| line.end.0.saturating_sub(begin)))
+}
+
+/// Writes a chunk at its offset, up to `end`. Returns the segment header if the chunk starts with
+/// one.
+async fn write_chunk(
+    repository: &Repository,
+    chunk: &WalChunk,
+    end: u64,
+    to: &Path,
+) -> Result<Option<SegmentHeader>, Error> {
+    let (from, to) = (chunk.from, to.to_owned());
+    let failed = pipeline::stream_error("read", &chunk.object);
+    let pasted = pipeline::read_object(
+        repository,
+        &chunk.object,
+        Some(&chunk.hash),
+        move |content| {
+            let mut head = Vec::new();
+            let limit = SegmentHeader::BYTES as u64;
+            content.take(limit).read_to_end(&mut head).map_err(failed)?;
+            let header = SegmentHeader::parse(&head);
+            write(&to, |file| {
+                file.seek(SeekFrom::Start(from))?;
+                let whole = head.as_slice().chain(content);
+                std::io::copy(&mut whole.take(end.saturating_sub(from)), file)?;
+                file.flush()
+            })?;
+            Ok(header)
+        },
+    );
+    pasted.await
+}
+
+fn write(
+    path: &Path,
+    change: impl FnOnce(&mut std::fs::File) -> std::io::Result<()>,
+) -> Result<(), Error> {
+    let mut options = std::fs::OpenOptions::new();
+    let options = options.write(true).create(true).truncate(false);
+    let written = options.open(path).and_then(|mut file| change(&mut file));
+    written.map_err(|source| Error::File {
+        verb: "write",
+        path: path.to_owned(),
+        source,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MIB: usize = 1 << 20;
+
+    struct Fixture {
+        temp_dir: tempfile::TempDir,
+        repository: Repository,
+        content: Vec<u8>,
+    }
+
+    impl Fixture {
+        /// A segment of 1 MiB, the second of its timeline.
+        fn new() -> Fixture {
+            let temp_dir = tempfile::tempdir().expect("a directory");
+            let at = temp_dir.path().join("repository").display().to_string();
+            let mut content: Vec<u8> = (0..MIB).map(|at| (at % 251) as u8).collect();
+            content[2] = 2;
+            content[8..16].copy_from_slice(&(MIB as u64).to_le_bytes());
+            content[24..32].copy_from_slice(&7_u64.to_le_bytes());
+            content[32..36].copy_from_slice(&(1_u32 << 20).to_le_bytes());
+            Fixture {
+                repository: Repository::open(&at).expect("opens"),
+                temp_dir,
+                content,
+            }
+        }
+
+        async fn push(&self, from: usize, to: usize) -> String {
+            let content = self.content[from..to].to_vec();
+            let start = (&segment(), from as u64);
+            let pushed = push(&self.repository, 7, Epoch(3), start, content).await;
+            pushed.expect("pushed")
+        }
+
+        /// Returns how many bytes of the segment were restored.
+        async fn fetch(&self, along: Option<u32>) -> Result<Option<usize>, Error> {
+            let to = self.temp_dir.path().join("back");
+            let along = along.map(TimelineId);
+            if !fetch(&self.repository, 7, &segment(), along, &to).await? {
+                return Ok(None);
+            }
+            let restored = std::fs::read(&to).expect("it is there");
+            assert_eq!(
+                restored.len(),
+                MIB,
+                "PostgreSQL accepts only full-size segments"
+            );
+            let same = restored.iter().zip(&self.content);
+            let same = same.take_while(|(one, other)| one == other).count();
+            assert!(
+                restored[same..].iter().all(|byte| *byte == 0),
+                "after {same}"
+            );
+            Ok(Some(same))
+        }
+    }
+
+    fn segment() -> WalName {
+        WalName::parse("000000010000000000000001").expect("a name")
+    }
+
+    #[tokio::test]
+    async fn a_segment_begins_with_its_pieces_up_to_the_first_that_is_missing() {
+        let fixture = Fixture::new();
+        assert_eq!(fixture.fetch(None).await.expect("asked"), None);
+        fixture.push(50, 900).await;
+        assert_eq!(fixture.fetch(None).await.expect("asked"), None);
+        fixture.push(0, 100).await;
+        // Uploaded again after a daemon restart.
+        fixture.push(0, 60).await;
+        fixture.push(901, 1000).await;
+        assert_eq!(fixture.fetch(None).await.expect("read"), Some(900));
+        fixture.push(0, MIB).await;
+        assert_eq!(fixture.fetch(None).await.expect("read"), Some(MIB));
+    }
+
+    #[tokio::test]
+    async fn the_whole_segment_is_taken_once_it_is_archived() {
+        let fixture = Fixture::new();
+        fixture.push(0, 100).await;
+        let file = fixture.temp_dir.path().join("segment");
+        std::fs::write(&file, &fixture.content).expect("written");
+        let pushed = wal::push(&fixture.repository, 7, Epoch(3), &segment(), &file).await;
+        pushed.expect("pushed");
+        assert_eq!(fixture.fetch(None).await.expect("read"), Some(MIB));
+    }
+
+    #[tokio::test]
+    async fn what_a_lost_primary_wrote_after_its_end_is_left_out() {
+        let fixture = Fixture::new();
+        fixture.push(0, 500).await;
+        fixture.push(500, 900).await;
+        let file = fixture.temp_dir.path().join("history");
+        let fork = Lsn(MIB as u64 + 600);
+        std::fs::write(&file, format!("1\t{fork}\tno\n")).expect("written");
+        let name = WalName::parse("00000002.history").expect("a name");
+        let pushed = wal::push(&fixture.repository, 7, Epoch(4), &name, &file).await;
+        pushed.expect("pushed");
+        assert_eq!(fixture.fetch(Some(2)).await.expect("read"), Some(600));
+        assert_eq!(fixture.fetch(Some(1)).await.expect("read"), Some(900));
+    }
+
+    #[tokio::test]
+    async fn a_standby_gets_no_newer_timeline_and_nothing_that_left_its_own() {
+        let fixture = Fixture::new();
+        let file = fixture.temp_dir.path().join("file");
+        let store = async |name: &str, content: &[u8]| {
+            std::fs::write(&file, content).expect("written");
+            let name = WalName::parse(name).expect("a name");
+            let pushed = wal::push(&fixture.repository, 7, Epoch(3), &name, &file).await;
+            pushed.expect("pushed");
+        };
+        let fork = Lsn(2 * MIB as u64 + 600);
+        store("00000002.history", format!("1\t{fork}\tno\n").as_bytes()).await;
+        store("00000003.history", format!("1\t{fork}\tno\n").as_bytes()).await;
+        store("000000010000000000000001", &fixture.content).await;
+        store("000000010000000000000002", &fixture.content).await;
+        for (name, along, is_found) in [
+            ("00000002.history", 2, true),
+            ("00000003.history", 2, false),
+            ("000000010000000000000001", 2, true),
+            // The old primary kept writing this segment after the failover.
+            ("000000010000000000000002", 2, false),
+            ("000000010000000000000002", 1, true),
+            ("000000010000000000000003", 1, false),
+        ] {
+            let to = fixture.temp_dir.path().join("back");
+            let (wanted, along) = (WalName::parse(name).expect("a name"), TimelineId(along));
+            let found = fetch_for_standby(&fixture.repository, 7, &wanted, along, &to).await;
+            assert_eq!(found.expect("asked"), is_found, "{name} along {along}");
+            assert_eq!(to.exists(), is_found, "{name} along {along}");
+            let _ = std::fs::remove_file(&to);
+        }
+    }
+
+    #[tokio::test]
+    async fn the_newest_timeline_is_the_last_that_goes_on_from_this_one() {
+        let fixture = Fixture::new();
+        let file = fixture.temp_dir.path().join("file");
+        let newest = async |since| {
+            let found = newest(&fixture.repository, 7, TimelineId(since)).await;
+            found.expect("asked").0
+        };
+        assert_eq!(newest(1).await, 1);
+        for (timeline, parents) in [
+            (2, "1\t0/300\tno\n"),
+            (3, "1\t0/300\tno\n2\t0/400\tno\n"),
+            // Forked directly from timeline 1.
+            (4, "1\t0/350\tno\n"),
+            (6, "1\t0/300\tno\n2\t0/400\tno\n3\t0/500\tno\n"),
+        ] {
+            std::fs::write(&file, parents).expect("written");
+            let name = WalName::parse(&TimelineId(timeline).history_file()).expect("a name");
+            let pushed = wal::push(&fixture.repository, 7, Epoch(3), &name, &file).await;
+            pushed.expect("pushed");
+        }
+        assert_eq!(
+            newest(2).await,
+            3,
+            "4 does not descend from 2, and 5 is missing"
+        );
+        assert_eq!(newest(1).await, 4);
+    }
+
+    #[tokio::test]
+    async fn two_writers_and_damage_are_told() {
+        let mut fixture = Fixture::new();
+        let object = fixture.push(0, 500).await;
+        assert_eq!(segment_of(&object), Some(segment()));
+        let path = fixture.temp_dir.path().join("repository").join(&object);
+        let good = std::fs::read(&path).expect("read");
+        std::fs::write(&path, &good[..good.len() / 2]).expect("damaged");
+        let damaged = fixture.fetch(None).await.expect_err("found");
+        println!("{damaged}");
+        std::fs::write(&path, good).expect("repaired");
+        fixture.content[400] += 1;
+        fixture.push(0, 500).await;
+        let error = fixture.fetch(None).await.expect_err("refused").to_string();
+        assert!(error.contains("two servers"), "{error}");
+    }
+}

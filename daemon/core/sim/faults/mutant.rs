@@ -1,0 +1,154 @@
+//! Mutants: deliberate bugs that replace the core's behavior. The tests in `mutants.rs` verify that
+//! each is caught.
+
+use std::rc::Rc;
+
+use cluster_core::change::{Applied, Command, Rejected, StampedCommand, apply};
+use cluster_core::model::settings::Mode;
+use cluster_core::model::{ClusterState, Phase};
+
+use crate::world::World;
+use crate::world::network::{Micros, SECOND};
+
+/// Longer than any message is in flight.
+const MAX_IN_FLIGHT: Micros = 2 * SECOND;
+
+/// A deliberate bug, which shows that a check can fail.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Mutant {
+    /// No bug.
+    None,
+    /// The guard ignores its deadline.
+    GuardNeverKills,
+    /// The leader grants another member before the old lease has expired.
+    GrantWithoutWaiting,
+    /// A new leader assumes that the old primary's lease has expired.
+    NewLeaderDoesNotWait,
+    /// An epoch is not durably marked as used, so it can be used again after a crash.
+    PromoteWithoutUsed,
+    /// A WAL receiver keeps running after the seal, undetected.
+    ReceiverSurvivesDetach,
+    /// A crashed primary is started as a primary.
+    StartWithoutSignal,
+    /// Clients are admitted before the start of the new epoch is on a write quorum.
+    OpenBeforeActivation,
+    /// The leader confirms renewals without contacting a quorum.
+    LeaderAnswersAlone,
+    /// A clone is taken from a member that is not the primary.
+    CloneFromAnybody,
+    /// No epoch is granted after the first.
+    NobodyTakesOver,
+    /// In `sync` mode, PostgreSQL acknowledges commits that no standby has flushed.
+    AcknowledgesAlone,
+    /// In `sync` mode, a standby silently loses flushed WAL in a crash.
+    DiskLies,
+    /// A sealed standby keeps receiving, and seals count once the lease has expired. This is safe
+    /// only with correct clocks.
+    SealsTrustTheLease,
+    /// Once the lease has expired, the live sync quorums need not be blocked.
+    LeaseReplacesBlocking,
+    /// `strict` mode drops its last synchronous standbys, as `sync` mode does.
+    StrictDegrades,
+}
+
+impl Mutant {
+    pub const ALL: [Mutant; 15] = [
+        Mutant::GuardNeverKills,
+        Mutant::GrantWithoutWaiting,
+        Mutant::NewLeaderDoesNotWait,
+        Mutant::PromoteWithoutUsed,
+        Mutant::ReceiverSurvivesDetach,
+        Mutant::StartWithoutSignal,
+        Mutant::OpenBeforeActivation,
+        Mutant::LeaderAnswersAlone,
+        Mutant::CloneFromAnybody,
+        Mutant::NobodyTakesOver,
+        Mutant::AcknowledgesAlone,
+        Mutant::DiskLies,
+        Mutant::SealsTrustTheLease,
+        Mutant::LeaseReplacesBlocking,
+        Mutant::StrictDegrades,
+    ];
+
+    /// Parses a mutant's name.
+    pub fn read(name: &str) -> Option<Mutant> {
+        let mut all = Mutant::ALL.into_iter();
+        all.find(|mutant| format!("{mutant:?}") == name)
+    }
+
+    pub fn new_leader_does_not_wait(self) -> bool {
+        self == Mutant::NewLeaderDoesNotWait
+    }
+
+    /// Whether a WAL receiver keeps running after the seal without being reported.
+    pub fn receivers_survive(self) -> bool {
+        matches!(
+            self,
+            Mutant::ReceiverSurvivesDetach | Mutant::SealsTrustTheLease
+        )
+    }
+}
+
+impl World {
+    /// Returns the cluster state as the mutant's leader sees it.
+    pub fn mutated_state(&mut self, node: usize, actual: &Rc<ClusterState>) -> Rc<ClusterState> {
+        let now = self.now;
+        let leader_state = &mut self.nodes[node].leader_state;
+        let is_over = leader_state.granter.lease_waited_out();
+        let is_released = actual
+            .reign
+            .as_ref()
+            .is_none_or(|epoch_state| epoch_state.phase == Phase::Released);
+        leader_state.over_since = match leader_state.over_since {
+            Some(since) if is_over => Some(since),
+            _ => is_over.then_some(now),
+        };
+        let mut state = Rc::clone(actual);
+        match self.mutant {
+            Mutant::SealsTrustTheLease => {
+                // Messages in flight when the lease expired have arrived by now.
+                let is_safe = leader_state
+                    .over_since
+                    .is_some_and(|at| now - at > MAX_IN_FLIGHT);
+                for seen in leader_state
+                    .reports
+                    .values_mut()
+                    .filter(|_| !is_safe && !is_released)
+                {
+                    seen.report.seal = None;
+                }
+            }
+            Mutant::LeaseReplacesBlocking if is_over && actual.granted().is_none() => {
+                Rc::make_mut(&mut state).live_rules.clear();
+            }
+            Mutant::StrictDegrades => Rc::make_mut(&mut state).settings.mode = Mode::Sync,
+            _ => {}
+        }
+        state
+    }
+}
+
+/// Calls `apply`, as altered by the mutant.
+pub fn apply_as(
+    mutant: Mutant,
+    state: &mut ClusterState,
+    index: u64,
+    stamp: &StampedCommand,
+) -> Result<Applied, Rejected> {
+    match (mutant, &stamp.command) {
+        (Mutant::LeaseReplacesBlocking, Command::Grant(grant)) if grant.live.is_empty() => {
+            let mut live = std::mem::take(&mut state.live_rules);
+            let outcome = apply(state, index, stamp);
+            live.append(&mut state.live_rules);
+            state.live_rules = live;
+            outcome
+        }
+        (Mutant::StrictDegrades, Command::Propose { .. }) => {
+            let mode = std::mem::replace(&mut state.settings.mode, Mode::Sync);
+            let outcome = apply(state, index, stamp);
+            state.settings.mode = mode;
+            outcome
+        }
+        _ => apply(state, index, stamp),
+    }
+}

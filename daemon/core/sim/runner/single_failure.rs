@@ -1,0 +1,107 @@
+//! L5: when a healthy cluster permanently loses any one member, writes resume without an operator.
+
+use cluster_core::model::settings::Mode;
+
+use crate::faults::mutant::Mutant;
+use crate::faults::{Fault, FaultKind};
+use crate::runner::kinds::{Kind, setup_of};
+use crate::world::World;
+use crate::world::network::{MS, SECOND};
+use crate::world::random::Random;
+
+/// Covers a `lan` lease and its wait, an election, a promotion and a sync quorum change.
+const BOUND: u64 = 30 * SECOND;
+
+/// Number of failures per kind.
+const LOSSES: u64 = 300;
+
+/// Fails one member. In `strict` mode, the cluster has one standby more than `k_min`.
+fn lose_one(kind: Kind, seed: u64) -> Vec<String> {
+    let mut random = Random::new(seed ^ 0x1055);
+    let mut setup = setup_of(kind, seed, &mut random);
+    setup.with_data = 0;
+    setup.changes = false;
+    if kind.mode == Mode::Strict {
+        setup.databases = setup.databases.max(3);
+        setup.has_witness = false;
+        setup.k_min = setup.k_min.min(setup.databases as u32 - 2);
+    }
+    setup.tags.resize(setup.databases, Default::default());
+    let mut world = World::new(seed, &setup, Mutant::None);
+    if std::env::var("SIM_TELL").is_ok() {
+        world.trace = Some(Vec::new());
+    }
+    world.must_become_healthy();
+    let delay = random.between(MS, 3 * SECOND);
+    world.run_until(world.now + delay);
+    let primary = world.open_primary();
+    let any = random.index(world.nodes.len());
+    let victim = primary.filter(|_| random.chance(600)).unwrap_or(any);
+    let fault_kind = match random.below(3) {
+        0 => FaultKind::HostLost(victim),
+        1 => FaultKind::HostFrozen(victim),
+        _ => FaultKind::CutOff(victim),
+    };
+    world.inject_fault(&Fault {
+        kind: fault_kind,
+        lasts: None,
+    });
+    let lost = world.now;
+    // A primary that is still open right after the failure does not count.
+    world.run_until(lost + SECOND);
+    while world.violations.is_empty() && !is_writable(&world, victim) {
+        world.run_until(world.now + SECOND / 8);
+        if world.now > lost + BOUND {
+            let text = format!(
+                "L5: writes did not resume after the loss of {}: {}; {:?}",
+                world.names[victim],
+                world.health_problems().join("; "),
+                world.log.newest().live_rules
+            );
+            world.violated(&text);
+        }
+    }
+    world.run_until(world.now + 3 * SECOND);
+    if world.violations.is_empty() && !is_writable(&world, victim) {
+        world.violated("L5: writes stopped again after a single loss");
+    }
+    for line in world.trace.iter().flatten() {
+        println!("{line}");
+    }
+    world.violations
+}
+
+/// Whether a member other than `lost` accepts and acknowledges writes.
+fn is_writable(world: &World, lost: usize) -> bool {
+    let mut open = (0..world.nodes.len()).filter(|node| {
+        let host = &world.nodes[*node];
+        let writable = host.postgres.writable();
+        *node != lost && writable.is_some_and(|writable| writable.is_open)
+    });
+    open.any(|node| !world.commits_wait(node))
+}
+
+fn lose_many(kind: Kind) {
+    let traced_seed = std::env::var("SIM_TELL")
+        .ok()
+        .and_then(|text| text.parse().ok());
+    for seed in traced_seed.map_or(1..=LOSSES, |seed: u64| seed..=seed) {
+        let violations = lose_one(kind, seed);
+        assert!(
+            violations.is_empty(),
+            "{} {seed}: {}",
+            kind.as_str(),
+            violations.join("\n")
+        );
+    }
+}
+
+#[test]
+fn a_single_loss_waits_for_no_operator_in_sync() {
+    lose_many(Kind::SYNC);
+}
+
+#[test]
+fn a_single_loss_waits_for_no_operator_in_strict() {
+    lose_many(Kind::STRICT);
+}

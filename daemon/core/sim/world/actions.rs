@@ -1,0 +1,857 @@
+//! Executes the actions of `decide_member` in steps that take time and can be interrupted between
+//! any two.
+
+use cluster_core::change::Command;
+use cluster_core::decide::Action;
+use cluster_core::model::cluster::member::SealReport;
+use cluster_core::model::cluster::view::Marker;
+use cluster_core::model::{Epoch, Incarnation, Lsn, RequestId, TimelineId};
+
+use crate::faults::mutant::Mutant;
+use crate::world::World;
+use crate::world::network::{MS, Message, Micros};
+use crate::world::postgres::{Data, Process, Upstream, Writable, initial_data};
+
+/// A short action in progress.
+#[derive(Clone, Debug)]
+pub struct RunningAction {
+    pub action: Action,
+    pub step: u8,
+    pub due: Micros,
+}
+
+/// A long operation that runs in the background of the member loop.
+#[derive(Clone, Debug)]
+pub struct BackgroundWork {
+    pub kind: WorkKind,
+    pub since: Micros,
+    pub due: Micros,
+    /// A clone is replacing the old data directory.
+    pub is_swapping: bool,
+    /// The source's timeline at the start. The copy fails if the source server restarts.
+    pub source: Option<TimelineId>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum WorkKind {
+    Initdb,
+    Rewind {
+        from: usize,
+        epoch: Epoch,
+    },
+    Clone {
+        from: usize,
+        epoch: Epoch,
+        request: Option<RequestId>,
+    },
+}
+
+impl BackgroundWork {
+    pub fn as_str(&self) -> &'static str {
+        match self.kind {
+            WorkKind::Initdb => "initdb",
+            WorkKind::Rewind { .. } => "rewind",
+            WorkKind::Clone { .. } => "clone",
+        }
+    }
+}
+
+impl World {
+    /// Begins `action`, unless an action is in progress that it does not preempt.
+    pub fn begin_action(&mut self, node: usize, action: Action, is_primary: bool) {
+        let name = name(&action);
+        self.coverage.count("action", name);
+        let kills = |candidate: &Action| {
+            matches!(candidate, Action::Fence { .. } | Action::Quarantine { .. })
+        };
+        let is_fence = is_primary && kills(&action);
+        if let Some(running) = &self.nodes[node].daemon.action {
+            let same_drain =
+                running.action == action || !matches!(running.action, Action::Drain { .. });
+            let is_overridden = is_fence && !kills(&running.action);
+            if !is_overridden && same_drain {
+                return;
+            }
+        }
+        self.nodes[node].daemon.action = None;
+        if action == Action::Idle {
+            return;
+        }
+        let due = self.now + self.random.between(100, 8 * MS);
+        self.nodes[node].daemon.action = Some(RunningAction {
+            action,
+            step: 0,
+            due,
+        });
+    }
+
+    /// Runs the next step of the current action, if due.
+    pub fn advance_action(&mut self, node: usize) {
+        let is_due = self.nodes[node]
+            .daemon
+            .action
+            .as_ref()
+            .is_some_and(|running| running.due <= self.now);
+        if !is_due || self.crashes_at_this_step(node) {
+            return;
+        }
+        let Some(mut running) = self.nodes[node].daemon.action.take() else {
+            return;
+        };
+        match self.run_action_step(node, &running.action.clone(), &mut running.step) {
+            Some(pause) => {
+                running.due = self.now + pause;
+                self.nodes[node].daemon.action = Some(running);
+            }
+            None => self.nodes[node].daemon.is_dirty = true,
+        }
+    }
+
+    /// Crashes the daemon if a `DiesAfterSteps` fault is due.
+    fn crashes_at_this_step(&mut self, node: usize) -> bool {
+        match self.nodes[node].dies_after_steps {
+            Some(0) => {
+                self.coverage.count("world", "died between steps");
+                self.crash_daemon(node);
+                let downtime = self.random.between(50 * MS, 2500 * MS);
+                self.after(downtime, crate::world::Event::StartDaemon { node });
+                true
+            }
+            Some(left) => {
+                self.nodes[node].dies_after_steps = Some(left - 1);
+                false
+            }
+            None => false,
+        }
+    }
+
+    /// Returns the delay until the next step, or `None` when the action is complete.
+    fn run_action_step(&mut self, node: usize, action: &Action, step: &mut u8) -> Option<Micros> {
+        let current_step = *step;
+        *step = step.saturating_add(1);
+        match action {
+            Action::Idle => None,
+            Action::Initdb => self.begin_work(node, WorkKind::Initdb, 400, 1200),
+            Action::Adopt => {
+                let new_incarnation = self.new_incarnation();
+                self.nodes[node].durable.incarnation = Some(new_incarnation);
+                None
+            }
+            Action::Promise { epoch } => {
+                let durable = &mut self.nodes[node].durable;
+                durable.min_epoch = durable.min_epoch.max(*epoch);
+                None
+            }
+            Action::Detach { .. } => self.detach(node, current_step),
+            Action::FastForward { from, .. } => match self.index_of(from) {
+                Some(from) => self.fast_forward(node, from, current_step),
+                None => None,
+            },
+            Action::ReadEndOfWal { target } => self.read_end(node, *target, current_step),
+            // The simulation never pauses replay.
+            Action::ReplayEverything { .. } => None,
+            Action::StartSealed => self.start_sealed(node, current_step),
+            Action::Attach { to, epoch, .. } => {
+                let upstream = self.index_of(to).map(|member| Upstream {
+                    member,
+                    epoch: *epoch,
+                });
+                let host = &mut self.nodes[node];
+                if host.durable.min_epoch <= *epoch
+                    && let Process::Recovery(recovery) = &mut host.postgres.process
+                {
+                    if self.mutant == Mutant::SealsTrustTheLease {
+                        recovery.receiver = None;
+                    }
+                    recovery.follows = upstream;
+                    host.daemon.needs_rewind = false;
+                    host.daemon.rewind_impossible = false;
+                    host.daemon.seal = None;
+                    host.durable.promoted = Epoch::NONE;
+                    host.durable.line = host.durable.line.max(Some(*epoch));
+                }
+                None
+            }
+            Action::StopDiverged => self.stop_diverged(node, current_step),
+            Action::Rewind { from, epoch } => {
+                let from = self.index_of(from)?;
+                if !self.nodes[node].postgres.set_is_empty() {
+                    return None;
+                }
+                self.check_source(node, from, *epoch, "rewind");
+                let durable = &mut self.nodes[node].durable;
+                durable.marker = Some(Marker::Rewind);
+                durable.line = durable.line.max(Some(*epoch));
+                self.begin_work(
+                    node,
+                    WorkKind::Rewind {
+                        from,
+                        epoch: *epoch,
+                    },
+                    300,
+                    1500,
+                )
+            }
+            Action::Clone {
+                from,
+                epoch,
+                request,
+                in_place: _,
+            } => {
+                let from = self.index_of(from)?;
+                self.check_source(node, from, *epoch, "clone");
+                let request = request.clone();
+                self.begin_work(
+                    node,
+                    WorkKind::Clone {
+                        from,
+                        epoch: *epoch,
+                        request,
+                    },
+                    500,
+                    3000,
+                )
+            }
+            Action::Promote {
+                epoch, timeline, ..
+            } => self.promote(node, *epoch, *timeline, current_step),
+            Action::Prepare { .. } => {
+                if current_step == 0 {
+                    return Some(self.random.between(5 * MS, 120 * MS));
+                }
+                self.nodes[node].daemon.is_prepared = true;
+                if self.mutant == Mutant::OpenBeforeActivation {
+                    self.open(node, self.nodes[node].durable.used);
+                }
+                None
+            }
+            Action::Tell(command) => self.submit_command(node, command, current_step),
+            Action::RestoreSignal => {
+                if let Some(data) = &mut self.nodes[node].postgres.data {
+                    data.has_signal = true;
+                }
+                None
+            }
+            Action::Open { epoch } => {
+                self.open(node, *epoch);
+                None
+            }
+            Action::Drain { request, to } => self.drain(node, request, to, current_step),
+            Action::Undrain => {
+                self.nodes[node].daemon.drained = None;
+                let epoch = self.nodes[node].durable.used;
+                self.open(node, epoch);
+                None
+            }
+            Action::StopForRestart { epoch } => {
+                let next = self.stop_to_lower(node, *epoch, current_step);
+                self.nodes[node].daemon.lowering = None;
+                next
+            }
+            Action::StopToLower { epoch } => self.stop_to_lower(node, *epoch, current_step),
+            Action::LowerParameters { start, .. } => {
+                self.lower_parameters(node, *start, current_step)
+            }
+            Action::MarkUsed { epoch } => {
+                let durable = &mut self.nodes[node].durable;
+                durable.used = durable.used.max(*epoch);
+                None
+            }
+            Action::Fence { .. } => self.fence(node, current_step),
+            Action::Quarantine { .. } => {
+                if !self.plan.has_reliable_probes {
+                    self.violated("data quarantined without a manual promotion");
+                }
+                self.nodes[node].durable.marker = Some(Marker::Strayed);
+                self.fence(node, current_step)
+            }
+            Action::KillForeign => {
+                let at = self.now + 20 * MS;
+                self.nodes[node].postgres.begin_stop(at, false);
+                if current_step == 0 {
+                    Some(40 * MS)
+                } else {
+                    None
+                }
+            }
+            Action::RestartStandby {
+                request: Some(request),
+            } => self.restart_standby(node, request, current_step),
+            // Simulated standbys never pause for a parameter change.
+            Action::RestartStandby { request: None } => None,
+            Action::Reload { request } => {
+                self.nodes[node].daemon.done_request = Some(request.clone());
+                None
+            }
+            Action::SetAside { restore } => self.set_aside(node, restore, current_step),
+            Action::TakeRestored { incarnation } => {
+                self.take_restored(node, *incarnation, current_step)
+            }
+            Action::TakeBack => self.take_back(node, current_step),
+            Action::DropAside => {
+                self.nodes[node].postgres.aside = None;
+                self.nodes[node].durable.aside = None;
+                None
+            }
+        }
+    }
+
+    fn begin_work(
+        &mut self,
+        node: usize,
+        kind: WorkKind,
+        min_ms: u64,
+        max_ms: u64,
+    ) -> Option<Micros> {
+        if kind == WorkKind::Initdb {
+            self.nodes[node].durable.marker = Some(Marker::Initdb);
+        }
+        let due = self.now + self.random.between(min_ms * MS, max_ms * MS);
+        self.nodes[node].postgres.tool_runs = !self.nodes[node].postgres.runs();
+        let from = match &kind {
+            WorkKind::Initdb => node,
+            WorkKind::Rewind { from, .. } | WorkKind::Clone { from, .. } => *from,
+        };
+        let source = self.nodes[from]
+            .postgres
+            .data
+            .as_ref()
+            .map(|data| data.timeline());
+        self.nodes[node].daemon.work = Some(BackgroundWork {
+            kind,
+            since: self.now,
+            due,
+            is_swapping: false,
+            source,
+        });
+        None
+    }
+
+    fn detach(&mut self, node: usize, step: u8) -> Option<Micros> {
+        let survives = self.mutant.receivers_survive();
+        let duration = self.random.between(2 * MS, 200 * MS);
+        let Process::Recovery(recovery) = &mut self.nodes[node].postgres.process else {
+            return None;
+        };
+        if step == 0 {
+            recovery.follows = None;
+            return Some(duration);
+        }
+        if !survives {
+            recovery.receiver = None;
+            recovery.is_streaming = false;
+        }
+        None
+    }
+
+    fn read_end(&mut self, node: usize, target: Epoch, step: u8) -> Option<Micros> {
+        if step == 0 {
+            return Some(self.random.between(5 * MS, 150 * MS));
+        }
+        let host = &mut self.nodes[node];
+        if host.postgres.runs() || host.durable.min_epoch != target {
+            return None;
+        }
+        let (Some(data), Some(incarnation)) = (&host.postgres.data, host.durable.incarnation)
+        else {
+            return None;
+        };
+        host.daemon.seal = Some(SealReport {
+            member: host.name.clone(),
+            incarnation,
+            target,
+            timeline: data.timeline(),
+            end: data.end,
+            is_running: false,
+        });
+        None
+    }
+
+    fn start_sealed(&mut self, node: usize, step: u8) -> Option<Micros> {
+        if step == 0 {
+            if self.mutant != Mutant::StartWithoutSignal
+                && let Some(data) = &mut self.nodes[node].postgres.data
+            {
+                data.has_signal = true;
+            }
+            return Some(self.random.between(MS, 10 * MS));
+        }
+        if !self.nodes[node].postgres.set_is_empty() {
+            return None;
+        }
+        self.check_start(node);
+        self.read_parameters(node);
+        let ready = self.now + self.random.between(30 * MS, 600 * MS);
+        let host = &mut self.nodes[node];
+        host.guard.armed = None;
+        host.daemon.is_prepared = false;
+        host.daemon.retries.completed(&Action::StartSealed);
+        host.postgres.start(ready);
+        None
+    }
+
+    fn stop_diverged(&mut self, node: usize, step: u8) -> Option<Micros> {
+        if step == 0 {
+            let at = self.now + self.random.between(10 * MS, 300 * MS);
+            self.nodes[node].postgres.begin_stop(at, true);
+            return Some(320 * MS);
+        }
+        if self.nodes[node].postgres.set_is_empty() {
+            self.nodes[node].daemon.needs_rewind = true;
+        }
+        None
+    }
+
+    fn promote(
+        &mut self,
+        node: usize,
+        epoch: Epoch,
+        timeline: TimelineId,
+        step: u8,
+    ) -> Option<Micros> {
+        match step {
+            0 => {
+                let durable = &mut self.nodes[node].durable;
+                if self.mutant != Mutant::PromoteWithoutUsed {
+                    durable.used = durable.used.max(epoch);
+                }
+                durable.promoted = epoch;
+                durable.line = durable.line.max(Some(epoch));
+                Some(self.random.between(MS, 20 * MS))
+            }
+            1 => {
+                if !self.arm_guard(node, epoch) {
+                    return None;
+                }
+                Some(self.random.between(MS, 10 * MS))
+            }
+            2 => {
+                let at = self.now + self.random.between(5 * MS, 250 * MS);
+                let host = &mut self.nodes[node];
+                if let Process::Recovery(recovery) = &mut host.postgres.process {
+                    recovery.promoting = Some((at, timeline));
+                }
+                host.daemon.seal = None;
+                host.daemon.is_prepared = false;
+                host.daemon.needs_rewind = false;
+                Some(at - self.now + 5 * MS)
+            }
+            _ => {
+                let host = &mut self.nodes[node];
+                if host.postgres.writable().is_some()
+                    && let Some(data) = &mut host.postgres.data
+                {
+                    data.has_signal = true;
+                    return None;
+                }
+                let is_promoting = matches!(&host.postgres.process,
+                    Process::Recovery(recovery) if recovery.promoting.is_some());
+                is_promoting.then_some(20 * MS)
+            }
+        }
+    }
+
+    fn submit_command(&mut self, node: usize, command: &Command, step: u8) -> Option<Micros> {
+        if step > 0 {
+            return None;
+        }
+        if let Some(leader) = self.nodes[node].raft.leader {
+            let command = Box::new(command.clone());
+            self.send(node, leader, Message::Submit { command });
+        }
+        let answered_in = self.random.between(100 * MS, 250 * MS);
+        if let Command::Release { epoch, .. } = command {
+            // The member continues without waiting for the reply.
+            self.nodes[node].daemon.releasing = Some((*epoch, self.now + answered_in));
+            return None;
+        }
+        Some(answered_in)
+    }
+
+    fn open(&mut self, node: usize, epoch: Epoch) {
+        let host = &mut self.nodes[node];
+        if let Process::Writable(writable) = &mut host.postgres.process {
+            writable.is_open = true;
+            self.check_open(node, epoch);
+        }
+    }
+
+    fn drain(
+        &mut self,
+        node: usize,
+        request: &RequestId,
+        to: &cluster_core::model::MemberName,
+        step: u8,
+    ) -> Option<Micros> {
+        let target = self.index_of(to)?;
+        let host = &mut self.nodes[node];
+        let Process::Writable(Writable { is_open, .. }) = &mut host.postgres.process else {
+            return None;
+        };
+        match step {
+            0 => Some(self.random.between(10 * MS, 200 * MS)),
+            1 => {
+                *is_open = false;
+                Some(20 * MS)
+            }
+            _ => {
+                let flushed = host
+                    .postgres
+                    .data
+                    .as_ref()
+                    .map_or(Lsn::ZERO, |data| data.end);
+                let end = self.nodes[target]
+                    .postgres
+                    .data
+                    .as_ref()
+                    .map(|data| data.end);
+                // The primary keeps writing its own records, so the target is always one behind.
+                let nudge = if self.nodes[node].postgres.commits.is_some() {
+                    crate::world::replication::NUDGE_BYTES
+                } else {
+                    0
+                };
+                if let Some(flushed) =
+                    end.filter(|end| *end == flushed || end.0 + nudge == flushed.0)
+                {
+                    self.nodes[node].daemon.drained = Some((request.clone(), flushed));
+                    return None;
+                }
+                Some(30 * MS)
+            }
+        }
+    }
+
+    fn fence(&mut self, node: usize, step: u8) -> Option<Micros> {
+        let state = std::rc::Rc::clone(self.state_of(node));
+        let host = &mut self.nodes[node];
+        if step == 0 {
+            let held = state
+                .reign
+                .as_ref()
+                .filter(|reign| reign.holder == host.name)
+                .map_or(Epoch::NONE, |reign| reign.epoch);
+            let armed = host.guard.armed.unwrap_or(Epoch::NONE);
+            if self.mutant != Mutant::PromoteWithoutUsed {
+                host.durable.used = host.durable.used.max(held).max(armed);
+            }
+            return Some(self.random.between(MS, 10 * MS));
+        }
+        host.postgres.tool_runs = false;
+        if !host.postgres.runs() {
+            return None;
+        }
+        if step == 1 {
+            if let Some(epoch) = host.guard.armed {
+                host.guard.killed_epoch = host.guard.killed_epoch.max(epoch);
+            }
+            let at = self.now + self.random.between(2 * MS, 85 * MS);
+            self.nodes[node].postgres.begin_stop(at, false);
+        }
+        Some(20 * MS)
+    }
+
+    fn restart_standby(&mut self, node: usize, request: &RequestId, step: u8) -> Option<Micros> {
+        if step == 0 {
+            let at = self.now + self.random.between(10 * MS, 200 * MS);
+            self.nodes[node].postgres.begin_stop(at, true);
+            return Some(220 * MS);
+        }
+        if self.nodes[node].postgres.set_is_empty() {
+            self.nodes[node].daemon.done_request = Some(request.clone());
+        }
+        None
+    }
+
+    pub fn new_incarnation(&mut self) -> Incarnation {
+        self.next_number += 1;
+        Incarnation(self.next_number)
+    }
+
+    /// Advances the background operation, if due.
+    pub fn advance_work(&mut self, node: usize) {
+        let Some(work) = self.nodes[node].daemon.work.clone() else {
+            return;
+        };
+        if work.due > self.now || self.crashes_at_this_step(node) {
+            return;
+        }
+        match work.kind.clone() {
+            WorkKind::Initdb => {
+                let incarnation = self.new_incarnation();
+                let system = u64::from(self.next_number) + 7_000_000_000;
+                self.replace_data(node, incarnation, initial_data(system));
+            }
+            WorkKind::Rewind { from, .. } => match self.copy_of(node, from, &work) {
+                Some(mut data) => {
+                    data.is_damaged = self.is_damaged(node);
+                    let incarnation = self.new_incarnation();
+                    self.replace_data(node, incarnation, data);
+                    self.nodes[node].daemon.needs_rewind = false;
+                    self.coverage.count("world", "rewound");
+                }
+                None => self.abort_work(node, true),
+            },
+            WorkKind::Clone {
+                from,
+                epoch,
+                request,
+            } => self.advance_clone(node, from, epoch, request, work),
+        }
+    }
+
+    fn advance_clone(
+        &mut self,
+        node: usize,
+        from: usize,
+        epoch: Epoch,
+        request: Option<RequestId>,
+        mut work: BackgroundWork,
+    ) {
+        let Some(data) = self.copy_of(node, from, &work) else {
+            self.abort_work(node, work.is_swapping);
+            return;
+        };
+        if !work.is_swapping {
+            self.nodes[node].postgres.tool_runs = false;
+            let at = self.now + self.random.between(5 * MS, 80 * MS);
+            self.nodes[node].postgres.begin_stop(at, true);
+            work.is_swapping = true;
+            work.due = self.now + 120 * MS;
+            self.nodes[node].durable.marker = Some(Marker::Clone);
+            self.nodes[node].daemon.work = Some(work);
+            return;
+        }
+        if self.nodes[node].postgres.runs() {
+            return;
+        }
+        self.check_repair_source(from, request.as_ref());
+        let incarnation = self.new_incarnation();
+        self.replace_data(node, incarnation, data);
+        let durable = &mut self.nodes[node].durable;
+        durable.line = durable.line.max(Some(epoch));
+        let daemon = &mut self.nodes[node].daemon;
+        daemon.needs_rewind = false;
+        daemon.rewind_impossible = false;
+        if request.is_some() {
+            daemon.done_request = request;
+        }
+        self.coverage.count("world", "cloned");
+    }
+
+    /// Returns a copy of the data of `from`, if it is a reachable primary.
+    fn copy_of(&mut self, node: usize, from: usize, work: &BackgroundWork) -> Option<Data> {
+        let source = &self.nodes[from];
+        let works = source.host_up
+            && !source.host_frozen
+            && source.postgres.wedged_since.is_none()
+            && self.network.both_ways(node, from)
+            && (source.postgres.writable().is_some() || self.mutant == Mutant::CloneFromAnybody);
+        if !works {
+            return None;
+        }
+        let mut data = source.postgres.data.clone()?;
+        // A member with a stale state may be copying from an earlier epoch of the same primary.
+        let wanted = match &work.kind {
+            WorkKind::Initdb => None,
+            WorkKind::Rewind { epoch, .. } | WorkKind::Clone { epoch, .. } => {
+                self.state_of(node).ledger.of_epoch(*epoch)
+            }
+        };
+        let wanted = wanted.map(|entry| entry.timeline);
+        let is_expected_source =
+            Some(data.timeline()) == work.source && Some(data.timeline()) == wanted;
+        if !is_expected_source && self.mutant != Mutant::CloneFromAnybody {
+            return None;
+        }
+        self.check_copied(node, from);
+        data.has_signal = true;
+        data.ended_clean = false;
+        data.was_in_recovery = true;
+        Some(data)
+    }
+
+    fn replace_data(&mut self, node: usize, incarnation: Incarnation, data: Data) {
+        let host = &mut self.nodes[node];
+        host.postgres.data = Some(data);
+        host.postgres.unusable = None;
+        host.postgres.tool_runs = false;
+        host.durable.incarnation = Some(incarnation);
+        host.durable.marker = None;
+        host.durable.promoted = Epoch::NONE;
+        host.daemon.work = None;
+        host.daemon.seal = None;
+        host.daemon.is_dirty = true;
+    }
+
+    fn abort_work(&mut self, node: usize, keeps_marker: bool) {
+        let is_impossible = self.random.chance(300);
+        let host = &mut self.nodes[node];
+        if !keeps_marker {
+            host.durable.marker = None;
+        }
+        host.daemon.rewind_impossible |= is_impossible;
+        host.daemon.work = None;
+        host.postgres.tool_runs = false;
+        host.daemon.is_dirty = true;
+        self.coverage.count("world", "copy failed");
+    }
+}
+
+/// Returns the action's name for coverage.
+pub fn name(action: &Action) -> &'static str {
+    match action {
+        Action::Idle => "Idle",
+        Action::Initdb => "Initdb",
+        Action::Adopt => "Adopt",
+        Action::Promise { .. } => "Promise",
+        Action::Detach { .. } => "Detach",
+        Action::FastForward { .. } => "FastForward",
+        Action::ReadEndOfWal { .. } => "ReadEndOfWal",
+        Action::ReplayEverything { .. } => "ReplayEverything",
+        Action::StartSealed => "StartSealed",
+        Action::Attach { .. } => "Attach",
+        Action::StopDiverged => "StopDiverged",
+        Action::Rewind { .. } => "Rewind",
+        Action::Clone { .. } => "Clone",
+        Action::Promote { .. } => "Promote",
+        Action::Prepare { .. } => "Prepare",
+        Action::Tell(_) => "Tell",
+        Action::RestoreSignal => "RestoreSignal",
+        Action::Open { .. } => "Open",
+        Action::Drain { .. } => "Drain",
+        Action::Undrain => "Undrain",
+        Action::StopForRestart { .. } => "StopForRestart",
+        Action::StopToLower { .. } => "StopToLower",
+        Action::LowerParameters { .. } => "LowerParameters",
+        Action::MarkUsed { .. } => "MarkUsed",
+        Action::Fence { .. } => "Fence",
+        Action::Quarantine { .. } => "Quarantine",
+        Action::KillForeign => "KillForeign",
+        Action::RestartStandby { .. } => "RestartStandby",
+        Action::Reload { .. } => "Reload",
+        Action::SetAside { .. } => "SetAside",
+        Action::TakeRestored { .. } => "TakeRestored",
+        Action::TakeBack => "TakeBack",
+        Action::DropAside => "DropAside",
+    }
+}
+
+/// Every name that [`name`] can return.
+pub const NAMES: &[&str] = &[
+    "Idle",
+    "Initdb",
+    "Adopt",
+    "Promise",
+    "Detach",
+    "FastForward",
+    "ReadEndOfWal",
+    "ReplayEverything",
+    "StartSealed",
+    "Attach",
+    "StopDiverged",
+    "Rewind",
+    "Clone",
+    "Promote",
+    "Prepare",
+    "Tell",
+    "RestoreSignal",
+    "Open",
+    "Drain",
+    "Undrain",
+    "StopForRestart",
+    "StopToLower",
+    "LowerParameters",
+    "MarkUsed",
+    "Fence",
+    "Quarantine",
+    "KillForeign",
+    "RestartStandby",
+    "Reload",
+    "SetAside",
+    "TakeRestored",
+    "TakeBack",
+    "DropAside",
+];
+
+/// Describes an action for a transcript.
+pub fn describe_action(action: &Action) -> String {
+    match action {
+        Action::Promise { epoch } => format!("promises epoch {epoch}"),
+        Action::Detach { .. } => "stops receiving".to_owned(),
+        Action::FastForward { from, until, .. } => format!("fetches up to {until} from {from}"),
+        Action::ReadEndOfWal { .. } => "reads the end of WAL".to_owned(),
+        Action::StartSealed => "starts PostgreSQL sealed".to_owned(),
+        Action::Attach { to, epoch, .. } => format!("follows {to} in epoch {epoch}"),
+        Action::StopDiverged => "stops to be rewound".to_owned(),
+        Action::Rewind { from, .. } => format!("rewinds from {from}"),
+        Action::Clone { from, .. } => format!("clones from {from}"),
+        Action::Promote {
+            epoch, timeline, ..
+        } => {
+            format!("promotes in epoch {epoch} on timeline {timeline}")
+        }
+        Action::Tell(command) => format!("submits {}", describe_command(command)),
+        Action::Open { epoch } => format!("opens to clients in epoch {epoch}"),
+        Action::Drain { to, .. } => format!("drains for {to}"),
+        Action::StopForRestart { epoch } | Action::StopToLower { epoch } => {
+            format!("stops cleanly in epoch {epoch}")
+        }
+        Action::LowerParameters { .. } => "records lower parameters".to_owned(),
+        Action::MarkUsed { epoch } => format!("marks epoch {epoch} used"),
+        Action::Fence { why } => format!("kills PostgreSQL: {why}"),
+        Action::Quarantine { why } => format!("quarantines its data: {why}"),
+        Action::SetAside { .. } => "moves its data aside".to_owned(),
+        Action::TakeRestored { .. } => "takes the restored copy".to_owned(),
+        Action::TakeBack => "restores its pre-restore data".to_owned(),
+        Action::DropAside => "removes its pre-restore data".to_owned(),
+        other => name(other).to_lowercase(),
+    }
+}
+
+/// Describes a command for a transcript.
+pub fn describe_command(command: &Command) -> String {
+    match command {
+        Command::Grant(grant) => {
+            let loss = grant
+                .loss
+                .as_ref()
+                .map(|_| " (loss recorded)")
+                .unwrap_or_default();
+            format!(
+                "grant {} to {} on timeline {}{loss}",
+                grant.epoch, grant.member, grant.timeline
+            )
+        }
+        Command::Revoke { epoch, reason } => format!("revoke {epoch}: {reason}"),
+        Command::Release { epoch, why, .. } => format!("release {epoch}: {why}"),
+        Command::Promoted { epoch, .. } => format!("promoted {epoch}"),
+        Command::Activate { epoch, .. } => format!("activate {epoch}"),
+        Command::Describe { member, .. } => format!("describe {member}"),
+        Command::Initialize { member } => format!("initialize {member}"),
+        Command::Initialized { member, .. } => format!("initialized {member}"),
+        Command::SettleLease => "settle-lease".to_owned(),
+        Command::Step { step, .. } => format!("step {}", describe_step(step)),
+        Command::End { outcome, .. } => match outcome {
+            cluster_core::model::RequestOutcome::Done { text } => format!("end: {text}"),
+            cluster_core::model::RequestOutcome::Failed { why } => format!("end, failed: {why}"),
+        },
+        Command::Replaced { member } => format!("replaced {member}"),
+        Command::BeginScheduled { .. } => "begin scheduled action".to_owned(),
+        Command::DropScheduled { why, .. } => format!("drop scheduled action: {why}"),
+        Command::TurnGeneration { .. } => "new generation".to_owned(),
+        other => format!("{other:?}"),
+    }
+}
+
+fn describe_step(step: &cluster_core::model::operations::request::Step) -> String {
+    use cluster_core::model::operations::request::Step;
+    match step {
+        Step::Accepted => "accepted".to_owned(),
+        Step::Prepare { to } => format!("prepare {to}"),
+        Step::Drain { to } => format!("drain for {to}"),
+        Step::Rolling { member, .. } => format!("turn of {member}"),
+        Step::Moving { to } => format!("moving to {to}"),
+        Step::Ended(_) => "ended".to_owned(),
+    }
+}

@@ -1,0 +1,452 @@
+//! The leader loop and the leader's side of the lease: confirmation rounds and the verdicts of
+//! `decide_cluster`.
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::time::Duration;
+
+use cluster_core::change::Command;
+use cluster_core::decide::pacing::{is_significant_change, leader_may_idle};
+use cluster_core::decide::{RuleVerdict, Verdict, VoterChange, decide_cluster};
+use cluster_core::model::cluster::lease::{BootTime, LeaderVote};
+use cluster_core::model::cluster::view::{ClusterView, ReceivedReport};
+use cluster_core::model::operations::request::Step;
+use cluster_core::model::{ClusterState, Epoch, MemberReport, NodeId, RequestId};
+
+use crate::faults::mutant::Mutant;
+use crate::world::network::{MS, Message, Micros};
+use crate::world::{Round, TICK, World};
+
+/// The wall clock of every leader at the start of a simulation, in Unix milliseconds.
+pub const WALL_UNIX_MS: u64 = 1_795_000_000_000;
+
+/// Decision interval of an idle leader, as in the daemon.
+const IDLE_INTERVAL: Micros = 250 * MS;
+/// Decision interval while an operation is in progress. The daemon does not wait at all.
+const BUSY_INTERVAL: Micros = 40 * MS;
+
+impl World {
+    /// Whether the node leads and has applied an entry of its own under the current vote.
+    pub fn is_ready_leader(&self, node: usize) -> bool {
+        let host = &self.nodes[node];
+        host.raft
+            .leading
+            .is_some_and(|vote| host.leader_state.granter.is_ready(vote))
+    }
+
+    /// Returns the leader that an operator would reach now.
+    pub fn ready_leader(&self) -> Option<usize> {
+        (0..self.nodes.len())
+            .filter(|node| self.is_responsive(*node) && self.is_ready_leader(*node))
+            .max_by_key(|node| self.nodes[*node].raft.leading)
+    }
+
+    /// Proposes an operator's command. Returns false if there is no leader.
+    pub fn operator(&mut self, command: Command) -> bool {
+        let leader = self.ready_leader();
+        leader.is_some_and(|leader| self.propose(leader, command).is_some())
+    }
+
+    /// Handles a renewal request. The confirmation round must begin after the request arrives.
+    pub fn on_renewal_request(
+        &mut self,
+        node: usize,
+        from: usize,
+        start: u32,
+        epoch: Epoch,
+        sent: BootTime,
+    ) {
+        let Some(vote) = self.nodes[node].raft.leading else {
+            return;
+        };
+        if !self.nodes[node].leader_state.granter.is_ready(vote) {
+            return;
+        }
+        let skips_quorum = self.mutant == Mutant::LeaderAnswersAlone;
+        if self.is_silent(node) && !skips_quorum {
+            return;
+        }
+        self.next_round += 1;
+        let id = self.next_round;
+        let acknowledged = 1 << node;
+        let round = Round {
+            id,
+            vote,
+            from,
+            start,
+            epoch,
+            sent,
+            begun: self.now,
+            acknowledged,
+        };
+        if skips_quorum {
+            self.answer_renewal(node, &round);
+            return;
+        }
+        self.nodes[node]
+            .leader_state
+            .rounds
+            .retain(|round| round.id + 24 > id);
+        self.nodes[node].leader_state.rounds.push(round);
+        for other in 0..self.nodes.len() {
+            if other != node && self.is_voter(other) {
+                self.send(
+                    node,
+                    other,
+                    Message::Round {
+                        from: node,
+                        vote,
+                        round: id,
+                    },
+                );
+            }
+        }
+    }
+
+    pub fn on_round_request(&mut self, node: usize, from: usize, vote: LeaderVote, round: u64) {
+        if self.real_raft.is_some() {
+            if self.acknowledges_round(node, vote) {
+                self.acknowledge(node, from, vote, round);
+            }
+            return;
+        }
+        let raft = &mut self.nodes[node].raft;
+        if raft.is_wiped || raft.ballot > Some(vote) {
+            return;
+        }
+        if raft.leading.is_some_and(|own| own != vote) {
+            raft.leading = None;
+            self.nodes[node].leader_state.granter.follow();
+        }
+        let raft = &mut self.nodes[node].raft;
+        raft.ballot = Some(vote);
+        raft.last_leader_contact = self.now;
+        raft.leader = Some(from);
+        self.acknowledge(node, from, vote, round);
+    }
+
+    fn acknowledge(&mut self, node: usize, leader: usize, vote: LeaderVote, round: u64) {
+        let from = node;
+        self.send(node, leader, Message::RoundAck { from, vote, round });
+    }
+
+    pub fn on_round_ack(&mut self, node: usize, from: usize, vote: LeaderVote, round: u64) {
+        if self.nodes[node].raft.leading != Some(vote) {
+            return;
+        }
+        let rounds = &mut self.nodes[node].leader_state.rounds;
+        let Some(index) = rounds
+            .iter()
+            .position(|known| known.id == round && known.vote == vote)
+        else {
+            return;
+        };
+        rounds[index].acknowledged |= 1 << from;
+        let mask = rounds[index].acknowledged;
+        if self.is_majority(mask) {
+            let round = self.nodes[node].leader_state.rounds.swap_remove(index);
+            let raft = &mut self.nodes[node].raft;
+            raft.quorum_at = raft.quorum_at.max(round.begun);
+            self.answer_renewal(node, &round);
+        }
+    }
+
+    /// Answers a renewal after its round has succeeded. Checking readiness and the grant, recording
+    /// the confirmation and replying are atomic with respect to applying entries.
+    fn answer_renewal(&mut self, node: usize, round: &Round) {
+        let now = self.local(node);
+        let state = Rc::clone(self.state_of(node));
+        let granter = &mut self.nodes[node].leader_state.granter;
+        granter.advance_to(now, TICK);
+        if !granter.is_ready(round.vote) {
+            return;
+        }
+        let is_still_granted = state.granted().is_some_and(|reign| {
+            reign.epoch == round.epoch && reign.holder == self.names[round.from]
+        });
+        let (start, epoch, sent) = (round.start, round.epoch, round.sent);
+        let answer = if is_still_granted {
+            let lease = state.settings.times().lease;
+            granter.confirm(lease);
+            Message::Renewed {
+                start,
+                epoch,
+                sent,
+                lease,
+                newest: state.last_rule,
+            }
+        } else {
+            Message::Refused { start, epoch }
+        };
+        self.send(node, round.from, answer);
+    }
+
+    pub fn on_report(&mut self, node: usize, _from: usize, report: MemberReport) {
+        if self.nodes[node].raft.leading.is_none() {
+            return;
+        }
+        let now = self.local(node);
+        let leader_state = &mut self.nodes[node].leader_state;
+        let name = report.member.clone();
+        let is_known = match leader_state.reports.get_mut(&name) {
+            Some(seen) => {
+                let is_known = !is_significant_change(&seen.report, &report);
+                seen.report = report;
+                is_known
+            }
+            None => {
+                let age = Duration::ZERO;
+                leader_state
+                    .reports
+                    .insert(name.clone(), ReceivedReport { report, age });
+                false
+            }
+        };
+        leader_state.arrived.insert(name, now);
+        if !is_known {
+            leader_state.next_decision = leader_state.next_decision.min(self.now);
+        }
+    }
+
+    /// Runs one iteration of the leader loop.
+    pub fn leader_turn(&mut self, node: usize) {
+        let Some(vote) = self.nodes[node].raft.leading else {
+            return;
+        };
+        if !self.nodes[node].leader_state.granter.is_ready(vote) {
+            return;
+        }
+        let now = self.local(node);
+        // Only one proposal is in flight, so that the next decision sees its outcome.
+        if let Some((entry_id, since)) = self.nodes[node].leader_state.deciding {
+            let raft = &self.nodes[node].raft;
+            let is_applied = raft.log[..raft.applied]
+                .iter()
+                .rev()
+                .take(8)
+                .any(|p| *p == entry_id);
+            if !is_applied && now.since(since) < Duration::from_secs(1) {
+                return;
+            }
+            self.nodes[node].leader_state.deciding = None;
+        }
+        let is_due = self.nodes[node].leader_state.next_decision <= self.now;
+        if !is_due {
+            return;
+        }
+        self.nodes[node].leader_state.next_decision =
+            self.now + self.random.between(5 * MS, 40 * MS);
+        // Decide only after recent contact with a quorum.
+        let times = self.times_of(node);
+        let quiet = self.now - self.nodes[node].raft.quorum_at;
+        if quiet > 2 * times.heartbeat.as_micros() as u64 + 40 * MS {
+            return;
+        }
+        let decided = self.decide_as_leader(node, now);
+        if matches!(decided.verdict, Verdict::Pass | Verdict::Wait(_)) {
+            let rest = if leader_may_idle(self.state_of(node)) {
+                self.until_suspect(node, times.suspect_after())
+            } else {
+                // Every change wakes the loop, except the expiry of a lease.
+                let left = self.nodes[node]
+                    .leader_state
+                    .granter
+                    .wait_left()
+                    .as_micros() as Micros;
+                match left {
+                    1..BUSY_INTERVAL => left,
+                    _ => self.random.between(BUSY_INTERVAL, 2 * BUSY_INTERVAL),
+                }
+            };
+            self.nodes[node].leader_state.next_decision = self.now + rest;
+        }
+        self.execute_verdict(node, decided, now);
+    }
+
+    /// Returns the idle delay, shortened so that the loop wakes when the primary becomes suspect.
+    fn until_suspect(&self, node: usize, suspect_after: Duration) -> Micros {
+        let silent_for = self.nodes[node].leader_state.granter.base_age();
+        match suspect_after.checked_sub(silent_for) {
+            Some(left) => (left.as_micros() as Micros).clamp(5 * MS, IDLE_INTERVAL),
+            None => IDLE_INTERVAL / 4,
+        }
+    }
+
+    fn decide_as_leader(&mut self, node: usize, now: BootTime) -> RuleVerdict {
+        let applied_state = Rc::clone(self.state_of(node));
+        self.note_ages(node, &applied_state, now);
+        let state = self.mutated_state(node, &applied_state);
+        let learners: Vec<(NodeId, bool)> = self
+            .log
+            .learners
+            .iter()
+            .map(|id| (*id, self.has_caught_up(node, *id)))
+            .collect();
+        let leader_state = &self.nodes[node].leader_state;
+        let granter = &leader_state.granter;
+        let settled_from = leader_state.lease_set_at.max(leader_state.led_since);
+        let recent: Vec<Duration> = leader_state
+            .grants
+            .iter()
+            .map(|at| now.since(*at))
+            .filter(|age| *age < Duration::from_secs(600))
+            .collect();
+        let ages: BTreeMap<RequestId, Duration> = leader_state
+            .requests
+            .iter()
+            .map(|(id, (_, since))| (id.clone(), now.since(*since)))
+            .collect();
+        let view = ClusterView {
+            me: self.nodes[node].id,
+            state: &state,
+            times: state.settings.times(),
+            reports: &leader_state.reports,
+            leading_for: granter.stamp().saturating_sub(leader_state.led_since),
+            base_age: granter.base_age(),
+            grant_age: granter.grant_age(),
+            lease_waited_out: granter.lease_waited_out()
+                || self.mutant == Mutant::GrantWithoutWaiting,
+            wait_left: granter.wait_left(),
+            ended_age: leader_state
+                .ended
+                .map_or(Duration::ZERO, |(_, at)| now.since(at)),
+            voters: &self.log.voters,
+            learners: &learners,
+            elect_asked_age: leader_state.elect_asked.map(|at| now.since(at)),
+            previous_lease_settled: state
+                .previous_lease
+                .is_some_and(|lease| granter.has_led_for(settled_from, lease)),
+            recent_grants: &recent,
+            request_ages: &ages,
+            wall_unix_ms: Some(WALL_UNIX_MS + self.now / MS),
+        };
+        let verdict = decide_cluster(&view);
+        self.check_paused(&state, &verdict);
+        verdict
+    }
+
+    fn note_ages(&mut self, node: usize, state: &ClusterState, now: BootTime) {
+        let leader_state = &mut self.nodes[node].leader_state;
+        for (name, seen) in &mut leader_state.reports {
+            seen.age = leader_state
+                .arrived
+                .get(name)
+                .map_or(Duration::ZERO, |at| now.since(*at));
+        }
+        let mut known: BTreeMap<RequestId, (Step, BootTime)> = BTreeMap::new();
+        for request in state.requests.values().filter(|request| request.is_open()) {
+            let since = leader_state
+                .requests
+                .get(&request.id)
+                .filter(|(step, _)| *step == request.step)
+                .map_or(now, |(_, since)| *since);
+            known.insert(request.id.clone(), (request.step.clone(), since));
+        }
+        leader_state.requests = known;
+    }
+
+    fn has_caught_up(&self, leader: usize, id: NodeId) -> bool {
+        let committed = self.nodes[leader].raft.committed;
+        self.nodes
+            .iter()
+            .any(|host| host.id == id && !host.raft.is_wiped && host.raft.log.len() >= committed)
+    }
+
+    fn execute_verdict(&mut self, node: usize, decided: RuleVerdict, now: BootTime) {
+        let code = decided.reason().code();
+        self.coverage.count("rule", decided.rule);
+        self.coverage.count("reason", code);
+        if self.nodes[node].leader_state.last_verdict != code {
+            self.nodes[node].leader_state.last_verdict = code;
+            let text = match &decided.verdict {
+                Verdict::Pass => "is idle".to_owned(),
+                Verdict::Wait(_) => format!("waits [{code}]"),
+                Verdict::Propose(command, _) => {
+                    format!(
+                        "proposes {} [{code}]",
+                        crate::world::actions::describe_command(command)
+                    )
+                }
+                Verdict::Voters(change, _) => match change {
+                    VoterChange::AddLearner { node, .. } => format!("adds learner {node} [{code}]"),
+                    VoterChange::Swap { old, new } => {
+                        format!("swaps voter {old} for {new} [{code}]")
+                    }
+                    VoterChange::Add(node) => format!("adds voter {node} [{code}]"),
+                    VoterChange::Remove(node) => format!("removes {node} [{code}]"),
+                },
+                Verdict::Elect(member, _) => format!("asks {member} to lead [{code}]"),
+            };
+            self.trace_member(node, || format!("as leader {text}"));
+        }
+        match decided.verdict {
+            Verdict::Pass | Verdict::Wait(_) => {}
+            Verdict::Propose(command, _) => self.propose_decided(node, *command, now),
+            Verdict::Voters(change, _) => self.change_voters(node, &change),
+            Verdict::Elect(member, _) => {
+                self.nodes[node].leader_state.elect_asked = Some(now);
+                if let Some(to) = self.index_of(&member) {
+                    self.send(node, to, Message::Elect);
+                }
+            }
+        }
+    }
+
+    fn propose_decided(&mut self, node: usize, command: Command, now: BootTime) {
+        if self.mutant == Mutant::NobodyTakesOver && matches!(command, Command::Grant(_)) {
+            let is_first = self.log.newest().reign.is_none();
+            if !is_first {
+                return;
+            }
+        }
+        if let Some(entry_id) = self.propose(node, command) {
+            self.nodes[node].leader_state.deciding = Some((entry_id, now));
+            self.heartbeat(node);
+        }
+    }
+
+    /// Applies a membership change, which needs a majority of both the old and the new voters.
+    fn change_voters(&mut self, node: usize, change: &VoterChange) {
+        if self.real_raft.is_some() {
+            self.change_voters_of_openraft(node, change);
+            return;
+        }
+        let reached = |world: &World, voters: &[NodeId]| {
+            let count = (0..world.nodes.len())
+                .filter(|other| {
+                    voters.contains(&world.nodes[*other].id)
+                        && !world.nodes[*other].raft.is_wiped
+                        && world.is_responsive(*other)
+                        && world.network.both_ways(node, *other)
+                        && world.nodes[*other].raft.ballot <= world.nodes[node].raft.ballot
+                })
+                .count();
+            count * 2 > voters.len()
+        };
+        let old = self.log.voters.clone();
+        let next: Vec<NodeId> = match change {
+            VoterChange::AddLearner { node: id, .. } => {
+                if reached(self, &old) && !self.log.learners.contains(id) {
+                    self.log.learners.push(*id);
+                }
+                return;
+            }
+            VoterChange::Swap { old: removed, new } => {
+                let swapped = |id: &NodeId| if id == removed { *new } else { *id };
+                old.iter().map(swapped).collect()
+            }
+            VoterChange::Add(new) => old.iter().chain([new]).copied().collect(),
+            VoterChange::Remove(removed) => {
+                old.iter().copied().filter(|id| id != removed).collect()
+            }
+        };
+        if reached(self, &old) && reached(self, &next) {
+            if let VoterChange::Remove(removed) = change {
+                self.log.learners.retain(|id| id != removed);
+            }
+            self.log.learners.retain(|id| !next.contains(id));
+            self.log.voters = next;
+            self.coverage.count("world", "voter swapped");
+        }
+    }
+}

@@ -1,0 +1,427 @@
+//! An abstract Raft with openraft's behavior: durable votes (term, node), logs that a later leader
+//! overwrites, a leader that does not step down while isolated, and one that resumes its term after
+//! a restart.
+//!
+//! An append to a follower is a single step. Only lease renewal, where the order within a round
+//! matters, is modelled as messages.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use cluster_core::change::command::COMMAND_VERSION;
+use cluster_core::change::{Applied, Command, Rejected, StampedCommand, invariants};
+use cluster_core::model::cluster::lease::{LeaderVote, LeaseTimes, Preset};
+use cluster_core::model::cluster::state::HistoryEntry;
+use cluster_core::model::{ClusterState, NodeId, Request, RequestKind};
+
+use crate::faults::mutant::{Mutant, apply_as};
+use crate::world::World;
+use crate::world::network::Micros;
+
+/// A log entry. The logs of all nodes refer to entries in a shared arena.
+#[derive(Clone, Debug)]
+pub struct Entry {
+    pub vote: LeaderVote,
+    pub stamp: Rc<StampedCommand>,
+}
+
+/// A member's Raft state.
+#[derive(Clone, Debug, Default)]
+pub struct RaftNode {
+    /// Durable: the highest vote granted or accepted.
+    pub ballot: Option<LeaderVote>,
+    /// Durable: indexes into the arena.
+    pub log: Vec<u32>,
+    /// The node is not part of the group until it is added again.
+    pub is_wiped: bool,
+    pub leading: Option<LeaderVote>,
+    pub committed: usize,
+    pub applied: usize,
+    pub leader: Option<usize>,
+    pub last_leader_contact: Micros,
+    pub election_timeout: Micros,
+    /// With openraft: when the node last knew a leader.
+    pub led_at: Micros,
+    /// With openraft: the end of the current backoff period, and whether elections are suspended
+    /// during it.
+    pub backoff: (Micros, bool),
+    pub quorum_at: Micros,
+    /// When a leader without a quorum sends its next heartbeat.
+    pub next_window: Micros,
+    pub next_beat: Micros,
+    /// Arena index of the entry that makes this leader ready.
+    pub noop: Option<u32>,
+    pub highest_term: u64,
+}
+
+/// The committed log, and the cluster state after each entry.
+#[derive(Debug, Default)]
+pub struct CommittedLog {
+    pub arena: Vec<Entry>,
+    pub committed: Vec<u32>,
+    /// `states[n]` is the cluster state after `n` entries.
+    pub states: Vec<Rc<ClusterState>>,
+    pub outcomes: Vec<Result<Applied, Rejected>>,
+    /// An independently applied copy, to check that `apply` is deterministic (S1).
+    pub shadow: ClusterState,
+    /// History entries pruned from the states, oldest first.
+    pub history: Vec<HistoryEntry>,
+    pub voters: Vec<NodeId>,
+    pub learners: Vec<NodeId>,
+}
+
+impl CommittedLog {
+    pub fn newest(&self) -> &Rc<ClusterState> {
+        self.states.last().expect("the initial state always exists")
+    }
+
+    pub fn new_entry(&mut self, vote: LeaderVote, command: Command) -> u32 {
+        let stamp = StampedCommand {
+            version: COMMAND_VERSION,
+            at_unix_ms: 0,
+            command,
+        };
+        self.arena.push(Entry {
+            vote,
+            stamp: Rc::new(stamp),
+        });
+        (self.arena.len() - 1) as u32
+    }
+
+    /// Applies the next committed entry and returns any violations.
+    fn commit(&mut self, entry_id: u32, mutant: Mutant) -> Vec<String> {
+        let index = self.committed.len() as u64 + 1;
+        let stamp = Rc::clone(&self.arena[entry_id as usize].stamp);
+        let mut next = ClusterState::clone(self.newest());
+        let outcome = apply_as(mutant, &mut next, index, &stamp);
+        let again = apply_as(mutant, &mut self.shadow, index, &stamp);
+        let mut violations: Vec<String> = invariants::check(&next)
+            .into_iter()
+            .map(|text| format!("S2 S9: {text}"))
+            .collect();
+        if again != outcome || self.shadow != next {
+            violations.push(format!("S1: apply is not deterministic at index {index}"));
+        }
+        if outcome.is_err() && next != **self.newest() {
+            violations.push(format!(
+                "S1: a rejected command changed the cluster state at index {index}"
+            ));
+        }
+        self.prune(&mut next);
+        self.committed.push(entry_id);
+        self.states.push(Rc::new(next));
+        self.outcomes.push(outcome);
+        violations
+    }
+
+    /// Prunes what no decision needs, to make states cheaper to copy: history before the oldest
+    /// open request, ended requests and old settings revisions.
+    fn prune(&mut self, next: &mut ClusterState) {
+        let open = next.requests.values().filter(|request| request.is_open());
+        let oldest = open.map(|request| request.index).min();
+        let is_old = |entry: &&HistoryEntry| oldest.is_none_or(|oldest| entry.index <= oldest);
+        let old = next.history.iter().take_while(is_old).count();
+        next.history.drain(..old);
+        self.history.extend(self.shadow.history.drain(..old));
+        // A rolling restart reads the outcomes of its own requests.
+        let is_roll =
+            |request: &Request| request.is_open() && request.kind == RequestKind::RestartPending;
+        let is_rolling = next.requests.values().any(is_roll);
+        for state in [next, &mut self.shadow] {
+            state
+                .requests
+                .retain(|_, request| is_rolling || request.is_open() || request.is_repair());
+            let revisions = state.settings_log.len();
+            state.settings_log.drain(..revisions.saturating_sub(1));
+        }
+    }
+}
+
+impl World {
+    pub fn is_voter(&self, node: usize) -> bool {
+        self.log.voters.contains(&self.nodes[node].id) && !self.nodes[node].raft.is_wiped
+    }
+
+    /// Whether the bit mask `members` is a majority of the voters.
+    pub fn is_majority(&self, members: u32) -> bool {
+        let all = 0..self.nodes.len();
+        let votes = all.filter(|node| members & (1 << node) != 0 && self.is_voter(*node));
+        votes.count() * 2 > self.log.voters.len()
+    }
+
+    fn accept_vote(&mut self, node: usize, vote: LeaderVote) {
+        let raft = &mut self.nodes[node].raft;
+        raft.ballot = Some(vote);
+        raft.highest_term = raft.highest_term.max(vote.term);
+        if raft.leading.is_some_and(|own| own != vote) {
+            raft.leading = None;
+            self.nodes[node].leader_state.granter.follow();
+        }
+    }
+
+    /// Starts an election on a follower whose election timeout has expired.
+    pub fn check_election_timeout(&mut self, node: usize) {
+        let raft = &self.nodes[node].raft;
+        if raft.leading.is_some() || !self.is_voter(node) {
+            return;
+        }
+        if self.real_raft.is_some() {
+            self.allow_elections(node);
+        } else if self.now.saturating_sub(raft.last_leader_contact) > raft.election_timeout {
+            self.campaign(node);
+        }
+    }
+
+    /// Returns the node's timings. Raft is slightly slower than in preset `lan`, because the
+    /// transcripts in `cases` depend on these values.
+    pub fn times_of(&self, node: usize) -> LeaseTimes {
+        let times = self.state_of(node).settings.times();
+        if times != Preset::Lan.times() {
+            return times;
+        }
+        LeaseTimes {
+            heartbeat: Duration::from_millis(80),
+            election_max: Duration::from_millis(400),
+            ..times
+        }
+    }
+
+    pub fn campaign(&mut self, node: usize) {
+        if !self.is_voter(node) {
+            return;
+        }
+        if let Some(real_raft) = &mut self.real_raft {
+            real_raft.elect(node);
+            return;
+        }
+        let times = self.times_of(node);
+        let (min, max) = (
+            times.election_min.as_micros(),
+            times.election_max.as_micros(),
+        );
+        let timeout = self.random.between(min as u64, max as u64);
+        let raft = &mut self.nodes[node].raft;
+        raft.election_timeout = timeout;
+        raft.last_leader_contact = self.now;
+        raft.leading = None;
+        raft.highest_term += 1;
+        let vote = LeaderVote {
+            term: raft.highest_term,
+            node: self.nodes[node].id.0,
+        };
+        self.nodes[node].raft.ballot = Some(vote);
+        let mine = self.last_log(node);
+        let mut votes = 1 << node;
+        for other in 0..self.nodes.len() {
+            let is_reached = other != node
+                && self.is_voter(other)
+                && self.network.is_up(node, other)
+                && self.is_responsive(other);
+            if !is_reached {
+                continue;
+            }
+            let is_better = self.last_log(other) > mine;
+            let ballot = self.nodes[other].raft.ballot;
+            if ballot < Some(vote) && !is_better {
+                self.accept_vote(other, vote);
+                self.nodes[other].raft.last_leader_contact = self.now;
+                if self.network.is_up(other, node) {
+                    votes |= 1 << other;
+                }
+            } else if is_better && self.nodes[other].raft.leading.is_some() && ballot < Some(vote) {
+                // A leader steps down on seeing a higher vote, even if it rejects the candidate.
+                self.nodes[other].raft.leading = None;
+                self.nodes[other].leader_state.granter.follow();
+            }
+            let term = self.nodes[other].raft.highest_term.max(vote.term);
+            self.nodes[other].raft.highest_term = term;
+            if self.network.is_up(other, node) {
+                let raft = &mut self.nodes[node].raft;
+                raft.highest_term = raft.highest_term.max(term);
+            }
+        }
+        if self.is_majority(votes) {
+            self.become_leader(node, vote);
+        }
+    }
+
+    fn last_log(&self, node: usize) -> (Option<LeaderVote>, usize) {
+        let log = &self.nodes[node].raft.log;
+        (
+            log.last()
+                .map(|entry_id| self.log.arena[*entry_id as usize].vote),
+            log.len(),
+        )
+    }
+
+    /// Makes the node the leader under `vote`, after an election or a restart.
+    pub fn become_leader(&mut self, node: usize, vote: LeaderVote) {
+        let noop = Command::Noop {
+            by: self.nodes[node].id,
+            start: String::new(),
+        };
+        let entry_id = self.log.new_entry(vote, noop);
+        let lease = self.state_of(node).longest_lease();
+        let now = self.local(node);
+        let raft = &mut self.nodes[node].raft;
+        raft.leading = Some(vote);
+        raft.leader = Some(node);
+        raft.noop = Some(entry_id);
+        raft.quorum_at = self.now;
+        raft.next_beat = self.now;
+        let leader_state = &mut self.nodes[node].leader_state;
+        leader_state.forget();
+        leader_state.granter.advance_to(now, crate::world::TICK);
+        if !self.mutant.new_leader_does_not_wait() {
+            leader_state.granter.lead(vote, lease);
+        } else {
+            leader_state.granter.lead(vote, std::time::Duration::ZERO);
+        }
+        let stamp = leader_state.granter.stamp();
+        leader_state.led_since = stamp;
+        self.append_to_leader(node, entry_id);
+        self.coverage.count("world", "election won");
+        self.trace_member(node, || format!("leads term {}", vote.term));
+    }
+
+    /// Appends a command to the leader's log and returns its arena index.
+    pub fn propose(&mut self, node: usize, command: Command) -> Option<u32> {
+        let vote = self.nodes[node].raft.leading?;
+        let entry_id = self.log.new_entry(vote, command);
+        self.append_to_leader(node, entry_id);
+        self.nodes[node].raft.next_beat = self.now;
+        Some(entry_id)
+    }
+
+    /// Appends an entry to the leader's log.
+    fn append_to_leader(&mut self, node: usize, entry_id: u32) {
+        match &mut self.real_raft {
+            Some(real_raft) => real_raft.write(node, entry_id),
+            None => self.nodes[node].raft.log.push(entry_id),
+        }
+    }
+
+    /// Whether the leader has had no quorum contact for so long that it sends only occasional
+    /// heartbeats.
+    pub fn is_silent(&self, node: usize) -> bool {
+        let quiet = self.now.saturating_sub(self.nodes[node].raft.quorum_at);
+        quiet > 2 * self.times_of(node).election_max.as_micros() as u64
+    }
+
+    /// Whether a silent leader's next heartbeat, which probes for the quorum, is due.
+    pub fn is_probe_due(&mut self, node: usize, every: Micros) -> bool {
+        let raft = &mut self.nodes[node].raft;
+        let has_just_begun = raft.next_window <= raft.quorum_at;
+        let is_due = !has_just_begun && raft.next_window <= self.now;
+        if has_just_begun || is_due {
+            raft.next_window = self.now + every;
+        }
+        is_due
+    }
+
+    /// Sends a heartbeat: appends to all reachable nodes and commits what a quorum has.
+    pub fn heartbeat(&mut self, node: usize) {
+        let Some(vote) = self.nodes[node].raft.leading else {
+            return;
+        };
+        let times = self.times_of(node);
+        self.nodes[node].raft.next_beat = self.now + times.heartbeat.as_micros() as u64;
+        let every = 2 * times.election().as_micros() as Micros;
+        if self.real_raft.is_some() {
+            self.update_silence(node, every);
+            return;
+        }
+        if self.is_silent(node) && !self.is_probe_due(node, every) {
+            self.coverage
+                .count("world", "a leader without a quorum went silent");
+            return;
+        }
+        let mut acknowledged = 1 << node;
+        for other in 0..self.nodes.len() {
+            if other == node || !self.network.is_up(node, other) || !self.is_responsive(other) {
+                continue;
+            }
+            if self.nodes[other].raft.is_wiped && !self.is_known_learner(other) {
+                continue;
+            }
+            if self.nodes[other].raft.ballot > Some(vote) {
+                if self.network.is_up(other, node) {
+                    self.nodes[node].raft.leading = None;
+                    self.nodes[node].leader_state.granter.follow();
+                    let term = self.nodes[other].raft.highest_term;
+                    let raft = &mut self.nodes[node].raft;
+                    raft.highest_term = raft.highest_term.max(term);
+                    return;
+                }
+                continue;
+            }
+            self.append(node, other, vote);
+            if self.network.is_up(other, node) {
+                acknowledged |= 1 << other;
+            }
+        }
+        if self.is_majority(acknowledged) {
+            self.nodes[node].raft.quorum_at = self.now;
+            self.commit_all(node);
+        }
+    }
+
+    /// A wiped node can rejoin only as a learner under its new ID.
+    fn is_known_learner(&self, node: usize) -> bool {
+        self.log.learners.contains(&self.nodes[node].id)
+    }
+
+    fn append(&mut self, leader: usize, other: usize, vote: LeaderVote) {
+        self.accept_vote(other, vote);
+        let committed = self.nodes[leader].raft.committed;
+        let (from, to) = pair(&mut self.nodes, leader, other);
+        // Fast path: arena indexes are unique, so logs with the same last entry are equal.
+        let ends = |raft: &RaftNode| (raft.log.len(), raft.log.last().copied());
+        if ends(&to.raft) != ends(&from.raft) {
+            let both = from.raft.log.iter().zip(&to.raft.log);
+            let keep = both.take_while(|(a, b)| a == b).count();
+            to.raft.log.truncate(keep);
+            to.raft.log.extend_from_slice(&from.raft.log[keep..]);
+        }
+        to.raft.is_wiped = false;
+        to.raft.last_leader_contact = self.now;
+        to.raft.leader = Some(leader);
+        to.raft.committed = to.raft.committed.max(committed);
+        if to.daemon.current_from.is_none() {
+            to.daemon.current_from = Some(committed);
+        }
+    }
+
+    fn commit_all(&mut self, node: usize) {
+        let log = &self.nodes[node].raft.log;
+        let all = log.len();
+        if !log.starts_with(&self.log.committed) {
+            self.violated("S1: a leader lacks a committed entry");
+            return;
+        }
+        let new = log[self.log.committed.len()..].to_vec();
+        for entry_id in new {
+            self.commit(entry_id);
+        }
+        self.nodes[node].raft.committed = all;
+    }
+
+    /// Commits an entry for the first time.
+    pub fn commit(&mut self, entry_id: u32) {
+        for violations in self.log.commit(entry_id, self.mutant) {
+            self.violated(&violations);
+        }
+        self.on_committed(entry_id);
+    }
+}
+
+/// Returns mutable references to two different items.
+pub fn pair<T>(items: &mut [T], left: usize, right: usize) -> (&mut T, &mut T) {
+    if left < right {
+        let (head, tail) = items.split_at_mut(right);
+        (&mut head[left], &mut tail[0])
+    } else {
+        let (head, tail) = items.split_at_mut(left);
+        (&mut tail[0], &mut head[right])
+    }
+}

@@ -1,0 +1,23 @@
+//! Updates the replicated backup catalog.
+
+use crate::model::ClusterState;
+use crate::model::backup::catalog::{BACKUPS_KEPT, CataloguedBackup};
+
+use crate::change::apply::{Applied, changed};
+
+pub(in crate::change) fn update(
+    state: &mut ClusterState,
+    stored: &[CataloguedBackup],
+    gone: &[String],
+) -> Applied {
+    let is_reported =
+        |backup: &CataloguedBackup| stored.iter().any(|reported| reported.id == backup.id);
+    let existing = state.catalogue.iter();
+    let kept = existing.filter(|backup| !is_reported(backup) && !gone.contains(&backup.id));
+    let mut next: Vec<CataloguedBackup> = kept.chain(stored).cloned().collect();
+    next.sort_by(|one, other| (one.ended_unix_ms, &one.id).cmp(&(other.ended_unix_ms, &other.id)));
+    next.drain(..next.len().saturating_sub(BACKUPS_KEPT));
+    let is_new = state.catalogue != next;
+    state.catalogue = next;
+    changed(is_new)
+}

@@ -1,0 +1,50 @@
+//! Records scrub requests and confirmed corruption.
+
+use crate::model::{ClusterState, MemberName};
+
+use crate::change::apply::{Applied, EntryContext, record_history, require_database};
+use crate::change::command::Rejected;
+
+pub(in crate::change) fn request_scrub(
+    state: &mut ClusterState,
+    at: EntryContext,
+    by: &str,
+) -> Applied {
+    state.integrity.requested = Some(at.index);
+    record_history(state, at, "scrub-requested", None, by.to_owned());
+    Applied::Changed
+}
+
+pub(in crate::change) fn record(
+    state: &mut ClusterState,
+    at: EntryContext,
+    member: &MemberName,
+    detail: &str,
+) -> Result<Applied, Rejected> {
+    require_database(state, member)?;
+    if state.integrity.corrupt.contains_key(member) {
+        return Ok(Applied::Unchanged);
+    }
+    state.integrity.corrupt.insert(member.clone(), at.index);
+    record_history(
+        state,
+        at,
+        "corruption-found",
+        Some(member),
+        detail.to_owned(),
+    );
+    Ok(Applied::Changed)
+}
+
+pub(in crate::change) fn clear(
+    state: &mut ClusterState,
+    at: EntryContext,
+    member: &MemberName,
+) -> Applied {
+    if state.integrity.corrupt.remove(member).is_none() {
+        return Applied::Unchanged;
+    }
+    let reason = "a complete scrub found no damage".to_owned();
+    record_history(state, at, "corruption-cleared", Some(member), reason);
+    Applied::Changed
+}

@@ -1,0 +1,40 @@
+//! Records in the history that a failover is waiting for members that may hold an acknowledged
+//! write. The next grant clears the record.
+
+use crate::model::ClusterState;
+use crate::model::cluster::missing_members::MissingMembers;
+
+use crate::change::apply::{Applied, EntryContext, record_history};
+use crate::change::command::Rejected;
+
+/// Records the leader's report. Valid only while no epoch is granted.
+pub(in crate::change) fn record(
+    state: &mut ClusterState,
+    at: EntryContext,
+    report: &MissingMembers,
+    at_risk: &str,
+) -> Result<Applied, Rejected> {
+    if state.granted().is_some() || state.epoch() != report.epoch {
+        return Err(Rejected::WrongMoment(format!(
+            "no failover is pending after epoch {}",
+            report.epoch
+        )));
+    }
+    let names: Vec<&str> = report
+        .members
+        .iter()
+        .map(|member| member.as_str())
+        .collect();
+    let text = format!(
+        "nobody is promoted before enough of them are back: {}; at risk: {at_risk}",
+        names.join(", ")
+    );
+    record_history(state, at, "members-missing", None, text);
+    let before = state.missing_told.take();
+    let mut merged = report.clone();
+    if let Some(before) = before.filter(|before| before.epoch == report.epoch) {
+        merged.members.extend(before.members);
+    }
+    state.missing_told = Some(merged);
+    Ok(Applied::Changed)
+}

@@ -1,0 +1,101 @@
+//! Commands that change settings.
+//!
+//! A change is atomic and is recorded with its actor and reason. Sync quorums, timers and members
+//! adapt to the new settings separately.
+
+use crate::model::cluster::lease::Preset;
+use crate::model::cluster::state::{REVISIONS_KEPT, SettingsRevision};
+use crate::model::{ClusterState, Settings, SettingsChange};
+
+use super::standby_cluster;
+use crate::change::apply::{Applied, EntryContext, record_history};
+use crate::change::command::Rejected;
+
+/// The preset cannot change while a lease of the previous length may be outstanding.
+const NOT_SETTLED: &str =
+    "the previous lease change is still taking effect; try again in a few seconds";
+
+/// Applies a change, or reports all its problems. The change is rejected if `expected` is not the
+/// current revision.
+pub(in crate::change) fn change(
+    state: &mut ClusterState,
+    at: EntryContext,
+    change: &SettingsChange,
+    expected: Option<u64>,
+    by: &str,
+) -> Result<Applied, Rejected> {
+    let revision = state.settings_revision();
+    if let Some(expected) = expected.filter(|expected| *expected != revision) {
+        return Err(Rejected::SettingsMoved { expected, revision });
+    }
+    let next = change.applied_to(&state.settings);
+    let mut problems = next.problems_among(&state.kinds());
+    let is_other_preset = next.preset != state.settings.preset;
+    if is_other_preset && state.previous_lease.is_some() {
+        problems.push(format!("preset: {NOT_SETTLED}"));
+    }
+    problems.extend(standby_cluster::problem(state, &next));
+    if !problems.is_empty() {
+        return Err(Rejected::BadSettings(problems));
+    }
+    let before = state.settings.times().lease;
+    let applied = store_revision(state, at, next, by);
+    if applied == Applied::Changed && is_other_preset {
+        state.previous_lease = Some(before);
+    }
+    Ok(applied)
+}
+
+/// Stores validated settings and records the differences.
+pub(in crate::change) fn store_revision(
+    state: &mut ClusterState,
+    at: EntryContext,
+    next: Settings,
+    by: &str,
+) -> Applied {
+    let differences = state.settings.differences(&next);
+    if differences.is_empty() {
+        return Applied::Unchanged;
+    }
+    if state.settings_log.is_empty() {
+        state.settings_log.push(SettingsRevision {
+            revision: 0,
+            at_unix_ms: 0,
+            by: "as the cluster was formed".to_owned(),
+            changes: Vec::new(),
+            settings: state.settings.clone(),
+        });
+    }
+    state.settings = next;
+    let text = format!("{}, by {by}", differences.join(", "));
+    record_history(state, at, "settings", None, text);
+    state.settings_log.push(SettingsRevision {
+        revision: at.index,
+        at_unix_ms: at.unix_ms,
+        by: by.to_owned(),
+        changes: differences,
+        settings: state.settings.clone(),
+    });
+    let excess = state.settings_log.len().saturating_sub(REVISIONS_KEPT);
+    state.settings_log.drain(..excess);
+    Applied::Changed
+}
+
+/// Changes only the preset. Version 0.1.0 wrote this command, so it must stay supported.
+pub(in crate::change) fn set_preset(
+    state: &mut ClusterState,
+    at: EntryContext,
+    preset: Preset,
+) -> Result<Applied, Rejected> {
+    if state.previous_lease.is_some() {
+        return Err(Rejected::WrongMoment(NOT_SETTLED.to_owned()));
+    }
+    if state.settings.preset == preset {
+        return Ok(Applied::Unchanged);
+    }
+    state.previous_lease = Some(state.settings.times().lease);
+    state.settings.preset = preset;
+    let text = format!("preset {}", preset.as_str());
+    record_history(state, at, "settings", None, text);
+    Ok(Applied::Changed)
+}

@@ -1,0 +1,255 @@
+//! Commands for cluster snapshots, and for bootstrapping a cluster from one.
+//!
+//! Only one snapshot is taken at a time, and it is invalid if a new epoch begins before it
+//! completes.
+
+use std::collections::BTreeMap;
+
+use crate::model::backup::snapshot::{
+    FILES_KEPT, MemberPart, Origin, SNAPSHOTS_KEPT, Snapshot, SnapshotFile, SnapshotId, Stage,
+};
+use crate::model::{ClusterState, MemberKind, MemberName, Settings};
+
+use crate::change::apply::{Applied, EntryContext, changed, record_history};
+use crate::change::command::{Rejected, SnapshotSpec};
+
+/// Starts a snapshot on the named member.
+pub(in crate::change) fn begin(
+    state: &mut ClusterState,
+    at: EntryContext,
+    id: &SnapshotId,
+    spec: &SnapshotSpec,
+) -> Result<Applied, Rejected> {
+    let SnapshotSpec {
+        taker,
+        recipients,
+        by,
+    } = spec;
+    if let Some(existing) = state.snapshots.get(id) {
+        return match existing.taker == *taker && existing.recipients == *recipients {
+            true => Ok(Applied::Unchanged),
+            false => Err(Rejected::Refused(format!(
+                "snapshot id {id} is already used by a different snapshot"
+            ))),
+        };
+    }
+    let open = state.snapshots.iter().find(|(_, entry)| entry.is_open());
+    if let Some((open, snapshot)) = open {
+        return Err(Rejected::Refused(format!(
+            "snapshot {open} is being taken by {}; only one can run at a time",
+            snapshot.taker
+        )));
+    }
+    let member = state
+        .members
+        .get(taker)
+        .ok_or_else(|| Rejected::UnknownMember(taker.clone()))?;
+    if member.kind == MemberKind::Witness {
+        return Err(Rejected::Refused(format!(
+            "{taker} is a witness: it has no PostgreSQL"
+        )));
+    }
+    if state
+        .granted()
+        .is_none_or(|epoch_state| epoch_state.fork.is_none())
+    {
+        return Err(Rejected::WrongMoment(
+            "cannot take a snapshot: there is no primary".to_owned(),
+        ));
+    }
+    let snapshot = Snapshot {
+        by: by.clone(),
+        at_unix_ms: at.unix_ms,
+        index: at.index,
+        taker: taker.clone(),
+        epoch: state.epoch(),
+        recipients: recipients.clone(),
+        asked: state.members.keys().cloned().collect(),
+        parts: BTreeMap::new(),
+        stage: Stage::Processing,
+    };
+    state.snapshots.insert(id.clone(), snapshot);
+    trim_snapshots(state);
+    record_history(state, at, "snapshot", Some(taker), format!("{id}, by {by}"));
+    Ok(Applied::Changed)
+}
+
+/// Removes the oldest finished snapshots. The one in progress, if any, is kept.
+fn trim_snapshots(state: &mut ClusterState) {
+    while state.snapshots.len() > SNAPSHOTS_KEPT {
+        let ended = state.snapshots.iter().filter(|(_, entry)| !entry.is_open());
+        let oldest = ended.min_by_key(|(_, entry)| entry.index);
+        match oldest.map(|(id, _)| id.clone()) {
+            Some(id) => state.snapshots.remove(&id),
+            None => break,
+        };
+    }
+}
+
+fn open<'a>(state: &'a mut ClusterState, id: &SnapshotId) -> Result<&'a mut Snapshot, Rejected> {
+    match state.snapshots.get_mut(id) {
+        Some(snapshot) if snapshot.is_open() => Ok(snapshot),
+        Some(snapshot) => Err(Rejected::Refused(format!(
+            "snapshot {id} is already {}",
+            snapshot.status().0.as_str()
+        ))),
+        None => Err(Rejected::Refused(format!("there is no snapshot {id}"))),
+    }
+}
+
+/// Adds a member's part to the snapshot.
+pub(in crate::change) fn describe(
+    state: &mut ClusterState,
+    id: &SnapshotId,
+    member: &MemberName,
+    part: &MemberPart,
+) -> Result<Applied, Rejected> {
+    let snapshot = open(state, id)?;
+    if !snapshot.asked.contains(member) {
+        return Err(Rejected::UnknownMember(member.clone()));
+    }
+    let before = snapshot.parts.insert(member.clone(), part.clone());
+    Ok(changed(before.as_ref() != Some(part)))
+}
+
+/// Records the completed file. The member's older files beyond the retention limit expire only
+/// here, once the new file is verified.
+pub(in crate::change) fn complete(
+    state: &mut ClusterState,
+    at: EntryContext,
+    id: &SnapshotId,
+    member: &MemberName,
+    file: &SnapshotFile,
+) -> Result<Applied, Rejected> {
+    let epoch = state.epoch();
+    if let Some(existing) = state.snapshots.get(id)
+        && existing.file() == Some(file)
+    {
+        return Ok(Applied::Unchanged);
+    }
+    let snapshot = open(state, id)?;
+    if snapshot.taker != *member {
+        return Err(Rejected::Refused(format!(
+            "snapshot {id} is being taken by {}, not {member}",
+            snapshot.taker
+        )));
+    }
+    if snapshot.epoch != epoch {
+        // A backup taken across a failover may mix two histories.
+        return Err(Rejected::WrongEpoch {
+            given: snapshot.epoch,
+            due: epoch,
+        });
+    }
+    if !snapshot.parts.contains_key(&snapshot.taker) {
+        return Err(Rejected::Refused(format!(
+            "{} has not added its part of snapshot {id}",
+            snapshot.taker
+        )));
+    }
+    snapshot.stage = Stage::Completed(file.clone());
+    let taker = snapshot.taker.clone();
+    let mut kept: Vec<&mut Snapshot> = state
+        .snapshots
+        .values_mut()
+        .filter(|entry| entry.taker == taker && entry.file().is_some())
+        .collect();
+    kept.sort_by_key(|entry| std::cmp::Reverse(entry.index));
+    for old in kept.into_iter().skip(FILES_KEPT) {
+        old.stage = Stage::Gone {
+            why: format!("{taker} keeps the files of its newest {FILES_KEPT} snapshots"),
+        };
+    }
+    let text = format!("{id}, {} bytes", file.bytes);
+    record_history(state, at, "snapshot-completed", Some(&taker), text);
+    Ok(Applied::Changed)
+}
+
+/// Aborts a snapshot. This has no effect if the snapshot has already completed.
+pub(in crate::change) fn fail(
+    state: &mut ClusterState,
+    at: EntryContext,
+    id: &SnapshotId,
+    reason: &str,
+) -> Result<Applied, Rejected> {
+    let snapshot = open(state, id)?;
+    snapshot.stage = Stage::Failed {
+        why: reason.to_owned(),
+    };
+    let taker = snapshot.taker.clone();
+    let text = format!("{id}: {reason}");
+    record_history(state, at, "snapshot-failed", Some(&taker), text);
+    Ok(Applied::Changed)
+}
+
+/// Records that a snapshot's file no longer exists.
+pub(in crate::change) fn lose(
+    state: &mut ClusterState,
+    at: EntryContext,
+    id: &SnapshotId,
+    reason: &str,
+) -> Result<Applied, Rejected> {
+    let found = state.snapshots.get_mut(id);
+    let Some(snapshot) = found.filter(|snapshot| snapshot.file().is_some()) else {
+        return Err(Rejected::Refused(format!("snapshot {id} has no file")));
+    };
+    snapshot.stage = Stage::Gone {
+        why: reason.to_owned(),
+    };
+    let taker = snapshot.taker.clone();
+    let text = format!("{id}: {reason}");
+    record_history(state, at, "snapshot-missing", Some(&taker), text);
+    Ok(Applied::Changed)
+}
+
+/// Records that `member` supplies data restored from a snapshot, and adopts the snapshot's settings
+/// if they are valid for the current members. Allowed only before the cluster is initialized.
+pub(in crate::change) fn restored(
+    state: &mut ClusterState,
+    at: EntryContext,
+    member: &MemberName,
+    origin: &Origin,
+    settings: &Settings,
+) -> Result<Applied, Rejected> {
+    if state.origin.as_ref() == Some(origin) {
+        return Ok(Applied::Unchanged);
+    }
+    if state.system_identifier.is_some() || state.origin.is_some() || state.reign.is_some() {
+        return Err(Rejected::WrongMoment(
+            "the cluster is already initialized".to_owned(),
+        ));
+    }
+    if state.initializer.as_ref() != Some(member) {
+        return Err(Rejected::WrongMoment(format!(
+            "{member} was not chosen to initialize the cluster"
+        )));
+    }
+    let mut next = settings.clone();
+    next.zones
+        .retain(|name, _| state.members.contains_key(name));
+    next.members
+        .retain(|name, _| state.databases().any(|(existing, _)| existing == name));
+    // The data is already local, so the new cluster does not follow a remote primary.
+    next.standby_cluster = None;
+    let problems = next.problems_among(&state.kinds());
+    let summary = match problems.as_slice() {
+        [] => {
+            if next.preset != state.settings.preset {
+                state.previous_lease = Some(state.longest_lease());
+            }
+            state.settings = next;
+            "its settings are in force".to_owned()
+        }
+        problems => format!(
+            "its settings do not fit and stay as configured: {}",
+            problems.join("; ")
+        ),
+    };
+    state.origin = Some(origin.clone());
+    let text = format!(
+        "from snapshot {} of cluster {}; {summary}",
+        origin.snapshot, origin.cluster
+    );
+    record_history(state, at, "restored", Some(member), text);
+    Ok(Applied::Changed)
+}

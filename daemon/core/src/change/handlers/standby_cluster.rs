@@ -1,0 +1,95 @@
+//! Commands for standby clusters: choosing the standby leader and resetting the timeline ledger.
+
+use crate::model::{ClusterState, Ledger, MemberName, TimelineId};
+
+use crate::change::apply::{Applied, EntryContext, record_history, require_database};
+use crate::change::command::Rejected;
+
+/// Makes `member` the standby leader, which streams from the remote primary.
+pub(in crate::change) fn set_leader(
+    state: &mut ClusterState,
+    at: EntryContext,
+    member: &MemberName,
+    reason: &str,
+) -> Result<Applied, Rejected> {
+    require_database(state, member)?;
+    if state.settings.standby_cluster.is_none() {
+        return Err(Rejected::WrongMoment(
+            "this is not a standby cluster".to_owned(),
+        ));
+    }
+    if state.standby_leader.as_ref() == Some(member) {
+        return Ok(Applied::Unchanged);
+    }
+    state.standby_leader = Some(member.clone());
+    record_history(state, at, "standby-leader", Some(member), reason.to_owned());
+    Ok(Applied::Changed)
+}
+
+/// Resets the ledger to `timeline`, for data that comes from the remote cluster or is the initial
+/// data directory. This cluster's earlier timelines and sync quorums no longer apply.
+pub(in crate::change) fn reset_ledger(
+    state: &mut ClusterState,
+    at: EntryContext,
+    timeline: TimelineId,
+) -> Result<Applied, Rejected> {
+    let is_foreign = state.standby_leader.is_some();
+    if !is_foreign && !state.awaits_first_grant() || state.granted().is_some() {
+        return Err(Rejected::WrongMoment(
+            "cannot reset the timeline ledger: the data comes from this cluster's own primary"
+                .to_owned(),
+        ));
+    }
+    let empty_ledger = Ledger {
+        base: timeline,
+        entries: Vec::new(),
+    };
+    if state.ledger == empty_ledger {
+        return Ok(Applied::Unchanged);
+    }
+    state.ledger = empty_ledger;
+    state.live_rules.clear();
+    (state.trunk, state.fast_forward) = (None, None);
+    let text = match is_foreign {
+        true => format!("goes on from timeline {timeline} of the other cluster"),
+        false => format!("begins with timeline {timeline}"),
+    };
+    record_history(state, at, "timeline", None, text);
+    Ok(Applied::Changed)
+}
+
+/// Checks that this cluster may have a primary, which a standby cluster may not.
+pub(in crate::change) fn check_own_primary(state: &ClusterState) -> Result<(), Rejected> {
+    match &state.settings.standby_cluster {
+        None => Ok(()),
+        Some(remote) => Err(Rejected::Refused(format!(
+            "this is a standby cluster of {remote} and has no primary (promote it with \
+             `clusterctl promote-cluster`)"
+        ))),
+    }
+}
+
+/// Why the cluster cannot become a standby cluster now, as `key: message`.
+pub(in crate::change) fn problem(
+    state: &ClusterState,
+    next: &crate::model::Settings,
+) -> Option<String> {
+    let becomes_standby =
+        next.standby_cluster.is_some() && state.settings.standby_cluster.is_none();
+    if !becomes_standby || state.system_identifier.is_none() {
+        return None;
+    }
+    let is_busy = state.moving_request().is_some()
+        || state
+            .restore
+            .as_ref()
+            .is_some_and(|restore| restore.is_open());
+    let reason = match state.granted() {
+        None => "there is no primary to demote cleanly (see `clusterctl status`)",
+        Some(_) if is_busy => {
+            "a switchover, failover or restore is in progress (wait for it to finish)"
+        }
+        Some(_) => return None,
+    };
+    Some(format!("standby_cluster: {reason}"))
+}

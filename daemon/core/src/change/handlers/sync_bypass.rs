@@ -1,0 +1,64 @@
+//! Records commits that bypassed synchronous replication in the history.
+
+use crate::model::ClusterState;
+use crate::model::replication::sync_bypass::SyncBypass;
+
+use crate::change::apply::{Applied, EntryContext, record_history};
+use crate::change::command::Rejected;
+
+/// Records the primary's bypasses, as relayed by the leader.
+pub(in crate::change) fn record(
+    state: &mut ClusterState,
+    at: EntryContext,
+    report: &SyncBypass,
+) -> Result<Applied, Rejected> {
+    let is_primary = state
+        .granted()
+        .is_some_and(|epoch_state| epoch_state.holder == report.member);
+    if !is_primary {
+        return Err(Rejected::WrongMoment(format!(
+            "{} is no longer the primary",
+            report.member
+        )));
+    }
+    let before = state.bypass.take();
+    let same_daemon = before.as_ref().filter(|previous| {
+        previous.member == report.member && previous.daemon_start == report.daemon_start
+    });
+    let (waits, foreign_standbys) = same_daemon.map_or((0, 0), |previous| {
+        (previous.cancelled_waits, previous.strangers_ended)
+    });
+    let overrides = before
+        .as_ref()
+        .map_or(&[][..], |previous| &previous.overrides);
+    let mut lines = Vec::new();
+    if overrides != report.overrides {
+        let text = match report.overrides.is_empty() {
+            true => "every commit that can be seen waits again as the mode promises".to_owned(),
+            false => format!(
+                "their commits do not wait as the mode promises: {}",
+                report.overrides.join("; ")
+            ),
+        };
+        lines.push(("commits-overridden", text));
+    }
+    if report.cancelled_waits > waits {
+        let added = report.cancelled_waits - waits;
+        let text = format!(
+            "{added} commits whose wait for a confirmation was cancelled: their clients may take them for safe"
+        );
+        lines.push(("waits-cancelled", text));
+    }
+    if report.strangers_ended > foreign_standbys {
+        let added = report.strangers_ended - foreign_standbys;
+        let text = format!(
+            "{added} connections that confirmed commits and were no member's standby: ended"
+        );
+        lines.push(("strangers-ended", text));
+    }
+    for (kind, text) in lines {
+        record_history(state, at, kind, Some(&report.member), text);
+    }
+    state.bypass = Some(report.clone());
+    Ok(Applied::Changed)
+}

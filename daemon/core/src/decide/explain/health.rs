@@ -1,0 +1,49 @@
+//! The health summary that the leader reports when no rule applies.
+
+use crate::model::cluster::view::ClusterView;
+use crate::model::{MemberKind, MemberReport, PostgresStatus};
+
+use crate::decide::reason::Reason;
+
+/// Lists the unhealthy members; `None` if there are none.
+pub(crate) fn degraded(view: &ClusterView) -> Option<Reason> {
+    let members = view.state.members.iter();
+    let failing: Vec<_> = members
+        .filter_map(|(name, member)| {
+            let problem = match view.fresh(name) {
+                Some(report) => problem(member.kind, report)?,
+                None => "unreachable".to_owned(),
+            };
+            Some((name.clone(), problem))
+        })
+        .collect();
+    (!failing.is_empty()).then_some(Reason::Degraded(failing))
+}
+
+fn problem(kind: MemberKind, report: &MemberReport) -> Option<String> {
+    let health = &report.health;
+    let mut checks = health.checks.iter();
+    if let Some((name, _)) = checks.find(|(_, result)| result.problem().is_some()) {
+        return Some(format!("check {name} failed"));
+    }
+    let mut volumes = [health.data_volume, health.wal_volume]
+        .into_iter()
+        .flatten();
+    if volumes.any(|probe| probe.has_failed || probe.is_stuck) {
+        return Some("a volume is not writable".to_owned());
+    }
+    let archive = health.archive.as_ref();
+    if archive.is_some_and(|archive| archive.failure.is_some()) {
+        return Some("WAL archiving is failing".to_owned());
+    }
+    match &report.postgres {
+        _ if kind == MemberKind::Witness => None,
+        PostgresStatus::Primary(_) => None,
+        PostgresStatus::Standby(standby) => {
+            let receiver = standby.receiver.as_ref();
+            let streams = receiver.is_some_and(|receiver| receiver.is_streaming);
+            (!streams && !standby.lives_on_archive).then(|| "not streaming".to_owned())
+        }
+        other => Some(format!("PostgreSQL state is \"{}\"", other.as_str())),
+    }
+}

@@ -1,0 +1,386 @@
+//! Ranks the failover candidates and explains why other members are excluded.
+//!
+//! Positions are ordered by (epoch of the timeline, LSN) over *all* sealed members, eligible or
+//! not. A candidate's WAL must be a prefix of the most advanced member's.
+
+use crate::model::cluster::member::SealReport;
+use crate::model::cluster::view::ClusterView;
+use crate::model::settings::Mode;
+use crate::model::wal::ledger::{Position, Relation};
+use crate::model::{Epoch, Lsn, MemberName, PostgresStatus, TimelineId};
+
+use super::{fallback, rollback};
+
+/// Why a member is excluded after a cluster restore.
+const WRONG_GENERATION: &str =
+    "has data from before the restore, or from a restore that was undone";
+
+/// A member that could be granted the next epoch.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Candidate {
+    /// The member's seal.
+    pub seal: SealReport,
+    /// The member's end of WAL.
+    pub position: Position,
+    /// Failover priority, at least 1.
+    pub priority: u32,
+    /// The member held the latest epoch with the same incarnation.
+    pub was_primary: bool,
+    /// Replay is blocked by a pause, an apply delay or a query. Such a member is a last resort and
+    /// must replay all its WAL before promotion.
+    pub is_replay_blocked: bool,
+}
+
+/// The result of evaluating all members for promotion.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Assessment {
+    /// Every valid seal for the target epoch.
+    pub sealed: Vec<SealReport>,
+    /// The most advanced position among all sealed members, eligible or not.
+    pub best: Option<Position>,
+    /// Eligible members, best first.
+    pub candidates: Vec<Candidate>,
+    /// All other database members, each with the cause of its exclusion.
+    pub excluded: Vec<(MemberName, String)>,
+    /// Reachable members that have data and have not sealed yet.
+    pub unsealed: Vec<MemberName>,
+    /// The former primary's end of WAL, if it has sealed with the same incarnation. No member can
+    /// have more WAL from that epoch.
+    pub former_end: Option<Position>,
+}
+
+/// Evaluates all members for the next epoch.
+pub fn assess(view: &ClusterView) -> Assessment {
+    let all = collect_seals(view, view.state.epoch().next());
+    fallback::without_unfit(view, &all).unwrap_or_else(|| rank_candidates(view, all))
+}
+
+/// Ranks the sealed members.
+pub(crate) fn rank_candidates(view: &ClusterView, mut assessment: Assessment) -> Assessment {
+    let ledger = &view.state.ledger;
+    let best = assessment
+        .sealed
+        .iter()
+        .filter_map(|seal| {
+            ledger
+                .position(seal.timeline, seal.end)
+                .map(|at| (at, seal))
+        })
+        .max_by_key(|(position, _)| *position)
+        .map(|(position, seal)| (position, seal.timeline));
+    assessment.best = best.map(|(position, _)| position);
+    assessment.former_end = view.state.own_epoch_state().and_then(|reign| {
+        let own = assessment
+            .sealed
+            .iter()
+            .find(|seal| seal.member == reign.holder && seal.incarnation == reign.incarnation)?;
+        ledger.position(own.timeline, own.end)
+    });
+    for seal in &assessment.sealed {
+        match evaluate(view, seal, best) {
+            Ok(candidate) => assessment.candidates.push(candidate),
+            Err(cause) => assessment.excluded.push((seal.member.clone(), cause)),
+        }
+    }
+    // Blocked replay lowers the rank only if another candidate can fetch this member's WAL. That is
+    // not done in `async` mode, and is impossible if the server refuses connections.
+    let is_delayed = |candidate: &Candidate| {
+        let report = view.fresh(&candidate.seal.member);
+        candidate.is_replay_blocked
+            && view.state.settings.mode != Mode::Async
+            && report.is_none_or(|report| !report.health.fails("sql-access"))
+    };
+    // A corrupt member ranks last, unless WAL that only it has could not be fetched.
+    let is_corrupt = |candidate: &Candidate| view.is_corrupt(&candidate.seal.member);
+    let ranks_last = |candidate: &Candidate| {
+        let report = view.fresh(&candidate.seal.member);
+        let serves_wal = candidate.seal.is_running
+            && report.is_none_or(|report| !report.health.fails("sql-access"));
+        is_corrupt(candidate) && (serves_wal || view.state.settings.mode == Mode::Async)
+    };
+    assessment.candidates.sort_by(|left, right| {
+        (ranks_last(left), is_delayed(left))
+            .cmp(&(ranks_last(right), is_delayed(right)))
+            .then(right.position.cmp(&left.position))
+            .then(is_corrupt(left).cmp(&is_corrupt(right)))
+            .then(left.is_replay_blocked.cmp(&right.is_replay_blocked))
+            .then(right.seal.is_running.cmp(&left.seal.is_running))
+            .then(right.priority.cmp(&left.priority))
+            .then_with(|| left.was_primary.cmp(&right.was_primary))
+            .then_with(|| left.seal.member.cmp(&right.seal.member))
+    });
+    assessment
+}
+
+/// The seals for `target`, not yet ranked.
+pub(crate) fn collect_seals(view: &ClusterView, target: Epoch) -> Assessment {
+    let mut assessment = Assessment::default();
+    for (name, member) in view.state.databases() {
+        let Some(report) = view.fresh(name) else {
+            assessment
+                .excluded
+                .push((name.clone(), "is unreachable".to_owned()));
+            continue;
+        };
+        let seal = report.seal.as_ref().filter(|seal| {
+            seal.target == target
+                && Some(seal.incarnation) == member.incarnation
+                && report.incarnation == member.incarnation
+        });
+        if let Some(seal) = seal {
+            if let Some(flushed) = rollback::flushed_beyond(view, seal) {
+                let end = seal.end;
+                let cause =
+                    format!("was rolled back: its WAL ends at {end} but had reached {flushed}");
+                assessment.excluded.push((name.clone(), cause));
+                continue;
+            }
+            let end_of_wal = (seal.timeline, seal.end);
+            match view
+                .state
+                .is_current_generation((name, seal.incarnation), end_of_wal)
+            {
+                true => assessment.sealed.push(seal.clone()),
+                false => assessment
+                    .excluded
+                    .push((name.clone(), WRONG_GENERATION.to_owned())),
+            }
+            continue;
+        }
+        let cause = match &report.postgres {
+            PostgresStatus::Empty => "has no data directory".to_owned(),
+            PostgresStatus::Unusable { why: cause, .. } => cause.clone(),
+            _ if report.incarnation.is_none() => "has no data directory".to_owned(),
+            _ if report.busy.is_some() => {
+                let what = report.busy.as_ref().map(|busy| busy.with.clone());
+                format!("is busy with {}", what.unwrap_or_default())
+            }
+            _ => {
+                assessment.unsealed.push(name.clone());
+                "has not reported its end of WAL yet".to_owned()
+            }
+        };
+        assessment.excluded.push((name.clone(), cause));
+    }
+    assessment
+}
+
+fn evaluate(
+    view: &ClusterView,
+    seal: &SealReport,
+    best: Option<(Position, TimelineId)>,
+) -> Result<Candidate, String> {
+    let ledger = &view.state.ledger;
+    let (best_position, best_timeline) = best.ok_or("is not on a known timeline")?;
+    let position = ledger.position(seal.timeline, seal.end).ok_or_else(|| {
+        format!(
+            "is on timeline {}, which is not in the cluster's history",
+            seal.timeline
+        )
+    })?;
+    if !view.state.members.contains_key(&seal.member) {
+        return Err("is not a cluster member".to_owned());
+    }
+    let priority = view.state.tags_of(&seal.member).priority();
+    // Tags are ignored for the first epoch: the bootstrap member may be tagged `nofailover`, and no
+    // other member has data.
+    if view.state.reign.is_some()
+        && let Some(cause) = view.state.never_promoted(&seal.member)
+    {
+        return Err(cause.to_owned());
+    }
+    if let Some(report) = view.fresh(&seal.member)
+        && let Some(cause) = report.not_promotable.first()
+    {
+        return Err(cause.clone());
+    }
+    match ledger.relation(seal.timeline, seal.end, best_timeline) {
+        Relation::InHistory => {}
+        Relation::Diverged { fork } => {
+            return Err(format!(
+                "has diverged from the most advanced member at {fork}"
+            ));
+        }
+        Relation::Unknown => return Err("is on an unknown timeline".to_owned()),
+    }
+    let lag = known_lag(view, seal, best_position);
+    let limit = view.state.settings.maximum_lag_on_failover_bytes;
+    // The lag limit applies only in `async` mode. Otherwise the most advanced member has every
+    // acknowledged commit and the candidate catches up from it.
+    let is_restored = view.state.awaited_copy().is_some();
+    if view.state.settings.mode == Mode::Async && lag > limit && !is_restored {
+        return Err(format!(
+            "is {lag} bytes behind; maximum_lag_on_failover is {limit} bytes"
+        ));
+    }
+    let was_primary = view
+        .state
+        .own_epoch_state()
+        .is_some_and(|reign| reign.holder == seal.member && reign.incarnation == seal.incarnation);
+    let is_held = view.fresh(&seal.member).is_some_and(|report| {
+        matches!(&report.postgres, PostgresStatus::Standby(standby) if standby.replay_is_held)
+    });
+    Ok(Candidate {
+        seal: seal.clone(),
+        position,
+        priority,
+        was_primary,
+        is_replay_blocked: is_held,
+    })
+}
+
+/// How many bytes of WAL a sealed member is known to lack, compared with the most advanced sealed
+/// member and with the former primary's last report, however stale. This includes epochs from which
+/// the member received nothing.
+pub fn known_lag(view: &ClusterView, seal: &SealReport, best: Position) -> u64 {
+    let behind_best = seal.end.bytes_behind(best.end);
+    let Some((timeline, flushed)) = last_reported_flush(view) else {
+        return behind_best;
+    };
+    let behind_reported = match view
+        .state
+        .ledger
+        .relation(seal.timeline, seal.end, timeline)
+    {
+        Relation::InHistory => seal.end.bytes_behind(flushed),
+        // The member has none of the WAL written after the fork.
+        Relation::Diverged { fork } => fork.bytes_behind(flushed),
+        Relation::Unknown => 0,
+    };
+    behind_best.max(behind_reported)
+}
+
+/// The timeline and flush LSN that the former primary last reported.
+fn last_reported_flush(view: &ClusterView) -> Option<(TimelineId, Lsn)> {
+    let reign = view.state.own_epoch_state()?;
+    let seen = view.reports.get(&reign.holder);
+    let flushed = match seen.map(|seen| &seen.report.postgres) {
+        Some(PostgresStatus::Primary(primary)) if primary.timeline == reign.timeline => {
+            primary.flushed
+        }
+        _ => rollback::flush_mark(view, reign.incarnation)?,
+    };
+    Some((reign.timeline, flushed))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+    use std::time::Duration;
+
+    use super::*;
+    use crate::model::cluster::member::{Health, Member};
+    use crate::model::cluster::view::ReceivedReport;
+    use crate::model::wal::ledger::LedgerEntry;
+    use crate::model::{
+        Addresses, ClusterState, Incarnation, MemberKind, MemberReport, NodeId, RequestId, Tags,
+    };
+
+    fn view<'a>(
+        state: &'a ClusterState,
+        reports: &'a BTreeMap<MemberName, ReceivedReport>,
+        ages: &'a BTreeMap<RequestId, Duration>,
+    ) -> ClusterView<'a> {
+        ClusterView::settled(NodeId(1), state, reports, &[], ages)
+    }
+
+    /// An ineligible member is not promoted for being ahead, but still defines the best position.
+    #[test]
+    fn a_member_that_says_why_not_is_no_candidate() {
+        let (mut state, ages) = (ClusterState::default(), BTreeMap::new());
+        let mut reports = BTreeMap::new();
+        for (number, name, end) in [(1, "a", 900), (2, "b", 800)] {
+            let name: MemberName = name.parse().expect("name");
+            let incarnation = Some(Incarnation(number));
+            let member = Member {
+                node: NodeId(u64::from(number)),
+                kind: MemberKind::Database,
+                addresses: Addresses::default(),
+                tags: Tags::default(),
+                incarnation,
+                joining: None,
+            };
+            state.members.insert(name.clone(), member);
+            let report = MemberReport {
+                member: name.clone(),
+                node: NodeId(u64::from(number)),
+                daemon_start: String::new(),
+                version: String::new(),
+                addresses: Addresses::default(),
+                tags: Tags::default(),
+                incarnation,
+                system_identifier: Some(7),
+                server_version: None,
+                postgres: PostgresStatus::Unknown { why: String::new() },
+                min_epoch: Epoch(1),
+                used: Epoch::NONE,
+                seal: Some(SealReport {
+                    member: name.clone(),
+                    incarnation: Incarnation(number),
+                    target: Epoch(1),
+                    timeline: TimelineId(1),
+                    end: Lsn(end),
+                    is_running: true,
+                }),
+                set_is_empty: false,
+                lease_left_ms: None,
+                applied_index: 1,
+                not_promotable: Vec::new(),
+                health: Health::default(),
+                busy: None,
+                hears: Vec::new(),
+                drained: None,
+                done_request: None,
+                checkpointed: Epoch::NONE,
+                sync: None,
+                verdict: String::new(),
+            };
+            let age = Duration::ZERO;
+            reports.insert(name, ReceivedReport { report, age });
+        }
+        let best = |reports: &BTreeMap<MemberName, ReceivedReport>| {
+            let assessment = assess(&view(&state, reports, &ages));
+            let first = assessment.candidates.first();
+            let name = first.map(|candidate| candidate.seal.member.to_string());
+            (name, assessment.best.map(|position| position.end))
+        };
+        let ends = Some(Lsn(900));
+        assert_eq!(best(&reports), (Some("a".to_owned()), ends));
+        let a = reports.values_mut().next().expect("member a has a report");
+        a.report.not_promotable.push("its replay is paused".into());
+        assert_eq!(best(&reports), (Some("b".to_owned()), ends));
+    }
+
+    /// If the most advanced member is ineligible, a candidate that received nothing from the latest
+    /// epoch must not count as having no lag.
+    #[test]
+    fn a_member_that_lacks_a_whole_reign_is_behind_by_all_of_it() {
+        let mut state = ClusterState::default();
+        for (epoch, timeline, parent, start) in [(1, 2, 1, 100), (2, 3, 2, 500)] {
+            state.ledger.entries.push(LedgerEntry {
+                epoch: Epoch(epoch),
+                member: "a".parse().expect("name"),
+                incarnation: Incarnation(1),
+                timeline: TimelineId(timeline),
+                parent: TimelineId(parent),
+                start: Lsn(start),
+                fork: Some(Lsn(start)),
+            });
+        }
+        let (reports, ages) = (BTreeMap::new(), BTreeMap::new());
+        let view = view(&state, &reports, &ages);
+        let seal = SealReport {
+            member: "b".parse().expect("name"),
+            incarnation: Incarnation(1),
+            target: Epoch(3),
+            timeline: TimelineId(2),
+            end: Lsn(400),
+            is_running: true,
+        };
+        let best = Position {
+            epoch: Epoch(2),
+            end: Lsn(2_000_500),
+        };
+        assert_eq!(known_lag(&view, &seal, best), 2_000_100);
+    }
+}

@@ -1,0 +1,418 @@
+//! Leader rules for operator requests. Every request eventually completes or fails.
+
+use std::time::Duration;
+
+use crate::change::Command;
+use crate::model::cluster::view::ClusterView;
+use crate::model::operations::request::{RequestKind, RequestOutcome, Step};
+use crate::model::{EpochState, MemberName, PostgresStatus, Request};
+
+use super::{Verdict, propose};
+use crate::decide::member::lower_parameters;
+use crate::decide::reason::Reason;
+
+/// How long a switchover step may take before the switchover is cancelled, which is possible only
+/// before the epoch is revoked. A checkpoint on a busy server takes several seconds.
+pub const STEP_LIMIT: Duration = Duration::from_secs(30);
+
+/// The maximum replay lag, in bytes, of a switchover target: one default-size WAL segment.
+pub const SWITCHOVER_LAG: u64 = 16 * 1024 * 1024;
+
+/// Advances a switchover, a forced failover or a restart of the primary.
+pub fn move_primary(view: &ClusterView) -> Verdict {
+    for request in view.state.open_requests() {
+        let verdict = match &request.kind {
+            RequestKind::Switchover { to } => switchover(view, request, to.as_ref()),
+            RequestKind::Failover { to } => failover(view, request, to),
+            RequestKind::Restart { member } if is_or_was_holder(view, request, member) => {
+                restart_primary(view, request, member)
+            }
+            RequestKind::Restart { .. }
+            | RequestKind::RestartPending
+            | RequestKind::Reload { .. }
+            | RequestKind::Reinit { .. } => Verdict::Pass,
+        };
+        if verdict != Verdict::Pass {
+            return verdict;
+        }
+    }
+    Verdict::Pass
+}
+
+/// Whether an open request ends the primary's epoch, including a restart in place.
+pub fn is_moving_primary(view: &ClusterView) -> bool {
+    let open = view.state.open_requests();
+    open.iter().any(|request| match &request.kind {
+        RequestKind::Restart { member } => is_or_was_holder(view, request, member),
+        kind => kind.moves_primary(),
+    })
+}
+
+fn is_or_was_holder(view: &ClusterView, request: &Request, member: &MemberName) -> bool {
+    // During a pause a stopped primary has no successor, and a restart brings it back.
+    let stopped = view
+        .state
+        .own_epoch_state()
+        .filter(|_| view.state.pause.is_some());
+    let reign = view.state.granted().or(stopped);
+    matches!(request.step, Step::Moving { .. })
+        || reign.is_some_and(|reign| reign.holder == *member)
+}
+
+/// Whether the request has exceeded [`STEP_LIMIT`] since this leader first saw it. The timer
+/// restarts with a new leader.
+fn is_overdue(view: &ClusterView, request: &Request) -> bool {
+    view.request_ages
+        .get(&request.id)
+        .is_some_and(|age| *age > STEP_LIMIT)
+}
+
+/// Whether the member's report is too old to act on, but not old enough to call it unreachable. The
+/// margin is short because clients are waiting. A newly elected leader also gets time to receive
+/// reports.
+fn is_late(view: &ClusterView, member: &MemberName) -> bool {
+    let grace = view.fresh_within() * 4;
+    match view.reports.get(member) {
+        Some(seen) => seen.age > view.fresh_within() && seen.age <= grace,
+        None => view.leading_for <= view.fresh_within(),
+    }
+}
+
+pub(crate) fn fail(request: &Request, why: String) -> Verdict {
+    propose(
+        Command::End {
+            id: request.id.clone(),
+            outcome: RequestOutcome::Failed { why: why.clone() },
+        },
+        Reason::RequestFailed(format!("{}: {why}", request.kind.verb())),
+    )
+}
+
+pub(crate) fn done(request: &Request, text: String) -> Verdict {
+    propose(
+        Command::End {
+            id: request.id.clone(),
+            outcome: RequestOutcome::Done { text: text.clone() },
+        },
+        Reason::RequestDone(text),
+    )
+}
+
+fn step(request: &Request, step: Step, text: String) -> Verdict {
+    propose(
+        Command::Step {
+            id: request.id.clone(),
+            step,
+        },
+        Reason::Switchover(text),
+    )
+}
+
+fn switchover(view: &ClusterView, request: &Request, to: Option<&MemberName>) -> Verdict {
+    match &request.step {
+        Step::Accepted => match switchover_target(view, to) {
+            Ok(to) => {
+                let text = format!("to {to}: draining the primary");
+                step(request, Step::Drain { to }, text)
+            }
+            // A newly elected leader does not have every member's report yet.
+            Err(_) if view.leading_for < view.fresh_within() * 2 => Verdict::Pass,
+            Err(why) => fail(request, why),
+        },
+        Step::Prepare { to } => step(
+            request,
+            Step::Drain { to: to.clone() },
+            format!("to {to}: draining the primary"),
+        ),
+        Step::Drain { to } => drained(view, request, to),
+        Step::Moving { to } => moving(view, request, to),
+        Step::Rolling { .. } | Step::Ended(_) => Verdict::Pass,
+    }
+}
+
+/// The requested or best switchover target, or why none can take over now.
+pub fn switchover_target(
+    view: &ClusterView,
+    wanted: Option<&MemberName>,
+) -> Result<MemberName, String> {
+    best_target(view, |name| wanted.is_none_or(|wanted| wanted == name))
+}
+
+/// The best eligible standby that can take over now. A corrupt one is the last choice.
+pub(crate) fn best_target(
+    view: &ClusterView,
+    is_eligible: impl Fn(&MemberName) -> bool,
+) -> Result<MemberName, String> {
+    let Some(reign) = view.state.granted().filter(|reign| reign.is_activated) else {
+        return Err("there is no active primary to switch over from".to_owned());
+    };
+    let mut ready = Vec::new();
+    let mut refused = Vec::new();
+    for (name, _) in view
+        .state
+        .databases()
+        .filter(|(name, _)| **name != reign.holder)
+    {
+        if !is_eligible(name) {
+            continue;
+        }
+        match may_take_over(view, reign, name) {
+            Ok(rank) => ready.push(((!view.is_corrupt(name), rank), name.clone())),
+            Err(why) => refused.push(format!("{name} {why}")),
+        }
+    }
+    ready.sort_by(|left, right| right.0.cmp(&left.0).then_with(|| left.1.cmp(&right.1)));
+    match ready.into_iter().next() {
+        Some((_, name)) => Ok(name),
+        None if refused.is_empty() => Err("there is no other database member".to_owned()),
+        None => Err(refused.join("; ")),
+    }
+}
+
+/// The member's rank as (priority, received LSN), or why it cannot take over.
+fn may_take_over(
+    view: &ClusterView,
+    reign: &EpochState,
+    name: &MemberName,
+) -> Result<(u32, u64), String> {
+    let Some(report) = view.fresh(name) else {
+        return Err("is unreachable".to_owned());
+    };
+    if let Some(why) = view.state.never_promoted(name) {
+        return Err(why.to_owned());
+    }
+    let priority = view.state.tags_of(name).priority();
+    if let Some(why) = report.not_promotable.first() {
+        return Err(why.clone());
+    }
+    let PostgresStatus::Standby(standby) = &report.postgres else {
+        return Err(format!("is {}", report.postgres.as_str()));
+    };
+    // A switchover must not have to wait for a paused standby to replay its backlog.
+    if standby.replay_paused {
+        return Err("has paused WAL replay (run pg_wal_replay_resume())".to_owned());
+    }
+    let follows = standby
+        .follows
+        .as_ref()
+        .filter(|follows| follows.epoch == reign.epoch);
+    let streams = standby
+        .receiver
+        .as_ref()
+        .is_some_and(|receiver| receiver.is_streaming);
+    match follows.filter(|_| streams) {
+        None if standby.lives_on_archive => {
+            return Err("restores WAL from the archive only (nostream)".to_owned());
+        }
+        None => return Err("is not streaming from the primary".to_owned()),
+        Some(follows) if follows.member != reign.holder => {
+            let source = &follows.member;
+            return Err(format!(
+                "streams from {source} instead of the primary (replicatefrom)"
+            ));
+        }
+        Some(_) => {}
+    }
+    let behind = view
+        .fresh(&reign.holder)
+        .and_then(|report| match &report.postgres {
+            PostgresStatus::Primary(primary) => Some(primary.flushed),
+            _ => None,
+        })
+        .map_or(0, |flushed| standby.replayed.bytes_behind(flushed));
+    if behind > SWITCHOVER_LAG {
+        return Err(format!("has a replay lag of {behind} bytes"));
+    }
+    Ok((priority, standby.end_of_wal().0))
+}
+
+/// Waits until the primary reports that writes are blocked and the target has all WAL.
+fn drained(view: &ClusterView, request: &Request, to: &MemberName) -> Verdict {
+    let Some(reign) = view.state.granted() else {
+        // The epoch was revoked after the drain, or the primary was lost. `succession` prefers the
+        // target.
+        return step(
+            request,
+            Step::Moving { to: to.clone() },
+            format!("to {to}: waiting for promotion"),
+        );
+    };
+    if reign.holder == *to {
+        return moving(view, request, to);
+    }
+    match may_take_over(view, reign, to) {
+        Ok(_) => {}
+        // One late report from a busy host does not cancel the switchover.
+        Err(_) if is_late(view, to) => return Verdict::Pass,
+        Err(why) => return fail(request, format!("{to} {why}")),
+    }
+    let is_drained = view
+        .fresh(&reign.holder)
+        .and_then(|report| report.drained.as_ref())
+        .is_some_and(|(id, _)| *id == request.id);
+    if is_drained {
+        // Revoke first, because clients are waiting. The step becomes `Moving` while the old
+        // primary is being killed.
+        return propose(
+            Command::Revoke {
+                epoch: reign.epoch,
+                reason: request.kind.verb().to_owned(),
+            },
+            Reason::Switchover(format!("to {to}: primary drained, revoking its epoch")),
+        );
+    }
+    if is_overdue(view, request) {
+        return fail(request, "the primary did not drain in time".to_owned());
+    }
+    // Not `Wait`: the next rules must still be able to detect a lost primary.
+    Verdict::Pass
+}
+
+/// The `Moving` step: revokes the epoch once, then ends the request according to which member was
+/// promoted.
+fn moving(view: &ClusterView, request: &Request, to: &MemberName) -> Verdict {
+    let Some(reign) = view.state.granted() else {
+        return Verdict::Pass;
+    };
+    if !view.state.granted_since(request.index) {
+        return propose(
+            Command::Revoke {
+                epoch: reign.epoch,
+                reason: request.kind.verb().to_owned(),
+            },
+            Reason::Switchover(format!("to {to}: revoking the primary's epoch")),
+        );
+    }
+    if !reign.is_activated {
+        return Verdict::Pass;
+    }
+    if reign.holder == *to {
+        return match &request.kind {
+            RequestKind::Restart { .. } => done(request, format!("restarted {to}")),
+            RequestKind::Failover { .. } => {
+                done(request, format!("Successfully failed over to \"{to}\""))
+            }
+            RequestKind::Switchover { .. }
+            | RequestKind::RestartPending
+            | RequestKind::Reload { .. }
+            | RequestKind::Reinit { .. } => {
+                done(request, format!("Successfully switched over to \"{to}\""))
+            }
+        };
+    }
+    let why = view
+        .fresh(to)
+        .and_then(|report| report.not_promotable.first());
+    let why = why.map_or(String::new(), |why| format!(", which {why}"));
+    fail(
+        request,
+        format!(
+            "switched over to \"{}\" instead of \"{to}\"{why}",
+            reign.holder
+        ),
+    )
+}
+
+fn failover(view: &ClusterView, request: &Request, to: &MemberName) -> Verdict {
+    match &request.step {
+        Step::Accepted | Step::Prepare { .. } | Step::Drain { .. } => {
+            if view.fresh(to).is_none() {
+                return match is_late(view, to) {
+                    true => Verdict::Pass,
+                    false => fail(request, format!("{to} is unreachable")),
+                };
+            }
+            propose(
+                Command::Step {
+                    id: request.id.clone(),
+                    step: Step::Moving { to: to.clone() },
+                },
+                Reason::FailoverRequested(to.clone()),
+            )
+        }
+        Step::Moving { to } => {
+            if view.state.granted().is_none() && is_overdue(view, request) {
+                return fail(
+                    request,
+                    format!("{to} did not report its end of WAL in time"),
+                );
+            }
+            moving(view, request, to)
+        }
+        Step::Rolling { .. } | Step::Ended(_) => Verdict::Pass,
+    }
+}
+
+/// A restart of the primary is a new epoch on the same member.
+fn restart_primary(view: &ClusterView, request: &Request, member: &MemberName) -> Verdict {
+    if let Some(verdict) = fail_if_timed_out(view, request) {
+        return verdict;
+    }
+    match &request.step {
+        Step::Accepted | Step::Prepare { .. } | Step::Drain { .. } => propose(
+            Command::Step {
+                id: request.id.clone(),
+                step: Step::Moving { to: member.clone() },
+            },
+            Reason::RestartRequested(member.clone()),
+        ),
+        // The primary shuts down and releases its epoch by itself. Revoking it would kill
+        // PostgreSQL.
+        Step::Moving { .. } if lower_parameters::stops(view, request) => Verdict::Pass,
+        Step::Moving { to } => moving(view, request, to),
+        Step::Rolling { .. } | Step::Ended(_) => Verdict::Pass,
+    }
+}
+
+/// Fails a request that has exceeded its own timeout. The normal rules then apply, so a primary
+/// that does not come back is replaced.
+fn fail_if_timed_out(view: &ClusterView, request: &Request) -> Option<Verdict> {
+    let limit = Duration::from_millis(request.limit_ms?);
+    let age = view.request_ages.get(&request.id)?;
+    let why = || format!("timed out after {} s", limit.as_secs());
+    (*age > limit).then(|| fail(request, why()))
+}
+
+/// Records the result of requests that a member carries out itself: standby restart, reload and
+/// reinit.
+pub fn member_requests(view: &ClusterView) -> Verdict {
+    for request in view.state.open_requests() {
+        let Some(member) = request.kind.executor() else {
+            continue;
+        };
+        let is_primary = view
+            .state
+            .granted()
+            .is_some_and(|reign| reign.holder == *member);
+        if is_primary && matches!(request.kind, RequestKind::Reinit { .. }) {
+            return fail(request, format!("{member} has become the primary"));
+        }
+        if let Some(verdict) = fail_if_timed_out(view, request) {
+            return verdict;
+        }
+        let Some(report) = view.fresh(member) else {
+            if is_overdue(view, request) {
+                return fail(request, format!("{member} is unreachable"));
+            }
+            continue;
+        };
+        let is_from_backup = matches!(
+            request.kind,
+            RequestKind::Reinit {
+                from_backup: true,
+                ..
+            }
+        );
+        if is_from_backup && !report.health.reads_repository {
+            let why = format!("{member} cannot read a backup repository");
+            return fail(request, why);
+        }
+        if report.done_request.as_ref() == Some(&request.id) {
+            return done(
+                request,
+                format!("{} of {member} completed", request.kind.verb()),
+            );
+        }
+    }
+    Verdict::Pass
+}

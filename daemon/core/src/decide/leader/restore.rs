@@ -1,0 +1,228 @@
+//! In-place point-in-time restore of the cluster, and its undo: the leader's rule and the members'
+//! steps.
+//!
+//! No data is destroyed. Each member's pre-restore data directory is moved aside unchanged and kept
+//! until the restore is confirmed.
+
+use std::time::Duration;
+
+use crate::change::Command;
+use crate::model::backup::restore::{Restore, RestoreStage};
+use crate::model::cluster::view::{ClusterView, MemberView};
+use crate::model::{ClusterState, Epoch, EpochState, MemberName, MemberReport, PostgresStatus};
+
+use super::{Verdict, propose};
+use crate::decide::member::quarantine;
+use crate::decide::member::rejoin::may_overwrite_data;
+use crate::decide::member::{Action, MemberVerdict, act, idle};
+use crate::decide::reason::Reason;
+
+/// How long the member preparing the restored copy may be unreachable. Longer than a reboot, after
+/// which it resumes; clients are not waiting.
+pub const UNREACHABLE_LIMIT: Duration = Duration::from_secs(600);
+
+/// How long an undo waits for members to move their pre-restore data back, which takes a shutdown
+/// and a few renames. Except in `async` mode, continuing without them loses no data.
+pub const UNDO_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Leader rule: revokes the epoch and starts a new generation once the restored copy is ready, or
+/// when the restore is undone.
+pub fn switch_generation(view: &ClusterView) -> Verdict {
+    let Some(restore) = view
+        .state
+        .restore
+        .as_ref()
+        .filter(|restore| restore.is_open())
+    else {
+        return Verdict::Pass;
+    };
+    if restore.stage == RestoreStage::Copying {
+        return fail_if_unreachable(view, restore);
+    }
+    // A switchover in progress finishes first.
+    if !restore.needs_new_generation() || view.state.moving_request().is_some() {
+        return Verdict::Pass;
+    }
+    let command = match view.state.granted() {
+        Some(reign) => Command::Revoke {
+            epoch: reign.epoch,
+            reason: Restore::VERB.to_owned(),
+        },
+        None => Command::TurnGeneration {
+            restore: restore.id.clone(),
+        },
+    };
+    propose(
+        command,
+        Reason::RestoreTurns(restore.wish.target.to_string()),
+    )
+}
+
+fn fail_if_unreachable(view: &ClusterView, restore: &Restore) -> Verdict {
+    let member = &restore.wish.member;
+    let seen = view.reports.get(member);
+    let silent = seen.map_or(view.leading_for, |seen| seen.age);
+    if silent < UNREACHABLE_LIMIT {
+        return Verdict::Pass;
+    }
+    let why = format!(
+        "{member} became unreachable for {} s while preparing the restore; no data was changed",
+        UNREACHABLE_LIMIT.as_secs()
+    );
+    let fail = Command::FailRestore {
+        id: restore.id.clone(),
+        why,
+    };
+    propose(fail, Reason::RestoreVoid(member.clone()))
+}
+
+/// The members that the first promotion of a generation waits for: the one with the restored copy
+/// or, after an undo, those still moving their pre-restore data back.
+pub fn awaited(view: &ClusterView) -> Option<Reason> {
+    let target = view.state.epoch().next();
+    if let Some((member, incarnation)) = view.state.awaited_copy() {
+        let seal = view.fresh(member).and_then(|report| report.seal.as_ref());
+        let is_sealed =
+            seal.is_some_and(|seal| seal.target == target && seal.incarnation == *incarnation);
+        return (!is_sealed).then(|| Reason::RestoreWaits(vec![member.clone()]));
+    }
+    let restore = view.state.restore.as_ref()?;
+    let is_undone = restore.stage == RestoreStage::Undone && view.state.is_new_generation();
+    if !is_undone || view.ended_age >= UNDO_TIMEOUT {
+        return None;
+    }
+    let has_aside = |name: &&MemberName| {
+        let report = view.fresh(name);
+        report.is_some_and(|report| report.health.keeps_aside.as_ref() == Some(&restore.id))
+    };
+    let all = view.state.databases().map(|(name, _)| name);
+    let members: Vec<MemberName> = all.filter(has_aside).cloned().collect();
+    (!members.is_empty()).then_some(Reason::RestoreWaits(members))
+}
+
+/// Why the restore cannot be undone now. Without a reachable copy of the pre-restore data, an undo
+/// would discard the restored cluster and leave nothing to run.
+pub fn cannot_undo(view: &ClusterView) -> Option<String> {
+    let restore = view.state.restore.as_ref()?;
+    if !matches!(restore.stage, RestoreStage::Turned { .. }) {
+        return None;
+    }
+    let has_old_data = |name: &MemberName| {
+        view.fresh(name)
+            .is_some_and(|report| has_pre_restore_data(view.state, restore, report))
+    };
+    let all = || view.state.databases().map(|(name, _)| name);
+    if all().any(has_old_data) {
+        return None;
+    }
+    let silent: Vec<&str> = all()
+        .filter(|name| view.fresh(name).is_none())
+        .map(MemberName::as_str)
+        .collect();
+    Some(match silent.as_slice() {
+        [] => "no member has a complete copy of the pre-restore data".to_owned(),
+        silent => format!(
+            "no reachable member has a complete copy of the pre-restore data; unreachable: {}",
+            silent.join(", ")
+        ),
+    })
+}
+
+/// Whether the member has pre-restore data, either moved aside or still in place because it has not
+/// joined the restored cluster yet.
+fn has_pre_restore_data(state: &ClusterState, restore: &Restore, report: &MemberReport) -> bool {
+    if report.health.keeps_aside.is_some() {
+        return report.health.keeps_aside.as_ref() == Some(&restore.id);
+    }
+    let end_of_wal = match &report.postgres {
+        PostgresStatus::Standby(standby) => (standby.timeline, standby.end_of_wal()),
+        PostgresStatus::Stopped(stopped) => match stopped.min_recovery_timeline {
+            Some(timeline) => (timeline, stopped.min_recovery_end),
+            None => (stopped.checkpoint_timeline, stopped.checkpoint),
+        },
+        _ => return false,
+    };
+    let incarnation = report.incarnation;
+    incarnation.is_some_and(|incarnation| {
+        !state.is_current_generation((&report.member, incarnation), end_of_wal)
+    })
+}
+
+/// The member's data directory swap for a restore or undo. It precedes any other use of the
+/// directory.
+pub fn member_step(view: &MemberView) -> Option<MemberVerdict> {
+    let restore = view.state.restore.as_ref()?;
+    if quarantine::unreleased(view).is_some() {
+        return None;
+    }
+    match &restore.stage {
+        RestoreStage::Turned { .. } => take_copy(view, restore),
+        RestoreStage::Undone => {
+            let aside = view.durable.aside.as_ref()?;
+            (aside.restore == restore.id).then(|| act(Action::TakeBack, Reason::TakeBack))
+        }
+        RestoreStage::Copying
+        | RestoreStage::Copied(_)
+        | RestoreStage::Undoing(_)
+        | RestoreStage::Confirmed
+        | RestoreStage::Failed { .. } => None,
+    }
+}
+
+/// Installs the restored copy on the member that prepared it.
+fn take_copy(view: &MemberView, restore: &Restore) -> Option<MemberVerdict> {
+    let (member, incarnation) = view.state.awaited_copy()?;
+    if member != view.me || view.durable.incarnation == Some(*incarnation) {
+        return None;
+    }
+    let moved_aside = view.durable.aside.as_ref();
+    if moved_aside.is_some_and(|aside| aside.restore == restore.id) {
+        let take = Action::TakeRestored {
+            incarnation: *incarnation,
+        };
+        return Some(act(take, Reason::TakeRestored));
+    }
+    Some(set_aside(view, restore))
+}
+
+/// Moves the data directory aside, after removing one that an earlier restore left there.
+fn set_aside(view: &MemberView, restore: &Restore) -> MemberVerdict {
+    match view.durable.aside {
+        Some(_) => act(Action::DropAside, Reason::DropAside),
+        None => act(
+            Action::SetAside {
+                restore: restore.id.clone(),
+            },
+            Reason::SetAside,
+        ),
+    }
+}
+
+/// Protects pre-restore data from a rewind or clone by moving it aside before following the
+/// restored primary.
+pub fn preserve_old_data(view: &MemberView, reign: &EpochState) -> Option<MemberVerdict> {
+    let restore = view.state.restore.as_ref()?;
+    let trunk = view.state.trunk.as_ref()?;
+    let is_unconfirmed = matches!(
+        restore.stage,
+        RestoreStage::Turned { .. } | RestoreStage::Undoing(_)
+    );
+    let has_followed = view.durable.line.unwrap_or(Epoch::NONE) > trunk.after;
+    if !is_unconfirmed || has_followed || view.durable.incarnation.is_none() {
+        return None;
+    }
+    Some(match may_overwrite_data(view, reign) {
+        true => set_aside(view, restore),
+        false => idle(Reason::WaitingForActivation(reign.epoch)),
+    })
+}
+
+/// Removes the pre-restore data directory once it is no longer needed and the member is healthy.
+pub fn clean_up(view: &MemberView, verdict: &MemberVerdict) -> Option<MemberVerdict> {
+    let aside = view.durable.aside.as_ref()?;
+    let is_healthy = matches!(verdict.reason, Reason::Serving(_) | Reason::Following(..));
+    let restore = view.state.restore.as_ref();
+    let is_needed = restore.is_some_and(|restore| restore.id == aside.restore && restore.is_open());
+    (is_healthy && verdict.action == Action::Idle && !is_needed)
+        .then(|| act(Action::DropAside, Reason::DropAside))
+}

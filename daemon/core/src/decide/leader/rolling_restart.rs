@@ -1,0 +1,454 @@
+//! Leader rules for rolling restarts (`restart --pending`) and for reverting parameters that
+//! prevent startup.
+//!
+//! A rolling restart issues one ordinary restart or switchover request at a time and re-evaluates
+//! when it has ended, so a new leader can continue it.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use crate::change::Command;
+use crate::model::cluster::member::{ParameterRefusal, PendingRestart, RefusedParameter};
+use crate::model::cluster::view::ClusterView;
+use crate::model::operations::request::{RequestKind, RequestOutcome, Step};
+use crate::model::settings::access;
+use crate::model::settings::access::AccessChange;
+use crate::model::settings::change::ParameterChange;
+use crate::model::{
+    ClusterState, EpochState, MemberName, PostgresStatus, Request, RequestId, Settings,
+    SettingsChange,
+};
+
+use super::requests::{done, fail, switchover_target};
+use super::{Verdict, propose};
+use crate::decide::reason::Reason;
+use crate::decide::sync::quorum_change::{standby_facts, sync_report};
+use crate::decide::sync::selection::{Selection, StandbyFacts, select_quorum};
+
+/// How long a rolling restart waits for the cluster to be ready for its next step. A large standby
+/// can take minutes to start.
+const ROLLING_STEP_LIMIT: Duration = Duration::from_secs(600);
+
+/// Restarts every member with a pending restart: the standbys first, then the primary, by
+/// switchover if possible.
+///
+/// Parameters that recovery cannot lower reverse the order: the primary is restarted in place to
+/// record them, and the standbys follow.
+pub fn restart_pending(view: &ClusterView) -> Verdict {
+    let open = view.state.open_requests();
+    match open
+        .iter()
+        .find(|request| request.kind == RequestKind::RestartPending)
+    {
+        Some(request) => advance(view, request),
+        None => Verdict::Pass,
+    }
+}
+
+fn advance(view: &ClusterView, request: &Request) -> Verdict {
+    // Check this before the parameters are reverted, which removes the evidence of the failure.
+    for (name, _) in view.state.databases() {
+        if let Some(refusal) = view
+            .fresh(name)
+            .and_then(|report| report.health.refusal.as_ref())
+        {
+            return fail(request, format!("{name} could not start with {refusal}"));
+        }
+    }
+    let asked = issued_requests(view.state, request);
+    if asked.iter().any(|step_request| step_request.is_open()) {
+        return Verdict::Pass;
+    }
+    for step_request in &asked {
+        if let Step::Ended(RequestOutcome::Failed { why }) = &step_request.step {
+            return fail(
+                request,
+                format!("{} failed: {why}", step_request.kind.verb()),
+            );
+        }
+    }
+    let next = match next(view, &asked) {
+        Ok(NextStep::Finished) => return done(request, summary(&asked)),
+        Ok(next) => next,
+        Err(NotReady::Permanent(why)) => return fail(request, why),
+        Err(NotReady::Temporary(why)) => {
+            let age = view.request_ages.get(&request.id);
+            return if age.is_some_and(|age| *age > ROLLING_STEP_LIMIT) {
+                fail(request, why)
+            } else {
+                Verdict::Pass
+            };
+        }
+    };
+    let (member, kind, parameters) = match next {
+        NextStep::Restart(member) => (member.clone(), RequestKind::Restart { member }, None),
+        NextStep::Lower(member, parameters) => (
+            member.clone(),
+            RequestKind::Restart { member },
+            Some(parameters),
+        ),
+        NextStep::SwitchOver { from, to } => (from, RequestKind::Switchover { to: Some(to) }, None),
+        NextStep::Finished => return Verdict::Pass,
+    };
+    // Record the step before issuing its request, so that a new leader repeats the same request.
+    let number = asked.len() + 1;
+    let step = Step::Rolling {
+        member: member.clone(),
+        number: u32::try_from(number).unwrap_or(u32::MAX),
+    };
+    let reason = Reason::OnRequest(format!("restart --pending: {} of {member}", kind.verb()));
+    if request.step != step {
+        let id = request.id.clone();
+        return propose(Command::Step { id, step }, reason);
+    }
+    let id = RequestId(format!("{}.{number}", request.id));
+    // The history shows why the primary is restarted in place instead of switched over.
+    let by = match parameters {
+        Some(parameters) => format!("{} (restart --pending; lowers {parameters})", request.by),
+        None => format!("{} (restart --pending)", request.by),
+    };
+    propose(Command::Ask { id, kind, by }, reason)
+}
+
+/// The requests that this rolling restart has issued, in order.
+fn issued_requests<'a>(state: &'a ClusterState, request: &Request) -> Vec<&'a Request> {
+    let prefix = format!("{}.", request.id);
+    let mut asked: Vec<&Request> = state
+        .requests
+        .values()
+        .filter(|issued| issued.id.0.starts_with(&prefix) && issued.index >= request.index)
+        .collect();
+    asked.sort_by_key(|issued| issued.index);
+    asked
+}
+
+fn summary(asked: &[&Request]) -> String {
+    let texts: Vec<&str> = asked
+        .iter()
+        .filter_map(|request| match &request.step {
+            Step::Ended(RequestOutcome::Done { text }) => Some(text.as_str()),
+            _ => None,
+        })
+        .collect();
+    if texts.is_empty() {
+        "no member has a pending restart".to_owned()
+    } else {
+        texts.join("; ")
+    }
+}
+
+enum NextStep {
+    Restart(MemberName),
+    /// Restart the primary in place to lower the listed parameters.
+    Lower(MemberName, String),
+    SwitchOver {
+        from: MemberName,
+        to: MemberName,
+    },
+    Finished,
+}
+
+enum NotReady {
+    /// The condition may clear.
+    Temporary(String),
+    /// The condition is permanent.
+    Permanent(String),
+}
+
+fn next(view: &ClusterView, asked: &[&Request]) -> Result<NextStep, NotReady> {
+    let reign = view.state.granted().filter(|reign| reign.is_activated);
+    let Some(reign) = reign else {
+        return Err(NotReady::Temporary("there is no active primary".to_owned()));
+    };
+    let mut pending_changes = BTreeMap::new();
+    for (name, _) in view.state.databases() {
+        pending_changes.insert(name, pending(view, reign, name)?);
+    }
+    let holder = &reign.holder;
+    let own = pending_changes.remove(holder).unwrap_or_default();
+    let held: Vec<&PendingRestart> = own
+        .iter()
+        .copied()
+        .filter(|parameter| parameter.is_held)
+        .collect();
+    let stays = view.state.never_promoted(holder).is_none();
+    if stays && !held.is_empty() {
+        // A standby cannot replay with a lower value than the primary's, so increases reach the
+        // standbys first.
+        if let Some(next) =
+            next_standby(view, reign, asked, &pending_changes, PendingRestart::raises)?
+        {
+            return Ok(next);
+        }
+        only_once(asked, holder, &own)?;
+        return Ok(NextStep::Lower(holder.clone(), format_pending(&held)));
+    }
+    if let Some(next) = next_standby(view, reign, asked, &pending_changes, |parameter| {
+        !parameter.is_held
+    })? {
+        return Ok(next);
+    }
+    all_recorded(view, reign, &pending_changes)?;
+    if own.is_empty() {
+        return Ok(NextStep::Finished);
+    }
+    only_once(asked, holder, &own)?;
+    if view.state.databases().count() == 1 {
+        return Ok(NextStep::Restart(holder.clone()));
+    }
+    match switchover_target(view, None) {
+        Ok(to) => Ok(NextStep::SwitchOver {
+            from: holder.clone(),
+            to,
+        }),
+        // All standbys stream but none may be promoted, so restart in place.
+        Err(_) if has_no_candidate(view, holder) => Ok(NextStep::Restart(holder.clone())),
+        Err(why) => Err(NotReady::Temporary(why)),
+    }
+}
+
+/// The pending parameter changes of each standby.
+type PendingChanges<'a> = BTreeMap<&'a MemberName, Vec<&'a PendingRestart>>;
+
+/// The first standby with a pending change that matches the predicate.
+fn next_standby(
+    view: &ClusterView,
+    reign: &EpochState,
+    asked: &[&Request],
+    pending_changes: &PendingChanges,
+    matches: impl Fn(&PendingRestart) -> bool,
+) -> Result<Option<NextStep>, NotReady> {
+    for (name, parameters) in pending_changes {
+        let parameters: Vec<_> = parameters
+            .iter()
+            .copied()
+            .filter(|parameter| matches(parameter))
+            .collect();
+        if !parameters.is_empty() {
+            only_once(since_lowered(asked, &reign.holder), name, &parameters)?;
+            can_be_spared(view, reign, name)?;
+            return Ok(Some(NextStep::Restart((*name).clone())));
+        }
+    }
+    Ok(None)
+}
+
+/// The requests issued since the primary recorded lowered parameters. Only then can a standby start
+/// with them, and it may already have been restarted for other changes.
+fn since_lowered<'a, 'b>(asked: &'a [&'b Request], holder: &MemberName) -> &'a [&'b Request] {
+    let restarts_primary = |request: &&Request| was_restarted(&[*request], holder);
+    let from = asked
+        .iter()
+        .rposition(restarts_primary)
+        .map_or(0, |index| index + 1);
+    &asked[from..]
+}
+
+/// Waits for standbys to replay the primary's lowered parameters, after which they need a restart.
+/// A standby configured below the primary's value is not waited for, because it keeps the primary's
+/// value.
+fn all_recorded(
+    view: &ClusterView,
+    reign: &EpochState,
+    pending_changes: &PendingChanges,
+) -> Result<(), NotReady> {
+    let known = view.fresh(&reign.holder).map(|report| &report.health);
+    let known = known.and_then(|health| health.pending_restart.as_ref());
+    for (name, parameters) in pending_changes {
+        for parameter in parameters.iter().filter(|parameter| parameter.is_held) {
+            let has = known.and_then(|known| known.runs_with.get(&parameter.name));
+            let wanted: Option<u32> = parameter.to.parse().ok();
+            if wanted >= has.copied() {
+                return Err(NotReady::Temporary(format!(
+                    "{name} has not replayed the change {parameter} yet"
+                )));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Whether tags exclude every other member from promotion.
+fn has_no_candidate(view: &ClusterView, holder: &MemberName) -> bool {
+    let mut others = view.state.databases().filter(|(name, _)| *name != holder);
+    others.all(|(name, _)| view.state.tags_of(name).priority() == 0)
+}
+
+/// The member's pending parameter changes; an error while it is unhealthy or has not reported them.
+fn pending<'a>(
+    view: &'a ClusterView,
+    reign: &EpochState,
+    name: &MemberName,
+) -> Result<Vec<&'a PendingRestart>, NotReady> {
+    let not_ready = |problem: &str| NotReady::Temporary(format!("{name} {problem}"));
+    let report = view
+        .fresh(name)
+        .ok_or_else(|| not_ready("is unreachable"))?;
+    let started_unix_ms = match &report.postgres {
+        PostgresStatus::Primary(primary) if *name == reign.holder => primary.started_unix_ms,
+        PostgresStatus::Standby(standby) if *name != reign.holder => {
+            let follows = standby.follows.as_ref();
+            let streams = standby
+                .receiver
+                .as_ref()
+                .is_some_and(|receiver| receiver.is_streaming);
+            if !streams || follows.is_none_or(|upstream| upstream.epoch != reign.epoch) {
+                return Err(not_ready("is not streaming from the primary"));
+            }
+            standby.started_unix_ms
+        }
+        other => return Err(not_ready(&format!("is {}", other.as_str()))),
+    };
+    let known = report.health.pending_restart.as_ref();
+    match known.filter(|known| known.of_unix_ms == started_unix_ms) {
+        Some(known) => Ok(known.what.iter().collect()),
+        None => Err(not_ready("has not reported its pending restart status yet")),
+    }
+}
+
+/// Checks that commits continue without this standby, where that is possible at all: the sync
+/// quorum without it must have enough standbys that acknowledge now. A standby that was just
+/// restarted joins that quorum immediately, without probation.
+fn can_be_spared(
+    view: &ClusterView,
+    reign: &EpochState,
+    name: &MemberName,
+) -> Result<(), NotReady> {
+    let others = view
+        .state
+        .databases()
+        .filter(|(other, _)| *other != name && **other != reign.holder)
+        .filter(|(other, _)| view.state.sync_priority(other) > 0)
+        .count() as u64;
+    if others < u64::from(view.state.settings.wanted_k()) {
+        // There are too few standbys in any case, so commits block or degrade according to the
+        // mode.
+        return Ok(());
+    }
+    let rule = view.state.activated_quorum();
+    let enough = rule.is_some_and(|rule| {
+        let mut facts = standby_facts(view, sync_report(view));
+        if let Some(standby) = facts.get_mut(name) {
+            (standby.priority, standby.is_leaving) = (0, true);
+        }
+        let (k, set) = match select_quorum(&view.state.settings, rule, &facts) {
+            Selection::Unchanged => (rule.k, rule.set.clone()),
+            Selection::Changed(change) => (change.k, change.set),
+            Selection::TooFew { .. } | Selection::PrimaryIsolated { .. } => return false,
+        };
+        let confirms = |other: &&MemberName| {
+            *other != name && facts.get(*other).is_some_and(StandbyFacts::acknowledges)
+        };
+        let acknowledging = set.keys().filter(confirms).count() as u64;
+        k >= view.state.settings.wanted_k() && acknowledging >= u64::from(k)
+    });
+    if enough && view.state.live_rules.len() == 1 {
+        return Ok(());
+    }
+    Err(NotReady::Temporary(format!(
+        "too few synchronous standbys would remain without {name}"
+    )))
+}
+
+/// Fails if the member was already restarted and still has these pending changes.
+fn only_once(
+    asked: &[&Request],
+    name: &MemberName,
+    parameters: &[&PendingRestart],
+) -> Result<(), NotReady> {
+    if !was_restarted(asked, name) {
+        return Ok(());
+    }
+    Err(NotReady::Permanent(format!(
+        "{name} still has a pending restart after being restarted: {}",
+        format_pending(parameters)
+    )))
+}
+
+fn was_restarted(asked: &[&Request], name: &MemberName) -> bool {
+    asked.iter().any(|request| match &request.kind {
+        RequestKind::Restart { member } => member == name,
+        _ => false,
+    })
+}
+
+/// Formats pending changes with their old and new values.
+pub(crate) fn format_pending(parameters: &[&PendingRestart]) -> String {
+    let names: Vec<String> = parameters.iter().map(ToString::to_string).collect();
+    names.join(", ")
+}
+
+/// Reverts parameters that prevented a member from starting, cluster-wide, because they would fail
+/// on the next member too.
+pub fn revert_parameters(view: &ClusterView) -> Verdict {
+    if view.state.pause.is_some() {
+        return Verdict::Pass;
+    }
+    for (name, _) in view.state.databases() {
+        let Some(refusal) = view
+            .fresh(name)
+            .and_then(|report| report.health.refusal.as_ref())
+        else {
+            continue;
+        };
+        let change = reverting_change(&view.state.settings, name, refusal);
+        if change.applied_to(&view.state.settings) == view.state.settings {
+            continue;
+        }
+        let message = format!(
+            "{name} could not start with the new parameters: {}",
+            refusal.why
+        );
+        return propose(
+            Command::ChangeSettings {
+                change: Box::new(change),
+                expected: Some(view.state.settings_revision()),
+                by: format!("clusterd: {message}"),
+            },
+            Reason::ParametersTakenBack(message),
+        );
+    }
+    Verdict::Pass
+}
+
+/// The settings change that replaces each rejected value with the one the member last ran with.
+fn reverting_change(
+    settings: &Settings,
+    name: &MemberName,
+    refusal: &ParameterRefusal,
+) -> SettingsChange {
+    let back = |set: &BTreeMap<String, String>| -> ParameterChange {
+        let refused = refusal.parameters.iter();
+        refused
+            .filter(|parameter| {
+                parameter.wanted.is_some() && set.get(&parameter.name) == parameter.wanted.as_ref()
+            })
+            .map(|parameter: &RefusedParameter| (parameter.name.clone(), parameter.kept.clone()))
+            .collect()
+    };
+    let mut change = SettingsChange {
+        parameters: back(&settings.parameters),
+        primary_parameters: back(&settings.primary_parameters),
+        standby_parameters: back(&settings.standby_parameters),
+        ..SettingsChange::default()
+    };
+    let rows: BTreeMap<String, String> = access::rows(&settings.access).into_iter().collect();
+    let lines = refusal.parameters.iter();
+    let lines = lines.filter(|parameter| {
+        parameter.wanted.is_some() && rows.get(&parameter.name) == parameter.wanted.as_ref()
+    });
+    change.access = lines
+        .filter_map(|parameter| {
+            AccessChange::read(
+                &parameter.name,
+                parameter.kept.as_deref().unwrap_or_default(),
+            )?
+            .ok()
+        })
+        .collect();
+    let own = back(&settings.parameters_of_member(name));
+    if !own.is_empty() {
+        change.member_parameters.insert(name.clone(), own);
+    }
+    change
+}

@@ -1,0 +1,202 @@
+//! Standby clusters: the leader's choice of a standby leader, and the members' steps to follow it.
+
+use std::cmp::Reverse;
+use std::time::Duration;
+
+use crate::change::Command;
+use crate::model::cluster::view::{ClusterView, MemberView};
+use crate::model::replication::standby_cluster::{REMOTE, RemotePrimary};
+use crate::model::{
+    Epoch, EpochState, Incarnation, Lsn, MemberName, Phase, PostgresStatus, TimelineId,
+};
+
+use super::{Verdict, propose};
+use crate::decide::member::rejoin;
+use crate::decide::member::{Action, MemberVerdict, act, idle};
+use crate::decide::reason::Reason;
+
+/// A standby leader that takes longer than this to start is replaced. A normal restart is faster,
+/// and no writes are waiting.
+const START_LIMIT: Duration = Duration::from_secs(30);
+
+/// Leader rule: chooses the standby leader and records the timeline at which the ledger starts.
+pub fn decide(view: &ClusterView) -> Verdict {
+    match choose_standby_leader(view) {
+        Verdict::Pass => update_base_timeline(view),
+        verdict => verdict,
+    }
+}
+
+fn choose_standby_leader(view: &ClusterView) -> Verdict {
+    let state = view.state;
+    let has_primary = state.granted().is_some();
+    if state.settings.standby_cluster.is_none() || state.system_identifier.is_none() || has_primary
+    {
+        return Verdict::Pass;
+    }
+    let Some(leader) = &state.standby_leader else {
+        let last = state.reign.as_ref().map(|reign| &reign.holder);
+        return match last.or(state.initializer.as_ref()) {
+            Some(first) => propose_standby_leader(first.clone(), "it has the most recent data"),
+            None => Verdict::Pass,
+        };
+    };
+    let Some(why) = cannot_lead(view, leader) else {
+        return Verdict::Pass;
+    };
+    if state.pause.is_some() {
+        return Verdict::Pass;
+    }
+    let eligible = state.databases().filter_map(|(name, _)| {
+        let is_other = name != leader && state.never_promoted(name).is_none();
+        let PostgresStatus::Standby(standby) = &view.fresh(name).filter(|_| is_other)?.postgres
+        else {
+            return None;
+        };
+        let priority = state.tags_of(name).priority();
+        Some((standby.end_of_wal(), priority, Reverse(name)))
+    });
+    match eligible.max() {
+        Some((_, _, Reverse(next))) => {
+            propose_standby_leader(next.clone(), &format!("{leader} {why}"))
+        }
+        None => Verdict::Pass,
+    }
+}
+
+fn propose_standby_leader(member: MemberName, why: &str) -> Verdict {
+    let command = Command::LeadStandbys {
+        member: member.clone(),
+        why: why.to_owned(),
+    };
+    propose(command, Reason::StandbyLeader(member))
+}
+
+/// Why the standby leader cannot supply WAL to the other members, now or soon.
+fn cannot_lead(view: &ClusterView, leader: &MemberName) -> Option<String> {
+    if view.state.maintenance.contains_key(leader) {
+        return Some("is in maintenance".to_owned());
+    }
+    let silent = match view.reports.get(leader) {
+        Some(seen) => seen.age,
+        None => view.leading_for,
+    };
+    if silent > view.times.lease {
+        return Some("is unreachable".to_owned());
+    }
+    let report = view.reports.get(leader).map(|seen| &seen.report)?;
+    match &report.postgres {
+        PostgresStatus::Empty | PostgresStatus::Unusable { .. } => {
+            Some("has no usable data directory".to_owned())
+        }
+        PostgresStatus::Unresponsive { .. } => Some("is not responding".to_owned()),
+        PostgresStatus::Starting { for_ms, .. } if Duration::from_millis(*for_ms) > START_LIMIT => {
+            Some("has not finished starting".to_owned())
+        }
+        _ => None,
+    }
+}
+
+/// Updates the ledger's base timeline.
+///
+/// The remote cluster may have switched timelines since the initial clone, so the base follows the
+/// streamed timeline, and is checked against the seals when the standby cluster is promoted. The
+/// same applies to any bootstrap: the control file of a stopped server has the timeline of its last
+/// checkpoint, but its WAL may continue on a newer one.
+fn update_base_timeline(view: &ClusterView) -> Verdict {
+    let state = view.state;
+    let is_unknown = |timeline: &TimelineId| state.ledger.position(*timeline, Lsn::ZERO).is_none();
+    let timeline = match (&state.settings.standby_cluster, &state.standby_leader) {
+        _ if state.granted().is_some() => None,
+        (Some(_), Some(leader)) => streamed(view, leader),
+        (None, Some(_)) => sealed(view, |_| true).filter(is_unknown),
+        // Only the bootstrap member defines the base; other members' data is compared with it.
+        (None, None) if state.awaits_first_grant() => {
+            sealed(view, |name| state.initializer.as_ref() == Some(name)).filter(is_unknown)
+        }
+        _ => None,
+    };
+    let is_change =
+        |timeline: &TimelineId| state.ledger.base != *timeline || !state.ledger.entries.is_empty();
+    match timeline.filter(is_change) {
+        Some(timeline) => propose(Command::BeginOn { timeline }, Reason::BeginsOn(timeline)),
+        None => Verdict::Pass,
+    }
+}
+
+/// The timeline that the standby leader receives from the remote primary.
+fn streamed(view: &ClusterView, leader: &MemberName) -> Option<TimelineId> {
+    let PostgresStatus::Standby(standby) = &view.fresh(leader)?.postgres else {
+        return None;
+    };
+    let follows = standby.follows.as_ref()?;
+    let receiver = standby
+        .receiver
+        .as_ref()
+        .filter(|receiver| receiver.is_streaming)?;
+    (follows.member.as_str() == REMOTE).then_some(receiver.timeline)
+}
+
+/// The latest timeline on which one of these members has sealed.
+fn sealed(view: &ClusterView, among: impl Fn(&MemberName) -> bool) -> Option<TimelineId> {
+    let state = view.state;
+    let members = state.databases().filter(|(name, _)| among(name));
+    let sealed = members.filter_map(|(name, member)| {
+        let report = view.fresh(name)?;
+        let seal = report.seal.as_ref()?;
+        let is_current = seal.target == state.epoch().next()
+            && Some(seal.incarnation) == member.incarnation
+            && report.incarnation == member.incarnation;
+        is_current.then_some(seal.timeline)
+    });
+    sealed.max()
+}
+
+/// Bootstraps a standby cluster by cloning the remote primary.
+pub fn bootstrap_clone(view: &MemberView) -> Option<MemberVerdict> {
+    view.state.settings.standby_cluster.as_ref()?;
+    let from = RemotePrimary::name();
+    let clone = Action::Clone {
+        from: from.clone(),
+        epoch: Epoch::NONE,
+        request: None,
+        in_place: None,
+    };
+    Some(act(
+        clone,
+        Reason::Clone(from, "no data directory".to_owned()),
+    ))
+}
+
+/// The next action of a member of a standby cluster. It follows the standby leader as if that were
+/// the primary, and the standby leader follows the remote primary.
+pub fn follow(view: &MemberView) -> Option<MemberVerdict> {
+    view.state.settings.standby_cluster.as_ref()?;
+    let Some(leader) = &view.state.standby_leader else {
+        return Some(idle(Reason::NoPrimaryYet));
+    };
+    let holder = match leader == view.me {
+        true => RemotePrimary::name(),
+        false => leader.clone(),
+    };
+    // The persisted `min_epoch` still applies, and no epoch is granted in a standby cluster.
+    let epoch = view.state.epoch().max(view.durable.min_epoch);
+    let reign = synthetic_epoch(epoch, holder, view.state.ledger.base);
+    Some(rejoin::follow(view, &reign))
+}
+
+/// A synthetic epoch that was never granted, so that the normal rejoin logic can follow `holder`.
+fn synthetic_epoch(epoch: Epoch, holder: MemberName, timeline: TimelineId) -> EpochState {
+    EpochState {
+        epoch,
+        holder,
+        incarnation: Incarnation(0),
+        timeline,
+        start: Lsn::ZERO,
+        phase: Phase::Granted,
+        fork: Some(Lsn::ZERO),
+        is_activated: true,
+        reason: String::new(),
+        ended_because: None,
+    }
+}

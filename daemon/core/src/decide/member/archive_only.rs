@@ -1,0 +1,46 @@
+//! Standbys tagged `nostream`, which restore WAL from the archive instead of streaming.
+
+use crate::model::EpochState;
+use crate::model::cluster::postgres::Standby;
+use crate::model::cluster::view::MemberView;
+use crate::model::replication::archive_only;
+
+use super::{Action, MemberVerdict, WalFrom, act, idle};
+use crate::decide::reason::Reason;
+
+/// Whether this member should use the archive only. A synchronous standby keeps streaming until the
+/// leader has removed it from the sync quorum.
+pub fn is_wanted(view: &MemberView) -> bool {
+    archive_only::is_enabled(&view.state.tags_of(view.me))
+        && view.health.reads_archive()
+        && view.state.settings.standby_cluster.is_none()
+        && view.state.can_stop_standby(view.me)
+}
+
+/// Attaches to the archive only, if this member should.
+pub fn attach(view: &MemberView, reign: &EpochState) -> Option<MemberVerdict> {
+    let action = || Action::Attach {
+        to: reign.holder.clone(),
+        epoch: reign.epoch,
+        from: WalFrom::Archive,
+    };
+    is_wanted(view).then(|| act(action(), Reason::LivesOnArchive))
+}
+
+/// Switches a following standby between streaming and archive-only mode to match its tag. `None` if
+/// it should stream and already does.
+pub fn change(view: &MemberView, reign: &EpochState, standby: &Standby) -> Option<MemberVerdict> {
+    match standby.lives_on_archive {
+        true if is_wanted(view) => Some(idle(Reason::LivesOnArchive)),
+        true => {
+            let action = Action::Attach {
+                to: reign.holder.clone(),
+                epoch: reign.epoch,
+                from: WalFrom::Primary,
+            };
+            let reason = Reason::Follow(reign.holder.clone(), reign.epoch);
+            Some(act(action, reason))
+        }
+        false => attach(view, reign),
+    }
+}

@@ -1,0 +1,97 @@
+//! Cascading replication: a standby streams from its `replicatefrom` member while that member can
+//! supply WAL, and from the primary otherwise.
+
+use std::time::Duration;
+
+use crate::model::cluster::postgres::Standby;
+use crate::model::cluster::view::MemberView;
+use crate::model::replication::cascade;
+use crate::model::{EpochState, MemberName, PostgresStatus};
+
+use super::{Action, MemberVerdict, WalFrom, act};
+use crate::decide::reason::Reason;
+
+/// How long a cascading upstream may send nothing before the standby falls back to the primary.
+/// Longer than a restart of the upstream.
+const UPSTREAM_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Older reports are not used to follow the replication chain.
+const MAX_REPORT_AGE: Duration = Duration::from_secs(2);
+
+/// Whether `upstream` is the primary or this member's configured `replicatefrom` source.
+pub fn is_source(view: &MemberView, reign: &EpochState, upstream: &MemberName) -> bool {
+    *upstream == reign.holder || cascade::upstream(view.state, view.me).as_ref() == Some(upstream)
+}
+
+/// The member to stream from now.
+pub fn source(view: &MemberView, reign: &EpochState) -> MemberName {
+    let is_usable = |named: &MemberName| {
+        view.failed_upstream != Some(named) && leads_to_primary(view, reign, named) == Some(true)
+    };
+    let named = cascade::upstream(view.state, view.me);
+    named
+        .filter(is_usable)
+        .unwrap_or_else(|| reign.holder.clone())
+}
+
+/// Whether the replication chain from `from` ends at the primary, according to the latest reports.
+/// `None` if that is unknown.
+fn leads_to_primary(view: &MemberView, reign: &EpochState, from: &MemberName) -> Option<bool> {
+    let mut hop = from;
+    for _ in 0..=view.reports.len() {
+        if *hop == reign.holder || hop == view.me {
+            return Some(hop != view.me);
+        }
+        let seen = view
+            .reports
+            .get(hop)
+            .filter(|seen| seen.age < MAX_REPORT_AGE)?;
+        let PostgresStatus::Standby(standby) = &seen.report.postgres else {
+            return None;
+        };
+        let receiver = standby
+            .receiver
+            .as_ref()
+            .filter(|receiver| receiver.is_streaming);
+        let follows = standby.follows.as_ref();
+        let follows = follows.filter(|_| receiver.is_some() || standby.lives_on_archive);
+        hop = &follows
+            .filter(|upstream| upstream.epoch == reign.epoch)?
+            .member;
+    }
+    Some(false)
+}
+
+/// Changes the upstream within an epoch. Both sources have the primary's history, so no divergence
+/// check is needed in between.
+pub fn change(view: &MemberView, reign: &EpochState, standby: &Standby) -> Option<MemberVerdict> {
+    let current = &standby.follows.as_ref()?.member;
+    let is_streaming = standby
+        .receiver
+        .as_ref()
+        .is_some_and(|receiver| receiver.is_streaming);
+    let wanted = source(view, reign);
+    if *current == wanted {
+        let unattached_for = standby.unattached_for_ms.map(Duration::from_millis);
+        let has_timed_out = *current != reign.holder
+            && unattached_for.is_some_and(|elapsed| elapsed >= UPSTREAM_TIMEOUT);
+        let leave = || attach(&reign.holder, reign, Reason::LeavesSource(current.clone()));
+        return has_timed_out.then(leave);
+    }
+    // Keep an upstream that is streaming, even if its reports are stale.
+    let is_good = is_streaming
+        && *current != reign.holder
+        && is_source(view, reign, current)
+        && leads_to_primary(view, reign, current) != Some(false);
+    let follow = || Reason::Follow(wanted.clone(), reign.epoch);
+    (!is_good).then(|| attach(&wanted, reign, follow()))
+}
+
+fn attach(to: &MemberName, reign: &EpochState, reason: Reason) -> MemberVerdict {
+    let action = Action::Attach {
+        to: to.clone(),
+        epoch: reign.epoch,
+        from: WalFrom::Primary,
+    };
+    act(action, reason)
+}

@@ -1,0 +1,99 @@
+//! The primary's side of fencing: whether to keep renewing the lease, and when storage failures
+//! force it to stop.
+
+use crate::model::cluster::view::MemberView;
+use crate::model::{Epoch, EpochState, PostgresStatus};
+
+/// The epoch granted to this member's current incarnation, according to the local cluster state.
+pub fn held_epoch<'a>(view: &MemberView<'a>) -> Option<&'a EpochState> {
+    view.state.granted().filter(|reign| {
+        reign.holder == *view.me && Some(reign.incarnation) == view.durable.incarnation
+    })
+}
+
+/// The epoch whose lease should be renewed, if any.
+///
+/// Renewal stops when the PostgreSQL that used the grant is gone, or its storage does not accept
+/// writes.
+pub fn wants_renewal(view: &MemberView) -> Option<Epoch> {
+    if !view.state_is_current || view.durable.used > view.state.epoch() {
+        // The daemon has just restarted. Keep renewing the epoch that the guard was last armed for;
+        // the leader refuses if it has ended.
+        let used = view.durable.used;
+        let is_alive = view.set.armed == Some(used) && !view.set.is_empty;
+        return (is_alive && cannot_write(view).is_none()).then_some(used);
+    }
+    let reign = held_epoch(view)?;
+    if view.durable.min_epoch > reign.epoch || view.durable.used > reign.epoch {
+        return None;
+    }
+    if cannot_write(view).is_some() {
+        return None;
+    }
+    if view.durable.used < reign.epoch {
+        return Some(reign.epoch);
+    }
+    // The grant is used: renew only while the PostgreSQL that used it is running.
+    let is_alive = match view.postgres {
+        PostgresStatus::Primary(_)
+        | PostgresStatus::Standby(_)
+        | PostgresStatus::Unknown { .. }
+        | PostgresStatus::Unresponsive { .. }
+        | PostgresStatus::Starting { .. } => !view.set.is_empty,
+        // A planned shutdown keeps the lease until its shutdown checkpoint is written.
+        PostgresStatus::Stopping => {
+            !view.set.is_empty && view.busy.is_some_and(|busy| busy.with == "stop")
+        }
+        PostgresStatus::Empty | PostgresStatus::Unusable { .. } | PostgresStatus::Stopped(_) => {
+            false
+        }
+    };
+    is_alive.then_some(reign.epoch)
+}
+
+/// The write probe that disqualifies this member as primary, if any.
+pub fn cannot_write(view: &MemberView) -> Option<WriteFailure> {
+    if !matches!(
+        view.postgres,
+        PostgresStatus::Primary(_) | PostgresStatus::Unresponsive { .. }
+    ) {
+        return None;
+    }
+    let limit = view.state.settings.probe_limit_ms;
+    let probes = [
+        ("the data volume", view.health.data_volume),
+        ("the WAL volume", view.health.wal_volume),
+        ("a local commit", view.health.commit),
+    ];
+    probes.into_iter().find_map(|(what, probe)| {
+        let probe = probe?;
+        let is_late = probe.last_ok_age_ms > limit;
+        (is_late && (probe.is_stuck || probe.has_failed)).then_some(WriteFailure {
+            probe_name: what,
+            for_ms: probe.last_ok_age_ms,
+        })
+    })
+}
+
+/// A write probe that has not succeeded within `probe_limit`.
+#[derive(Clone, Copy, Debug)]
+pub struct WriteFailure {
+    probe_name: &'static str,
+    for_ms: u64,
+}
+
+impl WriteFailure {
+    /// The recorded cause for ending the epoch. It contains no duration, because metrics count
+    /// epochs by this text.
+    pub fn cause(self) -> String {
+        format!("{} does not work", self.probe_name)
+    }
+
+    /// The failure and its duration.
+    pub fn details(self) -> String {
+        format!(
+            "{} has been failing for {} ms",
+            self.probe_name, self.for_ms
+        )
+    }
+}

@@ -1,0 +1,95 @@
+//! What still happens while the cluster is paused.
+//!
+//! The lease is enforced during a pause, so the cluster must undo the stops that it causes itself. A
+//! server that stopped for any other reason is left to the operator.
+
+use crate::model::cluster::view::MemberView;
+use crate::model::{ClusterState, EpochState, MemberName, PostgresStatus, RequestKind};
+
+use super::{Action, MemberVerdict, idle};
+use crate::decide::leader::failover::PRIMARY_SILENT;
+use crate::decide::reason::Reason;
+
+/// The recorded cause for ending an epoch whose primary was stopped only because its lease expired.
+pub const LEASE_EXPIRED: &str = "lease-expired";
+
+/// The former primary that may be granted again during a pause.
+pub fn resumable_primary(state: &ClusterState) -> Option<&MemberName> {
+    let reign = state.reign.as_ref()?;
+    let cause = reign.ended_because.as_deref()?;
+    matches!(cause, LEASE_EXPIRED | PRIMARY_SILENT).then_some(&reign.holder)
+}
+
+/// Keeps a stopped server and its data directory untouched during a pause.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct PauseGuard {
+    /// The daemon stopped the server as one step of an operation that ends with a start.
+    owes_start: bool,
+}
+
+impl PauseGuard {
+    /// The verdict to carry out in place of `verdict`.
+    pub fn review(&mut self, view: &MemberView, verdict: MemberVerdict) -> MemberVerdict {
+        let is_automatic = matches!(
+            verdict.action,
+            Action::StartSealed | Action::Clone { request: None, .. }
+        );
+        if view.state.pause.is_some()
+            && is_automatic
+            && !view.postgres.is_running()
+            && !self.owes_start
+            && !is_wanted(view)
+        {
+            return idle(Reason::StoppedInPause);
+        }
+        let is_up = matches!(
+            view.postgres,
+            PostgresStatus::Standby(_) | PostgresStatus::Primary(_)
+        );
+        if may_leave_stopped(&verdict.action) {
+            self.owes_start = true;
+        } else if is_up && view.busy.is_none() {
+            self.owes_start = false;
+        }
+        verdict
+    }
+}
+
+/// Whether a request, a grant or an expired lease requires this server to run.
+fn is_wanted(view: &MemberView) -> bool {
+    let state = view.state;
+    let holds_or_handed_over = |reign: &EpochState| {
+        let cause = reign.ended_because.as_deref();
+        reign.holder == *view.me
+            && cause.is_none_or(|cause| RequestKind::MOVING_VERBS.contains(&cause))
+    };
+    let is_requested = state.open_requests().iter().any(|request| {
+        request.kind.named_member() == Some(view.me)
+            && !matches!(request.kind, RequestKind::Reload { .. })
+    });
+    is_requested
+        || state.reign.as_ref().is_some_and(holds_or_handed_over)
+        || resumable_primary(state) == Some(view.me)
+}
+
+fn may_leave_stopped(action: &Action) -> bool {
+    if let Action::Tell(command) = action
+        && let crate::change::Command::Release { why, .. } = &**command
+    {
+        return RequestKind::MOVING_VERBS.contains(&why.as_str());
+    }
+    matches!(
+        action,
+        Action::Initdb
+            | Action::Detach { .. }
+            | Action::Attach { .. }
+            | Action::StopDiverged
+            | Action::Clone { .. }
+            | Action::RestartStandby { .. }
+            | Action::StopToLower { .. }
+            | Action::KillForeign
+            | Action::SetAside { .. }
+            | Action::TakeRestored { .. }
+            | Action::TakeBack
+    )
+}

@@ -1,0 +1,445 @@
+//! Rejoining as a standby: follow, rewind or clone. The choice is based on the ledger, never on the
+//! output of `pg_rewind`.
+
+use std::time::Duration;
+
+use crate::model::cluster::postgres::{Standby, Stopped};
+use crate::model::cluster::view::{Marker, MemberView};
+use crate::model::settings::Mode;
+use crate::model::wal::ledger::Relation;
+use crate::model::{
+    EpochState, Incarnation, Lsn, MemberName, PostgresStatus, RequestKind, SyncQuorum, TimelineId,
+};
+
+use super::{Action, MemberVerdict, WalFrom, act, idle};
+use super::{archive_only, cascade, cloning, seal};
+use crate::decide::leader::failover::rollback;
+use crate::decide::leader::restore;
+use crate::decide::reason::Reason;
+
+/// How long a standby tries to stream before a WAL gap is assumed. It first has to replay local
+/// WAL, and its report and the primary's are taken at different times. In a standby cluster, the
+/// divergence check is repeated after this time.
+pub const WAL_GAP_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How long a standby waits for new WAL from the archive before it is cloned, so that a brief
+/// repository outage does not cause a full clone.
+pub const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The check that fails while a standby cannot rejoin without an operator.
+pub const REJOIN_CHECK: &str = "rejoin";
+
+/// The next action towards following the promoted primary of `reign`.
+pub fn follow(view: &MemberView, reign: &EpochState) -> MemberVerdict {
+    if view.durable.min_epoch > reign.epoch {
+        return idle(Reason::StaleTruth(reign.epoch));
+    }
+    if let Some(verdict) = restore::preserve_old_data(view, reign) {
+        return verdict;
+    }
+    if let Some(verdict) = on_request(view, reign) {
+        return verdict;
+    }
+    match view.postgres {
+        PostgresStatus::Standby(standby) => running(view, reign, standby),
+        PostgresStatus::Stopped(_) if !view.set.is_empty => super::kill_leftovers(),
+        PostgresStatus::Stopped(stopped) => stopped_server(view, reign, stopped),
+        PostgresStatus::Empty => clone(view, reign, "no data directory"),
+        PostgresStatus::Unusable {
+            why,
+            clone_would_cure: true,
+        } => clone(view, reign, why),
+        PostgresStatus::Unusable {
+            why,
+            clone_would_cure: false,
+        } => idle(Reason::Unusable(why.clone())),
+        // A rewound server becomes consistent only at the LSN its source had reached. A later
+        // primary may not have that WAL, and startup would never finish.
+        PostgresStatus::Starting {
+            rewound_for: Some(epoch),
+            ..
+        } if *epoch != reign.epoch => {
+            let operation = format!("rewind from the primary of epoch {epoch}");
+            act(Action::StopDiverged, Reason::InterruptedWork(operation))
+        }
+        PostgresStatus::Starting { .. } => idle(Reason::Starting),
+        PostgresStatus::Stopping => idle(Reason::Stopping),
+        PostgresStatus::Unresponsive { for_ms, .. } => super::unresponsive(*for_ms),
+        PostgresStatus::Unknown { why } => idle(Reason::CannotTell(why.clone())),
+        PostgresStatus::Primary(_) => act(
+            Action::Fence {
+                why: "out of recovery".to_owned(),
+            },
+            Reason::PrimaryWithoutGrant,
+        ),
+    }
+}
+
+/// Carries out a pending reinit request and ignores other kinds.
+pub(crate) fn reinit(view: &MemberView, reign: &EpochState) -> Option<MemberVerdict> {
+    on_request(view, reign).filter(|verdict| matches!(verdict.action, Action::Clone { .. }))
+}
+
+/// Carries out the oldest open request for this standby. Once it is done, the next one waits until
+/// the leader has recorded the result.
+///
+/// A member reports only its last completed request. Two open requests would otherwise alternate
+/// indefinitely, and a standby that keeps restarting acknowledges no commits.
+fn on_request(view: &MemberView, reign: &EpochState) -> Option<MemberVerdict> {
+    let request = view.state.next_request_of(view.me)?;
+    if view.done_request == Some(&request.id) {
+        return None;
+    }
+    let id = request.id.clone();
+    let text = format!("{} by {}", request.kind.verb(), request.by);
+    match &request.kind {
+        // Without a running server there is nothing to restart. The normal rules first clean up
+        // after a previous daemon process and start one.
+        RequestKind::Restart { .. } if has_server(view) => {
+            if streams_in_epoch(view, reign) && !view.state.can_stop_standby(view.me) {
+                let text = format!("{text}, once this member is no longer a synchronous standby");
+                return Some(idle(Reason::OnRequest(text)));
+            }
+            Some(act(
+                Action::RestartStandby { request: Some(id) },
+                Reason::OnRequest(text),
+            ))
+        }
+        RequestKind::Reload { .. } => {
+            Some(act(Action::Reload { request: id }, Reason::OnRequest(text)))
+        }
+        RequestKind::Reinit { .. } if may_overwrite_data(view, reign) => {
+            // Without a source the old copy keeps following the primary.
+            Some(cloning::clone(view, reign, Some(id), text))
+                .filter(|verdict| !matches!(verdict.reason, Reason::CorruptSource(_)))
+        }
+        RequestKind::Restart { .. }
+        | RequestKind::Reinit { .. }
+        | RequestKind::Switchover { .. }
+        | RequestKind::Failover { .. }
+        | RequestKind::RestartPending => None,
+    }
+}
+
+/// Whether the standby streams in this epoch, so that the leader can replace it in the sync quorum.
+fn streams_in_epoch(view: &MemberView, reign: &EpochState) -> bool {
+    let PostgresStatus::Standby(standby) = view.postgres else {
+        return false;
+    };
+    let follows = standby.follows.as_ref();
+    follows.is_some_and(|upstream| upstream.epoch == reign.epoch)
+        && standby
+            .receiver
+            .as_ref()
+            .is_some_and(|receiver| receiver.is_streaming)
+}
+
+fn has_server(view: &MemberView) -> bool {
+    matches!(
+        view.postgres,
+        PostgresStatus::Standby(_) | PostgresStatus::Unresponsive { .. }
+    )
+}
+
+/// Whether local data may be overwritten from this primary, which normally requires an activated
+/// epoch.
+///
+/// In `strict` mode it is allowed earlier if too few listed standbys can acknowledge the promotion
+/// LSN, because activation then depends on this copy. That is safe: the grant blocked every live
+/// sync quorum, so the primary has every acknowledged commit, and no member that might lack one is
+/// promoted before activation. Listed standbys whose incarnation has changed cannot acknowledge,
+/// and neither can this member, whose data does not match the primary's.
+pub(crate) fn may_overwrite_data(view: &MemberView, reign: &EpochState) -> bool {
+    let of_epoch = |rule: &&SyncQuorum| rule.epoch == reign.epoch;
+    let newest = view.state.live_rules.iter().rev().find(of_epoch);
+    let can_acknowledge = |(name, incarnation): &(&MemberName, &Incarnation)| {
+        let member = view.state.members.get(*name);
+        *name != view.me && member.is_some_and(|member| member.incarnation == Some(**incarnation))
+    };
+    let lacks_standbys = newest.is_some_and(|rule| {
+        (rule.set.iter().filter(can_acknowledge).count() as u64) < u64::from(rule.k)
+    });
+    reign.is_activated || view.state.settings.mode == Mode::Strict && lacks_standbys
+}
+
+fn clone(view: &MemberView, reign: &EpochState, why: &str) -> MemberVerdict {
+    if !may_overwrite_data(view, reign) {
+        return idle(Reason::WaitingForActivation(reign.epoch));
+    }
+    cloning::clone(view, reign, None, why.to_owned())
+}
+
+fn relation(view: &MemberView, timeline: TimelineId, end: Lsn, reign: &EpochState) -> Relation {
+    // The ledger does not contain the remote cluster's timelines. History files are compared
+    // instead before a standby is attached.
+    if view.state.settings.standby_cluster.is_some() {
+        return Relation::InHistory;
+    }
+    view.state.ledger.relation(timeline, end, reign.timeline)
+}
+
+/// The next action of a running standby. Divergence is checked at every start and every epoch
+/// change.
+fn running(view: &MemberView, reign: &EpochState, standby: &Standby) -> MemberVerdict {
+    let is_attached = standby.follows.as_ref().is_some_and(|follows| {
+        follows.epoch == reign.epoch && cascade::is_source(view, reign, &follows.member)
+    });
+    if is_attached && standby.has_too_little {
+        // A restart picks up the higher value, from the configuration or from the control file.
+        return act(Action::RestartStandby { request: None }, Reason::TooLittle);
+    }
+    if is_attached {
+        // Divergence was checked before attaching, and all WAL replayed since came from the
+        // primary.
+        return match relation(view, standby.timeline, standby.replayed, reign) {
+            Relation::Diverged { fork } if standby.receiver.is_none() => {
+                diverged(view, reign, (standby.timeline, standby.replayed), fork)
+            }
+            Relation::InHistory | Relation::Diverged { .. } | Relation::Unknown => {
+                following(view, reign, standby)
+            }
+        };
+    }
+    if standby.follows.is_some() || standby.receiver.is_some() {
+        return act(
+            Action::Detach { epoch: reign.epoch },
+            Reason::StopReceiving(reign.epoch),
+        );
+    }
+    let Some((timeline, end)) = verified_end_of_wal(view, reign, standby) else {
+        return find_end_of_wal(view, reign, standby);
+    };
+    match relation(view, timeline, end, reign) {
+        Relation::InHistory if standby.replay_is_held && is_needed_for_commits(view, reign) => {
+            seal::replay_everything(reign.epoch)
+        }
+        Relation::InHistory => {
+            let stream = || {
+                let to = cascade::source(view, reign);
+                let reason = Reason::Follow(to.clone(), reign.epoch);
+                attach(to, reign, WalFrom::Primary, reason)
+            };
+            archive_only::attach(view, reign).unwrap_or_else(stream)
+        }
+        Relation::Diverged { fork } => diverged(view, reign, (timeline, end), fork),
+        Relation::Unknown => clone(view, reign, "its timeline is not in the cluster's history"),
+    }
+}
+
+/// Whether a new primary in `strict` mode has too few synchronous standbys without this one. A standby
+/// starts no WAL receiver while its replay is blocked.
+fn is_needed_for_commits(view: &MemberView, reign: &EpochState) -> bool {
+    let can_stream = |name: &&MemberName| {
+        let seen = view.reports.get(*name);
+        let seen = seen.filter(|seen| *name != view.me && seen.age <= view.times.lease);
+        matches!(
+            seen.map(|seen| &seen.report.postgres),
+            Some(PostgresStatus::Standby(other)) if !other.replay_is_held || other.receiver.is_some()
+        )
+    };
+    view.state.settings.mode == Mode::Strict
+        && !reign.is_activated
+        && view.state.live_rules.last().is_some_and(|rule| {
+            let others = rule.set.keys().filter(can_stream).count() as u64;
+            rule.set.contains_key(view.me) && others < u64::from(rule.k)
+        })
+}
+
+/// A diverged standby is stopped to be rewound, unless its WAL proves that a primary was rolled back.
+fn diverged(
+    view: &MemberView,
+    reign: &EpochState,
+    end: (TimelineId, Lsn),
+    fork: Lsn,
+) -> MemberVerdict {
+    match rollback::primary_that_lost(&view.state.ledger, end, reign.timeline) {
+        Some(primary) => idle(Reason::RewindNeedsConsent(primary.clone(), fork)),
+        None => act(Action::StopDiverged, Reason::Diverged(fork)),
+    }
+}
+
+fn attach(to: MemberName, reign: &EpochState, from: WalFrom, reason: Reason) -> MemberVerdict {
+    let action = Action::Attach {
+        to,
+        epoch: reign.epoch,
+        from,
+    };
+    act(action, reason)
+}
+
+/// The next action of an attached standby. If the primary has removed WAL that the standby needs,
+/// it falls back to the archive and then to a clone.
+fn following(view: &MemberView, reign: &EpochState, standby: &Standby) -> MemberVerdict {
+    let changed = archive_only::change(view, reign, standby);
+    if let Some(verdict) = changed.or_else(|| cascade::change(view, reign, standby)) {
+        return verdict;
+    }
+    let upstream = standby
+        .follows
+        .as_ref()
+        .map(|follows| follows.member.clone());
+    let upstream = upstream.unwrap_or_else(|| reign.holder.clone());
+    let follows = || idle(Reason::Following(upstream.clone(), reign.epoch));
+    let tries_for = standby.unattached_for_ms.map(Duration::from_millis);
+    if view.state.settings.standby_cluster.is_some() {
+        let has_timed_out = tries_for.is_some_and(|tries_for| tries_for >= WAL_GAP_TIMEOUT);
+        return match (has_timed_out, standby.archive_silent_for_ms) {
+            (false, _) => follows(),
+            // Continue from the remote cluster's archive. Histories are compared as soon as the
+            // upstream responds.
+            (true, Some(_)) => {
+                let reason = Reason::AsksArchive(format!("{upstream} is sending no WAL"));
+                attach(upstream, reign, WalFrom::Both, reason)
+            }
+            // Detach, so that its history is compared with the upstream's before it attaches again.
+            (true, None) => act(
+                Action::Detach { epoch: reign.epoch },
+                Reason::StopReceiving(reign.epoch),
+            ),
+        };
+    }
+    let is_streaming = standby
+        .receiver
+        .as_ref()
+        .is_some_and(|receiver| receiver.is_streaming);
+    let archive = standby.archive_silent_for_ms.map(Duration::from_millis);
+    if is_streaming && archive.is_some() {
+        // Clear `restore_command`, which could hang the next time the WAL receiver exits.
+        let reason = Reason::Follow(upstream.clone(), reign.epoch);
+        return attach(upstream, reign, WalFrom::Primary, reason);
+    }
+    let has_timed_out = tries_for.is_some_and(|tries_for| tries_for >= WAL_GAP_TIMEOUT);
+    if is_streaming || !standby.is_out_of_wal || !has_timed_out {
+        return follows();
+    }
+    let end = standby.received.unwrap_or(Lsn::ZERO).max(standby.replayed);
+    let oldest = oldest_wal(view, reign).filter(|oldest| end < *oldest);
+    let Some(oldest) = oldest.filter(|_| reign.is_activated) else {
+        return follows();
+    };
+    let why = format!("its WAL ends at {end}, but the primary's oldest WAL starts at {oldest}");
+    match archive {
+        None if view.health.reads_archive() => {
+            let reason = Reason::AsksArchive(why);
+            return attach(reign.holder.clone(), reign, WalFrom::Both, reason);
+        }
+        Some(silent_for) if silent_for < ARCHIVE_TIMEOUT => {
+            return idle(Reason::AsksArchive(why));
+        }
+        Some(_) | None => {}
+    }
+    // A synchronous standby may hold the only other copy of an acknowledged commit.
+    let mut rules = view.state.live_rules.iter();
+    if rules.any(|rule| rule.set.contains_key(view.me)) {
+        return follows();
+    }
+    clone(view, reign, &why)
+}
+
+/// The oldest WAL that the primary retains, according to its last report.
+fn oldest_wal(view: &MemberView, reign: &EpochState) -> Option<Lsn> {
+    match &view.reports.get(&reign.holder)?.report.postgres {
+        PostgresStatus::Primary(primary) if primary.timeline == reign.timeline => {
+            primary.oldest_wal
+        }
+        _ => None,
+    }
+}
+
+/// The end of WAL of a detached standby: where replay ended or, if replay is blocked, the position
+/// read from `pg_wal`.
+fn verified_end_of_wal(
+    view: &MemberView,
+    reign: &EpochState,
+    standby: &Standby,
+) -> Option<(TimelineId, Lsn)> {
+    if standby.at_end_of_wal {
+        return Some((standby.timeline, standby.verified_end()));
+    }
+    let read = view.seal.filter(|seal| seal.target == reign.epoch)?;
+    standby.replay_is_held.then_some((read.timeline, read.end))
+}
+
+/// The next action towards determining the end of WAL.
+fn find_end_of_wal(view: &MemberView, reign: &EpochState, standby: &Standby) -> MemberVerdict {
+    let epoch = reign.epoch;
+    if standby.replay_is_held && view.durable.min_epoch < epoch {
+        return act(Action::Promise { epoch }, Reason::Promise(epoch));
+    }
+    seal::read_end_if_blocked(view, epoch, standby).unwrap_or_else(|| idle(Reason::ReadingWal))
+}
+
+/// A stopped server is first started without an upstream, because only recovery can determine its
+/// end of WAL. A server that was stopped for diverging is rewound.
+fn stopped_server(view: &MemberView, reign: &EpochState, stopped: &Stopped) -> MemberVerdict {
+    let was_diverged = stopped.clean && stopped.was_in_recovery && view.needs_rewind;
+    if !was_diverged {
+        return act(Action::StartSealed, Reason::StartSealed);
+    }
+    if view.rewind_impossible {
+        return clone(view, reign, "pg_rewind is not possible");
+    }
+    if !may_overwrite_data(view, reign) {
+        return idle(Reason::WaitingForActivation(reign.epoch));
+    }
+    let timeline = stopped
+        .min_recovery_timeline
+        .unwrap_or(stopped.checkpoint_timeline);
+    if view.state.settings.standby_cluster.is_some() {
+        return clone(
+            view,
+            reign,
+            "its WAL has diverged from the remote cluster's history",
+        );
+    }
+    match relation(view, timeline, stopped.min_recovery_end, reign) {
+        // The control file lags behind the diverged WAL records. `pg_rewind` would do nothing, and
+        // the next start would replay them again.
+        Relation::InHistory => clone(view, reign, "pg_rewind would not detect the divergence"),
+        Relation::Diverged { fork } => act(
+            Action::Rewind {
+                from: reign.holder.clone(),
+                epoch: reign.epoch,
+            },
+            Reason::Rewind(reign.holder.clone(), fork),
+        ),
+        Relation::Unknown => clone(view, reign, "its timeline is not in the cluster's history"),
+    }
+}
+
+/// The next action for a data directory with a marker of interrupted work or quarantine. It is
+/// never started while the marker exists.
+pub fn interrupted(view: &MemberView, marker: Marker) -> MemberVerdict {
+    let (operation, reason) = match marker {
+        Marker::Initdb => interrupted_work("initdb"),
+        Marker::Clone => interrupted_work("clone"),
+        Marker::Rewind => interrupted_work("rewind"),
+        Marker::Strayed => {
+            let operation = "it left recovery without a grant";
+            (operation.to_owned(), Reason::Strayed(operation.to_owned()))
+        }
+    };
+    if !view.set.is_empty {
+        return act(Action::Fence { why: operation }, reason);
+    }
+    if marker == Marker::Initdb && view.state.system_identifier.is_none() {
+        return if view.state.initializer.as_ref() == Some(view.me) {
+            act(Action::Initdb, Reason::MakeFirstData)
+        } else {
+            idle(Reason::NoPrimaryYet)
+        };
+    }
+    match view
+        .state
+        .followable()
+        .filter(|reign| reign.holder != *view.me)
+    {
+        Some(reign) if view.durable.min_epoch <= reign.epoch => clone(view, reign, &operation),
+        Some(_) | None => idle(reason),
+    }
+}
+
+fn interrupted_work(operation: &str) -> (String, Reason) {
+    let text = format!("{operation} was interrupted");
+    (text, Reason::InterruptedWork(operation.to_owned()))
+}

@@ -1,0 +1,212 @@
+//! Backoff for failed actions, and the next method to try.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use crate::change::Command;
+use crate::model::cluster::check::CheckResult;
+use crate::model::cluster::lease::BootTime;
+use crate::model::cluster::view::MemberView;
+use crate::model::{Epoch, PostgresStatus, RequestId, RequestOutcome};
+
+use super::cloning;
+use super::{Action, MemberVerdict, act, idle};
+use crate::decide::reason::Reason;
+
+/// After this many failures a member cannot start, or its rewind is replaced by a clone. The second
+/// start uses the last working parameters, so two failures are not conclusive.
+const ATTEMPTS: u32 = 3;
+/// A requested clone fails after this many attempts. An automatic one is retried indefinitely.
+const REQUESTED_CLONE_ATTEMPTS: u32 = 6;
+/// How long other candidates are preferred after a failed promotion or fast-forward.
+const FAILURE_PENALTY: Duration = Duration::from_secs(10);
+
+/// Actions whose failures are counted together.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Operation {
+    Initdb,
+    Clone,
+    Rewind,
+    Start,
+    FastForward,
+    Promote,
+    Other,
+}
+
+impl Operation {
+    fn of(action: &Action) -> Operation {
+        match action {
+            Action::Initdb => Operation::Initdb,
+            Action::Clone { .. } => Operation::Clone,
+            Action::Rewind { .. } => Operation::Rewind,
+            Action::StartSealed => Operation::Start,
+            Action::FastForward { .. } => Operation::FastForward,
+            Action::Promote { .. } => Operation::Promote,
+            _ => Operation::Other,
+        }
+    }
+
+    /// Every clone forces a checkpoint on its source, so copies back off furthest.
+    fn delay(self, failures: u32) -> Duration {
+        let (first_ms, longest_ms) = match self {
+            Operation::Initdb | Operation::Clone | Operation::Rewind => (1000, 120_000),
+            Operation::Start => (100, 10_000),
+            Operation::FastForward | Operation::Promote | Operation::Other => (0, 0),
+        };
+        let doublings = failures.saturating_sub(1).min(16);
+        Duration::from_millis(u64::min(first_ms << doublings, longest_ms))
+    }
+}
+
+#[derive(Clone, Debug, Default)]
+struct Failures {
+    count: u32,
+    last: BootTime,
+    error: String,
+}
+
+/// A member's consecutive failures. A restart of the daemon resets them.
+#[derive(Clone, Debug, Default)]
+pub struct Retries {
+    failures: BTreeMap<Operation, Failures>,
+    /// The postmaster was launched and has not finished recovery.
+    is_starting: bool,
+    /// The epoch and request of the last clone or rewind. A new one starts without delay.
+    copying_for: (Epoch, Option<RequestId>),
+}
+
+impl Retries {
+    /// Records a failed action.
+    pub fn failed(&mut self, action: &Action, now: BootTime, error: String) {
+        let failures = self.failures.entry(Operation::of(action)).or_default();
+        *failures = Failures {
+            count: failures.count.saturating_add(1),
+            last: now,
+            error,
+        };
+    }
+
+    /// Records a completed action. A start succeeds only when recovery does.
+    pub fn completed(&mut self, action: &Action) {
+        match Operation::of(action) {
+            Operation::Start => self.is_starting = true,
+            Operation::Clone | Operation::Rewind => *self = Retries::default(),
+            operation => drop(self.failures.remove(&operation)),
+        }
+    }
+
+    /// Follows a start to its result. `error` returns the server's last error message.
+    pub fn observe(
+        &mut self,
+        postgres: &PostgresStatus,
+        now: BootTime,
+        error: impl Fn() -> String,
+    ) {
+        let has_started = match postgres {
+            PostgresStatus::Standby(standby) => standby.at_end_of_wal || standby.replay_is_held,
+            other => matches!(other, PostgresStatus::Primary(_)),
+        };
+        if has_started {
+            self.is_starting = false;
+            self.failures.remove(&Operation::Start);
+        } else if self.is_starting && matches!(postgres, PostgresStatus::Stopped(_)) {
+            self.is_starting = false;
+            self.failed(&Action::StartSealed, now, error());
+        }
+    }
+
+    /// The verdict to carry out in place of `verdict`: the same, a wait, or the next method.
+    pub fn review(&mut self, view: &MemberView, verdict: MemberVerdict) -> MemberVerdict {
+        self.forget_obsolete(view.postgres, &verdict);
+        let operation = Operation::of(&verdict.action);
+        let Some(failures) = self.failures.get(&operation) else {
+            return verdict;
+        };
+        if let Action::Clone {
+            request: Some(id), ..
+        } = &verdict.action
+            && failures.count >= REQUESTED_CLONE_ATTEMPTS
+        {
+            let why = failures.error.clone();
+            let end = Command::End {
+                id: id.clone(),
+                outcome: RequestOutcome::Failed { why: why.clone() },
+            };
+            return act(Action::Tell(Box::new(end)), Reason::RequestFailed(why));
+        }
+        let delay = operation.delay(failures.count);
+        match delay.saturating_sub(view.now.since(failures.last)) {
+            Duration::ZERO if failures.count.is_multiple_of(2) => {
+                cloning::from_standby(view, verdict)
+            }
+            Duration::ZERO => verdict,
+            left => idle(Reason::BackingOff(left)),
+        }
+    }
+
+    fn forget_obsolete(&mut self, postgres: &PostgresStatus, verdict: &MemberVerdict) {
+        // A standby with a WAL gap also follows between two clones, but does not stream.
+        let is_disconnected = matches!(postgres, PostgresStatus::Standby(standby)
+            if !standby.receiver.as_ref().is_some_and(|receiver| receiver.is_streaming));
+        if !is_disconnected && matches!(verdict.reason, Reason::Following(..) | Reason::Serving(_))
+        {
+            self.failures.clear();
+        }
+        let purpose = match &verdict.action {
+            Action::Clone { epoch, request, .. } => (*epoch, request.clone()),
+            Action::Rewind { epoch, .. } => (*epoch, None),
+            _ => return,
+        };
+        if self.copying_for != purpose {
+            self.copying_for = purpose;
+            self.failures.remove(&Operation::Clone);
+            self.failures.remove(&Operation::Rewind);
+        }
+    }
+
+    /// Whether rewinding has failed often enough to clone instead.
+    pub fn rewind_is_exhausted(&self) -> bool {
+        self.count(Operation::Rewind) >= ATTEMPTS
+    }
+
+    /// Whether cloning from other members has failed often enough to try the backup repository.
+    pub fn clone_is_exhausted(&self) -> bool {
+        self.count(Operation::Clone) >= ATTEMPTS
+    }
+
+    fn count(&self, operation: Operation) -> u32 {
+        let failures = self.failures.get(&operation);
+        failures.map_or(0, |failures| failures.count)
+    }
+
+    /// Why another member should be promoted instead of this one.
+    pub fn not_promotable(&self, now: BootTime) -> Option<&'static str> {
+        self.failures.iter().find_map(|(operation, failures)| {
+            let is_recent = now.since(failures.last) < FAILURE_PENALTY;
+            match operation {
+                Operation::Start if failures.count >= ATTEMPTS => Some("cannot start PostgreSQL"),
+                Operation::Promote if failures.count >= ATTEMPTS && is_recent => {
+                    Some("failed to promote")
+                }
+                Operation::FastForward if is_recent => Some("failed to fetch missing WAL"),
+                _ => None,
+            }
+        })
+    }
+
+    /// The result of the `last-action` check. A single failure is usually a race and is not shown.
+    pub fn check(&self) -> CheckResult {
+        let repeated = self
+            .failures
+            .iter()
+            .find(|(_, failures)| failures.count > 1);
+        let Some((operation, failures)) = repeated else {
+            return CheckResult::Passed;
+        };
+        let seconds = operation.delay(failures.count).as_secs().max(1);
+        CheckResult::failed(
+            format!("failed {} times: {}", failures.count, failures.error),
+            format!("Fix the cause; clusterd retries within {seconds} s"),
+        )
+    }
+}

@@ -1,0 +1,146 @@
+//! Sealing a member for a failover: persist `min_epoch`, stop the WAL receiver and determine the
+//! end of WAL.
+
+use crate::model::Epoch;
+use crate::model::PostgresStatus;
+use crate::model::cluster::member::SealReport;
+use crate::model::cluster::postgres::Standby;
+use crate::model::cluster::view::MemberView;
+use crate::model::replication::sync_quorum::is_wal_prefix;
+
+use super::{Action, MemberVerdict, act, idle};
+use crate::decide::reason::Reason;
+
+/// The next action towards being sealed for `target`. The member must no longer be primary.
+pub fn seal(view: &MemberView, target: Epoch) -> MemberVerdict {
+    if view.durable.incarnation.is_none() {
+        return idle(Reason::NothingToSeal("no data directory".to_owned()));
+    }
+    if view.durable.min_epoch < target {
+        return act(Action::Promise { epoch: target }, Reason::Promise(target));
+    }
+    if view.durable.min_epoch > target {
+        return idle(Reason::StaleTruth(target));
+    }
+    match view.postgres {
+        PostgresStatus::Standby(standby) => {
+            if standby.follows.is_some() || standby.receiver.is_some() {
+                return act(
+                    Action::Detach { epoch: target },
+                    Reason::StopReceiving(target),
+                );
+            }
+            match view.seal.filter(|seal| seal.target == target) {
+                Some(seal) => unblock_source(view, target, seal, standby)
+                    .or_else(|| fast_forward(view, target, seal, standby))
+                    .unwrap_or_else(|| idle(Reason::Sealed(target, seal.end))),
+                None => read_end_if_blocked(view, target, standby)
+                    .unwrap_or_else(|| idle(Reason::ReadingWal)),
+            }
+        }
+        PostgresStatus::Stopped(_) if !view.set.is_empty => super::kill_leftovers(),
+        PostgresStatus::Stopped(stopped) => match view.seal.filter(|seal| seal.target == target) {
+            // A standby's end of WAL comes from its own recovery. A former primary's is read from
+            // the files first, so that the leader has it while recovery starts.
+            None if stopped.was_in_recovery || view.cannot_read_wal => {
+                act(Action::StartSealed, Reason::StartSealed)
+            }
+            None => act(
+                Action::ReadEndOfWal { target },
+                Reason::ReadEndOfWal(target),
+            ),
+            Some(seal) if super::lower_parameters::waits_for_grant(view) => {
+                idle(Reason::Sealed(target, seal.end))
+            }
+            Some(_) => act(Action::StartSealed, Reason::StartSealed),
+        },
+        PostgresStatus::Starting { .. } => idle(Reason::Starting),
+        PostgresStatus::Stopping => idle(Reason::Stopping),
+        PostgresStatus::Unresponsive { for_ms, .. } => super::unresponsive(*for_ms),
+        PostgresStatus::Unknown { why } => idle(Reason::CannotTell(why.clone())),
+        PostgresStatus::Empty => idle(Reason::NothingToSeal(
+            "the data directory is empty".to_owned(),
+        )),
+        PostgresStatus::Unusable { why, .. } => idle(Reason::NothingToSeal(why.clone())),
+        PostgresStatus::Primary(_) => act(
+            Action::Fence {
+                why: "out of recovery".to_owned(),
+            },
+            Reason::PrimaryWithoutGrant,
+        ),
+    }
+}
+
+/// Reads the end of WAL from the files if replay is blocked, which can last hours. The standby is
+/// detached, so no more WAL can arrive.
+pub(crate) fn read_end_if_blocked(
+    view: &MemberView,
+    target: Epoch,
+    standby: &Standby,
+) -> Option<MemberVerdict> {
+    (standby.replay_is_held && !view.cannot_read_wal).then(|| {
+        act(
+            Action::ReadEndOfWal { target },
+            Reason::ReadEndOfWal(target),
+        )
+    })
+}
+
+/// Unblocks replay on the source of a fast-forward. After a restart, a standby sends only the WAL
+/// that it has replayed.
+fn unblock_source(
+    view: &MemberView,
+    target: Epoch,
+    seal: &SealReport,
+    standby: &Standby,
+) -> Option<MemberVerdict> {
+    let wanted = view.state.fast_forward.as_ref()?;
+    let is_source = wanted.target == target && wanted.from == *view.me;
+    let can_send_all = standby.end_of_wal() >= seal.end;
+    (is_source && standby.replay_is_held && !can_send_all).then(|| replay_everything(target))
+}
+
+/// Lifts a replay pause or apply delay.
+pub(crate) fn replay_everything(epoch: Epoch) -> MemberVerdict {
+    act(
+        Action::ReplayEverything { epoch },
+        Reason::ReplayEverything(epoch),
+    )
+}
+
+/// Fetches missing WAL if the leader chose this member and another one is ahead. Both must be
+/// sealed for the same epoch, and this member seals again afterwards.
+fn fast_forward(
+    view: &MemberView,
+    target: Epoch,
+    seal: &SealReport,
+    standby: &Standby,
+) -> Option<MemberVerdict> {
+    let wanted = view.state.fast_forward.as_ref().filter(|wanted| {
+        wanted.target == target
+            && wanted.member == *view.me
+            && Some(wanted.incarnation) == view.durable.incarnation
+    })?;
+    let is_done = (seal.timeline, seal.end) == (wanted.timeline, wanted.until);
+    let is_on_line = is_wal_prefix(
+        &view.state.ledger,
+        (seal.timeline, seal.end),
+        (wanted.timeline, wanted.until),
+    );
+    if is_done || !is_on_line {
+        return None;
+    }
+    // A standby requests more WAL only after replaying what it has.
+    if standby.replay_is_held {
+        return Some(replay_everything(target));
+    }
+    Some(act(
+        Action::FastForward {
+            from: wanted.from.clone(),
+            target,
+            timeline: wanted.timeline,
+            until: wanted.until,
+        },
+        Reason::FastForward(wanted.member.clone(), wanted.from.clone()),
+    ))
+}

@@ -1,0 +1,86 @@
+//! Logical slot failover before PostgreSQL 17, which does not synchronize slots itself.
+//!
+//! A standby installs a copy of the primary's slot at startup, the only time PostgreSQL reads slot
+//! files, and then advances it.
+//!
+//! A copy may exist and still be incomplete. Decoding needs a serialized snapshot at its restart
+//! point, and catalog rows that the primary retains only once it knows about the copy. A consumer
+//! of an incomplete copy would silently miss changes.
+
+use crate::model::replication::slots::{ObservedSlot, PermanentSlot, SlotRecord, SlotReport};
+
+use super::slots::{SlotPlan, SlotStep, SlotsView};
+
+/// How many consecutive checks must find the copy ahead of the primary's slot before it counts as
+/// stale. Reports from the primary can lag.
+const STALE_AFTER_CHECKS: u32 = 5;
+
+/// Plans the steps for one logical slot on a standby and returns its problem, if any.
+pub(crate) fn on_standby(
+    view: &SlotsView,
+    (name, wanted): (&String, &PermanentSlot),
+    found: Option<&ObservedSlot>,
+    known: &mut SlotRecord,
+    plan: &mut SlotPlan,
+) -> Option<String> {
+    let primary = view.primary.iter().find(|slot| slot.name == *name);
+    let Some(found) = found else {
+        if let Some(state) = primary.and_then(|slot| slot.state.as_ref()) {
+            plan.install_at_start.insert(name.clone(), state.clone());
+        }
+        let problem = "is not on this standby yet; it is copied from the primary at the next restart \
+         (clusterctl restart --pending)";
+        return Some(problem.to_owned());
+    };
+    if !found.matches_definition(wanted) {
+        return Some("exists here with a different definition".to_owned());
+    }
+    let primary = primary?;
+    track_catalog_xmin(view, primary, known);
+    let is_ahead = found.confirmed > primary.confirmed;
+    known.is_ahead_for = if is_ahead { known.is_ahead_for + 1 } else { 0 };
+    let is_useless = found.is_lost || known.is_ahead_for >= STALE_AFTER_CHECKS;
+    if is_useless && !found.is_active {
+        plan.steps.push(SlotStep::Drop(name.clone()));
+    }
+    let PermanentSlot::Logical { database, .. } = wanted else {
+        return None;
+    };
+    if let Some(to) = primary.confirmed.filter(|to| Some(*to) > found.confirmed) {
+        let step = SlotStep::Decode(name.clone(), database.clone(), to);
+        plan.steps.push(step);
+    }
+    let problem = match is_complete(found, known) {
+        _ if found.is_lost => "has been invalidated: required WAL was removed",
+        // The copy is complete and may only seem ahead because the primary's report lags.
+        true if known.is_ahead_for < STALE_AFTER_CHECKS => return None,
+        true => "is left over from when this server was the primary",
+        false => "is not ready for failover until its consumer has advanced further",
+    };
+    plan.unfinished.push(name.clone());
+    Some(problem.to_owned())
+}
+
+/// Records the oldest transaction whose catalog rows the primary retains for this standby: the
+/// `catalog_xmin` of the primary's slot when it first received this standby's feedback.
+fn track_catalog_xmin(view: &SlotsView, primary: &SlotReport, known: &mut SlotRecord) {
+    let own = view.me.slot_name();
+    let mut slots = view.primary.iter();
+    let is_known = slots.any(|slot| slot.name == own && slot.catalog_xmin.is_some());
+    let epoch = view.state.epoch();
+    known.kept_from = match known.kept_from {
+        _ if !is_known => None,
+        Some((of, xid)) if of == epoch => Some((of, xid)),
+        Some(_) | None => primary.catalog_xmin.map(|xid| (epoch, xid)),
+    };
+}
+
+fn is_complete(found: &ObservedSlot, known: &SlotRecord) -> bool {
+    let is_kept = known.kept_from.zip(found.catalog_xmin);
+    found.has_snapshot && is_kept.is_some_and(|((_, from), needs)| !is_before(needs, from))
+}
+
+/// Compares transaction ids modulo 2^32, as PostgreSQL does.
+fn is_before(left: u32, right: u32) -> bool {
+    left != right && right.wrapping_sub(left) < 1 << 31
+}

@@ -1,0 +1,350 @@
+//! Replication slot management: member slots, permanent slots, and which slot to drop when the WAL
+//! volume is nearly full.
+//!
+//! Every member evaluates this for its own server, so that the slots exist after a failover.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use crate::model::replication::slots::{
+    MEMBER_SLOT_PREFIX, ObservedSlot, PermanentSlot, SlotRecord, SlotRecords, SlotReport,
+};
+use crate::model::settings::Role;
+use crate::model::{ClusterState, Lsn, MemberName};
+
+use super::slot_copies;
+
+/// The remedy for a logical slot whose consumer has missed changes.
+const BEGIN_ANEW: &str =
+    "its consumer must resynchronize: remove the slot from the settings and add it again";
+
+/// The members that this server keeps a slot for: all other database members, except those
+/// unreachable for longer than `member_slots_ttl` that are neither synchronous nor in maintenance.
+pub fn members_with_slots<'a>(
+    me: &MemberName,
+    state: &'a ClusterState,
+    silent: &BTreeMap<MemberName, Duration>,
+) -> Vec<&'a MemberName> {
+    let ttl = Duration::from_millis(state.settings.member_slots_ttl_ms);
+    let has_vanished = |name: &MemberName| {
+        !ttl.is_zero()
+            && silent.get(name).is_some_and(|silent| *silent >= ttl)
+            && !state.maintenance.contains_key(name)
+            && !is_counted_on(state, name)
+    };
+    let others = state.databases().map(|(name, _)| name);
+    others
+        .filter(|name| *name != me && !has_vanished(name))
+        .collect()
+}
+
+/// Whether a live sync quorum lists the member.
+fn is_counted_on(state: &ClusterState, name: &MemberName) -> bool {
+    state
+        .live_rules
+        .iter()
+        .any(|rule| rule.set.contains_key(name))
+}
+
+/// The inputs of [`permanent_slots`].
+#[derive(Clone, Debug)]
+pub struct SlotsView<'a> {
+    /// This member.
+    pub me: &'a MemberName,
+    /// The locally applied cluster state, which may be stale.
+    pub state: &'a ClusterState,
+    /// The role of this server.
+    pub role: Role,
+    /// The slots that exist on this server.
+    pub found: &'a [ObservedSlot],
+    /// The primary's slots as last reported; empty on the primary or if unknown.
+    pub primary: &'a [SlotReport],
+    /// The state remembered from earlier checks.
+    pub known: &'a SlotRecords,
+    /// Why this server cannot create logical slots that survive a failover, if it cannot.
+    pub cannot_decode: Option<String>,
+    /// PostgreSQL synchronizes logical slots to standbys itself (version 17 and later).
+    pub has_native_sync: bool,
+}
+
+/// A change to one slot.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum SlotStep {
+    /// Create the slot.
+    Create(String, PermanentSlot),
+    /// Advance a physical slot to the position of the primary's slot.
+    Advance(String, Lsn),
+    /// Advance a logical slot, which requires decoding in this database.
+    Decode(String, String, Lsn),
+    /// Drop a slot that is no longer configured or can never be used again.
+    Drop(String),
+}
+
+/// The steps to execute, the status to report and the state to remember.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct SlotPlan {
+    /// The steps, in execution order.
+    pub steps: Vec<SlotStep>,
+    /// The status of every slot that exists or should exist.
+    pub reports: Vec<SlotReport>,
+    /// The state for the next check.
+    pub known: SlotRecords,
+    /// The primary's logical slot files, in base64, to install at this server's next start.
+    pub install_at_start: BTreeMap<String, String>,
+    /// Slots whose consumers would miss changes. They are dropped before a promotion.
+    pub unfinished: Vec<String>,
+}
+
+/// Plans the changes to this server's permanent slots.
+pub fn permanent_slots(view: &SlotsView) -> SlotPlan {
+    let mut plan = SlotPlan::default();
+    for (name, wanted) in &view.state.settings.slots {
+        let found = view.found.iter().find(|existing| existing.name == *name);
+        let mut known = update_known(
+            view,
+            name,
+            found.is_some_and(|existing| existing.matches_definition(wanted)),
+        );
+        let is_ours = !view.has_native_sync && *wanted != PermanentSlot::Physical;
+        let (step, trouble) = match (view.role, &view.cannot_decode) {
+            (Role::Primary, _) => on_primary(view, (name, wanted), found, known),
+            (Role::Standby, None) if is_ours => {
+                let slot = (name, wanted);
+                let trouble = slot_copies::on_standby(view, slot, found, &mut known, &mut plan);
+                (None, trouble)
+            }
+            (Role::Standby, _) => on_standby(view, (name, wanted), found),
+        };
+        plan.steps.extend(step);
+        plan.known.insert(name.clone(), known);
+        plan.reports.push(SlotReport {
+            is_permanent: true,
+            trouble,
+            ..slot_report(name, found)
+        });
+    }
+    let is_wanted = |name: &String| view.state.settings.slots.contains_key(name);
+    for found in view
+        .found
+        .iter()
+        .filter(|existing| !is_wanted(&existing.name))
+    {
+        let mut report = slot_report(&found.name, Some(found));
+        if let Some(known) = view.known.get(&found.name) {
+            let is_over = is_removed(view, known);
+            let is_copy = found.is_copy && view.role == Role::Standby;
+            if is_over && !found.is_active && !is_copy {
+                plan.steps.push(SlotStep::Drop(found.name.clone()));
+            } else if is_over && found.is_active {
+                let text = "is no longer in the settings and will be dropped once it is inactive";
+                report.trouble = Some(text.to_owned());
+            }
+            plan.known.insert(found.name.clone(), *known);
+        } else if is_left_over(view, found) {
+            plan.steps.push(SlotStep::Drop(found.name.clone()));
+        }
+        plan.reports.push(report);
+    }
+    for (name, known) in view.known {
+        if !is_removed(view, known) {
+            plan.known.entry(name.clone()).or_insert(*known);
+        }
+    }
+    plan
+}
+
+/// Whether the settings are newer than those that defined the slot. A stale cluster state may
+/// simply not contain it yet.
+fn is_removed(view: &SlotsView, known: &SlotRecord) -> bool {
+    view.state.settings_revision() > known.revision
+}
+
+/// Updates the remembered state of a configured slot.
+fn update_known(view: &SlotsView, name: &str, is_here: bool) -> SlotRecord {
+    let mut known = view.known.get(name).copied().unwrap_or_default();
+    let revisions = view.state.settings_log.iter();
+    let was_taken_out = revisions
+        .filter(|logged| logged.revision > known.revision)
+        .any(|logged| !logged.settings.slots.contains_key(name));
+    if was_taken_out {
+        known.was_made = false;
+    }
+    known.revision = known.revision.max(view.state.settings_revision());
+    known.was_made |= match view.role {
+        Role::Primary => is_here,
+        Role::Standby => is_on_primary(view, name),
+    };
+    known
+}
+
+fn is_on_primary(view: &SlotsView, name: &str) -> bool {
+    position(view, name).is_some()
+}
+
+/// The `restart_lsn` of the primary's slot.
+fn position(view: &SlotsView, name: &str) -> Option<Lsn> {
+    let report = view.primary.iter().find(|slot| slot.name == name)?;
+    report.restart
+}
+
+type SlotDecision = (Option<SlotStep>, Option<String>);
+
+fn on_primary(
+    view: &SlotsView,
+    (name, wanted): (&String, &PermanentSlot),
+    found: Option<&ObservedSlot>,
+    known: SlotRecord,
+) -> SlotDecision {
+    let create = || Some(SlotStep::Create(name.clone(), wanted.clone()));
+    let is_logical = matches!(wanted, PermanentSlot::Logical { .. });
+    let trouble = match found {
+        None if !is_logical => return (create(), None),
+        None if known.was_made => format!("no longer exists, and {BEGIN_ANEW}"),
+        None => match &view.cannot_decode {
+            None => return (create(), None),
+            Some(cause) => cause.clone(),
+        },
+        Some(found) if !found.matches_definition(wanted) => describe_mismatch(found),
+        Some(found) if found.is_lost && is_logical => {
+            format!("has been invalidated because required WAL was removed, and {BEGIN_ANEW}")
+        }
+        Some(found) if found.is_lost => return recreate(found),
+        Some(found) if is_logical && view.has_native_sync && !found.has_failover => {
+            "was created without the `failover` option and would be lost in a failover (run \
+             ALTER SUBSCRIPTION … SET (failover = true), or drop the slot so that clusterd \
+             recreates it)"
+                .to_owned()
+        }
+        Some(_) => return (None, None),
+    };
+    (None, Some(trouble))
+}
+
+fn on_standby(
+    view: &SlotsView,
+    (name, wanted): (&String, &PermanentSlot),
+    found: Option<&ObservedSlot>,
+) -> SlotDecision {
+    if matches!(wanted, PermanentSlot::Physical) {
+        return match found {
+            None => {
+                let create = SlotStep::Create(name.clone(), wanted.clone());
+                (Some(create), None)
+            }
+            Some(found) if !found.matches_definition(wanted) => {
+                (None, Some(describe_mismatch(found)))
+            }
+            Some(found) if found.is_lost => recreate(found),
+            Some(found) => {
+                let ahead =
+                    position(view, name).filter(|restart_lsn| Some(*restart_lsn) > found.restart);
+                let idle = ahead.filter(|_| !found.is_active);
+                (idle.map(|to| SlotStep::Advance(name.clone(), to)), None)
+            }
+        };
+    }
+    let not_yet = || {
+        let cause = match &view.cannot_decode {
+            Some(cause) => cause.clone(),
+            None => "is not synchronized to this standby yet; a promotion now would lose the \
+             consumer's position"
+                .to_owned(),
+        };
+        Some(cause)
+    };
+    match found {
+        Some(found) if found.is_copy && !found.is_unfinished && !found.is_lost => (None, None),
+        Some(found) if is_left_over(view, found) => (Some(SlotStep::Drop(name.clone())), not_yet()),
+        Some(_) | None => (None, not_yet()),
+    }
+}
+
+fn describe_mismatch(found: &ObservedSlot) -> String {
+    match &found.logical {
+        None => "exists here as a physical slot".to_owned(),
+        Some((database, plugin)) => {
+            format!("exists here as a logical slot for database {database} with plugin {plugin}")
+        }
+    }
+}
+
+/// Drops an invalidated physical slot so that it is recreated. This is safe because its client gets
+/// an error for missing WAL.
+fn recreate(found: &ObservedSlot) -> SlotDecision {
+    let step = (!found.is_active).then(|| SlotStep::Drop(found.name.clone()));
+    (
+        step,
+        Some("has been invalidated: required WAL was removed".to_owned()),
+    )
+}
+
+/// Whether the slot dates from when this standby was the primary. PostgreSQL does not synchronize
+/// over it.
+fn is_left_over(view: &SlotsView, found: &ObservedSlot) -> bool {
+    view.role == Role::Standby
+        && found.has_failover
+        && !found.is_copy
+        && !found.is_active
+        && is_on_primary(view, &found.name)
+}
+
+fn slot_report(name: &str, found: Option<&ObservedSlot>) -> SlotReport {
+    SlotReport {
+        name: name.to_owned(),
+        is_active: found.is_some_and(|slot| slot.is_active),
+        restart: found.and_then(|slot| slot.restart),
+        kept_bytes: found.map_or(0, |slot| slot.kept_bytes),
+        confirmed: found.and_then(|slot| slot.confirmed),
+        catalog_xmin: found.and_then(|slot| slot.catalog_xmin),
+        state: found.and_then(|slot| slot.state.clone()),
+        ..SlotReport::default()
+    }
+}
+
+/// Space on the WAL volume, in bytes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct WalVolumeSpace {
+    /// Space available to PostgreSQL.
+    pub free: u64,
+    /// The size of the volume.
+    pub total: u64,
+}
+
+/// The upper limit, in bytes, of the free space to maintain: about what a busy server writes while
+/// a slot is dropped and a checkpoint removes its WAL.
+const MAX_RESERVED_BYTES: u64 = 1 << 30;
+
+/// The next slot to drop while the WAL volume is nearly full, since a full volume stops the server.
+///
+/// Only inactive slots qualify: first those of asynchronous members, which are cloned when they
+/// return, then permanent physical slots. Within each class, the slot that retains the most WAL
+/// goes first. Logical slots are never dropped, because their consumers would not notice, and
+/// neither are unmanaged slots; `max_slot_wal_keep_size` limits those.
+pub fn slot_to_drop<'a>(
+    state: &ClusterState,
+    found: &'a [ObservedSlot],
+    space: WalVolumeSpace,
+) -> Option<&'a ObservedSlot> {
+    let reserve = (space.total / 20).min(MAX_RESERVED_BYTES);
+    if space.free >= reserve {
+        return None;
+    }
+    let counted_on: Vec<String> = state
+        .databases()
+        .filter(|(name, _)| is_counted_on(state, name))
+        .map(|(name, _)| name.slot_name())
+        .collect();
+    let drop_order = |slot: &&ObservedSlot| {
+        if slot.name.starts_with(MEMBER_SLOT_PREFIX) {
+            (!counted_on.contains(&slot.name)).then_some(0)
+        } else {
+            let is_permanent = state.settings.slots.contains_key(&slot.name);
+            (is_permanent && slot.logical.is_none()).then_some(1)
+        }
+    };
+    let idle = found.iter().filter(|slot| !slot.is_active);
+    idle.filter(|slot| slot.kept_bytes >= reserve / 2)
+        .filter_map(|slot| Some((drop_order(&slot)?, slot)))
+        .min_by_key(|(drop_order, slot)| (*drop_order, std::cmp::Reverse(slot.kept_bytes)))
+        .map(|(_, slot)| slot)
+}

@@ -1,0 +1,101 @@
+//! Decides when the control loops must wake immediately and when they may poll slowly.
+//!
+//! The loops choose the intervals. The simulation uses the same predicates, so that simulated
+//! clusters react no faster than real ones.
+
+use crate::model::replication::sync_standbys::{ObservedStandby, SyncReport};
+use crate::model::{ClusterState, MemberReport, PostgresStatus};
+
+/// Whether a report has changed enough to be sent and evaluated immediately instead of at the next
+/// tick.
+pub fn is_significant_change(before: &MemberReport, now: &MemberReport) -> bool {
+    let kind = |report: &MemberReport| std::mem::discriminant(&report.postgres);
+    kind(before) != kind(now)
+        || before.min_epoch != now.min_epoch
+        || before.used != now.used
+        || before.seal != now.seal
+        || before.set_is_empty != now.set_is_empty
+        || before.incarnation != now.incarnation
+        || before.system_identifier != now.system_identifier
+        || before.busy.is_some() != now.busy.is_some()
+        || before.drained != now.drained
+        || before.done_request != now.done_request
+        || before.not_promotable != now.not_promotable
+        || before.tags != now.tags
+        || before.addresses != now.addresses
+        || !same_sync_status(before, now)
+}
+
+/// Whether the synchronous replication status is unchanged, ignoring ages.
+fn same_sync_status(before: &MemberReport, now: &MemberReport) -> bool {
+    match (sync_progress(before), sync_progress(now)) {
+        (Some((before, caught_up_before)), Some((now, caught_up_now))) => {
+            let SyncReport {
+                epoch,
+                started_unix_ms,
+                given,
+                proven,
+                unusable,
+                standbys,
+            } = before;
+            caught_up_before == caught_up_now
+                && *epoch == now.epoch
+                && *started_unix_ms == now.started_unix_ms
+                && *given == now.given
+                && *proven == now.proven
+                && *unusable == now.unusable
+                && standbys.len() == now.standbys.len()
+                && standbys.iter().zip(&now.standbys).all(same_standby_status)
+        }
+        (before, now) => before.is_none() && now.is_none(),
+    }
+}
+
+/// A primary's sync report, and how many standbys have flushed the LSN needed to activate the
+/// verified sync quorum.
+fn sync_progress(report: &MemberReport) -> Option<(&SyncReport, usize)> {
+    let sync = report.sync.as_ref()?;
+    let PostgresStatus::Primary(primary) = &report.postgres else {
+        return None;
+    };
+    let caught_up = sync.proven.map_or(0, |proven| {
+        let senders = primary.senders.iter();
+        senders.filter(|sender| sender.flushed >= proven.x).count()
+    });
+    Some((sync, caught_up))
+}
+
+fn same_standby_status((before, now): (&ObservedStandby, &ObservedStandby)) -> bool {
+    let ObservedStandby {
+        member,
+        incarnation,
+        is_connected,
+        proven_for_ms,
+        late_for_ms,
+        has_failed,
+    } = before;
+    *member == now.member
+        && *incarnation == now.incarnation
+        && *is_connected == now.is_connected
+        && proven_for_ms.is_some() == now.proven_for_ms.is_some()
+        && late_for_ms.is_some() == now.late_for_ms.is_some()
+        && *has_failed == now.has_failed
+}
+
+/// Whether the leader may poll slowly, because no failover or request is in progress.
+pub fn leader_may_idle(state: &ClusterState) -> bool {
+    state.granted().is_some_and(|reign| reign.is_activated)
+        && !state.requests.values().any(|request| request.is_open())
+}
+
+/// Whether a member may poll slowly, given the reason code of its latest verdict, if any.
+pub fn member_may_idle(state: &ClusterState, verdict: Option<&str>) -> bool {
+    let is_open = state.granted().is_some_and(|reign| reign.is_activated);
+    let is_steady = verdict.is_some_and(|code| matches!(code, "serving" | "following" | "witness"));
+    let is_parked = matches!(
+        verdict,
+        Some("stopped-in-pause" | "backing-off" | "rewind-needs-consent")
+    );
+    (state.system_identifier.is_none() || is_parked || is_open && is_steady)
+        && state.moving_request().is_none()
+}

@@ -1,0 +1,421 @@
+//! Leader rule: changes the synchronous quorum.
+//!
+//! Every change takes five steps:
+//!
+//! 1. The leader commits `Propose`.
+//! 2. The primary sets the value and verifies that it is in effect.
+//! 3. The primary reads its flush LSN.
+//! 4. `k` standbys of the new quorum flush that LSN.
+//! 5. The leader commits `Activate`.
+//!
+//! This module decides `Propose`, `Activate` and `Withdraw`.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use crate::change::Command;
+use crate::model::cluster::member::Probe;
+use crate::model::cluster::postgres::Primary;
+use crate::model::cluster::view::ClusterView;
+use crate::model::replication::sync_standbys::{SyncReport, confirmed_by};
+use crate::model::{
+    EpochState, MemberName, MemberReport, PostgresStatus, RequestKind, SyncQuorum, SyncQuorumId,
+};
+
+use super::selection::{
+    Change, Reachability, STALLED_AFTER, Selection, StandbyFacts, VOLUME_HUNG_AFTER, select_quorum,
+};
+use crate::decide::leader::failover::FLAPPING_THRESHOLD;
+use crate::decide::leader::{Verdict, propose};
+use crate::decide::member::rejoin::REJOIN_CHECK;
+use crate::decide::reason::Reason;
+
+/// How long standbys get to connect after a grant before the sync quorum is reduced.
+const ATTACH_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The recorded cause for revoking an epoch whose primary lost replication to reachable standbys.
+pub const REPLICATION_LOST: &str = "replication-lost";
+
+/// A standby without a report for this long is unreachable, as (renewal intervals, minimum). It is
+/// well above the report interval and no longer than a stalled standby may stay synchronous.
+const REACHABLE_WITHIN: (u32, Duration) = (2, Duration::from_secs(1));
+
+/// For how many leases a synchronous standby's daemon may be unreachable: longer than its restart.
+const DAEMON_ABSENCE_LEASES: u32 = 2;
+
+/// The leader's view of synchronous replication on the primary.
+struct PrimaryView<'a> {
+    reign: &'a EpochState,
+    primary: &'a Primary,
+    sync: &'a SyncReport,
+    /// The latest sync quorum of the epoch.
+    newest: &'a SyncQuorum,
+    /// `newest` is only proposed: older sync quorums of the epoch are still live.
+    has_open_proposal: bool,
+}
+
+/// Advances the sync quorum change in progress, or proposes the next one.
+pub fn sync_standbys(view: &ClusterView) -> Verdict {
+    let Some(seen) = primary_view(view) else {
+        return Verdict::Pass;
+    };
+    let activation = activate(view, &seen);
+    if activation != Verdict::Pass {
+        return activation;
+    }
+    if seen.has_open_proposal && seen.sync.unusable == Some(seen.newest.id) {
+        return propose(
+            Command::Withdraw {
+                epoch: seen.reign.epoch,
+                rule: seen.newest.id,
+            },
+            Reason::RuleWithdrawn(seen.newest.to_string()),
+        );
+    }
+    let facts = standby_facts(view, Some(seen.sync));
+    match select_quorum(&view.state.settings, seen.newest, &facts) {
+        Selection::Unchanged => Verdict::Pass,
+        // Another rule reports this, and it must not delay later rules.
+        Selection::TooFew { .. } => Verdict::Pass,
+        // A pause prevents failover. The sync quorum is still maintained, so that losing a standby
+        // does not block commits.
+        Selection::PrimaryIsolated { .. } if view.state.pause.is_some() => Verdict::Pass,
+        Selection::PrimaryIsolated { lasted } => primary_isolated(view, &seen, lasted),
+        Selection::Changed(change) => change_rule(view, &seen, &facts, change),
+    }
+}
+
+/// The primary's sync report, if it belongs to the current epoch and postmaster.
+pub(crate) fn sync_report<'a>(view: &'a ClusterView) -> Option<&'a SyncReport> {
+    let reign = view.state.followable()?;
+    let report = view.fresh(&reign.holder)?;
+    let PostgresStatus::Primary(primary) = &report.postgres else {
+        return None;
+    };
+    report
+        .sync
+        .as_ref()
+        .filter(|sync| sync.epoch == reign.epoch && sync.started_unix_ms == primary.started_unix_ms)
+}
+
+fn primary_view<'a>(view: &'a ClusterView) -> Option<PrimaryView<'a>> {
+    let sync = sync_report(view)?;
+    let reign = view.state.followable()?;
+    let PostgresStatus::Primary(primary) = &view.fresh(&reign.holder)?.postgres else {
+        return None;
+    };
+    let mut of_epoch = view
+        .state
+        .live_rules
+        .iter()
+        .filter(|rule| rule.epoch == reign.epoch);
+    let first = of_epoch.next()?;
+    let newest = of_epoch.next_back().unwrap_or(first);
+    Some(PrimaryView {
+        reign,
+        primary,
+        sync,
+        newest,
+        has_open_proposal: newest.id != first.id,
+    })
+}
+
+/// Activates the verified sync quorum once enough of its standbys have flushed the reported LSN.
+fn activate(view: &ClusterView, seen: &PrimaryView) -> Verdict {
+    let Some(proven) = seen.sync.proven else {
+        return Verdict::Pass;
+    };
+    let live = &view.state.live_rules;
+    let Some(rule) = live
+        .iter()
+        .find(|rule| rule.id == proven.rule && rule.epoch == seen.reign.epoch)
+    else {
+        return Verdict::Pass;
+    };
+    let is_done = seen.reign.is_activated && live.first().map(|first| first.id) == Some(rule.id);
+    // If the server has since been given a newer sync quorum, that one is in effect too and the
+    // reported LSN does not cover it.
+    if is_done || seen.sync.given > rule.id && !is_unusable(seen, rule.id) {
+        return Verdict::Pass;
+    }
+    let by = confirmed_by(
+        rule,
+        proven.x,
+        seen.primary,
+        &view.state.ledger,
+        view.reports,
+    );
+    if (by.len() as u64) < u64::from(rule.k) {
+        return Verdict::Pass;
+    }
+    propose(
+        Command::Activate {
+            epoch: seen.reign.epoch,
+            rule: rule.id,
+            at: proven.x,
+            by,
+        },
+        Reason::RuleProven(rule.to_string()),
+    )
+}
+
+/// Whether `given` is above `rule` only because a later proposal was abandoned.
+fn is_unusable(seen: &PrimaryView, rule: SyncQuorumId) -> bool {
+    seen.sync.unusable == Some(seen.sync.given) && rule < seen.sync.given
+}
+
+/// Collects the facts about every standby, from its own report and the primary's.
+pub(crate) fn standby_facts(
+    view: &ClusterView,
+    sync: Option<&SyncReport>,
+) -> BTreeMap<MemberName, StandbyFacts> {
+    let zones = &view.state.settings.zones;
+    let holder = view.state.granted().map(|reign| &reign.holder);
+    let primary_zone = holder.and_then(|holder| zones.get(holder));
+    let (renewals, minimum) = REACHABLE_WITHIN;
+    let within = (view.times.renew * renewals).max(minimum);
+    let reachability = |name| match view.reports.get(name) {
+        Some(seen) if seen.age <= within => Reachability::Reachable,
+        // A newly elected leader does not have every member's report yet.
+        _ if view.leading_for < within => Reachability::Unknown,
+        _ => Reachability::Unreachable,
+    };
+    view.state
+        .databases()
+        .filter(|(name, _)| Some(*name) != holder)
+        .map(|(name, member)| {
+            let report = view.fresh(name);
+            let found = sync
+                .into_iter()
+                .flat_map(|sync| &sync.standbys)
+                .find(|standby| {
+                    standby.member == *name && Some(standby.incarnation) == member.incarnation
+                });
+            let late_for = found
+                .and_then(|standby| standby.late_for_ms)
+                .map(Duration::from_millis);
+            let is_leaving = is_leaving(view, name, report);
+            let facts = StandbyFacts {
+                incarnation: member.incarnation,
+                priority: match is_leaving {
+                    true => 0,
+                    false => view.state.sync_priority(name),
+                },
+                is_leaving,
+                in_maintenance: view.state.maintenance.contains_key(name),
+                is_in_zone_of_primary: primary_zone.is_some() && zones.get(name) == primary_zone,
+                reachability: reachability(name),
+                cannot_seal: silent_for(view, name) > view.times.lease * DAEMON_ABSENCE_LEASES,
+                cannot_acknowledge: report.and_then(|report| cannot_confirm(report, late_for)),
+                is_connected: found.is_some_and(|standby| standby.is_connected),
+                verified_for: found
+                    .and_then(|standby| standby.proven_for_ms)
+                    .map(Duration::from_millis),
+                connecting_for: report.and_then(|report| connecting_for(view, report)),
+                has_failed: found.is_some_and(|standby| standby.has_failed),
+                late_for,
+            };
+            (name.clone(), facts)
+        })
+        .collect()
+}
+
+fn silent_for(view: &ClusterView, name: &MemberName) -> Duration {
+    let seen = view.reports.get(name);
+    seen.map_or(view.leading_for, |seen| seen.age.min(view.leading_for))
+}
+
+/// A standby leaves the sync quorum before a planned stop, so that no commit waits for it.
+fn is_leaving(view: &ClusterView, name: &MemberName, report: Option<&MemberReport>) -> bool {
+    let next = view.state.next_request_of(name);
+    next.is_some_and(|request| matches!(request.kind, RequestKind::Restart { .. }))
+        || report.is_some_and(|report| report.health.is_leaving)
+}
+
+/// How long a standby has been configured for this epoch's primary without streaming. Zero while it
+/// is configured for another epoch; `None` if it is streaming.
+fn connecting_for(view: &ClusterView, report: &MemberReport) -> Option<Duration> {
+    let PostgresStatus::Standby(standby) = &report.postgres else {
+        return None;
+    };
+    let is_streaming = standby
+        .receiver
+        .as_ref()
+        .is_some_and(|receiver| receiver.is_streaming);
+    if is_streaming {
+        return None;
+    }
+    let epoch = view.state.epoch();
+    let is_pointed = standby
+        .follows
+        .as_ref()
+        .is_some_and(|upstream| upstream.epoch == epoch);
+    if !is_pointed {
+        return Some(Duration::ZERO);
+    }
+    standby.unattached_for_ms.map(Duration::from_millis)
+}
+
+/// Why a standby cannot acknowledge commits, according to its own report.
+fn cannot_confirm(report: &MemberReport, late_for: Option<Duration>) -> Option<String> {
+    if report.health.fails(REJOIN_CHECK) {
+        return Some("it cannot rejoin without an operator".to_owned());
+    }
+    match &report.postgres {
+        PostgresStatus::Standby(standby) if standby.has_frozen_receiver => {
+            return Some("its WAL receiver is hung".to_owned());
+        }
+        // A running WAL receiver acknowledges regardless of replay, but a new one starts only after
+        // all local WAL is replayed.
+        PostgresStatus::Standby(standby)
+            if standby.replay_is_held && standby.receiver.is_none() =>
+        {
+            return Some(
+                "its replay is blocked, which keeps the WAL receiver from starting".to_owned(),
+            );
+        }
+        PostgresStatus::Standby(_) | PostgresStatus::Unknown { .. } => {}
+        PostgresStatus::Empty
+        | PostgresStatus::Unusable { .. }
+        | PostgresStatus::Stopped(_)
+        | PostgresStatus::Starting { .. }
+        | PostgresStatus::Primary(_)
+        | PostgresStatus::Unresponsive { .. }
+        | PostgresStatus::Stopping => {
+            return Some(format!(
+                "its PostgreSQL state is \"{}\"",
+                report.postgres.as_str()
+            ));
+        }
+    }
+    let probes = [
+        ("data", report.health.data_volume),
+        ("WAL", report.health.wal_volume),
+    ];
+    probes.into_iter().find_map(|(volume, probe)| {
+        probe
+            .filter(|probe| probe.is_stuck || probe.has_failed || is_volume_hung(probe, late_for))
+            .map(|_| format!("its {volume} volume does not accept writes"))
+    })
+}
+
+/// Whether no write probe has completed since the standby became late, although several were due.
+/// This detects a hung volume before the probe is marked stuck and before the primary's network is
+/// blamed.
+fn is_volume_hung(probe: &Probe, late_for: Option<Duration>) -> bool {
+    let idle = Duration::from_millis(probe.last_ok_age_ms);
+    late_for.is_some_and(|late| late >= STALLED_AFTER && idle >= late && idle >= VOLUME_HUNG_AFTER)
+}
+
+/// Whether this leader confirmed a lease renewal within the last renewal interval. `base_age` is
+/// also reset by an election, a daemon start or a grant, none of which counts.
+fn has_fresh_renewal(view: &ClusterView) -> bool {
+    view.base_age < view.times.renew
+        && view.base_age < view.leading_for
+        && view.grant_age.is_none_or(|age| view.base_age < age)
+}
+
+fn change_rule(
+    view: &ClusterView,
+    seen: &PrimaryView,
+    facts: &BTreeMap<MemberName, StandbyFacts>,
+    change: Change,
+) -> Verdict {
+    let weakens = !change.leaving.is_empty() || change.k < seen.newest.k;
+    if weakens && !has_fresh_renewal(view) {
+        return Verdict::Pass;
+    }
+    // One change at a time, except that a removal may supersede a proposal that cannot be
+    // activated.
+    if seen.has_open_proposal && !weakens {
+        return Verdict::Pass;
+    }
+    if change.k < seen.newest.k
+        && let Some(verdict) = while_standbys_attach(view, seen, facts)
+    {
+        return verdict;
+    }
+    let rule = SyncQuorum {
+        id: SyncQuorumId(view.state.last_rule.0 + 1),
+        epoch: seen.reign.epoch,
+        k: change.k,
+        set: change.set.clone(),
+    };
+    propose(Command::Propose { rule }, reason(seen.newest, change))
+}
+
+/// Delays reducing `k` before activation, while eligible standbys may still be connecting.
+///
+/// If reachable standbys still do not connect, the primary's network is suspect and another primary
+/// is tried. After several such failovers the fault must lie elsewhere, and the epoch is activated
+/// without them.
+fn while_standbys_attach(
+    view: &ClusterView,
+    seen: &PrimaryView,
+    facts: &BTreeMap<MemberName, StandbyFacts>,
+) -> Option<Verdict> {
+    // After a restore no other member has the data, and none is cloned before activation.
+    let is_restored = view.state.awaited_copy().is_some();
+    if view.state.settings.wanted_k() == 0 || seen.reign.is_activated || is_restored {
+        return None;
+    }
+    let may_connect = |standby: &&StandbyFacts| {
+        standby.priority > 0 && standby.cannot_acknowledge.is_none() && !standby.acknowledges()
+    };
+    let mut expected = facts.values().filter(may_connect);
+    let age = view.grant_age?;
+    if age < ATTACH_TIMEOUT {
+        return expected
+            .any(|standby| standby.reachability != Reachability::Unreachable)
+            .then_some(Verdict::Pass);
+    }
+    if !expected.any(|standby| standby.reachability == Reachability::Reachable)
+        || view.recent_grants.len() >= FLAPPING_THRESHOLD
+    {
+        return None;
+    }
+    // A pause prevents failover.
+    Some(
+        if age < view.times.lease * 2 || view.state.pause.is_some() {
+            Verdict::Pass
+        } else {
+            replication_lost(seen, age)
+        },
+    )
+}
+
+fn reason(newest: &SyncQuorum, change: Change) -> Reason {
+    match (change.joining.is_empty(), change.leaving.is_empty()) {
+        _ if change.k == 0 => Reason::Degrade(change.leaving),
+        _ if newest.k == 0 => Reason::Restore(change.joining),
+        (true, true) => Reason::ConfirmationsChange(newest.k, change.k),
+        (false, true) => Reason::StandbyJoins(change.joining),
+        (true, false) => Reason::StandbyLeaves(change.leaving),
+        (false, false) => Reason::StandbySwapped(change.joining, change.leaving),
+    }
+}
+
+/// Fails over after half a lease if the primary's network is at fault. A primary that is not
+/// activated gets longer, because its standbys have yet to connect and an early failover would only
+/// prolong the outage.
+fn primary_isolated(view: &ClusterView, seen: &PrimaryView, lasted: Duration) -> Verdict {
+    let limit = if seen.reign.is_activated {
+        view.times.lease / 2
+    } else {
+        view.times.lease * 2
+    };
+    if lasted < limit {
+        return Verdict::Pass;
+    }
+    replication_lost(seen, lasted)
+}
+
+fn replication_lost(seen: &PrimaryView, lasted: Duration) -> Verdict {
+    propose(
+        Command::Revoke {
+            epoch: seen.reign.epoch,
+            reason: REPLICATION_LOST.to_owned(),
+        },
+        Reason::ReplicationLost(lasted),
+    )
+}

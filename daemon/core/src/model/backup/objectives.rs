@@ -1,0 +1,224 @@
+//! Compares recovery objectives (RTO, RPO, backup age, verification age) with measured values.
+//!
+//! The caller passes in the current time and the archive's progress.
+
+use super::run::{BackupOutcome, RunKind};
+use crate::model::cluster::state::ClusterState;
+
+/// One recovery objective and its measurement.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Objective {
+    /// The objective's name.
+    pub name: &'static str,
+    /// The configured limit in milliseconds, or `None` if it is not set.
+    pub limit_ms: Option<u64>,
+    /// The measured value in milliseconds, or `None` if there is no measurement yet.
+    pub measured_ms: Option<u64>,
+    /// The time of the measurement or, for an age, the time that it counts from, in Unix
+    /// milliseconds.
+    pub at_unix_ms: Option<u64>,
+    /// When the breach began, in Unix milliseconds. `None` if the objective is met or never was.
+    pub since_unix_ms: Option<u64>,
+    /// A description of what was measured, or of why there is no measurement.
+    pub description: String,
+    /// Whether the objective is met.
+    pub verdict: ObjectiveStatus,
+}
+
+/// Whether an objective is met.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ObjectiveStatus {
+    /// The measured value is within the limit.
+    Ok,
+    /// The measured value exceeds the limit.
+    Breached,
+    /// There is no measurement yet. Age objectives report `Breached` instead.
+    NotMeasured,
+    /// No limit is configured.
+    NotSet,
+}
+
+impl ObjectiveStatus {
+    /// The name shown in output.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            ObjectiveStatus::Ok => "ok",
+            ObjectiveStatus::Breached => "breached",
+            ObjectiveStatus::NotMeasured => "not measured",
+            ObjectiveStatus::NotSet => "not set",
+        }
+    }
+}
+
+#[derive(Clone, Copy)]
+enum Measured {
+    /// The duration of an operation, and its end time.
+    Took { ms: u64, at_unix_ms: u64 },
+    /// An age, counted from this time.
+    Since(u64),
+}
+
+/// Evaluates all objectives. All commits before `recoverable_unix_ms` are in the repository.
+pub fn objectives(
+    state: &ClusterState,
+    recoverable_unix_ms: Option<u64>,
+    now_unix_ms: u64,
+) -> Vec<Objective> {
+    let limits = &state.settings.recovery;
+    let failover = last_failover(state);
+    let restore = last_restore(state);
+    let backup = state.stored_backup();
+    let verification = state.newest_success(RunKind::Verify);
+    let verified_at = verification.and_then(|run| run.ended()).map(|(at, _)| at);
+    vec![
+        evaluate(
+            "rto-failover",
+            limits.rto_ms,
+            failover.as_ref().map(|result| result.0),
+            failover.map_or_else(|| "no failover has occurred".to_owned(), |result| result.1),
+            ObjectiveStatus::NotMeasured,
+            now_unix_ms,
+        ),
+        evaluate(
+            "rto-restore",
+            limits.rto_ms,
+            restore.as_ref().map(|result| result.0),
+            restore.map_or_else(
+                || "no verification at level start has completed a restore".to_owned(),
+                |result| result.1,
+            ),
+            ObjectiveStatus::NotMeasured,
+            now_unix_ms,
+        ),
+        evaluate(
+            "rpo-archive",
+            limits.rpo_ms,
+            recoverable_unix_ms.map(Measured::Since),
+            match recoverable_unix_ms {
+                Some(_) => "latest commit known to be archived".to_owned(),
+                None => "archiving progress is unknown".to_owned(),
+            },
+            ObjectiveStatus::NotMeasured,
+            now_unix_ms,
+        ),
+        evaluate(
+            "backup-age",
+            limits.backup_age_ms,
+            backup.map(|run| Measured::Since(run.began_unix_ms)),
+            match backup.and_then(|run| run.ended()) {
+                Some((_, BackupOutcome::Stored { id, .. })) => id.clone(),
+                Some(_) | None => "no scheduled backup is stored".to_owned(),
+            },
+            ObjectiveStatus::Breached,
+            now_unix_ms,
+        ),
+        evaluate(
+            "verification-age",
+            limits.verification_age_ms,
+            verified_at.map(Measured::Since),
+            match verification {
+                Some(run) => format!("by {}", run.taker),
+                None => "no scheduled verification has succeeded".to_owned(),
+            },
+            ObjectiveStatus::Breached,
+            now_unix_ms,
+        ),
+    ]
+}
+
+fn evaluate(
+    name: &'static str,
+    limit_ms: Option<u64>,
+    measured: Option<Measured>,
+    description: String,
+    missing: ObjectiveStatus,
+    now_unix_ms: u64,
+) -> Objective {
+    let (measured_ms, at_unix_ms) = match measured {
+        None => (None, None),
+        Some(Measured::Took { ms, at_unix_ms }) => (Some(ms), Some(at_unix_ms)),
+        Some(Measured::Since(from)) => (Some(now_unix_ms.saturating_sub(from)), Some(from)),
+    };
+    let verdict = match (limit_ms, measured_ms) {
+        (None, _) => ObjectiveStatus::NotSet,
+        (Some(_), None) => missing,
+        (Some(limit), Some(measured)) if measured > limit => ObjectiveStatus::Breached,
+        (Some(_), Some(_)) => ObjectiveStatus::Ok,
+    };
+    let since_unix_ms = match (verdict, measured) {
+        (ObjectiveStatus::Breached, Some(Measured::Took { at_unix_ms, .. })) => Some(at_unix_ms),
+        (ObjectiveStatus::Breached, Some(Measured::Since(from))) => {
+            Some(from.saturating_add(limit_ms.unwrap_or(0)))
+        }
+        (
+            ObjectiveStatus::Breached
+            | ObjectiveStatus::Ok
+            | ObjectiveStatus::NotMeasured
+            | ObjectiveStatus::NotSet,
+            _,
+        ) => None,
+    };
+    Objective {
+        name,
+        limit_ms,
+        measured_ms,
+        at_unix_ms,
+        since_unix_ms,
+        description,
+        verdict,
+    }
+}
+
+/// The duration and description of the latest failover, from the revocation of the old epoch to the
+/// activation of the next, on the Raft leaders' clocks.
+fn last_failover(state: &ClusterState) -> Option<(Measured, String)> {
+    let mut activation: Option<&crate::model::cluster::state::HistoryEntry> = None;
+    for entry in state.history.iter().rev() {
+        match entry.what.as_str() {
+            "activated" => activation = Some(entry),
+            // A release means that the old primary took part, so this was planned.
+            "released" => activation = None,
+            "revoked" => {
+                if let Some(activation) = activation {
+                    let took = activation.at_unix_ms.saturating_sub(entry.at_unix_ms);
+                    let to = activation.member.as_ref().map(ToString::to_string);
+                    let to = to.unwrap_or_default();
+                    let description = format!(
+                        "failover to {to}, epoch {}, from lease revocation to accepting clients",
+                        activation.epoch
+                    );
+                    let measured = Measured::Took {
+                        ms: took,
+                        at_unix_ms: activation.at_unix_ms,
+                    };
+                    return Some((measured, description));
+                }
+            }
+            _ => {}
+        }
+    }
+    None
+}
+
+/// The duration and description of the latest verification restore that answered a query.
+fn last_restore(state: &ClusterState) -> Option<(Measured, String)> {
+    state
+        .backup_runs
+        .iter()
+        .rev()
+        .find_map(|run| match run.ended() {
+            Some((at, BackupOutcome::Verified(verification))) => {
+                let backup = verification.backup.as_deref().unwrap_or("(none)");
+                let description = format!(
+                    "restore of {backup} on {}, until the first answered query",
+                    run.taker
+                );
+                let measured = Measured::Took {
+                    ms: verification.rto_ms?,
+                    at_unix_ms: at,
+                };
+                Some((measured, description))
+            }
+            Some(_) | None => None,
+        })
+}

@@ -1,0 +1,459 @@
+//! A member's replicated record, and the status report that it sends to the leader.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::check::CheckResult;
+use super::collations::Collations;
+use super::epoch::Epoch;
+use super::postgres::PostgresStatus;
+use crate::model::backup::archive_audit::ArchiveAudit;
+use crate::model::ids::{Incarnation, MemberName, NodeId, RequestId};
+use crate::model::operations::integrity::IntegrityReport;
+use crate::model::replication::slots::SlotReport;
+use crate::model::replication::sync_standbys::SyncReport;
+use crate::model::settings::parameters::NEEDED_BY_RECOVERY;
+use crate::model::wal::flush_marks::FlushMarks;
+use crate::model::wal::lsn::Lsn;
+use crate::model::wal::timeline::TimelineId;
+
+/// Whether a member runs PostgreSQL.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum MemberKind {
+    /// Votes and keeps a copy of the data.
+    Database,
+    /// Only votes, and is never in a sync quorum.
+    Witness,
+}
+
+/// A member's addresses, each as `host:port`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Addresses {
+    /// gRPC: Raft, peers, admin, discovery.
+    pub peer: String,
+    /// HTTP: health checks and metrics.
+    pub http: String,
+    /// PostgreSQL, as clients and standbys reach it. Empty for a witness.
+    pub postgres: String,
+    /// The connection pooler that clients should use. Empty if there is none.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub proxy: String,
+}
+
+/// A member's tags, as set in its config file.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct Tags {
+    /// The member is never promoted.
+    pub nofailover: bool,
+    /// Among equal candidates, the highest priority is promoted. 0 means `nofailover`. Default: 1.
+    pub failover_priority: Option<u32>,
+    /// The member returns 503 on the replica health check paths.
+    pub noloadbalance: bool,
+    /// The member is a preferred clone source.
+    pub clonefrom: bool,
+    /// The member is never a synchronous standby.
+    pub nosync: bool,
+    /// Standbys with a lower priority join the sync quorum only if there are too few with a higher
+    /// one. 0 means `nosync`. Default: 1.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub sync_priority: Option<u32>,
+    /// All other tags: those for `tag_*` filters and display, and `replicatefrom` (see `cascade`).
+    pub custom: BTreeMap<String, String>,
+}
+
+impl Tags {
+    /// The effective failover priority; 0 means never.
+    pub fn priority(&self) -> u32 {
+        if self.nofailover {
+            0
+        } else {
+            self.failover_priority.unwrap_or(1)
+        }
+    }
+}
+
+impl Tags {
+    /// The effective priority as a sync standby; 0 means never.
+    pub fn sync_priority(&self) -> u32 {
+        if self.nosync {
+            0
+        } else {
+            self.sync_priority.unwrap_or(1)
+        }
+    }
+}
+
+/// One member of the cluster. Replicated; changed by commands only.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Member {
+    /// The Raft node id. A replaced member gets a new one.
+    pub node: NodeId,
+    /// Database or witness.
+    pub kind: MemberKind,
+    /// The member's addresses. HTTP and PostgreSQL are empty until it first announces itself.
+    pub addresses: Addresses,
+    /// The last announced tags.
+    pub tags: Tags,
+    /// The last announced incarnation of its data directory.
+    pub incarnation: Option<Incarnation>,
+    /// The node id assigned by `members replace`, until it becomes a voter. `node` remains the
+    /// voter until the swap completes.
+    #[serde(default)]
+    pub joining: Option<NodeId>,
+}
+
+/// A member's seal: its guarantee to accept no more WAL from older epochs, with its end of WAL.
+/// Valid only for this target epoch and incarnation.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct SealReport {
+    /// The sealed member.
+    pub member: MemberName,
+    /// The incarnation of its data directory.
+    pub incarnation: Incarnation,
+    /// The next epoch whose WAL it will acknowledge. Its persisted `min_epoch` is at least this.
+    pub target: Epoch,
+    /// The last timeline in its WAL.
+    pub timeline: TimelineId,
+    /// The verified end of its WAL.
+    pub end: Lsn,
+    /// Whether PostgreSQL is running in recovery at the end of WAL. If `false`, it is stopped and
+    /// the end was read from disk.
+    pub is_running: bool,
+}
+
+/// The latest result of a durable write probe.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Probe {
+    /// Milliseconds since the last success.
+    pub last_ok_age_ms: u64,
+    /// The duration of that success, in milliseconds.
+    pub took_ms: u64,
+    /// Whether the current attempt has exceeded its time limit.
+    pub is_stuck: bool,
+    /// Whether the last attempt failed with an error (EIO, no space).
+    pub has_failed: bool,
+}
+
+/// A member's health, apart from the state of PostgreSQL.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Health {
+    /// Write + fdatasync on the data volume.
+    pub data_volume: Option<Probe>,
+    /// Write + fdatasync on the WAL volume.
+    pub wal_volume: Option<Probe>,
+    /// A local commit (primary only).
+    pub commit: Option<Probe>,
+    /// Free bytes on the data volume.
+    pub free_bytes: Option<u64>,
+    /// Whether commits on this primary were checked, so that the next three fields are meaningful.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub commits_watched: bool,
+    /// Settings that lower `synchronous_commit` on this primary below what the mode guarantees, one
+    /// per entry.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub commit_overrides: Vec<String>,
+    /// Number of commits on this primary whose wait for a synchronous standby was cancelled, since
+    /// the daemon started.
+    #[serde(default)]
+    pub cancelled_waits: u64,
+    /// Number of terminated connections that acknowledged commits on this primary but belonged to
+    /// no member, since the daemon started.
+    #[serde(default)]
+    pub strangers_ended: u64,
+    /// Changes that require a restart, or `None` if not yet known.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pending_restart: Option<PendingRestartReport>,
+    /// Set if PostgreSQL failed to start with new parameters and runs with the previous ones.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub refusal: Option<ParameterRefusal>,
+    /// WAL archiving progress, if this is a primary that archives.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub archive: Option<ArchiveReport>,
+    /// The result of the archive audit, if this member ran it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub audit: Option<ArchiveAudit>,
+    /// The member's replication slots, and any missing permanent slots.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub slots: Vec<SlotReport>,
+    /// Whether a backup repository is configured.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_repository: bool,
+    /// Whether only a primary can back up to that repository.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub backs_up_primary_only: bool,
+    /// Whether the member can read the repository: it is unencrypted, or the member has a key.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub reads_repository: bool,
+    /// Whether the member's version supports the backup catalog.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub knows_catalogue: bool,
+    /// The restore for which the member keeps an intact pre-restore data directory.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub keeps_aside: Option<RequestId>,
+    /// Whether PostgreSQL is about to stop because the member was asked to leave.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_leaving: bool,
+    /// The host's collation versions, or `None` if they are not yet known or PostgreSQL reports
+    /// none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub collations: Option<Collations>,
+    /// A description of the progress of the copy that the member is making for a cluster restore.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restoring: Option<String>,
+    /// The latest result of each check, by its name, such as `replication-login`.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub checks: BTreeMap<String, CheckResult>,
+    /// How much WAL this member knows each data directory to have flushed.
+    #[serde(default, skip_serializing_if = "FlushMarks::is_empty")]
+    pub flush_marks: FlushMarks,
+    /// The feature version of its daemon; absent in the first release.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub feature_version: Option<u32>,
+    /// The longest Raft election with the timers this daemon runs with, in milliseconds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub raft_election_ms: Option<u64>,
+    /// The server log cannot be searched, so `cancelled_waits` is incomplete.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub cancelled_waits_unknown: bool,
+    /// The backup repository that this member expects to find.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub repository: Option<RepositoryIdentity>,
+    /// Its config file has a `restore_command`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_restore_command: bool,
+    /// What is known about corruption in its data directory.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub integrity: Option<Box<IntegrityReport>>,
+}
+
+/// A backup repository and the identifier in its marker.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RepositoryIdentity {
+    /// The configured path or URL.
+    pub location: String,
+    /// The identifier.
+    pub id: String,
+}
+
+impl Health {
+    /// Whether corruption is suspected or confirmed.
+    pub fn is_corrupt(&self) -> bool {
+        let integrity = self.integrity.as_ref();
+        integrity.is_some_and(|integrity| integrity.damage.is_some())
+    }
+
+    /// Whether a standby on this member can fetch archived WAL.
+    pub fn reads_archive(&self) -> bool {
+        self.reads_repository || self.has_restore_command
+    }
+
+    /// Whether the named check ran and found a problem.
+    pub fn fails(&self, check: &str) -> bool {
+        matches!(self.checks.get(check), Some(CheckResult::Failed(_)))
+    }
+}
+
+/// The changes that a running server would pick up at a restart.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PendingRestartReport {
+    /// The start time of the postmaster that this applies to, in Unix milliseconds.
+    pub of_unix_ms: u64,
+    /// The pending changes, ordered by name.
+    pub what: Vec<PendingRestart>,
+    /// The running values of the parameters that a standby must not set lower than its primary.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub runs_with: BTreeMap<String, u32>,
+}
+
+impl MemberReport {
+    /// The scrub results, if they describe the current data directory.
+    pub fn integrity(&self) -> Option<&IntegrityReport> {
+        let integrity = self.health.integrity.as_deref();
+        integrity.filter(|integrity| integrity.incarnation == self.incarnation)
+    }
+
+    /// Whether a scrub has found corruption in the current data directory.
+    pub fn is_confirmed_corrupt(&self) -> bool {
+        self.integrity()
+            .is_some_and(IntegrityReport::is_confirmed_corrupt)
+    }
+
+    /// The changes that require a restart of the running server. Empty if no server is running or
+    /// they are not yet known.
+    pub fn pending_restart(&self) -> &[PendingRestart] {
+        let started = match &self.postgres {
+            PostgresStatus::Primary(primary) => primary.started_unix_ms,
+            PostgresStatus::Standby(standby) => standby.started_unix_ms,
+            _ => return &[],
+        };
+        let pending = self.health.pending_restart.as_ref();
+        pending
+            .filter(|pending| pending.of_unix_ms == started)
+            .map_or(&[], |pending| &pending.what)
+    }
+}
+
+/// The name of the pending change that represents a newer installed minor version.
+pub const SERVER_VERSION: &str = "server_version";
+
+/// One change that requires a restart.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PendingRestart {
+    /// A parameter, or `server_version` when a newer minor version is installed.
+    pub name: String,
+    /// The running value.
+    pub from: String,
+    /// The value after a restart.
+    pub to: String,
+    /// Whether the WAL records a higher value, which recovery refuses to lower. The primary must
+    /// first record the new value in an in-place restart; restarting only a standby has no effect.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_held: bool,
+}
+
+impl PendingRestart {
+    /// Whether this raises a parameter that a standby must not set lower than its primary.
+    pub fn raises(&self) -> bool {
+        let number = |text: &str| text.parse::<u32>().ok();
+        NEEDED_BY_RECOVERY.contains(&self.name.as_str()) && number(&self.to) > number(&self.from)
+    }
+}
+
+impl std::fmt::Display for PendingRestart {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{} {} -> {}", self.name, self.from, self.to)
+    }
+}
+
+/// A PostgreSQL start that failed because of its parameters.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ParameterRefusal {
+    /// Every parameter that differs from the last successful start.
+    pub parameters: Vec<RefusedParameter>,
+    /// PostgreSQL's error message.
+    pub why: String,
+}
+
+/// One parameter of a [`ParameterRefusal`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RefusedParameter {
+    /// The parameter name.
+    pub name: String,
+    /// The requested value, or `None` for PostgreSQL's default.
+    pub wanted: Option<String>,
+    /// The value in effect, or `None` for PostgreSQL's default.
+    pub kept: Option<String>,
+}
+
+impl std::fmt::Display for ParameterRefusal {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let value = |value: &Option<String>| value.clone().unwrap_or_else(|| "default".to_owned());
+        let assignments: Vec<String> = self
+            .parameters
+            .iter()
+            .map(|parameter| format!("{} = {}", parameter.name, value(&parameter.wanted)))
+            .collect();
+        write!(f, "{}: {}", assignments.join(", "), self.why)
+    }
+}
+
+/// A primary's WAL archiving progress.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ArchiveReport {
+    /// The latest archived file. `None` if none was archived since daemon start or promotion.
+    pub newest: Option<String>,
+    /// All commits before this time are archived, in Unix milliseconds on the primary's clock.
+    /// `None` if not yet known.
+    pub recoverable_unix_ms: Option<u64>,
+    /// Number of WAL files waiting to be archived.
+    pub waiting: u64,
+    /// Set if the last attempt failed.
+    pub failure: Option<ArchiveFailure>,
+}
+
+/// An ongoing WAL archiving failure.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ArchiveFailure {
+    /// The error of the last attempt.
+    pub why: String,
+    /// When attempts started failing, in Unix milliseconds.
+    pub since_unix_ms: u64,
+}
+
+/// A long-running operation on a member.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LongOperation {
+    /// The operation: `initdb`, `clone`, `rewind`, …
+    pub with: String,
+    /// The elapsed time, in milliseconds.
+    pub for_ms: u64,
+    /// Progress in bytes (done and to do), if known.
+    pub bytes: Option<(u64, u64)>,
+}
+
+/// The status that a member sends to the leader several times a second. Never stored in the Raft
+/// log.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MemberReport {
+    /// The reporting member.
+    pub member: MemberName,
+    /// Its Raft node id, as read from its log store.
+    pub node: NodeId,
+    /// The boot id and start counter of its daemon, used to detect restarts.
+    pub daemon_start: String,
+    /// Its clusterd version.
+    pub version: String,
+    /// Its addresses.
+    pub addresses: Addresses,
+    /// Its tags.
+    pub tags: Tags,
+    /// The incarnation of its data directory, if it has one.
+    pub incarnation: Option<Incarnation>,
+    /// System identifier of its data directory.
+    pub system_identifier: Option<u64>,
+    /// The server version number, such as 150020. Derived from the data directory's major version
+    /// if the server is not running.
+    pub server_version: Option<u32>,
+    /// The state of its PostgreSQL server.
+    pub postgres: PostgresStatus,
+    /// The persisted lowest epoch whose WAL it will acknowledge.
+    pub min_epoch: Epoch,
+    /// The latest epoch whose grant it has consumed.
+    pub used: Epoch,
+    /// Its seal for `min_epoch`, once verified.
+    pub seal: Option<SealReport>,
+    /// Whether the guard has verified that no PostgreSQL process exists.
+    pub set_is_empty: bool,
+    /// The remaining lease time in milliseconds, if it holds the lease.
+    pub lease_left_ms: Option<u64>,
+    /// The index of the newest applied Raft entry.
+    pub applied_index: u64,
+    /// Why the member cannot be promoted now. Empty if it can.
+    pub not_promotable: Vec<String>,
+    /// Probe and check results.
+    pub health: Health,
+    /// The long-running operation in progress, if any.
+    pub busy: Option<LongOperation>,
+    /// The members that were recently reachable from this one.
+    pub hears: Vec<MemberName>,
+    /// The switchover for which this primary has drained its writers, with the flush LSN
+    /// afterwards.
+    pub drained: Option<(RequestId, Lsn)>,
+    /// The latest restart, reload or reinit request that this member completed.
+    pub done_request: Option<RequestId>,
+    /// The latest epoch in which this primary completed a checkpoint. pg_rewind can use it as a
+    /// source only after that checkpoint.
+    #[serde(default)]
+    pub checkpointed: Epoch,
+    /// Its synchronous replication status, if it is a primary.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sync: Option<SyncReport>,
+    /// A description of the latest decision of its control loop.
+    pub verdict: String,
+}

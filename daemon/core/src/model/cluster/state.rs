@@ -1,0 +1,386 @@
+//! The replicated cluster state. Only [`crate::change::apply`] changes it.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::epoch::{Epoch, Generation};
+use super::member::{Member, MemberKind, Tags};
+use super::missing_members::MissingMembers;
+use crate::model::backup::catalog::CataloguedBackup;
+use crate::model::backup::restore::{GenerationLineage, Restore};
+use crate::model::backup::run::BackupRun;
+use crate::model::backup::snapshot::{Origin, Snapshot, SnapshotId};
+use crate::model::ids::{
+    ClusterId, ClusterName, Incarnation, MemberName, NodeId, RequestId, SyncQuorumId,
+};
+use crate::model::operations::integrity::IntegrityState;
+use crate::model::operations::maintenance::Maintenance;
+use crate::model::operations::request::Request;
+use crate::model::operations::schedule::{Schedule, ScheduleSlot};
+use crate::model::replication::archive_only;
+use crate::model::replication::cascade;
+use crate::model::replication::delayed;
+use crate::model::replication::sync_bypass::SyncBypass;
+use crate::model::replication::sync_quorum::SyncQuorum;
+use crate::model::settings::Settings;
+use crate::model::wal::ledger::Ledger;
+use crate::model::wal::lsn::Lsn;
+use crate::model::wal::timeline::TimelineId;
+
+/// Number of finished requests that are retained.
+pub const REQUESTS_KEPT: usize = 50;
+/// Number of settings revisions that are retained, including the current one.
+pub const REVISIONS_KEPT: usize = 20;
+/// Number of history entries that are retained.
+pub const HISTORY_KEPT: usize = 500;
+
+/// The identity of a cluster.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Identity {
+    /// A random id, generated when the Raft group formed.
+    pub id: ClusterId,
+    /// The configured cluster name.
+    pub name: ClusterName,
+    /// The current generation.
+    pub generation: Generation,
+}
+
+/// The phase of an epoch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Phase {
+    /// The leader confirms lease renewals.
+    Granted,
+    /// The leader refuses renewals. The lease may not have expired yet.
+    Revoked,
+    /// The holder's guard has verified that no PostgreSQL process is left.
+    Released,
+}
+
+/// The state of the latest epoch: its primary, timeline and phase.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct EpochState {
+    /// The epoch number.
+    pub epoch: Epoch,
+    /// The member that may be primary.
+    pub holder: MemberName,
+    /// The incarnation of the holder's data directory that the grant applies to.
+    pub incarnation: Incarnation,
+    /// The timeline allocated to the epoch.
+    pub timeline: TimelineId,
+    /// The holder's end of WAL at the time of the grant.
+    pub start: Lsn,
+    /// The epoch's phase.
+    pub phase: Phase,
+    /// The LSN at which the timeline forked, once the holder is promoted.
+    pub fork: Option<Lsn>,
+    /// Whether the primary may accept clients.
+    pub is_activated: bool,
+    /// The reason code of the grant.
+    pub reason: String,
+    /// The reason code of the revocation or release.
+    pub ended_because: Option<String>,
+}
+
+/// Directs a lagging failover candidate to fetch missing WAL from the most advanced sealed member
+/// and then seal again.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct FastForward {
+    /// The epoch that is to be granted.
+    pub target: Epoch,
+    /// The candidate.
+    pub member: MemberName,
+    /// The incarnation of the candidate's data directory.
+    pub incarnation: Incarnation,
+    /// The source member, which is running and sealed for the same epoch.
+    pub from: MemberName,
+    /// The last timeline in the source's WAL.
+    pub timeline: TimelineId,
+    /// The end of the source's WAL.
+    pub until: Lsn,
+}
+
+/// A pause, during which the cluster takes no automatic action.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Pause {
+    /// The actor that paused the cluster.
+    pub by: String,
+    /// When the pause began, in Unix milliseconds. Display only.
+    pub at_unix_ms: u64,
+}
+
+/// One revision of the settings.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct SettingsRevision {
+    /// The log index of the change, or 0 for the initial settings.
+    pub revision: u64,
+    /// The time of the change, in Unix milliseconds on the proposer's clock. Display only.
+    pub at_unix_ms: u64,
+    /// The actor and the reason.
+    pub by: String,
+    /// The differences from the previous revision, as `key old -> new`.
+    pub changes: Vec<String>,
+    /// The complete settings after the change.
+    pub settings: Settings,
+}
+
+/// One history entry, for display and for `/history`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct HistoryEntry {
+    /// Log index.
+    pub index: u64,
+    /// The time of the event, in Unix milliseconds on the proposer's clock. Display only.
+    pub at_unix_ms: u64,
+    /// The epoch that the event belongs to.
+    pub epoch: Epoch,
+    /// The event kind: `granted`, `promoted`, `activated`, `revoked`, `released`, `request`,
+    /// `paused` …
+    pub what: String,
+    /// The affected member.
+    pub member: Option<MemberName>,
+    /// The epoch's timeline, if any.
+    pub timeline: Option<TimelineId>,
+    /// The LSN at which that timeline starts, if any.
+    pub lsn: Option<Lsn>,
+    /// The reason's code and text.
+    pub reason: String,
+}
+
+/// All persistent cluster state, replicated through Raft.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ClusterState {
+    /// The cluster's identity. `None` until `Form` is applied.
+    pub identity: Option<Identity>,
+    /// The members, by name.
+    pub members: BTreeMap<MemberName, Member>,
+    /// The current settings.
+    pub settings: Settings,
+    /// The latest settings revisions, oldest first. Empty until the settings are changed at run
+    /// time.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub settings_log: Vec<SettingsRevision>,
+    /// PostgreSQL's system identifier, once the cluster is bootstrapped.
+    pub system_identifier: Option<u64>,
+    /// The member that creates or supplies the initial data directory.
+    pub initializer: Option<MemberName>,
+    /// The state of the latest epoch.
+    pub reign: Option<EpochState>,
+    /// The timeline ledger.
+    pub ledger: Ledger,
+    /// The live sync quorums: those under which commits may have been acknowledged that no later
+    /// quorum is known to have flushed.
+    pub live_rules: Vec<SyncQuorum>,
+    /// The latest allocated sync quorum id.
+    pub last_rule: SyncQuorumId,
+    /// The failover candidate that is fetching WAL from a more advanced member before its grant.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fast_forward: Option<FastForward>,
+    /// The lease length before the latest change, kept until every lease of that length has
+    /// expired.
+    pub previous_lease: Option<Duration>,
+    /// Operator requests, by id.
+    pub requests: BTreeMap<RequestId, Request>,
+    /// Scheduled actions, soonest first. Each [`ScheduleSlot`] has at most one.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub schedules: Vec<Schedule>,
+    /// The members in maintenance mode.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub maintenance: BTreeMap<MemberName, Maintenance>,
+    /// Set while paused.
+    pub pause: Option<Pause>,
+    /// Recent events, oldest first.
+    pub history: Vec<HistoryEntry>,
+    /// Snapshots, by id.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub snapshots: BTreeMap<SnapshotId, Snapshot>,
+    /// Scheduled backup, verification and prune runs, oldest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub backup_runs: Vec<BackupRun>,
+    /// The backup catalog, oldest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub catalogue: Vec<CataloguedBackup>,
+    /// The synchronous replication bypasses last recorded in the history.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub bypass: Option<SyncBypass>,
+    /// The members that a failover is waiting for, as last recorded in the history. `None` if no
+    /// failover is blocked.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub missing_told: Option<MissingMembers>,
+    /// The snapshot this cluster was restored from.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub origin: Option<Origin>,
+    /// The latest in-place restore of the cluster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restore: Option<Restore>,
+    /// In a standby cluster, the member that streams from the remote primary. Kept until the next
+    /// grant.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub standby_leader: Option<MemberName>,
+    /// Which WAL belongs to the current generation. `None` means all WAL in the ledger.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub trunk: Option<GenerationLineage>,
+    /// Scrub requests and confirmed corruption.
+    #[serde(default, skip_serializing_if = "IntegrityState::is_empty")]
+    pub integrity: IntegrityState,
+}
+
+impl ClusterState {
+    /// The latest epoch, or 0 before the first grant.
+    pub fn epoch(&self) -> Epoch {
+        self.reign.as_ref().map_or(Epoch::NONE, |reign| reign.epoch)
+    }
+
+    /// The latest epoch's state, if its lease can still be renewed.
+    pub fn granted(&self) -> Option<&EpochState> {
+        self.reign
+            .as_ref()
+            .filter(|reign| reign.phase == Phase::Granted)
+    }
+
+    /// Whether the initial data directory exists but no epoch has ever been granted.
+    pub fn awaits_first_grant(&self) -> bool {
+        self.system_identifier.is_some() && self.reign.is_none() && self.ledger.entries.is_empty()
+    }
+
+    /// The epoch whose primary standbys may follow: it is granted and promoted.
+    pub fn followable(&self) -> Option<&EpochState> {
+        self.granted().filter(|reign| reign.fork.is_some())
+    }
+
+    /// The latest activated sync quorum. `None` while no primary accepts clients.
+    pub fn activated_quorum(&self) -> Option<&SyncQuorum> {
+        let reign = self.granted().filter(|reign| reign.is_activated)?;
+        // Activation removes all older quorums, and proposals come after it in the list.
+        let mut live = self.live_rules.iter();
+        live.find(|rule| rule.epoch == reign.epoch)
+    }
+
+    /// The member with this Raft id.
+    pub fn member_of(&self, node: NodeId) -> Option<(&MemberName, &Member)> {
+        self.members.iter().find(|(_, member)| member.node == node)
+    }
+
+    /// Whether the retained history contains a grant after this log index.
+    pub fn granted_since(&self, index: u64) -> bool {
+        let mut newest = self.history.iter().rev();
+        newest.any(|entry| entry.what == "granted" && entry.index > index)
+    }
+
+    /// The members that run PostgreSQL.
+    pub fn databases(&self) -> impl Iterator<Item = (&MemberName, &Member)> {
+        self.members
+            .iter()
+            .filter(|(_, member)| member.kind == MemberKind::Database)
+    }
+
+    /// The current settings revision, or 0 until the settings are changed at run time.
+    pub fn settings_revision(&self) -> u64 {
+        self.settings_log.last().map_or(0, |newest| newest.revision)
+    }
+
+    /// The kind of each member.
+    pub fn kinds(&self) -> BTreeMap<MemberName, MemberKind> {
+        let members = self.members.iter();
+        members
+            .map(|(name, member)| (name.clone(), member.kind))
+            .collect()
+    }
+
+    /// A member's effective tags: the announced tags with run-time settings, replication
+    /// restrictions and maintenance mode applied.
+    pub fn effective_tags(&self, name: &MemberName, announced: &Tags) -> Tags {
+        let tags = match self.settings.members.get(name) {
+            Some(overrides) => overrides.effective_tags(announced),
+            None => announced.clone(),
+        };
+        let tags = match delayed::apply_delay(&self.settings, name) {
+            Some(delay) => delayed::effective_tags(tags, delay),
+            None => archive_only::effective_tags(cascade::effective_tags(tags)),
+        };
+        match self.maintenance.contains_key(name) {
+            true => Maintenance::effective_tags(&tags),
+            false => tags,
+        }
+    }
+
+    /// Why the member's tags prevent its promotion, if they do.
+    pub fn never_promoted(&self, name: &MemberName) -> Option<&'static str> {
+        match self.tags_of(name).priority() {
+            0 if self.maintenance.contains_key(name) => Some("is in maintenance"),
+            0 if delayed::apply_delay(&self.settings, name).is_some() => Some(
+                "is a delayed standby (remove the delay with `settings set --member NAME \
+                 apply_delay=`)",
+            ),
+            0 => Some("is tagged nofailover"),
+            _ => None,
+        }
+    }
+
+    /// The effective tags based on the member's last announcement, or the defaults for an unknown
+    /// member.
+    pub fn tags_of(&self, name: &MemberName) -> Tags {
+        let member = self.members.get(name);
+        member.map_or_else(Tags::default, |member| {
+            self.effective_tags(name, &member.tags)
+        })
+    }
+
+    /// A member's effective priority as a sync standby; 0 means never.
+    pub fn sync_priority(&self, name: &MemberName) -> u32 {
+        let member = self.members.get(name);
+        member.map_or(0, |member| {
+            self.effective_tags(name, &member.tags).sync_priority()
+        })
+    }
+
+    /// Whether the member's server may be stopped: it is in no live sync quorum in which another
+    /// standby could take its place.
+    pub fn can_stop_standby(&self, name: &MemberName) -> bool {
+        let needs_no_other = |rule: &SyncQuorum| rule.set.len() as u64 <= u64::from(rule.k);
+        let mut rules = self.live_rules.iter();
+        rules.all(|rule| !rule.set.contains_key(name) || needs_no_other(rule))
+    }
+
+    /// The open switchover or failover request, if any.
+    pub fn moving_request(&self) -> Option<&Request> {
+        self.requests
+            .values()
+            .find(|request| request.is_open() && request.kind.moves_primary())
+    }
+
+    /// The schedule in this slot, if any.
+    pub fn scheduled(&self, slot: &ScheduleSlot) -> Option<&Schedule> {
+        let mut all = self.schedules.iter();
+        all.find(|schedule| schedule.work.slot() == *slot)
+    }
+
+    /// Open requests, oldest first.
+    pub fn open_requests(&self) -> Vec<&Request> {
+        let mut open: Vec<&Request> = self.requests.values().filter(|r| r.is_open()).collect();
+        open.sort_by_key(|request| request.index);
+        open
+    }
+
+    /// The next request that this member must execute.
+    pub fn next_request_of(&self, name: &MemberName) -> Option<&Request> {
+        let mut open = self.open_requests().into_iter();
+        open.find(|request| request.kind.executor() == Some(name))
+    }
+
+    /// The longest lease that may be outstanding: the longer of the current and the previous
+    /// length.
+    pub fn longest_lease(&self) -> Duration {
+        let current = self.settings.times().lease;
+        self.previous_lease
+            .map_or(current, |previous| previous.max(current))
+    }
+}

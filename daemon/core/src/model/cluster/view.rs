@@ -1,0 +1,303 @@
+//! The only inputs of `decide`: immutable views, gathered once per decision.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::epoch::Epoch;
+use super::lease::{BootTime, Holder, LeaseTimes};
+use super::member::{Health, LongOperation, MemberReport};
+use super::postgres::PostgresStatus;
+use super::state::ClusterState;
+use crate::model::ids::{Incarnation, MemberName, NodeId};
+
+/// A member's latest report and its age on the leader's clock.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ReceivedReport {
+    /// The report.
+    pub report: MemberReport,
+    /// The time since the report arrived.
+    pub age: Duration,
+}
+
+/// The input of the leader's control loop.
+#[derive(Clone, Debug)]
+pub struct ClusterView<'a> {
+    /// The leader's own Raft id.
+    pub me: NodeId,
+    /// The applied cluster state. This process is the Raft leader and is ready.
+    pub state: &'a ClusterState,
+    /// The current lease and Raft timing.
+    pub times: LeaseTimes,
+    /// Each member's latest report. A member is absent if it has not reported to this leader.
+    pub reports: &'a BTreeMap<MemberName, ReceivedReport>,
+    /// How long this process has been leader.
+    pub leading_for: Duration,
+    /// The time since the latest of: process start, becoming leader, and the last confirmed
+    /// renewal.
+    pub base_age: Duration,
+    /// The time since the latest grant was committed or applied locally.
+    pub grant_age: Option<Duration>,
+    /// Whether every lease that may be outstanding has expired.
+    pub lease_waited_out: bool,
+    /// The time remaining until `lease_waited_out`.
+    pub wait_left: Duration,
+    /// The time since this process saw the latest epoch leave the `granted` phase.
+    pub ended_age: Duration,
+    /// The current Raft voters.
+    pub voters: &'a [NodeId],
+    /// The current Raft learners, each with whether it has caught up.
+    pub learners: &'a [(NodeId, bool)],
+    /// The time since this leader last asked another member to take over Raft leadership.
+    pub elect_asked_age: Option<Duration>,
+    /// Whether the previous lease length has been waited out since the latest of: applying the
+    /// change, becoming leader, and process start.
+    pub previous_lease_settled: bool,
+    /// The ages of the grants of the last ten minutes, oldest first.
+    pub recent_grants: &'a [Duration],
+    /// For each open request, the time since this leader first saw it in its current step.
+    pub request_ages: &'a BTreeMap<crate::model::ids::RequestId, Duration>,
+    /// The leader's wall clock in Unix milliseconds, used only for schedules. `None` disables
+    /// scheduled actions.
+    pub wall_unix_ms: Option<u64>,
+}
+
+impl<'a> ClusterView<'a> {
+    /// A view of a quiescent cluster: all leases have expired, and there are no recent grants,
+    /// leadership requests or learners. Used for hypothetical questions, such as the outcome of a
+    /// failover now.
+    pub fn settled(
+        me: NodeId,
+        state: &'a ClusterState,
+        reports: &'a BTreeMap<MemberName, ReceivedReport>,
+        voters: &'a [NodeId],
+        request_ages: &'a BTreeMap<crate::model::ids::RequestId, Duration>,
+    ) -> ClusterView<'a> {
+        ClusterView {
+            me,
+            state,
+            times: state.settings.times(),
+            reports,
+            leading_for: Duration::ZERO,
+            base_age: Duration::ZERO,
+            grant_age: None,
+            lease_waited_out: true,
+            wait_left: Duration::ZERO,
+            ended_age: Duration::ZERO,
+            voters,
+            learners: &[],
+            elect_asked_age: None,
+            previous_lease_settled: false,
+            recent_grants: &[],
+            request_ages,
+            wall_unix_ms: None,
+        }
+    }
+
+    /// The maximum age of a fresh report. It is well above the report interval.
+    pub fn fresh_within(&self) -> Duration {
+        (self.times.renew * 4).max(Duration::from_millis(600))
+    }
+
+    /// Whether the member's latest report shows suspected or confirmed corruption.
+    pub fn is_corrupt(&self, member: &MemberName) -> bool {
+        let seen = self.reports.get(member);
+        seen.is_some_and(|seen| seen.report.health.is_corrupt())
+    }
+
+    /// A member's latest report, if it is fresh.
+    pub fn fresh(&self, member: &MemberName) -> Option<&MemberReport> {
+        self.reports
+            .get(member)
+            .filter(|seen| seen.age <= self.fresh_within())
+            .map(|seen| &seen.report)
+    }
+}
+
+/// Marks a data directory that must not be started, such as one with an interrupted rewind or
+/// clone.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Marker {
+    /// initdb was started.
+    Initdb,
+    /// A clone into the data directory was started.
+    Clone,
+    /// pg_rewind was started.
+    Rewind,
+    /// The server left recovery without a grant, so its writes are not part of the cluster's
+    /// history.
+    Strayed,
+}
+
+/// The state that a member persists outside PGDATA.
+#[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct DurableState {
+    /// The incarnation of its data directory.
+    pub incarnation: Option<Incarnation>,
+    /// The member never acknowledges WAL from an epoch below this one.
+    pub min_epoch: Epoch,
+    /// The latest epoch whose grant the member has consumed.
+    pub used: Epoch,
+    /// The epoch in which this server was promoted, until it rejoins as a standby.
+    #[serde(default)]
+    pub promoted: Epoch,
+    /// The latest epoch whose WAL may be in the data directory. It is persisted before the member
+    /// follows a primary, is promoted or is rewound, and before a clone is used. `None` if there is
+    /// none yet or an older version wrote the record.
+    #[serde(default)]
+    pub line: Option<Epoch>,
+    /// Set while the data directory must not be started.
+    pub marker: Option<Marker>,
+    /// The data directory kept from before a cluster restore.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub aside: Option<PreRestoreData>,
+}
+
+/// A pre-restore data directory, kept unchanged next to the one in use.
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct PreRestoreData {
+    /// The restore that replaced it.
+    pub restore: crate::model::ids::RequestId,
+    /// Its incarnation, or `None` if the member had no data directory.
+    pub incarnation: Option<Incarnation>,
+    /// The epoch in which it was promoted, if it had not rejoined as a standby since.
+    pub promoted: Epoch,
+    /// The latest epoch whose WAL it may contain.
+    pub line: Option<Epoch>,
+    /// The marker that it had, if any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub marker: Option<Marker>,
+    /// Whether it is being moved back. The directory that replaced it is already removed.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_returning: bool,
+}
+
+impl PreRestoreData {
+    /// The restore id, if the directory is intact (no interrupted rewind or clone) and can be used
+    /// to undo the restore.
+    pub fn intact_restore_id(&self) -> Option<&crate::model::ids::RequestId> {
+        let is_whole = self.marker.is_none() && self.incarnation.is_some();
+        is_whole.then_some(&self.restore)
+    }
+}
+
+/// A clone that failed for lack of disk space.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct InsufficientSpace {
+    /// The number of bytes still needed when the clone was aborted.
+    pub needs_bytes: u64,
+    /// The number of bytes free at that time.
+    pub has_bytes: u64,
+    /// Whether the clone would not fit even after removing the old data directory.
+    pub even_in_place: bool,
+}
+
+/// A primary that was shut down cleanly in order to record lower values of the parameters that
+/// recovery refuses to lower.
+///
+/// This is not persisted. A restarted daemon starts PostgreSQL normally: either nothing is lowered
+/// or, if the single-user run had finished, the grant is released and the next epoch starts after
+/// that run's WAL records.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ParameterLowering {
+    /// The epoch in which the server was primary.
+    pub epoch: Epoch,
+    /// When the server stopped.
+    pub since: BootTime,
+    /// The progress of the single-user run.
+    pub run: LoweringRun,
+}
+
+/// The progress of the `postgres --single` run that records lower parameter values.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LoweringRun {
+    /// Not attempted yet.
+    Due,
+    /// The run failed and is not retried. The server starts with the previous values.
+    Failed,
+    /// The run succeeded, and the WAL now ends at this LSN.
+    Recorded(crate::model::wal::lsn::Lsn),
+}
+
+/// The guard's report on the PostgreSQL processes.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ProcessSet {
+    /// Whether it is verified that no process of this PostgreSQL server exists.
+    pub is_empty: bool,
+    /// The epoch for which the guard enforces a lease deadline.
+    pub armed: Option<Epoch>,
+    /// Whether the data directory has processes that the guard did not start.
+    pub has_foreign: bool,
+    /// Whether the guard is responding.
+    pub guard_responds: bool,
+}
+
+/// The input of a member's control loop.
+#[derive(Clone, Debug)]
+pub struct MemberView<'a> {
+    /// This host's clock.
+    pub now: BootTime,
+    /// This member's name.
+    pub me: &'a MemberName,
+    /// Whether this member is a witness, without PostgreSQL.
+    pub is_witness: bool,
+    /// The locally applied cluster state, which may be stale.
+    pub state: &'a ClusterState,
+    /// Whether this process has caught up with a leader's commit index since it started. Until then
+    /// the state may predate the restart, and PostgreSQL is neither started nor stopped based on
+    /// it.
+    pub state_is_current: bool,
+    /// The current lease and Raft timing.
+    pub times: LeaseTimes,
+    /// The member's persisted state.
+    pub durable: &'a DurableState,
+    /// The state of the PostgreSQL server.
+    pub postgres: &'a PostgresStatus,
+    /// System identifier of the data directory, when it has one.
+    pub system_identifier: Option<u64>,
+    /// The guard's report on the PostgreSQL processes.
+    pub set: &'a ProcessSet,
+    /// The lease that this member holds.
+    pub holder: &'a Holder,
+    /// Probe and check results.
+    pub health: &'a Health,
+    /// The long-running operation in progress.
+    pub busy: Option<&'a LongOperation>,
+    /// The seal for the current `min_epoch`, once verified.
+    pub seal: Option<&'a super::member::SealReport>,
+    /// Whether the post-promotion steps are complete: the timeline's fork LSN is known and the
+    /// roles exist.
+    pub is_prepared: bool,
+    /// The switchover for which writers were drained, with the flush LSN afterwards.
+    pub drained: Option<&'a (crate::model::ids::RequestId, crate::model::wal::lsn::Lsn)>,
+    /// The latest restart, reload or reinit request that this member completed.
+    pub done_request: Option<&'a crate::model::ids::RequestId>,
+    /// The epoch whose `Release` is being sent to the leader.
+    pub releasing: Option<Epoch>,
+    /// The epoch that this member abandoned by killing PostgreSQL, and the reason.
+    pub abandoned_epoch: Option<&'a (Epoch, String)>,
+    /// Set if PostgreSQL was stopped in order to record lower parameter values.
+    pub lowering: Option<&'a ParameterLowering>,
+    /// Whether the stopped server's end of WAL could not be read from disk, so recovery must
+    /// determine it.
+    pub cannot_read_wal: bool,
+    /// Whether the server was stopped because it diverged, and has not been rewound since.
+    pub needs_rewind: bool,
+    /// Whether the last rewind failed in a way that requires a clone.
+    pub rewind_impossible: bool,
+    /// The flush mark of this incarnation, as known to this or any other member.
+    pub high_water: Option<crate::model::wal::lsn::Lsn>,
+    /// Set if a recent clone failed for lack of disk space.
+    pub insufficient_space: Option<&'a InsufficientSpace>,
+    /// The standby from which the last clone failed. The next clone uses the primary.
+    pub failed_clone_source: Option<&'a MemberName>,
+    /// The `replicatefrom` upstream that recently sent no WAL. The member streams from the primary
+    /// instead.
+    pub failed_upstream: Option<&'a MemberName>,
+    /// Whether the old data directory may be removed before a clone if both do not fit.
+    pub clones_in_place: bool,
+    /// All members' reports, as last relayed by the leader.
+    pub reports: &'a BTreeMap<MemberName, ReceivedReport>,
+}

@@ -1,0 +1,235 @@
+//! Replication slots: the permanent slots in the settings, and the slots observed on a server.
+//!
+//! A lost logical slot is never recreated automatically. Its consumer would resume from the new
+//! slot without noticing that changes are missing.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::str::FromStr;
+
+use serde::{Deserialize, Serialize};
+
+use crate::model::cluster::epoch::Epoch;
+use crate::model::wal::lsn::Lsn;
+
+/// The name prefix reserved for members' slots.
+pub const MEMBER_SLOT_PREFIX: &str = "clusterd_";
+
+/// The output plugins allowed in settings, sorted. A plugin is a library, and arbitrary libraries
+/// must not be configurable over the network; these only decode WAL.
+const PLUGINS: [&str; 4] = ["decoderbufs", "pgoutput", "test_decoding", "wal2json"];
+
+/// Maximum number of permanent slots. Each retains WAL, and PostgreSQL allows ten slots by default.
+pub const MAX_SLOTS: usize = 64;
+
+/// The definition of a permanent slot.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase", deny_unknown_fields)]
+pub enum PermanentSlot {
+    /// A physical replication slot.
+    Physical,
+    /// A logical replication slot.
+    Logical {
+        /// The database to decode.
+        database: String,
+        /// The output plugin.
+        plugin: String,
+    },
+}
+
+impl fmt::Display for PermanentSlot {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            PermanentSlot::Physical => f.write_str("physical"),
+            PermanentSlot::Logical { database, plugin } => {
+                write!(f, "logical {database} {plugin}")
+            }
+        }
+    }
+}
+
+impl FromStr for PermanentSlot {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<PermanentSlot, String> {
+        let words: Vec<&str> = text.split_whitespace().collect();
+        let (database, plugin) = match words[..] {
+            ["physical"] => return Ok(PermanentSlot::Physical),
+            ["logical", database] => (database, "pgoutput"),
+            ["logical", database, plugin] => (database, plugin),
+            _ => {
+                return Err(format!(
+                    "invalid slot definition `{text}` (expected physical, or logical \
+                     DATABASE PLUGIN)"
+                ));
+            }
+        };
+        if !PLUGINS.contains(&plugin) {
+            return Err(format!(
+                "output plugin `{plugin}` is not allowed in settings (use one of {}, or \
+                 create the slot in SQL with failover = true)",
+                PLUGINS.join(", ")
+            ));
+        }
+        Ok(PermanentSlot::Logical {
+            database: database.to_owned(),
+            plugin: plugin.to_owned(),
+        })
+    }
+}
+
+/// Validates the name of a permanent slot and returns the error message if it is invalid.
+pub fn name_problem(name: &str) -> Option<String> {
+    let is_plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_';
+    if name.is_empty() || name.len() > 63 || !name.chars().all(is_plain) {
+        return Some(format!(
+            "invalid slot name `{name}` (expected 1 to 63 lower-case letters, digits or \
+             underscores)"
+        ));
+    }
+    name.starts_with(MEMBER_SLOT_PREFIX).then(|| {
+        format!("the prefix {MEMBER_SLOT_PREFIX} is reserved for members' slots (use another name)")
+    })
+}
+
+/// Validates the permanent slots and returns one message per problem.
+pub(in crate::model) fn problems(slots: &BTreeMap<String, PermanentSlot>) -> Vec<String> {
+    let named = slots
+        .keys()
+        .filter_map(|name| Some(format!("slots.{name}: {}", name_problem(name)?)));
+    let mut messages: Vec<String> = named.collect();
+    if slots.len() > MAX_SLOTS {
+        messages.push(format!("slots: too many (at most {MAX_SLOTS})"));
+    }
+    messages
+}
+
+/// A slot observed on a server. Sessions' temporary slots are ignored.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ObservedSlot {
+    /// The slot name.
+    pub name: String,
+    /// The database and output plugin of a logical slot.
+    pub logical: Option<(String, String)>,
+    /// Whether the slot is in use.
+    pub is_active: bool,
+    /// `restart_lsn`, or `None` if the slot retains no WAL.
+    pub restart: Option<Lsn>,
+    /// The amount of retained WAL, in bytes.
+    pub kept_bytes: u64,
+    /// Whether the slot is invalidated and can never be used again.
+    pub is_lost: bool,
+    /// Whether PostgreSQL synchronizes the slot to standbys (17 and later).
+    pub has_failover: bool,
+    /// Whether the slot is a synchronized copy on a standby, or was one before a promotion.
+    pub is_copy: bool,
+    /// Whether the slot is a copy that is not usable yet, because data that it needs is not yet
+    /// here.
+    pub is_unfinished: bool,
+    /// `confirmed_flush_lsn` of a logical slot.
+    pub confirmed: Option<Lsn>,
+    /// The oldest transaction whose catalog rows the slot needs.
+    pub catalog_xmin: Option<u32>,
+    /// Whether this server has the snapshot of running transactions at the slot's decoding start.
+    pub has_snapshot: bool,
+    /// The slot's state file in base64. Only set on a primary before PostgreSQL 17.
+    pub state: Option<String>,
+}
+
+impl ObservedSlot {
+    /// Whether the slot's type, database and plugin match the definition, regardless of its health.
+    pub fn matches_definition(&self, wanted: &PermanentSlot) -> bool {
+        match (wanted, &self.logical) {
+            (PermanentSlot::Physical, None) => true,
+            (PermanentSlot::Logical { database, plugin }, Some((slot_database, slot_plugin))) => {
+                database == slot_database && plugin == slot_plugin
+            }
+            (PermanentSlot::Physical, Some(_)) | (PermanentSlot::Logical { .. }, None) => false,
+        }
+    }
+}
+
+/// A slot as reported by a member.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SlotReport {
+    /// The slot name.
+    pub name: String,
+    /// Whether the slot is defined in the settings.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_permanent: bool,
+    /// Whether the slot is in use.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_active: bool,
+    /// `restart_lsn`, or `None` if the slot retains no WAL or does not exist.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restart: Option<Lsn>,
+    /// The amount of retained WAL, in bytes.
+    #[serde(default)]
+    pub kept_bytes: u64,
+    /// Why the consumer could not resume from this slot (on a standby: after a promotion).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub trouble: Option<String>,
+    /// `confirmed_flush_lsn` of a logical slot.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub confirmed: Option<Lsn>,
+    /// The oldest transaction whose catalog rows the slot needs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub catalog_xmin: Option<u32>,
+    /// The state file from which a standby creates its copy. See `ObservedSlot::state`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub state: Option<String>,
+}
+
+/// A member's own records about permanent slots, which survive daemon restarts.
+pub type SlotRecords = BTreeMap<String, SlotRecord>;
+
+/// A member's record about one permanent slot.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SlotRecord {
+    /// The settings revision that defines the slot. Only a newer revision may drop it.
+    pub revision: u64,
+    /// Whether the slot has existed on a primary. If it is then lost, recreating it would hide the
+    /// gap.
+    pub was_made: bool,
+    /// For a copy made by clusterd: the epoch, and the transaction from which that epoch's primary
+    /// retains catalog rows for it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub kept_from: Option<(Epoch, u32)>,
+    /// Number of polls for which the consumer's position has been further ahead here than on the
+    /// primary.
+    #[serde(skip)]
+    pub is_ahead_for: u32,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_slot_is_written_as_it_is_read() {
+        for text in ["physical", "logical app pgoutput", "logical app wal2json"] {
+            let slot: PermanentSlot = text.parse().expect(text);
+            assert_eq!(slot.to_string(), text);
+        }
+        let short: PermanentSlot = "logical app".parse().expect("the plugin is optional");
+        assert_eq!(short.to_string(), "logical app pgoutput");
+        for (text, expected) in [
+            ("", "physical, or logical"),
+            ("logical", "physical, or logical"),
+            ("logical app /lib/x.so", "not allowed"),
+            ("temporary", "physical, or logical"),
+        ] {
+            let error = text.parse::<PermanentSlot>().expect_err(text);
+            assert!(error.contains(expected), "{error}");
+        }
+        assert!(PLUGINS.is_sorted());
+    }
+
+    #[test]
+    fn names_are_postgresqls_and_not_the_members() {
+        assert_eq!(name_problem("cdc_1"), None);
+        for name in ["", "Cdc", "a-b", "clusterd_b", &"x".repeat(64)] {
+            assert!(name_problem(name).is_some(), "{name}");
+        }
+    }
+}

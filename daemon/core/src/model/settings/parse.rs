@@ -1,0 +1,432 @@
+//! Parses the assignments of `clusterctl settings set` and `PATCH /config`, reporting all errors at
+//! once.
+
+use std::str::FromStr;
+
+use super::access::AccessChange;
+use super::change::{ParameterChange, PerMember, SettingsChange};
+use super::parameters;
+use super::recovery::RecoverySetting;
+use super::recurrence::Recurrence;
+use crate::model::ids::MemberName;
+use crate::model::replication::archive_only;
+use crate::model::replication::cascade;
+use crate::model::replication::delayed;
+use crate::model::replication::slots;
+use crate::model::units;
+
+/// An unparsed key and value.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Assignment {
+    /// The key.
+    pub key: String,
+    /// The value. An empty value removes the setting, where that is possible.
+    pub value: String,
+    /// The member that it applies to, or `None` for the cluster.
+    pub member: Option<String>,
+}
+
+/// The cluster-wide keys, for help and error messages.
+pub const CLUSTER_KEYS: &str = "mode, k, k_min, preset, zones.MEMBER, parameters.NAME, primary.parameters.NAME, \
+     standby.parameters.NAME, maximum_lag_on_failover, seal_patience, probe_limit, keep_standby_sessions, \
+     accept_other_collations, \
+     hba.NUMBER, ident.NUMBER, primary.hba.NUMBER …, slots.NAME, member_slots_ttl, standby_cluster, \
+     backup_schedule, full_backup_schedule, differential_backup_schedule, \
+     incrementals, verify_schedule, verify_level, verify_timeout, prune_schedule, keep_window, \
+     keep_at_least, rto, rpo, backup_age, verification_age, scrub_schedule, scrub_rate, corruption_policy";
+/// The per-member keys, for help and error messages.
+pub const MEMBER_KEYS: &str = "parameters.NAME, nofailover, failover_priority, noloadbalance, clonefrom, nosync, sync_priority, apply_delay, replicatefrom, nostream, tags.NAME";
+/// Per-member keys without a prefix, used to detect a missing `--member`.
+const TAGS: [&str; 9] = [
+    "nofailover",
+    "failover_priority",
+    "noloadbalance",
+    "clonefrom",
+    "nosync",
+    "sync_priority",
+    delayed::KEY,
+    cascade::KEY,
+    archive_only::KEY,
+];
+
+impl SettingsChange {
+    /// Parses assignments into a change and one `key: message` entry per error.
+    ///
+    /// If there are errors, the change must not be applied. It holds the valid assignments only so
+    /// that the caller can find further problems.
+    pub fn read(assignments: &[Assignment]) -> (SettingsChange, Vec<String>) {
+        let mut reader = Reader::default();
+        for (index, assignment) in assignments.iter().enumerate() {
+            let is_twice = assignments[..index]
+                .iter()
+                .any(|before| before.key == assignment.key && before.member == assignment.member);
+            if is_twice {
+                reader.problem(&assignment.key, "given twice (keep one)");
+            }
+            reader.take(assignment);
+        }
+        if assignments.is_empty() {
+            reader.problem(
+                "settings",
+                format!("nothing to change (valid keys: {CLUSTER_KEYS})"),
+            );
+        }
+        (reader.change, reader.problems)
+    }
+}
+
+#[derive(Default)]
+struct Reader {
+    change: SettingsChange,
+    problems: Vec<String>,
+}
+
+impl Reader {
+    fn problem(&mut self, key: &str, text: impl std::fmt::Display) {
+        self.problems.push(format!("{key}: {text}"));
+    }
+
+    fn take(&mut self, assignment: &Assignment) {
+        match &assignment.member {
+            Some(member) => self.member_setting(member, &assignment.key, assignment.value.trim()),
+            None => self.cluster_setting(&assignment.key, assignment.value.trim()),
+        }
+    }
+
+    fn cluster_setting(&mut self, key: &str, value: &str) {
+        match key {
+            "mode" => self.change.mode = self.parse_value(key, value),
+            "preset" => self.change.preset = self.parse_value(key, value),
+            "k" => self.change.k = self.number(key, value),
+            "k_min" => self.change.k_min = self.number(key, value),
+            "maximum_lag_on_failover" => {
+                // Patroni takes a plain number of bytes.
+                let read = match value.parse() {
+                    Ok(bytes) => Ok(bytes),
+                    Err(_) => units::bytes(value),
+                };
+                self.change.maximum_lag_on_failover_bytes = self.value_or_report(key, read);
+            }
+            "seal_patience" => self.change.seal_patience_ms = self.milliseconds(key, value),
+            "member_slots_ttl" if value.is_empty() => self.change.member_slots_ttl_ms = Some(0),
+            "member_slots_ttl" => self.change.member_slots_ttl_ms = self.milliseconds(key, value),
+            "probe_limit" => self.change.probe_limit_ms = self.milliseconds(key, value),
+            "keep_standby_sessions" => match self.boolean(key, value) {
+                Some(None) => self.problem(key, "requires a value (true or false)"),
+                keeps => self.change.keep_standby_sessions = keeps.flatten(),
+            },
+            "accept_other_collations" => {
+                let accepts = self.boolean(key, value);
+                self.change.accept_other_collations = accepts.map(Option::unwrap_or_default);
+            }
+            "standby_cluster" if value.is_empty() => self.change.standby_cluster = Some(None),
+            "standby_cluster" => {
+                self.change.standby_cluster = self.parse_value(key, value).map(Some)
+            }
+            // An empty value disables the schedule, as it removes any other optional setting.
+            "backup_schedule" if value.is_empty() => {
+                self.change.backup_schedule = Some(Recurrence::Off);
+            }
+            "backup_schedule" => self.change.backup_schedule = self.parse_value(key, value),
+            _ if TAGS.contains(&key) => {
+                self.problem(key, "is a per-member setting (add --member NAME)");
+            }
+            _ => match RecoverySetting::read(key, value) {
+                Some(read) => {
+                    let read = self.value_or_report(key, read);
+                    self.change.recovery.extend(read);
+                }
+                None => self.prefixed_cluster_setting(key, value),
+            },
+        }
+    }
+
+    fn prefixed_cluster_setting(&mut self, key: &str, value: &str) {
+        if let Some(read) = AccessChange::read(key, value) {
+            let read = self.value_or_report(key, read);
+            return self.change.access.extend(read);
+        }
+        if let Some(name) = key.strip_prefix("slots.") {
+            return self.slot(key, name, value);
+        }
+        let parameters = [
+            ("parameters.", &mut self.change.parameters),
+            ("primary.parameters.", &mut self.change.primary_parameters),
+            ("standby.parameters.", &mut self.change.standby_parameters),
+        ];
+        for (prefix, into) in parameters {
+            if let Some(name) = key.strip_prefix(prefix) {
+                let problem = parameter(name, value, into);
+                return self
+                    .problems
+                    .extend(problem.map(|error| format!("{key}: {error}")));
+            }
+        }
+        match key.strip_prefix("zones.").map(str::parse::<MemberName>) {
+            Some(Ok(member)) => {
+                let zone = (!value.is_empty()).then(|| value.to_owned());
+                self.change.zones.insert(member, zone);
+            }
+            Some(Err(error)) => self.problem(key, error),
+            None => self.problem(
+                key,
+                format!("no such key (valid keys: {CLUSTER_KEYS}; with --member: {MEMBER_KEYS})"),
+            ),
+        }
+    }
+
+    fn slot(&mut self, key: &str, name: &str, value: &str) {
+        if value.is_empty() {
+            self.change.slots.insert(name.to_owned(), None);
+            return;
+        }
+        if let Some(error) = slots::name_problem(name) {
+            self.problem(key, error);
+        } else if let Some(slot) = self.parse_value(key, value) {
+            self.change.slots.insert(name.to_owned(), Some(slot));
+        }
+    }
+
+    fn member_setting(&mut self, member: &str, key: &str, value: &str) {
+        let name = match member.parse::<MemberName>() {
+            Ok(name) => name,
+            Err(error) => return self.problem("--member", error),
+        };
+        if key == delayed::KEY && !value.is_empty() && self.milliseconds(key, value).is_none() {
+            return;
+        }
+        let parameter_name = match key {
+            delayed::KEY => Some(delayed::PARAMETER),
+            _ => key.strip_prefix("parameters."),
+        };
+        if let Some(parameter_name) = parameter_name {
+            let into = self.change.member_parameters.entry(name).or_default();
+            let problem = parameter(parameter_name, value, into);
+            return self
+                .problems
+                .extend(problem.map(|error| format!("{key}: {error}")));
+        }
+        if key == archive_only::KEY {
+            if let Some(switch) = self.boolean(key, value) {
+                let into = self.change.member_tags.entry(name).or_default();
+                into.insert(key.to_owned(), switch.map(|flag| flag.to_string()));
+            }
+            return;
+        }
+        let tag = match key {
+            cascade::KEY => Some(key),
+            _ => key.strip_prefix("tags."),
+        };
+        if let Some(tag) = tag {
+            if tag.is_empty() || TAGS.contains(&tag) && tag != cascade::KEY {
+                return self.problem(
+                    key,
+                    format!("the tag name is empty or reserved (valid keys: {MEMBER_KEYS})"),
+                );
+            }
+            let value = (!value.is_empty()).then(|| value.to_owned());
+            let into = self.change.member_tags.entry(name).or_default();
+            into.insert(tag.to_owned(), value);
+            return;
+        }
+        if matches!(key, "sync_priority" | "failover_priority") {
+            let Some(number) = self.priority(key, value) else {
+                return;
+            };
+            let into: &mut PerMember<u32> = match key {
+                "sync_priority" => &mut self.change.sync_priority,
+                _ => &mut self.change.failover_priority,
+            };
+            into.insert(name, number);
+            return;
+        }
+        if !TAGS.contains(&key) {
+            return self.problem(
+                key,
+                format!("is not a per-member setting (valid keys: {MEMBER_KEYS})"),
+            );
+        }
+        let Some(switch) = self.boolean(key, value) else {
+            return;
+        };
+        let into: &mut PerMember<bool> = match key {
+            "nofailover" => &mut self.change.nofailover,
+            "noloadbalance" => &mut self.change.noloadbalance,
+            "clonefrom" => &mut self.change.clonefrom,
+            _ => &mut self.change.nosync,
+        };
+        into.insert(name, switch);
+    }
+
+    fn parse_value<T: FromStr<Err = String>>(&mut self, key: &str, value: &str) -> Option<T> {
+        self.value_or_report(key, value.parse())
+    }
+
+    fn value_or_report<T>(&mut self, key: &str, read: Result<T, String>) -> Option<T> {
+        read.map_err(|error| self.problem(key, error)).ok()
+    }
+
+    fn milliseconds(&mut self, key: &str, value: &str) -> Option<u64> {
+        let time = self.value_or_report(key, units::duration(value))?;
+        u64::try_from(time.as_millis()).ok()
+    }
+
+    fn number(&mut self, key: &str, value: &str) -> Option<u32> {
+        let read = value
+            .parse()
+            .map_err(|_| format!("invalid number `{value}` (expected a non-negative integer)"));
+        self.value_or_report(key, read)
+    }
+
+    /// Returns `None` for an invalid value and `Some(None)` for an empty one.
+    fn priority(&mut self, key: &str, value: &str) -> Option<Option<u32>> {
+        if value.is_empty() {
+            return Some(None);
+        }
+        self.number(key, value).map(Some)
+    }
+
+    /// Returns `None` for an invalid value and `Some(None)` for an empty one.
+    fn boolean(&mut self, key: &str, value: &str) -> Option<Option<bool>> {
+        match value {
+            "true" | "on" | "yes" => Some(Some(true)),
+            "false" | "off" | "no" => Some(Some(false)),
+            "" => Some(None),
+            other => {
+                let text = format!(
+                    "invalid value `{other}` (expected true or false, or empty to remove the \
+                 setting)"
+                );
+                self.problem(key, text);
+                None
+            }
+        }
+    }
+}
+
+/// Adds a parameter to the change, or returns the error message if it is invalid.
+fn parameter(name: &str, value: &str, into: &mut ParameterChange) -> Option<String> {
+    let value = (!value.is_empty()).then(|| value.to_owned());
+    let checked_value = value.as_deref().unwrap_or("on");
+    if let Some(error) = parameters::remote_problem(name, checked_value)
+        // Removal is always allowed, except for managed parameters, which are never stored.
+        && (value.is_some() || parameters::managed(name).is_some())
+    {
+        return Some(error);
+    }
+    into.insert(name.to_ascii_lowercase(), value);
+    None
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use super::*;
+    use crate::model::Settings;
+    use crate::model::settings::{MemberSettings, Mode};
+
+    fn set(key: &str, value: &str, member: Option<&str>) -> Assignment {
+        Assignment {
+            key: key.to_owned(),
+            value: value.to_owned(),
+            member: member.map(str::to_owned),
+        }
+    }
+
+    fn name(text: &str) -> MemberName {
+        text.parse().expect("name")
+    }
+
+    #[test]
+    fn only_what_is_named_changes_and_what_is_emptied_goes() {
+        let (change, problems) = SettingsChange::read(&[
+            set("mode", "strict", None),
+            set("zones.a", "east", None),
+            set("zones.b", "", None),
+            set("nosync", "true", Some("c")),
+            set("sync_priority", "", Some("d")),
+        ]);
+        assert_eq!(problems, Vec::<String>::new());
+        let mut before = Settings {
+            k: 2,
+            ..Settings::default()
+        };
+        before.zones.insert(name("b"), "west".to_owned());
+        let priority = MemberSettings {
+            sync_priority: Some(3),
+            ..MemberSettings::default()
+        };
+        before.members.insert(name("d"), priority);
+        let after = change.applied_to(&before);
+        assert_eq!((after.mode, after.k), (Mode::Strict, 2));
+        assert_eq!(
+            after.zones,
+            BTreeMap::from([(name("a"), "east".to_owned())])
+        );
+        assert_eq!(after.members.keys().collect::<Vec<_>>(), [&name("c")]);
+        assert_eq!(after.members[&name("c")].nosync, Some(true));
+        let written = serde_json::to_string(&change).expect("JSON");
+        let read: SettingsChange = serde_json::from_str(&written).expect("read back");
+        assert_eq!(read, change);
+    }
+
+    #[test]
+    fn everything_that_will_not_do_is_told_at_once_with_what_would() {
+        let (change, problems) = SettingsChange::read(&[
+            set("mode", "quorum", None),
+            set("k", "-1", None),
+            set("preset", "quick", None),
+            set("nosync", "true", None),
+            set("zones.B!", "x", None),
+            set("colour", "red", None),
+            set("probe_limit", "soon", None),
+            set("parameters.fsync", "off", None),
+            set("standby.parameters.shared_preload_libraries", "x", None),
+            set("k", "2", None),
+            set("nosync", "perhaps", Some("b")),
+            set("mode", "sync", Some("b")),
+            set("nosync", "true", Some("B!")),
+            set("k_min", "2", None),
+            set("slots.cdc", "temporary", None),
+            set("slots.CDC", "physical", None),
+            set("hba.10", "allow everybody", None),
+            set("member_slots_ttl", "soon", None),
+        ]);
+        assert_eq!(change.k_min, Some(2), "valid assignments are kept");
+        for (start, expected) in [
+            ("mode: ", "sync, strict or async"),
+            ("k: invalid number `-1`", "non-negative integer"),
+            ("preset: ", "fast, lan or wan"),
+            ("nosync: ", "--member NAME"),
+            ("zones.B!: ", "member name"),
+            ("colour: no such key", "k_min"),
+            ("probe_limit: invalid duration `soon`", "10s"),
+            (
+                "parameters.fsync: is managed by clusterd",
+                "acknowledged commits",
+            ),
+            (
+                "standby.parameters.shared_preload_libraries: ",
+                "config file",
+            ),
+            ("k: given twice", "keep one"),
+            ("nosync: invalid value `perhaps`", "true or false"),
+            ("mode: is not a per-member setting", "sync_priority"),
+            ("--member: ", "member name"),
+            ("slots.cdc: ", "physical, or logical"),
+            ("slots.CDC: ", "lower-case"),
+            ("hba.10: ", "hostssl"),
+            ("member_slots_ttl: invalid duration `soon`", "10s"),
+        ] {
+            assert!(
+                problems
+                    .iter()
+                    .any(|problem| problem.starts_with(start) && problem.contains(expected)),
+                "{start} … {expected} in {problems:#?}"
+            );
+        }
+        assert_eq!(problems.len(), 17);
+        assert_eq!(SettingsChange::read(&[]).1.len(), 1);
+    }
+}

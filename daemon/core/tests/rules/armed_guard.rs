@@ -1,0 +1,33 @@
+//! Processes that the guard was armed for in an epoch that has ended.
+
+use cluster_core::decide::Action;
+use cluster_core::model::cluster::view::ProcessSet;
+use cluster_core::model::{Epoch, PostgresStatus};
+
+use crate::cluster::{revoke, serving};
+use crate::decisions::standby;
+use crate::held_replay::action_for;
+
+/// The daemon crashes after requesting a promotion, PostgreSQL hangs in it, and the guard's clock
+/// is slow. If the restarted daemon promised the next epoch, the old promotion could still
+/// complete.
+#[test]
+fn what_was_armed_for_an_epoch_that_is_over_is_killed_before_anything_is_promised() {
+    let mut state = serving();
+    revoke(&mut state);
+    let unresponsive = PostgresStatus::Unresponsive {
+        for_ms: 100,
+        was_primary: false,
+    };
+    let armed = |epoch| ProcessSet {
+        armed: epoch,
+        guard_responds: true,
+        ..ProcessSet::default()
+    };
+    for postgres in [&unresponsive, &standby(200)] {
+        let action = action_for(&state, postgres, &armed(Some(Epoch(1))), None);
+        assert!(matches!(action, Action::Fence { .. }), "{action:?}");
+        let action = action_for(&state, postgres, &armed(None), None);
+        assert!(!matches!(action, Action::Fence { .. }), "{action:?}");
+    }
+}

@@ -1,0 +1,107 @@
+//! The choice of a failover candidate by priority and lag, and the timing of a failover.
+
+use std::time::Duration;
+
+use cluster_core::change::Command;
+use cluster_core::decide::Verdict;
+use cluster_core::decide::leader::failover::candidate::assess;
+use cluster_core::decide::leader::failover::primary_lost;
+use cluster_core::model::cluster::view::ClusterView;
+use cluster_core::model::settings::Mode;
+use cluster_core::model::{NodeId, PostgresStatus, Tags};
+
+use crate::cluster::{name, revoke};
+use crate::decisions::{Fixture, primary};
+
+fn chosen(fixture: &Fixture) -> String {
+    let (verdict, code) = fixture.verdict();
+    let Verdict::Propose(command, _) = verdict else {
+        panic!("{code}: {verdict:?}")
+    };
+    match *command {
+        Command::Grant(grant) => grant.member.to_string(),
+        other => panic!("{other:?}"),
+    }
+}
+
+#[test]
+fn among_those_that_are_equally_far_the_higher_priority_is_chosen() {
+    for mode in [Mode::Async, Mode::Sync] {
+        let mut fixture = Fixture::new();
+        if mode != fixture.state.settings.mode {
+            fixture.settings(mode, 1, 1, &[]);
+        }
+        revoke(&mut fixture.state);
+        fixture.silent("a").sealed("b", 200);
+        fixture.sealed("c", 200);
+        assert_eq!(chosen(&fixture), "b", "ties are broken by name");
+        let preferred = Tags {
+            failover_priority: Some(2),
+            ..Tags::default()
+        };
+        fixture.tag("c", preferred);
+        assert_eq!(chosen(&fixture), "c");
+        fixture.sealed("b", 210);
+        assert_eq!(chosen(&fixture), "b", "the LSN outranks the priority");
+    }
+}
+
+#[test]
+fn in_async_one_that_lacks_more_than_the_limit_is_never_chosen() {
+    let mut fixture = Fixture::new();
+    fixture.settings(Mode::Async, 1, 1, &[]);
+    let limit = fixture.state.settings.maximum_lag_on_failover_bytes;
+    let mut last_status = primary(Vec::new());
+    last_status.flushed.0 = 200 + limit;
+    fixture.report("a").postgres = PostgresStatus::Primary(last_status.clone());
+    revoke(&mut fixture.state);
+    fixture.silent("a").sealed("b", 200);
+    assert_eq!(chosen(&fixture), "b", "exactly the limit");
+    last_status.flushed.0 += 1;
+    fixture.report("a").postgres = PostgresStatus::Primary(last_status);
+    let refused = fixture.with_view(&[], |view| assess(view).excluded);
+    let reason = refused.iter().find(|(member, _)| *member == name("b"));
+    let reason = reason
+        .map(|(_, reason)| reason.as_str())
+        .unwrap_or_default();
+    assert!(
+        reason.contains("bytes behind; maximum_lag_on_failover"),
+        "{refused:?}"
+    );
+    assert!(matches!(fixture.verdict().0, Verdict::Wait(_)));
+}
+
+#[test]
+fn after_three_failovers_in_a_row_a_silent_primary_gets_its_whole_lease() {
+    let fixture = Fixture::new();
+    let ask = |grants: &[Duration], silent_for: Duration| {
+        let view = ClusterView::settled(
+            NodeId(1),
+            &fixture.state,
+            &fixture.reports,
+            &[],
+            &fixture.ages,
+        );
+        let view = ClusterView {
+            recent_grants: grants,
+            base_age: silent_for,
+            grant_age: Some(Duration::from_secs(60)),
+            ..view
+        };
+        match primary_lost(&view) {
+            Verdict::Wait(reason) | Verdict::Propose(_, reason) => reason.code(),
+            other => panic!("{other:?}"),
+        }
+    };
+    let minute = Duration::from_secs(60);
+    let lease = fixture.with_view(&[], |view| view.times.lease);
+    let suspicious =
+        fixture.with_view(&[], |view| view.times.suspect_after()) + Duration::from_millis(1);
+    assert_eq!(ask(&[minute; 2], suspicious), "primary-silent");
+    assert_eq!(ask(&[minute; 3], suspicious), "flapping");
+    assert_eq!(ask(&[minute; 3], lease), "flapping");
+    // The primary has fenced itself by now, and a cluster without a primary never delays its
+    // failover.
+    let longer = lease + Duration::from_millis(1);
+    assert_eq!(ask(&[minute; 3], longer), "primary-silent");
+}

@@ -1,0 +1,173 @@
+//! Switchovers across a leader change. A new leader does not judge members that have not reported
+//! yet.
+
+use std::time::Duration;
+
+use cluster_core::change::Command;
+use cluster_core::decide::leader::failover::succession;
+use cluster_core::decide::leader::membership::placement;
+use cluster_core::decide::leader::requests::move_primary;
+use cluster_core::decide::{Reason, Verdict};
+use cluster_core::model::cluster::postgres::Follows;
+use cluster_core::model::cluster::view::ClusterView;
+use cluster_core::model::operations::request::{RequestOutcome, Step};
+use cluster_core::model::{Epoch, NodeId, PostgresStatus, RequestId, RequestKind};
+
+use crate::cluster::{must_apply, name, revoke};
+use crate::decisions::Fixture;
+
+fn id() -> RequestId {
+    RequestId("r".to_owned())
+}
+
+fn with_request(kind: RequestKind) -> Fixture {
+    let mut fixture = Fixture::new();
+    for member in ["b", "c"] {
+        if let PostgresStatus::Standby(standby) = &mut fixture.report(member).postgres {
+            standby.follows = Some(Follows {
+                member: name("a"),
+                epoch: Epoch(1),
+            });
+        }
+    }
+    let by = "root@db1".to_owned();
+    must_apply(&mut fixture.state, Command::Ask { id: id(), kind, by });
+    fixture
+}
+
+fn draining() -> Fixture {
+    let to = name("c");
+    let mut fixture = with_request(RequestKind::Switchover {
+        to: Some(to.clone()),
+    });
+    let step = Step::Drain { to };
+    must_apply(&mut fixture.state, Command::Step { id: id(), step });
+    fixture
+}
+
+fn after(fixture: &Fixture, leading_for_ms: u64) -> Verdict {
+    fixture.with_view(&[NodeId(1)], |view| {
+        move_primary(&ClusterView {
+            leading_for: Duration::from_millis(leading_for_ms),
+            ..view.clone()
+        })
+    })
+}
+
+fn fails_with(verdict: Verdict) -> String {
+    match verdict {
+        Verdict::Propose(command, _) => match *command {
+            Command::End {
+                outcome: RequestOutcome::Failed { why },
+                ..
+            } => why,
+            other => panic!("{other:?}"),
+        },
+        other => panic!("{other:?}"),
+    }
+}
+
+#[test]
+fn a_drain_found_by_a_new_leader_waits_until_the_target_is_heard() {
+    let mut fixture = draining();
+    let report = fixture.reports.remove(&name("c")).expect("c has a report");
+    assert_eq!(after(&fixture, 0), Verdict::Pass);
+    let timeout = fixture.with_view(&[NodeId(1)], |view| view.fresh_within());
+    let timeout = u64::try_from(timeout.as_millis()).expect("fits in u64");
+    assert_eq!(after(&fixture, timeout), Verdict::Pass);
+    assert_eq!(fails_with(after(&fixture, timeout + 1)), "c is unreachable");
+    // The target reports and the primary has drained, so the switchover continues.
+    fixture.reports.insert(name("c"), report);
+    fixture.report("a").drained = Some((id(), cluster_core::model::Lsn(200)));
+    assert!(matches!(after(&fixture, 100), Verdict::Propose(command, _)
+        if matches!(*command, Command::Revoke { .. })));
+}
+
+#[test]
+fn a_failover_asked_of_a_new_leader_waits_until_the_target_is_heard() {
+    let mut fixture = with_request(RequestKind::Failover { to: name("c") });
+    let report = fixture.reports.remove(&name("c")).expect("c has a report");
+    assert_eq!(after(&fixture, 0), Verdict::Pass);
+    assert_eq!(fails_with(after(&fixture, 60_000)), "c is unreachable");
+    fixture.reports.insert(name("c"), report);
+    assert!(matches!(after(&fixture, 100), Verdict::Propose(command, _)
+        if matches!(*command, Command::Step { .. })));
+}
+
+/// Each leader restarts the step timers, so frequent leader changes would prevent a timeout.
+#[test]
+fn leadership_stays_where_it_is_in_the_middle_of_a_hand_over() {
+    let moves = |fixture: &Fixture| {
+        fixture.with_view(&[0, 1, 2].map(NodeId), |view| {
+            let view = ClusterView {
+                me: NodeId(0),
+                leading_for: Duration::from_secs(100),
+                ..view.clone()
+            };
+            matches!(placement(&view), Verdict::Elect(..))
+        })
+    };
+    assert!(moves(&Fixture::new()), "the primary is the leader");
+    assert!(!moves(&draining()));
+    let restart = |member| RequestKind::Restart {
+        member: name(member),
+    };
+    assert!(
+        !moves(&with_request(restart("a"))),
+        "restart of the primary"
+    );
+    assert!(moves(&with_request(restart("b"))));
+}
+
+/// Otherwise a restart of the primary would turn into a failover.
+#[test]
+fn a_leader_of_a_moment_ago_waits_for_the_member_that_is_to_be_primary() {
+    let mut fixture = with_request(RequestKind::Restart { member: name("a") });
+    let step = Step::Moving { to: name("a") };
+    must_apply(&mut fixture.state, Command::Step { id: id(), step });
+    revoke(&mut fixture.state);
+    for member in ["b", "c"] {
+        fixture.sealed(member, 200);
+    }
+    fixture.reports.remove(&name("a"));
+    let after = |leading_for_ms| {
+        fixture.with_view(&[NodeId(1)], |view| {
+            succession(&ClusterView {
+                leading_for: Duration::from_millis(leading_for_ms),
+                ended_age: Duration::from_secs(10),
+                lease_waited_out: true,
+                ..view.clone()
+            })
+        })
+    };
+    assert_eq!(after(0), Verdict::Wait(Reason::Sealing(vec![name("a")])));
+    assert!(!matches!(after(10_000), Verdict::Wait(Reason::Sealing(_))));
+}
+
+/// The target may have sealed before the old primary's last records. It must still be the one
+/// promoted.
+#[test]
+fn the_target_fetches_the_little_that_it_lacks() {
+    let mut fixture = with_request(RequestKind::Switchover {
+        to: Some(name("c")),
+    });
+    let step = Step::Moving { to: name("c") };
+    must_apply(&mut fixture.state, Command::Step { id: id(), step });
+    revoke(&mut fixture.state);
+    fixture.silent("a").sealed("b", 200);
+    fixture.sealed("c", 190);
+    let (verdict, code) = fixture.verdict();
+    assert_eq!(code, "fast-forward");
+    let Verdict::Propose(command, _) = verdict else {
+        panic!("{verdict:?}")
+    };
+    assert!(matches!(&*command, Command::FastForward(payload) if payload.member == name("c")));
+    must_apply(&mut fixture.state, *command);
+    fixture.sealed("c", 200);
+    let (verdict, _) = fixture.verdict();
+    assert!(
+        matches!(&verdict, Verdict::Propose(command, _)
+        if matches!(&**command, Command::Grant(payload) if payload.member == name("c"))),
+        "{verdict:?}"
+    );
+}

@@ -1,0 +1,54 @@
+//! Token authorization, and the mapping of errors to gRPC status codes.
+
+use cluster_core::change::Rejected;
+use tonic::{Request, Status};
+
+use crate::api::{ADDRESS_NOT_ALLOWED, NO_TOKEN_CONFIGURED, bearer_token};
+use crate::peer::wire;
+use crate::status::model::ProposeError;
+use crate::sys::secret::AdminToken;
+
+pub(super) fn invalid(error: wire::Error) -> Status {
+    Status::invalid_argument(error.to_string())
+}
+
+pub(super) fn rejection_status(rejection: &Rejected) -> Status {
+    Status::failed_precondition(rejection.to_string())
+}
+
+pub(in crate::api) fn propose_error_status(error: ProposeError) -> Status {
+    match error {
+        ProposeError::Rejected(rejection) => rejection_status(&rejection),
+        error @ ProposeError::NoLeader(_) => Status::unavailable(error.to_string()),
+        error @ ProposeError::Unknown => Status::deadline_exceeded(error.to_string()),
+    }
+}
+
+pub(super) const NO_REPOSITORY: &str =
+    "this member has no backup repository (see [backup] in its configuration file)";
+
+/// Checks that a request comes from an allowed address and carries the admin token.
+pub(in crate::api) fn authorize<T>(
+    token: Option<&AdminToken>,
+    request: &Request<T>,
+) -> Result<(), Status> {
+    let Some(token) = token else {
+        return Err(Status::permission_denied(NO_TOKEN_CONFIGURED));
+    };
+    if !token.is_allowed_from(request.remote_addr().map(|address| address.ip())) {
+        return Err(Status::permission_denied(ADDRESS_NOT_ALLOWED));
+    }
+    let given = request
+        .metadata()
+        .get("authorization")
+        .and_then(|value| value.to_str().ok())
+        .ok_or_else(|| {
+            Status::unauthenticated("this operation requires the admin token (see --token-file)")
+        })?;
+    match bearer_token(given) {
+        Some(given) if token.matches(given) => Ok(()),
+        Some(_) | None => Err(Status::permission_denied(
+            "the token does not match this member's admin token",
+        )),
+    }
+}

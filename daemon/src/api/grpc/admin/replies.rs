@@ -1,0 +1,73 @@
+//! Builds the replies of the admin service.
+
+use cluster_core::model::operations::request::Step;
+use cluster_core::model::{CataloguedBackup, RequestKind};
+use cluster_proto::v1;
+use tonic::{Response, Status};
+
+use crate::ops::handle::{ClusterHandle, RequestProgress};
+use crate::peer::wire;
+
+pub(super) fn changed(text: impl Into<String>) -> Response<v1::ChangeReply> {
+    Response::new(v1::ChangeReply { text: text.into() })
+}
+
+pub(super) fn backup(backup: &CataloguedBackup) -> v1::Backup {
+    v1::Backup {
+        id: backup.id.clone(),
+        member: backup.member.to_string(),
+        epoch: backup.epoch.0,
+        timeline: backup.timeline.0,
+        end: backup.end.to_string(),
+        ended_unix_ms: backup.ended_unix_ms,
+        began_unix_ms: backup.began_unix_ms,
+        bytes: backup.bytes,
+        major: backup.major,
+        kind: backup.kind.clone(),
+        builds_on: backup.builds_on.clone(),
+        progress: None,
+    }
+}
+
+/// Streams the steps of a request until it ends, the client disconnects or the wait times out.
+pub(super) async fn send_progress(
+    cluster: ClusterHandle,
+    kind: RequestKind,
+    mut progress: RequestProgress,
+    sender: tokio::sync::mpsc::Sender<Result<v1::AskProgress, Status>>,
+) {
+    loop {
+        let request = tokio::select! {
+            request = progress.next() => request,
+            () = sender.closed() => return,
+        };
+        let Some(request) = request else {
+            let text =
+                "timed out; the operation may still be in progress (see `clusterctl status`)";
+            let _ = sender.send(Err(Status::deadline_exceeded(text))).await;
+            return;
+        };
+        let local_status = cluster.local_status();
+        let (step, text) = wire::step(&request.step);
+        let target = request.target().or_else(|| kind.named_member());
+        let busy = target.and_then(|name| {
+            let report = local_status.reports.get(name).map(|seen| &seen.report);
+            report
+                .and_then(|report| report.busy.as_ref())
+                .map(wire::busy)
+        });
+        let message = v1::AskProgress {
+            request_id: request.id.to_string(),
+            step: step.into(),
+            to: target.map(ToString::to_string).unwrap_or_default(),
+            text,
+            notes: Vec::new(),
+            epoch: local_status.state.epoch().0,
+            busy,
+        };
+        let has_ended = matches!(request.step, Step::Ended(_));
+        if sender.send(Ok(message)).await.is_err() || has_ended {
+            return;
+        }
+    }
+}

@@ -1,0 +1,63 @@
+//! The admin service on a Unix socket in `state_dir`, for `clusterctl local`. Stopping a host cleanly
+//! must not depend on listen addresses, certificates, allowlists or tokens.
+
+use std::fs::{self, Permissions};
+use std::io;
+use std::os::unix::fs::{FileTypeExt as _, PermissionsExt as _};
+use std::path::Path;
+
+use cluster_proto::v1::admin_server::AdminServer;
+use tokio::net::UnixListener;
+use tokio_stream::wrappers::UnixListenerStream;
+use tonic::Request;
+use tonic::transport::server::UdsConnectInfo;
+
+use super::admin::AdminService;
+use crate::api::Listeners;
+
+impl Listeners {
+    /// Also listens on `admin.sock` in `state_dir`. A failure is only logged: the member must still
+    /// vote, and `clusterctl local` falls back to TCP.
+    pub fn open_local(&mut self, state_dir: &Path) {
+        let path = state_dir.join("admin.sock");
+        match bind(&path) {
+            Ok(listener) => self.local = Some(listener),
+            Err(error) => {
+                tracing::warn!(%error, path = %path.display(), "could not open the admin socket")
+            }
+        }
+    }
+}
+
+fn bind(path: &Path) -> io::Result<UnixListener> {
+    let is_socket =
+        fs::symlink_metadata(path).is_ok_and(|metadata| metadata.file_type().is_socket());
+    if is_socket && std::os::unix::net::UnixStream::connect(path).is_err() {
+        fs::remove_file(path)?;
+    }
+    let listener = UnixListener::bind(path)?;
+    fs::set_permissions(path, Permissions::from_mode(0o600))?;
+    Ok(listener)
+}
+
+/// Serves until dropped.
+pub(in crate::api) async fn serve(
+    listener: Option<UnixListener>,
+    admin: AdminServer<AdminService>,
+) -> Result<(), tonic::transport::Error> {
+    let Some(listener) = listener else {
+        return std::future::pending().await;
+    };
+    let server = tonic::transport::Server::builder().add_service(admin);
+    server
+        .serve_with_incoming(UnixListenerStream::new(listener))
+        .await
+}
+
+/// Whether root or the daemon's own user sent the request over the socket. Both can already stop
+/// PostgreSQL with a signal.
+pub(crate) fn is_from_owner<T>(request: &Request<T>) -> bool {
+    let connection = request.extensions().get::<UdsConnectInfo>();
+    let peer = connection.and_then(|connection| connection.peer_cred);
+    peer.is_some_and(|peer| [0, nix::unistd::geteuid().as_raw()].contains(&peer.uid()))
+}

@@ -1,0 +1,258 @@
+//! The gRPC service for scheduled switchovers, scheduled restarts and member maintenance.
+
+use std::sync::Arc;
+
+use cluster_core::change::{Command, Rejected};
+use cluster_core::model::operations::request::RequestKind;
+use cluster_core::model::operations::schedule::{
+    Conditions, Role, ScheduleSlot, ScheduledAction, version_number,
+};
+use cluster_core::model::{MemberName, RequestId};
+use cluster_proto::v1;
+use tonic::{Request, Response, Status};
+
+use super::maintenance;
+use crate::api::grpc::admin::{authorize, propose_error_status};
+use crate::ops::handle::{ClusterHandle, new_request_id};
+use crate::ops::schedule::{
+    bind_to_postmaster, find_schedule, latest_report, parse_due, schedule_command, wall_clock,
+};
+use crate::peer::wire;
+use crate::status::cluster;
+use crate::status::model::{FailoverForecast, LeaseView, LocalStatus, ProposeError};
+use crate::sys::secret::AdminToken;
+
+/// The gRPC service for planned operations.
+pub struct PlannedService {
+    /// Reads the local status and proposes commands.
+    pub cluster: ClusterHandle,
+    /// Provides the monotonic clock.
+    pub lease: Arc<dyn LeaseView>,
+    /// Predicts the outcome of a failover.
+    pub foresight: Arc<dyn FailoverForecast>,
+    /// The admin token. Without one, all changes are rejected.
+    pub token: Option<AdminToken>,
+}
+
+/// Parses an optional member name, adding any error to `problems`.
+fn optional_member(field: &str, text: &str, problems: &mut Vec<String>) -> Option<MemberName> {
+    if text.is_empty() {
+        return None;
+    }
+    text.parse()
+        .map_err(|error| problems.push(format!("{field}: {error}")))
+        .ok()
+}
+
+fn switchover(params: &v1::ScheduledSwitchover, problems: &mut Vec<String>) -> ScheduledAction {
+    ScheduledAction::Switchover {
+        from: optional_member("from", &params.from, problems),
+        to: optional_member("to", &params.to, problems),
+    }
+}
+
+fn restart(params: &v1::ScheduledRestart, problems: &mut Vec<String>) -> Option<ScheduledAction> {
+    let member = optional_member("member", &params.member, problems);
+    if params.member.is_empty() {
+        problems.push("member: a member name is required".to_owned());
+    }
+    let role = Role::from_name(&params.role);
+    if role.is_none() && !params.role.is_empty() {
+        let names = Role::ALL.map(Role::as_str);
+        let role = &params.role;
+        problems.push(format!(
+            "role: invalid value `{role}`, expected one of {}",
+            names.join(", ")
+        ));
+    }
+    let mut older_than = None;
+    if !params.older_than.is_empty() {
+        match version_number(&params.older_than) {
+            Ok(version) => older_than = Some(version),
+            Err(error) => problems.push(format!("version: {error}")),
+        }
+    }
+    let conditions = Conditions {
+        role,
+        older_than,
+        pending: params.pending,
+        limit_ms: (params.limit_ms > 0).then_some(params.limit_ms),
+        of_unix_ms: None,
+    };
+    Some(ScheduledAction::Restart {
+        member: member?,
+        conditions,
+    })
+}
+
+fn check_members_exist(
+    local_status: &LocalStatus,
+    work: &ScheduledAction,
+    problems: &mut Vec<String>,
+) {
+    for name in work.members() {
+        if !local_status.state.members.contains_key(name) {
+            problems.push(Rejected::UnknownMember(name.clone()).to_string());
+        }
+    }
+}
+
+impl PlannedService {
+    /// Lists what would prevent `work` if it were due now.
+    fn notes(&self, local_status: &LocalStatus, work: &ScheduledAction) -> Vec<String> {
+        match work {
+            ScheduledAction::Switchover { .. } => {
+                let kind = work.kind();
+                let now = self.lease.now();
+                cluster::notes(local_status, now, self.foresight.as_ref(), &kind)
+            }
+            ScheduledAction::Restart { member, conditions } => {
+                match latest_report(local_status, member) {
+                    None => vec![format!("{member} is unreachable")],
+                    Some(report) => {
+                        let unmet =
+                            cluster_core::decide::leader::schedules::unmet(report, conditions);
+                        let conditions_unmet = unmet.into_iter();
+                        let mut notes: Vec<String> = conditions_unmet
+                            .map(|reason| format!("{member} currently {reason}"))
+                            .collect();
+                        let kind = RequestKind::Restart {
+                            member: member.clone(),
+                        };
+                        let now = self.lease.now();
+                        notes.extend(cluster::notes(
+                            local_status,
+                            now,
+                            self.foresight.as_ref(),
+                            &kind,
+                        ));
+                        notes
+                    }
+                }
+            }
+        }
+    }
+}
+
+#[tonic::async_trait]
+impl v1::planned_server::Planned for PlannedService {
+    async fn schedule(
+        &self,
+        request: Request<v1::ScheduleRequest>,
+    ) -> Result<Response<v1::ScheduleReply>, Status> {
+        authorize(self.token.as_ref(), &request)?;
+        let params = request.into_inner();
+        let local_status = self.cluster.local_status();
+        let mut problems = Vec::new();
+        let (work, action) = match &params.work {
+            Some(v1::schedule_request::Work::Switchover(spec)) => {
+                (Some(switchover(spec, &mut problems)), "switchover")
+            }
+            Some(v1::schedule_request::Work::Restart(spec)) => {
+                (restart(spec, &mut problems), "restart")
+            }
+            None => {
+                problems.push("work: a switchover or restart is required".to_owned());
+                (None, "work")
+            }
+        };
+        if let Some(work) = &work {
+            check_members_exist(&local_status, work, &mut problems);
+        }
+        let due = parse_due(&params.at, wall_clock());
+        if let Err(error) = due {
+            problems.push(format!("at: `{}`: {}", params.at, error.message(action)));
+        }
+        if params.request_id.len() > 64 {
+            problems.push("request_id: longer than 64 bytes".to_owned());
+        }
+        let (Some(work), Ok(due), true) = (work, due, problems.is_empty()) else {
+            return Err(Status::invalid_argument(problems.join("\n")));
+        };
+        let work = bind_to_postmaster(&local_status, work);
+        let id = match params.request_id.as_str() {
+            "" => new_request_id(),
+            id => RequestId(id.to_owned()),
+        };
+        let scheduled = v1::Schedule {
+            id: id.to_string(),
+            work: Some(wire::work(&work)),
+            due_unix_ms: due.unix_ms,
+            due: due.text.clone(),
+            by: params.by.clone(),
+            at_unix_ms: 0,
+            text: work.to_string(),
+        };
+        let notes = self.notes(&local_status, &work);
+        let command = schedule_command(id, work, due, params.replaces, &params.by);
+        if params.dry_run {
+            let result = self.cluster.dry_run(command);
+            result.map_err(|error| Status::failed_precondition(error.to_string()))?;
+        } else {
+            self.cluster
+                .propose(command)
+                .await
+                .map_err(propose_error_status)?;
+        }
+        Ok(Response::new(v1::ScheduleReply {
+            schedule: Some(scheduled),
+            notes,
+        }))
+    }
+
+    async fn begin_maintenance(
+        &self,
+        request: Request<v1::BeginMaintenanceRequest>,
+    ) -> Result<Response<v1::MaintenanceReply>, Status> {
+        authorize(self.token.as_ref(), &request)?;
+        let reply = maintenance::begin(&self.cluster, &request.into_inner()).await?;
+        Ok(Response::new(reply))
+    }
+
+    async fn end_maintenance(
+        &self,
+        request: Request<v1::EndMaintenanceRequest>,
+    ) -> Result<Response<v1::MaintenanceReply>, Status> {
+        authorize(self.token.as_ref(), &request)?;
+        let reply = maintenance::end(&self.cluster, &request.into_inner()).await?;
+        Ok(Response::new(reply))
+    }
+
+    async fn unschedule(
+        &self,
+        request: Request<v1::UnscheduleRequest>,
+    ) -> Result<Response<v1::UnscheduleReply>, Status> {
+        authorize(self.token.as_ref(), &request)?;
+        let params = request.into_inner();
+        let slot = match params.what {
+            Some(v1::unschedule_request::What::Switchover(true)) => ScheduleSlot::Switchover,
+            Some(v1::unschedule_request::What::RestartOf(member)) => {
+                let member = wire::member_name("restart_of", &member);
+                ScheduleSlot::Restart(
+                    member.map_err(|rejection| Status::invalid_argument(rejection.to_string()))?,
+                )
+            }
+            Some(v1::unschedule_request::What::Switchover(false)) | None => {
+                return Err(Status::invalid_argument(
+                    "what: a switchover or restart is required",
+                ));
+            }
+        };
+        let schedule = find_schedule(&self.cluster.local_status(), &slot).map(wire::schedule);
+        let by = params.by;
+        let command = Command::Unschedule { slot, by };
+        if params.dry_run {
+            let result = self.cluster.dry_run(command);
+            result.map_err(|rejection| Status::not_found(rejection.to_string()))?;
+        } else {
+            self.cluster
+                .propose(command)
+                .await
+                .map_err(|rejection| match rejection {
+                    ProposeError::Rejected(rejection) => Status::not_found(rejection.to_string()),
+                    error => propose_error_status(error),
+                })?;
+        }
+        Ok(Response::new(v1::UnscheduleReply { schedule }))
+    }
+}

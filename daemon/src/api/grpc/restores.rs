@@ -1,0 +1,350 @@
+//! The gRPC service for in-place point-in-time recovery of the cluster and for standalone restores.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use cluster_core::change::Command;
+use cluster_core::decide;
+use cluster_core::model::backup::restore::{
+    Restore, RestoreSpec, RestoreStage, RestoreTarget, RestoredCopy,
+};
+use cluster_core::model::{MemberName, RequestId};
+use cluster_proto::v1;
+use cluster_proto::v1::restore_target::Target;
+use jiff::Timestamp;
+use tonic::{Request, Response, Status};
+
+use super::admin::{authorize, propose_error_status};
+use crate::backup::control::RestoreControl;
+use crate::ops::handle::{ClusterHandle, new_request_id};
+use crate::status::model::{LeaseView, LocalStatus};
+use crate::sys::secret::AdminToken;
+
+/// Default lifetime of a standalone restore.
+const DEFAULT_SANDBOX_TTL: Duration = Duration::from_secs(2 * 3600);
+/// Maximum lifetime of a standalone restore, which uses as much disk space as the database.
+const MAX_SANDBOX_TTL: Duration = Duration::from_secs(7 * 24 * 3600);
+
+/// The gRPC restore service.
+pub struct RestoreService {
+    /// Reads the local status and proposes commands.
+    pub cluster: ClusterHandle,
+    /// Provides the monotonic clock for the age of reports.
+    pub lease: Arc<dyn LeaseView>,
+    /// Restore operations; `None` if this member has no readable repository.
+    pub planner: Option<Arc<dyn RestoreControl>>,
+    /// The admin token. Without one, all changes are rejected.
+    pub token: Option<AdminToken>,
+}
+
+fn parse_target(params: Option<&v1::RestoreTarget>) -> Result<RestoreTarget, String> {
+    let params = params.and_then(|target| target.target.as_ref());
+    Ok(match params {
+        None | Some(Target::Latest(false)) => {
+            return Err("a recovery target is required".to_owned());
+        }
+        Some(Target::Latest(true)) => RestoreTarget::Latest,
+        Some(Target::Time(text)) => {
+            let at =
+                cluster_backup::format::time::parse(text).map_err(|error| error.to_string())?;
+            RestoreTarget::Time(at.to_string())
+        }
+        Some(Target::Lsn(text)) => {
+            let at = text.parse();
+            RestoreTarget::Lsn(
+                at.map_err(|error: cluster_core::model::wal::lsn::InvalidLsn| error.to_string())?,
+            )
+        }
+        Some(Target::Xid(xid)) => RestoreTarget::Xid(*xid),
+        Some(Target::Name(name)) if name.is_empty() => {
+            return Err("the restore point name must not be empty".to_owned());
+        }
+        Some(Target::Name(name)) => RestoreTarget::Name(name.clone()),
+    })
+}
+
+fn non_empty(text: String) -> Option<String> {
+    (!text.is_empty()).then_some(text)
+}
+
+/// Returns the name and a description of the current stage.
+fn stage(local_status: &LocalStatus, restore: &Restore) -> (&'static str, String) {
+    let member = &restore.wish.member;
+    let report = match *member == local_status.me {
+        true => Some(&local_status.own),
+        false => local_status.reports.get(member).map(|seen| &seen.report),
+    };
+    let verdict = || {
+        report
+            .map(|report| report.verdict.clone())
+            .unwrap_or_default()
+    };
+    match &restore.stage {
+        RestoreStage::Copying => {
+            let progress = report.and_then(|report| report.health.restoring.clone());
+            let text =
+                progress.unwrap_or_else(|| format!("{member} is starting to restore the backup"));
+            ("copying", text)
+        }
+        RestoreStage::Copied(_) => ("turning", "stopping the current primary".to_owned()),
+        RestoreStage::Turned { .. } if local_status.state.awaited_copy().is_some() => {
+            ("promoting", format!("{member}: {}", verdict()))
+        }
+        RestoreStage::Turned { .. } => {
+            let text = "the restored cluster accepts connections; run `clusterctl restore confirm` to \
+             keep it or `clusterctl restore undo` to revert to the pre-restore data";
+            ("open", text.to_owned())
+        }
+        RestoreStage::Undoing(_) => ("undoing", "stopping the current primary".to_owned()),
+        RestoreStage::Undone if local_status.state.is_undo_in_progress() => {
+            let text = "members are reverting to their pre-restore data directories; one of them will \
+             become the primary";
+            ("undoing", text.to_owned())
+        }
+        RestoreStage::Undone => (
+            "undone",
+            "the cluster has reverted to the pre-restore data".to_owned(),
+        ),
+        RestoreStage::Confirmed => ("confirmed", "the pre-restore data is discarded".to_owned()),
+        RestoreStage::Failed { why: reason } => ("failed", reason.clone()),
+    }
+}
+
+fn message(local_status: &LocalStatus, restore: &Restore) -> v1::Restore {
+    let (stage, text) = stage(local_status, restore);
+    let copy: Option<&RestoredCopy> = match &restore.stage {
+        RestoreStage::Copied(copy) | RestoreStage::Turned { copy, .. } => Some(copy),
+        RestoreStage::Copying
+        | RestoreStage::Undoing(_)
+        | RestoreStage::Undone
+        | RestoreStage::Confirmed
+        | RestoreStage::Failed { .. } => None,
+    };
+    let reports = local_status
+        .reports
+        .iter()
+        .map(|(name, seen)| (name, &seen.report));
+    let reports = reports.filter(|(name, _)| **name != local_status.me);
+    let all = reports.chain([(&local_status.me, &local_status.own)]);
+    let keeping = all.filter(|(_, report)| report.health.keeps_aside.is_some());
+    let mut keep_aside: Vec<String> = keeping.map(|(name, _)| name.to_string()).collect();
+    keep_aside.sort();
+    v1::Restore {
+        id: restore.id.to_string(),
+        target: restore.wish.target.to_string(),
+        member: restore.wish.member.to_string(),
+        by: restore.wish.by.clone(),
+        at_unix_ms: restore.at_unix_ms,
+        stage: stage.to_owned(),
+        text,
+        backup: copy
+            .map(|restored| restored.backup.clone())
+            .unwrap_or_default(),
+        end: copy
+            .map(|restored| restored.end.to_string())
+            .unwrap_or_default(),
+        timeline: copy.map_or(0, |restored| restored.timeline.0),
+        newest_commit_unix_ms: copy.and_then(|restored| restored.newest_commit_unix_ms),
+        keep_aside,
+    }
+}
+
+/// Returns the latest restore in its protobuf form.
+pub fn latest_restore(local_status: &LocalStatus) -> Option<v1::Restore> {
+    let restore = local_status.state.restore.as_ref()?;
+    Some(message(local_status, restore))
+}
+
+impl RestoreService {
+    fn planner(&self) -> Result<&Arc<dyn RestoreControl>, Status> {
+        self.planner.as_ref().ok_or_else(|| {
+            Status::failed_precondition(format!(
+                "{} has no readable backup repository (check [backup] and its identity in \
+                 the configuration file)",
+                self.cluster.local_status().me
+            ))
+        })
+    }
+
+    /// Proposes the command that confirms or undoes the current restore.
+    async fn end(
+        &self,
+        dry_run: bool,
+        command: impl FnOnce(RequestId) -> Command,
+    ) -> Result<Response<v1::Restore>, Status> {
+        let local_status = self.cluster.local_status();
+        let Some(restore) = &local_status.state.restore else {
+            return Err(Status::failed_precondition(
+                "the cluster has never been restored",
+            ));
+        };
+        let command = command(restore.id.clone());
+        if dry_run {
+            let result = self.cluster.dry_run(command);
+            result.map_err(|error| Status::failed_precondition(error.to_string()))?;
+        } else {
+            self.cluster
+                .propose(command)
+                .await
+                .map_err(propose_error_status)?;
+        }
+        let local_status = self.cluster.local_status();
+        Ok(Response::new(
+            latest_restore(&local_status).unwrap_or_default(),
+        ))
+    }
+
+    /// Lists the warnings to show before a restore.
+    fn notes(&self, local_status: &LocalStatus, bytes: u64) -> Vec<String> {
+        let mut notes = vec![
+            "all transactions committed after the recovery target are removed from every \
+             database; each member keeps its pre-restore data directory until `clusterctl \
+             restore confirm`"
+                .to_owned(),
+            "the cluster stays available until the backup is restored; then sessions are \
+             terminated and writes pause for a few seconds"
+                .to_owned(),
+        ];
+        for (name, seen) in local_status.reports.iter() {
+            let free = seen.report.health.free_bytes;
+            if let Some(free) = free.filter(|free| *free < bytes) {
+                notes.push(format!(
+                    "{name} has only {free} bytes of free disk space and cannot rejoin as a \
+                     standby until `clusterctl restore confirm`"
+                ));
+            }
+        }
+        notes
+    }
+}
+
+#[tonic::async_trait]
+impl v1::restores_server::Restores for RestoreService {
+    async fn plan(
+        &self,
+        request: Request<v1::PlanRestoreRequest>,
+    ) -> Result<Response<v1::RestorePlan>, Status> {
+        authorize(self.token.as_ref(), &request)?;
+        let params = request.into_inner();
+        let target = parse_target(params.target.as_ref()).map_err(Status::invalid_argument)?;
+        let local_status = self.cluster.local_status();
+        let planner = self.planner()?;
+        let backup = non_empty(params.backup);
+        let planned = planner.plan(&target, backup.as_deref()).await;
+        let planned = planned.map_err(Status::failed_precondition)?;
+        let mut notes = self.notes(&local_status, planned.bytes);
+        notes.extend(planned.passed_over);
+        Ok(Response::new(v1::RestorePlan {
+            member: local_status.me.to_string(),
+            target: target.to_string(),
+            backup: planned.backup,
+            complete_unix_ms: planned.complete_unix_ms,
+            timeline: planned.timeline.0,
+            bytes: planned.bytes,
+            notes,
+        }))
+    }
+
+    async fn begin(
+        &self,
+        request: Request<v1::BeginRestoreRequest>,
+    ) -> Result<Response<v1::Restore>, Status> {
+        authorize(self.token.as_ref(), &request)?;
+        let params = request.into_inner();
+        let target = parse_target(params.target.as_ref());
+        let member: Result<MemberName, _> = params.member.parse();
+        let (target, member) = match (target, member) {
+            (Ok(target), Ok(member)) => (target, member),
+            (target, member) => {
+                let member = member.err().map(|error| format!("member: {error}"));
+                let problems: Vec<String> = target.err().into_iter().chain(member).collect();
+                return Err(Status::invalid_argument(problems.join("\n")));
+            }
+        };
+        let id = match params.request_id.as_str() {
+            "" => new_request_id(),
+            id if id.len() <= 64 => RequestId(id.to_owned()),
+            _ => return Err(Status::invalid_argument("request_id: longer than 64 bytes")),
+        };
+        let restore_request = RestoreSpec {
+            target,
+            backup: non_empty(params.backup),
+            member,
+            by: params.by,
+        };
+        let restore_request = Box::new(restore_request);
+        let result = self
+            .cluster
+            .propose(Command::BeginRestore {
+                id,
+                wish: restore_request,
+            })
+            .await;
+        result.map_err(propose_error_status)?;
+        let local_status = self.cluster.local_status();
+        Ok(Response::new(
+            latest_restore(&local_status).unwrap_or_default(),
+        ))
+    }
+
+    async fn start_sandbox(
+        &self,
+        request: Request<v1::StartSandboxRequest>,
+    ) -> Result<Response<v1::Sandbox>, Status> {
+        authorize(self.token.as_ref(), &request)?;
+        let params = request.into_inner();
+        let target = parse_target(params.target.as_ref()).map_err(Status::invalid_argument)?;
+        let keep_for = match params.keep_ms {
+            0 => DEFAULT_SANDBOX_TTL,
+            requested_ms => Duration::from_millis(requested_ms).min(MAX_SANDBOX_TTL),
+        };
+        let planner = self.planner()?;
+        let backup = non_empty(params.backup);
+        let sandbox = planner.sandbox(&target, backup.as_deref(), keep_for, &params.by);
+        let sandbox = sandbox.await.map_err(Status::failed_precondition)?;
+        let until = Timestamp::now() + keep_for;
+        Ok(Response::new(v1::Sandbox {
+            member: self.cluster.local_status().me.to_string(),
+            folder: sandbox.folder,
+            backup: sandbox.backup,
+            at: sandbox.at.to_string(),
+            newest_commit_unix_ms: sandbox.newest_commit_unix_ms,
+            until_unix_ms: until.as_millisecond(),
+        }))
+    }
+
+    async fn get(
+        &self,
+        _request: Request<v1::GetRestoreRequest>,
+    ) -> Result<Response<v1::GetRestoreReply>, Status> {
+        let restore = latest_restore(&self.cluster.local_status());
+        Ok(Response::new(v1::GetRestoreReply { restore }))
+    }
+
+    async fn confirm(
+        &self,
+        request: Request<v1::EndRestoreRequest>,
+    ) -> Result<Response<v1::Restore>, Status> {
+        authorize(self.token.as_ref(), &request)?;
+        let v1::EndRestoreRequest { by, dry_run } = request.into_inner();
+        self.end(dry_run, |id| Command::ConfirmRestore { id, by })
+            .await
+    }
+
+    async fn undo(
+        &self,
+        request: Request<v1::EndRestoreRequest>,
+    ) -> Result<Response<v1::Restore>, Status> {
+        authorize(self.token.as_ref(), &request)?;
+        let v1::EndRestoreRequest { by, dry_run } = request.into_inner();
+        let obstacle = self
+            .cluster
+            .local_status()
+            .with_view(self.lease.now(), decide::cannot_undo);
+        if let Some(reason) = obstacle {
+            return Err(Status::failed_precondition(reason));
+        }
+        self.end(dry_run, |id| Command::UndoRestore { id, by })
+            .await
+    }
+}

@@ -1,0 +1,104 @@
+//! The gRPC service that starts scrubs (data corruption checks) and lists their results.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use cluster_core::change::Command;
+use cluster_core::decide::leader::corruption;
+use cluster_core::model::MemberName;
+use cluster_core::model::cluster::view::ClusterView;
+use cluster_proto::v1;
+use tonic::{Request, Response, Status};
+
+use super::admin::{authorize, propose_error_status};
+use crate::ops::handle::ClusterHandle;
+use crate::status::model::{LeaseView, ProposeError};
+use crate::sys::secret::AdminToken;
+
+/// How long this member may take to apply a committed request.
+const APPLY_TIMEOUT: Duration = Duration::from_secs(5);
+
+pub(in crate::api) struct ScrubService {
+    pub cluster: ClusterHandle,
+    pub lease: Arc<dyn LeaseView>,
+    pub token: Option<AdminToken>,
+}
+
+#[tonic::async_trait]
+impl v1::scrubs_server::Scrubs for ScrubService {
+    async fn start_scrub(
+        &self,
+        request: Request<v1::StartScrubRequest>,
+    ) -> Result<Response<v1::StartScrubReply>, Status> {
+        authorize(self.token.as_ref(), &request)?;
+        let mut local_status = self.cluster.subscribe();
+        let before = local_status.borrow().state.integrity.requested;
+        let by = request.into_inner().by;
+        self.cluster
+            .propose(Command::RequestScrub { by })
+            .await
+            .map_err(propose_error_status)?;
+        let applied =
+            local_status.wait_for(|local_status| local_status.state.integrity.requested > before);
+        let index = match tokio::time::timeout(APPLY_TIMEOUT, applied).await {
+            Ok(Ok(local_status)) => local_status.state.integrity.requested,
+            _ => None,
+        };
+        let index = index.ok_or_else(|| propose_error_status(ProposeError::Unknown))?;
+        Ok(Response::new(v1::StartScrubReply { index }))
+    }
+
+    async fn list_scrubs(
+        &self,
+        request: Request<v1::ListScrubsRequest>,
+    ) -> Result<Response<v1::ListScrubsReply>, Status> {
+        let since = request.into_inner().since_index;
+        let members = self
+            .cluster
+            .local_status()
+            .with_view(self.lease.now(), |view| {
+                view.state
+                    .databases()
+                    .map(|(name, _)| member_scrub(view, name, since))
+                    .collect()
+            });
+        Ok(Response::new(v1::ListScrubsReply { members }))
+    }
+}
+
+fn member_scrub(view: &ClusterView, name: &MemberName, since: u64) -> v1::MemberScrub {
+    let seen = view
+        .reports
+        .get(name)
+        .filter(|seen| seen.age <= view.times.lease);
+    let report = seen.map(|seen| &seen.report);
+    let integrity = report.and_then(|report| report.integrity());
+    let last = integrity.and_then(|integrity| integrity.last_scrub.as_ref());
+    let last = last.filter(|last| last.index >= since);
+    let obstacle = match report {
+        None => Some("the member is unreachable".to_owned()),
+        Some(report) => corruption::scrub_obstacle(report),
+    };
+    let damage = report.and_then(|report| report.health.integrity.as_ref()?.damage.as_ref());
+    let (result, detail) = match (damage, last.map(|last| &last.error)) {
+        (Some(damage), _) if damage.is_confirmed => ("corrupt", Some(damage.detail.clone())),
+        (_, Some(Some(error))) => ("failed", Some(error.clone())),
+        (Some(damage), _) => ("suspect", Some(damage.detail.clone())),
+        (None, Some(None)) => ("clean", None),
+        (None, None) => ("unknown", obstacle.clone()),
+    };
+    let is_running = integrity.is_some_and(|integrity| integrity.is_scrubbing);
+    let coverage = last.map(|last| last.coverage.clone()).unwrap_or_default();
+    v1::MemberScrub {
+        member: name.to_string(),
+        result: result.to_owned(),
+        detail,
+        is_running,
+        is_pending: since > 0 && last.is_none() && (is_running || obstacle.is_none()),
+        ended_unix_ms: last.map(|last| last.ended_unix_ms),
+        bytes: coverage.bytes,
+        has_checksums: coverage.has_checksums,
+        databases: coverage.databases,
+        amcheck_databases: coverage.amcheck_databases,
+    }
+}

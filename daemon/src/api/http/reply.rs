@@ -1,0 +1,80 @@
+//! The reply type of the HTTP handlers, and the headers common to all responses.
+
+use axum::body::Body;
+use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
+use axum::response::Response;
+use serde_json::Value;
+
+/// The header that carries the current epoch in every response.
+pub const EPOCH_HEADER: HeaderName = HeaderName::from_static("x-clusterd-epoch");
+
+/// A handler's reply, before the common headers are added.
+pub(in crate::api) struct HttpReply {
+    pub(in crate::api) code: StatusCode,
+    pub(super) content_type: &'static str,
+    pub(super) body: String,
+    pub(super) requests_authentication: bool,
+    /// The settings revision, sent as the `ETag`.
+    pub(super) revision: Option<u64>,
+}
+
+impl HttpReply {
+    pub(in crate::api) fn text(code: StatusCode, body: impl Into<String>) -> HttpReply {
+        HttpReply {
+            code,
+            content_type: "text/html",
+            body: body.into(),
+            requests_authentication: false,
+            revision: None,
+        }
+    }
+
+    pub(in crate::api) fn json(code: StatusCode, body: &Value) -> HttpReply {
+        HttpReply {
+            content_type: "application/json",
+            ..HttpReply::text(code, body.to_string())
+        }
+    }
+
+    pub(super) fn status_only(is_ok: bool) -> HttpReply {
+        let code = if is_ok {
+            StatusCode::OK
+        } else {
+            StatusCode::SERVICE_UNAVAILABLE
+        };
+        HttpReply::text(code, "")
+    }
+
+    pub(in crate::api) fn into_response(self, epoch: u64) -> Response {
+        let mut response = Response::new(Body::from(self.body));
+        *response.status_mut() = self.code;
+        let headers = response.headers_mut();
+        headers.insert(
+            header::CONTENT_TYPE,
+            HeaderValue::from_static(self.content_type),
+        );
+        common_headers(headers, epoch);
+        if let Some(revision) = self.revision
+            && let Ok(tag) = HeaderValue::from_str(&format!("\"{revision}\""))
+        {
+            headers.insert(header::ETAG, tag);
+        }
+        if self.requests_authentication {
+            let realm = HeaderValue::from_static("Bearer realm=\"clusterd\"");
+            headers.insert(header::WWW_AUTHENTICATE, realm);
+            let realm = HeaderValue::from_static("Basic realm=\"clusterd\"");
+            headers.append(header::WWW_AUTHENTICATE, realm);
+        }
+        response
+    }
+}
+
+pub(super) fn common_headers(headers: &mut HeaderMap, epoch: u64) {
+    headers.insert(EPOCH_HEADER, HeaderValue::from(epoch));
+    // A cached health check would route clients to the wrong member.
+    headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+}
+
+pub(in crate::api) fn unsupported() -> HttpReply {
+    HttpReply::text(StatusCode::NOT_IMPLEMENTED, "Unsupported method")
+}

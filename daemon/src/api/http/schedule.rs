@@ -1,0 +1,241 @@
+//! Scheduling through Patroni's endpoints: the `scheduled_at` and `schedule` fields, and `DELETE`.
+//!
+//! Status codes and messages are Patroni's. If a request has several errors, all are returned with
+//! the status code of the first.
+
+use std::time::Duration;
+
+use axum::http::StatusCode;
+use cluster_core::change::Command;
+use cluster_core::decide::leader::schedules;
+use cluster_core::model::operations::schedule::{
+    Conditions, DueTime, Role, ScheduleSlot, ScheduledAction, version_number,
+};
+use cluster_core::model::{MemberKind, MemberName};
+use serde_json::{Map, Value};
+
+use crate::api::http::writes::{Endpoint, TextReply, is_true, text_reply, unknown_outcome};
+use crate::ops::handle::{ClusterHandle, PROPOSE_TIMEOUT, new_request_id};
+use crate::ops::schedule::{
+    InvalidTime, bind_to_postmaster, parse_due, schedule_command, wall_clock,
+};
+use crate::status::model::{LocalStatus, ProposeError};
+
+/// The actor recorded in the history.
+const ACTOR: &str = "HTTP API";
+
+/// The validation errors of a request body.
+#[derive(Debug, Default)]
+pub(in crate::api) struct Problems(Vec<TextReply>);
+
+impl Problems {
+    pub(in crate::api) fn add(&mut self, code: StatusCode, text: impl Into<String>) {
+        self.0.push((code, text.into()));
+    }
+
+    /// Fails with the first status code and all messages, if there are any.
+    pub(in crate::api) fn check(self) -> Result<(), TextReply> {
+        let Some((code, _)) = self.0.first() else {
+            return Ok(());
+        };
+        let texts: Vec<&str> = self.0.iter().map(|(_, text)| text.as_str()).collect();
+        Err((*code, texts.join("\n")))
+    }
+}
+
+/// Parses a scheduled time, adding any error to `problems`.
+fn parse_time(value: &Value, action: &str, problems: &mut Problems) -> Option<DueTime> {
+    let parsed = match value.as_str() {
+        Some(text) => parse_due(text, wall_clock()),
+        None => Err(InvalidTime::Malformed),
+    };
+    match parsed {
+        Ok(due) => Some(due),
+        Err(error) => {
+            let code = match error {
+                InvalidTime::NoZone => StatusCode::BAD_REQUEST,
+                InvalidTime::Malformed | InvalidTime::Past => StatusCode::UNPROCESSABLE_ENTITY,
+            };
+            problems.add(code, error.message(action));
+            None
+        }
+    }
+}
+
+/// Handles `POST /switchover` with `scheduled_at`. As in Patroni, it replaces an existing schedule.
+pub(in crate::api) async fn switchover(
+    cluster: &ClusterHandle,
+    at: &Value,
+    leader: &str,
+    candidate: Option<&str>,
+) -> Result<TextReply, TextReply> {
+    let local_status = cluster.local_status();
+    let mut problems = Problems::default();
+    if local_status.state.pause.is_some() {
+        let text = "Can't schedule switchover in the paused state";
+        problems.add(StatusCode::BAD_REQUEST, text);
+    }
+    let due = parse_time(at, "switchover", &mut problems);
+    if candidate == Some(leader) {
+        let text = "Switchover target and source are the same";
+        problems.add(StatusCode::BAD_REQUEST, text);
+    }
+    let from = database_member(&local_status, leader);
+    if from.is_none() {
+        let text = "leader name does not match";
+        problems.add(StatusCode::PRECONDITION_FAILED, text);
+    }
+    let to = candidate.and_then(|name| database_member(&local_status, name));
+    if candidate.is_some() && to.is_none() {
+        let text = "candidate does not exists";
+        problems.add(StatusCode::PRECONDITION_FAILED, text);
+    }
+    problems.check()?;
+    let Some(due) = due else {
+        return Err(text_reply(
+            StatusCode::UNPROCESSABLE_ENTITY,
+            "the scheduled time is missing",
+        ));
+    };
+    let work = ScheduledAction::Switchover { from, to };
+    let command = schedule_command(new_request_id(), work, due, true, ACTOR);
+    match cluster.propose(command).await {
+        Ok(()) => Ok(text_reply(StatusCode::ACCEPTED, "Switchover scheduled")),
+        Err(ProposeError::Rejected(rejection)) => {
+            Err((StatusCode::PRECONDITION_FAILED, rejection.to_string()))
+        }
+        Err(error) => Err(propose_error_reply("Switchover", &error)),
+    }
+}
+
+/// Returns the name if it belongs to a member that runs PostgreSQL.
+fn database_member(local_status: &LocalStatus, name: &str) -> Option<MemberName> {
+    let name: MemberName = name.parse().ok()?;
+    let member = local_status.state.members.get(&name)?;
+    (member.kind == MemberKind::Database).then_some(name)
+}
+
+/// Handles `POST /restart` with `schedule`.
+pub(in crate::api) async fn restart(
+    cluster: &ClusterHandle,
+    at: &Value,
+    conditions: Conditions,
+    mut problems: Problems,
+) -> Result<TextReply, TextReply> {
+    let local_status = cluster.local_status();
+    if local_status.state.pause.is_some() {
+        let text = "Can't schedule restart in the paused state";
+        return Err(text_reply(StatusCode::INTERNAL_SERVER_ERROR, text));
+    }
+    let due = parse_time(at, "restart", &mut problems);
+    problems.check()?;
+    let Some(due) = due else {
+        return Err(text_reply(
+            StatusCode::UNPROCESSABLE_ENTITY,
+            "the scheduled time is missing",
+        ));
+    };
+    let member = local_status.me.clone();
+    let work = bind_to_postmaster(
+        &local_status,
+        ScheduledAction::Restart { member, conditions },
+    );
+    let command = schedule_command(new_request_id(), work, due, false, ACTOR);
+    match cluster.propose(command).await {
+        Ok(()) => Ok(text_reply(StatusCode::ACCEPTED, "Restart scheduled")),
+        // All other causes of a rejection were checked above.
+        Err(ProposeError::Rejected(_)) if cluster.local_status().state.pause.is_none() => Err(
+            text_reply(StatusCode::CONFLICT, "Another restart is already scheduled"),
+        ),
+        Err(ProposeError::Rejected(rejection)) => {
+            Err((StatusCode::INTERNAL_SERVER_ERROR, rejection.to_string()))
+        }
+        Err(error) => Err(propose_error_reply("Restart", &error)),
+    }
+}
+
+/// Parses the conditions and the timeout of an immediate or scheduled restart.
+pub(in crate::api) fn conditions(
+    body: &Map<String, Value>,
+    problems: &mut Problems,
+) -> (Conditions, Option<Duration>) {
+    let mut conditions = Conditions::default();
+    let mut limit = None;
+    let mut bad = |text: String| problems.add(StatusCode::BAD_REQUEST, text);
+    for (key, value) in body {
+        match key.as_str() {
+            "schedule" => {}
+            "role" => {
+                conditions.role = value.as_str().and_then(Role::from_name);
+                if conditions.role.is_none() {
+                    bad(
+                        "PostgreSQL role should be either primary, standby_leader, or replica"
+                            .to_owned(),
+                    );
+                }
+            }
+            "postgres_version" => {
+                let text = value.as_str().map_or(value.to_string(), str::to_owned);
+                match version_number(&text) {
+                    Ok(version) => conditions.older_than = Some(version),
+                    Err(error) => bad(error),
+                }
+            }
+            "timeout" => {
+                let number = value.as_u64().or_else(|| value.as_str()?.parse().ok());
+                let seconds = number.filter(|seconds| (1..=u64::from(u32::MAX)).contains(seconds));
+                match seconds {
+                    Some(seconds) => limit = Some(Duration::from_secs(seconds)),
+                    None => bad("Timeout should be a positive number of seconds".to_owned()),
+                }
+            }
+            "restart_pending" => conditions.pending = is_true(body, key),
+            key => bad(format!("Unknown filter for the scheduled restart: {key}")),
+        }
+    }
+    conditions.limit_ms = limit.map(crate::peer::wire::millis);
+    (conditions, limit)
+}
+
+/// Whether this member currently meets the restart conditions.
+pub(in crate::api) fn conditions_are_met(
+    local_status: &LocalStatus,
+    conditions: &Conditions,
+) -> bool {
+    schedules::unmet(&local_status.own, conditions).is_empty()
+}
+
+/// Handles `DELETE /switchover` and `DELETE /restart`.
+pub(in crate::api) async fn cancel(endpoint: Endpoint, cluster: &ClusterHandle) -> TextReply {
+    let (slot, operation, not_scheduled) = match endpoint {
+        Endpoint::Switchover => (
+            ScheduleSlot::Switchover,
+            "switchover",
+            "no switchover is scheduled",
+        ),
+        Endpoint::Restart => {
+            let me = cluster.local_status().me.clone();
+            (
+                ScheduleSlot::Restart(me),
+                "restart",
+                "no restarts are scheduled",
+            )
+        }
+        Endpoint::Failover | Endpoint::Reload | Endpoint::Reinitialize => {
+            return text_reply(StatusCode::NOT_IMPLEMENTED, "Unsupported method");
+        }
+    };
+    let by = ACTOR.to_owned();
+    match cluster.propose(Command::Unschedule { slot, by }).await {
+        Ok(()) => (StatusCode::OK, format!("scheduled {operation} deleted")),
+        Err(ProposeError::Rejected(_)) => text_reply(StatusCode::NOT_FOUND, not_scheduled),
+        Err(error) => propose_error_reply(operation, &error),
+    }
+}
+
+fn propose_error_reply(operation: &str, error: &ProposeError) -> TextReply {
+    match error {
+        ProposeError::Unknown => unknown_outcome(operation, PROPOSE_TIMEOUT),
+        error => (StatusCode::SERVICE_UNAVAILABLE, error.to_string()),
+    }
+}

@@ -1,0 +1,394 @@
+//! Patroni's write endpoints, with its request bodies, status codes and messages.
+//!
+//! Each handler records a request in the cluster state and waits a bounded time for its outcome.
+
+use std::time::Duration;
+
+use axum::http::StatusCode;
+use cluster_core::change::Command;
+use cluster_core::model::{MemberName, PostgresStatus, RequestKind};
+use serde_json::{Map, Value};
+
+use crate::ops::handle::{ClusterHandle, WaitOutcome, new_request_id};
+use crate::status::model::{FailoverForecast, LocalStatus, ProposeError};
+use crate::status::topology;
+
+/// How long to wait for a switchover or failover. Patroni waits 2 × max(10, `loop_wait`) seconds.
+const SWITCHOVER_TIMEOUT: Duration = Duration::from_secs(20);
+/// How long to wait for a restart by default.
+const RESTART_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The status code and body of a response.
+pub type TextReply = (StatusCode, String);
+
+/// A write endpoint.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Endpoint {
+    /// `POST /switchover`
+    Switchover,
+    /// `POST /failover`
+    Failover,
+    /// `POST /restart`
+    Restart,
+    /// `POST /reload`
+    Reload,
+    /// `POST /reinitialize`
+    Reinitialize,
+}
+
+impl Endpoint {
+    /// Returns the endpoint for the first path segment.
+    pub fn from_segment(segment: &str) -> Option<Endpoint> {
+        Some(match segment {
+            "switchover" => Endpoint::Switchover,
+            "failover" => Endpoint::Failover,
+            "restart" => Endpoint::Restart,
+            "reload" => Endpoint::Reload,
+            "reinitialize" => Endpoint::Reinitialize,
+            _ => return None,
+        })
+    }
+
+    fn needs_body(self) -> bool {
+        matches!(self, Endpoint::Switchover | Endpoint::Failover)
+    }
+}
+
+/// Handles one write request.
+pub async fn handle(
+    endpoint: Endpoint,
+    body: &[u8],
+    cluster: &ClusterHandle,
+    foresight: &dyn FailoverForecast,
+) -> TextReply {
+    let body = match parse(endpoint, body) {
+        Ok(body) => body,
+        Err(reply) => return reply,
+    };
+    let result = match endpoint {
+        Endpoint::Switchover => switchover(&body, cluster, foresight).await,
+        Endpoint::Failover => failover(&body, cluster, foresight).await,
+        Endpoint::Restart => restart(&body, cluster).await,
+        Endpoint::Reload => reload(cluster).await,
+        Endpoint::Reinitialize => reinitialize(&body, cluster).await,
+    };
+    result.unwrap_or_else(|reply| reply)
+}
+
+fn parse(endpoint: Endpoint, body: &[u8]) -> Result<Map<String, Value>, TextReply> {
+    if body.iter().all(u8::is_ascii_whitespace) && !endpoint.needs_body() {
+        return Ok(Map::new());
+    }
+    serde_json::from_slice::<Map<String, Value>>(body)
+        .map_err(|_| text_reply(StatusCode::BAD_REQUEST, "invalid JSON: expected an object"))
+}
+
+pub(crate) fn text_reply(code: StatusCode, text: &str) -> TextReply {
+    (code, text.to_owned())
+}
+
+fn text<'a>(body: &'a Map<String, Value>, key: &str) -> Option<&'a str> {
+    body.get(key)
+        .and_then(Value::as_str)
+        .filter(|text| !text.is_empty())
+}
+
+/// Reads a boolean, given as JSON or in one of the spellings that Patroni accepts.
+pub(crate) fn is_true(body: &Map<String, Value>, key: &str) -> bool {
+    match body.get(key) {
+        Some(Value::Bool(value)) => *value,
+        Some(Value::String(text)) => {
+            matches!(
+                text.to_ascii_lowercase().as_str(),
+                "true" | "on" | "yes" | "1"
+            )
+        }
+        Some(Value::Number(number)) => number.as_u64() == Some(1),
+        _ => false,
+    }
+}
+
+/// Returns `scheduled_at` unless it is null or empty.
+fn scheduled_at(body: &Map<String, Value>) -> Option<&Value> {
+    let at = body.get("scheduled_at");
+    at.filter(|at| !at.is_null() && at.as_str() != Some(""))
+}
+
+fn candidate_in(body: &Map<String, Value>) -> Option<&str> {
+    text(body, "candidate").or_else(|| text(body, "member"))
+}
+
+async fn switchover(
+    body: &Map<String, Value>,
+    cluster: &ClusterHandle,
+    foresight: &dyn FailoverForecast,
+) -> Result<TextReply, TextReply> {
+    let bad = |text| text_reply(StatusCode::BAD_REQUEST, text);
+    let local_status = cluster.local_status();
+    let leader = text(body, "leader")
+        .ok_or_else(|| bad("Switchover could be performed only from a specific leader"))?;
+    let candidate = candidate_in(body);
+    if let Some(at) = scheduled_at(body) {
+        return super::schedule::switchover(cluster, at, leader, candidate).await;
+    }
+    if candidate.is_none() && local_status.state.pause.is_some() {
+        return Err(bad(
+            "Switchover is possible only to a specific candidate in a paused state",
+        ));
+    }
+    if candidate == Some(leader) {
+        return Err(bad("Switchover target and source are the same"));
+    }
+    let holder = local_status
+        .state
+        .granted()
+        .map(|epoch_state| epoch_state.holder.clone());
+    if holder.as_ref().map(MemberName::as_str) != Some(leader) {
+        return Err(text_reply(
+            StatusCode::PRECONDITION_FAILED,
+            "leader name does not match",
+        ));
+    }
+    let to = candidate
+        .map(|name| existing_candidate(&local_status, name))
+        .transpose()?;
+    check_candidates("switchover", &local_status, foresight, to.as_ref())?;
+    let outcome = submit_and_wait(
+        cluster,
+        RequestKind::Switchover { to: to.clone() },
+        SWITCHOVER_TIMEOUT,
+    )
+    .await?;
+    switchover_reply("Switchover", "switched over", cluster, to, outcome)
+}
+
+async fn failover(
+    body: &Map<String, Value>,
+    cluster: &ClusterHandle,
+    foresight: &dyn FailoverForecast,
+) -> Result<TextReply, TextReply> {
+    let bad = |text| text_reply(StatusCode::BAD_REQUEST, text);
+    let local_status = cluster.local_status();
+    let candidate = candidate_in(body)
+        .ok_or_else(|| bad("Failover could be performed only to a specific candidate"))?;
+    if scheduled_at(body).is_some() {
+        return Err(bad("Failover can't be scheduled"));
+    }
+    if text(body, "leader").is_some() {
+        return switchover(body, cluster, foresight).await;
+    }
+    let to = existing_candidate(&local_status, candidate)?;
+    let is_reachable = topology::members(&local_status, local_status.merged_at)
+        .iter()
+        .any(|facts| *facts.name == to && facts.is_fresh);
+    if !is_reachable {
+        return Err(text_reply(
+            StatusCode::PRECONDITION_FAILED,
+            "failover is not possible: no good candidates have been found",
+        ));
+    }
+    let outcome = submit_and_wait(
+        cluster,
+        RequestKind::Failover { to: to.clone() },
+        SWITCHOVER_TIMEOUT,
+    )
+    .await?;
+    switchover_reply("Failover", "failed over", cluster, Some(to), outcome)
+}
+
+fn existing_candidate(local_status: &LocalStatus, name: &str) -> Result<MemberName, TextReply> {
+    name.parse::<MemberName>()
+        .ok()
+        .filter(|name| local_status.state.members.contains_key(name))
+        .ok_or_else(|| text_reply(StatusCode::PRECONDITION_FAILED, "candidate does not exists"))
+}
+
+fn check_candidates(
+    verb: &str,
+    local_status: &LocalStatus,
+    foresight: &dyn FailoverForecast,
+    to: Option<&MemberName>,
+) -> Result<(), TextReply> {
+    let fail = |reason| {
+        Err((
+            StatusCode::PRECONDITION_FAILED,
+            format!("{verb} is not possible: {reason}"),
+        ))
+    };
+    if local_status.state.databases().count() < 2 {
+        return fail("cluster does not have members except leader");
+    }
+    let good = foresight
+        .candidates(local_status)
+        .into_iter()
+        .any(|candidate| {
+            candidate.reasons.is_empty() && to.is_none_or(|to| *to == candidate.member)
+        });
+    if good {
+        Ok(())
+    } else {
+        fail("no good candidates have been found")
+    }
+}
+
+fn switchover_reply(
+    operation: &str,
+    verb: &str,
+    cluster: &ClusterHandle,
+    to: Option<MemberName>,
+    outcome: WaitOutcome,
+) -> Result<TextReply, TextReply> {
+    match outcome {
+        WaitOutcome::Done(text) => {
+            let primary = cluster.holder();
+            let message = match (primary, to) {
+                (Some(primary), Some(to)) if primary != to => {
+                    format!(
+                        "{} \"{primary}\" instead of \"{to}\"",
+                        capitalized_with_to(verb)
+                    )
+                }
+                (Some(primary), Some(_) | None) => format!("Successfully {verb} to \"{primary}\""),
+                (None, _) => text,
+            };
+            Ok((StatusCode::OK, message))
+        }
+        WaitOutcome::Failed(reason) => Err((
+            StatusCode::SERVICE_UNAVAILABLE,
+            format!("{operation} failed: {reason}"),
+        )),
+        WaitOutcome::Unknown => Err(unknown_outcome(operation, SWITCHOVER_TIMEOUT)),
+    }
+}
+
+/// Turns `switched over` into `Switched over to`, and likewise for `failed over`.
+fn capitalized_with_to(verb: &str) -> String {
+    let (first, rest) = verb.split_at(1);
+    format!("{}{rest} to", first.to_ascii_uppercase())
+}
+
+pub(crate) fn unknown_outcome(operation: &str, limit: Duration) -> TextReply {
+    let seconds = limit.as_secs();
+    let text = format!(
+        "{operation} status unknown after {seconds} seconds; operation may still be in progress"
+    );
+    (StatusCode::SERVICE_UNAVAILABLE, text)
+}
+
+async fn restart(
+    body: &Map<String, Value>,
+    cluster: &ClusterHandle,
+) -> Result<TextReply, TextReply> {
+    let local_status = cluster.local_status();
+    let mut problems = super::schedule::Problems::default();
+    let (conditions, limit) = super::schedule::conditions(body, &mut problems);
+    if let Some(at) = body.get("schedule") {
+        return super::schedule::restart(cluster, at, conditions, problems).await;
+    }
+    problems.check()?;
+    if !super::schedule::conditions_are_met(&local_status, &conditions) {
+        return Err(text_reply(
+            StatusCode::SERVICE_UNAVAILABLE,
+            "restart conditions are not satisfied",
+        ));
+    }
+    let limit = limit.unwrap_or(RESTART_TIMEOUT);
+    if matches!(local_status.own.postgres, PostgresStatus::Starting { .. }) {
+        return Err(text_reply(
+            StatusCode::SERVICE_UNAVAILABLE,
+            "postgres is still starting",
+        ));
+    }
+    match submit_and_wait(
+        cluster,
+        RequestKind::Restart {
+            member: local_status.me.clone(),
+        },
+        limit,
+    )
+    .await?
+    {
+        WaitOutcome::Done(_) => Ok(text_reply(StatusCode::OK, "restarted successfully")),
+        WaitOutcome::Failed(reason) => Err((
+            StatusCode::SERVICE_UNAVAILABLE,
+            format!("restart failed: {reason}"),
+        )),
+        WaitOutcome::Unknown => Err(unknown_outcome("Restart", limit)),
+    }
+}
+
+async fn reload(cluster: &ClusterHandle) -> Result<TextReply, TextReply> {
+    submit(
+        cluster,
+        RequestKind::Reload {
+            member: cluster.local_status().me.clone(),
+        },
+    )
+    .await?;
+    Ok(text_reply(StatusCode::ACCEPTED, "reload scheduled"))
+}
+
+async fn reinitialize(
+    body: &Map<String, Value>,
+    cluster: &ClusterHandle,
+) -> Result<TextReply, TextReply> {
+    let force = is_true(body, "force");
+    let local_status = cluster.local_status();
+    let fail = |text| Err(text_reply(StatusCode::SERVICE_UNAVAILABLE, text));
+    match local_status.state.granted() {
+        None => return fail("Cluster has no leader, can not reinitialize"),
+        Some(epoch_state) if epoch_state.holder == local_status.me => {
+            return fail("I am the leader, can not reinitialize");
+        }
+        Some(_) => {}
+    }
+    if let Some(busy) = local_status.own.busy.as_ref().filter(|_| !force) {
+        return fail(&format!("{} already in progress", busy.with));
+    }
+    submit(
+        cluster,
+        RequestKind::Reinit {
+            member: local_status.me.clone(),
+            from_backup: false,
+            from_primary: is_true(body, "from_leader"),
+            force,
+        },
+    )
+    .await?;
+    Ok(text_reply(StatusCode::OK, "reinitialize started"))
+}
+
+async fn submit_and_wait(
+    cluster: &ClusterHandle,
+    kind: RequestKind,
+    limit: Duration,
+) -> Result<WaitOutcome, TextReply> {
+    let id = submit(cluster, kind).await?;
+    Ok(cluster.wait_for_outcome(&id, limit).await)
+}
+
+async fn submit(
+    cluster: &ClusterHandle,
+    kind: RequestKind,
+) -> Result<cluster_core::model::RequestId, TextReply> {
+    let id = new_request_id();
+    let verb = kind.verb();
+    let command = Command::Ask {
+        id: id.clone(),
+        kind,
+        by: "HTTP API".to_owned(),
+    };
+    match cluster.propose(command).await {
+        Ok(()) => Ok(id),
+        Err(ProposeError::Rejected(reason)) => Err((
+            StatusCode::PRECONDITION_FAILED,
+            format!("{verb} is not possible: {reason}"),
+        )),
+        Err(error @ ProposeError::NoLeader(_)) => {
+            Err((StatusCode::SERVICE_UNAVAILABLE, error.to_string()))
+        }
+        Err(ProposeError::Unknown) => {
+            Err(unknown_outcome(verb, crate::ops::handle::PROPOSE_TIMEOUT))
+        }
+    }
+}

@@ -1,0 +1,223 @@
+//! Metrics for WAL archiving, scheduled backups and recovery objectives.
+
+use std::time::Duration;
+
+use cluster_core::model::backup::objectives::{Objective, ObjectiveStatus};
+use cluster_core::model::{ClusterState, MemberReport, RunKind};
+
+use crate::status::model::{LocalStatus, RepositoryCopy};
+
+use super::scrape::{Scrape, number, seconds};
+
+pub(super) fn archive(scrape: &mut Scrape, own: &MemberReport, wall: Duration) {
+    let Some(archive) = &own.health.archive else {
+        return;
+    };
+    scrape.gauge(
+        "clusterd_archive_waiting_files",
+        "WAL files waiting to be archived.",
+        number(archive.waiting),
+    );
+    scrape.flag(
+        "clusterd_archive_failing",
+        "1 while WAL archiving is failing.",
+        archive.failure.is_some(),
+    );
+    if let Some(until) = archive.recoverable_unix_ms {
+        scrape.gauge(
+            "clusterd_archive_last_recoverable_time",
+            "Latest recoverable time: all earlier commits are in the repository, Unix seconds.",
+            seconds(until),
+        );
+        scrape.gauge(
+            "clusterd_archive_lag_seconds",
+            "Age of the latest commit known to be in the repository.",
+            (wall.as_secs_f64() - seconds(until)).max(0.0),
+        );
+    }
+}
+
+/// Reports the latest archive audit, whichever member ran it.
+pub(super) fn audit(scrape: &mut Scrape, local_status: &LocalStatus) {
+    let Some((_, audit)) = local_status.audit() else {
+        return;
+    };
+    scrape.flag(
+        "clusterd_archive_audit_failing",
+        "1 if the latest archive audit could not be completed.",
+        audit.failure.is_some(),
+    );
+    let Some(findings) = audit.found else {
+        return;
+    };
+    scrape.gauge(
+        "clusterd_archive_audit_time",
+        "Time of the last completed archive audit, Unix seconds.",
+        seconds(findings.at_unix_ms),
+    );
+    scrape.gauge(
+        "clusterd_archive_missing_segments",
+        "WAL segments missing from the archive since the oldest backup.",
+        number(findings.missing),
+    );
+    scrape.gauge(
+        "clusterd_archive_problems",
+        "Other problems found by the archive audit.",
+        number(findings.problems.len() as u64),
+    );
+    if let Some((_, at)) = findings.first {
+        scrape.gauge(
+            "clusterd_archive_first_recoverable_time",
+            "Start of the continuous point-in-time recovery window, Unix seconds.",
+            seconds(at),
+        );
+    }
+}
+
+/// Reports the repository mirrors that this member maintains.
+pub(super) fn copies(scrape: &mut Scrape, all: &[RepositoryCopy]) {
+    if all.is_empty() {
+        return;
+    }
+    let times = all.iter().filter_map(|mirror| {
+        Some((
+            vec![mirror.repository.as_str()],
+            seconds(mirror.copied_unix_ms?),
+        ))
+    });
+    scrape.gauges(
+        "clusterd_repository_copy_time",
+        "Time at which this repository mirror was last up to date, Unix seconds.",
+        &["repository"],
+        &times.collect::<Vec<_>>(),
+    );
+    let failing = |mirror: &RepositoryCopy| f64::from(u8::from(mirror.failure.is_some()));
+    let failures = all
+        .iter()
+        .map(|mirror| (vec![mirror.repository.as_str()], failing(mirror)));
+    scrape.gauges(
+        "clusterd_repository_copy_failing",
+        "1 if the latest attempt to update this repository mirror failed.",
+        &["repository"],
+        &failures.collect::<Vec<_>>(),
+    );
+}
+
+pub(super) fn scheduled_backups(scrape: &mut Scrape, state: &ClusterState) {
+    let Some(latest) = state.runs(RunKind::Backup).next_back() else {
+        return;
+    };
+    scrape.flag(
+        "clusterd_scheduled_backup_running",
+        "1 while a scheduled backup is running on any member.",
+        latest.is_open(),
+    );
+    scrape.flag(
+        "clusterd_scheduled_backup_failed",
+        "1 if the latest finished scheduled backup failed.",
+        has_failed(state, RunKind::Backup),
+    );
+    if let Some((at, _)) = state.stored_backup().and_then(|run| run.ended()) {
+        scrape.gauge(
+            "clusterd_scheduled_backup_last_stored_time",
+            "Completion time of the latest successful scheduled backup, Unix seconds.",
+            seconds(at),
+        );
+    }
+    if let Some(at) = next_run_time(state, RunKind::Backup) {
+        scrape.gauge(
+            "clusterd_scheduled_backup_next_time",
+            "Next scheduled backup time after the latest one that was started, Unix seconds.",
+            seconds(at),
+        );
+    }
+}
+
+pub(super) fn verifications(scrape: &mut Scrape, state: &ClusterState) {
+    if state.runs(RunKind::Prune).next().is_some() {
+        scrape.flag(
+            "clusterd_pruning_failed",
+            "1 if the latest finished scheduled pruning failed.",
+            has_failed(state, RunKind::Prune),
+        );
+    }
+    let Some(latest) = state.runs(RunKind::Verify).next_back() else {
+        return;
+    };
+    scrape.flag(
+        "clusterd_verification_running",
+        "1 while a scheduled backup verification is running on any member.",
+        latest.is_open(),
+    );
+    scrape.flag(
+        "clusterd_verification_failed",
+        "1 if the latest finished scheduled verification was not SUCCESSFUL.",
+        has_failed(state, RunKind::Verify),
+    );
+    if let Some((at, _)) = state
+        .newest_success(RunKind::Verify)
+        .and_then(|run| run.ended())
+    {
+        scrape.gauge(
+            "clusterd_verification_last_success_time",
+            "Time of the latest successful scheduled verification, Unix seconds.",
+            seconds(at),
+        );
+    }
+    if let Some(at) = next_run_time(state, RunKind::Verify) {
+        scrape.gauge(
+            "clusterd_verification_next_time",
+            "Next scheduled verification time after the latest one that was started, Unix \
+             seconds.",
+            seconds(at),
+        );
+    }
+}
+
+pub(super) fn recovery_objectives(scrape: &mut Scrape, objectives: &[Objective]) {
+    let configured: Vec<&Objective> = objectives
+        .iter()
+        .filter(|objective| objective.limit_ms.is_some())
+        .collect();
+    let rows = |value: fn(&Objective) -> Option<f64>| -> Vec<_> {
+        let rows = configured.iter();
+        rows.filter_map(|objective| Some((vec![objective.name], value(objective)?)))
+            .collect()
+    };
+    let labels = &["objective"];
+    scrape.gauges(
+        "clusterd_objective_limit_seconds",
+        "Configured limit of the recovery objective.",
+        labels,
+        &rows(|objective| objective.limit_ms.map(seconds)),
+    );
+    scrape.gauges(
+        "clusterd_objective_measured_seconds",
+        "Measured value of the recovery objective.",
+        labels,
+        &rows(|objective| objective.measured_ms.map(seconds)),
+    );
+    scrape.gauges(
+        "clusterd_objective_breached",
+        "1 while the recovery objective is breached.",
+        labels,
+        &rows(|objective| {
+            Some(f64::from(u8::from(
+                objective.verdict == ObjectiveStatus::Breached,
+            )))
+        }),
+    );
+}
+
+/// Returns the scheduled time that follows the latest run of this kind; `None` before the first run
+/// or without a schedule.
+fn next_run_time(state: &ClusterState, kind: RunKind) -> Option<u64> {
+    let latest = state.runs(kind).next_back()?;
+    kind.schedule(&state.settings).next(latest.due_unix_ms)
+}
+
+/// Whether the latest finished run of this kind failed.
+pub(super) fn has_failed(state: &ClusterState, kind: RunKind) -> bool {
+    let mut finished = state.runs(kind).rev().filter(|run| !run.is_open());
+    finished.next().is_some_and(|run| !run.is_success())
+}

@@ -1,0 +1,115 @@
+//! Serves `archive_command`: receives a WAL file name on a socket and answers "ok" once the file is
+//! in the repository. Files waiting behind it are uploaded concurrently.
+//!
+//! Archiving requires an epoch: WAL from a server that was never granted one must not reach the
+//! repository.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use cluster_backup::format::shell::quote;
+use cluster_backup::storage::pgbackrest;
+use cluster_core::model::Epoch;
+use clusterd_guard::mutants::{self, Mutant};
+use tokio::sync::watch;
+
+use crate::reconcile::durable::DurableRecord;
+use crate::status::model::LocalStatus;
+use crate::sys::telemetry;
+
+use super::backlog::{Backlog, Uploader};
+use super::progress::ArchiveProgress;
+use super::requests::{self, Request};
+use crate::backup::identity::RepositoryVerifier;
+use crate::backup::require_own_repository;
+
+/// The `archive_command` for this socket. pgBackRest refuses to take a backup unless the command
+/// contains its name.
+pub fn command(program: &Path, socket: &Path, repository: &str) -> String {
+    let word = |path: &Path| quote(&path.display().to_string());
+    let suffix = match pgbackrest::is_stanza_location(repository) {
+        true => " --with pgbackrest",
+        false => "",
+    };
+    format!(
+        "{} push --socket {}{suffix} %f",
+        word(program),
+        word(socket)
+    )
+}
+
+/// The task that archives WAL files.
+pub struct Archiver {
+    /// The destination repository.
+    pub verifier: Arc<RepositoryVerifier>,
+    /// Receives the results.
+    pub progress: Arc<ArchiveProgress>,
+    /// The socket to listen on.
+    pub socket: PathBuf,
+    /// `pg_wal`.
+    pub directory: PathBuf,
+    /// The durable record, which holds the epoch in which the server was promoted.
+    pub durable: DurableRecord,
+    /// The latest status, which holds the system identifier.
+    pub status: watch::Receiver<Arc<LocalStatus>>,
+}
+
+impl Archiver {
+    /// Runs until `shutdown`; PostgreSQL retries any unanswered request.
+    pub async fn run(self, mut shutdown: watch::Receiver<bool>) {
+        let listener = tokio::select! {
+            _ = shutdown.wait_for(|stop| *stop) => return,
+            listener = requests::listen(&self.socket) => listener,
+        };
+        let mut backlog = Backlog::new();
+        let mut failure = String::new();
+        loop {
+            let request = tokio::select! {
+                _ = shutdown.wait_for(|stop| *stop) => return,
+                request = Request::accept(&listener) => request,
+            };
+            let outcome = self.push(&request, &mut backlog).await;
+            request.reply(&outcome).await;
+            match outcome {
+                Ok(()) => failure.clear(),
+                Err(error) => {
+                    self.progress.failed(&error);
+                    if failure != error {
+                        tracing::warn!(error, "could not archive a WAL file");
+                    }
+                    failure = error;
+                }
+            }
+        }
+    }
+
+    async fn push(&self, request: &Request, backlog: &mut Backlog) -> Result<(), String> {
+        let name = request.name()?;
+        let sender = self.uploader().await?;
+        backlog.upload_ahead_of(&name, &sender);
+        if !backlog.has_sent(&name).await {
+            let sent = sender.send(&name).await;
+            sent.map_err(|error| telemetry::chain(&error))?;
+        }
+        backlog.finish_history_of(&name, &sender).await;
+        self.progress.archived(&name);
+        Ok(())
+    }
+
+    async fn uploader(&self) -> Result<Uploader, String> {
+        let epoch = self.durable.get().promoted;
+        if epoch == Epoch::NONE && !mutants::is_on(Mutant::ArchivesWithoutEpoch) {
+            return Err("this server was not granted an epoch".to_owned());
+        }
+        let state = Arc::clone(&self.status.borrow().state);
+        let database = state.system_identifier;
+        let database = database.ok_or("the cluster's system identifier is not known yet")?;
+        require_own_repository(&state, self.verifier.location())?;
+        Ok(Uploader {
+            repository: self.verifier.repository().await?,
+            database,
+            epoch,
+            directory: self.directory.as_path().into(),
+        })
+    }
+}

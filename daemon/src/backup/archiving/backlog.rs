@@ -1,0 +1,142 @@
+//! Uploads WAL files ahead of PostgreSQL's archiver, which requests them one at a time.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use cluster_backup::format::names::WalName;
+use cluster_backup::{Error, Put, Repository, wal};
+use cluster_core::model::Epoch;
+use tokio::sync::Semaphore;
+use tokio::task::JoinHandle;
+
+use crate::sys::telemetry;
+
+/// Maximum number of files queued ahead of the requested one.
+const MAX_AHEAD: usize = 8;
+/// Concurrent uploads: compression occupies a CPU, and a remote store adds latency.
+const CONCURRENCY: usize = 4;
+
+/// Uploads WAL files for one database and epoch.
+#[derive(Clone)]
+pub(crate) struct Uploader {
+    pub repository: Repository,
+    pub database: u64,
+    pub epoch: Epoch,
+    /// `pg_wal`.
+    pub directory: Arc<Path>,
+}
+
+impl Uploader {
+    /// Uploads one file.
+    pub async fn send(&self, name: &WalName) -> Result<Put, Error> {
+        let path = self.directory.join(name.as_str());
+        let pushed = wal::push(&self.repository, self.database, self.epoch, name, &path).await?;
+        tracing::debug!(
+            name = name.as_str(),
+            is_new = matches!(pushed, Put::Stored),
+            "archived a WAL file"
+        );
+        Ok(pushed)
+    }
+}
+
+/// The files already uploaded or in progress.
+pub(crate) struct Backlog {
+    in_progress: BTreeMap<WalName, JoinHandle<()>>,
+    sent: Arc<Mutex<BTreeSet<WalName>>>,
+    permits: Arc<Semaphore>,
+}
+
+impl Backlog {
+    pub fn new() -> Backlog {
+        Backlog {
+            in_progress: BTreeMap::new(),
+            sent: Arc::default(),
+            permits: Arc::new(Semaphore::new(CONCURRENCY)),
+        }
+    }
+
+    fn sent(&self) -> std::sync::MutexGuard<'_, BTreeSet<WalName>> {
+        self.sent.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Starts uploading the history file of this segment's timeline and the segments waiting behind
+    /// it.
+    pub fn upload_ahead_of(&mut self, name: &WalName, uploader: &Uploader) {
+        self.in_progress.retain(|_, task| !task.is_finished());
+        let mut next = Vec::new();
+        // Scan `archive_status` only when there is capacity for several more files.
+        if self.in_progress.len() <= MAX_AHEAD / 2 {
+            next.extend(history_of(name, &uploader.directory));
+            next.extend(waiting(name, &uploader.directory));
+        }
+        next.retain(|file| !self.in_progress.contains_key(file) && !self.sent().contains(file));
+        next.truncate(MAX_AHEAD - self.in_progress.len());
+        for name in next {
+            let (uploader, sent, permits) =
+                (uploader.clone(), self.sent.clone(), self.permits.clone());
+            let file_name = name.clone();
+            let task = tokio::spawn(async move {
+                let _permit = permits.acquire().await;
+                match uploader.send(&file_name).await {
+                    Ok(_) => drop(
+                        sent.lock()
+                            .unwrap_or_else(PoisonError::into_inner)
+                            .insert(file_name),
+                    ),
+                    // PostgreSQL requests the file later, and the error is reported then.
+                    Err(error) => tracing::debug!(
+                        name = file_name.as_str(),
+                        why = telemetry::chain(&error),
+                        "could not archive a WAL file in advance"
+                    ),
+                }
+            });
+            self.in_progress.insert(name, task);
+        }
+    }
+
+    /// Waits for an upload of this segment's timeline history, without which recovery cannot reach
+    /// the segment.
+    pub async fn finish_history_of(&mut self, name: &WalName, uploader: &Uploader) {
+        let history = history_of(name, &uploader.directory);
+        if let Some(task) = history.and_then(|file| self.in_progress.remove(&file)) {
+            let _ = task.await;
+        }
+    }
+
+    /// Whether the file is already uploaded; waits if it is in progress.
+    pub async fn has_sent(&mut self, name: &WalName) -> bool {
+        if let Some(task) = self.in_progress.remove(name) {
+            let _ = task.await;
+        }
+        self.sent().remove(name)
+    }
+}
+
+/// The history file of a segment's timeline. It is uploaded again by each daemon process, because
+/// the repository may have changed since PostgreSQL archived it.
+fn history_of(name: &WalName, directory: &Path) -> Option<WalName> {
+    let timeline = name.as_str().get(..8).filter(|_| name.is_segment())?;
+    let history = WalName::parse(&format!("{timeline}.history")).ok()?;
+    let exists = directory.join(history.as_str()).is_file();
+    exists.then_some(history)
+}
+
+/// The segments ready for archiving after `name`, oldest first.
+fn waiting(name: &WalName, directory: &Path) -> Vec<WalName> {
+    let entries = std::fs::read_dir(directory.join("archive_status"));
+    let mut names: Vec<WalName> = entries
+        .into_iter()
+        .flatten()
+        .flatten()
+        .filter_map(|entry| entry.file_name().into_string().ok())
+        .filter_map(|file| WalName::parse(file.strip_suffix(".ready")?).ok())
+        .filter(|other| other > name && other.is_segment())
+        .collect();
+    names.sort();
+    // Keep extra names, because some are already in progress.
+    names.truncate(2 * MAX_AHEAD);
+    names
+}

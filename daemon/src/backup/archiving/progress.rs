@@ -1,0 +1,161 @@
+//! Tracks WAL archiving progress for the member's report, `status` and the metrics.
+
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use cluster_backup::format::lineage::SegmentSize;
+use cluster_backup::format::names::WalName;
+use cluster_core::model::cluster::lease::BootTime;
+use cluster_core::model::cluster::member::{ArchiveFailure, ArchiveReport};
+use cluster_core::model::{Lsn, PostgresStatus};
+use tokio::sync::watch;
+
+use crate::status::model::LocalStatus;
+
+use super::coverage::Coverage;
+use crate::backup::jobs::base_backup::now_unix_ms;
+
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Tracks and publishes archiving progress.
+pub struct ArchiveProgress {
+    /// `pg_wal`.
+    pub directory: PathBuf,
+    /// The latest status.
+    pub status: watch::Receiver<Arc<LocalStatus>>,
+    /// The boot clock that the status timestamps use.
+    pub clock: fn() -> BootTime,
+    /// Publishes the report; `None` unless this member is the primary.
+    pub published: watch::Sender<Option<ArchiveReport>>,
+    /// The progress so far.
+    pub state: Mutex<ProgressState>,
+}
+
+/// Archiving progress and the current failure.
+#[derive(Debug, Default)]
+pub struct ProgressState {
+    coverage: Coverage,
+    newest: Option<String>,
+    failure: Option<ArchiveFailure>,
+}
+
+impl ArchiveProgress {
+    fn state(&self) -> std::sync::MutexGuard<'_, ProgressState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn wall_ms(&self, at: BootTime) -> u64 {
+        let ago = (self.clock)().since(at).as_millis();
+        let wall = u64::try_from(now_unix_ms()).unwrap_or(0);
+        wall.saturating_sub(u64::try_from(ago).unwrap_or(u64::MAX))
+    }
+
+    /// Records that a file was reported to PostgreSQL as archived. PostgreSQL archives in order,
+    /// oldest first.
+    pub fn archived(&self, name: &WalName) {
+        let file = std::fs::metadata(self.directory.join(name.as_str()));
+        let size = file
+            .ok()
+            .and_then(|metadata| SegmentSize::new(metadata.len()));
+        let segment = size.and_then(|size| Some((size, size.segment(name)?)));
+        let mut state = self.state();
+        if let Some((size, segment)) = segment.filter(|_| name.is_segment()) {
+            let end = size.begin(segment.number + 1);
+            state.coverage.archived(segment.timeline, end);
+        }
+        state.newest = Some(name.as_str().to_owned());
+        state.failure = None;
+    }
+
+    /// Records that a segment is in the repository up to `offset`, which was the flush position at
+    /// time `at`.
+    pub fn streamed(&self, name: &WalName, offset: u64, at: BootTime) {
+        let file = std::fs::metadata(self.directory.join(name.as_str()));
+        let size = file
+            .ok()
+            .and_then(|metadata| SegmentSize::new(metadata.len()));
+        let Some((size, segment)) = size.and_then(|size| Some((size, size.segment(name)?))) else {
+            return;
+        };
+        let begin = size.begin(segment.number);
+        let end = Lsn(begin.0 + offset);
+        let at_ms = self.wall_ms(at);
+        let mut state = self.state();
+        state.coverage.record_flush(segment.timeline, at_ms, end);
+        state.coverage.streamed(segment.timeline, begin, end);
+    }
+
+    /// The latest file reported to PostgreSQL as archived.
+    pub fn newest(&self) -> Option<WalName> {
+        let newest = self.state().newest.clone()?;
+        WalName::parse(&newest).ok()
+    }
+
+    /// Records that a file could not be archived.
+    pub fn failed(&self, why: &str) {
+        let mut state = self.state();
+        let before = state.failure.take();
+        let since_unix_ms = before.map_or_else(
+            || u64::try_from(now_unix_ms()).unwrap_or(0),
+            |before| before.since_unix_ms,
+        );
+        state.failure = Some(ArchiveFailure {
+            why: why.to_owned(),
+            since_unix_ms,
+        });
+    }
+
+    /// Runs until it is dropped.
+    pub async fn run(&self) {
+        // Times of PostgreSQL's last two answers, newest first.
+        let mut answers = [None, None];
+        loop {
+            tokio::time::sleep(POLL_INTERVAL).await;
+            let status = Arc::clone(&self.status.borrow());
+            let PostgresStatus::Primary(primary) = &status.own.postgres else {
+                answers = [None, None];
+                *self.state() = ProgressState::default();
+                self.published
+                    .send_if_modified(|published| published.take().is_some());
+                continue;
+            };
+            let answered = status.postgres_answered_at;
+            if answered != answers[0] {
+                // The status may pair an answer's time with the previous answer's position, so date
+                // the position by the answer before that.
+                if let Some(at) = answers[1] {
+                    let at_ms = self.wall_ms(at);
+                    let mut state = self.state();
+                    state
+                        .coverage
+                        .record_flush(primary.timeline, at_ms, primary.flushed);
+                }
+                answers = [answered, answers[0]];
+            }
+            let report = self.report();
+            self.published.send_if_modified(|published| {
+                let is_new = published.as_ref() != Some(&report);
+                *published = Some(report);
+                is_new
+            });
+        }
+    }
+
+    fn report(&self) -> ArchiveReport {
+        let entries = std::fs::read_dir(self.directory.join("archive_status"));
+        let waiting = entries
+            .into_iter()
+            .flatten()
+            .flatten()
+            .filter(|entry| entry.file_name().as_encoded_bytes().ends_with(b".ready"))
+            .count();
+        let state = self.state();
+        ArchiveReport {
+            newest: state.newest.clone(),
+            recoverable_unix_ms: state.coverage.recoverable(),
+            waiting: waiting as u64,
+            failure: state.failure.clone(),
+        }
+    }
+}

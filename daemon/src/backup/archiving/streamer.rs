@@ -1,0 +1,168 @@
+//! Uploads the current WAL segment in chunks as it is written, so that the archive lags by less
+//! than a second.
+//!
+//! PostgreSQL's archiver still archives the complete segment and is not delayed by this.
+
+use std::os::unix::fs::FileExt;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use cluster_backup::Repository;
+use cluster_backup::format::names::WalName;
+use cluster_backup::wal::partial;
+use cluster_core::model::cluster::lease::BootTime;
+use cluster_core::model::{Epoch, PostgresStatus};
+use tokio::sync::watch;
+
+use crate::postgres::{FlushPosition, FlushWatch};
+use crate::reconcile::durable::DurableRecord;
+use crate::status::model::LocalStatus;
+use crate::sys::telemetry;
+
+use super::progress::ArchiveProgress;
+use crate::backup::identity::RepositoryVerifier;
+use crate::backup::require_own_repository;
+
+/// The task that uploads partial segments.
+pub struct Streamer {
+    /// The destination repository.
+    pub verifier: Arc<RepositoryVerifier>,
+    /// Receives the progress.
+    pub progress: Arc<ArchiveProgress>,
+    /// `pg_wal`.
+    pub directory: PathBuf,
+    /// The durable record, which holds the epoch in which the server was promoted.
+    pub durable: DurableRecord,
+    /// The latest status.
+    pub status: watch::Receiver<Arc<LocalStatus>>,
+    /// This host's boot clock.
+    pub clock: fn() -> BootTime,
+    /// Interval between uploads.
+    pub interval: Duration,
+}
+
+/// How much of the current segment has been uploaded.
+struct Sent {
+    segment: WalName,
+    offset: u64,
+}
+
+/// Uploaded chunks, to be deleted once their segment is archived.
+type Superseded = Vec<(WalName, String)>;
+
+impl Streamer {
+    /// Runs until it is dropped.
+    pub async fn run(self, mut flushed: FlushWatch) {
+        let mut failure = String::new();
+        let mut sent = None;
+        let mut chunks = Some(Superseded::new());
+        loop {
+            tokio::time::sleep(self.interval).await;
+            let is_primary = matches!(
+                self.status.borrow().own.postgres,
+                PostgresStatus::Primary(_)
+            );
+            if !is_primary {
+                flushed.disconnect();
+                sent = None;
+                continue;
+            }
+            let at = (self.clock)();
+            let done = match flushed.poll().await {
+                Ok(Some(position)) => self.send(&mut sent, &mut chunks, position, at).await,
+                Ok(None) => Ok(()),
+                Err(error) => Err(telemetry::chain(&error)),
+            };
+            let why = done.err().unwrap_or_default();
+            if !why.is_empty() && failure != why {
+                tracing::warn!(why, "could not stream WAL to the repository");
+            }
+            failure = why;
+        }
+    }
+
+    async fn send(
+        &self,
+        sent: &mut Option<Sent>,
+        chunks: &mut Option<Superseded>,
+        position: FlushPosition,
+        at: BootTime,
+    ) -> Result<(), String> {
+        // At a segment boundary, PostgreSQL up to 16 returns the previous segment's name with the
+        // offset in the next one.
+        if position.offset == 0 {
+            return Ok(());
+        }
+        let segment = WalName::parse(&position.segment).map_err(|error| error.to_string())?;
+        let from = match sent {
+            Some(sent) if sent.segment == segment => sent.offset,
+            Some(_) | None => 0,
+        };
+        if position.offset > from {
+            let repository = self.verifier.repository().await?;
+            let object = self
+                .push(&repository, (&segment, from), position.offset)
+                .await?;
+            if let Some(chunks) = chunks {
+                chunks.push((segment.clone(), object));
+            }
+            self.delete_superseded(&repository, chunks).await;
+        }
+        self.progress.streamed(&segment, position.offset, at);
+        *sent = Some(Sent {
+            segment,
+            offset: position.offset.max(from),
+        });
+        Ok(())
+    }
+
+    async fn push(
+        &self,
+        repository: &Repository,
+        (segment, from): (&WalName, u64),
+        to: u64,
+    ) -> Result<String, String> {
+        let epoch = self.durable.get().promoted;
+        if epoch == Epoch::NONE {
+            return Err("this server was not granted an epoch".to_owned());
+        }
+        let state = Arc::clone(&self.status.borrow().state);
+        let database = state.system_identifier;
+        let database = database.ok_or("the cluster's system identifier is not known yet")?;
+        require_own_repository(&state, self.verifier.location())?;
+        let path = self.directory.join(segment.as_str());
+        let read = tokio::task::spawn_blocking(move || {
+            let mut content = vec![0; usize::try_from(to - from).unwrap_or(0)];
+            let file = std::fs::File::open(path)?;
+            file.read_exact_at(&mut content, from)?;
+            Ok::<_, std::io::Error>(content)
+        });
+        let content = read.await.map_err(|error| error.to_string())?;
+        let content = content
+            .map_err(|error| format!("could not read WAL segment {}: {error}", segment.as_str()))?;
+        let pushed = partial::push(repository, database, epoch, (segment, from), content);
+        pushed.await.map_err(|error| telemetry::chain(&error))
+    }
+
+    /// Deletes chunks whose segment is archived. After a failure, such as missing permission, it
+    /// stops trying and leaves them to pruning or a bucket lifecycle rule.
+    async fn delete_superseded(&self, repository: &Repository, chunks: &mut Option<Superseded>) {
+        let (Some(known), Some(archived)) = (chunks.as_mut(), self.progress.newest()) else {
+            return;
+        };
+        let superseded = known.extract_if(.., |(segment, _)| *segment <= archived);
+        for (_, object) in superseded.collect::<Vec<_>>() {
+            if let Err(error) = repository.delete(&object).await {
+                let why = telemetry::chain(&error);
+                tracing::info!(
+                    why,
+                    "could not delete partial WAL of archived segments; leaving it to the \
+                     next prune"
+                );
+                *chunks = None;
+                return;
+            }
+        }
+    }
+}

@@ -1,0 +1,290 @@
+//! Runs `clusterd-backup` to verify, prune, audit, mirror and restore. As a separate process, it
+//! uses none of the daemon's memory.
+
+use std::path::{Path, PathBuf};
+use std::process::{Output, Stdio};
+use std::time::Duration;
+
+use cluster_backup::mirror::Copied;
+use cluster_backup::verify::{self, Level, Report};
+use cluster_backup::wal::gaps::AuditReport;
+use cluster_core::model::backup::restore::RestoreTarget;
+use cluster_core::model::backup::run::{BackupOutcome, Verdict, Verification};
+use cluster_core::model::settings::recovery::{RecoverySettings, VerifyLevel};
+use cluster_core::model::{AuditFindings, CataloguedBackup};
+use tokio::process::Command;
+
+use super::jobs::mirror::MirrorTarget;
+use super::now_unix_ms;
+
+/// Maximum number of problems kept in the replicated state; the log has all of them.
+const PROBLEMS_KEPT: usize = 5;
+
+/// Time beyond `verify_timeout` for a verification to stop its server and remove its copy.
+const CLEANUP_GRACE: Duration = Duration::from_secs(600);
+
+/// Timeout for an archive audit, which only lists names, a thousand per request.
+const AUDIT_LIMIT: Duration = Duration::from_secs(600);
+
+/// Timeout for a prune, which only lists and deletes. An aborted prune leaves the repository
+/// consistent, and the next one continues.
+const PRUNE_LIMIT: Duration = Duration::from_secs(6 * 3600);
+
+/// Timeout for a mirror run. Copied objects are kept, and the next run continues.
+const COPY_LIMIT: Duration = Duration::from_secs(24 * 3600);
+
+/// The arguments common to all invocations of `clusterd-backup`.
+#[derive(Clone, Debug)]
+pub struct BackupCli {
+    /// Path of `clusterd-backup`.
+    pub binary: PathBuf,
+    /// The repository.
+    pub repository: String,
+    /// Credentials for reading; `None` for a directory or when the host's own role is used.
+    pub read_credentials: Option<PathBuf>,
+    /// Credentials for deleting.
+    pub prune_credentials: Option<PathBuf>,
+    /// The private key of an encrypted repository.
+    pub identity: Option<PathBuf>,
+    /// Directory of the PostgreSQL binaries.
+    pub bin_dir: PathBuf,
+    /// Connection string for this member's server.
+    pub server: String,
+    /// Directory reserved for verification restores.
+    pub scratch: PathBuf,
+}
+
+impl BackupCli {
+    /// Verifies the latest backup of this database.
+    pub async fn verify(&self, database: u64, settings: &RecoverySettings) -> BackupOutcome {
+        let mut command = self.command("verify", self.read_credentials.as_ref(), database);
+        command.args(["--by", "schedule"]);
+        command.args(["--json", "--clear-scratch", "--while-stdin"]);
+        command.args(["--level", settings.verify_level.as_str()]);
+        if settings.verify_level == VerifyLevel::Replay {
+            command.args(["--against", &self.server]);
+        }
+        command.arg("--scratch").arg(&self.scratch);
+        command.arg("--bin-dir").arg(&self.bin_dir);
+        let timeout = format!("{}ms", settings.verify_timeout_ms);
+        command.args(["--timeout", &timeout]);
+        let limit = Duration::from_millis(settings.verify_timeout_ms).saturating_add(CLEANUP_GRACE);
+        let output = match run(&mut command, limit).await {
+            Ok(output) => output,
+            Err(why) => return BackupOutcome::Failed { why },
+        };
+        match serde_json::from_slice::<Report>(&output.stdout) {
+            Ok(report) => BackupOutcome::Verified(Box::new(verification(report))),
+            Err(_) => BackupOutcome::Failed {
+                why: error_message(&output),
+            },
+        }
+    }
+
+    /// Deletes this database's backups and WAL that retention no longer requires.
+    pub async fn prune(&self, database: u64, settings: &RecoverySettings) -> BackupOutcome {
+        let mut command = self.command("prune", self.prune_credentials.as_ref(), database);
+        command.args(["--by", "schedule"]);
+        command.args(["--keep-window", &format!("{}ms", settings.keep_window_ms)]);
+        command.args(["--keep-at-least", &settings.keep_at_least.to_string()]);
+        command.arg("--yes").kill_on_drop(true);
+        let output = match run(&mut command, PRUNE_LIMIT).await {
+            Ok(output) if output.status.success() => output,
+            Ok(output) => {
+                return BackupOutcome::Failed {
+                    why: error_message(&output),
+                };
+            }
+            Err(why) => return BackupOutcome::Failed { why },
+        };
+        let text = String::from_utf8_lossy(&output.stdout);
+        let deleted: Vec<&str> = text
+            .lines()
+            .filter(|line| line.starts_with("Deleted"))
+            .collect();
+        BackupOutcome::Pruned {
+            what: match deleted.is_empty() {
+                true => "nothing to delete".to_owned(),
+                false => deleted.join(" "),
+            },
+        }
+    }
+
+    /// Checks this database's archive for gaps and lists its backups. `archived` is the latest file
+    /// reported to the primary as archived.
+    ///
+    /// # Errors
+    /// The audit could not be run.
+    pub async fn audit(
+        &self,
+        database: u64,
+        archived: Option<&str>,
+    ) -> Result<(AuditFindings, Vec<CataloguedBackup>), String> {
+        let mut command = self.command("audit", self.read_credentials.as_ref(), database);
+        command.arg("--json").kill_on_drop(true);
+        if let Some(name) = archived {
+            command.args(["--archived", name]);
+        }
+        let output = run(&mut command, AUDIT_LIMIT).await?;
+        match serde_json::from_slice::<AuditReport>(&output.stdout) {
+            Ok(mut survey) => {
+                let backups = std::mem::take(&mut survey.catalogue);
+                Ok((findings(survey), backups))
+            }
+            Err(_) => Err(error_message(&output)),
+        }
+    }
+
+    /// Copies missing objects to another repository. Nothing is decrypted, so no private key is
+    /// needed.
+    ///
+    /// # Errors
+    /// The copy failed.
+    pub async fn copy(&self, database: u64, to: &MirrorTarget) -> Result<Copied, String> {
+        let mut command = Command::new(&self.binary);
+        command.args(["copy", "--repository", &self.repository]);
+        command.args(["--database", &database.to_string(), "--json"]);
+        command.args(["--to", &to.repository]).kill_on_drop(true);
+        for (flag, file) in [
+            ("--credentials", &self.read_credentials),
+            ("--to-credentials", &to.credentials),
+        ] {
+            if let Some(file) = file {
+                command.arg(flag).arg(file);
+            }
+        }
+        let output = run(&mut command, COPY_LIMIT).await?;
+        serde_json::from_slice(&output.stdout).map_err(|_| error_message(&output))
+    }
+
+    /// The directory for standalone restores.
+    pub fn sandboxes(&self) -> PathBuf {
+        self.scratch.with_file_name("sandbox")
+    }
+
+    /// Builds a command that restores the database to `target` with read-only access. `database`
+    /// may be `None` if the repository holds only one.
+    pub fn restore_command(
+        &self,
+        subcommand: &str,
+        database: Option<u64>,
+        target: &RestoreTarget,
+        into: &Path,
+    ) -> Command {
+        let mut command = self.command(subcommand, self.read_credentials.as_ref(), database);
+        match target {
+            RestoreTarget::Latest => command.arg("--latest"),
+            RestoreTarget::Time(at) => command.args(["--to", at]),
+            RestoreTarget::Lsn(at) => command.args(["--lsn", &at.to_string()]),
+            RestoreTarget::Xid(xid) => command.args(["--xid", &xid.to_string()]),
+            RestoreTarget::Name(name) => command.args(["--name", name]),
+        };
+        command.arg("--into").arg(into);
+        command.arg("--bin-dir").arg(&self.bin_dir);
+        command.stdin(Stdio::piped());
+        command.stdout(Stdio::piped()).stderr(Stdio::piped());
+        command
+    }
+
+    fn command(
+        &self,
+        subcommand: &str,
+        credentials: Option<&PathBuf>,
+        database: impl Into<Option<u64>>,
+    ) -> Command {
+        let mut command = Command::new(&self.binary);
+        command.args([subcommand, "--repository", &self.repository]);
+        if let Some(database) = database.into() {
+            command.args(["--database", &database.to_string()]);
+        }
+        for (flag, file) in [
+            ("--credentials", credentials),
+            ("--identity", self.identity.as_ref()),
+        ] {
+            if let Some(file) = file {
+                command.arg(flag).arg(file);
+            }
+        }
+        command
+    }
+}
+
+/// Runs the command to completion, keeping its standard input open meanwhile. If the daemon dies,
+/// the pipe closes and a verification removes its copy and exits.
+async fn run(command: &mut Command, limit: Duration) -> Result<Output, String> {
+    command.stdin(Stdio::piped());
+    command.stdout(Stdio::piped()).stderr(Stdio::piped());
+    let mut child = command.spawn().map_err(|error| {
+        let program = command
+            .as_std()
+            .get_program()
+            .to_string_lossy()
+            .into_owned();
+        format!("could not run {program}: {error}")
+    })?;
+    let stdin = child.stdin.take();
+    let result = tokio::time::timeout(limit, child.wait_with_output()).await;
+    drop(stdin);
+    match result {
+        Ok(result) => {
+            result.map_err(|error| format!("could not wait for clusterd-backup: {error}"))
+        }
+        Err(_) => Err(format!(
+            "clusterd-backup did not finish within {} s",
+            limit.as_secs()
+        )),
+    }
+}
+
+fn error_message(output: &Output) -> String {
+    let text = String::from_utf8_lossy(&output.stderr).trim().to_owned();
+    match text.is_empty() {
+        true => format!("clusterd-backup exited with {}", output.status),
+        false => text,
+    }
+}
+
+fn findings(survey: AuditReport) -> AuditFindings {
+    let unix_ms = |at: i64| u64::try_from(at).unwrap_or(0);
+    AuditFindings {
+        at_unix_ms: unix_ms(now_unix_ms()),
+        backups: survey.backups as u64,
+        segments: survey.segments as u64,
+        first: survey
+            .first
+            .map(|first| (first.backup, unix_ms(first.at_unix_ms))),
+        missing: survey.missing as u64,
+        names: survey.names,
+        problems: survey.problems.into_iter().take(PROBLEMS_KEPT).collect(),
+    }
+}
+
+fn verification(report: Report) -> Verification {
+    let problems = report.levels.iter().flat_map(|level| &level.problems);
+    let problems: Vec<&String> = report.problems.iter().chain(problems).collect();
+    for problem in &problems {
+        tracing::warn!(problem, "backup verification found a problem");
+    }
+    Verification {
+        verdict: match report.verdict {
+            verify::Verdict::Successful => Verdict::Successful,
+            verify::Verdict::Failed => Verdict::Failed,
+            verify::Verdict::TimedOut => Verdict::TimedOut,
+        },
+        level: match report.level {
+            Level::Files => VerifyLevel::Files,
+            Level::Archive => VerifyLevel::Archive,
+            Level::Start => VerifyLevel::Start,
+            Level::Replay => VerifyLevel::Replay,
+        },
+        bytes: report.measured.bytes,
+        rto_ms: report.measured.rto_ms,
+        rpo_ms: report.measured.rpo_ms,
+        problems: problems.into_iter().take(PROBLEMS_KEPT).cloned().collect(),
+        backup: report.backup,
+        host: report.host,
+        version: report.version,
+        postgres: report.postgres,
+        by: report.by,
+    }
+}

@@ -1,0 +1,155 @@
+//! Runs the scheduled backups, verifications and prunes that the leader assigns to this member, and
+//! reports their outcome. A run interrupted by a daemon restart is reported as failed.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use cluster_core::change::Command;
+use cluster_core::model::{BackupOutcome, BackupRun, ClusterState, MemberName, RunKind};
+use tokio::sync::watch;
+
+use crate::api::{BackupControl, RequestedBackupType};
+use crate::status::model::{LocalStatus, Propose};
+use crate::sys::telemetry;
+
+use super::base_backup::Backups;
+use crate::backup::cli::BackupCli;
+use crate::backup::require_own_repository;
+
+/// Delay before retrying to report an outcome.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// Runs the scheduled jobs assigned to this member.
+#[derive(Clone)]
+pub struct ScheduleRunner {
+    /// This member's name.
+    pub me: MemberName,
+    /// Random id of this daemon process.
+    pub daemon_start: String,
+    /// Takes backups.
+    pub backups: Backups,
+    /// Verifies and prunes backups.
+    pub cli: BackupCli,
+    /// The latest status.
+    pub status: watch::Receiver<Arc<LocalStatus>>,
+    /// Whether this member has applied everything that was committed when it started.
+    pub is_current: watch::Receiver<bool>,
+    /// Proposes commands to the leader.
+    pub propose: Arc<dyn Propose>,
+}
+
+impl ScheduleRunner {
+    /// Spawns one task per kind of job on the backup runtime, so that a long verification does not
+    /// delay a backup.
+    pub fn start(self, shutdown: watch::Receiver<bool>) {
+        let runtime = self.backups.runtime.clone();
+        for kind in RunKind::ALL {
+            runtime.spawn(self.clone().run(kind, shutdown.clone()));
+        }
+    }
+
+    async fn run(self, kind: RunKind, mut shutdown: watch::Receiver<bool>) {
+        tokio::select! {
+            _ = shutdown.wait_for(|stop| *stop) => {}
+            () = self.run_assigned(kind) => {}
+        }
+    }
+
+    async fn run_assigned(&self, kind: RunKind) {
+        let mut current = self.is_current.clone();
+        if current.wait_for(|is_current| *is_current).await.is_err() {
+            return;
+        }
+        let mut statuses = self.status.clone();
+        // Keep the last outcome until it appears in the cluster state, so that no job runs twice.
+        let mut last_outcome: Option<(u64, BackupOutcome)> = None;
+        loop {
+            let status = Arc::clone(&statuses.borrow_and_update());
+            let open = status.state.open_run(kind);
+            let failure = match open.filter(|run| run.taker == self.me) {
+                None => None,
+                Some(run) => {
+                    let outcome = match last_outcome.take() {
+                        Some((index, outcome)) if index == run.index => outcome,
+                        Some(_) | None => self.perform(&status.state, run).await,
+                    };
+                    let result = self.report_outcome(run.index, &outcome).await;
+                    last_outcome = Some((run.index, outcome));
+                    result.err()
+                }
+            };
+            match failure {
+                None => {
+                    if statuses.changed().await.is_err() {
+                        return;
+                    }
+                }
+                Some(error) => {
+                    let job = kind.as_str();
+                    tracing::warn!(
+                        job,
+                        error,
+                        "could not report the outcome of a scheduled job; will retry"
+                    );
+                    tokio::time::sleep(RETRY_DELAY).await;
+                }
+            }
+        }
+    }
+
+    async fn perform(&self, state: &ClusterState, run: &BackupRun) -> BackupOutcome {
+        if run.daemon_start != self.daemon_start {
+            let why = format!("clusterd on {} stopped during the run", self.me);
+            return BackupOutcome::Failed { why };
+        }
+        let outcome = match run.what {
+            RunKind::Backup => self.take_backup().await,
+            RunKind::Verify | RunKind::Prune => self.verify_or_prune(state, run.what).await,
+        };
+        if let Some(why) = outcome.failure() {
+            let job = run.what.as_str();
+            tracing::warn!(job, why, "scheduled job failed");
+        }
+        outcome
+    }
+
+    async fn take_backup(&self) -> BackupOutcome {
+        match self
+            .backups
+            .create("schedule", RequestedBackupType::Auto)
+            .await
+        {
+            Ok(stored) => BackupOutcome::Stored {
+                bytes: stored.bytes(),
+                id: stored.id,
+            },
+            Err(why) => BackupOutcome::Failed { why },
+        }
+    }
+
+    /// Verifies or prunes only this cluster's database; other clusters may share the repository.
+    async fn verify_or_prune(&self, state: &ClusterState, what: RunKind) -> BackupOutcome {
+        if let Err(why) = require_own_repository(state, &self.cli.repository) {
+            return BackupOutcome::Failed { why };
+        }
+        let Some(database) = state.system_identifier else {
+            let why = "the cluster has not been bootstrapped yet".to_owned();
+            return BackupOutcome::Failed { why };
+        };
+        let settings = &state.settings.recovery;
+        match what {
+            RunKind::Prune => self.cli.prune(database, settings).await,
+            RunKind::Backup | RunKind::Verify => self.cli.verify(database, settings).await,
+        }
+    }
+
+    async fn report_outcome(&self, run: u64, outcome: &BackupOutcome) -> Result<(), String> {
+        let end = Command::EndBackup {
+            run,
+            member: self.me.clone(),
+            outcome: outcome.clone(),
+        };
+        let result = self.propose.propose(end).await;
+        result.map_err(|error| telemetry::chain(&error))
+    }
+}

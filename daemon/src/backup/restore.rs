@@ -1,0 +1,486 @@
+//! Restores from the repository next to the running server: for a cluster-wide restore, a
+//! standalone restore or a new standby.
+//!
+//! `clusterd-backup rebuild` does the work. It exits with the daemon, and the next daemon resumes
+//! from what is on disk.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use cluster_backup::format::restore_messages::{Planned, Rebuilt, RestoreMessage, RunningSandbox};
+use cluster_core::change::Command;
+use cluster_core::model::backup::restore::{Restore, RestoreStage, RestoreTarget, RestoredCopy};
+use cluster_core::model::{
+    ClusterState, Incarnation, Lsn, MemberName, MemberReport, PostgresStatus, TimelineId,
+};
+use jiff::Timestamp;
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
+use tokio::process::Child;
+use tokio::sync::watch;
+
+use crate::api::RestoreControl;
+use crate::postgres::{Postgres, RebuildTarget};
+use crate::reconcile::actions::Repository;
+use crate::status::model::{LocalStatus, Propose};
+use crate::sys::telemetry;
+
+use super::cli::BackupCli;
+use super::require_own_repository;
+
+/// Delay before retrying a failed proposal.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// Timeout for planning, which lists the archive and may search the WAL for a transaction.
+const PLAN_LIMIT: Duration = Duration::from_secs(600);
+
+/// How long to wait at the end of the archive for the target while a primary is still archiving;
+/// several times `archive_timeout`.
+const ARCHIVE_WAIT: &str = "10m";
+
+/// Time for the subprocess to stop its server before it is killed.
+const STOP_LIMIT: Duration = Duration::from_secs(60);
+
+/// Plans restores, and runs standalone restores and copies for standbys.
+#[derive(Clone)]
+pub struct RestorePlanner {
+    /// Runs `clusterd-backup`.
+    pub cli: BackupCli,
+    /// The local PostgreSQL.
+    pub postgres: Postgres,
+    /// The latest status.
+    pub status: watch::Receiver<Arc<LocalStatus>>,
+}
+
+/// The task that builds the data directory for a cluster-wide restore.
+pub struct RestoreRunner {
+    /// This member's name.
+    pub me: MemberName,
+    /// Builds the restore commands.
+    pub planner: RestorePlanner,
+    /// Whether this member has applied everything that was committed when it started.
+    pub is_current: watch::Receiver<bool>,
+    /// Proposes commands to the leader.
+    pub propose: Arc<dyn Propose>,
+    /// Publishes the current step.
+    pub progress: watch::Sender<Option<String>>,
+}
+
+impl RestorePlanner {
+    /// The system identifier, if this member may restore from its repository.
+    fn database(&self, state: &ClusterState) -> Result<u64, String> {
+        require_own_repository(state, &self.cli.repository)?;
+        let known = state.system_identifier;
+        known.ok_or_else(|| "the cluster has not been bootstrapped yet".to_owned())
+    }
+
+    fn command(
+        &self,
+        database: u64,
+        target: &RestoreTarget,
+        backup: Option<&str>,
+        into: &Path,
+    ) -> tokio::process::Command {
+        let mut command = self.command_of("rebuild", database, target, backup, into);
+        command.args(self.postgres.restored_arguments());
+        command
+    }
+
+    fn command_of(
+        &self,
+        subcommand: &str,
+        database: u64,
+        target: &RestoreTarget,
+        backup: Option<&str>,
+        into: &Path,
+    ) -> tokio::process::Command {
+        let database = Some(database);
+        let mut command = self.cli.restore_command(subcommand, database, target, into);
+        if let Some(backup) = backup {
+            command.args(["--backup", backup]);
+        }
+        command
+    }
+}
+
+#[async_trait]
+impl RestoreControl for RestorePlanner {
+    async fn plan(&self, target: &RestoreTarget, backup: Option<&str>) -> Result<Planned, String> {
+        let status = Arc::clone(&self.status.borrow());
+        let database = self.database(&status.state)?;
+        if let Some(why) = future_target_error(&status, target) {
+            return Err(why);
+        }
+        let into = self.postgres.restored_path();
+        let mut command = self.command(database, target, backup, &into);
+        command.arg("--dry-run").kill_on_drop(true);
+        let output = tokio::time::timeout(PLAN_LIMIT, command.output()).await;
+        let output = output
+            .map_err(|_| {
+                format!(
+                    "could not plan the restore within {} s",
+                    PLAN_LIMIT.as_secs()
+                )
+            })?
+            .map_err(|error| format!("could not run clusterd-backup: {error}"))?;
+        match serde_json::from_slice(&output.stdout) {
+            Ok(RestoreMessage::Plan(planned)) => Ok(planned),
+            Ok(_) | Err(_) => Err(error_message(&output.stderr)),
+        }
+    }
+
+    async fn sandbox(
+        &self,
+        target: &RestoreTarget,
+        backup: Option<&str>,
+        keep_for: Duration,
+        by: &str,
+    ) -> Result<RunningSandbox, String> {
+        let status = Arc::clone(&self.status.borrow());
+        require_own_repository(&status.state, &self.cli.repository)?;
+        let database = status.state.system_identifier;
+        let database = database.ok_or("the cluster has not been bootstrapped yet")?;
+        if let Some(why) = future_target_error(&status, target) {
+            return Err(why);
+        }
+        let into = self
+            .cli
+            .sandboxes()
+            .join(format!("{:08x}", rand::random::<u32>()));
+        let mut command = self.command_of("sandbox", database, target, backup, &into);
+        command.args(["--patience", ARCHIVE_WAIT]);
+        command.args(["--keep-for", &format!("{}s", keep_for.as_secs())]);
+        let spawned = command.spawn();
+        let mut child =
+            spawned.map_err(|error| format!("could not run clusterd-backup: {error}"))?;
+        tracing::info!(%target, by, "starting a standalone restore");
+        // If this future is dropped, the child's standard input closes and it removes its copy.
+        let outcome = read_child_output(&mut child, &watch::Sender::new(None)).await?;
+        let ChildOutcome::Standalone(standing) = outcome else {
+            return Err(
+                "clusterd-backup did not produce the requested standalone restore".to_owned(),
+            );
+        };
+        let dir = standing.folder.clone();
+        let stdin = child.stdin.take();
+        tokio::spawn(async move {
+            let _ = child.wait().await;
+            drop(stdin);
+            // Files that were being unpacked at shutdown may have appeared after the child's own
+            // cleanup.
+            let _ = tokio::fs::remove_dir_all(&dir).await;
+            tracing::info!(dir, "removed the standalone restore");
+        });
+        Ok(standing)
+    }
+}
+
+/// Removes standalone restores left by an earlier daemon. Most remove themselves when it exits.
+async fn remove_leftover_sandboxes(dir: PathBuf) {
+    let leftovers: Vec<_> = std::fs::read_dir(dir)
+        .into_iter()
+        .flatten()
+        .flatten()
+        .collect();
+    tokio::time::sleep(STOP_LIMIT).await;
+    for copy in leftovers {
+        let _ = tokio::fs::remove_dir_all(copy.path()).await;
+    }
+}
+
+/// An error if the target lies in the future, because the restore would wait for it.
+fn future_target_error(status: &LocalStatus, target: &RestoreTarget) -> Option<String> {
+    match target {
+        RestoreTarget::Time(at) => {
+            let at: Timestamp = at.parse().ok()?;
+            (at > Timestamp::now()).then(|| format!("recovery target {at} is in the future"))
+        }
+        RestoreTarget::Lsn(at) => {
+            let reports = status.reports.values().map(|seen| &seen.report);
+            let newest = reports.chain([&status.own]).filter_map(written).max()?;
+            (*at > newest).then(|| {
+                format!("recovery target {at} is not written yet: the cluster is at {newest}")
+            })
+        }
+        RestoreTarget::Latest | RestoreTarget::Xid(_) | RestoreTarget::Name(_) => None,
+    }
+}
+
+fn written(report: &MemberReport) -> Option<Lsn> {
+    match &report.postgres {
+        PostgresStatus::Primary(primary) => Some(primary.flushed),
+        PostgresStatus::Standby(standby) => Some(standby.end_of_wal()),
+        _ => None,
+    }
+}
+
+fn error_message(stderr: &[u8]) -> String {
+    let text = String::from_utf8_lossy(stderr);
+    let text = text.trim().trim_start_matches("clusterd-backup: ");
+    match text {
+        "" => "clusterd-backup exited without an error message".to_owned(),
+        text => text.to_owned(),
+    }
+}
+
+/// The restore that is waiting for this member's copy.
+fn pending_restore<'a>(state: &'a ClusterState, me: &MemberName) -> Option<&'a Restore> {
+    let restore = state.restore.as_ref()?;
+    let is_mine = restore.wish.member == *me && restore.stage == RestoreStage::Copying;
+    is_mine.then_some(restore)
+}
+
+/// Whether the restored directory on this member is still needed.
+fn is_needed(state: &ClusterState, me: &MemberName) -> bool {
+    let restore = state.restore.as_ref();
+    let has_copy = |open_restore: &Restore| {
+        open_restore.wish.member == *me
+            && matches!(
+                open_restore.stage,
+                RestoreStage::Copying | RestoreStage::Copied(_)
+            )
+    };
+    restore.is_some_and(has_copy) || state.awaited_copy().is_some_and(|(name, _)| name == me)
+}
+
+impl RestoreRunner {
+    /// Runs until `shutdown`.
+    pub async fn run(self, mut shutdown: watch::Receiver<bool>) {
+        tokio::select! {
+            _ = shutdown.wait_for(|stop| *stop) => {}
+            () = self.restore_loop() => {}
+        }
+    }
+
+    async fn restore_loop(&self) {
+        let mut current = self.is_current.clone();
+        if current.wait_for(|is_current| *is_current).await.is_err() {
+            return;
+        }
+        tokio::spawn(remove_leftover_sandboxes(self.planner.cli.sandboxes()));
+        let mut status = self.planner.status.clone();
+        let mut is_clear = false;
+        loop {
+            let state = Arc::clone(&status.borrow_and_update().state);
+            if let Some(restore) = pending_restore(&state, &self.me) {
+                is_clear = false;
+                let outcome = self.build_copy(&state, restore).await;
+                self.progress.send_replace(None);
+                if let Some(outcome) = outcome {
+                    self.report_outcome(restore, outcome).await;
+                }
+                continue;
+            }
+            if !is_clear && !is_needed(&state, &self.me) {
+                self.clear().await;
+                is_clear = true;
+            }
+            if status.changed().await.is_err() {
+                return;
+            }
+        }
+    }
+
+    /// Removes an unneeded restored directory, which is as large as the database.
+    async fn clear(&self) {
+        let postgres = self.planner.postgres.clone();
+        let cleared = tokio::task::spawn_blocking(move || postgres.drop_restored()).await;
+        if let Ok(Err(error)) = cleared {
+            tracing::warn!(%error, "could not remove an unused restored data directory");
+        }
+    }
+
+    /// Builds the copy. Returns `None` if the restore was cancelled meanwhile.
+    async fn build_copy(
+        &self,
+        state: &ClusterState,
+        restore: &Restore,
+    ) -> Option<Result<Rebuilt, String>> {
+        let database = match self.planner.database(state) {
+            Ok(database) => database,
+            Err(why) => return Some(Err(why)),
+        };
+        let request = &restore.wish;
+        tracing::info!(target = %request.target, by = request.by, "building the data directory for a cluster restore");
+        let backup = request.backup.as_deref();
+        let into = self.planner.postgres.restored_path();
+        let mut command = self
+            .planner
+            .command(database, &request.target, backup, &into);
+        command.args(["--purpose", &restore.id.to_string()]);
+        command.args(["--life", &rand::random::<u32>().to_string()]);
+        if state.followable().is_some() {
+            command.args(["--patience", ARCHIVE_WAIT]);
+        }
+        let mut child = match command.spawn() {
+            Ok(child) => child,
+            Err(error) => return Some(Err(format!("could not run clusterd-backup: {error}"))),
+        };
+        let mut status = self.planner.status.clone();
+        let finished = status.wait_for(|status| {
+            let current = pending_restore(&status.state, &self.me);
+            current.is_none_or(|current| current.id != restore.id)
+        });
+        let rebuilt = tokio::select! {
+            rebuilt = read_child_output(&mut child, &self.progress) => Some(rebuilt.and_then(ChildOutcome::into_restored)),
+            _ = finished => None,
+        };
+        stop_child(child).await;
+        rebuilt
+    }
+
+    /// Proposes the outcome until the cluster state no longer waits for it.
+    async fn report_outcome(&self, restore: &Restore, outcome: Result<Rebuilt, String>) {
+        let id = restore.id.clone();
+        let command = match outcome {
+            Ok(rebuilt) => Command::RestoreCopied {
+                id,
+                member: self.me.clone(),
+                copy: Box::new(copy(rebuilt)),
+            },
+            Err(why) => {
+                tracing::warn!(
+                    why,
+                    "could not build the data directory for the cluster restore"
+                );
+                Command::FailRestore { id, why }
+            }
+        };
+        let mut status = self.planner.status.clone();
+        loop {
+            let result = self.propose.propose(command.clone()).await;
+            let finished =
+                status.wait_for(|status| pending_restore(&status.state, &self.me).is_none());
+            if tokio::time::timeout(RETRY_DELAY, finished).await.is_ok() {
+                return;
+            }
+            if let Err(error) = result {
+                let why = telemetry::chain(&error);
+                tracing::warn!(
+                    why,
+                    "could not report the outcome of the restore; will retry"
+                );
+            }
+        }
+    }
+}
+
+/// Closes the child's standard input, which makes it stop its server and exit; kills it after a
+/// timeout.
+async fn stop_child(mut child: Child) {
+    drop(child.stdin.take());
+    if tokio::time::timeout(STOP_LIMIT, child.wait())
+        .await
+        .is_err()
+    {
+        let _ = child.kill().await;
+    }
+}
+
+/// The final message of the subprocess.
+enum ChildOutcome {
+    Restored(Rebuilt),
+    Standalone(RunningSandbox),
+}
+
+impl ChildOutcome {
+    fn into_restored(self) -> Result<Rebuilt, String> {
+        match self {
+            ChildOutcome::Restored(rebuilt) => Ok(rebuilt),
+            ChildOutcome::Standalone(_) => {
+                Err("clusterd-backup unexpectedly produced a standalone restore".to_owned())
+            }
+        }
+    }
+}
+
+/// Reads the child's messages until it finishes or fails, publishing each step.
+async fn read_child_output(
+    child: &mut Child,
+    progress: &watch::Sender<Option<String>>,
+) -> Result<ChildOutcome, String> {
+    let (Some(out), Some(mut err)) = (child.stdout.take(), child.stderr.take()) else {
+        return Err("could not read the output of clusterd-backup".to_owned());
+    };
+    let stderr_task = tokio::spawn(async move {
+        let mut stderr = Vec::new();
+        let _ = err.read_to_end(&mut stderr).await;
+        stderr
+    });
+    let mut lines = BufReader::new(out).lines();
+    while let Ok(Some(line)) = lines.next_line().await {
+        match serde_json::from_str(&line) {
+            Ok(RestoreMessage::Done(rebuilt)) => return Ok(ChildOutcome::Restored(rebuilt)),
+            Ok(RestoreMessage::Stands(standing)) => return Ok(ChildOutcome::Standalone(standing)),
+            Ok(RestoreMessage::Step(text)) => drop(progress.send_replace(Some(text))),
+            Ok(RestoreMessage::Plan(plan)) => {
+                tracing::info!(backup = plan.backup, timeline = %plan.timeline, "restoring from a backup");
+            }
+            Err(_) => {}
+        }
+    }
+    Err(error_message(&stderr_task.await.unwrap_or_default()))
+}
+
+#[async_trait]
+impl Repository for RestorePlanner {
+    async fn copy(
+        &self,
+        state: &ClusterState,
+        into: &RebuildTarget,
+        purpose: &str,
+    ) -> Result<TimelineId, String> {
+        let database = self.database(state)?;
+        copy_newest(&self.cli, Some(database), into, purpose).await
+    }
+}
+
+/// The repository of a standby cluster's upstream.
+pub struct UpstreamRepository(pub BackupCli);
+
+#[async_trait]
+impl Repository for UpstreamRepository {
+    async fn copy(
+        &self,
+        state: &ClusterState,
+        into: &RebuildTarget,
+        purpose: &str,
+    ) -> Result<TimelineId, String> {
+        copy_newest(&self.0, state.system_identifier, into, purpose).await
+    }
+}
+
+async fn copy_newest(
+    programs: &BackupCli,
+    database: Option<u64>,
+    into: &RebuildTarget,
+    purpose: &str,
+) -> Result<TimelineId, String> {
+    let newest = RestoreTarget::Latest;
+    let mut command = programs.restore_command("rebuild", database, &newest, &into.directory);
+    command.args(&into.arguments).args(["--purpose", purpose]);
+    // A standby streams the rest from its primary.
+    command.arg("--stop-at-gap");
+    let spawned = command.spawn();
+    let mut child = spawned.map_err(|error| format!("could not run clusterd-backup: {error}"))?;
+    tracing::info!("building a standby from the latest backup and the WAL archive");
+    // If this future is dropped, the child's standard input closes and it exits.
+    let rebuilt = read_child_output(&mut child, &watch::Sender::new(None)).await;
+    stop_child(child).await;
+    let rebuilt = rebuilt.and_then(ChildOutcome::into_restored)?;
+    tracing::info!(backup = rebuilt.backup, end = %rebuilt.end, "finished building the standby's data directory");
+    Ok(rebuilt.timeline)
+}
+
+fn copy(rebuilt: Rebuilt) -> RestoredCopy {
+    RestoredCopy {
+        incarnation: Incarnation(rebuilt.life),
+        timeline: rebuilt.timeline,
+        end: rebuilt.end,
+        backup: rebuilt.backup,
+        newest_commit_unix_ms: rebuilt
+            .newest_commit_unix_ms
+            .and_then(|commit| u64::try_from(commit).ok()),
+    }
+}

@@ -1,0 +1,256 @@
+//! Takes one snapshot: checks disk space, copies the server, collects the members' descriptions,
+//! packs the file and reports the outcome.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use cluster_backup::Recipient;
+use cluster_backup::snapshot::{self, SnapshotMetadata};
+use cluster_core::change::Command;
+use cluster_core::model::backup::snapshot::{Snapshot, SnapshotFile};
+use cluster_core::model::{ClusterState, SnapshotId};
+use tokio::sync::watch;
+
+use crate::backup::now_unix_ms;
+use crate::postgres::{Postgres, Progress, free_bytes};
+use crate::status::model::ProposeError;
+use crate::sys::telemetry;
+
+use super::{SnapshotContext, steps};
+
+/// How long to wait after the copy for the members' descriptions; later ones are left out.
+const PARTS_LIMIT: Duration = Duration::from_secs(10);
+
+/// Delay before retrying a proposal. The leader fails a snapshot whose taker stays unreachable.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// Bytes that must stay free in addition to twice the database size.
+const RESERVE: u64 = 64 << 20;
+
+/// A snapshot in progress.
+pub(super) struct SnapshotJob {
+    pub context: Arc<SnapshotContext>,
+    pub id: SnapshotId,
+}
+
+impl SnapshotJob {
+    /// Runs until the outcome is in the cluster state. `refused` is an error that prevents the
+    /// snapshot from starting.
+    pub async fn run(self, refused: Option<String>) {
+        tracing::info!(id = %self.id, "snapshot started");
+        let taken = match refused {
+            Some(why) => Err(why),
+            None => self.take().await,
+        };
+        // The copy is as large as the database and no longer needed, whatever the outcome.
+        let spool = self.context.directory.join(steps::spool(&self.id));
+        let _ = tokio::task::spawn_blocking(move || std::fs::remove_dir_all(spool)).await;
+        let command = match taken {
+            Ok(file) => {
+                tracing::info!(id = %self.id, bytes = file.bytes, end = %file.end, "snapshot completed");
+                Command::CompleteSnapshot {
+                    id: self.id.clone(),
+                    member: self.context.me.clone(),
+                    file,
+                }
+            }
+            Err(why) => {
+                tracing::warn!(id = %self.id, why, "snapshot failed");
+                Command::FailSnapshot {
+                    id: self.id.clone(),
+                    why,
+                }
+            }
+        };
+        self.report_outcome(command).await;
+    }
+
+    /// Proposes the outcome until it is applied or rejected.
+    async fn report_outcome(&self, mut command: Command) {
+        loop {
+            match self.context.propose.propose(command.clone()).await {
+                Ok(()) => break,
+                Err(ProposeError::Rejected(why)) => {
+                    let Command::CompleteSnapshot { id, .. } = command else {
+                        break;
+                    };
+                    let why = why.to_string();
+                    tracing::warn!(%id, why, "snapshot failed");
+                    command = Command::FailSnapshot { id, why };
+                }
+                Err(ProposeError::NoLeader(_) | ProposeError::Unknown) => {
+                    tokio::time::sleep(RETRY_DELAY).await;
+                }
+            }
+        }
+        // Wait for the local state, or the loop would treat the snapshot as abandoned.
+        let mut status = self.context.status.clone();
+        let is_over = |state: &ClusterState| {
+            state
+                .snapshots
+                .get(&self.id)
+                .is_none_or(|snapshot| !snapshot.is_open())
+        };
+        let _ = status.wait_for(|status| is_over(&status.state)).await;
+    }
+
+    fn record(&self, state: &ClusterState) -> Result<Snapshot, String> {
+        let found = state.snapshots.get(&self.id);
+        let found = found.ok_or("the snapshot is no longer in the cluster state")?;
+        match found.status() {
+            _ if found.is_open() => {}
+            (status, why) => {
+                let why = why.unwrap_or_default();
+                return Err(format!(
+                    "the snapshot is already {}: {why}",
+                    status.as_str()
+                ));
+            }
+        }
+        // A copy that spans a failover mixes two histories, and a copy of a standby that was
+        // promoted meanwhile has the wrong one.
+        match state.epoch() == found.epoch {
+            true => Ok(found.clone()),
+            false => Err(format!(
+                "epoch {} began while the snapshot of epoch {} was being taken",
+                state.epoch(),
+                found.epoch
+            )),
+        }
+    }
+
+    async fn take(&self) -> Result<SnapshotFile, String> {
+        let context = &self.context;
+        let postgres = context
+            .postgres
+            .as_ref()
+            .ok_or("this member has no PostgreSQL")?;
+        let state = || Arc::clone(&context.status.borrow().state);
+        let recipients = self.recipients(&state())?;
+        let began_unix_ms = now_unix_ms();
+        let _guard = context
+            .backup_lock
+            .try_lock()
+            .map_err(|_| format!("{} is taking a backup", context.me))?;
+        self.require_disk_space(postgres).await?;
+        let spool = context.directory.join(steps::spool(&self.id));
+        let copied = self.copy(postgres, &spool).await?;
+        let ended_unix_ms = now_unix_ms();
+        self.wait_for_parts().await?;
+        let state = state();
+        self.record(&state)?;
+        let primary_timeline = state.granted().map(|epoch_state| epoch_state.timeline);
+        if primary_timeline != Some(copied.timeline) {
+            return Err(format!(
+                "the copy is on timeline {}, not the primary's",
+                copied.timeline
+            ));
+        }
+        let facts = SnapshotMetadata {
+            id: self.id.clone(),
+            state: (*state).clone(),
+            taker: context.me.clone(),
+            major: postgres.major().0,
+            timeline: copied.timeline,
+            end: copied.end,
+            began_unix_ms,
+            ended_unix_ms,
+            recipients,
+        };
+        let into = context.directory.join(steps::file(&self.id));
+        let (major, start) = (facts.major, copied.start);
+        let (timeline, end) = (copied.timeline, copied.end);
+        let files = copied.files;
+        let packed =
+            tokio::task::spawn_blocking(move || snapshot::pack(&facts, &spool, &files, &into));
+        let packed = packed
+            .await
+            .map_err(|error| error.to_string())?
+            .map_err(|error| telemetry::chain(&error))?;
+        Ok(SnapshotFile {
+            bytes: packed.bytes,
+            sha256: packed.sha256,
+            timeline,
+            start,
+            end,
+            major,
+        })
+    }
+
+    fn recipients(&self, state: &ClusterState) -> Result<Vec<Recipient>, String> {
+        let wanted = self.record(state)?.recipients;
+        wanted.iter().map(|recipient| recipient.parse()).collect()
+    }
+
+    /// Requires twice the database size: the copy and its compressed form coexist, and then that
+    /// form and the final file.
+    async fn require_disk_space(&self, postgres: &Postgres) -> Result<(), String> {
+        let (postgres, folder) = (postgres.clone(), self.context.directory.clone());
+        let sizes = tokio::task::spawn_blocking(move || {
+            let size = postgres.data_bytes();
+            (size, free_bytes(&folder))
+        });
+        let (size, available) = sizes.await.map_err(|error| error.to_string())?;
+        let needs = size * 2 + RESERVE;
+        match available < needs {
+            true => Err(format!(
+                "not enough disk space in {}: {needs} bytes needed, {available} available",
+                self.context.directory.display()
+            )),
+            false => Ok(()),
+        }
+    }
+
+    async fn copy(
+        &self,
+        postgres: &Postgres,
+        spool: &Path,
+    ) -> Result<crate::postgres::BaseBackup, String> {
+        let (progress, _) = watch::channel(Progress::default());
+        let label = format!("snapshot {}", self.id);
+        let copying = postgres.base_backup_into(spool, &label, progress);
+        tokio::pin!(copying);
+        let mut status = self.context.status.clone();
+        let invalidated = async {
+            let invalidated = status.wait_for(|status| self.record(&status.state).is_err());
+            match invalidated.await {
+                Ok(status) => self.record(&status.state).err().unwrap_or_default(),
+                Err(_closed) => "clusterd is shutting down".to_owned(),
+            }
+        };
+        let why = tokio::select! {
+            copied = &mut copying => return copied.map_err(|error| telemetry::chain(&error)),
+            why = invalidated => why,
+        };
+        // Report the failure now, but let the copy finish: the guard request that stops it would
+        // also stop a rewind.
+        let fail = Command::FailSnapshot {
+            id: self.id.clone(),
+            why: why.clone(),
+        };
+        let _ = self.context.propose.propose(fail).await;
+        let _ = copying.await;
+        Err(why)
+    }
+
+    /// Waits, with a timeout, until every member has added its description.
+    async fn wait_for_parts(&self) -> Result<(), String> {
+        let mut status = self.context.status.clone();
+        let is_ready = |state: &ClusterState| match self.record(state) {
+            Ok(record) => record
+                .asked
+                .iter()
+                .all(|member| record.parts.contains_key(member)),
+            Err(_) => true,
+        };
+        let ready = status.wait_for(|status| is_ready(&status.state));
+        // Late members are listed as missing in the catalog.
+        let _ = tokio::time::timeout(PARTS_LIMIT, ready).await;
+        let state = Arc::clone(&self.context.status.borrow().state);
+        match self.record(&state)?.parts.contains_key(&self.context.me) {
+            true => Ok(()),
+            false => Err("could not add this member's description to the snapshot".to_owned()),
+        }
+    }
+}

@@ -1,0 +1,137 @@
+//! The lease thread's connection to the guard, used to set the kill deadline and stop PostgreSQL.
+//!
+//! Calls block with a timeout and reconnect as needed. Nothing is shared with the async runtime.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use cluster_core::model::Epoch;
+use cluster_core::model::cluster::lease::BootTime;
+use clusterd_guard::clock::nanoseconds;
+use clusterd_guard::protocol::{Arm, RefusalCode, Request, Status, StopMode};
+
+use crate::fencing::guard_client::{ConnectionError, GuardConnection};
+use crate::fencing::lease::DeadlineGuard;
+
+/// Timeout for a guard call; short, so that renewals continue while the guard is slow.
+const CALL_TIMEOUT: Duration = Duration::from_millis(100);
+
+/// A lazily opened connection to the guard.
+pub struct GuardDeadline {
+    socket: PathBuf,
+    connection: Option<GuardConnection>,
+    /// The process set that was last armed.
+    set_id: Option<u64>,
+}
+
+impl GuardDeadline {
+    /// Creates the client; it connects on first use.
+    pub fn new(socket: PathBuf) -> GuardDeadline {
+        GuardDeadline {
+            socket,
+            connection: None,
+            set_id: None,
+        }
+    }
+
+    fn with_connection<T>(
+        &mut self,
+        call: impl FnOnce(&mut GuardConnection) -> Result<T, ConnectionError>,
+    ) -> Result<T, ConnectionError> {
+        let mut connection = match self.connection.take() {
+            Some(connection) => connection,
+            None => GuardConnection::connect(&self.socket, CALL_TIMEOUT)?,
+        };
+        let answer = call(&mut connection);
+        // After any other error, requests and answers may be out of step: drop the connection.
+        if matches!(answer, Ok(_) | Err(ConnectionError::Refused(_))) {
+            self.connection = Some(connection);
+        }
+        answer
+    }
+
+    fn status(&mut self) -> Result<Status, ConnectionError> {
+        self.with_connection(GuardConnection::status)
+    }
+
+    fn running_set(&mut self) -> Result<Option<u64>, String> {
+        let status = self.status().map_err(|error| error.to_string())?;
+        Ok(status
+            .set
+            .filter(|set| set.postmaster.is_some())
+            .map(|set| set.set_id))
+    }
+}
+
+impl DeadlineGuard for GuardDeadline {
+    fn arm(
+        &mut self,
+        epoch: Epoch,
+        valid_until: BootTime,
+        kill_at: BootTime,
+    ) -> Result<(), String> {
+        let mut is_retry = false;
+        loop {
+            let set_id = match self.set_id {
+                Some(set_id) => set_id,
+                None => match self.running_set()? {
+                    Some(set_id) => *self.set_id.insert(set_id),
+                    // PostgreSQL is not running, so there is nothing to kill.
+                    None => return Ok(()),
+                },
+            };
+            let arm = Arm {
+                set_id,
+                epoch: epoch.0,
+                valid_until_ns: nanoseconds(valid_until.0),
+                kill_at_ns: nanoseconds(kill_at.0),
+            };
+            match self.with_connection(|connection| connection.arm(arm)) {
+                Ok(_) => return Ok(()),
+                Err(ConnectionError::Refused(refusal))
+                    if !is_retry
+                        && matches!(
+                            refusal.code,
+                            RefusalCode::NoSuchSet | RefusalCode::NoPostmaster
+                        ) =>
+                {
+                    self.set_id = None;
+                    is_retry = true;
+                }
+                Err(error) => {
+                    self.set_id = None;
+                    return Err(chain(&error));
+                }
+            }
+        }
+    }
+
+    fn stop_now(&mut self) -> Result<(), String> {
+        let Some(set_id) = self.running_set()? else {
+            return Ok(());
+        };
+        let stop = Request::Stop {
+            set_id,
+            mode: StopMode::Immediate,
+        };
+        self.with_connection(|connection| connection.call(stop))
+            .map(|_| ())
+            .map_err(|error| chain(&error))
+    }
+
+    fn armed(&mut self) -> Option<(Epoch, BootTime)> {
+        let armed = self.status().ok()?.set?.armed?;
+        let until = BootTime(Duration::from_nanos(armed.valid_until_ns));
+        Some((Epoch(armed.epoch), until))
+    }
+}
+
+fn chain(error: &dyn std::error::Error) -> String {
+    let mut text = error.to_string();
+    let mut cause = error.source();
+    while let Some(error) = cause {
+        text = format!("{text}: {error}");
+        cause = error.source();
+    }
+    text
+}

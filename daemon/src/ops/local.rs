@@ -1,0 +1,175 @@
+//! Operations on this member only: leave before a shutdown, change the log level, collect
+//! diagnostics.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use cluster_core::change::Command;
+use cluster_core::model::operations::request::Step;
+use cluster_core::model::{ClusterState, MemberName, RequestId, RequestKind, RequestOutcome};
+use tokio::runtime::Handle;
+use tokio::sync::watch;
+
+use crate::api::{Diagnostics, LocalControl};
+use crate::notify::callbacks::Callbacks;
+use crate::postgres::Postgres;
+use crate::status::model::{LocalStatus, Propose};
+use crate::sys::secret::Redactor;
+use crate::sys::telemetry::Telemetry;
+
+/// Time allowed for stopping a standby, or a former primary after its switchover.
+const STOP_BUDGET: Duration = Duration::from_secs(30);
+/// How long a stopping standby waits to be removed from the sync quorum. Enough for the five steps
+/// of a quorum change, and short enough that a stalled cluster does not block a host shutdown.
+const LEAVE_QUORUM_TIMEOUT: Duration = Duration::from_secs(5);
+/// Timeout for `pg_controldata`, which hangs on a stalled disk.
+const CONTROL_DATA_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Implements the operations that affect only this member.
+pub struct LocalOperations {
+    /// This member's name.
+    pub me: MemberName,
+    /// The latest status.
+    pub status: watch::Receiver<Arc<LocalStatus>>,
+    /// Proposes commands to the leader.
+    pub propose: Arc<dyn Propose>,
+    /// The local PostgreSQL; `None` on a witness.
+    pub postgres: Option<Postgres>,
+    /// The runtime for work that touches PostgreSQL or its files.
+    pub io_runtime: Handle,
+    /// Set to stop the member loop from starting PostgreSQL again.
+    pub leaving: watch::Sender<bool>,
+    /// The configured callbacks.
+    pub callbacks: Callbacks,
+    /// Logging control.
+    pub telemetry: Telemetry,
+    /// The effective configuration, with secrets masked.
+    pub config: String,
+    /// This member's secrets, to be redacted from diagnostics.
+    pub masks: Redactor,
+}
+
+fn is_primary(state: &ClusterState, me: &MemberName) -> bool {
+    state
+        .granted()
+        .is_some_and(|epoch_state| epoch_state.holder == *me)
+}
+
+impl LocalOperations {
+    /// Requests a switchover, waits for it to finish and returns its result message.
+    async fn switch_over(&self, by: &str, limit: Duration) -> Result<String, String> {
+        let id = RequestId(format!("leave-{:016x}", rand::random::<u64>()));
+        let kind = RequestKind::Switchover { to: None };
+        let command = Command::Ask {
+            id: id.clone(),
+            kind,
+            by: by.to_owned(),
+        };
+        self.propose
+            .propose(command)
+            .await
+            .map_err(|error| error.to_string())?;
+        let mut status = self.status.clone();
+        let ended = status.wait_for(|status| {
+            status
+                .state
+                .requests
+                .get(&id)
+                .is_some_and(|request| !request.is_open())
+        });
+        let status = tokio::time::timeout(limit, ended)
+            .await
+            .map_err(|_elapsed| format!("the switchover did not finish within {limit:?}"))?
+            .map_err(|_closed| "clusterd is shutting down".to_owned())?;
+        match status.state.requests.get(&id).map(|request| &request.step) {
+            Some(Step::Ended(RequestOutcome::Done { text })) => Ok(text.clone()),
+            Some(Step::Ended(RequestOutcome::Failed { why })) => Err(why.clone()),
+            Some(_) | None => Err("the switchover request no longer exists".to_owned()),
+        }
+    }
+}
+
+impl LocalOperations {
+    async fn control_data(&self, postgres: Postgres) -> Result<String, String> {
+        let task = self
+            .io_runtime
+            .spawn(async move { postgres.control_data_text().await });
+        match tokio::time::timeout(CONTROL_DATA_TIMEOUT, task).await {
+            Ok(Ok(Ok(text))) => Ok(text),
+            Ok(Ok(Err(error))) => Err(crate::sys::telemetry::chain(&error)),
+            Ok(Err(error)) => Err(error.to_string()),
+            Err(_elapsed) => Err(format!(
+                "pg_controldata did not finish within {CONTROL_DATA_TIMEOUT:?}"
+            )),
+        }
+    }
+}
+
+#[async_trait]
+impl LocalControl for LocalOperations {
+    async fn leave(&self, by: &str, limit: Duration) -> Result<String, String> {
+        let state = Arc::clone(&self.status.borrow().state);
+        if state.system_identifier.is_none() {
+            // A server running here is not managed yet: it may be waiting to be taken over.
+            return Ok("the cluster has not been bootstrapped yet".to_owned());
+        }
+        let summary = if is_primary(&state, &self.me) {
+            // A failed switchover must not block the host's shutdown. The stop below releases the
+            // epoch, and the remaining members fail over.
+            match self.switch_over(by, limit).await {
+                Ok(text) => text,
+                Err(why) => format!("switchover failed ({why})"),
+            }
+        } else {
+            "not the primary".to_owned()
+        };
+        self.leaving.send_replace(true);
+        let Some(postgres) = self.postgres.clone() else {
+            return Ok(summary);
+        };
+        let mut status = self.status.clone();
+        let left_quorum = status.wait_for(|status| status.state.can_stop_standby(&self.me));
+        // Otherwise commits would wait until the leader notices that this standby is gone.
+        let _ = tokio::time::timeout(LEAVE_QUORUM_TIMEOUT, left_quorum).await;
+        self.callbacks.before_stop().await;
+        let stopping = async move { postgres.stop_budgeted(STOP_BUDGET).await };
+        let stopped = self.io_runtime.spawn(stopping).await;
+        match stopped.map_err(|error| error.to_string())? {
+            Ok(_) => Ok(format!(
+                "{summary}; PostgreSQL is stopped until clusterd starts again"
+            )),
+            Err(error) => Err(format!("{summary}; could not stop PostgreSQL: {error}")),
+        }
+    }
+
+    fn set_log_level(&self, level: &str) -> Result<(), String> {
+        self.telemetry
+            .set_level(level)
+            .map_err(|error| error.to_string())
+    }
+
+    async fn collect(&self, extra_files: Vec<(String, String)>) -> Diagnostics {
+        let mut collected = Diagnostics {
+            files: extra_files,
+            problems: Vec::new(),
+        };
+        let mut add = |name: &str, text: Result<String, String>| match text {
+            Ok(text) => collected.files.push((name.to_owned(), text)),
+            Err(error) => collected.problems.push(format!("{name}: {error}")),
+        };
+        add("config.toml", Ok(self.config.clone()));
+        let recent = self.telemetry.recent();
+        add(
+            "clusterd.log",
+            recent.ok_or_else(|| "the log buffer is busy".to_owned()),
+        );
+        if let Some(postgres) = self.postgres.clone() {
+            add("pg_controldata.txt", self.control_data(postgres).await);
+        }
+        for (_, text) in &mut collected.files {
+            *text = self.masks.redact(text);
+        }
+        collected
+    }
+}

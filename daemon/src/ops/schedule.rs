@@ -1,0 +1,186 @@
+//! Builds the commands for scheduled switchovers and restarts from operator input.
+//!
+//! The wall clock is used here only to reject a time in the past. The leader decides when a
+//! schedule is due.
+
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use cluster_core::change::Command;
+use cluster_core::change::command::ScheduleSpec;
+use cluster_core::decide::leader::schedules;
+use cluster_core::model::operations::schedule::{DueTime, ScheduleSlot, ScheduledAction};
+use cluster_core::model::{MemberName, MemberReport, RequestId, Schedule};
+use jiff::Timestamp;
+use jiff::fmt::temporal::Pieces;
+use jiff::tz::Offset;
+
+use crate::status::model::LocalStatus;
+
+/// Why a scheduled time is invalid.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum InvalidTime {
+    /// The time could not be parsed.
+    Malformed,
+    /// The time has no UTC offset and is therefore ambiguous.
+    NoZone,
+    /// The time is in the past.
+    Past,
+}
+
+impl InvalidTime {
+    /// Returns Patroni's error message. `action` is `switchover` or `restart`.
+    pub fn message(self, action: &str) -> String {
+        match self {
+            InvalidTime::Malformed => {
+                "Unable to parse scheduled timestamp. It should be in an unambiguous \
+                                    format, e.g. ISO 8601"
+                    .to_owned()
+            }
+            InvalidTime::NoZone => {
+                format!("Timezone information is mandatory for the scheduled {action}")
+            }
+            InvalidTime::Past => format!("Cannot schedule {action} in the past"),
+        }
+    }
+}
+
+/// Parses a future time in ISO 8601 format with a UTC offset.
+///
+/// # Errors
+/// The time is malformed, has no offset or is in the past.
+pub fn parse_due(text: &str, now: Duration) -> Result<DueTime, InvalidTime> {
+    let pieces = Pieces::parse(text.trim()).map_err(|_| InvalidTime::Malformed)?;
+    let time = pieces.time().ok_or(InvalidTime::Malformed)?;
+    let offset = pieces.to_numeric_offset().ok_or(InvalidTime::NoZone)?;
+    let at = offset.to_timestamp(pieces.date().to_datetime(time));
+    let at = at.map_err(|_| InvalidTime::Malformed)?;
+    let unix_ms = u64::try_from(at.as_millisecond()).map_err(|_| InvalidTime::Past)?;
+    if u128::from(unix_ms) < now.as_millis() {
+        return Err(InvalidTime::Past);
+    }
+    Ok(DueTime {
+        unix_ms,
+        text: format_with_offset(at, offset),
+    })
+}
+
+fn format_with_offset(at: Timestamp, offset: Offset) -> String {
+    at.display_with_offset(offset).to_string()
+}
+
+/// Returns this host's time since the Unix epoch.
+pub(crate) fn wall_clock() -> Duration {
+    SystemTime::now()
+        .duration_since(UNIX_EPOCH)
+        .unwrap_or_default()
+}
+
+/// Returns the latest report of a member.
+pub(crate) fn latest_report<'a>(
+    local_status: &'a LocalStatus,
+    member: &MemberName,
+) -> Option<&'a MemberReport> {
+    if *member == local_status.me {
+        return Some(&local_status.own);
+    }
+    local_status.reports.get(member).map(|seen| &seen.report)
+}
+
+/// Ties a restart to the currently running postmaster, so that it is skipped if PostgreSQL restarts
+/// before it is due.
+pub(crate) fn bind_to_postmaster(
+    local_status: &LocalStatus,
+    work: ScheduledAction,
+) -> ScheduledAction {
+    match work {
+        ScheduledAction::Restart {
+            member,
+            mut conditions,
+        } => {
+            let report = latest_report(local_status, &member);
+            conditions.of_unix_ms = report.and_then(|report| schedules::started(&report.postgres));
+            ScheduledAction::Restart { member, conditions }
+        }
+        ScheduledAction::Switchover { .. } => work,
+    }
+}
+
+pub(crate) fn schedule_command(
+    id: RequestId,
+    work: ScheduledAction,
+    due: DueTime,
+    replaces: bool,
+    by: &str,
+) -> Command {
+    Command::Schedule(Box::new(ScheduleSpec {
+        id,
+        work,
+        due,
+        replaces,
+        by: by.to_owned(),
+    }))
+}
+
+/// Returns the schedule in `slot`, according to the local status.
+pub(crate) fn find_schedule<'a>(
+    local_status: &'a LocalStatus,
+    slot: &ScheduleSlot,
+) -> Option<&'a Schedule> {
+    local_status.state.scheduled(slot)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_time_is_read_with_its_zone_and_written_as_it_was() {
+        let now = Duration::from_secs(1_795_000_000);
+        for (text, unix_ms, written) in [
+            (
+                "2026-11-24T03:00:00+01:00",
+                1_795_485_600_000,
+                "2026-11-24T03:00:00+01:00",
+            ),
+            (
+                "2026-11-24 02:00Z",
+                1_795_485_600_000,
+                "2026-11-24T02:00:00+00:00",
+            ),
+            (
+                " 2026-11-23T21:00-05 ",
+                1_795_485_600_000,
+                "2026-11-23T21:00:00-05:00",
+            ),
+            (
+                "2026-11-24T02:00:00.250+00:00",
+                1_795_485_600_250,
+                "2026-11-24T02:00:00.25+00:00",
+            ),
+        ] {
+            let due = parse_due(text, now).unwrap_or_else(|error| panic!("{text}: {error:?}"));
+            assert_eq!(
+                (due.unix_ms, due.text.as_str()),
+                (unix_ms, written),
+                "{text}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_time_that_will_not_do_says_why() {
+        let now = Duration::from_secs(1_795_000_000);
+        for (text, error) in [
+            ("tomorrow", InvalidTime::Malformed),
+            ("", InvalidTime::Malformed),
+            ("2026-11-24", InvalidTime::Malformed),
+            ("2026-02-30T03:00:00Z", InvalidTime::Malformed),
+            ("2026-11-24T03:00:00", InvalidTime::NoZone),
+            ("2026-11-24 03:00", InvalidTime::NoZone),
+            ("2016-08-27T12:45:00+00:00", InvalidTime::Past),
+            ("1916-08-27T12:45:00+00:00", InvalidTime::Past),
+        ] {
+            assert_eq!(parse_due(text, now), Err(error), "{text}");
+        }
+    }
+}

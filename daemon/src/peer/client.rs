@@ -1,0 +1,348 @@
+//! Client for the peer service: reports, forwarded commands and lease renewals.
+//!
+//! Every call has a timeout and none is retried here; callers try again on their next iteration.
+
+use std::collections::BTreeMap;
+use std::future::Future;
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use cluster_core::change::{Command, Rejected};
+use cluster_core::model::cluster::address::without_brackets;
+use cluster_core::model::cluster::state::Identity;
+use cluster_core::model::{MemberName, MemberReport, Settings};
+use cluster_proto::v1;
+use cluster_proto::v1::peer_client::PeerClient;
+use tonic::transport::{Channel, ClientTlsConfig, Endpoint};
+
+use crate::peer::messages::{MergedView, NotLeader, RenewAnswer, RenewRequest};
+use crate::peer::wire;
+use crate::status::model::ProposeError;
+use crate::sys::secret::{Call, ClusterSecret, PROOF_KEY};
+
+/// Connect timeout and keep-alive interval; a dead connection is dropped after twice this. Short
+/// compared with any lease, so that a host that returns is reached again promptly.
+const CONNECTION_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// Why a call to another member failed.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// The connection could not be made or was lost.
+    #[error("could not reach {to} at {address}: {why}")]
+    Unreachable {
+        /// The called member.
+        to: MemberName,
+        /// Its gRPC address.
+        address: String,
+        /// The transport error.
+        why: String,
+        /// The request never left this host.
+        before_sending: bool,
+    },
+    /// The call timed out.
+    #[error("{to} did not answer within {limit:?}")]
+    TimedOut {
+        /// The called member.
+        to: MemberName,
+        /// The timeout.
+        limit: Duration,
+    },
+    /// The member is not the leader.
+    #[error(transparent)]
+    NotLeader(#[from] NotLeader),
+    /// The member rejected the call.
+    #[error("{to} rejected the request: {why}")]
+    Refused {
+        /// The called member.
+        to: MemberName,
+        /// The member's error message.
+        why: String,
+    },
+    /// The answer could not be decoded.
+    #[error("could not decode the answer from {to}")]
+    Wire {
+        /// The called member.
+        to: MemberName,
+        /// The decoding error.
+        source: wire::Error,
+    },
+}
+
+/// The recipient of a call.
+#[derive(Clone, Copy, Debug)]
+pub struct Target<'a> {
+    /// Identity of the cluster.
+    pub identity: &'a Identity,
+    /// The member's name; a different member at the same address rejects the call.
+    pub name: &'a MemberName,
+    /// Its gRPC address, `host:port`.
+    pub address: &'a str,
+}
+
+/// The client side of the peer service. Share it in an `Arc`.
+pub struct Peers {
+    me: MemberName,
+    secret: ClusterSecret,
+    tls: Option<ClientTlsConfig>,
+    channels: Mutex<BTreeMap<String, Channel>>,
+}
+
+impl Peers {
+    /// Creates a client that calls as member `me`.
+    pub fn new(me: MemberName, secret: ClusterSecret, tls: Option<ClientTlsConfig>) -> Peers {
+        Peers {
+            me,
+            secret,
+            tls,
+            channels: Mutex::default(),
+        }
+    }
+
+    /// Sends this member's report to the leader and returns the leader's view of all members.
+    ///
+    /// # Errors
+    /// No usable answer within `limit`, or the member is not the leader.
+    pub async fn report(
+        &self,
+        to: Target<'_>,
+        report: &MemberReport,
+        limit: Duration,
+    ) -> Result<MergedView, Error> {
+        let body = v1::ReportRequest {
+            header: Some(self.header(to)),
+            report: Some(wire::encode_report(report)),
+        };
+        let (mut client, request) = self.prepare(to, "Peer/Report", body)?;
+        let reply = with_timeout(to, limit, client.report(request)).await?;
+        match reply.answer {
+            Some(v1::report_reply::Answer::View(view)) => {
+                wire::decode_view(view).map_err(|source| decode_error(to, source))
+            }
+            Some(v1::report_reply::Answer::NotLeader(not_leader)) => {
+                Err(Error::NotLeader(wire::decode_not_leader(not_leader)))
+            }
+            None => Err(decode_error(to, wire::Error::Missing("answer"))),
+        }
+    }
+
+    /// Forwards a command to the leader and returns once it is applied there.
+    ///
+    /// # Errors
+    /// The command was rejected or not proposed. The outcome is unknown whenever the request may
+    /// have arrived.
+    pub async fn propose(
+        &self,
+        to: Target<'_>,
+        command: &Command,
+        limit: Duration,
+    ) -> Result<(), ProposeError> {
+        let (version, command) = wire::encode_command(command);
+        let body = v1::ProposeRequest {
+            header: Some(self.header(to)),
+            version,
+            command,
+        };
+        let (mut client, request) = self
+            .prepare(to, "Peer/Propose", body)
+            .map_err(|error| ProposeError::NoLeader(error.to_string()))?;
+        let answer = with_timeout(to, limit, client.propose(request)).await;
+        match answer.map(|reply| reply.answer) {
+            Ok(Some(v1::propose_reply::Answer::Applied(_))) => Ok(()),
+            Ok(Some(v1::propose_reply::Answer::Rejected(message))) => {
+                Err(ProposeError::Rejected(Rejected::Refused(message)))
+            }
+            Ok(Some(v1::propose_reply::Answer::NotLeader(not_leader))) => {
+                Err(ProposeError::NoLeader(not_leader.why))
+            }
+            Ok(Some(v1::propose_reply::Answer::Unknown(_)) | None) => Err(ProposeError::Unknown),
+            Err(
+                error @ (Error::Refused { .. }
+                | Error::Unreachable {
+                    before_sending: true,
+                    ..
+                }),
+            ) => Err(ProposeError::NoLeader(error.to_string())),
+            Err(_) => Err(ProposeError::Unknown),
+        }
+    }
+
+    /// Asks the leader to renew the lease. The caller reads its clock *before* this.
+    ///
+    /// # Errors
+    /// No usable answer within `limit`.
+    pub async fn renew(
+        &self,
+        to: Target<'_>,
+        renewal: &RenewRequest,
+        limit: Duration,
+    ) -> Result<RenewAnswer, Error> {
+        let body = v1::RenewRequest {
+            header: Some(self.header(to)),
+            epoch: renewal.epoch.0,
+            incarnation: renewal.incarnation.0,
+            attempt: renewal.attempt.clone(),
+        };
+        let (mut client, request) = self.prepare(to, "Peer/Renew", body)?;
+        let reply = with_timeout(to, limit, client.renew(request)).await?;
+        wire::decode_renewal_answer(&renewal.attempt, reply)
+            .map_err(|source| decode_error(to, source))
+    }
+
+    /// Returns the problems that the member's PostgreSQL finds in the parameters.
+    ///
+    /// # Errors
+    /// No usable answer within `limit`.
+    pub async fn try_parameters(
+        &self,
+        to: Target<'_>,
+        settings: &Settings,
+        limit: Duration,
+    ) -> Result<Vec<String>, Error> {
+        let (version, settings) = wire::encode_for_validation(settings);
+        let body = v1::TryParametersRequest {
+            header: Some(self.header(to)),
+            version,
+            settings,
+        };
+        let (mut client, request) = self.prepare(to, "Peer/TryParameters", body)?;
+        let reply = with_timeout(to, limit, client.try_parameters(request)).await?;
+        Ok(reply.problems)
+    }
+
+    fn header(&self, to: Target<'_>) -> v1::PeerHeader {
+        v1::PeerHeader {
+            cluster_id: to.identity.id.to_string(),
+            generation: to.identity.generation.0,
+            from: self.me.to_string(),
+            to: to.name.to_string(),
+        }
+    }
+
+    fn prepare<T>(
+        &self,
+        to: Target<'_>,
+        method: &str,
+        body: T,
+    ) -> Result<(PeerClient<Channel>, tonic::Request<T>), Error> {
+        let proof = self.secret.proof(&Call {
+            cluster_id: &to.identity.id.0,
+            generation: to.identity.generation.0,
+            from: self.me.as_str(),
+            to: to.name.as_str(),
+            method,
+        });
+        let mut request = tonic::Request::new(body);
+        let proof = proof.parse().expect("hex digits are valid metadata");
+        request.metadata_mut().insert(PROOF_KEY, proof);
+        Ok((PeerClient::new(self.channel(to)?), request))
+    }
+
+    /// The channel to this address; connects when first used.
+    fn channel(&self, to: Target<'_>) -> Result<Channel, Error> {
+        let mut channels = self.channels.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(channel) = channels.get(to.address) {
+            return Ok(channel.clone());
+        }
+        let channel = connect_lazily(to.address, self.tls.clone()).map_err(|error| {
+            let (to, address) = (to.name.clone(), to.address.to_owned());
+            Error::Unreachable {
+                to,
+                address,
+                why: chain(&error),
+                before_sending: true,
+            }
+        })?;
+        channels.insert(to.address.to_owned(), channel.clone());
+        Ok(channel)
+    }
+}
+
+fn connect_lazily(
+    address: &str,
+    tls: Option<ClientTlsConfig>,
+) -> Result<Channel, tonic::transport::Error> {
+    let scheme = if tls.is_some() { "https" } else { "http" };
+    let mut endpoint = Endpoint::from_shared(format!("{scheme}://{address}"))?
+        .tcp_nodelay(true)
+        .connect_timeout(CONNECTION_TIMEOUT)
+        .tcp_keepalive(Some(Duration::from_secs(5)))
+        .http2_keep_alive_interval(CONNECTION_TIMEOUT)
+        .keep_alive_timeout(CONNECTION_TIMEOUT)
+        .keep_alive_while_idle(false);
+    if let Some(tls) = tls {
+        // The host of the URI would keep the brackets of an IPv6 address.
+        let host = without_brackets(endpoint.uri().host().unwrap_or_default()).to_owned();
+        endpoint = endpoint.tls_config(tls.domain_name(host))?;
+    }
+    Ok(endpoint.connect_lazy())
+}
+
+async fn with_timeout<T>(
+    to: Target<'_>,
+    limit: Duration,
+    call: impl Future<Output = Result<tonic::Response<T>, tonic::Status>>,
+) -> Result<T, Error> {
+    match tokio::time::timeout(limit, call).await {
+        Err(_elapsed) => Err(Error::TimedOut {
+            to: to.name.clone(),
+            limit,
+        }),
+        Ok(Ok(reply)) => Ok(reply.into_inner()),
+        Ok(Err(status)) => Err(classify_status(to, &status)),
+    }
+}
+
+/// Classifies a gRPC status: codes that the peer sets are rejections, all others are transport
+/// failures.
+fn classify_status(to: Target<'_>, status: &tonic::Status) -> Error {
+    use tonic::Code;
+    let name = to.name.clone();
+    match status.code() {
+        Code::Unauthenticated
+        | Code::PermissionDenied
+        | Code::FailedPrecondition
+        | Code::InvalidArgument
+        | Code::Unimplemented => Error::Refused {
+            to: name,
+            why: status.message().to_owned(),
+        },
+        _ => Error::Unreachable {
+            to: name,
+            address: to.address.to_owned(),
+            why: chain(status),
+            before_sending: never_left(status),
+        },
+    }
+}
+
+/// Whether the connection itself could not be made, so that nothing was sent.
+fn never_left(status: &tonic::Status) -> bool {
+    let mut cause = std::error::Error::source(status);
+    while let Some(error) = cause {
+        if error.is::<tonic::ConnectError>() {
+            return true;
+        }
+        cause = error.source();
+    }
+    false
+}
+
+fn chain(error: &dyn std::error::Error) -> String {
+    let mut text = error.to_string();
+    let mut cause = error.source();
+    while let Some(error) = cause {
+        let next = error.to_string();
+        if !text.ends_with(&next) {
+            text = format!("{text}: {next}");
+        }
+        cause = error.source();
+    }
+    text
+}
+
+fn decode_error(to: Target<'_>, source: wire::Error) -> Error {
+    Error::Wire {
+        to: to.name.clone(),
+        source,
+    }
+}

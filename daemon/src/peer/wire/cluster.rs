@@ -1,0 +1,171 @@
+//! Encodes the status of the cluster and its members.
+
+use cluster_core::decide::explain::{Check, Outcome};
+use cluster_core::decide::{BlockedFailover, SyncStatus};
+use cluster_core::model::cluster::member::{Health, LongOperation, Probe};
+use cluster_core::model::cluster::state::HistoryEntry;
+use cluster_core::model::settings::Mode;
+use cluster_core::model::{Addresses, EpochState, Phase, SyncQuorum, Tags};
+use cluster_proto::v1;
+
+use super::{millis, name_or_empty};
+
+/// The name of an epoch phase.
+pub fn phase(phase: Phase) -> &'static str {
+    match phase {
+        Phase::Granted => "granted",
+        Phase::Revoked => "revoked",
+        Phase::Released => "released",
+    }
+}
+
+/// Encodes the state of an epoch.
+pub fn reign(reign: &EpochState) -> v1::Reign {
+    v1::Reign {
+        epoch: reign.epoch.0,
+        holder: reign.holder.to_string(),
+        phase: phase(reign.phase).to_owned(),
+        timeline: reign.timeline.0,
+        start_lsn: reign.start.0,
+        fork_lsn: reign.fork.map(|lsn| lsn.0),
+        is_activated: reign.is_activated,
+        reason: reign.reason.clone(),
+        ended_because: reign.ended_because.clone(),
+    }
+}
+
+/// Encodes a sync quorum.
+pub fn rule(rule: &SyncQuorum) -> v1::Rule {
+    v1::Rule {
+        id: rule.id.0,
+        epoch: rule.epoch.0,
+        k: rule.k,
+        members: rule.set.keys().map(ToString::to_string).collect(),
+    }
+}
+
+/// Encodes a history entry.
+pub fn history(entry: &HistoryEntry) -> v1::HistoryEntry {
+    v1::HistoryEntry {
+        index: entry.index,
+        at_unix_ms: entry.at_unix_ms,
+        epoch: entry.epoch.0,
+        what: entry.what.clone(),
+        member: name_or_empty(entry.member.as_ref()),
+        timeline: entry.timeline.map(|timeline| timeline.0),
+        lsn: entry.lsn.map(|lsn| lsn.0),
+        reason: entry.reason.clone(),
+    }
+}
+
+/// Encodes a member's addresses.
+pub fn addresses(addresses: &Addresses) -> v1::Addresses {
+    v1::Addresses {
+        peer: addresses.peer.clone(),
+        http: addresses.http.clone(),
+        postgres: addresses.postgres.clone(),
+        proxy: addresses.proxy.clone(),
+    }
+}
+
+/// Encodes a member's tags.
+pub fn tags(tags: &Tags) -> v1::Tags {
+    v1::Tags {
+        nofailover: tags.nofailover,
+        failover_priority: tags.failover_priority,
+        noloadbalance: tags.noloadbalance,
+        clonefrom: tags.clonefrom,
+        nosync: tags.nosync,
+        sync_priority: tags.sync_priority,
+        custom: tags.custom.clone().into_iter().collect(),
+    }
+}
+
+/// Encodes the state of synchronous replication.
+pub fn confirming(status: &SyncStatus, mode: Mode) -> v1::Confirming {
+    let [standbys, with_primary] = status.survivable.sentences(mode);
+    v1::Confirming {
+        wanted_k: status.wanted_k,
+        in_force: status.in_force.as_ref().map(rule),
+        is_settling: status.is_settling,
+        is_proven: status.is_proven,
+        proposed: status.proposed.map(|id| id.0),
+        members: status.names().map(ToString::to_string).collect(),
+        writes_wait: status.writes_wait,
+        survivable_standbys: status.survivable.standbys,
+        survivable_with_primary: status.survivable.with_primary,
+        survivable_standbys_text: standbys,
+        survivable_with_primary_text: with_primary,
+    }
+}
+
+/// Encodes why a failover is blocked.
+pub fn blocked(status: &BlockedFailover) -> v1::Blocked {
+    let missing = status.missing.iter();
+    let missing = missing.map(|(member, silent)| v1::blocked::Missing {
+        member: member.to_string(),
+        silent_ms: silent.map(millis),
+    });
+    v1::Blocked {
+        missing: missing.collect(),
+        at_risk: status.at_risk.clone(),
+        to: name_or_empty(status.to.as_ref()),
+        command: status.command().unwrap_or_default(),
+    }
+}
+
+/// Encodes the progress of a long-running operation.
+pub fn busy(busy: &LongOperation) -> v1::Busy {
+    v1::Busy {
+        with: busy.with.clone(),
+        for_ms: busy.for_ms,
+        done_bytes: busy.bytes.map(|(done, _)| done),
+        total_bytes: busy.bytes.map(|(_, total)| total),
+    }
+}
+
+/// The available health probes, with their names.
+pub fn named_probes(health: &Health) -> Vec<(&'static str, Probe)> {
+    [
+        ("data", health.data_volume),
+        ("wal", health.wal_volume),
+        ("commit", health.commit),
+    ]
+    .into_iter()
+    .filter_map(|(name, probe)| probe.map(|probe| (name, probe)))
+    .collect()
+}
+
+/// Encodes the health probes.
+pub fn probes(health: &Health) -> Vec<v1::Probe> {
+    named_probes(health)
+        .into_iter()
+        .map(|(name, probe)| v1::Probe {
+            what: name.to_owned(),
+            last_ok_age_ms: probe.last_ok_age_ms,
+            took_ms: probe.took_ms,
+            is_stuck: probe.is_stuck,
+            has_failed: probe.has_failed,
+        })
+        .collect()
+}
+
+/// Encodes a readiness check.
+pub fn check(check: Check) -> v1::Check {
+    let (result, problem) = match check.outcome {
+        Outcome::Passed => (v1::CheckResult::Passed, None),
+        Outcome::Failed(problem) => (v1::CheckResult::Failed, Some(problem)),
+        Outcome::Warning(problem) => (v1::CheckResult::Warning, Some(problem)),
+        Outcome::Unknown(problem) => (v1::CheckResult::Unknown, Some(problem)),
+    };
+    let (message, remedy) = problem
+        .map(|problem| (problem.message, problem.remedy))
+        .unwrap_or_default();
+    v1::Check {
+        name: check.name,
+        member: name_or_empty(check.member.as_ref()),
+        result: result.into(),
+        message,
+        remedy,
+    }
+}

@@ -1,0 +1,234 @@
+//! Validates the `pg_hba.conf` and `pg_ident.conf` lines from the cluster settings on the running
+//! server before they are loaded.
+//!
+//! When PostgreSQL cannot parse new rules it keeps the old ones and only logs the error. A list
+//! with an invalid line is therefore rejected as a whole, and the last valid list stays in use.
+
+use std::collections::BTreeMap;
+
+use cluster_core::model::cluster::member::{ParameterRefusal, RefusedParameter};
+use cluster_core::model::settings::access::words;
+use serde::{Deserialize, Serialize};
+
+use super::config_files::HBA;
+use crate::postgres::options::{ConfigInputs, Gate};
+use crate::postgres::{Error, Postgres, durable_file, lock, sql};
+
+/// Stores [`AccessValidation`] in the state directory.
+const FILE: &str = "access-trials.json";
+
+/// Access rules in file order, as pairs of settings key and line.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct AccessLines {
+    /// Lines for `pg_hba.conf`.
+    pub hba: Vec<(String, String)>,
+    /// Lines for `pg_ident.conf`.
+    pub ident: Vec<(String, String)>,
+}
+
+impl AccessLines {
+    fn all(&self) -> impl Iterator<Item = &(String, String)> {
+        self.hba.iter().chain(&self.ident)
+    }
+}
+
+/// The last rules that this server accepted, and the last that it rejected.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct AccessValidation {
+    accepted: Option<AccessLines>,
+    refused: Option<(AccessLines, ParameterRefusal)>,
+}
+
+impl Postgres {
+    /// The rules to write for `inputs`: the last accepted ones if those of `inputs` were rejected.
+    pub(crate) fn access_lines(&self, inputs: &ConfigInputs) -> AccessLines {
+        let access = lock(&self.inner.access);
+        match &access.refused {
+            Some((lines, _)) if *lines == inputs.access => {
+                access.accepted.clone().unwrap_or_default()
+            }
+            Some(_) | None => inputs.access.clone(),
+        }
+    }
+
+    /// Why the configured rules are not in effect, if the server rejected them.
+    pub(crate) fn access_refusal(&self) -> Option<ParameterRefusal> {
+        let current = self.inputs().access;
+        let access = lock(&self.inner.access);
+        let refused = access.refused.as_ref();
+        refused
+            .filter(|(lines, _)| *lines == current)
+            .map(|(_, refusal)| refusal.clone())
+    }
+
+    /// Validates `lines` on the running server, and returns each problem with its settings key.
+    /// Returns none while the server is closed to clients, because the lines cannot be tested then.
+    ///
+    /// # Errors
+    /// The server does not respond, or `pg_hba.conf` cannot be written.
+    pub async fn access_problems(&self, lines: &AccessLines) -> Result<Vec<String>, Error> {
+        // The untested lines are briefly on disk; the lock prevents a reload meanwhile.
+        let _lock = self.inner.change_lock.lock().await;
+        let current = self.inputs();
+        let is_accepted = lock(&self.inner.access).accepted.as_ref() == Some(lines);
+        if current.gate == Gate::Closed || is_accepted {
+            return Ok(Vec::new());
+        }
+        let tried = ConfigInputs {
+            access: lines.clone(),
+            ..current.clone()
+        };
+        let text = self.hba_with(&tried, lines);
+        self.write_hba(text.clone()).await?;
+        let found = self.access_errors(&text, lines).await;
+        self.write_hba(self.hba(&current)).await?;
+        let from_settings = found?
+            .into_iter()
+            .filter_map(|(key, message)| Some((key?, message)));
+        Ok(from_settings
+            .map(|(key, message)| format!("{key}: {message}"))
+            .collect())
+    }
+
+    /// Replaces rules that the server cannot parse with the last valid ones. Call this between
+    /// writing the files and reloading them.
+    pub(crate) async fn revert_invalid_access_lines(
+        &self,
+        inputs: &ConfigInputs,
+    ) -> Result<(), Error> {
+        let is_settled = {
+            let access = lock(&self.inner.access);
+            access.accepted.as_ref() == Some(&inputs.access)
+                || access
+                    .refused
+                    .as_ref()
+                    .is_some_and(|(lines, _)| *lines == inputs.access)
+        };
+        if inputs.gate == Gate::Closed || is_settled {
+            return Ok(());
+        }
+        let found = self
+            .access_errors(&self.hba(inputs), &inputs.access)
+            .await?;
+        let mut invalid = Vec::new();
+        for (key, message) in found {
+            match key {
+                Some(key) => invalid.push((key, message)),
+                None => tracing::error!(
+                    message,
+                    "invalid postgres.hba line in the config file; new client connections \
+                     are rejected until it is fixed"
+                ),
+            }
+        }
+        let mut access = lock(&self.inner.access).clone();
+        if invalid.is_empty() {
+            access.accepted = Some(inputs.access.clone());
+            access.refused = None;
+            self.store_access(access);
+            return Ok(());
+        }
+        let refusal = refusal(&inputs.access, access.accepted.as_ref(), &invalid);
+        tracing::warn!(%refusal, "rejected invalid access rules; keeping the last valid ones");
+        access.refused = Some((inputs.access.clone(), refusal));
+        self.store_access(access);
+        let (postgres, inputs) = (self.clone(), inputs.clone());
+        write_blocking(move || postgres.write_config(&inputs)).await
+    }
+
+    async fn write_hba(&self, text: String) -> Result<(), Error> {
+        let (path, owner) = (self.state_path(HBA), self.owner());
+        let write = move || durable_file::replace(&path, text.as_bytes(), 0o600, owner);
+        write_blocking(write).await
+    }
+
+    /// The server's errors for the `pg_hba.conf` on disk, whose content is `text`, and for the
+    /// ident patterns. An error has a settings key if its line comes from the settings.
+    async fn access_errors(
+        &self,
+        text: &str,
+        lines: &AccessLines,
+    ) -> Result<Vec<(Option<String>, String)>, Error> {
+        let session = self.session().await?;
+        let limit = self.limits().statement;
+        let mut found = Vec::new();
+        for row in session.query(limit, sql::HBA_PROBLEMS, &[]).await? {
+            let (number, message): (i32, String) = (row.get("line_number"), row.get("error"));
+            let index = usize::try_from(number).unwrap_or(0).saturating_sub(1);
+            let line = text.lines().nth(index).unwrap_or_default();
+            let key = lines.hba.iter().find(|(_, candidate)| candidate == line);
+            found.push(match key {
+                Some((key, _)) => (Some(key.clone()), message),
+                None => (None, format!("`{line}`: {message}")),
+            });
+        }
+        for (key, line) in &lines.ident {
+            for word in words(line) {
+                let Some(pattern) = word.strip_prefix('/') else {
+                    continue;
+                };
+                if let Err(error) = session.query(limit, sql::CHECK_REGEX, &[&pattern]).await {
+                    found.push((Some(key.clone()), error.short_message()));
+                }
+            }
+        }
+        Ok(found)
+    }
+
+    /// Loads the state saved by an earlier daemon process.
+    pub(crate) fn read_access(&self) -> AccessValidation {
+        let read = durable_file::read(&self.state_path(FILE)).ok().flatten();
+        read.and_then(|text| serde_json::from_str(&text).ok())
+            .unwrap_or_default()
+    }
+
+    /// Does not wait for the write: a result lost in a crash is validated again.
+    fn store_access(&self, access: AccessValidation) {
+        let json = serde_json::to_vec(&access).unwrap_or_default();
+        *lock(&self.inner.access) = access;
+        let (path, owner) = (self.state_path(FILE), self.owner());
+        drop(tokio::task::spawn_blocking(move || {
+            durable_file::replace(&path, &json, 0o600, owner)
+        }));
+    }
+}
+
+/// Writes on a blocking thread, so that a hung disk cannot stall the async runtime.
+pub(crate) async fn write_blocking(
+    write: impl FnOnce() -> Result<(), Error> + Send + 'static,
+) -> Result<(), Error> {
+    let written = tokio::task::spawn_blocking(write).await;
+    written.map_err(|_| Error::Probe {
+        what: "configuration",
+        why: "the task that writes the files was aborted".to_owned(),
+    })?
+}
+
+/// Lists the invalid lines with their previous values, so that the leader can revert them.
+fn refusal(
+    wanted: &AccessLines,
+    before: Option<&AccessLines>,
+    invalid: &[(String, String)],
+) -> ParameterRefusal {
+    let lines: BTreeMap<&String, &String> = wanted.all().map(|(key, line)| (key, line)).collect();
+    let known: BTreeMap<&String, &String> = before
+        .into_iter()
+        .flat_map(AccessLines::all)
+        .map(|(key, line)| (key, line))
+        .collect();
+    let parameters = invalid.iter().map(|(key, _)| RefusedParameter {
+        name: key.clone(),
+        wanted: lines.get(key).map(|line| (*line).clone()),
+        kept: known.get(key).map(|line| (*line).clone()),
+    });
+    let message: Vec<&str> = invalid
+        .iter()
+        .map(|(_, message)| message.as_str())
+        .collect();
+    ParameterRefusal {
+        parameters: parameters.collect(),
+        why: message.join("; "),
+    }
+}

@@ -1,0 +1,476 @@
+//! Generates PostgreSQL's configuration files, which the daemon owns and keeps outside PGDATA.
+//!
+//! Parameters that never change while the server runs go on the command line, where `ALTER SYSTEM`
+//! cannot override them. The rest go into a generated `postgresql.conf`. `postgresql.auto.conf`
+//! stays in PGDATA and is read after that file, so managed parameters are removed from it before
+//! every start.
+
+use std::collections::BTreeMap;
+use std::fmt::Write as _;
+use std::path::Path;
+
+use cluster_core::model::MemberName;
+use cluster_core::model::replication::sync_standbys::members_named;
+use cluster_core::model::settings::parameters;
+use clusterd_guard::mutants::{self, Mutant};
+
+use super::conninfo::{self, quote_setting};
+use super::recovery_parameters::RecoveryParameters;
+use crate::postgres::options::{ConfigInputs, FENCE, Gate};
+use crate::postgres::parameters::conf_file::name_of;
+use crate::postgres::replication::blocked_replay::APPLY_DELAY;
+use crate::postgres::{Error, Postgres, durable_file, logging, version};
+
+/// The passfile's name in the state directory.
+pub const PASSFILE: &str = "passfile";
+const CONFIG: &str = "postgresql.conf";
+pub(crate) const HBA: &str = "pg_hba.conf";
+pub(crate) const AUTO_CONF: &str = "postgresql.auto.conf";
+const IDENT: &str = "pg_ident.conf";
+const INPUTS: &str = "config-inputs.json";
+/// The file with settings for a start without clusterd. The `postgresql.conf` that we create in
+/// PGDATA includes it.
+pub(crate) const MANUAL_START_CONF: &str = "clusterd-foreign-start.conf";
+/// Defaults that suit a replicated cluster better than PostgreSQL's. Users may override them.
+const DEFAULTS: &[(&str, &str)] = &[
+    ("max_replication_slots", "16"),
+    ("max_slot_wal_keep_size", "4GB"),
+    ("max_wal_senders", "16"),
+    ("password_encryption", "scram-sha-256"),
+    ("wal_keep_size", "256MB"),
+    ("wal_level", "replica"),
+];
+
+/// Defaults for our own WAL receiver. On a primary they would apply to users' subscriptions instead.
+const STANDBY_DEFAULTS: &[(&str, &str)] = &[
+    ("wal_receiver_status_interval", "1s"),
+    ("wal_receiver_timeout", "5s"),
+    ("wal_retrieve_retry_interval", "200ms"),
+];
+
+/// The minimum values that a cluster needs.
+const MINIMUMS: &[(&str, u32)] = &[("max_wal_senders", 8), ("max_replication_slots", 8)];
+
+impl Postgres {
+    /// A path in the state directory.
+    pub(crate) fn state_path(&self, name: &str) -> std::path::PathBuf {
+        self.options().state_dir.join(name)
+    }
+
+    /// Writes all configuration files from `inputs` and remembers the inputs. Does not reload.
+    ///
+    /// The files are not fsynced, so a switchover never waits for the disk here. Every start
+    /// regenerates them; what must survive a power loss is the member's minimum epoch, which is
+    /// stored separately.
+    pub fn write_config(&self, inputs: &ConfigInputs) -> Result<(), Error> {
+        let problems = self.disallowed_parameters(inputs);
+        if !problems.is_empty() {
+            return Err(Error::Parameters { problems });
+        }
+        let owner = self.owner();
+        let options = self.options();
+        durable_file::make_directory(&options.state_dir, owner)?;
+        durable_file::make_directory(&options.socket_dir, owner)?;
+        let passfile = conninfo::passfile(options);
+        durable_file::replace(
+            &self.state_path(PASSFILE),
+            passfile.as_bytes(),
+            0o600,
+            owner,
+        )?;
+        durable_file::replace(
+            &self.state_path(IDENT),
+            self.ident(inputs).as_bytes(),
+            0o600,
+            owner,
+        )?;
+        durable_file::replace(
+            &self.state_path(HBA),
+            self.hba(inputs).as_bytes(),
+            0o600,
+            owner,
+        )?;
+        let config = self.config_text(inputs);
+        durable_file::replace(&self.state_path(CONFIG), config.as_bytes(), 0o600, owner)?;
+        let json = serde_json::to_vec_pretty(inputs).map_err(|error| Error::File {
+            verb: "write",
+            path: self.state_path(INPUTS),
+            source: error.into(),
+        })?;
+        durable_file::replace(&self.state_path(INPUTS), &json, 0o600, owner)?;
+        self.remember_inputs(inputs.clone());
+        Ok(())
+    }
+
+    /// Whether the files on disk match what this process would write. The member's config file may
+    /// have changed since an earlier process wrote them.
+    pub async fn is_config_current(&self) -> bool {
+        let postgres = self.clone();
+        let compared = tokio::task::spawn_blocking(move || {
+            let inputs = postgres.inputs();
+            let wanted = [
+                (PASSFILE, conninfo::passfile(postgres.options())),
+                (IDENT, postgres.ident(&inputs)),
+                (HBA, postgres.hba(&inputs)),
+                (CONFIG, postgres.config_text(&inputs)),
+            ];
+            wanted.iter().all(|(name, text)| {
+                let found = durable_file::read(&postgres.state_path(name));
+                matches!(found, Ok(Some(found)) if found == *text)
+            })
+        });
+        compared.await.unwrap_or(true)
+    }
+
+    /// The inputs from which an earlier daemon process wrote the files.
+    pub(crate) fn read_inputs(&self) -> Option<ConfigInputs> {
+        let text = durable_file::read(&self.state_path(INPUTS))
+            .ok()
+            .flatten()?;
+        serde_json::from_str(&text).ok()
+    }
+
+    /// The postmaster's arguments.
+    pub(crate) fn server_arguments(&self, minimums: &RecoveryParameters) -> Vec<String> {
+        let options = self.options();
+        let mut args = vec!["-D".to_owned(), options.data_dir.display().to_string()];
+        for (name, value) in self.fixed_parameters(minimums) {
+            args.push("-c".to_owned());
+            args.push(format!("{name}={value}"));
+        }
+        args
+    }
+
+    /// Parameters that never change while a server runs.
+    fn fixed_parameters(&self, minimums: &RecoveryParameters) -> Vec<(String, String)> {
+        let options = self.options();
+        let path = |name: &str| self.state_path(name).display().to_string();
+        let mut fixed: Vec<(String, String)> = [
+            ("config_file", path(CONFIG)),
+            ("hba_file", path(HBA)),
+            ("ident_file", path(IDENT)),
+            ("listen_addresses", options.listen_addresses.join(",")),
+            ("port", options.port.to_string()),
+            (
+                "unix_socket_directories",
+                options.socket_dir.display().to_string(),
+            ),
+            ("cluster_name", options.member.to_string()),
+            (
+                "restart_after_crash",
+                mutants::instead(Mutant::RestartsByItself, "on", "off").to_owned(),
+            ),
+            ("hot_standby", "on".to_owned()),
+            ("wal_log_hints", "on".to_owned()),
+            ("data_sync_retry", "off".to_owned()),
+            ("fsync", "on".to_owned()),
+            ("full_page_writes", "on".to_owned()),
+            ("archive_mode", "on".to_owned()),
+            ("update_process_title", "on".to_owned()),
+            ("recovery_target_timeline", "latest".to_owned()),
+            ("recovery_target", String::new()),
+            ("recovery_target_lsn", String::new()),
+            ("recovery_target_name", String::new()),
+            ("recovery_target_time", String::new()),
+            ("recovery_target_xid", String::new()),
+        ]
+        .into_iter()
+        .map(|(name, value)| (name.to_owned(), value))
+        .collect();
+        if self.copies_logical_slots() {
+            // Not in the file: it is an error without `wal_level = logical`, which only a restart
+            // can change.
+            fixed.push(("sync_replication_slots".to_owned(), "on".to_owned()));
+        }
+        if self.major().has_allow_alter_system() {
+            fixed.push(("allow_alter_system".to_owned(), "off".to_owned()));
+        }
+        // Recovery rejects values below the primary's, so run with the higher value. The lower one
+        // takes effect through `lower_parameters`.
+        for name in self.lowered_parameters(minimums).keys() {
+            fixed.push(((*name).to_owned(), minimums[name].to_string()));
+        }
+        fixed
+    }
+
+    /// Writes the minimum values that recovery requires to a file that PGDATA's own
+    /// `postgresql.conf` includes. A start without clusterd then yields a read-only server instead
+    /// of an error.
+    pub(crate) fn write_manual_start_conf(&self, least: &RecoveryParameters) -> Result<(), Error> {
+        let mut text = String::from(
+            "# Written by clusterd at every start. clusterd itself does not use this file: it is for\n\
+             # a start by hand, which yields a read-only server.\n",
+        );
+        let wanted = self.user_parameters(&self.inputs());
+        for (name, least) in least {
+            let configured = wanted
+                .get(*name)
+                .and_then(|value| value.parse().ok())
+                .unwrap_or(0);
+            let _ = writeln!(text, "{name} = {}", configured.max(*least));
+        }
+        let path = self.data_path(MANUAL_START_CONF);
+        if durable_file::read(&path)?.as_deref() == Some(&text) {
+            return Ok(());
+        }
+        durable_file::write(&path, text.as_bytes(), 0o600, self.owner())
+    }
+
+    /// Merges parameters, in increasing precedence: defaults, imported values, cluster settings,
+    /// the member's config file, and the member's runtime settings.
+    pub(crate) fn wanted_parameters(&self, inputs: &ConfigInputs) -> BTreeMap<String, String> {
+        let mut all: BTreeMap<String, String> = DEFAULTS
+            .iter()
+            .map(|(name, value)| ((*name).to_owned(), (*value).to_owned()))
+            .collect();
+        if self.major().has_client_connection_check() {
+            all.insert(
+                "client_connection_check_interval".to_owned(),
+                "1s".to_owned(),
+            );
+        }
+        if self.options().archive_command.is_some() {
+            // Bounds how long WAL in the current segment stays unarchived.
+            all.insert("archive_timeout".to_owned(), "60s".to_owned());
+        }
+        // After a crash the server fsyncs the data directory before it replays WAL. One `syncfs`
+        // call avoids syncing file by file, which takes seconds with thousands of files.
+        let release = rustix::system::uname();
+        if self.major().has_recovery_init_sync_method()
+            && version::syncfs_reports_errors(&release.release().to_string_lossy())
+        {
+            all.insert("recovery_init_sync_method".to_owned(), "syncfs".to_owned());
+        }
+        let imported = self.imported().parameters;
+        let own = &self.options().parameters;
+        let cluster = &inputs.parameters;
+        let runtime = &inputs.member_parameters;
+        for (name, value) in imported.iter().chain(cluster).chain(own).chain(runtime) {
+            let name = name.to_ascii_lowercase();
+            // Managed parameters are filtered here too, because a later release may manage more
+            // than the one that did the import. Only the member's config file may include other
+            // files.
+            let is_allowed = !parameters::is_directive(&name) || own.get(&name) == Some(value);
+            if parameters::managed(&name).is_none() && is_allowed {
+                all.insert(name, value.clone());
+            }
+        }
+        if all["wal_level"] == "logical" {
+            // Without it, the primary vacuums rows that the logical slots on its standbys still
+            // need.
+            all.entry("hot_standby_feedback".to_owned())
+                .or_insert_with(|| "on".to_owned());
+        }
+        for (name, floor) in MINIMUMS {
+            if let Some(value) = all.get_mut(*name)
+                && value
+                    .parse::<u32>()
+                    .is_ok_and(|configured| configured < *floor)
+            {
+                *value = floor.to_string();
+            }
+        }
+        all
+    }
+
+    /// The user's parameters, plus those that depend on the server's current role.
+    fn parameters_for_role(&self, inputs: &ConfigInputs) -> BTreeMap<String, String> {
+        let mut all = self.user_parameters(inputs);
+        let is_open_primary =
+            inputs.gate == Gate::Open && inputs.upstream.is_none() && inputs.sync_names != FENCE;
+        if !is_open_primary {
+            for (name, value) in STANDBY_DEFAULTS {
+                all.entry((*name).to_owned())
+                    .or_insert_with(|| (*value).to_owned());
+            }
+        }
+        // The cause of a failed start cannot be read back from syslog.
+        if inputs.gate == Gate::Closed
+            && let Some(destination) = all.get_mut("log_destination")
+            && !logging::includes_file(destination)
+        {
+            destination.push_str(if destination.trim().is_empty() {
+                "stderr"
+            } else {
+                ",stderr"
+            });
+        }
+        all
+    }
+
+    fn config_text(&self, inputs: &ConfigInputs) -> String {
+        let mut text = String::from(
+            "# Written by clusterd from its applied state; edits are lost.\n\
+             # Parameters of users are set with clusterctl or in the member's config file.\n",
+        );
+        let mut line = |name: &str, value: &str| {
+            let _ = writeln!(text, "{name} = {}", quote_setting(value));
+        };
+        for (name, value) in self.parameters_for_role(inputs) {
+            line(&name, &value);
+        }
+        if inputs.replays_at_once {
+            line(APPLY_DELAY, "0");
+            line("max_standby_streaming_delay", "0");
+            line("max_standby_archive_delay", "0");
+        }
+        let conninfo = inputs.upstream.as_ref().map(|up| self.primary_conninfo(up));
+        let slot = inputs.upstream.as_ref().and_then(|up| up.slot.clone());
+        let conninfo = conninfo.unwrap_or_default();
+        let is_archive_only = inputs.upstream.as_ref().is_some_and(|up| up.only_named);
+        let (connects_to, named) = match is_archive_only {
+            true => ("", conninfo.as_str()),
+            false => (conninfo.as_str(), ""),
+        };
+        line("primary_conninfo", connects_to);
+        line("clusterd.follows", named);
+        line("primary_slot_name", &slot.unwrap_or_default());
+        line(
+            "restore_command",
+            inputs.restore_command.as_deref().unwrap_or_default(),
+        );
+        // Changing `archive_mode` needs a restart, so archiving is disabled with a command that
+        // succeeds and stores nothing. An empty command would retain segments indefinitely.
+        line(
+            "archive_command",
+            inputs
+                .archive_command
+                .as_deref()
+                .or(self.options().archive_command.as_deref())
+                .unwrap_or("/bin/true"),
+        );
+        let is_empty_at_rest = inputs.sync_names == FENCE && mutants::is_on(Mutant::EmptyAtRest);
+        let names = if is_empty_at_rest {
+            ""
+        } else {
+            &inputs.sync_names
+        };
+        line("synchronous_standby_names", names);
+        if self.major().has_failover_slots() {
+            line(
+                "synchronized_standby_slots",
+                &synchronized_standby_slots(inputs),
+            );
+        }
+        // Lets a restarted daemon read back which sync quorum this server was given.
+        line("clusterd.rule", &inputs.rule.to_string());
+        line("lc_messages", "C");
+        text
+    }
+
+    /// Removes managed parameters from `postgresql.auto.conf` and returns their names.
+    pub(crate) fn remove_managed_from_auto_conf(&self) -> Result<Vec<String>, Error> {
+        self.remove_auto_conf_lines(is_managed_line)
+    }
+
+    /// Removes one parameter from `postgresql.auto.conf`. Returns whether it was set.
+    pub(crate) fn remove_from_auto_conf(&self, name: &str) -> Result<bool, Error> {
+        let removed = self.remove_auto_conf_lines(|line| name_of(line).as_deref() == Some(name))?;
+        Ok(!removed.is_empty())
+    }
+
+    fn remove_auto_conf_lines(
+        &self,
+        should_remove: impl Fn(&str) -> bool,
+    ) -> Result<Vec<String>, Error> {
+        let content = read_auto_conf(&self.options().data_dir)?;
+        let (removed, kept): (Vec<&[u8]>, Vec<&[u8]>) = content
+            .split_inclusive(|byte| *byte == b'\n')
+            .partition(|line| should_remove(&String::from_utf8_lossy(line)));
+        if !removed.is_empty() {
+            durable_file::write(
+                &self.data_path(AUTO_CONF),
+                &kept.concat(),
+                0o600,
+                self.owner(),
+            )?;
+        }
+        // Return only names: values may contain secrets, such as a password in a connection string.
+        Ok(removed
+            .iter()
+            .filter_map(|line| name_of(&String::from_utf8_lossy(line)))
+            .collect())
+    }
+
+    /// Describes each configured parameter that is managed by clusterd or is otherwise not allowed.
+    pub(crate) fn disallowed_parameters(&self, inputs: &ConfigInputs) -> Vec<String> {
+        let own = self.options().parameters.iter();
+        own.chain(&inputs.parameters)
+            .chain(&inputs.member_parameters)
+            .filter_map(|(name, value)| {
+                let text = parameters::stored_problem(name, value)?;
+                Some(format!("{name}: {text}"))
+            })
+            .collect()
+    }
+}
+
+/// The value of `synchronized_standby_slots`: the slots of the synchronous standbys. Logical
+/// consumers cannot pass them, and so are never ahead of the next primary. Empty if there are no
+/// synchronous standbys, on a standby, and while clients cannot connect.
+fn synchronized_standby_slots(inputs: &ConfigInputs) -> String {
+    if inputs.gate == Gate::Closed || inputs.upstream.is_some() {
+        return String::new();
+    }
+    let mut members = members_named(&inputs.sync_names);
+    if inputs.sync_names == FENCE {
+        members = inputs
+            .members
+            .iter()
+            .map(|address| address.member.clone())
+            .collect();
+    }
+    let names: Vec<String> = members.iter().map(MemberName::slot_name).collect();
+    names.join(",")
+}
+
+/// Bytes, because ALTER SYSTEM writes values in the encoding of the session's database.
+fn read_auto_conf(data_dir: &Path) -> Result<Vec<u8>, Error> {
+    let path = data_dir.join(AUTO_CONF);
+    match std::fs::read(&path) {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(Vec::new()),
+        read => read.map_err(|source| Error::File {
+            verb: "read",
+            path,
+            source,
+        }),
+    }
+}
+
+/// `postgresql.auto.conf` as the next start would see it, with its line numbers preserved.
+///
+/// # Errors
+/// The file could not be read.
+pub fn unmanaged_auto_conf(data_dir: &Path) -> Result<String, Error> {
+    let content = read_auto_conf(data_dir)?;
+    let text = String::from_utf8_lossy(&content);
+    Ok(text
+        .split_inclusive('\n')
+        .map(|line| if is_managed_line(line) { "\n" } else { line })
+        .collect())
+}
+
+fn is_managed_line(line: &str) -> bool {
+    name_of(line)
+        .is_some_and(|name| parameters::managed(&name).is_some() || parameters::is_directive(&name))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn managed_lines_are_found_whatever_their_form() {
+        for line in [
+            "fsync=off",
+            "  Primary_Conninfo = 'x'",
+            "include 'more.conf'",
+            "port 1",
+        ] {
+            assert!(is_managed_line(line), "{line}");
+        }
+        for line in ["work_mem = '1MB'", "# fsync = off", "", "my.fsync = 1"] {
+            assert!(!is_managed_line(line), "{line}");
+        }
+    }
+}

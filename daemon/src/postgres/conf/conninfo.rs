@@ -1,0 +1,253 @@
+//! Connection strings and the passfile, quoted. Passwords appear in the passfile only.
+
+use cluster_core::model::cluster::postgres::Follows;
+use cluster_core::model::replication::standby_cluster;
+use cluster_core::model::{Epoch, MemberName};
+pub use postgres_protocol::escape::{
+    escape_identifier as quote_identifier, escape_literal as quote_literal,
+};
+
+use crate::postgres::options::{PostgresOptions, Upstream};
+use crate::postgres::session::USER_OPTIONS;
+
+/// Makes the upstream drop a dead standby within seconds. Other consumers keep the server's value.
+const STREAMING_OPTIONS: &str = "-c wal_sender_timeout=5s";
+
+/// Quotes a value of a libpq connection string.
+pub fn quote_value(value: &str) -> String {
+    format!("'{}'", value.replace('\\', "\\\\").replace('\'', "\\'"))
+}
+
+/// Quotes a value of a configuration file (PostgreSQL doubles quotes and reads backslashes).
+pub fn quote_setting(value: &str) -> String {
+    format!("'{}'", value.replace('\\', "\\\\").replace('\'', "''"))
+}
+
+/// The options common to all connections to another member: address, TLS and timeouts.
+fn base<'a>(
+    options: &'a PostgresOptions,
+    upstream: &Upstream,
+    user: &str,
+    settings: &str,
+) -> Vec<(&'a str, String)> {
+    let passfile = options.state_dir.join(super::config_files::PASSFILE);
+    let mut pairs = vec![
+        // In this format libpq expects IPv6 addresses without brackets.
+        ("host", upstream.host.replace(['[', ']'], "")),
+        ("port", upstream.port.to_string()),
+        ("user", user.to_owned()),
+        ("passfile", passfile.display().to_string()),
+        ("connect_timeout", "3".to_owned()),
+        // Detect a dead peer within seconds rather than hours.
+        ("keepalives_idle", "2".to_owned()),
+        ("keepalives_interval", "1".to_owned()),
+        ("keepalives_count", "3".to_owned()),
+        ("tcp_user_timeout", "5000".to_owned()),
+        ("gssencmode", "disable".to_owned()),
+    ];
+    if upstream.member.as_str() == standby_cluster::REMOTE {
+        pairs.push(("target_session_attrs", "read-write".to_owned()));
+    }
+    let tls = &options.replication_tls;
+    if let Some(mode) = &tls.sslmode {
+        pairs.push(("sslmode", mode.clone()));
+    }
+    for (key, path) in [
+        ("sslrootcert", &tls.root_certificate),
+        ("sslcert", &tls.certificate),
+        ("sslkey", &tls.key),
+    ] {
+        if let Some(path) = path {
+            pairs.push((key, path.display().to_string()));
+        }
+    }
+    // libpq uses the last occurrence of a key.
+    let extra = tls.extra.iter().filter(|(key, _)| *key != "options");
+    pairs.extend(extra.map(|(key, value)| (key.as_str(), value.clone())));
+    // So does the server, so configured options override ours individually.
+    let configured = tls.extra.get("options").map_or("", String::as_str);
+    let settings = format!("{settings} {configured}");
+    pairs.push(("options", settings.trim().to_owned()));
+    pairs
+}
+
+fn join(pairs: &[(&str, String)]) -> String {
+    let words: Vec<String> = pairs
+        .iter()
+        .map(|(key, value)| format!("{key}={}", quote_value(value)))
+        .collect();
+    words.join(" ")
+}
+
+/// Builds `primary_conninfo`. The upstream's member name is stored as `fallback_application_name`,
+/// which libpq ignores when `application_name` is set, so that [`follows`] can read it back.
+pub fn streaming(options: &PostgresOptions, upstream: &Upstream) -> String {
+    let mut pairs = base(
+        options,
+        upstream,
+        &options.replication.name,
+        STREAMING_OPTIONS,
+    );
+    // Not used for streaming: slot synchronization connects to this database (PostgreSQL 17 and
+    // later).
+    pairs.push(("dbname", "postgres".to_owned()));
+    pairs.push((
+        "application_name",
+        upstream.application_name(&options.member),
+    ));
+    pairs.push(("fallback_application_name", upstream.member.to_string()));
+    join(&pairs)
+}
+
+/// The connection string of pg_basebackup.
+pub fn basebackup(options: &PostgresOptions, upstream: &Upstream) -> String {
+    let mut pairs = base(options, upstream, &options.replication.name, "");
+    pairs.push(("application_name", format!("clone~{}", options.member)));
+    join(&pairs)
+}
+
+/// The connection string for replication protocol commands such as `IDENTIFY_SYSTEM`.
+pub fn replication_command(options: &PostgresOptions, upstream: &Upstream) -> String {
+    let mut pairs = base(options, upstream, &options.replication.name, "");
+    pairs.push(("replication", "true".to_owned()));
+    pairs.push(("application_name", format!("line~{}", options.member)));
+    join(&pairs)
+}
+
+/// The connection string of pg_rewind.
+pub fn rewind(options: &PostgresOptions, upstream: &Upstream, database: &str) -> String {
+    let mut pairs = base(options, upstream, &options.rewind.name, USER_OPTIONS);
+    pairs.push(("dbname", database.to_owned()));
+    pairs.push(("application_name", format!("rewind~{}", options.member)));
+    join(&pairs)
+}
+
+/// Extracts the upstream member and the epoch from a `primary_conninfo` that we generated.
+pub fn follows(conninfo: &str) -> Option<Follows> {
+    let value = |key: &str| {
+        let start = conninfo.find(&format!("{key}='"))?;
+        // `application_name` is a suffix of `fallback_application_name`, so match only at the start
+        // of a word.
+        let start = if start > 0 && conninfo.as_bytes()[start - 1] != b' ' {
+            start + 1 + conninfo[start + 1..].find(&format!(" {key}='"))? + 1
+        } else {
+            start
+        };
+        let rest = &conninfo[start + key.len() + 2..];
+        rest.split('\'').next().map(str::to_owned)
+    };
+    let member: MemberName = value("fallback_application_name")?.parse().ok()?;
+    let name = value("application_name")?;
+    let epoch = name.rsplit('~').next()?.parse().ok()?;
+    Some(Follows {
+        member,
+        epoch: Epoch(epoch),
+    })
+}
+
+/// One line of a passfile, for any host and database.
+fn passfile_line(user: &str, password: &str) -> String {
+    let escape = |text: &str| text.replace('\\', "\\\\").replace(':', "\\:");
+    format!("*:*:*:{}:{}\n", escape(user), escape(password))
+}
+
+/// This member's passfile, with the roles that it uses to connect to other members.
+pub fn passfile(options: &PostgresOptions) -> String {
+    [&options.replication, &options.rewind]
+        .iter()
+        .map(|role| passfile_line(&role.name, role.password.expose()))
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::postgres::options::{Role, Secret};
+    use cluster_core::model::Incarnation;
+
+    fn options() -> PostgresOptions {
+        let role = |name: &str| Role {
+            name: name.into(),
+            password: Secret::new("p:a\\ss"),
+        };
+        PostgresOptions::new(
+            "n1".parse().expect("valid"),
+            "/bin".into(),
+            "/data".into(),
+            "/state".into(),
+            role("replicator"),
+            role("rewinder"),
+        )
+    }
+
+    fn upstream() -> Upstream {
+        Upstream {
+            member: "n-2".parse().expect("valid"),
+            host: "10.0.0.2".into(),
+            port: 5433,
+            epoch: Epoch(12),
+            incarnation: Incarnation(1),
+            is_forward: false,
+            only_named: false,
+            slot: None,
+        }
+    }
+
+    #[test]
+    fn whom_we_follow_is_read_back_from_the_conninfo() {
+        let text = streaming(&options(), &upstream());
+        assert_eq!(
+            follows(&text),
+            Some(Follows {
+                member: "n-2".parse().expect("valid"),
+                epoch: Epoch(12)
+            })
+        );
+        assert!(
+            text.contains(" application_name='n1~00000001~12'"),
+            "{text}"
+        );
+        assert_eq!(follows(""), None);
+        assert_eq!(follows("host='x' application_name='walreceiver'"), None);
+    }
+
+    #[test]
+    fn streaming_sets_its_own_timeout_and_keeps_configured_options() {
+        let mut options = options();
+        let more = &mut options.replication_tls.extra;
+        more.insert("options".into(), "-c work_mem=1MB".into());
+        let text = streaming(&options, &upstream());
+        assert!(text.contains("-c wal_sender_timeout=5s -c work_mem=1MB'"));
+    }
+
+    #[test]
+    fn ipv6_hosts_have_no_brackets() {
+        let mut upstream = upstream();
+        upstream.host = "[fd00::2],::1".into();
+        assert!(streaming(&options(), &upstream).starts_with("host='fd00::2,::1' "));
+    }
+
+    #[test]
+    fn a_password_is_in_the_passfile_and_nowhere_else() {
+        let options = options();
+        for text in [
+            streaming(&options, &upstream()),
+            basebackup(&options, &upstream()),
+            rewind(&options, &upstream(), "postgres"),
+        ] {
+            assert!(!text.contains("ss'") && !text.contains("p:a"), "{text}");
+        }
+        assert_eq!(
+            passfile(&options),
+            "*:*:*:replicator:p\\:a\\\\ss\n*:*:*:rewinder:p\\:a\\\\ss\n"
+        );
+    }
+
+    #[test]
+    fn quotes_cannot_be_broken_out_of() {
+        assert_eq!(quote_value("a'b\\"), "'a\\'b\\\\'");
+        assert_eq!(quote_setting("a'b\\"), "'a''b\\\\'");
+        assert_eq!(quote_identifier("a\"b"), "\"a\"\"b\"");
+        assert_eq!(quote_literal("a'b"), "'a''b'");
+    }
+}

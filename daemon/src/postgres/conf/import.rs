@@ -1,0 +1,130 @@
+//! Parameters and access rules imported from a server that was taken over or, for a new cluster,
+//! the parameters that initdb chose.
+//!
+//! The file is *inside* the data directory, so that clones and rewinds copy it and every future
+//! primary has the same parameters and admits the same clients. Until the first start under
+//! clusterd it is staged in the state directory, because the data directory must not change while
+//! the old server runs.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use cluster_core::model::settings::parameters;
+use serde::{Deserialize, Serialize};
+
+use super::config_files::{AUTO_CONF, MANUAL_START_CONF};
+use crate::postgres::datadir::state::STANDBY_SIGNAL;
+use crate::postgres::parameters::conf_file;
+use crate::postgres::{Error, Postgres, UnmanagedServer, durable_file};
+
+/// The file's name in both directories.
+const FILE: &str = "clusterd-imported.json";
+
+/// Parameters and access rules of a server that was taken over.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Imported {
+    /// Parameters. The config file and the cluster settings override them.
+    pub parameters: BTreeMap<String, String>,
+    /// Lines of `pg_hba.conf`, written after those of the config file.
+    pub hba: Vec<String>,
+    /// Lines of `pg_ident.conf`.
+    pub ident: Vec<String>,
+}
+
+impl Postgres {
+    /// Stages an import for the next start.
+    ///
+    /// # Errors
+    /// The file could not be written.
+    pub fn stage_import(&self, imported: &Imported) -> Result<(), Error> {
+        let path = self.state_path(FILE);
+        let json = serde_json::to_vec_pretty(imported).map_err(|error| Error::File {
+            verb: "write",
+            path: path.clone(),
+            source: error.into(),
+        })?;
+        durable_file::write(&path, &json, 0o600, self.owner())
+    }
+
+    /// Imports parameters from the `postgresql.conf` of a new data directory, which no server reads.
+    pub(crate) fn import_initdb_choices(&self, keep: impl Fn(&str) -> bool) -> Result<(), Error> {
+        if self.data_path(FILE).exists() {
+            return Ok(());
+        }
+        let text =
+            durable_file::read_lossy(&self.data_path("postgresql.conf"))?.unwrap_or_default();
+        let mut parameters = conf_file::parse(&text);
+        parameters.retain(|name, value| keep(name) && parameters::problem(name, value).is_none());
+        self.stage_import(&Imported {
+            parameters,
+            ..Imported::default()
+        })?;
+        self.install_staged_import()
+    }
+
+    /// Reverts what a failed first start changed in the old server's directory. `backup_dir` holds
+    /// a copy of its `postgresql.auto.conf`.
+    ///
+    /// # Errors
+    /// The new server could not be stopped, or a file could not be restored.
+    pub async fn undo_takeover(&self, backup_dir: &Path, is_standby: bool) -> Result<(), Error> {
+        if UnmanagedServer::find(&self.options().data_dir)?.is_some() {
+            self.kill("the takeover failed").await?;
+        }
+        self.discard_staged_import()?;
+        let path = backup_dir.join(AUTO_CONF);
+        match std::fs::read(&path) {
+            Ok(content) => {
+                durable_file::write(&self.data_path(AUTO_CONF), &content, 0o600, self.owner())?
+            }
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
+            Err(source) => {
+                return Err(Error::File {
+                    verb: "read",
+                    path,
+                    source,
+                });
+            }
+        }
+        let signal = (!is_standby).then_some(STANDBY_SIGNAL);
+        let mut added = [FILE, MANUAL_START_CONF].into_iter().chain(signal);
+        added.try_for_each(|name| durable_file::remove(&self.data_path(name)))
+    }
+
+    /// Discards a staged import.
+    ///
+    /// # Errors
+    /// The file could not be removed.
+    pub fn discard_staged_import(&self) -> Result<(), Error> {
+        durable_file::remove(&self.state_path(FILE))
+    }
+
+    /// Moves a staged import into the data directory, just before a start.
+    pub(crate) fn install_staged_import(&self) -> Result<(), Error> {
+        let staged = self.state_path(FILE);
+        if let Some(text) = durable_file::read(&staged)? {
+            durable_file::write(&self.data_path(FILE), text.as_bytes(), 0o600, self.owner())?;
+            durable_file::remove(&staged)?;
+        }
+        Ok(())
+    }
+
+    /// The imported configuration, if any. An unreadable file is logged and ignored, so that it
+    /// cannot prevent a start.
+    pub(crate) fn imported(&self) -> Imported {
+        let path = self.data_path(FILE);
+        let text = match durable_file::read(&path) {
+            Ok(Some(text)) => text,
+            Ok(None) => return Imported::default(),
+            Err(error) => {
+                tracing::warn!(%error, "could not read the imported parameters");
+                return Imported::default();
+            }
+        };
+        serde_json::from_str(&text).unwrap_or_else(|error| {
+            tracing::warn!(path = %path.display(), %error, "could not parse the imported parameters");
+            Imported::default()
+        })
+    }
+}

@@ -1,0 +1,45 @@
+//! Collation library versions on this host and on the latest primary.
+
+use cluster_core::model::cluster::collations::{Collations, PrimaryCollations};
+
+use crate::postgres::{Error, Postgres, durable_file, sql};
+
+/// Stores the last versions reported by a primary, for a daemon that starts while there is no
+/// primary.
+const FILE: &str = "primary-collations.json";
+
+impl Postgres {
+    /// The collation versions of the running server. `None` before PostgreSQL 15, which does not
+    /// report them.
+    ///
+    /// # Errors
+    /// The server does not respond.
+    pub async fn collations(&self) -> Result<Option<Collations>, Error> {
+        if !self.major().reports_collation_versions() {
+            return Ok(None);
+        }
+        let session = self.session().await?;
+        let limit = self.limits().statement;
+        let rows = session.query(limit, sql::COLLATIONS, &[]).await?;
+        let rows = rows
+            .iter()
+            .map(|row| (row.get("locale"), row.get("version")));
+        Ok(Some(Collations(rows.collect())))
+    }
+
+    /// The versions last saved by [`Postgres::store_collations_of_primary`].
+    pub fn collations_of_primary(&self) -> Option<PrimaryCollations> {
+        let text = durable_file::read(&self.state_path(FILE)).ok()??;
+        serde_json::from_str(&text).ok()
+    }
+
+    /// Saves the primary's versions outside the data directory, so that clones do not inherit the
+    /// file.
+    ///
+    /// # Errors
+    /// The file could not be written.
+    pub fn store_collations_of_primary(&self, collations: &PrimaryCollations) -> Result<(), Error> {
+        let text = serde_json::to_string(collations).expect("names and versions always serialize");
+        durable_file::write(&self.state_path(FILE), text.as_bytes(), 0o600, self.owner())
+    }
+}

@@ -1,0 +1,95 @@
+//! Data, WAL and tablespace directories that are the root of a file system.
+//!
+//! A new file system belongs to root and contains `lost+found`. initdb refuses that directory, and
+//! pg_basebackup and pg_rewind fail when they cannot read it. fsck recreates it when it needs it.
+
+use std::fs::{self, File, Permissions};
+use std::io;
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown};
+use std::path::{Path, PathBuf};
+
+use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx};
+
+use super::swap::has_no_data;
+use super::tablespaces;
+use crate::postgres::durable_file::Owner;
+use crate::postgres::{Error, Postgres};
+
+const LOST_AND_FOUND: &str = "lost+found";
+
+impl Postgres {
+    /// Removes each empty `lost+found` that would break PostgreSQL's tools. Blocks.
+    ///
+    /// # Errors
+    /// One of them holds recovered files, which only an operator may discard.
+    pub fn remove_lost_and_found(&self) -> Result<(), Error> {
+        let options = self.options();
+        let mut directories = tablespaces::linked(&options.data_dir);
+        directories.extend([options.data_dir.clone(), self.data_path("pg_wal")]);
+        directories.extend(options.wal_dir.clone());
+        let mut outcome = Ok(());
+        for directory in directories {
+            let listed = fs::read_dir(directory.join(LOST_AND_FOUND));
+            if listed.is_err_and(|error| error.kind() == io::ErrorKind::PermissionDenied) {
+                outcome = outcome.and(remove_if_empty(&directory));
+            }
+        }
+        outcome
+    }
+}
+
+/// Removes `lost+found` from a directory. This needs no permission on `lost+found` itself.
+pub(crate) fn remove_if_empty(directory: &Path) -> Result<(), Error> {
+    let path = directory.join(LOST_AND_FOUND);
+    match fs::remove_dir(&path) {
+        Err(source) if source.kind() != io::ErrorKind::NotFound => Err(Error::File {
+            verb: "remove",
+            path,
+            source,
+        }),
+        _ => Ok(()),
+    }
+}
+
+/// Gives an empty file system to PostgreSQL's user, with mode 0700. Leaves any other path alone.
+///
+/// # Errors
+/// The user does not exist, or the owner or mode could not be changed.
+pub fn claim_if_fresh(path: &Path, os_user: &str) -> Result<(), Error> {
+    if !is_mount_point(path) && !path.join(LOST_AND_FOUND).is_dir() {
+        return Ok(());
+    }
+    let owner = Owner::look_up(os_user)?;
+    let claim = || {
+        let directory = File::open(path)?;
+        let opened = PathBuf::from(format!("/proc/self/fd/{}", directory.as_raw_fd()));
+        if !has_no_data(&opened) {
+            return Ok(());
+        }
+        if directory.metadata()?.uid() != owner.uid {
+            // Root must not give away the target of a link that another user may have made.
+            if fs::read_link(&opened)? != path {
+                return Err(io::Error::other(
+                    "the path contains a symbolic link; run chown yourself",
+                ));
+            }
+            fchown(&directory, Some(owner.uid), Some(owner.gid))?;
+        }
+        directory.set_permissions(Permissions::from_mode(0o700))
+    };
+    claim().map_err(|source| Error::File {
+        verb: "set the owner and mode of",
+        path: path.to_owned(),
+        source,
+    })
+}
+
+/// A mount point cannot be renamed. A bind mount may be on the same device as its parent.
+pub(crate) fn is_mount_point(path: &Path) -> bool {
+    let device = |path: &Path| path.metadata().map(|meta| meta.dev()).ok();
+    let devices = device(path).zip(path.parent().and_then(device));
+    devices.is_some_and(|(own, parent)| own != parent)
+        || statx(CWD, path, AtFlags::empty(), StatxFlags::empty())
+            .is_ok_and(|found| found.stx_attributes.contains(StatxAttributes::MOUNT_ROOT))
+}

@@ -1,0 +1,355 @@
+//! Swaps directories for an in-place restore of the cluster, and swaps them back to undo it.
+//!
+//! Nothing is overwritten. If PGDATA is a mount point, its entries are moved one by one. Every step
+//! can be repeated after an interruption, provided that the caller durably records which steps have
+//! finished.
+
+use std::fs;
+use std::io;
+use std::os::unix::fs::symlink;
+use std::path::{Path, PathBuf};
+
+use cluster_core::model::backup::restore::READY_FILE;
+use cluster_core::model::backup::tablespace::work_dir;
+
+use super::mounts::is_mount_point;
+use super::state::Marker;
+use super::swap::{has_no_data, move_contents, remove_tree};
+use super::tablespaces;
+use crate::postgres::conf::recovery_parameters::RecoveryParameters;
+use crate::postgres::durable_file::Owner;
+use crate::postgres::{Error, Postgres, durable_file};
+
+/// Written by `ALTER SYSTEM`. Its settings belong to the member, so a restore preserves them.
+pub(crate) const AUTO_CONF: &str = "postgresql.auto.conf";
+
+/// Name suffix of the pre-restore directories, which are kept until the restore is confirmed.
+pub(crate) const PRE_RESTORE_SUFFIX: &str = "aside";
+
+/// Files that the restore tool leaves in a restored data directory.
+pub(crate) const RESTORE_ARTIFACTS: &[&str] = &[READY_FILE, "restore.log", "backup_manifest"];
+
+/// A location next to a directory in use, or inside it if the directory cannot be renamed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum DataDirSlot {
+    /// The pre-restore contents.
+    PreRestore,
+    /// The restored copy, before it is activated.
+    Restored,
+    /// Contents that are being deleted.
+    Trash,
+}
+
+impl DataDirSlot {
+    pub(crate) fn as_str(self) -> &'static str {
+        match self {
+            DataDirSlot::PreRestore => PRE_RESTORE_SUFFIX,
+            DataDirSlot::Restored => "restored",
+            DataDirSlot::Trash => "doomed",
+        }
+    }
+
+    fn path_for(self, current: &Path) -> PathBuf {
+        let suffix = self.as_str();
+        if is_mount_point(current) {
+            return work_dir(current, suffix);
+        }
+        let mut name = current.as_os_str().to_owned();
+        name.push(format!(".{suffix}"));
+        PathBuf::from(name)
+    }
+}
+
+impl Postgres {
+    /// Where to restore the copy that [`Postgres::activate_restored`] activates.
+    pub fn restored_path(&self) -> PathBuf {
+        DataDirSlot::Restored.path_for(&self.options().data_dir)
+    }
+
+    /// The pre-restore data directory.
+    pub fn pre_restore_path(&self) -> PathBuf {
+        DataDirSlot::PreRestore.path_for(&self.options().data_dir)
+    }
+
+    /// The arguments of `clusterd-backup rebuild` for the restored copy.
+    pub fn restored_arguments(&self) -> Vec<String> {
+        self.rebuild_arguments(DataDirSlot::Restored.as_str())
+    }
+
+    /// Whether pre-restore data lies inside a directory in use, where pg_rewind would delete it.
+    pub(crate) fn contains_pre_restore_data(&self) -> bool {
+        let options = self.options();
+        let own = options.wal_dir.iter().chain([&options.data_dir]).cloned();
+        let mut all = own.chain(tablespaces::linked(&options.data_dir));
+        all.any(|directory| work_dir(&directory, PRE_RESTORE_SUFFIX).exists())
+    }
+
+    /// Deletes a restored copy that is no longer needed.
+    ///
+    /// # Errors
+    /// A file operation failed.
+    pub fn drop_restored(&self) -> Result<(), Error> {
+        let restored = self.restored_path();
+        tablespaces::remove_all(&restored, DataDirSlot::Restored)?;
+        remove_tree(&restored)
+    }
+
+    /// Moves the stopped server's directories to their pre-restore locations. Returns whether they
+    /// had the marker of an interrupted operation, which stays until [`Postgres::clear_markers`].
+    ///
+    /// # Errors
+    /// The server is running, or a file operation failed.
+    pub async fn move_to_pre_restore(&self) -> Result<bool, Error> {
+        let _lock = self.inner.change_lock.lock().await;
+        self.require_stopped().await?;
+        self.cancel_tools().await?;
+        let unfinished = self.any_marker();
+        let data = &self.options().data_dir;
+        if let Some(wal) = &self.options().wal_dir {
+            let aside = DataDirSlot::PreRestore.path_for(wal);
+            move_directory(wal, &aside)?;
+            self.link_wal(data, &aside)?;
+        }
+        tablespaces::move_all(data, None, Some(DataDirSlot::PreRestore))?;
+        move_directory(data, &DataDirSlot::PreRestore.path_for(data))?;
+        Ok(unfinished.is_some())
+    }
+
+    /// Removes the markers of interrupted operations, once the directory they describe has been
+    /// moved away.
+    ///
+    /// # Errors
+    /// A marker could not be removed.
+    pub fn clear_markers(&self) -> Result<(), Error> {
+        let all = [Marker::Initdb, Marker::Rewind, Marker::Swap];
+        all.into_iter()
+            .try_for_each(|marker| self.clear_marker(marker))
+    }
+
+    /// Makes the restored copy the data directory. The previous contents must have been moved away.
+    ///
+    /// # Errors
+    /// The restored copy is missing, or a file operation failed.
+    pub async fn activate_restored(&self) -> Result<(), Error> {
+        let _lock = self.inner.change_lock.lock().await;
+        self.require_stopped().await?;
+        let data = &self.options().data_dir;
+        let restored = DataDirSlot::Restored.path_for(data);
+        if !restored.exists() && has_no_data(data) {
+            let why = "the restored copy is missing; run `clusterctl restore undo` to return to \
+                 the pre-restore data";
+            return Err(Error::Unusable {
+                why: why.to_owned(),
+            });
+        }
+        move_directory(&restored, data)?;
+        tablespaces::move_all(data, Some(DataDirSlot::Restored), None)?;
+        if let Some(wal) = &self.options().wal_dir {
+            self.move_wal_out(data, wal)?;
+        }
+        for name in RESTORE_ARTIFACTS {
+            remove_tree(&data.join(name))?;
+        }
+        let pre_restore = DataDirSlot::PreRestore.path_for(data).join(AUTO_CONF);
+        let text = durable_file::read(&pre_restore)?.unwrap_or_default();
+        durable_file::write(&data.join(AUTO_CONF), text.as_bytes(), 0o600, self.owner())?;
+        self.store_recovery_parameters(&RecoveryParameters::new())?;
+        self.write_standby_signal()?;
+        self.remove_placeholders()?;
+        Ok(())
+    }
+
+    /// First step of undoing a restore: moves the restored directories away for deletion.
+    ///
+    /// # Errors
+    /// The server is running, or a file operation failed.
+    pub async fn clear_for_undo(&self) -> Result<(), Error> {
+        let _lock = self.inner.change_lock.lock().await;
+        self.require_stopped().await?;
+        self.cancel_tools().await?;
+        let data = &self.options().data_dir;
+        tablespaces::move_all(data, None, Some(DataDirSlot::Trash))?;
+        for directory in self.options().wal_dir.iter().chain([data]) {
+            let trash = DataDirSlot::Trash.path_for(directory);
+            remove_tree(&trash)?;
+            move_directory(directory, &trash)?;
+        }
+        Ok(())
+    }
+
+    /// Second step of undoing a restore: moves the pre-restore directories back.
+    ///
+    /// # Errors
+    /// The server is running, or a file operation failed.
+    pub async fn reinstate_pre_restore(&self, was_unfinished: bool) -> Result<(), Error> {
+        let _lock = self.inner.change_lock.lock().await;
+        self.require_stopped().await?;
+        let data = &self.options().data_dir;
+        move_directory(&DataDirSlot::PreRestore.path_for(data), data)?;
+        tablespaces::move_all(data, Some(DataDirSlot::PreRestore), None)?;
+        if let Some(wal) = &self.options().wal_dir {
+            move_directory(&DataDirSlot::PreRestore.path_for(wal), wal)?;
+            self.link_wal(data, wal)?;
+        }
+        self.clear_markers()?;
+        if was_unfinished {
+            self.set_marker(Marker::Swap, "")?;
+        }
+        self.store_recovery_parameters(&RecoveryParameters::new())
+    }
+
+    /// Deletes the pre-restore directories. They are renamed at once and deleted in the background,
+    /// which may take long.
+    ///
+    /// # Errors
+    /// They could not be renamed.
+    pub async fn drop_pre_restore(&self) -> Result<(), Error> {
+        let _lock = self.inner.change_lock.lock().await;
+        let data = &self.options().data_dir;
+        let pre_restore = DataDirSlot::PreRestore.path_for(data);
+        tablespaces::move_all(
+            &pre_restore,
+            Some(DataDirSlot::PreRestore),
+            Some(DataDirSlot::Trash),
+        )?;
+        for directory in self.options().wal_dir.iter().chain([data]) {
+            let (aside, trash) = (
+                DataDirSlot::PreRestore.path_for(directory),
+                DataDirSlot::Trash.path_for(directory),
+            );
+            if aside.exists() && trash.exists() {
+                remove_tree(&trash)?;
+            }
+            move_directory(&aside, &trash)?;
+        }
+        self.empty_trash();
+        Ok(())
+    }
+
+    /// Deletes obsolete directories in the background, including those left by an earlier daemon
+    /// process.
+    pub fn empty_trash(&self) {
+        let postgres = self.clone();
+        drop(tokio::task::spawn_blocking(move || {
+            let data = &postgres.options().data_dir;
+            let tablespace_result =
+                tablespaces::remove_all(&DataDirSlot::Trash.path_for(data), DataDirSlot::Trash);
+            let directories = postgres.options().wal_dir.iter().chain([data]);
+            let results =
+                directories.map(|directory| remove_tree(&DataDirSlot::Trash.path_for(directory)));
+            for error in results.chain([tablespace_result]).filter_map(Result::err) {
+                tracing::warn!(%error, "could not remove obsolete data directory");
+            }
+        }));
+    }
+
+    /// Points `pg_wal` of a data directory at `wal`, if it is a symbolic link.
+    fn link_wal(&self, data: &Path, wal: &Path) -> Result<(), Error> {
+        let link = data.join("pg_wal");
+        if fs::read_link(&link).is_err() {
+            return Ok(());
+        }
+        let linked = fs::remove_file(&link).and_then(|()| symlink(wal, &link));
+        linked.map_err(file_error("link", &link))
+    }
+
+    /// Moves the WAL of a restored copy to this member's separate WAL directory, and links to it.
+    pub(crate) fn move_wal_out(&self, data: &Path, wal: &Path) -> Result<(), Error> {
+        let inside = data.join("pg_wal");
+        if fs::read_link(&inside).is_ok() {
+            return Ok(());
+        }
+        durable_file::make_directory(wal, self.owner())?;
+        copy_tree(&inside, wal, self.owner())?;
+        durable_file::sync_directory(wal).map_err(file_error("fsync", wal))?;
+        remove_tree(&inside)?;
+        symlink(wal, &inside).map_err(file_error("link", &inside))
+    }
+}
+
+fn file_error<'a>(verb: &'static str, path: &'a Path) -> impl FnOnce(io::Error) -> Error + use<'a> {
+    move |source| Error::File {
+        verb,
+        path: path.to_owned(),
+        source,
+    }
+}
+
+/// Renames a directory, or moves its contents if one path is inside the other. A missing or empty
+/// source counts as already moved.
+pub(crate) fn move_directory(from: &Path, to: &Path) -> Result<(), Error> {
+    if has_no_data(from) {
+        return Ok(());
+    }
+    if from.starts_with(to) || to.starts_with(from) {
+        fs::create_dir_all(to).map_err(file_error("create", to))?;
+        move_contents(from, to).map_err(file_error("move", from))?;
+        if from.starts_with(to) {
+            fs::remove_dir(from).map_err(file_error("remove", from))?;
+        }
+        return Ok(());
+    }
+    fs::rename(from, to).map_err(file_error("rename", from))?;
+    let parent = to.parent().unwrap_or(Path::new("/"));
+    durable_file::sync_directory(parent).map_err(file_error("fsync", parent))
+}
+
+/// Copies a directory tree and fsyncs each file.
+fn copy_tree(from: &Path, to: &Path, owner: Owner) -> Result<(), Error> {
+    for entry in fs::read_dir(from)
+        .map_err(file_error("list", from))?
+        .flatten()
+    {
+        let (source, target) = (entry.path(), to.join(entry.file_name()));
+        if source.is_dir() {
+            durable_file::make_directory(&target, owner)?;
+            copy_tree(&source, &target, owner)?;
+            continue;
+        }
+        let copied = fs::copy(&source, &target).and_then(|_| fs::File::open(&target)?.sync_all());
+        let copied = copied.and_then(|()| owner.chown(&target));
+        copied.map_err(file_error("copy", &source))?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_directory_is_moved_once_however_often_it_is_asked_for() {
+        let directory = tempfile::tempdir().expect("temporary directory");
+        let (data, aside) = (
+            directory.path().join("data"),
+            directory.path().join("data.aside"),
+        );
+        fs::create_dir(&data).expect("made");
+        fs::write(data.join("PG_VERSION"), "15").expect("written");
+        for _ in 0..2 {
+            move_directory(&data, &aside).expect("moved");
+            assert!(!data.exists() && aside.join("PG_VERSION").exists());
+        }
+        fs::create_dir(&data).expect("create an empty directory at the old path");
+        move_directory(&aside, &data).expect("move back over the empty directory");
+        assert!(data.join("PG_VERSION").exists() && !aside.exists());
+    }
+
+    #[test]
+    fn files_of_a_mount_point_move_inside_it_and_go_on_where_they_were() {
+        let directory = tempfile::tempdir().expect("temporary directory");
+        let data = directory.path();
+        let aside = work_dir(data, PRE_RESTORE_SUFFIX);
+        for name in ["PG_VERSION", "global"] {
+            fs::write(data.join(name), name).expect("written");
+        }
+        fs::create_dir(&aside).expect("simulate an interrupted move");
+        fs::rename(data.join("global"), aside.join("global")).expect("moved");
+        move_directory(data, &aside).expect("resume the move");
+        assert!(has_no_data(data) && aside.join("PG_VERSION").exists());
+        move_directory(data, &aside).expect("again");
+        move_directory(&aside, data).expect("back");
+        assert!(data.join("global").exists() && data.join("PG_VERSION").exists());
+        assert!(!aside.exists());
+    }
+}

@@ -1,0 +1,287 @@
+//! Swaps a finished copy in for the current directories, and keeps the old ones.
+//!
+//! The old directories are renamed, with their symbolic links corrected, and kept until
+//! [`Postgres::discard_old`]. A mount point cannot be renamed, so its contents are moved within it
+//! instead.
+
+use std::fs;
+use std::io;
+use std::os::unix::fs::symlink;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::Ordering;
+
+use cluster_core::model::backup::tablespace::{is_ignorable, work_dir};
+
+use super::mounts::is_mount_point;
+use super::restore::PRE_RESTORE_SUFFIX;
+use super::tablespaces;
+use crate::postgres::{Error, Postgres, durable_file};
+
+/// The maximum number of replaced directories kept until a clone is verified.
+const MAX_OLD_COPIES: u32 = 2;
+/// Directories numbered above this are being deleted.
+const TRASH_OFFSET: u32 = 10;
+
+/// A data, WAL or tablespace directory, with the paths of its staged copy and its replaced
+/// versions.
+pub(crate) struct SwapDir {
+    pub current: PathBuf,
+    pub staging: PathBuf,
+    pub old: PathBuf,
+}
+
+impl SwapDir {
+    /// The paths of the directories that earlier clones replaced.
+    pub(crate) fn old_paths(&self) -> Vec<PathBuf> {
+        (1..=MAX_OLD_COPIES)
+            .map(|number| numbered(&self.old, number))
+            .collect()
+    }
+
+    /// Pairs each replaced directory, including the overflow one of an interrupted swap, with the
+    /// name that it gets for deletion.
+    fn trash_paths(&self) -> impl Iterator<Item = (PathBuf, PathBuf)> {
+        let names = |number| {
+            (
+                numbered(&self.old, number),
+                numbered(&self.old, TRASH_OFFSET + number),
+            )
+        };
+        (1..=MAX_OLD_COPIES + 1).map(names)
+    }
+}
+
+/// Everything that a clone replaces.
+pub(crate) struct SwapDirs {
+    pub data: SwapDir,
+    pub wal: Option<SwapDir>,
+    pub tablespaces: Vec<SwapDir>,
+}
+
+impl SwapDirs {
+    /// The data directory, then the WAL directory, then the tablespaces.
+    pub(crate) fn all(&self) -> impl Iterator<Item = &SwapDir> {
+        let own = std::iter::once(&self.data).chain(&self.wal);
+        own.chain(&self.tablespaces)
+    }
+}
+
+impl Postgres {
+    /// The number of clones swapped in since this daemon process started.
+    pub fn swaps(&self) -> u64 {
+        self.inner.swaps.load(Ordering::Relaxed)
+    }
+
+    /// Deletes the directories that clones replaced, and returns whether there were any.
+    ///
+    /// Call this once the new copy is verified, with the value that [`Postgres::swaps`] had when
+    /// verification began; nothing is deleted if another swap has happened since. Only the rename
+    /// holds the change lock, so the slow deletion blocks nothing else.
+    ///
+    /// # Errors
+    /// A file operation failed.
+    pub async fn discard_old(&self, swaps: u64) -> Result<bool, Error> {
+        let dirs = self.replaced_dirs()?;
+        let names: Vec<(PathBuf, PathBuf)> = dirs.iter().flat_map(SwapDir::trash_paths).collect();
+        // Finish any deletion that an earlier daemon process began.
+        let mut any = remove_trash(&names).await?;
+        let guard = self.inner.change_lock.lock().await;
+        if self.swaps() != swaps {
+            return Ok(any);
+        }
+        for (old, trash) in names.iter().filter(|(old, _)| old.exists()) {
+            fs::rename(old, trash).map_err(file_error("rename", old))?;
+        }
+        drop(guard);
+        any |= remove_trash(&names).await?;
+        Ok(any)
+    }
+
+    fn replaced_dirs(&self) -> Result<Vec<SwapDir>, Error> {
+        let mut dirs = self.tablespace_dirs();
+        dirs.push(self.swap_dir_for(&self.options().data_dir)?);
+        if let Some(dir) = &self.options().wal_dir {
+            dirs.push(self.swap_dir_for(dir)?);
+        }
+        Ok(dirs)
+    }
+
+    pub(crate) fn data_swap_dir(&self) -> Result<SwapDir, Error> {
+        let data_dir = &self.options().data_dir;
+        durable_file::make_directory(data_dir, self.owner())?;
+        self.swap_dir_for(data_dir)
+    }
+
+    /// The staging and old paths for `current`: next to it, or inside it if it cannot be renamed.
+    pub(crate) fn swap_dir_for(&self, current: &Path) -> Result<SwapDir, Error> {
+        if is_mount_point(current) {
+            return Ok(tablespaces::tablespace(current.to_owned()));
+        }
+        let sibling = |suffix: &str| {
+            let mut name = current.as_os_str().to_owned();
+            name.push(suffix);
+            PathBuf::from(name)
+        };
+        Ok(SwapDir {
+            current: current.to_owned(),
+            staging: sibling(".clone-new"),
+            old: sibling(".old"),
+        })
+    }
+
+    /// Swaps all directories, the data directory last, and points the symbolic links of each copy
+    /// at its own directories.
+    pub(crate) fn swap_in(
+        &self,
+        data: &SwapDir,
+        wal: Option<&SwapDir>,
+        tablespaces: &[SwapDir],
+    ) -> Result<(), Error> {
+        self.inner.swaps.fetch_add(1, Ordering::Relaxed);
+        // The old and new link targets, for the new copy and for the replaced one.
+        let mut renamed = Vec::new();
+        let mut outdated = Vec::new();
+        for dir in tablespaces.iter().chain(wal) {
+            let old = self.swap(dir)?;
+            renamed.push((dir.staging.clone(), dir.current.clone()));
+            outdated.extend(old.map(|old| (dir.current.clone(), old)));
+        }
+        relink(&data.staging, &renamed)?;
+        match self.swap(data)? {
+            Some(old) => relink(&old, &outdated),
+            None => Ok(()),
+        }
+    }
+
+    /// Swaps one directory, and returns where its previous contents are kept.
+    fn swap(&self, dir: &SwapDir) -> Result<Option<PathBuf>, Error> {
+        let is_new = has_no_data(&dir.current);
+        let old = (1..=MAX_OLD_COPIES)
+            .map(|number| numbered(&dir.old, number))
+            .find(|path| !path.exists())
+            .filter(|_| !is_new);
+        if dir.staging.starts_with(&dir.current) {
+            self.swap_inside(dir, old.as_deref(), is_new)?;
+        } else {
+            match &old {
+                Some(old) => {
+                    fs::rename(&dir.current, old).map_err(file_error("rename", &dir.current))?
+                }
+                None => remove_tree(&dir.current)?,
+            }
+            fs::rename(&dir.staging, &dir.current).map_err(file_error("rename", &dir.staging))?;
+        }
+        let parent = dir.current.parent().unwrap_or(Path::new("/"));
+        durable_file::sync_directory(parent).map_err(file_error("fsync", parent))?;
+        Ok(old)
+    }
+
+    fn swap_inside(&self, dir: &SwapDir, old: Option<&Path>, is_new: bool) -> Result<(), Error> {
+        let trash = numbered(&dir.old, MAX_OLD_COPIES + 1);
+        if !is_new {
+            let old = old.unwrap_or(&trash);
+            durable_file::make_directory(old, self.owner())?;
+            move_contents(&dir.current, old).map_err(file_error("move", &dir.current))?;
+        }
+        move_contents(&dir.staging, &dir.current).map_err(file_error("move", &dir.staging))?;
+        fs::remove_dir(&dir.staging).map_err(file_error("remove", &dir.staging))?;
+        remove_tree(&trash)
+    }
+}
+
+fn file_error<'a>(verb: &'static str, path: &'a Path) -> impl FnOnce(io::Error) -> Error + use<'a> {
+    move |source| Error::File {
+        verb,
+        path: path.to_owned(),
+        source,
+    }
+}
+
+/// Updates the symbolic links `pg_wal` and `pg_tblspc/*` of a data directory, which hold absolute
+/// paths.
+pub(crate) fn relink(data_dir: &Path, renamed: &[(PathBuf, PathBuf)]) -> Result<(), Error> {
+    let mut links = vec![data_dir.join("pg_wal")];
+    if let Ok(entries) = fs::read_dir(data_dir.join("pg_tblspc")) {
+        links.extend(entries.flatten().map(|entry| entry.path()));
+    }
+    for link in links {
+        let Ok(target) = fs::read_link(&link) else {
+            continue;
+        };
+        if let Some((_, now)) = renamed.iter().find(|(was, _)| *was == target) {
+            fs::remove_file(&link)
+                .and_then(|()| symlink(now, &link))
+                .map_err(file_error("link", &link))?;
+        }
+    }
+    Ok(())
+}
+
+/// Empties one of our directories, except for `lost+found` and pre-restore data.
+pub(crate) fn empty_directory(path: &Path) -> Result<(), Error> {
+    let Ok(entries) = fs::read_dir(path) else {
+        return Ok(());
+    };
+    for entry in entries.flatten() {
+        if entry.file_name() != "lost+found" && entry.path() != work_dir(path, PRE_RESTORE_SUFFIX) {
+            remove_tree(&entry.path())?;
+        }
+    }
+    Ok(())
+}
+
+/// Deletes the second path of each pair on a blocking thread. Returns whether any existed.
+async fn remove_trash(names: &[(PathBuf, PathBuf)]) -> Result<bool, Error> {
+    let mut any = false;
+    for (_, trash) in names.iter().filter(|(_, trash)| trash.exists()) {
+        any = true;
+        let owned = trash.clone();
+        let removed = tokio::task::spawn_blocking(move || remove_tree(&owned)).await;
+        removed
+            .unwrap_or_else(|error| Err(file_error("remove", trash)(io::Error::other(error))))?;
+    }
+    Ok(any)
+}
+
+pub(crate) fn remove_tree(path: &Path) -> Result<(), Error> {
+    let removed = match path.symlink_metadata() {
+        Ok(meta) if meta.is_dir() => fs::remove_dir_all(path),
+        Ok(_) => fs::remove_file(path),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        Err(error) => Err(error),
+    };
+    removed.map_err(|source| Error::File {
+        verb: "remove",
+        path: path.to_owned(),
+        source,
+    })
+}
+
+fn numbered(path: &Path, number: u32) -> PathBuf {
+    let mut name = path.as_os_str().to_owned();
+    name.push(format!("-{number}"));
+    PathBuf::from(name)
+}
+
+/// Whether a directory is missing, or contains only `lost+found` and our staging directories.
+pub(crate) fn has_no_data(path: &Path) -> bool {
+    match fs::read_dir(path) {
+        Ok(entries) => entries
+            .flatten()
+            .map(|entry| entry.file_name())
+            .all(|name| is_ignorable(&name.to_string_lossy())),
+        Err(error) => error.kind() == io::ErrorKind::NotFound,
+    }
+}
+
+/// Moves all entries except `lost+found` and our staging directories.
+pub(crate) fn move_contents(from: &Path, to: &Path) -> io::Result<()> {
+    for entry in fs::read_dir(from)?.flatten() {
+        let name = entry.file_name();
+        if is_ignorable(&name.to_string_lossy()) {
+            continue;
+        }
+        fs::rename(entry.path(), to.join(&name))?;
+    }
+    durable_file::sync_directory(to)
+}

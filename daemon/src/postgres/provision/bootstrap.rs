@@ -1,0 +1,217 @@
+//! Custom bootstrap: a command or a restore instead of initdb, and SQL files and a hook that run
+//! before clients connect.
+//!
+//! Pending post-bootstrap steps are recorded as a comment on the replication role. The comment is
+//! replicated, so a member that is promoted midway sees it and runs the steps again from the start.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use crate::postgres::conf::conninfo::{quote_identifier, quote_literal};
+use crate::postgres::datadir::restore::{DataDirSlot, RESTORE_ARTIFACTS};
+use crate::postgres::datadir::swap::remove_tree;
+use crate::postgres::datadir::tablespaces;
+use crate::postgres::{Error, Postgres, durable_file};
+
+/// The role comment while post-bootstrap steps are pending. It is stored in the database and
+/// compared, so it must not change.
+const PENDING: &str = "clusterd: what [bootstrap] asks for has not been done to its end";
+/// A file in the state directory: this member created the data, and the post-bootstrap steps have
+/// not finished.
+const CREATED_MARKER: &str = "first-data-made";
+
+/// How a new cluster's data is created, apart from locale, encoding and segment size. Commands and
+/// files come from the member's own config file.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct BootstrapOptions {
+    /// Additional initdb options.
+    pub initdb_options: Vec<String>,
+    /// A command and its leading arguments to run instead of initdb. Empty to use initdb.
+    pub command: Vec<String>,
+    /// A `clusterd-backup` command line with the backup source and recovery target. Empty if the
+    /// cluster is not bootstrapped from a backup.
+    pub restore: Vec<String>,
+    /// SQL files to run on the new cluster, in order.
+    pub post_sql: Vec<PathBuf>,
+    /// A hook and its leading arguments to run after the SQL files. Empty for none.
+    pub post_command: Vec<String>,
+    /// The time after which a command is killed.
+    pub time_limit: Duration,
+    /// The cluster name, passed to `command` as `--scope`.
+    pub cluster: String,
+}
+
+impl BootstrapOptions {
+    fn has_steps(&self) -> bool {
+        !self.post_sql.is_empty() || !self.post_command.is_empty()
+    }
+}
+
+impl Postgres {
+    /// Runs `bootstrap.command` to fill the empty data directory. The arguments are Patroni's:
+    /// `--scope=CLUSTER --datadir=PATH`, and `--waldir=PATH` if a WAL directory is configured.
+    pub(crate) async fn bootstrap_by_command(&self) -> Result<(), Error> {
+        let options = self.options();
+        let bootstrap = &options.bootstrap;
+        let mut arguments = vec![
+            format!("--scope={}", bootstrap.cluster),
+            format!("--datadir={}", options.data_dir.display()),
+        ];
+        if let Some(wal_dir) = &options.wal_dir {
+            arguments.push(format!("--waldir={}", wal_dir.display()));
+        }
+        self.run_bootstrap_command("bootstrap.command", &bootstrap.command, arguments)
+            .await?;
+        let unusable = |why: String| Error::Unusable {
+            why: format!("bootstrap.command created an invalid data directory: {why}"),
+        };
+        if let Some(why) = self.version_mismatch()? {
+            return Err(unusable(why));
+        }
+        if let Some(wal_dir) = &options.wal_dir
+            && std::fs::canonicalize(self.data_path("pg_wal")).ok()
+                != std::fs::canonicalize(wal_dir).ok()
+        {
+            let why = format!("pg_wal is not a symbolic link to {}", wal_dir.display());
+            return Err(unusable(why));
+        }
+        // It would let the server leave recovery without our promotion.
+        durable_file::remove(&self.data_path("recovery.signal"))?;
+        let control = self.control_data().await;
+        control
+            .map(drop)
+            .map_err(|error| unusable(error.to_string()))
+    }
+
+    /// Creates the data from a backup and archived WAL, up to a recovery target. Any later start
+    /// ends recovery at that target, and the values that the old cluster recorded are preserved.
+    pub(crate) async fn bootstrap_from_backup(&self) -> Result<(), Error> {
+        let options = self.options();
+        let mut arguments = vec![
+            "--into".to_owned(),
+            options.data_dir.display().to_string(),
+            "--bin-dir".to_owned(),
+            options.bin_dir.display().to_string(),
+        ];
+        arguments.extend(self.restored_arguments());
+        self.run_bootstrap_command("bootstrap.restore", &options.bootstrap.restore, arguments)
+            .await?;
+        for name in RESTORE_ARTIFACTS {
+            remove_tree(&self.data_path(name))?;
+        }
+        tablespaces::move_all(&options.data_dir, Some(DataDirSlot::Restored), None)?;
+        match &options.wal_dir {
+            Some(wal_dir) => self.move_wal_out(&options.data_dir, wal_dir),
+            None => Ok(()),
+        }
+    }
+
+    /// Records that post-bootstrap steps are due. Called when the data is complete, before its
+    /// first start.
+    pub(crate) fn mark_bootstrapped(&self) -> Result<(), Error> {
+        if !self.options().bootstrap.has_steps() {
+            return Ok(());
+        }
+        durable_file::write(&self.state_path(CREATED_MARKER), b"", 0o600, self.owner())
+    }
+
+    /// The SQL that sets the [`PENDING`] comment if this member created the data; otherwise empty.
+    pub(crate) fn mark_steps_pending_sql(&self) -> Result<String, Error> {
+        if durable_file::read(&self.state_path(CREATED_MARKER))?.is_none() {
+            return Ok(String::new());
+        }
+        Ok(self.role_comment_sql(&quote_literal(PENDING)))
+    }
+
+    fn role_comment_sql(&self, text: &str) -> String {
+        let role = quote_identifier(&self.options().replication.name);
+        format!("COMMENT ON ROLE {role} IS {text};")
+    }
+
+    /// Whether post-bootstrap steps from `[bootstrap]` are still pending.
+    pub async fn has_pending_bootstrap_steps(&self) -> Result<bool, Error> {
+        if !self.options().bootstrap.has_steps() {
+            return Ok(false);
+        }
+        let statement = "SELECT 1 FROM pg_authid WHERE rolname = $1 \
+                         AND shobj_description(oid, 'pg_authid') = $2";
+        let role = &self.options().replication.name;
+        let limit = self.limits().statement;
+        let session = self.session().await?;
+        let found = session.query(limit, statement, &[role, &PENDING]).await?;
+        Ok(!found.is_empty())
+    }
+
+    /// Runs the SQL files and the hook of `[bootstrap]` on the primary, before clients connect.
+    /// After an interruption, all steps run again.
+    pub async fn run_post_bootstrap_steps(&self) -> Result<(), Error> {
+        if !self.has_pending_bootstrap_steps().await? {
+            return Ok(());
+        }
+        let options = self.options();
+        let bootstrap = &options.bootstrap;
+        let socket = options.socket_dir.display().to_string();
+        let port = options.port.to_string();
+        for file in &bootstrap.post_sql {
+            let file = file.display().to_string();
+            tracing::info!(file, "running post-bootstrap SQL file");
+            let psql_args = [
+                "-X",
+                "-q",
+                "-w",
+                "-v",
+                "ON_ERROR_STOP=1",
+                "-h",
+                &socket,
+                "-p",
+                &port,
+                "-U",
+                &options.superuser,
+                "-d",
+                "postgres",
+                "-f",
+                &file,
+            ];
+            let arguments = psql_args.map(str::to_owned).to_vec();
+            self.run_tool("psql", arguments, Some(bootstrap.time_limit))
+                .await?;
+        }
+        if !bootstrap.post_command.is_empty() {
+            let conninfo = format!(
+                "host={socket} port={port} user={} dbname=postgres",
+                options.superuser
+            );
+            tracing::info!(
+                program = bootstrap.post_command[0],
+                "running bootstrap.post_command"
+            );
+            self.run_bootstrap_command(
+                "bootstrap.post_command",
+                &bootstrap.post_command,
+                vec![conninfo],
+            )
+            .await?;
+        }
+        let session = self.session().await?;
+        let limit = self.limits().statement;
+        session.batch(limit, &self.role_comment_sql("NULL")).await?;
+        durable_file::remove(&self.state_path(CREATED_MARKER))
+    }
+
+    /// Runs a configured command with `extra_args` appended.
+    async fn run_bootstrap_command(
+        &self,
+        key: &str,
+        command: &[String],
+        extra_args: Vec<String>,
+    ) -> Result<(), Error> {
+        let Some((program, arguments)) = command.split_first() else {
+            return Ok(());
+        };
+        let arguments = arguments.iter().cloned().chain(extra_args).collect();
+        let limit = Some(self.options().bootstrap.time_limit);
+        self.run_program(key, program.into(), arguments, limit)
+            .await
+            .map(drop)
+    }
+}

@@ -1,0 +1,66 @@
+//! Clones after deleting the old data, for volumes that cannot hold two copies. The caller decides
+//! whether that is allowed.
+//!
+//! The marker file is written before anything is deleted. After an interruption the directory is
+//! never started, and there is enough space for the next clone.
+
+use std::path::Path;
+
+use tokio::sync::watch;
+
+use super::basebackup::{ExpectedSource, free_bytes};
+use crate::postgres::datadir::state::{Marker, bytes_under};
+use crate::postgres::datadir::swap::{SwapDir, empty_directory};
+use crate::postgres::options::{Progress, Upstream};
+use crate::postgres::{Error, Postgres};
+
+impl Postgres {
+    /// Checks that a copy of this size fits once the old data is deleted.
+    ///
+    /// # Errors
+    /// [`Error::NoSpace`], with the space that would be free then.
+    pub fn require_space_in_place(&self, needs_bytes: u64) -> Result<(), Error> {
+        let dirs = self.clone_dirs()?;
+        let reclaimable: u64 = dirs.all().map(reclaimable_bytes).sum();
+        let has_bytes = free_bytes(&self.options().data_dir).saturating_add(reclaimable);
+        if needs_bytes > has_bytes {
+            return Err(Error::NoSpace {
+                needs_bytes,
+                has_bytes,
+            });
+        }
+        Ok(())
+    }
+
+    /// Deletes the current data and the directories that earlier clones replaced, then clones. The
+    /// source's system identifier is checked first.
+    ///
+    /// # Errors
+    /// As for [`Postgres::clone_from`], but the old data may already be deleted.
+    pub async fn clone_in_place(
+        &self,
+        upstream: &Upstream,
+        wanted: Option<ExpectedSource>,
+        progress: watch::Sender<Progress>,
+    ) -> Result<(), Error> {
+        let _lock = self.inner.change_lock.lock().await;
+        self.prepare_clone(upstream, wanted).await?;
+        let dirs = self.clone_dirs()?;
+        self.set_marker(Marker::Swap, "")?;
+        for dir in dirs.all() {
+            for old in dir.old_paths() {
+                crate::postgres::datadir::swap::remove_tree(&old)?;
+            }
+            empty_directory(&dir.current)?;
+        }
+        self.copy_and_swap(upstream, wanted, dirs, progress).await
+    }
+}
+
+/// The bytes freed by deleting a directory and its replaced versions.
+fn reclaimable_bytes(dir: &SwapDir) -> u64 {
+    let siblings = dir.old_paths().into_iter();
+    let siblings = siblings.filter(|old| !old.starts_with(&dir.current));
+    let siblings: u64 = siblings.map(|old| bytes_under(&old)).sum();
+    bytes_under(Path::new(&dir.current)) + siblings
+}

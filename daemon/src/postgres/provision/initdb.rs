@@ -1,0 +1,176 @@
+//! Creates the data directory of a new cluster.
+//!
+//! The result is complete only once it contains `standby.signal` and the marker is removed, so an
+//! interrupted directory is never started. The superuser's password is passed in a file with mode
+//! 0600, never as an argument.
+
+use std::time::Duration;
+
+use crate::postgres::datadir::state::{DataDirKind, Marker};
+use crate::postgres::{Error, Postgres, durable_file};
+
+/// Long enough for initdb on a slow disk.
+const LIMIT: Duration = Duration::from_secs(300);
+
+/// What initdb derives from the locale and the time zone. Only these are kept from the data of a
+/// bootstrap command, whose other parameters may have been written for another host.
+const LOCALE_PARAMETERS: [&str; 7] = [
+    "datestyle",
+    "default_text_search_config",
+    "lc_monetary",
+    "lc_numeric",
+    "lc_time",
+    "log_timezone",
+    "timezone",
+];
+
+impl Postgres {
+    /// Initializes the empty data directory and returns its system identifier.
+    pub async fn initdb(&self) -> Result<u64, Error> {
+        let _lock = self.inner.change_lock.lock().await;
+        self.require_stopped().await?;
+        let problems = self.disallowed_parameters(&Default::default());
+        if !problems.is_empty() {
+            return Err(Error::Parameters { problems });
+        }
+        if self.data_dir_kind().await? != DataDirKind::Empty && !self.has_marker(Marker::Initdb) {
+            return Err(Error::NotEmpty);
+        }
+        self.cancel_tools().await?;
+        self.set_marker(Marker::Initdb, "")?;
+        self.empty_for_initdb()?;
+        let bootstrap = &self.options().bootstrap;
+        if !bootstrap.restore.is_empty() {
+            self.bootstrap_from_backup().await?;
+        } else if !bootstrap.command.is_empty() {
+            self.bootstrap_by_command().await?;
+            self.import_initdb_choices(|name| LOCALE_PARAMETERS.contains(&name))?;
+        } else {
+            self.run_initdb().await?;
+            self.import_initdb_choices(|_| true)?;
+        }
+        self.include_manual_start_conf()?;
+        // A restore records the recovery parameters itself, at the end of the restored WAL.
+        if bootstrap.restore.is_empty() {
+            self.record_parameters().await?;
+        }
+        self.write_standby_signal()?;
+        durable_file::sync_directory(&self.options().data_dir).map_err(|source| Error::File {
+            verb: "fsync",
+            path: self.options().data_dir.clone(),
+            source,
+        })?;
+        let control = self.control_data().await?;
+        self.mark_bootstrapped()?;
+        self.clear_marker(Marker::Initdb)?;
+        Ok(control.system_identifier)
+    }
+
+    async fn run_initdb(&self) -> Result<(), Error> {
+        let password_file = self.state_path("initdb-password");
+        let args = self.initdb_arguments(&password_file)?;
+        let result = self.run_tool("initdb", args, Some(LIMIT)).await;
+        durable_file::remove(&password_file)?;
+        result.map(drop)
+    }
+
+    /// Removes the leftovers of an interrupted initdb. This deletes no foreign data, because the
+    /// marker is only ever set for an empty directory.
+    fn empty_for_initdb(&self) -> Result<(), Error> {
+        let options = self.options();
+        for directory in [Some(&options.data_dir), options.wal_dir.as_ref()]
+            .into_iter()
+            .flatten()
+        {
+            crate::postgres::datadir::swap::empty_directory(directory)?;
+            crate::postgres::datadir::mounts::remove_if_empty(directory)?;
+            durable_file::make_directory(directory, self.owner())?;
+        }
+        Ok(())
+    }
+
+    /// See `write_manual_start_conf`.
+    fn include_manual_start_conf(&self) -> Result<(), Error> {
+        let path = self.data_path("postgresql.conf");
+        let mut text = durable_file::read(&path)?.unwrap_or_default();
+        text += &format!(
+            "include_if_exists = '{}'\n",
+            crate::postgres::conf::config_files::MANUAL_START_CONF
+        );
+        durable_file::write(&path, text.as_bytes(), 0o600, self.owner())
+    }
+
+    fn initdb_arguments(&self, password_file: &std::path::Path) -> Result<Vec<String>, Error> {
+        let options = self.options();
+        let mut args = vec![
+            format!("--pgdata={}", options.data_dir.display()),
+            format!("--username={}", options.superuser),
+            format!("--wal-segsize={}", options.wal_segment_mb),
+            format!("--locale={}", options.locale),
+            format!("--encoding={}", options.encoding),
+            "--data-checksums".to_owned(),
+            // These go into PGDATA's own pg_hba.conf, which clusterd never uses. They are strict in
+            // case an operator starts the directory manually.
+            "--auth-local=peer".to_owned(),
+            "--auth-host=scram-sha-256".to_owned(),
+        ];
+        if let Some(wal_dir) = &options.wal_dir {
+            args.push(format!("--waldir={}", wal_dir.display()));
+        }
+        if let Some(password) = &options.superuser_password {
+            let line = format!("{}\n", password.expose());
+            durable_file::write(password_file, line.as_bytes(), 0o600, self.owner())?;
+            args.push(format!("--pwfile={}", password_file.display()));
+        }
+        args.extend(options.bootstrap.initdb_options.iter().cloned());
+        Ok(args)
+    }
+
+    /// Recovery refuses to start with values below those that initdb recorded (such as
+    /// `max_connections = 50`), so record the lower ones with a single-user run. That is safe here
+    /// because the directory has never been used.
+    async fn record_parameters(&self) -> Result<(), Error> {
+        let control = self.control_data().await?;
+        let wanted = self.user_parameters(&self.inputs());
+        let needs_lowering = control.recovery_parameters.iter().any(|(name, recorded)| {
+            wanted
+                .get(*name)
+                .and_then(|value| value.parse::<u32>().ok())
+                .is_some_and(|configured| configured < *recorded)
+        });
+        if needs_lowering {
+            self.run_single_user(&wanted).await
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Runs `postgres --single` without input: it recovers if necessary, records the parameters and
+    /// exits.
+    async fn run_single_user(
+        &self,
+        parameters: &std::collections::BTreeMap<String, String>,
+    ) -> Result<(), Error> {
+        let mut args = vec!["--single".to_owned()];
+        args.push("-D".to_owned());
+        args.push(self.options().data_dir.display().to_string());
+        for (name, _) in crate::postgres::datadir::control_data::RECOVERY_PARAMETERS {
+            if let Some(value) = parameters.get(name) {
+                args.push("-c".to_owned());
+                args.push(format!("{name}={value}"));
+            }
+        }
+        for (name, value) in [
+            ("archive_mode", "off"),
+            ("wal_level", "replica"),
+            ("wal_log_hints", "on"),
+        ] {
+            args.push("-c".to_owned());
+            args.push(format!("{name}={value}"));
+        }
+        args.push("template1".to_owned());
+        self.run_tool("postgres", args, Some(LIMIT))
+            .await
+            .map(|_| ())
+    }
+}

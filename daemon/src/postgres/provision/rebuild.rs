@@ -1,0 +1,135 @@
+//! Replaces a standby's data with a copy made from the backup repository or by `clone_command`.
+//!
+//! As with a clone, the old directories are kept, and an interrupted step leaves nothing that could
+//! be started.
+
+use std::path::PathBuf;
+
+use cluster_core::model::TimelineId;
+use cluster_core::model::backup::tablespace::tablespace_of;
+
+use crate::postgres::conf::conninfo;
+use crate::postgres::datadir::restore::{AUTO_CONF, RESTORE_ARTIFACTS};
+use crate::postgres::datadir::swap::remove_tree;
+use crate::postgres::datadir::tablespaces;
+use crate::postgres::options::Upstream;
+use crate::postgres::{Error, Postgres, durable_file};
+
+/// Where a copy from the repository is staged.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RebuildTarget {
+    /// The staging data directory.
+    pub directory: PathBuf,
+    /// The tablespace arguments of `clusterd-backup rebuild`.
+    pub arguments: Vec<String>,
+}
+
+impl Postgres {
+    /// Where to stage the copy that [`Postgres::activate_rebuilt`] activates.
+    ///
+    /// # Errors
+    /// A file operation failed.
+    pub fn rebuild_target(&self) -> Result<RebuildTarget, Error> {
+        Ok(RebuildTarget {
+            directory: self.data_swap_dir()?.staging,
+            arguments: self.rebuild_arguments(tablespaces::CLONE),
+        })
+    }
+
+    /// Stages a copy with `postgres.clone_command`, which gets the same arguments as under Patroni.
+    /// Returns the copy's timeline.
+    ///
+    /// # Errors
+    /// The command failed, or its result is not a recoverable copy with the system identifier
+    /// `database`.
+    pub async fn copy_by_command(
+        &self,
+        upstream: &Upstream,
+        database: Option<u64>,
+    ) -> Result<TimelineId, Error> {
+        let options = self.options();
+        let staging = self.data_swap_dir()?.staging;
+        {
+            let _lock = self.inner.change_lock.lock().await;
+            // A tool started by an earlier daemon process would write to the same directory.
+            self.cancel_tools().await?;
+            remove_tree(&staging)?;
+            durable_file::make_directory(&staging, self.owner())?;
+            self.write_config(&self.inputs())?; // creates the passfile
+        }
+        let Some((program, leading_args)) = options.clone_command.split_first() else {
+            let why = "postgres.clone_command is not set".to_owned();
+            return Err(Error::InvalidCopy { why });
+        };
+        let extra_args = [
+            format!("--scope={}", options.bootstrap.cluster),
+            "--role=replica".to_owned(),
+            format!("--datadir={}", staging.display()),
+            format!("--connstring={}", conninfo::basebackup(options, upstream)),
+        ];
+        let arguments = leading_args.iter().cloned().chain(extra_args).collect();
+        tracing::info!(program, "running postgres.clone_command");
+        self.run_program("clone_command", program.into(), arguments, None)
+            .await?;
+        let control = self.control_data_in(&staging).await?;
+        let found = control.system_identifier;
+        if let Some(wanted) = database.filter(|wanted| *wanted != found) {
+            return Err(Error::WrongSystemIdentifier { found, wanted });
+        }
+        // Without `backup_label`, a copy of a running server does not show where recovery must
+        // start.
+        let is_recoverable =
+            staging.join("backup_label").is_file() || control.state.starts_with("shut down");
+        if !is_recoverable {
+            let why = "it was taken from a running server and has no backup_label".to_owned();
+            return Err(Error::InvalidCopy { why });
+        }
+        durable_file::remove(&staging.join("recovery.signal"))?;
+        Ok(control.checkpoint_timeline)
+    }
+
+    /// Makes the staged copy this member's data. The caller then assigns a new incarnation and
+    /// starts it as a standby.
+    ///
+    /// # Errors
+    /// The server is running, or a file operation failed.
+    pub async fn activate_rebuilt(&self) -> Result<(), Error> {
+        let _lock = self.inner.change_lock.lock().await;
+        self.require_stopped().await?;
+        self.cancel_tools().await?;
+        let mut dirs = self.clone_dirs()?;
+        // A copy made by `clone_command` may link to tablespace directories of its own.
+        let linked = tablespaces::linked(&dirs.data.staging);
+        dirs.tablespaces
+            .retain(|dir| !linked.contains(&dir.current));
+        for home in linked
+            .iter()
+            .filter_map(|target| tablespace_of(target, tablespaces::CLONE))
+        {
+            if !dirs.tablespaces.iter().any(|dir| dir.current == home) {
+                dirs.tablespaces
+                    .push(tablespaces::tablespace(home.to_owned()));
+            }
+        }
+        for dir in &dirs.tablespaces {
+            durable_file::make_directory(&dir.staging, self.owner())?;
+        }
+        let copy = &dirs.data.staging;
+        for name in RESTORE_ARTIFACTS {
+            remove_tree(&copy.join(name))?;
+        }
+        // `ALTER SYSTEM` settings belong to the member, not to the backup.
+        let auto_conf = durable_file::read(&self.data_path(AUTO_CONF))?.unwrap_or_default();
+        durable_file::write(
+            &copy.join(AUTO_CONF),
+            auto_conf.as_bytes(),
+            0o600,
+            self.owner(),
+        )?;
+        if let Some(wal) = &dirs.wal {
+            remove_tree(&wal.staging)?;
+            self.move_wal_out(copy, &wal.staging)?;
+        }
+        self.activate_staged(&dirs)
+    }
+}

@@ -1,0 +1,267 @@
+//! Runs `pg_rewind` and checks its preconditions.
+//!
+//! pg_rewind modifies the directory in place and not atomically, so a marker file outside PGDATA
+//! exists while it runs, and a directory with that marker is never started. It also deletes
+//! `standby.signal`, which is recreated before the marker is removed.
+//!
+//! "no rewind required" is never accepted as success: the caller has already determined from the
+//! timeline ledger that this directory diverged.
+
+use std::fs;
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+
+use cluster_core::model::{Lsn, TimelineId};
+use clusterd_guard::mutants::{self, Mutant};
+
+use crate::postgres::datadir::state::{Marker, segment_suffix};
+use crate::postgres::options::Upstream;
+use crate::postgres::{Error, Postgres, ToolExit, durable_file};
+
+/// The result of a rewind.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RewindOutcome {
+    /// Where the divergent WAL was saved; `None` if it exceeded the size limit.
+    pub divergent_wal: Option<PathBuf>,
+    /// The bytes of WAL saved.
+    pub saved_bytes: u64,
+}
+
+impl Postgres {
+    /// Rewinds the stopped data directory onto the timeline history of `source`.
+    ///
+    /// The caller must have run this server as a standby without upstream or clients until it
+    /// replayed all its WAL, stopped it with a fast shutdown, and run a CHECKPOINT on the source
+    /// (`docs/internals/design.md`, section 8). `fork` is the LSN at which the source's history
+    /// diverges from ours. `abandoned` lists our timelines with WAL after that point, newest first.
+    pub async fn rewind(
+        &self,
+        source: &Upstream,
+        abandoned: &[TimelineId],
+        fork: Lsn,
+    ) -> Result<RewindOutcome, Error> {
+        let _lock = self.inner.change_lock.lock().await;
+        self.require_stopped().await?;
+        if let Some(marker) = self.any_marker() {
+            return Err(Error::Unfinished { marker });
+        }
+        let control = self.control_data().await?;
+        let needs_clone = |why: &str| Error::NeedsClone {
+            why: why.to_owned(),
+        };
+        // Save it before any check can demand a clone, which would discard it.
+        let outcome = self.save_divergent_wal(abandoned, fork, control.wal_segment_bytes)?;
+        if self.contains_pre_restore_data() {
+            return Err(needs_clone(
+                "it contains the pre-restore data, which pg_rewind would delete",
+            ));
+        }
+        if !control.is_clean() {
+            return Err(needs_clone(&format!(
+                "the server was not shut down cleanly (state `{}`)",
+                control.state
+            )));
+        }
+        if !control.has_checksums && !control.wal_log_hints {
+            return Err(needs_clone(
+                "neither data checksums nor wal_log_hints are enabled",
+            ));
+        }
+        self.write_config(&self.inputs())?; // creates the passfile
+        // A missing privilege that pg_rewind discovers midway would force a clone.
+        let conninfo = self.check_rewind_login(source).await?;
+        if !mutants::is_on(Mutant::RewindWithoutMarker) {
+            self.set_marker(Marker::Rewind, &source.member.to_string())?;
+        }
+        let args = vec![
+            format!("--target-pgdata={}", self.options().data_dir.display()),
+            format!("--source-server={conninfo}"),
+            "--no-ensure-shutdown".to_owned(),
+            "--progress".to_owned(),
+        ];
+        match self.run_tool("pg_rewind", args, None).await {
+            Ok(output) if output.contains("no rewind required") => {
+                // Nothing was changed although the ledger shows a divergence: two different
+                // histories share one timeline number.
+                self.write_standby_signal()?;
+                self.clear_marker(Marker::Rewind)?;
+                Err(needs_clone(
+                    "pg_rewind found no divergence, but the cluster's timeline history shows \
+                     one",
+                ))
+            }
+            Ok(_) => {
+                self.remove_placeholders()?;
+                for timeline in abandoned {
+                    self.truncate_wal_at(*timeline, fork, control.wal_segment_bytes)?;
+                }
+                self.write_standby_signal()?;
+                self.control_data().await?;
+                self.set_rewind_flag(&source.member.to_string())?;
+                self.clear_marker(Marker::Rewind)?;
+                Ok(outcome)
+            }
+            Err(error) => self.classify_rewind_failure(error),
+        }
+    }
+
+    /// Classifies a failure: either nothing was modified, or a clone is needed.
+    fn classify_rewind_failure(&self, error: Error) -> Result<RewindOutcome, Error> {
+        let Error::ToolFailed { output, exit, .. } = &error else {
+            return Err(error); // killed or unknown: keep the marker
+        };
+        let log = durable_file::read_lossy(&self.state_path("pg_rewind.log"))?.unwrap_or_default();
+        // Missing output proves nothing: the log's volume may be full.
+        let has_reported = matches!(exit, ToolExit::Code(_))
+            && ["error: ", "fatal: "].iter().any(|word| log.contains(word));
+        if has_reported && !log.contains("connected to server") {
+            self.write_standby_signal()?;
+            self.clear_marker(Marker::Rewind)?;
+            return Err(Error::SourceUnreachable {
+                why: output.clone(),
+            });
+        }
+        Err(Error::NeedsClone {
+            why: output.clone(),
+        })
+    }
+
+    /// Erases the WAL of one of our timelines after the fork.
+    ///
+    /// pg_rewind keeps the segment that contains the fork, including the divergent records.
+    /// Recovery prefers the new timeline's copy of that segment. If there is none, it would replay
+    /// the divergent records over pages copied from the source and consider the result consistent.
+    fn truncate_wal_at(
+        &self,
+        timeline: TimelineId,
+        fork: Lsn,
+        segment_bytes: u64,
+    ) -> Result<(), Error> {
+        let wal = self.data_path("pg_wal");
+        let file_error = |verb, path: &Path| {
+            let path = path.to_owned();
+            move |source| Error::File { verb, path, source }
+        };
+        let first = format!("{:08X}{}", timeline.0, segment_suffix(fork, segment_bytes));
+        for name in self.segments_from(&first)? {
+            let path = wal.join(&name);
+            let begin = if name == first {
+                fork.0 % segment_bytes
+            } else {
+                0
+            };
+            if begin == 0 {
+                fs::remove_file(&path).map_err(file_error("remove", &path))?;
+                continue;
+            }
+            // Zero the rest, as in a segment that PostgreSQL has not filled yet.
+            let rewritten = fs::OpenOptions::new().write(true).open(&path);
+            rewritten
+                .and_then(|segment| {
+                    let rest = vec![0; usize::try_from(segment_bytes - begin).unwrap_or(0)];
+                    segment.write_all_at(&rest, begin)?;
+                    segment.sync_all()
+                })
+                .map_err(file_error("write", &path))?;
+        }
+        durable_file::sync_directory(&wal).map_err(file_error("sync", &wal))
+    }
+
+    /// The sorted names of the segments in `pg_wal` on the timeline of `first`, starting at
+    /// `first`.
+    fn segments_from(&self, first: &str) -> Result<Vec<String>, Error> {
+        let wal = self.data_path("pg_wal");
+        let mut names: Vec<String> = fs::read_dir(&wal)
+            .map_err(|source| Error::File {
+                verb: "list",
+                path: wal.clone(),
+                source,
+            })?
+            .flatten()
+            .filter_map(|entry| entry.file_name().into_string().ok())
+            .filter(|name| {
+                name.len() == 24
+                    && name.is_ascii()
+                    && name[..8] == first[..8]
+                    && name.as_str() >= first
+            })
+            .collect();
+        names.sort();
+        Ok(names)
+    }
+
+    /// Saves the segments with WAL after the fork, unless that would exceed the size limit.
+    fn save_divergent_wal(
+        &self,
+        abandoned: &[TimelineId],
+        fork: Lsn,
+        segment_bytes: u64,
+    ) -> Result<RewindOutcome, Error> {
+        let wal = self.data_path("pg_wal");
+        let file_error = |verb, path: &Path| {
+            let path = path.to_owned();
+            move |source| Error::File { verb, path, source }
+        };
+        let fork_segment = segment_suffix(fork, segment_bytes);
+        let mut names = Vec::new();
+        for timeline in abandoned {
+            let first = format!("{:08X}{fork_segment}", timeline.0);
+            names.append(&mut self.segments_from(&first)?);
+        }
+        // Recycled segments contain no WAL of this timeline yet.
+        names.retain(|name| has_matching_page_address(&wal.join(name), name, segment_bytes));
+        let root = self.state_path("divergent-wal");
+        durable_file::make_directory(&root, self.owner())?;
+        let needed = names.len() as u64 * segment_bytes;
+        let kept = crate::postgres::datadir::state::bytes_under(&root);
+        if kept + needed > self.options().divergent_wal_cap_bytes {
+            tracing::warn!(
+                needed,
+                kept,
+                "not saving divergent WAL: it would exceed the size limit"
+            );
+            return Ok(RewindOutcome {
+                divergent_wal: None,
+                saved_bytes: 0,
+            });
+        }
+        let directory = root.join(match abandoned.first() {
+            Some(newest) => format!("timeline-{newest}-from-{:08X}{fork_segment}", newest.0),
+            None => format!("from-{fork_segment}"),
+        });
+        durable_file::make_directory(&directory, self.owner())?;
+        for name in &names {
+            let target = directory.join(name);
+            fs::copy(wal.join(name), &target).map_err(file_error("copy", &target))?;
+            self.owner()
+                .chown(&target)
+                .map_err(file_error("change the owner of", &target))?;
+            fs::File::open(&target)
+                .and_then(|f| f.sync_all())
+                .map_err(file_error("sync", &target))?;
+        }
+        durable_file::sync_directory(&directory).map_err(file_error("sync", &directory))?;
+        Ok(RewindOutcome {
+            divergent_wal: Some(directory),
+            saved_bytes: needed,
+        })
+    }
+}
+
+/// Whether the address in a segment's first page matches its file name. A recycled segment has an
+/// older one.
+fn has_matching_page_address(path: &Path, name: &str, segment_bytes: u64) -> bool {
+    use std::io::Read;
+    let mut header = [0_u8; 16];
+    let read = fs::File::open(path).and_then(|mut file| file.read_exact(&mut header));
+    let digits = |range: std::ops::Range<usize>| u64::from_str_radix(&name[range], 16).ok();
+    let (Ok(()), Some(high), Some(low)) = (read, digits(8..16), digits(16..24)) else {
+        return false;
+    };
+    // xlp_magic u16, xlp_info u16, xlp_tli u32, xlp_pageaddr u64 (xlog_internal.h).
+    let page = u64::from_ne_bytes([
+        header[8], header[9], header[10], header[11], header[12], header[13], header[14],
+        header[15],
+    ]);
+    page == (high << 32) + low * segment_bytes
+}

@@ -1,0 +1,112 @@
+//! Detaches a standby from all WAL sources and waits until its WAL receiver has exited.
+//!
+//! Clearing `primary_conninfo` does not stop the receiver by itself. The startup process stops it
+//! when it next needs WAL, which never happens while replay is blocked by a pause, an apply delay
+//! or a recovery conflict. Until then the receiver keeps acknowledging WAL.
+
+use std::time::Duration;
+
+use clusterd_guard::mutants::{self, Mutant};
+use nix::sys::signal::Signal;
+use tokio::time::{Instant, sleep};
+
+use crate::postgres::options::ConfigInputs;
+use crate::postgres::server::processes;
+use crate::postgres::server::supervisor::ServerProcess;
+use crate::postgres::{Error, Postgres, sql};
+
+/// The polling interval.
+const POLL_INTERVAL: Duration = Duration::from_millis(4);
+
+/// A startup process that has not stopped the receiver within this time is blocked or has a
+/// backlog.
+const RECEIVER_GRACE: Duration = Duration::from_millis(50);
+
+impl Postgres {
+    /// Clears `primary_conninfo` and `restore_command`, then waits until no WAL receiver exists and
+    /// the startup process has looped once under the new configuration.
+    ///
+    /// Afterwards, [`Postgres::observe`] reports when the end of WAL is established.
+    pub async fn detach(&self, limit: Duration) -> Result<(), Error> {
+        let _lock = self.inner.change_lock.lock().await;
+        let inputs = ConfigInputs {
+            upstream: None,
+            restore_command: None,
+            ..self.inputs()
+        };
+        self.apply_config_locked(&inputs).await?;
+        if mutants::is_on(Mutant::SealsWithReceiver) {
+            return Ok(());
+        }
+        let ServerProcess::Running { pid, .. } = self.process().await? else {
+            return Ok(()); // for a stopped server, writing the files is enough
+        };
+        let before = processes::startup_sleep_count(pid);
+        let begin = Instant::now();
+        let mut has_sql = true;
+        loop {
+            // The postmaster may not have signalled it yet, and a blocked startup process wakes
+            // only for signals.
+            if let Some((startup, _)) = processes::startup_sleep_count(pid) {
+                processes::signal(startup, Signal::SIGHUP);
+            }
+            // A startup process that is in its retry wait after the reload reads the new
+            // configuration before it can request a receiver. If it waits for something else (apply
+            // delay, conflict), two further sleeps prove the same.
+            let has_looped = match (before, processes::startup_sleep_count(pid)) {
+                (Some((old_pid, before)), Some((new_pid, now))) => {
+                    old_pid != new_pid || now >= before + 2
+                }
+                _ => false,
+            };
+            let mut has_reloaded = has_looped;
+            if !has_looped && has_sql {
+                let retries = self.startup_retries().await;
+                has_sql = !retries.as_ref().is_err_and(Error::is_refusal);
+                has_reloaded = retries.unwrap_or(false);
+            }
+            match processes::receiver(pid) {
+                None if has_reloaded => {
+                    self.note_upstream_loaded(pid);
+                    return Ok(());
+                }
+                // The startup process reads the new configuration before it starts another
+                // receiver.
+                Some(receiver) if has_looped && begin.elapsed() > RECEIVER_GRACE => {
+                    processes::signal(receiver, Signal::SIGTERM);
+                }
+                None | Some(_) => {}
+            }
+            if begin.elapsed() > limit {
+                return Err(Error::TimedOut {
+                    what: "waiting for the WAL receiver to exit",
+                    limit,
+                });
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Raises the CPU priority of the WAL receiver and the startup process before a switchover to
+    /// this standby. They keep it until they exit, even if the switchover is cancelled.
+    pub async fn prioritize_replay(&self) -> Result<(), Error> {
+        let ServerProcess::Running { pid, .. } = self.process().await? else {
+            return Ok(());
+        };
+        let startup = processes::startup_sleep_count(pid).map(|(startup, _)| startup);
+        for child in [processes::receiver(pid), startup].into_iter().flatten() {
+            self.supervisor().raise_priority(child).await;
+        }
+        Ok(())
+    }
+
+    /// Whether the startup process has run out of WAL and is waiting to retry.
+    async fn startup_retries(&self) -> Result<bool, Error> {
+        let session = self.session().await?;
+        let row = session
+            .query_one(self.limits().observe, sql::STARTUP_WAIT, &[])
+            .await?;
+        let wait: Option<String> = row.get("startup_wait");
+        Ok(wait.is_some_and(|event| self.major().retry_wait_events().contains(&event.as_str())))
+    }
+}

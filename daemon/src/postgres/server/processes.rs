@@ -1,0 +1,235 @@
+//! Inspects PostgreSQL's processes through `/proc`.
+//!
+//! `pg_stat_wal_receiver` is empty while a receiver connects, and a frozen startup process keeps an
+//! old receiver alive. Only the process list proves that there is none.
+
+use std::fs;
+
+use cluster_core::model::Lsn;
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+
+/// The process ids of the postmaster's children.
+fn children(postmaster: i32) -> Vec<i32> {
+    if let Ok(text) = fs::read_to_string(format!("/proc/{postmaster}/task/{postmaster}/children")) {
+        return text
+            .split_whitespace()
+            .filter_map(|word| word.parse().ok())
+            .collect();
+    }
+    let Ok(entries) = fs::read_dir("/proc") else {
+        return Vec::new();
+    };
+    entries
+        .flatten()
+        .filter_map(|entry| entry.file_name().to_str()?.parse().ok())
+        .filter(|pid| parent(*pid) == Some(postmaster))
+        .collect()
+}
+
+/// The parent's process id.
+pub(crate) fn parent(pid: i32) -> Option<i32> {
+    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
+    // The process name may contain spaces and parentheses, so the fields start after the last `)`.
+    stat.rsplit_once(')')?
+        .1
+        .split_whitespace()
+        .nth(1)?
+        .parse()
+        .ok()
+}
+
+/// A process title without the leading `postgres: <cluster_name>: `.
+fn title(pid: i32) -> Option<String> {
+    let bytes = fs::read(format!("/proc/{pid}/cmdline")).ok()?;
+    let text = String::from_utf8_lossy(&bytes);
+    let text = text.split('\0').next()?.strip_prefix("postgres: ")?;
+    let text = text.split_once(": ").map_or(text, |(_, rest)| rest);
+    Some(text.trim_end().to_owned())
+}
+
+fn titles(postmaster: i32) -> impl Iterator<Item = (i32, String)> {
+    children(postmaster)
+        .into_iter()
+        .filter_map(|pid| Some((pid, title(pid)?)))
+}
+
+/// Whether a title names a client's address, as those of backends and walsenders do.
+fn has_client(title: &str) -> bool {
+    title.split(' ').skip(2).any(|word| {
+        let port = word
+            .strip_suffix(')')
+            .and_then(|word| word.rsplit_once('('));
+        word == "[local]" || port.is_some_and(|(_, port)| port.parse::<u16>().is_ok())
+    })
+}
+
+/// A backend's title starts with its role, which may well be called `startup`.
+fn is_auxiliary(title: &str, kind: &str) -> bool {
+    title.split(' ').next() == Some(kind) && !has_client(title)
+}
+
+fn auxiliary(postmaster: i32, kind: &str) -> Option<(i32, String)> {
+    titles(postmaster).find(|(_, title)| is_auxiliary(title, kind))
+}
+
+/// The scheduler state, as in `ps`.
+fn state(pid: i32) -> Option<char> {
+    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
+    stat.rsplit_once(')')?.1.trim_start().chars().next()
+}
+
+/// Whether the process is stopped by SIGSTOP or a debugger.
+pub(crate) fn is_frozen(pid: i32) -> bool {
+    matches!(state(pid), Some('T' | 't'))
+}
+
+/// Sends a signal. A process that has exited meanwhile needs none.
+pub(crate) fn signal(pid: i32, signal: Signal) {
+    let _ = kill(Pid::from_raw(pid), signal);
+}
+
+/// Whether the process has taken delivery of SIGHUP and gone back to sleep.
+pub(crate) fn has_handled_sighup(pid: i32) -> bool {
+    let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
+    let pending = status.lines().find_map(|line| line.strip_prefix("ShdPnd:"));
+    let pending = pending.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok());
+    pending.is_some_and(|mask| mask & 1 == 0) && state(pid) == Some('S')
+}
+
+/// The walreceiver of this postmaster.
+pub(crate) fn receiver(postmaster: i32) -> Option<i32> {
+    auxiliary(postmaster, "walreceiver").map(|(pid, _)| pid)
+}
+
+/// How far a walreceiver has flushed; `None` before its first flush.
+pub(crate) fn streaming_position(receiver: i32) -> Option<Lsn> {
+    position_in(receiver, &title(receiver)?)
+}
+
+/// The highest position that a physical walsender has sent, and therefore found flushed.
+pub(crate) fn highest_sent(postmaster: i32) -> Option<Lsn> {
+    let senders = titles(postmaster).filter(|(_, title)| title.starts_with("walsender "));
+    senders
+        .filter_map(|(pid, title)| position_in(pid, &title))
+        .max()
+}
+
+/// A title is rewritten in place, so a read may be torn. Returns the lower of two reads.
+fn position_in(pid: i32, first: &str) -> Option<Lsn> {
+    let position = |title: &str| title.rsplit_once(" streaming ")?.1.parse::<Lsn>().ok();
+    position(first).min(position(&title(pid)?))
+}
+
+/// The client backends, idle ones first.
+pub(crate) fn clients(postmaster: i32) -> Vec<i32> {
+    let mut clients: Vec<_> = titles(postmaster)
+        .filter(|(_, title)| has_client(title) && !title.starts_with("walsender "))
+        .collect();
+    clients.sort_by_key(|(_, title)| !title.ends_with(" idle"));
+    clients.into_iter().map(|(pid, _)| pid).collect()
+}
+
+/// Backends whose commit waits for a synchronous standby. The title includes the commit's position.
+pub(crate) fn waiting_commits(postmaster: i32) -> Vec<(i32, String)> {
+    let is_waiting = |title: &str| {
+        title
+            .rsplit_once(" waiting for ")
+            .is_some_and(|(_, position)| position.parse::<Lsn>().is_ok())
+    };
+    titles(postmaster)
+        .filter(|(_, title)| is_waiting(title))
+        .collect()
+}
+
+/// The databases in which a local login of `role` waits for a lock; none if the server is frozen.
+pub(crate) fn blocked_logins(postmaster: i32, role: &str) -> Vec<String> {
+    if is_frozen(postmaster) {
+        return Vec::new();
+    }
+    let database = |(_, title): (i32, String)| {
+        let rest = title.strip_prefix(role)?.strip_prefix(' ')?;
+        let (database, activity) = rest.rsplit_once(" [local] ")?;
+        matches!(activity, "authentication waiting" | "startup waiting")
+            .then(|| database.to_owned())
+    };
+    titles(postmaster).filter_map(database).collect()
+}
+
+/// What the startup process is doing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Replay {
+    /// It runs or waits for the disk.
+    Busy,
+    /// It sleeps in the middle of the WAL: a conflict, a pause or an apply delay.
+    Blocked,
+    /// It sleeps with no segment open. It closes the segment when it finds no further record.
+    WaitsForWal,
+}
+
+/// The startup process, once it has begun to read WAL.
+pub(crate) struct Startup {
+    pub replay: Replay,
+    /// The number of the segment it reads. It tries several timelines, so that part is left out.
+    pub segment: String,
+}
+
+/// Inspects the startup process of this postmaster.
+pub(crate) fn startup(postmaster: i32) -> Option<Startup> {
+    let (pid, title) = auxiliary(postmaster, "startup")?;
+    let segment = title.split(' ').find(|word| is_segment(word))?[8..].to_owned();
+    let was_asleep = state(pid) == Some('S');
+    let descriptors = fs::read_dir(format!("/proc/{pid}/fd"))
+        .into_iter()
+        .flatten();
+    let has_segment_open = descriptors
+        .filter_map(|entry| fs::read_link(entry.ok()?.path()).ok())
+        .any(|path| {
+            path.file_name()
+                .and_then(|name| name.to_str())
+                .is_some_and(is_segment)
+        });
+    let replay = if !was_asleep || state(pid) != Some('S') {
+        Replay::Busy
+    } else if has_segment_open || title.ends_with(" waiting") {
+        Replay::Blocked
+    } else {
+        Replay::WaitsForWal
+    };
+    Some(Startup { replay, segment })
+}
+
+fn is_segment(name: &str) -> bool {
+    name.len() == 24 && name.bytes().all(|byte| byte.is_ascii_hexdigit())
+}
+
+/// The startup process's PID, and how often it has slept (voluntary context switches).
+pub(crate) fn startup_sleep_count(postmaster: i32) -> Option<(i32, u64)> {
+    let (pid, _) = auxiliary(postmaster, "startup")?;
+    let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
+    let line = status
+        .lines()
+        .find(|line| line.starts_with("voluntary_ctxt_switches"))?;
+    Some((pid, line.split_whitespace().nth(1)?.parse().ok()?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_role_name_is_not_mistaken_for_an_auxiliary_process() {
+        assert!(is_auxiliary("walreceiver", "walreceiver"));
+        assert!(is_auxiliary(
+            "walreceiver streaming 0/3000148",
+            "walreceiver"
+        ));
+        for title in [
+            "startup app ::1(40112) idle",
+            "startup my db [local] SELECT",
+            "startups",
+        ] {
+            assert!(!is_auxiliary(title, "startup"), "{title}");
+        }
+    }
+}

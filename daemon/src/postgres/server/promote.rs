@@ -1,0 +1,365 @@
+//! Promotes a standby onto exactly the timeline allocated through Raft, and verifies the result.
+//!
+//! PostgreSQL picks the first number above its own timeline that has no history file. Placeholder
+//! history files make it skip the other numbers. A placeholder above the server's own timeline is
+//! fatal at the next start, so such files are removed after a failed promotion and before every
+//! start.
+//!
+//! On a running primary the placeholders stay: a standby on an earlier timeline requests the
+//! history of *every* number in between, and cannot continue if one is missing.
+
+use std::time::Duration;
+
+use cluster_core::model::wal::timeline::parse_history;
+use cluster_core::model::{Epoch, Lsn, PostgresStatus, TimelineId};
+use clusterd_guard::mutants::{self, Mutant};
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep};
+use tokio_postgres::error::SqlState;
+
+use super::processes;
+use super::supervisor::ServerProcess;
+use crate::postgres::datadir::state::{is_placeholder, placeholder, segment_suffix};
+use crate::postgres::options::{ConfigInputs, Gate};
+use crate::postgres::{Error, Postgres, durable_file, sql};
+
+/// How often the end of recovery is polled. The cost is negligible, and the published promotion
+/// latency was measured with this value.
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
+
+/// On a busy host, a receiver requested before the reload may start after it. It then exits at
+/// once; this timeout is a generous estimate.
+const LATE_RECEIVER_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// How often a server that refuses SQL is checked; every attempt forks a backend.
+const POLL_WITHOUT_SQL: Duration = Duration::from_millis(20);
+
+/// Connection slots that the daemon needs to activate a new primary.
+const OWN_SESSIONS: usize = 3;
+
+/// The suffix of the incomplete last segment of a timeline.
+const PARTIAL: &str = ".partial";
+
+/// The result of a promotion.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Promotion {
+    /// The new timeline, as requested.
+    pub timeline: TimelineId,
+    /// The LSN at which it forked.
+    pub fork: Lsn,
+}
+
+/// A standby that is detached from all WAL sources.
+struct SealedStandby {
+    /// The timeline of the last restartpoint.
+    checkpointed: TimelineId,
+    /// The end of the replayed WAL.
+    end: Lsn,
+    /// The WAL segment size in bytes.
+    segment: u64,
+}
+
+impl Postgres {
+    /// Promotes a sealed standby (one detached from all WAL sources) onto `timeline`. The guard
+    /// must hold an armed lease for `epoch`.
+    ///
+    /// The server is closed to new clients first. On success, `standby.signal` has been recreated
+    /// under the running primary, and the caller must call [`Postgres::end_standby_sessions`].
+    /// After an error that follows the promotion request, the server's state is unknown: kill it
+    /// and start a new epoch.
+    pub async fn promote(
+        &self,
+        epoch: Epoch,
+        timeline: TimelineId,
+        limit: Duration,
+    ) -> Result<Promotion, Error> {
+        let begin = Instant::now();
+        let log_step =
+            |what| tracing::debug!(what, ms = begin.elapsed().as_millis() as u64, "promotion");
+        let _lock = self.inner.change_lock.lock().await;
+        let sealed = self.require_sealed().await?;
+        log_step("sealed");
+        if self.inputs().gate == Gate::Open {
+            let closed = ConfigInputs {
+                gate: Gate::Closed,
+                ..self.inputs()
+            };
+            self.apply_config_locked(&closed).await?;
+        }
+        let newest = self.write_placeholders(timeline, sealed.checkpointed)?;
+        // A gap in the WAL archive is better than a cluster without a primary.
+        if let Err(error) = self.resubmit_wal_for_archiving(newest, sealed.end, sealed.segment) {
+            tracing::error!(%error, "could not resubmit WAL for archiving before the promotion; the archive may have \
+             a gap");
+        }
+        log_step("placeholders written");
+        let promoted = self.leave_recovery(epoch, limit).await;
+        log_step("out of recovery");
+        if !matches!(promoted, Ok(found) if found == timeline) {
+            // A placeholder above the server's own timeline is fatal at its next start.
+            self.remove_placeholders()?;
+        }
+        let found = promoted?;
+        if found != timeline {
+            self.kill("promoted onto an unexpected timeline").await?;
+            return Err(Error::WrongTimeline {
+                wanted: timeline,
+                found,
+            });
+        }
+        self.write_standby_signal()?;
+        let fork = self.fork_of(timeline)?.ok_or(Error::TimelineTaken {
+            wanted: timeline,
+            why: "its history file is missing".to_owned(),
+        })?;
+        log_step("signal");
+        Ok(Promotion { timeline, fork })
+    }
+
+    /// Terminates the client sessions that were opened on the standby, unless
+    /// `keep_standby_sessions` is set. They were read-only and could now write.
+    pub async fn end_standby_sessions(&self) -> Result<(), Error> {
+        if self.inputs().keeps_sessions {
+            return Ok(());
+        }
+        match self.end_client_sessions().await {
+            Err(error) if error.is_refusal() || error.is_disconnect() => {
+                self.terminate_clients(usize::MAX).await.map(drop)
+            }
+            ended => ended.map(drop),
+        }
+    }
+
+    /// Runs [`Postgres::copy_parent_segment`] in the background, because it may copy a segment that
+    /// only a lagging standby needs. Idempotent. A failure is only logged.
+    pub fn spawn_parent_segment_copy(&self, timeline: TimelineId) -> JoinHandle<()> {
+        let postgres = self.clone();
+        tokio::task::spawn_blocking(move || {
+            if let Err(error) = postgres.copy_parent_segment(timeline) {
+                tracing::warn!(
+                    %error,
+                    "could not copy the last WAL segment of the previous timeline; a standby \
+                     on an older timeline may need to be cloned"
+                );
+            }
+        })
+    }
+
+    /// Keeps the last segment of the parent timeline available under its normal name.
+    ///
+    /// A promotion renames that segment to `.partial`, so that it is not archived as complete. If
+    /// the parent timeline began in the same segment, a standby on the timeline before it requests
+    /// the segment by its normal name, and could not continue without this copy.
+    fn copy_parent_segment(&self, timeline: TimelineId) -> Result<(), Error> {
+        let wal = self.data_path("pg_wal");
+        let text = durable_file::read_lossy(&wal.join(timeline.history_file()))?;
+        let lines = text
+            .and_then(|text| parse_history(&text))
+            .unwrap_or_default();
+        let [.., begin, end] = lines[..] else {
+            return Ok(());
+        };
+        let parent = format!("{:08X}", end.parent.0);
+        let entries = std::fs::read_dir(&wal).into_iter().flatten().flatten();
+        let mut names = entries.filter_map(|entry| entry.file_name().into_string().ok());
+        let partial = names.find(|name| name.starts_with(&parent) && name.ends_with(PARTIAL));
+        let Some(partial) = partial.map(|name| wal.join(name)) else {
+            return Ok(());
+        };
+        let bytes = std::fs::read(&partial).map_err(|source| Error::File {
+            verb: "read",
+            path: partial,
+            source,
+        })?;
+        let segment = (bytes.len() as u64).max(1);
+        let path = wal.join(format!("{parent}{}", segment_suffix(end.end, segment)));
+        if begin.end.0 / segment != end.end.0 / segment || path.exists() {
+            return Ok(());
+        }
+        // A copy rather than a hard link, because PostgreSQL recycles segments and the `.partial`
+        // file is still to be archived. The copy is first marked as done, so that it is never
+        // archived.
+        let status = wal.join("archive_status");
+        let name = path
+            .file_name()
+            .unwrap_or_default()
+            .to_string_lossy()
+            .into_owned();
+        durable_file::replace(
+            &status.join(format!("{name}.done")),
+            b"",
+            0o600,
+            self.owner(),
+        )?;
+        durable_file::replace(&path, &bytes, 0o600, self.owner())
+    }
+
+    async fn require_sealed(&self) -> Result<SealedStandby, Error> {
+        let not_sealed = |why: &str| {
+            Err(Error::NotSealed {
+                why: why.to_owned(),
+            })
+        };
+        let pid = match self.process().await? {
+            ServerProcess::Running { pid, .. } => pid,
+            ServerProcess::None => {
+                return Err(Error::NotRunning {
+                    why: "stopped".to_owned(),
+                });
+            }
+            ServerProcess::Ending { why } => return Err(Error::NotRunning { why }),
+        };
+        let row = match self.query_row(pid, sql::IS_SEALED).await {
+            Err(error) if error.is_refusal() => return self.require_sealed_without_sql().await,
+            row => row?,
+        };
+        if !row.get::<_, bool>("recovering") {
+            return not_sealed("it is already a primary");
+        }
+        if row.get::<_, bool>("follows") {
+            return not_sealed("primary_conninfo or restore_command is still set");
+        }
+        let begin = Instant::now();
+        while processes::receiver(pid).is_some() {
+            if begin.elapsed() > LATE_RECEIVER_TIMEOUT {
+                return not_sealed("its WAL receiver is still running");
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+        let timeline: i32 = row.get("timeline");
+        let number = |name: &str| u64::try_from(row.get::<_, i64>(name)).unwrap_or(0);
+        Ok(SealedStandby {
+            checkpointed: TimelineId(u32::try_from(timeline).unwrap_or(0)),
+            end: Lsn(number("ended")),
+            segment: number("segment"),
+        })
+    }
+
+    async fn query_row(
+        &self,
+        postmaster: i32,
+        statement: &str,
+    ) -> Result<tokio_postgres::Row, Error> {
+        let session = self.session().await;
+        let session = session.map_err(|error| self.explain_timeout(postmaster, error))?;
+        session
+            .query_one(self.limits().statement, statement, &[])
+            .await
+    }
+
+    async fn require_sealed_without_sql(&self) -> Result<SealedStandby, Error> {
+        match self.observe().await {
+            PostgresStatus::Standby(standby)
+                if standby.follows.is_none()
+                    && standby.receiver.is_none()
+                    && standby.at_end_of_wal =>
+            {
+                let control = self.control_data().await?;
+                Ok(SealedStandby {
+                    checkpointed: control.checkpoint_timeline,
+                    end: standby.verified_end(),
+                    segment: control.wal_segment_bytes,
+                })
+            }
+            _ => Err(Error::NotSealed {
+                why: "it is not a detached standby at the end of its WAL".to_owned(),
+            }),
+        }
+    }
+
+    /// Writes placeholder history files for the unused numbers below `timeline`. Returns the newest
+    /// real timeline.
+    fn write_placeholders(
+        &self,
+        timeline: TimelineId,
+        checkpointed: TimelineId,
+    ) -> Result<TimelineId, Error> {
+        let taken = |why: String| Error::TimelineTaken {
+            wanted: timeline,
+            why,
+        };
+        let known = self.histories()?;
+        if let Some((highest, _)) = known.last()
+            && *highest >= timeline
+        {
+            return Err(taken(format!(
+                "a history file for timeline {highest} already exists"
+            )));
+        }
+        let own = known
+            .iter()
+            .rev()
+            .find(|(_, text)| !is_placeholder(text))
+            .map_or(checkpointed, |(newest, _)| *newest)
+            .max(checkpointed);
+        if own >= timeline {
+            return Err(taken(format!("the server is already on timeline {own}")));
+        }
+        // Also cover the numbers that an earlier primary skipped.
+        let first = known
+            .iter()
+            .find(|(_, text)| !is_placeholder(text))
+            .map_or(own, |(first, _)| *first);
+        if mutants::is_on(Mutant::TimelineNotChosen) {
+            return Ok(own);
+        }
+        for number in first.0 + 1..timeline.0 {
+            let path = self
+                .data_path("pg_wal")
+                .join(TimelineId(number).history_file());
+            if !path.exists() {
+                durable_file::write(&path, placeholder().as_bytes(), 0o600, self.owner())?;
+            }
+        }
+        Ok(own)
+    }
+
+    /// Requests the promotion and waits for recovery to end. Returns the new timeline.
+    async fn leave_recovery(&self, epoch: Epoch, limit: Duration) -> Result<TimelineId, Error> {
+        let ServerProcess::Running { pid, .. } = self.process().await? else {
+            let why = self.describe_exit("it exited before the promotion");
+            return Err(Error::NotRunning { why });
+        };
+        if let Some((startup, _)) = processes::startup_sleep_count(pid) {
+            self.supervisor().raise_priority(startup).await;
+        }
+        durable_file::replace(&self.data_path("promote"), b"", 0o600, self.owner())?;
+        if let Err(error) = self.supervisor().promote(epoch.0).await {
+            durable_file::remove(&self.data_path("promote"))?;
+            return Err(error.into());
+        }
+        let begin = Instant::now();
+        loop {
+            let row = self.query_row(pid, sql::PROMOTED_ONTO).await;
+            match row.map(|row| row.get::<_, Option<String>>(0)) {
+                Ok(Some(hex)) => {
+                    let timeline = u32::from_str_radix(&hex, 16).map(TimelineId);
+                    return timeline.map_err(|_| Error::ControlData {
+                        label: format!("timeline `{hex}`"),
+                    });
+                }
+                Ok(None) => {}
+                Err(error) => {
+                    if !matches!(self.process().await?, ServerProcess::Running { .. }) {
+                        let why = self.describe_exit("it exited during the promotion");
+                        return Err(Error::NotRunning { why });
+                    }
+                    if error.sql_state() == Some(&SqlState::TOO_MANY_CONNECTIONS) {
+                        // The server is closed to clients, so they cannot take these slots again.
+                        self.terminate_clients(OWN_SESSIONS).await?;
+                    } else if let PostgresStatus::Primary(primary) = self.observe().await {
+                        return Ok(primary.timeline);
+                    }
+                    sleep(POLL_WITHOUT_SQL).await;
+                }
+            }
+            if begin.elapsed() > limit {
+                return Err(Error::TimedOut {
+                    what: "promoting",
+                    limit,
+                });
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+}

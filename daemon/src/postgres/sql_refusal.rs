@@ -1,0 +1,106 @@
+//! Distinguishes a server that refuses SQL from one that has failed.
+//!
+//! Exhausted connection slots, catalog locks, privileges and the wraparound limit all follow the
+//! data or the clients to the next primary, so a failover would not help.
+
+use tokio_postgres::error::SqlState;
+
+use super::server::processes;
+use super::{Error, Postgres, lock};
+
+/// Whether an SQLSTATE points at this host's storage, memory or processes.
+/// Source: the manual's appendix on error codes.
+fn is_host_fault(state: &SqlState) -> bool {
+    match state.code().get(..2) {
+        Some("53") => ![
+            SqlState::TOO_MANY_CONNECTIONS,
+            SqlState::CONFIGURATION_LIMIT_EXCEEDED,
+        ]
+        .contains(state),
+        Some("57") => *state == SqlState::CRASH_SHUTDOWN,
+        Some("58" | "F0" | "XX") | None => true,
+        Some(_) => false,
+    }
+}
+
+impl Error {
+    /// The SQLSTATE, if the server sent this error.
+    pub(super) fn sql_state(&self) -> Option<&SqlState> {
+        match self {
+            Error::Sql { source } => source.code(),
+            _ => None,
+        }
+    }
+
+    /// Whether a working server refused a connection or a statement.
+    pub fn is_refusal(&self) -> bool {
+        match self {
+            Error::LoginBlocked => true,
+            Error::Sql { source } => source.as_db_error().is_some_and(|error| {
+                // A full lock table shares its SQLSTATE with a failed malloc.
+                let is_lock_table = error
+                    .hint()
+                    .is_some_and(|hint| hint.contains("max_locks_per"));
+                is_lock_table || !is_host_fault(error.code())
+            }),
+            _ => false,
+        }
+    }
+
+    /// Whether the session was terminated, so that a new one may succeed.
+    pub(super) fn is_disconnect(&self) -> bool {
+        self.sql_state() == Some(&SqlState::ADMIN_SHUTDOWN)
+            || matches!(self, Error::Sql { source } if source.is_closed())
+    }
+
+    /// The error as PostgreSQL would log it, with its SQLSTATE.
+    pub fn server_message(&self) -> String {
+        match self {
+            Error::Sql { source } => source.as_db_error().map_or_else(
+                || source.to_string(),
+                |error| {
+                    let (severity, state) = (error.severity(), error.code().code());
+                    format!("{severity}: {} (SQLSTATE {state})", error.message())
+                },
+            ),
+            other => other.to_string(),
+        }
+    }
+}
+
+impl Postgres {
+    /// Why the latest observation had to be made without SQL; `None` if it was not.
+    pub fn sql_refusal(&self) -> Option<String> {
+        lock(&self.inner.sql_refusal).clone()
+    }
+
+    /// Recognizes a timeout that is caused by a lock. `lock_timeout` does not apply during login.
+    pub(super) fn explain_timeout(&self, postmaster: i32, error: Error) -> Error {
+        let is_blocked = matches!(error, Error::SqlTimedOut { .. })
+            && !processes::blocked_logins(postmaster, &self.options().superuser).is_empty();
+        if !is_blocked {
+            return error;
+        }
+        lock(&self.inner.databases).blocked_postmaster = Some(postmaster);
+        Error::LoginBlocked
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_faults_of_the_host_justify_a_failover() {
+        for code in [
+            "53100", "53200", "53000", "58030", "58P01", "XX001", "57P02",
+        ] {
+            assert!(is_host_fault(&SqlState::from_code(code)), "{code}");
+        }
+        for code in [
+            "53300", "54000", "55P03", "57P01", "57014", "3D000", "28000", "42501",
+        ] {
+            assert!(!is_host_fault(&SqlState::from_code(code)), "{code}");
+        }
+    }
+}

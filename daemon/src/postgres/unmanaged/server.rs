@@ -1,0 +1,375 @@
+//! Finds, connects to, stops and restarts a PostgreSQL server that clusterd did not start.
+//!
+//! Nothing here uses the guard. The guard kills any server in the data directory that it did not
+//! start, so a takeover must stop this server before the guard starts.
+
+use std::fs;
+use std::io;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+use tokio::time::{Instant, sleep};
+use tokio_postgres::Config;
+
+use crate::postgres::server::tool;
+use crate::postgres::session::superuser_options;
+use crate::postgres::sql::Session;
+use crate::postgres::{Error, Major, durable_file, logging, version};
+
+/// The polling interval. It adds to the downtime that clients see.
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
+
+/// The timeout of one connection attempt.
+const CONNECT_LIMIT: Duration = Duration::from_secs(5);
+
+/// A running postmaster in our data directory that clusterd did not start.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct UnmanagedServer {
+    /// Its process id.
+    pub pid: i32,
+    /// Its port.
+    pub port: u16,
+    /// The directory of its Unix socket, if it has one.
+    pub socket_dir: Option<PathBuf>,
+    /// The command line it was started with.
+    pub command_line: Vec<String>,
+    /// The systemd unit it runs in, if any.
+    pub unit: Option<String>,
+    data_dir: PathBuf,
+    start_time: u64,
+}
+
+impl UnmanagedServer {
+    /// Finds a running postmaster in a data directory. Reads only small files.
+    ///
+    /// `postmaster.pid` is stale if its process has exited or has another working directory. A
+    /// process that we are not permitted to inspect counts as running.
+    ///
+    /// # Errors
+    /// `postmaster.pid` exists but cannot be read.
+    pub fn find(data_dir: &Path) -> Result<Option<UnmanagedServer>, Error> {
+        let path = data_dir.join("postmaster.pid");
+        let text = match durable_file::read(&path) {
+            Ok(Some(text)) => text,
+            Ok(None) => return Ok(None),
+            // The path is not a directory, so no server runs there.
+            Err(Error::File { source, .. }) if source.kind() == io::ErrorKind::NotADirectory => {
+                return Ok(None);
+            }
+            Err(error) => return Err(error),
+        };
+        let lines: Vec<&str> = text.lines().map(str::trim).collect();
+        let line = |number: usize| lines.get(number).copied().unwrap_or_default();
+        // A negative PID means single-user mode, which has no postmaster.
+        let Some(pid) = line(0).parse::<i32>().ok().filter(|pid| *pid > 1) else {
+            return Ok(None);
+        };
+        let Some(start_time) = start_time(pid) else {
+            return Ok(None);
+        };
+        if !has_working_directory(pid, data_dir) {
+            return Ok(None);
+        }
+        Ok(Some(UnmanagedServer {
+            pid,
+            port: line(3).parse().unwrap_or(5432),
+            socket_dir: socket_dir(data_dir, line(4)),
+            command_line: read_command_line(data_dir),
+            unit: unit_of(pid),
+            data_dir: data_dir.to_owned(),
+            start_time,
+        }))
+    }
+
+    /// Whether `other` describes the same process.
+    pub fn is_same_process(&self, other: &UnmanagedServer) -> bool {
+        (self.pid, self.start_time) == (other.pid, other.start_time)
+    }
+
+    /// Whether this process, and not just its PID, still exists.
+    pub fn is_alive(&self) -> bool {
+        start_time(self.pid) == Some(self.start_time)
+    }
+
+    pub(crate) fn data_dir(&self) -> &Path {
+        &self.data_dir
+    }
+
+    /// Opens a superuser session over the server's socket, with no statement timeout.
+    pub(crate) async fn connect(&self, superuser: &str) -> Result<Session, Error> {
+        match self.connect_to(superuser, "postgres").await {
+            // The database `postgres` may have been dropped or closed.
+            Err(error) => self.connect_to(superuser, "template1").await.or(Err(error)),
+            session => session,
+        }
+    }
+
+    /// Opens a superuser session in `database`.
+    pub(crate) async fn connect_to(
+        &self,
+        superuser: &str,
+        database: &str,
+    ) -> Result<Session, Error> {
+        let text = durable_file::read(&self.data_dir.join("PG_VERSION"))?.unwrap_or_default();
+        let major = Major::parse(&text).unwrap_or(version::OLDEST);
+        let mut config = Config::new();
+        match &self.socket_dir {
+            Some(directory) => config.host_path(directory),
+            None => config.host("localhost"),
+        };
+        config
+            .port(self.port)
+            .user(superuser)
+            .dbname(database)
+            .application_name("clusterd")
+            .connect_timeout(CONNECT_LIMIT)
+            .options(superuser_options(major, Duration::ZERO));
+        Session::open(&config, CONNECT_LIMIT).await
+    }
+
+    /// Runs a checkpoint so that the shutdown checkpoint has little to write. Returns its duration.
+    ///
+    /// # Errors
+    /// The connection failed, or the checkpoint did not finish within `limit`.
+    pub async fn checkpoint(&self, superuser: &str, limit: Duration) -> Result<Duration, Error> {
+        let session = self.connect(superuser).await?;
+        let begin = Instant::now();
+        session.batch(limit, "CHECKPOINT").await?;
+        Ok(begin.elapsed())
+    }
+
+    /// Starts the stopped server with its former command line, and waits until it is ready.
+    ///
+    /// # Errors
+    /// It exited, or was not ready within `limit`.
+    pub async fn restart(
+        &self,
+        os_user: &str,
+        config_file: &Path,
+        log: &Path,
+        limit: Duration,
+    ) -> Result<(), Error> {
+        let program = self.command_line.first().map_or("", String::as_str);
+        let mut command = tool::command(Path::new(program), durable_file::Owner::look_up(os_user)?);
+        // These may have come from its environment, or have been relative to its working directory.
+        command
+            .args(self.command_line.iter().skip(1))
+            .arg("-D")
+            .arg(&self.data_dir)
+            .arg(format!("--config_file={}", config_file.display()))
+            .env("PGPORT", self.port.to_string())
+            .process_group(0)
+            .kill_on_drop(false);
+        let mut child = fs::OpenOptions::new()
+            .append(true)
+            .create(true)
+            .mode(0o600)
+            .open(log)
+            .and_then(|output| command.stdout(output.try_clone()?).stderr(output).spawn())
+            .map_err(|source| Error::RunTool {
+                tool: program.to_owned(),
+                source,
+            })?;
+        let pid = child.id().unwrap_or_default();
+        // Best effort: it would inherit the daemon's raised priority.
+        let _ = rustix::process::setpriority_process(
+            rustix::process::Pid::from_raw(pid.cast_signed()),
+            0,
+        );
+        let begin = Instant::now();
+        while let Ok(None) = child.try_wait() {
+            let text =
+                durable_file::read(&self.data_dir.join("postmaster.pid"))?.unwrap_or_default();
+            let status = text.lines().nth(7).map(str::trim);
+            if text.starts_with(&format!("{pid}\n")) && matches!(status, Some("ready" | "standby"))
+            {
+                return Ok(());
+            }
+            if begin.elapsed() > limit {
+                return Err(Error::TimedOut {
+                    what: "restarting the old server",
+                    limit,
+                });
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+        let cause =
+            logging::cause_in_stderr(&String::from_utf8_lossy(&fs::read(log).unwrap_or_default()));
+        Err(Error::NotRunning {
+            why: cause.unwrap_or_else(|| format!("see {}", log.display())),
+        })
+    }
+
+    /// Requests a fast shutdown and waits until no process is left in the data directory.
+    ///
+    /// # Errors
+    /// The signal could not be sent, or processes remain after `limit`. In the latter case the
+    /// shutdown continues.
+    pub async fn stop(&self, limit: Duration) -> Result<(), Error> {
+        if self.is_alive() {
+            kill(Pid::from_raw(self.pid), Signal::SIGINT).map_err(|error| Error::File {
+                verb: "send SIGINT to the process in",
+                path: self.data_dir.join("postmaster.pid"),
+                source: error.into(),
+            })?;
+        }
+        let begin = Instant::now();
+        while self.is_alive() {
+            if begin.elapsed() > limit {
+                return Err(Error::TimedOut {
+                    what: "stopping the old server",
+                    limit,
+                });
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+        // The postmaster exits last, unless it was killed.
+        while let Some(pid) = any_process_in(&self.data_dir) {
+            if begin.elapsed() > limit {
+                let why = format!(
+                    "process {pid} is still running in {}",
+                    self.data_dir.display()
+                );
+                return Err(Error::Unusable { why });
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+        Ok(())
+    }
+}
+
+/// Field 22 of `/proc/PID/stat`, which together with the PID identifies a process uniquely. `None`
+/// if the process does not exist or is a zombie.
+fn start_time(pid: i32) -> Option<u64> {
+    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
+    // The process name may contain spaces and parentheses, so the fields start after the last `)`.
+    let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
+    if matches!(fields.first(), Some(&("Z" | "X"))) {
+        return None;
+    }
+    fields.get(19)?.parse().ok()
+}
+
+/// Whether `directory` is the process's working directory. True if we are not permitted to check.
+fn has_working_directory(pid: i32, directory: &Path) -> bool {
+    let file_id = |path: &Path| path.metadata().map(|meta| (meta.dev(), meta.ino()));
+    match (
+        file_id(Path::new(&format!("/proc/{pid}/cwd"))),
+        file_id(directory),
+    ) {
+        (Ok(cwd), Ok(expected)) => cwd == expected,
+        (Err(error), _) if error.kind() == io::ErrorKind::NotFound => false,
+        (Err(_), _) | (_, Err(_)) => true,
+    }
+}
+
+fn any_process_in(directory: &Path) -> Option<i32> {
+    let expected = directory.metadata().ok()?;
+    fs::read_dir("/proc")
+        .ok()?
+        .flatten()
+        .filter_map(|entry| entry.file_name().to_str()?.parse::<i32>().ok())
+        .find(|pid| {
+            fs::metadata(format!("/proc/{pid}/cwd"))
+                .is_ok_and(|cwd| (cwd.dev(), cwd.ino()) == (expected.dev(), expected.ino()))
+        })
+}
+
+/// Interprets line five of `postmaster.pid`, the first socket directory. A relative path (Patroni's
+/// samples use `..`) is relative to the data directory, the postmaster's working directory. A
+/// leading `@` names an abstract socket.
+fn socket_dir(data_dir: &Path, line: &str) -> Option<PathBuf> {
+    match line {
+        "" => None,
+        name if name.starts_with('@') => Some(PathBuf::from(name)),
+        path => Some(data_dir.join(path)),
+    }
+}
+
+/// Parses `postmaster.opts`: the binary, followed by its arguments in double quotes.
+fn read_command_line(data_dir: &Path) -> Vec<String> {
+    let text = durable_file::read(&data_dir.join("postmaster.opts"))
+        .ok()
+        .flatten()
+        .unwrap_or_default();
+    let line = text.lines().next().unwrap_or_default();
+    let mut words = line.split(" \"");
+    let program = words.next().unwrap_or_default().to_owned();
+    std::iter::once(program)
+        .chain(words.map(|word| word.strip_suffix('"').unwrap_or(word).to_owned()))
+        .collect()
+}
+
+/// The systemd service whose control group directly contains the process.
+fn unit_of(pid: i32) -> Option<String> {
+    let text = fs::read_to_string(format!("/proc/{pid}/cgroup")).ok()?;
+    text.lines()
+        .filter_map(|line| line.rsplit('/').next())
+        .find(|leaf| leaf.ends_with(".service"))
+        .map(|unit| unit.replace("\\x2d", "-"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pid_file_of_a_process_elsewhere_is_a_left_over() {
+        let directory = tempfile::tempdir().expect("temporary directory");
+        assert_eq!(UnmanagedServer::find(directory.path()).expect("find"), None);
+        let file = directory.path().join("postmaster.pid");
+        let own = std::process::id();
+        fs::write(&file, format!("{own}\n/somewhere\n1\n5433\n/tmp\n")).expect("written");
+        assert_eq!(
+            UnmanagedServer::find(directory.path()).expect("find"),
+            None,
+            "the test process has another working directory"
+        );
+        fs::write(&file, "999999999\n/x\n").expect("written");
+        assert_eq!(UnmanagedServer::find(directory.path()).expect("find"), None);
+        fs::write(&file, "-5\n/x\n").expect("written");
+        assert_eq!(UnmanagedServer::find(directory.path()).expect("find"), None);
+    }
+
+    #[test]
+    fn a_process_that_works_there_is_found_with_port_and_socket() {
+        let directory = tempfile::tempdir().expect("temporary directory");
+        let mut child = std::process::Command::new("sleep")
+            .arg("60")
+            .current_dir(directory.path())
+            .spawn()
+            .expect("spawn sleep");
+        let text = format!("{}\n/x\n1\n5433\n/run/x\nlocalhost\n", child.id());
+        fs::write(directory.path().join("postmaster.pid"), text).expect("written");
+        fs::write(
+            directory.path().join("postmaster.opts"),
+            "/usr/bin/postgres \"-D\" \"/a b\" \"-c\" \"port=5433\"\n",
+        )
+        .expect("written");
+        let found = UnmanagedServer::find(directory.path()).expect("find");
+        child.kill().expect("child process");
+        child.wait().expect("child process");
+        let found = found.expect("the server is found");
+        assert_eq!(
+            (found.port, found.socket_dir.clone()),
+            (5433, Some("/run/x".into()))
+        );
+        assert_eq!(
+            found.command_line,
+            ["/usr/bin/postgres", "-D", "/a b", "-c", "port=5433"]
+        );
+        assert!(!found.is_alive());
+    }
+
+    #[test]
+    fn a_relative_socket_directory_counts_from_the_data_directory() {
+        let data = Path::new("/data/pg");
+        assert_eq!(socket_dir(data, ".."), Some("/data/pg/..".into()));
+        assert_eq!(socket_dir(data, "/run/x"), Some("/run/x".into()));
+        assert_eq!(socket_dir(data, "@x"), Some("@x".into()));
+        assert_eq!(socket_dir(data, ""), None);
+    }
+}

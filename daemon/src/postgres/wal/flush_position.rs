@@ -1,0 +1,53 @@
+//! Polls the server's WAL flush position. Uses its own session, so that it never delays the member
+//! loop on the shared one.
+
+use crate::postgres::session::Session;
+use crate::postgres::{Error, Postgres, sql};
+
+/// The end of the flushed WAL.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct FlushPosition {
+    /// The segment's file name in `pg_wal`.
+    pub segment: String,
+    /// The byte offset within the segment.
+    pub offset: u64,
+}
+
+/// Polls the flush position of one server.
+pub struct FlushWatch {
+    postgres: Postgres,
+    session: Option<Session>,
+}
+
+impl FlushWatch {
+    /// Creates a watch that connects on first use.
+    pub fn new(postgres: Postgres) -> FlushWatch {
+        FlushWatch {
+            postgres,
+            session: None,
+        }
+    }
+
+    /// The current flush position. `None` while the server is in recovery.
+    ///
+    /// # Errors
+    /// The server does not respond. The next call reconnects.
+    pub async fn poll(&mut self) -> Result<Option<FlushPosition>, Error> {
+        let session = match self.session.take() {
+            Some(session) if !self.postgres.should_move(&session) => session,
+            Some(_) | None => self.postgres.connect().await?,
+        };
+        let limit = self.postgres.limits().observe;
+        let rows = session.query(limit, sql::FLUSHED, &[]).await?;
+        self.session = Some(session);
+        Ok(rows.first().map(|row| FlushPosition {
+            segment: row.get("segment"),
+            offset: u64::try_from(row.get::<_, i32>("place")).unwrap_or(0),
+        }))
+    }
+
+    /// Closes the session.
+    pub fn disconnect(&mut self) {
+        self.session = None;
+    }
+}

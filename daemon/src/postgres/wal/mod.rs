@@ -1,0 +1,7 @@
+//! Reads WAL positions, timeline history and the archiver's state.
+
+pub(super) mod archiver;
+pub(super) mod end_of_wal;
+pub(super) mod flush_position;
+pub(super) mod lineage;
+pub(super) mod oldest_wal;

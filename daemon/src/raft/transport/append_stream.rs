@@ -1,0 +1,295 @@
+//! A long-lived gRPC stream to each peer that carries all appends and their replies.
+//!
+//! A separate RPC per heartbeat costs the leader five times as many writes and wake-ups. Messages
+//! are never retried: one whose stream ends has failed, and the next opens a new stream. A peer
+//! running an older version without streams gets unary calls, and is tried again later.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use cluster_proto::v1;
+use cluster_proto::v1::raft_client::RaftClient;
+use tokio::sync::{mpsc, oneshot};
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::transport::Channel;
+use tonic::{Code, Streaming};
+
+use super::handshake::PROOF_KEY;
+use crate::raft::boottime;
+
+/// The maximum number of messages queued for one peer. A leader normally has two in flight;
+/// messages to a slow peer must fail instead of piling up.
+const QUEUE_DEPTH: usize = 64;
+/// How long to wait before retrying a peer without stream support, which may have been upgraded.
+const UNSUPPORTED_RETRY_AFTER: Duration = Duration::from_secs(30);
+
+/// An idle stream is closed after one to two of these intervals. A former leader has nothing to
+/// send, and an open stream is pinged every election timeout.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The sequence number of a message that needs no reply.
+pub const NO_REPLY: u64 = 0;
+
+type Answer = io::Result<v1::RaftReply>;
+
+/// The parameters for opening a stream.
+pub struct StreamTarget {
+    /// The channel to the peer.
+    pub channel: Channel,
+    /// The authentication proof.
+    pub proof: String,
+}
+
+/// This process's append streams: one per node and address, opened on first use.
+#[derive(Debug, Default)]
+pub struct AppendStreams {
+    known: Mutex<BTreeMap<(u64, String), AppendStream>>,
+}
+
+impl AppendStreams {
+    /// The stream to `target` at `address`.
+    pub fn to(
+        &self,
+        target: u64,
+        address: &str,
+        opening: impl FnOnce() -> StreamTarget,
+    ) -> AppendStream {
+        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        known
+            .entry((target, address.to_owned()))
+            .or_insert_with(|| AppendStream::start(opening()))
+            .clone()
+    }
+}
+
+/// A queued message and the channel for its reply, if one is expected.
+struct QueuedMessage {
+    request: v1::RaftRequest,
+    answer: Option<oneshot::Sender<Answer>>,
+}
+
+/// A handle to one stream. Clones share their state.
+#[derive(Clone, Debug)]
+pub struct AppendStream {
+    queue: mpsc::Sender<QueuedMessage>,
+    /// The earliest time, in milliseconds since boot, to try opening a stream again.
+    not_before: Arc<AtomicU64>,
+}
+
+impl AppendStream {
+    fn start(opening: StreamTarget) -> AppendStream {
+        let (queue, inbox) = mpsc::channel(QUEUE_DEPTH);
+        let not_before = Arc::new(AtomicU64::new(0));
+        let task = StreamTask {
+            target: opening,
+            not_before: Arc::clone(&not_before),
+            waiting: BTreeMap::new(),
+            next: 1,
+        };
+        tokio::spawn(task.run(inbox));
+        AppendStream { queue, not_before }
+    }
+
+    /// Whether the peer is assumed to support streams.
+    pub fn is_supported(&self) -> bool {
+        milliseconds(boottime().0) >= self.not_before.load(Ordering::Relaxed)
+    }
+
+    /// Sends a message and waits for its reply. The caller applies the timeout.
+    ///
+    /// # Errors
+    ///
+    /// The stream could not be opened, is full, or ended before the reply.
+    pub async fn send(&self, request: v1::RaftRequest) -> Answer {
+        let (answer, answered) = oneshot::channel();
+        let answer = Some(answer);
+        self.queue
+            .try_send(QueuedMessage { request, answer })
+            .map_err(|_full| io::Error::other("the send queue for this peer is full"))?;
+        answered
+            .await
+            .unwrap_or_else(|_dropped| Err(io::Error::other("the stream to this peer was closed")))
+    }
+
+    /// Queues a message that needs no reply. Returns false if the queue is full.
+    pub fn send_one_way(&self, request: v1::RaftRequest) -> bool {
+        let answer = None;
+        self.queue
+            .try_send(QueuedMessage { request, answer })
+            .is_ok()
+    }
+}
+
+/// The background task that drives a stream.
+struct StreamTask {
+    target: StreamTarget,
+    not_before: Arc<AtomicU64>,
+    waiting: BTreeMap<u64, oneshot::Sender<Answer>>,
+    next: u64,
+}
+
+impl StreamTask {
+    async fn run(mut self, mut inbox: mpsc::Receiver<QueuedMessage>) {
+        while let Some(first) = inbox.recv().await {
+            let (sender, messages) = mpsc::channel(QUEUE_DEPTH);
+            self.enqueue(first, &sender);
+            let end_status = match self.open(messages).await {
+                Ok(answers) => self.forward(&mut inbox, &sender, answers).await,
+                Err(status) => status,
+            };
+            if end_status.code() == Code::Unimplemented {
+                let until = milliseconds(boottime().0 + UNSUPPORTED_RETRY_AFTER);
+                self.not_before.store(until, Ordering::Relaxed);
+            }
+            for answer in std::mem::take(&mut self.waiting).into_values() {
+                // The caller may have stopped waiting.
+                let _ = answer.send(Err(io::Error::other(end_status.clone())));
+            }
+        }
+    }
+
+    async fn open(
+        &self,
+        messages: mpsc::Receiver<v1::AppendStreamRequest>,
+    ) -> Result<Streaming<v1::AppendStreamReply>, tonic::Status> {
+        let mut request = tonic::Request::new(ReceiverStream::new(messages));
+        let proof = self.target.proof.parse();
+        let proof = proof.map_err(|_| {
+            tonic::Status::internal("the authentication proof is not valid gRPC metadata")
+        })?;
+        request.metadata_mut().insert(PROOF_KEY, proof);
+        let mut client = RaftClient::new(self.target.channel.clone());
+        Ok(client.append_stream(request).await?.into_inner())
+    }
+
+    /// Forwards messages and replies until the stream ends, and returns why it ended.
+    async fn forward(
+        &mut self,
+        inbox: &mut mpsc::Receiver<QueuedMessage>,
+        sender: &mpsc::Sender<v1::AppendStreamRequest>,
+        mut answers: Streaming<v1::AppendStreamReply>,
+    ) -> tonic::Status {
+        let mut idle =
+            tokio::time::interval_at(tokio::time::Instant::now() + IDLE_TIMEOUT, IDLE_TIMEOUT);
+        let mut numbered = self.next;
+        loop {
+            tokio::select! {
+                _ = idle.tick() => {
+                    if numbered == self.next {
+                        return tonic::Status::cancelled("the stream was idle");
+                    }
+                    numbered = self.next;
+                }
+                queued = inbox.recv() => match queued {
+                    Some(queued) => self.enqueue(queued, sender),
+                    None => return tonic::Status::cancelled("all senders were dropped"),
+                },
+                answer = answers.message() => match answer {
+                    Ok(Some(v1::AppendStreamReply { number, reply: Some(reply) })) => {
+                        if let Some(reply_sender) = self.waiting.remove(&number) {
+                            // The caller may have stopped waiting.
+                            let _ = reply_sender.send(Ok(reply));
+                        }
+                    }
+                    Ok(Some(_)) => return tonic::Status::internal("received an empty reply"),
+                    Ok(None) => return tonic::Status::cancelled("the peer closed the stream"),
+                    Err(status) => return status,
+                },
+            }
+        }
+    }
+
+    /// Puts a message on the stream, unless its caller has stopped waiting. If the stream is full
+    /// the message is dropped, which closes its reply channel.
+    fn enqueue(&mut self, queued: QueuedMessage, sender: &mpsc::Sender<v1::AppendStreamRequest>) {
+        self.waiting.retain(|_, answer| !answer.is_closed());
+        let QueuedMessage { request, answer } = queued;
+        let number = match &answer {
+            Some(answer) if answer.is_closed() => return,
+            Some(_) => self.next,
+            None => NO_REPLY,
+        };
+        let message = v1::AppendStreamRequest {
+            number,
+            request: Some(request),
+        };
+        let is_sent = sender.try_send(message).is_ok();
+        if let Some(answer) = answer {
+            self.next += 1;
+            if is_sent {
+                self.waiting.insert(number, answer);
+            }
+        }
+    }
+}
+
+fn milliseconds(time: Duration) -> u64 {
+    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::net::TcpListener;
+    use tokio_stream::wrappers::TcpListenerStream;
+    use tonic::transport::{Endpoint, Server};
+
+    use super::*;
+
+    async fn stream_to_a_server_that_knows_no_raft() -> AppendStream {
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+        let address = listener.local_addr().expect("bound");
+        let (_, health) = tonic_health::server::health_reporter();
+        let server = Server::builder().add_service(health);
+        tokio::spawn(server.serve_with_incoming(TcpListenerStream::new(listener)));
+        let endpoint = Endpoint::from_shared(format!("http://{address}")).expect("a valid address");
+        let opening = StreamTarget {
+            channel: endpoint.connect_lazy(),
+            proof: "00".to_owned(),
+        };
+        AppendStreams::default().to(1, &address.to_string(), || opening)
+    }
+
+    #[tokio::test]
+    async fn a_peer_of_an_earlier_version_is_not_asked_again_at_once() {
+        let stream = stream_to_a_server_that_knows_no_raft().await;
+        assert!(stream.is_supported());
+        let answer = stream.send(v1::RaftRequest::default()).await;
+        assert!(answer.is_err(), "{answer:?}");
+        assert!(!stream.is_supported());
+    }
+
+    #[tokio::test]
+    async fn messages_that_nobody_waits_for_are_not_sent() {
+        let stream = stream_to_a_server_that_knows_no_raft().await;
+        let (answer, answered) = oneshot::channel();
+        drop(answered);
+        let mut task = StreamTask {
+            target: StreamTarget {
+                channel: Endpoint::from_static("http://127.0.0.1:1").connect_lazy(),
+                proof: "00".to_owned(),
+            },
+            not_before: Arc::clone(&stream.not_before),
+            waiting: BTreeMap::new(),
+            next: 1,
+        };
+        let (sender, mut messages) = mpsc::channel(QUEUE_DEPTH);
+        let request = v1::RaftRequest::default();
+        let answer = Some(answer);
+        task.enqueue(QueuedMessage { request, answer }, &sender);
+        assert!(task.waiting.is_empty());
+        assert!(
+            messages.try_recv().is_err(),
+            "the abandoned message was sent"
+        );
+
+        let request = v1::RaftRequest::default();
+        let answer = None;
+        task.enqueue(QueuedMessage { request, answer }, &sender);
+        assert!(task.waiting.is_empty());
+        let sent = messages.try_recv().expect("a one-way message is sent");
+        assert_eq!(sent.number, NO_REPLY);
+    }
+}

@@ -1,0 +1,34 @@
+//! Peer authentication with the cluster secret, and the latest store mark seen from each peer.
+//!
+//! Authentication keeps out unknown hosts and other clusters. It does not cover the message body,
+//! so it is no substitute for TLS.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, PoisonError};
+
+use crate::raft::storage::mark::StoreMark;
+
+pub use crate::sys::secret::{Call, ClusterSecret, MIN_SECRET_LEN, PROOF_KEY};
+
+/// The latest store mark that this process has seen from each peer.
+#[derive(Debug, Default)]
+pub struct SeenMarks {
+    by_node: Mutex<BTreeMap<u64, StoreMark>>,
+}
+
+impl SeenMarks {
+    /// The latest mark seen from `node`.
+    pub fn of(&self, node: u64) -> StoreMark {
+        let seen = self.by_node.lock().unwrap_or_else(PoisonError::into_inner);
+        seen.get(&node).copied().unwrap_or_default()
+    }
+
+    /// Records a mark received from `node`.
+    pub fn record(&self, node: u64, mark: StoreMark) {
+        let mut seen = self.by_node.lock().unwrap_or_else(PoisonError::into_inner);
+        let known = seen.entry(node).or_default();
+        if mark.is_later_than(*known) {
+            *known = mark;
+        }
+    }
+}

@@ -1,0 +1,334 @@
+//! Validates incoming Raft messages before passing them to openraft.
+//!
+//! A member answers only authenticated messages addressed to the node id in its store, for its own
+//! cluster and generation. openraft counts even a conflict response as an acknowledgement, so a
+//! wiped store must not answer at all: it has no id, and no Raft instance is attached.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError, RwLock};
+
+use openraft::raft::{AppendEntriesRequest, InstallSnapshotRequest, VoteRequest};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use super::handshake::{Call, ClusterSecret};
+use super::network::{Method, TransportContext};
+use crate::raft::membership::{GroupStatus, JoinHandler};
+use crate::raft::storage::codec;
+use crate::raft::storage::codec::CodecError;
+use crate::raft::storage::mark::StoreMark;
+use crate::raft::types::{Raft, TypeConfig};
+
+/// The maximum number of nodes whose refusals are logged; more than any group has.
+const MAX_LOGGED_REFUSALS: usize = 64;
+
+/// Why a message was refused.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Refusal {
+    /// The caller could not prove that it knows the cluster secret.
+    #[error("authentication failed: the caller does not have this cluster's secret")]
+    Unauthenticated,
+    /// The message is addressed to another node or cluster.
+    #[error("{0}")]
+    WrongRecipient(String),
+    /// This member is temporarily not participating in Raft.
+    #[error("{0}")]
+    Unavailable(String),
+    /// The message could not be decoded.
+    #[error("could not decode the message: {0}")]
+    Undecodable(String),
+    /// This member has failed permanently.
+    #[error("{0}")]
+    Failed(String),
+}
+
+/// An incoming Raft message.
+#[derive(Clone, Debug)]
+pub struct Incoming {
+    /// The RPC method.
+    pub method: Method,
+    /// The target cluster.
+    pub cluster_id: String,
+    /// The target cluster's generation.
+    pub generation: u64,
+    /// The sender's node id.
+    pub from: u64,
+    /// The recipient's node id.
+    pub to: u64,
+    /// The sender's store mark.
+    pub mark: StoreMark,
+    /// The latest mark that the sender has seen from this member.
+    pub seen: StoreMark,
+    /// The encoded openraft message.
+    pub payload: Vec<u8>,
+    /// The caller's authentication proof.
+    pub proof: String,
+}
+
+/// The reply to a Raft message.
+#[derive(Clone, Debug)]
+pub struct Outgoing {
+    /// This member's node id.
+    pub from: u64,
+    /// This member's store mark.
+    pub mark: StoreMark,
+    /// The latest mark that this member has seen from the caller.
+    pub seen: StoreMark,
+    /// The encoded openraft response.
+    pub payload: Vec<u8>,
+}
+
+/// The receiving side of the Raft transport. It exists before Raft starts; clones share their
+/// state.
+#[derive(Clone)]
+pub struct Inbox {
+    secret: ClusterSecret,
+    attached: Arc<RwLock<Option<Attached>>>,
+    join_handler: Arc<RwLock<Option<JoinHandler>>>,
+    status: Arc<watch::Sender<GroupStatus>>,
+    refused: Arc<Mutex<BTreeMap<u64, String>>>,
+}
+
+/// The running Raft instance that receives the messages.
+#[derive(Clone)]
+pub struct Attached {
+    /// The openraft handle.
+    pub raft: Raft,
+    /// The shared transport state.
+    pub links: Arc<TransportContext>,
+    /// Vote requests are refused until this time, because openraft forgets its leader lease on
+    /// restart.
+    pub refuse_votes_until: Instant,
+    /// When a message from a leader was last received.
+    pub last_leader_contact: Arc<watch::Sender<Option<Instant>>>,
+}
+
+impl Inbox {
+    /// Creates an inbox with no Raft instance attached.
+    pub fn new(secret: ClusterSecret) -> Inbox {
+        Inbox {
+            secret,
+            attached: Arc::default(),
+            join_handler: Arc::default(),
+            status: Arc::new(watch::channel(GroupStatus::default()).0),
+            refused: Arc::default(),
+        }
+    }
+
+    /// Watches this member's progress in joining the group.
+    pub fn status(&self) -> watch::Receiver<GroupStatus> {
+        self.status.subscribe()
+    }
+
+    pub(crate) fn status_sender(&self) -> Arc<watch::Sender<GroupStatus>> {
+        Arc::clone(&self.status)
+    }
+
+    pub(crate) fn set_join_handler(&self, handler: JoinHandler) {
+        *self
+            .join_handler
+            .write()
+            .unwrap_or_else(PoisonError::into_inner) = Some(handler);
+    }
+
+    /// The join handler, once the store is open.
+    pub fn join_handler(&self) -> Option<JoinHandler> {
+        self.join_handler
+            .read()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clone()
+    }
+
+    /// Starts passing messages to `attached`.
+    pub fn attach(&self, attached: Attached) {
+        *self
+            .attached
+            .write()
+            .unwrap_or_else(PoisonError::into_inner) = Some(attached);
+    }
+
+    /// Refuses all further messages.
+    pub fn detach(&self) {
+        *self
+            .attached
+            .write()
+            .unwrap_or_else(PoisonError::into_inner) = None;
+        *self
+            .join_handler
+            .write()
+            .unwrap_or_else(PoisonError::into_inner) = None;
+    }
+
+    /// The cluster secret.
+    pub fn secret(&self) -> &ClusterSecret {
+        &self.secret
+    }
+
+    /// Handles one message.
+    ///
+    /// # Errors
+    ///
+    /// [`Refusal`].
+    pub async fn handle(&self, incoming: Incoming) -> Result<Outgoing, Refusal> {
+        let call = Call {
+            cluster_id: &incoming.cluster_id,
+            generation: incoming.generation,
+            from: &incoming.from.to_string(),
+            to: &incoming.to.to_string(),
+            method: incoming.method.name(),
+        };
+        if !self.secret.verify(&call, &incoming.proof) {
+            return Err(Refusal::Unauthenticated);
+        }
+        let attached = self
+            .attached
+            .read()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clone()
+            .ok_or_else(|| {
+                Refusal::Unavailable("this member does not belong to a cluster yet".to_owned())
+            })?;
+        if let Err(refusal) = attached.check(&incoming) {
+            self.log_once(incoming.from, &refusal);
+            return Err(refusal);
+        }
+        let payload = attached.dispatch(&incoming).await?;
+        let links = &attached.links;
+        if let Some(cause) = links.failure.cause() {
+            return Err(Refusal::Failed(cause));
+        }
+        Ok(Outgoing {
+            from: links.identity.node_id,
+            mark: links.store.mark(),
+            seen: links.seen.of(incoming.from),
+            payload,
+        })
+    }
+}
+
+impl Inbox {
+    /// Logs each distinct refusal once, because a misdirected peer retries many times a second.
+    fn log_once(&self, from: u64, refusal: &Refusal) {
+        let Refusal::WrongRecipient(cause) = refusal else {
+            return;
+        };
+        let mut logged = self.refused.lock().unwrap_or_else(PoisonError::into_inner);
+        if logged.get(&from) != Some(cause) && logged.len() < MAX_LOGGED_REFUSALS {
+            logged.insert(from, cause.clone());
+            tracing::warn!(
+                from,
+                reason = "raft-refused",
+                "refused Raft message from node {from}: {cause}"
+            );
+        }
+    }
+}
+
+impl Attached {
+    fn check(&self, incoming: &Incoming) -> Result<(), Refusal> {
+        let own = &self.links.identity;
+        if let Some(cause) = self.links.failure.cause() {
+            return Err(Refusal::Failed(cause));
+        }
+        if incoming.cluster_id != own.cluster_id || incoming.generation != own.generation {
+            return Err(Refusal::WrongRecipient(format!(
+                "this is generation {} of cluster {}, not generation {} of {}",
+                own.generation, own.cluster_id, incoming.generation, incoming.cluster_id
+            )));
+        }
+        if incoming.to != own.node_id {
+            return Err(Refusal::WrongRecipient(format!(
+                "this is node {}, not node {}",
+                own.node_id, incoming.to
+            )));
+        }
+        self.links
+            .check_own_mark(incoming.from, incoming.seen)
+            .map_err(Refusal::Failed)?;
+        self.links.seen.record(incoming.from, incoming.mark);
+        if incoming.method == Method::Vote {
+            self.check_vote(incoming.from)?;
+        }
+        Ok(())
+    }
+
+    fn check_vote(&self, from: u64) -> Result<(), Refusal> {
+        if Instant::now() < self.refuse_votes_until {
+            return Err(Refusal::Unavailable(
+                "this member has just started and is not voting yet".to_owned(),
+            ));
+        }
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow();
+        let membership = metrics.membership_config.membership();
+        let is_known = membership.voter_ids().any(|voter| voter == from);
+        // A new node has no membership yet and cannot know the voters.
+        if !is_known && membership.voter_ids().next().is_some() {
+            return Err(Refusal::WrongRecipient(format!(
+                "node {from} is not a voter in this cluster"
+            )));
+        }
+        Ok(())
+    }
+
+    async fn dispatch(&self, incoming: &Incoming) -> Result<Vec<u8>, Refusal> {
+        let stopped = |error: &dyn std::fmt::Display| Refusal::Unavailable(error.to_string());
+        match incoming.method {
+            Method::AppendEntries | Method::AppendStream => {
+                let message: AppendEntriesRequest<TypeConfig> = self.decode(incoming)?;
+                let vote = message.vote;
+                let answer = self
+                    .raft
+                    .append_entries(message)
+                    .await
+                    .map_err(|error| stopped(&error))?;
+                if !matches!(answer, openraft::raft::AppendEntriesResponse::HigherVote(_))
+                    && vote.is_committed()
+                {
+                    self.last_leader_contact.send_replace(Some(Instant::now()));
+                }
+                encode_reply(&answer)
+            }
+            Method::Vote => {
+                let message: VoteRequest<u64> = self.decode(incoming)?;
+                encode_reply(
+                    &self
+                        .raft
+                        .vote(message)
+                        .await
+                        .map_err(|error| stopped(&error))?,
+                )
+            }
+            Method::InstallSnapshot => {
+                let message: InstallSnapshotRequest<TypeConfig> = self.decode(incoming)?;
+                match self.raft.install_snapshot(message).await {
+                    Ok(answer) => encode_reply(&Ok::<_, ()>(answer)),
+                    Err(openraft::error::RaftError::APIError(error)) => {
+                        encode_reply(&Err::<(), _>(error))
+                    }
+                    Err(openraft::error::RaftError::Fatal(error)) => Err(stopped(&error)),
+                }
+            }
+        }
+    }
+
+    /// Decodes the payload. An authenticated peer that sends unknown content runs a newer version;
+    /// ignoring it could make the state diverge, so this member stops.
+    fn decode<T: Serialize + DeserializeOwned>(&self, incoming: &Incoming) -> Result<T, Refusal> {
+        codec::from_json(&incoming.payload).map_err(|error: CodecError| {
+            let cause = format!(
+                "could not decode a Raft message from node {}: {error}; run the same \
+                 clusterd version as the leader",
+                incoming.from
+            );
+            self.links.failure.fail(&cause);
+            Refusal::Undecodable(cause)
+        })
+    }
+}
+
+fn encode_reply<T: Serialize>(answer: &T) -> Result<Vec<u8>, Refusal> {
+    codec::to_json(answer).map_err(|error| Refusal::Undecodable(error.to_string()))
+}

@@ -1,0 +1,505 @@
+//! Sends Raft messages to other members over gRPC.
+//!
+//! The Raft core awaits `new_client` for every confirmation round, so it only clones a lazily
+//! connecting channel. RPCs are never retried at this layer.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use cluster_core::model::cluster::address::without_brackets;
+use cluster_core::model::cluster::lease::LeaseTimes;
+use cluster_proto::v1;
+use cluster_proto::v1::raft_client::RaftClient;
+use clusterd_guard::mutants::{self, Mutant};
+use openraft::error::{
+    Infallible, InstallSnapshotError, NetworkError, RPCError, RaftError, RemoteError, Timeout,
+    Unreachable,
+};
+use openraft::network::{Backoff, RPCOption, RPCTypes, RaftNetwork, RaftNetworkFactory};
+use openraft::raft::{
+    AppendEntriesRequest, AppendEntriesResponse, InstallSnapshotRequest, InstallSnapshotResponse,
+    VoteRequest, VoteResponse,
+};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+use tonic::transport::{Channel, ClientTlsConfig, Endpoint};
+
+use super::append_stream::{AppendStream, AppendStreams, StreamTarget};
+use super::handshake::{Call, ClusterSecret, PROOF_KEY, SeenMarks};
+use crate::raft::failure::Failure;
+use crate::raft::leadership::check_quorum::QuorumMonitor;
+use crate::raft::storage::codec;
+use crate::raft::storage::log_store::LogStore;
+use crate::raft::storage::mark::StoreMark;
+use crate::raft::types::{Identity, LogId, PeerNode, TypeConfig, Vote, empty_append};
+
+/// Lets tests drop messages between two nodes.
+pub trait LinkFaults: Send + Sync + 'static {
+    /// Whether a message from node `from` reaches node `to`.
+    fn delivers(&self, from: u64, to: u64) -> bool;
+}
+
+/// The transport state shared by all peer clients of this process.
+pub struct TransportContext {
+    /// This member's identity.
+    pub identity: Identity,
+    /// The cluster secret.
+    pub secret: ClusterSecret,
+    /// The TLS configuration for peer connections, if any.
+    pub tls: Option<ClientTlsConfig>,
+    /// The timing preset.
+    pub times: LeaseTimes,
+    /// The local log store, for its mark.
+    pub store: LogStore,
+    /// The latest store mark seen from each peer.
+    pub seen: Arc<SeenMarks>,
+    /// Suspends sending while the leader has no quorum.
+    pub quorum_monitor: Arc<QuorumMonitor>,
+    /// Notified when a peer proves that the local store was rolled back.
+    pub failure: Failure,
+    /// Message loss injected by tests.
+    pub faults: Option<Arc<dyn LinkFaults>>,
+    /// One channel per address.
+    pub channels: Arc<Channels>,
+    /// One append stream per node and address.
+    pub streams: AppendStreams,
+}
+
+/// A cache of lazily connecting channels, one per address.
+#[derive(Debug, Default)]
+pub struct Channels {
+    by_address: Mutex<BTreeMap<String, Channel>>,
+}
+
+impl Channels {
+    /// The channel to `address`, without connecting.
+    ///
+    /// # Errors
+    ///
+    /// The address is not `host:port`, or the TLS configuration is invalid.
+    pub fn to(
+        &self,
+        address: &str,
+        tls: Option<&ClientTlsConfig>,
+        times: &LeaseTimes,
+    ) -> Result<Channel, tonic::transport::Error> {
+        let mut channels = self
+            .by_address
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        if let Some(channel) = channels.get(address) {
+            return Ok(channel.clone());
+        }
+        let scheme = if tls.is_some() { "https" } else { "http" };
+        // A connection to a vanished host must be dropped within about one election timeout, or the
+        // link stays dead for many seconds after the host returns. Idle connections are not pinged.
+        let mut endpoint = Endpoint::from_shared(format!("{scheme}://{address}"))?
+            .tcp_nodelay(true)
+            .connect_timeout(times.election_max)
+            .http2_keep_alive_interval(times.election_max)
+            .keep_alive_timeout(times.election_max)
+            .keep_alive_while_idle(false);
+        if let Some(tls) = tls {
+            // The host of the URI would keep the brackets of an IPv6 address.
+            let host = without_brackets(endpoint.uri().host().unwrap_or_default()).to_owned();
+            endpoint = endpoint.tls_config(tls.clone().domain_name(host))?;
+        }
+        let channel = endpoint.connect_lazy();
+        channels.insert(address.to_owned(), channel.clone());
+        Ok(channel)
+    }
+}
+
+impl From<StoreMark> for v1::StoreMark {
+    fn from(mark: StoreMark) -> v1::StoreMark {
+        v1::StoreMark {
+            boot: mark.boot,
+            nonce: mark.nonce,
+            sequence: mark.sequence,
+        }
+    }
+}
+
+impl From<v1::StoreMark> for StoreMark {
+    fn from(mark: v1::StoreMark) -> StoreMark {
+        StoreMark {
+            boot: mark.boot,
+            nonce: mark.nonce,
+            sequence: mark.sequence,
+        }
+    }
+}
+
+impl TransportContext {
+    /// Checks the mark that a peer has seen from the local store, and fails this member permanently
+    /// if it proves a rollback.
+    ///
+    /// # Errors
+    ///
+    /// The failure message.
+    pub fn check_own_mark(&self, peer: u64, seen: StoreMark) -> Result<(), String> {
+        if !seen.contradicts(self.store.opened_at(), self.store.mark())
+            || mutants::is_on(Mutant::StorePutBackGoesOn)
+        {
+            return Ok(());
+        }
+        let cause = format!(
+            "the Raft store of this member was rolled back: node {peer} has seen {seen}, but \
+             the store is at {}. This member must not vote again as node {}. Move the raft \
+             directory aside, restart clusterd, and run `clusterctl members replace` for \
+             this member",
+            self.store.mark(),
+            self.identity.node_id
+        );
+        self.failure.fail(&cause);
+        Err(cause)
+    }
+
+    /// The authentication proof for a call to `target`.
+    fn proof(&self, target: u64, method: Method) -> String {
+        self.secret.proof(&Call {
+            cluster_id: &self.identity.cluster_id,
+            generation: self.identity.generation,
+            from: &self.identity.node_id.to_string(),
+            to: &target.to_string(),
+            method: method.name(),
+        })
+    }
+
+    fn delivers(&self, from: u64, to: u64) -> bool {
+        self.faults
+            .as_ref()
+            .is_none_or(|faults| faults.delivers(from, to))
+    }
+}
+
+/// openraft's factory for peer clients.
+pub struct Network {
+    /// Shared by all clients.
+    pub links: Arc<TransportContext>,
+}
+
+impl RaftNetworkFactory<TypeConfig> for Network {
+    type Network = PeerClient;
+
+    async fn new_client(&mut self, target: u64, node: &PeerNode) -> PeerClient {
+        PeerClient::new(Arc::clone(&self.links), target, node)
+    }
+}
+
+/// The client for one peer.
+#[derive(Clone)]
+pub struct PeerClient {
+    links: Arc<TransportContext>,
+    target: u64,
+    channel: Result<Channel, String>,
+    stream: Result<AppendStream, String>,
+    last_acknowledged: Arc<Mutex<Option<SentEntries>>>,
+}
+
+/// Identifies a range of entries sent under a vote.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct SentEntries {
+    vote: Vote,
+    before: Option<LogId>,
+    last: LogId,
+}
+
+impl SentEntries {
+    /// `None` for a heartbeat.
+    fn of(message: &AppendEntriesRequest<TypeConfig>) -> Option<SentEntries> {
+        let last = message.entries.last()?.log_id;
+        Some(SentEntries {
+            vote: message.vote,
+            before: message.prev_log_id,
+            last,
+        })
+    }
+}
+
+/// A Raft RPC method.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Method {
+    /// Entries or a heartbeat.
+    AppendEntries,
+    /// Entries or a heartbeat, sent over the append stream.
+    AppendStream,
+    /// A vote request.
+    Vote,
+    /// A snapshot chunk.
+    InstallSnapshot,
+}
+
+impl Method {
+    /// The method name on the wire.
+    pub fn name(self) -> &'static str {
+        match self {
+            Method::AppendEntries => "AppendEntries",
+            Method::AppendStream => "AppendStream",
+            Method::Vote => "Vote",
+            Method::InstallSnapshot => "InstallSnapshot",
+        }
+    }
+
+    fn kind(self) -> RPCTypes {
+        match self {
+            Method::AppendEntries | Method::AppendStream => RPCTypes::AppendEntries,
+            Method::Vote => RPCTypes::Vote,
+            Method::InstallSnapshot => RPCTypes::InstallSnapshot,
+        }
+    }
+}
+
+/// openraft's error type for a failed RPC.
+pub type CallError<E> = RPCError<u64, PeerNode, RaftError<u64, E>>;
+
+impl PeerClient {
+    /// Creates a client for `target` that connects on first use.
+    pub fn new(links: Arc<TransportContext>, target: u64, node: &PeerNode) -> PeerClient {
+        let channel = links
+            .channels
+            .to(&node.address, links.tls.as_ref(), &links.times)
+            .map_err(|error| format!("could not create a channel to {node}: {error}"));
+        let stream = channel.clone().map(|channel| {
+            let proof = links.proof(target, Method::AppendStream);
+            links
+                .streams
+                .to(target, &node.address, || StreamTarget { channel, proof })
+        });
+        PeerClient {
+            links,
+            target,
+            channel,
+            stream,
+            last_acknowledged: Arc::default(),
+        }
+    }
+
+    /// Sends entries or a heartbeat, and processes the reply even if openraft has stopped waiting.
+    ///
+    /// openraft allows each append one heartbeat interval, which a busy host can exceed. A late
+    /// reply still proves that the peer accepts this leader and has the entries. Otherwise load
+    /// alone could make a leader suspend its heartbeats, or resend the same entries forever.
+    pub fn append(
+        &self,
+        message: AppendEntriesRequest<TypeConfig>,
+    ) -> oneshot::Receiver<Result<AppendEntriesResponse<u64>, CallError<Infallible>>> {
+        let (sender, receiver) = oneshot::channel();
+        let peer = self.clone();
+        let sent_at = Instant::now();
+        tokio::spawn(async move {
+            let limit = peer.links.times.election_min;
+            let answer = peer.call(Method::AppendEntries, &message, limit).await;
+            if let Ok(answer) = &answer {
+                peer.record_reply(&message, answer, sent_at);
+            }
+            // The caller may have stopped waiting; the reply is already recorded.
+            drop(sender.send(answer));
+        });
+        receiver
+    }
+
+    /// Sends a heartbeat that needs no reply. Returns false if it could not be sent, for example to
+    /// a peer without stream support.
+    pub fn send_one_way_heartbeat(&self, vote: Vote) -> bool {
+        if !self
+            .links
+            .delivers(self.links.identity.node_id, self.target)
+        {
+            return true;
+        }
+        let (Ok(stream), Ok(payload)) = (&self.stream, codec::to_json(&empty_append(vote))) else {
+            return false;
+        };
+        stream.is_supported() && stream.send_one_way(self.message(payload))
+    }
+
+    fn record_reply(
+        &self,
+        message: &AppendEntriesRequest<TypeConfig>,
+        answer: &AppendEntriesResponse<u64>,
+        sent_at: Instant,
+    ) {
+        if matches!(answer, AppendEntriesResponse::HigherVote(_)) {
+            return;
+        }
+        self.links
+            .quorum_monitor
+            .acknowledged(message.vote, self.target, sent_at);
+        if answer.is_success()
+            && let Some(sent) = SentEntries::of(message)
+        {
+            *self
+                .last_acknowledged
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner) = Some(sent);
+        }
+    }
+
+    /// Whether the peer has already acknowledged exactly these entries under this vote.
+    fn is_acknowledged(&self, message: &AppendEntriesRequest<TypeConfig>) -> bool {
+        let acknowledged = self
+            .last_acknowledged
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        acknowledged.is_some() && *acknowledged == SentEntries::of(message)
+    }
+
+    async fn call<Q, A, E>(
+        &self,
+        method: Method,
+        message: &Q,
+        limit: Duration,
+    ) -> Result<A, CallError<E>>
+    where
+        Q: Serialize,
+        A: Serialize + DeserializeOwned,
+        E: std::error::Error,
+    {
+        let own = self.links.identity.node_id;
+        if !self.links.delivers(own, self.target) {
+            tokio::time::sleep(limit).await;
+            return Err(self.timed_out(method, limit));
+        }
+        let payload = codec::to_json(message).map_err(|error| unreachable(&error))?;
+        let reply = match tokio::time::timeout(limit, self.send(method, payload)).await {
+            Err(_elapsed) => return Err(self.timed_out(method, limit)),
+            Ok(Err(error)) => return Err(unreachable(&error)),
+            Ok(Ok(reply)) => reply,
+        };
+        if !self.links.delivers(self.target, own) {
+            tokio::time::sleep(limit).await;
+            return Err(self.timed_out(method, limit));
+        }
+        if let Some(seen) = reply.seen {
+            self.links
+                .check_own_mark(self.target, seen.into())
+                .map_err(|cause| unreachable(&io::Error::other(cause)))?;
+        }
+        if let Some(mark) = reply.mark {
+            self.links.seen.record(self.target, mark.into());
+        }
+        codec::from_json(&reply.payload)
+            .map_err(|error| RPCError::Network(NetworkError::new(&error)))
+    }
+
+    /// Whether the peer responds. The probe is a vote request for term 0 with an empty log, which
+    /// every node rejects without changing state.
+    pub async fn is_reachable(&self, limit: Duration) -> bool {
+        let own = self.links.identity.node_id;
+        let probe = VoteRequest::new(Vote::new(0, own), None);
+        let answer: Result<VoteResponse<u64>, CallError<openraft::error::Infallible>> =
+            self.call(Method::Vote, &probe, limit).await;
+        answer.is_ok()
+    }
+
+    fn timed_out<E: std::error::Error>(&self, method: Method, limit: Duration) -> CallError<E> {
+        RPCError::Timeout(Timeout {
+            action: method.kind(),
+            id: self.links.identity.node_id,
+            target: self.target,
+            timeout: limit,
+        })
+    }
+
+    async fn send(&self, method: Method, payload: Vec<u8>) -> io::Result<v1::RaftReply> {
+        let channel = self.channel.clone().map_err(io::Error::other)?;
+        let stream = self.stream.clone().map_err(io::Error::other)?;
+        let message = self.message(payload);
+        if method == Method::AppendEntries && stream.is_supported() {
+            return stream.send(message).await;
+        }
+        let mut client = RaftClient::new(channel);
+        let mut request = tonic::Request::new(message);
+        let proof = self.links.proof(self.target, method);
+        let proof = proof.parse().map_err(io::Error::other)?;
+        request.metadata_mut().insert(PROOF_KEY, proof);
+        let reply = match method {
+            Method::AppendEntries | Method::AppendStream => client.append_entries(request).await,
+            Method::Vote => client.vote(request).await,
+            Method::InstallSnapshot => client.install_snapshot(request).await,
+        };
+        reply
+            .map(tonic::Response::into_inner)
+            .map_err(io::Error::other)
+    }
+
+    fn message(&self, payload: Vec<u8>) -> v1::RaftRequest {
+        let own = &self.links.identity;
+        v1::RaftRequest {
+            cluster_id: own.cluster_id.clone(),
+            generation: own.generation,
+            from: own.node_id,
+            to: self.target,
+            mark: Some(self.links.store.mark().into()),
+            seen: Some(self.links.seen.of(self.target).into()),
+            payload,
+        }
+    }
+}
+
+/// `Unreachable` makes openraft wait for [`PeerClient::backoff`], whereas it retries a `NetworkError`
+/// immediately.
+fn unreachable<E: std::error::Error>(error: &(impl std::error::Error + 'static)) -> CallError<E> {
+    RPCError::Unreachable(Unreachable::new(error))
+}
+
+impl RaftNetwork<TypeConfig> for PeerClient {
+    async fn append_entries(
+        &mut self,
+        message: AppendEntriesRequest<TypeConfig>,
+        option: RPCOption,
+    ) -> Result<AppendEntriesResponse<u64>, RPCError<u64, PeerNode, RaftError<u64>>> {
+        if !self.links.quorum_monitor.may_send(Instant::now()) {
+            return Err(unreachable(&io::Error::other(
+                "not sending: the Raft leader has lost its quorum",
+            )));
+        }
+        if self.is_acknowledged(&message) {
+            return Ok(AppendEntriesResponse::Success);
+        }
+        let limit = option.hard_ttl();
+        match tokio::time::timeout(limit, self.append(message)).await {
+            Ok(Ok(answer)) => answer,
+            Ok(Err(_)) | Err(_) => Err(self.timed_out(Method::AppendEntries, limit)),
+        }
+    }
+
+    async fn install_snapshot(
+        &mut self,
+        message: InstallSnapshotRequest<TypeConfig>,
+        option: RPCOption,
+    ) -> Result<
+        InstallSnapshotResponse<u64>,
+        RPCError<u64, PeerNode, RaftError<u64, InstallSnapshotError>>,
+    > {
+        if !self.links.quorum_monitor.may_send(Instant::now()) {
+            return Err(unreachable(&io::Error::other(
+                "not sending: the Raft leader has lost its quorum",
+            )));
+        }
+        let answer: Result<InstallSnapshotResponse<u64>, InstallSnapshotError> = self
+            .call(Method::InstallSnapshot, &message, option.hard_ttl())
+            .await?;
+        answer.map_err(|error| {
+            RPCError::RemoteError(RemoteError::new(self.target, RaftError::APIError(error)))
+        })
+    }
+
+    async fn vote(
+        &mut self,
+        message: VoteRequest<u64>,
+        option: RPCOption,
+    ) -> Result<VoteResponse<u64>, RPCError<u64, PeerNode, RaftError<u64>>> {
+        self.call(Method::Vote, &message, option.hard_ttl()).await
+    }
+
+    fn backoff(&self) -> Backoff {
+        // openraft's default of 500 ms is longer than a whole election with the `fast` preset.
+        Backoff::new(std::iter::repeat(self.links.times.heartbeat))
+    }
+}

@@ -1,0 +1,108 @@
+//! Drains the old primary in a switchover: ends client sessions and waits for the target to flush
+//! all WAL.
+
+use std::time::Duration;
+
+use cluster_core::model::{Lsn, MemberName, RequestId};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::{ActionExecutor, ActionOutcome, Error, failed_to};
+
+/// Timeout for the checkpoint before a switchover.
+pub(crate) const CHECKPOINT_LIMIT: Duration = Duration::from_secs(25);
+/// Timeout for the target to catch up once clients are rejected.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
+/// Polling interval while clients are rejected.
+const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(2);
+
+impl ActionExecutor {
+    /// Runs the `before_stop` callback and a checkpoint while clients still write, then pauses the
+    /// poolers, which starts the outage.
+    pub(crate) async fn drain(
+        &self,
+        request: RequestId,
+        to: &MemberName,
+    ) -> Result<ActionOutcome, Error> {
+        self.callbacks.before_stop().await;
+        self.postgres
+            .checkpoint(CHECKPOINT_LIMIT)
+            .await
+            .map_err(failed_to("run a checkpoint"))?;
+        // The control data does not change until this server restarts, so read it before the
+        // outage.
+        if let Err(error) = self.postgres.prefetch_control_data().await {
+            tracing::debug!(%error, "could not read the control file in advance");
+        }
+        self.poolers.pause(&request).await;
+        let started = Instant::now();
+        let log_step = |what| {
+            tracing::debug!(
+                what,
+                ms = milliseconds(started.elapsed()),
+                "switchover drain step finished"
+            )
+        };
+        self.postgres
+            .close_gate()
+            .await
+            .map_err(failed_to("reject new client connections"))?;
+        log_step("closed");
+        let drained = async {
+            loop {
+                self.end_all_sessions().await?;
+                log_step("sessions-ended");
+                // A terminated session leaves an unflushed abort record. If it reached the disk
+                // after the target was checked, the old primary would have WAL that no other member
+                // has.
+                let flushed = self.postgres.emit_empty_commit().await;
+                flushed.map_err(failed_to("flush the WAL of terminated sessions"))?;
+                if let Some(at) = self.wait_until_flushed(to).await? {
+                    log_step("flushed");
+                    return Ok(at);
+                }
+            }
+        };
+        match timeout(DRAIN_TIMEOUT, drained).await {
+            Ok(drained) => drained.map(|at| ActionOutcome::Drained(request, at)),
+            Err(_elapsed) => Err(Error::TimedOut {
+                what: "draining the primary",
+                limit: DRAIN_TIMEOUT,
+            }),
+        }
+    }
+
+    /// Terminates client sessions until none is left; a session may finish its commit first.
+    async fn end_all_sessions(&self) -> Result<(), Error> {
+        loop {
+            let terminated = self.postgres.end_client_sessions().await;
+            if terminated.map_err(failed_to("end client sessions"))? == 0 {
+                return Ok(());
+            }
+            sleep(DRAIN_POLL_INTERVAL).await;
+        }
+    }
+
+    /// Waits until `to` has flushed all of this primary's WAL and returns that position. Returns
+    /// `None` if a client session appears, which happens when it was logging in while `pg_hba.conf`
+    /// changed.
+    async fn wait_until_flushed(&self, to: &MemberName) -> Result<Option<Lsn>, Error> {
+        let name = format!("{to}~");
+        loop {
+            let progress = self.postgres.drain_progress(&name).await;
+            let progress = progress.map_err(failed_to(
+                "check the flush position of the switchover target",
+            ))?;
+            if progress.clients > 0 {
+                return Ok(None);
+            }
+            if progress.confirmed >= progress.flushed {
+                return Ok(Some(progress.flushed));
+            }
+            sleep(DRAIN_POLL_INTERVAL).await;
+        }
+    }
+}
+
+fn milliseconds(time: Duration) -> u64 {
+    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+}

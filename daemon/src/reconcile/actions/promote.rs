@@ -1,0 +1,314 @@
+//! Promotes this member, at most once per epoch, and opens the new primary to clients.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use cluster_core::change::Command;
+use cluster_core::decide::sync::standby_names::first_value;
+use cluster_core::model::cluster::view::DurableState;
+use cluster_core::model::{ClusterState, Epoch, Lsn, MemberName, TimelineId};
+use tokio::time::{sleep, timeout};
+
+use crate::fencing::lease::now;
+use crate::postgres::ConfigInputs;
+use crate::raft::AppliedState;
+use crate::status::model::LeaseView;
+
+use super::{ActionContext, ActionExecutor, ActionOutcome, Error, POLL_INTERVAL, failed_to};
+use crate::reconcile::observe::process_set;
+use crate::reconcile::other_members::wanted_slots;
+
+/// The longest that a former primary delays its restart while another member is promoted. Most
+/// switchovers finish within it, and a standby is not missed for so short a time.
+const START_DELAY_LIMIT: Duration = Duration::from_millis(250);
+
+/// Time left to reconnecting clients before other work starts; enough for a few attempts each.
+const RECONNECT_GRACE: Duration = Duration::from_millis(100);
+
+/// The leader activates a new primary within this time if no synchronous standby is needed or one
+/// is already connected.
+const ACTIVATION_WAIT: Duration = Duration::from_millis(150);
+
+/// Delay before retrying a failed `[bootstrap]` step, which an operator has to fix.
+const BOOTSTRAP_RETRY_DELAY: Duration = Duration::from_secs(5);
+
+/// A promotion that takes longer is aborted, and its epoch stays used.
+const PROMOTE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The reason for releasing a grant that the `pre_promote` callback refused.
+pub(crate) const PRE_PROMOTE_REFUSED: &str = "pre_promote refused it";
+
+impl ActionExecutor {
+    /// The order is essential: mark the epoch as used on disk, arm the guard, and only then
+    /// promote.
+    pub(crate) async fn promote(
+        &self,
+        epoch: Epoch,
+        timeline: TimelineId,
+        start: Lsn,
+        context: &ActionContext,
+    ) -> Result<ActionOutcome, Error> {
+        if replaces_other_member(&self.me, &context.state, epoch)
+            && !self.callbacks.pre_promote().await
+        {
+            return self.refuse(epoch).await;
+        }
+        let used = self.durable.change(move |record| {
+            record.used = record.used.max(epoch);
+            record.promoted = epoch;
+            record.line = record.line.max(Some(epoch));
+        });
+        let newest = self.lease.newest_rule(epoch);
+        let (rule, sync_names) = first_value(&context.state, epoch, newest);
+        let inputs = ConfigInputs {
+            rule,
+            sync_names,
+            ..self.sealed_config(&context.state)
+        };
+        let wanted = wanted_slots(&self.me, &context.state, &[], &BTreeMap::new());
+        // Configuring a sealed standby and creating its slots promotes nothing, so neither waits
+        // for the durable write.
+        let (used, armed, configured, slots, dropped) = tokio::join!(
+            used,
+            self.wait_until_armed(epoch, context.times.renew * 4),
+            self.postgres.apply_config(&inputs),
+            self.postgres.apply_slots(&wanted),
+            self.postgres.drop_unfinished_slots(),
+        );
+        used?;
+        armed?;
+        configured.map_err(failed_to("configure PostgreSQL for the promotion"))?;
+        if !self
+            .lease
+            .holder()
+            .may_promote(epoch, now(), &context.times)
+        {
+            return self
+                .abort_promotion(format!("the lease of epoch {epoch} is too old to promote"))
+                .await;
+        }
+        match self
+            .postgres
+            .promote(epoch, timeline, PROMOTE_TIMEOUT)
+            .await
+        {
+            Ok(promotion) if promotion.fork == start => {
+                // The standby may have refused SQL. No consumer can connect before the gate opens.
+                if dropped.is_err()
+                    && let Err(error) = self.postgres.drop_unfinished_slots().await
+                {
+                    tracing::error!(%error, "could not drop an incomplete logical slot; its consumer will miss changes");
+                }
+                let has_slots = slots.is_ok();
+                // Run both concurrently: they take equally long, and clients wait for both.
+                let (ended, (done, is_reported)) = tokio::join!(
+                    self.postgres.end_standby_sessions(),
+                    self.prepare_and_report(epoch, start, has_slots, &context.state),
+                );
+                if let Err(source) = ended {
+                    return self.kill_after_failure(source).await;
+                }
+                if is_reported {
+                    self.open_when_activated(epoch).await;
+                }
+                Ok(done)
+            }
+            Ok(promotion) => {
+                self.abort_promotion(format!(
+                    "the new timeline forked at {}, expected {start}",
+                    promotion.fork
+                ))
+                .await
+            }
+            Err(source) => self.kill_after_failure(source).await,
+        }
+    }
+
+    /// Prepares the primary and proposes `Promoted` without waiting for the next iteration, because
+    /// clients are waiting. If a step fails, the loop repeats it. Also returns whether `Promoted`
+    /// was applied.
+    async fn prepare_and_report(
+        &self,
+        epoch: Epoch,
+        start: Lsn,
+        has_slots: bool,
+        state: &ClusterState,
+    ) -> (ActionOutcome, bool) {
+        let prepared = match has_slots && has_roles(state, epoch) {
+            true => self.prepared(epoch, state),
+            false => match self.prepare(epoch, state).await {
+                Ok(prepared) => prepared,
+                Err(_) => return (ActionOutcome::Plain, false),
+            },
+        };
+        let proposal = self.propose_command(Command::Promoted {
+            epoch,
+            member: self.me.clone(),
+            fork: start,
+        });
+        let proposal = proposal.await;
+        if let Err(error) = &proposal {
+            tracing::debug!(%error, "could not report the promotion to the Raft leader; will retry");
+        }
+        (prepared, proposal.is_ok())
+    }
+
+    /// Kills the server, whose state is unknown after a failed promotion.
+    async fn kill_after_failure(
+        &self,
+        source: crate::postgres::Error,
+    ) -> Result<ActionOutcome, Error> {
+        tracing::warn!(error = %source, "promotion failed; killing PostgreSQL");
+        let _ = self.postgres.kill("the promotion failed").await;
+        Err(Error::Postgres {
+            operation: "promote PostgreSQL",
+            source,
+        })
+    }
+
+    /// Admits clients as soon as the epoch is activated; going through the loop would double the
+    /// time. If activation is slow or a step fails, the loop takes over.
+    async fn open_when_activated(&self, epoch: Epoch) {
+        let mut applied = self.applied.clone();
+        let is_activated = |applied: &Arc<AppliedState>| {
+            let epoch_state = applied.state.granted();
+            epoch_state
+                .is_some_and(|epoch_state| epoch_state.epoch == epoch && epoch_state.is_activated)
+        };
+        let activated = applied.wait_for(is_activated);
+        if !matches!(timeout(ACTIVATION_WAIT, activated).await, Ok(Ok(_))) {
+            return;
+        }
+        // Remaining bootstrap steps may be slow and run as a separate action.
+        if !matches!(self.postgres.has_pending_bootstrap_steps().await, Ok(false)) {
+            return;
+        }
+        if let Err(error) = self.postgres.open_gate().await {
+            tracing::debug!(%error, "could not admit clients; will retry");
+        }
+    }
+
+    /// Delays a server start while another member is being promoted. The hosts may share CPUs and
+    /// disks, and a start would compete with the whole switchover.
+    pub(crate) async fn yield_to_promotion(&self) {
+        let mut applied = self.applied.clone();
+        let is_activated = |applied: &Arc<AppliedState>| {
+            applied
+                .state
+                .granted()
+                .is_some_and(|epoch_state| epoch_state.is_activated)
+        };
+        let was_activated = is_activated(&applied.borrow());
+        let passed = timeout(START_DELAY_LIMIT, applied.wait_for(is_activated)).await;
+        let has_passed = passed.is_ok_and(|passed| passed.is_ok());
+        if has_passed && !was_activated {
+            sleep(RECONNECT_GRACE).await;
+        }
+    }
+
+    /// Runs any remaining bootstrap steps, then admits clients.
+    pub(crate) async fn open(&self) -> Result<ActionOutcome, Error> {
+        if let Err(source) = self.postgres.run_post_bootstrap_steps().await {
+            // An immediate retry would fail again.
+            sleep(BOOTSTRAP_RETRY_DELAY).await;
+            let operation = "run the [bootstrap] steps";
+            return Err(Error::Postgres { operation, source });
+        }
+        let opened = self.postgres.open_gate().await;
+        opened.map_err(failed_to("admit clients"))?;
+        Ok(ActionOutcome::Plain)
+    }
+
+    /// Marks the epoch as used before killing PostgreSQL, so that it can never be promoted in that
+    /// epoch.
+    async fn refuse(&self, epoch: Epoch) -> Result<ActionOutcome, Error> {
+        tracing::warn!(%epoch, "pre_promote refused the promotion; another member may be promoted");
+        let used = move |record: &mut DurableState| record.used = record.used.max(epoch);
+        self.durable.change(used).await?;
+        let killed = self.postgres.kill(PRE_PROMOTE_REFUSED).await;
+        killed.map_err(failed_to("stop PostgreSQL"))?;
+        Ok(ActionOutcome::Refused(epoch))
+    }
+
+    async fn abort_promotion(&self, reason: String) -> Result<ActionOutcome, Error> {
+        let _ = self.postgres.kill(&reason).await;
+        Err(Error::Other(reason))
+    }
+
+    /// Waits until the guard is armed for `epoch`. The lease thread arms it on each confirmed
+    /// renewal, before publishing the lease.
+    async fn wait_until_armed(&self, epoch: Epoch, limit: Duration) -> Result<(), Error> {
+        let mut lease = self.lease.watch();
+        let armed = async {
+            loop {
+                let status = self.guard.fresh_status().await;
+                if status.is_ok_and(|status| process_set(&status).armed == Some(epoch)) {
+                    return;
+                }
+                let _ = timeout(POLL_INTERVAL, lease.changed()).await;
+            }
+        };
+        timeout(limit, armed).await.map_err(|_| Error::TimedOut {
+            what: "arming the guard",
+            limit,
+        })
+    }
+
+    /// Creates the roles on the cluster's first primary, and a slot for each member on every
+    /// primary.
+    pub(crate) async fn prepare(
+        &self,
+        epoch: Epoch,
+        state: &ClusterState,
+    ) -> Result<ActionOutcome, Error> {
+        if !has_roles(state, epoch) {
+            self.postgres
+                .create_roles()
+                .await
+                .map_err(failed_to("create the roles"))?;
+        }
+        let wanted = wanted_slots(&self.me, state, &[], &BTreeMap::new());
+        self.postgres
+            .apply_slots(&wanted)
+            .await
+            .map_err(failed_to("create the replication slots"))?;
+        Ok(self.prepared(epoch, state))
+    }
+
+    fn prepared(&self, epoch: Epoch, state: &ClusterState) -> ActionOutcome {
+        if let Some(epoch_state) = state.granted() {
+            // Copies a WAL segment, so it runs in the background. A member that is fenced meanwhile
+            // must leave its files alone.
+            let (postgres, timeline) = (self.postgres.clone(), epoch_state.timeline);
+            let applied = self.applied.clone();
+            tokio::spawn(async move {
+                sleep(RECONNECT_GRACE).await;
+                let current_timeline = applied
+                    .borrow()
+                    .state
+                    .granted()
+                    .map(|epoch_state| epoch_state.timeline);
+                if current_timeline == Some(timeline) {
+                    let _ = postgres.spawn_parent_segment_copy(timeline).await;
+                }
+            });
+        }
+        ActionOutcome::Prepared(epoch)
+    }
+}
+
+/// Whether the previous epoch had a different primary. A restart in place does not run
+/// `pre_promote`.
+fn replaces_other_member(me: &MemberName, state: &ClusterState, epoch: Epoch) -> bool {
+    let mut entries = state.ledger.entries.iter().rev();
+    let before = entries.find(|entry| entry.epoch < epoch);
+    before.is_some_and(|entry| entry.member != *me)
+}
+
+/// Whether an earlier primary was promoted and so created the roles. The first epoch may have been
+/// lost before that.
+fn has_roles(state: &ClusterState, epoch: Epoch) -> bool {
+    let mut entries = state.ledger.entries.iter();
+    entries.any(|entry| entry.epoch < epoch && entry.fork.is_some())
+}

@@ -1,0 +1,527 @@
+//! Makes this member a standby of the primary: by attaching as it is, by a rewind or by a clone.
+//!
+//! `cluster_core::decide::rejoin` chooses the method.
+
+use std::time::Duration;
+
+use cluster_core::change::Command;
+use cluster_core::decide::{Action, WalFrom, clone_abort_reason};
+use cluster_core::model::cluster::address::Address;
+use cluster_core::model::cluster::view::{InsufficientSpace, Marker};
+use cluster_core::model::replication::standby_cluster;
+use cluster_core::model::replication::standby_cluster::RemotePrimary;
+use cluster_core::model::{
+    ClusterState, Epoch, Incarnation, MemberName, RequestId, RequestKind, RequestOutcome,
+};
+use tokio::time::timeout;
+
+use crate::postgres::{self, ConfigInputs, ExpectedSource, Gate, Upstream};
+
+use super::copy::CopyMethod;
+use super::{
+    ActionContext, ActionExecutor, ActionOutcome, DETACH_TIMEOUT, Error, STOP_BUDGET, failed_to,
+};
+
+/// How long a rewound server may take to reach consistency.
+const REWOUND_START_LIMIT: Duration = Duration::from_secs(3600);
+/// Timeout for the rewind source to complete its first checkpoint.
+const SOURCE_CHECKPOINT_LIMIT: Duration = Duration::from_secs(120);
+
+impl ActionExecutor {
+    pub(crate) fn upstream(
+        &self,
+        to: &MemberName,
+        epoch: Epoch,
+        state: &ClusterState,
+    ) -> Result<Upstream, Error> {
+        if let Some(remote) = &state.settings.standby_cluster
+            && to.as_str() == standby_cluster::REMOTE
+        {
+            return Ok(remote_primary(remote, epoch));
+        }
+        let address = state
+            .members
+            .get(to)
+            .map(|member| member.addresses.postgres.clone())
+            .unwrap_or_default();
+        let address: Address = address
+            .parse()
+            .map_err(|_| Error::Other(format!("the PostgreSQL address of {to} is not known")))?;
+        let incarnation = self
+            .durable
+            .get()
+            .incarnation
+            // A clone has no incarnation yet; the name that it streams under is in no sync quorum.
+            .unwrap_or(Incarnation(0));
+        Ok(Upstream {
+            member: to.clone(),
+            host: address.host().to_string(),
+            port: address.port(),
+            epoch,
+            incarnation,
+            slot: Some(self.me.slot_name()),
+            is_forward: false,
+            only_named: false,
+        })
+    }
+
+    pub(crate) async fn attach(
+        &self,
+        to: &MemberName,
+        epoch: Epoch,
+        from: WalFrom,
+        context: &ActionContext,
+    ) -> Result<ActionOutcome, Error> {
+        let mut upstream = self.upstream(to, epoch, &context.state)?;
+        upstream.only_named = from == WalFrom::Archive;
+        let is_standby_cluster = context.state.settings.standby_cluster.is_some();
+        let followed = self.upstream_restore_command(to).await;
+        if is_standby_cluster
+            && !self
+                .is_on_upstream_history(&upstream, followed.is_some())
+                .await?
+        {
+            tracing::warn!(%to, "the local WAL has diverged from the upstream; a new clone is needed");
+            self.stop_receiving().await?;
+            return Ok(ActionOutcome::NeedsRewind);
+        }
+        let restore_command = match from {
+            _ if followed.is_some() => followed,
+            WalFrom::Primary => None,
+            WalFrom::Both | WalFrom::Archive => Some(self.fetch_command(&context.state)?),
+        };
+        // Following an epoch is also a promise never to acknowledge WAL of an older one.
+        let record = self
+            .durable
+            .change(move |record| {
+                record.min_epoch = record.min_epoch.max(epoch);
+                record.promoted = Epoch::NONE;
+                record.line = record.line.max(Some(epoch));
+            })
+            .await?;
+        if record.min_epoch > epoch {
+            return Err(Error::Other(format!(
+                "this member has already promised an epoch newer than {epoch}"
+            )));
+        }
+        let changes_archive = self.postgres.inputs().restore_command != restore_command;
+        let inputs = ConfigInputs {
+            upstream: Some(upstream),
+            gate: Gate::Open,
+            restore_command,
+            ..self.sealed_config(&context.state)
+        };
+        let applied = self.postgres.apply_config(&inputs).await;
+        applied.map_err(failed_to("follow the primary"))?;
+        if changes_archive && !self.postgres.major().reloads_restore_command() {
+            self.stop_receiving().await?;
+            let started = self.postgres.start_standby(&inputs).await;
+            started.map_err(failed_to("start the standby"))?;
+        }
+        Ok(ActionOutcome::Plain)
+    }
+
+    /// Whether the local WAL is on the upstream's timeline history. A standby cluster has no
+    /// ledger, so the upstream is asked. An unreachable upstream is accepted if there is an archive
+    /// to continue from. If the standby is already attached, the upstream lacks the WAL that it
+    /// needs.
+    async fn is_on_upstream_history(
+        &self,
+        upstream: &Upstream,
+        has_archive: bool,
+    ) -> Result<bool, Error> {
+        let is_attached = self.postgres.inputs().upstream.as_ref() == Some(upstream);
+        let result = self.postgres.shares_lineage_with(upstream).await;
+        let result = result.map_err(failed_to("compare timelines with the upstream"));
+        match result {
+            Err(error) if has_archive && !is_attached => {
+                let why = crate::sys::telemetry::chain(&error);
+                tracing::warn!(
+                    why,
+                    "could not compare timelines with the upstream; continuing from its WAL archive"
+                );
+                Ok(true)
+            }
+            Ok(true) if has_archive && is_attached => Err(Error::Other(
+                "the upstream cluster's primary is reachable, but neither it nor its archive \
+                 has the next WAL yet"
+                    .to_owned(),
+            )),
+            result => result,
+        }
+    }
+
+    /// The `restore_command` of a standby leader, which follows the latest timeline in the upstream
+    /// cluster's archive.
+    async fn upstream_restore_command(&self, to: &MemberName) -> Option<String> {
+        let prefix = self.postgres.options().upstream_fetch_command.as_ref();
+        let prefix = prefix.filter(|_| to.as_str() == standby_cluster::REMOTE)?;
+        let control = self.postgres.control_data().await.ok()?;
+        let (database, timeline) = (control.system_identifier, control.checkpoint_timeline);
+        Some(format!(
+            "{prefix} --database {database} --timeline {timeline} --newest --standby %f \"%p\""
+        ))
+    }
+
+    /// `restore_command` of a standby that follows the primary of `state`.
+    fn fetch_command(&self, state: &ClusterState) -> Result<String, Error> {
+        let unknown = || {
+            Error::Other(
+                "could not build restore_command: the timeline, system identifier or archive is \
+             unknown"
+                    .to_owned(),
+            )
+        };
+        let timeline = state.followable().ok_or_else(unknown)?.timeline;
+        if let Some(external) = &self.postgres.options().external_restore_command {
+            return Ok(format!("{external} --timeline {timeline} %f \"%p\""));
+        }
+        let prefix = self.postgres.options().fetch_command.as_ref();
+        let (prefix, database) = prefix.zip(state.system_identifier).ok_or_else(unknown)?;
+        Ok(format!(
+            "{prefix} --database {database} --timeline {timeline} --standby %f \"%p\""
+        ))
+    }
+
+    /// Stops receiving WAL from both streaming and the archive.
+    pub(crate) async fn detach(&self) -> Result<ActionOutcome, Error> {
+        // A startup process that uses the archive tries every timeline before it reloads its
+        // configuration; only a restart guarantees that it has stopped.
+        if self.postgres.inputs().restore_command.is_some() {
+            self.stop_receiving().await?;
+            return Ok(ActionOutcome::Plain);
+        }
+        let detached = self.postgres.detach(DETACH_TIMEOUT).await;
+        detached.map_err(failed_to("stop receiving WAL"))?;
+        Ok(ActionOutcome::Plain)
+    }
+
+    async fn stop_receiving(&self) -> Result<(), Error> {
+        let stopped = self.postgres.stop_budgeted(STOP_BUDGET).await;
+        stopped.map(drop).map_err(failed_to("stop PostgreSQL"))
+    }
+
+    pub(crate) async fn rewind(
+        &self,
+        from: &MemberName,
+        epoch: Epoch,
+        context: &ActionContext,
+    ) -> Result<ActionOutcome, Error> {
+        let upstream = self.upstream(from, epoch, &context.state)?;
+        self.wait_for_checkpoint(from, epoch).await?;
+        self.record_wal_epoch(epoch).await?;
+        let control = self
+            .postgres
+            .control_data()
+            .await
+            .map_err(failed_to("read the control file"))?;
+        let timeline = control
+            .min_recovery_timeline
+            .unwrap_or(control.checkpoint_timeline);
+        let epoch_state = context.state.followable();
+        let target = epoch_state
+            .map(|epoch_state| epoch_state.timeline)
+            .unwrap_or(timeline);
+        let fork = match context
+            .state
+            .ledger
+            .relation(timeline, control.min_recovery_end, target)
+        {
+            cluster_core::model::wal::ledger::Relation::Diverged { fork } => fork,
+            _ => {
+                return Err(Error::Other(
+                    "the data directory has not diverged, so no rewind is needed".to_owned(),
+                ));
+            }
+        };
+        let left = context
+            .state
+            .ledger
+            .abandoned_timelines(timeline, target, fork);
+        match self.postgres.rewind(&upstream, &left, fork).await {
+            Ok(outcome) => {
+                let saved_in = outcome.divergent_wal.as_ref();
+                tracing::info!(
+                    divergent_wal = saved_in.map(|path| path.display().to_string()),
+                    saved_bytes = outcome.saved_bytes,
+                    "rewound the data directory"
+                );
+                self.new_incarnation().await?;
+                self.start_rewound(from, epoch, context).await?;
+                Ok(ActionOutcome::Rejoined { request: None })
+            }
+            Err(postgres::Error::NeedsClone { why }) => {
+                tracing::warn!(why, "pg_rewind is not possible; a clone is needed");
+                Ok(ActionOutcome::RewindImpossible)
+            }
+            Err(source) => Err(Error::Postgres {
+                operation: "rewind",
+                source,
+            }),
+        }
+    }
+
+    /// Starts a rewound server with its upstream already configured: it becomes consistent only
+    /// with WAL that the source alone has. `pg_rewind` has already put it on the source's timeline.
+    async fn start_rewound(
+        &self,
+        from: &MemberName,
+        epoch: Epoch,
+        context: &ActionContext,
+    ) -> Result<(), Error> {
+        let upstream = self.upstream(from, epoch, &context.state)?;
+        let inputs = ConfigInputs {
+            upstream: Some(upstream),
+            ..self.sealed_config(&context.state)
+        };
+        self.postgres
+            .start_standby(&inputs)
+            .await
+            .map_err(failed_to("start PostgreSQL"))?;
+        let mut applied = self.applied.clone();
+        let epoch_ended = applied.wait_for(|applied| {
+            let epoch_state = applied.state.granted();
+            epoch_state.is_none_or(|epoch_state| epoch_state.epoch != epoch)
+        });
+        tokio::select! {
+            answers = self.postgres.wait_until_responding(REWOUND_START_LIMIT) => {
+                answers.map_err(failed_to("wait for the rewound server"))?;
+            }
+            _ = epoch_ended => {
+                return Err(Error::Other(format!("epoch {epoch} has ended")));
+            }
+        }
+        self.attach(from, epoch, WalFrom::Primary, context)
+            .await
+            .map(drop)
+    }
+
+    /// Waits until the source reports a completed checkpoint in this epoch.
+    async fn wait_for_checkpoint(&self, from: &MemberName, epoch: Epoch) -> Result<(), Error> {
+        let mut merged = self.merged.clone();
+        let limit = SOURCE_CHECKPOINT_LIMIT;
+        let seen = merged.wait_for(|reports| {
+            reports
+                .get(from)
+                .is_some_and(|seen| seen.report.checkpointed >= epoch)
+        });
+        match timeout(limit, seen).await {
+            Ok(Ok(_)) => Ok(()),
+            Ok(Err(_closed)) => Err(Error::Other("clusterd is shutting down".to_owned())),
+            Err(_elapsed) => Err(Error::TimedOut {
+                what: "the checkpoint on the rewind source",
+                limit,
+            }),
+        }
+    }
+
+    /// Runs a clone unless it is cancelled first, in which case its tools are stopped and the old
+    /// data stays in use.
+    pub(crate) async fn clone_unless_cancelled(
+        &self,
+        action: &Action,
+        cloning: impl Future<Output = Result<ActionOutcome, Error>>,
+    ) -> Result<ActionOutcome, Error> {
+        let mut applied = self.applied.clone();
+        let given_up = async {
+            loop {
+                if let Some(why) =
+                    clone_abort_reason(&applied.borrow_and_update().state, &self.me, action)
+                {
+                    return why;
+                }
+                if applied.changed().await.is_err() {
+                    return std::future::pending().await;
+                }
+            }
+        };
+        let why = tokio::select! {
+            biased;
+            cloned = cloning => return cloned,
+            why = given_up => why,
+        };
+        tracing::warn!(why, "cancelling the clone in progress");
+        let ended = self.postgres.cancel_tools().await;
+        ended.map_err(failed_to("stop the clone"))?;
+        Ok(ActionOutcome::Plain)
+    }
+
+    pub(crate) async fn clone_from(
+        &self,
+        from: &MemberName,
+        (epoch, request): (Epoch, Option<RequestId>),
+        in_place: Option<u64>,
+        context: ActionContext,
+    ) -> Result<ActionOutcome, Error> {
+        let source = source_of(&context.state, request.as_ref());
+        let is_remote = from.as_str() == standby_cluster::REMOTE;
+        let repository = match is_remote {
+            true => self.upstream_repository.as_deref(),
+            false => self.repository.as_deref(),
+        };
+        let from_repository = CopyMethod::Repository(repository);
+        if let Some(request) = request.as_ref().filter(|_| source == CloneSource::Backup) {
+            return match self
+                .copy_and_swap(from_repository, epoch, Some(request), &context)
+                .await?
+            {
+                Ok(done) => Ok(done),
+                // A retry would fail again, so end the request.
+                Err(why) => {
+                    let outcome = RequestOutcome::Failed { why };
+                    let id = request.clone();
+                    self.propose_command(Command::End { id, outcome }).await
+                }
+            };
+        }
+        if (self.prefers_repository || context.clone_is_exhausted && repository.is_some())
+            && source == CloneSource::Any
+            && let Ok(done) = self
+                .copy_and_swap(from_repository, epoch, request.as_ref(), &context)
+                .await?
+        {
+            return Ok(done);
+        }
+        let upstream = self.upstream(from, epoch, &context.state)?;
+        let upstream = Upstream {
+            slot: None,
+            ..upstream
+        };
+        if !self.postgres.options().clone_command.is_empty()
+            && source == CloneSource::Any
+            && let Ok(done) = self
+                .copy_and_swap(
+                    CopyMethod::Command(&upstream),
+                    epoch,
+                    request.as_ref(),
+                    &context,
+                )
+                .await?
+        {
+            return Ok(done);
+        }
+        self.postgres
+            .stop_budgeted(STOP_BUDGET)
+            .await
+            .map_err(failed_to("stop PostgreSQL"))?;
+        let inputs = self.sealed_config(&context.state);
+        self.postgres
+            .apply_config(&inputs)
+            .await
+            .map_err(failed_to("write the configuration"))?;
+        let epoch_state = context.state.reign.as_ref();
+        let is_standby_cluster = context.state.settings.standby_cluster.is_some();
+        let epoch_state =
+            epoch_state.filter(|epoch_state| epoch_state.epoch == epoch && !is_standby_cluster);
+        let wanted = context.state.system_identifier.zip(epoch_state);
+        let wanted = wanted.map(|(database, epoch_state)| ExpectedSource {
+            database,
+            timeline: epoch_state.timeline,
+        });
+        let cloned = match in_place {
+            None => {
+                let postgres = &self.postgres;
+                postgres
+                    .clone_from(&upstream, wanted, context.progress.clone())
+                    .await
+            }
+            Some(needs_bytes) => {
+                self.postgres
+                    .require_space_in_place(needs_bytes)
+                    .map_err(failed_to("clone in place"))?;
+                tracing::warn!(
+                    needs_bytes,
+                    "not enough disk space for two copies; removing the old data directory \
+                     before cloning"
+                );
+                self.durable
+                    .change(|record| record.marker = Some(Marker::Clone))
+                    .await?;
+                let postgres = &self.postgres;
+                postgres
+                    .clone_in_place(&upstream, wanted, context.progress.clone())
+                    .await
+            }
+        };
+        if let Err(postgres::Error::SourceUnreachable { why }) = &cloned
+            && is_remote
+            && repository.is_some()
+            && source == CloneSource::Any
+        {
+            tracing::warn!(
+                why,
+                "the upstream is unreachable; cloning from its backup repository"
+            );
+            if let Ok(done) = self
+                .copy_and_swap(from_repository, epoch, request.as_ref(), &context)
+                .await?
+            {
+                return Ok(done);
+            }
+        }
+        cloned.map_err(failed_to("clone"))?;
+        // Only now: until the copy is in place, the old data directory still follows its previous
+        // upstream.
+        self.record_wal_epoch(epoch).await?;
+        self.new_incarnation().await?;
+        Ok(ActionOutcome::Rejoined { request })
+    }
+}
+
+/// The clone source that the operator requested.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum CloneSource {
+    Any,
+    Backup,
+    Primary,
+}
+
+fn source_of(state: &ClusterState, request: Option<&RequestId>) -> CloneSource {
+    let request = request.and_then(|id| state.requests.get(id));
+    match request.map(|request| &request.kind) {
+        Some(RequestKind::Reinit {
+            from_backup: true, ..
+        }) => CloneSource::Backup,
+        Some(RequestKind::Reinit {
+            from_primary: true, ..
+        }) => CloneSource::Primary,
+        _ => CloneSource::Any,
+    }
+}
+
+/// Turns a lack of disk space into an outcome, so that the loop records it instead of retrying
+/// immediately.
+pub(crate) fn space_shortage_as_outcome(
+    cloned: Result<ActionOutcome, Error>,
+    even_in_place: bool,
+) -> Result<ActionOutcome, Error> {
+    match cloned {
+        Err(Error::Postgres {
+            source:
+                postgres::Error::NoSpace {
+                    needs_bytes,
+                    has_bytes,
+                },
+            ..
+        }) => Ok(ActionOutcome::NoRoom(InsufficientSpace {
+            needs_bytes,
+            has_bytes,
+            even_in_place,
+        })),
+        other => other,
+    }
+}
+
+/// The upstream primary of a standby cluster.
+fn remote_primary(remote: &RemotePrimary, epoch: Epoch) -> Upstream {
+    Upstream {
+        member: RemotePrimary::name(),
+        host: remote.hosts.join(","),
+        port: remote.port,
+        epoch,
+        incarnation: Incarnation(0),
+        slot: remote.slot.clone(),
+        is_forward: false,
+        only_named: false,
+    }
+}

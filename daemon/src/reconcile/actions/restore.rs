@@ -1,0 +1,105 @@
+//! Swaps this member's data directory during a cluster-wide restore, and back if the restore is
+//! undone.
+//!
+//! `cluster_core::decide::restore` chooses the step. Each step is recorded durably before the next
+//! begins, so the daemon can resume after a crash.
+
+use cluster_core::model::cluster::view::{Marker, PreRestoreData};
+use cluster_core::model::{ClusterState, Epoch, Incarnation, RequestId};
+
+use super::{ActionExecutor, ActionOutcome, Error, STOP_BUDGET, failed_to};
+
+/// The outcome of any step that replaces the data directory.
+const DATA_DIR_REPLACED: ActionOutcome = ActionOutcome::Rejoined { request: None };
+
+impl ActionExecutor {
+    async fn stop_for_swap(&self) -> Result<(), Error> {
+        self.callbacks.before_stop().await;
+        let stopped = self.postgres.stop_budgeted(STOP_BUDGET).await;
+        stopped.map(drop).map_err(failed_to("stop PostgreSQL"))
+    }
+
+    pub(crate) async fn set_aside(&self, restore: RequestId) -> Result<ActionOutcome, Error> {
+        self.stop_for_swap().await?;
+        let moved = self.postgres.move_to_pre_restore().await;
+        let was_unfinished =
+            moved.map_err(failed_to("move the pre-restore data directory away"))?;
+        self.durable
+            .change(move |record| {
+                let marker = record.marker.take();
+                record.aside = Some(PreRestoreData {
+                    restore,
+                    incarnation: record.incarnation.take(),
+                    promoted: record.promoted,
+                    line: record.line,
+                    marker: marker.or(was_unfinished.then_some(Marker::Clone)),
+                    is_returning: false,
+                });
+                record.promoted = Epoch::NONE;
+            })
+            .await?;
+        let forgotten = self.postgres.clear_markers();
+        forgotten.map_err(failed_to("clear the marker of an interrupted operation"))?;
+        Ok(DATA_DIR_REPLACED)
+    }
+
+    pub(crate) async fn take_restored(
+        &self,
+        incarnation: Incarnation,
+        state: &ClusterState,
+    ) -> Result<ActionOutcome, Error> {
+        let taken = self.postgres.activate_restored().await;
+        taken.map_err(failed_to("move the restored data directory into place"))?;
+        let after = state.trunk.as_ref().map(|trunk| trunk.after);
+        self.durable
+            .change(move |record| {
+                record.incarnation = Some(incarnation);
+                record.marker = None;
+                record.line = record.line.max(after);
+            })
+            .await?;
+        Ok(DATA_DIR_REPLACED)
+    }
+
+    pub(crate) async fn take_back(&self) -> Result<ActionOutcome, Error> {
+        let Some(aside) = self.durable.get().aside else {
+            return Ok(ActionOutcome::Plain);
+        };
+        if !aside.is_returning {
+            self.stop_for_swap().await?;
+            let cleared = self.postgres.clear_for_undo().await;
+            cleared.map_err(failed_to("move the restored data directory away"))?;
+            self.durable
+                .change(|record| {
+                    record.incarnation = None;
+                    if let Some(aside) = &mut record.aside {
+                        aside.is_returning = true;
+                    }
+                })
+                .await?;
+        }
+        let returned = self
+            .postgres
+            .reinstate_pre_restore(aside.marker.is_some())
+            .await;
+        returned.map_err(failed_to("move the pre-restore data directory back"))?;
+        self.durable
+            .change(move |record| {
+                record.incarnation = aside.incarnation;
+                record.promoted = aside.promoted;
+                record.line = aside.line;
+                record.marker = aside.marker;
+                record.aside = None;
+            })
+            .await?;
+        self.postgres.empty_trash();
+        Ok(DATA_DIR_REPLACED)
+    }
+
+    pub(crate) async fn drop_aside(&self) -> Result<ActionOutcome, Error> {
+        let dropped = self.postgres.drop_pre_restore().await;
+        dropped.map_err(failed_to("remove the pre-restore data directory"))?;
+        self.durable.change(|record| record.aside = None).await?;
+        Ok(ActionOutcome::Plain)
+    }
+}

@@ -1,0 +1,215 @@
+//! The sealing steps that need an action: reading the end of WAL from files, fetching missing WAL
+//! from another sealed member, and unblocking replay.
+//!
+//! `cluster_core::decide::seal` chooses the step.
+
+use std::time::Duration;
+
+use cluster_core::model::cluster::member::SealReport;
+use cluster_core::model::{Epoch, Incarnation, Lsn, MemberName, PostgresStatus, TimelineId};
+use tokio::time::{sleep, timeout};
+
+use crate::postgres::Upstream;
+
+use super::{
+    ActionContext, ActionExecutor, ActionOutcome, DETACH_TIMEOUT, Error, POLL_INTERVAL, failed_to,
+};
+use crate::reconcile::observe::observe;
+
+/// Timeout for fetching the missing WAL from the most advanced sealed member; usually a short tail.
+const FETCH_TIMEOUT: Duration = Duration::from_secs(60);
+/// Replay resumes within this time once it is no longer paused or delayed; a paused startup process
+/// polls once a second.
+const REPLAY_RESUME_TIMEOUT: Duration = Duration::from_secs(2);
+
+impl ActionExecutor {
+    /// Reads the end of WAL from the files. On a former primary the scan starts at the last known
+    /// flush position if a record begins there, otherwise at the last checkpoint.
+    pub(crate) async fn read_end_of_wal(
+        &self,
+        target: Epoch,
+        context: &ActionContext,
+    ) -> Result<ActionOutcome, Error> {
+        let record = self.durable.get();
+        let incarnation = record
+            .incarnation
+            .ok_or_else(|| Error::Other("this member has no data directory".to_owned()))?;
+        let observation = observe(&self.postgres, &self.guard).await;
+        if let PostgresStatus::Standby(_) = observation.postgres {
+            return self.read_held_end(target, incarnation).await;
+        }
+        let promoted = context
+            .state
+            .ledger
+            .of_epoch(record.promoted)
+            .map(|entry| entry.timeline);
+        let own = match promoted {
+            Some(timeline) => {
+                let fork = self
+                    .postgres
+                    .fork_of(timeline)
+                    .map_err(failed_to("read the timeline history"))?;
+                fork.map(|fork| (timeline, fork))
+            }
+            None => None,
+        };
+        // The position of a primary that has just stopped is known, so skip the control file: the
+        // failover is waiting.
+        let last = context.last_flush;
+        let known = last.filter(|(seen, _)| own.is_some_and(|(timeline, _)| timeline == *seen));
+        let end = match known {
+            Some((timeline, flushed)) => self.end_from(flushed, timeline).await.ok(),
+            None => None,
+        };
+        let (timeline, end) = match known.zip(end) {
+            Some(((timeline, _), end)) => (timeline, end),
+            None => self.end_from_checkpoint(own, context).await?,
+        };
+        let member = self.me.clone();
+        Ok(ActionOutcome::Sealed(SealReport {
+            member,
+            incarnation,
+            target,
+            timeline,
+            end,
+            is_running: false,
+        }))
+    }
+
+    async fn end_from(&self, from: Lsn, timeline: TimelineId) -> Result<Lsn, Error> {
+        let read = self.postgres.end_of_wal_on_disk(from, timeline).await;
+        read.map_err(failed_to("read the end of WAL"))
+    }
+
+    /// Scans from the last checkpoint or from the start of this member's own timeline, whichever is
+    /// later.
+    async fn end_from_checkpoint(
+        &self,
+        own: Option<(TimelineId, Lsn)>,
+        context: &ActionContext,
+    ) -> Result<(TimelineId, Lsn), Error> {
+        let control = self
+            .postgres
+            .control_data()
+            .await
+            .map_err(failed_to("read the control file"))?;
+        let timeline = own.map_or(control.checkpoint_timeline, |(timeline, _)| timeline);
+        let checkpoint = control.redo.max(own.map_or(Lsn::ZERO, |(_, fork)| fork));
+        if let Some((seen, flushed)) = context.last_flush
+            && seen == timeline
+            && let Ok(end) = self.end_from(flushed, timeline).await
+        {
+            return Ok((timeline, end));
+        }
+        Ok((timeline, self.end_from(checkpoint, timeline).await?))
+    }
+
+    /// A standby whose replay is held reports the end of its received WAL as if it had replayed it.
+    async fn read_held_end(
+        &self,
+        target: Epoch,
+        incarnation: Incarnation,
+    ) -> Result<ActionOutcome, Error> {
+        let held = self.postgres.end_of_unreplayed_wal().await;
+        let (timeline, end) = held.map_err(failed_to("read the end of WAL"))?;
+        Ok(ActionOutcome::Sealed(SealReport {
+            member: self.me.clone(),
+            incarnation,
+            target,
+            timeline,
+            end,
+            is_running: true,
+        }))
+    }
+
+    /// Removes whatever holds back replay: a pause, an apply delay, or sessions with conflicting
+    /// queries.
+    pub(crate) async fn replay_everything(&self) -> Result<ActionOutcome, Error> {
+        let resumed = self.postgres.unblock_replay().await;
+        resumed.map_err(failed_to("resume WAL replay"))?;
+        if timeout(REPLAY_RESUME_TIMEOUT, self.wait_until_replay_resumes())
+            .await
+            .is_ok()
+            || self.postgres.inputs().keeps_sessions
+        {
+            return Ok(ActionOutcome::Plain);
+        }
+        // A client query must be blocking replay; a promotion would terminate that session anyway.
+        let ended = self.postgres.end_client_sessions().await;
+        ended.map_err(failed_to("end client sessions"))?;
+        // If replay is still held, the loop chooses this action again.
+        let _ = timeout(REPLAY_RESUME_TIMEOUT, self.wait_until_replay_resumes()).await;
+        Ok(ActionOutcome::Plain)
+    }
+
+    async fn wait_until_replay_resumes(&self) {
+        while let PostgresStatus::Standby(standby) =
+            observe(&self.postgres, &self.guard).await.postgres
+            && standby.replay_is_held
+        {
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Fetches the missing WAL from another sealed member, then detaches again. Both have promised
+    /// `target`, so neither one's WAL can grow meanwhile.
+    pub(crate) async fn fast_forward(
+        &self,
+        from: &MemberName,
+        target: Epoch,
+        (timeline, until): (TimelineId, Lsn),
+        context: &ActionContext,
+    ) -> Result<ActionOutcome, Error> {
+        if self.durable.get().min_epoch != target {
+            return Err(Error::Other(format!(
+                "this member is no longer sealed for epoch {target}"
+            )));
+        }
+        let timeline_epoch = context.state.ledger.entry(timeline);
+        let timeline_epoch = timeline_epoch.map(|entry| entry.epoch).ok_or_else(|| {
+            Error::Other(format!("timeline {timeline} is not in the timeline ledger"))
+        })?;
+        self.record_wal_epoch(timeline_epoch).await?;
+        let upstream = Upstream {
+            slot: None,
+            is_forward: true,
+            only_named: false,
+            ..self.upstream(from, target, &context.state)?
+        };
+        self.postgres
+            .attach(upstream)
+            .await
+            .map_err(failed_to("fetch the missing WAL from another member"))?;
+        let fetched = timeout(FETCH_TIMEOUT, self.wait_until_replayed(until)).await;
+        // Detach in any case, so that no receiver is left and the end of WAL is verified again.
+        self.postgres
+            .detach(DETACH_TIMEOUT)
+            .await
+            .map_err(failed_to("stop receiving WAL"))?;
+        match fetched {
+            Ok(fetched) => fetched.map(|()| ActionOutcome::Plain),
+            Err(_elapsed) => Err(Error::TimedOut {
+                what: "fetching the missing WAL from another member",
+                limit: FETCH_TIMEOUT,
+            }),
+        }
+    }
+
+    async fn wait_until_replayed(&self, until: Lsn) -> Result<(), Error> {
+        loop {
+            let observation = observe(&self.postgres, &self.guard).await;
+            let PostgresStatus::Standby(standby) = observation.postgres else {
+                return Err(Error::Other("PostgreSQL is no longer a standby".to_owned()));
+            };
+            // Without SQL the replay position lags. The next seal verifies the result in any case,
+            // and the loop unblocks replay if it is held.
+            let is_received = standby.received >= Some(until);
+            if standby.replayed >= until
+                || (is_received && (standby.replay_is_held || observation.answered_at.is_none()))
+            {
+                return Ok(());
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+}

@@ -1,0 +1,168 @@
+//! On the primary, reports commits that bypass synchronous replication.
+//!
+//! These come from files, roles, functions and sessions that lower `synchronous_commit`, and from
+//! cancelled waits for a standby. A failover can lose such a commit although the client saw it
+//! succeed.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use cluster_core::model::PostgresStatus;
+use cluster_core::model::cluster::lease::BootTime;
+use tokio::sync::watch;
+
+use crate::fencing::lease::now;
+use crate::postgres::CommitOverrides;
+use crate::postgres::logging::LogMonitor;
+use crate::sys::timers::interval;
+
+use super::BackgroundTasks;
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// How long a detected session stays listed, since a check sees only the sessions running at that
+/// time. Longer than the period of a job that runs every few minutes.
+const SESSION_RETENTION: Duration = Duration::from_secs(600);
+/// Maximum number of sessions remembered, by role and database.
+const MAX_SESSIONS: usize = 20;
+/// How often the log is read and, if necessary, rotated.
+const LOG_POLL_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Commits that bypass synchronous replication.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct CommitFindings {
+    /// Whether the check has run, which it does only on a primary.
+    pub is_known: bool,
+    /// One entry per override, such as `role app in shop: synchronous_commit=off`.
+    pub overrides: Vec<String>,
+    /// Cancelled waits since this daemon started.
+    pub cancelled: u64,
+    /// The log does not show every cancelled wait, so `cancelled` is only a lower bound.
+    pub is_count_unknown: bool,
+}
+
+impl BackgroundTasks {
+    pub(crate) async fn watch_commits(self) {
+        let (sender, counted) = watch::channel(Some(0));
+        tokio::spawn(self.clone().follow_log(sender));
+        let mut recent = RecentSessions::default();
+        let mut tick = interval(CHECK_INTERVAL);
+        loop {
+            tick.tick().await;
+            if !matches!(*self.postgres_status.borrow(), PostgresStatus::Primary(_)) {
+                recent = RecentSessions::default();
+                self.findings.set_commits(CommitFindings {
+                    is_known: false,
+                    overrides: Vec::new(),
+                    ..self.findings.commits()
+                });
+                continue;
+            }
+            let mut found = self.findings.commits();
+            let count = *counted.borrow();
+            found.cancelled = count.unwrap_or(found.cancelled);
+            let is_readable = self.postgres.warnings_are_readable().await;
+            found.is_count_unknown = count.is_none() || !is_readable.unwrap_or(false);
+            match self.postgres.commit_overrides().await {
+                Ok(found_now) => {
+                    let overrides = recent.merge(found_now, now());
+                    if overrides != found.overrides && !overrides.is_empty() {
+                        tracing::warn!(
+                            overrides = overrides.join("; "),
+                            "synchronous_commit is overridden; these commits do not wait for a \
+                         synchronous standby"
+                        );
+                    }
+                    found.overrides = overrides;
+                    found.is_known = true;
+                }
+                Err(error) => {
+                    tracing::debug!(%error, "could not check for synchronous_commit overrides")
+                }
+            }
+            self.findings.set_commits(found);
+        }
+    }
+
+    /// Publishes the number of cancelled waits, or `None` while the log cannot be read. A task of its
+    /// own, so that rotation never waits for a query.
+    async fn follow_log(self, counted: watch::Sender<Option<u64>>) {
+        let mut monitor = LogMonitor::new(&self.postgres);
+        let mut tick = interval(LOG_POLL_INTERVAL);
+        // What was logged before this daemon started has been counted by its predecessor.
+        let mut count = false;
+        loop {
+            let before = monitor.cancelled_waits();
+            let polling = tokio::task::spawn_blocking(move || (monitor.poll(count), monitor));
+            let Ok((outcome, polled)) = polling.await else {
+                return;
+            };
+            monitor = polled;
+            let cancelled = monitor.cancelled_waits() - before;
+            if cancelled > 0 {
+                tracing::warn!(
+                    cancelled,
+                    "waits for synchronous replication were cancelled; a failover may lose \
+                     these commits"
+                );
+            }
+            let previous = counted.send_replace(outcome.is_ok().then(|| monitor.cancelled_waits()));
+            if let (Err(error), Some(_)) = (outcome, previous) {
+                tracing::warn!(%error, "could not read or rotate PostgreSQL's log");
+            }
+            tick.tick().await;
+            count = matches!(
+                *self.postgres_status.borrow(),
+                PostgresStatus::Primary(_)
+                    | PostgresStatus::Unresponsive {
+                        was_primary: true,
+                        ..
+                    }
+            );
+        }
+    }
+}
+
+/// Sessions seen lowering `synchronous_commit`, and when each was last seen.
+#[derive(Default)]
+struct RecentSessions(BTreeMap<String, BootTime>);
+
+impl RecentSessions {
+    /// Merges `found` with the recently seen sessions and returns the sorted list.
+    fn merge(&mut self, found: CommitOverrides, now: BootTime) -> Vec<String> {
+        self.0
+            .retain(|_, seen| now.since(*seen) < SESSION_RETENTION);
+        for line in found.transient {
+            if self.0.len() < MAX_SESSIONS || self.0.contains_key(&line) {
+                self.0.insert(line, now);
+            }
+        }
+        let mut all = found.persistent;
+        all.extend(self.0.keys().cloned());
+        all.sort();
+        all
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_session_that_was_caught_is_told_of_for_a_while_and_what_lasts_as_long_as_it_lasts() {
+        let at = |seconds: u64| BootTime(Duration::from_secs(1000 + seconds));
+        let found = |lasting: &[&str], momentary: &[&str]| CommitOverrides {
+            persistent: lasting.iter().map(|item| (*item).to_owned()).collect(),
+            transient: momentary.iter().map(|item| (*item).to_owned()).collect(),
+        };
+        let mut recent = RecentSessions::default();
+        let both = recent.merge(found(&["role b: x"], &["a session: x"]), at(0));
+        assert_eq!(both, ["a session: x", "role b: x"]);
+        assert_eq!(recent.merge(found(&[], &[]), at(599)), ["a session: x"]);
+        assert!(recent.merge(found(&[], &[]), at(600)).is_empty());
+        let many: Vec<String> = (0..MAX_SESSIONS + 5)
+            .map(|item| format!("{item:03}"))
+            .collect();
+        let many: Vec<&str> = many.iter().map(String::as_str).collect();
+        assert_eq!(recent.merge(found(&[], &many), at(700)).len(), MAX_SESSIONS);
+    }
+}

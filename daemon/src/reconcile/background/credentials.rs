@@ -1,0 +1,195 @@
+//! Checks the logins between members and rotates their passwords.
+//!
+//! Standbys test the logins, because an established stream hides a broken one until a failover.
+//! The primary restores privileges at any time. It sets passwords only on a reload or when every
+//! standby is locked out, so that it does not undo an operator's `ALTER ROLE`.
+
+use std::time::Duration;
+
+use cluster_core::model::cluster::check::CheckResult;
+use cluster_core::model::cluster::postgres::Primary;
+use cluster_core::model::{Epoch, PostgresStatus};
+use tokio::time::Instant;
+
+use crate::postgres::{Error, Upstream};
+use crate::sys::timers::interval;
+
+use super::BackgroundTasks;
+
+const REPLICATION_LOGIN: &str = "replication-login";
+const REWIND_LOGIN: &str = "rewind-login";
+const REMEDY: &str = "make sure that the upstream is reachable and that all members have the same \
+                      password in their configuration, then run `clusterctl reload`";
+
+const TICK: Duration = Duration::from_secs(1);
+/// How often working logins are tested while nothing changes. Each test starts a process.
+const RECHECK: Duration = Duration::from_secs(30);
+/// How often failing logins are tested.
+const RETRY: Duration = Duration::from_secs(2);
+
+/// The state of the login tests against one upstream.
+struct Logins {
+    upstream: Upstream,
+    /// The roles' fingerprint and whether WAL was streaming; a change triggers a test.
+    conditions: (Option<String>, bool),
+    due: Instant,
+    has_failed: bool,
+}
+
+impl BackgroundTasks {
+    /// On a standby: maintains the checks `replication-login` and `rewind-login`.
+    pub(crate) async fn check_logins(self) {
+        let mut tick = interval(TICK);
+        let mut state: Option<Logins> = None;
+        loop {
+            tick.tick().await;
+            let target = self.login_target();
+            let upstream = target.as_ref().map(|(upstream, _)| upstream);
+            if state
+                .take_if(|logins| Some(&logins.upstream) != upstream)
+                .is_some()
+            {
+                self.findings.set_check(REPLICATION_LOGIN, None);
+                self.findings.set_check(REWIND_LOGIN, None);
+            }
+            let Some((upstream, is_streaming)) = target.filter(|_| !self.is_primary_moving())
+            else {
+                continue;
+            };
+            let conditions = (self.postgres.roles_fingerprint().await.ok(), is_streaming);
+            let logins = state.get_or_insert_with(|| Logins {
+                upstream,
+                conditions: conditions.clone(),
+                due: Instant::now(),
+                has_failed: false,
+            });
+            if logins.conditions != conditions || logins.due <= Instant::now() {
+                logins.conditions = conditions;
+                self.test_logins(logins).await;
+            }
+        }
+    }
+
+    /// The upstream of this standby, and whether WAL is streaming from it.
+    fn login_target(&self) -> Option<(Upstream, bool)> {
+        let PostgresStatus::Standby(standby) = &*self.postgres_status.borrow() else {
+            return None;
+        };
+        let is_streaming = standby
+            .receiver
+            .as_ref()
+            .is_some_and(|receiver| receiver.is_streaming);
+        let upstream = self.postgres.inputs().upstream?;
+        (!upstream.is_forward && !upstream.only_named).then_some((upstream, is_streaming))
+    }
+
+    async fn test_logins(&self, logins: &mut Logins) {
+        let upstream = &logins.upstream;
+        let replication = self.postgres.check_replication_login(upstream).await;
+        let mut results = vec![(REPLICATION_LOGIN, "replication", replication)];
+        // Members of a standby cluster are cloned, never rewound.
+        if self.state.borrow().state.settings.standby_cluster.is_none() {
+            let rewind = self.postgres.check_rewind_login(upstream).await;
+            results.push((REWIND_LOGIN, "pg_rewind", rewind.map(drop)));
+        }
+        let has_failed = results.iter().any(|(_, _, result)| result.is_err());
+        for (name, purpose, result) in results {
+            let cause = match result {
+                Ok(()) => {
+                    self.findings.set_check(name, Some(CheckResult::Passed));
+                    continue;
+                }
+                // One failure may be a restart or a reload in progress.
+                Err(_) if !logins.has_failed => continue,
+                Err(Error::SourceUnreachable { why }) => why,
+                Err(error) => crate::sys::telemetry::chain(&error),
+            };
+            let message = format!(
+                "cannot log in to {} for {purpose}: {cause}",
+                upstream.member
+            );
+            self.findings
+                .set_check(name, Some(CheckResult::failed(message, REMEDY)));
+        }
+        logins.due = Instant::now()
+            + match (has_failed, logins.has_failed) {
+                (false, _) => RECHECK,
+                (true, false) => Duration::ZERO,
+                (true, true) => RETRY,
+            };
+        logins.has_failed = has_failed;
+    }
+
+    /// On the primary: keeps the members' roles and their database usable.
+    pub(crate) async fn maintain_roles(mut self) {
+        // A daemon that starts next to a running primary was reloaded, perhaps with new passwords.
+        let first = self.postgres_status.wait_for(|seen| {
+            !matches!(
+                seen,
+                PostgresStatus::Unknown { .. } | PostgresStatus::Unresponsive { .. }
+            )
+        });
+        let mut sets_passwords = first
+            .await
+            .is_ok_and(|seen| matches!(*seen, PostgresStatus::Primary(_)));
+        let mut unlocked_in = Epoch::NONE;
+        let mut last_error = None;
+        let mut tick = interval(TICK);
+        loop {
+            tick.tick().await;
+            let seen = self.postgres_status.borrow().clone();
+            let PostgresStatus::Primary(primary) = seen else {
+                sets_passwords &= !matches!(seen, PostgresStatus::Standby(_));
+                continue;
+            };
+            let Some(epoch) = self.writable_epoch() else {
+                continue;
+            };
+            if unlocked_in < epoch && self.are_standbys_locked_out(&primary) {
+                tracing::warn!("no standby can log in; applying the configured passwords");
+                (unlocked_in, sets_passwords) = (epoch, true);
+            }
+            let error = self.repair_roles(&mut sets_passwords).await.err();
+            let error = error.map(|error| error.server_message());
+            if error.is_some() && error != last_error {
+                tracing::warn!(error, "could not maintain the replication and rewind roles");
+                last_error = error;
+            }
+        }
+    }
+
+    async fn repair_roles(&self, sets_passwords: &mut bool) -> Result<(), Error> {
+        if *sets_passwords {
+            self.postgres.apply_member_roles().await?;
+            *sets_passwords = false;
+        }
+        self.postgres.ensure_maintenance_database().await?;
+        self.postgres.restore_role_privileges().await
+    }
+
+    /// The epoch of this primary, unless writing WAL would disturb a promotion or a switchover.
+    fn writable_epoch(&self) -> Option<Epoch> {
+        if self.is_primary_moving() || self.postgres.sql_refusal().is_some() {
+            return None;
+        }
+        let applied = self.state.borrow();
+        let epoch_state = applied.state.granted()?;
+        (epoch_state.holder == self.me && epoch_state.fork.is_some()).then_some(epoch_state.epoch)
+    }
+
+    fn are_standbys_locked_out(&self, primary: &Primary) -> bool {
+        let role = &self.postgres.options().replication.name;
+        let reports = self.merged.borrow();
+        // A member that still follows the previous primary reports on that one.
+        let mut followers = reports.values().filter(|seen| {
+            matches!(&seen.report.postgres, PostgresStatus::Standby(standby)
+                if standby.follows.as_ref().is_some_and(|follows| follows.member == self.me)
+                    && standby.unattached_for_ms.map(Duration::from_millis) >= Some(TICK))
+        });
+        !primary.senders.iter().any(|sender| sender.user == *role)
+            && followers.any(|seen| {
+                let check = seen.report.health.checks.get(REPLICATION_LOGIN);
+                check.and_then(CheckResult::problem).is_some()
+            })
+    }
+}

@@ -1,0 +1,66 @@
+//! The periodic `startable-config` and `data-directory` checks.
+
+use std::time::Duration;
+
+use cluster_core::model::cluster::check::CheckResult;
+
+use crate::postgres::parameters::LastPassed;
+use crate::reconcile::background::BackgroundTasks;
+use crate::sys::telemetry;
+use crate::sys::timers::interval;
+
+use super::role;
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// A problem must still exist after this time: a file may have been read while it was being replaced.
+const CONFIRM_AFTER: Duration = Duration::from_millis(500);
+
+impl BackgroundTasks {
+    pub(super) async fn check_startable(self) {
+        let mut last = LastPassed::default();
+        let mut tick = interval(CHECK_INTERVAL);
+        loop {
+            tick.tick().await;
+            let mut result = self.startable(&mut last).await;
+            if matches!(result, Some(CheckResult::Failed(_))) {
+                tokio::time::sleep(CONFIRM_AFTER).await;
+                result = self.startable(&mut last).await;
+            }
+            self.findings.set_check("startable-config", result);
+        }
+    }
+
+    async fn startable(&self, last: &mut LastPassed) -> Option<CheckResult> {
+        // A server that is down reports the error of its real start.
+        role(&self.postgres_status.borrow())?;
+        match self.postgres.restart_problem(last).await {
+            Ok(None) => Some(CheckResult::Passed),
+            Ok(Some(problem)) => Some(CheckResult::failed(
+                format!("PostgreSQL would not restart with its current configuration: {problem}"),
+                "Fix the file, or correct the value with clusterctl settings, in the member's config file or with ALTER SYSTEM RESET",
+            )),
+            Err(error) => {
+                tracing::debug!(%error, "could not check whether PostgreSQL would start");
+                None
+            }
+        }
+    }
+
+    /// Periodic, because a tablespace can be created on a new file system at any time.
+    pub(super) async fn check_data_directory(self) {
+        let mut tick = interval(CHECK_INTERVAL);
+        loop {
+            tick.tick().await;
+            let postgres = self.postgres.clone();
+            let removed = tokio::task::spawn_blocking(move || postgres.remove_lost_and_found());
+            let result = removed.await.ok().map(|removed| match removed {
+                Ok(()) => CheckResult::Passed,
+                Err(error) => CheckResult::failed(
+                    telemetry::chain(&error),
+                    "Move the contents of lost+found elsewhere: backups, clones and rewinds fail on a directory that they cannot read",
+                ),
+            });
+            self.findings.set_check("data-directory", result);
+        }
+    }
+}

@@ -1,0 +1,81 @@
+//! Resolves the other members' host names for `pg_hba.conf`, where a name would need reverse DNS.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use cluster_core::model::cluster::check::CheckResult;
+use futures_util::future::join_all;
+use tokio::time::timeout;
+
+use crate::postgres::Error;
+use crate::reconcile::background::BackgroundTasks;
+use crate::reconcile::other_members::member_addresses;
+
+use super::role;
+
+const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
+/// Long enough for the resolver to try a second name server.
+const LOOKUP_LIMIT: Duration = Duration::from_secs(12);
+
+impl BackgroundTasks {
+    pub(super) async fn follow_host_names(mut self) {
+        let mut needs_reload = false;
+        loop {
+            let members = member_addresses(&self.me, &self.state.borrow_and_update().state);
+            let names: BTreeSet<String> = members
+                .into_iter()
+                .filter_map(|member| member.host_name)
+                .collect();
+            let mut result = None;
+            if !names.is_empty() {
+                result = self.refresh(&names, &mut needs_reload).await
+                    .inspect_err(|error| tracing::warn!(%error, "could not update member addresses in pg_hba.conf"))
+                    .ok();
+            }
+            self.findings.set_check("member-addresses", result);
+            let pause = if names.is_empty() {
+                Duration::MAX
+            } else {
+                REFRESH_INTERVAL
+            };
+            if let Ok(Err(_closed)) = timeout(pause, self.state.changed()).await {
+                return;
+            }
+        }
+    }
+
+    async fn refresh(
+        &self,
+        names: &BTreeSet<String>,
+        needs_reload: &mut bool,
+    ) -> Result<CheckResult, Error> {
+        let answers = join_all(names.iter().map(|name| resolve(name))).await;
+        let (mut resolved, mut failures) = (Vec::new(), Vec::new());
+        for (name, answer) in names.iter().zip(answers) {
+            match answer {
+                Ok(addresses) => resolved.push((name.clone(), addresses)),
+                // Its last known addresses stay admitted.
+                Err(error) => failures.push(format!("could not resolve {name}: {error}")),
+            }
+        }
+        *needs_reload |= self.postgres.record_addresses(resolved).await?;
+        if *needs_reload && role(&self.postgres_status.borrow()).is_some() {
+            self.postgres.edit_config(|_| {}).await?;
+            *needs_reload = false;
+        }
+        if failures.is_empty() {
+            return Ok(CheckResult::Passed);
+        }
+        Ok(CheckResult::failed(
+            failures.join("; "),
+            "Fix DNS or /etc/hosts on this host: it cannot open new connections to that member",
+        ))
+    }
+}
+
+async fn resolve(name: &str) -> io::Result<BTreeSet<IpAddr>> {
+    let found = timeout(LOOKUP_LIMIT, tokio::net::lookup_host((name, 0))).await??;
+    Ok(found.map(|address| address.ip().to_canonical()).collect())
+}

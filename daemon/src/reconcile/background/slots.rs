@@ -1,0 +1,259 @@
+//! Maintains member slots and permanent slots, and protects the disk from the WAL that they retain.
+//!
+//! The core decides which slots are wanted; this module queries, executes and stores the result.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use cluster_core::decide::member::slots::{
+    SlotPlan, SlotStep, SlotsView, permanent_slots, slot_to_drop,
+};
+use cluster_core::model::replication::slots::{ObservedSlot, SlotRecords, SlotReport};
+use cluster_core::model::settings::Role;
+use cluster_core::model::{ClusterState, Lsn, MemberName, PostgresStatus};
+use tokio::time::{Instant, timeout};
+
+use crate::postgres::{self, ConfigInputs};
+use crate::sys::timers::interval;
+
+use super::parameters;
+use super::{BackgroundTasks, disk_space};
+use crate::reconcile::other_members::wanted_slots;
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+/// A member whose report is older than this counts as unreachable; several times the report
+/// interval.
+const MAX_REPORT_AGE: Duration = Duration::from_secs(5);
+/// Timeout for querying the free space of a volume that may hang.
+const DISK_SPACE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Timeout for the checkpoint that removes the WAL of a dropped slot.
+const CHECKPOINT_LIMIT: Duration = Duration::from_secs(60);
+/// PostgreSQL's error text for missing WAL during decoding.
+const WAL_IS_GONE: &str = "has already been removed";
+/// File in the state directory that stores the state of the permanent slots.
+const FILE: &str = "permanent-slots.json";
+
+/// Since when each unreachable member has been unreachable.
+#[derive(Default)]
+struct UnreachableSince(BTreeMap<MemberName, Instant>);
+
+impl UnreachableSince {
+    fn durations(
+        &mut self,
+        tasks: &BackgroundTasks,
+        state: &ClusterState,
+    ) -> BTreeMap<MemberName, Duration> {
+        let now = Instant::now();
+        let merged = tasks.merged.borrow();
+        let is_reachable = |name: &MemberName| {
+            merged
+                .get(name)
+                .is_some_and(|seen| seen.age < MAX_REPORT_AGE)
+        };
+        for (name, _) in state.databases() {
+            if is_reachable(name) {
+                self.0.remove(name);
+            } else {
+                self.0.entry(name.clone()).or_insert(now);
+            }
+        }
+        let since = self.0.iter();
+        since
+            .map(|(name, since)| (name.clone(), now - *since))
+            .collect()
+    }
+}
+
+impl BackgroundTasks {
+    /// The server's role and the cluster state, once the server answers and the group has formed.
+    fn role_and_state(&self) -> Option<(Role, Arc<ClusterState>)> {
+        let role = match &*self.postgres_status.borrow() {
+            PostgresStatus::Primary(_) => Role::Primary,
+            PostgresStatus::Standby(_) => Role::Standby,
+            _ => return None,
+        };
+        let state = Arc::clone(&self.state.borrow().state);
+        state.identity.is_some().then_some((role, state))
+    }
+
+    /// Keeps a slot for every other member on this server and advances it, so that a failover
+    /// strands no standby.
+    pub(crate) async fn maintain_member_slots(self) {
+        let mut tick = interval(CHECK_INTERVAL);
+        let mut unreachable = UnreachableSince::default();
+        loop {
+            tick.tick().await;
+            let Some((_, state)) = self.role_and_state() else {
+                continue;
+            };
+            let silent = unreachable.durations(&self, &state);
+            let wanted = wanted_slots(&self.me, &state, &self.standby_positions(), &silent);
+            if let Err(error) = self.postgres.apply_slots(&wanted).await {
+                tracing::debug!(%error, "could not maintain the members' replication slots");
+            }
+            if let Err(error) = self.postgres.prepare_switchover_statements().await {
+                tracing::debug!(%error, "could not prepare the statements for a switchover");
+            }
+        }
+    }
+
+    /// The replay position last reported by each standby.
+    fn standby_positions(&self) -> Vec<(MemberName, Lsn)> {
+        let merged = self.merged.borrow();
+        merged
+            .iter()
+            .filter_map(|(name, seen)| match &seen.report.postgres {
+                PostgresStatus::Standby(standby) => Some((name.clone(), standby.replayed)),
+                _ => None,
+            })
+            .collect()
+    }
+
+    /// Maintains the permanent slots, and frees disk space if slots retain too much WAL.
+    pub(crate) async fn maintain_permanent_slots(self) {
+        let file = self.postgres.options().state_dir.join(FILE);
+        let mut known = read(&file);
+        let mut tick = interval(CHECK_INTERVAL);
+        loop {
+            tick.tick().await;
+            let Some((role, state)) = self.role_and_state() else {
+                continue;
+            };
+            // Slot maintenance must not delay a switchover.
+            if state.moving_request().is_some() {
+                continue;
+            }
+            match self.reconcile_permanent_slots(role, &state, &known).await {
+                Ok(plan) if plan.known != known => {
+                    known = plan.known;
+                    write(&file, &known).await;
+                }
+                Ok(_) => {}
+                Err(error) => {
+                    tracing::debug!(%error, "could not maintain the permanent replication slots")
+                }
+            }
+        }
+    }
+
+    async fn reconcile_permanent_slots(
+        &self,
+        role: Role,
+        state: &ClusterState,
+        known: &SlotRecords,
+    ) -> Result<SlotPlan, postgres::Error> {
+        let found = self.postgres.list_slots().await?;
+        self.free_wal_space(state, &found).await;
+        let primary = self.slots_of_primary(state);
+        let mut wanted = ConfigInputs::default();
+        parameters::for_member(&self.me, &state.settings, role).apply_to(&mut wanted);
+        let mut plan = permanent_slots(&SlotsView {
+            me: &self.me,
+            has_native_sync: self.postgres.has_native_slot_sync(),
+            state,
+            role,
+            found: &found,
+            primary: &primary,
+            known,
+            cannot_decode: self.postgres.logical_slot_problem(&wanted),
+        });
+        let (begins_with, unfinished) = (&plan.install_at_start, &plan.unfinished);
+        self.postgres.stage_logical_slots(begins_with, unfinished)?;
+        for step in &plan.steps {
+            match step {
+                SlotStep::Create(name, kind) => {
+                    tracing::info!(slot = name.as_str(), %kind, "creating a replication slot");
+                }
+                SlotStep::Drop(name) => {
+                    tracing::info!(slot = name.as_str(), "dropping a replication slot");
+                }
+                SlotStep::Advance(..) | SlotStep::Decode(..) => {}
+            }
+            let Err(error) = self.postgres.apply_slot_step(step).await else {
+                continue;
+            };
+            if let SlotStep::Decode(name, ..) = step
+                && error.contains(WAL_IS_GONE)
+            {
+                // This server's WAL starts after the slot's position; drop the slot so that it is
+                // recreated at a later one.
+                let drop = SlotStep::Drop(name.clone());
+                let _ = self.postgres.apply_slot_step(&drop).await;
+            }
+            let (SlotStep::Create(name, _)
+            | SlotStep::Advance(name, _)
+            | SlotStep::Decode(name, ..)
+            | SlotStep::Drop(name)) = step;
+            tracing::debug!(
+                slot = name.as_str(),
+                error,
+                "replication slot operation failed; will retry"
+            );
+            if let Some(report) = plan.reports.iter_mut().find(|slot| slot.name == *name) {
+                report.trouble = Some(error);
+            }
+        }
+        self.findings.set_slots(plan.reports.clone());
+        Ok(plan)
+    }
+
+    fn slots_of_primary(&self, state: &ClusterState) -> Vec<SlotReport> {
+        let merged = self.merged.borrow();
+        let holder = state.granted().map(|epoch_state| &epoch_state.holder);
+        let report = holder
+            .filter(|holder| **holder != self.me)
+            .and_then(|holder| merged.get(holder))
+            .map(|seen| &seen.report);
+        let report = report.filter(|report| matches!(report.postgres, PostgresStatus::Primary(_)));
+        report.map_or_else(Vec::new, |report| report.health.slots.clone())
+    }
+
+    /// Drops an unused slot if the WAL volume is nearly full, because PostgreSQL stops when it
+    /// fills up.
+    async fn free_wal_space(&self, state: &ClusterState, found: &[ObservedSlot]) {
+        let options = self.postgres.options();
+        let volume = options.wal_dir.clone();
+        let volume = volume.unwrap_or_else(|| options.data_dir.clone());
+        let task = tokio::task::spawn_blocking(move || disk_space(&volume));
+        let Ok(Ok(Some(room))) = timeout(DISK_SPACE_TIMEOUT, task).await else {
+            return;
+        };
+        let Some(slot) = slot_to_drop(state, found, room) else {
+            return;
+        };
+        tracing::warn!(
+            slot = slot.name,
+            kept_bytes = slot.kept_bytes,
+            free_bytes = room.free,
+            "the WAL volume is nearly full; dropping an unused replication slot"
+        );
+        let step = SlotStep::Drop(slot.name.clone());
+        if let Err(why) = self.postgres.apply_slot_step(&step).await {
+            tracing::warn!(why, "could not drop the replication slot");
+            return;
+        }
+        if let Err(error) = self.postgres.checkpoint(CHECKPOINT_LIMIT).await {
+            tracing::warn!(%error, "could not run a checkpoint to remove the dropped slot's WAL");
+        }
+    }
+}
+
+fn read(file: &Path) -> SlotRecords {
+    let text = std::fs::read_to_string(file).unwrap_or_default();
+    serde_json::from_str(&text).unwrap_or_default()
+}
+
+/// Stores the state of the permanent slots, which changes when the settings do.
+async fn write(file: &Path, known: &SlotRecords) {
+    let (file, text): (PathBuf, _) = (file.to_owned(), serde_json::to_vec(known));
+    let written = tokio::task::spawn_blocking(move || {
+        let new = file.with_extension("json.new");
+        std::fs::write(&new, text?)?;
+        std::fs::rename(&new, &file)
+    });
+    if !matches!(written.await, Ok(Ok(()))) {
+        tracing::warn!("could not store the state of the permanent slots");
+    }
+}

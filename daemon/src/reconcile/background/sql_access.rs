@@ -1,0 +1,112 @@
+//! Probes that use SQL: a local commit on the primary, and the check `sql-access`.
+
+use std::time::Duration;
+
+use cluster_core::model::PostgresStatus;
+use cluster_core::model::cluster::check::CheckResult;
+
+use crate::fencing::lease::now;
+use crate::sys::timers::interval;
+
+use super::{BackgroundTasks, PROBE_INTERVAL, PROBE_TIMEOUT, ProbeHistory};
+
+const SQL_ACCESS: &str = "sql-access";
+const ON_PRIMARY: &str =
+    "remove the cause in PostgreSQL; the primary keeps running because a failover would not help";
+const ON_STANDBY: &str = "remove the cause in PostgreSQL; if hot standby has not opened, end the \
+                          primary's oldest write transaction. This member can still be promoted";
+
+impl BackgroundTasks {
+    pub(super) async fn probe_sql(self) {
+        let mut tick = interval(PROBE_INTERVAL);
+        let mut was_refused = false;
+        loop {
+            tick.tick().await;
+            let seen = self.postgres_status.borrow().clone();
+            let (refusal, remedy) = match seen {
+                PostgresStatus::Primary(_) => (self.probe_commit().await, ON_PRIMARY),
+                PostgresStatus::Standby(_) => {
+                    self.reset_commit_probe();
+                    (self.postgres.sql_refusal(), ON_STANDBY)
+                }
+                // Let the last successful commit age, so that the probe limit eventually triggers.
+                PostgresStatus::Unresponsive {
+                    was_primary: true, ..
+                } => continue,
+                _ => {
+                    self.reset_commit_probe();
+                    self.findings.set_check(SQL_ACCESS, None);
+                    was_refused = false;
+                    continue;
+                }
+            };
+            match &refusal {
+                None => self
+                    .findings
+                    .set_check(SQL_ACCESS, Some(CheckResult::Passed)),
+                Some(cause) if was_refused => {
+                    let message = format!("clusterd cannot run SQL: {cause}");
+                    self.findings
+                        .set_check(SQL_ACCESS, Some(CheckResult::failed(message, remedy)));
+                }
+                // A single terminated session is not a problem.
+                Some(_) => {}
+            }
+            was_refused = refusal.is_some();
+        }
+    }
+
+    /// Tries a local commit. A refusal is returned instead of counting towards a failover.
+    async fn probe_commit(&self) -> Option<String> {
+        let refusal = self.postgres.sql_refusal();
+        // The commit's WAL would put the old primary ahead of the target of a switchover.
+        if refusal.is_some() || self.is_primary_moving() {
+            self.reset_commit_probe();
+            return refusal;
+        }
+        match self.postgres.probe_commit(PROBE_TIMEOUT).await {
+            Err(error) if error.is_refusal() => {
+                self.reset_commit_probe();
+                Some(error.server_message())
+            }
+            outcome => {
+                let commit = &mut self.findings.lock().commit;
+                // The limit counts from the first attempt, not from an earlier epoch.
+                commit.last_ok.get_or_insert((now(), Duration::ZERO));
+                commit.record("local commit", outcome);
+                None
+            }
+        }
+    }
+
+    fn reset_commit_probe(&self) {
+        self.findings.lock().commit = ProbeHistory::default();
+    }
+
+    /// Keeps the daemon's session in a suitable database, and finishes work that had to wait for SQL.
+    pub(super) async fn maintain_session(self) {
+        let mut tick = interval(PROBE_INTERVAL);
+        loop {
+            tick.tick().await;
+            let is_up = matches!(
+                *self.postgres_status.borrow(),
+                PostgresStatus::Primary(_) | PostgresStatus::Standby(_)
+            );
+            if !is_up || self.postgres.sql_refusal().is_some() {
+                continue;
+            }
+            if let Err(error) = self.postgres.review_databases().await {
+                tracing::debug!(
+                    error = error.server_message(),
+                    "could not review the databases"
+                );
+            }
+            if let Err(error) = self.postgres.verify_reload().await {
+                tracing::debug!(
+                    error = error.server_message(),
+                    "could not verify the configuration"
+                );
+            }
+        }
+    }
+}

@@ -1,0 +1,58 @@
+//! The latest report from each member, from which the leader builds the merged view.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, PoisonError};
+
+use cluster_core::decide::pacing::is_significant_change;
+use cluster_core::model::cluster::lease::BootTime;
+use cluster_core::model::cluster::view::ReceivedReport;
+use cluster_core::model::{MemberName, MemberReport};
+use tokio::sync::Notify;
+
+use crate::fencing::lease::now;
+
+/// The latest report that this process has received from each member. Kept after losing leadership,
+/// because a lost primary's stale report still shows its last position.
+#[derive(Default)]
+pub struct Reports {
+    latest: Mutex<BTreeMap<MemberName, (MemberReport, BootTime)>>,
+    changed: Notify,
+}
+
+impl Reports {
+    /// Stores a report, and wakes the leader loop if it has changed significantly.
+    pub fn insert(&self, report: MemberReport) {
+        let mut latest = self.latest.lock().unwrap_or_else(PoisonError::into_inner);
+        let is_news = latest
+            .get(&report.member)
+            .is_none_or(|(before, _)| is_significant_change(before, &report));
+        latest.insert(report.member.clone(), (report, now()));
+        drop(latest);
+        if is_news {
+            self.changed.notify_one();
+        }
+    }
+
+    /// Every report with its age.
+    pub fn with_ages(&self) -> BTreeMap<MemberName, ReceivedReport> {
+        let now = now();
+        let latest = self.latest.lock().unwrap_or_else(PoisonError::into_inner);
+        latest
+            .iter()
+            .map(|(name, (report, at))| {
+                (
+                    name.clone(),
+                    ReceivedReport {
+                        report: report.clone(),
+                        age: now.since(*at),
+                    },
+                )
+            })
+            .collect()
+    }
+
+    /// Resolves when a report has changed significantly.
+    pub async fn changed(&self) {
+        self.changed.notified().await;
+    }
+}

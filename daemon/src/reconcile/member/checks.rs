@@ -1,0 +1,84 @@
+//! Checks that report why the member loop cannot start, rejoin or stream.
+
+use std::time::Duration;
+
+use cluster_core::decide::Reason;
+use cluster_core::decide::member::rejoin::REJOIN_CHECK;
+use cluster_core::model::PostgresStatus;
+use cluster_core::model::cluster::check::CheckResult;
+
+use crate::fencing::lease::now;
+
+use super::MemberLoop;
+use super::memory::MemberMemory;
+
+/// A standby that has not streamed for this long is reported. Longer than a failover with preset `lan`.
+const DISCONNECTED_LIMIT_MS: u64 = 5000;
+
+/// A server that has not reached a consistent state after this long is reported.
+const STARTUP_LIMIT_MS: u64 = 20_000;
+
+/// How often the server log is searched for the reason why a standby cannot stream.
+const LOG_READ_INTERVAL: Duration = Duration::from_secs(2);
+
+impl MemberLoop {
+    pub(crate) fn update_checks(
+        &self,
+        memory: &mut MemberMemory,
+        postgres: &PostgresStatus,
+        reason: &Reason,
+    ) {
+        let me = &self.identity.me;
+        let is_slow = matches!(postgres, PostgresStatus::Starting { for_ms, .. } if *for_ms > STARTUP_LIMIT_MS);
+        let remedy = match reason {
+            Reason::RewindNeedsConsent(..) => Some(format!(
+                "Copy the missing rows from {me}, then discard its data with `clusterctl reinit {me}`"
+            )),
+            Reason::CorruptSource(_) => Some(format!(
+                "Repair the primary, or run `clusterctl reinit {me} --from-backup`"
+            )),
+            Reason::NoRoom(_) => Some(format!("Free disk space on {me}")),
+            Reason::Unusable(_) => Some(format!("Repair or replace the data directory of {me}")),
+            Reason::Starting if is_slow => Some(format!(
+                "Wait if its log shows recovery progress; if it waits for WAL, run `clusterctl reinit {me}`"
+            )),
+            _ => None,
+        };
+        let rejoin = remedy.map(|remedy| CheckResult::failed(reason.to_string(), remedy));
+        self.findings.set_check(REJOIN_CHECK, rejoin);
+        self.findings
+            .set_check("last-action", Some(memory.retries.check()));
+        let is_disconnected = matches!(postgres, PostgresStatus::Standby(standby)
+            if !standby.replay_is_held
+                && !standby.lives_on_archive
+                && standby.unattached_for_ms > Some(DISCONNECTED_LIMIT_MS));
+        if !is_disconnected {
+            memory.log_read_at = None;
+            self.findings.set_check("streaming", None);
+        } else if memory
+            .log_read_at
+            .is_none_or(|at| now().since(at) > LOG_READ_INTERVAL)
+        {
+            memory.log_read_at = Some(now());
+            let error = self
+                .executor
+                .as_ref()
+                .and_then(|actor| actor.postgres.receiver_error());
+            let error = error.as_deref().unwrap_or("the server log shows no error");
+            let failed = CheckResult::failed(
+                format!("the standby cannot stream WAL: {error}"),
+                "Check the connection to its upstream server; PostgreSQL keeps retrying",
+            );
+            self.findings.set_check("streaming", Some(failed));
+        }
+    }
+
+    /// `what`, followed by the last error in the server log.
+    pub(crate) fn server_error(&self, what: &str) -> String {
+        let actor = self.executor.as_ref();
+        actor.map_or_else(
+            || what.to_owned(),
+            |actor| actor.postgres.describe_exit(what),
+        )
+    }
+}

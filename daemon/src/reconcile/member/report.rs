@@ -1,0 +1,209 @@
+//! Publishes each iteration's results: the report to the leader, the local status, and the input
+//! for callbacks.
+
+use cluster_core::change::feature::FEATURE_VERSION;
+use cluster_core::decide::MemberVerdict;
+use cluster_core::model::cluster::lease::LeaseTimes;
+use cluster_core::model::cluster::member::{Health, LongOperation};
+use cluster_core::model::cluster::view::{DurableState, MemberView};
+use cluster_core::model::wal::flush_marks::FlushMarks;
+use cluster_core::model::{MemberReport, PostgresStatus};
+
+use crate::fencing::lease::now;
+use crate::notify::callbacks::{ServerObservation, ServerState};
+use crate::raft::AppliedState;
+use crate::status::model::LeaseView;
+
+use super::memory::MemberMemory;
+use super::running::{RESTARTING, is_long, milliseconds};
+use super::{LoopStatus, MemberLoop};
+use crate::reconcile::actions::promote::PRE_PROMOTE_REFUSED;
+use crate::reconcile::observe::Observation;
+
+/// A member with fewer free bytes cannot be promoted: a few WAL segments.
+const MIN_FREE_BYTES: u64 = 64 << 20;
+
+impl MemberLoop {
+    /// Passes the observed state to the callbacks before any action is taken on it. Never blocks.
+    pub(crate) fn notify_callbacks(&self, view: &MemberView<'_>) {
+        // Without SQL the start time is approximate, and would look like a restart.
+        let actor = self.executor.as_ref();
+        if !self.callbacks.is_enabled()
+            || actor.is_some_and(|actor| actor.postgres.sql_refusal().is_some())
+        {
+            return;
+        }
+        let epoch = view.state.epoch();
+        let timeline = match view.postgres {
+            PostgresStatus::Primary(primary) => Some(primary.timeline),
+            PostgresStatus::Standby(standby) => Some(standby.timeline),
+            _ => None,
+        };
+        self.callbacks.observe(&ServerObservation {
+            server: server_state(view),
+            is_restarting: view.busy.is_some_and(|busy| busy.with == RESTARTING),
+            epoch,
+            timeline,
+        });
+    }
+
+    #[allow(clippy::too_many_arguments)]
+    pub(crate) fn publish(
+        &self,
+        memory: &mut MemberMemory,
+        observation: &Observation,
+        durable: &DurableState,
+        verdict: &MemberVerdict,
+        busy: Option<LongOperation>,
+        applied: &AppliedState,
+        times: LeaseTimes,
+    ) {
+        memory.record_verdict(verdict);
+        let holder = self.lease.holder();
+        let left = holder.valid_until.before(times.stop_soft).since(now());
+        if !self.identity.is_witness {
+            self.update_checks(memory, &observation.postgres, &verdict.reason);
+        }
+        let mut health = self.findings.health();
+        health.feature_version = Some(FEATURE_VERSION);
+        health.raft_election_ms = Some(milliseconds(self.store.timers().election()));
+        health.keeps_aside = durable
+            .aside
+            .as_ref()
+            .and_then(|aside| aside.intact_restore_id().cloned());
+        health.is_leaving = *self.leaving.borrow();
+        let mut reasons = not_promotable(memory, &observation.postgres, &health);
+        if !applied.state.settings.accept_other_collations {
+            reasons.extend(self.collation_mismatch(&health));
+        }
+        let mut report = MemberReport {
+            member: self.identity.me.clone(),
+            node: self.identity.node,
+            daemon_start: self.identity.daemon_start.clone(),
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            addresses: self.identity.addresses.clone(),
+            tags: self.identity.tags.clone(),
+            incarnation: durable.incarnation,
+            system_identifier: memory.system_identifier,
+            server_version: self.identity.server_version,
+            postgres: observation.postgres.clone(),
+            min_epoch: durable.min_epoch,
+            used: durable.used,
+            seal: memory.seal.clone(),
+            set_is_empty: observation.set.is_empty,
+            lease_left_ms: (!left.is_zero()).then(|| milliseconds(left)),
+            applied_index: applied.index,
+            not_promotable: reasons,
+            health,
+            busy: busy.filter(|busy| is_long(&busy.with)),
+            hears: self.merged.borrow().keys().cloned().collect(),
+            drained: memory.drained.clone(),
+            done_request: memory.done_request.clone(),
+            sync: memory.sync_report(
+                &observation.postgres,
+                &self.quorum_status.borrow(),
+                &applied.state,
+            ),
+            checkpointed: self.findings.checkpointed(),
+            verdict: verdict.reason.to_string(),
+        };
+        report.health.flush_marks = self.update_flush_marks(&report, applied);
+        self.outputs.postgres.send_if_modified(|seen| {
+            let is_new = *seen != observation.postgres;
+            if is_new {
+                *seen = observation.postgres.clone();
+            }
+            is_new
+        });
+        self.outputs.loop_status.send_replace(LoopStatus {
+            line: memory.verdict.clone(),
+            ran_at: Some(now()),
+            answered_at: memory.answered_at,
+        });
+        self.outputs.report.send_replace(Some(report));
+    }
+
+    fn update_flush_marks(&self, own: &MemberReport, applied: &AppliedState) -> FlushMarks {
+        let mut marks = self.flush_marks.marks();
+        marks.learn(own);
+        for seen in self.merged.borrow().values() {
+            marks.learn(&seen.report);
+        }
+        // Just after startup the applied state may not contain the current incarnations yet.
+        if *self.is_current.borrow() {
+            marks.prune(&applied.state);
+        }
+        marks.clone()
+    }
+
+    fn collation_mismatch(&self, health: &Health) -> Option<String> {
+        let own = health.collations.as_ref()?;
+        let primary = self.findings.collations_of_primary()?;
+        primary.promotion_blocker(&self.identity.me, own)
+    }
+}
+
+/// The server's state for the callbacks. A server out of recovery counts as a primary only while it
+/// holds the lease of the current epoch, so a manual promotion triggers no callback.
+fn server_state(view: &MemberView<'_>) -> ServerState {
+    match view.postgres {
+        PostgresStatus::Standby(standby) => ServerState::Standby {
+            started_unix_ms: standby.started_unix_ms,
+        },
+        PostgresStatus::Primary(primary) => {
+            let epoch = view.durable.promoted;
+            let is_ours = view.state.granted().is_some_and(|epoch_state| {
+                epoch_state.holder == *view.me && epoch_state.epoch == epoch
+            });
+            if is_ours && view.holder.may_serve(epoch, view.now, &view.times) {
+                ServerState::Primary {
+                    started_unix_ms: primary.started_unix_ms,
+                    is_open: primary.is_open,
+                }
+            } else {
+                ServerState::Unknown
+            }
+        }
+        PostgresStatus::Stopped(_) | PostgresStatus::Empty | PostgresStatus::Unusable { .. } => {
+            ServerState::Down
+        }
+        PostgresStatus::Unknown { .. }
+        | PostgresStatus::Starting { .. }
+        | PostgresStatus::Unresponsive { .. }
+        | PostgresStatus::Stopping => ServerState::Unknown,
+    }
+}
+
+/// The reasons why this member cannot be promoted now.
+fn not_promotable(
+    memory: &MemberMemory,
+    postgres: &PostgresStatus,
+    health: &Health,
+) -> Vec<String> {
+    let mut reasons = Vec::new();
+    reasons.extend(memory.retries.not_promotable(now()).map(str::to_owned));
+    if memory.was_refused() {
+        reasons.push(format!("{PRE_PROMOTE_REFUSED} recently"));
+    }
+    if let PostgresStatus::Standby(standby) = postgres
+        && standby.has_too_little
+    {
+        reasons.push(
+            "its WAL replay is paused because a parameter is lower than on the primary; \
+             restart it"
+                .into(),
+        );
+    }
+    for (volume, probe) in [("data", health.data_volume), ("WAL", health.wal_volume)] {
+        if probe.is_some_and(|probe| probe.has_failed || probe.is_stuck) {
+            reasons.push(format!("its {volume} volume is not writable"));
+        }
+    }
+    if health.is_leaving {
+        reasons.push("it was asked to leave".to_owned());
+    }
+    if health.free_bytes.is_some_and(|free| free < MIN_FREE_BYTES) {
+        reasons.push("its data volume is full".to_owned());
+    }
+    reasons
+}

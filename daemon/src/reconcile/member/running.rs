@@ -1,0 +1,137 @@
+//! The running action, and the classification of actions.
+
+use std::time::Duration;
+
+use cluster_core::change::Command;
+use cluster_core::decide::Action;
+use cluster_core::model::cluster::member::LongOperation;
+use cluster_core::model::{ClusterState, Epoch};
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
+use tokio::time::Instant;
+
+use crate::postgres::Progress;
+
+use super::memory::{ACTION_INTERVAL, FAST_INTERVAL};
+
+/// The action name of a requested restart.
+pub(crate) const RESTARTING: &str = "restart";
+
+/// The action in progress.
+pub(crate) struct RunningAction {
+    pub(crate) action: Action,
+    pub(crate) since: Instant,
+    pub(crate) progress: watch::Receiver<Progress>,
+    pub(crate) task: JoinHandle<()>,
+}
+
+impl RunningAction {
+    pub(crate) fn busy(&self) -> LongOperation {
+        let progress = *self.progress.borrow();
+        LongOperation {
+            with: action_name(&self.action).to_owned(),
+            for_ms: milliseconds(self.since.elapsed()),
+            bytes: progress
+                .total_bytes
+                .map(|total| (progress.done_bytes, total)),
+        }
+    }
+
+    /// The delay until the next iteration; completion also wakes the loop. During a promotion with
+    /// synchronous replication, activation waits for the standbys to be observed, so poll faster.
+    pub(crate) fn next_delay(&self, state: &ClusterState) -> Duration {
+        match self.action {
+            Action::Promote { .. } if state.live_rules.iter().any(|rule| rule.k > 0) => {
+                FAST_INTERVAL
+            }
+            _ => ACTION_INTERVAL,
+        }
+    }
+}
+
+/// Whether the action leaves the server and its files unchanged, so that the last observation stays
+/// valid.
+pub(crate) fn leaves_server_unchanged(action: &Action) -> bool {
+    matches!(
+        action,
+        Action::Idle | Action::Promise { .. } | Action::MarkUsed { .. } | Action::Tell(_)
+    )
+}
+
+/// The epoch that the action releases, if it is a `Release`.
+pub(crate) fn released_epoch(action: &Action) -> Option<Epoch> {
+    match action {
+        Action::Tell(command) => match **command {
+            Command::Release { epoch, .. } => Some(epoch),
+            _ => None,
+        },
+        _ => None,
+    }
+}
+
+/// The actions that a leaving member skips; it still fences, releases and promises.
+pub(crate) fn starts_something(action: &Action) -> bool {
+    matches!(
+        action,
+        Action::Initdb
+            | Action::StartSealed
+            | Action::Rewind { .. }
+            | Action::Clone { .. }
+            | Action::RestartStandby { .. }
+            | Action::LowerParameters { .. }
+            | Action::SetAside { .. }
+            | Action::TakeRestored { .. }
+            | Action::TakeBack
+    )
+}
+
+/// Whether the action kills PostgreSQL and therefore interrupts a running one.
+pub(crate) fn kills(action: &Action) -> bool {
+    matches!(action, Action::Fence { .. } | Action::Quarantine { .. })
+}
+
+/// Whether the named action writes the data directory; all others finish quickly.
+pub(crate) fn is_long(action_name: &str) -> bool {
+    matches!(action_name, "initdb" | "clone" | "rewind")
+}
+
+pub(crate) fn action_name(action: &Action) -> &'static str {
+    match action {
+        Action::Idle => "nothing",
+        Action::Initdb => "initdb",
+        Action::Adopt => "adopt",
+        Action::Promise { .. } => "promise",
+        Action::Detach { .. } => "detach",
+        Action::FastForward { .. } => "fast-forward",
+        Action::ReadEndOfWal { .. } => "reading the end of WAL",
+        Action::ReplayEverything { .. } => "replaying all WAL",
+        Action::StartSealed => "start",
+        Action::Attach { .. } => "attach",
+        Action::StopDiverged => "stop",
+        Action::Rewind { .. } => "rewind",
+        Action::Clone { .. } => "clone",
+        Action::Promote { .. } => "promote",
+        Action::Prepare { .. } => "prepare",
+        Action::Tell(_) => "notifying the Raft leader",
+        Action::RestoreSignal => "standby.signal",
+        Action::Open { .. } => "open",
+        Action::Drain { .. } => "drain",
+        Action::Undrain => "undrain",
+        Action::StopForRestart { .. } | Action::StopToLower { .. } => "stop",
+        Action::LowerParameters { .. } => "recording lowered parameters",
+        Action::MarkUsed { .. } => "used",
+        Action::Fence { .. } => "fence",
+        Action::Quarantine { .. } => "quarantine",
+        Action::KillForeign => "killing unmanaged processes",
+        Action::RestartStandby { .. } => RESTARTING,
+        Action::Reload { .. } => "reload",
+        Action::SetAside { .. } => "saving the pre-restore data directory",
+        Action::TakeRestored { .. } => "installing the restored data directory",
+        Action::TakeBack => "reinstating the pre-restore data directory",
+        Action::DropAside => "removing the pre-restore data directory",
+    }
+}
+
+pub(crate) fn milliseconds(time: Duration) -> u64 {
+    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+}

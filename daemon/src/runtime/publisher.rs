@@ -1,0 +1,252 @@
+//! Builds the initial `LocalStatus` and publishes updates to it.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use cluster_core::decide::pacing::is_significant_change;
+use cluster_core::model::cluster::lease::BootTime;
+use cluster_core::model::{MemberKind, MemberReport, NodeId, PostgresStatus};
+use tokio::sync::watch;
+
+use crate::config::Config;
+use crate::fencing::lease::now;
+use crate::notify::callbacks;
+use crate::notify::callbacks::Callbacks;
+use crate::peer::messages::MergedView;
+use crate::raft::{ClusterStore, membership};
+use crate::reconcile::backend::Backend;
+use crate::reconcile::durable::DurableRecord;
+use crate::reconcile::member::LoopStatus;
+use crate::runtime::startup::Prepared;
+use crate::status::model::{Joiner, LocalStatus, RaftSummary, RepositoryCopy, VerdictLine};
+use crate::sys::telemetry::Telemetry;
+use crate::sys::timers;
+
+/// Maximum interval between two updates.
+const PUBLISH_INTERVAL: Duration = Duration::from_millis(500);
+/// The leader normally answers a report within this time. If the report has no significant change,
+/// one update covers both the report and the answer.
+const LEADER_ANSWER_WAIT: Duration = Duration::from_millis(20);
+
+pub(super) fn initial_status(
+    config: &Config,
+    durable: &DurableRecord,
+    prepared: &Prepared,
+) -> LocalStatus {
+    LocalStatus {
+        me: config.name.clone(),
+        state: Arc::default(),
+        applied_index: 0,
+        times: config.settings.times(),
+        raft: RaftSummary::default(),
+        own: initial_report(config, durable),
+        refreshed_at: now(),
+        postgres_answered_at: None,
+        reports: Arc::default(),
+        merged_at: now(),
+        verdicts: Vec::new(),
+        not_granted: prepared.not_granted.clone(),
+        last_failover: None,
+        failovers: BTreeMap::new(),
+        callbacks: Vec::new(),
+        copies: Vec::new(),
+        joiners: Vec::new(),
+    }
+}
+
+pub(super) fn initial_report(config: &Config, durable: &DurableRecord) -> MemberReport {
+    let record = durable.get();
+    MemberReport {
+        member: config.name.clone(),
+        node: NodeId(0),
+        daemon_start: String::new(),
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+        addresses: config.advertise.clone(),
+        tags: config.tags.clone(),
+        incarnation: record.incarnation,
+        system_identifier: None,
+        server_version: None,
+        postgres: PostgresStatus::Unknown {
+            why: "the Raft group has not formed yet".to_owned(),
+        },
+        min_epoch: record.min_epoch,
+        used: record.used,
+        seal: None,
+        set_is_empty: false,
+        lease_left_ms: None,
+        applied_index: 0,
+        not_promotable: Vec::new(),
+        health: Default::default(),
+        busy: None,
+        hears: Vec::new(),
+        drained: None,
+        done_request: None,
+        sync: None,
+        checkpointed: Default::default(),
+        verdict: "waiting for the Raft group to form".to_owned(),
+    }
+}
+
+/// Publishes a new `LocalStatus` whenever one of its inputs changes.
+pub(super) struct StatusPublisher {
+    pub(super) store: ClusterStore,
+    pub(super) backend: Arc<Backend>,
+    pub(super) report: watch::Receiver<Option<MemberReport>>,
+    pub(super) loop_status: watch::Receiver<LoopStatus>,
+    pub(super) view: watch::Receiver<Option<Arc<MergedView>>>,
+    pub(super) not_granted: Vec<String>,
+    pub(super) callbacks: Callbacks,
+    pub(super) copies: watch::Receiver<Vec<RepositoryCopy>>,
+    pub(super) status: watch::Sender<Arc<LocalStatus>>,
+    pub(super) telemetry: Telemetry,
+}
+
+impl StatusPublisher {
+    pub(super) async fn run(mut self, mut shutdown: watch::Receiver<bool>) {
+        let mut state = self.store.watch();
+        let mut role = self.store.role();
+        let mut merged_at = now();
+        let mut elections_won = 0;
+        let mut was_leader = false;
+        loop {
+            let mut is_reported = false;
+            tokio::select! {
+                _ = shutdown.wait_for(|stop| *stop) => return,
+                _ = state.changed() => {}
+                _ = role.changed() => {}
+                _ = self.report.changed() => is_reported = true,
+                changed = self.view.changed() => if changed.is_ok() { merged_at = now() },
+                () = timers::sleep(PUBLISH_INTERVAL) => {}
+            }
+            if is_reported && !self.report_changed() {
+                // If no answer arrives, publish the data already available.
+                let answered = tokio::time::timeout(LEADER_ANSWER_WAIT, self.view.changed()).await;
+                if matches!(answered, Ok(Ok(()))) {
+                    merged_at = now();
+                }
+            }
+            let is_leader = self.backend.is_ready_leader();
+            if is_leader && !was_leader {
+                elections_won += 1;
+            }
+            was_leader = is_leader;
+            let status = self.build_status(merged_at, elections_won);
+            self.telemetry.set_epoch(status.state.epoch().0);
+            self.status.send_replace(Arc::new(status));
+        }
+    }
+
+    /// Whether this member's report differs significantly from the published one.
+    fn report_changed(&self) -> bool {
+        let report = self.report.borrow();
+        let status = self.status.borrow();
+        report
+            .as_ref()
+            .is_some_and(|latest| is_significant_change(&status.own, latest))
+    }
+
+    fn build_status(&self, merged_at: BootTime, elections_won: u64) -> LocalStatus {
+        let before = Arc::clone(&self.status.borrow());
+        let applied = self.store.state();
+        let role = self.store.role().borrow().clone();
+        let view = self.view.borrow().clone();
+        let LoopStatus {
+            line,
+            ran_at: looked_at,
+            answered_at,
+        } = self.loop_status.borrow().clone();
+        let mut verdicts: Vec<VerdictLine> = view
+            .iter()
+            .flat_map(|view| view.verdicts.clone())
+            .map(|line| line.into_line(merged_at))
+            .collect();
+        let callback_results = self.callbacks.stats();
+        verdicts.extend(callback_results.iter().filter_map(callback_line));
+        let copies = self.copies.borrow().clone();
+        verdicts.extend(copies.iter().filter_map(copy_line));
+        verdicts.extend(line);
+        LocalStatus {
+            me: before.me.clone(),
+            state: Arc::clone(&applied.state),
+            applied_index: applied.index,
+            times: match applied.state.identity {
+                Some(_) => applied.state.settings.times(),
+                None => before.times,
+            },
+            raft: RaftSummary {
+                me: Some(NodeId(self.store.identity().node_id)),
+                term: role.term,
+                leader: role.leader,
+                is_ready_leader: role.is_leader && role.is_ready,
+                voters: self.store.voters().into_iter().map(NodeId).collect(),
+                quorum_age: role.quorum_ack_age,
+                elections_won,
+                renewals_refused: self
+                    .backend
+                    .renewals_refused
+                    .load(std::sync::atomic::Ordering::Relaxed),
+            },
+            own: self
+                .report
+                .borrow()
+                .clone()
+                .unwrap_or_else(|| before.own.clone()),
+            refreshed_at: looked_at.unwrap_or(before.refreshed_at),
+            postgres_answered_at: answered_at,
+            reports: view.as_ref().map_or_else(
+                || Arc::clone(&before.reports),
+                |view| Arc::new(view.reports.clone()),
+            ),
+            merged_at,
+            verdicts,
+            not_granted: self.not_granted.clone(),
+            last_failover: view.as_ref().and_then(|view| view.last_failover),
+            failovers: view
+                .as_ref()
+                .map(|view| view.failovers.clone())
+                .unwrap_or_default(),
+            callbacks: callback_results,
+            copies,
+            joiners: self.store.joiners().into_iter().map(joiner).collect(),
+        }
+    }
+}
+
+fn joiner(request: membership::Joiner) -> Joiner {
+    let kind = match request.kind.as_str() {
+        "witness" => MemberKind::Witness,
+        _ => MemberKind::Database,
+    };
+    Joiner {
+        name: request.name,
+        peer: request.address,
+        kind,
+    }
+}
+
+/// A verdict for a repository mirror whose last update failed.
+fn copy_line(copy: &RepositoryCopy) -> Option<VerdictLine> {
+    let error = copy.failure.as_ref()?;
+    Some(VerdictLine {
+        rule: "backup-copy".to_owned(),
+        code: "copy-failed".to_owned(),
+        text: format!("repository copy {} is incomplete: {error}", copy.repository),
+        since: copy.since,
+    })
+}
+
+/// A verdict for the latest run of a callback, as shown by `status` and `explain`.
+fn callback_line(result: &callbacks::CallbackStats) -> Option<VerdictLine> {
+    let last = result.last.as_ref()?;
+    let code = match last.succeeded {
+        true => "callback-done",
+        false => "callback-failed",
+    };
+    Some(VerdictLine {
+        rule: result.kind.as_str().to_owned(),
+        code: code.to_owned(),
+        text: last.text.clone(),
+        since: last.at,
+    })
+}

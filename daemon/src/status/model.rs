@@ -1,0 +1,262 @@
+//! This member's view of the cluster, as served by HTTP, gRPC and the metrics.
+//!
+//! The control loops publish it. Request handlers read the latest copy and never wait for
+//! PostgreSQL, the disk or Raft.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use cluster_core::change::{Command, Rejected};
+use cluster_core::model::cluster::lease::{BootTime, Holder, LeaseTimes};
+use cluster_core::model::cluster::view::{ClusterView, ReceivedReport};
+use cluster_core::model::{
+    ArchiveAudit, ClusterState, MemberKind, MemberName, MemberReport, NodeId, PostgresStatus,
+    Settings,
+};
+use clusterd_guard::mutants::{self, Mutant};
+
+use crate::notify::callbacks::CallbackStats;
+
+/// This member's view of its Raft group.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct RaftSummary {
+    /// This member's node id; `None` before the group has formed or while waiting to be replaced.
+    pub me: Option<NodeId>,
+    /// Current term.
+    pub term: u64,
+    /// The last known leader.
+    pub leader: Option<NodeId>,
+    /// Whether this process is the leader and is ready to renew leases and make decisions.
+    pub is_ready_leader: bool,
+    /// The voting members.
+    pub voters: Vec<NodeId>,
+    /// On the leader, the time since a quorum last acknowledged it.
+    pub quorum_age: Option<Duration>,
+    /// Elections this process has won.
+    pub elections_won: u64,
+    /// Lease renewals refused by this process.
+    pub renewals_refused: u64,
+}
+
+/// The latest outcome of one decision rule.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct VerdictLine {
+    /// The rule's name (`failover`, `switchover`, …) or `member`.
+    pub rule: String,
+    /// Stable reason code.
+    pub code: String,
+    /// Human-readable explanation.
+    pub text: String,
+    /// When the outcome last changed.
+    pub since: BootTime,
+}
+
+/// A snapshot of everything that the APIs may report. Cheap to clone: large fields are in an `Arc`.
+#[derive(Clone, Debug)]
+pub struct LocalStatus {
+    /// This member's name.
+    pub me: MemberName,
+    /// The replicated cluster state as applied on this member.
+    pub state: Arc<ClusterState>,
+    /// Log index of `state`.
+    pub applied_index: u64,
+    /// Lease timing in effect.
+    pub times: LeaseTimes,
+    /// State of the Raft group.
+    pub raft: RaftSummary,
+    /// This member's report, as last sent.
+    pub own: MemberReport,
+    /// When the member loop last ran; used by `/liveness`.
+    pub refreshed_at: BootTime,
+    /// When PostgreSQL last answered a status query.
+    pub postgres_answered_at: Option<BootTime>,
+    /// Every member's latest report as merged by the leader (ages as of `merged_at`).
+    pub reports: Arc<BTreeMap<MemberName, ReceivedReport>>,
+    /// When `reports` was received.
+    pub merged_at: BootTime,
+    /// The leader's verdicts, followed by this member's own as the last entry.
+    pub verdicts: Vec<VerdictLine>,
+    /// Resources that the host denied: real-time priority, locked memory, cgroup and so on.
+    pub not_granted: Vec<String>,
+    /// Duration of the last failover from `Revoke` to `Activate`, as measured by the leader.
+    pub last_failover: Option<Duration>,
+    /// Failovers seen by this process, by reason code.
+    pub failovers: BTreeMap<String, u64>,
+    /// Results of this member's callbacks.
+    pub callbacks: Vec<CallbackStats>,
+    /// Repository mirrors maintained by this member.
+    pub copies: Vec<RepositoryCopy>,
+    /// Hosts with an empty Raft store that have asked to join.
+    pub joiners: Vec<Joiner>,
+}
+
+/// State of one mirror of the backup repository.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RepositoryCopy {
+    /// The destination repository.
+    pub repository: String,
+    /// When the mirror was last complete, as Unix time in milliseconds; `None` if it never was.
+    pub copied_unix_ms: Option<u64>,
+    /// The error of the latest attempt, if it failed.
+    pub failure: Option<String>,
+    /// Time of the latest attempt.
+    pub since: BootTime,
+}
+
+/// A host that belongs to no cluster yet and is configured to join this one.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Joiner {
+    /// The member name from its configuration file.
+    pub name: MemberName,
+    /// Its gRPC address.
+    pub peer: String,
+    /// Database member or witness.
+    pub kind: MemberKind,
+}
+
+/// Read access to the lease. The lease thread updates it directly, so it is current even when the
+/// control loops stall.
+pub trait LeaseView: Send + Sync {
+    /// The lease currently held.
+    fn holder(&self) -> Holder;
+    /// The current time on this host's boot clock.
+    fn now(&self) -> BootTime;
+    /// Time from process start to the first confirmed renewal.
+    fn first_renewal(&self) -> Option<Duration>;
+}
+
+impl LocalStatus {
+    /// Evaluates a core query against the cluster view at `now`.
+    pub fn with_view<T>(&self, now: BootTime, query: impl FnOnce(&ClusterView) -> T) -> T {
+        let since_merged = now.since(self.merged_at);
+        let reported = self.reports.iter().map(|(name, seen)| {
+            let seen = ReceivedReport {
+                report: seen.report.clone(),
+                age: seen.age + since_merged,
+            };
+            (name.clone(), seen)
+        });
+        let own = ReceivedReport {
+            report: self.own.clone(),
+            age: Duration::ZERO,
+        };
+        let reports = reported.chain([(self.me.clone(), own)]).collect();
+        let no_requests = BTreeMap::new();
+        let leader = self.raft.leader.unwrap_or(NodeId(0));
+        let voters = &self.raft.voters;
+        query(&ClusterView::settled(
+            leader,
+            &self.state,
+            &reports,
+            voters,
+            &no_requests,
+        ))
+    }
+
+    /// Whether every member that has reported supports the backup catalog.
+    pub fn all_support_catalog(&self) -> bool {
+        let mut reports = self.reports.values();
+        reports.all(|seen| seen.report.health.knows_catalogue)
+    }
+
+    /// The latest archive audit reported by any member, and the member that ran it.
+    pub fn audit(&self) -> Option<(&MemberName, ArchiveAudit)> {
+        let others = self.reports.iter().filter(|(name, _)| **name != self.me);
+        let others = others.map(|(name, seen)| (name, &seen.report));
+        let all = others.chain([(&self.me, &self.own)]);
+        ArchiveAudit::newest(
+            all.filter_map(|(name, report)| Some((name, report.health.audit.as_ref()?))),
+        )
+    }
+
+    /// The latest WAL file that was reported to the primary as archived.
+    pub fn newest_archived(&self) -> Option<&str> {
+        let holder = &self.state.granted()?.holder;
+        let report = match *holder == self.me {
+            true => &self.own,
+            false => &self.reports.get(holder)?.report,
+        };
+        report.health.archive.as_ref()?.newest.as_deref()
+    }
+
+    /// Whether this member is serving as the primary. Requires a valid lease, an activated epoch, a
+    /// recent answer from PostgreSQL and a `pg_hba.conf` that admits clients.
+    pub fn serves_as_primary(&self, lease: &dyn LeaseView) -> bool {
+        let now = lease.now();
+        let Some(epoch_state) = self.state.granted() else {
+            return false;
+        };
+        epoch_state.holder == self.me
+            && epoch_state.is_activated
+            && (lease
+                .holder()
+                .may_serve(epoch_state.epoch, now, &self.times)
+                || mutants::is_on(Mutant::ServesByRole))
+            && self.is_open_primary()
+            && self
+                .postgres_answered_at
+                .is_some_and(|at| now.since(at) < Duration::from_secs(1))
+    }
+
+    /// Whether clients are admitted. A load balancer routes to a primary as soon as it is reported.
+    fn is_open_primary(&self) -> bool {
+        let postgres = &self.own.postgres;
+        matches!(postgres, PostgresStatus::Primary(primary) if primary.is_open)
+    }
+}
+
+/// Why a proposal failed.
+#[derive(Debug, thiserror::Error)]
+pub enum ProposeError {
+    /// The state machine rejected the command; nothing changed.
+    #[error("{0}")]
+    Rejected(Rejected),
+    /// The leader is unknown or unreachable; nothing was proposed.
+    #[error("could not reach the Raft leader: {0}")]
+    NoLeader(String),
+    /// The command was proposed, but it is unknown whether it was committed.
+    #[error("timed out; the change may or may not have been applied")]
+    Unknown,
+}
+
+/// Result of validating proposed settings against each member's PostgreSQL.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct SettingsValidation {
+    /// One message for each rejected value.
+    pub problems: Vec<String>,
+    /// The members that could not be asked, each with the cause.
+    pub unchecked: Vec<String>,
+}
+
+/// Validates settings against every member's PostgreSQL before they are proposed.
+#[async_trait]
+pub trait ValidateSettings: Send + Sync {
+    /// Asks all members and waits for their answers; changes nothing.
+    async fn validate_settings(&self, settings: &Settings) -> SettingsValidation;
+}
+
+/// Proposes a command, forwarding it if this member is not the leader.
+#[async_trait]
+pub trait Propose: Send + Sync {
+    /// Returns once the command is applied at the leader.
+    async fn propose(&self, command: Command) -> Result<(), ProposeError>;
+}
+
+/// Whether a member could be promoted now.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Candidate {
+    /// The member's name.
+    pub member: MemberName,
+    /// Why it cannot be promoted; empty if it can.
+    pub reasons: Vec<String>,
+}
+
+/// Predicts the outcome of a failover by running the real decision code.
+pub trait FailoverForecast: Send + Sync {
+    /// What would happen if the primary failed now, as pairs of reason code and message.
+    fn explain(&self, status: &LocalStatus) -> Vec<(String, String)>;
+    /// Every member that is not the primary, best candidate first.
+    fn candidates(&self, status: &LocalStatus) -> Vec<Candidate>;
+}

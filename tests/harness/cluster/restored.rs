@@ -1,0 +1,109 @@
+//! Waits for WAL archiving, and restores standalone copies from the cluster's repository.
+
+use std::path::PathBuf;
+
+use anyhow::{Context, Result};
+
+use crate::cluster::host::Host;
+use crate::cluster::member::chown_to_postgres;
+use crate::wait::wait_until;
+use crate::{Cluster, WAIT_TIMEOUT};
+
+/// A standalone restored server, running on the clients' host.
+#[derive(Debug)]
+pub struct Restored<'a> {
+    cluster: &'a Cluster,
+    folder: PathBuf,
+    /// The output of the restore command.
+    pub output: String,
+}
+
+impl Cluster {
+    /// Restores a copy into the directory `name` and starts it. On failure, the error includes the
+    /// command's output and the archive's contents.
+    pub fn restore(&self, name: &str, target: &[&str]) -> Result<Restored<'_>> {
+        let home = self.folder.join("restored");
+        std::fs::create_dir_all(&home)?;
+        chown_to_postgres(&home)?;
+        let folder = home.join(name);
+        let mut command = self.clients.command_as_postgres(&self.backup_program());
+        command.arg("restore").args(self.repository_arguments());
+        command.arg("--into").arg(&folder);
+        command.arg("--start").arg("--bin-dir");
+        command.arg(&self.members[0].bin).args(target);
+        let output =
+            Host::run(command).with_context(|| format!("in the archive: {:?}", self.archived()))?;
+        Ok(Restored {
+            cluster: self,
+            folder,
+            output,
+        })
+    }
+
+    /// Waits until all WAL written so far is archived. Checking the newest segment suffices,
+    /// because PostgreSQL archives in order.
+    pub fn wait_archived(&self) -> Result<()> {
+        let query_one = |sql: &str| {
+            let primary = self.wait_primary(WAIT_TIMEOUT)?;
+            let rows = self.sql(primary, sql)?;
+            rows.into_iter().next().context("expected one row")
+        };
+        let segment = query_one(crate::clients::sql::SWITCH_WAL)?;
+        // A backup history file is named after the backup's first segment, but may be archived last.
+        let archived = format!(
+            "SELECT CASE WHEN last_archived_wal LIKE '%.backup' AND NOT EXISTS \
+             (SELECT FROM pg_ls_archive_statusdir() WHERE name = '{segment}.ready') \
+             THEN '{segment}' ELSE coalesce(last_archived_wal, '') END FROM pg_stat_archiver"
+        );
+        wait_until("the segment in the repository", WAIT_TIMEOUT, || {
+            let newest = query_one(&archived).map_err(|error| error.to_string())?;
+            match newest >= segment {
+                true => Ok(()),
+                false => Err(format!("{newest}, not {segment}")),
+            }
+        })
+    }
+
+    /// The names of the archived files, for failure messages.
+    pub fn archived(&self) -> Vec<String> {
+        let mut listing = std::process::Command::new("find");
+        listing.arg(self.repository());
+        listing.args(["-path", "*/wal/*", "-type", "d", "-printf", "%f\\n"]);
+        let found = Host::run(listing).unwrap_or_default();
+        let names = found.lines().filter(|name| name.len() > 8);
+        let mut names: Vec<String> = names.map(str::to_owned).collect();
+        names.sort();
+        names
+    }
+}
+
+impl Restored<'_> {
+    /// Runs SQL on the copy and returns the output lines.
+    pub fn sql(&self, sql: &str) -> Result<Vec<String>> {
+        self.sql_in("postgres", sql)
+    }
+
+    pub(crate) fn sql_in(&self, database: &str, sql: &str) -> Result<Vec<String>> {
+        let mut command = self.command("psql");
+        // A lock that was held at the target is never released.
+        command.env("PGOPTIONS", "-c lock_timeout=30s");
+        command.args(["-U", &self.cluster.login().user]);
+        command.args(["-X", "-A", "-t", "-c", sql]);
+        command.arg(format!("host={} dbname={database}", self.folder.display()));
+        Ok(Host::run(command)?.lines().map(str::to_owned).collect())
+    }
+
+    /// Stops the copy and removes its directory.
+    pub fn remove(self) -> Result<()> {
+        let mut stop = self.command("pg_ctl");
+        stop.arg("-D").arg(&self.folder);
+        stop.args(["-m", "immediate", "stop"]);
+        Host::run(stop)?;
+        std::fs::remove_dir_all(&self.folder).context("remove the copy")
+    }
+
+    fn command(&self, program: &str) -> std::process::Command {
+        let program = self.cluster.members[0].bin.join(program);
+        self.cluster.clients.command_as_postgres(&program)
+    }
+}
