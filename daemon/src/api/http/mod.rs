@@ -271,7 +271,7 @@ impl HttpState {
         HttpReply::text(code, text)
     }
 
-    pub(crate) async fn authorized_body(
+    pub(super) async fn authorized_body(
         &self,
         request: Request,
     ) -> Result<axum::body::Bytes, HttpReply> {
@@ -285,7 +285,7 @@ impl HttpState {
 
     /// Checks the client address, the client certificate and the token, in Patroni's order and with
     /// its messages.
-    pub(crate) fn authorize(&self, request: &Request) -> Result<(), HttpReply> {
+    pub(super) fn authorize(&self, request: &Request) -> Result<(), HttpReply> {
         let forbidden = |text| Err(HttpReply::text(StatusCode::FORBIDDEN, text));
         let Some(token) = &self.token else {
             return forbidden(super::NO_TOKEN_CONFIGURED);

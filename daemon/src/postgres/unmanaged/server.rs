@@ -99,7 +99,7 @@ impl UnmanagedServer {
     }
 
     /// Opens a superuser session over the server's socket, with no statement timeout.
-    pub(crate) async fn connect(&self, superuser: &str) -> Result<Session, Error> {
+    pub(in crate::postgres) async fn connect(&self, superuser: &str) -> Result<Session, Error> {
         match self.connect_to(superuser, "postgres").await {
             // The database `postgres` may have been dropped or closed.
             Err(error) => self.connect_to(superuser, "template1").await.or(Err(error)),
@@ -108,7 +108,7 @@ impl UnmanagedServer {
     }
 
     /// Opens a superuser session in `database`.
-    pub(crate) async fn connect_to(
+    pub(in crate::postgres) async fn connect_to(
         &self,
         superuser: &str,
         database: &str,

@@ -1,7 +1,7 @@
 //! Fault tolerance, and what is at risk when a failover is blocked. For display only.
 //!
-//! A sync quorum of `k` out of `n` tolerates `n - k` lost standbys without blocking commits, and `k
-//! - 1` lost together with the primary without data loss. Here these numbers are computed from the
+//! A sync quorum of `k` out of `n` tolerates `n - k` lost standbys without blocking commits, and
+//! `k - 1` lost together with the primary without data loss. Here these numbers are computed from the
 //! healthy members, over every live sync quorum, and capped by the Raft quorum.
 
 use std::collections::BTreeSet;
