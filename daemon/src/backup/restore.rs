@@ -20,7 +20,7 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
 use tokio::process::Child;
 use tokio::sync::watch;
 
-use crate::api::RestoreControl;
+use crate::backup::control::RestoreControl;
 use crate::postgres::{Postgres, RebuildTarget};
 use crate::reconcile::actions::Repository;
 use crate::status::model::{LocalStatus, Propose};

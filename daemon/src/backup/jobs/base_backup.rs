@@ -16,7 +16,7 @@ use cluster_core::model::{ClusterState, Lsn, MemberName, TimelineId};
 use tokio::runtime::Handle;
 use tokio::sync::{Mutex, watch};
 
-use crate::api::{BackupControl, BackupProgress, ListedBackups as Listed, RequestedBackupType};
+use crate::backup::control::{BackupControl, BackupProgress, ListedBackups as Listed, RequestedBackupType};
 use crate::postgres::Postgres;
 use crate::status::model::LocalStatus;
 use crate::sys::telemetry;

@@ -8,7 +8,7 @@ use cluster_core::change::Command;
 use cluster_core::model::{BackupOutcome, BackupRun, ClusterState, MemberName, RunKind};
 use tokio::sync::watch;
 
-use crate::api::{BackupControl, RequestedBackupType};
+use crate::backup::control::{BackupControl, RequestedBackupType};
 use crate::status::model::{LocalStatus, Propose};
 use crate::sys::telemetry;
 
