@@ -18,7 +18,7 @@ const LOADED_WITHIN_MS: f64 = 1000.0;
 /// 2.2, relative luminance and success criterion 1.4.3 (4.5 to 1).
 const CONTRAST: &str = "(() => {
   const context = document.createElement('canvas').getContext('2d', { willReadFrequently: true });
-  // Translucent colours count as what they look like over all that is behind them.
+  // Translucent colours are composited over the backgrounds behind them.
   const light = (colours) => {
     for (const colour of colours) {
       context.fillStyle = colour;
@@ -32,8 +32,8 @@ const CONTRAST: &str = "(() => {
   };
   const behind = (element) => element
     ? [...behind(element.parentElement), getComputedStyle(element).backgroundColor] : [];
-  // The mark of a new line fades by an animation, whose colours a canvas cannot read.
-  for (const animation of document.getAnimations()) animation.finish();
+  const sections = document.querySelectorAll('details');
+  for (const section of sections) section.open = true;
   let least = [99, ''];
   for (const scheme of ['light', 'dark']) {
     document.documentElement.dataset.theme = scheme;
@@ -47,8 +47,21 @@ const CONTRAST: &str = "(() => {
     }
   }
   document.documentElement.dataset.theme = 'auto';
+  for (const section of sections) section.open = false;
   return least;
 })()";
+
+/// The number of standbys that have a line in the lag chart.
+const DRAWN_LAG_LINES: &str =
+    "String(document.querySelectorAll('#lag > svg .series[d*=L]').length)";
+
+/// The type of each entry in the failover history, newest first.
+const HISTORY_KINDS: &str =
+    "[...document.querySelectorAll('#history [data-kind]')].map((row) => row.dataset.kind).join()";
+
+/// Whether the newest history entry shows a measured duration.
+const HAS_DURATION: &str = "String(/^[0-9.]+ (ms|s)$/.test(\
+    document.querySelector('#history [data-column=Duration]').textContent))";
 
 /// Operator input that would execute if the page treated it as HTML.
 const NASTY: &str = "<img src=x onerror=\"document.body.dataset.broken=1\"><b>bold</b>";
@@ -63,21 +76,73 @@ fn state(cluster: &Cluster, member: usize) -> Value {
     answer.map_or(Value::Null, |answer| answer.json())
 }
 
-fn headline(browser: &mut Browser) -> String {
+/// The text of the first element that matches `selector`, or the browser's error.
+fn text(browser: &mut Browser, selector: &str) -> String {
     browser
-        .text("#headline")
+        .text(selector)
         .unwrap_or_else(|error| format!("{error:#}"))
 }
 
-fn wait_headline(browser: &mut Browser, wanted: &str) -> Result<()> {
+fn wait_text(browser: &mut Browser, selector: &str, wanted: &str) -> Result<()> {
     wait_until(
-        &format!("headline `{wanted}`"),
+        &format!("`{wanted}` in {selector}"),
         WAIT_TIMEOUT,
-        || match headline(browser) {
-            seen if seen.contains(wanted) => Ok(()),
-            seen => Err(seen),
+        || match browser.text(selector) {
+            Ok(seen) if seen.contains(wanted) => Ok(()),
+            seen => Err(format!("{seen:?}; problems: {}", text(browser, "#problems"))),
         },
     )
+}
+
+/// Waits until the JavaScript `expression` evaluates to the string `wanted`.
+fn wait_value(browser: &mut Browser, expression: &str, wanted: &str) -> Result<()> {
+    wait_until(
+        &format!("`{wanted}` from {expression}"),
+        WAIT_TIMEOUT,
+        || match browser.evaluate(expression) {
+            Ok(seen) if seen == wanted => Ok(()),
+            seen => Err(format!("{seen:?}")),
+        },
+    )
+}
+
+/// Checks the page of a healthy cluster that has no backup repository and has never failed over.
+fn check_healthy_page(browser: &mut Browser, primary: &str) -> Result<()> {
+    wait_text(browser, "#verdict", "Healthy")?;
+    let role = format!("#members [data-member={primary}] [data-column=Role]");
+    wait_text(browser, &role, "primary")?;
+    wait_text(browser, "#history", "No failover or switchover")?;
+    wait_text(browser, "#recovery", "no member reports WAL archiving")?;
+    wait_value(browser, DRAWN_LAG_LINES, "2")?;
+    let expanded = browser.evaluate("document.querySelectorAll('details[open]').length")?;
+    ensure!(expanded == 0, "{expanded} detail sections start expanded");
+    Ok(())
+}
+
+/// Checks the page after the host of the primary `old` has failed and a standby has taken over.
+fn check_page_after_failover(browser: &mut Browser, old: &str) -> Result<()> {
+    wait_text(browser, "#verdict", "Degraded")?;
+    let problem = format!("#problems [data-member={old}]");
+    wait_text(browser, &problem, "Cause")?;
+    wait_text(browser, &problem, "Remedy")?;
+    wait_value(browser, HISTORY_KINDS, "failover")?;
+    wait_text(browser, "#history", &format!("{old} → "))?;
+    wait_text(browser, "#history", "The primary stopped responding")?;
+    wait_value(browser, HAS_DURATION, "true")
+}
+
+fn check_contrast(browser: &mut Browser) -> Result<()> {
+    let lowest = browser.evaluate(CONTRAST)?;
+    println!("lowest contrast {lowest}");
+    ensure!(lowest[0].as_f64().unwrap_or(0.0) >= 4.5, "{lowest}");
+    // The check can fail: it detects gray on gray.
+    browser.evaluate("document.querySelector('#headline').style.color = '#808080'; 0")?;
+    let gray = browser.evaluate(CONTRAST)?;
+    ensure!(
+        gray[0].as_f64().is_some_and(|ratio| ratio < 4.5),
+        "low contrast was not detected: {gray}"
+    );
+    Ok(())
 }
 
 /// Takes a screenshot for docs/, only if `MATRIARCH_PICTURES` names a directory.
@@ -121,28 +186,23 @@ fn page_shows_the_cluster_and_a_failover_within_a_second() -> Result<()> {
     let mut browser = Browser::start(&cluster)?;
     browser.resize(1100, 900)?;
     browser.open(&address(&cluster, watched))?;
-    wait_headline(&mut browser, &format!("{old_name} takes writes."))?;
+    wait_text(&mut browser, "#facts", &format!("Primary: {old_name}"))?;
     let timing = browser.evaluate(
         "performance.getEntriesByType('navigation').map(it => [it.responseEnd, it.loadEventEnd])[0]",
     )?;
     println!("page answered, and loaded, after {timing} ms (a busy machine)");
     let loaded = timing[1].as_f64().unwrap_or(f64::MAX);
     ensure!(loaded < LOADED_WITHIN_MS, "loaded after {loaded} ms");
-    let role = format!("[data-member={old_name}] [data-what=role]");
-    wait_until("the primary in the table", WAIT_TIMEOUT, || {
-        match browser.text(&role) {
-            Ok(seen) if seen.starts_with("primary") => Ok(()),
-            seen => Err(format!("{seen:?}")),
-        }
-    })?;
-
+    check_healthy_page(&mut browser, &old_name)?;
     pictures(&mut browser, "page-calm")?;
 
     let epoch = state(&cluster, watched)["epoch"].as_u64().unwrap_or(0);
     cluster.members[old].kill_host()?;
     // The daemon and the page are polled in turn, so each delay is overstated by at most one round.
     let (mut known, mut shown, mut open) = (None, None, None);
-    let shows = format!("document.body.textContent.includes('Epoch {}')", epoch + 1);
+    let shows = format!(
+        "parseInt(document.querySelector('#protocol dd').textContent) > {epoch}"
+    );
     wait_until("the failover on the page", WAIT_TIMEOUT, || {
         let now = state(&cluster, watched);
         first_seen(&mut known, now["epoch"].as_u64().unwrap_or(0) > epoch);
@@ -151,10 +211,10 @@ fn page_shows_the_cluster_and_a_failover_within_a_second() -> Result<()> {
         let primary = now["primary"].as_str().unwrap_or_default().to_owned();
         let is_open = !primary.is_empty() && primary != old_name;
         first_seen(&mut open, is_open);
-        let head = headline(&mut browser);
+        let head = text(&mut browser, "#facts");
         match (
             shown,
-            is_open && head.contains(&format!("{primary} takes writes")),
+            is_open && head.contains(&format!("Primary: {primary}")),
         ) {
             (Some(_), true) => Ok(()),
             _ => Err(format!("{head}; {}", now["primary"])),
@@ -167,7 +227,7 @@ fn page_shows_the_cluster_and_a_failover_within_a_second() -> Result<()> {
     };
     let (event, head) = (later(known, shown), later(open, Some(headed)));
     println!(
-        "after the member knew: new epoch shown {event:?}, new primary in the headline {head:?}"
+        "after the member knew: new epoch shown {event:?}, new primary shown {head:?}"
     );
     ensure!(
         event < SHOWN_WITHIN,
@@ -177,28 +237,22 @@ fn page_shows_the_cluster_and_a_failover_within_a_second() -> Result<()> {
         head < SHOWN_WITHIN,
         "the new primary was shown {head:?} late"
     );
+    check_page_after_failover(&mut browser, &old_name)?;
     pictures(&mut browser, "page-failover")?;
-    let least = browser.evaluate(CONTRAST)?;
-    println!("least contrast {least}");
-    ensure!(least[0].as_f64().unwrap_or(0.0) >= 4.5, "{least}");
-    // The check can fail: it detects gray on gray.
-    browser.evaluate("document.querySelector('#headline').style.color = '#808080'; 0")?;
-    let spoilt = browser.evaluate(CONTRAST)?;
-    ensure!(
-        spoilt[0].as_f64().is_some_and(|it| it < 4.5),
-        "not noticed: {spoilt}"
-    );
+    check_contrast(&mut browser)?;
     cluster.members[old].start()?;
     let new = cluster.wait_healthy(WAIT_TIMEOUT)?;
     let new_name = cluster.members[new].name.clone();
 
     // Operator input is always rendered as text.
     cluster.ctl(&["pause", "--yes", "--reason", NASTY])?;
-    wait_headline(&mut browser, "The cluster is paused.")?;
+    wait_text(&mut browser, "#operations", "Paused at")?;
+    wait_text(&mut browser, "#operations", "onerror")?;
     cluster.ctl(&["resume"])?;
-    wait_headline(&mut browser, &format!("{new_name} takes writes."))?;
+    wait_text(&mut browser, "#events", "resumed")?;
+    wait_text(&mut browser, "#facts", &format!("Primary: {new_name}"))?;
     let is_text = browser.evaluate(
-        "[document.body.dataset.broken, document.querySelectorAll('#events img, #events b').length, \
+        "[document.body.dataset.broken, document.querySelectorAll('img, b').length, \
           document.querySelector('#events').textContent.includes('onerror')].join()",
     )?;
     ensure!(is_text == ",0,true", "{is_text}");
@@ -216,9 +270,9 @@ fn page_says_when_its_member_is_cut_off_and_when_it_is_gone() -> Result<()> {
     let name = cluster.members[watched].name.clone();
     let mut browser = Browser::start(&cluster)?;
     browser.open(&address(&cluster, watched))?;
-    wait_headline(&mut browser, "takes writes.")?;
+    wait_text(&mut browser, "#verdict", "Healthy")?;
     ensure!(browser.text("#banner")?.is_empty(), "nothing is wrong yet");
-    let mut wait_banner = |cluster: &Cluster, wanted: &str| {
+    let wait_banner = |browser: &mut Browser, cluster: &Cluster, wanted: &str| {
         wait_until(&format!("banner `{wanted}`"), WAIT_TIMEOUT, || {
             let seen = browser.text("#banner").unwrap_or_default();
             match (seen.is_empty(), seen.contains(wanted)) {
@@ -233,13 +287,20 @@ fn page_says_when_its_member_is_cut_off_and_when_it_is_gone() -> Result<()> {
     };
     // The member is cut off from its peers, but not from the browser.
     cluster.isolate(watched)?;
-    wait_banner(&cluster, &format!("Old: {name}"))?;
+    wait_banner(&mut browser, &cluster, &format!("Stale view: {name}"))?;
+    wait_text(&mut browser, "#verdict", "(stale view)")?;
+    let struck_through = browser.evaluate(
+        "[...document.querySelectorAll('body *')].some((element) => \
+          getComputedStyle(element).textDecorationLine.includes('line-through'))",
+    )?;
+    ensure!(struck_through == false, "text is struck through");
     cluster.members[watched].heal()?;
-    wait_banner(&cluster, "")?;
+    wait_banner(&mut browser, &cluster, "")?;
     cluster.members[watched].kill_daemon()?;
-    wait_banner(&cluster, &format!("Connection to {name} lost"))?;
+    wait_banner(&mut browser, &cluster, &format!("connection to {name} lost"))?;
+    wait_text(&mut browser, "#verdict", "(stale view)")?;
     cluster.members[watched].start()?;
-    wait_banner(&cluster, "")?;
+    wait_banner(&mut browser, &cluster, "")?;
     drop(browser);
     cluster.finish()
 }

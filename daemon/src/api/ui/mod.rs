@@ -5,6 +5,8 @@
 //! (the output of a failed archive command may contain paths or names). A reason text may still
 //! quote an error.
 
+mod failovers;
+
 use std::time::Duration;
 
 use cluster_proto::v1;
@@ -13,10 +15,13 @@ use serde_json::{Value, json};
 use super::http::documents::VERSION;
 use crate::status::model::{FailoverForecast, LeaseView, LocalStatus};
 use crate::status::timestamp::timestamp_iso;
-use crate::status::{cluster, events, explain};
+use crate::status::{cluster, events, explain, summary};
 
 /// Number of recent events in `/ui/state`.
 const EVENT_COUNT: usize = 60;
+
+/// Number of recent failovers and switchovers in `/ui/state`.
+const FAILOVER_COUNT: usize = 20;
 
 /// The reason code when a failover candidate would be promoted.
 const CHOSEN: &str = "chosen";
@@ -47,8 +52,8 @@ pub fn page() -> (String, String) {
     (PAGE.replace(NONCE, &nonce), policy)
 }
 
-/// Builds `/ui/state`: the public parts of the cluster status, the predicted failover and the
-/// recent events.
+/// Builds `/ui/state`: the verdict, the public parts of the cluster status, the predicted failover
+/// and the recent history.
 pub fn state(
     local_status: &LocalStatus,
     lease: &dyn LeaseView,
@@ -73,7 +78,11 @@ pub fn state(
         .filter(|candidate| candidate.is_eligible);
     let successor = eligible.next().filter(|_| can_fail_over);
     let events = events::newest(&local_status.state, EVENT_COUNT);
+    let mut failovers = failovers::group(events::events_after(&local_status.state, 0));
+    failovers.drain(..failovers.len().saturating_sub(FAILOVER_COUNT));
     json!({
+        "summary": summary::json(&cluster_status),
+        "failovers": failovers,
         "cluster": cluster_status.cluster,
         "answered_by": cluster_status.answered_by,
         "version": VERSION,
@@ -118,6 +127,7 @@ pub fn state(
             "at_risk": blocked.at_risk,
         })),
         "archive": archive(&cluster_status),
+        "archive_audit": archive_audit(local_status),
         "members": members.collect::<Vec<_>>(),
         "successor": successor.map(|candidate| &candidate.member),
         "if_primary_died": prediction
@@ -209,6 +219,18 @@ fn archive(cluster_status: &v1::Status) -> Option<Value> {
         "recoverable_unix_ms": archive.recoverable_unix_ms,
         "waiting": archive.waiting,
         "failing_since_unix_ms": archive.failing_since_unix_ms,
+    }))
+}
+
+/// Returns the findings of the last completed archive audit, which determine the start of the
+/// recoverable time range.
+fn archive_audit(local_status: &LocalStatus) -> Option<Value> {
+    let (_, audit) = local_status.audit()?;
+    let findings = audit.found?;
+    Some(json!({
+        "at_unix_ms": findings.at_unix_ms,
+        "first_recoverable_unix_ms": findings.first.map(|(_, unix_ms)| unix_ms),
+        "missing_segments": findings.missing,
     }))
 }
 

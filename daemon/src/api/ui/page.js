@@ -1,52 +1,76 @@
 'use strict';
-// One document a second, and at once when an event comes; what has not changed is not painted again.
+// Polls /ui/state, and fetches it at once when /events delivers an event.
 
-const EVERY_MS = 1000;      // between two looks
-const HURRY_MS = 250;       // the same while nobody takes writes
-const ANSWER_MS = 2500;     // how long one look may take
-const LOST_MS = 3500;       // without an answer for so long the connection is called lost
-const AGAIN_MS = 5000;      // before the stream of events is tried anew
-const SHOWN = 200;          // events on the page
+const POLL_MS = 1000;
+const OUTAGE_POLL_MS = 250;     // while there is no primary
+const REQUEST_TIMEOUT_MS = 2500;
+const LOST_AFTER_MS = 3500;     // without a reply for this long, the connection counts as lost
+const RECONNECT_MS = 5000;      // before the event stream is reopened
+const MAX_EVENTS = 200;
+const CHART_WINDOW_MS = 300000;
 
-const here = location.pathname.replace(/\/+$/, '');
+const pagePath = location.pathname.replace(/\/+$/, '');
+const eventsPath = pagePath.replace(/ui$/, 'events');
 const byId = (id) => document.getElementById(id);
-const events = new Map();   // by index
-const painted = new Map();  // what each part was last painted from
-let known = null;           // the newest document
-let heardAt = Date.now();   // when it came
-let askedAt = 0;
-let isAsking = false;
-let isWanted = false;
-let stream = null;
+const events = new Map();       // by Raft log index
+const rendered = new Map();     // by element id: the data it was last rendered from
+const lagSamples = [];          // oldest first
+let latest = null;              // the last /ui/state
+let repliedAt = Date.now();
+let requestedAt = 0;
+let isFetching = false;
+let isRefetchNeeded = false;
 
-// Text is only ever set as text: a reason is whatever an operator typed.
-function el(tag, attributes, ...children) {
-  const made = document.createElement(tag);
-  for (const [name, value] of Object.entries(attributes || {})) made.setAttribute(name, value);
-  made.append(...children.filter((child) => child !== null && child !== undefined));
-  return made;
+// ---- DOM and formatting
+
+// Strings become text nodes and are never parsed as HTML, because they may be operator input.
+function fill(element, attributes, children) {
+  for (const [name, value] of Object.entries(attributes)) element.setAttribute(name, value);
+  element.append(...children.filter(Boolean));
+  return element;
 }
 
-function paint(id, source, build) {
-  const key = JSON.stringify(source);
-  if (painted.get(id) === key) return;
-  const place = byId(id);
+const el = (tag, attributes, ...children) => fill(document.createElement(tag), attributes, children);
+const svg = (tag, attributes, ...children) =>
+  fill(document.createElementNS('http://www.w3.org/2000/svg', tag), attributes, children);
+
+// Rebuilds an element from `data`, unless that is unchanged or the user has selected text in it.
+function render(id, data, build = (text) => text) {
+  const key = JSON.stringify(data);
+  if (rendered.get(id) === key) return;
+  const element = byId(id);
   const selection = document.getSelection();
-  if (selection && !selection.isCollapsed && place.contains(selection.anchorNode)) return;
-  painted.set(id, key);
-  place.replaceChildren(...[build()].flat().filter((child) => child !== null));
+  if (selection && !selection.isCollapsed && element.contains(selection.anchorNode)) return;
+  rendered.set(id, key);
+  element.replaceChildren(...[build(data)].flat().filter(Boolean));
 }
+
+const note = (text) => el('p', { class: 'note' }, text);
+const items = (lines) => lines.map((line) => el('li', {}, line));
+
+// Each row is [term, text, class]. Rows without text are omitted.
+const definitions = (rows) => el('dl', {}, ...rows.filter(([, text]) => text).flatMap(([term, text, tone]) =>
+  [el('dt', {}, term), el('dd', { class: tone ?? '' }, text)]));
+
+// Each row is { attributes, cells }, and each cell is text or [text, class].
+const table = (columns, rows) => el('table', {},
+  el('thead', {}, el('tr', {}, ...columns.map((title) => el('th', { scope: 'col' }, title)))),
+  el('tbody', {}, ...rows.map(({ attributes, cells }) => el('tr', attributes ?? {}, ...cells.map((cell, index) => {
+    const [text, tone] = [cell].flat();
+    return el('td', { 'data-column': columns[index], class: tone ?? '' }, text);
+  })))));
 
 function bytes(count) {
-  if (count === null || count === undefined) return 'unknown';
+  if (count === null) return 'unknown';
   const units = ['B', 'kB', 'MB', 'GB', 'TB'];
   let unit = 0;
   while (count >= 1024 && unit < units.length - 1) { count /= 1024; unit += 1; }
-  return `${unit === 0 || count >= 100 ? Math.round(count) : count.toFixed(1)} ${units[unit]}`;
+  return `${count >= 100 ? Math.round(count) : Number(count.toFixed(1))} ${units[unit]}`;
 }
 
-function length(ms) {
+function duration(ms) {
   const seconds = ms / 1000;
+  if (seconds < 1) return `${Math.max(0, Math.round(ms))} ms`;
   if (seconds < 10) return `${seconds.toFixed(1)} s`;
   if (seconds < 120) return `${Math.round(seconds)} s`;
   if (seconds < 7200) return `${Math.round(seconds / 60)} min`;
@@ -54,343 +78,325 @@ function length(ms) {
   return `${Math.round(seconds / 86400)} days`;
 }
 
-const clock = (unixMs) => new Date(unixMs).toISOString().slice(11, 19);
-const day = (unixMs) => new Date(unixMs).toISOString().slice(0, 10);
-const names = (list) => list.length < 2 ? list.join('') : `${list.slice(0, -1).join(', ')} and ${list.at(-1)}`;
+const dateTime = (time) => new Date(time).toISOString().slice(0, 19).replace('T', ' ');
+const utc = (time) => `${dateTime(time)} UTC`;
+const capitalize = (text) => text.charAt(0).toUpperCase() + text.slice(1);
 
-// ---- the sentence on top
+// ---- Verdict and problems
 
-function headline(now) {
-  const { primary, reign, durability, blocked } = now;
-  if (!now.cluster) return ['odd', '▲', 'The group has not formed yet.'];
-  if (primary && durability.writes_wait) return ['bad', '■', `Commits on ${primary} wait: too few confirm them.`];
-  if (primary) {
-    if (now.pause) return ['odd', '▲', `${primary} takes writes. The cluster is paused.`];
-    const unheard = now.members.filter((member) => !member.is_heard).map((member) => member.name);
-    if (!unheard.length) return ['good', '●', `${primary} takes writes.`];
-    return ['odd', '▲', `${primary} takes writes, but ${names(unheard)} ${unheard.length > 1 ? 'are' : 'is'} not heard.`];
+const VERDICTS = { healthy: ['good', '●'], degraded: ['warn', '▲'], unavailable: ['bad', '■'] };
+
+function staleNotice() {
+  const silentMs = Date.now() - repliedAt;
+  if (silentMs > LOST_AFTER_MS) {
+    return latest
+      ? `Stale view: connection to ${latest.answered_by} lost. Last updated ${utc(latest.at_unix_ms)}.`
+      : 'Cannot load the cluster status from this member.';
   }
-  if (blocked) return ['bad', '■', 'Nobody takes writes: an acknowledged write may be missing.'];
-  if (reign && reign.phase === 'granted' && !reign.is_activated) {
-    return ['odd', '▲', `${reign.holder} is taking over.`];
-  }
-  return ['bad', '■', 'Nobody takes writes.'];
+  return latest?.old_because ? `Stale view: ${latest.old_because}. Another member may have newer information.` : '';
 }
 
-function subline(now) {
-  const parts = [];
-  if (now.reign) {
-    const { holder, timeline, phase } = now.reign;
-    parts.push(phase === 'granted'
-      ? `Epoch ${now.epoch}, timeline ${timeline}.`
-      : `Epoch ${now.epoch} of ${holder} has ended${now.reign.ended_because ? ` (${now.reign.ended_because})` : ''}.`);
-  }
-  if (now.blocked) {
-    parts.push(`Missing: ${names(now.blocked.missing)}. At risk: ${now.blocked.at_risk}.`);
-  }
-  if (now.pause) parts.push(`Paused by ${now.pause.by} at ${now.pause.time.slice(11, 19)} UTC.`);
-  const tolerance = now.voters.tolerance;
-  parts.push(`${now.voters.up} of ${now.voters.total} voters: ${tolerance}.`);
-  for (const it of now.maintenance ?? []) parts.push(`Maintenance of ${it.member} until ${it.until.slice(0, 16)} UTC by ${it.by}.`);
-  for (const it of now.schedules ?? []) parts.push(`Scheduled: ${it.text} at ${it.due} by ${it.by}.`);
-  for (const request of now.requests) parts.push(`Under way: request ${request.id} by ${request.by}.`);
-  return parts.join(' ');
+// Also runs on a timer, so that a lost connection is shown.
+function renderVerdict() {
+  const notice = staleNotice();
+  byId('banner').hidden = !notice;
+  render('banner', notice);
+  document.documentElement.classList.toggle('is-stale', Boolean(notice));
+  if (!latest) return;
+  const { verdict } = latest.summary;
+  const [tone, shape] = VERDICTS[verdict] ?? VERDICTS.degraded;
+  const text = capitalize(verdict) + (notice ? ' (stale view)' : '');
+  document.documentElement.dataset.verdict = verdict;
+  document.title = `${shape} ${text} · ${latest.cluster || 'Matriarch'}`;
+  render('verdict', text, () =>
+    el('span', { class: tone }, el('span', { class: 'shape', 'aria-hidden': 'true' }, shape), text));
 }
 
-function paintTop(now) {
-  const [kind, shape, text] = headline(now);
-  paint('headline', [kind, text], () => [
-    el('span', { class: `shape ${kind}`, 'aria-hidden': 'true' }, shape), text,
-  ]);
-  paint('subline', subline(now), () => subline(now));
-  paint('cluster', now.cluster || 'Matriarch', () => now.cluster || 'Matriarch');
-  paint('seen', [now.answered_by, clock(now.at_unix_ms)],
-    () => `as ${now.answered_by} sees it, ${clock(now.at_unix_ms)} UTC`);
-  document.title = `${shape} ${text}`;
-  const { left_ms: left, length_ms: whole, fence_in_ms: fence } = now.lease;
-  const bar = byId('lease');
-  bar.hidden = left === null;
-  if (left === null) return;
-  const share = (ms) => `${Math.max(0, Math.min(100, 100 * ms / whole))}%`;
-  bar.querySelector('i').style.width = share(left);
-  bar.querySelector('b').style.left = share(left - fence);
-  bar.querySelector('p').textContent = `Lease: ${length(left)} of ${length(whole)} left. Unless it is renewed `
-    + `${now.reign ? now.reign.holder : 'the primary'} stops itself in ${length(fence)}.`;
-}
-
-// ---- members
-
-const ORDER = ['primary', 'sync standby', 'quorum standby', 'standby', 'unknown', 'witness'];
-
-function mark(member) {
-  const svg = document.createElementNS('http://www.w3.org/2000/svg', 'svg');
-  svg.setAttribute('viewBox', '0 0 16 16');
-  svg.setAttribute('aria-hidden', 'true');
-  const add = (tag, attributes) => {
-    const shape = document.createElementNS('http://www.w3.org/2000/svg', tag);
-    for (const [name, value] of Object.entries(attributes)) shape.setAttribute(name, value);
-    svg.append(shape);
-  };
-  if (!member.is_heard) add('path', { d: 'M3 3l10 10M13 3L3 13' });
-  else if (member.role === 'witness') add('rect', { x: 4, y: 4, width: 8, height: 8 });
-  else if (member.role === 'primary') add('circle', { cx: 8, cy: 8, r: 6.5, class: 'full' });
-  else {
-    add('circle', { cx: 8, cy: 8, r: 5.5 });
-    if (member.confirms) add('circle', { cx: 8, cy: 8, r: 1.8, class: 'full' });
-  }
-  return svg;
-}
-
-function tone(member) {
-  if (!member.is_heard) return 'bad';
-  if (member.role === 'primary' || member.role === 'witness' || member.state === 'streaming') return 'good';
-  return 'odd';
-}
-
-function behind(member) {
-  if (member.role === 'primary' || member.role === 'witness') return '';
-  const { receive_lag_bytes: received, replay_lag_bytes: replayed } = member;
-  if (received === null && replayed === null) return 'unknown';
-  if (!received && !replayed) return 'nothing';
-  const delay = member.replay_delay_ms > 1000 ? `, ${length(member.replay_delay_ms)}` : '';
-  return `${bytes(received)}, replay ${bytes(replayed)}${delay}`;
-}
-
-function heard(member) {
-  if (member.report_age_ms === null) return 'never';
-  return member.report_age_ms < 1500 ? 'now' : `${length(member.report_age_ms)} ago`;
-}
-
-function stateOf(member) {
-  if (!member.is_heard) return 'not heard';
-  if (!member.busy) return member.state;
-  const { with: what, done_bytes: done, total_bytes: total } = member.busy;
-  return total ? `${what} ${Math.floor(100 * (done || 0) / total)} %` : what;
-}
-
-const ALARMS = new Set(['no-candidate', 'does-not-confirm', 'not-heard', 'not-serving', 'not-open', 'writes-wait',
-  'parameters-refused']);
-
-function memberRows(member, place, count) {
-  const cell = (label, text, attributes) => el('td', { class: 'value', ...(text && label ? { 'data-label': label } : {}), ...attributes }, text);
-  const isLinked = member.role !== 'witness';
-  const isLoose = member.role !== 'primary' && member.state !== 'streaming';
-  const rail = ['rail', tone(member), place === 0 ? 'first' : '', place === count - 1 ? 'last' : '',
-    isLinked && count > 1 ? '' : 'none', isLoose ? 'loose' : ''].join(' ');
-  const role = member.role + (member.is_raft_leader ? ', leads Raft' : '');
-  const main = el('tr', {},
-    el('td', { class: rail, rowspan: 2 }, mark(member)),
-    el('td', { class: 'name' }, member.name),
-    cell('', role, { 'data-what': 'role' }),
-    el('td', { class: tone(member), 'data-what': 'state' }, stateOf(member)),
-    cell('timeline', member.timeline === null ? '' : String(member.timeline), { class: 'value number' }),
-    cell('at', member.lsn || '', { class: 'value number figure' }),
-    cell('behind', behind(member), { class: 'value' }),
-    cell('heard', heard(member), { class: 'value number' }));
-  // What a member does that is as it should be is no news.
-  const told = member.why.filter((line) => line.code !== 'does' || tone(member) !== 'good');
-  const first = told.find((line) => ALARMS.has(line.code));
-  const lines = told.map((line) => el('li', { class: ALARMS.has(line.code) ? 'odd' : '' },
-    line === first ? `▲ ${line.text}` : line.text));
-  const why = el('tr', { class: 'why' }, el('td', { colspan: 7 }, el('ul', {}, ...lines)));
-  return el('tbody', { 'data-member': member.name, class: member.is_heard ? '' : 'is-unheard' }, main, why);
-}
-
-function paintMembers(now) {
-  const members = [...now.members].sort((a, b) =>
-    ORDER.indexOf(a.role) - ORDER.indexOf(b.role) || a.name.localeCompare(b.name));
-  const count = members.filter((member) => member.role !== 'witness').length;
-  const shown = members.map((m) => [m.name, m.role, m.is_raft_leader, stateOf(m), m.timeline, m.lsn, behind(m), heard(m), m.confirms, m.why]);
-  paint('members', shown, () => el('table', {},
-    el('thead', {}, el('tr', {},
-      el('th', { scope: 'col' }, el('span', { class: 'rail' })),
-      ...['Member', 'Role', 'State'].map((title) => el('th', { scope: 'col' }, title)),
-      ...['Timeline', 'Position'].map((title) => el('th', { scope: 'col', class: 'number' }, title)),
-      el('th', { scope: 'col' }, 'Behind'), el('th', { scope: 'col', class: 'number' }, 'Heard'))),
-    ...members.map((member, place) => memberRows(member, place, count))));
-}
-
-// ---- commits, foresight, decisions
-
-function paintCommits(now) {
-  const { durability: it, archive } = now;
-  const rule = it.rule;
-  const asks = !rule ? 'no rule is in force'
-    : rule.k === 0 ? 'nobody has to confirm'
-      : `${rule.k} of ${names(rule.members)}`;
-  const isArchiveOld = archive && archive.failing_since_unix_ms !== null;
-  const archived = !archive ? 'no primary tells of one'
-    : isArchiveOld ? `▲ fails since ${clock(archive.failing_since_unix_ms)} UTC; ${archive.waiting} files wait`
-      : archive.recoverable_unix_ms === null ? `nothing is known to be there yet; ${archive.waiting} files wait`
-        : `all before ${clock(archive.recoverable_unix_ms)} UTC is there; ${archive.waiting} files wait`;
-  const rows = [
-    ['Mode', it.mode],
-    ['Rule', rule ? `${rule.id}: ${asks}${it.is_proven ? ', proven in force' : ', not proven yet'}` : asks],
-    ['Confirming', it.confirming.length ? names(it.confirming) : 'nobody', it.writes_wait ? 'bad' : ''],
-    ['May be lost', it.losses.filter(Boolean).join('; ') || 'nothing is known'],
-    ['Archive', archived, isArchiveOld ? 'bad' : ''],
+function renderSummary(state) {
+  const { headline, problems, warnings } = state.summary;
+  render('cluster', state.cluster || 'Matriarch');
+  render('source', `Reported by ${state.answered_by} at ${utc(state.at_unix_ms)}`);
+  render('headline', headline);
+  const facts = [
+    `Primary: ${state.primary ?? 'none'}`,
+    `Replication mode: ${state.durability.mode}`,
+    `Voters reachable: ${state.voters.up} of ${state.voters.total}`,
   ];
-  paint('commits', rows, () => el('dl', {}, ...rows.flatMap(([term, text, kind]) => [
-    el('dt', {}, term), el('dd', { class: kind || '' }, kind === 'bad' && !text.startsWith('▲') ? `■ ${text}` : text),
-  ])));
+  render('facts', facts, () => facts.map((fact) => el('span', {}, fact)));
+  renderProblems('problems', problems);
+  renderProblems('warnings', warnings);
 }
 
-function paintForesight(now) {
-  const lines = now.if_primary_died;
-  const holder = now.primary || (now.reign && now.reign.holder);
-  paint('h-died', holder, () => holder ? `If ${holder} died now` : 'If the primary died now');
-  paint('died', [lines, now.successor], () => {
-    const [first, ...others] = lines;
-    if (!first) return el('p', {}, 'Nothing: there is no primary.');
-    const text = first.text.replace(/^If the primary died now: /, '');
-    const verdict = now.successor ? `${now.successor} would take over.` : text;
-    return [
-      el('p', { class: 'verdict', 'data-code': first.code }, verdict),
-      now.successor ? el('p', { class: 'soft' }, text) : null,
-      el('ul', { class: 'list' }, ...others.map((line) => el('li', { class: line.code === 'candidate' ? '' : 'soft' }, line.text))),
-    ];
-  });
+function renderProblems(id, problems) {
+  byId(id).parentElement.hidden = !problems.length;
+  render(id, problems, () => problems.map((problem) =>
+    el('li', { 'data-code': problem.code, 'data-member': problem.member ?? '' },
+      el('strong', {}, problem.summary),
+      definitions([['Cause', problem.cause], ['Remedy', problem.remedy]]))));
 }
 
-function paintDecisions(now) {
-  const age = (ms) => ms < 10000 ? '' : `, for ${length(Math.floor(ms / 10000) * 10000)}`;
-  const lines = now.decisions.map((line) => [line.rule, line.text, age(line.age_ms)]);
-  paint('decisions', lines, () => el('ul', { class: 'list' }, ...lines.map(([rule, text, since]) =>
-    el('li', {}, el('span', { class: 'soft' }, `${rule}: `), text, el('span', { class: 'soft' }, since)))));
+function renderOperations({ pause, maintenance, schedules, requests }) {
+  const lines = [
+    ...(pause ? [`Paused at ${utc(pause.time)} by ${pause.by}`] : []),
+    ...maintenance.map(({ member, until, by }) => `${member} is in maintenance until ${utc(until)}, set by ${by}`),
+    ...schedules.map(({ text, due, by }) => `Scheduled for ${due} by ${by}: ${text}`),
+    ...requests.map(({ id, by, text }) => `Request ${id} by ${by} is in progress${text ? `: ${text}` : ''}`),
+  ];
+  byId('operations').parentElement.hidden = !lines.length;
+  render('operations', lines, items);
 }
 
-// ---- what happened: reigns, the newest on top
+// ---- Members
 
-const LOUD = new Set(['granted', 'promoted', 'activated', 'revoked', 'released', 'request', 'request-ended', 'scheduled', 'unscheduled', 'schedule-dropped', 'maintenance', 'maintenance-ended', 'paused', 'resumed', 'settings', 'replace', 'member-added', 'member-removed']);
+const ROLE_ORDER = ['primary', 'standby leader', 'sync standby', 'quorum standby', 'standby', 'unknown', 'witness'];
+const isStandby = (member) => !['primary', 'standby leader', 'witness'].includes(member.role);
 
-function eventRow(event, isNew) {
-  const kinds = ['event', LOUD.has(event.what) ? '' : 'small', isNew ? 'is-new' : ''].join(' ');
-  const who = event.who === 'cluster' || event.reason.includes(event.who) ? null
-    : el('span', { class: 'who' }, ` by ${event.who}`);
-  return el('li', { class: kinds, 'data-index': event.index },
-    el('time', { datetime: event.time, title: `${event.time}, log index ${event.index}` }, clock(event.at_unix_ms)),
-    el('span', { class: 'what' }, event.what.replaceAll('-', ' ')), ' ',
-    el('span', { class: 'about' }, event.member || ''), ' ',
-    el('span', { class: 'text' }, event.reason, who));
-}
-
-function paintEvents(fresh) {
-  const list = [...events.values()].sort((a, b) => b.index - a.index).slice(0, SHOWN);
-  for (const index of [...events.keys()]) if (list.length === SHOWN && index < list.at(-1).index) events.delete(index);
-  paint('events', list.map((event) => event.index), () => {
-    if (!list.length) return el('p', { class: 'soft' }, 'Nothing yet.');
-    const reigns = [];
-    let lastDay = '';
-    for (const event of list) {
-      let reign = reigns.at(-1);
-      if (!reign || reign.epoch !== event.epoch) {
-        reign = { epoch: event.epoch, holder: '', rows: [] };
-        reigns.push(reign);
-      }
-      const today = day(event.at_unix_ms);
-      if (today !== lastDay) reign.rows.push(el('li', { class: 'day' }, today));
-      lastDay = today;
-      if (event.what === 'granted' || event.what === 'activated') reign.holder = event.member;
-      reign.rows.push(eventRow(event, fresh && fresh.has(event.index)));
-    }
-    return reigns.map((reign) => el('div', { class: 'reign' },
-      el('h3', {}, el('strong', {}, reign.epoch === 0 ? 'Before' : `Epoch ${reign.epoch}`),
-        reign.epoch === 0 ? 'the first epoch' : reign.holder ? `of ${reign.holder}` : ''),
-      el('ol', {}, ...reign.rows)));
-  });
-}
-
-function take(list, isLive) {
-  const fresh = new Set();
-  for (const event of list) {
-    if (!events.has(event.index) && isLive) fresh.add(event.index);
-    events.set(event.index, event);
+function memberState(member) {
+  if (!member.is_heard) {
+    return [member.report_age_ms === null ? 'unreachable' : `unreachable for ${duration(member.report_age_ms)}`, 'bad'];
   }
-  paintEvents(fresh);
+  if (member.busy) {
+    const { with: task, done_bytes: done, total_bytes: total } = member.busy;
+    return [total ? `${task} ${Math.floor(100 * (done ?? 0) / total)}%` : task, 'warn'];
+  }
+  return [member.state, !isStandby(member) || member.state === 'streaming' ? 'good' : 'warn'];
 }
 
-// ---- asking, and saying so when nobody answers
-
-function paintBanner() {
-  const silent = Date.now() - heardAt;
-  const isLost = silent > LOST_MS;
-  const who = known ? known.answered_by : 'this member';
-  const text = isLost
-    ? `Connection to ${who} lost ${length(silent)} ago. ${known ? `All below is as it was at ${clock(known.at_unix_ms)} UTC.` : ''}`
-    : known && known.old_because ? `Old: ${known.old_because}. All below may have changed since.` : '';
-  const banner = byId('banner');
-  banner.hidden = !text;
-  if (banner.textContent !== text) banner.textContent = text;
-  document.documentElement.classList.toggle('is-old', Boolean(text));
+function memberRow(member) {
+  const lag = (count) => (isStandby(member) ? bytes(member.is_heard ? count : null) : '');
+  const isDelayed = member.is_heard && member.replay_lag_bytes > 0 && member.replay_delay_ms > 1000;
+  return {
+    attributes: { 'data-member': member.name },
+    cells: [member.name, member.role, memberState(member), String(member.timeline ?? ''), lag(member.receive_lag_bytes),
+      lag(member.replay_lag_bytes) + (isDelayed ? ` (${duration(member.replay_delay_ms)})` : '')],
+  };
 }
 
-function show(now) {
-  paintTop(now);
-  paintMembers(now);
-  paintCommits(now);
-  paintForesight(now);
-  paintDecisions(now);
-  take(now.events, known !== null);
-  paint('foot', now.version, () => `Matriarch ${now.version}. Read-only; changes are made with clusterctl. The same as JSON: ${here}/state, events as a stream: ${here.replace(/ui$/, 'events')}.`);
+function renderMembers(state) {
+  const members = [...state.members].sort((a, b) =>
+    ROLE_ORDER.indexOf(a.role) - ROLE_ORDER.indexOf(b.role) || a.name.localeCompare(b.name));
+  render('members', members.map(memberRow), (rows) =>
+    table(['Member', 'Role', 'State', 'Timeline', 'Receive lag', 'Replay lag'], rows));
+  render('member-details', members.map((member) => [member.name,
+    [member.lsn && `LSN ${member.lsn}`, ...member.why.map((line) => line.text)].filter(Boolean).join('\n')]), definitions);
 }
 
-async function look() {
-  if (isAsking) { isWanted = true; return; }
-  isAsking = true;
-  askedAt = Date.now();
+// ---- Replication lag chart
+
+const DASHES = ['none', '7 6', '1 5', '10 5 1 5'];
+
+// Unknown lag is recorded as null and drawn as a gap, never as zero.
+function sampleLag(state) {
+  const at = performance.now();
+  const lags = new Map(state.members.filter(isStandby).map((member) =>
+    [member.name, member.is_heard && !state.old_because ? member.replay_lag_bytes : null]));
+  lagSamples.push({ at, lags });
+  while (lagSamples[0].at < at - CHART_WINDOW_MS) lagSamples.shift();
+}
+
+function lagPath(name, x, y) {
+  let previousAt = -Infinity;
+  return lagSamples.map(({ at, lags }) => {
+    const lag = lags.get(name) ?? null;
+    const isConnected = at - previousAt <= LOST_AFTER_MS;
+    previousAt = lag === null ? -Infinity : at;
+    if (lag === null) return '';
+    const point = `${x(at).toFixed(1)} ${y(lag).toFixed(1)}`;
+    return isConnected ? `L${point}` : `M${point}h0`;
+  }).join('');
+}
+
+function lagChart(state) {
+  const names = [...new Set(lagSamples.flatMap(({ lags }) => [...lags.keys()]))].sort();
+  if (!names.length) return note('There are no standbys.');
+  const newest = lagSamples.at(-1);
+  const peak = Math.max(1024, ...lagSamples.map(({ lags }) => Math.max(0, ...lags.values())));
+  const maxLag = 2 ** Math.ceil(Math.log2(peak));
+  const spanMs = Math.max(1, Math.ceil((newest.at - lagSamples[0].at) / 60000)) * 60000;
+  const [width, height, left, top, bottom] = [Math.max(200, byId('lag').clientWidth), 150, 56, 10, 126];
+  const x = (at) => width - 2 - (width - 2 - left) * (newest.at - at) / spanMs;
+  const y = (lag) => bottom - (bottom - top) * lag / maxLag;
+  const label = (text, attributes) => svg('text', { class: 'soft', 'text-anchor': 'end', ...attributes }, text);
+  // A member keeps its line style when roles change.
+  const line = (name, d) => {
+    const index = Math.max(0, state.members.findIndex((member) => member.name === name));
+    return svg('path', { d, class: `series series-${index % 3}`, 'stroke-dasharray': DASHES[index % DASHES.length], 'data-member': name });
+  };
+  const current = (name) => (newest.lags.has(name) ? bytes(newest.lags.get(name)) : 'no longer a standby');
+  return [
+    svg('svg', { viewBox: `0 0 ${width} ${height}`, role: 'img', 'aria-label': 'Replay lag of each standby over time' },
+      ...[0, maxLag / 2, maxLag].flatMap((lag) => [
+        svg('path', { class: 'grid', d: `M${left} ${y(lag)}H${width}` }), label(bytes(lag), { x: left - 8, y: y(lag) + 4 })]),
+      label(`−${spanMs / 60000} min`, { x: left, y: height - 6, 'text-anchor': 'start' }),
+      label(utc(state.at_unix_ms).slice(11), { x: width, y: height - 6 }),
+      ...names.map((name) => line(name, lagPath(name, x, y)))),
+    el('ul', {}, ...names.map((name) =>
+      el('li', {}, svg('svg', { 'aria-hidden': 'true' }, line(name, 'M1 4H27')), `${name}: ${current(name)}`))),
+    note('WAL not yet replayed, sampled while this page is open.'),
+  ];
+}
+
+// ---- Recoverable time range
+
+function renderRecovery({ archive, archive_audit: audit }) {
+  if (!archive && !audit) {
+    render('recovery', 'Unknown: no member reports WAL archiving. Point-in-time recovery needs a backup repository.', note);
+    return;
+  }
+  const from = !audit ? ['unknown: the archive has not been audited yet']
+    : audit.first_recoverable_unix_ms === null ? ['none: no base backup is followed by continuous WAL', 'bad']
+      : [utc(audit.first_recoverable_unix_ms)];
+  const archiving = !archive ? ['not reported by any member', 'warn']
+    : archive.failing_since_unix_ms === null ? ['working']
+      : [`failing since ${utc(archive.failing_since_unix_ms)}`, 'bad'];
+  render('recovery', [
+    ['From', ...from],
+    ['To', archive?.recoverable_unix_ms ? utc(archive.recoverable_unix_ms) : 'unknown'],
+    ['Archiving', ...archiving],
+    ['Queued WAL files', archive && String(archive.waiting)],
+    ['Missing WAL files', audit?.missing_segments > 0 && String(audit.missing_segments), 'bad'],
+    ['Last audit', audit && utc(audit.at_unix_ms)],
+  ], definitions);
+}
+
+// ---- Failover history and event log
+
+const CAUSES = new Map([
+  ['primary-silent', 'The primary stopped responding'],
+  ['replication-lost', 'The primary lost its synchronous standbys'],
+  ['promotion-stalled', 'The promotion did not finish in time'],
+  ['switchover', 'Switchover requested'],
+  ['failover', 'Manual failover requested'],
+  ['restart', 'Restart requested'],
+  ['restore', 'Restore requested'],
+]);
+
+function failoverRow(failover, nowMs) {
+  const { kind, cause, from, to, at_unix_ms: at, duration_ms: ms } = failover;
+  const took = to === null ? [`in progress for ${duration(nowMs - at)}`, 'bad'] : ms === null ? 'unknown' : duration(ms);
+  const text = CAUSES.get(cause) ?? capitalize(cause);
+  return {
+    attributes: { 'data-kind': kind },
+    cells: [dateTime(at), capitalize(kind), to === from ? `${from} (unchanged)` : `${from} → ${to ?? 'none yet'}`, took,
+      failover.note ? [`${text} (${failover.note})`, 'warn'] : text],
+  };
+}
+
+function renderHistory(state) {
+  render('history', state.failovers.map((failover) => failoverRow(failover, state.at_unix_ms)).reverse(), (rows) =>
+    (rows.length ? table(['Time (UTC)', 'Type', 'Primary', 'Duration', 'Cause'], rows)
+      : note('No failover or switchover in the retained history.')));
+}
+
+function addEvents(received) {
+  for (const event of received) events.set(event.index, event);
+  const indexes = [...events.keys()].sort((a, b) => b - a);
+  for (const index of indexes.splice(MAX_EVENTS)) events.delete(index);
+  render('events', indexes, () => table(['Time (UTC)', 'Epoch', 'Event', 'Member', 'Details'], indexes.map((index) => {
+    const { at_unix_ms: at, epoch, what, member, message, who } = events.get(index);
+    const actor = who === 'cluster' || message.includes(who) ? '' : ` (by ${who})`;
+    return { cells: [dateTime(at), String(epoch), what, member, message + actor] };
+  })));
+}
+
+// ---- Protocol details
+
+function renderProtocol(state) {
+  const { reign: epoch, lease, voters, durability, blocked } = state;
+  const { rule: quorum } = durability;
+  const quorumText = quorum && (quorum.k === 0 ? 'no acknowledgment required' : `ANY ${quorum.k} (${quorum.members.join(', ')})`);
+  render('protocol', [
+    ['Epoch', epoch && `${state.epoch}: ${epoch.holder}, timeline ${epoch.timeline}, ${epoch.phase}`
+      + (epoch.ended_because ? ` (${epoch.ended_because})` : '')],
+    ['Lease', lease.left_ms !== null && `${duration(lease.left_ms)} of ${duration(lease.length_ms)} left`],
+    ['Fencing', lease.fence_in_ms !== null && `in ${duration(lease.fence_in_ms)} unless the lease is renewed`],
+    ['Raft leader', voters.leader ?? 'none'],
+    ['Fault tolerance', voters.tolerance],
+    ['Synchronous quorum', quorum ? `${quorumText}, ${durability.is_proven ? 'verified' : 'not verified yet'}` : 'none'],
+    ['Acknowledging commits', durability.confirming.join(', ') || 'no standby'],
+    ['Durability', durability.losses.filter(Boolean).join('\n') || 'unknown'],
+    ['Failover blocked', blocked && `waiting for ${blocked.missing.join(', ')}; at risk: ${blocked.at_risk}`],
+  ], definitions);
+  const forecast = state.if_primary_died.map((line) => line.text);
+  render('forecast', forecast.length ? forecast : ['There is no primary.'], items);
+  render('decisions', state.decisions.map(({ rule, text }) => [rule, text]), definitions);
+}
+
+// ---- Polling
+
+function show(state) {
+  renderSummary(state);
+  renderMembers(state);
+  renderOperations(state);
+  sampleLag(state);
+  render('lag', lagSamples.at(-1).at, () => lagChart(state));
+  renderRecovery(state);
+  renderHistory(state);
+  addEvents(state.events);
+  renderProtocol(state);
+  render('footer', `Matriarch ${state.version}. This page is read-only; use clusterctl to make changes.`);
+}
+
+async function fetchState() {
   try {
-    const answer = await fetch(`${here}/state`, { cache: 'no-store', signal: AbortSignal.timeout(ANSWER_MS) });
-    if (answer.ok) {
-      const now = await answer.json();
-      show(now);
-      known = now;
-      heardAt = Date.now();
-    }
+    const response = await fetch(`${pagePath}/state`, { cache: 'no-store', signal: AbortSignal.timeout(REQUEST_TIMEOUT_MS) });
+    return response.ok ? await response.json() : null;
   } catch {
-    // The banner says it when it lasts.
+    return null; // The banner reports a failure that persists.
   }
-  isAsking = false;
-  paintBanner();
-  if (isWanted) { isWanted = false; look(); }
 }
 
-function follow() {
-  const newest = Math.max(0, ...events.keys());
-  stream = new EventSource(`${here.replace(/ui$/, 'events')}?after=${newest}`);
-  stream.onmessage = (message) => { take([JSON.parse(message.data)], true); look(); };
-  stream.addEventListener('forgotten', () => { events.clear(); look(); });
-  const again = () => { stream.close(); setTimeout(follow, AGAIN_MS); };
-  stream.addEventListener('dropped', again);
-  stream.onerror = () => { if (stream.readyState === EventSource.CLOSED) again(); };
+async function refresh() {
+  if (isFetching) { isRefetchNeeded = true; return; }
+  isFetching = true;
+  requestedAt = Date.now();
+  const state = await fetchState();
+  isFetching = false;
+  if (state) {
+    show(state);
+    latest = state;
+    repliedAt = Date.now();
+  }
+  renderVerdict();
+  if (isRefetchNeeded) { isRefetchNeeded = false; refresh(); }
 }
 
-// ---- light and dark
+function followEvents() {
+  const stream = new EventSource(`${eventsPath}?after=${Math.max(0, ...events.keys())}`);
+  const reconnect = () => { stream.close(); setTimeout(followEvents, RECONNECT_MS); };
+  stream.onmessage = (message) => { addEvents([JSON.parse(message.data)]); refresh(); };
+  stream.addEventListener('forgotten', () => { events.clear(); refresh(); });
+  stream.addEventListener('dropped', reconnect);
+  stream.onerror = () => { if (stream.readyState === EventSource.CLOSED) reconnect(); };
+}
+
+// ---- Theme
 
 const THEMES = ['auto', 'light', 'dark'];
 
-function theme(wanted) {
-  document.documentElement.dataset.theme = wanted;
-  byId('theme').textContent = `Colours: ${wanted}`;
+function setTheme(theme) {
+  document.documentElement.dataset.theme = theme;
+  byId('theme').textContent = `Theme: ${theme}`;
 }
 
-function remembered() {
+function savedTheme() {
   try {
-    const kept = localStorage.getItem('matriarch-theme');
-    return THEMES.includes(kept) ? kept : 'auto';
+    const saved = localStorage.getItem('matriarch-theme');
+    return THEMES.includes(saved) ? saved : 'auto';
   } catch { return 'auto'; }
 }
 
 byId('theme').addEventListener('click', () => {
   const next = THEMES[(THEMES.indexOf(document.documentElement.dataset.theme) + 1) % THEMES.length];
-  theme(next);
-  try { localStorage.setItem('matriarch-theme', next); } catch { /* Only for this visit, then. */ }
+  setTheme(next);
+  try { localStorage.setItem('matriarch-theme', next); } catch { /* The choice lasts until the page is closed. */ }
 });
 
-theme(remembered());
-look().then(follow);
+setTheme(savedTheme());
+refresh().finally(followEvents);
 setInterval(() => {
-  paintBanner();
-  const due = known && known.primary ? EVERY_MS : HURRY_MS;
-  if (!document.hidden && Date.now() - askedAt >= due) look();
-}, HURRY_MS);
-document.addEventListener('visibilitychange', () => { if (!document.hidden) look(); });
+  renderVerdict();
+  const interval = latest?.primary ? POLL_MS : OUTAGE_POLL_MS;
+  if (!document.hidden && Date.now() - requestedAt >= interval) refresh();
+}, OUTAGE_POLL_MS);
+document.addEventListener('visibilitychange', () => { if (!document.hidden) refresh(); });
