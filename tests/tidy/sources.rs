@@ -1,0 +1,145 @@
+//! Conventions for source files.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+
+use crate::{files, read, repository, rust_files};
+
+/// File and directory names that do not describe their contents.
+const VAGUE_NAMES: &[&str] = &["utils", "helpers", "common", "manager", "misc", "util"];
+
+#[test]
+fn every_file_has_a_module_comment() {
+    let lacks_comment = |file: &&PathBuf| !read(file).starts_with("//!");
+    let files = rust_files();
+    let undocumented: Vec<_> = files.iter().filter(lacks_comment).collect();
+    assert!(undocumented.is_empty(), "no //! header: {undocumented:#?}");
+}
+
+/// The maximum number of lines in a product file, excluding its tests.
+const LONGEST_FILE: usize = 500;
+
+/// Exceptions to that limit, with the reason.
+const LONGER: &[(&str, &str)] = &[
+    ("ctl/src/cli.rs", "a table: every verb and flag"),
+    ("daemon/core/src/decide/reason.rs", "a table: every reason"),
+    ("daemon/core/src/change/apply.rs", "to be split"),
+    ("daemon/core/src/change/command.rs", "to be split"),
+    (
+        "daemon/core/src/decide/leader/failover/mod.rs",
+        "to be split",
+    ),
+    ("daemon/core/src/decide/member/mod.rs", "to be split"),
+];
+
+/// Counts the lines before the test module.
+fn lines_outside_tests(source: &str) -> usize {
+    let lines: Vec<&str> = source.lines().collect();
+    let begins_tests = |pair: &[&str]| pair[0] == "#[cfg(test)]" && pair[1].starts_with("mod ");
+    let tests = lines.windows(2).position(begins_tests);
+    tests.unwrap_or(lines.len())
+}
+
+#[test]
+fn product_files_are_short() {
+    let is_product = |file: &&PathBuf| {
+        let of_tests = |part: &str| part == "tests" || part == "sim" || part.ends_with("tests.rs");
+        ["daemon", "ctl", "proto", "xtask"]
+            .iter()
+            .any(|top| file.starts_with(top))
+            && !file.iter().any(|part| of_tests(&part.to_string_lossy()))
+    };
+    let files = rust_files();
+    let long: BTreeSet<String> = files
+        .iter()
+        .filter(is_product)
+        .filter(|file| lines_outside_tests(&read(file)) > LONGEST_FILE)
+        .map(|file| file.display().to_string())
+        .collect();
+    let excused: BTreeSet<String> = LONGER.iter().map(|(file, _)| (*file).to_owned()).collect();
+    let (new, gone): (Vec<_>, Vec<_>) = (
+        long.difference(&excused).collect(),
+        excused.difference(&long).collect(),
+    );
+    assert!(new.is_empty(), "split these files by responsibility: {new:?}");
+    assert!(gone.is_empty(), "no exception is needed any more: {gone:?}");
+}
+
+#[test]
+fn file_names_are_descriptive() {
+    let is_vague = |file: &PathBuf| {
+        file.iter().any(|part| {
+            let part = Path::new(part)
+                .file_stem()
+                .unwrap_or_default()
+                .to_string_lossy()
+                .into_owned();
+            VAGUE_NAMES.contains(&part.as_str())
+        })
+    };
+    let empty: Vec<_> = rust_files().into_iter().filter(is_vague).collect();
+    assert!(empty.is_empty(), "name these files for their contents: {empty:?}");
+}
+
+#[test]
+fn nothing_names_the_machine_it_was_written_on() {
+    let root = repository().display().to_string();
+    let home = std::env::var("HOME").unwrap_or_default();
+    let mut forbidden = vec![root, format!("..{}shared", '/')];
+    // A home directory such as /root is not specific to a machine.
+    if home.matches('/').count() > 1 {
+        forbidden.push(home);
+    }
+    let mut wrong = Vec::new();
+    for file in files() {
+        let text = read(&file);
+        for name in forbidden.iter().filter(|name| text.contains(name.as_str())) {
+            wrong.push(format!("{}: {name}", file.display()));
+        }
+    }
+    assert!(wrong.is_empty(), "{wrong:#?}");
+}
+
+/// The harness reaps orphans by name, so it must be told which of those processes a test waits for.
+#[test]
+fn the_backup_tool_is_run_through_the_harness() {
+    let own = Path::new("tests").join("tidy");
+    let wrong: Vec<_> = rust_files()
+        .into_iter()
+        .filter(|file| !file.starts_with(&own))
+        .filter(|file| {
+            let text = read(file);
+            text.contains("backup_program()") && text.contains(".output()")
+        })
+        .collect();
+    assert!(wrong.is_empty(), "use `orphans::output` in {wrong:?}");
+}
+
+#[test]
+fn unfinished_work_cites_an_issue() {
+    let (todo, fix) = (["TO", "DO"].concat(), ["FIX", "ME"].concat());
+    let mut wrong = Vec::new();
+    for file in rust_files() {
+        for (number, line) in read(&file).lines().enumerate() {
+            let is_numbered = line
+                .split_once(&todo)
+                .is_some_and(|(_, rest)| rest.starts_with("(#") || rest.starts_with(" #"));
+            let is_open = line.contains(&todo) && !is_numbered;
+            if is_open || line.contains(&fix) {
+                wrong.push(format!("{}:{}", file.display(), number + 1));
+            }
+        }
+    }
+    assert!(wrong.is_empty(), "an issue number is missing: {wrong:?}");
+}
+
+#[test]
+fn automation_is_rust() {
+    let is_script = |file: &PathBuf| {
+        file.extension()
+            .is_some_and(|end| end == "sh" || end == "py")
+            || file.starts_with("scripts")
+    };
+    let scripts: Vec<_> = files().into_iter().filter(is_script).collect();
+    assert!(scripts.is_empty(), "move to xtask/: {scripts:?}");
+}
