@@ -81,7 +81,7 @@ enum Command {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         arguments: Vec<String>,
     },
-    /// Run chaos tests across all profiles and record the results in docs/proof.
+    /// Run chaos tests across all profiles and record the results in target/verification.
     Campaign(campaign::Options),
     /// Inject random faults into a cluster under load.
     Chaos {

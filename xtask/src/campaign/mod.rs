@@ -51,7 +51,7 @@ const TOOL: &str = "cluster-jepsen";
 /// The profile whose latest passing run is published as an example.
 const EXAMPLE_PROFILE: &str = "members";
 /// The path of the example report.
-const EXAMPLE_PATH: &str = "docs/proof/one-run.html";
+const EXAMPLE_PATH: &str = "target/verification/one-run.html";
 /// The profile that runs only when selected with `--only`.
 const OPT_IN_PROFILE: &str = "soak";
 
@@ -124,7 +124,7 @@ pub fn run(options: &Options) -> Result<()> {
     std::fs::remove_dir_all(&build.programs).context("could not remove the copied binaries")?;
     ensure!(
         failed == 0,
-        "{failed} runs failed: see docs/proof/campaigns.md"
+        "{failed} runs failed: see target/verification/campaigns.md"
     );
     Ok(())
 }
@@ -163,10 +163,9 @@ fn work(
             run["repeat"].as_str().unwrap_or_default()
         );
         if is_good && profile.name == EXAMPLE_PROFILE {
-            std::fs::copy(
-                folder(profile, seed).join("report.html"),
-                repository().join(EXAMPLE_PATH),
-            )
+            let example = repository().join(EXAMPLE_PATH);
+            std::fs::create_dir_all(example.with_file_name("")).context(EXAMPLE_PATH)?;
+            std::fs::copy(folder(profile, seed).join("report.html"), example)
             .context("could not copy the example report")?;
         }
         let mut shared = lock();

@@ -224,8 +224,7 @@ fn all_runs(runs: &[Value]) -> String {
     };
     let rows: String = sorted.iter().map(line).collect();
     format!(
-        "<details><summary>{} commands, with the tested commits</summary><table>{rows}</table></details>\n\
-         <p>Failed runs are analyzed in findings.md, in the same directory as this page.</p>",
+        "<details><summary>{} commands, with the tested commits</summary><table>{rows}</table></details>",
         sorted.len()
     )
 }

@@ -12,11 +12,11 @@ use super::profiles::PROFILES;
 use crate::run::repository;
 
 /// One JSON object per run.
-const RECORD: &str = "docs/proof/campaigns.jsonl";
+const RECORD: &str = "target/verification/campaigns.jsonl";
 /// The generated Markdown summary.
-const PAGE: &str = "docs/proof/campaigns.md";
+const PAGE: &str = "target/verification/campaigns.md";
 /// The generated HTML summary, with charts.
-const HTML: &str = "docs/proof/campaigns.html";
+const HTML: &str = "target/verification/campaigns.html";
 
 /// The recorded runs, oldest first.
 #[derive(Debug, Default)]
@@ -76,7 +76,7 @@ impl Record {
              This page summarizes the runs of `cargo xtask campaign`, which injects faults into real clusters under load.\n\
              Each run uses the profile with the least run time so far and a new seed, and adds a line to\n\
              [campaigns.jsonl](campaigns.jsonl). `cargo xtask campaign --only NAME` runs one profile. Each run's report ends\n\
-             with the command that reproduces it. For the faults and checks, see [jepsen/README.md](../../jepsen/README.md).\n\
+             with the command that reproduces it. For the faults and checks, see jepsen/README.md.\n\
              campaigns.html shows these results with charts, and one-run.html shows one run in full. Both work offline.\n",
         );
         for members in [3, 5] {
@@ -137,7 +137,7 @@ impl Record {
             return "\nNo run failed.\n".to_owned();
         }
         let mut text = String::from(
-            "\n## Failed runs\n\nFor the analysis, see [findings.md](findings.md).\n\n",
+            "\n## Failed runs\n\n",
         );
         for run in bad {
             let field = |key: &str| run[key].as_str().unwrap_or_default().to_owned();
@@ -225,7 +225,7 @@ impl std::fmt::Display for Totals {
 fn write(file: &str, text: &str) -> Result<()> {
     let path = repository().join(file);
     std::fs::create_dir_all(path.parent().unwrap_or(Path::new(".")))
-        .context("could not create docs/proof")?;
+        .context("could not create target/verification")?;
     std::fs::write(path, text).with_context(|| format!("could not write {file}"))
 }
 

@@ -28,7 +28,7 @@ pub struct Options {
     /// Start the simulation at this seed.
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// Write the latest result of each mutant, including earlier runs, to docs/proof/mutants.md.
+    /// Write the latest result of each mutant, including earlier runs, to target/verification/mutants.md.
     #[arg(long)]
     write: bool,
 }

@@ -1,4 +1,4 @@
-//! Reports the mutation test results on the console and in docs/proof.
+//! Reports the mutation test results on the console and in target/verification.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -11,7 +11,7 @@ use super::list::{Component, ROWS, Row};
 use crate::run::repository;
 
 /// The generated page.
-const PAGE: &str = "docs/proof/mutants.md";
+const PAGE: &str = "target/verification/mutants.md";
 
 /// The outcome of testing a mutant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -113,7 +113,7 @@ pub fn write(logs: &Path) -> Result<()> {
         "# Mutants\n\n\
          Each mutant disables one safety rule, and a test must detect it. `cargo xtask mutants --write` runs all mutants,\n\
          writes this page, and fails if one survives. `cargo xtask mutants --only NAME` runs one mutant; add `--seed N` to\n\
-         start at that seed. See [testing.md](../internals/testing.md) for details. Times were measured on a busy machine\n\
+         start at that seed. See docs/internals/testing.md for details. Times were measured on a busy machine\n\
          and include the control run.\n",
     );
     for component in Component::ALL {
@@ -125,7 +125,9 @@ pub fn write(logs: &Path) -> Result<()> {
         let names: Vec<String> = mutants.iter().map(|name| format!("`{name}`")).collect();
         text += &format!("| {mistake} | {} |\n", names.join(", "));
     }
-    std::fs::write(repository().join(PAGE), text).context(PAGE)
+    let page = repository().join(PAGE);
+    std::fs::create_dir_all(page.with_file_name("")).context(PAGE)?;
+    std::fs::write(page, text).context(PAGE)
 }
 
 fn section(component: Component, logs: &Path) -> Result<String> {
