@@ -4,6 +4,10 @@
 //! neither Raft nor a running PostgreSQL server. Objects are immutable. A backup exists once its
 //! manifest does, which is written last. Readers rely on the manifest's file list, and check every
 //! object against the hash of its content.
+//!
+//! The modules are layers, and each imports only from those before it: `error`, `format`, `local`,
+//! `codec`, `storage`, `wal`, `unpack`, `blocks`, `restore`, and then `mirror`, `retention`,
+//! `snapshot` and `verify`.
 
 pub mod blocks;
 pub mod codec;
@@ -15,11 +19,12 @@ pub mod restore;
 pub mod retention;
 pub mod snapshot;
 pub mod storage;
+pub mod unpack;
 pub mod verify;
 pub mod wal;
 
 pub use codec::keys::Recipient;
-pub use error::Error;
+pub use error::{Error, error_chain};
 pub use storage::chain::Extent;
 pub use storage::manifest::{Manifest, StoredFile};
 pub use storage::repository::{Options, Put, Repository};

@@ -2,16 +2,18 @@
 //! uses none of the daemon's memory.
 
 use std::path::{Path, PathBuf};
-use std::process::{Output, Stdio};
+use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
 use cluster_backup::mirror::Copied;
+use cluster_backup::retention::reply::PruneReply;
 use cluster_backup::verify::{self, Level, Report};
 use cluster_backup::wal::gaps::AuditReport;
 use cluster_core::model::backup::restore::RestoreTarget;
 use cluster_core::model::backup::run::{BackupOutcome, Verdict, Verification};
 use cluster_core::model::settings::recovery::{RecoverySettings, VerifyLevel};
 use cluster_core::model::{AuditFindings, CataloguedBackup};
+use serde::de::DeserializeOwned;
 use tokio::process::Command;
 
 use super::jobs::mirror::MirrorTarget;
@@ -32,6 +34,25 @@ const PRUNE_LIMIT: Duration = Duration::from_secs(6 * 3600);
 
 /// Timeout for a mirror run. Copied objects are kept, and the next run continues.
 const COPY_LIMIT: Duration = Duration::from_secs(24 * 3600);
+
+/// A run of `clusterd-backup` that produced no reply.
+#[derive(Debug, thiserror::Error)]
+pub enum CliError {
+    #[error("could not run {}: {cause}", binary.display())]
+    Spawn {
+        binary: PathBuf,
+        cause: std::io::Error,
+    },
+    #[error("could not wait for clusterd-backup: {0}")]
+    Wait(std::io::Error),
+    #[error("clusterd-backup did not finish within {} s", limit.as_secs())]
+    TimedOut { limit: Duration },
+    /// Its standard error.
+    #[error("{0}")]
+    Failed(String),
+    #[error("clusterd-backup exited with {0}")]
+    Exited(ExitStatus),
+}
 
 /// The arguments common to all invocations of `clusterd-backup`.
 #[derive(Clone, Debug)]
@@ -69,14 +90,10 @@ impl BackupCli {
         let timeout = format!("{}ms", settings.verify_timeout_ms);
         command.args(["--timeout", &timeout]);
         let limit = Duration::from_millis(settings.verify_timeout_ms).saturating_add(CLEANUP_GRACE);
-        let output = match run(&mut command, limit).await {
-            Ok(output) => output,
-            Err(why) => return BackupOutcome::Failed { why },
-        };
-        match serde_json::from_slice::<Report>(&output.stdout) {
+        match run(&mut command, limit).await {
             Ok(report) => BackupOutcome::Verified(Box::new(verification(report))),
-            Err(_) => BackupOutcome::Failed {
-                why: error_message(&output),
+            Err(error) => BackupOutcome::Failed {
+                why: error.to_string(),
             },
         }
     }
@@ -87,25 +104,13 @@ impl BackupCli {
         command.args(["--by", "schedule"]);
         command.args(["--keep-window", &format!("{}ms", settings.keep_window_ms)]);
         command.args(["--keep-at-least", &settings.keep_at_least.to_string()]);
-        command.arg("--yes").kill_on_drop(true);
-        let output = match run(&mut command, PRUNE_LIMIT).await {
-            Ok(output) if output.status.success() => output,
-            Ok(output) => {
-                return BackupOutcome::Failed {
-                    why: error_message(&output),
-                };
-            }
-            Err(why) => return BackupOutcome::Failed { why },
-        };
-        let text = String::from_utf8_lossy(&output.stdout);
-        let deleted: Vec<&str> = text
-            .lines()
-            .filter(|line| line.starts_with("Deleted"))
-            .collect();
-        BackupOutcome::Pruned {
-            what: match deleted.is_empty() {
-                true => "nothing to delete".to_owned(),
-                false => deleted.join(" "),
+        command.args(["--yes", "--json"]).kill_on_drop(true);
+        match run::<PruneReply>(&mut command, PRUNE_LIMIT).await {
+            Ok(reply) => BackupOutcome::Pruned {
+                what: reply.summary(),
+            },
+            Err(error) => BackupOutcome::Failed {
+                why: error.to_string(),
             },
         }
     }
@@ -119,20 +124,15 @@ impl BackupCli {
         &self,
         database: u64,
         archived: Option<&str>,
-    ) -> Result<(AuditFindings, Vec<CataloguedBackup>), String> {
+    ) -> Result<(AuditFindings, Vec<CataloguedBackup>), CliError> {
         let mut command = self.command("audit", self.read_credentials.as_ref(), database);
         command.arg("--json").kill_on_drop(true);
         if let Some(name) = archived {
             command.args(["--archived", name]);
         }
-        let output = run(&mut command, AUDIT_LIMIT).await?;
-        match serde_json::from_slice::<AuditReport>(&output.stdout) {
-            Ok(mut survey) => {
-                let backups = std::mem::take(&mut survey.catalogue);
-                Ok((findings(survey), backups))
-            }
-            Err(_) => Err(error_message(&output)),
-        }
+        let mut report: AuditReport = run(&mut command, AUDIT_LIMIT).await?;
+        let backups = std::mem::take(&mut report.catalogue);
+        Ok((findings(report), backups))
     }
 
     /// Copies missing objects to another repository. Nothing is decrypted, so no private key is
@@ -140,7 +140,7 @@ impl BackupCli {
     ///
     /// # Errors
     /// The copy failed.
-    pub async fn copy(&self, database: u64, to: &MirrorTarget) -> Result<Copied, String> {
+    pub async fn copy(&self, database: u64, to: &MirrorTarget) -> Result<Copied, CliError> {
         let mut command = Command::new(&self.binary);
         command.args(["copy", "--repository", &self.repository]);
         command.args(["--database", &database.to_string(), "--json"]);
@@ -153,8 +153,7 @@ impl BackupCli {
                 command.arg(flag).arg(file);
             }
         }
-        let output = run(&mut command, COPY_LIMIT).await?;
-        serde_json::from_slice(&output.stdout).map_err(|_| error_message(&output))
+        run(&mut command, COPY_LIMIT).await
     }
 
     /// The directory for standalone restores.
@@ -209,39 +208,30 @@ impl BackupCli {
     }
 }
 
-/// Runs the command to completion, keeping its standard input open meanwhile. If the daemon dies,
-/// the pipe closes and a verification removes its copy and exits.
-async fn run(command: &mut Command, limit: Duration) -> Result<Output, String> {
+/// Runs the command and parses its JSON reply. The exit status is not checked, because a
+/// verification or an audit that finds problems still replies.
+///
+/// Standard input stays open meanwhile. If the daemon dies, the pipe closes and a verification
+/// removes its copy and exits.
+async fn run<T: DeserializeOwned>(command: &mut Command, limit: Duration) -> Result<T, CliError> {
     command.stdin(Stdio::piped());
     command.stdout(Stdio::piped()).stderr(Stdio::piped());
-    let mut child = command.spawn().map_err(|error| {
-        let program = command
-            .as_std()
-            .get_program()
-            .to_string_lossy()
-            .into_owned();
-        format!("could not run {program}: {error}")
+    let mut child = command.spawn().map_err(|cause| CliError::Spawn {
+        binary: command.as_std().get_program().into(),
+        cause,
     })?;
     let stdin = child.stdin.take();
     let result = tokio::time::timeout(limit, child.wait_with_output()).await;
     drop(stdin);
-    match result {
-        Ok(result) => {
-            result.map_err(|error| format!("could not wait for clusterd-backup: {error}"))
+    let output = result
+        .map_err(|_| CliError::TimedOut { limit })?
+        .map_err(CliError::Wait)?;
+    serde_json::from_slice(&output.stdout).map_err(|_| {
+        match String::from_utf8_lossy(&output.stderr).trim() {
+            "" => CliError::Exited(output.status),
+            message => CliError::Failed(message.to_owned()),
         }
-        Err(_) => Err(format!(
-            "clusterd-backup did not finish within {} s",
-            limit.as_secs()
-        )),
-    }
-}
-
-fn error_message(output: &Output) -> String {
-    let text = String::from_utf8_lossy(&output.stderr).trim().to_owned();
-    match text.is_empty() {
-        true => format!("clusterd-backup exited with {}", output.status),
-        false => text,
-    }
+    })
 }
 
 fn findings(survey: AuditReport) -> AuditFindings {
@@ -286,5 +276,25 @@ fn verification(report: Report) -> Verification {
         version: report.version,
         postgres: report.postgres,
         by: report.by,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    async fn prune_reply(script: &str) -> Result<PruneReply, CliError> {
+        let mut command = Command::new("sh");
+        run(command.args(["-c", script]), Duration::from_secs(60)).await
+    }
+
+    #[tokio::test]
+    async fn a_missing_reply_is_an_error_and_not_an_empty_prune() {
+        let reply = prune_reply(r#"echo '{"deleted":[]}'"#).await;
+        assert_eq!(reply.expect("a reply").summary(), "nothing to delete");
+        let silent = prune_reply("true").await;
+        assert!(matches!(silent, Err(CliError::Exited(_))), "{silent:?}");
+        let failed = prune_reply("echo denied >&2; exit 1").await;
+        assert_eq!(failed.expect_err("no reply").to_string(), "denied");
     }
 }

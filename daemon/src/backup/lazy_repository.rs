@@ -8,7 +8,7 @@ use std::time::SystemTime;
 
 use cluster_backup::{Options, Repository};
 
-use crate::sys::telemetry;
+use super::error::BackupError;
 
 /// A repository that is opened on first use.
 #[derive(Debug)]
@@ -48,7 +48,7 @@ impl LazyRepository {
     ///
     /// # Errors
     /// The repository cannot be opened; the next call tries again.
-    pub async fn repository(&self) -> Result<Repository, String> {
+    pub(super) async fn repository(&self) -> Result<Repository, BackupError> {
         let cached = || self.opened.lock().unwrap_or_else(PoisonError::into_inner);
         let before = cached().clone();
         let written = self.options.credentials.as_deref().and_then(written);
@@ -63,10 +63,7 @@ impl LazyRepository {
             (Some(before), Some(file)) => before.repository.with_credentials_of(file),
             _ => Repository::open_with(&location, options),
         };
-        let opened = tokio::task::spawn_blocking(open).await;
-        let repository = opened
-            .map_err(|error| error.to_string())?
-            .map_err(|error| telemetry::chain(&error))?;
+        let repository = tokio::task::spawn_blocking(open).await??;
         *cached() = Some(Opened {
             repository: repository.clone(),
             credentials_mtime: written,

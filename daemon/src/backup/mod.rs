@@ -7,6 +7,7 @@
 pub mod archiving;
 mod cli;
 pub mod control;
+mod error;
 mod identity;
 pub(crate) mod jobs;
 mod lazy_repository;
@@ -32,6 +33,7 @@ pub use archiving::archiver::command;
 use archiving::progress::ArchiveProgress;
 use archiving::streamer::Streamer;
 pub use cli::BackupCli;
+use error::BackupError;
 pub use jobs::auditor::Auditor;
 pub use jobs::base_backup::{Backups, now_unix_ms};
 pub use jobs::catalog::{CatalogUpdater, CatalogUpdates};
@@ -45,7 +47,7 @@ pub use restore::{RestorePlanner, RestoreRunner, UpstreamRepository};
 ///
 /// # Errors
 /// `repository` belongs to the original cluster.
-fn require_own_repository(state: &ClusterState, repository: &str) -> Result<(), String> {
+fn require_own_repository(state: &ClusterState, repository: &str) -> Result<(), BackupError> {
     let normalize = |location: &str| location.trim_end_matches('/').to_owned();
     let Some(origin) = &state.origin else {
         return Ok(());
@@ -54,14 +56,14 @@ fn require_own_repository(state: &ClusterState, repository: &str) -> Result<(), 
         .repositories
         .iter()
         .map(|location| normalize(location));
-    match foreign.any(|location| location == normalize(repository)) {
-        false => Ok(()),
-        true => Err(format!(
-            "{repository} is the repository of cluster {}, from whose snapshot {} this \
-             cluster was restored; configure a different [backup] repository",
-            origin.cluster, origin.snapshot
-        )),
+    if foreign.any(|location| location == normalize(repository)) {
+        return Err(BackupError::ForeignRepository {
+            repository: repository.to_owned(),
+            cluster: origin.cluster.to_string(),
+            snapshot: origin.snapshot.to_string(),
+        });
     }
+    Ok(())
 }
 
 /// The path of the archiver's socket.

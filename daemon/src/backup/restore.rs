@@ -70,7 +70,7 @@ pub struct RestoreRunner {
 impl RestorePlanner {
     /// The system identifier, if this member may restore from its repository.
     fn database(&self, state: &ClusterState) -> Result<u64, String> {
-        require_own_repository(state, &self.cli.repository)?;
+        require_own_repository(state, &self.cli.repository).map_err(|error| error.to_string())?;
         let known = state.system_identifier;
         known.ok_or_else(|| "the cluster has not been bootstrapped yet".to_owned())
     }
@@ -138,7 +138,7 @@ impl RestoreControl for RestorePlanner {
         by: &str,
     ) -> Result<RunningSandbox, String> {
         let status = Arc::clone(&self.status.borrow());
-        require_own_repository(&status.state, &self.cli.repository)?;
+        require_own_repository(&status.state, &self.cli.repository).map_err(|error| error.to_string())?;
         let database = status.state.system_identifier;
         let database = database.ok_or("the cluster has not been bootstrapped yet")?;
         if let Some(why) = future_target_error(&status, target) {

@@ -1,4 +1,4 @@
-//! Parses a point in time as people, PostgreSQL and our own commands write it.
+//! Formats a point in time, and parses one as people, PostgreSQL and our own commands write it.
 
 use std::collections::BTreeMap;
 
@@ -35,6 +35,11 @@ pub fn parse(text: &str) -> Result<Timestamp, InvalidTime> {
         text: text.to_owned(),
         reason,
     })
+}
+
+/// Formats Unix milliseconds as an RFC 3339 timestamp.
+pub fn format_time(unix_ms: i64) -> String {
+    Timestamp::from_millisecond(unix_ms).map_or_else(|_| unix_ms.to_string(), |at| at.to_string())
 }
 
 fn parse_at(text: &str, now: &Zoned) -> Result<Timestamp, String> {

@@ -1,6 +1,9 @@
-//! Inspects and empties local directory trees.
+//! Creates, inspects and empties local directory trees.
 
+use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::Path;
+
+use walkdir::WalkDir;
 
 use crate::Error;
 
@@ -46,13 +49,48 @@ pub fn clear(dir: &Path) -> std::io::Result<()> {
     Ok(())
 }
 
-/// The total size of the files below a directory.
+/// Creates a directory and its parents, and gives it mode 0700.
+pub(crate) fn make_private(path: &Path) -> Result<(), Error> {
+    let attempt = || -> std::io::Result<()> {
+        std::fs::DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(path)?;
+        std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o700))
+    };
+    attempt().map_err(|source| Error::File {
+        verb: "create",
+        path: path.to_owned(),
+        source,
+    })
+}
+
+/// Estimates the size of the files below a directory, for progress reports. Skips unreadable
+/// entries, and does not follow links below `dir`.
 pub fn bytes_below(dir: &Path) -> u64 {
-    let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
-    let sizes = entries.map(|entry| match entry.metadata() {
-        Ok(metadata) if metadata.is_dir() => bytes_below(&entry.path()),
-        Ok(metadata) => metadata.len(),
-        Err(_) => 0,
-    });
-    sizes.sum()
+    let entries = WalkDir::new(dir).min_depth(1).into_iter().flatten();
+    entries
+        .filter(|entry| !entry.file_type().is_dir())
+        .filter_map(|entry| entry.metadata().ok())
+        .map(|metadata| metadata.len())
+        .sum()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_root_link_is_followed_when_measuring() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let path = |name: &str| dir.path().join(name);
+        std::fs::create_dir_all(path("data/base")).expect("created");
+        std::fs::write(path("data/base/1"), [0; 100]).expect("written");
+        std::os::unix::fs::symlink("base", path("data/link")).expect("linked");
+        std::os::unix::fs::symlink("data", path("root")).expect("linked");
+        // The size of a link is the length of its target's name.
+        assert_eq!(bytes_below(&path("data")), 104);
+        assert_eq!(bytes_below(&path("root")), 104);
+        assert_eq!(bytes_below(&path("missing")), 0);
+    }
 }

@@ -4,21 +4,25 @@
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
+/// Why a secret could not be read. Never quotes the content.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ReadError {
+    #[error(transparent)]
+    Io(#[from] std::io::Error),
+    #[error(
+        "the file contains a secret but has group or world access (mode {mode:04o}); run \
+         chmod 0600 on it"
+    )]
+    Exposed { mode: u32 },
+}
+
 /// Reads a file that has no group or world permissions.
-///
-/// # Errors
-/// Returns a message that never quotes the content.
-pub(crate) fn read(path: &Path) -> Result<String, String> {
-    let metadata = std::fs::metadata(path).map_err(|error| error.to_string())?;
-    let mode = metadata.permissions().mode();
+pub(crate) fn read(path: &Path) -> Result<String, ReadError> {
+    let mode = std::fs::metadata(path)?.permissions().mode() & 0o7777;
     if mode & 0o077 != 0 {
-        return Err(format!(
-            "the file contains a secret but has group or world access (mode {:04o}); run \
-             chmod 0600 on it",
-            mode & 0o7777
-        ));
+        return Err(ReadError::Exposed { mode });
     }
-    std::fs::read_to_string(path).map_err(|error| error.to_string())
+    Ok(std::fs::read_to_string(path)?)
 }
 
 #[cfg(test)]
@@ -33,7 +37,7 @@ mod tests {
         for mode in [0o640, 0o604, 0o660] {
             let permissions = std::fs::Permissions::from_mode(mode);
             std::fs::set_permissions(&path, permissions).expect("set");
-            let reason = read(&path).expect_err("refused");
+            let reason = read(&path).expect_err("refused").to_string();
             assert!(
                 reason.contains("chmod 0600") && !reason.contains("hush"),
                 "{reason}"

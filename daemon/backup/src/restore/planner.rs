@@ -4,17 +4,17 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use cluster_core::model::TimelineId;
-use jiff::Timestamp;
 
 use crate::local::disk_space;
-use crate::restore::tablespaces;
-use crate::restore::tablespaces::{TablespaceDirs, TablespaceLayout};
+use crate::unpack::tablespaces;
+use crate::format::tablespaces::TablespaceDirs;
+use crate::unpack::tablespaces::TablespaceLayout;
 use crate::restore::target;
 use crate::restore::target::{Route, Target};
 use crate::storage::chain;
 use crate::storage::manifest;
 use crate::storage::manifest::{BackupListing, Manifest};
-use crate::wal::archive;
+use crate::error_chain;
 use crate::{Error, Repository};
 
 /// A restore that is ready to run.
@@ -81,7 +81,7 @@ pub async fn plan(repository: &Repository, request: RestoreRequest<'_>) -> Resul
     let damaged = listed
         .damaged
         .iter()
-        .map(|error| archive::error_chain(error));
+        .map(|error| error_chain(error));
     let passed_over = damaged.chain(route.alternatives.clone()).collect();
     Ok(Plan {
         tablespaces,
@@ -166,7 +166,7 @@ fn of_one_database(
     wanted: Option<&str>,
 ) -> Result<Vec<Manifest>, Error> {
     let damaged = listed.damaged.iter();
-    let damaged: Vec<String> = damaged.map(|error| archive::error_chain(error)).collect();
+    let damaged: Vec<String> = damaged.map(|error| error_chain(error)).collect();
     let refused = |reason: String| {
         let reason = [&[reason][..], &damaged].concat().join("; ");
         Err(Error::Refused(reason))
@@ -242,14 +242,10 @@ fn require_empty(into: &Path) -> Result<(), Error> {
     }
 }
 
-/// Formats Unix milliseconds as an RFC 3339 timestamp.
-pub fn format_time(unix_ms: i64) -> String {
-    Timestamp::from_millisecond(unix_ms).map_or_else(|_| unix_ms.to_string(), |at| at.to_string())
-}
-
 #[cfg(test)]
 mod tests {
     use cluster_core::model::{Epoch, Lsn, TimelineId};
+    use jiff::Timestamp;
 
     use crate::format::names;
     use crate::format::names::WalName;

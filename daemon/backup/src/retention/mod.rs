@@ -6,6 +6,7 @@
 //! needs. If that cannot be established, nothing is deleted.
 
 pub mod prune;
+pub mod reply;
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -6,7 +6,7 @@ use cluster_core::model::backup::snapshot::{MemberPart, Origin};
 use cluster_core::model::{ClusterName, MemberName};
 use serde::{Deserialize, Serialize};
 
-use crate::restore::tablespaces::TablespaceDirs;
+use crate::format::tablespaces::TablespaceDirs;
 
 /// The format version of a snapshot without tablespaces.
 pub(super) const FORMAT: u32 = 1;

@@ -4,7 +4,7 @@ use std::io::{self, Write};
 
 use ring::digest::{Context, SHA256};
 
-use crate::storage::pipeline::{StreamDigest, hex};
+use crate::storage::pipeline::StreamDigest;
 
 /// The tar block size.
 pub(super) const BLOCK: usize = 512;
@@ -34,7 +34,7 @@ impl<W: Write> HashingWriter<W> {
     pub fn digest(&self) -> StreamDigest {
         StreamDigest {
             bytes: self.bytes,
-            hash: hex(self.context.clone().finish().as_ref()),
+            hash: hex::encode(self.context.clone().finish()),
         }
     }
 

@@ -22,8 +22,8 @@ use crate::codec::keys;
 use crate::codec::keys::Identities;
 use crate::codec::{compress, encrypt};
 use crate::local::disk_space;
-use crate::restore::tablespaces;
-use crate::restore::tablespaces::TablespaceDirs;
+use crate::unpack::tablespaces;
+use crate::format::tablespaces::TablespaceDirs;
 use crate::storage::manifest;
 use crate::storage::pipeline::HashingReader;
 
@@ -211,7 +211,7 @@ fn unpack_and_verify(
     identities: &Identities,
 ) -> Result<bool, Error> {
     let into = request.into;
-    crate::restore::make_private(into)?;
+    crate::local::dirs::make_private(into)?;
     tablespaces::create_dirs(tablespace_dirs)?;
     let note = RestoredNote {
         format: 1,

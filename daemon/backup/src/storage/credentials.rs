@@ -33,7 +33,7 @@ impl Credentials {
             path: path.to_owned(),
             problems,
         };
-        let text = secret_file::read(path).map_err(|reason| invalid(vec![reason]))?;
+        let text = secret_file::read(path).map_err(|error| invalid(vec![error.to_string()]))?;
         // Report only the line number: the parser's message quotes the line, which may hold a
         // secret.
         let table: toml::Table = toml::from_str(&text).map_err(|error: toml::de::Error| {

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
-use crate::storage::{directory, pipeline};
+use crate::storage::directory;
 use crate::{Error, Repository};
 
 /// The marker's name, in the root of the repository.
@@ -55,7 +55,7 @@ pub async fn create(repository: &Repository, id: Option<String>) -> Result<Strin
     let random = ring::rand::generate::<[u8; 16]>(&ring::rand::SystemRandom::new());
     let random =
         random.map_err(|_| Error::Refused("could not generate an identifier".to_owned()))?;
-    let id = id.unwrap_or_else(|| pipeline::hex(&random.expose()));
+    let id = id.unwrap_or_else(|| hex::encode(random.expose()));
     let text =
         serde_json::to_vec(&Marker { id }).map_err(|error| Error::Refused(error.to_string()))?;
     repository.put_new(MARKER, text.into()).await?;

@@ -200,7 +200,7 @@ impl Manifest {
 /// started in the same second. IDs sort by time.
 pub fn id_of(began_unix_ms: i64, member: &MemberName, number: u16) -> String {
     let second = began_unix_ms - began_unix_ms.rem_euclid(1000);
-    let timestamp = crate::restore::format_time(second).replace(['-', ':'], "");
+    let timestamp = crate::format::time::format_time(second).replace(['-', ':'], "");
     format!("{timestamp}-{member}-{number:04x}")
 }
 

@@ -50,7 +50,7 @@ impl<R: Read> HashingReader<R> {
     pub fn end(self) -> StreamDigest {
         StreamDigest {
             bytes: self.bytes,
-            hash: hex(self.context.finish().as_ref()),
+            hash: hex::encode(self.context.finish()),
         }
     }
 }
@@ -64,12 +64,8 @@ impl<R: Read> Read for HashingReader<R> {
     }
 }
 
-pub fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
 pub fn hash(content: &[u8]) -> String {
-    hex(ring::digest::digest(&SHA256, content).as_ref())
+    hex::encode(ring::digest::digest(&SHA256, content))
 }
 
 /// Compresses `content` and, with a key, encrypts it.
@@ -190,7 +186,7 @@ async fn read_hashed(
         for chunk in chunks {
             context.update(&chunk);
         }
-        hex(context.finish().as_ref())
+        hex::encode(context.finish())
     });
     let (read, found) = tokio::join!(reading, hashing);
     read?;

@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use crate::storage::repository::Put;
 use crate::storage::upload;
-use crate::wal::archive::error_chain;
+use crate::error_chain;
 use crate::{Error, Repository};
 
 /// The prefix of the test objects. It cannot clash with a system identifier.

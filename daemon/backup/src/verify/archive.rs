@@ -12,7 +12,8 @@ use crate::format::names;
 use crate::format::names::WalName;
 use crate::storage::manifest::Manifest;
 use crate::storage::pipeline;
-use crate::wal::archive::{Archive, SegmentHeader, error_chain};
+use crate::error_chain;
+use crate::wal::archive::{Archive, SegmentHeader};
 use crate::wal::continuity;
 use crate::wal::continuity::ContinuityQuery;
 use crate::{Error, Repository};
@@ -32,6 +33,30 @@ pub async fn verify_archive(
         findings.problems.push(error_chain(&error));
     }
     findings.end(began.elapsed())
+}
+
+/// Whether the archive has every segment from the backup to the one that contains `at`. Lists the
+/// archive, and reads only the timeline histories and a segment header.
+///
+/// # Errors
+/// Fails on a store error, or if the segment size cannot be read.
+pub async fn is_archived(
+    repository: &Repository,
+    backup: &Manifest,
+    at: Lsn,
+) -> Result<bool, Error> {
+    let archive = Archive::read(repository, backup.database).await?;
+    let Some(size) = archive.segment_size(repository).await? else {
+        return Ok(false);
+    };
+    let query = ContinuityQuery {
+        backup,
+        until: Some(Lsn(at.0 + 1)),
+        archived: None,
+        size,
+    };
+    let found = continuity::follow(&archive, query);
+    Ok(found.problems.is_empty() && found.last > at)
 }
 
 async fn follow(
@@ -78,8 +103,7 @@ async fn follow(
     let mut bytes = 0;
     while let Some(read) = read.next().await {
         match read {
-            Ok(Ok(read)) => bytes += read,
-            Ok(Err(reason)) => findings.problems.push(reason),
+            Ok(read) => bytes += read,
             Err(error) => findings.problems.push(error_chain(&error)),
         }
     }
@@ -97,15 +121,14 @@ async fn follow(
     Ok(())
 }
 
-/// Returns the size of an object. The inner error describes an object that matches its hash but is
-/// not the expected segment.
+/// Returns the size of an object. Fails if it is damaged or is not the expected segment.
 async fn read(
     repository: &Repository,
     database: u64,
     size: SegmentSize,
     name: &WalName,
     object: &str,
-) -> Result<Result<u64, String>, Error> {
+) -> Result<u64, Error> {
     let expected_hash = names::hash_of(object).unwrap_or_default().to_owned();
     let failed = pipeline::stream_error("read", object);
     let read = pipeline::read_object(repository, object, Some(&expected_hash), move |content| {
@@ -136,8 +159,8 @@ async fn read(
         )),
         Some(_) => None,
     };
-    Ok(match reason {
-        Some(reason) => Err(format!("{object} {reason}")),
+    match reason {
+        Some(reason) => Err(Error::Refused(format!("{object} {reason}"))),
         None => Ok(bytes),
-    })
+    }
 }

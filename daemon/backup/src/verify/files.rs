@@ -12,7 +12,7 @@ use crate::storage::chain::missing_ancestor;
 use crate::storage::manifest;
 use crate::storage::manifest::{Manifest, StoredFile};
 use crate::storage::pipeline;
-use crate::wal::archive::error_chain;
+use crate::error_chain;
 use crate::{Error, Repository, blocks};
 
 /// The result of the `files` level.

@@ -15,7 +15,7 @@ use crate::format::names;
 use crate::restore::Target;
 use crate::storage::manifest;
 use crate::storage::manifest::Manifest;
-use crate::wal::archive::error_chain;
+use crate::error_chain;
 use crate::{Error, Repository};
 
 /// Chooses the named backup, or the one that a restore would use. An unreadable manifest is

@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use cluster_core::model::{Lsn, TimelineId};
 use serde::{Deserialize, Serialize};
 
-use crate::restore::format_time;
+use crate::format::time::format_time;
 
 /// The format version of [`Report`].
 pub const FORMAT: u32 = 1;

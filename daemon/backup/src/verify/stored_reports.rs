@@ -5,7 +5,7 @@ use bytes::Bytes;
 
 use super::Report;
 use super::report::FORMAT;
-use crate::restore::format_time;
+use crate::format::time::format_time;
 use crate::{Error, Put, Repository};
 
 fn folder(database: u64) -> String {

@@ -357,3 +357,15 @@ async fn a_result_is_kept_once_and_listed() {
     assert_eq!(listed.len(), 2);
     assert_eq!(listed[0].began_unix_ms, 4000);
 }
+
+#[tokio::test]
+async fn polling_for_a_segment_does_not_download_the_archive() {
+    let fixture = Fixture::new().await;
+    // Reading this segment would fail.
+    fixture.overwrite("000000010000000000000004", b"damaged");
+    let is_archived = |at| super::archive::is_archived(&fixture.repository, &fixture.backup, at);
+    assert!(is_archived(Lsn(6 * MIB + 8)).await.expect("listed"));
+    assert!(!is_archived(Lsn(7 * MIB + 8)).await.expect("listed"));
+    fixture.push(1, "000000030000000000000007", &segment(7)).await;
+    assert!(is_archived(Lsn(7 * MIB + 8)).await.expect("listed"));
+}

@@ -13,7 +13,7 @@ use crate::format::names;
 use crate::format::names::WalName;
 use crate::storage::manifest::Manifest;
 use crate::storage::pipeline;
-use crate::{Error, Repository};
+use crate::{Error, Repository, error_chain};
 
 /// The archiver uploads up to this many segments at once, so they may appear in any order.
 pub(crate) const IN_FLIGHT: u64 = 9;
@@ -285,18 +285,4 @@ pub(crate) async fn read_header(
         Ok(SegmentHeader::parse(&head))
     });
     head.await
-}
-
-/// Formats an error and its causes on one line.
-pub fn error_chain(error: &dyn std::error::Error) -> String {
-    let mut text = error.to_string();
-    let mut cause = error.source();
-    while let Some(inner) = cause {
-        // Object store errors already include their causes.
-        if !text.contains(&inner.to_string()) {
-            text = format!("{text}: {inner}");
-        }
-        cause = inner.source();
-    }
-    text
 }

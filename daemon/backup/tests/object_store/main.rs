@@ -235,7 +235,7 @@ async fn who_may_only_put_archives_and_backs_up_and_who_may_read_restores() {
         into: &into,
         timeline: None,
         bin_dir: None,
-        tablespace_layout: cluster_backup::restore::tablespaces::TablespaceLayout::Standalone,
+        tablespace_layout: cluster_backup::unpack::tablespaces::TablespaceLayout::Standalone,
     };
     let plan = restore::plan(&restorer, asked).await;
     let performed = restore::perform(&restorer, &plan.expect("a plan")).await;

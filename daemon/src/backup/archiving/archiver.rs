@@ -13,6 +13,7 @@ use cluster_core::model::Epoch;
 use clusterd_guard::mutants::{self, Mutant};
 use tokio::sync::watch;
 
+use crate::backup::error::BackupError;
 use crate::reconcile::durable::DurableRecord;
 use crate::status::model::LocalStatus;
 use crate::sys::telemetry;
@@ -69,6 +70,7 @@ impl Archiver {
                 request = Request::accept(&listener) => request,
             };
             let outcome = self.push(&request, &mut backlog).await;
+            let outcome = outcome.map_err(|error| telemetry::chain(&error));
             request.reply(&outcome).await;
             match outcome {
                 Ok(()) => failure.clear(),
@@ -83,27 +85,26 @@ impl Archiver {
         }
     }
 
-    async fn push(&self, request: &Request, backlog: &mut Backlog) -> Result<(), String> {
+    async fn push(&self, request: &Request, backlog: &mut Backlog) -> Result<(), BackupError> {
         let name = request.name()?;
         let sender = self.uploader().await?;
         backlog.upload_ahead_of(&name, &sender);
         if !backlog.has_sent(&name).await {
-            let sent = sender.send(&name).await;
-            sent.map_err(|error| telemetry::chain(&error))?;
+            sender.send(&name).await?;
         }
         backlog.finish_history_of(&name, &sender).await;
         self.progress.archived(&name);
         Ok(())
     }
 
-    async fn uploader(&self) -> Result<Uploader, String> {
+    async fn uploader(&self) -> Result<Uploader, BackupError> {
         let epoch = self.durable.get().promoted;
         if epoch == Epoch::NONE && !mutants::is_on(Mutant::ArchivesWithoutEpoch) {
-            return Err("this server was not granted an epoch".to_owned());
+            return Err(BackupError::NoEpoch);
         }
         let state = Arc::clone(&self.status.borrow().state);
         let database = state.system_identifier;
-        let database = database.ok_or("the cluster's system identifier is not known yet")?;
+        let database = database.ok_or(BackupError::UnknownSystemIdentifier)?;
         require_own_repository(&state, self.verifier.location())?;
         Ok(Uploader {
             repository: self.verifier.repository().await?,

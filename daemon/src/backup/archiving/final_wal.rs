@@ -79,8 +79,8 @@ async fn upload(
     else {
         return Ok(());
     };
-    require_own_repository(state, verifier.location()).map_err(anyhow::Error::msg)?;
-    let repository = verifier.repository().await.map_err(anyhow::Error::msg)?;
+    require_own_repository(state, verifier.location())?;
+    let repository = verifier.repository().await?;
     if repository.stanza().is_some() {
         // pgBackRest cannot restore from part of a segment.
         return Ok(());

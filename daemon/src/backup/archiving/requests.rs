@@ -51,9 +51,9 @@ impl Request {
         }
     }
 
-    pub fn name(&self) -> Result<WalName, String> {
+    pub fn name(&self) -> Result<WalName, cluster_backup::Error> {
         let name = self.line.trim().strip_prefix("push ").unwrap_or_default();
-        WalName::parse(name).map_err(|error| error.to_string())
+        WalName::parse(name)
     }
 
     pub async fn reply(mut self, outcome: &Result<(), String>) {

@@ -15,6 +15,7 @@ use cluster_core::model::cluster::lease::BootTime;
 use cluster_core::model::{Epoch, PostgresStatus};
 use tokio::sync::watch;
 
+use crate::backup::error::BackupError;
 use crate::postgres::{FlushPosition, FlushWatch};
 use crate::reconcile::durable::DurableRecord;
 use crate::status::model::LocalStatus;
@@ -70,7 +71,10 @@ impl Streamer {
             }
             let at = (self.clock)();
             let done = match flushed.poll().await {
-                Ok(Some(position)) => self.send(&mut sent, &mut chunks, position, at).await,
+                Ok(Some(position)) => {
+                    let result = self.send(&mut sent, &mut chunks, position, at).await;
+                    result.map_err(|error| telemetry::chain(&error))
+                }
                 Ok(None) => Ok(()),
                 Err(error) => Err(telemetry::chain(&error)),
             };
@@ -88,13 +92,13 @@ impl Streamer {
         chunks: &mut Option<Superseded>,
         position: FlushPosition,
         at: BootTime,
-    ) -> Result<(), String> {
+    ) -> Result<(), BackupError> {
         // At a segment boundary, PostgreSQL up to 16 returns the previous segment's name with the
         // offset in the next one.
         if position.offset == 0 {
             return Ok(());
         }
-        let segment = WalName::parse(&position.segment).map_err(|error| error.to_string())?;
+        let segment = WalName::parse(&position.segment)?;
         let from = match sent {
             Some(sent) if sent.segment == segment => sent.offset,
             Some(_) | None => 0,
@@ -122,14 +126,14 @@ impl Streamer {
         repository: &Repository,
         (segment, from): (&WalName, u64),
         to: u64,
-    ) -> Result<String, String> {
+    ) -> Result<String, BackupError> {
         let epoch = self.durable.get().promoted;
         if epoch == Epoch::NONE {
-            return Err("this server was not granted an epoch".to_owned());
+            return Err(BackupError::NoEpoch);
         }
         let state = Arc::clone(&self.status.borrow().state);
         let database = state.system_identifier;
-        let database = database.ok_or("the cluster's system identifier is not known yet")?;
+        let database = database.ok_or(BackupError::UnknownSystemIdentifier)?;
         require_own_repository(&state, self.verifier.location())?;
         let path = self.directory.join(segment.as_str());
         let read = tokio::task::spawn_blocking(move || {
@@ -138,11 +142,11 @@ impl Streamer {
             file.read_exact_at(&mut content, from)?;
             Ok::<_, std::io::Error>(content)
         });
-        let content = read.await.map_err(|error| error.to_string())?;
-        let content = content
-            .map_err(|error| format!("could not read WAL segment {}: {error}", segment.as_str()))?;
-        let pushed = partial::push(repository, database, epoch, (segment, from), content);
-        pushed.await.map_err(|error| telemetry::chain(&error))
+        let content = read.await?.map_err(|source| BackupError::ReadSegment {
+            segment: segment.as_str().to_owned(),
+            source,
+        })?;
+        Ok(partial::push(repository, database, epoch, (segment, from), content).await?)
     }
 
     /// Deletes chunks whose segment is archived. After a failure, such as missing permission, it

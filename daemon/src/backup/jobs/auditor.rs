@@ -12,6 +12,7 @@ use cluster_core::model::cluster::lease::BootTime;
 use cluster_core::model::{ArchiveAudit, AuditFindings, MemberName};
 use tokio::sync::watch;
 
+use crate::backup::cli::CliError;
 use crate::status::model::LocalStatus;
 
 use super::catalog::CatalogUpdates;
@@ -95,7 +96,7 @@ impl Auditor {
         self.result.borrow().clone()
     }
 
-    fn publish(&self, found: Result<AuditFindings, String>) {
+    fn publish(&self, found: Result<AuditFindings, CliError>) {
         let before = self.last_result().unwrap_or_default();
         let mut audit = ArchiveAudit {
             looked_unix_ms: unix_ms(),
@@ -114,6 +115,7 @@ impl Auditor {
                 audit.found = Some(found);
             }
             Err(error) => {
+                let error = error.to_string();
                 if before.failure.as_ref() != Some(&error) {
                     tracing::warn!(error, "could not audit the WAL archive");
                 }

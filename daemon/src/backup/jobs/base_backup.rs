@@ -16,6 +16,7 @@ use cluster_core::model::{ClusterState, Lsn, MemberName, TimelineId};
 use tokio::runtime::Handle;
 use tokio::sync::{Mutex, watch};
 
+use crate::backup::error::BackupError;
 use crate::backup::control::{BackupControl, BackupProgress, ListedBackups as Listed, RequestedBackupType};
 use crate::postgres::Postgres;
 use crate::status::model::LocalStatus;
@@ -68,22 +69,19 @@ impl Backups {
         *self.meter.lock().unwrap_or_else(PoisonError::into_inner) = progress;
     }
 
-    async fn take(self, by: String, requested: RequestedBackupType) -> Result<Manifest, String> {
+    async fn take(self, by: String, requested: RequestedBackupType) -> Result<Manifest, BackupError> {
         let _guard = self
             .backup_lock
             .try_lock()
-            .map_err(|_| format!("{} is already taking a backup or a snapshot", self.me))?;
+            .map_err(|_| BackupError::Busy(self.me.clone()))?;
         let state = Arc::clone(&self.status.borrow().state);
         let database = state
             .system_identifier
-            .ok_or("the cluster has not been bootstrapped yet")?;
+            .ok_or(BackupError::NotBootstrapped)?;
         // Check before anything is copied.
         require_own_repository(&state, self.verifier.location())?;
         if self.status.borrow().own.health.is_corrupt() {
-            return Err(format!(
-                "the data of {} is corrupt; take the backup on another member",
-                self.me
-            ));
+            return Err(BackupError::Corrupt(self.me.clone()));
         }
         let repository = self.verifier.repository().await?;
         let stored = match repository.stanza() {
@@ -98,7 +96,7 @@ impl Backups {
                 taken
             }
         };
-        let stored = stored.inspect_err(|why| self.postgres.report_backup_error(why))?;
+        let stored = stored.inspect_err(|error| self.postgres.report_backup_error(&telemetry::chain(error)))?;
         self.catalog_updates.stored(stored.entry());
         let kind = stored.kind();
         tracing::info!(id = stored.id, by, end = %stored.end, kind, "base backup stored");
@@ -113,17 +111,11 @@ impl Backups {
         repository: &Repository,
         state: &ClusterState,
         requested: RequestedBackupType,
-    ) -> Result<Manifest, String> {
+    ) -> Result<Manifest, BackupError> {
         match self.required_member() {
             Some(primary) if primary == self.me => {}
-            Some(primary) => {
-                return Err(format!(
-                    "pgBackRest can back up only the primary, which is {primary}"
-                ));
-            }
-            None => {
-                return Err("pgBackRest can back up only the primary, and there is none".to_owned());
-            }
+            Some(primary) => return Err(BackupError::NotPrimary(primary)),
+            None => return Err(BackupError::NoPrimary),
         }
         let options = self.postgres.options();
         let server = Server {
@@ -143,13 +135,10 @@ impl Backups {
         };
         let earlier: Vec<_> = known.iter().map(describe).collect();
         let kind = policy::choose(&state.settings.recovery, requested, &earlier, now_unix_ms());
-        let taken = stanza.back_up(&server, kind).await;
-        taken.map_err(|error| telemetry::chain(&error))?;
+        stanza.back_up(&server, kind).await?;
         let mut backups = self.backups_of(repository, state).await?;
         backups.retain(|backup| known.iter().all(|known| known.id != backup.id));
-        backups
-            .pop()
-            .ok_or_else(|| "pgBackRest does not list the backup that it just took".to_owned())
+        backups.pop().ok_or(BackupError::NotListed)
     }
 
     async fn take_native(
@@ -159,7 +148,7 @@ impl Backups {
         by: &str,
         state: &ClusterState,
         requested: RequestedBackupType,
-    ) -> Result<Manifest, String> {
+    ) -> Result<Manifest, BackupError> {
         let stored = match self.interrupted(repository, database, state, requested) {
             Some(upload) => {
                 let (id, bytes) = (&upload.manifest.id, upload.stored_bytes());
@@ -176,9 +165,9 @@ impl Backups {
             }
         };
         match &stored {
-            Err(why) if chunks::abandoned_for(&self.postgres.spool(SPOOL)).is_some() => {
+            Err(error) if chunks::abandoned_for(&self.postgres.spool(SPOOL)).is_some() => {
                 tracing::warn!(
-                    why,
+                    why = telemetry::chain(error),
                     "could not upload the backup; keeping the copy for an hour so that the \
                      next backup can resume it"
                 );
@@ -196,7 +185,7 @@ impl Backups {
         (id, began_unix_ms): (String, i64),
         state: &ClusterState,
         requested: RequestedBackupType,
-    ) -> Result<Manifest, String> {
+    ) -> Result<Manifest, BackupError> {
         let manifest = Manifest {
             format: 0,
             id,
@@ -216,15 +205,14 @@ impl Backups {
         let postgres = self.postgres.clone();
         let bytes = tokio::task::spawn_blocking(move || postgres.data_bytes()).await;
         let bytes = bytes.unwrap_or(0);
-        let upload = BackupUpload::begin(repository, manifest.clone(), bytes).await;
-        let mut upload = upload.map_err(|error| telemetry::chain(&error))?;
+        let mut upload = BackupUpload::begin(repository, manifest.clone(), bytes).await?;
         self.set_progress(Some((upload.counter(), bytes)));
         let spool = self.postgres.spool(SPOOL);
         let captured = Box::pin(self.capture(repository, &mut upload, state, requested)).await;
         if captured.is_err() {
             parent::remove_index(self.index_dir(repository, &manifest.id)).await;
         }
-        let (mut manifest, files) = captured.map_err(|error| telemetry::chain(&*error))?;
+        let (mut manifest, files) = captured.map_err(BackupError::Capture)?;
         manifest.ended_unix_ms = now_unix_ms();
         upload.describe(manifest, &files, &spool);
         self.store(repository, upload).await
@@ -297,11 +285,10 @@ impl Backups {
         &self,
         repository: &Repository,
         upload: BackupUpload,
-    ) -> Result<Manifest, String> {
+    ) -> Result<Manifest, BackupError> {
         let spool = self.postgres.spool(SPOOL);
         self.set_progress(Some((upload.counter(), upload.bytes())));
-        let stored = upload.store(repository, &spool).await;
-        let stored = stored.map_err(|error| telemetry::chain(&error))?;
+        let stored = upload.store(repository, &spool).await?;
         self.require_parent(&stored).await?;
         self.prune_indexes(repository, &stored).await;
         Ok(stored)
@@ -313,7 +300,8 @@ impl BackupControl for Backups {
     async fn create(&self, by: &str, requested: RequestedBackupType) -> Result<Manifest, String> {
         let take = self.clone().take(by.to_owned(), requested);
         let taken = self.runtime.spawn(take).await;
-        taken.map_err(|error| error.to_string())?
+        let taken = taken.unwrap_or_else(|error| Err(error.into()));
+        taken.map_err(|error| telemetry::chain(&error))
     }
 
     fn progress(&self) -> Option<BackupProgress> {
@@ -334,18 +322,17 @@ impl BackupControl for Backups {
         let verifier = Arc::clone(&self.verifier);
         let read = async move {
             let repository = verifier.reader().await?;
-            let listed = manifest::read_all(&repository).await;
-            let listed = listed.map_err(|error| telemetry::chain(&error))?;
+            let listed = manifest::read_all(&repository).await?;
             for error in &listed.damaged {
                 tracing::warn!(
                     error = telemetry::chain(error),
                     "a backup in the repository is damaged"
                 );
             }
-            Ok(listed.backups.iter().map(Manifest::entry).collect())
+            Ok::<_, BackupError>(listed.backups.iter().map(Manifest::entry).collect())
         };
         let read = self.runtime.spawn(read).await;
-        let read = read.unwrap_or_else(|error| Err(error.to_string()));
+        let read = read.unwrap_or_else(|error| Err(error.into()));
         let repository = self.verifier.location().to_owned();
         match read {
             Ok(backups) => Listed {
@@ -353,10 +340,10 @@ impl BackupControl for Backups {
                 backups,
                 read_error: None,
             },
-            Err(why) => Listed {
+            Err(error) => Listed {
                 repository,
                 backups: self.status.borrow().state.catalogue.clone(),
-                read_error: Some(why),
+                read_error: Some(telemetry::chain(&error)),
             },
         }
     }

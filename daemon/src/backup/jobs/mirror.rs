@@ -62,7 +62,7 @@ impl MirrorTask {
             match self.due(&status) {
                 Some(database) => {
                     let copied = self.cli.copy(database, to).await;
-                    self.publish(to, copied.err());
+                    self.publish(to, copied.err().map(|error| error.to_string()));
                 }
                 None => self
                     .results

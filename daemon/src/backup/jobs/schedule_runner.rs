@@ -129,7 +129,8 @@ impl ScheduleRunner {
 
     /// Verifies or prunes only this cluster's database; other clusters may share the repository.
     async fn verify_or_prune(&self, state: &ClusterState, what: RunKind) -> BackupOutcome {
-        if let Err(why) = require_own_repository(state, &self.cli.repository) {
+        if let Err(error) = require_own_repository(state, &self.cli.repository) {
+            let why = error.to_string();
             return BackupOutcome::Failed { why };
         }
         let Some(database) = state.system_identifier else {

@@ -114,7 +114,7 @@ impl Fixture {
             into: &into,
             timeline: None,
             bin_dir: None,
-            tablespace_layout: crate::restore::tablespaces::TablespaceLayout::Standalone,
+            tablespace_layout: crate::unpack::tablespaces::TablespaceLayout::Standalone,
         };
         let plan = restore::plan(repository, request).await?;
         restore::perform(repository, &plan).await?;

@@ -9,7 +9,7 @@ use super::timeline_wal::Source;
 use super::{Target, search};
 use crate::format::lineage;
 use crate::format::lineage::TimelineSpan;
-use crate::restore::format_time;
+use crate::format::time::format_time;
 use crate::wal::archive::Archive;
 use crate::{Error, Manifest, Repository};
 

@@ -11,7 +11,7 @@ use super::timeline_wal::{Source, TimelineWal};
 use super::{Route, Target, search};
 use crate::format::limits::{Limits, RecordedSettings};
 use crate::format::lineage::SegmentSize;
-use crate::restore::format_time;
+use crate::format::time::format_time;
 use crate::storage::identity;
 use crate::wal::archive::Archive;
 use crate::{Error, Repository};

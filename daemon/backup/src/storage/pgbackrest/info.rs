@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use cluster_core::model::{Epoch, Lsn, MemberName, TimelineId};
 use serde::Deserialize;
 
-use crate::restore::tablespaces::TablespaceDirs;
+use crate::format::tablespaces::TablespaceDirs;
 use crate::storage::manifest::{FORMAT, Manifest, StoredFile};
 use crate::{Error, Extent};
 

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use anyhow::Result;
 use clap::Args;
 use cluster_backup::format::names::WalName;
-use cluster_backup::restore::format_time;
+use cluster_backup::format::time::format_time;
 use cluster_backup::wal::gaps;
 use cluster_backup::wal::gaps::AuditReport;
 

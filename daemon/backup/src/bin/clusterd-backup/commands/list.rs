@@ -1,19 +1,31 @@
 //! `clusterd-backup list`: prints the backups in a repository.
 
-use cluster_backup::restore::format_time;
-use cluster_backup::storage::manifest;
-use cluster_backup::wal::archive::error_chain;
+use cluster_backup::format::time::format_time;
+use cluster_backup::storage::manifest::{self, BackupListing, Manifest};
+use cluster_backup::error_chain;
 
 use crate::{IdentityArgs, RepositoryArgs};
 
 pub async fn run(args: &RepositoryArgs, json: bool) -> anyhow::Result<()> {
     let listed = manifest::read_all(&args.open(&IdentityArgs { identity: None }).await?).await?;
-    let backups = listed.backups;
+    print(&listed, &args.repository, json)
+}
+
+/// Prints the readable backups, then fails if any manifest is damaged.
+fn print(listed: &BackupListing, location: &str, json: bool) -> anyhow::Result<()> {
     if json {
-        println!("{}", serde_json::to_string_pretty(&backups)?);
-        return Ok(());
+        println!("{}", serde_json::to_string_pretty(&listed.backups)?);
+    } else {
+        print_text(&listed.backups, location);
     }
-    for backup in &backups {
+    let damaged = listed.damaged.iter().map(|error| error_chain(error));
+    let damaged: Vec<String> = damaged.collect();
+    anyhow::ensure!(damaged.is_empty(), "{}", damaged.join("; "));
+    Ok(())
+}
+
+fn print_text(backups: &[Manifest], location: &str) {
+    for backup in backups {
         let bytes = backup.bytes();
         println!(
             "{}  database {}  PostgreSQL {}  of {} at epoch {}  complete {} ({})  {bytes} bytes  {}",
@@ -28,13 +40,25 @@ pub async fn run(args: &RepositoryArgs, json: bool) -> anyhow::Result<()> {
         );
     }
     if backups.is_empty() {
-        println!("No backups in {}.", args.repository);
+        println!("No backups in {location}.");
     }
-    match listed.damaged.as_slice() {
-        [] => Ok(()),
-        damaged => {
-            let damaged: Vec<String> = damaged.iter().map(|error| error_chain(error)).collect();
-            anyhow::bail!("{}", damaged.join("; "))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_damaged_manifest_fails_the_listing_in_both_formats() {
+        for json in [false, true] {
+            let mut listed = BackupListing::default();
+            print(&listed, "/repository", json).expect("nothing is damaged");
+            listed.damaged.push(cluster_backup::Error::BadManifest {
+                name: "7/backup/b1/manifest.json".to_owned(),
+                reason: "truncated".to_owned(),
+            });
+            let error = print(&listed, "/repository", json).expect_err("damaged");
+            assert!(error.to_string().contains("7/backup/b1"), "{error}");
         }
     }
 }

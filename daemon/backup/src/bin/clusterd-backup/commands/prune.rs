@@ -6,9 +6,11 @@ use anyhow::{Result, bail, ensure};
 use clap::Args;
 use cluster_backup::Repository;
 use cluster_backup::retention::prune;
+use cluster_backup::retention::reply::{Deletion, PruneReply};
 use cluster_backup::retention::{self, Inventory, Plan, Policy};
 use cluster_backup::storage::holds::{Pin, now_unix_ms};
 use cluster_backup::storage::pgbackrest::Stanza;
+use cluster_core::model::units;
 
 use crate::{IdentityArgs, RepositoryArgs, common};
 
@@ -19,7 +21,7 @@ pub struct Flags {
     #[command(flatten)]
     unlock: IdentityArgs,
     /// Keep point-in-time recovery possible this far back ("7d", "36h").
-    #[arg(long, value_parser = common::duration)]
+    #[arg(long, value_parser = units::duration)]
     keep_window: Duration,
     /// Prune only the database with this system identifier.
     #[arg(long)]
@@ -39,14 +41,36 @@ pub struct Flags {
     /// Record this name as the requester. Defaults to the current user.
     #[arg(long)]
     by: Option<String>,
+    /// Print only what was deleted, as JSON. Requires --yes.
+    #[arg(long, requires = "yes", conflicts_with = "dry_run")]
+    json: bool,
 }
 
 /// Plans for each database, and deletes with `--yes`.
 pub async fn prune(flags: &Flags) -> Result<()> {
     let repository = flags.repository.open(&flags.unlock).await?;
-    if let Some(stanza) = repository.stanza() {
-        return expire(flags, stanza).await;
+    let mut deleted = Vec::new();
+    let report = |deletion: Deletion| {
+        if !flags.json {
+            println!("{deletion}");
+        }
+        deleted.push(deletion);
+    };
+    match repository.stanza() {
+        Some(stanza) => expire(flags, stanza, report).await?,
+        None => apply_policy(flags, &repository, report).await?,
     }
+    if flags.json {
+        println!("{}", serde_json::to_string_pretty(&PruneReply { deleted })?);
+    }
+    Ok(())
+}
+
+async fn apply_policy(
+    flags: &Flags,
+    repository: &Repository,
+    mut report: impl FnMut(Deletion),
+) -> Result<()> {
     ensure!(
         flags.keep_at_least > 0,
         "--keep-at-least must be at least 1"
@@ -58,10 +82,10 @@ pub async fn prune(flags: &Flags) -> Result<()> {
     let by = flags.by.clone().unwrap_or_else(common::user);
     // Plan every database before deleting anything.
     let mut plans = Vec::new();
-    let mut databases = databases(&repository).await?;
+    let mut databases = databases(repository).await?;
     databases.retain(|database| flags.database.is_none_or(|selected| selected == *database));
     for database in databases {
-        let mut inventory = prune::read_inventory(&repository, database).await?;
+        let mut inventory = prune::read_inventory(repository, database).await?;
         let now = now_unix_ms();
         inventory.pins.extend(flags.pin.iter().map(|id| Pin {
             backup: id.clone(),
@@ -70,7 +94,9 @@ pub async fn prune(flags: &Flags) -> Result<()> {
             at_unix_ms: now,
         }));
         let plan = retention::plan(&inventory, policy, now)?;
-        print_plan(database, &inventory, &plan);
+        if !flags.json {
+            print_plan(database, &inventory, &plan);
+        }
         plans.push((database, inventory, plan, now));
     }
     let known = |id: &String| {
@@ -92,14 +118,14 @@ pub async fn prune(flags: &Flags) -> Result<()> {
         }
         let by = format!("{by} on {}", common::host());
         let record = prune::record(&inventory, &plan, policy, by, now);
-        let deleted = prune::perform(&repository, database, &inventory, &plan, record).await?;
-        println!("Deleted {deleted} objects of database {database}.");
+        let count = prune::perform(repository, database, &inventory, &plan, record).await?;
+        report(Deletion::Objects { database, count });
     }
     Ok(())
 }
 
 /// Delegates to pgBackRest, which tracks the dependencies of its own backups.
-async fn expire(flags: &Flags, stanza: &Stanza) -> Result<()> {
+async fn expire(flags: &Flags, stanza: &Stanza, report: impl FnOnce(Deletion)) -> Result<()> {
     ensure!(
         flags.pin.is_empty(),
         "--pin is not supported with pgBackRest"
@@ -113,7 +139,9 @@ async fn expire(flags: &Flags, stanza: &Stanza) -> Result<()> {
         return Ok(());
     }
     stanza.expire(days).await?;
-    println!("Deleted by pgBackRest: backups older than {days} days.");
+    report(Deletion::Expired {
+        older_than_days: days,
+    });
     Ok(())
 }
 

@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use cluster_backup::format::restore_messages::{RestoreMessage, RunningSandbox};
+use cluster_core::model::units;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::Instant;
 
 use crate::commands::rebuild;
 use crate::commands::rebuild::emit;
 use crate::commands::verify::stdin_closed;
-use crate::common;
 use crate::recovery::{self, AtTarget};
 
 /// How often to check whether the server has been stopped.
@@ -22,7 +22,7 @@ pub struct Flags {
     #[command(flatten)]
     copy: rebuild::Flags,
     /// Remove the server this long after it starts accepting connections ("30m", "2h").
-    #[arg(long, default_value = "2h", value_parser = common::duration)]
+    #[arg(long, default_value = "2h", value_parser = units::duration)]
     keep_for: Duration,
 }
 

@@ -4,8 +4,8 @@
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use cluster_backup::restore::tablespaces;
-use cluster_backup::restore::tablespaces::MemberLayout;
+use cluster_backup::unpack::tablespaces;
+use cluster_backup::unpack::tablespaces::MemberLayout;
 use cluster_core::model::backup::tablespace::parse_mapping;
 
 /// With these arguments, tablespaces are restored to their original locations. Otherwise they go

@@ -3,26 +3,21 @@
 //! A standalone restore keeps them below its data directory. A restore for a member uses the
 //! original locations, in a staging subdirectory until the member switches to the restored data.
 
-use std::collections::BTreeMap;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use cluster_core::model::backup::tablespace::{WORK_DIR_PREFIX, is_ignorable, work_dir};
 use rustix::fs::{Access, access};
 
+use crate::format::tablespaces::{TABLESPACES, TablespaceDirs};
+use crate::local::dirs::make_private;
 use crate::storage::pipeline;
-use crate::{Error, Manifest, Repository, restore};
-
-/// The directory for tablespaces in a standalone restore.
-pub const TABLESPACES: &str = "clusterd-tablespaces";
+use crate::{Error, Manifest, Repository};
 
 /// The file in a base backup that lists the OID and location of each tablespace. It follows
 /// `backup_label` and precedes all data.
 pub const MAP: &str = "tablespace_map";
 const LABEL: &str = "backup_label";
-
-/// Directories by tablespace OID.
-pub type TablespaceDirs = BTreeMap<String, PathBuf>;
 
 /// Where to restore tablespaces.
 #[derive(Clone, Copy, Debug)]
@@ -223,7 +218,7 @@ pub(crate) fn create_dirs(dirs: &TablespaceDirs) -> Result<(), Error> {
         if is_staging_dir(dir) {
             remove(dir)?;
         }
-        restore::make_private(dir)?;
+        make_private(dir)?;
     }
     Ok(())
 }
