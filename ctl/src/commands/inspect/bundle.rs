@@ -87,8 +87,8 @@ fn default_name(collection: &Collection) -> PathBuf {
         .filter(|c| digits(*c))
         .collect();
     let cluster = match collection.cluster.as_str() {
-        "" => "cluster",
-        name => name,
+        "" => "cluster".to_owned(),
+        name => path_component(name),
     };
     PathBuf::from(format!("{cluster}-{when}.tar.zst"))
 }
@@ -193,16 +193,29 @@ async fn collect_member(
         }
     };
     for file in files {
-        // Do not let a file name from a member escape its directory.
-        let name = file.name.replace(['/', '\\'], "_");
-        collection
-            .files
-            .push((format!("members/{member}/{name}"), file.text));
+        let path = archive_path(member, &file.name);
+        collection.files.push((path, file.text));
     }
     let problems = problems.into_iter();
     collection
         .problems
         .extend(problems.map(|problem| format!("{member}: {problem}")));
+}
+
+fn archive_path(member: &str, file: &str) -> String {
+    format!(
+        "members/{}/{}",
+        path_component(member),
+        path_component(file)
+    )
+}
+
+/// Turns a name received from a member into one path component, which cannot escape its directory.
+fn path_component(name: &str) -> String {
+    match name {
+        "" | "." | ".." => format!("_{name}"),
+        name => name.replace(['/', '\\', '\0'], "_"),
+    }
 }
 
 /// Returns the files that need no admin token, and an error for each one that is missing.
@@ -325,4 +338,21 @@ fn write(path: &Path, collection: &Collection, secret: Option<&str>) -> std::io:
         archive.append_data(&mut header, format!("{root}/{name}"), text.as_bytes())?;
     }
     archive.into_inner()?.finish()?.sync_all()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_from_a_member_stay_in_their_directory() {
+        assert_eq!(archive_path("n1", "a.log"), "members/n1/a.log");
+        assert_eq!(archive_path("../../x", ".."), "members/.._.._x/_..");
+        assert_eq!(archive_path("..", "/a"), "members/_../_a");
+        let collection = Collection {
+            cluster: "../main".to_owned(),
+            ..Collection::default()
+        };
+        assert_eq!(default_name(&collection).components().count(), 1);
+    }
 }
