@@ -32,12 +32,7 @@ pub fn render(heading: &str, explanation: &v1::Explanation, paint: Paint) -> Rep
     let mut rows = vec![vec!["code".to_owned(), "text".to_owned()]];
     let mut data = Vec::new();
     for line in &explanation.lines {
-        // The member's text may repeat the heading.
-        let text = line
-            .text
-            .strip_prefix("If the primary died now: ")
-            .unwrap_or(&line.text);
-        human.push_str(&format!("  {text} ({})\n", line.code));
+        human.push_str(&format!("  {} ({})\n", line.text, line.code));
         rows.push(vec![line.code.clone(), line.text.clone()]);
         data.push(serde_json::json!({ "code": line.code, "text": line.text }));
     }
