@@ -103,8 +103,8 @@ pub enum Command {
     Overview(WatchArgs),
     /// Show the replication topology as a tree
     Topology(WatchArgs),
-    /// Show cluster health: primary, lease, fault tolerance and failover candidates
-    Status(WatchArgs),
+    /// Show whether the cluster is healthy, each problem with its remedy, and the members
+    Status(StatusArgs),
     /// Check that the cluster is ready for a failover, and show how to fix each problem
     Doctor,
     /// Check every member's data for corruption (page checksums, amcheck)
@@ -183,6 +183,17 @@ pub struct WatchArgs {
         value_parser = clap::value_parser!(u32).range(1..=3600)
     )]
     pub watch: Option<u32>,
+}
+
+/// Arguments of `status`.
+#[derive(Clone, Copy, Debug, Args)]
+pub struct StatusArgs {
+    /// Also show the epoch, lease, sync quorums, failover candidates and latest decisions
+    #[arg(short, long)]
+    pub verbose: bool,
+    /// Refresh interval.
+    #[command(flatten)]
+    pub watch: WatchArgs,
 }
 
 /// Arguments of `list`.
@@ -605,12 +616,14 @@ pub struct Rollback {
 }
 
 const SETTINGS_KEYS: &str = "\
-Keys:
-  mode           durability mode: sync (commits wait for k standbys, or as many as are available),
-                 strict (never fewer than k_min; otherwise writes block), async (commits do not
-                 wait)
-  k              number of synchronous standbys, 1 to 8
-  k_min          minimum number of synchronous standbys in strict mode
+Keys (see also docs/reference/settings.md):
+  mode           durability mode: sync (commits wait for sync_standbys standbys, or as many as are
+                 available), strict (never fewer than min_sync_standbys; otherwise writes block),
+                 async (commits do not wait)
+  sync_standbys (k)
+                 number of synchronous standbys, 1 to 8
+  min_sync_standbys (k_min)
+                 minimum number of synchronous standbys in strict mode
   preset         lease and Raft timing: fast, lan or wan
   zones.MEMBER   failure domain of a member; empty removes it
   parameters.NAME
@@ -634,7 +647,7 @@ Keys:
   accept_other_collations
                  true: allow promoting a member whose collation library version differs from the
                  primary's; indexes on text must then be rebuilt
-  maximum_lag_on_failover, seal_patience, probe_limit, keep_standby_sessions
+  maximum_lag_on_failover, seal_timeout (seal_patience), probe_limit, keep_standby_sessions
                  see the [settings] table of the configuration file
   backup_schedule
                  when to take a base backup, in UTC: \"every 6h\", \"daily 02:00\", \"weekly sun

@@ -124,7 +124,7 @@ impl Admin for Fake {
         Ok(Response::new(v1::ChangeSettingsReply {
             changes: vec!["mode changes".to_owned()],
             lowers: is_lower
-                .then(|| "mode async: nobody confirms".to_owned())
+                .then(|| "mode async: commits do not wait for any standby".to_owned())
                 .into_iter()
                 .collect(),
             ..Default::default()
@@ -157,7 +157,7 @@ impl Admin for Fake {
         request: Request<v1::PauseRequest>,
     ) -> Result<Response<v1::ChangeReply>, Status> {
         match token(&request).as_str() {
-            _ if self.has_no_leader => Err(Status::unavailable("no leader can be reached")),
+            _ if self.has_no_leader => Err(Status::unavailable("could not reach the Raft leader")),
             "Bearer right" => change("paused"),
             _ => Err(Status::permission_denied("wrong token")),
         }
@@ -168,7 +168,7 @@ impl Admin for Fake {
         _: Request<v1::ResumeRequest>,
     ) -> Result<Response<v1::ChangeReply>, Status> {
         Err(Status::deadline_exceeded(
-            "proposed; nobody knows yet how it ended",
+            "timed out; the change may or may not have been applied",
         ))
     }
 
@@ -225,7 +225,7 @@ impl Admin for Fake {
         ];
         Ok(Response::new(v1::LocalCollectReply {
             files: also.into_iter().chain(own).collect(),
-            problems: vec!["pg_controldata: no answer".to_owned()],
+            problems: vec!["pg_controldata: timed out".to_owned()],
         }))
     }
 
@@ -293,7 +293,7 @@ impl Planned for Fake {
             .push((format!("{asked:?}"), bearer));
         if asked.member == "n1" {
             return Err(Status::failed_precondition(
-                "n1 is the primary: hand over first",
+                "n1 is the primary: switch over first",
             ));
         }
         Ok(Response::new(v1::MaintenanceReply {
@@ -439,7 +439,7 @@ async fn any_member_that_answers_will_do() {
 }
 
 #[tokio::test]
-async fn nobody_there_is_exit_code_4() {
+async fn an_unreachable_cluster_is_exit_code_4() {
     let output = clusterctl(&[unused_address().await], None, &["status"]).await;
     assert_exit(&output, 4, "no member responded");
     assert!(output.stdout.is_empty());
@@ -458,7 +458,7 @@ async fn a_change_goes_to_the_next_member_when_one_cannot_propose_it() {
     assert_exit(&output, 0, "");
     assert_eq!(stdout(&output), "paused\n");
     let output = clusterctl(&[alone], Some("right"), &words).await;
-    assert_exit(&output, 4, "no leader can be reached");
+    assert_exit(&output, 4, "could not reach the Raft leader");
 }
 
 #[tokio::test]
@@ -741,7 +741,7 @@ async fn every_ending_has_its_code() {
     assert_exit(&output, 0, "");
     assert_eq!(stdout(&output), "paused\n");
     let output = clusterctl(&[address], Some("right"), &["resume"]).await;
-    assert_exit(&output, 5, "nobody knows yet");
+    assert_exit(&output, 5, "may or may not have been applied");
     let output = clusterctl(&[address], None, &["local", "may-restart"]).await;
     assert_exit(&output, 3, "n3 is down");
     let output = clusterctl(&[address], None, &["dsn", "--role", "primary"]).await;
@@ -755,7 +755,7 @@ async fn every_ending_has_its_code() {
 #[tokio::test]
 async fn a_dry_run_asks_nothing_of_the_operator_and_shows_the_notes() {
     let progress = v1::AskProgress {
-        text: "n1 would hand over to n2".to_owned(),
+        text: "n1 would switch over to n2".to_owned(),
         notes: vec!["1 prepared transaction on n1".to_owned()],
         ..Default::default()
     };
@@ -912,7 +912,7 @@ async fn a_bundle_names_who_is_missing_and_is_made_without_a_token_too() {
     ];
     assert_eq!(names, files);
     assert!(
-        found[0].1.contains("n1: pg_controldata: no answer"),
+        found[0].1.contains("n1: pg_controldata: timed out"),
         "{}",
         found[0].1
     );
@@ -997,4 +997,29 @@ async fn doctor_does_not_pass_a_daemon_that_runs_no_checks() {
     let output = clusterctl(&[serve(Fake::default()).await], None, &["doctor"]).await;
     assert_exit(&output, 8, "1 of 1 checks did not pass");
     assert!(stdout(&output).contains("unknown"));
+}
+
+#[tokio::test]
+async fn restart_selects_members_by_role_when_none_is_named() {
+    let member = |name: &str, role: v1::Role| v1::MemberStatus {
+        name: name.to_owned(),
+        role: role.into(),
+        ..Default::default()
+    };
+    let members = vec![member("n1", v1::Role::StandbyLeader), member("n2", v1::Role::Standby)];
+    let status = v1::Status { members, ..Default::default() };
+    let fake = Fake { status, ..Fake::default() }.asks(Ok(vec![step(v1::RequestStep::Done, "restarted")]));
+    let address = serve(fake.clone()).await;
+    let words = ["restart", "--role", "standby_leader", "--yes"];
+    let output = clusterctl(&[address], Some("right"), &words).await;
+    assert_exit(&output, 0, "n2 is replica, not standby_leader");
+    assert_eq!(fake.asked().len(), 1);
+
+    // The role is checked when the restart is due, so every member gets a schedule.
+    let words = ["restart", "--role", "replica", "--scheduled", "2999-12-31T23:00:00Z", "--yes"];
+    assert_exit(&clusterctl(&[address], Some("right"), &words).await, 0, "");
+    let asked = fake.asked();
+    assert_eq!(asked.len(), 3, "{asked:?}");
+    assert!(asked[1].0.contains(r#"member: "n1", role: "replica""#), "{asked:?}");
+    assert!(asked[2].0.contains(r#"member: "n2", role: "replica""#), "{asked:?}");
 }

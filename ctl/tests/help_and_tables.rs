@@ -145,7 +145,7 @@ fn healthy_cluster() -> v1::Status {
         raft_leader: "n2".to_owned(),
         voters_up: 4,
         voters_total: 4,
-        failure_tolerance: "one voter may be lost; with two lost, writes stop".to_owned(),
+        failure_tolerance: "tolerates the failure of one more voter".to_owned(),
         not_granted: vec!["real-time priority: Operation not permitted".to_owned()],
         candidates: vec![
             v1::Candidate {
@@ -166,8 +166,8 @@ fn healthy_cluster() -> v1::Status {
         confirming: Some(v1::Confirming {
             in_force: Some(rule(9, 0, &[])),
             survivable_standbys: Some(1),
-            survivable_standbys_text: "1 standby may be lost and writes go on".to_owned(),
-            survivable_with_primary_text: "a failover may lose acknowledged writes (mode async)"
+            survivable_standbys_text: "commits continue if 1 standby fails".to_owned(),
+            survivable_with_primary_text: "a failover may lose acknowledged commits (mode async)"
                 .to_owned(),
             ..Default::default()
         }),
@@ -200,7 +200,7 @@ fn in_sync() -> v1::Status {
     joining.receive_lag_bytes = Some(3 << 20);
     joining.receive_delay_ms = Some(420);
     joining.replay_delay_ms = Some(1_300);
-    joining.why_not_confirming = "rule 10 names it, proposed and not activated yet".to_owned();
+    joining.why_not_confirming = "is becoming synchronous (sync quorum 10 is not active yet)".to_owned();
     status.confirming = Some(v1::Confirming {
         wanted_k: 1,
         in_force: Some(rule(9, 1, &["n2"])),
@@ -209,9 +209,9 @@ fn in_sync() -> v1::Status {
         members: vec!["n2".to_owned()],
         survivable_standbys: Some(0),
         survivable_with_primary: Some(0),
-        survivable_standbys_text: "no standby may be lost, or writes wait".to_owned(),
+        survivable_standbys_text: "the next standby failure may block commits".to_owned(),
         survivable_with_primary_text:
-            "the primary may be lost, no standby with it, without losing an acknowledged write"
+            "no data loss if only the primary fails"
                 .to_owned(),
         ..Default::default()
     });
@@ -247,7 +247,7 @@ fn two_lost() -> v1::Status {
     };
     status.blocked = Some(v1::Blocked {
         missing: vec![missing("n1", Some(8_400)), missing("n2", None)],
-        at_risk: "writes acknowledged behind 3/1000 of epoch 4, which only n1, n2 may have"
+        at_risk: "commits acknowledged after 3/1000 in epoch 4, which may exist only on n1, n2"
             .to_owned(),
         to: "n3".to_owned(),
         command: "clusterctl failover --to n3 --reason \"…\"".to_owned(),
@@ -264,7 +264,7 @@ fn degraded_cluster() -> v1::Status {
     status.fence_in_ms = None;
     status.confirming = None;
     status.voters_up = 3;
-    status.failure_tolerance = "one more voter lost and writes stop".to_owned();
+    status.failure_tolerance = "writes stop if one more voter fails".to_owned();
     status.pause = Some(v1::PauseStatus {
         by: "root@db2: patching".to_owned(),
         at_unix_ms: NOW - 60_000,
@@ -454,7 +454,7 @@ fn a_long_list_has_every_column_and_why_a_restart_is_pending() {
 }
 
 #[test]
-fn status_says_what_keeps_wal_from_the_repository_and_since_when() {
+fn status_shows_why_and_since_when_archiving_fails() {
     let mut status = healthy_cluster();
     let archive = status.members[0]
         .archive
@@ -476,7 +476,7 @@ fn status_says_what_keeps_wal_from_the_repository_and_since_when() {
 }
 
 #[test]
-fn status_says_how_scheduled_backups_stand_and_why_one_failed() {
+fn status_shows_scheduled_backups_and_their_failures() {
     let line = |backups: v1::ScheduledBackups| {
         let mut status = healthy_cluster();
         status.backups = Some(backups);
@@ -675,21 +675,21 @@ fn objectives_met() -> v1::Status {
                 "rto-failover",
                 Some(600_000),
                 None,
-                "no primary was lost",
+                "no failover has occurred",
                 "not measured",
             ),
             objective(
                 "rto-restore",
                 Some(600_000),
                 Some((20_000, NOW - 600_000)),
-                "one restored by n2 until its first answer",
+                "restore of one on n2, until its first query",
                 "ok",
             ),
             objective(
                 "rpo-archive",
                 None,
                 Some((12_000, NOW - 12_000)),
-                "the newest commit that is sure to be in the repository",
+                "the latest commit known to be archived",
                 "not set",
             ),
             objective(
@@ -752,7 +752,7 @@ fn dr_status_says_what_is_kept_what_is_not_and_since_when() {
     let audit = bad.audit.as_mut().expect("one");
     audit.missing = 12;
     audit.missing_names = vec!["00000001000000000000000A".to_owned()];
-    audit.failure = "the store is away".to_owned();
+    audit.failure = "the repository is unreachable".to_owned();
     let judged = of(&bad);
     assert_golden("dr_status_bad.txt", &judged.human);
     assert_eq!(judged.data["is_kept"], false);
@@ -796,7 +796,7 @@ fn snapshots() -> v1::ListSnapshotsReply {
             member(
                 "n3",
                 "missing",
-                "it was not heard while the snapshot was taken",
+                "it was unreachable during the snapshot",
             ),
         ],
         file: Some(v1::SnapshotFile {
@@ -809,7 +809,7 @@ fn snapshots() -> v1::ListSnapshotsReply {
         }),
         ..v1::Snapshot::default()
     };
-    let why = "clusterd of n3 ended while it took it";
+    let why = "clusterd on n3 exited during the snapshot";
     let failed = v1::Snapshot {
         id: "11111111-7d0e-4b1c-9a77-0c5f6e1d2b3a".to_owned(),
         status: "failed".to_owned(),
@@ -867,21 +867,66 @@ fn status_in_every_format() {
     assert_golden("status.txt", &in_every_format(&report));
 }
 
+fn with_summary(verdict: &str, problems: Vec<v1::Problem>) -> StatusView {
+    StatusView::from(&v1::Status {
+        summary: Some(v1::Summary {
+            verdict: verdict.to_owned(),
+            headline: "primary n1 accepts writes".to_owned(),
+            problems,
+            warnings: Vec::new(),
+        }),
+        ..healthy_cluster()
+    })
+}
+
 #[test]
-fn status_on_a_bad_night() {
+fn a_healthy_status_is_short_and_verbose_adds_the_detail() {
+    let view = with_summary("healthy", Vec::new());
+    let short = status::render_short(&view, None, NOW, Paint::plain());
+    let verdict = "Cluster main is HEALTHY: primary n1 accepts writes\n";
+    assert!(short.human.starts_with(verdict), "{}", short.human);
+    assert!(short.human.lines().count() <= 15, "{}", short.human);
+    assert_eq!(short.data["summary"]["verdict"], "healthy");
+
+    // Release 0.1.0 sends no summary.
+    let old = StatusView::from(&healthy_cluster());
+    let detail = status::render_short(&old, None, NOW, Paint::plain());
+    let verbose = status::render(&view, None, NOW, Paint::plain());
+    assert_eq!(verbose.human, format!("{verdict}\n{}", detail.human));
+    assert_eq!(short.rows, detail.rows);
+}
+
+#[test]
+fn status_shows_problems_before_the_members() {
+    let problem = v1::Problem {
+        code: "daemon".to_owned(),
+        member: "n3".to_owned(),
+        summary: "n3 is unreachable".to_owned(),
+        cause: "last report 9 s ago".to_owned(),
+        remedy: "start clusterd on n3".to_owned(),
+    };
+    let view = with_summary("degraded", vec![problem]);
+    let text = status::render_short(&view, None, NOW, Paint::plain()).human;
+    let expected = "Cluster main is DEGRADED: primary n1 accepts writes\n\nn3 is unreachable\n  \
+                    Cause:  last report 9 s ago\n  Remedy: start clusterd on n3\n\nMembers";
+    assert!(text.starts_with(expected), "{text}");
+}
+
+#[test]
+fn status_during_an_outage() {
     let view = StatusView::from(&degraded_cluster());
     let report = status::render(&view, None, NOW, Paint::plain());
     assert_golden("status_bad_night.txt", &report.human);
 }
 
 #[test]
-fn status_in_mode_sync_says_who_confirms_and_why_the_others_do_not() {
+fn status_shows_which_standbys_are_synchronous() {
     let view = StatusView::from(&in_sync());
     let report = status::render(&view, None, NOW, Paint::plain());
     assert_golden("status_sync.txt", &report.human);
     let mut waits = in_sync();
     waits.members[1].confirms = false;
-    waits.members[1].why_not_confirming = "has confirmed nothing for 1.2 s".to_owned();
+    waits.members[1].why_not_confirming = "has not acknowledged WAL for 1.2 s".to_owned();
     if let Some(found) = &mut waits.confirming {
         found.members.clear();
         found.writes_wait = true;
@@ -892,13 +937,13 @@ fn status_in_mode_sync_says_who_confirms_and_why_the_others_do_not() {
         "{text}"
     );
     assert!(
-        text.contains("not synchronous: has confirmed nothing for 1.2 s"),
+        text.contains("not synchronous: has not acknowledged WAL for 1.2 s"),
         "{text}"
     );
 }
 
 #[test]
-fn status_says_what_is_missing_and_how_to_go_on_when_nobody_may_be_promoted() {
+fn status_explains_a_blocked_failover() {
     let view = StatusView::from(&two_lost());
     let report = status::render(&view, None, NOW, Paint::plain());
     assert_golden("status_two_lost.txt", &report.human);
@@ -947,7 +992,7 @@ fn settings_in_every_format() {
         revisions: vec![
             v1::SettingsRevision {
                 revision: 0,
-                by: "as the cluster was formed".to_owned(),
+                by: "initial settings".to_owned(),
                 rows: vec![row("mode", "sync"), row("k", "1"), row("probe_limit", "5s")],
                 ..v1::SettingsRevision::default()
             },
@@ -993,8 +1038,8 @@ fn settings_in_every_format() {
     assert_eq!(problems, ["line 2: `nonsense` is not KEY = VALUE"]);
     let done = v1::ChangeSettingsReply {
         changes: vec!["mode sync -> async".to_owned()],
-        lowers: vec!["mode async: commits are confirmed by nobody".to_owned()],
-        notes: vec!["the rules follow one by one".to_owned()],
+        lowers: vec!["mode async: commits do not wait for any standby".to_owned()],
+        notes: vec!["the sync quorum changes one step at a time".to_owned()],
         settings: None,
         revision: 0,
     };

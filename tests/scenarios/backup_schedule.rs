@@ -135,7 +135,7 @@ fn a_scheduled_backup_outlives_its_leader_and_is_taken_once() -> Result<()> {
         stored.len() == 1 && stored[0]["id"] == run["id"],
         "{stored:?}"
     );
-    let shown = cluster.ctl(&["status"])?;
+    let shown = cluster.ctl(&["status", "--verbose"])?;
     ensure!(shown.contains(&text(&run["id"])?), "{shown}");
     let history = cluster.ctl(&["history"])?;
     println!("{shown}\n{history}");

@@ -330,7 +330,7 @@ fn data_directory_of_another_major_is_refused_and_left_alone() -> Result<()> {
     let before = fingerprint(&cluster.members[1].volume())?;
     cluster.members[1].start()?;
     wait_until("status reports the cause", WAIT_TIMEOUT, || {
-        match cluster.ctl(&["status"]) {
+        match cluster.ctl(&["status", "--verbose"]) {
             Ok(expected) if expected.contains(sentence) => Ok(()),
             seen => Err(format!("{seen:?}")),
         }

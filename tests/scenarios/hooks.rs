@@ -199,10 +199,10 @@ fn programs_are_told_of_start_switchover_and_failover_and_one_that_hangs_delays_
         }
     })?;
     for (verb, wanted) in [
-        ("status", "callback-failed"),
+        ("status --verbose", "callback-failed"),
         ("explain", "on_stop primary: callback killed"),
     ] {
-        let mut words = vec![verb.to_owned()];
+        let mut words: Vec<String> = verb.split(' ').map(str::to_owned).collect();
         words.extend((verb == "explain").then(|| names[first].clone()));
         let shown = ask_one(&cluster, first, &words)?;
         ensure!(shown.contains(wanted), "{shown}");

@@ -131,7 +131,7 @@ fn check_wal_gap_is_reported(cluster: &Cluster, backup: &str) -> Result<()> {
         found["missing_names"][0] == lost.as_str() && found["first_backup"].is_null(),
         "{found}"
     );
-    for shown in [cluster.ctl(&["dr", "status"])?, cluster.ctl(&["status"])?] {
+    for shown in [cluster.ctl(&["dr", "status"])?, cluster.ctl(&["status", "--verbose"])?] {
         let words = format!("WAL GAP in the archive: 1 segment is missing: {lost}");
         ensure!(shown.contains(&words), "{shown}");
     }
@@ -287,7 +287,7 @@ fn the_schedule_prunes_and_verifies_and_a_damaged_backup_is_told() -> Result<()>
     set(&cluster, &["verify_schedule=off", "verification_age=1ms"])?;
     wait_over(&cluster, "verifications", |run| run["failure"].is_string())?;
     let dr_status = cluster.ctl(&["dr", "status"])?;
-    let status = cluster.ctl(&["status"])?;
+    let status = cluster.ctl(&["status", "--verbose"])?;
     println!("{dr_status}\n{status}");
     for shown in [&dr_status, &status] {
         ensure!(

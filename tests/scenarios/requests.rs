@@ -320,7 +320,7 @@ fn status_tells_who_confirms_what_is_missing_and_what_overrides_it() -> Result<(
     let command = blocked["command"].as_str().unwrap_or_default().to_owned();
     let expected = format!("clusterctl failover --to {name} --reason");
     ensure!(command.starts_with(&expected), "{blocked}");
-    let screen = cluster.ctl(&["status"])?;
+    let screen = cluster.ctl(&["status", "--verbose"])?;
     ensure!(screen.contains(&command), "{screen}");
     wait_until(
         "the history records the missing members",

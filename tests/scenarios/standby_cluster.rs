@@ -61,11 +61,12 @@ fn a_standby_cluster_follows_through_failovers_on_both_sides_and_is_promoted() -
     passive.ctl(&["wait", "--healthy"])?;
     for (command, words) in [
         ("list", "Standby Leader"),
-        ("status", "a standby cluster of 127.0.0.21"),
+        ("status", "standby cluster, led by"),
+        ("status --verbose", "a standby cluster of 127.0.0.21"),
         ("overview", "3 of 3 members are consistent"),
         ("explain", "streams from the remote primary"),
     ] {
-        let output = passive.ctl(&[command])?;
+        let output = passive.ctl(&command.split(' ').collect::<Vec<_>>())?;
         ensure!(output.contains(words), "{command}: {output}");
     }
     for (path, status) in [

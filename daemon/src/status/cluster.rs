@@ -1,5 +1,7 @@
 //! Builds the `GetStatus` reply and the notes of a dry run from the local status.
 
+use std::time::{SystemTime, UNIX_EPOCH};
+
 use cluster_core::decide::explain::{self, Check, Outcome};
 use cluster_core::decide::{self, Reason, StandbySyncStatus, SyncStatus};
 use cluster_core::model::cluster::lease::BootTime;
@@ -7,6 +9,7 @@ use cluster_core::model::{MemberKind, MemberName, PostgresStatus, RequestKind, R
 use cluster_proto::v1;
 
 use super::topology::{self, MemberFacts, Role};
+use super::{objectives, summary};
 use crate::peer::messages::AgedVerdict;
 use crate::peer::wire;
 use crate::status::model::{FailoverForecast, Joiner, LeaseView, LocalStatus};
@@ -27,7 +30,9 @@ pub fn build(
     let checks = local_status.with_view(now, explain::checks);
     let confirming = local_status.with_view(now, decide::sync_status);
     let lease_left = lease_left(local_status, lease, &all);
-    v1::Status {
+    let wall = SystemTime::now().duration_since(UNIX_EPOCH);
+    let evaluated = objectives::evaluate(local_status, now, wall.unwrap_or_default());
+    let mut status = v1::Status {
         cluster: identity
             .map(|identity| identity.name.to_string())
             .unwrap_or_default(),
@@ -89,7 +94,7 @@ pub fn build(
         backups: wire::scheduled_runs(state, RunKind::Backup),
         verifications: wire::scheduled_runs(state, RunKind::Verify),
         prunings: wire::scheduled_runs(state, RunKind::Prune),
-        objectives: Vec::new(),
+        objectives: objectives::encode(evaluated),
         audit: local_status.audit().map(wire::audit),
         standby_cluster: state
             .settings
@@ -103,7 +108,10 @@ pub fn build(
             .collect(),
         fence_in_ms: lease_left
             .map(|left| left.saturating_sub(wire::millis(local_status.times.stop_soft))),
-    }
+        summary: None,
+    };
+    status.summary = Some(summary::summarize(&status));
+    status
 }
 
 /// The last decisions. `all-well` is left out while a check fails: it may come from a leader that is

@@ -8,16 +8,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use cluster_core::change::{Command, Rejected};
+use cluster_core::change::Command;
 use cluster_core::model::cluster::lease::{BootTime, Holder, LeaseTimes};
 use cluster_core::model::cluster::view::{ClusterView, ReceivedReport};
+use cluster_core::model::operations::callback::CallbackStats;
 use cluster_core::model::{
     ArchiveAudit, ClusterState, MemberKind, MemberName, MemberReport, NodeId, PostgresStatus,
     Settings,
 };
 use clusterd_guard::mutants::{self, Mutant};
 
-use crate::notify::callbacks::CallbackStats;
+pub use crate::peer::messages::{ProposeError, VerdictLine};
 
 /// This member's view of its Raft group.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -38,19 +39,6 @@ pub struct RaftSummary {
     pub elections_won: u64,
     /// Lease renewals refused by this process.
     pub renewals_refused: u64,
-}
-
-/// The latest outcome of one decision rule.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct VerdictLine {
-    /// The rule's name (`failover`, `switchover`, …) or `member`.
-    pub rule: String,
-    /// Stable reason code.
-    pub code: String,
-    /// Human-readable explanation.
-    pub text: String,
-    /// When the outcome last changed.
-    pub since: BootTime,
 }
 
 /// A snapshot of everything that the APIs may report. Cheap to clone: large fields are in an `Arc`.
@@ -205,20 +193,6 @@ impl LocalStatus {
         let postgres = &self.own.postgres;
         matches!(postgres, PostgresStatus::Primary(primary) if primary.is_open)
     }
-}
-
-/// Why a proposal failed.
-#[derive(Debug, thiserror::Error)]
-pub enum ProposeError {
-    /// The state machine rejected the command; nothing changed.
-    #[error("{0}")]
-    Rejected(Rejected),
-    /// The leader is unknown or unreachable; nothing was proposed.
-    #[error("could not reach the Raft leader: {0}")]
-    NoLeader(String),
-    /// The command was proposed, but it is unknown whether it was committed.
-    #[error("timed out; the change may or may not have been applied")]
-    Unknown,
 }
 
 /// Result of validating proposed settings against each member's PostgreSQL.

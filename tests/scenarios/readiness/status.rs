@@ -31,6 +31,16 @@ fn wait_no_failover(cluster: &Cluster, code: &str) -> Result<()> {
     })
 }
 
+/// Waits until the first line of `status` gives this verdict, and returns the output.
+fn wait_verdict(cluster: &Cluster, verdict: &str) -> Result<String> {
+    eventually(verdict, || {
+        let status = cluster.ctl(&["status"])?;
+        let first = status.lines().next().unwrap_or_default();
+        ensure!(first.contains(verdict), "{status}");
+        Ok(status)
+    })
+}
+
 #[test]
 fn failover_is_promised_only_when_it_would_happen() -> Result<()> {
     let mut cluster = ClusterBuilder::new("promises")
@@ -44,6 +54,8 @@ fn failover_is_promised_only_when_it_would_happen() -> Result<()> {
     let rule = cluster.sync_standby_names(primary)?;
     ensure!(rule.is(1, &[&standby]), "{rule:?}");
     eventually("doctor passes", || cluster.ctl(&["doctor"]))?;
+    let healthy = wait_verdict(&cluster, "HEALTHY")?;
+    ensure!(healthy.lines().count() <= 15, "{healthy}");
 
     // Limits that the operator chose are warnings, and the cluster is still healthy.
     cluster.ctl(&["pause", "--yes"])?;
@@ -67,6 +79,12 @@ fn failover_is_promised_only_when_it_would_happen() -> Result<()> {
         "failed",
         "unreachable",
     )?;
+    let degraded = wait_verdict(&cluster, "DEGRADED")?;
+    let lost = format!("{} is unreachable", cluster.members[2].name);
+    ensure!(
+        degraded.contains(&lost) && degraded.contains("Remedy: start clusterd"),
+        "{degraded}"
+    );
     let status = cluster.status()?;
     ensure!(
         status.contains("Next step: start clusterd") && !status.contains("all-well"),
@@ -90,7 +108,8 @@ fn a_member_without_quorum_is_skipped_or_marked_stale() -> Result<()> {
     cluster.ctl(&["wait", "--healthy"])?;
     cluster.isolate(2)?;
     eventually("the view is stale", || {
-        let ended = ctl(&cluster, &["--endpoints", &alone, "status"])?;
+        let ended = ctl(&cluster, &["--endpoints", &alone, "status", "--verbose"])?;
+        ensure!(ended.stdout.contains("is UNAVAILABLE"), "{ended:?}");
         ensure!(
             ended.stdout.contains("STALE") && ended.stdout.contains("UNKNOWN"),
             "{ended:?}"

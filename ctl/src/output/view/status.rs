@@ -7,6 +7,7 @@ use super::backups::{AuditView, ObjectiveView, ScheduledJobView};
 use super::checks::CheckView;
 use super::members::{MaintenanceView, MemberView};
 use super::requests::{RequestView, ScheduleView};
+use super::summary::SummaryView;
 use super::{lsn, non_empty};
 
 /// The cluster status.
@@ -56,6 +57,8 @@ pub struct StatusView {
     pub checks: Vec<CheckView>,
     /// Whether the responding member lacks a quorum.
     pub is_stale: bool,
+    /// `None` from a member of release 0.1.0.
+    pub summary: Option<SummaryView>,
 }
 
 impl From<&v1::Status> for StatusView {
@@ -118,6 +121,7 @@ impl From<&v1::Status> for StatusView {
             standby_cluster: status.standby_cluster.clone(),
             checks: status.checks.iter().map(CheckView::from).collect(),
             is_stale: crate::client::quorum::is_stale(status),
+            summary: status.summary.as_ref().map(SummaryView::from),
             joiners: status.joiners.iter().map(JoinerView::from).collect(),
         }
     }

@@ -7,17 +7,20 @@ use crate::units::{format_bytes, format_duration};
 
 use super::Screen;
 
+fn names(members: &[String]) -> String {
+    match members {
+        [] => "none".to_owned(),
+        members => members.join(", "),
+    }
+}
+
 impl Screen {
-    /// Shows the required and current synchronous standbys, and which failures are tolerated.
-    pub(super) fn durability(&mut self, status: &StatusView) {
+    /// Shows the mode, and the required and current synchronous standbys.
+    pub(super) fn durability_mode(&mut self, status: &StatusView) {
         let sync = &status.confirming;
         let quorum = sync.in_force.as_ref();
         let lag = format_bytes(status.maximum_lag_on_failover_bytes);
         let mode = status.mode.as_str();
-        let names = |members: &[String]| match members {
-            [] => "none".to_owned(),
-            members => members.join(", "),
-        };
         let mut text = match quorum {
             Some(quorum) if quorum.k == 0 && mode != "async" => self.paint.warn(&format!(
                 "{mode}, but NO synchronous standby is left; only the primary itself could \
@@ -51,6 +54,12 @@ impl Screen {
             let _ = write!(text, "; {} configured", sync.wanted_k);
         }
         self.line("Durability", &text);
+    }
+
+    /// Shows the mode, every live sync quorum, and which failures are tolerated.
+    pub(super) fn durability(&mut self, status: &StatusView) {
+        self.durability_mode(status);
+        let sync = &status.confirming;
         let quorums = status.rules.iter().map(|quorum| {
             let is_in_effect = sync.in_force.as_ref().map(|current| current.id) == Some(quorum.id);
             let state = match (
@@ -76,7 +85,7 @@ impl Screen {
         if !quorums.is_empty() {
             self.line("Sync quorum", &quorums.join("; "));
         }
-        if quorum.is_some() && !sync.survivable_standbys_text.is_empty() {
+        if sync.in_force.is_some() && !sync.survivable_standbys_text.is_empty() {
             self.line("Failures", &sync.survivable_standbys_text);
             let text = &sync.survivable_with_primary_text;
             let text = match sync.survivable_with_primary {

@@ -1,0 +1,58 @@
+//! The verdict, the problems and the short form of `status`.
+
+use std::fmt::Write as _;
+
+use crate::output::view::{StatusView, SummaryView};
+
+use super::Screen;
+
+impl Screen {
+    /// Shows the verdict, each problem with its cause and remedy, and the warnings.
+    pub(super) fn summary(&mut self, status: &StatusView, summary: &SummaryView) {
+        let verdict = summary.verdict.to_uppercase();
+        let verdict = match summary.verdict.as_str() {
+            "healthy" => self.paint.good(&verdict),
+            "degraded" => self.paint.warn(&verdict),
+            _ => self.paint.bad(&verdict),
+        };
+        let subject = match status.cluster.as_str() {
+            "" => "The cluster".to_owned(),
+            name => format!("Cluster {name}"),
+        };
+        let _ = writeln!(self.text, "{subject} is {verdict}: {}", summary.headline);
+        for problem in &summary.problems {
+            let _ = writeln!(self.text, "\n{}", self.paint.bad(&problem.summary));
+            self.item(&format!("Cause:  {}", problem.cause));
+            self.item(&format!("Remedy: {}", problem.remedy));
+        }
+        if !summary.warnings.is_empty() {
+            self.heading("Warnings");
+        }
+        for warning in &summary.warnings {
+            let title = self.paint.warn(&warning.summary);
+            self.item(&format!(
+                "{title} ({}). Remedy: {}",
+                warning.cause, warning.remedy
+            ));
+        }
+    }
+
+    /// Shows the members and the few facts that matter from day to day.
+    pub(super) fn essentials(&mut self, status: &StatusView, since: Option<u64>, now: u64) {
+        self.heading(&format!("Members, as reported by {}", status.answered_by));
+        for member in &status.members {
+            let line = self.member(member);
+            self.item(&line);
+        }
+        self.text.push('\n');
+        let primary = self.primary(status, since, now);
+        self.line("Primary", &primary);
+        if status.primary.is_some() && !status.is_stale {
+            self.durability_mode(status);
+        }
+        self.archive(status, now);
+        self.planned_work(status);
+        self.joiners(status);
+        self.open_requests(status);
+    }
+}

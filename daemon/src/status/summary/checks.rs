@@ -1,0 +1,116 @@
+//! Problems from the readiness checks, and faults of members that no check covers.
+
+use cluster_core::model::cluster::check::{DATA_INTEGRITY, STATE_VOLUME};
+use cluster_proto::v1;
+
+use super::{Findings, has_quorum, problem};
+
+/// Members come before the checks of the cluster, which usually fail as a consequence. A lost
+/// quorum comes first, because it makes everything else uncertain.
+pub(super) fn collect(status: &v1::Status, findings: &mut Findings) {
+    let mut checks: Vec<&v1::Check> = status.checks.iter().collect();
+    if has_quorum(status) {
+        checks.sort_by_key(|check| check.member.is_empty());
+    }
+    for check in checks {
+        // The outage has been recorded with a more precise cause.
+        let is_recorded = check.name == "primary" && status.primary.is_empty();
+        let list = match check.result() {
+            v1::CheckResult::Passed => continue,
+            _ if is_recorded => continue,
+            // A member that is down is a problem even during maintenance or a clone.
+            v1::CheckResult::Warning if check.member.is_empty() => &mut findings.warnings,
+            v1::CheckResult::Warning | v1::CheckResult::Failed | v1::CheckResult::Unknown => {
+                &mut findings.problems
+            }
+        };
+        list.push(problem(
+            &check.name,
+            &check.member,
+            title(status, check),
+            &check.message,
+            &check.remedy,
+        ));
+    }
+    for member in &status.members {
+        unchecked_faults(member, findings);
+    }
+    let verdicts = status.verdicts.iter();
+    for line in verdicts.filter(|line| line.code == "callback-failed") {
+        let member = &status.answered_by;
+        findings.problems.push(problem(
+            &line.code,
+            member,
+            format!("The {} callback failed on {member}", line.rule),
+            &line.text,
+            "fix the command, and run it manually if its effect is still needed",
+        ));
+    }
+}
+
+fn title(status: &v1::Status, check: &v1::Check) -> String {
+    let member = &check.member;
+    let is_unknown = check.result() == v1::CheckResult::Unknown;
+    let in_maintenance = status.maintenance.iter().any(|entry| entry.member == *member);
+    match check.name.as_str() {
+        "quorum" if has_quorum(status) => "The Raft quorum has no spare voter".to_owned(),
+        "quorum" => "There is no Raft quorum".to_owned(),
+        "synchronous-standbys" => "There are too few synchronous standbys".to_owned(),
+        "failover" => "Automatic failover is not possible".to_owned(),
+        _ if is_unknown => format!("The state of {member} is unknown"),
+        "daemon" | "postgres" if in_maintenance => format!("{member} is down for maintenance"),
+        "daemon" => format!("{member} is unreachable"),
+        "postgres" => format!("PostgreSQL on {member} is not ready"),
+        "data-volume" => format!("The data or WAL volume of {member} is not writable"),
+        STATE_VOLUME => format!("The state volume of {member} has a problem"),
+        DATA_INTEGRITY => format!("{member} shows signs of data corruption"),
+        name if member.is_empty() => format!("The {name} check failed"),
+        name => format!("The {name} check failed on {member}"),
+    }
+}
+
+fn unchecked_faults(member: &v1::MemberStatus, findings: &mut Findings) {
+    // The member is already reported, and its last report is out of date.
+    if member.state == "unknown" {
+        return;
+    }
+    let name = &member.name;
+    if !member.parameters_refused.is_empty() {
+        findings.problems.push(problem(
+            "parameters-refused",
+            name,
+            format!("PostgreSQL on {name} is running with its previous parameters"),
+            format!("it could not start with {}", member.parameters_refused),
+            "correct the parameters with `clusterctl settings set`",
+        ));
+    }
+    let mut probes = member.probes.iter();
+    if probes.any(|probe| probe.what == "commit" && (probe.is_stuck || probe.has_failed)) {
+        findings.problems.push(problem(
+            "commit-probe",
+            name,
+            format!("{name} cannot commit"),
+            "a local test commit fails or hangs",
+            "check the server log, free disk space and I/O latency",
+        ));
+    }
+    if !member.commit_overrides.is_empty() {
+        findings.warnings.push(problem(
+            "commit-overrides",
+            name,
+            "Some commits bypass synchronous replication",
+            member.commit_overrides.join("; "),
+            "reset synchronous_commit for these roles and databases, unless this is intended",
+        ));
+    }
+    let slots = member.slots.iter();
+    for slot in slots.filter(|slot| slot.is_permanent && !slot.trouble.is_empty()) {
+        findings.warnings.push(problem(
+            "slot-unusable",
+            name,
+            format!("Replication slot {} is not usable on {name}", slot.name),
+            &slot.trouble,
+            "check the slot's consumer before a switchover",
+        ));
+    }
+}

@@ -1,0 +1,171 @@
+//! The verdict for a healthy cluster and for each kind of fault.
+
+use cluster_proto::v1;
+use cluster_proto::v1::CheckResult::{Failed, Passed, Unknown, Warning};
+
+use super::{json, summarize};
+
+fn check(member: &str, name: &str, result: v1::CheckResult) -> v1::Check {
+    v1::Check {
+        name: name.to_owned(),
+        member: member.to_owned(),
+        result: result.into(),
+        message: "the cause".to_owned(),
+        remedy: "the remedy".to_owned(),
+    }
+}
+
+/// Three members with n1 as the primary, and these checks.
+fn cluster(checks: &[v1::Check]) -> v1::Status {
+    let member = |name: &str| v1::MemberStatus {
+        name: name.to_owned(),
+        state: "running".to_owned(),
+        ..Default::default()
+    };
+    v1::Status {
+        answered_by: "n2".to_owned(),
+        primary: "n1".to_owned(),
+        members: ["n1", "n2", "n3"].map(member).to_vec(),
+        voters_up: 3,
+        voters_total: 3,
+        checks: checks.to_vec(),
+        ..Default::default()
+    }
+}
+
+#[track_caller]
+fn assert_verdict(status: &v1::Status, verdict: &str, codes: &[&str]) -> v1::Summary {
+    let summary = summarize(status);
+    let problems = summary.problems.iter();
+    let found: Vec<&str> = problems.map(|problem| problem.code.as_str()).collect();
+    assert_eq!((summary.verdict.as_str(), &found[..]), (verdict, codes));
+    for problem in &summary.problems {
+        assert!(!problem.cause.is_empty() && !problem.remedy.is_empty());
+    }
+    summary
+}
+
+#[test]
+fn a_configured_limit_is_only_a_warning() {
+    let status = cluster(&[check("", "quorum", Passed), check("", "failover", Warning)]);
+    let summary = assert_verdict(&status, "healthy", &[]);
+    assert_eq!(summary.headline, "primary n1 accepts writes");
+    assert_eq!(summary.warnings.len(), 1);
+}
+
+#[test]
+fn an_unreachable_member_is_listed_before_its_consequences() {
+    let status = cluster(&[check("", "quorum", Failed), check("n3", "daemon", Failed)]);
+    let summary = assert_verdict(&status, "degraded", &["daemon", "quorum"]);
+    assert_eq!(summary.problems[0].summary, "n3 is unreachable");
+}
+
+#[test]
+fn a_member_that_is_unknown_or_down_on_purpose_is_not_healthy() {
+    for (name, result) in [("state-volume", Unknown), ("postgres", Warning)] {
+        assert_verdict(&cluster(&[check("n3", name, result)]), "degraded", &[name]);
+    }
+}
+
+#[test]
+fn a_stale_view_is_unavailable_even_if_it_names_a_primary() {
+    let mut status = cluster(&[check("", "quorum", Failed), check("n3", "daemon", Unknown)]);
+    status.voters_up = 1;
+    let summary = assert_verdict(&status, "unavailable", &["quorum", "daemon"]);
+    assert!(summary.headline.contains("out of date"));
+}
+
+#[test]
+fn a_missing_primary_is_explained_by_the_leaders_decision() {
+    let mut status = cluster(&[check("", "primary", Failed)]);
+    status.primary.clear();
+    status.verdicts.push(v1::VerdictLine {
+        rule: "succession".to_owned(),
+        text: "no standby can be promoted".to_owned(),
+        ..Default::default()
+    });
+    let summary = assert_verdict(&status, "unavailable", &["primary"]);
+    assert_eq!(summary.problems[0].cause, "no standby can be promoted");
+
+    status.blocked = Some(v1::Blocked {
+        command: "clusterctl failover --to n3".to_owned(),
+        ..Default::default()
+    });
+    let summary = assert_verdict(&status, "unavailable", &["failover-blocked"]);
+    assert!(summary.problems[0].remedy.ends_with("failover --to n3"));
+}
+
+#[test]
+fn blocked_commits_are_unavailable() {
+    let mut status = cluster(&[check("", "synchronous-standbys", Failed)]);
+    status.confirming = Some(v1::Confirming {
+        writes_wait: true,
+        ..Default::default()
+    });
+    assert_verdict(&status, "unavailable", &["synchronous-standbys"]);
+}
+
+#[test]
+fn a_standby_cluster_needs_a_standby_leader_instead_of_a_primary() {
+    let mut status = cluster(&[]);
+    status.primary.clear();
+    status.standby_cluster = Some("upstream:5432".to_owned());
+    assert_verdict(&status, "unavailable", &["standby-leader"]);
+    status.members[0].role = v1::Role::StandbyLeader.into();
+    assert_verdict(&status, "healthy", &[]);
+}
+
+#[test]
+fn backup_faults_degrade_the_cluster() {
+    let mut status = cluster(&[]);
+    status.members[0].archive = Some(v1::Archive {
+        failure: "no space".to_owned(),
+        ..Default::default()
+    });
+    status.audit = Some(v1::ArchiveAudit {
+        missing: 1,
+        ..Default::default()
+    });
+    status.backups = Some(v1::ScheduledBackups {
+        newest: Some(v1::BackupRun {
+            failure: "no space".to_owned(),
+            ..Default::default()
+        }),
+        ..Default::default()
+    });
+    for (name, verdict) in [
+        ("backup-age", "breached"),
+        ("rto-failover", "not measured"),
+        ("rpo-archive", "not measured"),
+    ] {
+        status.objectives.push(v1::Objective {
+            name: name.to_owned(),
+            verdict: verdict.to_owned(),
+            of: "a measurement".to_owned(),
+            ..Default::default()
+        });
+    }
+    let codes = [
+        "archive-failing",
+        "wal-gap",
+        "backup-failed",
+        "objective-breached",
+        "objective-not-measured",
+    ];
+    assert_verdict(&status, "degraded", &codes);
+}
+
+#[test]
+fn the_web_page_omits_causes_that_may_quote_errors() {
+    let shown = json(&cluster(&[
+        check("n3", "state-volume", Failed),
+        check("", "failover", Failed),
+    ]));
+    assert_eq!(shown["verdict"], "degraded");
+    let (private, public) = (&shown["problems"][0], &shown["problems"][1]);
+    assert_eq!(private["member"], "n3");
+    assert_ne!(private["cause"], "the cause");
+    assert_ne!(private["remedy"], "the remedy");
+    assert!(public["member"].is_null());
+    assert_eq!(public["cause"], "the cause");
+}
