@@ -304,12 +304,14 @@ fn moving(view: &ClusterView, request: &Request, to: &MemberName) -> Verdict {
         .fresh(to)
         .and_then(|report| report.not_promotable.first());
     let why = why.map_or(String::new(), |why| format!(", which {why}"));
+    let action = match request.kind {
+        RequestKind::Failover { .. } | RequestKind::Restart { .. } => "failed over",
+        _ => "switched over",
+    };
+    let holder = &reign.holder;
     fail(
         request,
-        format!(
-            "switched over to \"{}\" instead of \"{to}\"{why}",
-            reign.holder
-        ),
+        format!("{action} to \"{holder}\" instead of \"{to}\"{why}"),
     )
 }
 
