@@ -8,7 +8,9 @@ use std::time::Duration;
 use crate::model::{Epoch, Lsn, MemberName, NodeId, TimelineId};
 
 /// Why an action is taken or delayed.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, strum::IntoStaticStr)]
+#[cfg_attr(test, derive(strum::VariantNames))]
+#[strum(serialize_all = "kebab-case")]
 pub enum Reason {
     // Decisions of the Raft leader.
     /// The cluster is healthy.
@@ -84,8 +86,10 @@ pub enum Reason {
     /// The new primary's sync quorum is satisfied, so the epoch is activated.
     RuleSatisfied,
     /// These standbys join the sync quorum.
+    #[strum(serialize = "standby-joins-rule")]
     StandbyJoins(Vec<MemberName>),
     /// These standbys leave the sync quorum, each with the cause.
+    #[strum(serialize = "standby-leaves-rule")]
     StandbyLeaves(Vec<(MemberName, String)>),
     /// The first standbys join the sync quorum and the second leave it.
     StandbySwapped(Vec<MemberName>, Vec<(MemberName, String)>),
@@ -758,133 +762,7 @@ pub const ALL: &[(&str, &str)] = &[
 impl Reason {
     /// The stable code, as listed in [`ALL`].
     pub fn code(&self) -> &'static str {
-        match self {
-            Reason::AllWell => "all-well",
-            Reason::Degraded(..) => "degraded",
-            Reason::PromotionStalled(..) => "promotion-stalled",
-            Reason::MemberChanged(_) => "member-changed",
-            Reason::ParametersTakenBack(_) => "parameters-taken-back",
-            Reason::LeaseSettled => "lease-settled",
-            Reason::NobodyToInitialize => "nobody-to-initialize",
-            Reason::SeveralBringData(_) => "several-bring-data",
-            Reason::Initializing(_) => "initializing",
-            Reason::FirstDataExists(_) => "first-data-exists",
-            Reason::StandbyLeader(_) => "standby-leader",
-            Reason::BeginsOn(_) => "begins-on",
-            Reason::SnapshotVoid(_) => "snapshot-void",
-            Reason::BackupDue(_) => "backup-due",
-            Reason::BackupWaits(_) => "backup-waits",
-            Reason::BackupVoid(_) => "backup-void",
-            Reason::DataCorrupt(_) => "data-corrupt",
-            Reason::RepairCorruption(_) => "repair-corruption",
-            Reason::CorruptionCleared(_) => "corruption-cleared",
-            Reason::CorruptSource(_) => "corrupt-source",
-            Reason::CommitsBypassed(_) => "commits-bypassed",
-            Reason::TellsMissing(_) => "tells-missing",
-            Reason::RestoreTurns(_) => "restore-turns",
-            Reason::RestoreWaits(_) => "restore-waits",
-            Reason::RestoreVoid(_) => "restore-void",
-            Reason::PrimarySilent(_) => "primary-silent",
-            Reason::Flapping(_) => "flapping",
-            Reason::Paused => "paused",
-            Reason::Sealing(_) => "sealing",
-            Reason::LeaseRunning(_) => "lease-running",
-            Reason::NoCandidate(_) => "no-candidate",
-            Reason::Chosen(_) => "chosen",
-            Reason::RestartInPlace(_) => "restart-in-place",
-            Reason::FirstPrimary(_) => "first-primary",
-            Reason::WaitingForPromotion(_) => "waiting-for-promotion",
-            Reason::RuleSatisfied => "rule-satisfied",
-            Reason::StandbyJoins(_) => "standby-joins-rule",
-            Reason::StandbyLeaves(_) => "standby-leaves-rule",
-            Reason::StandbySwapped(..) => "standby-swapped",
-            Reason::ConfirmationsChange(..) => "confirmations-change",
-            Reason::Degrade(_) => "degrade",
-            Reason::Restore(_) => "restore",
-            Reason::RuleProven(_) => "rule-proven",
-            Reason::RuleWithdrawn(_) => "rule-withdrawn",
-            Reason::WaitingForConfirmation(_) => "waiting-for-confirmation",
-            Reason::WritesWait(..) => "writes-wait",
-            Reason::ReplicationLost(_) => "replication-lost",
-            Reason::MissingMembers(_) => "missing-members",
-            Reason::FastForward(..) => "fast-forward",
-            Reason::Switchover(_) => "switchover",
-            Reason::FailoverRequested(_) => "failover-requested",
-            Reason::RestartRequested(_) => "restart-requested",
-            Reason::RequestDone(_) => "request-done",
-            Reason::RequestFailed(_) => "request-failed",
-            Reason::ScheduleDue(_) => "schedule-due",
-            Reason::ScheduleDropped(_) => "schedule-dropped",
-            Reason::MaintenanceOver(_) => "maintenance-over",
-            Reason::WaitingForMember(..) => "waiting-for-member",
-            Reason::Replacing(_) => "replacing",
-            Reason::Joining(_) => "joining",
-            Reason::Retiring(_) => "retiring",
-            Reason::LeaderOnPrimary(_) => "leader-on-primary",
-            Reason::Witness => "witness",
-            Reason::NotFormed => "not-formed",
-            Reason::NotCurrent => "not-current",
-            Reason::Busy(_) => "busy",
-            Reason::NoPrimaryYet => "no-primary-yet",
-            Reason::ForeignProcess => "foreign-process",
-            Reason::InterruptedWork(_) => "interrupted-work",
-            Reason::Strayed(_) => "strayed",
-            Reason::RolledBack(..) => "rolled-back",
-            Reason::StoppedInPause => "stopped-in-pause",
-            Reason::BackingOff(..) => "backing-off",
-            Reason::RewindNeedsConsent(..) => "rewind-needs-consent",
-            Reason::MakeFirstData => "make-first-data",
-            Reason::AdoptData => "adopt-data",
-            Reason::PrimaryWithoutGrant => "primary-without-grant",
-            Reason::Revoked(_) => "revoked",
-            Reason::LeaseLost(_) => "lease-lost",
-            Reason::GiveBack(..) => "give-back",
-            Reason::Released(_) => "released",
-            Reason::Promise(_) => "promise",
-            Reason::StopReceiving(_) => "stop-receiving",
-            Reason::ReadingWal => "reading-wal",
-            Reason::ReadEndOfWal(_) => "read-end-of-wal",
-            Reason::ReplayEverything(_) => "replay-everything",
-            Reason::Sealed(..) => "sealed",
-            Reason::NothingToSeal(_) => "nothing-to-seal",
-            Reason::StartSealed => "start-sealed",
-            Reason::WaitingForLease(_) => "waiting-for-lease",
-            Reason::Promote(..) => "promote",
-            Reason::Preparing(_) => "preparing",
-            Reason::TellPromoted(..) => "tell-promoted",
-            Reason::RestoreSignal => "restore-signal",
-            Reason::OpenGate(_) => "open-gate",
-            Reason::WaitingForActivation(_) => "waiting-for-activation",
-            Reason::Serving(_) => "serving",
-            Reason::StepsDown(_) => "steps-down",
-            Reason::StopToLower(_) => "stop-to-lower",
-            Reason::LowerParameters(_) => "lower-parameters",
-            Reason::Drain(_) => "drain",
-            Reason::Undrain => "undrain",
-            Reason::Follow(..) => "follow",
-            Reason::Following(..) => "following",
-            Reason::StaleTruth(_) => "stale-truth",
-            Reason::Diverged(_) => "diverged",
-            Reason::Rewind(..) => "rewind",
-            Reason::Clone(..) => "clone",
-            Reason::CloneInPlace(..) => "clone-in-place",
-            Reason::NoRoom(_) => "no-room",
-            Reason::Starting => "starting",
-            Reason::Stopping => "stopping",
-            Reason::Unresponsive(_) => "unresponsive",
-            Reason::CannotWrite(_) => "cannot-write",
-            Reason::CannotTell(_) => "cannot-tell",
-            Reason::OnRequest(_) => "on-request",
-            Reason::TooLittle => "too-little",
-            Reason::AsksArchive(_) => "asks-archive",
-            Reason::LivesOnArchive => "lives-on-archive",
-            Reason::LeavesSource(_) => "leaves-source",
-            Reason::Unusable(_) => "unusable",
-            Reason::SetAside => "set-aside",
-            Reason::TakeRestored => "take-restored",
-            Reason::TakeBack => "take-back",
-            Reason::DropAside => "drop-aside",
-        }
+        self.into()
     }
 
     /// The description of the code, without the details of this occurrence.
@@ -1076,16 +954,7 @@ mod tests {
         codes.sort_unstable();
         codes.dedup();
         assert_eq!(codes.len(), listed);
-        // Read the codes from the source of `code`, to avoid constructing every variant.
-        let source = include_str!("reason.rs");
-        let begin = source
-            .find("pub fn code")
-            .expect("the function is defined in this file");
-        let end = source
-            .find("pub fn meaning")
-            .expect("the function is defined in this file");
-        let written = source[begin..end].split("=> \"").skip(1);
-        let mut written: Vec<&str> = written.filter_map(|rest| rest.split('"').next()).collect();
+        let mut written = <Reason as strum::VariantNames>::VARIANTS.to_vec();
         written.sort_unstable();
         written.dedup();
         assert_eq!(written, codes);

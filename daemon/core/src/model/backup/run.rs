@@ -18,8 +18,9 @@ pub const RUNS_KEPT: usize = 20;
 pub const MAX_RUN_ATTEMPTS: u32 = 3;
 
 /// The kind of a scheduled run.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, strum::IntoStaticStr)]
 #[serde(rename_all = "snake_case")]
+#[strum(serialize_all = "snake_case")]
 pub enum RunKind {
     /// Takes a base backup.
     #[default]
@@ -36,11 +37,7 @@ impl RunKind {
 
     /// The name shown in output and history.
     pub fn as_str(self) -> &'static str {
-        match self {
-            RunKind::Backup => "backup",
-            RunKind::Verify => "verify",
-            RunKind::Prune => "prune",
-        }
+        self.into()
     }
 
     /// The key of the setting that schedules this kind.
@@ -163,8 +160,9 @@ pub struct Verification {
 }
 
 /// The overall result of a verification.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, strum::IntoStaticStr)]
 #[serde(rename_all = "SCREAMING_SNAKE_CASE")]
+#[strum(serialize_all = "SCREAMING_SNAKE_CASE")]
 pub enum Verdict {
     /// All requested checks passed.
     Successful,
@@ -177,11 +175,7 @@ pub enum Verdict {
 impl Verdict {
     /// The name shown in output and history.
     pub fn as_str(self) -> &'static str {
-        match self {
-            Verdict::Successful => "SUCCESSFUL",
-            Verdict::Failed => "FAILED",
-            Verdict::TimedOut => "TIMED_OUT",
-        }
+        self.into()
     }
 }
 

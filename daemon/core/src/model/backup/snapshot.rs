@@ -150,7 +150,8 @@ pub enum Stage {
 }
 
 /// The status of a snapshot or of one member's part. The names are part of the public API.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::IntoStaticStr)]
+#[strum(serialize_all = "snake_case")]
 pub enum PartStatus {
     /// The snapshot is in progress.
     Processing,
@@ -165,12 +166,7 @@ pub enum PartStatus {
 impl PartStatus {
     /// The name used in the API.
     pub fn as_str(self) -> &'static str {
-        match self {
-            PartStatus::Processing => "processing",
-            PartStatus::Completed => "completed",
-            PartStatus::Missing => "missing",
-            PartStatus::Failed => "failed",
-        }
+        self.into()
     }
 }
 

@@ -58,8 +58,9 @@ pub struct Conditions {
 }
 
 /// A role that a restart can be conditional on.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, strum::IntoStaticStr)]
 #[serde(rename_all = "snake_case")]
+#[strum(serialize_all = "snake_case")]
 pub enum Role {
     /// Out of recovery.
     Primary,
@@ -75,11 +76,7 @@ impl Role {
 
     /// The name used in the API and in output.
     pub fn as_str(self) -> &'static str {
-        match self {
-            Role::Primary => "primary",
-            Role::Replica => "replica",
-            Role::StandbyLeader => "standby_leader",
-        }
+        self.into()
     }
 
     /// Parses a role name.
