@@ -9,7 +9,8 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use cluster_core::model::ClusterState;
-use cluster_core::model::cluster::state::{HISTORY_KEPT, HistoryEntry};
+use cluster_core::model::cluster::history::{HistoryEntry, message};
+use cluster_core::model::cluster::state::HISTORY_KEPT;
 use cluster_proto::v1;
 use cluster_proto::v1::follow_events_reply::Told;
 use futures_util::{Stream, StreamExt as _};
@@ -209,28 +210,9 @@ fn event(state: &ClusterState, entry: &HistoryEntry) -> v1::Event {
         timeline: entry.timeline.map(|timeline| timeline.0),
         lsn: entry.lsn.map(|lsn| lsn.0),
         reason: entry.reason.clone(),
-        who: actor(state, entry).to_owned(),
+        who: entry.actor(state).unwrap_or(CLUSTER_ACTOR).to_owned(),
+        outcome: entry.outcome().map_or("", <&str>::from).to_owned(),
     }
-}
-
-/// Returns who caused an event: the author of the stored request if there is one, otherwise the
-/// name in the entry's text.
-fn actor<'a>(state: &'a ClusterState, entry: &'a HistoryEntry) -> &'a str {
-    let after = |separator: &str| entry.reason.split_once(separator).map(|(_, by)| by);
-    let author = match entry.what.as_str() {
-        "paused" | "resumed" | "member-removed" | "scrub-requested" => Some(entry.reason.as_str()),
-        "settings" | "scheduled" | "unscheduled" | "maintenance" => after(", by "),
-        "replace" | "member-added" => after(" by "),
-        "request" => {
-            let mut requests = state.requests.values();
-            let request = requests.find(|request| request.index == entry.index);
-            request
-                .map(|request| request.by.as_str())
-                .or_else(|| after(" by "))
-        }
-        _ => None,
-    };
-    author.unwrap_or(CLUSTER_ACTOR)
 }
 
 /// Converts an event to JSON, for `/events` and the web UI.
@@ -245,6 +227,8 @@ pub fn json(event: &v1::Event) -> Value {
         "timeline": event.timeline,
         "lsn": event.lsn.map(|lsn| cluster_core::model::Lsn(lsn).to_string()),
         "reason": event.reason,
+        "message": message(&event.what, &event.reason),
         "who": event.who,
+        "outcome": (!event.outcome.is_empty()).then_some(&event.outcome),
     })
 }

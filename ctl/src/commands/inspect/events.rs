@@ -67,7 +67,8 @@ pub async fn run(context: &Context, args: Events) -> Result<(), CliError> {
     }
 }
 
-fn cells(event: &EventView) -> Vec<String> {
+/// The cells of a row. Tables show the event's message as the reason; TSV has the stored reason.
+fn cells(event: &EventView, reason: &str) -> Vec<String> {
     vec![
         event.index.to_string(),
         event.at.clone(),
@@ -79,7 +80,7 @@ fn cells(event: &EventView) -> Vec<String> {
             .map(|timeline| timeline.to_string())
             .unwrap_or_default(),
         event.lsn.clone().unwrap_or_default(),
-        event.reason.clone(),
+        reason.to_owned(),
         event.who.clone(),
     ]
 }
@@ -107,8 +108,11 @@ impl Reader<'_> {
                 None => break,
             }
         }
-        let rows: Vec<Vec<String>> = events.iter().map(cells).collect();
-        let human = table("", &COLUMNS, &rows, self.context.paint);
+        let (shown, rows): (Vec<_>, Vec<_>) = events
+            .iter()
+            .map(|event| (cells(event, &event.message), cells(event, &event.reason)))
+            .unzip();
+        let human = table("", &COLUMNS, &shown, self.context.paint);
         let names = COLUMNS.iter().map(|(name, _)| (*name).to_owned()).collect();
         self.context.write(&Report {
             human,
@@ -118,7 +122,7 @@ impl Reader<'_> {
     }
 
     /// Prints events until the stream ends (`Continue`, with the cause) or stdout is closed
-    /// (`ClockFault`).
+    /// (`Break`).
     async fn follow(
         &mut self,
         address: &str,
@@ -170,7 +174,7 @@ impl Reader<'_> {
 
     fn write(&mut self, event: &EventView) -> Result<ControlFlow<()>, CliError> {
         let format = self.context.global.output;
-        let cells = cells(event);
+        let cells = cells(event, &event.reason);
         let names = COLUMNS.iter().map(|(name, _)| (*name).to_owned()).collect();
         let rows = match std::mem::take(&mut self.needs_header) {
             true => vec![names, cells],
@@ -248,6 +252,6 @@ fn format_line(event: &EventView) -> String {
     let member = event.member.as_deref().unwrap_or("");
     format!(
         "{}  epoch {:<4} {:<14} {:<12} {}{by}\n",
-        event.at, event.epoch, event.what, member, event.reason
+        event.at, event.epoch, event.what, member, event.message
     )
 }

@@ -1,5 +1,6 @@
 //! `history`: shows the cluster history, oldest first.
 
+use cluster_core::model::cluster::history::message;
 use cluster_proto::v1;
 
 use crate::commands::Context;
@@ -31,26 +32,27 @@ pub fn render(history: &v1::History, paint: Paint) -> Report {
         ("LSN", Align::Right),
         ("Reason", Align::Left),
     ];
-    let cells: Vec<Vec<String>> = entries
+    let row = |entry: &HistoryView, reason: String| {
+        vec![
+            entry.at.clone(),
+            entry.epoch.to_string(),
+            entry.what.clone(),
+            entry.member.clone().unwrap_or_default(),
+            entry
+                .timeline
+                .map(|timeline| timeline.to_string())
+                .unwrap_or_default(),
+            entry.lsn.clone().unwrap_or_default(),
+            reason,
+        ]
+    };
+    let shown: Vec<Vec<String>> = entries
         .iter()
-        .map(|entry| {
-            vec![
-                entry.at.clone(),
-                entry.epoch.to_string(),
-                entry.what.clone(),
-                entry.member.clone().unwrap_or_default(),
-                entry
-                    .timeline
-                    .map(|timeline| timeline.to_string())
-                    .unwrap_or_default(),
-                entry.lsn.clone().unwrap_or_default(),
-                entry.reason.clone(),
-            ]
-        })
+        .map(|entry| row(entry, message(&entry.what, &entry.reason)))
         .collect();
-    let human = table("", &columns, &cells, paint);
+    let human = table("", &columns, &shown, paint);
     let mut rows = vec![columns.iter().map(|(name, _)| (*name).to_owned()).collect()];
-    rows.extend(cells);
+    rows.extend(entries.iter().map(|entry| row(entry, entry.reason.clone())));
     Report {
         human,
         data: serde_json::to_value(&entries).unwrap_or_default(),

@@ -1,5 +1,6 @@
 //! Views of history entries and events.
 
+use cluster_core::model::cluster::history::message;
 use cluster_proto::v1;
 use serde::Serialize;
 
@@ -49,7 +50,9 @@ pub struct EventView {
     pub timeline: Option<u32>,
     pub lsn: Option<String>,
     pub reason: String,
+    pub message: String,
     pub who: String,
+    pub outcome: Option<String>,
 }
 
 impl From<&v1::Event> for EventView {
@@ -64,7 +67,9 @@ impl From<&v1::Event> for EventView {
             timeline: event.timeline,
             lsn: event.lsn.map(lsn),
             reason: event.reason.clone(),
+            message: message(&event.what, &event.reason),
             who: event.who.clone(),
+            outcome: non_empty(&event.outcome),
         }
     }
 }

@@ -2,6 +2,7 @@
 //!
 //! [`apply`] uses no clock and no randomness, and a rejected command changes nothing.
 
+use crate::model::EventKind;
 use crate::model::cluster::state::{HISTORY_KEPT, HistoryEntry, Pause, REQUESTS_KEPT};
 use crate::model::operations::request::Step;
 use crate::model::wal::ledger::LedgerEntry;
@@ -56,7 +57,7 @@ pub fn apply(
             record_history(
                 state,
                 at,
-                "formed",
+                EventKind::Formed,
                 None,
                 format!("cluster {}", identity.id),
             );
@@ -117,14 +118,14 @@ pub fn apply(
                 by: by.clone(),
                 at_unix_ms: at.unix_ms,
             });
-            record_history(state, at, "paused", None, by.clone());
+            record_history(state, at, EventKind::Paused, None, by.clone());
             Ok(Applied::Changed)
         }
         Command::Resume { by } => {
             if state.pause.take().is_none() {
                 return Err(Rejected::Refused("cluster is not paused".to_owned()));
             }
-            record_history(state, at, "resumed", None, by.clone());
+            record_history(state, at, EventKind::Resumed, None, by.clone());
             Ok(Applied::Changed)
         }
         Command::AddMember {
@@ -219,10 +220,12 @@ fn initial_member(founder: &InitialMember) -> (MemberName, Member) {
     (founder.name.clone(), member)
 }
 
+/// Appends a history entry. [`HistoryEntry::actor`] and [`HistoryEntry::outcome`] depend on the
+/// delimiters in `reason`.
 pub(super) fn record_history(
     state: &mut ClusterState,
     at: EntryContext,
-    kind: &str,
+    kind: impl Into<&'static str>,
     member: Option<&MemberName>,
     reason: String,
 ) {
@@ -231,7 +234,7 @@ pub(super) fn record_history(
         index: at.index,
         at_unix_ms: at.unix_ms,
         epoch: epoch_state.map_or(Epoch::NONE, |epoch_state| epoch_state.epoch),
-        what: kind.to_owned(),
+        what: kind.into().to_owned(),
         member: member.cloned(),
         timeline: epoch_state.map(|epoch_state| epoch_state.timeline),
         lsn: epoch_state.map(|epoch_state| epoch_state.fork.unwrap_or(epoch_state.start)),
@@ -285,7 +288,7 @@ fn initialize(
     record_history(
         state,
         at,
-        "initialize",
+        EventKind::Initialize,
         Some(name),
         "makes the first data directory".to_owned(),
     );
@@ -318,20 +321,11 @@ fn initialized(
     record_history(
         state,
         at,
-        "initialized",
+        EventKind::Initialized,
         Some(name),
         format!("system identifier {system_identifier}"),
     );
     Ok(Applied::Changed)
-}
-
-fn phase_name(phase: Phase) -> String {
-    match phase {
-        Phase::Granted => "granted",
-        Phase::Revoked => "revoked",
-        Phase::Released => "released",
-    }
-    .to_owned()
 }
 
 /// Starts a new epoch, provided that the epoch, phase, incarnation and live sync quorums are
@@ -353,7 +347,7 @@ fn apply_grant(
     {
         return Err(Rejected::WrongPhase {
             epoch: epoch_state.epoch,
-            phase: phase_name(epoch_state.phase),
+            phase: epoch_state.phase.to_string(),
             needed: "revoked or released",
         });
     }
@@ -416,7 +410,7 @@ fn apply_grant(
     record_history(
         state,
         at,
-        "granted",
+        EventKind::Granted,
         Some(&grant.member),
         format!("{}{loss}", grant.reason),
     );
@@ -444,7 +438,7 @@ pub(super) fn require_granted(epoch_state: &EpochState) -> Result<(), Rejected> 
     }
     Err(Rejected::WrongPhase {
         epoch: epoch_state.epoch,
-        phase: phase_name(epoch_state.phase),
+        phase: epoch_state.phase.to_string(),
         needed: "granted",
     })
 }
@@ -462,7 +456,7 @@ fn revoke(
     epoch_state.phase = Phase::Revoked;
     epoch_state.ended_because = Some(reason.to_owned());
     let holder = epoch_state.holder.clone();
-    record_history(state, at, "revoked", Some(&holder), reason.to_owned());
+    record_history(state, at, EventKind::Revoked, Some(&holder), reason.to_owned());
     Ok(Applied::Changed)
 }
 
@@ -491,7 +485,7 @@ fn release(
     epoch_state
         .ended_because
         .get_or_insert_with(|| reason.to_owned());
-    record_history(state, at, "released", Some(member), reason.to_owned());
+    record_history(state, at, EventKind::Released, Some(member), reason.to_owned());
     Ok(Applied::Changed)
 }
 
@@ -532,7 +526,7 @@ fn promoted(
     {
         entry.fork = Some(fork);
     }
-    record_history(state, at, "promoted", Some(member), String::new());
+    record_history(state, at, EventKind::Promoted, Some(member), String::new());
     Ok(Applied::Changed)
 }
 
@@ -569,7 +563,7 @@ fn submit_request(
 /// Fails the member's open reinit requests, which a forced reinit supersedes.
 fn cancel_reinits(state: &mut ClusterState, at: EntryContext, member: &MemberName, by: &str) {
     let is_reinit = |kind: &RequestKind| matches!(kind, RequestKind::Reinit { member: target, .. } if target == member);
-    let reason = format!("given up for another one by {by}");
+    let reason = format!("superseded by a forced reinit from {by}");
     let mut ended = 0;
     for request in state.requests.values_mut() {
         if request.is_open() && is_reinit(&request.kind) {
@@ -581,7 +575,7 @@ fn cancel_reinits(state: &mut ClusterState, at: EntryContext, member: &MemberNam
     }
     if ended > 0 {
         let text = format!("reinit of {member} {reason}");
-        record_history(state, at, "request-ended", None, text);
+        record_history(state, at, EventKind::RequestEnded, None, text);
     }
 }
 
@@ -608,7 +602,7 @@ pub(super) fn record_request(
     record_history(
         state,
         at,
-        "request",
+        EventKind::Request,
         None,
         format!("{} by {by}", kind.verb()),
     );
@@ -731,6 +725,6 @@ fn end(
             format!("{} failed: {reason}", request.kind.verb())
         }
     };
-    record_history(state, at, "request-ended", None, text);
+    record_history(state, at, EventKind::RequestEnded, None, text);
     Ok(Applied::Changed)
 }

@@ -15,6 +15,7 @@ pub use backup::restore::{Restore, RestoreStage};
 pub use backup::run::{BackupOutcome, BackupRun, RunKind, Verification};
 pub use backup::snapshot::{Snapshot, SnapshotId};
 pub use cluster::epoch::{Epoch, Generation};
+pub use cluster::history::EventKind;
 pub use cluster::member::{Addresses, Member, MemberKind, MemberReport, Tags};
 pub use cluster::postgres::PostgresStatus;
 pub use cluster::state::{ClusterState, EpochState, Phase};

@@ -102,7 +102,7 @@ fn an_override_is_told_and_its_end_too() {
     );
     cluster.skip_interval();
     let entries = cluster.record();
-    assert!(entries[0].1.contains("waits again"), "{entries:?}");
+    assert!(entries[0].1.contains("any longer"), "{entries:?}");
     cluster.skip_interval();
     assert_eq!(cluster.decide(), Verdict::Pass);
 }

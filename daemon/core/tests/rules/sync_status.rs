@@ -333,9 +333,9 @@ fn the_history_says_who_confirms_and_what_may_be_lost_under_each_rule() {
             .last()
             .map(|entry| entry.reason.clone())
     };
-    let two = "rule 2: 2 of [b, c, d]; 1 of them may be lost and writes go on, 1 together with the primary";
+    let two = "rule 2: 2 of [b, c, d]; writes continue if 1 of them fail; no data loss if the primary and 1 of them fail";
     assert_eq!(activate_quorum(2, &["b", "c", "d"]).as_deref(), Some(two));
-    let nobody = "rule 3: 0 of []; commits wait for nobody";
+    let nobody = "rule 3: 0 of []; commits do not wait for a standby";
     assert_eq!(activate_quorum(0, &[]).as_deref(), Some(nobody));
 }
 

@@ -1,5 +1,7 @@
 //! The severity of an event, and the request body for each webhook format.
 
+use cluster_core::model::EventKind;
+use cluster_core::model::cluster::history::{Outcome, is_requested, message};
 use cluster_proto::v1;
 use serde_json::{Value, json};
 
@@ -7,25 +9,28 @@ pub use crate::config::Severity;
 use crate::config::WebhookFormat;
 use crate::status::events::{json as event_json, time as event_time};
 
-/// The reasons of a `revoked` event that indicate a planned change of primary.
-const PLANNED_REASONS: &[&str] = &["switchover", "failover", "restart", "restore"];
-
 /// Returns the severity of an event.
 pub fn severity(event: &v1::Event) -> Severity {
-    match event.what.as_str() {
-        "revoked" if !PLANNED_REASONS.contains(&event.reason.as_str()) => Severity::Critical,
-        "members-missing" => Severity::Critical,
-        "commits-overridden" | "waits-cancelled" | "strangers-ended" | "schedule-dropped"
-        | "backup-failed" | "verify-failed" | "prune-failed" | "snapshot-failed"
-        | "snapshot-missing" | "restore-failed" | "corruption-found" => Severity::Warning,
-        "request-ended" if event.reason.contains("failed") => Severity::Warning,
+    match event.what.parse::<EventKind>() {
+        Ok(EventKind::Revoked) if !is_requested(&event.reason) => Severity::Critical,
+        Ok(EventKind::MembersMissing) => Severity::Critical,
+        Ok(
+            EventKind::CommitsOverridden
+            | EventKind::WaitsCancelled
+            | EventKind::StrangersEnded
+            | EventKind::SnapshotMissing
+            | EventKind::CorruptionFound,
+        ) => Severity::Warning,
+        // The leader withdraws a proposed sync quorum routinely, when a standby disconnects.
+        Ok(EventKind::RuleWithdrawn) => Severity::Info,
+        _ if event.outcome.parse::<Outcome>() == Ok(Outcome::Failed) => Severity::Warning,
         _ => Severity::Info,
     }
 }
 
 /// Whether the event resolves the outage that a critical event reported.
 pub fn resolves_outage(event: &v1::Event) -> bool {
-    event.what == "activated"
+    event.what.parse::<EventKind>() == Ok(EventKind::Activated)
 }
 
 /// The cluster that an event belongs to.
@@ -43,7 +48,7 @@ fn summary(source: Source<'_>, event: &v1::Event) -> String {
         text.push_str(&format!(" {}", event.member));
     }
     if !event.reason.is_empty() {
-        text.push_str(&format!(" ({})", event.reason));
+        text.push_str(&format!(" ({})", message(&event.what, &event.reason)));
     }
     text
 }
@@ -133,6 +138,9 @@ fn truncate(text: &str, max_chars: usize) -> String {
 
 #[cfg(test)]
 mod tests {
+    use cluster_core::model::Epoch;
+    use cluster_core::model::cluster::history::HistoryEntry;
+
     use super::*;
 
     const SOURCE: Source<'static> = Source {
@@ -141,7 +149,18 @@ mod tests {
     };
 
     fn event(what: &str, reason: &str) -> v1::Event {
+        let entry = HistoryEntry {
+            index: 17,
+            at_unix_ms: 0,
+            epoch: Epoch(4),
+            what: what.to_owned(),
+            member: None,
+            timeline: None,
+            lsn: None,
+            reason: reason.to_owned(),
+        };
         v1::Event {
+            outcome: entry.outcome().map_or("", <&str>::from).to_owned(),
             index: 17,
             at_unix_ms: 1_795_000_000_000,
             epoch: 4,
@@ -161,10 +180,14 @@ mod tests {
             ("activated", "", Severity::Info),
             (
                 "request-ended",
-                "switchover: failed: m2 is not heard",
+                "switchover failed: m2 is unreachable",
                 Severity::Warning,
             ),
-            ("request-ended", "restarted m2", Severity::Info),
+            (
+                "request-ended",
+                "failover: Successfully failed over to \"m2\"",
+                Severity::Info,
+            ),
             ("schedule-dropped", "too late", Severity::Warning),
             ("waits-cancelled", "2 commits", Severity::Warning),
             ("backup-failed", "no space", Severity::Warning),
@@ -184,7 +207,7 @@ mod tests {
         assert_eq!(begin["payload"]["severity"], "critical");
         assert_eq!(
             begin["payload"]["summary"],
-            "main: revoked m1 (primary-silent)"
+            "main: revoked m1 (automatic failover started: primary-silent)"
         );
         assert_eq!(end["event_action"], "resolve");
         assert_eq!(begin["dedup_key"], end["dedup_key"]);

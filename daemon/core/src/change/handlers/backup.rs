@@ -3,6 +3,7 @@
 //! Only one run of each kind is active at a time, and each scheduled time is handled once. A backup
 //! is invalid if a new epoch began while it was taken.
 
+use crate::model::EventKind;
 use crate::model::backup::run::{
     BackupOutcome, BackupRun, BackupStage, MAX_RUN_ATTEMPTS, RUNS_KEPT, RunKind,
 };
@@ -53,8 +54,8 @@ pub(in crate::change) fn begin(
         stage: BackupStage::Running,
     });
     trim_runs(state, kind);
-    let text = format!("by schedule, attempt {attempt} of {MAX_RUN_ATTEMPTS}");
-    record_history(state, at, kind.as_str(), Some(taker), text);
+    let text = format!("scheduled run, attempt {attempt} of {MAX_RUN_ATTEMPTS}");
+    record_history(state, at, event_kinds(kind).0, Some(taker), text);
     Ok(Applied::Changed)
 }
 
@@ -142,8 +143,8 @@ pub(in crate::change) fn end(
             // A backup taken across a change of primary may mix two histories.
             BackupOutcome::Failed {
                 why: format!(
-                    "epoch {epoch} began while it was taken under epoch {}: {id} is in the repository and does \
-                     not count",
+                    "the primary changed during the backup (epoch {} to {epoch}): {id} is in the \
+                     repository but does not count as a successful backup",
                     backup_run.epoch
                 ),
             }
@@ -153,31 +154,41 @@ pub(in crate::change) fn end(
         | BackupOutcome::Verified(_)
         | BackupOutcome::Pruned { .. } => outcome.clone(),
     };
-    let (result, text) = match (&outcome, outcome.failure()) {
-        (_, Some(error)) => ("failed", error),
+    let (_, completed, failed) = event_kinds(backup_run.what);
+    let (event, text) = match (&outcome, outcome.failure()) {
+        (_, Some(error)) => (failed, error),
         (BackupOutcome::Stored { id, bytes }, None) => {
-            ("completed", format!("{id}, {bytes} bytes"))
+            (completed, format!("{id}, {bytes} bytes"))
         }
-        (BackupOutcome::Pruned { what }, None) => ("completed", what.clone()),
+        (BackupOutcome::Pruned { what }, None) => (completed, what.clone()),
         (BackupOutcome::Verified(verification), None) => {
-            ("completed", describe_verification(verification))
+            (completed, describe_verification(verification))
         }
-        (BackupOutcome::Failed { why: error }, None) => ("failed", error.clone()),
+        (BackupOutcome::Failed { why: error }, None) => (failed, error.clone()),
     };
-    let what = format!("{}-{result}", backup_run.what.as_str());
     let taker = backup_run.taker.clone();
     backup_run.stage = BackupStage::Ended {
         at_unix_ms: at.unix_ms,
         outcome,
     };
-    record_history(state, at, &what, Some(&taker), text);
+    record_history(state, at, event, Some(&taker), text);
     Ok(Applied::Changed)
+}
+
+/// The events for the start, the completion and the failure of a run.
+fn event_kinds(kind: RunKind) -> (EventKind, EventKind, EventKind) {
+    use EventKind::*;
+    match kind {
+        RunKind::Backup => (Backup, BackupCompleted, BackupFailed),
+        RunKind::Verify => (Verify, VerifyCompleted, VerifyFailed),
+        RunKind::Prune => (Prune, PruneCompleted, PruneFailed),
+    }
 }
 
 fn describe_verification(verification: &Verification) -> String {
     let rto = verification.rto_ms.map_or_else(String::new, |ms| {
         let length = std::time::Duration::from_millis(ms);
-        format!(", first answer after {}", units::show_duration(length))
+        format!(", accepted queries after {}", units::show_duration(length))
     });
     format!(
         "{} {}, level {}, {} bytes{rto}",

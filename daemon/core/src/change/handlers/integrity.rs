@@ -1,5 +1,6 @@
 //! Records scrub requests and confirmed corruption.
 
+use crate::model::EventKind;
 use crate::model::{ClusterState, MemberName};
 
 use crate::change::apply::{Applied, EntryContext, record_history, require_database};
@@ -11,7 +12,7 @@ pub(in crate::change) fn request_scrub(
     by: &str,
 ) -> Applied {
     state.integrity.requested = Some(at.index);
-    record_history(state, at, "scrub-requested", None, by.to_owned());
+    record_history(state, at, EventKind::ScrubRequested, None, by.to_owned());
     Applied::Changed
 }
 
@@ -29,7 +30,7 @@ pub(in crate::change) fn record(
     record_history(
         state,
         at,
-        "corruption-found",
+        EventKind::CorruptionFound,
         Some(member),
         detail.to_owned(),
     );
@@ -45,6 +46,6 @@ pub(in crate::change) fn clear(
         return Applied::Unchanged;
     }
     let reason = "a complete scrub found no damage".to_owned();
-    record_history(state, at, "corruption-cleared", Some(member), reason);
+    record_history(state, at, EventKind::CorruptionCleared, Some(member), reason);
     Applied::Changed
 }

@@ -1,5 +1,6 @@
 //! Commands for a member's maintenance mode.
 
+use crate::model::EventKind;
 use crate::model::{ClusterState, Maintenance, MemberName};
 
 use crate::change::apply;
@@ -51,7 +52,7 @@ pub(in crate::change) fn begin(
         );
     }
     let text = format!("until {until}, by {by}");
-    record_history(state, at, "maintenance", Some(member), text);
+    record_history(state, at, EventKind::Maintenance, Some(member), text);
     Ok(Applied::Changed)
 }
 
@@ -96,6 +97,6 @@ pub(in crate::change) fn end(
     if state.maintenance.remove(member).is_none() {
         return Err(Rejected::Refused(format!("{member} is not in maintenance")));
     }
-    record_history(state, at, "maintenance-ended", Some(member), by.to_owned());
+    record_history(state, at, EventKind::MaintenanceEnded, Some(member), by.to_owned());
     Ok(Applied::Changed)
 }

@@ -1,5 +1,6 @@
 //! Commands that add, remove and replace members.
 
+use crate::model::EventKind;
 use crate::model::{Addresses, ClusterState, Member, MemberKind, MemberName, NodeId, Tags};
 
 use super::settings;
@@ -46,7 +47,7 @@ pub(in crate::change) fn add(
     };
     state.members.insert(name.clone(), member);
     let text = format!("id {node} by {by}");
-    record_history(state, at, "member-added", Some(name), text);
+    record_history(state, at, EventKind::MemberAdded, Some(name), text);
     Ok(Applied::Changed)
 }
 
@@ -83,7 +84,7 @@ pub(in crate::change) fn remove(
     state.maintenance.remove(name);
     state.integrity.corrupt.remove(name);
     settings::store_revision(state, at, next, by);
-    record_history(state, at, "member-removed", Some(name), by.to_owned());
+    record_history(state, at, EventKind::MemberRemoved, Some(name), by.to_owned());
     Ok(Applied::Changed)
 }
 
@@ -162,7 +163,7 @@ pub(in crate::change) fn replace(
     // Its data, seals and acknowledgements were lost with its disk.
     member.incarnation = None;
     let text = format!("new id {node} by {by}");
-    record_history(state, at, "replace", Some(name), text);
+    record_history(state, at, EventKind::Replace, Some(name), text);
     Ok(Applied::Changed)
 }
 
@@ -177,8 +178,8 @@ pub(in crate::change) fn replaced(
         return Ok(Applied::Unchanged);
     };
     let kind = match member.node == node {
-        true => "member-joined",
-        false => "replaced",
+        true => EventKind::MemberJoined,
+        false => EventKind::Replaced,
     };
     member.node = node;
     record_history(state, at, kind, Some(name), format!("votes as {node}"));

@@ -1,6 +1,7 @@
 //! Records in the history that a failover is waiting for members that may hold an acknowledged
 //! write. The next grant clears the record.
 
+use crate::model::EventKind;
 use crate::model::ClusterState;
 use crate::model::cluster::missing_members::MissingMembers;
 
@@ -26,10 +27,10 @@ pub(in crate::change) fn record(
         .map(|member| member.as_str())
         .collect();
     let text = format!(
-        "nobody is promoted before enough of them are back: {}; at risk: {at_risk}",
+        "failover is blocked until enough of these members return: {}; at risk: {at_risk}",
         names.join(", ")
     );
-    record_history(state, at, "members-missing", None, text);
+    record_history(state, at, EventKind::MembersMissing, None, text);
     let before = state.missing_told.take();
     let mut merged = report.clone();
     if let Some(before) = before.filter(|before| before.epoch == report.epoch) {

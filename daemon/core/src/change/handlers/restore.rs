@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use crate::model::EventKind;
 use crate::model::backup::restore::{
     GenerationLineage, LineageRoot, PreRestoreState, Restore, RestoreSpec, RestoreStage,
     RestoredCopy,
@@ -67,7 +68,7 @@ pub(in crate::change) fn begin(
         stage: RestoreStage::Copying,
     });
     let text = format!("to {}, by {}", spec.target, spec.by);
-    record_history(state, at, "restore", Some(&spec.member), text);
+    record_history(state, at, EventKind::Restore, Some(&spec.member), text);
     Ok(Applied::Changed)
 }
 
@@ -116,10 +117,10 @@ pub(in crate::change) fn copied(
     }
     restore.stage = RestoreStage::Copied(copy.clone());
     let text = format!(
-        "of backup {}, up to {} of timeline {}",
+        "restored backup {} up to {} on timeline {}",
         copy.backup, copy.end, copy.timeline
     );
-    record_history(state, at, "restore-copied", Some(member), text);
+    record_history(state, at, EventKind::RestoreCopied, Some(member), text);
     Ok(Applied::Changed)
 }
 
@@ -144,7 +145,7 @@ pub(in crate::change) fn fail(
         why: reason.clone(),
     };
     let member = restore.wish.member.clone();
-    record_history(state, at, "restore-failed", Some(&member), reason);
+    record_history(state, at, EventKind::RestoreFailed, Some(&member), reason);
     Ok(Applied::Changed)
 }
 
@@ -180,7 +181,7 @@ fn switch_to_copy(
     };
     let member = restore.wish.member.clone();
     let text = format!(
-        "only what ends at {} of timeline {} counts, and what follows from it; everything else is kept aside until \
+        "switched to the data restored to {} on timeline {}; the previous data is kept until \
          `clusterctl restore confirm`; by {}",
         copy.end, copy.timeline, restore.wish.by
     );
@@ -208,7 +209,7 @@ fn switch_to_copy(
     };
     restore.stage = RestoreStage::Turned { copy, before };
     begin_generation(state, trunk);
-    record_history(state, at, "restore-turned", Some(&member), text);
+    record_history(state, at, EventKind::RestoreTurned, Some(&member), text);
     Ok(Applied::Changed)
 }
 
@@ -230,8 +231,8 @@ fn switch_back(
     };
     state.live_rules = before.live_rules;
     begin_generation(state, trunk);
-    let text = format!("what there was up to epoch {} counts again", before.epoch);
-    record_history(state, at, "restore-undone", None, text);
+    let text = format!("reverted to the data of epoch {}", before.epoch);
+    record_history(state, at, EventKind::RestoreUndone, None, text);
     Ok(Applied::Changed)
 }
 
@@ -269,8 +270,8 @@ pub(in crate::change) fn confirm(
         }
     }
     restore.stage = RestoreStage::Confirmed;
-    let text = format!("what was before is given up, by {by}");
-    record_history(state, at, "restore-confirmed", None, text);
+    let text = format!("the pre-restore data is discarded, by {by}");
+    record_history(state, at, EventKind::RestoreConfirmed, None, text);
     Ok(Applied::Changed)
 }
 
@@ -285,15 +286,15 @@ pub(in crate::change) fn undo(
     let (stage, kind, text) = match &restore.stage {
         RestoreStage::Undoing(_) | RestoreStage::Undone => return Ok(Applied::Unchanged),
         RestoreStage::Copying | RestoreStage::Copied(_) => {
-            let reason = format!("called off by {by}; nothing was touched");
+            let reason = format!("cancelled by {by}; the cluster is unchanged");
             let stage = RestoreStage::Failed {
                 why: reason.clone(),
             };
-            (stage, "restore-failed", reason)
+            (stage, EventKind::RestoreFailed, reason)
         }
         RestoreStage::Turned { before, .. } => {
-            let text = format!("by {by}; what was written since then is given up");
-            (RestoreStage::Undoing(before.clone()), "restore-undo", text)
+            let text = format!("by {by}; writes since the restore are discarded");
+            (RestoreStage::Undoing(before.clone()), EventKind::RestoreUndo, text)
         }
         RestoreStage::Confirmed => {
             return Err(Rejected::Refused(

@@ -3,6 +3,7 @@
 //! When a schedule is due, it either becomes an ordinary request or is dropped with the reason
 //! recorded in the history. It never runs late.
 
+use crate::model::EventKind;
 use crate::model::operations::schedule::{DueTime, Schedule, ScheduleSlot, ScheduledAction};
 use crate::model::{ClusterState, RequestId};
 
@@ -82,7 +83,7 @@ pub(in crate::change) fn schedule(
         .schedules
         .sort_by_key(|schedule| (schedule.due.unix_ms, schedule.index));
     let text = format!("{work} at {}{instead}, by {by}", due.text);
-    record_history(state, at, "scheduled", member_of(work), text);
+    record_history(state, at, EventKind::Scheduled, member_of(work), text);
     Ok(Applied::Changed)
 }
 
@@ -112,7 +113,7 @@ pub(in crate::change) fn unschedule(
     };
     let Schedule { work, due, .. } = state.schedules.remove(index);
     let text = format!("{work} at {}, by {by}", due.text);
-    record_history(state, at, "unscheduled", member_of(&work), text);
+    record_history(state, at, EventKind::Unscheduled, member_of(&work), text);
     Ok(Applied::Changed)
 }
 
@@ -138,7 +139,7 @@ pub(in crate::change) fn drop(
 fn record_drop(state: &mut ClusterState, at: EntryContext, schedule: &Schedule, reason: &str) {
     let Schedule { work, due, .. } = schedule;
     let text = format!("{work} at {}: {reason}", due.text);
-    record_history(state, at, "schedule-dropped", member_of(work), text);
+    record_history(state, at, EventKind::ScheduleDropped, member_of(work), text);
 }
 
 /// Turns a due schedule into a request, unless the same request would be rejected if made manually.

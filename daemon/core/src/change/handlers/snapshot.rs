@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use crate::model::EventKind;
 use crate::model::backup::snapshot::{
     FILES_KEPT, MemberPart, Origin, SNAPSHOTS_KEPT, Snapshot, SnapshotFile, SnapshotId, Stage,
 };
@@ -70,7 +71,7 @@ pub(in crate::change) fn begin(
     };
     state.snapshots.insert(id.clone(), snapshot);
     trim_snapshots(state);
-    record_history(state, at, "snapshot", Some(taker), format!("{id}, by {by}"));
+    record_history(state, at, EventKind::Snapshot, Some(taker), format!("{id}, by {by}"));
     Ok(Applied::Changed)
 }
 
@@ -161,7 +162,7 @@ pub(in crate::change) fn complete(
         };
     }
     let text = format!("{id}, {} bytes", file.bytes);
-    record_history(state, at, "snapshot-completed", Some(&taker), text);
+    record_history(state, at, EventKind::SnapshotCompleted, Some(&taker), text);
     Ok(Applied::Changed)
 }
 
@@ -178,7 +179,7 @@ pub(in crate::change) fn fail(
     };
     let taker = snapshot.taker.clone();
     let text = format!("{id}: {reason}");
-    record_history(state, at, "snapshot-failed", Some(&taker), text);
+    record_history(state, at, EventKind::SnapshotFailed, Some(&taker), text);
     Ok(Applied::Changed)
 }
 
@@ -198,7 +199,7 @@ pub(in crate::change) fn lose(
     };
     let taker = snapshot.taker.clone();
     let text = format!("{id}: {reason}");
-    record_history(state, at, "snapshot-missing", Some(&taker), text);
+    record_history(state, at, EventKind::SnapshotMissing, Some(&taker), text);
     Ok(Applied::Changed)
 }
 
@@ -241,7 +242,7 @@ pub(in crate::change) fn restored(
             "its settings are in force".to_owned()
         }
         problems => format!(
-            "its settings do not fit and stay as configured: {}",
+            "its settings are invalid for this cluster and were not applied: {}",
             problems.join("; ")
         ),
     };
@@ -250,6 +251,6 @@ pub(in crate::change) fn restored(
         "from snapshot {} of cluster {}; {summary}",
         origin.snapshot, origin.cluster
     );
-    record_history(state, at, "restored", Some(member), text);
+    record_history(state, at, EventKind::Restored, Some(member), text);
     Ok(Applied::Changed)
 }

@@ -1,5 +1,6 @@
 //! Commands for standby clusters: choosing the standby leader and resetting the timeline ledger.
 
+use crate::model::EventKind;
 use crate::model::{ClusterState, Ledger, MemberName, TimelineId};
 
 use crate::change::apply::{Applied, EntryContext, record_history, require_database};
@@ -22,7 +23,7 @@ pub(in crate::change) fn set_leader(
         return Ok(Applied::Unchanged);
     }
     state.standby_leader = Some(member.clone());
-    record_history(state, at, "standby-leader", Some(member), reason.to_owned());
+    record_history(state, at, EventKind::StandbyLeader, Some(member), reason.to_owned());
     Ok(Applied::Changed)
 }
 
@@ -51,10 +52,10 @@ pub(in crate::change) fn reset_ledger(
     state.live_rules.clear();
     (state.trunk, state.fast_forward) = (None, None);
     let text = match is_foreign {
-        true => format!("goes on from timeline {timeline} of the other cluster"),
-        false => format!("begins with timeline {timeline}"),
+        true => format!("continues from timeline {timeline} of the remote cluster"),
+        false => format!("starts on timeline {timeline}"),
     };
-    record_history(state, at, "timeline", None, text);
+    record_history(state, at, EventKind::Timeline, None, text);
     Ok(Applied::Changed)
 }
 

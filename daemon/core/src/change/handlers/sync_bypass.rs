@@ -1,5 +1,6 @@
 //! Records commits that bypassed synchronous replication in the history.
 
+use crate::model::EventKind;
 use crate::model::ClusterState;
 use crate::model::replication::sync_bypass::SyncBypass;
 
@@ -34,27 +35,27 @@ pub(in crate::change) fn record(
     let mut lines = Vec::new();
     if overrides != report.overrides {
         let text = match report.overrides.is_empty() {
-            true => "every commit that can be seen waits again as the mode promises".to_owned(),
+            true => "no synchronous_commit override is detected any longer".to_owned(),
             false => format!(
-                "their commits do not wait as the mode promises: {}",
+                "commits bypass synchronous replication: {}",
                 report.overrides.join("; ")
             ),
         };
-        lines.push(("commits-overridden", text));
+        lines.push((EventKind::CommitsOverridden, text));
     }
     if report.cancelled_waits > waits {
         let added = report.cancelled_waits - waits;
         let text = format!(
-            "{added} commits whose wait for a confirmation was cancelled: their clients may take them for safe"
+            "{added} commits had their wait for a synchronous standby cancelled and may not be replicated"
         );
-        lines.push(("waits-cancelled", text));
+        lines.push((EventKind::WaitsCancelled, text));
     }
     if report.strangers_ended > foreign_standbys {
         let added = report.strangers_ended - foreign_standbys;
         let text = format!(
-            "{added} connections that confirmed commits and were no member's standby: ended"
+            "{added} connections were terminated: they acknowledged commits but are not cluster members"
         );
-        lines.push(("strangers-ended", text));
+        lines.push((EventKind::StrangersEnded, text));
     }
     for (kind, text) in lines {
         record_history(state, at, kind, Some(&report.member), text);

@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 
+use crate::model::EventKind;
 use crate::model::cluster::member::SealReport;
 use crate::model::cluster::state::FastForward;
 use crate::model::operations::request::{RequestKind, Step};
@@ -198,7 +199,7 @@ pub(in crate::change) fn propose(
     record_history(
         state,
         at,
-        "rule-proposed",
+        EventKind::RuleProposed,
         Some(&holder),
         quorum.to_string(),
     );
@@ -258,10 +259,10 @@ pub(in crate::change) fn activate(
             0 => format!("rule {quorum_id}"),
             _ => format!("{live}; {}", live.describe_tolerance()),
         };
-        record_history(state, at, "activated", Some(&holder), text);
+        record_history(state, at, EventKind::Activated, Some(&holder), text);
     } else if is_changed {
         let text = format!("{live}; {}", live.describe_tolerance());
-        record_history(state, at, "rule-activated", Some(&holder), text);
+        record_history(state, at, EventKind::RuleActivated, Some(&holder), text);
     }
     Ok(changed(is_changed))
 }
@@ -306,7 +307,7 @@ pub(in crate::change) fn withdraw(
     record_history(
         state,
         at,
-        "rule-withdrawn",
+        EventKind::RuleWithdrawn,
         Some(&holder),
         format!("rule {quorum_id}"),
     );
@@ -349,7 +350,7 @@ pub(in crate::change) fn fast_forward(
     }
     state.fast_forward = Some(request.clone());
     let text = format!("from {} to {}", request.from, request.until);
-    record_history(state, at, "fast-forward", Some(&request.member), text);
+    record_history(state, at, EventKind::FastForward, Some(&request.member), text);
     Ok(Applied::Changed)
 }
 
@@ -373,6 +374,6 @@ pub(in crate::change) fn set_durability(
         durability.k,
         durability.k_min
     );
-    record_history(state, at, "settings", None, text);
+    record_history(state, at, EventKind::Settings, None, text);
     Ok(Applied::Changed)
 }

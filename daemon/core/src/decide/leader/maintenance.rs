@@ -1,5 +1,6 @@
 //! Leader rule: ends maintenance windows that have expired.
 
+use crate::model::Maintenance;
 use crate::change::Command;
 use crate::model::cluster::view::ClusterView;
 
@@ -16,7 +17,7 @@ pub fn end_expired(view: &ClusterView) -> Verdict {
         Some((member, _)) => propose(
             Command::EndMaintenance {
                 member: member.clone(),
-                by: "its time is up".to_owned(),
+                by: Maintenance::BY_EXPIRY.to_owned(),
             },
             Reason::MaintenanceOver(member.clone()),
         ),

@@ -3,6 +3,7 @@
 //! The caller passes in the current time and the archive's progress.
 
 use super::run::{BackupOutcome, RunKind};
+use crate::model::EventKind;
 use crate::model::cluster::state::ClusterState;
 
 /// One recovery objective and its measurement.
@@ -174,11 +175,11 @@ fn evaluate(
 fn last_failover(state: &ClusterState) -> Option<(Measured, String)> {
     let mut activation: Option<&crate::model::cluster::state::HistoryEntry> = None;
     for entry in state.history.iter().rev() {
-        match entry.what.as_str() {
-            "activated" => activation = Some(entry),
+        match entry.kind() {
+            Some(EventKind::Activated) => activation = Some(entry),
             // A release means that the old primary took part, so this was planned.
-            "released" => activation = None,
-            "revoked" => {
+            Some(EventKind::Released) => activation = None,
+            Some(EventKind::Revoked) => {
                 if let Some(activation) = activation {
                     let took = activation.at_unix_ms.saturating_sub(entry.at_unix_ms);
                     let to = activation.member.as_ref().map(ToString::to_string);

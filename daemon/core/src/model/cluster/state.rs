@@ -6,6 +6,8 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::epoch::{Epoch, Generation};
+use super::history::EventKind;
+pub use super::history::HistoryEntry;
 use super::member::{Member, MemberKind, Tags};
 use super::missing_members::MissingMembers;
 use crate::model::backup::catalog::CataloguedBackup;
@@ -49,8 +51,9 @@ pub struct Identity {
 }
 
 /// The phase of an epoch.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, strum::Display)]
 #[serde(rename_all = "lowercase")]
+#[strum(serialize_all = "lowercase")]
 pub enum Phase {
     /// The leader confirms lease renewals.
     Granted,
@@ -129,29 +132,6 @@ pub struct SettingsRevision {
     pub changes: Vec<String>,
     /// The complete settings after the change.
     pub settings: Settings,
-}
-
-/// One history entry, for display and for `/history`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct HistoryEntry {
-    /// Log index.
-    pub index: u64,
-    /// The time of the event, in Unix milliseconds on the proposer's clock. Display only.
-    pub at_unix_ms: u64,
-    /// The epoch that the event belongs to.
-    pub epoch: Epoch,
-    /// The event kind: `granted`, `promoted`, `activated`, `revoked`, `released`, `request`,
-    /// `paused` …
-    pub what: String,
-    /// The affected member.
-    pub member: Option<MemberName>,
-    /// The epoch's timeline, if any.
-    pub timeline: Option<TimelineId>,
-    /// The LSN at which that timeline starts, if any.
-    pub lsn: Option<Lsn>,
-    /// The reason's code and text.
-    pub reason: String,
 }
 
 /// All persistent cluster state, replicated through Raft.
@@ -272,7 +252,7 @@ impl ClusterState {
     /// Whether the retained history contains a grant after this log index.
     pub fn granted_since(&self, index: u64) -> bool {
         let mut newest = self.history.iter().rev();
-        newest.any(|entry| entry.what == "granted" && entry.index > index)
+        newest.any(|entry| entry.index > index && entry.kind() == Some(EventKind::Granted))
     }
 
     /// The members that run PostgreSQL.

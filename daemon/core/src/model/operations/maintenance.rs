@@ -17,6 +17,9 @@ pub struct Maintenance {
 }
 
 impl Maintenance {
+    /// The actor with which the leader ends an expired maintenance period.
+    pub const BY_EXPIRY: &'static str = "its time is up";
+
     /// Returns the effective tags during maintenance: `nosync`, `nofailover` and `noloadbalance`.
     pub fn effective_tags(announced: &Tags) -> Tags {
         Tags {

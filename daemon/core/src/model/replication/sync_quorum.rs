@@ -70,9 +70,9 @@ impl SyncQuorum {
     pub fn describe_tolerance(&self) -> String {
         let spare = (self.set.len() as u64).saturating_sub(u64::from(self.k));
         match self.k {
-            0 => "commits wait for nobody".to_owned(),
+            0 => "commits do not wait for a standby".to_owned(),
             k => format!(
-                "{spare} of them may be lost and writes go on, {} together with the primary",
+                "writes continue if {spare} of them fail; no data loss if the primary and {} of them fail",
                 k - 1
             ),
         }
