@@ -91,7 +91,7 @@ fn main() -> ExitCode {
     let flags = Flags::parse();
     if pid1::is_needed() {
         return pid1::run().unwrap_or_else(|error| {
-            eprintln!("clusterd: {error:#}");
+            telemetry::print_error(format_args!("{error:#}"));
             ExitCode::FAILURE
         });
     }
@@ -105,7 +105,7 @@ fn main() -> ExitCode {
     let config = match Config::load(&flags.config, &environment) {
         Ok(config) => config,
         Err(error) => {
-            eprintln!("clusterd: {}", telemetry::chain(&error));
+            telemetry::print_error(telemetry::chain(&error));
             return ExitCode::from(2);
         }
     };
@@ -114,6 +114,9 @@ fn main() -> ExitCode {
         return ExitCode::SUCCESS;
     }
     if flags.check_config {
+        for warning in &config.warnings {
+            eprintln!("clusterd: warning: {warning}");
+        }
         return check_config(&config, &flags.config);
     }
     if flags.forget_cluster {
@@ -131,7 +134,7 @@ fn main() -> ExitCode {
         Ok(false) => ExitCode::FAILURE,
         Err(error) => {
             tracing::error!("{error:#}");
-            eprintln!("clusterd: {error:#}");
+            telemetry::print_error(format_args!("{error:#}"));
             if error.is::<takeover::RolledBack>()
                 && let Err(error) = outlive_rollback()
             {
@@ -147,7 +150,7 @@ fn exit_code(result: anyhow::Result<()>) -> ExitCode {
     match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            eprintln!("clusterd: {error:#}");
+            telemetry::print_error(format_args!("{error:#}"));
             ExitCode::FAILURE
         }
     }
@@ -178,7 +181,7 @@ fn check_config(config: &Config, path: &Path) -> ExitCode {
         Ok(problems) if problems.is_empty() => {}
         Ok(problems) => {
             let path = path.to_owned();
-            eprintln!("clusterd: {}", config::Error::Invalid { path, problems });
+            telemetry::print_error(config::Error::Invalid { path, problems });
             return ExitCode::from(2);
         }
         Err(error) => eprintln!(
@@ -252,6 +255,9 @@ fn serve(config: Config, path: &Path, takeover_request: TakeoverRequest) -> anyh
     let prepared = startup::prepare(&config, mode)?;
     if let Some(directory) = &config.log.directory {
         telemetry.write_files(directory, config.log.keep)?;
+    }
+    for warning in &config.warnings {
+        tracing::warn!(%warning, "configuration problem");
     }
     let reexec = Reexec::capture(config.sources(path))?;
     // One thread runs Raft, lease renewals and the APIs; another handles PostgreSQL and its files,

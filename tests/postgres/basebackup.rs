@@ -194,12 +194,9 @@ fn fingerprint(root: &std::path::Path) -> Result<Vec<String>> {
     Ok(found)
 }
 
-/// Skipped without root, which mounting needs. CI runs it.
 #[test]
 fn a_clone_that_does_not_fit_says_how_much_is_missing_and_leaves_what_was_there() {
-    if !nix::unistd::geteuid().is_root() {
-        return;
-    }
+    Mounted::require_root();
     on_every_major(|bin| async move {
         let (a, b) = (Server::new(&bin, "a").await?, Server::new(&bin, "b").await?);
         a.bootstrap().await?;
@@ -228,12 +225,9 @@ fn a_clone_that_does_not_fit_says_how_much_is_missing_and_leaves_what_was_there(
     });
 }
 
-/// Skipped without root, which mounting needs. CI runs it.
 #[test]
 fn a_clone_in_place_fits_where_two_copies_do_not_and_is_refused_where_not_even_one_does() {
-    if !nix::unistd::geteuid().is_root() {
-        return;
-    }
+    Mounted::require_root();
     on_every_major(|bin| async move {
         let (a, b) = (Server::new(&bin, "a").await?, Server::new(&bin, "b").await?);
         a.bootstrap().await?;
@@ -375,12 +369,9 @@ fn a_separate_wal_directory_and_tablespaces_are_cloned_where_they_belong() {
     });
 }
 
-/// Skipped without root, which mounting needs. CI runs it.
 #[test]
 fn a_data_directory_that_is_a_mount_point_is_filled_from_inside() {
-    if !nix::unistd::geteuid().is_root() {
-        return;
-    }
+    Mounted::require_root();
     on_every_major(|bin| async move {
         let (a, b) = (Server::new(&bin, "a").await?, Server::new(&bin, "b").await?);
         a.bootstrap().await?;
@@ -414,6 +405,13 @@ fn a_data_directory_that_is_a_mount_point_is_filled_from_inside() {
 struct Mounted(std::path::PathBuf);
 
 impl Mounted {
+    fn require_root() {
+        assert!(
+            nix::unistd::geteuid().is_root(),
+            "this test needs root to mount a file system: run it with `cargo xtask test`"
+        );
+    }
+
     fn new(path: &std::path::Path, megabytes: u32) -> Result<Mounted> {
         let size = format!("size={megabytes}m");
         let status = std::process::Command::new("mount")

@@ -232,5 +232,5 @@ impl GuardConnection {
 }
 
 fn unexpected(answer: &Answer) -> Error {
-    Error::Unexpected(format!("{answer:?}"))
+    Error::Unexpected(answer.name().to_owned())
 }

@@ -169,7 +169,7 @@ impl Killing {
         list.iter().for_each(|pid| processes::boost_priority(*pid));
         self.seen.extend(list);
         if let Err(error) = killed {
-            log_line!("could not write cgroup.kill: {error}");
+            log_line!(Warning, "could not write cgroup.kill: {error}");
         }
     }
 

@@ -2,8 +2,8 @@
 //!
 //! The binary is a single-threaded process with one poll loop. The daemon uses part of this
 //! library: the messages (`protocol`), the lease clock (`clock`), the PostgreSQL account
-//! (`privileges`) and the only module with `unsafe` code (`sys`). The other modules are public only
-//! for the binary and its tests.
+//! (`privileges`), log priorities (`journal`) and the only module with `unsafe` code (`sys`). The
+//! other modules are public only for the binary and its tests.
 //!
 //! Between the deadline and the kill, the guard must not open a file on disk, write a log line or
 //! allocate more than a list of pids.
@@ -13,6 +13,7 @@ pub mod cgroup;
 pub mod clock;
 pub mod connection;
 pub mod guard;
+pub mod journal;
 pub mod kill;
 pub mod log;
 pub mod mutants;

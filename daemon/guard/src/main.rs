@@ -5,7 +5,7 @@
 use std::error::Error as _;
 use std::process::ExitCode;
 
-use clusterd_guard::{arguments, log_line, startup, sys};
+use clusterd_guard::{arguments, journal, log_line, startup, sys};
 
 fn main() -> ExitCode {
     if std::env::args().nth(1).as_deref() == Some(startup::WAIT_TO_BE_KILLED) {
@@ -14,13 +14,14 @@ fn main() -> ExitCode {
         }
     }
     if let Err(error) = sys::close_inherited() {
-        log_line!("could not close inherited descriptors: {error}");
+        log_line!(Warning, "could not close inherited descriptors: {error}");
     }
     let arguments = match arguments::read() {
         Ok(arguments) => arguments,
         Err(problems) => {
             for problem in problems {
-                eprintln!("clusterd-guard: {problem}");
+                let line = format!("clusterd-guard: {problem}\n");
+                let _ = journal::write(journal::Priority::Error, line.as_bytes());
             }
             return ExitCode::from(2);
         }
@@ -32,7 +33,7 @@ fn main() -> ExitCode {
                 .source()
                 .map(|source| format!(": {source}"))
                 .unwrap_or_default();
-            log_line!("could not start the guard: {error}{cause}");
+            log_line!(Error, "could not start the guard: {error}{cause}");
             return ExitCode::FAILURE;
         }
     };

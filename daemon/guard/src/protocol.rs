@@ -292,6 +292,23 @@ pub enum Answer {
     Status(Box<Status>),
 }
 
+impl Answer {
+    /// The kind of answer, for error messages.
+    pub fn name(&self) -> &'static str {
+        match self {
+            Answer::Hello(_) => "hello",
+            Answer::Subscribed => "subscribed",
+            Answer::Started { .. } => "started",
+            Answer::Armed(_) => "armed",
+            Answer::Signalled { .. } => "signalled",
+            Answer::Killed(_) => "killed",
+            Answer::ToolStarted { .. } => "tool started",
+            Answer::Acknowledged => "acknowledged",
+            Answer::Status(_) => "status",
+        }
+    }
+}
+
 /// Whether the guard obtained a privilege or capability.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]

@@ -180,7 +180,7 @@ impl Server {
                 } else {
                     "access denied"
                 };
-                log_line!("rejected a connection from uid {uid}: {reason}");
+                log_line!(Warning, "rejected a connection from uid {uid}: {reason}");
                 continue;
             }
             if stream.set_nonblocking(true).is_ok() {
@@ -203,12 +203,13 @@ impl Client {
     fn queue(&mut self, line: &GuardLine) {
         match serde_json::to_vec(line) {
             Ok(text) => self.output.extend(text),
-            Err(error) => return log_line!("could not serialize a reply: {error}"),
+            Err(error) => return log_line!(Error, "could not serialize a reply: {error}"),
         }
         self.output.push(b'\n');
         self.flush();
         if self.output.len() > OUTPUT_LIMIT {
             log_line!(
+                Warning,
                 "disconnecting client {}: it is not reading its replies",
                 self.id
             );

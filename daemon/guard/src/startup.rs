@@ -53,6 +53,17 @@ pub enum Error {
     },
 }
 
+/// Why the data directory could not be locked.
+#[derive(Debug, thiserror::Error)]
+pub enum LockError {
+    /// The directory could not be opened.
+    #[error("could not open {0}: {1}")]
+    Open(PathBuf, std::io::Error),
+    /// Another guard has locked it.
+    #[error("another guard holds the data directory {0}")]
+    Held(PathBuf),
+}
+
 fn system(operation: &'static str) -> impl Fn(io::Error) -> Error {
     move |source| Error::System { operation, source }
 }
@@ -91,7 +102,7 @@ impl Locks {
         if let Ok(identity) = DirectoryId::of(&arguments.data_dir) {
             locks
                 .lock_directory(&arguments.data_dir, identity)
-                .map_err(Error::AlreadyRunning)?;
+                .map_err(|error| Error::AlreadyRunning(error.to_string()))?;
         }
         Ok(locks)
     }
@@ -102,7 +113,7 @@ impl Locks {
     /// # Errors
     ///
     /// The directory could not be opened, or another guard holds it.
-    pub fn lock_directory(&mut self, path: &Path, identity: DirectoryId) -> Result<(), String> {
+    pub fn lock_directory(&mut self, path: &Path, identity: DirectoryId) -> Result<(), LockError> {
         if self
             .directory
             .as_ref()
@@ -111,9 +122,9 @@ impl Locks {
             return Ok(());
         }
         let directory = File::open(path)
-            .map_err(|error| format!("could not open {}: {error}", path.display()))?;
+            .map_err(|error| LockError::Open(path.to_owned(), error))?;
         flock(&directory, FlockOperation::NonBlockingLockExclusive)
-            .map_err(|_| format!("another guard holds the data directory {}", path.display()))?;
+            .map_err(|_| LockError::Held(path.to_owned()))?;
         self.directory = Some((identity, directory));
         Ok(())
     }
@@ -169,7 +180,7 @@ pub fn start(arguments: Arguments) -> Result<(Guard, Server), Error> {
         privileges.cgroup,
         privileges.kill_latency.map_or_else(
             || "not measured".to_owned(),
-            |latency| format!("{latency:?}")
+            |latency| format!("{} us", latency.as_micros())
         )
     );
     let socket = arguments.socket.clone();
@@ -243,8 +254,9 @@ fn kill_earlier_groups(locks: &mut Locks, groups: Option<&Groups>, name: &str) {
         let end_ns = clock::boottime_ns() + clock::nanoseconds(LEFT_OVER_LIMIT);
         match Groups::kill_left_over(&root) {
             Ok(0) => continue,
-            Ok(count) => log_line!("killed {count} left-over processes in {}", root.display()),
+            Ok(count) => log_line!(Warning, "killed {count} left-over processes in {}", root.display()),
             Err(error) => log_line!(
+                Error,
                 "could not kill left-over processes in {}: {error}",
                 root.display()
             ),
@@ -327,6 +339,6 @@ pub fn notify_ready() {
     let sent = UnixDatagram::unbound()
         .and_then(|socket| address.and_then(|address| socket.send_to_addr(b"READY=1", &address)));
     if let Err(error) = sent {
-        log_line!("could not notify {name}: {error}");
+        log_line!(Warning, "could not notify {name}: {error}");
     }
 }

@@ -117,11 +117,12 @@ impl Tool {
             && let Some(pid) = rustix::process::Pid::from_raw(self.status.pid)
             && let Err(error) = rustix::process::kill_process(pid, rustix::process::Signal::KILL)
         {
-            log_line!("could not kill tool {}: {error}", self.status.id);
+            log_line!(Error, "could not kill tool {}: {error}", self.status.id);
         }
         if let Some(group) = &self.group {
             if let Err(error) = group.kill() {
                 log_line!(
+                    Error,
                     "could not kill the control group of tool {}: {error}",
                     self.status.id
                 );
@@ -133,7 +134,7 @@ impl Tool {
                 .iter()
                 .filter(|process| process.session == self.status.pid)
                 .for_each(Process::kill),
-            Err(error) => log_line!("could not scan for the processes of a tool: {error}"),
+            Err(error) => log_line!(Error, "could not scan for the processes of a tool: {error}"),
         }
     }
 

@@ -24,6 +24,7 @@ pub fn wait_until_gone(record: &Path, data_dir: &Path, on_wait: impl FnOnce()) {
         return;
     };
     log_line!(
+        Warning,
         "an unmanaged PostgreSQL server is running in {} (process {pid}); the guard will not \
          kill it and waits for it to stop (see clusterd --take-over --dry-run)",
         data_dir.display()

@@ -86,7 +86,7 @@ impl Watchdog {
         if self.timeout_seconds > 0
             && !sys::set_watchdog_timeout(device.as_fd(), self.timeout_seconds)
         {
-            log_line!("watchdog: could not set the timeout; the device keeps its current one");
+            log_line!(Warning, "watchdog: could not set the timeout; the device keeps its current one");
         }
         device
     }
@@ -94,7 +94,7 @@ impl Watchdog {
     /// Logs a problem only when it changes, because the device is fed many times a second.
     fn record_problem(&mut self, problem: String) {
         if self.problem.as_ref() != Some(&problem) {
-            log_line!("watchdog: {problem}");
+            log_line!(Warning, "watchdog: {problem}");
             self.problem = Some(problem);
         }
     }

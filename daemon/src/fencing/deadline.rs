@@ -12,6 +12,7 @@ use clusterd_guard::protocol::{Arm, RefusalCode, Request, Status, StopMode};
 
 use crate::fencing::guard_client::{ConnectionError, GuardConnection};
 use crate::fencing::lease::DeadlineGuard;
+use crate::sys::telemetry::chain;
 
 /// Timeout for a guard call; short, so that renewals continue while the guard is slow.
 const CALL_TIMEOUT: Duration = Duration::from_millis(100);
@@ -124,14 +125,4 @@ impl DeadlineGuard for GuardDeadline {
         let until = BootTime(Duration::from_nanos(armed.valid_until_ns));
         Some((Epoch(armed.epoch), until))
     }
-}
-
-fn chain(error: &dyn std::error::Error) -> String {
-    let mut text = error.to_string();
-    let mut cause = error.source();
-    while let Some(error) = cause {
-        text = format!("{text}: {error}");
-        cause = error.source();
-    }
-    text
 }

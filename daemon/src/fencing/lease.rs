@@ -482,10 +482,10 @@ impl LeaseThread {
 /// Start time of this process, which the kernel keeps in hundredths of a second since boot
 /// (proc_pid_stat(5), field 22). Falls back to the current time.
 fn process_started() -> BootTime {
-    let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
-    let after_name = stat.rsplit_once(") ").map(|(_, rest)| rest);
-    let ticks = after_name.and_then(|rest| rest.split(' ').nth(19)?.parse::<u64>().ok());
-    ticks.map_or_else(now, |ticks| BootTime(Duration::from_millis(ticks * 10)))
+    match procfs::process::Process::myself().and_then(|process| process.stat()) {
+        Ok(stat) => BootTime(Duration::from_millis(stat.starttime * 10)),
+        Err(_) => now(),
+    }
 }
 
 fn clock_shift_ms() -> i128 {

@@ -1,16 +1,16 @@
 //! Crash-safe file operations. Files belong to PostgreSQL's user even when the daemon runs as root.
 //!
-//! A write creates a temporary file, fsyncs it, renames it and fsyncs the directory. [`replace`]
-//! skips the fsyncs, for files that every start regenerates.
+//! [`replace`] skips the fsyncs, for files that every start regenerates.
 
-use std::fs::{self, File, OpenOptions};
-use std::io::{self, Write};
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
-use std::path::{Path, PathBuf};
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
 
 use nix::unistd::{Gid, Uid, User, chown};
 
 use super::Error;
+use crate::sys::atomic_file::{self, Options, remove_if_exists};
 
 /// The operating system user that owns PostgreSQL's files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -66,26 +66,21 @@ pub fn sync_directory(path: &Path) -> io::Result<()> {
 
 /// Replaces a file's content durably.
 pub fn write(path: &Path, content: &[u8], mode: u32, owner: Owner) -> Result<(), Error> {
-    let attempt = || -> io::Result<()> {
-        let (file, temporary) = fill_temporary(path, content, mode, owner)?;
-        file.sync_all()?;
-        fs::rename(&temporary, path)?;
-        sync_directory(path.parent().unwrap_or(Path::new("/")))
-    };
-    attempt().map_err(|source| write_error(path, source))
+    atomic_file::replace(path, content, options(mode, owner))
+        .map_err(|source| write_error(path, source))
 }
 
 /// Replaces a file's content atomically but not durably. Does nothing if the content, mode and
 /// owner already match.
 pub fn replace(path: &Path, content: &[u8], mode: u32, owner: Owner) -> Result<(), Error> {
-    let attempt = || -> io::Result<()> {
-        if is_up_to_date(path, content, mode, owner) {
-            return Ok(());
-        }
-        let (_, temporary) = fill_temporary(path, content, mode, owner)?;
-        fs::rename(&temporary, path)
+    if is_up_to_date(path, content, mode, owner) {
+        return Ok(());
+    }
+    let options = Options {
+        is_durable: false,
+        ..options(mode, owner)
     };
-    attempt().map_err(|source| write_error(path, source))
+    atomic_file::replace(path, content, options).map_err(|source| write_error(path, source))
 }
 
 fn is_up_to_date(path: &Path, content: &[u8], mode: u32, owner: Owner) -> bool {
@@ -96,25 +91,12 @@ fn is_up_to_date(path: &Path, content: &[u8], mode: u32, owner: Owner) -> bool {
         && fs::read(path).is_ok_and(|before| before == content)
 }
 
-fn fill_temporary(
-    path: &Path,
-    content: &[u8],
-    mode: u32,
-    owner: Owner,
-) -> io::Result<(File, PathBuf)> {
-    let mut temporary = path.as_os_str().to_owned();
-    temporary.push(".new");
-    let temporary = PathBuf::from(temporary);
-    // A leftover file could have looser permissions, which would briefly expose a password.
-    remove_if_exists(&temporary)?;
-    let mut file = OpenOptions::new()
-        .write(true)
-        .create_new(true)
-        .mode(mode)
-        .open(&temporary)?;
-    owner.chown(&temporary)?;
-    file.write_all(content)?;
-    Ok((file, temporary))
+fn options(mode: u32, owner: Owner) -> Options {
+    Options {
+        mode,
+        owner: owner.is_other_user.then_some((owner.uid, owner.gid)),
+        ..Options::default()
+    }
 }
 
 fn write_error(path: &Path, source: io::Error) -> Error {
@@ -183,13 +165,5 @@ pub fn read_lossy(path: &Path) -> Result<Option<String>, Error> {
             path: path.to_owned(),
             source,
         }),
-    }
-}
-
-fn remove_if_exists(path: &Path) -> io::Result<bool> {
-    match fs::remove_file(path) {
-        Ok(()) => Ok(true),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
-        Err(error) => Err(error),
     }
 }

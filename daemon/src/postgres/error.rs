@@ -230,7 +230,7 @@ pub enum Error {
 
 impl Error {
     /// The server's error message if it sent one, otherwise this error's text.
-    pub(super) fn short_message(&self) -> String {
+    pub(crate) fn short_message(&self) -> String {
         match self {
             Error::Sql { source } => source
                 .as_db_error()

@@ -50,16 +50,6 @@ impl Major {
         self.0 >= 16
     }
 
-    /// initdb supports `--set`. Older versions need a separate run to record values.
-    pub fn initdb_has_set(self) -> bool {
-        self.0 >= 16
-    }
-
-    /// initdb enables checksums by default. Requesting them works in every version.
-    pub fn has_default_checksums(self) -> bool {
-        self.0 >= 18
-    }
-
     /// The startup process's wait events that mean it has run out of WAL and will retry shortly.
     pub fn retry_wait_events(self) -> &'static [&'static str] {
         // 13: documented under Timeout as RecoveryRetrieveRetryInterval; unchanged to 18.

@@ -3,14 +3,15 @@
 //! It is one small JSON file, replaced atomically and synced with its directory before any change
 //! is reported. A damaged file is an error; it never falls back to defaults.
 
-use std::fs::{self, File, OpenOptions};
-use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::fs;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use cluster_core::model::cluster::view::DurableState;
 use clusterd_guard::mutants::{self, Mutant};
+
+use crate::sys::atomic_file;
 
 /// File name in the state directory. The guard also reads it.
 pub const FILE: &str = "member.json";
@@ -124,25 +125,12 @@ fn write(path: &Path, record: &DurableState) -> Result<(), Error> {
     };
     let text = serde_json::to_string_pretty(record)
         .map_err(|error| fail("encode", io::Error::other(error)))?;
-    let new = path.with_extension("json.new");
-    let mut file = OpenOptions::new()
-        .write(true)
-        .create(true)
-        .truncate(true)
-        .mode(0o600)
-        .open(&new)
-        .map_err(|source| fail("create", source))?;
-    file.write_all(text.as_bytes())
-        .map_err(|source| fail("write", source))?;
-    if mutants::is_on(Mutant::PromisesWithoutSync) {
-        return fs::rename(&new, path).map_err(|source| fail("replace", source));
-    }
-    file.sync_all().map_err(|source| fail("sync", source))?;
-    fs::rename(&new, path).map_err(|source| fail("replace", source))?;
-    let directory = path.parent().unwrap_or(Path::new("/"));
-    File::open(directory)
-        .and_then(|directory| directory.sync_all())
-        .map_err(|source| fail("sync the directory of", source))
+    let options = atomic_file::Options {
+        mode: 0o600,
+        is_durable: !mutants::is_on(Mutant::PromisesWithoutSync),
+        ..Default::default()
+    };
+    atomic_file::replace(path, text.as_bytes(), options).map_err(|source| fail("write", source))
 }
 
 #[cfg(test)]

@@ -105,7 +105,7 @@ impl Reexec {
         command.args(&self.arguments);
         sys::in_place_as_root(&mut command);
         let error = command.exec();
-        eprintln!("clusterd: could not re-execute: {error}");
+        super::telemetry::print_error(format_args!("could not re-execute: {error}"));
         std::process::exit(74);
     }
 }

@@ -4,7 +4,6 @@
 //! and other clusters. It does not cover the message body and so does not replace TLS.
 
 use std::fmt;
-use std::fmt::Write as _;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -61,26 +60,13 @@ impl ClusterSecret {
 
     /// The HMAC for `call`, in hex.
     pub fn proof(&self, call: &Call<'_>) -> String {
-        let tag = hmac::sign(&self.key, message(call).as_bytes());
-        tag.as_ref().iter().fold(String::new(), |mut text, byte| {
-            // Writing to a string cannot fail.
-            let _ = write!(text, "{byte:02x}");
-            text
-        })
+        hex::encode(hmac::sign(&self.key, message(call).as_bytes()))
     }
 
     /// Verifies the HMAC for `call` in constant time, and logs a mismatch.
     pub fn verify(&self, call: &Call<'_>, proof: &str) -> bool {
-        let bytes: Option<Vec<u8>> = (0..proof.len())
-            .step_by(2)
-            .map(|at| {
-                proof
-                    .get(at..at + 2)
-                    .and_then(|pair| u8::from_str_radix(pair, 16).ok())
-            })
-            .collect();
-        let is_proven = bytes
-            .is_some_and(|tag| hmac::verify(&self.key, message(call).as_bytes(), &tag).is_ok());
+        let is_proven = hex::decode(proof)
+            .is_ok_and(|tag| hmac::verify(&self.key, message(call).as_bytes(), &tag).is_ok());
         if !is_proven {
             self.log_mismatch(call.from);
         }

@@ -10,6 +10,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, TryLockError};
 
+use clusterd_guard::journal::{self, Priority};
 use tracing::field::{Field, Visit};
 use tracing::{Event, Subscriber};
 use tracing_appender::non_blocking::{NonBlocking, WorkerGuard};
@@ -157,7 +158,7 @@ impl Telemetry {
         let extra_writers = (move || recent_writer.clone()).and(move || file_writer.clone());
         let layer = tracing_subscriber::fmt::layer()
             .event_format(lines)
-            .with_writer(std::io::stderr.and(extra_writers));
+            .with_writer(super::journal::Stderr.and(extra_writers));
         tracing_subscriber::registry()
             .with(filter)
             .with(layer)
@@ -232,18 +233,22 @@ fn parse_level(level: &str) -> Result<EnvFilter, Error> {
     EnvFilter::builder().parse(directives).map_err(|_| bad())
 }
 
+/// Prints an error to stderr without the logging system, which may not be set up.
+pub fn print_error(error: impl fmt::Display) {
+    // There is nowhere to report a failure.
+    let _ = journal::write(Priority::Error, format!("clusterd: {error}\n").as_bytes());
+}
+
 /// Formats an error with all its causes, as in `could not start: read control file: No such file`.
 pub fn chain(error: &(dyn std::error::Error + 'static)) -> String {
     let mut text = error.to_string();
-    let mut next = error.source();
-    while let Some(cause) = next {
+    for cause in anyhow::Chain::new(error).skip(1) {
         let cause_text = cause.to_string();
         // Some libraries repeat the cause in their own text.
         if !text.contains(&cause_text) {
             text.push_str(": ");
             text.push_str(&cause_text);
         }
-        next = cause.source();
     }
     text
 }

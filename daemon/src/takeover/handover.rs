@@ -204,7 +204,7 @@ impl TakeOver {
         tracing::info!(
             reason = "take-over",
             pid = old.pid,
-            ?checkpoint,
+            checkpoint_ms = milliseconds(checkpoint),
             "stopping the old server"
         );
         let began = Instant::now();

@@ -60,7 +60,7 @@ fn set(text: &mut String, key: &str, value: impl Display) {
     let value = value.to_string();
     let value = match value.parse::<u16>() {
         Ok(number) => number.to_string(),
-        Err(_) => format!("{value:?}"),
+        Err(_) => toml::Value::String(value).to_string(),
     };
     let prefixes = [format!("{key} = "), format!("#{key} = ")];
     let mut is_set = false;

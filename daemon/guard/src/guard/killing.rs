@@ -60,8 +60,8 @@ impl Guard {
             return;
         }
         match set_id {
-            Some(id) => log_line!("killing process set {id}: {text}"),
-            None => log_line!("killing PostgreSQL processes: {text}"),
+            Some(id) => log_line!(Warning, "killing process set {id}: {text}"),
+            None => log_line!(Warning, "killing PostgreSQL processes: {text}"),
         }
         self.publish(&Event::KillBegan {
             set_id,

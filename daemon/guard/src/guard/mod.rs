@@ -253,7 +253,7 @@ impl Guard {
             it_value,
         };
         if let Err(error) = timerfd_settime(&self.timer, TimerfdTimerFlags::ABSTIME, &setting) {
-            log_line!("could not set the timer: {error}");
+            log_line!(Error, "could not set the timer: {error}");
         }
     }
 

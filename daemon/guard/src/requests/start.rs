@@ -20,11 +20,11 @@ impl Guard {
     ) -> Result<Answer, Refusal> {
         self.check_can_start()?;
         let directory = self.checked_directory(request)?;
-        if let Err(message) = self
+        if let Err(error) = self
             .locks
             .lock_directory(&self.arguments.data_dir, directory)
         {
-            return refuse(RefusalCode::DataDirectoryLocked, message);
+            return refuse(RefusalCode::DataDirectoryLocked, error.to_string());
         }
         self.path_directory = Some(directory);
         match self.scan_processes() {

@@ -11,7 +11,7 @@ use nix::unistd::Pid;
 use tokio::sync::watch;
 
 use crate::postgres::Postgres;
-use crate::postgres::server::processes::parent;
+use crate::postgres::server::processes::{self, parent};
 
 /// A process stopped with SIGSTOP. Dropping this resumes it.
 struct PausedProcess(Pid);
@@ -65,10 +65,8 @@ fn basebackup_pid(path: &Path) -> Option<i32> {
         let mut arguments = arguments.split(|byte| *byte == 0);
         arguments.any(|argument| argument == wanted.as_bytes())
     };
-    let pids = fs::read_dir("/proc").ok()?.flatten();
-    let mut pids = pids.filter_map(|entry| entry.file_name().to_str()?.parse::<i32>().ok());
     // The WAL-streaming child has the same arguments.
-    pids.find(|pid| has_argument(*pid) && !parent(*pid).is_some_and(has_argument))
+    processes::all().find(|pid| has_argument(*pid) && !parent(*pid).is_some_and(has_argument))
 }
 
 #[cfg(test)]

@@ -417,16 +417,11 @@ fn unusable(why: String, clone_would_cure: bool) -> DataDirKind {
 /// The total size of the files under a directory. Does not follow symbolic links, and ignores files
 /// that disappear.
 pub(crate) fn bytes_under(path: &Path) -> u64 {
-    let Ok(entries) = fs::read_dir(path) else {
-        return 0;
-    };
+    let entries = walkdir::WalkDir::new(path).min_depth(1).into_iter();
     entries
-        .flatten()
-        .map(|entry| match entry.metadata() {
-            Ok(meta) if meta.is_dir() => bytes_under(&entry.path()),
-            Ok(meta) => meta.len(),
-            Err(_) => 0,
-        })
+        .filter_map(|entry| entry.ok()?.metadata().ok())
+        .filter(|meta| !meta.is_dir())
+        .map(|meta| meta.len())
         .sum()
 }
 

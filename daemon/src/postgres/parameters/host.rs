@@ -1,11 +1,11 @@
 //! Conditions for a start that a run in a scratch directory does not exercise.
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use nix::unistd::{AccessFlags, access};
+use procfs::{Current as _, Meminfo};
 
 type Parameters = BTreeMap<String, String>;
 
@@ -48,19 +48,15 @@ pub(super) fn unwritable(what: &str, path: &Path) -> Option<String> {
 
 /// Compares with the host's total, because the running server frees its share when it stops.
 pub(super) fn memory_problem(needed_mb: u64, parameters: &Parameters) -> Option<String> {
-    let meminfo = fs::read_to_string("/proc/meminfo").ok()?;
-    let megabytes = |label: &str| {
-        let rest = meminfo.lines().find_map(|line| line.strip_prefix(label))?;
-        Some(rest.split_whitespace().next()?.parse::<u64>().ok()? / 1024)
-    };
+    let memory = Meminfo::current().ok()?;
     let (total, kind) = if is_on(parameters, "huge_pages") {
         (
-            megabytes("Hugetlb:").unwrap_or(0),
+            memory.hugetlb.unwrap_or(0) >> 20,
             "huge pages (huge_pages = on)",
         )
     } else {
         (
-            megabytes("MemTotal:")? + megabytes("SwapTotal:")?,
+            (memory.mem_total >> 20) + (memory.swap_total >> 20),
             "memory and swap",
         )
     };
@@ -70,9 +66,33 @@ pub(super) fn memory_problem(needed_mb: u64, parameters: &Parameters) -> Option<
 }
 
 fn is_on(parameters: &Parameters, name: &str) -> bool {
-    let value = parameters.get(name).map(|value| value.to_ascii_lowercase());
-    matches!(
-        value.as_deref(),
-        Some("on" | "true" | "t" | "yes" | "y" | "1")
-    )
+    parameters.get(name).is_some_and(|value| is_true(value))
+}
+
+/// Whether PostgreSQL reads a Boolean value as true. It accepts any unambiguous prefix.
+pub(in crate::postgres) fn is_true(value: &str) -> bool {
+    let value = value.trim().to_ascii_lowercase();
+    let abbreviates = |word: &str| !value.is_empty() && word.starts_with(value.as_str());
+    value == "on" || value == "1" || abbreviates("true") || abbreviates("yes")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn booleans_are_read_as_postgres_reads_them() {
+        for value in ["on", "ON", "1", "t", "tru", "True", "y", "yes"] {
+            assert!(is_true(value), "{value}");
+        }
+        for value in ["", "o", "off", "0", "f", "no", "truest"] {
+            assert!(!is_true(value), "{value}");
+        }
+    }
+
+    #[test]
+    fn shared_memory_is_compared_with_the_memory_of_the_host() {
+        assert_eq!(memory_problem(1, &Parameters::new()), None);
+        assert!(memory_problem(1 << 40, &Parameters::new()).is_some());
+    }
 }

@@ -1,7 +1,7 @@
 //! Validates parameters with PostgreSQL's own parser before they are applied.
 
 pub(super) mod conf_file;
-mod host;
+pub(super) mod host;
 mod start_check;
 mod startable;
 

@@ -8,39 +8,42 @@ use std::fs;
 use cluster_core::model::Lsn;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use procfs::process::{Process, Stat, Status, all_processes};
+
+/// The ids of all visible processes.
+pub(crate) fn all() -> impl Iterator<Item = i32> {
+    let processes = all_processes().into_iter().flatten().flatten();
+    processes.map(|process| process.pid)
+}
+
+/// `/proc/PID/stat`; `None` if the process does not exist.
+pub(crate) fn stat(pid: i32) -> Option<Stat> {
+    Process::new(pid).ok()?.stat().ok()
+}
+
+fn status(pid: i32) -> Option<Status> {
+    Process::new(pid).ok()?.status().ok()
+}
 
 /// The process ids of the postmaster's children.
 fn children(postmaster: i32) -> Vec<i32> {
-    if let Ok(text) = fs::read_to_string(format!("/proc/{postmaster}/task/{postmaster}/children")) {
-        return text
-            .split_whitespace()
-            .filter_map(|word| word.parse().ok())
-            .collect();
+    let listed =
+        Process::new(postmaster).and_then(|process| process.task_main_thread()?.children());
+    match listed {
+        Ok(pids) => pids.into_iter().map(u32::cast_signed).collect(),
+        // The kernel may be built without `CONFIG_PROC_CHILDREN`.
+        Err(_) => all().filter(|pid| parent(*pid) == Some(postmaster)).collect(),
     }
-    let Ok(entries) = fs::read_dir("/proc") else {
-        return Vec::new();
-    };
-    entries
-        .flatten()
-        .filter_map(|entry| entry.file_name().to_str()?.parse().ok())
-        .filter(|pid| parent(*pid) == Some(postmaster))
-        .collect()
 }
 
 /// The parent's process id.
 pub(crate) fn parent(pid: i32) -> Option<i32> {
-    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    // The process name may contain spaces and parentheses, so the fields start after the last `)`.
-    stat.rsplit_once(')')?
-        .1
-        .split_whitespace()
-        .nth(1)?
-        .parse()
-        .ok()
+    Some(stat(pid)?.ppid)
 }
 
 /// A process title without the leading `postgres: <cluster_name>: `.
 fn title(pid: i32) -> Option<String> {
+    // `Process::cmdline` requires UTF-8, but role and database names can be in any encoding.
     let bytes = fs::read(format!("/proc/{pid}/cmdline")).ok()?;
     let text = String::from_utf8_lossy(&bytes);
     let text = text.split('\0').next()?.strip_prefix("postgres: ")?;
@@ -75,8 +78,7 @@ fn auxiliary(postmaster: i32, kind: &str) -> Option<(i32, String)> {
 
 /// The scheduler state, as in `ps`.
 fn state(pid: i32) -> Option<char> {
-    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    stat.rsplit_once(')')?.1.trim_start().chars().next()
+    Some(stat(pid)?.state)
 }
 
 /// Whether the process is stopped by SIGSTOP or a debugger.
@@ -91,10 +93,7 @@ pub(crate) fn signal(pid: i32, signal: Signal) {
 
 /// Whether the process has taken delivery of SIGHUP and gone back to sleep.
 pub(crate) fn has_handled_sighup(pid: i32) -> bool {
-    let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
-    let pending = status.lines().find_map(|line| line.strip_prefix("ShdPnd:"));
-    let pending = pending.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok());
-    pending.is_some_and(|mask| mask & 1 == 0) && state(pid) == Some('S')
+    status(pid).is_some_and(|status| status.shdpnd & 1 == 0) && state(pid) == Some('S')
 }
 
 /// The walreceiver of this postmaster.
@@ -206,11 +205,7 @@ fn is_segment(name: &str) -> bool {
 /// The startup process's PID, and how often it has slept (voluntary context switches).
 pub(crate) fn startup_sleep_count(postmaster: i32) -> Option<(i32, u64)> {
     let (pid, _) = auxiliary(postmaster, "startup")?;
-    let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
-    let line = status
-        .lines()
-        .find(|line| line.starts_with("voluntary_ctxt_switches"))?;
-    Some((pid, line.split_whitespace().nth(1)?.parse().ok()?))
+    Some((pid, status(pid)?.voluntary_ctxt_switches?))
 }
 
 #[cfg(test)]
@@ -231,5 +226,18 @@ mod tests {
         ] {
             assert!(!is_auxiliary(title, "startup"), "{title}");
         }
+    }
+
+    #[test]
+    fn a_child_process_is_listed_and_inspected() {
+        let own = std::process::id().cast_signed();
+        let mut child = std::process::Command::new("sleep").arg("60").spawn().unwrap();
+        let pid = child.id().cast_signed();
+        let found = (all().any(|other| other == pid), parent(pid), status(pid));
+        child.kill().unwrap();
+        child.wait().unwrap();
+        assert_eq!((found.0, found.1), (true, Some(own)));
+        assert!(found.2.unwrap().voluntary_ctxt_switches.is_some());
+        assert_eq!(state(pid), None);
     }
 }

@@ -14,6 +14,7 @@ use cluster_core::model::Lsn;
 use cluster_core::model::replication::slots::{MEMBER_SLOT_PREFIX, ObservedSlot, PermanentSlot};
 
 use super::options::ConfigInputs;
+use super::parameters::host::is_true;
 use super::session::Text;
 use super::{Error, Postgres, sql};
 
@@ -132,8 +133,8 @@ impl Postgres {
     /// Executes one step.
     ///
     /// # Errors
-    /// The server's error message, suitable for the operator.
-    pub async fn apply_slot_step(&self, step: &SlotStep) -> Result<(), String> {
+    /// The server refused or did not respond.
+    pub async fn apply_slot_step(&self, step: &SlotStep) -> Result<(), Error> {
         let limit = self.limits().statement;
         let result = async {
             match step {
@@ -169,10 +170,7 @@ impl Postgres {
                 }
             }
         };
-        result
-            .await
-            .map(drop)
-            .map_err(|error: Error| error.short_message())
+        result.await.map(drop)
     }
 
     /// Why a server configured with `wanted` cannot have logical slots that survive a failover, if
@@ -191,7 +189,7 @@ impl Postgres {
              `clusterctl restart --pending`)";
             return Some(text.to_owned());
         }
-        let has_feedback = value_of("hot_standby_feedback").is_some_and(is_on);
+        let has_feedback = value_of("hot_standby_feedback").is_some_and(is_true);
         (!has_feedback).then(|| "requires hot_standby_feedback = on".to_owned())
     }
 
@@ -205,10 +203,4 @@ impl Postgres {
     pub fn has_native_slot_sync(&self) -> bool {
         self.major().has_failover_slots()
     }
-}
-
-/// Parses a Boolean parameter value.
-fn is_on(value: &str) -> bool {
-    let value = value.trim().to_ascii_lowercase();
-    ["on", "true", "yes", "1"].contains(&value.as_str())
 }

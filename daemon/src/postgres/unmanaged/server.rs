@@ -14,7 +14,7 @@ use nix::unistd::Pid;
 use tokio::time::{Instant, sleep};
 use tokio_postgres::Config;
 
-use crate::postgres::server::tool;
+use crate::postgres::server::{processes, tool};
 use crate::postgres::session::superuser_options;
 use crate::postgres::sql::Session;
 use crate::postgres::{Error, Major, durable_file, logging, version};
@@ -244,13 +244,8 @@ impl UnmanagedServer {
 /// Field 22 of `/proc/PID/stat`, which together with the PID identifies a process uniquely. `None`
 /// if the process does not exist or is a zombie.
 fn start_time(pid: i32) -> Option<u64> {
-    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    // The process name may contain spaces and parentheses, so the fields start after the last `)`.
-    let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
-    if matches!(fields.first(), Some(&("Z" | "X"))) {
-        return None;
-    }
-    fields.get(19)?.parse().ok()
+    let stat = processes::stat(pid)?;
+    (!matches!(stat.state, 'Z' | 'X')).then_some(stat.starttime)
 }
 
 /// Whether `directory` is the process's working directory. True if we are not permitted to check.
@@ -268,14 +263,10 @@ fn has_working_directory(pid: i32, directory: &Path) -> bool {
 
 fn any_process_in(directory: &Path) -> Option<i32> {
     let expected = directory.metadata().ok()?;
-    fs::read_dir("/proc")
-        .ok()?
-        .flatten()
-        .filter_map(|entry| entry.file_name().to_str()?.parse::<i32>().ok())
-        .find(|pid| {
-            fs::metadata(format!("/proc/{pid}/cwd"))
-                .is_ok_and(|cwd| (cwd.dev(), cwd.ino()) == (expected.dev(), expected.ino()))
-        })
+    processes::all().find(|pid| {
+        fs::metadata(format!("/proc/{pid}/cwd"))
+            .is_ok_and(|cwd| (cwd.dev(), cwd.ino()) == (expected.dev(), expected.ino()))
+    })
 }
 
 /// Interprets line five of `postmaster.pid`, the first socket directory. A relative path (Patroni's
@@ -305,9 +296,10 @@ fn read_command_line(data_dir: &Path) -> Vec<String> {
 
 /// The systemd service whose control group directly contains the process.
 fn unit_of(pid: i32) -> Option<String> {
-    let text = fs::read_to_string(format!("/proc/{pid}/cgroup")).ok()?;
-    text.lines()
-        .filter_map(|line| line.rsplit('/').next())
+    let groups = procfs::process::Process::new(pid).ok()?.cgroups().ok()?.0;
+    groups
+        .iter()
+        .filter_map(|group| group.pathname.rsplit('/').next())
         .find(|leaf| leaf.ends_with(".service"))
         .map(|unit| unit.replace("\\x2d", "-"))
 }

@@ -27,6 +27,25 @@ const PROBE_INTERVAL: Duration = Duration::from_millis(200);
 /// Timeout of one RPC to another member.
 const ASK_LIMIT: Duration = Duration::from_secs(2);
 
+/// Why a call to another member's `JoinHandler` failed.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum JoinError {
+    #[error("invalid address: {0}")]
+    InvalidAddress(String),
+    #[error("the authentication proof is not valid gRPC metadata")]
+    InvalidProof,
+    #[error("the address belongs to member {0}")]
+    OtherMember(String),
+    #[error("it is already node {node_id} of cluster {cluster_id}")]
+    OtherIdentity { node_id: u64, cluster_id: String },
+    #[error("no response within {}s", ASK_LIMIT.as_secs())]
+    TimedOut,
+    #[error("unreachable")]
+    Unreachable,
+    #[error("{0}")]
+    Refused(String),
+}
+
 /// The client for other members' `JoinHandler`s.
 #[derive(Clone)]
 pub(crate) struct JoinClient {
@@ -38,14 +57,14 @@ pub(crate) struct JoinClient {
 }
 
 impl JoinClient {
-    fn client(&self, address: &str) -> Result<RaftClient<tonic::transport::Channel>, String> {
+    fn client(&self, address: &str) -> Result<RaftClient<tonic::transport::Channel>, JoinError> {
         let channel = self.channels.to(address, self.tls.as_ref(), &self.times);
         channel
             .map(RaftClient::new)
-            .map_err(|error| format!("invalid address: {error}"))
+            .map_err(|error| JoinError::InvalidAddress(error.to_string()))
     }
 
-    fn request<T>(&self, method: &str, to: &str, message: T) -> Result<tonic::Request<T>, String> {
+    fn request<T>(&self, method: &str, to: &str, message: T) -> Result<tonic::Request<T>, JoinError> {
         let call = Call {
             cluster_id: "",
             generation: 0,
@@ -57,13 +76,13 @@ impl JoinClient {
         let mut request = tonic::Request::new(message);
         let proof = proof
             .parse()
-            .map_err(|_| "the authentication proof is not valid gRPC metadata".to_owned())?;
+            .map_err(|_| JoinError::InvalidProof)?;
         request.metadata_mut().insert(PROOF_KEY, proof);
         Ok(request)
     }
 
     /// Probes the state of member `to`.
-    pub async fn probe(&self, to: &str, address: &str) -> Result<v1::ProbeReply, String> {
+    pub async fn probe(&self, to: &str, address: &str) -> Result<v1::ProbeReply, JoinError> {
         let message = v1::ProbeRequest {
             from: self.own.clone(),
             to: to.to_owned(),
@@ -74,7 +93,7 @@ impl JoinClient {
         if reply.name == to {
             Ok(reply)
         } else {
-            Err(format!("the address belongs to member {}", reply.name))
+            Err(JoinError::OtherMember(reply.name))
         }
     }
 
@@ -85,7 +104,7 @@ impl JoinClient {
         address: &str,
         identity: &Identity,
         list_hash: Option<&str>,
-    ) -> Result<(), String> {
+    ) -> Result<(), JoinError> {
         let reply = self.probe(to, address).await?;
         if !reply.cluster_id.is_empty() {
             let same = reply.cluster_id == identity.cluster_id
@@ -94,10 +113,10 @@ impl JoinClient {
             return if same {
                 Ok(())
             } else {
-                Err(format!(
-                    "it is already node {} of cluster {}",
-                    reply.node_id, reply.cluster_id
-                ))
+                Err(JoinError::OtherIdentity {
+                    node_id: reply.node_id,
+                    cluster_id: reply.cluster_id,
+                })
             };
         }
         let message = v1::AdoptRequest {
@@ -130,19 +149,19 @@ impl JoinClient {
         };
         answer
             .await
-            .map_or_else(|cause| cause, |reply| reply.waiting_for)
+            .map_or_else(|cause| cause.to_string(), |reply| reply.waiting_for)
     }
 }
 
 async fn with_timeout<T>(
     call: impl Future<Output = Result<tonic::Response<T>, tonic::Status>>,
-) -> Result<T, String> {
+) -> Result<T, JoinError> {
     match tokio::time::timeout(ASK_LIMIT, call).await {
-        Err(_elapsed) => Err(format!("no response within {ASK_LIMIT:?}")),
+        Err(_elapsed) => Err(JoinError::TimedOut),
         Ok(Err(status)) if status.code() == tonic::Code::Unavailable => {
-            Err("unreachable".to_owned())
+            Err(JoinError::Unreachable)
         }
-        Ok(Err(status)) => Err(status.message().to_owned()),
+        Ok(Err(status)) => Err(JoinError::Refused(status.message().to_owned())),
         Ok(Ok(reply)) => Ok(reply.into_inner()),
     }
 }
@@ -228,7 +247,7 @@ async fn probe_all(state: &JoinState, join_client: &JoinClient) -> Option<String
     }
 }
 
-fn evaluate(state: &JoinState, answers: &[Option<Result<v1::ProbeReply, String>>]) -> ProbeOutcome {
+fn evaluate(state: &JoinState, answers: &[Option<Result<v1::ProbeReply, JoinError>>]) -> ProbeOutcome {
     let members = state.list.members();
     let reply = |index: usize| match &answers[index] {
         Some(Ok(reply)) => Some(reply),

@@ -1,8 +1,10 @@
 //! File operations that are durable when they return.
 
 use std::fs::{self, File};
-use std::io::{self, Write};
+use std::io;
 use std::path::Path;
+
+use walkdir::WalkDir;
 
 /// Fsyncs the directory that contains `path`.
 pub fn sync_parent(path: &Path) -> io::Result<()> {
@@ -30,26 +32,10 @@ pub fn create_dir(path: &Path) -> io::Result<()> {
     sync_parent(path)
 }
 
-/// Replaces the file at `path` atomically and durably.
-pub fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let temporary = path.with_extension("tmp");
-    let mut file = File::create(&temporary)?;
-    file.write_all(bytes)?;
-    file.sync_all()?;
-    drop(file);
-    fs::rename(&temporary, path)?;
-    sync_parent(path)
-}
-
 /// Fsyncs a directory and everything in it.
 pub fn sync_tree(path: &Path) -> io::Result<()> {
-    for entry in fs::read_dir(path)? {
-        let entry = entry?;
-        if entry.file_type()?.is_dir() {
-            sync_tree(&entry.path())?;
-        } else {
-            File::open(entry.path())?.sync_all()?;
-        }
+    for entry in WalkDir::new(path).contents_first(true) {
+        File::open(entry?.path())?.sync_all()?;
     }
-    File::open(path)?.sync_all()
+    Ok(())
 }

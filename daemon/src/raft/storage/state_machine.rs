@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 use super::codec;
-use super::durable;
+use crate::sys::atomic_file;
 use super::open::StoreError;
 use crate::raft::boottime;
 use crate::raft::failure::Failure;
@@ -186,7 +186,11 @@ impl StateMachine {
     /// Durably replaces the snapshot file with `bytes`.
     async fn write_snapshot(&self, bytes: Vec<u8>) -> io::Result<()> {
         let path = Arc::clone(&self.path);
-        tokio::task::spawn_blocking(move || durable::replace(&path, &bytes))
+        let options = atomic_file::Options {
+            suffix: ".tmp",
+            ..Default::default()
+        };
+        tokio::task::spawn_blocking(move || atomic_file::replace(&path, &bytes, options))
             .await
             .map_err(io::Error::other)?
     }

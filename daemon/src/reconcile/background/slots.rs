@@ -3,6 +3,7 @@
 //! The core decides which slots are wanted; this module queries, executes and stores the result.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,12 +11,13 @@ use std::time::Duration;
 use cluster_core::decide::member::slots::{
     SlotPlan, SlotStep, SlotsView, permanent_slots, slot_to_drop,
 };
-use cluster_core::model::replication::slots::{ObservedSlot, SlotRecords, SlotReport};
+use cluster_core::model::replication::slots::{ObservedSlot, SlotRecord, SlotRecords, SlotReport};
 use cluster_core::model::settings::Role;
 use cluster_core::model::{ClusterState, Lsn, MemberName, PostgresStatus};
 use tokio::time::{Instant, timeout};
 
 use crate::postgres::{self, ConfigInputs};
+use crate::sys::atomic_file::{self, Options};
 use crate::sys::timers::interval;
 
 use super::parameters;
@@ -114,7 +116,16 @@ impl BackgroundTasks {
     /// Maintains the permanent slots, and frees disk space if slots retain too much WAL.
     pub(crate) async fn maintain_permanent_slots(self) {
         let file = self.postgres.options().state_dir.join(FILE);
-        let mut known = read(&file);
+        let mut stored = read(&file)
+            .inspect_err(|error| {
+                tracing::warn!(
+                    path = %file.display(),
+                    %error,
+                    "could not read the state of the permanent slots; \
+                     missing logical slots will be reported as lost instead of being created"
+                );
+            })
+            .ok();
         let mut tick = interval(CHECK_INTERVAL);
         loop {
             tick.tick().await;
@@ -125,10 +136,11 @@ impl BackgroundTasks {
             if state.moving_request().is_some() {
                 continue;
             }
+            let known = stored.clone().unwrap_or_else(|| assume_created(&state));
             match self.reconcile_permanent_slots(role, &state, &known).await {
-                Ok(plan) if plan.known != known => {
-                    known = plan.known;
-                    write(&file, &known).await;
+                Ok(plan) if stored.as_ref() != Some(&plan.known) => {
+                    write(&file, &plan.known).await;
+                    stored = Some(plan.known);
                 }
                 Ok(_) => {}
                 Err(error) => {
@@ -174,6 +186,7 @@ impl BackgroundTasks {
             let Err(error) = self.postgres.apply_slot_step(step).await else {
                 continue;
             };
+            let error = error.short_message();
             if let SlotStep::Decode(name, ..) = step
                 && error.contains(WAL_IS_GONE)
             {
@@ -230,7 +243,8 @@ impl BackgroundTasks {
             "the WAL volume is nearly full; dropping an unused replication slot"
         );
         let step = SlotStep::Drop(slot.name.clone());
-        if let Err(why) = self.postgres.apply_slot_step(&step).await {
+        if let Err(error) = self.postgres.apply_slot_step(&step).await {
+            let why = error.short_message();
             tracing::warn!(why, "could not drop the replication slot");
             return;
         }
@@ -240,20 +254,61 @@ impl BackgroundTasks {
     }
 }
 
-fn read(file: &Path) -> SlotRecords {
-    let text = std::fs::read_to_string(file).unwrap_or_default();
-    serde_json::from_str(&text).unwrap_or_default()
+/// A missing file means that this member has never had a permanent slot.
+fn read(file: &Path) -> io::Result<SlotRecords> {
+    match std::fs::read(file) {
+        Ok(bytes) => Ok(serde_json::from_slice(&bytes)?),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(SlotRecords::new()),
+        Err(error) => Err(error),
+    }
+}
+
+/// Replaces unreadable records. Any configured slot may have existed, and recreating a lost logical
+/// slot would hide the gap from its consumer.
+fn assume_created(state: &ClusterState) -> SlotRecords {
+    let record = SlotRecord {
+        revision: state.settings_revision(),
+        was_made: true,
+        ..SlotRecord::default()
+    };
+    let names = state.settings.slots.keys();
+    names.map(|name| (name.clone(), record)).collect()
 }
 
 /// Stores the state of the permanent slots, which changes when the settings do.
 async fn write(file: &Path, known: &SlotRecords) {
     let (file, text): (PathBuf, _) = (file.to_owned(), serde_json::to_vec(known));
     let written = tokio::task::spawn_blocking(move || {
-        let new = file.with_extension("json.new");
-        std::fs::write(&new, text?)?;
-        std::fs::rename(&new, &file)
+        atomic_file::replace(&file, &text?, Options::default())
     });
-    if !matches!(written.await, Ok(Ok(()))) {
-        tracing::warn!("could not store the state of the permanent slots");
+    if let Err(error) = written.await.unwrap_or_else(|error| Err(error.into())) {
+        tracing::warn!(%error, "could not store the state of the permanent slots");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use cluster_core::model::replication::slots::PermanentSlot;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_damaged_file_is_not_read_as_empty() {
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join(FILE);
+        assert_eq!(read(&file).unwrap(), SlotRecords::new());
+        let known = SlotRecords::from([("cdc".to_owned(), SlotRecord::default())]);
+        write(&file, &known).await;
+        assert_eq!(read(&file).unwrap(), known);
+        std::fs::write(&file, "").unwrap();
+        assert!(read(&file).is_err());
+    }
+
+    #[test]
+    fn without_records_every_configured_slot_counts_as_created() {
+        let mut state = ClusterState::default();
+        let slot: PermanentSlot = "logical app pgoutput".parse().unwrap();
+        state.settings.slots.insert("cdc".to_owned(), slot);
+        assert!(assume_created(&state)["cdc"].was_made);
     }
 }

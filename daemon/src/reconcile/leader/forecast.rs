@@ -58,7 +58,7 @@ impl FailoverForecast for DecisionForecast {
             }
             None => (verdict.reason().code(), verdict.reason().to_string()),
         };
-        let first = (code.to_owned(), format!("If the primary died now: {text}"));
+        let first = (code.to_owned(), text);
         std::iter::once(first)
             .chain(member_messages(&assessment, lost_primary))
             .collect()

@@ -1,7 +1,7 @@
 //! Stores the flush marks of all members in the state directory.
 
-use std::fs::{self, File};
-use std::io::{self, Write};
+use std::fs;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -11,6 +11,7 @@ use cluster_core::model::{Incarnation, Lsn};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
+use crate::sys::atomic_file::{self, Options};
 use crate::sys::timers::interval;
 
 const FILE: &str = "flush-marks.json";
@@ -89,12 +90,7 @@ fn read<T: DeserializeOwned>(path: &Path) -> Option<T> {
 }
 
 fn replace(path: &Path, marks: &FlushMarks) -> io::Result<()> {
-    let new = path.with_extension("json.new");
-    let mut file = File::create(&new)?;
-    file.write_all(&serde_json::to_vec(marks)?)?;
-    file.sync_data()?;
-    fs::rename(&new, path)?;
-    File::open(path.parent().unwrap_or(Path::new("/")))?.sync_all()
+    atomic_file::replace(path, &serde_json::to_vec(marks)?, Options::default())
 }
 
 #[cfg(test)]

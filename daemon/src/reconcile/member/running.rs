@@ -132,6 +132,36 @@ pub(crate) fn action_name(action: &Action) -> &'static str {
     }
 }
 
+/// The action's name, with the other member that it involves.
+pub(crate) fn describe(action: &Action) -> String {
+    let name = action_name(action);
+    match action {
+        Action::Clone { from, .. }
+        | Action::Rewind { from, .. }
+        | Action::FastForward { from, .. } => format!("{name} from {from}"),
+        Action::Attach { to, .. } => format!("{name} to {to}"),
+        Action::Drain { to, .. } => format!("{name} for a switchover to {to}"),
+        _ => name.to_owned(),
+    }
+}
+
 pub(crate) fn milliseconds(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_clone_is_described_with_its_source() {
+        let clone = Action::Clone {
+            from: "m1".parse().unwrap(),
+            epoch: Epoch(3),
+            request: None,
+            in_place: None,
+        };
+        assert_eq!(describe(&clone), "clone from m1");
+        assert_eq!(describe(&Action::Initdb), "initdb");
+    }
 }

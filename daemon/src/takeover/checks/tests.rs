@@ -269,3 +269,17 @@ fn a_working_archiver_needs_a_successor() {
         assert!(!found.imported.parameters.contains_key(name));
     }
 }
+
+#[test]
+fn an_ident_line_with_a_continuation_blocks_the_takeover() {
+    let facts = ServerFacts {
+        ident: vec!["staff alice \\".to_owned(), "app".to_owned()],
+        ..good()
+    };
+    let found = assess_with(&config(""), &facts, &[]);
+    assert_eq!(found.blockers.len(), 1, "{:?}", found.blockers);
+    assert_eq!(
+        found.blockers[0].problem,
+        "pg_ident.conf: `staff alice \\` continues on the next line"
+    );
+}
