@@ -66,7 +66,8 @@ pub async fn check_epochs(
     };
     loop {
         let request = Request::accept(&listener).await;
-        let outcome = request.name().and_then(|name| check(&name));
+        let name = request.name().map_err(|error| error.to_string());
+        let outcome = name.and_then(|name| check(&name));
         request.reply(&outcome).await;
     }
 }
