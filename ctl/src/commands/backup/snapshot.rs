@@ -291,12 +291,7 @@ async fn download(context: &Context, uuid: &str) -> Result<(), CliError> {
     }
     out.flush()
         .map_err(|error| download_error(bytes, &error.to_string()))?;
-    let actual = digest.finish();
-    let actual: String = actual
-        .as_ref()
-        .iter()
-        .map(|byte| format!("{byte:02x}"))
-        .collect();
+    let actual = hex::encode(digest.finish());
     if bytes != file.bytes || actual != file.sha256 {
         let reason = format!(
             "checksum mismatch: SHA-256 is {actual}, expected {}",

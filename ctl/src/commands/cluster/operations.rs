@@ -191,7 +191,7 @@ pub async fn restart(context: &Context, args: &Restart) -> Result<(), CliError> 
         })
         .await?;
     if let Some(at) = at {
-        return schedule::restart(context, args, at).await;
+        return schedule::restart(context, args, &members, at).await;
     }
     let waiting = wait_options(args);
     for member in &members {

@@ -34,8 +34,13 @@ pub async fn switchover(context: &Context, args: &Switchover, at: &str) -> Resul
 ///
 /// # Errors
 /// A request is refused, reaches no member or times out. Earlier members stay scheduled.
-pub async fn restart(context: &Context, args: &Restart, at: &str) -> Result<(), CliError> {
-    for member in &args.members {
+pub async fn restart(
+    context: &Context,
+    args: &Restart,
+    members: &[String],
+    at: &str,
+) -> Result<(), CliError> {
+    for member in members {
         let limit = args.limit.unwrap_or_default();
         let work = Work::Restart(v1::ScheduledRestart {
             member: member.clone(),
@@ -214,7 +219,9 @@ fn unmet_condition(member: &MemberView, args: &Restart, older_than: Option<u32>)
         } else {
             "replica"
         };
-        if actual != role {
+        // A standby leader is also a replica, as it is for a scheduled restart.
+        let is_wanted_leader = role == "standby_leader" && member.is_standby_leader();
+        if actual != role && !is_wanted_leader {
             return Some(format!("is {actual}, not {role}"));
         }
     }
