@@ -123,7 +123,13 @@ pub async fn run(arguments: Arguments) -> Result<(), CliError> {
                 })
                 .await
         }
-        Command::Status(watch) => context.show(watch, inspect::status::report).await,
+        Command::Status(args) => {
+            context
+                .show(args.watch, async |context| {
+                    inspect::status::report(context, args.verbose).await
+                })
+                .await
+        }
         Command::Doctor => inspect::doctor::run(&context).await,
         Command::Scrub(args) => cluster::scrub::run(&context, &args).await,
         Command::Explain(args) => {

@@ -15,9 +15,8 @@ use cluster_proto::v1;
 use cluster_proto::v1::peer_client::PeerClient;
 use tonic::transport::{Channel, ClientTlsConfig, Endpoint};
 
-use crate::peer::messages::{MergedView, NotLeader, RenewAnswer, RenewRequest};
+use crate::peer::messages::{MergedView, NotLeader, ProposeError, RenewAnswer, RenewRequest};
 use crate::peer::wire;
-use crate::status::model::ProposeError;
 use crate::sys::secret::{Call, ClusterSecret, PROOF_KEY};
 
 /// Connect timeout and keep-alive interval; a dead connection is dropped after twice this. Short
@@ -317,25 +316,15 @@ fn classify_status(to: Target<'_>, status: &tonic::Status) -> Error {
 
 /// Whether the connection itself could not be made, so that nothing was sent.
 fn never_left(status: &tonic::Status) -> bool {
-    let mut cause = std::error::Error::source(status);
-    while let Some(error) = cause {
-        if error.is::<tonic::ConnectError>() {
-            return true;
-        }
-        cause = error.source();
-    }
-    false
+    anyhow::Chain::new(status).any(|error| error.is::<tonic::ConnectError>())
 }
 
-fn chain(error: &dyn std::error::Error) -> String {
+fn chain(error: &(dyn std::error::Error + 'static)) -> String {
     let mut text = error.to_string();
-    let mut cause = error.source();
-    while let Some(error) = cause {
-        let next = error.to_string();
-        if !text.ends_with(&next) {
-            text = format!("{text}: {next}");
+    for cause in anyhow::Chain::new(error).skip(1).map(ToString::to_string) {
+        if !text.ends_with(&cause) {
+            text = format!("{text}: {cause}");
         }
-        cause = error.source();
     }
     text
 }

@@ -5,12 +5,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use cluster_core::change::Command;
+use cluster_core::change::{Command, Rejected};
 use cluster_core::model::cluster::lease::BootTime;
 use cluster_core::model::cluster::view::ReceivedReport;
 use cluster_core::model::{Epoch, Incarnation, MemberName, MemberReport, Settings, SyncQuorumId};
-
-use crate::status::model::{ProposeError, VerdictLine};
 
 /// The leader's view of all members, returned in answer to each report.
 #[derive(Clone, Debug, PartialEq)]
@@ -31,6 +29,33 @@ pub struct MergedView {
     pub applied_index: u64,
     /// The member that should take over Raft leadership by starting an election.
     pub asked_to_lead: Option<MemberName>,
+}
+
+/// The latest outcome of one decision rule.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct VerdictLine {
+    /// The rule's name (`failover`, `switchover`, …) or `member`.
+    pub rule: String,
+    /// Stable reason code.
+    pub code: String,
+    /// Human-readable explanation.
+    pub text: String,
+    /// When the outcome last changed.
+    pub since: BootTime,
+}
+
+/// Why a proposal failed.
+#[derive(Debug, thiserror::Error)]
+pub enum ProposeError {
+    /// The state machine rejected the command; nothing changed.
+    #[error("{0}")]
+    Rejected(Rejected),
+    /// The leader is unknown or unreachable; nothing was proposed.
+    #[error("could not reach the Raft leader: {0}")]
+    NoLeader(String),
+    /// The command was proposed, but it is unknown whether it was committed.
+    #[error("timed out; the change may or may not have been applied")]
+    Unknown,
 }
 
 /// A [`VerdictLine`] in transit. It carries an age because the boot clocks of two hosts cannot be
