@@ -11,6 +11,7 @@ pub mod pid1;
 mod publisher;
 mod signals;
 pub mod startup;
+mod subsystems;
 
 use std::sync::Arc;
 
@@ -19,6 +20,7 @@ use tokio::sync::watch;
 
 use crate::api::{self, Listeners};
 use crate::backup;
+use crate::backup::control::{BackupControl, RestoreControl};
 use crate::backup::snapshot;
 use crate::config::Config;
 use crate::fencing::lease::now;
@@ -166,10 +168,10 @@ pub async fn run(inputs: Inputs, io_runtime: Handle) -> anyhow::Result<()> {
         foresight: Arc::new(DecisionForecast),
         backups: backups
             .clone()
-            .map(|backups| Arc::new(backups) as Arc<dyn api::BackupControl>),
+            .map(|backups| Arc::new(backups) as Arc<dyn BackupControl>),
         restores: planner
             .clone()
-            .map(|planner| Arc::new(planner) as Arc<dyn api::RestoreControl>),
+            .map(|planner| Arc::new(planner) as Arc<dyn RestoreControl>),
         snapshots: crate::ops::snapshots::SnapshotStore {
             directory: snapshot::directory(&config.state_dir),
             recipients: backup_recipients(&config),

@@ -1,0 +1,360 @@
+//! Starts each subsystem from the handles and channels that the subsystems share.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use cluster_core::model::cluster::view::ReceivedReport;
+use cluster_core::model::{ArchiveAudit, MemberKind, MemberName, MemberReport, NodeId, PostgresStatus};
+use tokio::runtime::Handle;
+use tokio::sync::watch;
+
+use super::from_config::{backup_programs, copies_of, followed_programs};
+use super::publisher::StatusPublisher;
+use crate::backup::{self, snapshot};
+use crate::config::Config;
+use crate::fencing::guard_client::Guard;
+use crate::fencing::lease::{LeaseKeeper, now};
+use crate::notify::callbacks::Callbacks;
+use crate::notify::pgbouncer::PgBouncers;
+use crate::notify::webhooks;
+use crate::peer::messages::MergedView;
+use crate::postgres::{GuardSupervisor, Postgres};
+use crate::raft::{ClusterStore, Reserve};
+use crate::reconcile::actions::{ActionExecutor, Repository};
+use crate::reconcile::backend::{Backend, Reporter};
+use crate::reconcile::background::scrubber::Scrubber;
+use crate::reconcile::background::sync_quorum::{QuorumApplier, QuorumStatus};
+use crate::reconcile::background::{BackgroundTasks, Findings, readiness};
+use crate::reconcile::durable::DurableRecord;
+use crate::reconcile::leader::{InitialCluster, LeaderLoop};
+use crate::reconcile::member::flush_marks::FlushMarkStore;
+use crate::reconcile::member::{LoopOutputs, LoopStatus, MemberIdentity, MemberLoop};
+use crate::status::model::{LocalStatus, Propose, RepositoryCopy};
+use crate::sys::reexec::Reexec;
+use crate::sys::telemetry::Telemetry;
+use crate::takeover::RuntimeHold;
+
+/// What the subsystems share. It is dropped once they have started, which closes every channel that
+/// no task writes to.
+pub(super) struct Subsystems<'a> {
+    pub(super) config: &'a Config,
+    pub(super) io_runtime: &'a Handle,
+    pub(super) daemon_start: String,
+    pub(super) store: ClusterStore,
+    pub(super) server: Option<(Postgres, Arc<GuardSupervisor>, Guard)>,
+    pub(super) durable: DurableRecord,
+    pub(super) lease: LeaseKeeper,
+    pub(super) backend: Arc<Backend>,
+    pub(super) findings: Arc<Findings>,
+    pub(super) planner: Option<backup::RestorePlanner>,
+    pub(super) callbacks: Callbacks,
+    pub(super) poolers: PgBouncers,
+    pub(super) reexec: Reexec,
+    pub(super) shutdown: watch::Receiver<bool>,
+    pub(super) status: watch::Sender<Arc<LocalStatus>>,
+    pub(super) merged: watch::Sender<Arc<BTreeMap<MemberName, ReceivedReport>>>,
+    pub(super) view: watch::Sender<Option<Arc<MergedView>>>,
+    pub(super) is_current: watch::Sender<bool>,
+    pub(super) report: watch::Sender<Option<MemberReport>>,
+    pub(super) seen: watch::Sender<PostgresStatus>,
+    pub(super) loop_status: watch::Sender<LoopStatus>,
+    pub(super) quorum_status: watch::Sender<QuorumStatus>,
+    pub(super) audited: watch::Sender<Option<ArchiveAudit>>,
+    pub(super) restoring: watch::Sender<Option<String>>,
+    pub(super) copied: watch::Sender<Vec<RepositoryCopy>>,
+}
+
+impl Subsystems<'_> {
+    /// Starts the epoch check for an external `archive_command`, if there is one.
+    pub(super) fn start_archive_check(&self) {
+        if self.has_archive_command() {
+            self.io_runtime.spawn(backup::archiving::external::check_epochs(
+                backup::archiving::external::socket(&self.config.state_dir),
+                self.durable.clone(),
+                self.status.subscribe(),
+            ));
+        }
+    }
+
+    /// Starts the checks of the state volume and the Raft timers.
+    pub(super) fn start_readiness_checks(&self, reserve: Reserve) {
+        self.io_runtime.spawn(readiness::watch_state_volume(
+            self.config.state_dir.clone(),
+            reserve,
+            Arc::clone(&self.findings),
+        ));
+        tokio::spawn(readiness::watch_raft_timers(
+            self.store.clone(),
+            Arc::clone(&self.findings),
+        ));
+    }
+
+    /// Starts PgBouncer control and webhook delivery.
+    pub(super) fn start_notifications(&self) {
+        self.poolers.start(self.status.subscribe(), now);
+        let webhooks_started = webhooks::start(&self.config.webhooks, &self.status.subscribe());
+        if let Err(error) = webhooks_started {
+            tracing::error!(%error, "could not start webhook delivery");
+        }
+    }
+
+    /// Starts the tasks that monitor and configure the local PostgreSQL server.
+    pub(super) fn start_postgres_tasks(&self, hold: &RuntimeHold) {
+        if let Some((postgres, _, _)) = &self.server {
+            let has_archive_command = self.has_archive_command();
+            let tasks = BackgroundTasks {
+                me: self.config.name.clone(),
+                postgres: postgres.clone(),
+                postgres_status: self.seen.subscribe(),
+                state: self.store.watch(),
+                merged: self.merged.subscribe(),
+                findings: Arc::clone(&self.findings),
+            };
+            let applier = QuorumApplier {
+                postgres: postgres.clone(),
+                durable: self.durable.clone(),
+                lease: self.lease.clone(),
+                store: self.store.clone(),
+                report: self.report.subscribe(),
+                findings: Arc::clone(&self.findings),
+                status: self.quorum_status.clone(),
+            };
+            let scrubs =
+                Box::pin(Scrubber::new(tasks.clone(), self.durable.clone()).run(self.is_current.subscribe()));
+            let shutdown = self.shutdown.clone();
+            let start = run_when_released(hold.release.subscribe(), async move {
+                tasks.start();
+                tokio::spawn(scrubs);
+                if has_archive_command {
+                    tokio::spawn(tasks.watch_archive_command());
+                }
+                applier.run(shutdown).await;
+            });
+            self.io_runtime.spawn(start);
+        }
+    }
+
+    /// Starts verification, auditing, mirroring, restores, the catalog and scheduled backups.
+    pub(super) fn start_backups(&self, backups: backup::Backups) {
+        let Some(programs) = backup_programs(self.config) else {
+            return;
+        };
+        backups
+            .runtime
+            .spawn(Arc::clone(&backups.verifier).monitor(Arc::clone(&self.findings)));
+        let interval = self.config.backup.as_ref().map(|backup| backup.audit_interval);
+        if let Some(interval) = interval.filter(|interval| !interval.is_zero()) {
+            let auditor = backup::Auditor {
+                me: self.config.name.clone(),
+                cli: programs.clone(),
+                status: self.status.subscribe(),
+                clock: now,
+                interval,
+                result: self.audited.clone(),
+                catalog_updates: Arc::clone(&backups.catalog_updates),
+            };
+            backups.runtime.spawn(auditor.run(self.shutdown.clone()));
+        }
+        if let Some(copies) = copies_of(self.config) {
+            let mirror = backup::MirrorTask {
+                me: self.config.name.clone(),
+                cli: programs.clone(),
+                copies,
+                status: self.status.subscribe(),
+                clock: now,
+                results: self.copied.clone(),
+            };
+            backups.runtime.spawn(mirror.run(self.shutdown.clone()));
+        }
+        if let Some(planner) = self.planner.clone() {
+            let restores = backup::RestoreRunner {
+                me: self.config.name.clone(),
+                planner,
+                is_current: self.is_current.subscribe(),
+                propose: self.proposer(),
+                progress: self.restoring.clone(),
+            };
+            backups.runtime.spawn(restores.run(self.shutdown.clone()));
+        }
+        let catalog = backup::CatalogUpdater {
+            updates: Arc::clone(&backups.catalog_updates),
+            status: self.status.subscribe(),
+            propose: self.proposer(),
+        };
+        backups.runtime.spawn(catalog.run(self.shutdown.clone()));
+        let schedules = backup::ScheduleRunner {
+            me: self.config.name.clone(),
+            daemon_start: self.daemon_start.clone(),
+            cli: programs,
+            backups,
+            status: self.status.subscribe(),
+            is_current: self.is_current.subscribe(),
+            propose: self.proposer(),
+        };
+        schedules.start(self.shutdown.clone());
+    }
+
+    /// Starts the member loop.
+    pub(super) fn start_member_loop(&self, hold: &RuntimeHold, leaving: watch::Receiver<bool>) {
+        let member_loop = MemberLoop {
+            identity: MemberIdentity {
+                me: self.config.name.clone(),
+                node: self.node(),
+                daemon_start: self.daemon_start.clone(),
+                addresses: self.config.advertise.clone(),
+                tags: self.config.tags.clone(),
+                server_version: self.server
+                    .as_ref()
+                    .map(|(postgres, _, _)| postgres.major().0 * 10_000),
+                is_witness: self.config.kind == MemberKind::Witness,
+            },
+            executor: self.executor(),
+            guard: self.server.as_ref().map(|(_, _, guard)| guard.clone()),
+            store: self.store.clone(),
+            lease: self.lease.clone(),
+            findings: Arc::clone(&self.findings),
+            flush_marks: FlushMarkStore::open(&self.config.state_dir),
+            quorum_status: self.quorum_status.subscribe(),
+            merged: self.merged.subscribe(),
+            is_current: self.is_current.subscribe(),
+            clones_in_place: self.config
+                .postgres
+                .as_ref()
+                .is_some_and(|postgres| postgres.clone_in_place),
+            leaving,
+            callbacks: self.callbacks.clone(),
+            outputs: LoopOutputs {
+                report: self.report.clone(),
+                postgres: self.seen.clone(),
+                loop_status: self.loop_status.clone(),
+            },
+        };
+        let task = member_loop.run(self.shutdown.clone());
+        self.io_runtime.spawn(run_when_released(hold.release.subscribe(), task));
+    }
+
+    /// Starts sending this member's reports to the leader.
+    pub(super) fn start_reporter(&self) {
+        let times = self.store.timers();
+        let reporter = Reporter {
+            backend: Arc::clone(&self.backend),
+            own: self.report.subscribe(),
+            loop_status: self.loop_status.subscribe(),
+            stalled_after: times.lease * 3,
+            merged: self.merged.clone(),
+            view: self.view.clone(),
+            is_current: self.is_current.clone(),
+            limit: (times.renew * 2).max(Duration::from_millis(300)),
+        };
+        tokio::spawn(reporter.run(self.shutdown.clone()));
+    }
+
+    /// Starts the leader loop.
+    pub(super) fn start_leader_loop(&self) {
+        let initial_cluster = InitialCluster {
+            cluster: self.config.cluster.clone(),
+            settings: self.config.settings.clone(),
+            members: self.config
+                .members
+                .iter()
+                .map(|member| (member.name.clone(), member.kind, member.peer.clone()))
+                .collect(),
+        };
+        let leader_loop = LeaderLoop {
+            me: self.node(),
+            store: self.store.clone(),
+            backend: Arc::clone(&self.backend),
+            initial_cluster,
+        };
+        tokio::spawn(leader_loop.run(self.shutdown.clone()));
+    }
+
+    /// Returns the hold that delays every task that touches PostgreSQL.
+    pub(super) fn hold(&self) -> RuntimeHold {
+        RuntimeHold {
+            release: watch::Sender::new(false),
+            report: self.report.clone(),
+            postgres_status: self.seen.subscribe(),
+            leader_view: self.view.subscribe(),
+        }
+    }
+
+    /// Returns the task that publishes the local status.
+    pub(super) fn publisher(&self, not_granted: Vec<String>, telemetry: Telemetry) -> StatusPublisher {
+        StatusPublisher {
+            store: self.store.clone(),
+            backend: Arc::clone(&self.backend),
+            report: self.report.subscribe(),
+            loop_status: self.loop_status.subscribe(),
+            view: self.view.subscribe(),
+            not_granted,
+            callbacks: self.callbacks.clone(),
+            copies: self.copied.subscribe(),
+            status: self.status.clone(),
+            telemetry,
+        }
+    }
+
+    /// Returns what the snapshot task needs.
+    pub(super) fn snapshot_context(&self, backup_lock: Arc<tokio::sync::Mutex<()>>) -> snapshot::SnapshotContext {
+        snapshot::SnapshotContext {
+            me: self.config.name.clone(),
+            postgres: self.server.as_ref().map(|(postgres, _, _)| postgres.clone()),
+            directory: snapshot::directory(&self.config.state_dir),
+            repository: self.config
+                .backup
+                .as_ref()
+                .map(|backup| backup.repository.clone()),
+            status: self.status.subscribe(),
+            is_current: self.is_current.subscribe(),
+            propose: self.proposer(),
+            backup_lock,
+        }
+    }
+
+    /// Returns `None` on a witness.
+    fn executor(&self) -> Option<ActionExecutor> {
+        self.server.as_ref().map(|(postgres, guard, _)| ActionExecutor {
+            me: self.config.name.clone(),
+            postgres: postgres.clone(),
+            guard: Arc::clone(guard),
+            durable: self.durable.clone(),
+            lease: self.lease.clone(),
+            proposer: self.proposer(),
+            merged: self.merged.subscribe(),
+            applied: self.store.watch(),
+            callbacks: self.callbacks.clone(),
+            poolers: self.poolers.clone(),
+            repository: (self.planner.clone())
+                .map(|planner| Arc::new(planner) as Arc<dyn Repository>),
+            upstream_repository: followed_programs(self.config)
+                .map(|programs| Arc::new(backup::UpstreamRepository(programs)) as Arc<dyn Repository>),
+            prefers_repository: self.config
+                .postgres
+                .as_ref()
+                .is_some_and(|postgres| postgres.clone_from_backup),
+            reexec: self.reexec.clone(),
+        })
+    }
+
+    fn has_archive_command(&self) -> bool {
+        let postgres = self.config.postgres.as_ref();
+        postgres.is_some_and(|postgres| postgres.archiver.archive_command.is_some())
+    }
+
+    fn node(&self) -> NodeId {
+        NodeId(self.store.identity().node_id)
+    }
+
+    fn proposer(&self) -> Arc<dyn Propose> {
+        Arc::clone(&self.backend) as Arc<dyn Propose>
+    }
+}
+
+/// Runs `task` once the hold is released, or never if the hold is dropped first.
+async fn run_when_released(mut release: watch::Receiver<bool>, task: impl Future<Output = ()>) {
+    if release.wait_for(|go| *go).await.is_ok() {
+        task.await;
+    }
+}
