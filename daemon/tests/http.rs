@@ -808,6 +808,31 @@ async fn every_answer_has_the_headers_of_the_file() {
     }
 }
 
+#[tokio::test]
+async fn only_the_first_path_segment_selects_the_route() {
+    let world = World::new(board("a", primary()));
+    let running = serve(&world, Some(TOKEN), None).await;
+    for (method, path, code) in [
+        ("GET", "/cluster/", 200),
+        ("GET", "/cluster/any/thing", 200),
+        ("GET", "///cluster?a=b", 200),
+        ("OPTIONS", "/cluster", 200),
+        ("POST", "//restart/now", 401),
+        ("GET", "/clusters", 503),
+        ("GET", "//", 503),
+        ("GET", "/switchover", 503),
+        ("OPTIONS", "/events", 503),
+        ("OPTIONS", "/snapshot", 501),
+        ("POST", "/cluster", 501),
+        ("TRACE", "/primary", 501),
+    ] {
+        let response = ask(running.http, method, "1.1", path).await;
+        assert_eq!(response.code, code, "{method} {path}");
+        assert_eq!(response.header("allow"), None, "{method} {path}");
+        assert!(response.header("x-clusterd-epoch").is_some(), "{method} {path}");
+    }
+}
+
 /// Basic authentication (`curl -u patroni:TOKEN`), as scripts written for Patroni use it.
 #[tokio::test]
 async fn the_token_is_also_taken_as_a_password() {

@@ -14,7 +14,10 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use axum::ServiceExt;
+use axum::extract::Request;
 use axum::http::HeaderMap;
+use axum::middleware::map_request;
 use axum_server::tls_rustls::{RustlsAcceptor, RustlsConfig};
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
@@ -23,16 +26,14 @@ use tokio::net::{TcpListener, UnixListener};
 use tokio::sync::watch;
 use tonic::service::RoutesBuilder;
 use tonic::transport::server::TcpIncoming;
+use tower::Layer as _;
 
+use crate::backup::control::{BackupControl, RestoreControl};
+use crate::ops::local_control::LocalControl;
 use crate::peer::messages::PeerBackend;
 use crate::status::model::{FailoverForecast, LeaseView, LocalStatus, Propose, ValidateSettings};
 use crate::sys::secret::{AdminToken, ClusterSecret};
 use crate::sys::tls::{HttpClientAuth, Tls};
-
-pub use crate::backup::control::{
-    BackupControl, BackupProgress, ListedBackups, RequestedBackupType, RestoreControl,
-};
-pub use crate::ops::local_control::{Diagnostics, LocalControl};
 
 /// How long open connections may take to finish at shutdown.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
@@ -240,7 +241,9 @@ async fn serve_http(
 ) -> Result<(), Error> {
     let failed = |error| Error::Http("HTTP", error);
     let listener = listener.into_std().map_err(failed)?;
-    let service = http::router(Arc::new(http)).into_make_service_with_connect_info::<SocketAddr>();
+    // A layer that changes the path must wrap the router, because `Router::layer` runs after routing.
+    let service = map_request(http::collapse_leading_slashes).layer(http::router(Arc::new(http)));
+    let service = ServiceExt::<Request>::into_make_service_with_connect_info::<SocketAddr>(service);
     let handle = axum_server::Handle::new();
     let stopping = {
         let handle = handle.clone();

@@ -12,6 +12,7 @@ use cluster_core::model::{MemberName, Request, RequestId, RequestOutcome};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use super::OpError;
 use crate::status::model::{LocalStatus, Propose, ProposeError};
 
 /// Timeout of a proposal, after which its outcome is reported as unknown.
@@ -80,6 +81,16 @@ impl ClusterHandle {
             command,
         };
         apply(&mut state, local_status.applied_index + 1, &stamp)
+    }
+
+    /// Proposes `command`, or with `dry_run` only checks whether it would be accepted.
+    pub(crate) async fn change(&self, command: Command, dry_run: bool) -> Result<(), OpError> {
+        if dry_run {
+            self.dry_run(command).map_err(ProposeError::Rejected)?;
+        } else {
+            self.propose(command).await?;
+        }
+        Ok(())
     }
 
     /// Waits at most `limit` for the request to end.
@@ -153,4 +164,13 @@ impl RequestProgress {
 /// Generates a request id for a client that did not supply one.
 pub fn new_request_id() -> RequestId {
     RequestId(format!("{:016x}", rand::random::<u64>()))
+}
+
+/// Validates the request id that a client supplied, or generates one if it is empty.
+pub(crate) fn request_id(given: &str) -> Result<RequestId, OpError> {
+    match given.len() {
+        0 => Ok(new_request_id()),
+        1..=64 => Ok(RequestId(given.to_owned())),
+        _ => Err(OpError::invalid("request_id: longer than 64 bytes")),
+    }
 }

@@ -11,7 +11,7 @@ use cluster_core::model::{ClusterState, MemberName, RequestId, RequestKind, Requ
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
-use crate::api::{Diagnostics, LocalControl};
+use super::local_control::{Diagnostics, LocalControl};
 use crate::notify::callbacks::Callbacks;
 use crate::postgres::Postgres;
 use crate::status::model::{LocalStatus, Propose};

@@ -1,4 +1,4 @@
-//! Builds the commands for scheduled switchovers and restarts from operator input.
+//! Schedules switchovers and restarts, and cancels them.
 //!
 //! The wall clock is used here only to reject a time in the past. The leader decides when a
 //! schedule is due.
@@ -9,12 +9,14 @@ use cluster_core::change::Command;
 use cluster_core::change::command::ScheduleSpec;
 use cluster_core::decide::leader::schedules;
 use cluster_core::model::operations::schedule::{DueTime, ScheduleSlot, ScheduledAction};
-use cluster_core::model::{MemberName, MemberReport, RequestId, Schedule};
+use cluster_core::model::{MemberName, MemberReport, Schedule};
 use jiff::Timestamp;
 use jiff::fmt::temporal::Pieces;
 use jiff::tz::Offset;
 
-use crate::status::model::LocalStatus;
+use super::OpError;
+use super::handle::ClusterHandle;
+use crate::status::model::{LocalStatus, ProposeError};
 
 /// Why a scheduled time is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -88,7 +90,7 @@ pub(crate) fn latest_report<'a>(
 
 /// Ties a restart to the currently running postmaster, so that it is skipped if PostgreSQL restarts
 /// before it is due.
-pub(crate) fn bind_to_postmaster(
+fn bind_to_postmaster(
     local_status: &LocalStatus,
     work: ScheduledAction,
 ) -> ScheduledAction {
@@ -105,28 +107,32 @@ pub(crate) fn bind_to_postmaster(
     }
 }
 
-pub(crate) fn schedule_command(
-    id: RequestId,
-    work: ScheduledAction,
-    due: DueTime,
-    replaces: bool,
-    by: &str,
-) -> Command {
-    Command::Schedule(Box::new(ScheduleSpec {
-        id,
-        work,
-        due,
-        replaces,
-        by: by.to_owned(),
-    }))
+/// Records a scheduled operation and returns it as recorded.
+pub(crate) async fn create(
+    cluster: &ClusterHandle,
+    mut spec: ScheduleSpec,
+    dry_run: bool,
+) -> Result<ScheduledAction, OpError> {
+    spec.work = bind_to_postmaster(&cluster.local_status(), spec.work);
+    let work = spec.work.clone();
+    cluster.change(Command::Schedule(Box::new(spec)), dry_run).await?;
+    Ok(work)
 }
 
-/// Returns the schedule in `slot`, according to the local status.
-pub(crate) fn find_schedule<'a>(
-    local_status: &'a LocalStatus,
-    slot: &ScheduleSlot,
-) -> Option<&'a Schedule> {
-    local_status.state.scheduled(slot)
+/// Cancels the operation scheduled in `slot` and returns it, if this member knew of it.
+pub(crate) async fn cancel(
+    cluster: &ClusterHandle,
+    slot: ScheduleSlot,
+    by: String,
+    dry_run: bool,
+) -> Result<Option<Schedule>, OpError> {
+    let schedule = cluster.local_status().state.scheduled(&slot).cloned();
+    match cluster.change(Command::Unschedule { slot, by }, dry_run).await {
+        Err(OpError::Propose(ProposeError::Rejected(rejection))) => {
+            Err(OpError::NotFound(rejection.to_string()))
+        }
+        result => result.map(|()| schedule),
+    }
 }
 
 #[cfg(test)]

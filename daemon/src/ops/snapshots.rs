@@ -14,6 +14,7 @@ use cluster_core::model::{MemberName, Snapshot, SnapshotId};
 use futures_util::Stream;
 use tokio::io::AsyncReadExt;
 
+use super::OpError;
 use super::handle::ClusterHandle;
 use crate::status::model::{LocalStatus, ProposeError};
 
@@ -42,39 +43,28 @@ pub struct CreateSnapshot {
     pub by: String,
 }
 
-/// Why a snapshot was not started.
-#[derive(Debug)]
-pub enum BeginError {
-    /// The request is invalid; holds all validation errors.
-    InvalidRequest(Vec<String>),
-    /// No suitable member can take the snapshot now.
-    Unavailable(String),
-    /// The proposal was rejected or did not complete.
-    Propose(ProposeError),
-}
-
 /// Selects the member that takes the snapshot and records the snapshot in the cluster state.
 ///
 /// # Errors
-/// See [`BeginError`].
+/// See [`OpError`].
 pub async fn begin(
     cluster: &ClusterHandle,
     store: &SnapshotStore,
     now: BootTime,
     request: CreateSnapshot,
-) -> Result<(SnapshotId, Snapshot), BeginError> {
-    let recipients = recipients(store, &request).map_err(BeginError::InvalidRequest)?;
+) -> Result<(SnapshotId, Snapshot), OpError> {
+    let recipients = recipients(store, &request).map_err(OpError::Invalid)?;
     let wanted: Option<MemberName> = match request.member.as_deref() {
         None | Some("") => None,
         Some(name) => Some(name.parse().map_err(
             |error: cluster_core::model::ids::InvalidName| {
-                BeginError::InvalidRequest(vec![format!("member: {error}")])
+                OpError::Invalid(vec![format!("member: {error}")])
             },
         )?),
     };
     let local_status = cluster.local_status();
     let taker = local_status.with_view(now, |view| choose_member(view, wanted.as_ref()));
-    let taker = taker.map_err(BeginError::Unavailable)?;
+    let taker = taker.map_err(OpError::Refused)?;
     let id = SnapshotId::from_random(rand::random());
     let command = Command::BeginSnapshot {
         id: id.clone(),
@@ -87,7 +77,7 @@ pub async fn begin(
     cluster
         .propose(command)
         .await
-        .map_err(BeginError::Propose)?;
+        .map_err(OpError::Propose)?;
     // The leader has applied the command; wait until this member has too.
     let mut local_status = cluster.subscribe();
     let applied =
@@ -95,11 +85,11 @@ pub async fn begin(
     let applied = tokio::time::timeout(super::handle::PROPOSE_TIMEOUT, applied).await;
     let local_status = match applied {
         Ok(Ok(local_status)) => Arc::clone(&local_status),
-        Ok(Err(_)) | Err(_) => return Err(BeginError::Propose(ProposeError::Unknown)),
+        Ok(Err(_)) | Err(_) => return Err(OpError::Propose(ProposeError::Unknown)),
     };
     match local_status.state.snapshots.get(&id) {
         Some(snapshot) => Ok((id, snapshot.clone())),
-        None => Err(BeginError::Propose(ProposeError::Unknown)),
+        None => Err(OpError::Propose(ProposeError::Unknown)),
     }
 }
 

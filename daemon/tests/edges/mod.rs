@@ -21,7 +21,8 @@ use cluster_core::model::replication::sync_standbys::{
 };
 use cluster_core::model::settings::Mode;
 use cluster_core::model::*;
-use clusterd::api::{Dependencies, Diagnostics, Listeners, LocalControl, Options};
+use clusterd::api::{Dependencies, Listeners, Options};
+use clusterd::ops::local_control::{Diagnostics, LocalControl};
 use clusterd::peer::messages::{
     AgedVerdict, MergedView, NotLeader, PeerBackend, RenewAnswer, RenewRequest,
 };

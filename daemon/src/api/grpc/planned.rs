@@ -2,24 +2,23 @@
 
 use std::sync::Arc;
 
-use cluster_core::change::{Command, Rejected};
+use cluster_core::change::Rejected;
+use cluster_core::change::command::ScheduleSpec;
 use cluster_core::model::operations::request::RequestKind;
 use cluster_core::model::operations::schedule::{
     Conditions, Role, ScheduleSlot, ScheduledAction, version_number,
 };
-use cluster_core::model::{MemberName, RequestId};
+use cluster_core::model::MemberName;
 use cluster_proto::v1;
 use tonic::{Request, Response, Status};
 
-use super::maintenance;
-use crate::api::grpc::admin::{authorize, propose_error_status};
-use crate::ops::handle::{ClusterHandle, new_request_id};
-use crate::ops::schedule::{
-    bind_to_postmaster, find_schedule, latest_report, parse_due, schedule_command, wall_clock,
-};
+use super::admin::{authorize, invalid};
+use crate::ops::handle::{ClusterHandle, request_id};
+use crate::ops::schedule::{latest_report, parse_due, wall_clock};
+use crate::ops::{maintenance, schedule};
 use crate::peer::wire;
 use crate::status::cluster;
-use crate::status::model::{FailoverForecast, LeaseView, LocalStatus, ProposeError};
+use crate::status::model::{FailoverForecast, LeaseView, LocalStatus};
 use crate::sys::secret::AdminToken;
 
 /// The gRPC service for planned operations.
@@ -163,40 +162,29 @@ impl v1::planned_server::Planned for PlannedService {
         if let Err(error) = due {
             problems.push(format!("at: `{}`: {}", params.at, error.message(action)));
         }
-        if params.request_id.len() > 64 {
-            problems.push("request_id: longer than 64 bytes".to_owned());
-        }
-        let (Some(work), Ok(due), true) = (work, due, problems.is_empty()) else {
+        let id = request_id(&params.request_id).map_err(|error| problems.push(error.to_string()));
+        let (Some(work), Ok(due), Ok(id), true) = (work, due, id, problems.is_empty()) else {
             return Err(Status::invalid_argument(problems.join("\n")));
         };
-        let work = bind_to_postmaster(&local_status, work);
-        let id = match params.request_id.as_str() {
-            "" => new_request_id(),
-            id => RequestId(id.to_owned()),
-        };
-        let scheduled = v1::Schedule {
-            id: id.to_string(),
-            work: Some(wire::work(&work)),
-            due_unix_ms: due.unix_ms,
-            due: due.text.clone(),
+        let spec = ScheduleSpec {
+            id: id.clone(),
+            work,
+            due: due.clone(),
+            replaces: params.replaces,
             by: params.by.clone(),
-            at_unix_ms: 0,
-            text: work.to_string(),
         };
-        let notes = self.notes(&local_status, &work);
-        let command = schedule_command(id, work, due, params.replaces, &params.by);
-        if params.dry_run {
-            let result = self.cluster.dry_run(command);
-            result.map_err(|error| Status::failed_precondition(error.to_string()))?;
-        } else {
-            self.cluster
-                .propose(command)
-                .await
-                .map_err(propose_error_status)?;
-        }
+        let work = schedule::create(&self.cluster, spec, params.dry_run).await?;
         Ok(Response::new(v1::ScheduleReply {
-            schedule: Some(scheduled),
-            notes,
+            schedule: Some(v1::Schedule {
+                id: id.to_string(),
+                work: Some(wire::work(&work)),
+                due_unix_ms: due.unix_ms,
+                due: due.text,
+                by: params.by,
+                at_unix_ms: 0,
+                text: work.to_string(),
+            }),
+            notes: self.notes(&local_status, &work),
         }))
     }
 
@@ -205,8 +193,18 @@ impl v1::planned_server::Planned for PlannedService {
         request: Request<v1::BeginMaintenanceRequest>,
     ) -> Result<Response<v1::MaintenanceReply>, Status> {
         authorize(self.token.as_ref(), &request)?;
-        let reply = maintenance::begin(&self.cluster, &request.into_inner()).await?;
-        Ok(Response::new(reply))
+        let params = request.into_inner();
+        let (member, begun) = maintenance::begin(
+            &self.cluster,
+            &params.member,
+            params.for_s,
+            params.force,
+            &params.by,
+            params.dry_run,
+        )
+        .await?;
+        let maintenance = Some(wire::maintenance(&member, &begun));
+        Ok(Response::new(v1::MaintenanceReply { maintenance }))
     }
 
     async fn end_maintenance(
@@ -214,8 +212,11 @@ impl v1::planned_server::Planned for PlannedService {
         request: Request<v1::EndMaintenanceRequest>,
     ) -> Result<Response<v1::MaintenanceReply>, Status> {
         authorize(self.token.as_ref(), &request)?;
-        let reply = maintenance::end(&self.cluster, &request.into_inner()).await?;
-        Ok(Response::new(reply))
+        let params = request.into_inner();
+        let member = wire::member_name("member", &params.member).map_err(invalid)?;
+        let ended = maintenance::end(&self.cluster, &member, params.by, params.dry_run).await?;
+        let maintenance = ended.map(|ended| wire::maintenance(&member, &ended));
+        Ok(Response::new(v1::MaintenanceReply { maintenance }))
     }
 
     async fn unschedule(
@@ -227,10 +228,7 @@ impl v1::planned_server::Planned for PlannedService {
         let slot = match params.what {
             Some(v1::unschedule_request::What::Switchover(true)) => ScheduleSlot::Switchover,
             Some(v1::unschedule_request::What::RestartOf(member)) => {
-                let member = wire::member_name("restart_of", &member);
-                ScheduleSlot::Restart(
-                    member.map_err(|rejection| Status::invalid_argument(rejection.to_string()))?,
-                )
+                ScheduleSlot::Restart(wire::member_name("restart_of", &member).map_err(invalid)?)
             }
             Some(v1::unschedule_request::What::Switchover(false)) | None => {
                 return Err(Status::invalid_argument(
@@ -238,21 +236,8 @@ impl v1::planned_server::Planned for PlannedService {
                 ));
             }
         };
-        let schedule = find_schedule(&self.cluster.local_status(), &slot).map(wire::schedule);
-        let by = params.by;
-        let command = Command::Unschedule { slot, by };
-        if params.dry_run {
-            let result = self.cluster.dry_run(command);
-            result.map_err(|rejection| Status::not_found(rejection.to_string()))?;
-        } else {
-            self.cluster
-                .propose(command)
-                .await
-                .map_err(|rejection| match rejection {
-                    ProposeError::Rejected(rejection) => Status::not_found(rejection.to_string()),
-                    error => propose_error_status(error),
-                })?;
-        }
+        let cancelled = schedule::cancel(&self.cluster, slot, params.by, params.dry_run).await?;
+        let schedule = cancelled.as_ref().map(wire::schedule);
         Ok(Response::new(v1::UnscheduleReply { schedule }))
     }
 }

@@ -3,27 +3,20 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_core::change::Command;
-use cluster_core::decide;
 use cluster_core::model::backup::restore::{
     Restore, RestoreSpec, RestoreStage, RestoreTarget, RestoredCopy,
 };
-use cluster_core::model::{MemberName, RequestId};
+use cluster_core::model::MemberName;
 use cluster_proto::v1;
 use cluster_proto::v1::restore_target::Target;
-use jiff::Timestamp;
 use tonic::{Request, Response, Status};
 
-use super::admin::{authorize, propose_error_status};
+use super::admin::authorize;
 use crate::backup::control::RestoreControl;
-use crate::ops::handle::{ClusterHandle, new_request_id};
+use crate::ops::handle::ClusterHandle;
+use crate::ops::restore;
 use crate::status::model::{LeaseView, LocalStatus};
 use crate::sys::secret::AdminToken;
-
-/// Default lifetime of a standalone restore.
-const DEFAULT_SANDBOX_TTL: Duration = Duration::from_secs(2 * 3600);
-/// Maximum lifetime of a standalone restore, which uses as much disk space as the database.
-const MAX_SANDBOX_TTL: Duration = Duration::from_secs(7 * 24 * 3600);
 
 /// The gRPC restore service.
 pub struct RestoreService {
@@ -150,71 +143,14 @@ fn message(local_status: &LocalStatus, restore: &Restore) -> v1::Restore {
 }
 
 /// Returns the latest restore in its protobuf form.
-pub fn latest_restore(local_status: &LocalStatus) -> Option<v1::Restore> {
+fn latest_restore(local_status: &LocalStatus) -> Option<v1::Restore> {
     let restore = local_status.state.restore.as_ref()?;
     Some(message(local_status, restore))
 }
 
 impl RestoreService {
-    fn planner(&self) -> Result<&Arc<dyn RestoreControl>, Status> {
-        self.planner.as_ref().ok_or_else(|| {
-            Status::failed_precondition(format!(
-                "{} has no readable backup repository (check [backup] and its identity in \
-                 the configuration file)",
-                self.cluster.local_status().me
-            ))
-        })
-    }
-
-    /// Proposes the command that confirms or undoes the current restore.
-    async fn end(
-        &self,
-        dry_run: bool,
-        command: impl FnOnce(RequestId) -> Command,
-    ) -> Result<Response<v1::Restore>, Status> {
-        let local_status = self.cluster.local_status();
-        let Some(restore) = &local_status.state.restore else {
-            return Err(Status::failed_precondition(
-                "the cluster has never been restored",
-            ));
-        };
-        let command = command(restore.id.clone());
-        if dry_run {
-            let result = self.cluster.dry_run(command);
-            result.map_err(|error| Status::failed_precondition(error.to_string()))?;
-        } else {
-            self.cluster
-                .propose(command)
-                .await
-                .map_err(propose_error_status)?;
-        }
-        let local_status = self.cluster.local_status();
-        Ok(Response::new(
-            latest_restore(&local_status).unwrap_or_default(),
-        ))
-    }
-
-    /// Lists the warnings to show before a restore.
-    fn notes(&self, local_status: &LocalStatus, bytes: u64) -> Vec<String> {
-        let mut notes = vec![
-            "all transactions committed after the recovery target are removed from every \
-             database; each member keeps its pre-restore data directory until `clusterctl \
-             restore confirm`"
-                .to_owned(),
-            "the cluster stays available until the backup is restored; then sessions are \
-             terminated and writes pause for a few seconds"
-                .to_owned(),
-        ];
-        for (name, seen) in local_status.reports.iter() {
-            let free = seen.report.health.free_bytes;
-            if let Some(free) = free.filter(|free| *free < bytes) {
-                notes.push(format!(
-                    "{name} has only {free} bytes of free disk space and cannot rejoin as a \
-                     standby until `clusterctl restore confirm`"
-                ));
-            }
-        }
-        notes
+    fn latest(&self) -> Response<v1::Restore> {
+        Response::new(latest_restore(&self.cluster.local_status()).unwrap_or_default())
     }
 }
 
@@ -227,15 +163,12 @@ impl v1::restores_server::Restores for RestoreService {
         authorize(self.token.as_ref(), &request)?;
         let params = request.into_inner();
         let target = parse_target(params.target.as_ref()).map_err(Status::invalid_argument)?;
-        let local_status = self.cluster.local_status();
-        let planner = self.planner()?;
         let backup = non_empty(params.backup);
-        let planned = planner.plan(&target, backup.as_deref()).await;
-        let planned = planned.map_err(Status::failed_precondition)?;
-        let mut notes = self.notes(&local_status, planned.bytes);
-        notes.extend(planned.passed_over);
+        let planner = self.planner.as_deref();
+        let (planned, notes) =
+            restore::plan(&self.cluster, planner, &target, backup.as_deref()).await?;
         Ok(Response::new(v1::RestorePlan {
-            member: local_status.me.to_string(),
+            member: self.cluster.local_status().me.to_string(),
             target: target.to_string(),
             backup: planned.backup,
             complete_unix_ms: planned.complete_unix_ms,
@@ -261,30 +194,14 @@ impl v1::restores_server::Restores for RestoreService {
                 return Err(Status::invalid_argument(problems.join("\n")));
             }
         };
-        let id = match params.request_id.as_str() {
-            "" => new_request_id(),
-            id if id.len() <= 64 => RequestId(id.to_owned()),
-            _ => return Err(Status::invalid_argument("request_id: longer than 64 bytes")),
-        };
-        let restore_request = RestoreSpec {
+        let spec = RestoreSpec {
             target,
             backup: non_empty(params.backup),
             member,
             by: params.by,
         };
-        let restore_request = Box::new(restore_request);
-        let result = self
-            .cluster
-            .propose(Command::BeginRestore {
-                id,
-                wish: restore_request,
-            })
-            .await;
-        result.map_err(propose_error_status)?;
-        let local_status = self.cluster.local_status();
-        Ok(Response::new(
-            latest_restore(&local_status).unwrap_or_default(),
-        ))
+        restore::begin(&self.cluster, &params.request_id, spec).await?;
+        Ok(self.latest())
     }
 
     async fn start_sandbox(
@@ -294,15 +211,16 @@ impl v1::restores_server::Restores for RestoreService {
         authorize(self.token.as_ref(), &request)?;
         let params = request.into_inner();
         let target = parse_target(params.target.as_ref()).map_err(Status::invalid_argument)?;
-        let keep_for = match params.keep_ms {
-            0 => DEFAULT_SANDBOX_TTL,
-            requested_ms => Duration::from_millis(requested_ms).min(MAX_SANDBOX_TTL),
-        };
-        let planner = self.planner()?;
         let backup = non_empty(params.backup);
-        let sandbox = planner.sandbox(&target, backup.as_deref(), keep_for, &params.by);
-        let sandbox = sandbox.await.map_err(Status::failed_precondition)?;
-        let until = Timestamp::now() + keep_for;
+        let (sandbox, until) = restore::start_sandbox(
+            &self.cluster,
+            self.planner.as_deref(),
+            &target,
+            backup.as_deref(),
+            (params.keep_ms > 0).then(|| Duration::from_millis(params.keep_ms)),
+            &params.by,
+        )
+        .await?;
         Ok(Response::new(v1::Sandbox {
             member: self.cluster.local_status().me.to_string(),
             folder: sandbox.folder,
@@ -327,8 +245,8 @@ impl v1::restores_server::Restores for RestoreService {
     ) -> Result<Response<v1::Restore>, Status> {
         authorize(self.token.as_ref(), &request)?;
         let v1::EndRestoreRequest { by, dry_run } = request.into_inner();
-        self.end(dry_run, |id| Command::ConfirmRestore { id, by })
-            .await
+        restore::confirm(&self.cluster, by, dry_run).await?;
+        Ok(self.latest())
     }
 
     async fn undo(
@@ -337,14 +255,7 @@ impl v1::restores_server::Restores for RestoreService {
     ) -> Result<Response<v1::Restore>, Status> {
         authorize(self.token.as_ref(), &request)?;
         let v1::EndRestoreRequest { by, dry_run } = request.into_inner();
-        let obstacle = self
-            .cluster
-            .local_status()
-            .with_view(self.lease.now(), decide::cannot_undo);
-        if let Some(reason) = obstacle {
-            return Err(Status::failed_precondition(reason));
-        }
-        self.end(dry_run, |id| Command::UndoRestore { id, by })
-            .await
+        restore::undo(&self.cluster, self.lease.now(), by, dry_run).await?;
+        Ok(self.latest())
     }
 }

@@ -1,22 +1,18 @@
 //! The gRPC service that starts scrubs (data corruption checks) and lists their results.
 
 use std::sync::Arc;
-use std::time::Duration;
 
-use cluster_core::change::Command;
 use cluster_core::decide::leader::corruption;
 use cluster_core::model::MemberName;
 use cluster_core::model::cluster::view::ClusterView;
 use cluster_proto::v1;
 use tonic::{Request, Response, Status};
 
-use super::admin::{authorize, propose_error_status};
+use super::admin::authorize;
 use crate::ops::handle::ClusterHandle;
-use crate::status::model::{LeaseView, ProposeError};
+use crate::ops::scrubs;
+use crate::status::model::LeaseView;
 use crate::sys::secret::AdminToken;
-
-/// How long this member may take to apply a committed request.
-const APPLY_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(in crate::api) struct ScrubService {
     pub cluster: ClusterHandle,
@@ -31,20 +27,7 @@ impl v1::scrubs_server::Scrubs for ScrubService {
         request: Request<v1::StartScrubRequest>,
     ) -> Result<Response<v1::StartScrubReply>, Status> {
         authorize(self.token.as_ref(), &request)?;
-        let mut local_status = self.cluster.subscribe();
-        let before = local_status.borrow().state.integrity.requested;
-        let by = request.into_inner().by;
-        self.cluster
-            .propose(Command::RequestScrub { by })
-            .await
-            .map_err(propose_error_status)?;
-        let applied =
-            local_status.wait_for(|local_status| local_status.state.integrity.requested > before);
-        let index = match tokio::time::timeout(APPLY_TIMEOUT, applied).await {
-            Ok(Ok(local_status)) => local_status.state.integrity.requested,
-            _ => None,
-        };
-        let index = index.ok_or_else(|| propose_error_status(ProposeError::Unknown))?;
+        let index = scrubs::start(&self.cluster, request.into_inner().by).await?;
         Ok(Response::new(v1::StartScrubReply { index }))
     }
 

@@ -8,10 +8,10 @@ use cluster_proto::v1;
 use futures_util::{Stream, StreamExt};
 use tonic::{Request, Response, Status};
 
-use crate::api::grpc::admin::{authorize, propose_error_status};
+use crate::api::grpc::admin::authorize;
 use crate::ops::handle::ClusterHandle;
 use crate::ops::snapshots::{
-    BeginError, CreateSnapshot, FileUnavailable, SnapshotStore, begin, local_file_size, read,
+    CreateSnapshot, FileUnavailable, SnapshotStore, begin, local_file_size, read,
 };
 use crate::status::model::{LeaseView, LocalStatus};
 use crate::sys::secret::AdminToken;
@@ -102,11 +102,7 @@ impl v1::snapshots_server::Snapshots for SnapshotService {
                 &id,
                 &snapshot,
             ))),
-            Err(BeginError::InvalidRequest(problems)) => {
-                Err(Status::invalid_argument(problems.join("; ")))
-            }
-            Err(BeginError::Unavailable(reason)) => Err(Status::failed_precondition(reason)),
-            Err(BeginError::Propose(error)) => Err(propose_error_status(error)),
+            Err(error) => Err(error.into()),
         }
     }
 

@@ -10,7 +10,7 @@ use cluster_core::model::cluster::member::PendingRestart;
 use cluster_core::model::cluster::postgres::{Primary, Standby};
 use cluster_core::model::operations::schedule::{ScheduleSlot, ScheduledAction, version_text};
 use cluster_core::model::wal::ledger::LedgerEntry;
-use cluster_core::model::{Lsn, PostgresStatus, Schedule};
+use cluster_core::model::{EventKind, Lsn, PostgresStatus, Schedule};
 use serde_json::{Map, Value, json};
 
 use crate::status::health::{Health, effective_tags};
@@ -336,15 +336,15 @@ pub fn history(local_status: &LocalStatus) -> Value {
 }
 
 fn history_line(local_status: &LocalStatus, entry: &LedgerEntry) -> Value {
-    let find_event = |what: &str| {
+    let find_event = |kind: EventKind| {
         local_status
             .state
             .history
             .iter()
-            .find(|event| event.epoch == entry.epoch && event.what == what)
+            .find(|event| event.epoch == entry.epoch && event.kind() == Some(kind))
     };
-    let reason = find_event("granted").map_or("", |event| event.reason.as_str());
-    let at = find_event("promoted").or_else(|| find_event("granted"));
+    let reason = find_event(EventKind::Granted).map_or("", |event| event.reason.as_str());
+    let at = find_event(EventKind::Promoted).or_else(|| find_event(EventKind::Granted));
     json!([
         entry.parent.0,
         entry.fork().0,

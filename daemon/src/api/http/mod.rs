@@ -13,6 +13,7 @@ pub mod config_document;
 pub mod documents;
 pub(super) mod events;
 mod reply;
+mod routes;
 pub(crate) mod schedule;
 pub mod snapshots;
 pub mod writes;
@@ -21,20 +22,16 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use axum::Router;
-use axum::extract::{ConnectInfo, Query as AxumQuery, Request, State};
+use axum::extract::{ConnectInfo, Query as AxumQuery, Request};
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, header};
 use axum::response::{IntoResponse as _, Response};
 
 use crate::ops::handle::ClusterHandle;
 
 use super::http::events::server_sent;
-use super::http::writes::Endpoint;
 use super::ui;
-use crate::api::metrics;
 use crate::status::events::{Start, Subscribers};
-use crate::status::health;
-use crate::status::health::{Health, Query};
+use crate::status::health::Query;
 use crate::status::model::{FailoverForecast, LeaseView, LocalStatus, ValidateSettings};
 use crate::status::topology;
 use crate::status::topology::DsnRole;
@@ -42,10 +39,10 @@ use crate::sys::secret::AdminToken;
 
 pub use client_cert::ClientCertAcceptor;
 use client_cert::HasClientCert;
-use config::settings_reply;
 pub use reply::EPOCH_HEADER;
 use reply::common_headers;
 pub(super) use reply::{HttpReply, unsupported};
+pub(super) use routes::{collapse_leading_slashes, router};
 
 /// Maximum size of a request body, in bytes.
 const BODY_LIMIT: usize = 64 * 1024;
@@ -77,40 +74,6 @@ pub struct HttpState {
     pub snapshots: crate::ops::snapshots::SnapshotStore,
 }
 
-/// Builds the router for the HTTP API.
-pub fn router(http: Arc<HttpState>) -> Router {
-    Router::new().fallback(handle).with_state(http)
-}
-
-async fn handle(State(http): State<Arc<HttpState>>, request: Request) -> Response {
-    let mut response = respond(&http, request).await;
-    let headers = response.headers_mut();
-    for (name, value) in &http.headers {
-        headers.insert(name.clone(), value.clone());
-    }
-    response
-}
-
-async fn respond(http: &HttpState, request: Request) -> Response {
-    let local_status = http.cluster.local_status();
-    let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
-    let reply = match first_segment(request.uri()) {
-        "events" if is_read => return http.events(&request, local_status.state.epoch().0),
-        "ui" if is_read => return http.page(&local_status, &request),
-        "snapshot" => return http.snapshot(&local_status, request).await,
-        _ => http.dispatch(&local_status, request).await,
-    };
-    reply.into_response(local_status.state.epoch().0)
-}
-
-fn first_segment(uri: &Uri) -> &str {
-    uri.path()
-        .trim_start_matches('/')
-        .split('/')
-        .next()
-        .unwrap_or_default()
-}
-
 fn query_of(uri: &Uri) -> Query {
     AxumQuery::<Vec<(String, String)>>::try_from_uri(uri)
         .map(|AxumQuery(pairs)| Query(pairs))
@@ -124,16 +87,6 @@ fn wall_clock() -> Duration {
 }
 
 impl HttpState {
-    async fn dispatch(&self, local_status: &LocalStatus, request: Request) -> HttpReply {
-        match *request.method() {
-            Method::GET | Method::HEAD | Method::OPTIONS => self.read(local_status, &request),
-            Method::POST => self.write(request).await,
-            Method::DELETE => self.cancel_scheduled(request).await,
-            Method::PATCH | Method::PUT => self.configure(request).await,
-            _ => unsupported(),
-        }
-    }
-
     /// Handles `/events`. Starts after the `Last-Event-ID` header or the `after` parameter if
     /// given, otherwise with the last `limit` events.
     fn events(&self, request: &Request, epoch: u64) -> Response {
@@ -167,9 +120,9 @@ impl HttpState {
     }
 
     /// Handles `/ui` and `/ui/state`.
-    fn page(&self, local_status: &LocalStatus, request: &Request) -> Response {
+    fn page(&self, local_status: &LocalStatus, path: &str) -> Response {
         let epoch = local_status.state.epoch().0;
-        match request.uri().path().trim_end_matches('/') {
+        match path.trim_end_matches('/') {
             "/ui" => {
                 let (page, policy) = ui::page();
                 let reply = HttpReply {
@@ -198,77 +151,6 @@ impl HttpState {
                 HttpReply::text(StatusCode::NOT_FOUND, text).into_response(epoch)
             }
         }
-    }
-
-    fn read(&self, local_status: &LocalStatus, request: &Request) -> HttpReply {
-        let lease = self.lease.as_ref();
-        let query = query_of(request.uri());
-        let status = || documents::status(local_status, lease, wall_clock());
-        match first_segment(request.uri()) {
-            "patroni" => HttpReply::json(StatusCode::OK, &status()),
-            "cluster" => HttpReply::json(
-                StatusCode::OK,
-                &documents::cluster(local_status, lease, self.is_https),
-            ),
-            "config" if local_status.state.identity.is_none() => {
-                HttpReply::text(StatusCode::BAD_GATEWAY, "the cluster has not formed yet")
-            }
-            "config" => settings_reply(
-                &local_status.state.settings,
-                local_status.state.settings_revision(),
-            ),
-            "history" => HttpReply::json(StatusCode::OK, &documents::history(local_status)),
-            "dsn" => dsn(local_status, lease, &query),
-            "metrics" => HttpReply {
-                content_type: "text/plain; version=0.0.4; charset=utf-8",
-                ..HttpReply::text(
-                    StatusCode::OK,
-                    metrics::render(local_status, lease, wall_clock()),
-                )
-            },
-            "liveness" => HttpReply::status_only(health::is_alive(local_status, lease.now())),
-            "readiness" => {
-                let limit = local_status.state.settings.maximum_lag_on_failover_bytes;
-                HttpReply::status_only(Health::of(local_status, lease).is_ready(&query, limit))
-            }
-            "failsafe" => {
-                HttpReply::text(StatusCode::BAD_GATEWAY, "failsafe mode is not supported")
-            }
-            _ => {
-                let is_ok = Health::of(local_status, lease).is_ok(request.uri().path(), &query);
-                let reply = HttpReply::status_only(is_ok);
-                match *request.method() {
-                    Method::GET => HttpReply::json(reply.code, &status()),
-                    _ => reply,
-                }
-            }
-        }
-    }
-
-    async fn write(&self, request: Request) -> HttpReply {
-        let Some(endpoint) = Endpoint::from_segment(first_segment(request.uri())) else {
-            return unsupported();
-        };
-        let body = match self.authorized_body(request).await {
-            Ok(body) => body,
-            Err(reply) => return reply,
-        };
-        let (code, text) =
-            writes::handle(endpoint, &body, &self.cluster, self.foresight.as_ref()).await;
-        HttpReply::text(code, text)
-    }
-
-    /// Handles `DELETE /switchover` and `DELETE /restart`, which cancel a scheduled operation.
-    async fn cancel_scheduled(&self, request: Request) -> HttpReply {
-        let endpoint = match Endpoint::from_segment(first_segment(request.uri())) {
-            Some(endpoint @ (Endpoint::Switchover | Endpoint::Restart)) => endpoint,
-            Some(_) | None => return unsupported(),
-        };
-        if let Err(reply) = self.authorize(&request) {
-            return reply;
-        }
-        let (code, text) = schedule::cancel(endpoint, &self.cluster).await;
-        HttpReply::text(code, text)
     }
 
     pub(super) async fn authorized_body(

@@ -5,6 +5,9 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use axum::response::Response;
 use serde_json::Value;
 
+use crate::ops::OpError;
+use crate::status::model::ProposeError;
+
 /// The header that carries the current epoch in every response.
 pub const EPOCH_HEADER: HeaderName = HeaderName::from_static("x-clusterd-epoch");
 
@@ -77,4 +80,19 @@ pub(super) fn common_headers(headers: &mut HeaderMap, epoch: u64) {
 
 pub(in crate::api) fn unsupported() -> HttpReply {
     HttpReply::text(StatusCode::NOT_IMPLEMENTED, "Unsupported method")
+}
+
+/// Returns the status code for a failed operation.
+pub(super) fn status_code(error: &OpError) -> StatusCode {
+    match error {
+        OpError::Invalid(_) => StatusCode::BAD_REQUEST,
+        OpError::Refused(_) | OpError::Propose(ProposeError::Rejected(_)) => {
+            StatusCode::PRECONDITION_FAILED
+        }
+        OpError::NotFound(_) => StatusCode::NOT_FOUND,
+        OpError::Unavailable(_)
+        | OpError::Propose(ProposeError::NoLeader(_) | ProposeError::Unknown) => {
+            StatusCode::SERVICE_UNAVAILABLE
+        }
+    }
 }

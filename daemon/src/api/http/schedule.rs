@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use axum::http::StatusCode;
-use cluster_core::change::Command;
+use cluster_core::change::command::ScheduleSpec;
 use cluster_core::decide::leader::schedules;
 use cluster_core::model::operations::schedule::{
     Conditions, DueTime, Role, ScheduleSlot, ScheduledAction, version_number,
@@ -14,15 +14,11 @@ use cluster_core::model::operations::schedule::{
 use cluster_core::model::{MemberKind, MemberName};
 use serde_json::{Map, Value};
 
-use crate::api::http::writes::{Endpoint, TextReply, is_true, text_reply, unknown_outcome};
-use crate::ops::handle::{ClusterHandle, PROPOSE_TIMEOUT, new_request_id};
-use crate::ops::schedule::{
-    InvalidTime, bind_to_postmaster, parse_due, schedule_command, wall_clock,
-};
+use super::writes::{ACTOR, TextReply, error_reply, is_true, text_reply};
+use crate::ops::handle::{ClusterHandle, new_request_id};
+use crate::ops::schedule::{InvalidTime, parse_due, wall_clock};
+use crate::ops::{OpError, schedule};
 use crate::status::model::{LocalStatus, ProposeError};
-
-/// The actor recorded in the history.
-const ACTOR: &str = "HTTP API";
 
 /// The validation errors of a request body.
 #[derive(Debug, Default)]
@@ -98,14 +94,26 @@ pub(in crate::api) async fn switchover(
         ));
     };
     let work = ScheduledAction::Switchover { from, to };
-    let command = schedule_command(new_request_id(), work, due, true, ACTOR);
-    match cluster.propose(command).await {
+    match create(cluster, work, due, true).await {
         Ok(()) => Ok(text_reply(StatusCode::ACCEPTED, "Switchover scheduled")),
-        Err(ProposeError::Rejected(rejection)) => {
-            Err((StatusCode::PRECONDITION_FAILED, rejection.to_string()))
-        }
-        Err(error) => Err(propose_error_reply("Switchover", &error)),
+        Err(error) => Err(error_reply("Switchover", &error)),
     }
+}
+
+async fn create(
+    cluster: &ClusterHandle,
+    work: ScheduledAction,
+    due: DueTime,
+    replaces: bool,
+) -> Result<(), OpError> {
+    let spec = ScheduleSpec {
+        id: new_request_id(),
+        work,
+        due,
+        replaces,
+        by: ACTOR.to_owned(),
+    };
+    schedule::create(cluster, spec, false).await.map(drop)
 }
 
 /// Returns the name if it belongs to a member that runs PostgreSQL.
@@ -136,21 +144,17 @@ pub(in crate::api) async fn restart(
         ));
     };
     let member = local_status.me.clone();
-    let work = bind_to_postmaster(
-        &local_status,
-        ScheduledAction::Restart { member, conditions },
-    );
-    let command = schedule_command(new_request_id(), work, due, false, ACTOR);
-    match cluster.propose(command).await {
+    let work = ScheduledAction::Restart { member, conditions };
+    match create(cluster, work, due, false).await {
         Ok(()) => Ok(text_reply(StatusCode::ACCEPTED, "Restart scheduled")),
-        // All other causes of a rejection were checked above.
-        Err(ProposeError::Rejected(_)) if cluster.local_status().state.pause.is_none() => Err(
-            text_reply(StatusCode::CONFLICT, "Another restart is already scheduled"),
-        ),
-        Err(ProposeError::Rejected(rejection)) => {
-            Err((StatusCode::INTERNAL_SERVER_ERROR, rejection.to_string()))
+        Err(OpError::Propose(ProposeError::Rejected(rejection))) => {
+            if cluster.local_status().state.pause.is_some() {
+                return Err((StatusCode::INTERNAL_SERVER_ERROR, rejection.to_string()));
+            }
+            // All other causes of a rejection were checked above.
+            Err(text_reply(StatusCode::CONFLICT, "Another restart is already scheduled"))
         }
-        Err(error) => Err(propose_error_reply("Restart", &error)),
+        Err(error) => Err(error_reply("Restart", &error)),
     }
 }
 
@@ -206,36 +210,14 @@ pub(in crate::api) fn conditions_are_met(
 }
 
 /// Handles `DELETE /switchover` and `DELETE /restart`.
-pub(in crate::api) async fn cancel(endpoint: Endpoint, cluster: &ClusterHandle) -> TextReply {
-    let (slot, operation, not_scheduled) = match endpoint {
-        Endpoint::Switchover => (
-            ScheduleSlot::Switchover,
-            "switchover",
-            "no switchover is scheduled",
-        ),
-        Endpoint::Restart => {
-            let me = cluster.local_status().me.clone();
-            (
-                ScheduleSlot::Restart(me),
-                "restart",
-                "no restarts are scheduled",
-            )
-        }
-        Endpoint::Failover | Endpoint::Reload | Endpoint::Reinitialize => {
-            return text_reply(StatusCode::NOT_IMPLEMENTED, "Unsupported method");
-        }
+pub(in crate::api) async fn cancel(slot: ScheduleSlot, cluster: &ClusterHandle) -> TextReply {
+    let (operation, not_scheduled) = match &slot {
+        ScheduleSlot::Switchover => ("switchover", "no switchover is scheduled"),
+        ScheduleSlot::Restart(_) => ("restart", "no restarts are scheduled"),
     };
-    let by = ACTOR.to_owned();
-    match cluster.propose(Command::Unschedule { slot, by }).await {
-        Ok(()) => (StatusCode::OK, format!("scheduled {operation} deleted")),
-        Err(ProposeError::Rejected(_)) => text_reply(StatusCode::NOT_FOUND, not_scheduled),
-        Err(error) => propose_error_reply(operation, &error),
-    }
-}
-
-fn propose_error_reply(operation: &str, error: &ProposeError) -> TextReply {
-    match error {
-        ProposeError::Unknown => unknown_outcome(operation, PROPOSE_TIMEOUT),
-        error => (StatusCode::SERVICE_UNAVAILABLE, error.to_string()),
+    match schedule::cancel(cluster, slot, ACTOR.to_owned(), false).await {
+        Ok(_) => (StatusCode::OK, format!("scheduled {operation} deleted")),
+        Err(OpError::NotFound(_)) => text_reply(StatusCode::NOT_FOUND, not_scheduled),
+        Err(error) => error_reply(operation, &error),
     }
 }

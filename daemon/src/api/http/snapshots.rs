@@ -12,11 +12,13 @@ use axum::response::Response;
 use cluster_core::model::{Snapshot, SnapshotId};
 use serde_json::{Map, Value, json};
 
+use crate::api::http::reply::status_code;
 use crate::api::http::{EPOCH_HEADER, HttpReply, HttpState, unsupported};
+use crate::ops::OpError;
 use crate::ops::snapshots::{
-    BeginError, CreateSnapshot, FileUnavailable, begin, local_file_size, read,
+    CreateSnapshot, FileUnavailable, begin, local_file_size, read,
 };
-use crate::status::model::{LocalStatus, ProposeError};
+use crate::status::model::LocalStatus;
 
 /// Converts a snapshot to JSON.
 fn document(id: &SnapshotId, snapshot: &Snapshot) -> Value {
@@ -105,16 +107,8 @@ impl HttpState {
         .await
         {
             Ok((id, snapshot)) => HttpReply::json(StatusCode::OK, &document(&id, &snapshot)),
-            Err(BeginError::InvalidRequest(problems)) => bad_request(problems),
-            Err(BeginError::Unavailable(reason)) => {
-                HttpReply::text(StatusCode::PRECONDITION_FAILED, reason)
-            }
-            Err(BeginError::Propose(ProposeError::Rejected(reason))) => {
-                HttpReply::text(StatusCode::PRECONDITION_FAILED, reason.to_string())
-            }
-            Err(BeginError::Propose(error)) => {
-                HttpReply::text(StatusCode::SERVICE_UNAVAILABLE, error.to_string())
-            }
+            Err(OpError::Invalid(problems)) => bad_request(problems),
+            Err(error) => HttpReply::text(status_code(&error), error.to_string()),
         }
     }
 

@@ -5,11 +5,12 @@
 use std::time::Duration;
 
 use axum::http::StatusCode;
-use cluster_core::change::Command;
-use cluster_core::model::{MemberName, PostgresStatus, RequestKind};
+use cluster_core::model::{MemberName, PostgresStatus, RequestId, RequestKind};
 use serde_json::{Map, Value};
 
-use crate::ops::handle::{ClusterHandle, WaitOutcome, new_request_id};
+use super::reply::status_code;
+use crate::ops::handle::{ClusterHandle, PROPOSE_TIMEOUT, WaitOutcome};
+use crate::ops::{OpError, requests};
 use crate::status::model::{FailoverForecast, LocalStatus, ProposeError};
 use crate::status::topology;
 
@@ -17,6 +18,9 @@ use crate::status::topology;
 const SWITCHOVER_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long to wait for a restart by default.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The actor recorded in the history.
+pub(super) const ACTOR: &str = "HTTP API";
 
 /// The status code and body of a response.
 pub type TextReply = (StatusCode, String);
@@ -37,18 +41,6 @@ pub enum Endpoint {
 }
 
 impl Endpoint {
-    /// Returns the endpoint for the first path segment.
-    pub fn from_segment(segment: &str) -> Option<Endpoint> {
-        Some(match segment {
-            "switchover" => Endpoint::Switchover,
-            "failover" => Endpoint::Failover,
-            "restart" => Endpoint::Restart,
-            "reload" => Endpoint::Reload,
-            "reinitialize" => Endpoint::Reinitialize,
-            _ => return None,
-        })
-    }
-
     fn needs_body(self) -> bool {
         matches!(self, Endpoint::Switchover | Endpoint::Failover)
     }
@@ -267,7 +259,7 @@ fn capitalized_with_to(verb: &str) -> String {
     format!("{}{rest} to", first.to_ascii_uppercase())
 }
 
-pub(crate) fn unknown_outcome(operation: &str, limit: Duration) -> TextReply {
+fn unknown_outcome(operation: &str, limit: Duration) -> TextReply {
     let seconds = limit.as_secs();
     let text = format!(
         "{operation} status unknown after {seconds} seconds; operation may still be in progress"
@@ -367,28 +359,21 @@ async fn submit_and_wait(
     Ok(cluster.wait_for_outcome(&id, limit).await)
 }
 
-async fn submit(
-    cluster: &ClusterHandle,
-    kind: RequestKind,
-) -> Result<cluster_core::model::RequestId, TextReply> {
-    let id = new_request_id();
+async fn submit(cluster: &ClusterHandle, kind: RequestKind) -> Result<RequestId, TextReply> {
     let verb = kind.verb();
-    let command = Command::Ask {
-        id: id.clone(),
-        kind,
-        by: "HTTP API".to_owned(),
-    };
-    match cluster.propose(command).await {
-        Ok(()) => Ok(id),
-        Err(ProposeError::Rejected(reason)) => Err((
-            StatusCode::PRECONDITION_FAILED,
-            format!("{verb} is not possible: {reason}"),
-        )),
-        Err(error @ ProposeError::NoLeader(_)) => {
-            Err((StatusCode::SERVICE_UNAVAILABLE, error.to_string()))
+    let result = requests::submit(cluster, "", kind, None, ACTOR.to_owned(), false).await;
+    result.map_err(|error| match &error {
+        OpError::Propose(ProposeError::Rejected(reason)) => {
+            (status_code(&error), format!("{verb} is not possible: {reason}"))
         }
-        Err(ProposeError::Unknown) => {
-            Err(unknown_outcome(verb, crate::ops::handle::PROPOSE_TIMEOUT))
-        }
+        _ => error_reply(verb, &error),
+    })
+}
+
+/// Describes a failed operation, with Patroni's wording for an unknown outcome.
+pub(super) fn error_reply(operation: &str, error: &OpError) -> TextReply {
+    match error {
+        OpError::Propose(ProposeError::Unknown) => unknown_outcome(operation, PROPOSE_TIMEOUT),
+        _ => (status_code(error), error.to_string()),
     }
 }

@@ -1,26 +1,31 @@
 //! Token authorization, and the mapping of errors to gRPC status codes.
 
-use cluster_core::change::Rejected;
-use tonic::{Request, Status};
+use tonic::{Code, Request, Status};
 
 use crate::api::{ADDRESS_NOT_ALLOWED, NO_TOKEN_CONFIGURED, bearer_token};
+use crate::ops::OpError;
 use crate::peer::wire;
 use crate::status::model::ProposeError;
 use crate::sys::secret::AdminToken;
 
-pub(super) fn invalid(error: wire::Error) -> Status {
+pub(in crate::api) fn invalid(error: wire::Error) -> Status {
     Status::invalid_argument(error.to_string())
 }
 
-pub(super) fn rejection_status(rejection: &Rejected) -> Status {
-    Status::failed_precondition(rejection.to_string())
-}
-
-pub(in crate::api) fn propose_error_status(error: ProposeError) -> Status {
-    match error {
-        ProposeError::Rejected(rejection) => rejection_status(&rejection),
-        error @ ProposeError::NoLeader(_) => Status::unavailable(error.to_string()),
-        error @ ProposeError::Unknown => Status::deadline_exceeded(error.to_string()),
+impl From<OpError> for Status {
+    fn from(error: OpError) -> Status {
+        let code = match &error {
+            OpError::Invalid(_) => Code::InvalidArgument,
+            OpError::Refused(_) | OpError::Propose(ProposeError::Rejected(_)) => {
+                Code::FailedPrecondition
+            }
+            OpError::NotFound(_) => Code::NotFound,
+            OpError::Unavailable(_) | OpError::Propose(ProposeError::NoLeader(_)) => {
+                Code::Unavailable
+            }
+            OpError::Propose(ProposeError::Unknown) => Code::DeadlineExceeded,
+        };
+        Status::new(code, error.to_string())
     }
 }
 

@@ -1,0 +1,261 @@
+//! The routes of the HTTP API. The fallback serves Patroni's health checks.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+
+use axum::Router;
+use axum::extract::{FromRequest, OriginalUri, Request, State};
+use axum::http::{Method, StatusCode, Uri};
+use axum::middleware::map_response_with_state;
+use axum::response::Response;
+use axum::routing::{MethodRouter, any};
+use cluster_core::model::operations::schedule::ScheduleSlot;
+
+use super::config::settings_reply;
+use super::writes::{self, Endpoint};
+use super::{HttpReply, HttpState, documents, dsn, query_of, schedule, unsupported, wall_clock};
+use crate::api::metrics;
+use crate::status::health::{Health, is_alive};
+use crate::status::model::LocalStatus;
+
+type Methods = MethodRouter<Arc<HttpState>>;
+
+/// Returns the handlers of each first path segment. As in Patroni, a method without a handler is
+/// treated like an unknown path, so there is no 405 response.
+fn routes() -> Vec<(&'static str, Methods)> {
+    vec![
+        ("/patroni", read(patroni)),
+        ("/cluster", read(cluster)),
+        ("/config", read(config).patch(configure).put(configure)),
+        ("/history", read(history)),
+        ("/dsn", read(connection_string)),
+        ("/metrics", read(prometheus_metrics)),
+        ("/liveness", read(liveness)),
+        ("/readiness", read(readiness)),
+        ("/failsafe", read(failsafe)),
+        ("/switchover", write(Endpoint::Switchover).delete(cancel_switchover)),
+        ("/failover", write(Endpoint::Failover)),
+        ("/restart", write(Endpoint::Restart).delete(cancel_restart)),
+        ("/reload", write(Endpoint::Reload)),
+        ("/reinitialize", write(Endpoint::Reinitialize)),
+        ("/events", any(health_check).get(events)),
+        ("/ui", any(health_check).get(page)),
+        ("/snapshot", any(snapshot)),
+    ]
+}
+
+/// Builds the router for the HTTP API.
+pub(in crate::api) fn router(http: Arc<HttpState>) -> Router {
+    let mut router: Router<Arc<HttpState>> = Router::new();
+    for (path, methods) in routes() {
+        router = router
+            .route(path, methods.clone())
+            .route(&format!("{path}/"), methods.clone())
+            .route(&format!("{path}/{{*rest}}"), methods);
+    }
+    router
+        .fallback(health_check)
+        .layer(map_response_with_state(Arc::clone(&http), add_configured_headers))
+        .with_state(http)
+}
+
+/// Routes `//cluster` like `/cluster`. Clients produce it from a base URL that ends in a slash.
+pub(in crate::api) async fn collapse_leading_slashes(mut request: Request) -> Request {
+    let original = request.uri().clone();
+    if let Some(uri) = with_one_leading_slash(&original) {
+        *request.uri_mut() = uri;
+        request.extensions_mut().insert(OriginalUri(original));
+    }
+    request
+}
+
+fn with_one_leading_slash(uri: &Uri) -> Option<Uri> {
+    let rest = uri.path_and_query()?.as_str().strip_prefix("//")?;
+    format!("/{}", rest.trim_start_matches('/')).parse().ok()
+}
+
+async fn add_configured_headers(State(http): State<Arc<HttpState>>, mut response: Response) -> Response {
+    for (name, value) in &http.headers {
+        response.headers_mut().insert(name.clone(), value.clone());
+    }
+    response
+}
+
+/// A request, with the local status at the time of its arrival.
+struct Call {
+    http: Arc<HttpState>,
+    status: Arc<LocalStatus>,
+    request: Request,
+}
+
+impl FromRequest<Arc<HttpState>> for Call {
+    type Rejection = Infallible;
+
+    async fn from_request(request: Request, http: &Arc<HttpState>) -> Result<Call, Infallible> {
+        Ok(Call {
+            http: Arc::clone(http),
+            status: http.cluster.local_status(),
+            request,
+        })
+    }
+}
+
+impl Call {
+    fn epoch(&self) -> u64 {
+        self.status.state.epoch().0
+    }
+
+    /// Returns the path as the client sent it.
+    fn path(&self) -> &str {
+        match self.request.extensions().get::<OriginalUri>() {
+            Some(OriginalUri(uri)) => uri.path(),
+            None => self.request.uri().path(),
+        }
+    }
+}
+
+/// Serves GET, HEAD and OPTIONS with `reply`.
+fn read(reply: fn(&Call) -> HttpReply) -> Methods {
+    let handler = move |call: Call| async move { reply(&call).into_response(call.epoch()) };
+    any(health_check).get(handler).options(handler)
+}
+
+/// Serves POST with one of Patroni's write endpoints.
+fn write(endpoint: Endpoint) -> Methods {
+    any(health_check).post(move |call: Call| submit(endpoint, call))
+}
+
+async fn health_check(call: Call) -> Response {
+    let method = call.request.method();
+    if !matches!(*method, Method::GET | Method::HEAD | Method::OPTIONS) {
+        return unsupported().into_response(call.epoch());
+    }
+    let health = Health::of(&call.status, call.http.lease.as_ref());
+    let mut reply = HttpReply::status_only(health.is_ok(call.path(), &query_of(call.request.uri())));
+    if *method == Method::GET {
+        reply = HttpReply {
+            code: reply.code,
+            ..patroni(&call)
+        };
+    }
+    reply.into_response(call.epoch())
+}
+
+fn patroni(call: &Call) -> HttpReply {
+    let document = documents::status(&call.status, call.http.lease.as_ref(), wall_clock());
+    HttpReply::json(StatusCode::OK, &document)
+}
+
+fn cluster(call: &Call) -> HttpReply {
+    let document = documents::cluster(&call.status, call.http.lease.as_ref(), call.http.is_https);
+    HttpReply::json(StatusCode::OK, &document)
+}
+
+fn config(call: &Call) -> HttpReply {
+    let state = &call.status.state;
+    if state.identity.is_none() {
+        return HttpReply::text(StatusCode::BAD_GATEWAY, "the cluster has not formed yet");
+    }
+    settings_reply(&state.settings, state.settings_revision())
+}
+
+fn history(call: &Call) -> HttpReply {
+    HttpReply::json(StatusCode::OK, &documents::history(&call.status))
+}
+
+fn connection_string(call: &Call) -> HttpReply {
+    dsn(&call.status, call.http.lease.as_ref(), &query_of(call.request.uri()))
+}
+
+fn prometheus_metrics(call: &Call) -> HttpReply {
+    let text = metrics::render(&call.status, call.http.lease.as_ref(), wall_clock());
+    HttpReply {
+        content_type: "text/plain; version=0.0.4; charset=utf-8",
+        ..HttpReply::text(StatusCode::OK, text)
+    }
+}
+
+fn liveness(call: &Call) -> HttpReply {
+    HttpReply::status_only(is_alive(&call.status, call.http.lease.now()))
+}
+
+fn readiness(call: &Call) -> HttpReply {
+    let limit = call.status.state.settings.maximum_lag_on_failover_bytes;
+    let health = Health::of(&call.status, call.http.lease.as_ref());
+    HttpReply::status_only(health.is_ready(&query_of(call.request.uri()), limit))
+}
+
+fn failsafe(_: &Call) -> HttpReply {
+    HttpReply::text(StatusCode::BAD_GATEWAY, "failsafe mode is not supported")
+}
+
+async fn events(call: Call) -> Response {
+    call.http.events(&call.request, call.epoch())
+}
+
+async fn page(call: Call) -> Response {
+    call.http.page(&call.status, call.path())
+}
+
+async fn snapshot(call: Call) -> Response {
+    call.http.snapshot(&call.status, call.request).await
+}
+
+async fn configure(call: Call) -> Response {
+    let epoch = call.epoch();
+    call.http.configure(call.request).await.into_response(epoch)
+}
+
+async fn submit(endpoint: Endpoint, call: Call) -> Response {
+    let epoch = call.epoch();
+    let Call { http, request, .. } = call;
+    let body = match http.authorized_body(request).await {
+        Ok(body) => body,
+        Err(reply) => return reply.into_response(epoch),
+    };
+    let (code, text) = writes::handle(endpoint, &body, &http.cluster, http.foresight.as_ref()).await;
+    HttpReply::text(code, text).into_response(epoch)
+}
+
+async fn cancel_switchover(call: Call) -> Response {
+    cancel(ScheduleSlot::Switchover, call).await
+}
+
+async fn cancel_restart(call: Call) -> Response {
+    let slot = ScheduleSlot::Restart(call.status.me.clone());
+    cancel(slot, call).await
+}
+
+async fn cancel(slot: ScheduleSlot, call: Call) -> Response {
+    let epoch = call.epoch();
+    if let Err(reply) = call.http.authorize(&call.request) {
+        return reply.into_response(epoch);
+    }
+    let (code, text) = schedule::cancel(slot, &call.http.cluster).await;
+    HttpReply::text(code, text).into_response(epoch)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_route_is_documented() {
+        let reference = include_str!("../../../../docs/reference/http.md");
+        let openapi = include_str!("../../../../docs/reference/openapi.yaml");
+        let nested = ["/ui/state", "/snapshot/{uuid}", "/snapshot/{uuid}.tar"];
+        for path in routes().into_iter().map(|(path, _)| path).chain(nested) {
+            assert!(reference.contains(&format!(" {path}`")), "http.md lacks {path}");
+            assert!(openapi.contains(&format!("\n  {path}:\n")), "openapi.yaml lacks {path}");
+        }
+    }
+
+    #[test]
+    fn only_repeated_leading_slashes_are_collapsed() {
+        let collapsed = |path| with_one_leading_slash(&Uri::from_static(path));
+        assert_eq!(collapsed("///dsn?role=any"), Some(Uri::from_static("/dsn?role=any")));
+        assert_eq!(collapsed("//"), Some(Uri::from_static("/")));
+        assert_eq!(collapsed("/ui//state"), None);
+        assert_eq!(collapsed("*"), None);
+    }
+}

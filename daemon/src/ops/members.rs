@@ -1,0 +1,142 @@
+//! Adds, removes and replaces members. Each operation returns a description for the operator.
+
+use cluster_core::change::Command;
+use cluster_core::model::cluster::lease::BootTime;
+use cluster_core::model::{MemberKind, MemberName};
+
+use super::OpError;
+use super::handle::ClusterHandle;
+use crate::status::topology;
+
+/// Adds a member. If `peer` is empty, the address and kind come from its join request.
+pub(crate) async fn add(
+    cluster: &ClusterHandle,
+    member: MemberName,
+    peer: String,
+    is_witness: bool,
+    by: String,
+    dry_run: bool,
+) -> Result<String, OpError> {
+    let local_status = &*cluster.local_status();
+    if local_status.state.identity.is_none() {
+        // On `UNAVAILABLE` the client tries the next member.
+        let message = format!("{} is not a member of any cluster", local_status.me);
+        return Err(OpError::Unavailable(message));
+    }
+    let joiner = local_status
+        .joiners
+        .iter()
+        .find(|joiner| joiner.name == member);
+    let (peer, kind) = match joiner {
+        _ if !peer.is_empty() && is_witness => (peer, MemberKind::Witness),
+        _ if !peer.is_empty() => (peer, MemberKind::Database),
+        Some(joiner) => (joiner.peer.clone(), joiner.kind),
+        None => {
+            return Err(OpError::Refused(format!(
+                "{member} has not sent a join request to {}; start clusterd on {member} with \
+                 the existing members and {member} listed in its configuration file, or give \
+                 its address with --peer",
+                local_status.me
+            )));
+        }
+    };
+    check_peer_address(&peer)?;
+    let voters = local_status.raft.voters.len() + 1;
+    let text = format!(
+        "{member} joins from {peer}; the cluster then has {voters} voters and tolerates \
+         the loss of {}",
+        (voters - 1) / 2
+    );
+    let command = Command::AddMember {
+        member,
+        kind,
+        peer,
+        by,
+    };
+    cluster.change(command, dry_run).await?;
+    Ok(text)
+}
+
+/// Removes a member that is no longer running.
+pub(crate) async fn remove(
+    cluster: &ClusterHandle,
+    now: BootTime,
+    member: MemberName,
+    force: bool,
+    by: String,
+    dry_run: bool,
+) -> Result<String, OpError> {
+    let local_status = &*cluster.local_status();
+    let all = topology::members(local_status, now);
+    if all
+        .iter()
+        .any(|facts| *facts.name == member && facts.is_fresh)
+    {
+        return Err(OpError::Refused(format!(
+            "{member} is still running; stop it on its host first (`clusterctl local leave`, \
+             then `systemctl disable --now clusterd clusterd-guard`)"
+        )));
+    }
+    let voters = all.len().saturating_sub(1);
+    let text = format!(
+        "{member} is removed; the cluster then has {voters} voters and tolerates the loss \
+         of {}",
+        voters.saturating_sub(1) / 2
+    );
+    let command = Command::RemoveMember {
+        member,
+        force,
+        by,
+    };
+    cluster.change(command, dry_run).await?;
+    Ok(text)
+}
+
+/// Lets a member rejoin with an empty store. If `peer` is empty, it keeps its address.
+pub(crate) async fn replace(
+    cluster: &ClusterHandle,
+    now: BootTime,
+    member: MemberName,
+    peer: String,
+    by: String,
+    dry_run: bool,
+) -> Result<String, OpError> {
+    let local_status = &*cluster.local_status();
+    let existing = local_status.state.members.get(&member);
+    let peer = match existing {
+        Some(existing) if peer.is_empty() => existing.addresses.peer.clone(),
+        Some(_) | None => peer,
+    };
+    if let Some(existing) = existing {
+        check_peer_address(&peer)?;
+        let node =
+            local_status.with_view(now, |view| view.fresh(&member).map(|report| report.node));
+        // A host that was just wiped still has a fresh report from before the wipe.
+        let mut joiners = local_status.joiners.iter();
+        let is_wiped =
+            joiners.any(|joiner| joiner.name == member && joiner.peer == existing.addresses.peer);
+        if node == Some(existing.node) && !is_wiped {
+            return Err(OpError::Refused(format!(
+                "{member} is running with its Raft store intact. To re-clone its data, run `clusterctl reinit \
+                 {member}`; to replace the host, stop clusterd there first"
+            )));
+        }
+    }
+    let text = format!("{member} may join under a new id from {peer} with an empty store");
+    let command = Command::ReplaceMember {
+        member,
+        peer,
+        by,
+    };
+    cluster.change(command, dry_run).await?;
+    Ok(text)
+}
+
+fn check_peer_address(peer: &str) -> Result<(), OpError> {
+    match topology::host_and_port(peer) {
+        Some(_) => Ok(()),
+        None => Err(OpError::invalid(format!(
+            "peer: invalid address `{peer}`, expected host:port"
+        ))),
+    }
+}
