@@ -17,7 +17,6 @@ use std::time::Duration;
 use axum::ServiceExt;
 use axum::extract::Request;
 use axum::http::HeaderMap;
-use axum::middleware::map_request;
 use axum_server::tls_rustls::{RustlsAcceptor, RustlsConfig};
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
@@ -26,7 +25,7 @@ use tokio::net::{TcpListener, UnixListener};
 use tokio::sync::watch;
 use tonic::service::RoutesBuilder;
 use tonic::transport::server::TcpIncoming;
-use tower::Layer as _;
+use tower::util::MapRequest;
 
 use crate::backup::control::{BackupControl, RestoreControl};
 use crate::ops::local_control::LocalControl;
@@ -242,8 +241,8 @@ async fn serve_http(
     let failed = |error| Error::Http("HTTP", error);
     let listener = listener.into_std().map_err(failed)?;
     // A layer that changes the path must wrap the router, because `Router::layer` runs after routing.
-    let service = map_request(http::collapse_leading_slashes).layer(http::router(Arc::new(http)));
-    let service = ServiceExt::<Request>::into_make_service_with_connect_info::<SocketAddr>(service);
+    let service = MapRequest::new(http::router(Arc::new(http)), http::collapse_leading_slashes);
+    let service = ServiceExt::<Request<_>>::into_make_service_with_connect_info::<SocketAddr>(service);
     let handle = axum_server::Handle::new();
     let stopping = {
         let handle = handle.clone();

@@ -60,7 +60,7 @@ pub(in crate::api) fn router(http: Arc<HttpState>) -> Router {
 }
 
 /// Routes `//cluster` like `/cluster`. Clients produce it from a base URL that ends in a slash.
-pub(in crate::api) async fn collapse_leading_slashes(mut request: Request) -> Request {
+pub(in crate::api) fn collapse_leading_slashes<B>(mut request: Request<B>) -> Request<B> {
     let original = request.uri().clone();
     if let Some(uri) = with_one_leading_slash(&original) {
         *request.uri_mut() = uri;
