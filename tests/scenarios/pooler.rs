@@ -361,6 +361,11 @@ fn a_pgbouncer_is_resumed_whatever_happens() -> Result<()> {
 
     // The daemon dies between PAUSE and RESUME, leaving its marker file.
     let second = cluster.wait_healthy(WAIT_TIMEOUT)?;
+    // A new primary sends one RESUME after a delay, which would undo the PAUSE below.
+    wait_until("the new primary's RESUME", WAIT_TIMEOUT, || {
+        let is_sent = log(&cluster, second).contains("pause left by the previous primary");
+        is_sent.then_some(()).ok_or("not logged".to_owned())
+    })?;
     psql(&cluster, "pgbouncer", "PAUSE")?;
     ensure!(is_paused(&cluster)?);
     cluster.members[second].kill_daemon()?;
