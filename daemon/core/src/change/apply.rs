@@ -225,7 +225,7 @@ fn initial_member(founder: &InitialMember) -> (MemberName, Member) {
 pub(super) fn record_history(
     state: &mut ClusterState,
     at: EntryContext,
-    kind: impl Into<&'static str>,
+    kind: EventKind,
     member: Option<&MemberName>,
     reason: String,
 ) {
@@ -234,7 +234,7 @@ pub(super) fn record_history(
         index: at.index,
         at_unix_ms: at.unix_ms,
         epoch: epoch_state.map_or(Epoch::NONE, |epoch_state| epoch_state.epoch),
-        what: kind.into().to_owned(),
+        what: <&str>::from(kind).to_owned(),
         member: member.cloned(),
         timeline: epoch_state.map(|epoch_state| epoch_state.timeline),
         lsn: epoch_state.map(|epoch_state| epoch_state.fork.unwrap_or(epoch_state.start)),
