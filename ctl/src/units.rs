@@ -3,29 +3,18 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// Parses a duration such as `30`, `30s`, `250ms`, `5min` or `1h`.
+use cluster_core::model::units;
+use jiff::Timestamp;
+
+/// Parses the duration of a flag, where a number without a unit means seconds.
 ///
 /// # Errors
 /// Returns a message that lists the accepted forms.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
-    let end = text
-        .find(|c: char| !c.is_ascii_digit())
-        .unwrap_or(text.len());
-    let (digits, unit) = text.split_at(end);
-    let invalid =
-        || format!("invalid duration `{text}` (expected for example 30, 30s, 250ms, 5min or 1h)");
-    let number: u64 = digits.parse().map_err(|_| invalid())?;
-    let factor = match unit {
-        "ms" => 1,
-        "" | "s" => 1000,
-        "min" | "m" => 60_000,
-        "h" => 3_600_000,
-        _ => return Err(invalid()),
-    };
-    number
-        .checked_mul(factor)
-        .map(Duration::from_millis)
-        .ok_or_else(invalid)
+    match text.parse::<u64>() {
+        Ok(seconds) => units::duration(&format!("{seconds}s")),
+        Err(_) => units::duration(text),
+    }
 }
 
 /// Formats a duration: `250 ms`, `2.7 s`, `12 min`, `3 h 5 min`, `2 d 4 h`.
@@ -46,30 +35,11 @@ pub fn format_duration(ms: u64) -> String {
 
 /// Formats a timestamp: `2026-11-21 23:40:11 UTC`.
 pub fn format_timestamp(unix_ms: u64) -> String {
-    let seconds = unix_ms / 1000;
-    let (days, of_day) = (seconds / 86_400, seconds % 86_400);
-    // Days to a civil date, counted in years that begin in March, so that the leap day is the last.
-    // Source: H. Hinnant, "chrono-Compatible Low-Level Date Algorithms".
-    let shifted = days + 719_468;
-    let era = shifted / 146_097;
-    let day_of_era = shifted % 146_097;
-    let year_of_era =
-        (day_of_era - day_of_era / 1460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
-    let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-    let march_month = (5 * day_of_year + 2) / 153;
-    let day = day_of_year - (153 * march_month + 2) / 5 + 1;
-    let month = if march_month < 10 {
-        march_month + 3
-    } else {
-        march_month - 9
-    };
-    let year = year_of_era + era * 400 + u64::from(month <= 2);
-    format!(
-        "{year:04}-{month:02}-{day:02} {:02}:{:02}:{:02} UTC",
-        of_day / 3600,
-        of_day % 3600 / 60,
-        of_day % 60
-    )
+    let ms = i64::try_from(unix_ms).unwrap_or(i64::MAX);
+    match Timestamp::from_millisecond(ms) {
+        Ok(time) => time.strftime("%Y-%m-%d %H:%M:%S UTC").to_string(),
+        Err(_) => format!("{unix_ms} ms after 1970"),
+    }
 }
 
 /// Returns this host's wall clock, in Unix milliseconds.
@@ -141,6 +111,7 @@ mod tests {
     fn times_are_read_with_and_without_unit() {
         assert_eq!(parse_duration("30"), Ok(Duration::from_secs(30)));
         assert_eq!(parse_duration("250ms"), Ok(Duration::from_millis(250)));
-        assert!(parse_duration("soon").is_err() && parse_duration("1d").is_err());
+        assert_eq!(parse_duration("1d"), Ok(Duration::from_secs(86_400)));
+        assert!(parse_duration("soon").is_err());
     }
 }

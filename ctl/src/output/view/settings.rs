@@ -2,33 +2,24 @@
 
 use std::collections::BTreeMap;
 
+use cluster_core::model::settings::table::SETTINGS;
+use cluster_core::model::settings::value::Value;
 use cluster_proto::v1;
 use serde::Serialize;
-
-use super::non_empty;
 
 /// The cluster settings.
 #[derive(Clone, Debug, Default, Serialize)]
 #[allow(missing_docs)]
 pub struct SettingsView {
-    pub mode: String,
-    pub k: u32,
-    pub k_min: u32,
-    pub preset: String,
+    /// The single-valued settings, by field name.
+    #[serde(flatten)]
+    pub values: BTreeMap<String, Value>,
     pub zones: BTreeMap<String, String>,
-    pub maximum_lag_on_failover_bytes: u64,
-    pub seal_patience_ms: u64,
-    pub probe_limit_ms: u64,
-    pub keep_standby_sessions: bool,
-    pub standby_cluster: Option<String>,
-    pub backup_schedule: Option<String>,
     pub parameters: BTreeMap<String, String>,
     pub primary_parameters: BTreeMap<String, String>,
     pub standby_parameters: BTreeMap<String, String>,
     pub access: BTreeMap<String, String>,
     pub slots: BTreeMap<String, String>,
-    pub member_slots_ttl_ms: u64,
-    pub accept_other_collations: bool,
     pub members: Vec<SyncPriorityView>,
     pub revision: u64,
     #[serde(skip)]
@@ -48,24 +39,13 @@ impl From<&v1::SettingsReply> for SettingsView {
         });
         Self {
             members: members.collect(),
-            mode: settings.mode.clone(),
-            k: settings.k,
-            k_min: settings.k_min,
-            preset: settings.preset.clone(),
+            values: values(&reply.rows),
             zones: settings.zones.clone().into_iter().collect(),
-            maximum_lag_on_failover_bytes: settings.maximum_lag_on_failover_bytes,
-            seal_patience_ms: settings.seal_patience_ms,
-            probe_limit_ms: settings.probe_limit_ms,
-            keep_standby_sessions: settings.keep_standby_sessions,
-            standby_cluster: settings.standby_cluster.clone(),
-            backup_schedule: non_empty(&settings.backup_schedule),
             parameters: settings.parameters.clone().into_iter().collect(),
             primary_parameters: settings.primary_parameters.clone().into_iter().collect(),
             standby_parameters: settings.standby_parameters.clone().into_iter().collect(),
             access: settings.access.clone().into_iter().collect(),
             slots: settings.slots.clone().into_iter().collect(),
-            member_slots_ttl_ms: settings.member_slots_ttl_ms,
-            accept_other_collations: settings.accept_other_collations,
             revision: reply.revision,
             rows: reply
                 .rows
@@ -77,6 +57,21 @@ impl From<&v1::SettingsReply> for SettingsView {
                 .collect(),
         }
     }
+}
+
+/// Types the single-valued settings. One without a row has its default, and a value that only a
+/// newer version can parse is kept as text.
+fn values(rows: &[v1::SettingsRow]) -> BTreeMap<String, Value> {
+    let fields = SETTINGS.iter().map(|setting| {
+        let value = match rows.iter().find(|row| row.key == setting.key) {
+            Some(row) => setting
+                .parse(&row.value)
+                .unwrap_or_else(|_| Value::Text(row.value.clone())),
+            None => setting.default_value(),
+        };
+        (setting.field(), value)
+    });
+    fields.collect()
 }
 
 /// A key and its value, in the syntax of `settings set`.
@@ -109,6 +104,40 @@ impl SyncPriorityView {
             String::new()
         } else {
             format!(" [set: {}]", set.join(", "))
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn json_has_every_setting_with_its_type() {
+        let rows = [("k", "2"), ("rpo", "90s"), ("verify_level", "future")];
+        let rows = rows.map(|(key, value)| v1::SettingsRow {
+            key: key.to_owned(),
+            value: value.to_owned(),
+        });
+        let reply = v1::SettingsReply {
+            rows: rows.to_vec(),
+            ..v1::SettingsReply::default()
+        };
+        let document = serde_json::to_value(SettingsView::from(&reply)).expect("JSON");
+        for (field, expected) in [
+            ("k", json!(2)),
+            ("maximum_lag_on_failover_bytes", json!(1_048_576)),
+            ("keep_standby_sessions", json!(false)),
+            ("backup_schedule", json!(null)),
+            ("standby_cluster", json!(null)),
+            ("rpo_ms", json!(90_000)),
+            ("rto_ms", json!(null)),
+            ("keep_at_least", json!(2)),
+            ("verify_level", json!("future")),
+        ] {
+            assert_eq!(document.get(field), Some(&expected), "{field}");
         }
     }
 }

@@ -3,6 +3,8 @@
 
 use std::time::Duration;
 
+use jiff::{Span, SpanRelativeTo};
+
 /// Splits `"250 ms"` into the number and the unit.
 fn split(text: &str) -> Option<(u64, &str)> {
     let text = text.trim();
@@ -13,31 +15,45 @@ fn split(text: &str) -> Option<(u64, &str)> {
     Some((digits.parse().ok()?, unit.trim()))
 }
 
-/// Parses a duration such as `"250ms"`, `"10s"`, `"5min"` or `"1h"`. `"0"` needs no unit.
+/// Parses a duration such as `"250ms"`, `"10s"`, `"5min"`, `"1h30m"` or `"7d"`, rounded up to whole
+/// milliseconds. A day is 24 hours. Only `"0"` needs no unit: a retention of `7` must not be taken
+/// for seven seconds.
 ///
 /// # Errors
 ///
 /// The text is invalid. The message shows the expected format.
 pub fn duration(text: &str) -> Result<Duration, String> {
-    let bad = || {
-        format!(
-            "invalid duration `{text}` (expected a value such as \"250ms\", \"10s\", \"5min\" or \
-         \"1h\")"
-        )
-    };
-    let (number, unit) = split(text).ok_or_else(bad)?;
+    postgres_duration(text)
+        .or_else(|| span(text))
+        .ok_or_else(|| {
+            format!(
+                "invalid duration `{text}` (expected a value such as \"250ms\", \"10s\", \"5min\", \
+                 \"1h\" or \"7d\")"
+            )
+        })
+}
+
+/// Parses the forms of [`duration`] that PostgreSQL and release 0.1.0 also accept: an integer and
+/// `ms`, `s`, `min` or `h`.
+pub(crate) fn postgres_duration(text: &str) -> Option<Duration> {
+    let (number, unit) = split(text)?;
     let factor = match unit {
         "ms" => 1,
         "s" => 1000,
         "min" => 60_000,
         "h" => 3_600_000,
         "" if number == 0 => 0,
-        _ => return Err(bad()),
+        _ => return None,
     };
-    number
-        .checked_mul(factor)
-        .map(Duration::from_millis)
-        .ok_or_else(bad)
+    number.checked_mul(factor).map(Duration::from_millis)
+}
+
+fn span(text: &str) -> Option<Duration> {
+    let span: Span = text.trim().parse().ok()?;
+    let exact = span.to_duration(SpanRelativeTo::days_are_24_hours()).ok()?;
+    let nanoseconds = u128::try_from(exact.as_nanos()).ok()?;
+    let ms = u64::try_from(nanoseconds.div_ceil(1_000_000)).ok()?;
+    Some(Duration::from_millis(ms))
 }
 
 /// Parses a size such as `"512kB"`, `"16MB"`, `"4GB"` or `"1TB"` into bytes. `"0"` needs no unit.
@@ -101,13 +117,17 @@ mod tests {
         assert_eq!(duration("10s"), Ok(Duration::from_secs(10)));
         assert_eq!(duration(" 2 min "), Ok(Duration::from_secs(120)));
         assert_eq!(duration("0"), Ok(Duration::ZERO));
+        assert_eq!(duration("30m"), Ok(Duration::from_secs(1800)));
+        assert_eq!(duration("1h30m"), Ok(Duration::from_secs(5400)));
+        assert_eq!(duration("7d"), Ok(Duration::from_secs(7 * 86_400)));
+        assert_eq!(duration("1.5s"), Ok(Duration::from_millis(1500)));
+        assert_eq!(duration("1us"), Ok(Duration::from_millis(1)));
         for bad in [
             "",
             "10",
             "s",
             "-1s",
-            "1.5s",
-            "10S",
+            "1 month",
             "99999999999999999999s",
             "9999999999999999h",
         ] {

@@ -10,17 +10,14 @@ use crate::ops::settings;
 use crate::ops::settings::SettingsUpdate;
 use crate::status::model::ProposeError;
 
-use super::reply::{HttpReply, unsupported};
-use super::{HttpState, first_segment};
+use super::HttpState;
+use super::reply::HttpReply;
 
 impl HttpState {
     /// Handles `PATCH /config` (partial document) and `PUT /config` (full document), and returns
     /// the full document. With `If-Match`, the change is rejected if the revision has changed since
     /// it was read.
     pub(super) async fn configure(&self, request: Request) -> HttpReply {
-        if first_segment(request.uri()) != "config" {
-            return unsupported();
-        }
         let replaces = *request.method() == Method::PUT;
         let if_match = request.headers().get(header::IF_MATCH).cloned();
         let body = match self.authorized_body(request).await {

@@ -1,22 +1,19 @@
-//! Encodes and decodes the cluster settings and their revisions.
-
-use std::collections::{BTreeMap, HashMap};
+//! Encodes the cluster settings and their revisions.
 
 use cluster_core::model::cluster::member::PendingRestart;
 use cluster_core::model::cluster::state::SettingsRevision;
-use cluster_core::model::replication::slots::{PermanentSlot, SlotReport};
-use cluster_core::model::replication::standby_cluster::RemotePrimary;
+use cluster_core::model::replication::slots::SlotReport;
 use cluster_core::model::settings::MemberSettings;
 use cluster_core::model::settings::access;
-use cluster_core::model::settings::access::{AccessChange, AccessList, Lines};
-use cluster_core::model::{MemberName, RecoverySetting, RecoverySettings, Recurrence, Settings};
+use cluster_core::model::settings::table::SETTINGS;
+use cluster_core::model::{MemberName, Settings};
 use cluster_proto::v1;
 
-use super::{Error, invalid, member_name};
+use super::{Error, invalid};
 
-/// Encodes the settings.
+/// Encodes the settings that have a protobuf field. A new setting needs none, because clients read
+/// it from [`settings_rows`].
 pub fn encode_settings(settings: &Settings) -> v1::Settings {
-    // Destructure every field, so that a new one causes a compile error instead of being dropped.
     let Settings {
         preset,
         mode,
@@ -31,13 +28,13 @@ pub fn encode_settings(settings: &Settings) -> v1::Settings {
         accept_other_collations,
         standby_cluster,
         backup_schedule,
-        recovery,
         parameters,
         primary_parameters,
         standby_parameters,
         access,
         slots,
         member_slots_ttl_ms,
+        ..
     } = settings.clone();
     let text = |(name, zone): (MemberName, String)| (name.to_string(), zone);
     let own = |(name, own): (MemberName, MemberSettings)| {
@@ -79,10 +76,10 @@ pub fn encode_settings(settings: &Settings) -> v1::Settings {
             true => String::new(),
             false => backup_schedule.to_string(),
         },
-        recovery: recovery
-            .changed()
+        recovery: SETTINGS
             .iter()
-            .map(|setting| (setting.key().to_owned(), setting.to_string()))
+            .filter(|setting| setting.is_recovery)
+            .filter_map(|setting| setting.row(settings))
             .collect(),
         parameters: parameters.into_iter().collect(),
         primary_parameters: primary_parameters.into_iter().collect(),
@@ -154,107 +151,4 @@ pub fn settings_revision(revision: &SettingsRevision) -> v1::SettingsRevision {
         changes: revision.changes.clone(),
         rows: settings_rows(&revision.settings),
     }
-}
-
-/// Decodes the settings.
-///
-/// # Errors
-/// A name or value is invalid.
-pub fn decode_settings(settings: v1::Settings) -> Result<Settings, Error> {
-    let mut zones = BTreeMap::new();
-    for (name, zone) in settings.zones {
-        zones.insert(member_name("zones", &name)?, zone);
-    }
-    let mut members = BTreeMap::new();
-    for (name, overrides) in settings.members {
-        let v1::MemberSettings {
-            nofailover,
-            failover_priority,
-            noloadbalance,
-            clonefrom,
-            nosync,
-            sync_priority,
-            tags,
-            parameters,
-        } = overrides;
-        let overrides = MemberSettings {
-            nofailover,
-            failover_priority,
-            noloadbalance,
-            clonefrom,
-            nosync,
-            sync_priority,
-            tags: tags.into_iter().collect(),
-            parameters: parameters.into_iter().collect(),
-        };
-        members.insert(member_name("members", &name)?, overrides);
-    }
-    let mut recovery = RecoverySettings::default();
-    for (key, value) in &settings.recovery {
-        let setting = RecoverySetting::read(key, value)
-            .unwrap_or_else(|| Err(format!("unknown setting {key}")));
-        recovery.set(&setting.map_err(|error| invalid("recovery", error))?);
-    }
-    Ok(Settings {
-        preset: settings
-            .preset
-            .parse()
-            .map_err(|error: String| invalid("preset", error))?,
-        mode: settings
-            .mode
-            .parse()
-            .map_err(|error: String| invalid("mode", error))?,
-        k: settings.k,
-        k_min: settings.k_min,
-        zones,
-        members,
-        maximum_lag_on_failover_bytes: settings.maximum_lag_on_failover_bytes,
-        seal_patience_ms: settings.seal_patience_ms,
-        probe_limit_ms: settings.probe_limit_ms,
-        keep_standby_sessions: settings.keep_standby_sessions,
-        standby_cluster: settings
-            .standby_cluster
-            .map(RemotePrimary::try_from)
-            .transpose()
-            .map_err(|error| invalid("standby_cluster", error))?,
-        // Older versions do not send this field.
-        backup_schedule: match settings.backup_schedule.as_str() {
-            "" => Recurrence::Off,
-            text => text
-                .parse()
-                .map_err(|error: String| invalid("backup_schedule", error))?,
-        },
-        recovery,
-        parameters: settings.parameters.into_iter().collect(),
-        primary_parameters: settings.primary_parameters.into_iter().collect(),
-        standby_parameters: settings.standby_parameters.into_iter().collect(),
-        access: decode_access(&settings.access)?,
-        slots: decode_slots(&settings.slots)?,
-        member_slots_ttl_ms: settings.member_slots_ttl_ms,
-        accept_other_collations: settings.accept_other_collations,
-    })
-}
-
-fn decode_access(rows: &HashMap<String, String>) -> Result<BTreeMap<AccessList, Lines>, Error> {
-    let mut access = BTreeMap::new();
-    for (key, line) in rows {
-        let setting =
-            AccessChange::read(key, line).unwrap_or_else(|| Err(format!("unknown setting {key}")));
-        setting
-            .map_err(|error| invalid("access", error))?
-            .apply_to(&mut access);
-    }
-    Ok(access)
-}
-
-fn decode_slots(
-    written: &HashMap<String, String>,
-) -> Result<BTreeMap<String, PermanentSlot>, Error> {
-    let read = |(name, slot): (&String, &String)| {
-        let slot = slot
-            .parse()
-            .map_err(|error: String| invalid("slots", error))?;
-        Ok((name.clone(), slot))
-    };
-    written.iter().map(read).collect()
 }

@@ -5,7 +5,7 @@
 
 use crate::model::cluster::lease::Preset;
 use crate::model::cluster::state::{REVISIONS_KEPT, SettingsRevision};
-use crate::model::{ClusterState, Settings, SettingsChange};
+use crate::model::{ClusterState, EventKind, Settings, SettingsChange};
 
 use super::standby_cluster;
 use crate::change::apply::{Applied, EntryContext, record_history};
@@ -68,7 +68,7 @@ pub(in crate::change) fn store_revision(
     }
     state.settings = next;
     let text = format!("{}, by {by}", differences.join(", "));
-    record_history(state, at, "settings", None, text);
+    record_history(state, at, EventKind::Settings, None, text);
     state.settings_log.push(SettingsRevision {
         revision: at.index,
         at_unix_ms: at.unix_ms,
@@ -96,6 +96,6 @@ pub(in crate::change) fn set_preset(
     state.previous_lease = Some(state.settings.times().lease);
     state.settings.preset = preset;
     let text = format!("preset {}", preset.as_str());
-    record_history(state, at, "settings", None, text);
+    record_history(state, at, EventKind::Settings, None, text);
     Ok(Applied::Changed)
 }

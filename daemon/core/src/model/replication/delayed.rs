@@ -14,7 +14,7 @@ pub const KEY: &str = "apply_delay";
 pub fn apply_delay<'a>(settings: &'a Settings, member: &MemberName) -> Option<&'a str> {
     let delay = settings.members.get(member)?.parameters.get(PARAMETER)?;
     // PostgreSQL accepts more units than we parse, so an unparsable value counts as a delay.
-    let is_zero = units::duration(delay).is_ok_and(|delay| delay.is_zero());
+    let is_zero = units::postgres_duration(delay).is_some_and(|delay| delay.is_zero());
     (!is_zero && delay != "0").then_some(delay)
 }
 

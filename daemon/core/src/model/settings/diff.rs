@@ -3,45 +3,24 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::access;
+use super::descriptor::Listed;
+use super::table::SETTINGS;
 use super::{Mode, Settings};
-use crate::model::units::{show_bytes, show_duration};
 
 impl Settings {
     /// Every key that has a value, in display order. Values are formatted as `settings set` accepts
     /// them.
     pub fn rows(&self) -> Vec<(String, String)> {
-        let milliseconds = |ms: u64| show_duration(std::time::Duration::from_millis(ms));
-        let mut rows: Vec<(String, String)> = [
-            ("mode", self.mode.as_str().to_owned()),
-            ("k", self.k.to_string()),
-            ("k_min", self.k_min.to_string()),
-            ("preset", self.preset.as_str().to_owned()),
-            (
-                "maximum_lag_on_failover",
-                show_bytes(self.maximum_lag_on_failover_bytes),
-            ),
-            ("seal_patience", milliseconds(self.seal_patience_ms)),
-            ("probe_limit", milliseconds(self.probe_limit_ms)),
-            (
-                "keep_standby_sessions",
-                self.keep_standby_sessions.to_string(),
-            ),
-            ("backup_schedule", self.backup_schedule.to_string()),
-        ]
-        .into_iter()
-        .map(|(key, value)| (key.to_owned(), value))
-        .collect();
-        let recovery = self.recovery.changed();
-        rows.extend(
-            recovery
+        let single_valued = |is_last: bool| {
+            SETTINGS
                 .iter()
-                .map(|setting| (setting.key().to_owned(), setting.to_string())),
-        );
+                .filter(move |setting| (setting.listed == Listed::LastIfChanged) == is_last)
+                .filter_map(move |setting| setting.row(self))
+        };
+        let mut rows: Vec<(String, String)> = single_valued(false).collect();
         let mut put = |key: String, value: Option<String>| {
             rows.extend(value.map(|value| (key, value)));
         };
-        let remote = self.standby_cluster.as_ref().map(ToString::to_string);
-        put("standby_cluster".to_owned(), remote);
         for (name, zone) in &self.zones {
             put(format!("zones.{name}"), Some(zone.clone()));
         }
@@ -68,10 +47,7 @@ impl Settings {
         for (name, slot) in &self.slots {
             put(format!("slots.{name}"), Some(slot.to_string()));
         }
-        let ttl = (self.member_slots_ttl_ms > 0).then(|| milliseconds(self.member_slots_ttl_ms));
-        put("member_slots_ttl".to_owned(), ttl);
-        let accepts = self.accept_other_collations.then(|| "true".to_owned());
-        put("accept_other_collations".to_owned(), accepts);
+        rows.extend(single_valued(true));
         rows.extend(access::rows(&self.access));
         rows
     }

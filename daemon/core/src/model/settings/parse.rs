@@ -6,8 +6,8 @@ use std::str::FromStr;
 use super::access::AccessChange;
 use super::change::{ParameterChange, PerMember, SettingsChange};
 use super::parameters;
-use super::recovery::RecoverySetting;
-use super::recurrence::Recurrence;
+use super::table::{self, cluster_keys, member_keys};
+use super::value::{BOOLEAN, COUNT};
 use crate::model::ids::MemberName;
 use crate::model::replication::archive_only;
 use crate::model::replication::cascade;
@@ -26,16 +26,6 @@ pub struct Assignment {
     pub member: Option<String>,
 }
 
-/// The cluster-wide keys, for help and error messages.
-pub const CLUSTER_KEYS: &str = "mode, k, k_min, preset, zones.MEMBER, parameters.NAME, primary.parameters.NAME, \
-     standby.parameters.NAME, maximum_lag_on_failover, seal_patience, probe_limit, keep_standby_sessions, \
-     accept_other_collations, \
-     hba.NUMBER, ident.NUMBER, primary.hba.NUMBER …, slots.NAME, member_slots_ttl, standby_cluster, \
-     backup_schedule, full_backup_schedule, differential_backup_schedule, \
-     incrementals, verify_schedule, verify_level, verify_timeout, prune_schedule, keep_window, \
-     keep_at_least, rto, rpo, backup_age, verification_age, scrub_schedule, scrub_rate, corruption_policy";
-/// The per-member keys, for help and error messages.
-pub const MEMBER_KEYS: &str = "parameters.NAME, nofailover, failover_priority, noloadbalance, clonefrom, nosync, sync_priority, apply_delay, replicatefrom, nostream, tags.NAME";
 /// Per-member keys without a prefix, used to detect a missing `--member`.
 const TAGS: [&str; 9] = [
     "nofailover",
@@ -49,6 +39,14 @@ const TAGS: [&str; 9] = [
     archive_only::KEY,
 ];
 
+impl Assignment {
+    /// The member and the key, with an alias resolved.
+    fn target(&self) -> (Option<&str>, &str) {
+        let key = table::find(&self.key).map_or(self.key.as_str(), |setting| setting.key);
+        (self.member.as_deref(), key)
+    }
+}
+
 impl SettingsChange {
     /// Parses assignments into a change and one `key: message` entry per error.
     ///
@@ -59,7 +57,7 @@ impl SettingsChange {
         for (index, assignment) in assignments.iter().enumerate() {
             let is_twice = assignments[..index]
                 .iter()
-                .any(|before| before.key == assignment.key && before.member == assignment.member);
+                .any(|before| before.target() == assignment.target());
             if is_twice {
                 reader.problem(&assignment.key, "given twice (keep one)");
             }
@@ -68,7 +66,7 @@ impl SettingsChange {
         if assignments.is_empty() {
             reader.problem(
                 "settings",
-                format!("nothing to change (valid keys: {CLUSTER_KEYS})"),
+                format!("nothing to change (valid keys: {})", cluster_keys()),
             );
         }
         (reader.change, reader.problems)
@@ -94,50 +92,14 @@ impl Reader {
     }
 
     fn cluster_setting(&mut self, key: &str, value: &str) {
-        match key {
-            "mode" => self.change.mode = self.parse_value(key, value),
-            "preset" => self.change.preset = self.parse_value(key, value),
-            "k" => self.change.k = self.number(key, value),
-            "k_min" => self.change.k_min = self.number(key, value),
-            "maximum_lag_on_failover" => {
-                // Patroni takes a plain number of bytes.
-                let read = match value.parse() {
-                    Ok(bytes) => Ok(bytes),
-                    Err(_) => units::bytes(value),
-                };
-                self.change.maximum_lag_on_failover_bytes = self.value_or_report(key, read);
+        if let Some(setting) = table::find(key) {
+            if let Err(error) = setting.add_to(&mut self.change, value) {
+                self.problem(key, error);
             }
-            "seal_patience" => self.change.seal_patience_ms = self.milliseconds(key, value),
-            "member_slots_ttl" if value.is_empty() => self.change.member_slots_ttl_ms = Some(0),
-            "member_slots_ttl" => self.change.member_slots_ttl_ms = self.milliseconds(key, value),
-            "probe_limit" => self.change.probe_limit_ms = self.milliseconds(key, value),
-            "keep_standby_sessions" => match self.boolean(key, value) {
-                Some(None) => self.problem(key, "requires a value (true or false)"),
-                keeps => self.change.keep_standby_sessions = keeps.flatten(),
-            },
-            "accept_other_collations" => {
-                let accepts = self.boolean(key, value);
-                self.change.accept_other_collations = accepts.map(Option::unwrap_or_default);
-            }
-            "standby_cluster" if value.is_empty() => self.change.standby_cluster = Some(None),
-            "standby_cluster" => {
-                self.change.standby_cluster = self.parse_value(key, value).map(Some)
-            }
-            // An empty value disables the schedule, as it removes any other optional setting.
-            "backup_schedule" if value.is_empty() => {
-                self.change.backup_schedule = Some(Recurrence::Off);
-            }
-            "backup_schedule" => self.change.backup_schedule = self.parse_value(key, value),
-            _ if TAGS.contains(&key) => {
-                self.problem(key, "is a per-member setting (add --member NAME)");
-            }
-            _ => match RecoverySetting::read(key, value) {
-                Some(read) => {
-                    let read = self.value_or_report(key, read);
-                    self.change.recovery.extend(read);
-                }
-                None => self.prefixed_cluster_setting(key, value),
-            },
+        } else if TAGS.contains(&key) {
+            self.problem(key, "is a per-member setting (add --member NAME)");
+        } else {
+            self.prefixed_cluster_setting(key, value);
         }
     }
 
@@ -170,7 +132,11 @@ impl Reader {
             Some(Err(error)) => self.problem(key, error),
             None => self.problem(
                 key,
-                format!("no such key (valid keys: {CLUSTER_KEYS}; with --member: {MEMBER_KEYS})"),
+                format!(
+                    "no such key (valid keys: {}; with --member: {})",
+                    cluster_keys(),
+                    member_keys()
+                ),
             ),
         }
     }
@@ -192,7 +158,11 @@ impl Reader {
             Ok(name) => name,
             Err(error) => return self.problem("--member", error),
         };
-        if key == delayed::KEY && !value.is_empty() && self.milliseconds(key, value).is_none() {
+        // The delay is passed to PostgreSQL, which does not accept every form that we do.
+        if key == delayed::KEY && !value.is_empty() && units::postgres_duration(value).is_none() {
+            if let Some(delay) = self.value_or_report(key, units::duration(value)) {
+                self.member_setting(member, key, &units::show_duration(delay));
+            }
             return;
         }
         let parameter_name = match key {
@@ -221,7 +191,10 @@ impl Reader {
             if tag.is_empty() || TAGS.contains(&tag) && tag != cascade::KEY {
                 return self.problem(
                     key,
-                    format!("the tag name is empty or reserved (valid keys: {MEMBER_KEYS})"),
+                    format!(
+                        "the tag name is empty or reserved (valid keys: {})",
+                        member_keys()
+                    ),
                 );
             }
             let value = (!value.is_empty()).then(|| value.to_owned());
@@ -243,7 +216,10 @@ impl Reader {
         if !TAGS.contains(&key) {
             return self.problem(
                 key,
-                format!("is not a per-member setting (valid keys: {MEMBER_KEYS})"),
+                format!(
+                    "is not a per-member setting (valid keys: {})",
+                    member_keys()
+                ),
             );
         }
         let Some(switch) = self.boolean(key, value) else {
@@ -266,41 +242,20 @@ impl Reader {
         read.map_err(|error| self.problem(key, error)).ok()
     }
 
-    fn milliseconds(&mut self, key: &str, value: &str) -> Option<u64> {
-        let time = self.value_or_report(key, units::duration(value))?;
-        u64::try_from(time.as_millis()).ok()
-    }
-
-    fn number(&mut self, key: &str, value: &str) -> Option<u32> {
-        let read = value
-            .parse()
-            .map_err(|_| format!("invalid number `{value}` (expected a non-negative integer)"));
-        self.value_or_report(key, read)
-    }
-
     /// Returns `None` for an invalid value and `Some(None)` for an empty one.
     fn priority(&mut self, key: &str, value: &str) -> Option<Option<u32>> {
         if value.is_empty() {
             return Some(None);
         }
-        self.number(key, value).map(Some)
+        self.value_or_report(key, (COUNT.parse)(value)).map(Some)
     }
 
     /// Returns `None` for an invalid value and `Some(None)` for an empty one.
     fn boolean(&mut self, key: &str, value: &str) -> Option<Option<bool>> {
-        match value {
-            "true" | "on" | "yes" => Some(Some(true)),
-            "false" | "off" | "no" => Some(Some(false)),
-            "" => Some(None),
-            other => {
-                let text = format!(
-                    "invalid value `{other}` (expected true or false, or empty to remove the \
-                 setting)"
-                );
-                self.problem(key, text);
-                None
-            }
+        if value.is_empty() {
+            return Some(None);
         }
+        self.value_or_report(key, (BOOLEAN.parse)(value)).map(Some)
     }
 }
 
@@ -336,6 +291,32 @@ mod tests {
 
     fn name(text: &str) -> MemberName {
         text.parse().expect("name")
+    }
+
+    #[test]
+    fn an_alias_is_the_same_setting_as_its_key() {
+        for (alias, key, value) in [
+            ("sync_standbys", "k", "2"),
+            ("min_sync_standbys", "k_min", "2"),
+            ("seal_timeout", "seal_patience", "2s"),
+        ] {
+            let both = [set(alias, value, None), set(key, value, None)];
+            assert_eq!(
+                SettingsChange::read(&both[..1]),
+                SettingsChange::read(&both[1..])
+            );
+            let problems = SettingsChange::read(&both).1;
+            assert_eq!(problems, [format!("{key}: given twice (keep one)")]);
+        }
+    }
+
+    #[test]
+    fn apply_delay_is_stored_in_a_form_that_postgres_accepts() {
+        for (given, stored) in [("60s", "60s"), ("1h30m", "90min"), ("2d", "48h")] {
+            let (change, _) = SettingsChange::read(&[set("apply_delay", given, Some("a"))]);
+            let settings = change.applied_to(&Settings::default());
+            assert_eq!(delayed::apply_delay(&settings, &name("a")), Some(stored));
+        }
     }
 
     #[test]

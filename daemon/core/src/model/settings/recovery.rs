@@ -1,16 +1,13 @@
 //! Settings for backup verification, retention, scrubbing and recovery objectives.
-//!
-//! Parsing, display, diffs and the wire format all derive from one list, [`RecoverySetting`].
 
-use std::fmt;
 use std::str::FromStr;
-use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use super::change::SettingsChange;
 use super::recurrence::Recurrence;
+use super::table;
 use crate::model::operations::integrity::CorruptionPolicy;
-use crate::model::units;
 
 /// The maximum of `incrementals`. A restore reads the whole chain, and one damaged backup
 /// invalidates all later ones.
@@ -18,8 +15,6 @@ pub const MAX_INCREMENTALS: u32 = 100;
 
 /// The default of `scrub_rate`, in bytes per second: a terabyte in about nine hours.
 const SCRUB_RATE: u64 = 32 << 20;
-/// The minimum of `scrub_rate`.
-const MIN_SCRUB_RATE: u64 = 1 << 20;
 
 /// The depth of a scheduled verification. Each level includes the previous ones.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -136,56 +131,57 @@ impl Default for RecoverySettings {
     }
 }
 
-/// One recovery setting with its value.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-#[allow(missing_docs)]
-pub enum RecoverySetting {
-    Incrementals(u32),
-    FullBackupSchedule(Recurrence),
-    DifferentialBackupSchedule(Recurrence),
-    VerifySchedule(Recurrence),
-    VerifyLevel(VerifyLevel),
-    VerifyTimeoutMs(u64),
-    PruneSchedule(Recurrence),
-    KeepWindowMs(u64),
-    KeepAtLeast(u32),
-    RtoMs(Option<u64>),
-    RpoMs(Option<u64>),
-    BackupAgeMs(Option<u64>),
-    VerificationAgeMs(Option<u64>),
-    ScrubSchedule(Recurrence),
-    ScrubRate(u64),
-    CorruptionPolicy(CorruptionPolicy),
+/// Defines [`RecoverySetting`] with one variant for each field of [`RecoverySettings`].
+macro_rules! recovery_setting {
+    ($($field:ident: $variant:ident($kind:ty),)+) => {
+        /// One recovery setting with its value. This is stored in the Raft log.
+        #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+        #[serde(rename_all = "snake_case")]
+        #[allow(missing_docs)]
+        pub enum RecoverySetting {
+            $($variant($kind),)+
+        }
+
+        impl RecoverySettings {
+            /// All settings.
+            pub fn all(&self) -> Vec<RecoverySetting> {
+                let RecoverySettings { $($field,)+ } = self.clone();
+                vec![$(RecoverySetting::$variant($field),)+]
+            }
+
+            /// Applies one setting.
+            pub fn set(&mut self, setting: &RecoverySetting) {
+                match setting.clone() {
+                    $(RecoverySetting::$variant(value) => self.$field = value,)+
+                }
+            }
+        }
+    };
+}
+
+recovery_setting! {
+    incrementals: Incrementals(u32),
+    full_backup_schedule: FullBackupSchedule(Recurrence),
+    differential_backup_schedule: DifferentialBackupSchedule(Recurrence),
+    verify_schedule: VerifySchedule(Recurrence),
+    verify_level: VerifyLevel(VerifyLevel),
+    verify_timeout_ms: VerifyTimeoutMs(u64),
+    prune_schedule: PruneSchedule(Recurrence),
+    keep_window_ms: KeepWindowMs(u64),
+    keep_at_least: KeepAtLeast(u32),
+    rto_ms: RtoMs(Option<u64>),
+    rpo_ms: RpoMs(Option<u64>),
+    backup_age_ms: BackupAgeMs(Option<u64>),
+    verification_age_ms: VerificationAgeMs(Option<u64>),
+    scrub_schedule: ScrubSchedule(Recurrence),
+    scrub_rate: ScrubRate(u64),
+    corruption_policy: CorruptionPolicy(CorruptionPolicy),
 }
 
 impl RecoverySettings {
     /// Whether all settings have their default values.
     pub fn is_default(&self) -> bool {
         *self == RecoverySettings::default()
-    }
-
-    /// All settings, in display order.
-    pub fn all(&self) -> Vec<RecoverySetting> {
-        use RecoverySetting as One;
-        vec![
-            One::Incrementals(self.incrementals),
-            One::FullBackupSchedule(self.full_backup_schedule.clone()),
-            One::DifferentialBackupSchedule(self.differential_backup_schedule.clone()),
-            One::VerifySchedule(self.verify_schedule.clone()),
-            One::VerifyLevel(self.verify_level),
-            One::VerifyTimeoutMs(self.verify_timeout_ms),
-            One::PruneSchedule(self.prune_schedule.clone()),
-            One::KeepWindowMs(self.keep_window_ms),
-            One::KeepAtLeast(self.keep_at_least),
-            One::RtoMs(self.rto_ms),
-            One::RpoMs(self.rpo_ms),
-            One::BackupAgeMs(self.backup_age_ms),
-            One::VerificationAgeMs(self.verification_age_ms),
-            One::ScrubSchedule(self.scrub_schedule.clone()),
-            One::ScrubRate(self.scrub_rate),
-            One::CorruptionPolicy(self.corruption_policy),
-        ]
     }
 
     /// The settings that differ from their defaults.
@@ -197,170 +193,20 @@ impl RecoverySettings {
             .map(|(current, _)| current)
             .collect()
     }
-
-    /// Applies one setting.
-    pub fn set(&mut self, setting: &RecoverySetting) {
-        use RecoverySetting as One;
-        match setting {
-            One::Incrementals(count) => self.incrementals = *count,
-            One::FullBackupSchedule(schedule) => self.full_backup_schedule = schedule.clone(),
-            One::DifferentialBackupSchedule(schedule) => {
-                self.differential_backup_schedule = schedule.clone()
-            }
-            One::VerifySchedule(schedule) => self.verify_schedule = schedule.clone(),
-            One::VerifyLevel(level) => self.verify_level = *level,
-            One::VerifyTimeoutMs(ms) => self.verify_timeout_ms = *ms,
-            One::PruneSchedule(schedule) => self.prune_schedule = schedule.clone(),
-            One::KeepWindowMs(ms) => self.keep_window_ms = *ms,
-            One::KeepAtLeast(count) => self.keep_at_least = *count,
-            One::RtoMs(ms) => self.rto_ms = *ms,
-            One::RpoMs(ms) => self.rpo_ms = *ms,
-            One::BackupAgeMs(ms) => self.backup_age_ms = *ms,
-            One::VerificationAgeMs(ms) => self.verification_age_ms = *ms,
-            One::ScrubSchedule(schedule) => self.scrub_schedule = schedule.clone(),
-            One::ScrubRate(rate) => self.scrub_rate = *rate,
-            One::CorruptionPolicy(policy) => self.corruption_policy = *policy,
-        }
-    }
-
-    /// Validates the settings and returns one `key: message` entry per problem.
-    pub fn problems(&self) -> Vec<String> {
-        let mut messages = Vec::new();
-        if self.keep_at_least == 0 {
-            messages
-                .push("keep_at_least: must be at least 1, or no backup would be kept".to_owned());
-        }
-        if self.verify_timeout_ms == 0 {
-            messages.push("verify_timeout: must be at least 1ms".to_owned());
-        }
-        if self.scrub_rate < MIN_SCRUB_RATE {
-            let minimum = units::show_bytes(MIN_SCRUB_RATE);
-            messages.push(format!("scrub_rate: too low (at least {minimum})"));
-        }
-        for setting in self.all() {
-            use RecoverySetting as One;
-            match setting {
-                One::RtoMs(Some(0))
-                | One::RpoMs(Some(0))
-                | One::BackupAgeMs(Some(0))
-                | One::VerificationAgeMs(Some(0)) => messages.push(format!(
-                    "{}: must be greater than 0 (an empty value removes the objective)",
-                    setting.key()
-                )),
-                One::Incrementals(count) if count > MAX_INCREMENTALS => messages.push(format!(
-                    "incrementals: a restore would need {} backups (at most {MAX_INCREMENTALS})",
-                    u64::from(count) + 1
-                )),
-                One::Incrementals(_)
-                | One::FullBackupSchedule(_)
-                | One::DifferentialBackupSchedule(_)
-                | One::VerifySchedule(_)
-                | One::VerifyLevel(_)
-                | One::VerifyTimeoutMs(_)
-                | One::PruneSchedule(_)
-                | One::KeepWindowMs(_)
-                | One::KeepAtLeast(_)
-                | One::RtoMs(_)
-                | One::RpoMs(_)
-                | One::BackupAgeMs(_)
-                | One::VerificationAgeMs(_)
-                | One::ScrubSchedule(_)
-                | One::ScrubRate(_)
-                | One::CorruptionPolicy(_) => {}
-            }
-        }
-        messages
-    }
 }
 
 impl RecoverySetting {
-    /// Parses a `settings set` assignment. An empty value selects the default. Returns `None` for
-    /// an unknown key.
+    /// Parses a `settings set` assignment. An empty value selects the default. Returns `None` if
+    /// the key is not that of a recovery setting.
     ///
     /// # Errors
     ///
     /// The value is invalid.
     pub fn read(key: &str, value: &str) -> Option<Result<RecoverySetting, String>> {
-        let default = RecoverySettings::default().all();
-        let default = default.into_iter().find(|setting| setting.key() == key)?;
-        if value.is_empty() {
-            return Some(Ok(default));
-        }
-        use RecoverySetting as One;
-        let number = || {
-            let invalid = |_| format!("invalid number `{value}` (expected a non-negative integer)");
-            value.parse().map_err(invalid)
-        };
-        Some(match default {
-            One::Incrementals(_) => number().map(One::Incrementals),
-            One::FullBackupSchedule(_) => value.parse().map(One::FullBackupSchedule),
-            One::DifferentialBackupSchedule(_) => {
-                value.parse().map(One::DifferentialBackupSchedule)
-            }
-            One::VerifySchedule(_) => value.parse().map(One::VerifySchedule),
-            One::VerifyLevel(_) => value.parse().map(One::VerifyLevel),
-            One::VerifyTimeoutMs(_) => milliseconds(value).map(One::VerifyTimeoutMs),
-            One::PruneSchedule(_) => value.parse().map(One::PruneSchedule),
-            One::KeepWindowMs(_) => milliseconds(value).map(One::KeepWindowMs),
-            One::KeepAtLeast(_) => number().map(One::KeepAtLeast),
-            One::RtoMs(_) => objective(value).map(One::RtoMs),
-            One::RpoMs(_) => objective(value).map(One::RpoMs),
-            One::BackupAgeMs(_) => objective(value).map(One::BackupAgeMs),
-            One::VerificationAgeMs(_) => objective(value).map(One::VerificationAgeMs),
-            One::ScrubSchedule(_) => value.parse().map(One::ScrubSchedule),
-            One::ScrubRate(_) => units::bytes(value.trim_end_matches("/s")).map(One::ScrubRate),
-            One::CorruptionPolicy(_) => value.parse().map(One::CorruptionPolicy),
-        })
-    }
-
-    /// The settings key.
-    pub fn key(&self) -> &'static str {
-        use RecoverySetting as One;
-        match self {
-            One::Incrementals(_) => "incrementals",
-            One::FullBackupSchedule(_) => "full_backup_schedule",
-            One::DifferentialBackupSchedule(_) => "differential_backup_schedule",
-            One::VerifySchedule(_) => "verify_schedule",
-            One::VerifyLevel(_) => "verify_level",
-            One::VerifyTimeoutMs(_) => "verify_timeout",
-            One::PruneSchedule(_) => "prune_schedule",
-            One::KeepWindowMs(_) => "keep_window",
-            One::KeepAtLeast(_) => "keep_at_least",
-            One::RtoMs(_) => "rto",
-            One::RpoMs(_) => "rpo",
-            One::BackupAgeMs(_) => "backup_age",
-            One::VerificationAgeMs(_) => "verification_age",
-            One::ScrubSchedule(_) => "scrub_schedule",
-            One::ScrubRate(_) => "scrub_rate",
-            One::CorruptionPolicy(_) => "corruption_policy",
-        }
-    }
-}
-
-/// Formats the value as `settings set` accepts it, with `off` for an unset objective.
-impl fmt::Display for RecoverySetting {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        use RecoverySetting as One;
-        let show = |ms: &u64| units::show_duration(Duration::from_millis(*ms));
-        match self {
-            One::VerifySchedule(schedule)
-            | One::PruneSchedule(schedule)
-            | One::ScrubSchedule(schedule) => schedule.fmt(f),
-            One::ScrubRate(rate) => f.write_str(&units::show_bytes(*rate)),
-            One::CorruptionPolicy(policy) => policy.fmt(f),
-            One::VerifyLevel(level) => f.write_str(level.as_str()),
-            One::VerifyTimeoutMs(ms) | One::KeepWindowMs(ms) => f.write_str(&show(ms)),
-            One::Incrementals(count) | One::KeepAtLeast(count) => count.fmt(f),
-            One::FullBackupSchedule(schedule) | One::DifferentialBackupSchedule(schedule) => {
-                schedule.fmt(f)
-            }
-            One::RtoMs(ms) | One::RpoMs(ms) | One::BackupAgeMs(ms) | One::VerificationAgeMs(ms) => {
-                match ms {
-                    Some(ms) => f.write_str(&show(ms)),
-                    None => f.write_str("off"),
-                }
-            }
-        }
+        let setting = table::find(key).filter(|setting| setting.is_recovery)?;
+        let mut change = SettingsChange::default();
+        let added = setting.add_to(&mut change, value);
+        added.map(|()| change.recovery.pop()).transpose()
     }
 }
 
@@ -370,85 +216,4 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 
 fn is_default_scrub_rate(rate: &u64) -> bool {
     *rate == SCRUB_RATE
-}
-
-fn milliseconds(value: &str) -> Result<u64, String> {
-    let time = units::duration(value)?;
-    Ok(u64::try_from(time.as_millis()).unwrap_or(u64::MAX))
-}
-
-fn objective(value: &str) -> Result<Option<u64>, String> {
-    match value {
-        "off" => Ok(None),
-        _ => milliseconds(value).map(Some),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::model::settings::parse::CLUSTER_KEYS;
-
-    #[test]
-    fn every_setting_is_read_back_as_it_is_shown_and_named_in_the_list() {
-        let mut settings = RecoverySettings::default();
-        for (key, value) in [
-            ("incrementals", "6"),
-            ("full_backup_schedule", "weekly sun 02:00"),
-            ("differential_backup_schedule", "daily 02:00"),
-            ("verify_schedule", "0 3 * * sun"),
-            ("verify_level", "archive"),
-            ("verify_timeout", "90min"),
-            ("prune_schedule", "daily 04:00"),
-            ("keep_window", "48h"),
-            ("keep_at_least", "3"),
-            ("rto", "10min"),
-            ("rpo", "90s"),
-            ("backup_age", "26h"),
-            ("verification_age", "169h"),
-            ("scrub_schedule", "weekly sun 03:00"),
-            ("scrub_rate", "8MB"),
-            ("corruption_policy", "repair"),
-        ] {
-            let setting = RecoverySetting::read(key, value).expect(key).expect(value);
-            assert_eq!((setting.key(), setting.to_string().as_str()), (key, value));
-            assert!(CLUSTER_KEYS.contains(key), "{key}");
-            settings.set(&setting);
-        }
-        assert_eq!(settings.problems(), Vec::<String>::new());
-        let shown = settings.changed();
-        assert_eq!(shown, settings.all(), "all settings were changed");
-        let mut copy = RecoverySettings::default();
-        shown.iter().for_each(|setting| copy.set(setting));
-        assert_eq!(copy, settings);
-        for setting in settings.all() {
-            let empty = RecoverySetting::read(setting.key(), "").expect("known key");
-            copy.set(&empty.expect("empty is the default"));
-        }
-        assert!(copy.is_default());
-    }
-
-    #[test]
-    fn what_cannot_be_meant_is_refused() {
-        assert!(RecoverySetting::read("rtp", "5s").is_none());
-        for (key, value) in [
-            ("rto", "soon"),
-            ("verify_level", "all"),
-            ("keep_at_least", "-1"),
-            ("incrementals", "many"),
-            ("prune_schedule", "sometimes"),
-            ("scrub_rate", "fast"),
-            ("corruption_policy", "ignore"),
-        ] {
-            assert!(RecoverySetting::read(key, value).expect(key).is_err());
-        }
-        let invalid = RecoverySettings {
-            keep_at_least: 0,
-            verify_timeout_ms: 0,
-            rpo_ms: Some(0),
-            incrementals: 1000,
-            ..RecoverySettings::default()
-        };
-        assert_eq!(invalid.problems().len(), 4, "{:?}", invalid.problems());
-    }
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use super::access;
 use super::parameters;
+use super::table::SETTINGS;
 use super::{Durability, MAX_SYNC_STANDBYS, Mode, Settings};
 use crate::model::SettingsChange;
 use crate::model::cluster::member::MemberKind;
@@ -20,17 +21,8 @@ impl Settings {
             .into_iter()
             .map(|text| format!("preset: {text}"))
             .collect();
-        if self.seal_patience_ms > 60_000 {
-            messages.push("seal_patience: must be at most 1min".to_owned());
-        }
-        if self.probe_limit_ms < 1000 {
-            messages.push(
-                "probe_limit: must be at least 1s, because a busy disk can take that long"
-                    .to_owned(),
-            );
-        }
+        messages.extend(SETTINGS.iter().filter_map(|setting| setting.problem(self)));
         messages.extend(self.durability().problems_among(members));
-        messages.extend(self.recovery.problems());
         messages.extend(access::problems(&self.access));
         messages.extend(slots::problems(&self.slots));
         let remote = standby_cluster::REMOTE;
@@ -39,13 +31,6 @@ impl Settings {
                 "standby_cluster: the member name {remote} is reserved for the remote \
                  primary (use another name)"
             ));
-        }
-        if (1..60_000).contains(&self.member_slots_ttl_ms) {
-            messages.push(
-                "member_slots_ttl: must be at least 1min, to outlast a reboot (or 0 to keep \
-                 slots indefinitely)"
-                    .to_owned(),
-            );
         }
         for (name, overrides) in &self.members {
             match members.get(name) {

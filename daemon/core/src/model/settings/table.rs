@@ -1,0 +1,268 @@
+//! The table of settings, which drives parsing, range checks, diffs, output and
+//! `docs/reference/settings.md`.
+//!
+//! To add a setting, add its stored field and default (`mod.rs` and `change.rs`, or `recovery.rs`),
+//! add a line to [`SETTINGS`], and require a new feature version for it (`change/feature.rs`).
+
+use super::Settings;
+use super::descriptor::{Descriptor, Listed};
+use super::recovery::{MAX_INCREMENTALS, RecoverySetting};
+use super::value::{
+    BOOLEAN, CORRUPTION_POLICY, COUNT, DURATION, MODE, OBJECTIVE, PRESET, RATE, REMOTE_PRIMARY,
+    SCHEDULE, SIZE, VERIFY_LEVEL,
+};
+
+/// Builds a [`Descriptor`] from a key, a field of [`Settings`], a type and a description.
+macro_rules! setting {
+    ($key:literal, recovery.$field:ident as $variant:ident, $kind:ident, $help:literal) => {
+        setting!(@build $key, $kind, $help, true, [recovery.$field], |change, value| {
+            change.recovery.push(RecoverySetting::$variant(value))
+        })
+    };
+    ($key:literal, $field:ident, $kind:ident, $help:literal) => {
+        setting!(@build $key, $kind, $help, false, [$field], |change, value| {
+            change.$field = Some(value)
+        })
+    };
+    (@build $key:literal, $kind:ident, $help:literal, $is_recovery:literal, [$($path:ident).+],
+     |$change:ident, $value:ident| $store:block) => {
+        Descriptor {
+            key: $key,
+            alias: None,
+            type_name: $kind.name,
+            help: $help,
+            is_required: false,
+            is_recovery: $is_recovery,
+            invalid: None,
+            listed: Listed::IfChanged,
+            suffix: $kind.suffix,
+            get: |settings| ($kind.value)(&settings.$($path).+),
+            assign: |$change, text| {
+                let $value = match text {
+                    Some(text) => ($kind.parse)(text)?,
+                    None => Settings::default().$($path).+,
+                };
+                $store;
+                Ok(())
+            },
+        }
+    };
+}
+
+const ZERO_OBJECTIVE: &str = "must be greater than 0 (an empty value removes the objective)";
+
+/// The single-valued cluster settings, in display order. Rules that involve several settings or the
+/// members are in `validate.rs`.
+#[rustfmt::skip]
+pub static SETTINGS: &[Descriptor] = &[
+    setting!("mode", mode, MODE,
+        "Which standbys must acknowledge a commit. `sync`: `sync_standbys` of them, or as many as are \
+         available. `strict`: at least `min_sync_standbys`, or writes block. `async`: none.")
+        .required(),
+    setting!("k", k, COUNT,
+        "The number of synchronous standbys, from 1 to 8. Ignored in `async` mode.")
+        .with_alias("sync_standbys").required(),
+    setting!("k_min", k_min, COUNT,
+        "The minimum number of synchronous standbys in `strict` mode, from 1 to `sync_standbys`.")
+        .with_alias("min_sync_standbys").required(),
+    setting!("preset", preset, PRESET, "The lease duration and Raft timers.").required(),
+    setting!("maximum_lag_on_failover", maximum_lag_on_failover_bytes, SIZE,
+        "In `async` mode, a standby that lags by more than this is not promoted automatically.")
+        .required(),
+    setting!("seal_patience", seal_patience_ms, DURATION,
+        "How long a failover waits for a reachable member to seal (stop receiving WAL and report its \
+         position). A switchover target, or a candidate that is catching up, gets three times as long.")
+        .with_alias("seal_timeout").required()
+        .rejecting(60_001, u64::MAX, "must be at most 1min"),
+    setting!("probe_limit", probe_limit_ms, DURATION,
+        "The primary loses its lease if its disk write probe has not succeeded for this long.")
+        .required()
+        .rejecting(0, 999, "must be at least 1s, because a busy disk can take that long"),
+    setting!("keep_standby_sessions", keep_standby_sessions, BOOLEAN,
+        "Whether sessions on a standby survive its promotion.")
+        .required(),
+    setting!("backup_schedule", backup_schedule, SCHEDULE, "When base backups are taken.")
+        .with_listing(Listed::Always),
+    setting!("incrementals", recovery.incrementals as Incrementals, COUNT,
+        "The number of incremental backups after each full backup.")
+        .rejecting(MAX_INCREMENTALS as u64 + 1, u64::MAX,
+            "must be at most 100, because a restore reads the whole chain"),
+    setting!("full_backup_schedule", recovery.full_backup_schedule as FullBackupSchedule, SCHEDULE,
+        "The first backup after each of these times is full, and the others are not. Overrides \
+         `incrementals`."),
+    setting!("differential_backup_schedule",
+        recovery.differential_backup_schedule as DifferentialBackupSchedule, SCHEDULE,
+        "The first backup after each of these times is differential, unless a full backup is due."),
+    setting!("verify_schedule", recovery.verify_schedule as VerifySchedule, SCHEDULE,
+        "When the latest backup is verified."),
+    setting!("verify_level", recovery.verify_level as VerifyLevel, VERIFY_LEVEL,
+        "The depth of a scheduled verification. Each level includes the previous ones."),
+    setting!("verify_timeout", recovery.verify_timeout_ms as VerifyTimeoutMs, DURATION,
+        "A verification that takes longer is aborted.")
+        .rejecting(0, 0, "must be at least 1ms"),
+    setting!("prune_schedule", recovery.prune_schedule as PruneSchedule, SCHEDULE,
+        "When expired backups and WAL are deleted."),
+    setting!("keep_window", recovery.keep_window_ms as KeepWindowMs, DURATION,
+        "The point-in-time recovery (PITR) window that pruning retains."),
+    setting!("keep_at_least", recovery.keep_at_least as KeepAtLeast, COUNT,
+        "The number of backups that pruning retains regardless of age.")
+        .rejecting(0, 0, "must be at least 1, or no backup would be kept"),
+    setting!("rto", recovery.rto_ms as RtoMs, OBJECTIVE,
+        "Recovery time objective, for both a failover and a restore.")
+        .rejecting(0, 0, ZERO_OBJECTIVE),
+    setting!("rpo", recovery.rpo_ms as RpoMs, OBJECTIVE,
+        "Recovery point objective: the maximum period of commits lost if all members are lost.")
+        .rejecting(0, 0, ZERO_OBJECTIVE),
+    setting!("backup_age", recovery.backup_age_ms as BackupAgeMs, OBJECTIVE,
+        "Objective for the age of the latest backup.")
+        .rejecting(0, 0, ZERO_OBJECTIVE),
+    setting!("verification_age", recovery.verification_age_ms as VerificationAgeMs, OBJECTIVE,
+        "Objective for the age of the latest successful verification.")
+        .rejecting(0, 0, ZERO_OBJECTIVE),
+    setting!("scrub_schedule", recovery.scrub_schedule as ScrubSchedule, SCHEDULE,
+        "When each member checks its data for corruption."),
+    setting!("scrub_rate", recovery.scrub_rate as ScrubRate, RATE,
+        "The maximum read rate of a scrub.")
+        .rejecting(0, (1 << 20) - 1, "must be at least 1MB"),
+    setting!("corruption_policy", recovery.corruption_policy as CorruptionPolicy, CORRUPTION_POLICY,
+        "`alert` reports a corrupt member and avoids it. `repair` also rebuilds it from a verified \
+         member."),
+    setting!("standby_cluster", standby_cluster, REMOTE_PRIMARY,
+        "The remote primary that this cluster follows as a standby cluster."),
+    setting!("member_slots_ttl", member_slots_ttl_ms, DURATION,
+        "A member's replication slots are dropped after it has been unreachable for this long.")
+        .with_listing(Listed::LastIfChanged)
+        .rejecting(1, 59_999,
+            "must be at least 1min, to outlast a reboot (or 0 to keep slots indefinitely)"),
+    setting!("accept_other_collations", accept_other_collations, BOOLEAN,
+        "Whether a member whose collation library version differs from the primary's may be promoted. \
+         Its text indexes may be corrupt.")
+        .with_listing(Listed::LastIfChanged),
+];
+
+/// The cluster-wide keys that contain a name or number, with their descriptions.
+#[rustfmt::skip]
+pub const KEY_PATTERNS: &[(&str, &str)] = &[
+    ("zones.MEMBER", "The member's failure domain. The primary and the standbys that acknowledge a \
+        commit span two zones, as long as a standby in another zone is available."),
+    ("parameters.NAME", "A PostgreSQL parameter for all members. A member's config file overrides it."),
+    ("primary.parameters.NAME", "Overrides `parameters.NAME` on the primary."),
+    ("standby.parameters.NAME", "Overrides `parameters.NAME` on standbys."),
+    ("hba.NUMBER", "A line of `pg_hba.conf`. Lines are ordered by number."),
+    ("ident.NUMBER", "A line of `pg_ident.conf`."),
+    ("primary.hba.NUMBER", "A line for the primary only. `standby.hba`, `primary.ident` and \
+        `standby.ident` work the same way."),
+    ("slots.NAME", "A replication slot that survives failovers: `physical` or \
+        `logical DATABASE PLUGIN`."),
+];
+
+/// The per-member keys, with their descriptions.
+#[rustfmt::skip]
+pub const MEMBER_SETTINGS: &[(&str, &str)] = &[
+    ("parameters.NAME", "A PostgreSQL parameter. It overrides all other sources."),
+    ("nofailover", "Never promote this member."),
+    ("failover_priority", "Among otherwise equal candidates, the higher priority is promoted."),
+    ("noloadbalance", "Return 503 on the replica health check endpoints."),
+    ("clonefrom", "Prefer this member as the source of a clone."),
+    ("nosync", "Never use this member as a synchronous standby."),
+    ("sync_priority", "Members with a higher priority are preferred as synchronous standbys."),
+    ("apply_delay", "Replay WAL this much later. A delayed standby is never synchronous or promoted."),
+    ("replicatefrom", "The standby to stream from (cascading replication)."),
+    ("nostream", "Fetch WAL only from the archive."),
+    ("tags.NAME", "A user-defined tag."),
+];
+
+/// Looks up a single-valued setting by its key or alias.
+pub fn find(name: &str) -> Option<&'static Descriptor> {
+    SETTINGS
+        .iter()
+        .find(|setting| setting.key == name || setting.alias == Some(name))
+}
+
+/// The cluster-wide keys, for error messages.
+pub(super) fn cluster_keys() -> String {
+    let keys = SETTINGS.iter().map(|setting| match setting.alias {
+        Some(alias) => format!("{alias} ({})", setting.key),
+        None => setting.key.to_owned(),
+    });
+    let patterns = KEY_PATTERNS.iter().map(|(key, _)| (*key).to_owned());
+    keys.chain(patterns).collect::<Vec<_>>().join(", ")
+}
+
+/// The per-member keys, for error messages.
+pub(super) fn member_keys() -> String {
+    let keys: Vec<&str> = MEMBER_SETTINGS.iter().map(|(key, _)| *key).collect();
+    keys.join(", ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::model::SettingsChange;
+
+    /// A valid value other than the default for every setting, in the released row order.
+    const SAMPLES: &str = "mode=strict;k=3;k_min=2;preset=wan;maximum_lag_on_failover=2MB;\
+        seal_patience=1min;probe_limit=1s;keep_standby_sessions=true;backup_schedule=every 6h;\
+        incrementals=100;full_backup_schedule=weekly sun 02:00;\
+        differential_backup_schedule=daily 02:00;verify_schedule=0 3 * * sun;verify_level=archive;\
+        verify_timeout=90min;prune_schedule=daily 04:00;keep_window=48h;keep_at_least=3;rto=10min;\
+        rpo=90s;backup_age=26h;verification_age=169h;scrub_schedule=weekly sun 03:00;\
+        scrub_rate=1MB;corruption_policy=repair;standby_cluster=db:5432;member_slots_ttl=1min;\
+        accept_other_collations=true";
+
+    fn assign(settings: &Settings, key: &str, text: &str) -> Result<Settings, String> {
+        let mut change = SettingsChange::default();
+        find(key).expect(key).add_to(&mut change, text)?;
+        Ok(change.applied_to(settings))
+    }
+
+    #[test]
+    fn every_setting_round_trips_and_changes_only_itself() {
+        let mut settings = Settings::default();
+        let mut rows = Vec::new();
+        for sample in SAMPLES.split(';') {
+            let (key, text) = sample.split_once('=').expect("KEY=VALUE");
+            let next = assign(&settings, key, text).expect(key);
+            assert_eq!(settings.differences(&next).len(), 1, "{key}");
+            let setting = find(key).expect(key);
+            assert_eq!(setting.problem(&next), None);
+            let emptied = assign(&next, key, "").ok();
+            assert_eq!(emptied, (!setting.is_required).then_some(settings), "{key}");
+            rows.push((key.to_owned(), text.to_owned()));
+            settings = next;
+        }
+        assert_eq!(settings.rows(), rows);
+        assert_eq!(rows.len(), SETTINGS.len());
+        assert_eq!(settings.recovery.changed(), settings.recovery.all());
+    }
+
+    #[test]
+    fn values_of_the_wrong_type_are_rejected() {
+        for setting in SETTINGS {
+            assert!(setting.parse("not valid").is_err(), "{}", setting.key);
+        }
+    }
+
+    #[test]
+    fn values_just_out_of_range_are_reported() {
+        for (key, text) in [
+            ("seal_patience", "60001ms"),
+            ("probe_limit", "999ms"),
+            ("incrementals", "101"),
+            ("verify_timeout", "0"),
+            ("keep_at_least", "0"),
+            ("rto", "0"),
+            ("rpo", "0"),
+            ("backup_age", "0"),
+            ("verification_age", "0"),
+            ("scrub_rate", "1048575B"),
+            ("member_slots_ttl", "1ms"),
+            ("member_slots_ttl", "59999ms"),
+        ] {
+            let settings = assign(&Settings::default(), key, text).expect(key);
+            let problems = settings.problems_among(&std::collections::BTreeMap::new());
+            assert_eq!(problems.len(), 1, "{problems:?}");
+            assert!(problems[0].starts_with(key), "{problems:?}");
+        }
+    }
+}

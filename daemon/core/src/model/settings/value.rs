@@ -1,0 +1,184 @@
+//! The types of setting values, and how each is parsed and displayed.
+
+use std::fmt;
+use std::time::Duration;
+
+use serde::Serialize;
+
+use super::Mode;
+use super::recovery::VerifyLevel;
+use super::recurrence::Recurrence;
+use crate::model::cluster::lease::Preset;
+use crate::model::operations::integrity::CorruptionPolicy;
+use crate::model::replication::standby_cluster::RemotePrimary;
+use crate::model::units;
+
+/// The value of a setting. It displays as `settings set` accepts it, and serializes as a number,
+/// boolean, string or null.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[serde(untagged)]
+pub enum Value {
+    /// A number without a unit.
+    Count(u64),
+    /// A duration.
+    Milliseconds(u64),
+    /// A size.
+    Bytes(u64),
+    /// A switch.
+    Boolean(bool),
+    /// Any other value.
+    Text(String),
+    /// A disabled schedule or objective.
+    Off,
+    /// No value.
+    Unset,
+}
+
+impl Value {
+    pub(super) fn number(&self) -> Option<u64> {
+        match self {
+            Value::Count(number) | Value::Milliseconds(number) | Value::Bytes(number) => {
+                Some(*number)
+            }
+            Value::Boolean(_) | Value::Text(_) | Value::Off | Value::Unset => None,
+        }
+    }
+}
+
+impl fmt::Display for Value {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Value::Count(count) => write!(f, "{count}"),
+            Value::Milliseconds(ms) => {
+                f.write_str(&units::show_duration(Duration::from_millis(*ms)))
+            }
+            Value::Bytes(bytes) => f.write_str(&units::show_bytes(*bytes)),
+            Value::Boolean(flag) => write!(f, "{flag}"),
+            Value::Text(text) => f.write_str(text),
+            Value::Off => f.write_str("off"),
+            Value::Unset => Ok(()),
+        }
+    }
+}
+
+/// A type of setting that is stored as `T`.
+pub(super) struct Type<T> {
+    /// The name shown in the documentation.
+    pub(super) name: &'static str,
+    /// Appended to the key in JSON and YAML output, to name the unit.
+    pub(super) suffix: &'static str,
+    pub(super) parse: fn(&str) -> Result<T, String>,
+    pub(super) value: fn(&T) -> Value,
+}
+
+pub(super) const COUNT: Type<u32> = Type {
+    name: "integer",
+    suffix: "",
+    parse: |text| {
+        text.parse()
+            .map_err(|_| format!("invalid number `{text}` (expected a non-negative integer)"))
+    },
+    value: |count| Value::Count(u64::from(*count)),
+};
+
+pub(super) const BOOLEAN: Type<bool> = Type {
+    name: "boolean",
+    suffix: "",
+    parse: |text| match text {
+        "true" | "on" | "yes" => Ok(true),
+        "false" | "off" | "no" => Ok(false),
+        "" => Err("requires a value (true or false)".to_owned()),
+        other => Err(format!(
+            "invalid value `{other}` (expected true or false, or empty to remove the setting)"
+        )),
+    },
+    value: |flag| Value::Boolean(*flag),
+};
+
+pub(super) const DURATION: Type<u64> = Type {
+    name: "duration",
+    suffix: "_ms",
+    parse: milliseconds,
+    value: |ms| Value::Milliseconds(*ms),
+};
+
+pub(super) const OBJECTIVE: Type<Option<u64>> = Type {
+    name: "duration or `off`",
+    suffix: "_ms",
+    parse: |text| match text {
+        "off" => Ok(None),
+        _ => milliseconds(text).map(Some),
+    },
+    value: |ms| ms.map_or(Value::Off, Value::Milliseconds),
+};
+
+pub(super) const SIZE: Type<u64> = Type {
+    name: "size",
+    suffix: "_bytes",
+    // Patroni takes a plain number of bytes.
+    parse: |text| text.parse::<u64>().or_else(|_| units::bytes(text)),
+    value: |bytes| Value::Bytes(*bytes),
+};
+
+pub(super) const RATE: Type<u64> = Type {
+    name: "size per second",
+    suffix: "_bytes_per_second",
+    parse: |text| units::bytes(text.trim_end_matches("/s")),
+    value: |bytes| Value::Bytes(*bytes),
+};
+
+pub(super) const SCHEDULE: Type<Recurrence> = Type {
+    name: "schedule",
+    suffix: "",
+    parse: str::parse,
+    value: |schedule| {
+        if schedule.is_off() {
+            Value::Off
+        } else {
+            Value::Text(schedule.to_string())
+        }
+    },
+};
+
+pub(super) const REMOTE_PRIMARY: Type<Option<RemotePrimary>> = Type {
+    name: "`HOST[,HOST...]:PORT [slot=NAME]`",
+    suffix: "",
+    parse: |text| text.parse::<RemotePrimary>().map(Some),
+    value: |remote| match remote {
+        Some(remote) => Value::Text(remote.to_string()),
+        None => Value::Unset,
+    },
+};
+
+pub(super) const MODE: Type<Mode> = Type {
+    name: "`sync`, `strict` or `async`",
+    suffix: "",
+    parse: str::parse,
+    value: |mode| Value::Text(mode.as_str().to_owned()),
+};
+
+pub(super) const PRESET: Type<Preset> = Type {
+    name: "`fast`, `lan` or `wan`",
+    suffix: "",
+    parse: str::parse,
+    value: |preset| Value::Text(preset.as_str().to_owned()),
+};
+
+pub(super) const VERIFY_LEVEL: Type<VerifyLevel> = Type {
+    name: "`files`, `archive`, `start` or `replay`",
+    suffix: "",
+    parse: str::parse,
+    value: |level| Value::Text(level.as_str().to_owned()),
+};
+
+pub(super) const CORRUPTION_POLICY: Type<CorruptionPolicy> = Type {
+    name: "`alert` or `repair`",
+    suffix: "",
+    parse: str::parse,
+    value: |policy| Value::Text(policy.to_string()),
+};
+
+fn milliseconds(text: &str) -> Result<u64, String> {
+    let time = units::duration(text)?;
+    Ok(u64::try_from(time.as_millis()).unwrap_or(u64::MAX))
+}
