@@ -332,8 +332,10 @@ pub struct SettingsTable {
     /// The durability mode: `sync`, `strict` or `async`.
     pub mode: String,
     /// The number of standbys that must acknowledge a commit.
+    #[serde(alias = "sync_standbys")]
     pub k: u32,
     /// In `strict` mode, the minimum number of standbys that must acknowledge a commit.
+    #[serde(alias = "min_sync_standbys")]
     pub k_min: u32,
     /// The failure domain of each member.
     pub zones: BTreeMap<String, toml::Value>,
@@ -341,6 +343,7 @@ pub struct SettingsTable {
     pub maximum_lag_on_failover: String,
     /// How long a failover waits for a reachable member to seal (stop receiving WAL and report its
     /// position).
+    #[serde(alias = "seal_timeout")]
     pub seal_patience: String,
     /// How long a disk probe on the primary may go without succeeding.
     pub probe_limit: String,

@@ -259,7 +259,7 @@ pub struct WebhookTable {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub key_file: Option<PathBuf>,
     /// The minimum severity of the events to send: `info`, `warning` or `critical`.
-    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(alias = "min_severity", skip_serializing_if = "Option::is_none")]
     pub least: Option<String>,
 }
 

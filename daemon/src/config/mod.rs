@@ -91,6 +91,8 @@ pub struct Config {
     pub log: LogConfig,
     /// The initial cluster settings. Once the cluster has formed, the replicated settings apply.
     pub settings: Settings,
+    /// Problems that do not prevent startup, each as `key: problem (hint)`.
+    pub warnings: Vec<String>,
     /// The file with every default filled in, for `--dump-config`.
     effective: ConfigFile,
 }
@@ -142,6 +144,8 @@ pub struct Security {
     pub admin_token: Option<Secret>,
     /// TLS configuration for both listeners.
     pub tls: Option<Tls>,
+    /// The passphrase of the TLS key, kept so that it can be redacted.
+    pub tls_key_password: Option<Secret>,
     /// The networks from which changes are allowed; empty allows all.
     pub write_allowlist: Vec<IpNet>,
 }
@@ -348,9 +352,12 @@ impl Config {
     /// # Errors
     /// A file could not be read or is invalid. All validation problems are listed.
     pub fn load(path: &Path, environment: Environment<'_>) -> Result<Self, Error> {
-        let (file, mut problems) = read::file(path)?;
+        let (file, read::Permissions { mut problems, warnings }) = read::file(path)?;
         match validate::check(file, environment) {
-            Ok(config) if problems.is_empty() => Ok(config),
+            Ok(mut config) if problems.is_empty() => {
+                config.warnings.extend(warnings);
+                Ok(config)
+            }
             Ok(_) => Err(Error::Invalid {
                 path: path.to_owned(),
                 problems,
@@ -376,6 +383,7 @@ impl Config {
         let security = &self.security;
         let mut secrets: Vec<&str> = vec![security.cluster_secret.expose()];
         secrets.extend(security.admin_token.as_ref().map(Secret::expose));
+        secrets.extend(security.tls_key_password.as_ref().map(Secret::expose));
         let keys = self.webhooks.iter().filter_map(|hook| hook.key.as_ref());
         secrets.extend(keys.map(Secret::expose));
         let pgbouncer = self.pgbouncer.as_ref();

@@ -3,39 +3,48 @@
 
 use std::path::{Path, PathBuf};
 
+use cluster_core::model::settings::table;
 use toml::{Table, Value};
 
 use super::file::ConfigFile;
 use super::{Config, Error, validate};
 
+/// Messages about files that contain a secret and are accessible to all users.
+#[derive(Default)]
+pub(super) struct Permissions {
+    pub(super) problems: Vec<String>,
+    pub(super) warnings: Vec<String>,
+}
+
 /// Returns the unvalidated configuration and any problems with the permissions of its files.
 ///
 /// # Errors
 /// A file could not be read, is not valid TOML or has an unknown key.
-pub(super) fn file(path: &Path) -> Result<(ConfigFile, Vec<String>), Error> {
+pub(super) fn file(path: &Path) -> Result<(ConfigFile, Permissions), Error> {
     let files = if path.is_dir() {
         toml_files(path)?
     } else {
         vec![path.to_owned()]
     };
-    let (mut merged, mut problems) = (Table::new(), Vec::new());
+    let (mut merged, mut permissions) = (Table::new(), Permissions::default());
     for file_path in &files {
         let text = std::fs::read_to_string(file_path).map_err(read_error(file_path))?;
         let file: ConfigFile = parse(file_path, &text)?;
-        if file.holds_secrets() {
-            let label = match files.len() {
-                1 => "(this file)".to_owned(),
-                _ => file_path.display().to_string(),
+        if let Some(problem) = validate::permission_problem(file_path) {
+            let message = match files.len() {
+                1 => format!("(this file): {problem}"),
+                _ => format!("{}: {problem}", file_path.display()),
             };
-            problems.extend(
-                validate::permission_problem(file_path)
-                    .map(|problem| format!("{label}: {problem}")),
-            );
+            if file.holds_secrets() {
+                permissions.problems.push(message);
+            } else if file.holds_tolerated_secrets() {
+                permissions.warnings.push(message);
+            }
         }
         if files.len() == 1 {
-            return Ok((file, problems));
+            return Ok((file, permissions));
         }
-        merge(&mut merged, parse(file_path, &text)?);
+        merge(&mut merged, resolve_aliases(parse(file_path, &text)?));
     }
     let file = merged
         .try_into()
@@ -43,7 +52,7 @@ pub(super) fn file(path: &Path) -> Result<(ConfigFile, Vec<String>), Error> {
             path: path.to_owned(),
             message: error.to_string().trim_end().to_owned(),
         })?;
-    Ok((file, problems))
+    Ok((file, permissions))
 }
 
 fn toml_files(directory: &Path) -> Result<Vec<PathBuf>, Error> {
@@ -80,6 +89,18 @@ fn parse<T: serde::de::DeserializeOwned>(path: &Path, text: &str) -> Result<T, E
     })
 }
 
+/// Renames the aliases in `[settings]`, so that a later file overrides a setting by either name.
+fn resolve_aliases(mut file: Table) -> Table {
+    if let Some(Value::Table(settings)) = file.get_mut("settings") {
+        for setting in table::SETTINGS {
+            if let Some(value) = setting.alias.and_then(|alias| settings.remove(alias)) {
+                settings.insert(setting.key.to_owned(), value);
+            }
+        }
+    }
+    file
+}
+
 /// Merges tables key by key. Any other value, including an array, replaces the earlier one.
 fn merge(into: &mut Table, more: Table) {
     for (key, value) in more {
@@ -109,6 +130,7 @@ impl Config {
                 &table.superuser_password_file,
                 &table.replication_password_file,
                 &table.rewind_password_file,
+                &table.app_password_file,
             ]);
         }
         named.extend(file.pgbouncer.iter().map(|table| &table.password_file));

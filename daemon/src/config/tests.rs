@@ -397,7 +397,14 @@ fn the_sample_documents_every_key_and_no_other() {
         .expect("every line of the sample, uncommented, is accepted");
     let sample: toml::Table = text.parse().expect("TOML");
     let expect = |name: &str, table: &toml::Table, keys: BTreeSet<String>| {
-        let shown: BTreeSet<String> = table.keys().cloned().collect();
+        // The sample may use either name of a key that has an alias.
+        let released = |key: &String| match cluster_core::model::settings::table::find(key) {
+            Some(setting) => setting.key.to_owned(),
+            None if key == "min_severity" => "least".to_owned(),
+            None => key.clone(),
+        };
+        let keys: BTreeSet<String> = keys.iter().map(released).collect();
+        let shown: BTreeSet<String> = table.keys().map(released).collect();
         assert_eq!(
             shown, keys,
             "keys of [{name}] in config/clusterd.toml and in file.rs"
@@ -940,4 +947,70 @@ fn a_stanza_of_pgbackrest_is_a_repository_without_what_that_program_does_itself(
         "backup.repository",
         "nowhere.conf",
     );
+}
+
+#[test]
+fn secrets_that_the_first_release_tolerated_in_a_public_file_cause_a_warning() {
+    let fixture = Fixture::new();
+    let good = as_this_user(fixture.good());
+    let path = fixture.path("clusterd.toml");
+    for (text, count) in [
+        (good.clone(), 0),
+        (good.replace("[security]\n", "[security]\ntls_key_password = \"sesame\"\n"), 1),
+        (format!("{good}[pgbouncer]\naddresses = [\"a:6432\"]\npassword = \"sesame\"\n"), 1),
+        (format!("{good}[[webhooks]]\nname = \"a\"\nurl = \"http://a\"\nkey = \"sesame\"\n"), 1),
+    ] {
+        let private = fixture.load(&text, NO_ENVIRONMENT).expect("loads");
+        assert_eq!(private.warnings, Vec::<String>::new());
+        fs::set_permissions(&path, fs::Permissions::from_mode(0o644)).expect("chmod");
+        let public = Config::load(&path, NO_ENVIRONMENT).expect("still loads");
+        assert_eq!(public.warnings.len(), count, "{text}");
+    }
+}
+
+#[test]
+fn the_tls_passphrase_is_redacted_and_the_app_password_file_is_a_source() {
+    let fixture = Fixture::new();
+    fixture.write_private("passphrase", "sesame\n");
+    fixture.write_private("app", "app password\n");
+    let here = fixture.dir.path().display();
+    let security = format!("[security]\ntls_key_password_file = \"{here}/passphrase\"\n");
+    let postgres = format!(
+        "[postgres]\napp_database = \"shop\"\napp_user = \"shop\"\n\
+         app_password_file = \"{here}/app\"\n"
+    );
+    let text = as_this_user(fixture.good())
+        .replace("[security]\n", &security)
+        .replace("[postgres]\n", &postgres);
+    let config = fixture.load(&text, NO_ENVIRONMENT).expect("loads");
+    assert!(config.secrets().contains(&"sesame".to_owned()));
+    let sources = config.sources(&fixture.path("clusterd.toml"));
+    assert!(sources.contains(&fixture.path("app")), "{sources:?}");
+}
+
+#[test]
+fn a_wal_segment_size_of_zero_falls_back_to_the_default_with_a_warning() {
+    let fixture = Fixture::new();
+    let text = as_this_user(fixture.good())
+        .replace("[postgres]\n", "[postgres]\nwal_segment_size = \"0\"\n");
+    let config = fixture.load(&text, NO_ENVIRONMENT).expect("loads");
+    assert_has(&config.warnings, "postgres.wal_segment_size", "using 4MB");
+    assert_eq!(config.postgres.expect("a database").wal_segment_mb, 4);
+}
+
+#[test]
+fn aliases_override_the_released_keys_of_an_earlier_file() {
+    let fixture = Fixture::new();
+    fs::create_dir(fixture.path("conf")).expect("created");
+    let good = as_this_user(fixture.good());
+    fixture.write_private("conf/10.toml", &format!("{good}[settings]\nk = 1\n"));
+    fixture.write_private(
+        "conf/20.toml",
+        "[settings]\nsync_standbys = 3\nmin_sync_standbys = 2\nseal_timeout = \"2s\"\n\
+         [[webhooks]]\nname = \"a\"\nurl = \"http://a\"\nmin_severity = \"info\"\n",
+    );
+    let config = Config::load(&fixture.path("conf"), NO_ENVIRONMENT).expect("loads");
+    let settings = &config.settings;
+    assert_eq!((settings.k, settings.k_min, settings.seal_patience_ms), (3, 2, 2000));
+    assert!(matches!(config.webhooks[0].min_severity, Severity::Info));
 }

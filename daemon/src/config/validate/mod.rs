@@ -39,6 +39,7 @@ pub fn check(mut file: ConfigFile, environment: Environment<'_>) -> Result<Confi
     let mut validator = Validator {
         environment,
         problems: Vec::new(),
+        warnings: Vec::new(),
     };
     if environment("CLUSTERD_ACCEPT_NO_FAILOVER").is_some_and(|value| value == "1") {
         file.accept_no_failover = true;
@@ -107,6 +108,7 @@ pub fn check(mut file: ConfigFile, environment: Environment<'_>) -> Result<Confi
         tags,
         log,
         settings,
+        warnings: validator.warnings,
         effective: file,
     })
 }
@@ -126,6 +128,7 @@ pub fn permission_problem(path: &Path) -> Option<String> {
 struct Validator<'a> {
     environment: Environment<'a>,
     problems: Vec<String>,
+    warnings: Vec<String>,
 }
 
 impl Validator<'_> {
@@ -301,7 +304,15 @@ impl Validator<'_> {
 }
 
 impl ConfigFile {
-    /// Whether the file contains an inline secret.
+    /// Whether the file contains an inline secret that release 0.1.0 accepted in a file accessible to
+    /// all users. Such a member must still start after an upgrade, so this only causes a warning.
+    pub(super) fn holds_tolerated_secrets(&self) -> bool {
+        self.security.tls_key_password.is_some()
+            || self.pgbouncer.iter().any(|table| table.password.is_some())
+            || self.webhooks.iter().any(|hook| hook.key.is_some())
+    }
+
+    /// Whether the file contains an inline secret that requires it to be private.
     pub(super) fn holds_secrets(&self) -> bool {
         let security = &self.security;
         security.cluster_secret.is_some()

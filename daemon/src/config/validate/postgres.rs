@@ -352,6 +352,14 @@ impl Validator<'_> {
     }
 
     fn wal_segment(&mut self, text: &str) -> u32 {
+        // Release 0.1.0 accepted 0, which works on every member that does not run initdb.
+        if crate::config::units::bytes(text) == Ok(0) {
+            let default = PostgresTable::default().wal_segment_size;
+            self.warnings.push(format!(
+                "postgres.wal_segment_size: `{text}` is not a valid segment size (using {default})"
+            ));
+            return self.wal_segment(&default);
+        }
         let bytes = self.bytes("postgres.wal_segment_size", text);
         let megabytes = u32::try_from(bytes >> 20).unwrap_or(0);
         let is_valid =

@@ -99,10 +99,17 @@ impl Validator<'_> {
             file: &table.admin_token_file,
         });
         self.check_secret_length("security.admin_token", admin_token.as_ref());
+        let tls_key_password = self.secret(SecretSource {
+            key: "security.tls_key_password",
+            variable: "CLUSTERD_TLS_KEY_PASSWORD",
+            inline: &mut table.tls_key_password,
+            file: &table.tls_key_password_file,
+        });
         Security {
             cluster_secret: cluster_secret.unwrap_or_else(|| Secret::new("")),
             admin_token,
-            tls: self.tls(table),
+            tls: self.tls(table, tls_key_password.as_ref()),
+            tls_key_password,
             write_allowlist: self.networks(&table.write_allowlist),
         }
     }
@@ -124,13 +131,7 @@ impl Validator<'_> {
         networks
     }
 
-    fn tls(&mut self, table: &mut SecurityTable) -> Option<Tls> {
-        let key_password = self.secret(SecretSource {
-            key: "security.tls_key_password",
-            variable: "CLUSTERD_TLS_KEY_PASSWORD",
-            inline: &mut table.tls_key_password,
-            file: &table.tls_key_password_file,
-        });
+    fn tls(&mut self, table: &SecurityTable, key_password: Option<&Secret>) -> Option<Tls> {
         let http_client_auth = match table.http_client_auth.as_str() {
             "none" => HttpClientAuth::None,
             "writes" => HttpClientAuth::Writes,

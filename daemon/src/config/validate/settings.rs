@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use cluster_core::model::cluster::lease::Preset;
 use cluster_core::model::settings::Mode;
-use cluster_core::model::{MemberName, RecoverySettings, Recurrence, Settings};
+use cluster_core::model::{MemberName, Recurrence, Settings};
 
 use crate::config::ListedMember;
 use crate::config::file::SettingsTable;
@@ -53,7 +53,6 @@ impl Validator<'_> {
             k: table.k,
             k_min: table.k_min,
             zones,
-            members: BTreeMap::new(),
             maximum_lag_on_failover_bytes: self.bytes(lag, &table.maximum_lag_on_failover),
             seal_patience_ms: milliseconds(
                 self.duration("settings.seal_patience", &table.seal_patience),
@@ -62,14 +61,8 @@ impl Validator<'_> {
             keep_standby_sessions: table.keep_standby_sessions,
             standby_cluster,
             backup_schedule,
-            recovery: RecoverySettings::default(),
             parameters: self.parameters("settings.parameters", &table.parameters),
-            primary_parameters: BTreeMap::new(),
-            standby_parameters: BTreeMap::new(),
-            access: BTreeMap::new(),
-            slots: BTreeMap::new(),
-            member_slots_ttl_ms: 0,
-            accept_other_collations: false,
+            ..Settings::default()
         };
         let kinds = members
             .iter()
