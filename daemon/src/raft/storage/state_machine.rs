@@ -77,6 +77,9 @@ pub struct StateMachine {
     inner: Arc<Mutex<MachineState>>,
     applied: Arc<watch::Sender<Arc<AppliedState>>>,
     path: Arc<PathBuf>,
+    /// Held while a snapshot is built or installed. openraft builds in a task of its own, which
+    /// could otherwise overwrite a newer snapshot received from the leader.
+    snapshot_lock: Arc<tokio::sync::Mutex<()>>,
     failure: Failure,
 }
 
@@ -115,6 +118,7 @@ impl StateMachine {
             })),
             applied: Arc::new(watch::channel(applied).0),
             path: Arc::new(path),
+            snapshot_lock: Arc::default(),
             failure,
         })
     }
@@ -242,6 +246,7 @@ fn read_snapshot(
 
 impl RaftSnapshotBuilder<TypeConfig> for StateMachine {
     async fn build_snapshot(&mut self) -> Result<Snapshot, StorageError> {
+        let _exclusive = self.snapshot_lock.lock().await;
         let stored = {
             let inner = self.lock();
             let index = inner.last_applied.map_or(0, |last| last.index);
@@ -303,6 +308,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         meta: &SnapshotMeta,
         snapshot: Box<Cursor<Vec<u8>>>,
     ) -> Result<(), StorageError> {
+        let _exclusive = self.snapshot_lock.lock().await;
         let bytes = snapshot.into_inner();
         let stored: SnapshotFile = codec::decode(&bytes).map_err(|error| {
             let cause =
@@ -332,5 +338,36 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             meta,
             snapshot: Box::new(Cursor::new(bytes)),
         }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_concurrent_build_does_not_replace_an_installed_snapshot() -> anyhow::Result<()> {
+        let directory = tempfile::tempdir()?;
+        let open = || StateMachine::open(directory.path(), "a", Failure::new(Arc::new(|_| {})));
+        for index in 1..=20 {
+            let meta = SnapshotMeta {
+                last_log_id: Some(LogId::new(openraft::CommittedLeaderId::new(1, 1), index)),
+                ..SnapshotMeta::default()
+            };
+            let received = codec::encode(&SnapshotFile {
+                meta: meta.clone(),
+                state: ClusterState::default(),
+            })?;
+            let mut machine = open()?;
+            let mut builder = machine.clone();
+            let (installed, built) = tokio::join!(
+                machine.install_snapshot(&meta, Box::new(Cursor::new(received))),
+                builder.build_snapshot(),
+            );
+            installed?;
+            built?;
+            assert_eq!(open()?.lock().last_applied, meta.last_log_id);
+        }
+        Ok(())
     }
 }
