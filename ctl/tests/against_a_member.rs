@@ -1006,9 +1006,19 @@ async fn restart_selects_members_by_role_when_none_is_named() {
         role: role.into(),
         ..Default::default()
     };
-    let members = vec![member("n1", v1::Role::StandbyLeader), member("n2", v1::Role::Standby)];
-    let status = v1::Status { members, ..Default::default() };
-    let fake = Fake { status, ..Fake::default() }.asks(Ok(vec![step(v1::RequestStep::Done, "restarted")]));
+    let members = vec![
+        member("n1", v1::Role::StandbyLeader),
+        member("n2", v1::Role::Standby),
+    ];
+    let status = v1::Status {
+        members,
+        ..Default::default()
+    };
+    let fake = Fake {
+        status,
+        ..Fake::default()
+    }
+    .asks(Ok(vec![step(v1::RequestStep::Done, "restarted")]));
     let address = serve(fake.clone()).await;
     let words = ["restart", "--role", "standby_leader", "--yes"];
     let output = clusterctl(&[address], Some("right"), &words).await;
@@ -1016,10 +1026,23 @@ async fn restart_selects_members_by_role_when_none_is_named() {
     assert_eq!(fake.asked().len(), 1);
 
     // The role is checked when the restart is due, so every member gets a schedule.
-    let words = ["restart", "--role", "replica", "--scheduled", "2999-12-31T23:00:00Z", "--yes"];
+    let words = [
+        "restart",
+        "--role",
+        "replica",
+        "--scheduled",
+        "2999-12-31T23:00:00Z",
+        "--yes",
+    ];
     assert_exit(&clusterctl(&[address], Some("right"), &words).await, 0, "");
     let asked = fake.asked();
     assert_eq!(asked.len(), 3, "{asked:?}");
-    assert!(asked[1].0.contains(r#"member: "n1", role: "replica""#), "{asked:?}");
-    assert!(asked[2].0.contains(r#"member: "n2", role: "replica""#), "{asked:?}");
+    assert!(
+        asked[1].0.contains(r#"member: "n1", role: "replica""#),
+        "{asked:?}"
+    );
+    assert!(
+        asked[2].0.contains(r#"member: "n2", role: "replica""#),
+        "{asked:?}"
+    );
 }

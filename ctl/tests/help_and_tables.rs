@@ -200,7 +200,8 @@ fn in_sync() -> v1::Status {
     joining.receive_lag_bytes = Some(3 << 20);
     joining.receive_delay_ms = Some(420);
     joining.replay_delay_ms = Some(1_300);
-    joining.why_not_confirming = "is becoming synchronous (sync quorum 10 is not active yet)".to_owned();
+    joining.why_not_confirming =
+        "is becoming synchronous (sync quorum 10 is not active yet)".to_owned();
     status.confirming = Some(v1::Confirming {
         wanted_k: 1,
         in_force: Some(rule(9, 1, &["n2"])),
@@ -210,9 +211,7 @@ fn in_sync() -> v1::Status {
         survivable_standbys: Some(0),
         survivable_with_primary: Some(0),
         survivable_standbys_text: "the next standby failure may block commits".to_owned(),
-        survivable_with_primary_text:
-            "no data loss if only the primary fails"
-                .to_owned(),
+        survivable_with_primary_text: "no data loss if only the primary fails".to_owned(),
         ..Default::default()
     });
     status
@@ -793,11 +792,7 @@ fn snapshots() -> v1::ListSnapshotsReply {
         members: vec![
             member("n1", "completed", ""),
             member("n2", "completed", ""),
-            member(
-                "n3",
-                "missing",
-                "it was unreachable during the snapshot",
-            ),
+            member("n3", "missing", "it was unreachable during the snapshot"),
         ],
         file: Some(v1::SnapshotFile {
             bytes: 31_872_512,

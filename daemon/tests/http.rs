@@ -829,7 +829,10 @@ async fn only_the_first_path_segment_selects_the_route() {
         let response = ask(running.http, method, "1.1", path).await;
         assert_eq!(response.code, code, "{method} {path}");
         assert_eq!(response.header("allow"), None, "{method} {path}");
-        assert!(response.header("x-clusterd-epoch").is_some(), "{method} {path}");
+        assert!(
+            response.header("x-clusterd-epoch").is_some(),
+            "{method} {path}"
+        );
     }
 }
 

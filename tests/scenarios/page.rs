@@ -89,7 +89,10 @@ fn wait_text(browser: &mut Browser, selector: &str, wanted: &str) -> Result<()> 
         WAIT_TIMEOUT,
         || match browser.text(selector) {
             Ok(seen) if seen.contains(wanted) => Ok(()),
-            seen => Err(format!("{seen:?}; problems: {}", text(browser, "#problems"))),
+            seen => Err(format!(
+                "{seen:?}; problems: {}",
+                text(browser, "#problems")
+            )),
         },
     )
 }
@@ -200,9 +203,7 @@ fn page_shows_the_cluster_and_a_failover_within_a_second() -> Result<()> {
     cluster.members[old].kill_host()?;
     // The daemon and the page are polled in turn, so each delay is overstated by at most one round.
     let (mut known, mut shown, mut open) = (None, None, None);
-    let shows = format!(
-        "parseInt(document.querySelector('#protocol dd').textContent) > {epoch}"
-    );
+    let shows = format!("parseInt(document.querySelector('#protocol dd').textContent) > {epoch}");
     wait_until("the failover on the page", WAIT_TIMEOUT, || {
         let now = state(&cluster, watched);
         first_seen(&mut known, now["epoch"].as_u64().unwrap_or(0) > epoch);
@@ -226,9 +227,7 @@ fn page_shows_the_cluster_and_a_failover_within_a_second() -> Result<()> {
         _ => WAIT_TIMEOUT,
     };
     let (event, head) = (later(known, shown), later(open, Some(headed)));
-    println!(
-        "after the member knew: new epoch shown {event:?}, new primary shown {head:?}"
-    );
+    println!("after the member knew: new epoch shown {event:?}, new primary shown {head:?}");
     ensure!(
         event < SHOWN_WITHIN,
         "the new epoch was shown {event:?} late"
@@ -297,7 +296,11 @@ fn page_says_when_its_member_is_cut_off_and_when_it_is_gone() -> Result<()> {
     cluster.members[watched].heal()?;
     wait_banner(&mut browser, &cluster, "")?;
     cluster.members[watched].kill_daemon()?;
-    wait_banner(&mut browser, &cluster, &format!("connection to {name} lost"))?;
+    wait_banner(
+        &mut browser,
+        &cluster,
+        &format!("connection to {name} lost"),
+    )?;
     wait_text(&mut browser, "#verdict", "(stale view)")?;
     cluster.members[watched].start()?;
     wait_banner(&mut browser, &cluster, "")?;

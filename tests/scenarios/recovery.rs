@@ -131,7 +131,10 @@ fn check_wal_gap_is_reported(cluster: &Cluster, backup: &str) -> Result<()> {
         found["missing_names"][0] == lost.as_str() && found["first_backup"].is_null(),
         "{found}"
     );
-    for shown in [cluster.ctl(&["dr", "status"])?, cluster.ctl(&["status", "--verbose"])?] {
+    for shown in [
+        cluster.ctl(&["dr", "status"])?,
+        cluster.ctl(&["status", "--verbose"])?,
+    ] {
         let words = format!("WAL GAP in the archive: 1 segment is missing: {lost}");
         ensure!(shown.contains(&words), "{shown}");
     }

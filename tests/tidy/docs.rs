@@ -138,7 +138,10 @@ fn every_test_that_parity_names_exists() {
 fn cells(line: &str) -> Vec<String> {
     let line = line.replace("\\|", " ");
     let inner = line.trim().trim_matches('|');
-    inner.split('|').map(|item| item.trim().to_owned()).collect()
+    inner
+        .split('|')
+        .map(|item| item.trim().to_owned())
+        .collect()
 }
 
 /// The summary of docs/reference/patroni-parity.md matches its rows.
@@ -202,7 +205,12 @@ fn every_hazard_is_shown_by_tests_that_exist() {
             wrong.push(format!("no test: {row}"));
         }
         let is_gone = |name: &&&str| !tests.contains(**name);
-        wrong.extend(named.iter().filter(is_gone).map(|item| format!("gone: {item}")));
+        wrong.extend(
+            named
+                .iter()
+                .filter(is_gone)
+                .map(|item| format!("gone: {item}")),
+        );
     }
     let has_row = |code: &&&str| page.contains(&format!("\n| {code} |"));
     let silent = HAZARDS.iter().filter(|code| !has_row(code));

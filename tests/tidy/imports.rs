@@ -9,30 +9,69 @@ use crate::{read, rust_files};
 /// they cannot form a cycle.
 const LAYERS: &[(&str, &str)] = &[
     ("daemon/core/src", "model change decide"),
-    ("daemon/backup/src", "error format local codec storage wal unpack blocks restore mirror retention snapshot verify"),
-    ("daemon/src", "sys config peer status fencing raft postgres notify reconcile backup takeover ops api runtime"),
+    (
+        "daemon/backup/src",
+        "error format local codec storage wal unpack blocks restore mirror retention snapshot verify",
+    ),
+    (
+        "daemon/src",
+        "sys config peer status fencing raft postgres notify reconcile backup takeover ops api runtime",
+    ),
     ("ctl/src", "exit units cli client output commands"),
 ];
 
 /// Paths that the files in a directory must not name, in addition to the layer order.
 const FORBIDDEN: &[(&str, &str)] = &[
-    ("daemon/core/src", "clusterd clusterd_guard cluster_proto tokio tracing rustix nix"),
+    (
+        "daemon/core/src",
+        "clusterd clusterd_guard cluster_proto tokio tracing rustix nix",
+    ),
     ("daemon/guard/src", "cluster_core cluster_proto tokio"),
-    ("daemon/backup/src", "clusterd clusterd_guard cluster_proto openraft"),
+    (
+        "daemon/backup/src",
+        "clusterd clusterd_guard cluster_proto openraft",
+    ),
     ("proto/src", "cluster_core clusterd_guard"),
     ("daemon/src/config", "cluster_proto"),
-    ("daemon/src/fencing", "cluster_proto openraft crate::raft crate::peer"),
-    ("daemon/src/fencing/guard_client", "cluster_core crate::config"),
-    ("daemon/src/postgres", "cluster_proto openraft crate::config crate::peer crate::raft"),
+    (
+        "daemon/src/fencing",
+        "cluster_proto openraft crate::raft crate::peer",
+    ),
+    (
+        "daemon/src/fencing/guard_client",
+        "cluster_core crate::config",
+    ),
+    (
+        "daemon/src/postgres",
+        "cluster_proto openraft crate::config crate::peer crate::raft",
+    ),
     ("daemon/src/raft", "crate::config crate::postgres"),
-    ("daemon/src/peer", "openraft crate::config crate::postgres crate::raft"),
-    ("daemon/src/notify", "cluster_core::decide crate::fencing crate::peer crate::postgres crate::raft"),
+    (
+        "daemon/src/peer",
+        "openraft crate::config crate::postgres crate::raft",
+    ),
+    (
+        "daemon/src/notify",
+        "cluster_core::decide crate::fencing crate::peer crate::postgres crate::raft",
+    ),
     ("daemon/src/reconcile", "openraft sled"),
-    ("daemon/src/backup", "cluster_proto openraft crate::fencing crate::peer crate::raft"),
+    (
+        "daemon/src/backup",
+        "cluster_proto openraft crate::fencing crate::peer crate::raft",
+    ),
     ("daemon/src/takeover", "openraft crate::fencing"),
-    ("daemon/src/api", "openraft sled crate::postgres crate::reconcile"),
-    ("ctl/src", "clusterd cluster_core::decide cluster_core::change"),
-    ("tests/harness", "clusterd cluster_core clusterd_guard openraft"),
+    (
+        "daemon/src/api",
+        "openraft sled crate::postgres crate::reconcile",
+    ),
+    (
+        "ctl/src",
+        "clusterd cluster_core::decide cluster_core::change",
+    ),
+    (
+        "tests/harness",
+        "clusterd cluster_core clusterd_guard openraft",
+    ),
     ("tests/scenarios", "clusterd cluster_core clusterd_guard"),
     ("jepsen/src", "clusterd cluster_core clusterd_guard"),
 ];

@@ -28,7 +28,11 @@ fn safety_rules_are_switched_off_in_one_place_each() {
         places.iter().any(|place| file.starts_with(place)) && *file != Path::new(MUTANTS)
     };
     let files = rust_files();
-    let product: String = files.iter().filter(is_product).map(|file| read(file)).collect();
+    let product: String = files
+        .iter()
+        .filter(is_product)
+        .map(|file| read(file))
+        .collect();
     let product: String = product.split_whitespace().collect();
     let mut wrong = Vec::new();
     for name in names {

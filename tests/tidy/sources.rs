@@ -61,7 +61,10 @@ fn product_files_are_short() {
         long.difference(&excused).collect(),
         excused.difference(&long).collect(),
     );
-    assert!(new.is_empty(), "split these files by responsibility: {new:?}");
+    assert!(
+        new.is_empty(),
+        "split these files by responsibility: {new:?}"
+    );
     assert!(gone.is_empty(), "no exception is needed any more: {gone:?}");
 }
 
@@ -78,7 +81,10 @@ fn file_names_are_descriptive() {
         })
     };
     let empty: Vec<_> = rust_files().into_iter().filter(is_vague).collect();
-    assert!(empty.is_empty(), "name these files for their contents: {empty:?}");
+    assert!(
+        empty.is_empty(),
+        "name these files for their contents: {empty:?}"
+    );
 }
 
 #[test]

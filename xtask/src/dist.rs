@@ -23,7 +23,13 @@ const PROGRAMS: &[&str] = &[
 ];
 
 /// Files copied from the repository unchanged.
-const FILES: &[&str] = &["README.md", "CHANGELOG.md", "ARCHITECTURE.md", "LICENSE", "SECURITY.md"];
+const FILES: &[&str] = &[
+    "README.md",
+    "CHANGELOG.md",
+    "ARCHITECTURE.md",
+    "LICENSE",
+    "SECURITY.md",
+];
 const FOLDERS: &[&str] = &["config", "docs"];
 
 /// Builds the release tarball and prints its path and checksum.

@@ -121,8 +121,8 @@ impl Locks {
         {
             return Ok(());
         }
-        let directory = File::open(path)
-            .map_err(|error| LockError::Open(path.to_owned(), error))?;
+        let directory =
+            File::open(path).map_err(|error| LockError::Open(path.to_owned(), error))?;
         flock(&directory, FlockOperation::NonBlockingLockExclusive)
             .map_err(|_| LockError::Held(path.to_owned()))?;
         self.directory = Some((identity, directory));
@@ -254,7 +254,11 @@ fn kill_earlier_groups(locks: &mut Locks, groups: Option<&Groups>, name: &str) {
         let end_ns = clock::boottime_ns() + clock::nanoseconds(LEFT_OVER_LIMIT);
         match Groups::kill_left_over(&root) {
             Ok(0) => continue,
-            Ok(count) => log_line!(Warning, "killed {count} left-over processes in {}", root.display()),
+            Ok(count) => log_line!(
+                Warning,
+                "killed {count} left-over processes in {}",
+                root.display()
+            ),
             Err(error) => log_line!(
                 Error,
                 "could not kill left-over processes in {}: {error}",

@@ -86,7 +86,10 @@ impl Watchdog {
         if self.timeout_seconds > 0
             && !sys::set_watchdog_timeout(device.as_fd(), self.timeout_seconds)
         {
-            log_line!(Warning, "watchdog: could not set the timeout; the device keeps its current one");
+            log_line!(
+                Warning,
+                "watchdog: could not set the timeout; the device keeps its current one"
+            );
         }
         device
     }

@@ -242,7 +242,8 @@ async fn serve_http(
     let listener = listener.into_std().map_err(failed)?;
     // A layer that changes the path must wrap the router, because `Router::layer` runs after routing.
     let service = MapRequest::new(http::router(Arc::new(http)), http::collapse_leading_slashes);
-    let service = ServiceExt::<Request<_>>::into_make_service_with_connect_info::<SocketAddr>(service);
+    let service =
+        ServiceExt::<Request<_>>::into_make_service_with_connect_info::<SocketAddr>(service);
     let handle = axum_server::Handle::new();
     let stopping = {
         let handle = handle.clone();

@@ -138,7 +138,8 @@ impl RestoreControl for RestorePlanner {
         by: &str,
     ) -> Result<RunningSandbox, String> {
         let status = Arc::clone(&self.status.borrow());
-        require_own_repository(&status.state, &self.cli.repository).map_err(|error| error.to_string())?;
+        require_own_repository(&status.state, &self.cli.repository)
+            .map_err(|error| error.to_string())?;
         let database = status.state.system_identifier;
         let database = database.ok_or("the cluster has not been bootstrapped yet")?;
         if let Some(why) = future_target_error(&status, target) {

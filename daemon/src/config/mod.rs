@@ -352,7 +352,13 @@ impl Config {
     /// # Errors
     /// A file could not be read or is invalid. All validation problems are listed.
     pub fn load(path: &Path, environment: Environment<'_>) -> Result<Self, Error> {
-        let (file, read::Permissions { mut problems, warnings }) = read::file(path)?;
+        let (
+            file,
+            read::Permissions {
+                mut problems,
+                warnings,
+            },
+        ) = read::file(path)?;
         match validate::check(file, environment) {
             Ok(mut config) if problems.is_empty() => {
                 config.warnings.extend(warnings);

@@ -956,9 +956,21 @@ fn secrets_that_the_first_release_tolerated_in_a_public_file_cause_a_warning() {
     let path = fixture.path("clusterd.toml");
     for (text, count) in [
         (good.clone(), 0),
-        (good.replace("[security]\n", "[security]\ntls_key_password = \"sesame\"\n"), 1),
-        (format!("{good}[pgbouncer]\naddresses = [\"a:6432\"]\npassword = \"sesame\"\n"), 1),
-        (format!("{good}[[webhooks]]\nname = \"a\"\nurl = \"http://a\"\nkey = \"sesame\"\n"), 1),
+        (
+            good.replace(
+                "[security]\n",
+                "[security]\ntls_key_password = \"sesame\"\n",
+            ),
+            1,
+        ),
+        (
+            format!("{good}[pgbouncer]\naddresses = [\"a:6432\"]\npassword = \"sesame\"\n"),
+            1,
+        ),
+        (
+            format!("{good}[[webhooks]]\nname = \"a\"\nurl = \"http://a\"\nkey = \"sesame\"\n"),
+            1,
+        ),
     ] {
         let private = fixture.load(&text, NO_ENVIRONMENT).expect("loads");
         assert_eq!(private.warnings, Vec::<String>::new());
@@ -1011,6 +1023,9 @@ fn aliases_override_the_released_keys_of_an_earlier_file() {
     );
     let config = Config::load(&fixture.path("conf"), NO_ENVIRONMENT).expect("loads");
     let settings = &config.settings;
-    assert_eq!((settings.k, settings.k_min, settings.seal_patience_ms), (3, 2, 2000));
+    assert_eq!(
+        (settings.k, settings.k_min, settings.seal_patience_ms),
+        (3, 2, 2000)
+    );
     assert!(matches!(config.webhooks[0].min_severity, Severity::Info));
 }

@@ -63,12 +63,19 @@ pub(crate) async fn end(
 ) -> Result<Option<Maintenance>, OpError> {
     let previous = current(cluster, member);
     let member = member.clone();
-    cluster.change(Command::EndMaintenance { member, by }, dry_run).await?;
+    cluster
+        .change(Command::EndMaintenance { member, by }, dry_run)
+        .await?;
     Ok(previous)
 }
 
 fn current(cluster: &ClusterHandle, member: &MemberName) -> Option<Maintenance> {
-    cluster.local_status().state.maintenance.get(member).cloned()
+    cluster
+        .local_status()
+        .state
+        .maintenance
+        .get(member)
+        .cloned()
 }
 
 /// Formats a time in UTC, to the second.

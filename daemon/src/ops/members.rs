@@ -83,11 +83,7 @@ pub(crate) async fn remove(
          of {}",
         voters.saturating_sub(1) / 2
     );
-    let command = Command::RemoveMember {
-        member,
-        force,
-        by,
-    };
+    let command = Command::RemoveMember { member, force, by };
     cluster.change(command, dry_run).await?;
     Ok(text)
 }
@@ -123,11 +119,7 @@ pub(crate) async fn replace(
         }
     }
     let text = format!("{member} may join under a new id from {peer} with an empty store");
-    let command = Command::ReplaceMember {
-        member,
-        peer,
-        by,
-    };
+    let command = Command::ReplaceMember { member, peer, by };
     cluster.change(command, dry_run).await?;
     Ok(text)
 }

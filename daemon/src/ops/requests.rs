@@ -34,7 +34,11 @@ pub(crate) async fn submit(
 }
 
 /// Ends an open request as failed.
-pub(crate) async fn cancel(cluster: &ClusterHandle, id: RequestId, by: &str) -> Result<(), OpError> {
+pub(crate) async fn cancel(
+    cluster: &ClusterHandle,
+    id: RequestId,
+    by: &str,
+) -> Result<(), OpError> {
     let outcome = RequestOutcome::Failed {
         why: format!("cancelled by {by}"),
     };
@@ -42,11 +46,19 @@ pub(crate) async fn cancel(cluster: &ClusterHandle, id: RequestId, by: &str) -> 
 }
 
 /// Suspends automatic failover and all other automatic actions.
-pub(crate) async fn pause(cluster: &ClusterHandle, by: String, dry_run: bool) -> Result<(), OpError> {
+pub(crate) async fn pause(
+    cluster: &ClusterHandle,
+    by: String,
+    dry_run: bool,
+) -> Result<(), OpError> {
     cluster.change(Command::Pause { by }, dry_run).await
 }
 
 /// Ends a pause.
-pub(crate) async fn resume(cluster: &ClusterHandle, by: String, dry_run: bool) -> Result<(), OpError> {
+pub(crate) async fn resume(
+    cluster: &ClusterHandle,
+    by: String,
+    dry_run: bool,
+) -> Result<(), OpError> {
     cluster.change(Command::Resume { by }, dry_run).await
 }

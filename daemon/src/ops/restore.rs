@@ -28,14 +28,21 @@ pub(crate) async fn plan(
     backup: Option<&str>,
 ) -> Result<(Planned, Vec<String>), OpError> {
     let planner = planner.ok_or_else(|| no_repository(cluster))?;
-    let planned = planner.plan(target, backup).await.map_err(OpError::Refused)?;
+    let planned = planner
+        .plan(target, backup)
+        .await
+        .map_err(OpError::Refused)?;
     let mut notes = notes(&cluster.local_status(), planned.bytes);
     notes.extend(planned.passed_over.iter().cloned());
     Ok((planned, notes))
 }
 
 /// Records a restore of the cluster. The id is generated if it is empty.
-pub(crate) async fn begin(cluster: &ClusterHandle, id: &str, spec: RestoreSpec) -> Result<(), OpError> {
+pub(crate) async fn begin(
+    cluster: &ClusterHandle,
+    id: &str,
+    spec: RestoreSpec,
+) -> Result<(), OpError> {
     let command = Command::BeginRestore {
         id: request_id(id)?,
         wish: Box::new(spec),
@@ -44,9 +51,15 @@ pub(crate) async fn begin(cluster: &ClusterHandle, id: &str, spec: RestoreSpec) 
 }
 
 /// Keeps the restored data and discards the pre-restore data directories.
-pub(crate) async fn confirm(cluster: &ClusterHandle, by: String, dry_run: bool) -> Result<(), OpError> {
+pub(crate) async fn confirm(
+    cluster: &ClusterHandle,
+    by: String,
+    dry_run: bool,
+) -> Result<(), OpError> {
     let id = latest_id(cluster)?;
-    cluster.change(Command::ConfirmRestore { id, by }, dry_run).await
+    cluster
+        .change(Command::ConfirmRestore { id, by }, dry_run)
+        .await
 }
 
 /// Cancels the restore, or reverts to the pre-restore data directories.
@@ -61,7 +74,9 @@ pub(crate) async fn undo(
         return Err(OpError::Refused(reason));
     }
     let id = latest_id(cluster)?;
-    cluster.change(Command::UndoRestore { id, by }, dry_run).await
+    cluster
+        .change(Command::UndoRestore { id, by }, dry_run)
+        .await
 }
 
 /// Starts a standalone restore on this member, and returns it with the time of its removal.
@@ -76,7 +91,10 @@ pub(crate) async fn start_sandbox(
     let keep_for = keep_for.unwrap_or(DEFAULT_SANDBOX_TTL).min(MAX_SANDBOX_TTL);
     let planner = planner.ok_or_else(|| no_repository(cluster))?;
     let sandbox = planner.sandbox(target, backup, keep_for, by).await;
-    Ok((sandbox.map_err(OpError::Refused)?, Timestamp::now() + keep_for))
+    Ok((
+        sandbox.map_err(OpError::Refused)?,
+        Timestamp::now() + keep_for,
+    ))
 }
 
 fn no_repository(cluster: &ClusterHandle) -> OpError {
@@ -89,7 +107,11 @@ fn no_repository(cluster: &ClusterHandle) -> OpError {
 
 fn latest_id(cluster: &ClusterHandle) -> Result<RequestId, OpError> {
     let local_status = cluster.local_status();
-    let id = local_status.state.restore.as_ref().map(|restore| restore.id.clone());
+    let id = local_status
+        .state
+        .restore
+        .as_ref()
+        .map(|restore| restore.id.clone());
     id.ok_or_else(|| OpError::Refused("the cluster has never been restored".to_owned()))
 }
 

@@ -90,10 +90,7 @@ pub(crate) fn latest_report<'a>(
 
 /// Ties a restart to the currently running postmaster, so that it is skipped if PostgreSQL restarts
 /// before it is due.
-fn bind_to_postmaster(
-    local_status: &LocalStatus,
-    work: ScheduledAction,
-) -> ScheduledAction {
+fn bind_to_postmaster(local_status: &LocalStatus, work: ScheduledAction) -> ScheduledAction {
     match work {
         ScheduledAction::Restart {
             member,
@@ -115,7 +112,9 @@ pub(crate) async fn create(
 ) -> Result<ScheduledAction, OpError> {
     spec.work = bind_to_postmaster(&cluster.local_status(), spec.work);
     let work = spec.work.clone();
-    cluster.change(Command::Schedule(Box::new(spec)), dry_run).await?;
+    cluster
+        .change(Command::Schedule(Box::new(spec)), dry_run)
+        .await?;
     Ok(work)
 }
 
@@ -127,7 +126,10 @@ pub(crate) async fn cancel(
     dry_run: bool,
 ) -> Result<Option<Schedule>, OpError> {
     let schedule = cluster.local_status().state.scheduled(&slot).cloned();
-    match cluster.change(Command::Unschedule { slot, by }, dry_run).await {
+    match cluster
+        .change(Command::Unschedule { slot, by }, dry_run)
+        .await
+    {
         Err(OpError::Propose(ProposeError::Rejected(rejection))) => {
             Err(OpError::NotFound(rejection.to_string()))
         }

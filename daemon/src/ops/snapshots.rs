@@ -74,10 +74,7 @@ pub async fn begin(
             by: request.by,
         },
     };
-    cluster
-        .propose(command)
-        .await
-        .map_err(OpError::Propose)?;
+    cluster.propose(command).await.map_err(OpError::Propose)?;
     // The leader has applied the command; wait until this member has too.
     let mut local_status = cluster.subscribe();
     let applied =

@@ -3,8 +3,8 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use cluster_core::model::cluster::member::ArchiveReport;
 use cluster_core::model::PostgresStatus;
+use cluster_core::model::cluster::member::ArchiveReport;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
@@ -18,8 +18,8 @@ use crate::peer::client::Peers;
 use crate::postgres::{GuardSupervisor, Postgres};
 use crate::raft::{ClusterStore, Reserve};
 use crate::reconcile::backend::{Backend, LeaderStatus};
-use crate::reconcile::background::sync_quorum::QuorumStatus;
 use crate::reconcile::background::Findings;
+use crate::reconcile::background::sync_quorum::QuorumStatus;
 use crate::reconcile::durable::DurableRecord;
 use crate::reconcile::leader::reports::Reports;
 use crate::reconcile::member::LoopStatus;
@@ -113,12 +113,22 @@ impl Running {
 pub(super) fn start_loops(
     components: Components,
 ) -> (Running, RuntimeHold, snapshot::SnapshotContext) {
-    let Components { config, prepared, store, server, .. } = components;
+    let Components {
+        config,
+        prepared,
+        store,
+        server,
+        ..
+    } = components;
     let backend = Arc::new(Backend {
         me: config.name.clone(),
         daemon_start: components.daemon_start.clone(),
         store: store.clone(),
-        peers: Peers::new(config.name.clone(), components.secret, components.tls.as_ref().map(Tls::client)),
+        peers: Peers::new(
+            config.name.clone(),
+            components.secret,
+            components.tls.as_ref().map(Tls::client),
+        ),
         reports: Arc::new(Reports::default()),
         leader_status: Mutex::new(LeaderStatus::default()),
         renewals_refused: std::sync::atomic::AtomicU64::default(),

@@ -5,7 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_core::model::cluster::view::ReceivedReport;
-use cluster_core::model::{ArchiveAudit, MemberKind, MemberName, MemberReport, NodeId, PostgresStatus};
+use cluster_core::model::{
+    ArchiveAudit, MemberKind, MemberName, MemberReport, NodeId, PostgresStatus,
+};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
@@ -69,11 +71,12 @@ impl Subsystems<'_> {
     /// Starts the epoch check for an external `archive_command`, if there is one.
     pub(super) fn start_archive_check(&self) {
         if self.has_archive_command() {
-            self.io_runtime.spawn(backup::archiving::external::check_epochs(
-                backup::archiving::external::socket(&self.config.state_dir),
-                self.durable.clone(),
-                self.status.subscribe(),
-            ));
+            self.io_runtime
+                .spawn(backup::archiving::external::check_epochs(
+                    backup::archiving::external::socket(&self.config.state_dir),
+                    self.durable.clone(),
+                    self.status.subscribe(),
+                ));
         }
     }
 
@@ -120,8 +123,9 @@ impl Subsystems<'_> {
                 findings: Arc::clone(&self.findings),
                 status: self.quorum_status.clone(),
             };
-            let scrubs =
-                Box::pin(Scrubber::new(tasks.clone(), self.durable.clone()).run(self.is_current.subscribe()));
+            let scrubs = Box::pin(
+                Scrubber::new(tasks.clone(), self.durable.clone()).run(self.is_current.subscribe()),
+            );
             let shutdown = self.shutdown.clone();
             let start = run_when_released(hold.release.subscribe(), async move {
                 tasks.start();
@@ -143,7 +147,11 @@ impl Subsystems<'_> {
         backups
             .runtime
             .spawn(Arc::clone(&backups.verifier).monitor(Arc::clone(&self.findings)));
-        let interval = self.config.backup.as_ref().map(|backup| backup.audit_interval);
+        let interval = self
+            .config
+            .backup
+            .as_ref()
+            .map(|backup| backup.audit_interval);
         if let Some(interval) = interval.filter(|interval| !interval.is_zero()) {
             let auditor = backup::Auditor {
                 me: self.config.name.clone(),
@@ -204,7 +212,8 @@ impl Subsystems<'_> {
                 daemon_start: self.daemon_start.clone(),
                 addresses: self.config.advertise.clone(),
                 tags: self.config.tags.clone(),
-                server_version: self.server
+                server_version: self
+                    .server
                     .as_ref()
                     .map(|(postgres, _, _)| postgres.major().0 * 10_000),
                 is_witness: self.config.kind == MemberKind::Witness,
@@ -218,7 +227,8 @@ impl Subsystems<'_> {
             quorum_status: self.quorum_status.subscribe(),
             merged: self.merged.subscribe(),
             is_current: self.is_current.subscribe(),
-            clones_in_place: self.config
+            clones_in_place: self
+                .config
                 .postgres
                 .as_ref()
                 .is_some_and(|postgres| postgres.clone_in_place),
@@ -231,7 +241,8 @@ impl Subsystems<'_> {
             },
         };
         let task = member_loop.run(self.shutdown.clone());
-        self.io_runtime.spawn(run_when_released(hold.release.subscribe(), task));
+        self.io_runtime
+            .spawn(run_when_released(hold.release.subscribe(), task));
     }
 
     /// Starts sending this member's reports to the leader.
@@ -255,7 +266,8 @@ impl Subsystems<'_> {
         let initial_cluster = InitialCluster {
             cluster: self.config.cluster.clone(),
             settings: self.config.settings.clone(),
-            members: self.config
+            members: self
+                .config
                 .members
                 .iter()
                 .map(|member| (member.name.clone(), member.kind, member.peer.clone()))
@@ -281,7 +293,11 @@ impl Subsystems<'_> {
     }
 
     /// Returns the task that publishes the local status.
-    pub(super) fn publisher(&self, not_granted: Vec<String>, telemetry: Telemetry) -> StatusPublisher {
+    pub(super) fn publisher(
+        &self,
+        not_granted: Vec<String>,
+        telemetry: Telemetry,
+    ) -> StatusPublisher {
         StatusPublisher {
             store: self.store.clone(),
             backend: Arc::clone(&self.backend),
@@ -297,12 +313,19 @@ impl Subsystems<'_> {
     }
 
     /// Returns what the snapshot task needs.
-    pub(super) fn snapshot_context(&self, backup_lock: Arc<tokio::sync::Mutex<()>>) -> snapshot::SnapshotContext {
+    pub(super) fn snapshot_context(
+        &self,
+        backup_lock: Arc<tokio::sync::Mutex<()>>,
+    ) -> snapshot::SnapshotContext {
         snapshot::SnapshotContext {
             me: self.config.name.clone(),
-            postgres: self.server.as_ref().map(|(postgres, _, _)| postgres.clone()),
+            postgres: self
+                .server
+                .as_ref()
+                .map(|(postgres, _, _)| postgres.clone()),
             directory: snapshot::directory(&self.config.state_dir),
-            repository: self.config
+            repository: self
+                .config
                 .backup
                 .as_ref()
                 .map(|backup| backup.repository.clone()),
@@ -315,27 +338,31 @@ impl Subsystems<'_> {
 
     /// Returns `None` on a witness.
     fn executor(&self) -> Option<ActionExecutor> {
-        self.server.as_ref().map(|(postgres, guard, _)| ActionExecutor {
-            me: self.config.name.clone(),
-            postgres: postgres.clone(),
-            guard: Arc::clone(guard),
-            durable: self.durable.clone(),
-            lease: self.lease.clone(),
-            proposer: self.proposer(),
-            merged: self.merged.subscribe(),
-            applied: self.store.watch(),
-            callbacks: self.callbacks.clone(),
-            poolers: self.poolers.clone(),
-            repository: (self.planner.clone())
-                .map(|planner| Arc::new(planner) as Arc<dyn Repository>),
-            upstream_repository: followed_programs(self.config)
-                .map(|programs| Arc::new(backup::UpstreamRepository(programs)) as Arc<dyn Repository>),
-            prefers_repository: self.config
-                .postgres
-                .as_ref()
-                .is_some_and(|postgres| postgres.clone_from_backup),
-            reexec: self.reexec.clone(),
-        })
+        self.server
+            .as_ref()
+            .map(|(postgres, guard, _)| ActionExecutor {
+                me: self.config.name.clone(),
+                postgres: postgres.clone(),
+                guard: Arc::clone(guard),
+                durable: self.durable.clone(),
+                lease: self.lease.clone(),
+                proposer: self.proposer(),
+                merged: self.merged.subscribe(),
+                applied: self.store.watch(),
+                callbacks: self.callbacks.clone(),
+                poolers: self.poolers.clone(),
+                repository: (self.planner.clone())
+                    .map(|planner| Arc::new(planner) as Arc<dyn Repository>),
+                upstream_repository: followed_programs(self.config).map(|programs| {
+                    Arc::new(backup::UpstreamRepository(programs)) as Arc<dyn Repository>
+                }),
+                prefers_repository: self
+                    .config
+                    .postgres
+                    .as_ref()
+                    .is_some_and(|postgres| postgres.clone_from_backup),
+                reexec: self.reexec.clone(),
+            })
     }
 
     fn has_archive_command(&self) -> bool {

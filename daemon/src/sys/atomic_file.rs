@@ -39,7 +39,9 @@ impl Default for Options {
 /// The file holds either the old or the new content, and the temporary file is removed.
 pub fn replace(path: &Path, content: &[u8], options: Options) -> io::Result<()> {
     let name = path.file_name().ok_or(io::ErrorKind::InvalidInput)?;
-    let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
+    let parent = path
+        .parent()
+        .filter(|parent| !parent.as_os_str().is_empty());
     let directory = parent.unwrap_or(Path::new("."));
     let temporary = tempfile::Builder::new()
         .prefix(name)

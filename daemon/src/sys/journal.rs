@@ -50,7 +50,13 @@ mod tests {
 
     #[test]
     fn levels_map_to_syslog_priorities() {
-        let levels = [Level::ERROR, Level::WARN, Level::INFO, Level::DEBUG, Level::TRACE];
+        let levels = [
+            Level::ERROR,
+            Level::WARN,
+            Level::INFO,
+            Level::DEBUG,
+            Level::TRACE,
+        ];
         assert_eq!(levels.map(|level| priority(level) as u8), [3, 4, 6, 7, 7]);
     }
 }

@@ -166,7 +166,7 @@ fn work(
             let example = repository().join(EXAMPLE_PATH);
             std::fs::create_dir_all(example.with_file_name("")).context(EXAMPLE_PATH)?;
             std::fs::copy(folder(profile, seed).join("report.html"), example)
-            .context("could not copy the example report")?;
+                .context("could not copy the example report")?;
         }
         let mut shared = lock();
         shared.running.remove(profile.name);

@@ -136,9 +136,7 @@ impl Record {
         if bad.is_empty() {
             return "\nNo run failed.\n".to_owned();
         }
-        let mut text = String::from(
-            "\n## Failed runs\n\n",
-        );
+        let mut text = String::from("\n## Failed runs\n\n");
         for run in bad {
             let field = |key: &str| run[key].as_str().unwrap_or_default().to_owned();
             let _ = writeln!(

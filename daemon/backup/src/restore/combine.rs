@@ -5,8 +5,8 @@ use std::process::Command;
 
 use cluster_core::model::backup::tablespace::mapping;
 
-use crate::restore::Plan;
 use crate::format::tablespaces::TablespaceDirs;
+use crate::restore::Plan;
 use crate::{Error, Manifest};
 
 /// The working directory, inside the new data directory, for the unpacked backups and the combined

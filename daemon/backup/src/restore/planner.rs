@@ -5,16 +5,16 @@ use std::path::{Path, PathBuf};
 
 use cluster_core::model::TimelineId;
 
-use crate::local::disk_space;
-use crate::unpack::tablespaces;
+use crate::error_chain;
 use crate::format::tablespaces::TablespaceDirs;
-use crate::unpack::tablespaces::TablespaceLayout;
+use crate::local::disk_space;
 use crate::restore::target;
 use crate::restore::target::{Route, Target};
 use crate::storage::chain;
 use crate::storage::manifest;
 use crate::storage::manifest::{BackupListing, Manifest};
-use crate::error_chain;
+use crate::unpack::tablespaces;
+use crate::unpack::tablespaces::TablespaceLayout;
 use crate::{Error, Repository};
 
 /// A restore that is ready to run.
@@ -78,10 +78,7 @@ pub async fn plan(repository: &Repository, request: RestoreRequest<'_>) -> Resul
         .filter(|_| combine.is_some())
         .chain([chosen]);
     require_disk_space(request.into, bytes, all, &tablespaces)?;
-    let damaged = listed
-        .damaged
-        .iter()
-        .map(|error| error_chain(error));
+    let damaged = listed.damaged.iter().map(|error| error_chain(error));
     let passed_over = damaged.chain(route.alternatives.clone()).collect();
     Ok(Plan {
         tablespaces,

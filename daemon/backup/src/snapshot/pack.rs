@@ -17,10 +17,10 @@ use super::framing::{HashingWriter, footer, header, padding};
 use super::{DOCUMENT, SETTINGS, STATE};
 use crate::codec::compress::FrameWriter;
 use crate::codec::encrypt::EncryptingWriter;
-use crate::unpack::tablespaces;
 use crate::format::tablespaces::TablespaceDirs;
 use crate::storage::manifest;
 use crate::storage::pipeline::HashingReader;
+use crate::unpack::tablespaces;
 use crate::{Error, Recipient};
 
 /// The metadata of a snapshot.

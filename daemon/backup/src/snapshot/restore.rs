@@ -21,11 +21,11 @@ use crate::Error;
 use crate::codec::keys;
 use crate::codec::keys::Identities;
 use crate::codec::{compress, encrypt};
-use crate::local::disk_space;
-use crate::unpack::tablespaces;
 use crate::format::tablespaces::TablespaceDirs;
+use crate::local::disk_space;
 use crate::storage::manifest;
 use crate::storage::pipeline::HashingReader;
+use crate::unpack::tablespaces;
 
 /// The parameters of a snapshot restore.
 #[derive(Clone, Debug)]

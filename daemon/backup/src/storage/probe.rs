@@ -4,9 +4,9 @@ use std::io::Write as _;
 
 use bytes::Bytes;
 
+use crate::error_chain;
 use crate::storage::repository::Put;
 use crate::storage::upload;
-use crate::error_chain;
 use crate::{Error, Repository};
 
 /// The prefix of the test objects. It cannot clash with a system identifier.

@@ -7,12 +7,12 @@ use std::io::Read;
 use tokio::time::Instant;
 
 use super::report::{Findings, Level, Measurements};
+use crate::error_chain;
 use crate::format::lineage::SegmentSize;
 use crate::format::names;
 use crate::format::names::WalName;
 use crate::storage::manifest::Manifest;
 use crate::storage::pipeline;
-use crate::error_chain;
 use crate::wal::archive::{Archive, SegmentHeader};
 use crate::wal::continuity;
 use crate::wal::continuity::ContinuityQuery;

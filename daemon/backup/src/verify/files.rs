@@ -8,11 +8,11 @@ use tokio::time::Instant;
 
 use super::postgres_manifest::{self, PostgresManifest};
 use super::report::{Findings, Level};
+use crate::error_chain;
 use crate::storage::chain::missing_ancestor;
 use crate::storage::manifest;
 use crate::storage::manifest::{Manifest, StoredFile};
 use crate::storage::pipeline;
-use crate::error_chain;
 use crate::{Error, Repository, blocks};
 
 /// The result of the `files` level.

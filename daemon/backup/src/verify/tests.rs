@@ -366,6 +366,8 @@ async fn polling_for_a_segment_does_not_download_the_archive() {
     let is_archived = |at| super::archive::is_archived(&fixture.repository, &fixture.backup, at);
     assert!(is_archived(Lsn(6 * MIB + 8)).await.expect("listed"));
     assert!(!is_archived(Lsn(7 * MIB + 8)).await.expect("listed"));
-    fixture.push(1, "000000030000000000000007", &segment(7)).await;
+    fixture
+        .push(1, "000000030000000000000007", &segment(7))
+        .await;
     assert!(is_archived(Lsn(7 * MIB + 8)).await.expect("listed"));
 }

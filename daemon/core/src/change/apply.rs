@@ -456,7 +456,13 @@ fn revoke(
     epoch_state.phase = Phase::Revoked;
     epoch_state.ended_because = Some(reason.to_owned());
     let holder = epoch_state.holder.clone();
-    record_history(state, at, EventKind::Revoked, Some(&holder), reason.to_owned());
+    record_history(
+        state,
+        at,
+        EventKind::Revoked,
+        Some(&holder),
+        reason.to_owned(),
+    );
     Ok(Applied::Changed)
 }
 
@@ -485,7 +491,13 @@ fn release(
     epoch_state
         .ended_because
         .get_or_insert_with(|| reason.to_owned());
-    record_history(state, at, EventKind::Released, Some(member), reason.to_owned());
+    record_history(
+        state,
+        at,
+        EventKind::Released,
+        Some(member),
+        reason.to_owned(),
+    );
     Ok(Applied::Changed)
 }
 

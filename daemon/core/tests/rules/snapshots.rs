@@ -305,5 +305,9 @@ fn settings_that_do_not_fit_do_not_keep_the_data_from_coming_back() {
     assert_eq!(state.settings.mode, Mode::Async);
     assert!(state.origin.is_some());
     let entry = state.history.last().expect("noted");
-    assert!(entry.reason.contains("were not applied"), "{}", entry.reason);
+    assert!(
+        entry.reason.contains("were not applied"),
+        "{}",
+        entry.reason
+    );
 }

@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use cluster_core::change::Rejected;
 use cluster_core::change::command::ScheduleSpec;
+use cluster_core::model::MemberName;
 use cluster_core::model::operations::request::RequestKind;
 use cluster_core::model::operations::schedule::{
     Conditions, Role, ScheduleSlot, ScheduledAction, version_number,
 };
-use cluster_core::model::MemberName;
 use cluster_proto::v1;
 use tonic::{Request, Response, Status};
 

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use cluster_core::model::MemberName;
 use cluster_core::model::backup::restore::{
     Restore, RestoreSpec, RestoreStage, RestoreTarget, RestoredCopy,
 };
-use cluster_core::model::MemberName;
 use cluster_proto::v1;
 use cluster_proto::v1::restore_target::Target;
 use tonic::{Request, Response, Status};

@@ -33,7 +33,10 @@ fn routes() -> Vec<(&'static str, Methods)> {
         ("/liveness", read(liveness)),
         ("/readiness", read(readiness)),
         ("/failsafe", read(failsafe)),
-        ("/switchover", write(Endpoint::Switchover).delete(cancel_switchover)),
+        (
+            "/switchover",
+            write(Endpoint::Switchover).delete(cancel_switchover),
+        ),
         ("/failover", write(Endpoint::Failover)),
         ("/restart", write(Endpoint::Restart).delete(cancel_restart)),
         ("/reload", write(Endpoint::Reload)),
@@ -55,7 +58,10 @@ pub(in crate::api) fn router(http: Arc<HttpState>) -> Router {
     }
     router
         .fallback(health_check)
-        .layer(map_response_with_state(Arc::clone(&http), add_configured_headers))
+        .layer(map_response_with_state(
+            Arc::clone(&http),
+            add_configured_headers,
+        ))
         .with_state(http)
 }
 
@@ -74,7 +80,10 @@ fn with_one_leading_slash(uri: &Uri) -> Option<Uri> {
     format!("/{}", rest.trim_start_matches('/')).parse().ok()
 }
 
-async fn add_configured_headers(State(http): State<Arc<HttpState>>, mut response: Response) -> Response {
+async fn add_configured_headers(
+    State(http): State<Arc<HttpState>>,
+    mut response: Response,
+) -> Response {
     for (name, value) in &http.headers {
         response.headers_mut().insert(name.clone(), value.clone());
     }
@@ -131,7 +140,8 @@ async fn health_check(call: Call) -> Response {
         return unsupported().into_response(call.epoch());
     }
     let health = Health::of(&call.status, call.http.lease.as_ref());
-    let mut reply = HttpReply::status_only(health.is_ok(call.path(), &query_of(call.request.uri())));
+    let mut reply =
+        HttpReply::status_only(health.is_ok(call.path(), &query_of(call.request.uri())));
     if *method == Method::GET {
         reply = HttpReply {
             code: reply.code,
@@ -164,7 +174,11 @@ fn history(call: &Call) -> HttpReply {
 }
 
 fn connection_string(call: &Call) -> HttpReply {
-    dsn(&call.status, call.http.lease.as_ref(), &query_of(call.request.uri()))
+    dsn(
+        &call.status,
+        call.http.lease.as_ref(),
+        &query_of(call.request.uri()),
+    )
 }
 
 fn prometheus_metrics(call: &Call) -> HttpReply {
@@ -213,7 +227,8 @@ async fn submit(endpoint: Endpoint, call: Call) -> Response {
         Ok(body) => body,
         Err(reply) => return reply.into_response(epoch),
     };
-    let (code, text) = writes::handle(endpoint, &body, &http.cluster, http.foresight.as_ref()).await;
+    let (code, text) =
+        writes::handle(endpoint, &body, &http.cluster, http.foresight.as_ref()).await;
     HttpReply::text(code, text).into_response(epoch)
 }
 
@@ -245,15 +260,24 @@ mod tests {
         let openapi = include_str!("../../../../docs/reference/openapi.yaml");
         let nested = ["/ui/state", "/snapshot/{uuid}", "/snapshot/{uuid}.tar"];
         for path in routes().into_iter().map(|(path, _)| path).chain(nested) {
-            assert!(reference.contains(&format!(" {path}`")), "http.md lacks {path}");
-            assert!(openapi.contains(&format!("\n  {path}:\n")), "openapi.yaml lacks {path}");
+            assert!(
+                reference.contains(&format!(" {path}`")),
+                "http.md lacks {path}"
+            );
+            assert!(
+                openapi.contains(&format!("\n  {path}:\n")),
+                "openapi.yaml lacks {path}"
+            );
         }
     }
 
     #[test]
     fn only_repeated_leading_slashes_are_collapsed() {
         let collapsed = |path| with_one_leading_slash(&Uri::from_static(path));
-        assert_eq!(collapsed("///dsn?role=any"), Some(Uri::from_static("/dsn?role=any")));
+        assert_eq!(
+            collapsed("///dsn?role=any"),
+            Some(Uri::from_static("/dsn?role=any"))
+        );
         assert_eq!(collapsed("//"), Some(Uri::from_static("/")));
         assert_eq!(collapsed("/ui//state"), None);
         assert_eq!(collapsed("*"), None);

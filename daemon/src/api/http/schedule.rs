@@ -152,7 +152,10 @@ pub(in crate::api) async fn restart(
                 return Err((StatusCode::INTERNAL_SERVER_ERROR, rejection.to_string()));
             }
             // All other causes of a rejection were checked above.
-            Err(text_reply(StatusCode::CONFLICT, "Another restart is already scheduled"))
+            Err(text_reply(
+                StatusCode::CONFLICT,
+                "Another restart is already scheduled",
+            ))
         }
         Err(error) => Err(error_reply("Restart", &error)),
     }

@@ -15,9 +15,7 @@ use serde_json::{Map, Value, json};
 use crate::api::http::reply::status_code;
 use crate::api::http::{EPOCH_HEADER, HttpReply, HttpState, unsupported};
 use crate::ops::OpError;
-use crate::ops::snapshots::{
-    CreateSnapshot, FileUnavailable, begin, local_file_size, read,
-};
+use crate::ops::snapshots::{CreateSnapshot, FileUnavailable, begin, local_file_size, read};
 use crate::status::model::LocalStatus;
 
 /// Converts a snapshot to JSON.

@@ -363,9 +363,10 @@ async fn submit(cluster: &ClusterHandle, kind: RequestKind) -> Result<RequestId,
     let verb = kind.verb();
     let result = requests::submit(cluster, "", kind, None, ACTOR.to_owned(), false).await;
     result.map_err(|error| match &error {
-        OpError::Propose(ProposeError::Rejected(reason)) => {
-            (status_code(&error), format!("{verb} is not possible: {reason}"))
-        }
+        OpError::Propose(ProposeError::Rejected(reason)) => (
+            status_code(&error),
+            format!("{verb} is not possible: {reason}"),
+        ),
         _ => error_reply(verb, &error),
     })
 }

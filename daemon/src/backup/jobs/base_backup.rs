@@ -16,8 +16,10 @@ use cluster_core::model::{ClusterState, Lsn, MemberName, TimelineId};
 use tokio::runtime::Handle;
 use tokio::sync::{Mutex, watch};
 
+use crate::backup::control::{
+    BackupControl, BackupProgress, ListedBackups as Listed, RequestedBackupType,
+};
 use crate::backup::error::BackupError;
-use crate::backup::control::{BackupControl, BackupProgress, ListedBackups as Listed, RequestedBackupType};
 use crate::postgres::Postgres;
 use crate::status::model::LocalStatus;
 use crate::sys::telemetry;
@@ -69,7 +71,11 @@ impl Backups {
         *self.meter.lock().unwrap_or_else(PoisonError::into_inner) = progress;
     }
 
-    async fn take(self, by: String, requested: RequestedBackupType) -> Result<Manifest, BackupError> {
+    async fn take(
+        self,
+        by: String,
+        requested: RequestedBackupType,
+    ) -> Result<Manifest, BackupError> {
         let _guard = self
             .backup_lock
             .try_lock()
@@ -96,7 +102,8 @@ impl Backups {
                 taken
             }
         };
-        let stored = stored.inspect_err(|error| self.postgres.report_backup_error(&telemetry::chain(error)))?;
+        let stored = stored
+            .inspect_err(|error| self.postgres.report_backup_error(&telemetry::chain(error)))?;
         self.catalog_updates.stored(stored.entry());
         let kind = stored.kind();
         tracing::info!(id = stored.id, by, end = %stored.end, kind, "base backup stored");

@@ -32,7 +32,9 @@ fn children(postmaster: i32) -> Vec<i32> {
     match listed {
         Ok(pids) => pids.into_iter().map(u32::cast_signed).collect(),
         // The kernel may be built without `CONFIG_PROC_CHILDREN`.
-        Err(_) => all().filter(|pid| parent(*pid) == Some(postmaster)).collect(),
+        Err(_) => all()
+            .filter(|pid| parent(*pid) == Some(postmaster))
+            .collect(),
     }
 }
 
@@ -231,7 +233,10 @@ mod tests {
     #[test]
     fn a_child_process_is_listed_and_inspected() {
         let own = std::process::id().cast_signed();
-        let mut child = std::process::Command::new("sleep").arg("60").spawn().unwrap();
+        let mut child = std::process::Command::new("sleep")
+            .arg("60")
+            .spawn()
+            .unwrap();
         let pid = child.id().cast_signed();
         let found = (all().any(|other| other == pid), parent(pid), status(pid));
         child.kill().unwrap();

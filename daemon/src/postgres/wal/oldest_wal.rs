@@ -14,7 +14,10 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 
 impl Postgres {
     /// The start of the oldest segment in `pg_wal`, cached for [`REFRESH_INTERVAL`].
-    pub(in crate::postgres) async fn oldest_wal(&self, observer: &mut Observer) -> Result<Option<Lsn>, Error> {
+    pub(in crate::postgres) async fn oldest_wal(
+        &self,
+        observer: &mut Observer,
+    ) -> Result<Option<Lsn>, Error> {
         if let Some((oldest, checked_at)) = observer.oldest_wal
             && checked_at.elapsed() < REFRESH_INTERVAL
         {

@@ -64,7 +64,12 @@ impl JoinClient {
             .map_err(|error| JoinError::InvalidAddress(error.to_string()))
     }
 
-    fn request<T>(&self, method: &str, to: &str, message: T) -> Result<tonic::Request<T>, JoinError> {
+    fn request<T>(
+        &self,
+        method: &str,
+        to: &str,
+        message: T,
+    ) -> Result<tonic::Request<T>, JoinError> {
         let call = Call {
             cluster_id: "",
             generation: 0,
@@ -74,9 +79,7 @@ impl JoinClient {
         };
         let proof = self.secret.proof(&call);
         let mut request = tonic::Request::new(message);
-        let proof = proof
-            .parse()
-            .map_err(|_| JoinError::InvalidProof)?;
+        let proof = proof.parse().map_err(|_| JoinError::InvalidProof)?;
         request.metadata_mut().insert(PROOF_KEY, proof);
         Ok(request)
     }
@@ -158,9 +161,7 @@ async fn with_timeout<T>(
 ) -> Result<T, JoinError> {
     match tokio::time::timeout(ASK_LIMIT, call).await {
         Err(_elapsed) => Err(JoinError::TimedOut),
-        Ok(Err(status)) if status.code() == tonic::Code::Unavailable => {
-            Err(JoinError::Unreachable)
-        }
+        Ok(Err(status)) if status.code() == tonic::Code::Unavailable => Err(JoinError::Unreachable),
         Ok(Err(status)) => Err(JoinError::Refused(status.message().to_owned())),
         Ok(Ok(reply)) => Ok(reply.into_inner()),
     }
@@ -247,7 +248,10 @@ async fn probe_all(state: &JoinState, join_client: &JoinClient) -> Option<String
     }
 }
 
-fn evaluate(state: &JoinState, answers: &[Option<Result<v1::ProbeReply, JoinError>>]) -> ProbeOutcome {
+fn evaluate(
+    state: &JoinState,
+    answers: &[Option<Result<v1::ProbeReply, JoinError>>],
+) -> ProbeOutcome {
     let members = state.list.members();
     let reply = |index: usize| match &answers[index] {
         Some(Ok(reply)) => Some(reply),

@@ -20,13 +20,13 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 use super::codec;
-use crate::sys::atomic_file;
 use super::open::StoreError;
 use crate::raft::boottime;
 use crate::raft::failure::Failure;
 use crate::raft::types::{
     ApplyResult, Entry, LogId, Snapshot, SnapshotMeta, StorageError, StoredMembership, TypeConfig,
 };
+use crate::sys::atomic_file;
 
 /// The state after an applied entry.
 #[derive(Clone, Debug, Default)]

@@ -40,7 +40,10 @@ fn archiving(status: &v1::Status) -> Option<v1::Problem> {
             "archive-failing",
             &primary.name,
             format!("WAL archiving is failing on {}", primary.name),
-            format!("{} (WAL files waiting: {})", archive.failure, archive.waiting),
+            format!(
+                "{} (WAL files waiting: {})",
+                archive.failure, archive.waiting
+            ),
             "make the repository reachable and writable; WAL accumulates on the primary until then",
         )
     })

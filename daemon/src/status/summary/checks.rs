@@ -51,7 +51,10 @@ pub(super) fn collect(status: &v1::Status, findings: &mut Findings) {
 fn title(status: &v1::Status, check: &v1::Check) -> String {
     let member = &check.member;
     let is_unknown = check.result() == v1::CheckResult::Unknown;
-    let in_maintenance = status.maintenance.iter().any(|entry| entry.member == *member);
+    let in_maintenance = status
+        .maintenance
+        .iter()
+        .any(|entry| entry.member == *member);
     match check.name.as_str() {
         "quorum" if has_quorum(status) => "The Raft quorum has no spare voter".to_owned(),
         "quorum" => "There is no Raft quorum".to_owned(),

@@ -9,11 +9,11 @@ use cluster_core::model::{Lsn, TimelineId};
 use tokio::runtime::Handle;
 
 use super::events::{self, Event};
+use crate::error_chain;
 use crate::format::lineage;
 use crate::format::lineage::{Segment, SegmentSize, TimelineSpan};
 use crate::format::names::WalName;
 use crate::wal::archive;
-use crate::error_chain;
 use crate::wal::archive::Archive;
 use crate::wal::partial;
 use crate::wal::wal_reader;

@@ -157,9 +157,7 @@ pub(in crate::change) fn end(
     let (_, completed, failed) = event_kinds(backup_run.what);
     let (event, text) = match (&outcome, outcome.failure()) {
         (_, Some(error)) => (failed, error),
-        (BackupOutcome::Stored { id, bytes }, None) => {
-            (completed, format!("{id}, {bytes} bytes"))
-        }
+        (BackupOutcome::Stored { id, bytes }, None) => (completed, format!("{id}, {bytes} bytes")),
         (BackupOutcome::Pruned { what }, None) => (completed, what.clone()),
         (BackupOutcome::Verified(verification), None) => {
             (completed, describe_verification(verification))

@@ -46,6 +46,12 @@ pub(in crate::change) fn clear(
         return Applied::Unchanged;
     }
     let reason = "a complete scrub found no damage".to_owned();
-    record_history(state, at, EventKind::CorruptionCleared, Some(member), reason);
+    record_history(
+        state,
+        at,
+        EventKind::CorruptionCleared,
+        Some(member),
+        reason,
+    );
     Applied::Changed
 }

@@ -97,6 +97,12 @@ pub(in crate::change) fn end(
     if state.maintenance.remove(member).is_none() {
         return Err(Rejected::Refused(format!("{member} is not in maintenance")));
     }
-    record_history(state, at, EventKind::MaintenanceEnded, Some(member), by.to_owned());
+    record_history(
+        state,
+        at,
+        EventKind::MaintenanceEnded,
+        Some(member),
+        by.to_owned(),
+    );
     Ok(Applied::Changed)
 }

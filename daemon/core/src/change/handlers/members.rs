@@ -84,7 +84,13 @@ pub(in crate::change) fn remove(
     state.maintenance.remove(name);
     state.integrity.corrupt.remove(name);
     settings::store_revision(state, at, next, by);
-    record_history(state, at, EventKind::MemberRemoved, Some(name), by.to_owned());
+    record_history(
+        state,
+        at,
+        EventKind::MemberRemoved,
+        Some(name),
+        by.to_owned(),
+    );
     Ok(Applied::Changed)
 }
 

@@ -1,8 +1,8 @@
 //! Records in the history that a failover is waiting for members that may hold an acknowledged
 //! write. The next grant clears the record.
 
-use crate::model::EventKind;
 use crate::model::ClusterState;
+use crate::model::EventKind;
 use crate::model::cluster::missing_members::MissingMembers;
 
 use crate::change::apply::{Applied, EntryContext, record_history};

@@ -294,7 +294,11 @@ pub(in crate::change) fn undo(
         }
         RestoreStage::Turned { before, .. } => {
             let text = format!("by {by}; writes since the restore are discarded");
-            (RestoreStage::Undoing(before.clone()), EventKind::RestoreUndo, text)
+            (
+                RestoreStage::Undoing(before.clone()),
+                EventKind::RestoreUndo,
+                text,
+            )
         }
         RestoreStage::Confirmed => {
             return Err(Rejected::Refused(

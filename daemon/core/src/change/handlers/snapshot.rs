@@ -71,7 +71,13 @@ pub(in crate::change) fn begin(
     };
     state.snapshots.insert(id.clone(), snapshot);
     trim_snapshots(state);
-    record_history(state, at, EventKind::Snapshot, Some(taker), format!("{id}, by {by}"));
+    record_history(
+        state,
+        at,
+        EventKind::Snapshot,
+        Some(taker),
+        format!("{id}, by {by}"),
+    );
     Ok(Applied::Changed)
 }
 

@@ -23,7 +23,13 @@ pub(in crate::change) fn set_leader(
         return Ok(Applied::Unchanged);
     }
     state.standby_leader = Some(member.clone());
-    record_history(state, at, EventKind::StandbyLeader, Some(member), reason.to_owned());
+    record_history(
+        state,
+        at,
+        EventKind::StandbyLeader,
+        Some(member),
+        reason.to_owned(),
+    );
     Ok(Applied::Changed)
 }
 

@@ -1,7 +1,7 @@
 //! Records commits that bypassed synchronous replication in the history.
 
-use crate::model::EventKind;
 use crate::model::ClusterState;
+use crate::model::EventKind;
 use crate::model::replication::sync_bypass::SyncBypass;
 
 use crate::change::apply::{Applied, EntryContext, record_history};

@@ -350,7 +350,13 @@ pub(in crate::change) fn fast_forward(
     }
     state.fast_forward = Some(request.clone());
     let text = format!("from {} to {}", request.from, request.until);
-    record_history(state, at, EventKind::FastForward, Some(&request.member), text);
+    record_history(
+        state,
+        at,
+        EventKind::FastForward,
+        Some(&request.member),
+        text,
+    );
     Ok(Applied::Changed)
 }
 

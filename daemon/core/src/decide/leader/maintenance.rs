@@ -1,7 +1,7 @@
 //! Leader rule: ends maintenance windows that have expired.
 
-use crate::model::Maintenance;
 use crate::change::Command;
+use crate::model::Maintenance;
 use crate::model::cluster::view::ClusterView;
 
 use super::{Verdict, propose};

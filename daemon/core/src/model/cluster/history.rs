@@ -280,10 +280,18 @@ mod tests {
         let state = ClusterState::default();
         for (what, reason, actor) in [
             ("restore", "to 0/10, by ann", Some("ann")),
-            ("restore-failed", "called off by ann; nothing was touched", Some("ann")),
+            (
+                "restore-failed",
+                "called off by ann; nothing was touched",
+                Some("ann"),
+            ),
             ("restore-failed", "killed by signal 9", None),
             ("snapshot", "s1, by ann", Some("ann")),
-            ("request", "restart by ann: asked by bob", Some("ann: asked by bob")),
+            (
+                "request",
+                "restart by ann: asked by bob",
+                Some("ann: asked by bob"),
+            ),
             ("maintenance-ended", "ann", Some("ann")),
             ("maintenance-ended", Maintenance::BY_EXPIRY, None),
             ("unknown-kind", "x, by ann", None),
@@ -295,9 +303,15 @@ mod tests {
     #[test]
     fn the_outcome_of_a_request_does_not_depend_on_its_message() {
         for (reason, outcome) in [
-            ("failover: Successfully failed over to \"b\"", Outcome::Succeeded),
+            (
+                "failover: Successfully failed over to \"b\"",
+                Outcome::Succeeded,
+            ),
             ("restart --pending failed: b: timed out", Outcome::Failed),
-            ("reinit of b given up for another one by ann: why", Outcome::Failed),
+            (
+                "reinit of b given up for another one by ann: why",
+                Outcome::Failed,
+            ),
         ] {
             assert_eq!(entry("request-ended", reason).outcome(), Some(outcome));
         }

@@ -4,10 +4,10 @@ use std::path::PathBuf;
 
 use anyhow::{Result, ensure};
 use clap::Args;
-use cluster_backup::unpack::tablespaces::TablespaceLayout;
-use cluster_backup::restore::{self, Plan, RestoreRequest, Target};
 use cluster_backup::format::time::format_time;
+use cluster_backup::restore::{self, Plan, RestoreRequest, Target};
 use cluster_backup::storage::holds;
+use cluster_backup::unpack::tablespaces::TablespaceLayout;
 use cluster_backup::{Error, Repository};
 
 use crate::recovery::{self, AtTarget, Prepared, Recovery};

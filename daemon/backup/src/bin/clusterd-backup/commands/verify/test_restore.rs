@@ -8,11 +8,11 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use cluster_backup::unpack::tablespaces;
 use cluster_backup::format::tablespaces::TABLESPACES;
-use cluster_backup::unpack::tablespaces::TablespaceLayout;
 use cluster_backup::restore::target::Route;
 use cluster_backup::restore::{self, RestoreRequest, Target};
+use cluster_backup::unpack::tablespaces;
+use cluster_backup::unpack::tablespaces::TablespaceLayout;
 use cluster_backup::verify::report::{Findings, Level, Measurements, millis};
 use cluster_backup::{Manifest, Repository};
 use cluster_core::model::TimelineId;
