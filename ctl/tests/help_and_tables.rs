@@ -514,7 +514,7 @@ fn status_shows_scheduled_backups_and_their_failures() {
     };
     let fine = line(with(&stored));
     assert!(
-        fine.contains("one of 10 min ago by n2, 5 bytes; schedule every 6h, next "),
+        fine.contains("one completed 10 min ago by n2, 5 bytes; schedule every 6h, next "),
         "{fine}"
     );
     assert!(

@@ -864,7 +864,7 @@ async fn strangers_other_clusters_and_wrong_members_are_refused() {
             peers(b"another secret.."),
             &own,
             &a,
-            "does not have this cluster's secret",
+            "cluster secret does not match",
         ),
         (
             peers(SECRET),

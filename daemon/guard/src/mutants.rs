@@ -73,7 +73,7 @@ pub const fn guard_env() -> Option<(&'static str, &'static str)> {
 }
 
 #[cfg(feature = "mutants")]
-pub use chosen::{handed_on, is_on};
+pub use chosen::{guard_env, is_on};
 
 #[cfg(feature = "mutants")]
 mod chosen {
@@ -90,10 +90,10 @@ mod chosen {
 
     /// Whether the mutant is active. Logs the first time that it takes effect.
     pub fn is_on(mutant: Mutant) -> bool {
-        static TOLD: Once = Once::new();
+        static LOGGED: Once = Once::new();
         let is_on = *CHOSEN == format!("{mutant:?}");
         if is_on {
-            TOLD.call_once(|| {
+            LOGGED.call_once(|| {
                 eprintln!("mutant {mutant:?}: a safety rule was needed here, and is off")
             });
         }

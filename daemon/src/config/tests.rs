@@ -163,7 +163,7 @@ fn every_problem_is_reported_at_once() {
     assert_has(
         &problems,
         "postgres.parameters.primary_conninfo",
-        "belongs to clusterd",
+        "is managed by clusterd",
     );
     assert_has(&problems, "members[0].peer", "host:port");
     assert_has(&problems, "log.level", "debug");
@@ -204,7 +204,7 @@ fn who_confirms_commits_in_a_new_cluster_is_read_and_checked_as_a_whole() {
     assert_has(&problems, "settings.k", "at least 1");
     assert_has(&problems, "settings.k_min", "at least 1");
     assert_has(&problems, "settings.zones", "no member n9");
-    assert_has(&problems, "settings.zones", "n2 has no name");
+    assert_has(&problems, "settings.zones", "zone name of n2 must not be empty");
     assert_has(&problems, "settings.zones.n1", "expected a string");
     assert_has(&problems, "tags.sync_priority", "contradicts nosync");
     assert_has(
@@ -218,7 +218,7 @@ fn who_confirms_commits_in_a_new_cluster_is_read_and_checked_as_a_whole() {
     assert_has(
         &problems,
         "settings.k_min",
-        "there are 1 standbys at most, every write would wait",
+        "so every write would block (at most 1)",
     );
 }
 

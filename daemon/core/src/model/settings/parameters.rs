@@ -218,7 +218,7 @@ mod tests {
     fn what_is_refused_says_why() {
         for (name, value, expected) in [
             ("Fsync", "off", "acknowledged commits"),
-            ("primary_conninfo", "x", "epoch"),
+            ("primary_conninfo", "x", "controls replication"),
             ("work mem", "1MB", "name of a parameter"),
             ("work_mem", "1MB\nfsync = off", "line break"),
             ("wal_level", "minimal", "replica or logical"),
