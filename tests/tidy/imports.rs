@@ -145,7 +145,9 @@ fn modules_import_only_lower_layers() {
         let layers: Vec<&str> = layers.split(' ').collect();
         let mut found = BTreeSet::new();
         for file in &rust_files() {
-            let Some(module) = top_level_module(file, root) else {
+            // A module's tests may use the layers above it.
+            let module = top_level_module(file, root).filter(|_| !file.ends_with("tests.rs"));
+            let Some(module) = module else {
                 continue;
             };
             found.insert(module.to_owned());

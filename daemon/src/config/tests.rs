@@ -204,7 +204,11 @@ fn who_confirms_commits_in_a_new_cluster_is_read_and_checked_as_a_whole() {
     assert_has(&problems, "settings.k", "at least 1");
     assert_has(&problems, "settings.k_min", "at least 1");
     assert_has(&problems, "settings.zones", "no member n9");
-    assert_has(&problems, "settings.zones", "zone name of n2 must not be empty");
+    assert_has(
+        &problems,
+        "settings.zones",
+        "zone name of n2 must not be empty",
+    );
     assert_has(&problems, "settings.zones.n1", "expected a string");
     assert_has(&problems, "tags.sync_priority", "contradicts nosync");
     assert_has(

@@ -29,9 +29,10 @@ use super::storage::open::StoreError;
 use super::storage::state_machine::StateMachine;
 use super::store::{ClusterStore, Shared};
 use super::transport::append_stream::AppendStreams;
+use super::transport::channels::Channels;
 use super::transport::handshake::SeenMarks;
 use super::transport::inbox::{Attached, Inbox};
-use super::transport::network::{Channels, LinkFaults, Network, TransportContext};
+use super::transport::network::{LinkFaults, Network, TransportContext};
 use super::types::{Identity, PeerNode, Raft};
 
 /// The number of entries between snapshots. The state is small, and frequent snapshots keep startup

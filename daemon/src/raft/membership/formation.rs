@@ -18,8 +18,8 @@ use futures_util::future::join_all;
 use tonic::transport::ClientTlsConfig;
 
 use super::{ADOPTABLE, DataDir, GroupStatus, JoinHandler, JoinState, ListedMember, STANDBY};
+use crate::raft::transport::channels::Channels;
 use crate::raft::transport::handshake::{Call, PROOF_KEY};
-use crate::raft::transport::network::Channels;
 use crate::raft::types::{Founder, Identity, PeerNode};
 
 /// Interval between probes of the other members.

@@ -3,12 +3,10 @@
 //! The Raft core awaits `new_client` for every confirmation round, so it only clones a lazily
 //! connecting channel. RPCs are never retried at this layer.
 
-use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use cluster_core::model::cluster::address::without_brackets;
 use cluster_core::model::cluster::lease::LeaseTimes;
 use cluster_proto::v1;
 use cluster_proto::v1::raft_client::RaftClient;
@@ -26,9 +24,10 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
-use tonic::transport::{Channel, ClientTlsConfig, Endpoint};
+use tonic::transport::{Channel, ClientTlsConfig};
 
 use super::append_stream::{AppendStream, AppendStreams, StreamTarget};
+use super::channels::Channels;
 use super::handshake::{Call, ClusterSecret, PROOF_KEY, SeenMarks};
 use crate::raft::failure::Failure;
 use crate::raft::leadership::check_quorum::QuorumMonitor;
@@ -67,51 +66,6 @@ pub struct TransportContext {
     pub channels: Arc<Channels>,
     /// One append stream per node and address.
     pub streams: AppendStreams,
-}
-
-/// A cache of lazily connecting channels, one per address.
-#[derive(Debug, Default)]
-pub struct Channels {
-    by_address: Mutex<BTreeMap<String, Channel>>,
-}
-
-impl Channels {
-    /// The channel to `address`, without connecting.
-    ///
-    /// # Errors
-    ///
-    /// The address is not `host:port`, or the TLS configuration is invalid.
-    pub fn to(
-        &self,
-        address: &str,
-        tls: Option<&ClientTlsConfig>,
-        times: &LeaseTimes,
-    ) -> Result<Channel, tonic::transport::Error> {
-        let mut channels = self
-            .by_address
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
-        if let Some(channel) = channels.get(address) {
-            return Ok(channel.clone());
-        }
-        let scheme = if tls.is_some() { "https" } else { "http" };
-        // A connection to a vanished host must be dropped within about one election timeout, or the
-        // link stays dead for many seconds after the host returns. Idle connections are not pinged.
-        let mut endpoint = Endpoint::from_shared(format!("{scheme}://{address}"))?
-            .tcp_nodelay(true)
-            .connect_timeout(times.election_max)
-            .http2_keep_alive_interval(times.election_max)
-            .keep_alive_timeout(times.election_max)
-            .keep_alive_while_idle(false);
-        if let Some(tls) = tls {
-            // The host of the URI would keep the brackets of an IPv6 address.
-            let host = without_brackets(endpoint.uri().host().unwrap_or_default()).to_owned();
-            endpoint = endpoint.tls_config(tls.clone().domain_name(host))?;
-        }
-        let channel = endpoint.connect_lazy();
-        channels.insert(address.to_owned(), channel.clone());
-        Ok(channel)
-    }
 }
 
 impl From<StoreMark> for v1::StoreMark {

@@ -2,7 +2,7 @@
 //! works without a daemon, even after every host is lost.
 
 mod commands;
-mod common;
+mod operator;
 mod recovery;
 mod tool;
 

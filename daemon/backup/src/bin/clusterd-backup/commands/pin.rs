@@ -6,7 +6,7 @@ use cluster_backup::storage::holds;
 use cluster_backup::storage::holds::{Pin, now_unix_ms};
 use cluster_backup::storage::{identity, manifest};
 
-use crate::{IdentityArgs, RepositoryArgs, common};
+use crate::{IdentityArgs, RepositoryArgs, operator};
 
 #[derive(Args)]
 pub struct PinFlags {
@@ -33,7 +33,7 @@ pub async fn pin(flags: &PinFlags) -> Result<()> {
     let pin = Pin {
         backup: flags.id.clone(),
         why: flags.why.clone(),
-        by: flags.by.clone().unwrap_or_else(common::user),
+        by: flags.by.clone().unwrap_or_else(operator::user),
         at_unix_ms: now_unix_ms(),
     };
     holds::pin(&repository, backup.database, &pin).await?;

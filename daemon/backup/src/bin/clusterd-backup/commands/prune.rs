@@ -12,7 +12,7 @@ use cluster_backup::storage::holds::{Pin, now_unix_ms};
 use cluster_backup::storage::pgbackrest::Stanza;
 use cluster_core::model::units;
 
-use crate::{IdentityArgs, RepositoryArgs, common};
+use crate::{IdentityArgs, RepositoryArgs, operator};
 
 #[derive(Args)]
 pub struct Flags {
@@ -79,7 +79,7 @@ async fn apply_policy(
         window_ms: i64::try_from(flags.keep_window.as_millis())?,
         at_least: flags.keep_at_least,
     };
-    let by = flags.by.clone().unwrap_or_else(common::user);
+    let by = flags.by.clone().unwrap_or_else(operator::user);
     // Plan every database before deleting anything.
     let mut plans = Vec::new();
     let mut databases = databases(repository).await?;
@@ -116,7 +116,7 @@ async fn apply_policy(
         if plan.is_empty() {
             continue;
         }
-        let by = format!("{by} on {}", common::host());
+        let by = format!("{by} on {}", operator::host());
         let record = prune::record(&inventory, &plan, policy, by, now);
         let count = prune::perform(repository, database, &inventory, &plan, record).await?;
         report(Deletion::Objects { database, count });

@@ -11,7 +11,7 @@ use cluster_backup::unpack::tablespaces::TablespaceLayout;
 use cluster_backup::{Error, Repository};
 
 use crate::recovery::{self, AtTarget, Prepared, Recovery};
-use crate::{IdentityArgs, RepositoryArgs, TargetFlags, common};
+use crate::{IdentityArgs, RepositoryArgs, TargetFlags, operator};
 
 #[derive(Args)]
 pub struct Flags {
@@ -88,7 +88,7 @@ pub async fn run(flags: &Flags) -> Result<()> {
     let lease = if flags.no_lease {
         None
     } else {
-        common::lease_of_restore(&repository, backup).await?
+        operator::lease_of_restore(&repository, backup).await?
     };
     let outcome = async {
         restore::perform(&repository, &plan).await?;

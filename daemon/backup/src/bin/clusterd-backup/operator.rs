@@ -1,4 +1,4 @@
-//! Helpers shared by subcommands: the current user and host, and restore leases.
+//! The user and host that run the command, and the restore lease taken in their name.
 
 use cluster_backup::storage::holds;
 use cluster_backup::storage::holds::{Lease, now_unix_ms};

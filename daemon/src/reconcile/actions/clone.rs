@@ -1,0 +1,212 @@
+//! Replaces this member's data directory with a clone.
+
+use cluster_core::change::Command;
+use cluster_core::decide::{Action, clone_abort_reason};
+use cluster_core::model::cluster::view::{InsufficientSpace, Marker};
+use cluster_core::model::replication::standby_cluster;
+use cluster_core::model::{
+    ClusterState, Epoch, MemberName, RequestId, RequestKind, RequestOutcome,
+};
+
+use crate::postgres::{self, ExpectedSource, Upstream};
+
+use super::copy::CopyMethod;
+use super::{ActionContext, ActionExecutor, ActionOutcome, Error, STOP_BUDGET, failed_to};
+
+impl ActionExecutor {
+    /// Runs a clone unless it is cancelled first, in which case its tools are stopped and the old
+    /// data stays in use.
+    pub(crate) async fn clone_unless_cancelled(
+        &self,
+        action: &Action,
+        cloning: impl Future<Output = Result<ActionOutcome, Error>>,
+    ) -> Result<ActionOutcome, Error> {
+        let mut applied = self.applied.clone();
+        let given_up = async {
+            loop {
+                if let Some(why) =
+                    clone_abort_reason(&applied.borrow_and_update().state, &self.me, action)
+                {
+                    return why;
+                }
+                if applied.changed().await.is_err() {
+                    return std::future::pending().await;
+                }
+            }
+        };
+        let why = tokio::select! {
+            biased;
+            cloned = cloning => return cloned,
+            why = given_up => why,
+        };
+        tracing::warn!(why, "cancelling the clone in progress");
+        let ended = self.postgres.cancel_tools().await;
+        ended.map_err(failed_to("stop the clone"))?;
+        Ok(ActionOutcome::Plain)
+    }
+
+    pub(crate) async fn clone_from(
+        &self,
+        from: &MemberName,
+        (epoch, request): (Epoch, Option<RequestId>),
+        in_place: Option<u64>,
+        context: ActionContext,
+    ) -> Result<ActionOutcome, Error> {
+        let source = source_of(&context.state, request.as_ref());
+        let is_remote = from.as_str() == standby_cluster::REMOTE;
+        let repository = match is_remote {
+            true => self.upstream_repository.as_deref(),
+            false => self.repository.as_deref(),
+        };
+        let from_repository = CopyMethod::Repository(repository);
+        if let Some(request) = request.as_ref().filter(|_| source == CloneSource::Backup) {
+            return match self
+                .copy_and_swap(from_repository, epoch, Some(request), &context)
+                .await?
+            {
+                Ok(done) => Ok(done),
+                // A retry would fail again, so end the request.
+                Err(why) => {
+                    let outcome = RequestOutcome::Failed { why };
+                    let id = request.clone();
+                    self.propose_command(Command::End { id, outcome }).await
+                }
+            };
+        }
+        if (self.prefers_repository || context.clone_is_exhausted && repository.is_some())
+            && source == CloneSource::Any
+            && let Ok(done) = self
+                .copy_and_swap(from_repository, epoch, request.as_ref(), &context)
+                .await?
+        {
+            return Ok(done);
+        }
+        let upstream = self.upstream(from, epoch, &context.state)?;
+        let upstream = Upstream {
+            slot: None,
+            ..upstream
+        };
+        if !self.postgres.options().clone_command.is_empty()
+            && source == CloneSource::Any
+            && let Ok(done) = self
+                .copy_and_swap(
+                    CopyMethod::Command(&upstream),
+                    epoch,
+                    request.as_ref(),
+                    &context,
+                )
+                .await?
+        {
+            return Ok(done);
+        }
+        self.postgres
+            .stop_budgeted(STOP_BUDGET)
+            .await
+            .map_err(failed_to("stop PostgreSQL"))?;
+        let inputs = self.sealed_config(&context.state);
+        self.postgres
+            .apply_config(&inputs)
+            .await
+            .map_err(failed_to("write the configuration"))?;
+        let epoch_state = context.state.reign.as_ref();
+        let is_standby_cluster = context.state.settings.standby_cluster.is_some();
+        let epoch_state =
+            epoch_state.filter(|epoch_state| epoch_state.epoch == epoch && !is_standby_cluster);
+        let wanted = context.state.system_identifier.zip(epoch_state);
+        let wanted = wanted.map(|(database, epoch_state)| ExpectedSource {
+            database,
+            timeline: epoch_state.timeline,
+        });
+        let cloned = match in_place {
+            None => {
+                let postgres = &self.postgres;
+                postgres
+                    .clone_from(&upstream, wanted, context.progress.clone())
+                    .await
+            }
+            Some(needs_bytes) => {
+                self.postgres
+                    .require_space_in_place(needs_bytes)
+                    .map_err(failed_to("clone in place"))?;
+                tracing::warn!(
+                    needs_bytes,
+                    "not enough disk space for two copies; removing the old data directory \
+                     before cloning"
+                );
+                self.durable
+                    .change(|record| record.marker = Some(Marker::Clone))
+                    .await?;
+                let postgres = &self.postgres;
+                postgres
+                    .clone_in_place(&upstream, wanted, context.progress.clone())
+                    .await
+            }
+        };
+        if let Err(postgres::Error::SourceUnreachable { why }) = &cloned
+            && is_remote
+            && repository.is_some()
+            && source == CloneSource::Any
+        {
+            tracing::warn!(
+                why,
+                "the upstream is unreachable; cloning from its backup repository"
+            );
+            if let Ok(done) = self
+                .copy_and_swap(from_repository, epoch, request.as_ref(), &context)
+                .await?
+            {
+                return Ok(done);
+            }
+        }
+        cloned.map_err(failed_to("clone"))?;
+        // Only now: until the copy is in place, the old data directory still follows its previous
+        // upstream.
+        self.record_wal_epoch(epoch).await?;
+        self.new_incarnation().await?;
+        Ok(ActionOutcome::Rejoined { request })
+    }
+}
+
+/// The clone source that the operator requested.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum CloneSource {
+    Any,
+    Backup,
+    Primary,
+}
+
+fn source_of(state: &ClusterState, request: Option<&RequestId>) -> CloneSource {
+    let request = request.and_then(|id| state.requests.get(id));
+    match request.map(|request| &request.kind) {
+        Some(RequestKind::Reinit {
+            from_backup: true, ..
+        }) => CloneSource::Backup,
+        Some(RequestKind::Reinit {
+            from_primary: true, ..
+        }) => CloneSource::Primary,
+        _ => CloneSource::Any,
+    }
+}
+
+/// Turns a lack of disk space into an outcome, so that the loop records it instead of retrying
+/// immediately.
+pub(crate) fn space_shortage_as_outcome(
+    cloned: Result<ActionOutcome, Error>,
+    even_in_place: bool,
+) -> Result<ActionOutcome, Error> {
+    match cloned {
+        Err(Error::Postgres {
+            source:
+                postgres::Error::NoSpace {
+                    needs_bytes,
+                    has_bytes,
+                },
+            ..
+        }) => Ok(ActionOutcome::NoRoom(InsufficientSpace {
+            needs_bytes,
+            has_bytes,
+            even_in_place,
+        })),
+        other => other,
+    }
+}
