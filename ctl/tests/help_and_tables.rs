@@ -224,9 +224,9 @@ fn two_lost() -> v1::Status {
     status.lease_left_ms = None;
     status.fence_in_ms = None;
     status.rules = vec![rule(10, 1, &["n2", "n3"])];
-    if let Some(reign) = &mut status.reign {
-        reign.phase = "revoked".to_owned();
-        reign.ended_because = Some("primary-silent".to_owned());
+    if let Some(epoch_state) = &mut status.reign {
+        epoch_state.phase = "revoked".to_owned();
+        epoch_state.ended_because = Some("primary-silent".to_owned());
     }
     for lost in [0, 1] {
         status.members[lost].state = "unknown".to_owned();
@@ -268,9 +268,9 @@ fn degraded_cluster() -> v1::Status {
         by: "root@db2: patching".to_owned(),
         at_unix_ms: NOW - 60_000,
     });
-    if let Some(reign) = &mut status.reign {
-        reign.phase = "revoked".to_owned();
-        reign.ended_because = Some("primary-silent".to_owned());
+    if let Some(epoch_state) = &mut status.reign {
+        epoch_state.phase = "revoked".to_owned();
+        epoch_state.ended_because = Some("primary-silent".to_owned());
     }
     let lost = &mut status.members[0];
     lost.role = v1::Role::Standby.into();

@@ -287,9 +287,9 @@ async fn status_tells_who_confirms_commits_and_what_may_be_lost() {
 async fn status_tells_which_members_are_missing_and_how_to_go_on_without_them() {
     let mut lost = in_sync(board("a", stopped()));
     let mut state = (*lost.state).clone();
-    let reign = state.reign.as_mut().expect("an epoch");
-    (reign.holder, reign.incarnation) = (name("b"), Incarnation(0x62));
-    reign.phase = cluster_core::model::Phase::Revoked;
+    let epoch_state = state.reign.as_mut().expect("an epoch");
+    (epoch_state.holder, epoch_state.incarnation) = (name("b"), Incarnation(0x62));
+    epoch_state.phase = cluster_core::model::Phase::Revoked;
     state.ledger.entries[0].member = name("b");
     state.ledger.entries[0].incarnation = Incarnation(0x62);
     state.live_rules[0].set.insert(name("c"), Incarnation(0x63));

@@ -437,28 +437,28 @@ struct RenewRequest<'a> {
 impl RenewRequest<'_> {
     fn check(&self, state: &ClusterState) -> Result<(), RenewRefused> {
         let refuse = |why: String| Err(RenewRefused::NotGranted { why });
-        let Some(reign) = state.granted() else {
+        let Some(epoch_state) = state.granted() else {
             return refuse(format!(
                 "epoch {} is not granted to any member",
                 state.epoch()
             ));
         };
-        if reign.epoch != self.epoch {
+        if epoch_state.epoch != self.epoch {
             return refuse(format!(
                 "the current epoch is {}, not {}",
-                reign.epoch, self.epoch
+                epoch_state.epoch, self.epoch
             ));
         }
-        if reign.holder != *self.member {
+        if epoch_state.holder != *self.member {
             return refuse(format!(
                 "epoch {} is granted to {}",
-                reign.epoch, reign.holder
+                epoch_state.epoch, epoch_state.holder
             ));
         }
-        if reign.incarnation != self.incarnation {
+        if epoch_state.incarnation != self.incarnation {
             return refuse(format!(
                 "epoch {} was granted to incarnation {}, not {}",
-                reign.epoch, reign.incarnation, self.incarnation
+                epoch_state.epoch, epoch_state.incarnation, self.incarnation
             ));
         }
         Ok(())

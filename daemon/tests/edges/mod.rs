@@ -446,9 +446,9 @@ impl World {
     fn move_primary(&self, to: &MemberName) {
         let mut board = (*self.now()).clone();
         let mut state = (*board.state).clone();
-        if let Some(reign) = &mut state.reign {
-            reign.epoch = reign.epoch.next();
-            reign.holder = to.clone();
+        if let Some(epoch_state) = &mut state.reign {
+            epoch_state.epoch = epoch_state.epoch.next();
+            epoch_state.holder = to.clone();
         }
         board.state = Arc::new(state);
         self.show(board);
@@ -549,7 +549,7 @@ impl FailoverForecast for World {
     }
 
     fn candidates(&self, board: &LocalStatus) -> Vec<Candidate> {
-        let holder = board.state.granted().map(|reign| reign.holder.clone());
+        let holder = board.state.granted().map(|epoch_state| epoch_state.holder.clone());
         board
             .state
             .databases()

@@ -89,9 +89,9 @@ impl World {
 
     /// Counts the hazards that this failover encountered.
     fn note_hazards(&mut self, before: &ClusterState, grant: &Grant) {
-        let Some(reign) = &before.reign else { return };
+        let Some(epoch_state) = &before.reign else { return };
         let of_epoch = before.live_rules.iter();
-        if of_epoch.filter(|rule| rule.epoch == reign.epoch).count() > 1 {
+        if of_epoch.filter(|rule| rule.epoch == epoch_state.epoch).count() > 1 {
             self.coverage
                 .count("world", "granted during a sync quorum change");
         }
@@ -106,7 +106,7 @@ impl World {
         let old = self.holder.filter(|old| self.names[*old] != grant.member);
         let left = old.and_then(|old| self.nodes[old].postgres.data.as_ref());
         if before.settings.mode == Mode::Async
-            && left.is_some_and(|data| data.timeline() == reign.timeline && data.end > grant.start)
+            && left.is_some_and(|data| data.timeline() == epoch_state.timeline && data.end > grant.start)
         {
             let event = "asynchronous failover lost WAL";
             self.coverage.count("world", event);
@@ -153,7 +153,7 @@ impl World {
             .newest()
             .reign
             .as_ref()
-            .map(|reign| reign.holder.clone());
+            .map(|epoch_state| epoch_state.holder.clone());
         if let Some(node) = holder.and_then(|name| self.index_of(&name)) {
             self.history.primaries.push((epoch, node));
             self.check_activated(epoch, node);

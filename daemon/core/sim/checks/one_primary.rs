@@ -23,7 +23,7 @@ impl World {
             }
             open += u32::from(process.is_open);
             if self.holder != Some(node) && !self.kind.jumps {
-                let holder = self.log.newest().reign.as_ref().map(|reign| &reign.holder);
+                let holder = self.log.newest().reign.as_ref().map(|epoch_state| &epoch_state.holder);
                 let text = format!(
                     "S3: {} is out of recovery, but the epoch holder is {holder:?}",
                     host.name
@@ -59,13 +59,13 @@ impl World {
         }
         let host = &self.nodes[node];
         let state = self.state_of(node);
-        let Some(reign) = state.granted() else {
+        let Some(epoch_state) = state.granted() else {
             return false;
         };
-        reign.holder == host.name
+        epoch_state.holder == host.name
             && host
                 .holder
-                .may_serve(reign.epoch, self.local(node), &state.settings.times())
+                .may_serve(epoch_state.epoch, self.local(node), &state.settings.times())
     }
 
     /// S10: a client writes only after activation.

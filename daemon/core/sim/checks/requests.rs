@@ -24,8 +24,8 @@ impl World {
             .any(|request| request.is_open() && is_moving(&request.step));
         // A request cancelled after the epoch ended still needs a new primary.
         let was_asked = state.granted().is_none()
-            && state.reign.as_ref().is_some_and(|reign| {
-                let cause = reign.ended_because.as_deref().unwrap_or_default();
+            && state.reign.as_ref().is_some_and(|epoch_state| {
+                let cause = epoch_state.ended_because.as_deref().unwrap_or_default();
                 RequestKind::MOVING_VERBS.contains(&cause)
             });
         let is_restored = state

@@ -336,8 +336,8 @@ impl FaultGenerator {
         let is_holder = state
             .reign
             .as_ref()
-            .is_some_and(|reign| reign.holder == world.names[node]);
-        let is_well = state.granted().is_some_and(|reign| reign.is_activated);
+            .is_some_and(|epoch_state| epoch_state.holder == world.names[node]);
+        let is_well = state.granted().is_some_and(|epoch_state| epoch_state.is_activated);
         let is_open = state
             .members
             .values()

@@ -140,7 +140,7 @@ impl StateCache {
             .get(id)
             .reign
             .as_ref()
-            .map(|reign| reign.holder.as_str());
+            .map(|epoch_state| epoch_state.holder.as_str());
         usize::from(holder == Some("b"))
     }
 
@@ -186,7 +186,7 @@ impl StateCache {
         if state
             .reign
             .as_ref()
-            .is_some_and(|reign| reign.phase == Phase::Granted)
+            .is_some_and(|epoch_state| epoch_state.phase == Phase::Granted)
         {
             state.live_rules.drain(..state.live_rules.len() - 1);
         }

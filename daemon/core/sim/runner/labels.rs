@@ -127,9 +127,9 @@ pub const COMMANDS: &[&str] = &[
 pub fn stage(state: &ClusterState) -> &'static str {
     match &state.reign {
         None => "none",
-        Some(reign) => match reign.phase {
-            Phase::Granted if reign.is_activated => "activated",
-            Phase::Granted if reign.fork.is_some() => "promoted",
+        Some(epoch_state) => match epoch_state.phase {
+            Phase::Granted if epoch_state.is_activated => "activated",
+            Phase::Granted if epoch_state.fork.is_some() => "promoted",
             Phase::Granted => "granted",
             Phase::Revoked => "revoked",
             Phase::Released => "released",

@@ -529,8 +529,8 @@ impl World {
             let held = state
                 .reign
                 .as_ref()
-                .filter(|reign| reign.holder == host.name)
-                .map_or(Epoch::NONE, |reign| reign.epoch);
+                .filter(|epoch_state| epoch_state.holder == host.name)
+                .map_or(Epoch::NONE, |epoch_state| epoch_state.epoch);
             let armed = host.guard.armed.unwrap_or(Epoch::NONE);
             if self.mutant != Mutant::PromoteWithoutUsed {
                 host.durable.used = host.durable.used.max(held).max(armed);

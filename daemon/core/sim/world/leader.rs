@@ -161,8 +161,8 @@ impl World {
         if !granter.is_ready(round.vote) {
             return;
         }
-        let is_still_granted = state.granted().is_some_and(|reign| {
-            reign.epoch == round.epoch && reign.holder == self.names[round.from]
+        let is_still_granted = state.granted().is_some_and(|epoch_state| {
+            epoch_state.epoch == round.epoch && epoch_state.holder == self.names[round.from]
         });
         let (start, epoch, sent) = (round.start, round.epoch, round.sent);
         let answer = if is_still_granted {

@@ -110,13 +110,13 @@ impl World {
         if is_done && matches!(entry.stamp.command, Command::SetPreset { .. }) {
             leader_state.lease_set_at = leader_state.granter.stamp();
         }
-        if let Some(reign) = &state.reign
-            && reign.phase != Phase::Granted
+        if let Some(epoch_state) = &state.reign
+            && epoch_state.phase != Phase::Granted
             && leader_state
                 .ended
-                .is_none_or(|(epoch, _)| epoch != reign.epoch)
+                .is_none_or(|(epoch, _)| epoch != epoch_state.epoch)
         {
-            leader_state.ended = Some((reign.epoch, now));
+            leader_state.ended = Some((epoch_state.epoch, now));
         }
         if self.nodes[node].raft.noop == Some(id)
             && self.nodes[node].raft.leading == Some(entry.vote)

@@ -414,15 +414,15 @@ impl Interned {
 
 impl StateSummary {
     fn of(state: ClusterState) -> StateSummary {
-        let reign = state
+        let epoch_state = state
             .reign
             .as_ref()
             .expect("an epoch exists from the start");
         StateSummary {
-            epoch: reign.epoch.0 as u8,
-            holder: number_of(&reign.holder),
-            is_granted: reign.phase == Phase::Granted,
-            is_activated: reign.is_activated,
+            epoch: epoch_state.epoch.0 as u8,
+            holder: number_of(&epoch_state.holder),
+            is_granted: epoch_state.phase == Phase::Granted,
+            is_activated: epoch_state.is_activated,
             live: state
                 .live_rules
                 .iter()

@@ -20,17 +20,17 @@ pub fn phase(phase: Phase) -> &'static str {
 }
 
 /// Encodes the state of an epoch.
-pub fn reign(reign: &EpochState) -> v1::Reign {
+pub fn reign(epoch_state: &EpochState) -> v1::Reign {
     v1::Reign {
-        epoch: reign.epoch.0,
-        holder: reign.holder.to_string(),
-        phase: phase(reign.phase).to_owned(),
-        timeline: reign.timeline.0,
-        start_lsn: reign.start.0,
-        fork_lsn: reign.fork.map(|lsn| lsn.0),
-        is_activated: reign.is_activated,
-        reason: reign.reason.clone(),
-        ended_because: reign.ended_because.clone(),
+        epoch: epoch_state.epoch.0,
+        holder: epoch_state.holder.to_string(),
+        phase: phase(epoch_state.phase).to_owned(),
+        timeline: epoch_state.timeline.0,
+        start_lsn: epoch_state.start.0,
+        fork_lsn: epoch_state.fork.map(|lsn| lsn.0),
+        is_activated: epoch_state.is_activated,
+        reason: epoch_state.reason.clone(),
+        ended_because: epoch_state.ended_because.clone(),
     }
 }
 

@@ -118,8 +118,8 @@ fn quorum(up: usize, total: usize) -> Outcome {
 }
 
 fn primary(view: &ClusterView) -> Outcome {
-    let reign = view.state.granted().filter(|reign| reign.is_activated);
-    let report = reign.and_then(|reign| reachable(view, &reign.holder));
+    let epoch_state = view.state.granted().filter(|epoch_state| epoch_state.is_activated);
+    let report = epoch_state.and_then(|epoch_state| reachable(view, &epoch_state.holder));
     if report.is_some_and(|report| matches!(report.postgres, PostgresStatus::Primary(_))) {
         return Outcome::Passed;
     }
@@ -130,7 +130,7 @@ fn primary(view: &ClusterView) -> Outcome {
 }
 
 fn standbys<'a>(view: &ClusterView<'a>) -> impl Iterator<Item = &'a MemberName> + use<'a> {
-    let holder = view.state.granted().map(|reign| &reign.holder);
+    let holder = view.state.granted().map(|epoch_state| &epoch_state.holder);
     let names = view.state.databases().map(|(name, _)| name);
     names.filter(move |name| Some(*name) != holder)
 }

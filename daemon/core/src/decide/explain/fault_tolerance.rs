@@ -34,13 +34,13 @@ pub struct FaultTolerance {
 /// Computes the fault tolerance, given the standbys that currently acknowledge commits.
 pub fn fault_tolerance(view: &ClusterView, acknowledging: &BTreeSet<MemberName>) -> FaultTolerance {
     let state = view.state;
-    let Some(reign) = state.granted() else {
+    let Some(epoch_state) = state.granted() else {
         return FaultTolerance::default();
     };
-    let reachable = reachable_standbys(view, &reign.holder);
+    let reachable = reachable_standbys(view, &epoch_state.holder);
     let spare = spare_votes(view);
     let of_epoch = state.live_rules.iter();
-    let of_epoch: Vec<&SyncQuorum> = of_epoch.filter(|rule| rule.epoch == reign.epoch).collect();
+    let of_epoch: Vec<&SyncQuorum> = of_epoch.filter(|rule| rule.epoch == epoch_state.epoch).collect();
     // During a change, PostgreSQL may apply any of the live sync quorums.
     let by_rule = of_epoch
         .iter()

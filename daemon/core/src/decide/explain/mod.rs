@@ -94,7 +94,7 @@ impl fmt::Display for Obstacle {
 /// A switchover is not affected, because the primary votes and seals in it.
 pub fn obstacle(view: &ClusterView) -> Option<Obstacle> {
     let state = view.state;
-    let holder = state.granted().map(|reign| &reign.holder);
+    let holder = state.granted().map(|epoch_state| &epoch_state.holder);
     let voters = view.voters.iter().filter_map(|node| state.member_of(*node));
     let left = voters.filter(|(name, _)| Some(*name) != holder && view.fresh(name).is_some());
     let (left, total) = (left.count(), view.voters.len());
@@ -140,10 +140,10 @@ pub fn explain(view: &ClusterView) -> (RuleVerdict, Assessment) {
         return (verdict, assess(view));
     }
     let mut state: ClusterState = view.state.clone();
-    let holder = state.reign.as_ref().map(|reign| reign.holder.clone());
-    if let Some(reign) = &mut state.reign {
-        reign.phase = Phase::Revoked;
-        reign.ended_because = Some("primary-silent".to_owned());
+    let holder = state.reign.as_ref().map(|epoch_state| epoch_state.holder.clone());
+    if let Some(epoch_state) = &mut state.reign {
+        epoch_state.phase = Phase::Revoked;
+        epoch_state.ended_because = Some("primary-silent".to_owned());
     }
     let target = state.epoch().next();
     let reports = view

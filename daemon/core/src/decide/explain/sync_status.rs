@@ -126,7 +126,7 @@ struct LiveQuorums<'a> {
 
 impl<'a> LiveQuorums<'a> {
     fn of(view: &ClusterView<'a>, sync: Option<&SyncReport>) -> LiveQuorums<'a> {
-        let epoch = view.state.granted().map(|reign| reign.epoch);
+        let epoch = view.state.granted().map(|epoch_state| epoch_state.epoch);
         let of_epoch = |rule: &&SyncQuorum| Some(rule.epoch) == epoch;
         let live: Vec<&SyncQuorum> = view.state.live_rules.iter().filter(of_epoch).collect();
         let proven = sync.and_then(|sync| sync.proven);
@@ -152,7 +152,7 @@ fn standbys(
     quorums: &LiveQuorums<'_>,
     joining: &BTreeSet<MemberName>,
 ) -> Vec<StandbySyncStatus> {
-    let holder = view.state.granted().map(|reign| &reign.holder);
+    let holder = view.state.granted().map(|epoch_state| &epoch_state.holder);
     let context = StatusContext {
         in_force: quorums.rule,
         newest: quorums.live.last().copied(),

@@ -43,7 +43,7 @@ fn decide_job(view: &ClusterView, kind: RunKind) -> Verdict {
     let is_open = view
         .state
         .followable()
-        .is_some_and(|reign| reign.is_activated);
+        .is_some_and(|epoch_state| epoch_state.is_activated);
     // A new leader has only its own report at first and would always choose itself.
     let has_all_reports = view.leading_for >= view.fresh_within();
     if view.state.pause.is_some() || !is_open || !has_all_reports {
@@ -122,7 +122,7 @@ pub fn archive_checker(view: &ClusterView) -> Option<MemberName> {
 /// primary. It needs a repository, and read access to it for verification and pruning.
 fn choose_runner(view: &ClusterView, kind: RunKind) -> Result<(MemberName, String), String> {
     let all = view.state.databases();
-    let holder = view.state.granted().map(|reign| &reign.holder);
+    let holder = view.state.granted().map(|epoch_state| &epoch_state.holder);
     let can = all.filter_map(|(name, member)| {
         let cost = copy_cost(view, name)?;
         let report = view.fresh(name)?;

@@ -86,13 +86,13 @@ pub fn placement(view: &ClusterView) -> Verdict {
     if requests::is_moving_primary(view) {
         return Verdict::Pass;
     }
-    let Some(reign) = view.state.granted().filter(|reign| reign.is_activated) else {
+    let Some(epoch_state) = view.state.granted().filter(|epoch_state| epoch_state.is_activated) else {
         return Verdict::Pass;
     };
     let leads_on_primary = view
         .state
         .members
-        .get(&reign.holder)
+        .get(&epoch_state.holder)
         .is_some_and(|member| member.node == view.me);
     let is_too_soon = view.leading_for < Duration::from_secs(3)
         || view
@@ -106,7 +106,7 @@ pub fn placement(view: &ClusterView) -> Verdict {
         .state
         .members
         .iter()
-        .filter(|(name, member)| **name != reign.holder && view.voters.contains(&member.node))
+        .filter(|(name, member)| **name != epoch_state.holder && view.voters.contains(&member.node))
         .filter(|(name, _)| view.fresh(name).is_some())
         .min_by_key(|(name, member)| (member.kind != MemberKind::Witness, (*name).clone()))
         .map(|(name, _)| name.clone());

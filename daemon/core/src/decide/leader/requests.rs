@@ -54,9 +54,9 @@ fn is_or_was_holder(view: &ClusterView, request: &Request, member: &MemberName) 
         .state
         .own_epoch_state()
         .filter(|_| view.state.pause.is_some());
-    let reign = view.state.granted().or(stopped);
+    let epoch_state = view.state.granted().or(stopped);
     matches!(request.step, Step::Moving { .. })
-        || reign.is_some_and(|reign| reign.holder == *member)
+        || epoch_state.is_some_and(|epoch_state| epoch_state.holder == *member)
 }
 
 /// Whether the request has exceeded [`STEP_LIMIT`] since this leader first saw it. The timer
@@ -143,7 +143,7 @@ pub(crate) fn best_target(
     view: &ClusterView,
     is_eligible: impl Fn(&MemberName) -> bool,
 ) -> Result<MemberName, String> {
-    let Some(reign) = view.state.granted().filter(|reign| reign.is_activated) else {
+    let Some(epoch_state) = view.state.granted().filter(|epoch_state| epoch_state.is_activated) else {
         return Err("there is no active primary to switch over from".to_owned());
     };
     let mut ready = Vec::new();
@@ -151,12 +151,12 @@ pub(crate) fn best_target(
     for (name, _) in view
         .state
         .databases()
-        .filter(|(name, _)| **name != reign.holder)
+        .filter(|(name, _)| **name != epoch_state.holder)
     {
         if !is_eligible(name) {
             continue;
         }
-        match may_take_over(view, reign, name) {
+        match may_take_over(view, epoch_state, name) {
             Ok(rank) => ready.push(((!view.is_corrupt(name), rank), name.clone())),
             Err(why) => refused.push(format!("{name} {why}")),
         }
@@ -172,7 +172,7 @@ pub(crate) fn best_target(
 /// The member's rank as (priority, received LSN), or why it cannot take over.
 fn may_take_over(
     view: &ClusterView,
-    reign: &EpochState,
+    epoch_state: &EpochState,
     name: &MemberName,
 ) -> Result<(u32, u64), String> {
     let Some(report) = view.fresh(name) else {
@@ -195,7 +195,7 @@ fn may_take_over(
     let follows = standby
         .follows
         .as_ref()
-        .filter(|follows| follows.epoch == reign.epoch);
+        .filter(|follows| follows.epoch == epoch_state.epoch);
     let streams = standby
         .receiver
         .as_ref()
@@ -205,7 +205,7 @@ fn may_take_over(
             return Err("restores WAL from the archive only (nostream)".to_owned());
         }
         None => return Err("is not streaming from the primary".to_owned()),
-        Some(follows) if follows.member != reign.holder => {
+        Some(follows) if follows.member != epoch_state.holder => {
             let source = &follows.member;
             return Err(format!(
                 "streams from {source} instead of the primary (replicatefrom)"
@@ -214,7 +214,7 @@ fn may_take_over(
         Some(_) => {}
     }
     let behind = view
-        .fresh(&reign.holder)
+        .fresh(&epoch_state.holder)
         .and_then(|report| match &report.postgres {
             PostgresStatus::Primary(primary) => Some(primary.flushed),
             _ => None,
@@ -228,7 +228,7 @@ fn may_take_over(
 
 /// Waits until the primary reports that writes are blocked and the target has all WAL.
 fn drained(view: &ClusterView, request: &Request, to: &MemberName) -> Verdict {
-    let Some(reign) = view.state.granted() else {
+    let Some(epoch_state) = view.state.granted() else {
         // The epoch was revoked after the drain, or the primary was lost. `succession` prefers the
         // target.
         return step(
@@ -237,17 +237,17 @@ fn drained(view: &ClusterView, request: &Request, to: &MemberName) -> Verdict {
             format!("to {to}: waiting for promotion"),
         );
     };
-    if reign.holder == *to {
+    if epoch_state.holder == *to {
         return moving(view, request, to);
     }
-    match may_take_over(view, reign, to) {
+    match may_take_over(view, epoch_state, to) {
         Ok(_) => {}
         // One late report from a busy host does not cancel the switchover.
         Err(_) if is_late(view, to) => return Verdict::Pass,
         Err(why) => return fail(request, format!("{to} {why}")),
     }
     let is_drained = view
-        .fresh(&reign.holder)
+        .fresh(&epoch_state.holder)
         .and_then(|report| report.drained.as_ref())
         .is_some_and(|(id, _)| *id == request.id);
     if is_drained {
@@ -255,7 +255,7 @@ fn drained(view: &ClusterView, request: &Request, to: &MemberName) -> Verdict {
         // primary is being killed.
         return propose(
             Command::Revoke {
-                epoch: reign.epoch,
+                epoch: epoch_state.epoch,
                 reason: request.kind.verb().to_owned(),
             },
             Reason::Switchover(format!("to {to}: primary drained, revoking its epoch")),
@@ -271,22 +271,22 @@ fn drained(view: &ClusterView, request: &Request, to: &MemberName) -> Verdict {
 /// The `Moving` step: revokes the epoch once, then ends the request according to which member was
 /// promoted.
 fn moving(view: &ClusterView, request: &Request, to: &MemberName) -> Verdict {
-    let Some(reign) = view.state.granted() else {
+    let Some(epoch_state) = view.state.granted() else {
         return Verdict::Pass;
     };
     if !view.state.granted_since(request.index) {
         return propose(
             Command::Revoke {
-                epoch: reign.epoch,
+                epoch: epoch_state.epoch,
                 reason: request.kind.verb().to_owned(),
             },
             Reason::Switchover(format!("to {to}: revoking the primary's epoch")),
         );
     }
-    if !reign.is_activated {
+    if !epoch_state.is_activated {
         return Verdict::Pass;
     }
-    if reign.holder == *to {
+    if epoch_state.holder == *to {
         return match &request.kind {
             RequestKind::Restart { .. } => done(request, format!("restarted {to}")),
             RequestKind::Failover { .. } => {
@@ -308,7 +308,7 @@ fn moving(view: &ClusterView, request: &Request, to: &MemberName) -> Verdict {
         RequestKind::Failover { .. } | RequestKind::Restart { .. } => "failed over",
         _ => "switched over",
     };
-    let holder = &reign.holder;
+    let holder = &epoch_state.holder;
     fail(
         request,
         format!("{action} to \"{holder}\" instead of \"{to}\"{why}"),
@@ -385,7 +385,7 @@ pub fn member_requests(view: &ClusterView) -> Verdict {
         let is_primary = view
             .state
             .granted()
-            .is_some_and(|reign| reign.holder == *member);
+            .is_some_and(|epoch_state| epoch_state.holder == *member);
         if is_primary && matches!(request.kind, RequestKind::Reinit { .. }) {
             return fail(request, format!("{member} has become the primary"));
         }

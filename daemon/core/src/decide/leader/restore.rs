@@ -44,8 +44,8 @@ pub fn switch_generation(view: &ClusterView) -> Verdict {
         return Verdict::Pass;
     }
     let command = match view.state.granted() {
-        Some(reign) => Command::Revoke {
-            epoch: reign.epoch,
+        Some(epoch_state) => Command::Revoke {
+            epoch: epoch_state.epoch,
             reason: Restore::VERB.to_owned(),
         },
         None => Command::TurnGeneration {
@@ -200,7 +200,7 @@ fn set_aside(view: &MemberView, restore: &Restore) -> MemberVerdict {
 
 /// Protects pre-restore data from a rewind or clone by moving it aside before following the
 /// restored primary.
-pub fn preserve_old_data(view: &MemberView, reign: &EpochState) -> Option<MemberVerdict> {
+pub fn preserve_old_data(view: &MemberView, epoch_state: &EpochState) -> Option<MemberVerdict> {
     let restore = view.state.restore.as_ref()?;
     let trunk = view.state.trunk.as_ref()?;
     let is_unconfirmed = matches!(
@@ -211,9 +211,9 @@ pub fn preserve_old_data(view: &MemberView, reign: &EpochState) -> Option<Member
     if !is_unconfirmed || has_followed || view.durable.incarnation.is_none() {
         return None;
     }
-    Some(match may_overwrite_data(view, reign) {
+    Some(match may_overwrite_data(view, epoch_state) {
         true => set_aside(view, restore),
-        false => idle(Reason::WaitingForActivation(reign.epoch)),
+        false => idle(Reason::WaitingForActivation(epoch_state.epoch)),
     })
 }
 

@@ -156,15 +156,15 @@ enum NotReady {
 }
 
 fn next(view: &ClusterView, asked: &[&Request]) -> Result<NextStep, NotReady> {
-    let reign = view.state.granted().filter(|reign| reign.is_activated);
-    let Some(reign) = reign else {
+    let epoch_state = view.state.granted().filter(|epoch_state| epoch_state.is_activated);
+    let Some(epoch_state) = epoch_state else {
         return Err(NotReady::Temporary("there is no active primary".to_owned()));
     };
     let mut pending_changes = BTreeMap::new();
     for (name, _) in view.state.databases() {
-        pending_changes.insert(name, pending(view, reign, name)?);
+        pending_changes.insert(name, pending(view, epoch_state, name)?);
     }
-    let holder = &reign.holder;
+    let holder = &epoch_state.holder;
     let own = pending_changes.remove(holder).unwrap_or_default();
     let held: Vec<&PendingRestart> = own
         .iter()
@@ -176,19 +176,19 @@ fn next(view: &ClusterView, asked: &[&Request]) -> Result<NextStep, NotReady> {
         // A standby cannot replay with a lower value than the primary's, so increases reach the
         // standbys first.
         if let Some(next) =
-            next_standby(view, reign, asked, &pending_changes, PendingRestart::raises)?
+            next_standby(view, epoch_state, asked, &pending_changes, PendingRestart::raises)?
         {
             return Ok(next);
         }
         only_once(asked, holder, &own)?;
         return Ok(NextStep::Lower(holder.clone(), format_pending(&held)));
     }
-    if let Some(next) = next_standby(view, reign, asked, &pending_changes, |parameter| {
+    if let Some(next) = next_standby(view, epoch_state, asked, &pending_changes, |parameter| {
         !parameter.is_held
     })? {
         return Ok(next);
     }
-    all_recorded(view, reign, &pending_changes)?;
+    all_recorded(view, epoch_state, &pending_changes)?;
     if own.is_empty() {
         return Ok(NextStep::Finished);
     }
@@ -213,7 +213,7 @@ type PendingChanges<'a> = BTreeMap<&'a MemberName, Vec<&'a PendingRestart>>;
 /// The first standby with a pending change that matches the predicate.
 fn next_standby(
     view: &ClusterView,
-    reign: &EpochState,
+    epoch_state: &EpochState,
     asked: &[&Request],
     pending_changes: &PendingChanges,
     matches: impl Fn(&PendingRestart) -> bool,
@@ -225,8 +225,8 @@ fn next_standby(
             .filter(|parameter| matches(parameter))
             .collect();
         if !parameters.is_empty() {
-            only_once(since_lowered(asked, &reign.holder), name, &parameters)?;
-            can_be_spared(view, reign, name)?;
+            only_once(since_lowered(asked, &epoch_state.holder), name, &parameters)?;
+            can_be_spared(view, epoch_state, name)?;
             return Ok(Some(NextStep::Restart((*name).clone())));
         }
     }
@@ -249,10 +249,10 @@ fn since_lowered<'a, 'b>(asked: &'a [&'b Request], holder: &MemberName) -> &'a [
 /// value.
 fn all_recorded(
     view: &ClusterView,
-    reign: &EpochState,
+    epoch_state: &EpochState,
     pending_changes: &PendingChanges,
 ) -> Result<(), NotReady> {
-    let known = view.fresh(&reign.holder).map(|report| &report.health);
+    let known = view.fresh(&epoch_state.holder).map(|report| &report.health);
     let known = known.and_then(|health| health.pending_restart.as_ref());
     for (name, parameters) in pending_changes {
         for parameter in parameters.iter().filter(|parameter| parameter.is_held) {
@@ -277,7 +277,7 @@ fn has_no_candidate(view: &ClusterView, holder: &MemberName) -> bool {
 /// The member's pending parameter changes; an error while it is unhealthy or has not reported them.
 fn pending<'a>(
     view: &'a ClusterView,
-    reign: &EpochState,
+    epoch_state: &EpochState,
     name: &MemberName,
 ) -> Result<Vec<&'a PendingRestart>, NotReady> {
     let not_ready = |problem: &str| NotReady::Temporary(format!("{name} {problem}"));
@@ -285,14 +285,14 @@ fn pending<'a>(
         .fresh(name)
         .ok_or_else(|| not_ready("is unreachable"))?;
     let started_unix_ms = match &report.postgres {
-        PostgresStatus::Primary(primary) if *name == reign.holder => primary.started_unix_ms,
-        PostgresStatus::Standby(standby) if *name != reign.holder => {
+        PostgresStatus::Primary(primary) if *name == epoch_state.holder => primary.started_unix_ms,
+        PostgresStatus::Standby(standby) if *name != epoch_state.holder => {
             let follows = standby.follows.as_ref();
             let streams = standby
                 .receiver
                 .as_ref()
                 .is_some_and(|receiver| receiver.is_streaming);
-            if !streams || follows.is_none_or(|upstream| upstream.epoch != reign.epoch) {
+            if !streams || follows.is_none_or(|upstream| upstream.epoch != epoch_state.epoch) {
                 return Err(not_ready("is not streaming from the primary"));
             }
             standby.started_unix_ms
@@ -311,13 +311,13 @@ fn pending<'a>(
 /// restarted joins that quorum immediately, without probation.
 fn can_be_spared(
     view: &ClusterView,
-    reign: &EpochState,
+    epoch_state: &EpochState,
     name: &MemberName,
 ) -> Result<(), NotReady> {
     let others = view
         .state
         .databases()
-        .filter(|(other, _)| *other != name && **other != reign.holder)
+        .filter(|(other, _)| *other != name && **other != epoch_state.holder)
         .filter(|(other, _)| view.state.sync_priority(other) > 0)
         .count() as u64;
     if others < u64::from(view.state.settings.wanted_k()) {

@@ -76,14 +76,14 @@ pub fn choose_member(
 /// The relative cost of copying this member's database: lower for a streaming standby than for the
 /// primary. `None` if it cannot be copied now.
 pub(crate) fn copy_cost(view: &ClusterView, name: &MemberName) -> Option<u8> {
-    let reign = view.state.followable()?;
+    let epoch_state = view.state.followable()?;
     match &view.fresh(name)?.postgres {
         PostgresStatus::Standby(standby) => {
             let follows = standby.follows.as_ref()?;
             let streams = standby.receiver.as_ref()?.is_streaming;
-            (streams && follows.epoch == reign.epoch).then_some(0)
+            (streams && follows.epoch == epoch_state.epoch).then_some(0)
         }
-        PostgresStatus::Primary(primary) => (primary.timeline == reign.timeline).then_some(1),
+        PostgresStatus::Primary(primary) => (primary.timeline == epoch_state.timeline).then_some(1),
         PostgresStatus::Unknown { .. }
         | PostgresStatus::Empty
         | PostgresStatus::Unusable { .. }

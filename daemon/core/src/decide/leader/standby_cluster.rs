@@ -35,7 +35,7 @@ fn choose_standby_leader(view: &ClusterView) -> Verdict {
         return Verdict::Pass;
     }
     let Some(leader) = &state.standby_leader else {
-        let last = state.reign.as_ref().map(|reign| &reign.holder);
+        let last = state.reign.as_ref().map(|epoch_state| &epoch_state.holder);
         return match last.or(state.initializer.as_ref()) {
             Some(first) => propose_standby_leader(first.clone(), "it has the most recent data"),
             None => Verdict::Pass,
@@ -181,8 +181,8 @@ pub fn follow(view: &MemberView) -> Option<MemberVerdict> {
     };
     // The persisted `min_epoch` still applies, and no epoch is granted in a standby cluster.
     let epoch = view.state.epoch().max(view.durable.min_epoch);
-    let reign = synthetic_epoch(epoch, holder, view.state.ledger.base);
-    Some(rejoin::follow(view, &reign))
+    let epoch_state = synthetic_epoch(epoch, holder, view.state.ledger.base);
+    Some(rejoin::follow(view, &epoch_state))
 }
 
 /// A synthetic epoch that was never granted, so that the normal rejoin logic can follow `holder`.

@@ -18,10 +18,10 @@ pub fn is_wanted(view: &MemberView) -> bool {
 }
 
 /// Attaches to the archive only, if this member should.
-pub fn attach(view: &MemberView, reign: &EpochState) -> Option<MemberVerdict> {
+pub fn attach(view: &MemberView, epoch_state: &EpochState) -> Option<MemberVerdict> {
     let action = || Action::Attach {
-        to: reign.holder.clone(),
-        epoch: reign.epoch,
+        to: epoch_state.holder.clone(),
+        epoch: epoch_state.epoch,
         from: WalFrom::Archive,
     };
     is_wanted(view).then(|| act(action(), Reason::LivesOnArchive))
@@ -29,18 +29,18 @@ pub fn attach(view: &MemberView, reign: &EpochState) -> Option<MemberVerdict> {
 
 /// Switches a following standby between streaming and archive-only mode to match its tag. `None` if
 /// it should stream and already does.
-pub fn change(view: &MemberView, reign: &EpochState, standby: &Standby) -> Option<MemberVerdict> {
+pub fn change(view: &MemberView, epoch_state: &EpochState, standby: &Standby) -> Option<MemberVerdict> {
     match standby.lives_on_archive {
         true if is_wanted(view) => Some(idle(Reason::LivesOnArchive)),
         true => {
             let action = Action::Attach {
-                to: reign.holder.clone(),
-                epoch: reign.epoch,
+                to: epoch_state.holder.clone(),
+                epoch: epoch_state.epoch,
                 from: WalFrom::Primary,
             };
-            let reason = Reason::Follow(reign.holder.clone(), reign.epoch);
+            let reason = Reason::Follow(epoch_state.holder.clone(), epoch_state.epoch);
             Some(act(action, reason))
         }
-        false => attach(view, reign),
+        false => attach(view, epoch_state),
     }
 }

@@ -17,7 +17,7 @@ use crate::decide::reason::Reason;
 /// Clones this member for the given cause, or reports why it cannot be cloned.
 pub fn clone(
     view: &MemberView,
-    reign: &EpochState,
+    epoch_state: &EpochState,
     request: Option<RequestId>,
     why: String,
 ) -> MemberVerdict {
@@ -33,7 +33,7 @@ pub fn clone(
             }
         )
     });
-    let primary = view.reports.get(&reign.holder).map(|seen| &seen.report);
+    let primary = view.reports.get(&epoch_state.holder).map(|seen| &seen.report);
     let avoids_primary = primary.is_some_and(|report| report.health.is_corrupt());
     // An operator who names the source overrides this.
     let refuses_primary = primary.is_some_and(MemberReport::is_confirmed_corrupt)
@@ -41,7 +41,7 @@ pub fn clone(
         && (is_repair || !is_primary_asked);
     let clone = |from: MemberName, in_place| Action::Clone {
         from,
-        epoch: reign.epoch,
+        epoch: epoch_state.epoch,
         request,
         in_place,
     };
@@ -51,22 +51,22 @@ pub fn clone(
                 avoids_primary || view.state.effective_tags(name, &seen.report.tags).clonefrom;
             refuses_primary || is_preferred && Some(name) != view.failed_clone_source
         };
-        let donor = donor(view, reign, is_eligible).filter(|_| !is_primary_asked);
+        let donor = donor(view, epoch_state, is_eligible).filter(|_| !is_primary_asked);
         if donor.is_none() && refuses_primary {
-            return idle(Reason::CorruptSource(reign.holder.clone()));
+            return idle(Reason::CorruptSource(epoch_state.holder.clone()));
         }
-        let from = donor.unwrap_or(&reign.holder).clone();
+        let from = donor.unwrap_or(&epoch_state.holder).clone();
         return act(clone(from.clone(), None), Reason::Clone(from, why));
     };
     // A clone in place has no copy to fall back on, so it uses only the primary as its source.
-    let from = reign.holder.clone();
+    let from = epoch_state.holder.clone();
     let space = format!(
         "{} bytes needed, {} available",
         shortage.needs_bytes, shortage.has_bytes
     );
     let corruption = (is_repair || avoids_primary)
         .then(|| "the old copy is kept because corruption was found".to_owned());
-    match why_keep_old_data(view, reign, shortage).or(corruption) {
+    match why_keep_old_data(view, epoch_state, shortage).or(corruption) {
         Some(why) => idle(Reason::NoRoom(format!("{space}; {why}"))),
         None => act(
             clone(from.clone(), Some(shortage.needs_bytes)),
@@ -80,8 +80,8 @@ pub(crate) fn from_standby(view: &MemberView, mut verdict: MemberVerdict) -> Mem
     if let Action::Clone { from, request, .. } = &mut verdict.action
         && let Reason::Clone(shown, _) = &mut verdict.reason
         && !requests_primary(view, request.as_ref())
-        && let Some(reign) = view.state.followable()
-        && let Some(standby) = donor(view, reign, |name, _| {
+        && let Some(epoch_state) = view.state.followable()
+        && let Some(standby) = donor(view, epoch_state, |name, _| {
             Some(name) != view.failed_clone_source
         })
     {
@@ -140,21 +140,21 @@ pub fn clone_abort_reason(
 /// because the clone catches up by streaming.
 fn donor<'a>(
     view: &MemberView<'a>,
-    reign: &EpochState,
+    epoch_state: &EpochState,
     is_eligible: impl Fn(&MemberName, &ReceivedReport) -> bool,
 ) -> Option<&'a MemberName> {
     let fits = |(name, seen): &(&'a MemberName, &ReceivedReport)| {
         *name != view.me
-            && **name != reign.holder
+            && **name != epoch_state.holder
             && is_eligible(name, seen)
             && !seen.report.health.is_corrupt()
             && !view.state.maintenance.contains_key(*name)
             && seen.age <= (view.times.renew * 4).max(Duration::from_millis(600))
-            && follows(seen, reign)
+            && follows(seen, epoch_state)
     };
     // A base backup from a standby starts at a replayed checkpoint, so this timeline must have one.
-    let holder = view.reports.get(&reign.holder)?;
-    if holder.report.checkpointed < reign.epoch {
+    let holder = view.reports.get(&epoch_state.holder)?;
+    if holder.report.checkpointed < epoch_state.epoch {
         return None;
     }
     view.reports.iter().find(fits).map(|(name, _)| name)
@@ -163,7 +163,7 @@ fn donor<'a>(
 /// Why the old data directory must not be removed before the clone.
 fn why_keep_old_data(
     view: &MemberView,
-    reign: &EpochState,
+    epoch_state: &EpochState,
     shortage: &InsufficientSpace,
 ) -> Option<String> {
     if !view.clones_in_place {
@@ -172,43 +172,43 @@ fn why_keep_old_data(
     if shortage.even_in_place {
         return Some("the clone would not fit even without the old data directory".to_owned());
     }
-    if !reign.is_activated {
+    if !epoch_state.is_activated {
         return Some("the primary is not active yet".to_owned());
     }
     let mut rules = view.state.live_rules.iter();
-    if rules.any(|rule| rule.epoch != reign.epoch || rule.set.contains_key(view.me)) {
+    if rules.any(|rule| rule.epoch != epoch_state.epoch || rule.set.contains_key(view.me)) {
         return Some("this copy may still be needed to protect acknowledged commits".to_owned());
     }
-    if !is_primary(view, reign) {
+    if !is_primary(view, epoch_state) {
         return Some(format!(
             "{} is not known to be running as primary",
-            reign.holder
+            epoch_state.holder
         ));
     }
     // Otherwise one disk failure on the primary would lose the last copy.
     let streams = |(name, seen): (&MemberName, &ReceivedReport)| {
         name != view.me
-            && *name != reign.holder
-            && follows(seen, reign)
+            && *name != epoch_state.holder
+            && follows(seen, epoch_state)
             && !seen.report.health.is_corrupt()
     };
     (!view.reports.iter().any(streams))
         .then(|| "no other standby is streaming, so only one copy would remain".to_owned())
 }
 
-fn is_primary(view: &MemberView, reign: &EpochState) -> bool {
-    view.reports.get(&reign.holder).is_some_and(|seen| {
+fn is_primary(view: &MemberView, epoch_state: &EpochState) -> bool {
+    view.reports.get(&epoch_state.holder).is_some_and(|seen| {
         matches!(&seen.report.postgres, PostgresStatus::Primary(primary)
-            if primary.timeline == reign.timeline)
+            if primary.timeline == epoch_state.timeline)
     })
 }
 
-pub(crate) fn follows(seen: &ReceivedReport, reign: &EpochState) -> bool {
+pub(crate) fn follows(seen: &ReceivedReport, epoch_state: &EpochState) -> bool {
     let PostgresStatus::Standby(standby) = &seen.report.postgres else {
         return false;
     };
     let is_primary = |upstream: &crate::model::cluster::postgres::Follows| {
-        upstream.member == reign.holder && upstream.epoch == reign.epoch
+        upstream.member == epoch_state.holder && upstream.epoch == epoch_state.epoch
     };
     standby.follows.as_ref().is_some_and(is_primary)
         && standby

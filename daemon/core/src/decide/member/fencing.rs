@@ -6,8 +6,8 @@ use crate::model::{Epoch, EpochState, PostgresStatus};
 
 /// The epoch granted to this member's current incarnation, according to the local cluster state.
 pub fn held_epoch<'a>(view: &MemberView<'a>) -> Option<&'a EpochState> {
-    view.state.granted().filter(|reign| {
-        reign.holder == *view.me && Some(reign.incarnation) == view.durable.incarnation
+    view.state.granted().filter(|epoch_state| {
+        epoch_state.holder == *view.me && Some(epoch_state.incarnation) == view.durable.incarnation
     })
 }
 
@@ -23,15 +23,15 @@ pub fn wants_renewal(view: &MemberView) -> Option<Epoch> {
         let is_alive = view.set.armed == Some(used) && !view.set.is_empty;
         return (is_alive && cannot_write(view).is_none()).then_some(used);
     }
-    let reign = held_epoch(view)?;
-    if view.durable.min_epoch > reign.epoch || view.durable.used > reign.epoch {
+    let epoch_state = held_epoch(view)?;
+    if view.durable.min_epoch > epoch_state.epoch || view.durable.used > epoch_state.epoch {
         return None;
     }
     if cannot_write(view).is_some() {
         return None;
     }
-    if view.durable.used < reign.epoch {
-        return Some(reign.epoch);
+    if view.durable.used < epoch_state.epoch {
+        return Some(epoch_state.epoch);
     }
     // The grant is used: renew only while the PostgreSQL that used it is running.
     let is_alive = match view.postgres {
@@ -48,7 +48,7 @@ pub fn wants_renewal(view: &MemberView) -> Option<Epoch> {
             false
         }
     };
-    is_alive.then_some(reign.epoch)
+    is_alive.then_some(epoch_state.epoch)
 }
 
 /// The write probe that disqualifies this member as primary, if any.

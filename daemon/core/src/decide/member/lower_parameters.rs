@@ -37,7 +37,7 @@ const GRANT_TIMEOUT: Duration = Duration::from_secs(5);
 const SHUTDOWN_LIMIT: Duration = Duration::from_secs(600);
 
 /// The primary's part of a planned restart: a clean shutdown, whether or not values are lowered.
-pub fn stop(view: &MemberView, reign: &EpochState, primary: &Primary) -> Option<MemberVerdict> {
+pub fn stop(view: &MemberView, epoch_state: &EpochState, primary: &Primary) -> Option<MemberVerdict> {
     let mut open = view.state.open_requests().into_iter();
     open.find(|request| restarts(request, view.me) && !view.state.granted_since(request.index))?;
     let pending = view.health.pending_restart.iter();
@@ -46,7 +46,7 @@ pub fn stop(view: &MemberView, reign: &EpochState, primary: &Primary) -> Option<
         .flat_map(|pending| &pending.what)
         .filter(|parameter| parameter.is_held)
         .collect();
-    let epoch = reign.epoch;
+    let epoch = epoch_state.epoch;
     if held.is_empty() || view.state.never_promoted(view.me).is_some() {
         let reason = Reason::OnRequest(RequestKind::RESTART.to_owned());
         return Some(act(Action::StopForRestart { epoch }, reason));
@@ -57,21 +57,21 @@ pub fn stop(view: &MemberView, reign: &EpochState, primary: &Primary) -> Option<
 
 /// Whether the leader can expect the primary to shut down by itself for this request.
 pub fn stops(view: &ClusterView, request: &Request) -> bool {
-    let Some(reign) = view.state.granted().filter(|reign| reign.is_activated) else {
+    let Some(epoch_state) = view.state.granted().filter(|epoch_state| epoch_state.is_activated) else {
         return false;
     };
     // The report may be stale: another rule detects an unreachable primary.
-    let will_stop = view.reports.get(&reign.holder).is_none_or(|seen| {
+    let will_stop = view.reports.get(&epoch_state.holder).is_none_or(|seen| {
         let mut pending = seen.report.pending_restart().iter();
         let lowers = pending.any(|parameter| parameter.is_held)
             || seen.report.postgres == PostgresStatus::Stopping;
         seen.report.health.feature_version >= Some(CLEAN_RESTART)
-            || lowers && view.state.never_promoted(&reign.holder).is_none()
+            || lowers && view.state.never_promoted(&epoch_state.holder).is_none()
     });
     let age = view.request_ages.get(&request.id);
     will_stop
         && age.is_none_or(|age| *age < SHUTDOWN_LIMIT)
-        && restarts(request, &reign.holder)
+        && restarts(request, &epoch_state.holder)
         && !view.state.granted_since(request.index)
 }
 
@@ -93,10 +93,10 @@ pub fn waits_for_grant(view: &MemberView) -> bool {
 
 /// Runs `postgres --single`. This requires a valid grant, a clean shutdown as primary, the
 /// incarnation that held the previous epoch, and WAL that ends on that epoch's timeline.
-pub fn record(view: &MemberView, reign: &EpochState, stopped: &Stopped) -> Option<MemberVerdict> {
+pub fn record(view: &MemberView, epoch_state: &EpochState, stopped: &Stopped) -> Option<MemberVerdict> {
     let lowering =
-        from_previous_epoch(view, reign).filter(|lowering| lowering.run == LoweringRun::Due)?;
-    let (epoch, start) = (reign.epoch, reign.start);
+        from_previous_epoch(view, epoch_state).filter(|lowering| lowering.run == LoweringRun::Due)?;
+    let (epoch, start) = (epoch_state.epoch, epoch_state.start);
     let own = view.state.ledger.of_epoch(lowering.epoch)?;
     let granted = view.state.ledger.of_epoch(epoch)?;
     let was_previous_primary = own.member == *view.me
@@ -119,18 +119,18 @@ pub fn record(view: &MemberView, reign: &EpochState, stopped: &Stopped) -> Optio
 
 /// The LSN at which a granted member's WAL must end: the grant's start LSN, or the end of the
 /// single-user run.
-pub fn start(view: &MemberView, reign: &EpochState) -> Lsn {
-    match from_previous_epoch(view, reign).map(|lowering| lowering.run) {
+pub fn start(view: &MemberView, epoch_state: &EpochState) -> Lsn {
+    match from_previous_epoch(view, epoch_state).map(|lowering| lowering.run) {
         Some(LoweringRun::Recorded(end)) => end,
-        Some(LoweringRun::Due | LoweringRun::Failed) | None => reign.start,
+        Some(LoweringRun::Due | LoweringRun::Failed) | None => epoch_state.start,
     }
 }
 
 /// The lowering state, if the server was stopped in the immediately preceding epoch.
 fn from_previous_epoch<'a>(
     view: &MemberView<'a>,
-    reign: &EpochState,
+    epoch_state: &EpochState,
 ) -> Option<&'a ParameterLowering> {
     view.lowering
-        .filter(|lowering| lowering.epoch.next() == reign.epoch)
+        .filter(|lowering| lowering.epoch.next() == epoch_state.epoch)
 }

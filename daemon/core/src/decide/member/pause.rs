@@ -15,9 +15,9 @@ pub const LEASE_EXPIRED: &str = "lease-expired";
 
 /// The former primary that may be granted again during a pause.
 pub fn resumable_primary(state: &ClusterState) -> Option<&MemberName> {
-    let reign = state.reign.as_ref()?;
-    let cause = reign.ended_because.as_deref()?;
-    matches!(cause, LEASE_EXPIRED | PRIMARY_SILENT).then_some(&reign.holder)
+    let epoch_state = state.reign.as_ref()?;
+    let cause = epoch_state.ended_because.as_deref()?;
+    matches!(cause, LEASE_EXPIRED | PRIMARY_SILENT).then_some(&epoch_state.holder)
 }
 
 /// Keeps a stopped server and its data directory untouched during a pause.
@@ -58,9 +58,9 @@ impl PauseGuard {
 /// Whether a request, a grant or an expired lease requires this server to run.
 fn is_wanted(view: &MemberView) -> bool {
     let state = view.state;
-    let holds_or_handed_over = |reign: &EpochState| {
-        let cause = reign.ended_because.as_deref();
-        reign.holder == *view.me
+    let holds_or_handed_over = |epoch_state: &EpochState| {
+        let cause = epoch_state.ended_because.as_deref();
+        epoch_state.holder == *view.me
             && cause.is_none_or(|cause| RequestKind::MOVING_VERBS.contains(&cause))
     };
     let is_requested = state.open_requests().iter().any(|request| {

@@ -78,7 +78,7 @@ pub fn unreleased<'a>(view: &MemberView<'a>) -> Option<&'a EpochState> {
     view.state
         .reign
         .as_ref()
-        .filter(|reign| reign.holder == *view.me && reign.phase != Phase::Released)
+        .filter(|epoch_state| epoch_state.holder == *view.me && epoch_state.phase != Phase::Released)
 }
 
 /// Whether this incarnation was promoted onto `timeline` under a grant, which may since have ended.

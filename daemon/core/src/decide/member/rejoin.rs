@@ -29,26 +29,26 @@ pub const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The check that fails while a standby cannot rejoin without an operator.
 pub const REJOIN_CHECK: &str = "rejoin";
 
-/// The next action towards following the promoted primary of `reign`.
-pub fn follow(view: &MemberView, reign: &EpochState) -> MemberVerdict {
-    if view.durable.min_epoch > reign.epoch {
-        return idle(Reason::StaleTruth(reign.epoch));
+/// The next action towards following the promoted primary of `epoch_state`.
+pub fn follow(view: &MemberView, epoch_state: &EpochState) -> MemberVerdict {
+    if view.durable.min_epoch > epoch_state.epoch {
+        return idle(Reason::StaleTruth(epoch_state.epoch));
     }
-    if let Some(verdict) = restore::preserve_old_data(view, reign) {
+    if let Some(verdict) = restore::preserve_old_data(view, epoch_state) {
         return verdict;
     }
-    if let Some(verdict) = on_request(view, reign) {
+    if let Some(verdict) = on_request(view, epoch_state) {
         return verdict;
     }
     match view.postgres {
-        PostgresStatus::Standby(standby) => running(view, reign, standby),
+        PostgresStatus::Standby(standby) => running(view, epoch_state, standby),
         PostgresStatus::Stopped(_) if !view.set.is_empty => super::kill_leftovers(),
-        PostgresStatus::Stopped(stopped) => stopped_server(view, reign, stopped),
-        PostgresStatus::Empty => clone(view, reign, "no data directory"),
+        PostgresStatus::Stopped(stopped) => stopped_server(view, epoch_state, stopped),
+        PostgresStatus::Empty => clone(view, epoch_state, "no data directory"),
         PostgresStatus::Unusable {
             why,
             clone_would_cure: true,
-        } => clone(view, reign, why),
+        } => clone(view, epoch_state, why),
         PostgresStatus::Unusable {
             why,
             clone_would_cure: false,
@@ -58,7 +58,7 @@ pub fn follow(view: &MemberView, reign: &EpochState) -> MemberVerdict {
         PostgresStatus::Starting {
             rewound_for: Some(epoch),
             ..
-        } if *epoch != reign.epoch => {
+        } if *epoch != epoch_state.epoch => {
             let operation = format!("rewind from the primary of epoch {epoch}");
             act(Action::StopDiverged, Reason::InterruptedWork(operation))
         }
@@ -76,8 +76,8 @@ pub fn follow(view: &MemberView, reign: &EpochState) -> MemberVerdict {
 }
 
 /// Carries out a pending reinit request and ignores other kinds.
-pub(crate) fn reinit(view: &MemberView, reign: &EpochState) -> Option<MemberVerdict> {
-    on_request(view, reign).filter(|verdict| matches!(verdict.action, Action::Clone { .. }))
+pub(crate) fn reinit(view: &MemberView, epoch_state: &EpochState) -> Option<MemberVerdict> {
+    on_request(view, epoch_state).filter(|verdict| matches!(verdict.action, Action::Clone { .. }))
 }
 
 /// Carries out the oldest open request for this standby. Once it is done, the next one waits until
@@ -85,7 +85,7 @@ pub(crate) fn reinit(view: &MemberView, reign: &EpochState) -> Option<MemberVerd
 ///
 /// A member reports only its last completed request. Two open requests would otherwise alternate
 /// indefinitely, and a standby that keeps restarting acknowledges no commits.
-fn on_request(view: &MemberView, reign: &EpochState) -> Option<MemberVerdict> {
+fn on_request(view: &MemberView, epoch_state: &EpochState) -> Option<MemberVerdict> {
     let request = view.state.next_request_of(view.me)?;
     if view.done_request == Some(&request.id) {
         return None;
@@ -96,7 +96,7 @@ fn on_request(view: &MemberView, reign: &EpochState) -> Option<MemberVerdict> {
         // Without a running server there is nothing to restart. The normal rules first clean up
         // after a previous daemon process and start one.
         RequestKind::Restart { .. } if has_server(view) => {
-            if streams_in_epoch(view, reign) && !view.state.can_stop_standby(view.me) {
+            if streams_in_epoch(view, epoch_state) && !view.state.can_stop_standby(view.me) {
                 let text = format!("{text}, once this member is no longer a synchronous standby");
                 return Some(idle(Reason::OnRequest(text)));
             }
@@ -108,9 +108,9 @@ fn on_request(view: &MemberView, reign: &EpochState) -> Option<MemberVerdict> {
         RequestKind::Reload { .. } => {
             Some(act(Action::Reload { request: id }, Reason::OnRequest(text)))
         }
-        RequestKind::Reinit { .. } if may_overwrite_data(view, reign) => {
+        RequestKind::Reinit { .. } if may_overwrite_data(view, epoch_state) => {
             // Without a source the old copy keeps following the primary.
-            Some(cloning::clone(view, reign, Some(id), text))
+            Some(cloning::clone(view, epoch_state, Some(id), text))
                 .filter(|verdict| !matches!(verdict.reason, Reason::CorruptSource(_)))
         }
         RequestKind::Restart { .. }
@@ -122,12 +122,12 @@ fn on_request(view: &MemberView, reign: &EpochState) -> Option<MemberVerdict> {
 }
 
 /// Whether the standby streams in this epoch, so that the leader can replace it in the sync quorum.
-fn streams_in_epoch(view: &MemberView, reign: &EpochState) -> bool {
+fn streams_in_epoch(view: &MemberView, epoch_state: &EpochState) -> bool {
     let PostgresStatus::Standby(standby) = view.postgres else {
         return false;
     };
     let follows = standby.follows.as_ref();
-    follows.is_some_and(|upstream| upstream.epoch == reign.epoch)
+    follows.is_some_and(|upstream| upstream.epoch == epoch_state.epoch)
         && standby
             .receiver
             .as_ref()
@@ -149,8 +149,8 @@ fn has_server(view: &MemberView) -> bool {
 /// sync quorum, so the primary has every acknowledged commit, and no member that might lack one is
 /// promoted before activation. Listed standbys whose incarnation has changed cannot acknowledge,
 /// and neither can this member, whose data does not match the primary's.
-pub(crate) fn may_overwrite_data(view: &MemberView, reign: &EpochState) -> bool {
-    let of_epoch = |rule: &&SyncQuorum| rule.epoch == reign.epoch;
+pub(crate) fn may_overwrite_data(view: &MemberView, epoch_state: &EpochState) -> bool {
+    let of_epoch = |rule: &&SyncQuorum| rule.epoch == epoch_state.epoch;
     let newest = view.state.live_rules.iter().rev().find(of_epoch);
     let can_acknowledge = |(name, incarnation): &(&MemberName, &Incarnation)| {
         let member = view.state.members.get(*name);
@@ -159,30 +159,30 @@ pub(crate) fn may_overwrite_data(view: &MemberView, reign: &EpochState) -> bool 
     let lacks_standbys = newest.is_some_and(|rule| {
         (rule.set.iter().filter(can_acknowledge).count() as u64) < u64::from(rule.k)
     });
-    reign.is_activated || view.state.settings.mode == Mode::Strict && lacks_standbys
+    epoch_state.is_activated || view.state.settings.mode == Mode::Strict && lacks_standbys
 }
 
-fn clone(view: &MemberView, reign: &EpochState, why: &str) -> MemberVerdict {
-    if !may_overwrite_data(view, reign) {
-        return idle(Reason::WaitingForActivation(reign.epoch));
+fn clone(view: &MemberView, epoch_state: &EpochState, why: &str) -> MemberVerdict {
+    if !may_overwrite_data(view, epoch_state) {
+        return idle(Reason::WaitingForActivation(epoch_state.epoch));
     }
-    cloning::clone(view, reign, None, why.to_owned())
+    cloning::clone(view, epoch_state, None, why.to_owned())
 }
 
-fn relation(view: &MemberView, timeline: TimelineId, end: Lsn, reign: &EpochState) -> Relation {
+fn relation(view: &MemberView, timeline: TimelineId, end: Lsn, epoch_state: &EpochState) -> Relation {
     // The ledger does not contain the remote cluster's timelines. History files are compared
     // instead before a standby is attached.
     if view.state.settings.standby_cluster.is_some() {
         return Relation::InHistory;
     }
-    view.state.ledger.relation(timeline, end, reign.timeline)
+    view.state.ledger.relation(timeline, end, epoch_state.timeline)
 }
 
 /// The next action of a running standby. Divergence is checked at every start and every epoch
 /// change.
-fn running(view: &MemberView, reign: &EpochState, standby: &Standby) -> MemberVerdict {
+fn running(view: &MemberView, epoch_state: &EpochState, standby: &Standby) -> MemberVerdict {
     let is_attached = standby.follows.as_ref().is_some_and(|follows| {
-        follows.epoch == reign.epoch && cascade::is_source(view, reign, &follows.member)
+        follows.epoch == epoch_state.epoch && cascade::is_source(view, epoch_state, &follows.member)
     });
     if is_attached && standby.has_too_little {
         // A restart picks up the higher value, from the configuration or from the control file.
@@ -191,44 +191,44 @@ fn running(view: &MemberView, reign: &EpochState, standby: &Standby) -> MemberVe
     if is_attached {
         // Divergence was checked before attaching, and all WAL replayed since came from the
         // primary.
-        return match relation(view, standby.timeline, standby.replayed, reign) {
+        return match relation(view, standby.timeline, standby.replayed, epoch_state) {
             Relation::Diverged { fork } if standby.receiver.is_none() => {
-                diverged(view, reign, (standby.timeline, standby.replayed), fork)
+                diverged(view, epoch_state, (standby.timeline, standby.replayed), fork)
             }
             Relation::InHistory | Relation::Diverged { .. } | Relation::Unknown => {
-                following(view, reign, standby)
+                following(view, epoch_state, standby)
             }
         };
     }
     if standby.follows.is_some() || standby.receiver.is_some() {
         return act(
-            Action::Detach { epoch: reign.epoch },
-            Reason::StopReceiving(reign.epoch),
+            Action::Detach { epoch: epoch_state.epoch },
+            Reason::StopReceiving(epoch_state.epoch),
         );
     }
-    let Some((timeline, end)) = verified_end_of_wal(view, reign, standby) else {
-        return find_end_of_wal(view, reign, standby);
+    let Some((timeline, end)) = verified_end_of_wal(view, epoch_state, standby) else {
+        return find_end_of_wal(view, epoch_state, standby);
     };
-    match relation(view, timeline, end, reign) {
-        Relation::InHistory if standby.replay_is_held && is_needed_for_commits(view, reign) => {
-            seal::replay_everything(reign.epoch)
+    match relation(view, timeline, end, epoch_state) {
+        Relation::InHistory if standby.replay_is_held && is_needed_for_commits(view, epoch_state) => {
+            seal::replay_everything(epoch_state.epoch)
         }
         Relation::InHistory => {
             let stream = || {
-                let to = cascade::source(view, reign);
-                let reason = Reason::Follow(to.clone(), reign.epoch);
-                attach(to, reign, WalFrom::Primary, reason)
+                let to = cascade::source(view, epoch_state);
+                let reason = Reason::Follow(to.clone(), epoch_state.epoch);
+                attach(to, epoch_state, WalFrom::Primary, reason)
             };
-            archive_only::attach(view, reign).unwrap_or_else(stream)
+            archive_only::attach(view, epoch_state).unwrap_or_else(stream)
         }
-        Relation::Diverged { fork } => diverged(view, reign, (timeline, end), fork),
-        Relation::Unknown => clone(view, reign, "its timeline is not in the cluster's history"),
+        Relation::Diverged { fork } => diverged(view, epoch_state, (timeline, end), fork),
+        Relation::Unknown => clone(view, epoch_state, "its timeline is not in the cluster's history"),
     }
 }
 
 /// Whether a new primary in `strict` mode has too few synchronous standbys without this one. A standby
 /// starts no WAL receiver while its replay is blocked.
-fn is_needed_for_commits(view: &MemberView, reign: &EpochState) -> bool {
+fn is_needed_for_commits(view: &MemberView, epoch_state: &EpochState) -> bool {
     let can_stream = |name: &&MemberName| {
         let seen = view.reports.get(*name);
         let seen = seen.filter(|seen| *name != view.me && seen.age <= view.times.lease);
@@ -238,7 +238,7 @@ fn is_needed_for_commits(view: &MemberView, reign: &EpochState) -> bool {
         )
     };
     view.state.settings.mode == Mode::Strict
-        && !reign.is_activated
+        && !epoch_state.is_activated
         && view.state.live_rules.last().is_some_and(|rule| {
             let others = rule.set.keys().filter(can_stream).count() as u64;
             rule.set.contains_key(view.me) && others < u64::from(rule.k)
@@ -248,20 +248,20 @@ fn is_needed_for_commits(view: &MemberView, reign: &EpochState) -> bool {
 /// A diverged standby is stopped to be rewound, unless its WAL proves that a primary was rolled back.
 fn diverged(
     view: &MemberView,
-    reign: &EpochState,
+    epoch_state: &EpochState,
     end: (TimelineId, Lsn),
     fork: Lsn,
 ) -> MemberVerdict {
-    match rollback::primary_that_lost(&view.state.ledger, end, reign.timeline) {
+    match rollback::primary_that_lost(&view.state.ledger, end, epoch_state.timeline) {
         Some(primary) => idle(Reason::RewindNeedsConsent(primary.clone(), fork)),
         None => act(Action::StopDiverged, Reason::Diverged(fork)),
     }
 }
 
-fn attach(to: MemberName, reign: &EpochState, from: WalFrom, reason: Reason) -> MemberVerdict {
+fn attach(to: MemberName, epoch_state: &EpochState, from: WalFrom, reason: Reason) -> MemberVerdict {
     let action = Action::Attach {
         to,
-        epoch: reign.epoch,
+        epoch: epoch_state.epoch,
         from,
     };
     act(action, reason)
@@ -269,17 +269,17 @@ fn attach(to: MemberName, reign: &EpochState, from: WalFrom, reason: Reason) -> 
 
 /// The next action of an attached standby. If the primary has removed WAL that the standby needs,
 /// it falls back to the archive and then to a clone.
-fn following(view: &MemberView, reign: &EpochState, standby: &Standby) -> MemberVerdict {
-    let changed = archive_only::change(view, reign, standby);
-    if let Some(verdict) = changed.or_else(|| cascade::change(view, reign, standby)) {
+fn following(view: &MemberView, epoch_state: &EpochState, standby: &Standby) -> MemberVerdict {
+    let changed = archive_only::change(view, epoch_state, standby);
+    if let Some(verdict) = changed.or_else(|| cascade::change(view, epoch_state, standby)) {
         return verdict;
     }
     let upstream = standby
         .follows
         .as_ref()
         .map(|follows| follows.member.clone());
-    let upstream = upstream.unwrap_or_else(|| reign.holder.clone());
-    let follows = || idle(Reason::Following(upstream.clone(), reign.epoch));
+    let upstream = upstream.unwrap_or_else(|| epoch_state.holder.clone());
+    let follows = || idle(Reason::Following(upstream.clone(), epoch_state.epoch));
     let tries_for = standby.unattached_for_ms.map(Duration::from_millis);
     if view.state.settings.standby_cluster.is_some() {
         let has_timed_out = tries_for.is_some_and(|tries_for| tries_for >= WAL_GAP_TIMEOUT);
@@ -289,12 +289,12 @@ fn following(view: &MemberView, reign: &EpochState, standby: &Standby) -> Member
             // upstream responds.
             (true, Some(_)) => {
                 let reason = Reason::AsksArchive(format!("{upstream} is sending no WAL"));
-                attach(upstream, reign, WalFrom::Both, reason)
+                attach(upstream, epoch_state, WalFrom::Both, reason)
             }
             // Detach, so that its history is compared with the upstream's before it attaches again.
             (true, None) => act(
-                Action::Detach { epoch: reign.epoch },
-                Reason::StopReceiving(reign.epoch),
+                Action::Detach { epoch: epoch_state.epoch },
+                Reason::StopReceiving(epoch_state.epoch),
             ),
         };
     }
@@ -305,23 +305,23 @@ fn following(view: &MemberView, reign: &EpochState, standby: &Standby) -> Member
     let archive = standby.archive_silent_for_ms.map(Duration::from_millis);
     if is_streaming && archive.is_some() {
         // Clear `restore_command`, which could hang the next time the WAL receiver exits.
-        let reason = Reason::Follow(upstream.clone(), reign.epoch);
-        return attach(upstream, reign, WalFrom::Primary, reason);
+        let reason = Reason::Follow(upstream.clone(), epoch_state.epoch);
+        return attach(upstream, epoch_state, WalFrom::Primary, reason);
     }
     let has_timed_out = tries_for.is_some_and(|tries_for| tries_for >= WAL_GAP_TIMEOUT);
     if is_streaming || !standby.is_out_of_wal || !has_timed_out {
         return follows();
     }
     let end = standby.received.unwrap_or(Lsn::ZERO).max(standby.replayed);
-    let oldest = oldest_wal(view, reign).filter(|oldest| end < *oldest);
-    let Some(oldest) = oldest.filter(|_| reign.is_activated) else {
+    let oldest = oldest_wal(view, epoch_state).filter(|oldest| end < *oldest);
+    let Some(oldest) = oldest.filter(|_| epoch_state.is_activated) else {
         return follows();
     };
     let why = format!("its WAL ends at {end}, but the primary's oldest WAL starts at {oldest}");
     match archive {
         None if view.health.reads_archive() => {
             let reason = Reason::AsksArchive(why);
-            return attach(reign.holder.clone(), reign, WalFrom::Both, reason);
+            return attach(epoch_state.holder.clone(), epoch_state, WalFrom::Both, reason);
         }
         Some(silent_for) if silent_for < ARCHIVE_TIMEOUT => {
             return idle(Reason::AsksArchive(why));
@@ -333,13 +333,13 @@ fn following(view: &MemberView, reign: &EpochState, standby: &Standby) -> Member
     if rules.any(|rule| rule.set.contains_key(view.me)) {
         return follows();
     }
-    clone(view, reign, &why)
+    clone(view, epoch_state, &why)
 }
 
 /// The oldest WAL that the primary retains, according to its last report.
-fn oldest_wal(view: &MemberView, reign: &EpochState) -> Option<Lsn> {
-    match &view.reports.get(&reign.holder)?.report.postgres {
-        PostgresStatus::Primary(primary) if primary.timeline == reign.timeline => {
+fn oldest_wal(view: &MemberView, epoch_state: &EpochState) -> Option<Lsn> {
+    match &view.reports.get(&epoch_state.holder)?.report.postgres {
+        PostgresStatus::Primary(primary) if primary.timeline == epoch_state.timeline => {
             primary.oldest_wal
         }
         _ => None,
@@ -350,19 +350,19 @@ fn oldest_wal(view: &MemberView, reign: &EpochState) -> Option<Lsn> {
 /// read from `pg_wal`.
 fn verified_end_of_wal(
     view: &MemberView,
-    reign: &EpochState,
+    epoch_state: &EpochState,
     standby: &Standby,
 ) -> Option<(TimelineId, Lsn)> {
     if standby.at_end_of_wal {
         return Some((standby.timeline, standby.verified_end()));
     }
-    let read = view.seal.filter(|seal| seal.target == reign.epoch)?;
+    let read = view.seal.filter(|seal| seal.target == epoch_state.epoch)?;
     standby.replay_is_held.then_some((read.timeline, read.end))
 }
 
 /// The next action towards determining the end of WAL.
-fn find_end_of_wal(view: &MemberView, reign: &EpochState, standby: &Standby) -> MemberVerdict {
-    let epoch = reign.epoch;
+fn find_end_of_wal(view: &MemberView, epoch_state: &EpochState, standby: &Standby) -> MemberVerdict {
+    let epoch = epoch_state.epoch;
     if standby.replay_is_held && view.durable.min_epoch < epoch {
         return act(Action::Promise { epoch }, Reason::Promise(epoch));
     }
@@ -371,16 +371,16 @@ fn find_end_of_wal(view: &MemberView, reign: &EpochState, standby: &Standby) -> 
 
 /// A stopped server is first started without an upstream, because only recovery can determine its
 /// end of WAL. A server that was stopped for diverging is rewound.
-fn stopped_server(view: &MemberView, reign: &EpochState, stopped: &Stopped) -> MemberVerdict {
+fn stopped_server(view: &MemberView, epoch_state: &EpochState, stopped: &Stopped) -> MemberVerdict {
     let was_diverged = stopped.clean && stopped.was_in_recovery && view.needs_rewind;
     if !was_diverged {
         return act(Action::StartSealed, Reason::StartSealed);
     }
     if view.rewind_impossible {
-        return clone(view, reign, "pg_rewind is not possible");
+        return clone(view, epoch_state, "pg_rewind is not possible");
     }
-    if !may_overwrite_data(view, reign) {
-        return idle(Reason::WaitingForActivation(reign.epoch));
+    if !may_overwrite_data(view, epoch_state) {
+        return idle(Reason::WaitingForActivation(epoch_state.epoch));
     }
     let timeline = stopped
         .min_recovery_timeline
@@ -388,22 +388,22 @@ fn stopped_server(view: &MemberView, reign: &EpochState, stopped: &Stopped) -> M
     if view.state.settings.standby_cluster.is_some() {
         return clone(
             view,
-            reign,
+            epoch_state,
             "its WAL has diverged from the remote cluster's history",
         );
     }
-    match relation(view, timeline, stopped.min_recovery_end, reign) {
+    match relation(view, timeline, stopped.min_recovery_end, epoch_state) {
         // The control file lags behind the diverged WAL records. `pg_rewind` would do nothing, and
         // the next start would replay them again.
-        Relation::InHistory => clone(view, reign, "pg_rewind would not detect the divergence"),
+        Relation::InHistory => clone(view, epoch_state, "pg_rewind would not detect the divergence"),
         Relation::Diverged { fork } => act(
             Action::Rewind {
-                from: reign.holder.clone(),
-                epoch: reign.epoch,
+                from: epoch_state.holder.clone(),
+                epoch: epoch_state.epoch,
             },
-            Reason::Rewind(reign.holder.clone(), fork),
+            Reason::Rewind(epoch_state.holder.clone(), fork),
         ),
-        Relation::Unknown => clone(view, reign, "its timeline is not in the cluster's history"),
+        Relation::Unknown => clone(view, epoch_state, "its timeline is not in the cluster's history"),
     }
 }
 
@@ -432,9 +432,9 @@ pub fn interrupted(view: &MemberView, marker: Marker) -> MemberVerdict {
     match view
         .state
         .followable()
-        .filter(|reign| reign.holder != *view.me)
+        .filter(|epoch_state| epoch_state.holder != *view.me)
     {
-        Some(reign) if view.durable.min_epoch <= reign.epoch => clone(view, reign, &operation),
+        Some(epoch_state) if view.durable.min_epoch <= epoch_state.epoch => clone(view, epoch_state, &operation),
         Some(_) | None => idle(reason),
     }
 }

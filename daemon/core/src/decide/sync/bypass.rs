@@ -16,16 +16,16 @@ pub const MIN_RECORD_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Records the primary's bypass counters when they have changed.
 pub fn record(view: &ClusterView) -> Verdict {
-    let (Some(reign), Some(now)) = (view.state.followable(), view.wall_unix_ms) else {
+    let (Some(epoch_state), Some(now)) = (view.state.followable(), view.wall_unix_ms) else {
         return Verdict::Pass;
     };
-    let Some(report) = view.fresh(&reign.holder) else {
+    let Some(report) = view.fresh(&epoch_state.holder) else {
         return Verdict::Pass;
     };
     if !report.health.commits_watched {
         return Verdict::Pass;
     }
-    let current = SyncBypass::of(&reign.holder, &report.daemon_start, &report.health, now);
+    let current = SyncBypass::of(&epoch_state.holder, &report.daemon_start, &report.health, now);
     let has_changed = match &view.state.bypass {
         None => !current.is_empty(),
         Some(recorded) => {
@@ -41,7 +41,7 @@ pub fn record(view: &ClusterView) -> Verdict {
     match has_changed {
         true => propose(
             Command::TellBypass(Box::new(current)),
-            Reason::CommitsBypassed(reign.holder.clone()),
+            Reason::CommitsBypassed(epoch_state.holder.clone()),
         ),
         false => Verdict::Pass,
     }

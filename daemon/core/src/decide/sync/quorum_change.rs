@@ -87,32 +87,32 @@ pub fn sync_standbys(view: &ClusterView) -> Verdict {
 
 /// The primary's sync report, if it belongs to the current epoch and postmaster.
 pub(crate) fn sync_report<'a>(view: &'a ClusterView) -> Option<&'a SyncReport> {
-    let reign = view.state.followable()?;
-    let report = view.fresh(&reign.holder)?;
+    let epoch_state = view.state.followable()?;
+    let report = view.fresh(&epoch_state.holder)?;
     let PostgresStatus::Primary(primary) = &report.postgres else {
         return None;
     };
     report
         .sync
         .as_ref()
-        .filter(|sync| sync.epoch == reign.epoch && sync.started_unix_ms == primary.started_unix_ms)
+        .filter(|sync| sync.epoch == epoch_state.epoch && sync.started_unix_ms == primary.started_unix_ms)
 }
 
 fn primary_view<'a>(view: &'a ClusterView) -> Option<PrimaryView<'a>> {
     let sync = sync_report(view)?;
-    let reign = view.state.followable()?;
-    let PostgresStatus::Primary(primary) = &view.fresh(&reign.holder)?.postgres else {
+    let epoch_state = view.state.followable()?;
+    let PostgresStatus::Primary(primary) = &view.fresh(&epoch_state.holder)?.postgres else {
         return None;
     };
     let mut of_epoch = view
         .state
         .live_rules
         .iter()
-        .filter(|rule| rule.epoch == reign.epoch);
+        .filter(|rule| rule.epoch == epoch_state.epoch);
     let first = of_epoch.next()?;
     let newest = of_epoch.next_back().unwrap_or(first);
     Some(PrimaryView {
-        reign,
+        reign: epoch_state,
         primary,
         sync,
         newest,
@@ -170,7 +170,7 @@ pub(crate) fn standby_facts(
     sync: Option<&SyncReport>,
 ) -> BTreeMap<MemberName, StandbyFacts> {
     let zones = &view.state.settings.zones;
-    let holder = view.state.granted().map(|reign| &reign.holder);
+    let holder = view.state.granted().map(|epoch_state| &epoch_state.holder);
     let primary_zone = holder.and_then(|holder| zones.get(holder));
     let (renewals, minimum) = REACHABLE_WITHIN;
     let within = (view.times.renew * renewals).max(minimum);

@@ -104,7 +104,7 @@ pub fn next_step(view: &SetterView) -> SetterStep {
     if view.given >= newest.id {
         return idle("the server already has a newer sync quorum, or this one was abandoned");
     }
-    let is_granted = view.state.granted().map(|reign| reign.epoch) == Some(view.epoch);
+    let is_granted = view.state.granted().map(|epoch_state| epoch_state.epoch) == Some(view.epoch);
     if !is_granted {
         return idle("the epoch has ended");
     }

@@ -216,14 +216,14 @@ pub struct ClusterState {
 impl ClusterState {
     /// The latest epoch, or 0 before the first grant.
     pub fn epoch(&self) -> Epoch {
-        self.reign.as_ref().map_or(Epoch::NONE, |reign| reign.epoch)
+        self.reign.as_ref().map_or(Epoch::NONE, |epoch_state| epoch_state.epoch)
     }
 
     /// The latest epoch's state, if its lease can still be renewed.
     pub fn granted(&self) -> Option<&EpochState> {
         self.reign
             .as_ref()
-            .filter(|reign| reign.phase == Phase::Granted)
+            .filter(|epoch_state| epoch_state.phase == Phase::Granted)
     }
 
     /// Whether the initial data directory exists but no epoch has ever been granted.
@@ -233,15 +233,15 @@ impl ClusterState {
 
     /// The epoch whose primary standbys may follow: it is granted and promoted.
     pub fn followable(&self) -> Option<&EpochState> {
-        self.granted().filter(|reign| reign.fork.is_some())
+        self.granted().filter(|epoch_state| epoch_state.fork.is_some())
     }
 
     /// The latest activated sync quorum. `None` while no primary accepts clients.
     pub fn activated_quorum(&self) -> Option<&SyncQuorum> {
-        let reign = self.granted().filter(|reign| reign.is_activated)?;
+        let epoch_state = self.granted().filter(|epoch_state| epoch_state.is_activated)?;
         // Activation removes all older quorums, and proposals come after it in the list.
         let mut live = self.live_rules.iter();
-        live.find(|rule| rule.epoch == reign.epoch)
+        live.find(|rule| rule.epoch == epoch_state.epoch)
     }
 
     /// The member with this Raft id.

@@ -69,11 +69,11 @@ pub(crate) fn rank_candidates(view: &ClusterView, mut assessment: Assessment) ->
         .max_by_key(|(position, _)| *position)
         .map(|(position, seal)| (position, seal.timeline));
     assessment.best = best.map(|(position, _)| position);
-    assessment.former_end = view.state.own_epoch_state().and_then(|reign| {
+    assessment.former_end = view.state.own_epoch_state().and_then(|epoch_state| {
         let own = assessment
             .sealed
             .iter()
-            .find(|seal| seal.member == reign.holder && seal.incarnation == reign.incarnation)?;
+            .find(|seal| seal.member == epoch_state.holder && seal.incarnation == epoch_state.incarnation)?;
         ledger.position(own.timeline, own.end)
     });
     for seal in &assessment.sealed {
@@ -216,7 +216,7 @@ fn evaluate(
     let was_primary = view
         .state
         .own_epoch_state()
-        .is_some_and(|reign| reign.holder == seal.member && reign.incarnation == seal.incarnation);
+        .is_some_and(|epoch_state| epoch_state.holder == seal.member && epoch_state.incarnation == seal.incarnation);
     let is_held = view.fresh(&seal.member).is_some_and(|report| {
         matches!(&report.postgres, PostgresStatus::Standby(standby) if standby.replay_is_held)
     });
@@ -252,15 +252,15 @@ pub fn known_lag(view: &ClusterView, seal: &SealReport, best: Position) -> u64 {
 
 /// The timeline and flush LSN that the former primary last reported.
 fn last_reported_flush(view: &ClusterView) -> Option<(TimelineId, Lsn)> {
-    let reign = view.state.own_epoch_state()?;
-    let seen = view.reports.get(&reign.holder);
+    let epoch_state = view.state.own_epoch_state()?;
+    let seen = view.reports.get(&epoch_state.holder);
     let flushed = match seen.map(|seen| &seen.report.postgres) {
-        Some(PostgresStatus::Primary(primary)) if primary.timeline == reign.timeline => {
+        Some(PostgresStatus::Primary(primary)) if primary.timeline == epoch_state.timeline => {
             primary.flushed
         }
-        _ => rollback::flush_mark(view, reign.incarnation)?,
+        _ => rollback::flush_mark(view, epoch_state.incarnation)?,
     };
-    Some((reign.timeline, flushed))
+    Some((epoch_state.timeline, flushed))
 }
 
 #[cfg(test)]

@@ -27,19 +27,19 @@ const EXTENDED_DEADLINE: Duration = Duration::from_secs(300);
 
 /// Leader rule: revokes a grant whose holder is late, if another member is ready.
 pub fn promotion_stalled(view: &ClusterView) -> Verdict {
-    let Some(reign) = view.state.granted().filter(|reign| reign.fork.is_none()) else {
+    let Some(epoch_state) = view.state.granted().filter(|epoch_state| epoch_state.fork.is_none()) else {
         return Verdict::Pass;
     };
-    let Some(report) = view.fresh(&reign.holder) else {
+    let Some(report) = view.fresh(&epoch_state.holder) else {
         return Verdict::Pass;
     };
     let age = view.grant_age.unwrap_or(view.leading_for);
-    if view.state.pause.is_some() || age < deadline(view, reign, report) {
+    if view.state.pause.is_some() || age < deadline(view, epoch_state, report) {
         return Verdict::Pass;
     }
-    let all = collect_seals(view, reign.epoch);
+    let all = collect_seals(view, epoch_state.epoch);
     let others = without(view, &all, |seal| {
-        (seal.member == reign.holder).then_some(NOT_IN_TIME)
+        (seal.member == epoch_state.holder).then_some(NOT_IN_TIME)
     });
     let next = others.as_ref().and_then(|others| others.candidates.first());
     let is_last_resort = age >= EXTENDED_DEADLINE || !report.not_promotable.is_empty();
@@ -49,23 +49,23 @@ pub fn promotion_stalled(view: &ClusterView) -> Verdict {
     }
     propose(
         Command::Revoke {
-            epoch: reign.epoch,
+            epoch: epoch_state.epoch,
             reason: PROMOTION_STALLED.to_owned(),
         },
-        Reason::PromotionStalled(reign.holder.clone()),
+        Reason::PromotionStalled(epoch_state.holder.clone()),
     )
 }
 
 const NOT_IN_TIME: &str = "was not promoted in time";
 
-fn deadline(view: &ClusterView, reign: &EpochState, report: &MemberReport) -> Duration {
-    let is_unused = report.used < reign.epoch;
+fn deadline(view: &ClusterView, epoch_state: &EpochState, report: &MemberReport) -> Duration {
+    let is_unused = report.used < epoch_state.epoch;
     if is_unused && !report.not_promotable.is_empty() {
         return Duration::ZERO;
     }
     let is_recovered =
         matches!(&report.postgres, PostgresStatus::Standby(standby) if standby.at_end_of_wal);
-    let is_requested = RequestKind::MOVING_VERBS.contains(&reign.reason.as_str())
+    let is_requested = RequestKind::MOVING_VERBS.contains(&epoch_state.reason.as_str())
         || view.state.moving_request().is_some();
     if is_unused && !is_recovered && !is_requested && view.state.settings.mode != Mode::Async {
         view.times.lease / 2
@@ -91,7 +91,7 @@ pub(crate) fn holder_is_unfit(view: &ClusterView) -> Option<&'static str> {
 /// standby.
 pub(crate) fn prefers_running(view: &ClusterView) -> bool {
     let cause = view.state.own_epoch_state();
-    let cause = cause.and_then(|reign| reign.ended_because.as_deref());
+    let cause = cause.and_then(|epoch_state| epoch_state.ended_because.as_deref());
     view.state.settings.mode != Mode::Async
         && view.state.pause.is_none()
         && view.state.moving_request().is_none()
