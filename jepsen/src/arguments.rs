@@ -217,9 +217,10 @@ impl Arguments {
             Some(rounds) => Minimums::for_rounds(rounds as usize),
             None => Minimums::for_timed_run(),
         };
-        minimums.requested = match self.fault.is_empty() {
-            true => Requested::Menu(self.menu()),
-            false => Requested::Named(self.fault.clone()),
+        minimums.requested = if self.fault.is_empty() {
+            Requested::Menu(self.menu())
+        } else {
+            Requested::Named(self.fault.clone())
         };
         if self.instead.is_some() {
             minimums.changes = 0;

@@ -27,9 +27,10 @@ pub struct ResourceUsage {
 impl ResourceUsage {
     /// Takes the first sample, before any fault.
     pub fn begin(cluster: &Cluster) -> Self {
-        let archive_memory = match cluster.has_repository() {
-            true => ARCHIVE_MEMORY,
-            false => 0,
+        let archive_memory = if cluster.has_repository() {
+            ARCHIVE_MEMORY
+        } else {
+            0
         };
         let mut usage = Self {
             limit: Footprint {

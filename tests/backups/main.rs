@@ -65,9 +65,10 @@ pub struct Campaign {
 fn main() -> Result<()> {
     let arguments = Arguments::parse();
     ensure!(arguments.rounds > 0, "--rounds must be at least 1");
-    let tools = match arguments.tool.is_empty() {
-        true => Tool::ALL.to_vec(),
-        false => arguments.tool.clone(),
+    let tools = if arguments.tool.is_empty() {
+        Tool::ALL.to_vec()
+    } else {
+        arguments.tool.clone()
     };
     let fixture = Fixture::fill(&arguments)?;
     if arguments.incremental {
@@ -95,11 +96,12 @@ fn main() -> Result<()> {
             }
         }
     }
-    let archives = match tools.contains(&Tool::Matriarch) && tools.contains(&Tool::PgBackRest) {
-        true => fixture
+    let archives = if tools.contains(&Tool::Matriarch) && tools.contains(&Tool::PgBackRest) {
+        fixture
             .compare_archives(arguments.rounds, arguments.processes)?
-            .to_vec(),
-        false => Vec::new(),
+            .to_vec()
+    } else {
+        Vec::new()
     };
     let text = report::text(&arguments, &fixture, &campaigns, &archives)?;
     println!("{text}");

@@ -62,9 +62,10 @@ impl Event {
 
     /// The index of the affected member.
     pub fn victim(self, cluster: &Cluster, primary: usize) -> usize {
-        match self.affects_standby() {
-            true => (primary + 1) % cluster.members.len(),
-            false => primary,
+        if self.affects_standby() {
+            (primary + 1) % cluster.members.len()
+        } else {
+            primary
         }
     }
 

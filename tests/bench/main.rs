@@ -117,9 +117,10 @@ impl Arguments {
 fn main() -> Result<()> {
     let mut arguments = Arguments::parse();
     // Three members, plus one that restarts before its previous shared memory is freed.
-    let huge_pages = match arguments.no_huge_pages {
-        true => None,
-        false => HugePages::reserve(4),
+    let huge_pages = if arguments.no_huge_pages {
+        None
+    } else {
+        HugePages::reserve(4)
     };
     arguments.no_huge_pages = huge_pages.is_none();
     if let Some(minutes) = arguments.calm {
@@ -134,9 +135,10 @@ fn main() -> Result<()> {
         println!("{}", watch_idle(&arguments, time)?);
         return Ok(());
     }
-    let events = match arguments.event.is_empty() {
-        true => Event::all(&arguments.mode),
-        false => arguments.event.clone(),
+    let events = if arguments.event.is_empty() {
+        Event::all(&arguments.mode)
+    } else {
+        arguments.event.clone()
     };
     let mut all = Vec::new();
     for event in events {

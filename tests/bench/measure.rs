@@ -103,20 +103,20 @@ fn one_round(event: Event, arguments: &Arguments, cluster: &mut Cluster) -> Resu
     let victim = event.victim(cluster, primary);
     cluster.sql(primary, "DROP TABLE IF EXISTS written")?;
     let is_under_load = event == Event::SwitchoverPgbench;
-    let direct = match is_under_load {
-        true => {
-            cluster.sql(primary, TABLE)?;
-            cluster.writers(&like_an_application(cluster))
-        }
-        false => cluster.start_writers(arguments.writers)?,
+    let direct = if is_under_load {
+        cluster.sql(primary, TABLE)?;
+        cluster.writers(&like_an_application(cluster))
+    } else {
+        cluster.start_writers(arguments.writers)?
     };
     let mut options = cluster.writer_options(arguments.writers);
     options.servers = vec![("127.0.0.1".to_owned(), WRITE_PORT)];
     options.first = 500;
     // With `--direct-only` or under pgbench, only the direct writers run.
-    let (proxied_count, pinned_count) = match arguments.direct_only || is_under_load {
-        true => (0, 0),
-        false => (arguments.writers, cluster.members.len()),
+    let (proxied_count, pinned_count) = if arguments.direct_only || is_under_load {
+        (0, 0)
+    } else {
+        (arguments.writers, cluster.members.len())
     };
     options.writers = proxied_count;
     let proxied = cluster.writers(&options);
@@ -135,14 +135,13 @@ fn one_round(event: Event, arguments: &Arguments, cluster: &mut Cluster) -> Resu
             Err(format!("{one} and {two} rows"))
         }
     })?;
-    let load = match is_under_load {
-        true => {
-            load::fill(cluster, primary)?;
-            let load = load::pgbench(cluster, primary, HORIZON)?;
-            std::thread::sleep(UNDER_LOAD);
-            Some(load)
-        }
-        false => None,
+    let load = if is_under_load {
+        load::fill(cluster, primary)?;
+        let load = load::pgbench(cluster, primary, HORIZON)?;
+        std::thread::sleep(UNDER_LOAD);
+        Some(load)
+    } else {
+        None
     };
     let from = clock();
     event.inject(cluster, victim)?;
@@ -153,12 +152,13 @@ fn one_round(event: Event, arguments: &Arguments, cluster: &mut Cluster) -> Resu
             .checked_sub(Duration::from_millis(500))
             .unwrap_or_default();
         let is_back = |newest: Option<cluster_tests::clients::writer::Row>| newest.is_some();
-        match clock() > over
+        if clock() > over
             && is_back(direct.newest_after(settled))
             && (proxied_count == 0 || is_back(proxied.newest_after(settled)))
         {
-            true => Ok(()),
-            false => Err(cluster.describe()),
+            Ok(())
+        } else {
+            Err(cluster.describe())
         }
     })?;
     let repaired = clock();

@@ -59,9 +59,10 @@ fn heading(arguments: &Arguments) -> String {
     format!(
         "## Failover, preset `{preset}`{mode}{}{}\n",
         arguments.variant(),
-        match arguments.direct_only {
-            true => ", direct writers only",
-            false => "",
+        if arguments.direct_only {
+            ", direct writers only"
+        } else {
+            ""
         }
     )
 }
@@ -70,13 +71,14 @@ fn heading(arguments: &Arguments) -> String {
 pub fn table(arguments: &Arguments, all: &[(Event, Measured)], idle: Option<&str>) -> String {
     let mut text = String::new();
     let _ = writeln!(text, "{}", heading(arguments));
-    let others = match arguments.direct_only {
-        true => " and no other clients".to_owned(),
-        false => format!(
+    let others = if arguments.direct_only {
+        " and no other clients".to_owned()
+    } else {
+        format!(
             " and {} through HAProxy (shipped configuration), plus one writer pinned to each \
              member that waits for slow statements",
             arguments.writers
-        ),
+        )
     };
     let _ = writeln!(
         text,
@@ -86,9 +88,10 @@ pub fn table(arguments: &Arguments, all: &[(Event, Measured)], idle: Option<&str
         arguments.writers, arguments.mode
     );
     let machine = benchmarks::machine("all members, writers and HAProxy", arguments.major);
-    let pages = match arguments.no_huge_pages {
-        true => "without huge pages",
-        false => "PostgreSQL's shared memory in huge pages",
+    let pages = if arguments.no_huge_pages {
+        "without huge pages"
+    } else {
+        "PostgreSQL's shared memory in huge pages"
     };
     let _ = writeln!(text, "Machine: {machine}, {pages}.\n");
     let _ = writeln!(

@@ -56,9 +56,10 @@ fn main() -> Result<()> {
     if arguments.backup {
         explain_backups(&cluster)?;
     }
-    match arguments.kill_primary {
-        true => kill_primary(&mut cluster)?,
-        false => screen::show_until_interrupted(&mut cluster)?,
+    if arguments.kill_primary {
+        kill_primary(&mut cluster)?
+    } else {
+        screen::show_until_interrupted(&mut cluster)?
     }
     cluster.expect_error("");
     cluster.finish()

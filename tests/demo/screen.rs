@@ -16,9 +16,10 @@ fn is_through_sudo() -> bool {
 
 /// The prefix for running a command as `postgres`. A root shell may not have sudo.
 pub fn as_postgres() -> &'static str {
-    match is_through_sudo() {
-        true => "sudo -u postgres",
-        false => "runuser -u postgres --",
+    if is_through_sudo() {
+        "sudo -u postgres"
+    } else {
+        "runuser -u postgres --"
     }
 }
 

@@ -142,7 +142,7 @@ fn roles_and_databases_that_do_not_wait_are_named() {
         assert_eq!(
             found.persistent,
             [
-                "everybody in postgres: synchronous_commit=local",
+                "all roles in postgres: synchronous_commit=local",
                 "function public.hasty() in postgres: synchronous_commit=off",
                 "role quick: synchronous_commit=off"
             ]

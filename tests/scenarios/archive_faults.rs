@@ -19,9 +19,10 @@ const LEFT: u32 = 100;
 fn wait_failing(cluster: &Cluster, cause: &str) -> Result<()> {
     wait_until(cause, WAIT_TIMEOUT, || {
         let status = cluster.status().map_err(|error| format!("{error:#}"))?;
-        match status.contains("FAILING for") && status.contains(cause) {
-            true => Ok(()),
-            false => Err(status),
+        if status.contains("FAILING for") && status.contains(cause) {
+            Ok(())
+        } else {
+            Err(status)
         }
     })
 }

@@ -31,9 +31,10 @@ fn wait_streams(cluster: &Cluster, standby: usize, wanted: bool) -> Result<()> {
         let senders = others
             .filter_map(|member| cluster.sql(member, &ask).ok())
             .filter(|found| *found != ["0"]);
-        match (senders.count() > 0) == wanted {
-            true => Ok(()),
-            false => Err(format!("not as wanted ({wanted})")),
+        if (senders.count() > 0) == wanted {
+            Ok(())
+        } else {
+            Err(format!("not as wanted ({wanted})"))
         }
     })
 }

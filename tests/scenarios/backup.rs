@@ -307,9 +307,10 @@ fn a_repository_that_is_away_stops_neither_daemon_nor_commits() -> Result<()> {
             .cluster
             .status()
             .map_err(|error| error.to_string())?;
-        match status.contains("FAILING for") {
-            true => Ok(()),
-            false => Err(status),
+        if status.contains("FAILING for") {
+            Ok(())
+        } else {
+            Err(status)
         }
     })?;
     std::fs::rename(&aside, &repository)?;
@@ -326,9 +327,10 @@ fn a_repository_that_is_away_stops_neither_daemon_nor_commits() -> Result<()> {
                 .cluster
                 .status()
                 .map_err(|error| error.to_string())?;
-            match status.contains("ago) are archived") && !status.contains("FAILING for") {
-                true => Ok(()),
-                false => Err(status),
+            if status.contains("ago) are archived") && !status.contains("FAILING for") {
+                Ok(())
+            } else {
+                Err(status)
             }
         },
     )?;

@@ -28,9 +28,10 @@ fn slow_cluster() -> Result<Cluster> {
     wait_until("a leader that is not the primary", WAIT_TIMEOUT, || {
         let found = status(&cluster).map_err(|error| format!("{error:#}"))?;
         let (leader, primary) = (found["raft_leader"].as_str(), found["primary"].as_str());
-        match leader.is_some() && primary.is_some() && leader != primary {
-            true => Ok(()),
-            false => Err(format!("{leader:?} leads, {primary:?} is primary")),
+        if leader.is_some() && primary.is_some() && leader != primary {
+            Ok(())
+        } else {
+            Err(format!("{leader:?} leads, {primary:?} is primary"))
         }
     })?;
     Ok(cluster)
@@ -63,9 +64,10 @@ fn wait_run(
 ) -> Result<Value> {
     wait_until(what, limit, || {
         let found = status(cluster).map_err(|error| format!("{error:#}"))?;
-        match is_wanted(&found["backups"]["newest"]) {
-            true => Ok(found),
-            false => Err(found["backups"].to_string()),
+        if is_wanted(&found["backups"]["newest"]) {
+            Ok(found)
+        } else {
+            Err(found["backups"].to_string())
         }
     })
 }

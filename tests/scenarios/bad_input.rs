@@ -254,9 +254,10 @@ fn member_with_the_store_of_another_cluster_is_refused_by_both_sides() -> Result
             .map(|index| tail(&cluster.members[index].log(), 200))
             .filter(|log| !log.contains("raft-refused") || !log.contains("of cluster"))
             .collect();
-        match silent.is_empty() {
-            true => Ok(()),
-            false => Err(silent.concat()),
+        if silent.is_empty() {
+            Ok(())
+        } else {
+            Err(silent.concat())
         }
     })?;
     cluster_tests::holds_for("the cluster is unaffected", Duration::from_secs(5), || {

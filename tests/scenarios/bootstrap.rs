@@ -151,9 +151,10 @@ fn a_new_cluster_lets_clients_in_when_its_own_sql_and_program_are_done_whoever_i
         || {
             first = (0..3)
                 .find(|member| at(*member, "SELECT pg_is_in_recovery()").is_ok_and(|it| it == "f"));
-            match first.is_some() && (0..3).all(has_row) {
-                true => Ok(()),
-                false => Err(format!("primary {first:?}")),
+            if first.is_some() && (0..3).all(has_row) {
+                Ok(())
+            } else {
+                Err(format!("primary {first:?}"))
             }
         },
     )?;

@@ -85,9 +85,10 @@ fn when_the_repository_is_lost_its_copy_has_every_backup_and_all_wal() -> Result
                     it.starts_with("clusterd_repository_copy_failing{") && it.ends_with(" 1")
                 }))
             };
-            match (0..cluster.members.len()).any(|index| is_failing(index).unwrap_or(false)) {
-                true => Ok(()),
-                false => Err("no member reports it".to_owned()),
+            if (0..cluster.members.len()).any(|index| is_failing(index).unwrap_or(false)) {
+                Ok(())
+            } else {
+                Err("no member reports it".to_owned())
             }
         },
     )?;

@@ -115,14 +115,13 @@ fn check_sandbox(cluster: &Cluster, time: &str) -> Result<()> {
     let mut stop = member.host.command_as_postgres(&member.bin.join("pg_ctl"));
     stop.args(["-D", folder, "stop"]);
     Host::run(stop)?;
-    wait_until(
-        "the copy removed itself",
-        WAIT_TIMEOUT,
-        || match std::path::Path::new(folder).exists() {
-            true => Err(format!("{folder} is there")),
-            false => Ok(()),
-        },
-    )
+    wait_until("the copy removed itself", WAIT_TIMEOUT, || {
+        if std::path::Path::new(folder).exists() {
+            Err(format!("{folder} is there"))
+        } else {
+            Ok(())
+        }
+    })
 }
 
 #[test]

@@ -167,9 +167,10 @@ fn in_sync_an_old_primary_that_returns_in_the_middle_of_the_election_loses_nothi
             let log = cluster_tests::cluster::logs::tail(&cluster.members[*index].log(), 200);
             *index != old && log.contains("primary-silent")
         };
-        match (0..3).any(|index| is_logged(&index)) {
-            true => Ok(()),
-            false => Err(cluster.describe()),
+        if (0..3).any(|index| is_logged(&index)) {
+            Ok(())
+        } else {
+            Err(cluster.describe())
         }
     })?;
     cluster.members[old].start()?;

@@ -144,22 +144,20 @@ fn slow_standby_leaves_the_rule_and_stays_out_as_long_as_it_is_slow() -> Result<
         Ok(rule.num_sync == 1 && !rule.members.contains(&name))
     };
     let fault_at = clock();
-    wait_until(
-        "the standby leaves the sync quorum",
-        WAIT_TIMEOUT,
-        || match crawl()? {
-            true => Ok(()),
-            false => Err("it is in the sync quorum".to_owned()),
-        },
-    )?;
-    holds_for(
-        "it does not rejoin",
-        Duration::from_secs(15),
-        || match crawl()? {
-            true => Ok(()),
-            false => Err("it is in the sync quorum".to_owned()),
-        },
-    )?;
+    wait_until("the standby leaves the sync quorum", WAIT_TIMEOUT, || {
+        if crawl()? {
+            Ok(())
+        } else {
+            Err("it is in the sync quorum".to_owned())
+        }
+    })?;
+    holds_for("it does not rejoin", Duration::from_secs(15), || {
+        if crawl()? {
+            Ok(())
+        } else {
+            Err("it is in the sync quorum".to_owned())
+        }
+    })?;
     let outage = drill.outage_since(fault_at);
     ensure!(outage < NO_FAILOVER, "commits waited for it: {outage:?}");
     cluster.wait_stable_quorum(1, 2, 2 * WAIT_TIMEOUT)?;

@@ -177,9 +177,10 @@ impl Round<'_> {
             let now = live_rules(self.cluster, self.third).map_err(to_text)?;
             let seen = durability(self.cluster, self.third).map_err(to_text)?;
             let is_open = now.len() > 1 && now.starts_with(&self.rules);
-            match is_open && is_wanted(&seen) {
-                true => Ok(()),
-                false => Err(format!("{seen}, before {:?}", self.rules)),
+            if is_open && is_wanted(&seen) {
+                Ok(())
+            } else {
+                Err(format!("{seen}, before {:?}", self.rules))
             }
         })
     }

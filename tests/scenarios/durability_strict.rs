@@ -28,9 +28,10 @@ fn writes_wait(cluster: &Cluster, drill: &Drill, time: Duration) -> Result<()> {
         std::thread::sleep(Duration::from_millis(300));
         let (now, before) = (drill.count(), last);
         last = now;
-        match now == before {
-            true => Ok(()),
-            false => Err(format!("{now} rows")),
+        if now == before {
+            Ok(())
+        } else {
+            Err(format!("{now} rows"))
         }
     })?;
     holds_for("writes wait", time, || {

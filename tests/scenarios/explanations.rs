@@ -124,9 +124,10 @@ fn a_member_explains_why_it_is_not_promotable_and_not_in_sync() -> Result<()> {
             let output = cluster
                 .ctl(&["explain", member])
                 .map_err(|it| format!("{it:#}"))?;
-            match wanted.iter().all(|it| output.contains(it)) {
-                true => Ok(()),
-                false => Err(output),
+            if wanted.iter().all(|it| output.contains(it)) {
+                Ok(())
+            } else {
+                Err(output)
             }
         })
     };

@@ -117,9 +117,10 @@ fn a_member_that_was_stopped_for_a_while_calls_no_election_when_it_goes_on() -> 
         || {
             let known = leader(&cluster).map_err(|error| format!("{error:#}"))?;
             let terms = terms(&cluster).map_err(|error| format!("{error:#}"))?;
-            match known != primary && terms.iter().all(|it| *it == terms[0]) {
-                true => Ok(()),
-                false => Err(format!("{known} leads, {primary} is primary, {terms:?}")),
+            if known != primary && terms.iter().all(|it| *it == terms[0]) {
+                Ok(())
+            } else {
+                Err(format!("{known} leads, {primary} is primary, {terms:?}"))
             }
         },
     )?;

@@ -76,9 +76,10 @@ impl Recorder {
         wait_until("the callbacks are called", WAIT_TIMEOUT, || {
             let calls = self.calls(cluster, member);
             let new = calls.get(from..).unwrap_or_default();
-            match all.iter().all(|one| new.iter().any(|it| it == one)) {
-                true => Ok(()),
-                false => Err(format!("{new:?}, not {all:?}")),
+            if all.iter().all(|one| new.iter().any(|it| it == one)) {
+                Ok(())
+            } else {
+                Err(format!("{new:?}, not {all:?}"))
             }
         })
     }

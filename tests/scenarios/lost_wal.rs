@@ -36,9 +36,10 @@ fn fall_behind(cluster: &Cluster) -> Result<(usize, usize, PathBuf)> {
             let needed = format!("SELECT substr(pg_walfile_name('{}'), 9)", ended[0]);
             let ask = |sql: &str| cluster.sql(primary, sql).map_err(|error| error.to_string());
             let (oldest, needed) = (ask(oldest)?, ask(&needed)?);
-            match oldest > needed {
-                true => Ok(()),
-                false => Err(format!("it keeps {oldest:?}, {needed:?} is needed")),
+            if oldest > needed {
+                Ok(())
+            } else {
+                Err(format!("it keeps {oldest:?}, {needed:?} is needed"))
             }
         },
     )?;
@@ -51,9 +52,10 @@ fn wait_rows(cluster: &Cluster, primary: usize, standby: usize) -> Result<()> {
     wait_until("its rows on the standby", 2 * WAIT_TIMEOUT, || {
         let copied = cluster.sql(standby, "SELECT count(*) FROM t");
         let copied = copied.map_err(|error| error.to_string())?;
-        match copied == rows {
-            true => Ok(()),
-            false => Err(format!("{copied:?} of {rows:?}")),
+        if copied == rows {
+            Ok(())
+        } else {
+            Err(format!("{copied:?} of {rows:?}"))
         }
     })
 }
@@ -64,9 +66,12 @@ fn a_standby_whose_wal_the_primary_has_dropped_is_cloned_anew_by_itself() -> Res
     let (primary, standby, old_copy) = fall_behind(&cluster)?;
     let name = cluster.members[standby].name.clone();
     cluster.members[standby].heal()?;
-    wait_until("a new copy", 2 * WAIT_TIMEOUT, || match old_copy.exists() {
-        true => Err(format!("{name} has the old one")),
-        false => Ok(()),
+    wait_until("a new copy", 2 * WAIT_TIMEOUT, || {
+        if old_copy.exists() {
+            Err(format!("{name} has the old one"))
+        } else {
+            Ok(())
+        }
     })?;
     cluster.wait_healthy(2 * WAIT_TIMEOUT)?;
     ensure!(
@@ -90,9 +95,10 @@ fn a_standby_gets_from_the_archive_what_the_primary_has_dropped() -> Result<()> 
         let found = cluster
             .sql(standby, asks)
             .map_err(|error| error.to_string())?;
-        match found == ["t"] || found == ["true"] {
-            true => Ok(()),
-            false => Err(format!("{found:?}")),
+        if found == ["t"] || found == ["true"] {
+            Ok(())
+        } else {
+            Err(format!("{found:?}"))
         }
     })?;
     // It is an ordinary standby again.

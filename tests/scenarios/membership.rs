@@ -78,9 +78,10 @@ fn a_host_joins_and_one_that_is_gone_is_forgotten() -> Result<()> {
     cluster.members[3].start()?;
     wait_until("status shows the join request", WAIT_TIMEOUT, || {
         let output = cluster.status().map_err(|error| error.to_string())?;
-        match output.contains("clusterctl members add m4") {
-            true => Ok(()),
-            false => Err(output),
+        if output.contains("clusterctl members add m4") {
+            Ok(())
+        } else {
+            Err(output)
         }
     })?;
     let would = cluster.ctl(&["members", "add", "m4", "--dry-run"])?;
@@ -115,9 +116,10 @@ fn a_host_joins_and_one_that_is_gone_is_forgotten() -> Result<()> {
     cluster.members[other].kill_host()?;
     let writes_go_on = |cluster: &Cluster| {
         holds_for("writes continue", 2 * crate::drill::LEASE, || {
-            match cluster.primaries()[..] == [new] {
-                true => Ok(()),
-                false => Err(cluster.describe()),
+            if cluster.primaries()[..] == [new] {
+                Ok(())
+            } else {
+                Err(cluster.describe())
             }
         })
     };

@@ -393,9 +393,10 @@ fn members_serve_every_metric_that_alerts_dashboard_and_documentation_name() -> 
             .keys()
             .filter(|name| !all.contains_key(*name) && !is_special(name))
             .collect();
-        match missing.is_empty() {
-            true => Ok((all, kinds)),
-            false => Err(format!("missing: {missing:?}")),
+        if missing.is_empty() {
+            Ok((all, kinds))
+        } else {
+            Err(format!("missing: {missing:?}"))
         }
     })?;
     let (all, kinds) = found;

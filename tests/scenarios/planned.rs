@@ -79,9 +79,10 @@ fn a_scheduled_switchover_takes_place_at_its_time_and_one_taken_back_does_not() 
                 .map_err(|it| it.to_string())?;
             let shown = shown.json()["scheduled_switchover"].clone();
             let wanted = json!({ "at": &at, "from": &from_name, "to": &to_name });
-            match shown == wanted {
-                true => Ok(()),
-                false => Err(format!("{shown}, not {wanted}")),
+            if shown == wanted {
+                Ok(())
+            } else {
+                Err(format!("{shown}, not {wanted}"))
             }
         })?;
     }

@@ -351,9 +351,10 @@ fn a_pgbouncer_is_resumed_whatever_happens() -> Result<()> {
             .state_dir()
             .join("pgbouncers-paused");
         wait_until("the marker file is gone", WAIT_TIMEOUT, || {
-            match note.exists() {
-                true => Err(format!("{}", note.display())),
-                false => Ok(()),
+            if note.exists() {
+                Err(format!("{}", note.display()))
+            } else {
+                Ok(())
             }
         })
     };

@@ -22,9 +22,10 @@ fn wait_over(cluster: &Cluster, kind: &str, is_wanted: impl Fn(&Value) -> bool) 
     wait_until(kind, LIMIT, || {
         let found = recovery(cluster).map_err(|error| format!("{error:#}"))?;
         let newest = &found[kind]["newest"];
-        match newest["ended_unix_ms"].is_u64() && is_wanted(newest) {
-            true => Ok(newest.clone()),
-            false => Err(found[kind].to_string()),
+        if newest["ended_unix_ms"].is_u64() && is_wanted(newest) {
+            Ok(newest.clone())
+        } else {
+            Err(found[kind].to_string())
         }
     })
 }
@@ -88,9 +89,10 @@ fn audit_often(cluster: &Cluster) -> Result<()> {
 fn wait_audit(cluster: &Cluster, what: &str, is_wanted: impl Fn(&Value) -> bool) -> Result<Value> {
     wait_until(what, WAIT_TIMEOUT, || {
         let found = recovery(cluster).map_err(|error| format!("{error:#}"))?;
-        match is_wanted(&found["audit"]) {
-            true => Ok(found["audit"].clone()),
-            false => Err(found["audit"].to_string()),
+        if is_wanted(&found["audit"]) {
+            Ok(found["audit"].clone())
+        } else {
+            Err(found["audit"].to_string())
         }
     })
 }
@@ -120,9 +122,10 @@ fn check_wal_gap_is_reported(cluster: &Cluster, backup: &str) -> Result<()> {
         let archived = archived.map_err(|error| error.to_string())?;
         let names = archived.flatten().map(|it| it.file_name());
         let behind = names.filter(|it| it.to_string_lossy().as_ref() > lost.as_str());
-        match folder.exists() && behind.count() > 1 {
-            true => Ok(()),
-            false => Err(format!("{} and what follows", folder.display())),
+        if folder.exists() && behind.count() > 1 {
+            Ok(())
+        } else {
+            Err(format!("{} and what follows", folder.display()))
         }
     })?;
     std::fs::rename(&folder, &aside)?;

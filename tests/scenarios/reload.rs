@@ -86,9 +86,10 @@ fn a_reload_reads_the_files_again_in_place_and_interrupts_nobody() -> Result<()>
     let log = cluster.members[primary].log();
     wait_until("the problem in the log", WAIT_TIMEOUT, || {
         let text = std::fs::read_to_string(&log).map_err(|error| error.to_string())?;
-        match text.contains("invalid configuration; keeping the current one") {
-            true => Ok(()),
-            false => Err("not there".to_owned()),
+        if text.contains("invalid configuration; keeping the current one") {
+            Ok(())
+        } else {
+            Err("not there".to_owned())
         }
     })?;
     wait_site(&cluster, primary, "west")?;

@@ -73,14 +73,13 @@ fn reinit_clones_a_standby_anew() -> Result<()> {
         "the old copy is gone at once"
     );
     cluster.wait_healthy(WAIT_TIMEOUT)?;
-    wait_until(
-        "the replaced copy to be removed",
-        WAIT_TIMEOUT,
-        || match replaced.exists() {
-            true => Err("it is there".to_owned()),
-            false => Ok(()),
-        },
-    )?;
+    wait_until("the replaced copy to be removed", WAIT_TIMEOUT, || {
+        if replaced.exists() {
+            Err("it is there".to_owned())
+        } else {
+            Ok(())
+        }
+    })?;
     cluster.finish()
 }
 
@@ -94,9 +93,10 @@ fn a_copy_under_way_is_given_up_for_another_one_or_taken_back() -> Result<()> {
     }
     // The initial clones run at full speed.
     let fast = |cluster: &Cluster, is_fast: bool| -> Result<()> {
-        let (old, new) = match is_fast {
-            true => ("\nclone_rate_limit", "\n#clone_rate_limit"),
-            false => ("\n#clone_rate_limit", "\nclone_rate_limit"),
+        let (old, new) = if is_fast {
+            ("\nclone_rate_limit", "\n#clone_rate_limit")
+        } else {
+            ("\n#clone_rate_limit", "\nclone_rate_limit")
         };
         (0..3).try_for_each(|member| cluster.edit_config(member, old, new))
     };
@@ -204,9 +204,10 @@ fn settings_are_changed_through_any_member() -> Result<()> {
                     .get(other, "/config")
                     .map_err(|error| error.to_string())?;
                 let found = shown.json()["k"].clone();
-                match found == wanted {
-                    true => Ok(()),
-                    false => Err(format!("k is {found} on {other}")),
+                if found == wanted {
+                    Ok(())
+                } else {
+                    Err(format!("k is {found} on {other}"))
                 }
             })?;
         }

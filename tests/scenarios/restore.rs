@@ -112,9 +112,10 @@ fn a_cluster_that_is_put_back_has_what_was_then_and_goes_on() -> Result<()> {
         WAIT_TIMEOUT,
         || {
             let aside = restore_leftovers(&cluster);
-            match aside.is_empty() {
-                true => Ok(()),
-                false => Err(format!("{aside:?}")),
+            if aside.is_empty() {
+                Ok(())
+            } else {
+                Err(format!("{aside:?}"))
             }
         },
     )?;

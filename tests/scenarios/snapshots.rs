@@ -149,9 +149,10 @@ fn overview(cluster: &Cluster) -> Result<Value> {
 fn wait_consistent(cluster: &Cluster) -> Result<Value> {
     wait_until("every member is consistent", 2 * WAIT_TIMEOUT, || {
         let found = overview(cluster).map_err(|error| format!("{error:#}"))?;
-        match found["is_consistent"] == true {
-            true => Ok(found),
-            false => Err(found.to_string()),
+        if found["is_consistent"] == true {
+            Ok(found)
+        } else {
+            Err(found.to_string())
         }
     })
 }
@@ -230,9 +231,10 @@ fn a_snapshot_taken_under_writes_comes_back_on_three_empty_hosts() -> Result<()>
         let known = old.get(index, &format!("/snapshot/{uuid}"))?;
         ensure!(known.json()["status"] == "completed", "{}", known.body);
         let head = old.send(index, "HEAD", &tar, "")?;
-        let wanted = match member.name == holder {
-            true => format!("content-length: {bytes}"),
-            false => format!("/snapshot/{uuid}.tar"),
+        let wanted = if member.name == holder {
+            format!("content-length: {bytes}")
+        } else {
+            format!("/snapshot/{uuid}.tar")
         };
         let code = if member.name == holder { 200 } else { 307 };
         ensure!(
@@ -379,11 +381,12 @@ fn a_snapshot_taken_under_writes_comes_back_on_three_empty_hosts() -> Result<()>
     );
     wait_until("status reports the failure", WAIT_TIMEOUT, || {
         let output = new.status().map_err(|error| error.to_string())?;
-        match output.contains("FAILING for")
+        if output.contains("FAILING for")
             && output.contains("configure a different [backup] repository")
         {
-            true => Ok(()),
-            false => Err(output),
+            Ok(())
+        } else {
+            Err(output)
         }
     })?;
     ensure!(!repository.exists(), "something was archived there");
@@ -467,9 +470,10 @@ fn a_snapshot_is_refused_for_what_is_wrong_and_completes_without_a_member_that_i
         let seen = overview(&cluster).map_err(|error| format!("{error:#}"))?;
         let all = seen["members"].as_array().cloned().unwrap_or_default();
         let gone = all.iter().find(|it| it["name"] == name.as_str());
-        match gone.is_some_and(|it| it["is_consistent"] == false) {
-            true => Ok(()),
-            false => Err(seen.to_string()),
+        if gone.is_some_and(|it| it["is_consistent"] == false) {
+            Ok(())
+        } else {
+            Err(seen.to_string())
         }
     })?;
     let begun = cluster.send(source, "POST", "/snapshot", "{\"plain\": true}")?;
@@ -494,9 +498,10 @@ fn a_snapshot_is_refused_for_what_is_wrong_and_completes_without_a_member_that_i
     std::fs::remove_file(holder.state_dir().join(format!("snapshots/{uuid}.tar")))?;
     wait_until("it is missing", WAIT_TIMEOUT, || {
         let found = status(&cluster, &uuid).map_err(|error| format!("{error:#}"))?;
-        match found["status"] == "missing" && found.to_string().contains("its file is missing on") {
-            true => Ok(()),
-            false => Err(found.to_string()),
+        if found["status"] == "missing" && found.to_string().contains("its file is missing on") {
+            Ok(())
+        } else {
+            Err(found.to_string())
         }
     })?;
     let (code, output) = failing(cluster.ctl_command(&["snapshot", "download", &uuid])?)?;
@@ -510,9 +515,10 @@ fn a_snapshot_is_refused_for_what_is_wrong_and_completes_without_a_member_that_i
 fn wait_no_copy(cluster: &Cluster, member: usize) -> Result<()> {
     wait_until("the copy has ended", WAIT_TIMEOUT, || {
         let all = cluster.members[member].host.processes();
-        match all.iter().any(|(_, name)| name == "pg_basebackup") {
-            true => Err(format!("{all:?}")),
-            false => Ok(()),
+        if all.iter().any(|(_, name)| name == "pg_basebackup") {
+            Err(format!("{all:?}"))
+        } else {
+            Ok(())
         }
     })
 }
@@ -616,9 +622,10 @@ fn a_snapshot_whose_taker_fails_is_failed_with_the_reason() -> Result<()> {
             .flatten()
             .map(|it| it.file_name().to_string_lossy().into_owned())
             .collect();
-        match names == [format!("{uuid}.tar")] {
-            true => Ok(()),
-            false => Err(format!("{names:?}")),
+        if names == [format!("{uuid}.tar")] {
+            Ok(())
+        } else {
+            Err(format!("{names:?}"))
         }
     })?;
     cluster.finish()

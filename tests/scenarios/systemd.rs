@@ -102,9 +102,10 @@ fn scheduling_of(pid: i32) -> Result<String> {
     Ok(Host::run(ask)?
         .split_whitespace()
         .fold(String::new(), |text, word| {
-            match word.starts_with("SCHED_") || word.parse::<u32>().is_ok() {
-                true => format!("{text} {word}"),
-                false => text,
+            if word.starts_with("SCHED_") || word.parse::<u32>().is_ok() {
+                format!("{text} {word}")
+            } else {
+                text
             }
         }))
 }

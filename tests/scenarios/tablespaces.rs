@@ -82,9 +82,12 @@ impl Fixture {
         };
         std::thread::scope(|scope| {
             let backup = scope.spawn(|| self.cluster.ctl(&["backup", "create"]));
-            wait_until("the backup to wait", WAIT_TIMEOUT, || match waits() {
-                true => Ok(()),
-                false => Err("it does not".to_owned()),
+            wait_until("the backup to wait", WAIT_TIMEOUT, || {
+                if waits() {
+                    Ok(())
+                } else {
+                    Err("it does not".to_owned())
+                }
             })?;
             self.run("CHECKPOINT")?;
             let output = backup.join().map_err(|_| anyhow::anyhow!("it panicked"))?;

@@ -403,9 +403,10 @@ fn a_take_over_that_waits_for_the_group_can_be_ended_without_a_trace() -> Result
     let log = cluster.members[0].log();
     wait_until("it waits for the others", WAIT_TIMEOUT, || {
         let output = fs::read_to_string(&log).unwrap_or_default();
-        match output.contains("waiting for m2") {
-            true => Ok(()),
-            false => Err(output),
+        if output.contains("waiting for m2") {
+            Ok(())
+        } else {
+            Err(output)
         }
     })?;
     ensure!(cluster.sql(0, "SELECT count(*)::text FROM kept")? == ["1000"]);
@@ -438,9 +439,10 @@ fn a_guard_of_the_service_manager_waits_for_a_strangers_server_and_serves_after_
     let mut guard = orphans::spawn(guard.stderr(log_file(&log)?)).context("a guard")?;
     wait_until("the guard waits", WAIT_TIMEOUT, || {
         let output = fs::read_to_string(&log).unwrap_or_default();
-        match output.contains("the guard will not kill it") {
-            true => Ok(()),
-            false => Err(output),
+        if output.contains("the guard will not kill it") {
+            Ok(())
+        } else {
+            Err(output)
         }
     })?;
     ensure!(member.postmaster_pid()? == old.pid, "it was touched");

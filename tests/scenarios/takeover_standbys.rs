@@ -77,9 +77,10 @@ fn wait_logged(member: &Member, word: &str) -> Result<()> {
     let log = member.log();
     wait_until(word, WAIT_TIMEOUT, || {
         let output = fs::read_to_string(&log).unwrap_or_default();
-        match output.contains(word) {
-            true => Ok(()),
-            false => Err(output),
+        if output.contains(word) {
+            Ok(())
+        } else {
+            Err(output)
         }
     })
 }

@@ -87,10 +87,7 @@ impl Arguments {
 
     /// The number of slices per run.
     fn slices(&self) -> u64 {
-        match self.alone {
-            true => 1,
-            false => self.slices,
-        }
+        if self.alone { 1 } else { self.slices }
     }
 
     /// The length of a slice, in seconds.
@@ -120,9 +117,10 @@ fn main() -> Result<()> {
         arguments.slices
     );
     ensure!((1..=2).contains(&arguments.k), "--k must be 1 or 2");
-    let modes = match arguments.mode.is_empty() {
-        true => Mode::value_variants().to_vec(),
-        false => arguments.mode.clone(),
+    let modes = if arguments.mode.is_empty() {
+        Mode::value_variants().to_vec()
+    } else {
+        arguments.mode.clone()
     };
     let mut campaigns = Vec::new();
     for mode in modes {

@@ -140,14 +140,13 @@ impl Sides<'_> {
     fn pair(&mut self, ours_first: bool) -> Result<Pair> {
         let load = benchmarks::load().first().cloned().unwrap_or_default();
         let (mut plain, mut ours) = (Vec::new(), Vec::new());
-        let ready = match self.arguments.alone {
-            true => None,
-            false => {
-                let ready = self.ready()?;
-                checkpoint(&self.ours, ready.0)?;
-                checkpoint(&self.plain.hosts, 0)?;
-                Some(ready)
-            }
+        let ready = if self.arguments.alone {
+            None
+        } else {
+            let ready = self.ready()?;
+            checkpoint(&self.ours, ready.0)?;
+            checkpoint(&self.plain.hosts, 0)?;
+            Some(ready)
         };
         for slice in 0..self.arguments.slices() {
             // Swap the order in each slice, so that drift affects both sides equally.

@@ -16,9 +16,10 @@ fn heading(arguments: &Arguments) -> String {
 /// Renders the section.
 pub fn text(arguments: &Arguments, campaigns: &[Campaign]) -> String {
     let mut text = String::new();
-    let up = match arguments.alone {
-        true => "only one cluster runs at a time, restarted before each run",
-        false => "both clusters run throughout",
+    let up = if arguments.alone {
+        "only one cluster runs at a time, restarted before each run"
+    } else {
+        "both clusters run throughout"
     };
     let _ = writeln!(text, "{}", heading(arguments));
     let _ = writeln!(
@@ -97,9 +98,10 @@ fn notes(campaign: &Campaign) -> String {
         .iter()
         .map(|pair| {
             let (plain, ours) = (pair.plain, pair.ours);
-            match pair.ours_first {
-                true => format!("←{:.0}/{:.0}", plain.tps, ours.tps),
-                false => format!("{:.0}/{:.0}", plain.tps, ours.tps),
+            if pair.ours_first {
+                format!("←{:.0}/{:.0}", plain.tps, ours.tps)
+            } else {
+                format!("{:.0}/{:.0}", plain.tps, ours.tps)
             }
         })
         .collect();

@@ -156,10 +156,10 @@ fn fetch_patroni() -> Result<()> {
     fetch_python("/usr/bin/python3", &folder, &PATRONI)?;
     fs::create_dir_all(target_folder().join("postgres"))
         .context("could not create the directory for the Patroni symlink")?;
-    match folder.canonicalize()? == link.canonicalize().unwrap_or_default() {
-        true => Ok(()),
-        false => std::os::unix::fs::symlink(&folder, &link)
-            .context("could not create the Patroni symlink"),
+    if folder.canonicalize()? == link.canonicalize().unwrap_or_default() {
+        Ok(())
+    } else {
+        std::os::unix::fs::symlink(&folder, &link).context("could not create the Patroni symlink")
     }
 }
 

@@ -101,9 +101,10 @@ pub async fn run(arguments: Arguments) -> Result<(), CliError> {
             context
                 .show(args.watch, async |context| {
                     let status = context.status().await?;
-                    let mut report = match args.extended {
-                        true => inspect::list::extended(&status, context.paint),
-                        false => inspect::list::list(&status, context.paint),
+                    let mut report = if args.extended {
+                        inspect::list::extended(&status, context.paint)
+                    } else {
+                        inspect::list::list(&status, context.paint)
                     };
                     if args.timestamp {
                         report.human =

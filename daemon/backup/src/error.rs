@@ -49,14 +49,8 @@ pub enum Error {
     /// None of the given private keys decrypts a data key.
     #[error(
         "could not decrypt data key {data} of database {database}: {}, and {}",
-        match readers.is_empty() {
-            true => "its recipients are unknown".to_owned(),
-            false => format!("it requires the private key of {}", readers.join(" or ")),
-        },
-        match given.is_empty() {
-            true => "no private key was given (--identity FILE)".to_owned(),
-            false => format!("the given private key belongs to {}", given.join(", ")),
-        }
+        if readers.is_empty() { "its recipients are unknown".to_owned() } else { format!("it requires the private key of {}", readers.join(" or ")) },
+        if given.is_empty() { "no private key was given (--identity FILE)".to_owned() } else { format!("the given private key belongs to {}", given.join(", ")) }
     )]
     Locked {
         /// System identifier of the database.

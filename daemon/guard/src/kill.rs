@@ -245,9 +245,10 @@ impl Killing {
             .into_iter()
             .filter(|process| !is_member(process))
             .collect();
-        match others.is_empty() {
-            true => KillProgress::Dying,
-            false => self.stop_then_kill(&others),
+        if others.is_empty() {
+            KillProgress::Dying
+        } else {
+            self.stop_then_kill(&others)
         }
     }
 

@@ -66,12 +66,13 @@ fn toml_files(directory: &Path) -> Result<Vec<PathBuf>, Error> {
         })
         .collect();
     files.sort();
-    match files.is_empty() {
-        false => Ok(files),
-        true => Err(Error::Invalid {
+    if files.is_empty() {
+        Err(Error::Invalid {
             path: directory.to_owned(),
             problems: vec!["the directory contains no .toml file".to_owned()],
-        }),
+        })
+    } else {
+        Ok(files)
     }
 }
 

@@ -92,11 +92,12 @@ pub async fn begin(
 
 fn recipients(store: &SnapshotStore, request: &CreateSnapshot) -> Result<Vec<String>, Vec<String>> {
     if request.plain {
-        return match request.recipients.is_empty() {
-            true => Ok(Vec::new()),
-            false => Err(vec![
+        return if request.recipients.is_empty() {
+            Ok(Vec::new())
+        } else {
+            Err(vec![
                 "recipients and plain are mutually exclusive".to_owned(),
-            ]),
+            ])
         };
     }
     let chosen = match request.recipients.as_slice() {
@@ -114,9 +115,10 @@ fn recipients(store: &SnapshotStore, request: &CreateSnapshot) -> Result<Vec<Str
         .iter()
         .filter_map(|text| text.parse::<Recipient>().err())
         .collect();
-    match problems.is_empty() {
-        true => Ok(chosen),
-        false => Err(problems),
+    if problems.is_empty() {
+        Ok(chosen)
+    } else {
+        Err(problems)
     }
 }
 

@@ -206,7 +206,7 @@ SELECT 'every session (' || f.sourcefile || '): synchronous_commit=' || f.settin
 FROM pg_file_settings f, low \
 WHERE f.applied AND 'synchronous_commit=' || lower(f.setting) ~ low.pattern \
   AND lower(f.name) = 'synchronous_commit' \
-UNION SELECT coalesce('role ' || quote_ident(r.rolname), 'everybody') \
+UNION SELECT coalesce('role ' || quote_ident(r.rolname), 'all roles') \
   || coalesce(' in ' || quote_ident(d.datname), '') || ': ' || c.setting, false \
 FROM low, pg_db_role_setting s \
   CROSS JOIN LATERAL unnest(s.setconfig) AS c(setting) \

@@ -270,9 +270,10 @@ impl ClusterStore {
     /// [`MembershipError`].
     pub async fn remove_voter(&self, old: NodeId, limit: Duration) -> Result<(), MembershipError> {
         let one = BTreeSet::from([old.0]);
-        let removed = match self.voters().contains(&old.0) {
-            true => ChangeMembers::RemoveVoters(one),
-            false => ChangeMembers::RemoveNodes(one),
+        let removed = if self.voters().contains(&old.0) {
+            ChangeMembers::RemoveVoters(one)
+        } else {
+            ChangeMembers::RemoveNodes(one)
         };
         self.change_with_timeout(limit, self.shared.raft.change_membership(removed, false))
             .await

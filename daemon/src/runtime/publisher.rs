@@ -239,9 +239,10 @@ fn copy_line(copy: &RepositoryCopy) -> Option<VerdictLine> {
 /// A verdict for the latest run of a callback, as shown by `status` and `explain`.
 fn callback_line(result: &callbacks::CallbackStats) -> Option<VerdictLine> {
     let last = result.last.as_ref()?;
-    let code = match last.succeeded {
-        true => "callback-done",
-        false => "callback-failed",
+    let code = if last.succeeded {
+        "callback-done"
+    } else {
+        "callback-failed"
     };
     Some(VerdictLine {
         rule: result.kind.as_str().to_owned(),

@@ -162,9 +162,10 @@ impl LocalStatus {
     /// The latest WAL file that was reported to the primary as archived.
     pub fn newest_archived(&self) -> Option<&str> {
         let holder = &self.state.granted()?.holder;
-        let report = match *holder == self.me {
-            true => &self.own,
-            false => &self.reports.get(holder)?.report,
+        let report = if *holder == self.me {
+            &self.own
+        } else {
+            &self.reports.get(holder)?.report
         };
         report.health.archive.as_ref()?.newest.as_deref()
     }

@@ -253,9 +253,10 @@ pub fn replication_state(report: &MemberReport) -> Option<&'static str> {
     let PostgresStatus::Standby(standby) = &report.postgres else {
         return None;
     };
-    match is_streaming(report) {
-        true => Some("streaming"),
-        false => standby.archive_silent_for_ms.map(|_| "in archive recovery"),
+    if is_streaming(report) {
+        Some("streaming")
+    } else {
+        standby.archive_silent_for_ms.map(|_| "in archive recovery")
     }
 }
 

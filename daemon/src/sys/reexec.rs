@@ -84,12 +84,11 @@ impl Reexec {
                 format!("could not read the configuration files within {CHECK_TIMEOUT:?}")
             })?
             .map_err(|error| format!("could not run {}: {error}", self.executable.display()))?;
-        match output.status.success() {
-            true => Ok(()),
-            false => {
-                let text = String::from_utf8_lossy(&output.stderr);
-                Err(text.trim().trim_start_matches("clusterd: ").to_owned())
-            }
+        if output.status.success() {
+            Ok(())
+        } else {
+            let text = String::from_utf8_lossy(&output.stderr);
+            Err(text.trim().trim_start_matches("clusterd: ").to_owned())
         }
     }
 

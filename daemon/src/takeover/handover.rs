@@ -96,9 +96,10 @@ impl TakeOver {
     /// How this member describes its data directory while the Raft group forms.
     pub fn data_dir(&self) -> DataDir {
         let system_identifier = self.inspection.facts.system_identifier;
-        match self.inspection.is_standby() {
-            true => DataDir::Standby { system_identifier },
-            false => DataDir::Adoptable { system_identifier },
+        if self.inspection.is_standby() {
+            DataDir::Standby { system_identifier }
+        } else {
+            DataDir::Adoptable { system_identifier }
         }
     }
 

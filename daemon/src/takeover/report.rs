@@ -165,9 +165,10 @@ fn write_primary_steps(text: &mut String, config: &Config, facts: &ServerFacts) 
         .filter(|member| member.name != config.name && member.kind == MemberKind::Database)
         .map(|member| member.name.to_string())
         .collect();
-    let others = match others.is_empty() {
-        true => "none".to_owned(),
-        false => others.join(", "),
+    let others = if others.is_empty() {
+        "none".to_owned()
+    } else {
+        others.join(", ")
     };
     let steps = [
         "the cluster forms; the old server is not changed".to_owned(),

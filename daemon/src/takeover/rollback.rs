@@ -134,9 +134,10 @@ fn start_command(postgres: &PostgresConfig, old: &UnmanagedServer, config_file: 
             options.push(quote(word));
         }
     }
-    let options = match options.is_empty() {
-        true => String::new(),
-        false => format!(" -o {}", quote(&options.join(" "))),
+    let options = if options.is_empty() {
+        String::new()
+    } else {
+        format!(" -o {}", quote(&options.join(" ")))
     };
     format!(
         "runuser -u {} -- {} -D {} -l {}{options} -w start",

@@ -549,7 +549,10 @@ impl FailoverForecast for World {
     }
 
     fn candidates(&self, board: &LocalStatus) -> Vec<Candidate> {
-        let holder = board.state.granted().map(|epoch_state| epoch_state.holder.clone());
+        let holder = board
+            .state
+            .granted()
+            .map(|epoch_state| epoch_state.holder.clone());
         board
             .state
             .databases()

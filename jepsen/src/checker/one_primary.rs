@@ -44,9 +44,10 @@ pub fn check(history: &History, cuts: &[ClientCut]) -> (Verdict, Duration) {
         let is_cut = |cut: &ClientCut| {
             cut.server == row.server && cut.from <= row.acknowledged && row.invoked <= cut.to
         };
-        match row.invoked < first && cuts.iter().any(is_cut) {
-            true => in_flight.push(row),
-            false => overlapping.push((row.acknowledged.saturating_sub(first), row)),
+        if row.invoked < first && cuts.iter().any(is_cut) {
+            in_flight.push(row)
+        } else {
+            overlapping.push((row.acknowledged.saturating_sub(first), row))
         }
     }
     let longest = overlapping

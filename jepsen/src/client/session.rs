@@ -136,9 +136,10 @@ impl Session {
         match result {
             Ok(Ok(messages)) => {
                 let is_unreplicated = warnings.iter().any(|text| text.starts_with(CANCELLED));
-                let observed = match is_unreplicated {
-                    true => Observed::DoneUnreplicated,
-                    false => Observed::Done,
+                let observed = if is_unreplicated {
+                    Observed::DoneUnreplicated
+                } else {
+                    Observed::Done
                 };
                 (messages.iter().filter_map(row).collect(), observed)
             }

@@ -27,9 +27,10 @@ pub fn begin(fault: Fault, member: &Member) -> Result<()> {
     signal(pid, Signal::SIGSTOP)?;
     let description = format!("{fault:?} of {}", member.name);
     wait_until(&description, Duration::from_secs(2), || {
-        match is_stopped(pid) {
-            true => Ok(()),
-            false => Err("the process is still running".to_owned()),
+        if is_stopped(pid) {
+            Ok(())
+        } else {
+            Err("the process is still running".to_owned())
         }
     })
 }

@@ -44,9 +44,10 @@ pub fn begin(fault: Fault, cluster: &mut Cluster, target: usize) -> Result<()> {
                 .get(target, path)
                 .is_ok_and(|response| response.status == 200)
         };
-        match serves("/replica") || serves("/primary") {
-            true => Ok(()),
-            false => Err(cluster.describe()),
+        if serves("/replica") || serves("/primary") {
+            Ok(())
+        } else {
+            Err(cluster.describe())
         }
     });
     if let Err(error) = restarted {

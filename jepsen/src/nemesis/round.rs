@@ -80,9 +80,10 @@ impl Plan {
             delay: Duration::from_millis(rng.random_range(0..3000)),
             duration: Duration::from_millis(rng.random_range(200..9000)),
             cooldown: Duration::from_millis(rng.random_range(500..4000)),
-            second: match is_single {
-                true => None,
-                false => queue.draw_concurrent(fault, rng),
+            second: if is_single {
+                None
+            } else {
+                queue.draw_concurrent(fault, rng)
             },
         }
     }

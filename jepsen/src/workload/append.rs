@@ -86,9 +86,10 @@ impl Append {
         let first = self.first_active();
         let step = |_| {
             let key = first + client.rng.random_range(0..ACTIVE);
-            match client.rng.random_bool(0.5) {
-                true => Step::Append(key, self.appended.fetch_add(1, Ordering::SeqCst) + 1),
-                false => Step::Read(key),
+            if client.rng.random_bool(0.5) {
+                Step::Append(key, self.appended.fetch_add(1, Ordering::SeqCst) + 1)
+            } else {
+                Step::Read(key)
             }
         };
         (0..steps).map(step).collect()

@@ -63,9 +63,10 @@ impl Workload for SetFull {
         if client.rng.random_bool(0.5) {
             // Usually read the current set, and sometimes an older one to check that it lost
             // nothing.
-            let key = match client.rng.random_bool(0.2) {
-                true => client.rng.random_range(0..=newest),
-                false => newest,
+            let key = if client.rng.random_bool(0.2) {
+                client.rng.random_range(0..=newest)
+            } else {
+                newest
             };
             let request = ("read", keyed(key, Edn::Nil));
             let read = |rows: &[Vec<String>]| Some(keyed(key, elements(rows).ok()?));

@@ -181,9 +181,10 @@ async fn write(writer: u32, options: WriterOptions, shared: Arc<Shared>) {
                 config.host(address).port(*port);
             }
         }
-        config.target_session_attrs(match options.stays_on_standby {
-            true => TargetSessionAttrs::Any,
-            false => TargetSessionAttrs::ReadWrite,
+        config.target_session_attrs(if options.stays_on_standby {
+            TargetSessionAttrs::Any
+        } else {
+            TargetSessionAttrs::ReadWrite
         });
         let opened = async {
             let (client, notices) =

@@ -59,9 +59,12 @@ pub fn clusterd_toml(options: &ConfigOptions<'_>) -> String {
     } = options;
     let (state_dir, data_dir) = (options.state_dir.display(), options.data_dir.display());
     let bin = options.bin.display();
-    let kind = |name: &str| match options.witnesses.iter().any(|witness| witness == name) {
-        true => "witness",
-        false => "database",
+    let kind = |name: &str| {
+        if options.witnesses.iter().any(|witness| witness == name) {
+            "witness"
+        } else {
+            "database"
+        }
     };
     let mut text = format!(
         r#"cluster = "{cluster}"

@@ -90,9 +90,12 @@ impl Host {
         wait_until(
             &format!("{}: no process left", self.name),
             Duration::from_secs(10),
-            || match self.has_processes() {
-                true => Err(format!("{:?}", self.processes())),
-                false => Ok(()),
+            || {
+                if self.has_processes() {
+                    Err(format!("{:?}", self.processes()))
+                } else {
+                    Ok(())
+                }
             },
         )
     }

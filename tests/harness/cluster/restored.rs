@@ -57,9 +57,10 @@ impl Cluster {
         );
         wait_until("the segment in the repository", WAIT_TIMEOUT, || {
             let newest = query_one(&archived).map_err(|error| error.to_string())?;
-            match newest >= segment {
-                true => Ok(()),
-                false => Err(format!("{newest}, not {segment}")),
+            if newest >= segment {
+                Ok(())
+            } else {
+                Err(format!("{newest}, not {segment}"))
             }
         })
     }

@@ -108,9 +108,10 @@ impl Cluster {
                 .map_err(|error| format!("{error:#}"))?;
             let synchronous = self.sql(primary, query).unwrap_or_default();
             let is_full = quorum.num_sync == num_sync && quorum.members.len() >= standbys;
-            match is_full && synchronous == [quorum.members.len().to_string()] {
-                true => Ok(primary),
-                false => Err(format!("{quorum:?}, {synchronous:?} synchronous")),
+            if is_full && synchronous == [quorum.members.len().to_string()] {
+                Ok(primary)
+            } else {
+                Err(format!("{quorum:?}, {synchronous:?} synchronous"))
             }
         })
     }

@@ -41,9 +41,10 @@ impl Cluster {
             // Fails if the disk is not frozen, which is the usual case.
             let _ = self.fsfreeze_repository("--unfreeze");
         }
-        match self.repository().exists() {
-            true => self.set_repository_mode(NORMAL_MODE),
-            false => Ok(()),
+        if self.repository().exists() {
+            self.set_repository_mode(NORMAL_MODE)
+        } else {
+            Ok(())
         }
     }
 

@@ -234,9 +234,10 @@ fn rolling_restart(cluster: &Cluster, outcome: &mut Outcome) -> Result<()> {
     );
     wait_until("the setting to be reverted", WAIT_TIMEOUT, || {
         let rows = current_settings(cluster).map_err(|error| format!("{error:#}"))?;
-        match rows.values().any(|value| value == "7TB") {
-            false => Ok(()),
-            true => Err(format!("{rows:?}")),
+        if rows.values().any(|value| value == "7TB") {
+            Err(format!("{rows:?}"))
+        } else {
+            Ok(())
         }
     })?;
     outcome.reverted += 1;

@@ -79,9 +79,10 @@ pub fn run(options: &Options) -> Result<()> {
         options
             .members
             .is_none_or(|members| members == candidate.members)
-            && match options.only.is_empty() {
-                true => candidate.name != OPT_IN_PROFILE,
-                false => options.only.iter().any(|name| name == candidate.name),
+            && if options.only.is_empty() {
+                candidate.name != OPT_IN_PROFILE
+            } else {
+                options.only.iter().any(|name| name == candidate.name)
             }
     };
     let chosen: Vec<&'static Profile> = PROFILES.iter().filter(is_wanted).collect();
@@ -247,9 +248,10 @@ fn failure_reason(log: &PathBuf) -> String {
             .any(|marker| line.contains(marker))
     };
     let found: Vec<&str> = output.lines().filter(is_finding).take(3).collect();
-    let text = match found.is_empty() {
-        true => output.lines().last().unwrap_or_default().to_owned(),
-        false => found.join("; "),
+    let text = if found.is_empty() {
+        output.lines().last().unwrap_or_default().to_owned()
+    } else {
+        found.join("; ")
     };
     text.chars().take(400).collect()
 }

@@ -212,9 +212,10 @@ fn all_runs(runs: &[Value]) -> String {
     sorted.sort_by_key(|run| run["good"] == true);
     let line = |run: &&Value| {
         let reason = escaped(&text(run, "why"));
-        let (label, class) = match run["good"] == true {
-            true => ("good", "good"),
-            false => ("failed", "bad"),
+        let (label, class) = if run["good"] == true {
+            ("good", "good")
+        } else {
+            ("failed", "bad")
         };
         format!(
             "<tr><td class=\"{class}\">{label}</td><td>{}</td><td><code>{}</code> {reason}</td></tr>\n",

@@ -25,25 +25,20 @@ pub fn report(status: &StatusView, now: u64, paint: Paint) -> Report {
     rows.extend(cells.clone());
     let mut human = table("", &COLUMNS, &cells, paint);
     let (is_met, text) = summarize_objectives(&status.objectives, now);
-    human.push_str(&match is_met {
-        true => paint.good(&text),
-        false => paint.bad(&text),
+    human.push_str(&if is_met {
+        paint.good(&text)
+    } else {
+        paint.bad(&text)
     });
     human.push('\n');
     if let Some(audit) = &status.audit {
         let (is_good, text) = describe_recovery_window(audit, now);
-        let line = match is_good {
-            true => text,
-            false => paint.bad(&text),
-        };
+        let line = if is_good { text } else { paint.bad(&text) };
         let _ = writeln!(human, "{:<13}{line}", "Restorable");
     }
     for (name, job) in schedules(status) {
         let (is_good, text) = describe_job(name, job, now);
-        let line = match is_good {
-            true => text,
-            false => paint.bad(&text),
-        };
+        let line = if is_good { text } else { paint.bad(&text) };
         let _ = writeln!(human, "{name:<13}{line}");
     }
     Report {

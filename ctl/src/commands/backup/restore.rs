@@ -107,9 +107,10 @@ async fn begin(context: &Context, args: &Restore) -> Result<(), CliError> {
         restore.id == id && (args.no_wait || matches!(&*restore.stage, "open" | "failed"))
     };
     // Even with --no-wait, the polled member may learn of the restore slightly later.
-    let timeout = match args.no_wait {
-        true => PROPAGATION_TIMEOUT,
-        false => args.timeout,
+    let timeout = if args.no_wait {
+        PROPAGATION_TIMEOUT
+    } else {
+        args.timeout
     };
     follow(context, timeout, is_over).await
 }
@@ -290,9 +291,10 @@ async fn confirm_or_undo(
         .client
         .change_on(None, message, |channel, request| async move {
             let mut client = RestoresClient::new(channel);
-            match should_keep {
-                true => client.confirm(request).await,
-                false => client.undo(request).await,
+            if should_keep {
+                client.confirm(request).await
+            } else {
+                client.undo(request).await
             }
         })
         .await?;

@@ -291,13 +291,15 @@ pub async fn reinit(context: &Context, args: &Reinit) -> Result<(), CliError> {
     let member = &args.member;
     context
         .confirm("reinit", &args.change, |_| {
-            let source = match args.from_backup {
-                true => "the latest backup and the WAL archive",
-                false => "the primary",
+            let source = if args.from_backup {
+                "the latest backup and the WAL archive"
+            } else {
+                "the primary"
             };
-            let abort_note = match args.force {
-                true => " Any clone in progress on it is aborted.",
-                false => "",
+            let abort_note = if args.force {
+                " Any clone in progress on it is aborted."
+            } else {
+                ""
             };
             format!(
                 "Reinitialize {member} from {source}. The old data directory of {member} is \

@@ -176,9 +176,10 @@ impl Reader<'_> {
         let format = self.context.global.output;
         let cells = cells(event, &event.reason);
         let names = COLUMNS.iter().map(|(name, _)| (*name).to_owned()).collect();
-        let rows = match std::mem::take(&mut self.needs_header) {
-            true => vec![names, cells],
-            false => vec![cells],
+        let rows = if std::mem::take(&mut self.needs_header) {
+            vec![names, cells]
+        } else {
+            vec![cells]
         };
         let data = serde_json::to_value(event).unwrap_or_default();
         match format {

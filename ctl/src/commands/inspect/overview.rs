@@ -43,9 +43,10 @@ pub fn report(status: &StatusView, paint: Paint) -> Report {
     let summary = format!("{consistent} of {} members are consistent", results.len());
     let all_consistent = consistent == results.len() && consistent > 0;
     let mut human = table(&title, &COLUMNS, &cells, paint);
-    human.push_str(&match all_consistent {
-        true => paint.good(&summary),
-        false => paint.bad(&summary),
+    human.push_str(&if all_consistent {
+        paint.good(&summary)
+    } else {
+        paint.bad(&summary)
     });
     human.push_str(&summary_suffix(status));
     human.push('\n');
@@ -90,9 +91,10 @@ fn lsn(member: &MemberView) -> Option<&str> {
 }
 
 fn cells(member: &MemberView, problem: &Option<String>) -> Vec<String> {
-    let lag = match member.is_witness() || member.is_primary() {
-        true => None,
-        false => member.replay_lag_bytes.map(|bytes| bytes / (1024 * 1024)),
+    let lag = if member.is_witness() || member.is_primary() {
+        None
+    } else {
+        member.replay_lag_bytes.map(|bytes| bytes / (1024 * 1024))
     };
     let text = |value: Option<u64>| value.map(|number| number.to_string()).unwrap_or_default();
     vec![
@@ -145,9 +147,10 @@ fn inconsistency(status: &StatusView, member: &MemberView) -> Option<String> {
     if member.epoch != Some(status.epoch) {
         return Some(format!("not following epoch {} yet", status.epoch));
     }
-    let expected_state = match member.is_primary() {
-        true => "running",
-        false => "streaming",
+    let expected_state = if member.is_primary() {
+        "running"
+    } else {
+        "streaming"
     };
     if member.state != expected_state {
         return Some(match &member.busy {

@@ -121,9 +121,10 @@ pub async fn off(context: &Context, args: &MaintenanceOff) -> Result<(), CliErro
         })
         .await?;
     let view = MaintenanceView::from(&reply.maintenance.unwrap_or_default());
-    let verb = match args.change.dry_run {
-        true => "Would end",
-        false => "Ended",
+    let verb = if args.change.dry_run {
+        "Would end"
+    } else {
+        "Ended"
     };
     let human = format!("{verb} maintenance of {}\n", args.member);
     context.write(&report(&view, human, args.change.dry_run))

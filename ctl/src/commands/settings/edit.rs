@@ -55,9 +55,10 @@ pub async fn edit(context: &Context, change: &ChangeArgs) -> Result<(), CliError
 /// # Errors
 /// The file cannot be read, or the request is refused, reaches no member or times out.
 pub async fn apply(context: &Context, args: &ApplySettings) -> Result<(), CliError> {
-    let read = match args.file.as_os_str() == "-" {
-        true => std::io::read_to_string(std::io::stdin()),
-        false => std::fs::read_to_string(&args.file),
+    let read = if args.file.as_os_str() == "-" {
+        std::io::read_to_string(std::io::stdin())
+    } else {
+        std::fs::read_to_string(&args.file)
     };
     let text = read.map_err(|error| {
         let path = args.file.display();

@@ -71,9 +71,10 @@ impl<W: Write> FrameWriter<W> {
     fn end_frame(&mut self) -> io::Result<()> {
         let is_sample = self.is_adaptive && self.frames.is_multiple_of(SAMPLE_INTERVAL);
         self.frames += 1;
-        match is_sample && self.frame.len() == FRAME {
-            true => self.choose_level()?,
-            false => self.compress()?,
+        if is_sample && self.frame.len() == FRAME {
+            self.choose_level()?
+        } else {
+            self.compress()?
         }
         self.frame.clear();
         self.to.write_all(&self.compressed)

@@ -41,9 +41,10 @@ impl WalName {
             }
             _ => false,
         };
-        match is_valid {
-            true => Ok(WalName(text.to_owned())),
-            false => Err(Error::BadName(text.to_owned())),
+        if is_valid {
+            Ok(WalName(text.to_owned()))
+        } else {
+            Err(Error::BadName(text.to_owned()))
         }
     }
 

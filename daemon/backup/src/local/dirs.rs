@@ -41,9 +41,10 @@ pub fn clear(dir: &Path) -> std::io::Result<()> {
     };
     for entry in entries.filter(is_content) {
         let entry = entry?;
-        match entry.file_type()?.is_dir() {
-            true => std::fs::remove_dir_all(entry.path())?,
-            false => std::fs::remove_file(entry.path())?,
+        if entry.file_type()?.is_dir() {
+            std::fs::remove_dir_all(entry.path())?
+        } else {
+            std::fs::remove_file(entry.path())?
         }
     }
     Ok(())

@@ -172,9 +172,10 @@ fn of_one_database(
     if let Some(id) = wanted {
         let named = backups.iter().filter(|backup| backup.id == id);
         let named: Vec<Manifest> = named.cloned().collect();
-        return match named.is_empty() {
-            true => refused(format!("there is no backup named {id}")),
-            false => Ok(named),
+        return if named.is_empty() {
+            refused(format!("there is no backup named {id}"))
+        } else {
+            Ok(named)
         };
     }
     let databases: BTreeSet<u64> = backups.iter().map(|backup| backup.database).collect();
@@ -215,9 +216,10 @@ fn require_disk_space<'a>(
     }
     let own = bytes.saturating_sub(outside.iter().map(|(_, bytes)| bytes).sum());
     let shortfalls = disk_space::shortfalls(outside.into_iter().chain([(into, own)]));
-    match shortfalls.is_empty() {
-        true => Ok(()),
-        false => Err(Error::Refused(shortfalls.join("; "))),
+    if shortfalls.is_empty() {
+        Ok(())
+    } else {
+        Err(Error::Refused(shortfalls.join("; ")))
     }
 }
 

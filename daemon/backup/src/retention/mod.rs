@@ -230,9 +230,10 @@ impl Timelines {
         size: SegmentSize,
         is_base: bool,
     ) -> Vec<Range> {
-        let last = match is_base {
-            true => u64::MAX,
-            false => size.number(backup.end) + 1,
+        let last = if is_base {
+            u64::MAX
+        } else {
+            size.number(backup.end) + 1
         };
         let from = size.number(backup.start);
         let mut timelines = self.in_use.clone();

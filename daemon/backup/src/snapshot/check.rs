@@ -77,12 +77,13 @@ fn verify_hash(path: &Path) -> Result<(), Error> {
             format!("the SHA-256 of its content is {found}, but the footer has {expected_hash}");
         return Err(damaged(path, reason));
     }
-    match footer(&expected_hash).map_err(&read)? == end {
-        true => Ok(()),
-        false => Err(damaged(
+    if footer(&expected_hash).map_err(&read)? == end {
+        Ok(())
+    } else {
+        Err(damaged(
             path,
             "the footer (the last 2048 bytes) was modified",
-        )),
+        ))
     }
 }
 

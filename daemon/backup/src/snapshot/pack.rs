@@ -73,12 +73,13 @@ pub fn pack(
             "unexpected file {other} in the base backup"
         )));
     }
-    let tablespaces = match files
+    let tablespaces = if files
         .iter()
         .any(|name| manifest::tablespace(name).is_some())
     {
-        true => tablespaces_of(&dir.join("base.tar"))?,
-        false => TablespaceDirs::new(),
+        tablespaces_of(&dir.join("base.tar"))?
+    } else {
+        TablespaceDirs::new()
     };
     let json = |value: serde_json::Result<Vec<u8>>| {
         value.map_err(|error| Error::BadDocument {
@@ -103,9 +104,10 @@ pub fn pack(
         pieces.push(encode_file(dir, piece, &metadata.recipients)?);
     }
     let document = Document {
-        format: match tablespaces.is_empty() {
-            true => FORMAT,
-            false => WITH_TABLESPACES,
+        format: if tablespaces.is_empty() {
+            FORMAT
+        } else {
+            WITH_TABLESPACES
         },
         origin,
         name,

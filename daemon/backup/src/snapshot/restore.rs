@@ -171,19 +171,21 @@ fn read_piece<T>(
         if entry.path_bytes().as_ref() != piece.entry.as_bytes() {
             continue;
         }
-        let stored: Box<dyn Read> = match piece.entry.ends_with(".age") {
-            true => encrypt::decrypt_with(entry, identities).map_err(&read)?,
-            false => Box::new(entry),
+        let stored: Box<dyn Read> = if piece.entry.ends_with(".age") {
+            encrypt::decrypt_with(entry, identities).map_err(&read)?
+        } else {
+            Box::new(entry)
         };
         let mut content = HashingReader::new(compress::decompress(stored).map_err(&read)?);
         let taken = take(&mut content)?;
         io::copy(&mut content, &mut io::sink()).map_err(&read)?;
-        return match content.end().hash == piece.sha256 {
-            true => Ok(taken),
-            false => Err(damaged(
+        return if content.end().hash == piece.sha256 {
+            Ok(taken)
+        } else {
+            Err(damaged(
                 file,
                 format!("entry {} does not match its hash", piece.entry),
-            )),
+            ))
         };
     }
     Err(damaged(file, format!("entry {} is missing", piece.entry)))
@@ -284,15 +286,16 @@ fn verify(request: &Restore<'_>) -> Result<bool, Error> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
         Err(error) => return Err(file_error("run pg_verifybackup in", request.bin_dir)(error)),
     };
-    match output.status.success() {
-        true => Ok(true),
-        false => Err(damaged(
+    if output.status.success() {
+        Ok(true)
+    } else {
+        Err(damaged(
             request.file,
             format!(
                 "pg_verifybackup: {}",
                 String::from_utf8_lossy(&output.stderr).trim()
             ),
-        )),
+        ))
     }
 }
 
@@ -305,9 +308,10 @@ fn clear(into: &Path, existed: bool) {
     }
     for entry in std::fs::read_dir(into).into_iter().flatten().flatten() {
         let path = entry.path();
-        let _ = match entry.file_type().is_ok_and(|kind| kind.is_dir()) {
-            true => std::fs::remove_dir_all(path),
-            false => std::fs::remove_file(path),
+        let _ = if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
+            std::fs::remove_dir_all(path)
+        } else {
+            std::fs::remove_file(path)
         };
     }
 }

@@ -64,12 +64,13 @@ impl Credentials {
                 }
             }
         }
-        match problems.is_empty() {
-            true => Ok(Credentials {
+        if problems.is_empty() {
+            Ok(Credentials {
                 path: path.to_owned(),
                 options,
-            }),
-            false => Err(invalid(problems)),
+            })
+        } else {
+            Err(invalid(problems))
         }
     }
 
@@ -86,9 +87,10 @@ impl Credentials {
                 Err(_) => problems.push(format!("{name}: unknown option for {kind}")),
             }
         }
-        match problems.is_empty() {
-            true => Ok(known),
-            false => Err(self.invalid(problems)),
+        if problems.is_empty() {
+            Ok(known)
+        } else {
+            Err(self.invalid(problems))
         }
     }
 

@@ -144,9 +144,10 @@ impl Manifest {
     /// the consistency point, which for a standby may be long after the start. pgBackRest backups
     /// may not.
     pub fn needs_archive_from(&self) -> Lsn {
-        match self.files.iter().any(|file| file.name == OWN_WAL) {
-            true => self.end,
-            false => self.start,
+        if self.files.iter().any(|file| file.name == OWN_WAL) {
+            self.end
+        } else {
+            self.start
         }
     }
 

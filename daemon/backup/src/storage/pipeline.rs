@@ -191,13 +191,14 @@ async fn read_hashed(
     let (read, found) = tokio::join!(reading, hashing);
     read?;
     let found = found.map_err(|_| Error::Aborted("a download"))?;
-    match crate::format::names::hash_matches(&found, expected_hash) {
-        true => Ok(()),
-        false => Err(Error::Damaged {
+    if crate::format::names::hash_matches(&found, expected_hash) {
+        Ok(())
+    } else {
+        Err(Error::Damaged {
             name: object.to_owned(),
             wanted: expected_hash.to_owned(),
             found,
-        }),
+        })
     }
 }
 

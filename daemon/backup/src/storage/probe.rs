@@ -97,11 +97,14 @@ pub async fn check(repository: &Repository, run_id: &str) -> Result<ProbeReport,
     });
     check.record(READ, read);
     let listed = repository.list(&format!("{FOLDER}/{run_id}")).await;
-    let listed = listed.and_then(|names| match names.contains(&small) {
-        true => Ok(()),
-        false => Err(Error::Refused(format!(
-            "{small} is missing from the listing"
-        ))),
+    let listed = listed.and_then(|names| {
+        if names.contains(&small) {
+            Ok(())
+        } else {
+            Err(Error::Refused(format!(
+                "{small} is missing from the listing"
+            )))
+        }
     });
     check.record(LIST, listed);
     let mut deleted = Ok(());

@@ -102,11 +102,12 @@ pub(crate) async fn upload<T: Send + 'static>(
     write: impl FnOnce(PartWriter) -> Result<T, Error> + Send + 'static,
 ) -> Result<(Put, T), Error> {
     let (to, steps) = mpsc::channel(1);
-    let part = match repository.is_directory() {
-        true => LOCAL_PART,
-        false => usize::try_from(expected / MAX_PARTS)
+    let part = if repository.is_directory() {
+        LOCAL_PART
+    } else {
+        usize::try_from(expected / MAX_PARTS)
             .unwrap_or(usize::MAX)
-            .max(PART),
+            .max(PART)
     };
     let rate = repository.max_rate();
     let writing = tokio::task::spawn_blocking(move || {
@@ -227,9 +228,10 @@ async fn send(
         while in_flight.len() >= CONCURRENCY {
             join_one(&mut in_flight).await?;
         }
-        next = match is_complete {
-            true => None,
-            false => steps.recv().await,
+        next = if is_complete {
+            None
+        } else {
+            steps.recv().await
         };
     }
     while !in_flight.is_empty() {

@@ -136,15 +136,17 @@ impl MemberLayout {
         for (number, original) in originals {
             let local = mapped_location(&original, &self.map);
             let is_replaced = replaced.values().any(|dir| *dir == local);
-            problems.extend(match is_replaced {
-                true => permission_problem(&local),
-                false => location_problem(&local),
+            problems.extend(if is_replaced {
+                permission_problem(&local)
+            } else {
+                location_problem(&local)
             });
             found.insert(number, work_dir(&local, &self.label));
         }
-        match problems.is_empty() {
-            true => Ok(found),
-            false => Err(Error::Refused(problems.join("; "))),
+        if problems.is_empty() {
+            Ok(found)
+        } else {
+            Err(Error::Refused(problems.join("; ")))
         }
     }
 }

@@ -79,14 +79,15 @@ async fn verify_one(repository: &Repository, backup: &Manifest) -> FilesResult {
             0 => backup.object(&file.name),
             pieces => format!("{} ({pieces} chunks)", backup.object(&file.name)),
         };
-        let read = match file.name.ends_with(".tar") {
-            true => read_tar(repository, &object, backup, file).await,
-            false => read_manifest(repository, &object, backup, file)
+        let read = if file.name.ends_with(".tar") {
+            read_tar(repository, &object, backup, file).await
+        } else {
+            read_manifest(repository, &object, backup, file)
                 .await
                 .map(|(read, own)| {
                     listed = own;
                     read
-                }),
+                })
         };
         match read {
             Ok(read) => {

@@ -105,9 +105,10 @@ impl Findings {
 
     /// Sets the outcome and the duration.
     pub fn end(mut self, took: std::time::Duration) -> Findings {
-        self.outcome = match self.problems.is_empty() {
-            true => Outcome::Passed,
-            false => Outcome::Failed,
+        self.outcome = if self.problems.is_empty() {
+            Outcome::Passed
+        } else {
+            Outcome::Failed
         };
         self.took_ms = millis(took);
         self

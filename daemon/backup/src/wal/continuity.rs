@@ -101,9 +101,10 @@ pub fn trace(archive: &Archive, query: ContinuityQuery) -> Continuity {
         let Some(name) = name_of(number) else {
             continue;
         };
-        match is_archived(number) {
-            true => result.segments.push(name),
-            false => result.missing.push(name),
+        if is_archived(number) {
+            result.segments.push(name)
+        } else {
+            result.missing.push(name)
         }
         if result.missing.is_empty() {
             result.last = result.last.max(size.begin(number + 1));

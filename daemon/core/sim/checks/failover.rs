@@ -89,9 +89,15 @@ impl World {
 
     /// Counts the hazards that this failover encountered.
     fn note_hazards(&mut self, before: &ClusterState, grant: &Grant) {
-        let Some(epoch_state) = &before.reign else { return };
+        let Some(epoch_state) = &before.reign else {
+            return;
+        };
         let of_epoch = before.live_rules.iter();
-        if of_epoch.filter(|rule| rule.epoch == epoch_state.epoch).count() > 1 {
+        if of_epoch
+            .filter(|rule| rule.epoch == epoch_state.epoch)
+            .count()
+            > 1
+        {
             self.coverage
                 .count("world", "granted during a sync quorum change");
         }
@@ -106,7 +112,9 @@ impl World {
         let old = self.holder.filter(|old| self.names[*old] != grant.member);
         let left = old.and_then(|old| self.nodes[old].postgres.data.as_ref());
         if before.settings.mode == Mode::Async
-            && left.is_some_and(|data| data.timeline() == epoch_state.timeline && data.end > grant.start)
+            && left.is_some_and(|data| {
+                data.timeline() == epoch_state.timeline && data.end > grant.start
+            })
         {
             let event = "asynchronous failover lost WAL";
             self.coverage.count("world", event);

@@ -29,7 +29,10 @@ impl World {
         };
         let state = self.log.newest();
         let epoch = state.epoch();
-        if state.granted().is_none_or(|epoch_state| !epoch_state.is_activated) {
+        if state
+            .granted()
+            .is_none_or(|epoch_state| !epoch_state.is_activated)
+        {
             problems.push("L1: the epoch is not activated".to_owned());
         }
         if self.is_sync() {

@@ -23,7 +23,12 @@ impl World {
             }
             open += u32::from(process.is_open);
             if self.holder != Some(node) && !self.kind.jumps {
-                let holder = self.log.newest().reign.as_ref().map(|epoch_state| &epoch_state.holder);
+                let holder = self
+                    .log
+                    .newest()
+                    .reign
+                    .as_ref()
+                    .map(|epoch_state| &epoch_state.holder);
                 let text = format!(
                     "S3: {} is out of recovery, but the epoch holder is {holder:?}",
                     host.name

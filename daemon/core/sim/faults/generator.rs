@@ -232,9 +232,10 @@ impl FaultGenerator {
             2 => FaultKind::OutboundCut(node),
             3 => {
                 let other = (node + 1 + self.random.index(count - 1)) % count;
-                match self.random.chance(600) {
-                    true => FaultKind::LinkCut(node, other),
-                    false => FaultKind::OneWayCut(node, other),
+                if self.random.chance(600) {
+                    FaultKind::LinkCut(node, other)
+                } else {
+                    FaultKind::OneWayCut(node, other)
                 }
             }
             _ => FaultKind::Split((0..count).map(|_| self.random.below(2) as u8).collect()),
@@ -337,7 +338,9 @@ impl FaultGenerator {
             .reign
             .as_ref()
             .is_some_and(|epoch_state| epoch_state.holder == world.names[node]);
-        let is_well = state.granted().is_some_and(|epoch_state| epoch_state.is_activated);
+        let is_well = state
+            .granted()
+            .is_some_and(|epoch_state| epoch_state.is_activated);
         let is_open = state
             .members
             .values()

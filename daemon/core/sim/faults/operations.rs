@@ -91,9 +91,10 @@ impl World {
 
     /// Returns a restart that is conditional on the server's role.
     pub fn restart_if(member: MemberName, is_primary: bool) -> ScheduledAction {
-        let role = match is_primary {
-            true => Role::Primary,
-            false => Role::Replica,
+        let role = if is_primary {
+            Role::Primary
+        } else {
+            Role::Replica
         };
         let conditions = Conditions {
             role: Some(role),

@@ -72,9 +72,10 @@ impl Links {
 
     pub fn silence(&self, id: u64, is_silent: bool) {
         let silent = &mut self.inner().silent;
-        match is_silent {
-            true => silent.insert(id),
-            false => silent.remove(&id),
+        if is_silent {
+            silent.insert(id)
+        } else {
+            silent.remove(&id)
         };
     }
 
@@ -167,12 +168,11 @@ impl RaftNetwork<Types> for Client {
     ) -> Result<AppendEntriesResponse<u64>, CallError<openraft::error::Infallible>> {
         let sent = Instant::now();
         let is_silent = self.links.inner().silent.contains(&self.own);
-        let answer = match is_silent {
-            true => None,
-            false => {
-                let request = async |raft: Raft| raft.append_entries(message).await.ok();
-                self.call(request).await
-            }
+        let answer = if is_silent {
+            None
+        } else {
+            let request = async |raft: Raft| raft.append_entries(message).await.ok();
+            self.call(request).await
         };
         let Some(answer) = answer else {
             return Err(self

@@ -60,9 +60,10 @@ fn tag_words(tags: &Tags) -> String {
     if let Some(priority) = tags.sync_priority {
         words.push(format!("sync_priority={priority}"));
     }
-    match words.is_empty() {
-        true => String::new(),
-        false => format!("({})", words.join(",")),
+    if words.is_empty() {
+        String::new()
+    } else {
+        format!("({})", words.join(","))
     }
 }
 

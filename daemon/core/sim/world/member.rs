@@ -667,9 +667,10 @@ impl World {
         let mut report = Box::new(MemberReport {
             member: host.name.clone(),
             node: host.id,
-            daemon_start: match self.has_backups {
-                true => host.start.to_string(),
-                false => String::new(),
+            daemon_start: if self.has_backups {
+                host.start.to_string()
+            } else {
+                String::new()
             },
             version: String::new(),
             addresses: Addresses::default(),

@@ -84,13 +84,17 @@ fn same_standby_status((before, now): (&ObservedStandby, &ObservedStandby)) -> b
 
 /// Whether the leader may poll slowly, because no failover or request is in progress.
 pub fn leader_may_idle(state: &ClusterState) -> bool {
-    state.granted().is_some_and(|epoch_state| epoch_state.is_activated)
+    state
+        .granted()
+        .is_some_and(|epoch_state| epoch_state.is_activated)
         && !state.requests.values().any(|request| request.is_open())
 }
 
 /// Whether a member may poll slowly, given the reason code of its latest verdict, if any.
 pub fn member_may_idle(state: &ClusterState, verdict: Option<&str>) -> bool {
-    let is_open = state.granted().is_some_and(|epoch_state| epoch_state.is_activated);
+    let is_open = state
+        .granted()
+        .is_some_and(|epoch_state| epoch_state.is_activated);
     let is_steady = verdict.is_some_and(|code| matches!(code, "serving" | "following" | "witness"));
     let is_parked = matches!(
         verdict,

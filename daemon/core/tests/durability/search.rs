@@ -154,7 +154,9 @@ impl Search {
                 continue;
             };
             let is_new = node.follows != Some((to as u8, epoch));
-            let has_fork = cluster.epoch_entry(epoch).is_some_and(|epoch_state| epoch_state.4);
+            let has_fork = cluster
+                .epoch_entry(epoch)
+                .is_some_and(|epoch_state| epoch_state.4);
             if is_new
                 && node.promise <= epoch
                 && has_fork

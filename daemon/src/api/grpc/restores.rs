@@ -63,9 +63,10 @@ fn non_empty(text: String) -> Option<String> {
 /// Returns the name and a description of the current stage.
 fn stage(local_status: &LocalStatus, restore: &Restore) -> (&'static str, String) {
     let member = &restore.wish.member;
-    let report = match *member == local_status.me {
-        true => Some(&local_status.own),
-        false => local_status.reports.get(member).map(|seen| &seen.report),
+    let report = if *member == local_status.me {
+        Some(&local_status.own)
+    } else {
+        local_status.reports.get(member).map(|seen| &seen.report)
     };
     let verdict = || {
         report

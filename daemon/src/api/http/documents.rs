@@ -38,9 +38,10 @@ pub fn status(local_status: &LocalStatus, lease: &dyn LeaseView, wall: Duration)
             state
         }),
     );
-    let role = match health.is_standby_leader {
-        true => "standby_leader",
-        false => patroni_role(&own.postgres),
+    let role = if health.is_standby_leader {
+        "standby_leader"
+    } else {
+        patroni_role(&own.postgres)
     };
     put("role", json!(role));
     put("epoch", json!(local_status.state.epoch().0));

@@ -216,8 +216,9 @@ fn parse_request(body: &[u8]) -> Result<CreateSnapshot, Vec<String>> {
             )),
         }
     }
-    match problems.is_empty() {
-        true => Ok(snapshot_request),
-        false => Err(problems),
+    if problems.is_empty() {
+        Ok(snapshot_request)
+    } else {
+        Err(problems)
     }
 }

@@ -28,9 +28,10 @@ use crate::backup::require_own_repository;
 /// contains its name.
 pub fn command(program: &Path, socket: &Path, repository: &str) -> String {
     let word = |path: &Path| quote(&path.display().to_string());
-    let suffix = match pgbackrest::is_stanza_location(repository) {
-        true => " --with pgbackrest",
-        false => "",
+    let suffix = if pgbackrest::is_stanza_location(repository) {
+        " --with pgbackrest"
+    } else {
+        ""
     };
     format!(
         "{} push --socket {}{suffix} %f",

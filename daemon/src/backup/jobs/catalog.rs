@@ -94,9 +94,10 @@ impl CatalogUpdater {
                 self.updates.added.notified().await;
                 continue;
             };
-            match self.propose_change(change).await {
-                true => drop(self.updates.lock().pop_front()),
-                false => tokio::time::sleep(RETRY_DELAY).await,
+            if self.propose_change(change).await {
+                drop(self.updates.lock().pop_front())
+            } else {
+                tokio::time::sleep(RETRY_DELAY).await
             }
         }
     }

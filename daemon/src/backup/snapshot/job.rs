@@ -110,13 +110,14 @@ impl SnapshotJob {
         }
         // A copy that spans a failover mixes two histories, and a copy of a standby that was
         // promoted meanwhile has the wrong one.
-        match state.epoch() == found.epoch {
-            true => Ok(found.clone()),
-            false => Err(format!(
+        if state.epoch() == found.epoch {
+            Ok(found.clone())
+        } else {
+            Err(format!(
                 "epoch {} began while the snapshot of epoch {} was being taken",
                 state.epoch(),
                 found.epoch
-            )),
+            ))
         }
     }
 
@@ -193,12 +194,13 @@ impl SnapshotJob {
         });
         let (size, available) = sizes.await.map_err(|error| error.to_string())?;
         let needs = size * 2 + RESERVE;
-        match available < needs {
-            true => Err(format!(
+        if available < needs {
+            Err(format!(
                 "not enough disk space in {}: {needs} bytes needed, {available} available",
                 self.context.directory.display()
-            )),
-            false => Ok(()),
+            ))
+        } else {
+            Ok(())
         }
     }
 
@@ -248,9 +250,10 @@ impl SnapshotJob {
         // Late members are listed as missing in the catalog.
         let _ = tokio::time::timeout(PARTS_LIMIT, ready).await;
         let state = Arc::clone(&self.context.status.borrow().state);
-        match self.record(&state)?.parts.contains_key(&self.context.me) {
-            true => Ok(()),
-            false => Err("could not add this member's description to the snapshot".to_owned()),
+        if self.record(&state)?.parts.contains_key(&self.context.me) {
+            Ok(())
+        } else {
+            Err("could not add this member's description to the snapshot".to_owned())
         }
     }
 }

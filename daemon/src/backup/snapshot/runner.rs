@@ -122,9 +122,10 @@ impl SnapshotRunner {
             }
             Step::Remove(name) => {
                 let path = self.context.directory.join(&name);
-                let removed = match path.is_dir() {
-                    true => std::fs::remove_dir_all(&path),
-                    false => std::fs::remove_file(&path),
+                let removed = if path.is_dir() {
+                    std::fs::remove_dir_all(&path)
+                } else {
+                    std::fs::remove_file(&path)
                 };
                 removed.map_err(|error| format!("could not remove {}: {error}", path.display()))?;
                 tracing::info!(name, "removed an obsolete snapshot file");

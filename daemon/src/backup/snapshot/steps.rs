@@ -70,15 +70,14 @@ fn open_step(inputs: &StepInputs<'_>, id: &SnapshotId, snapshot: &Snapshot) -> O
     if snapshot.taker != *inputs.me || inputs.running == Some(id) {
         return None;
     }
-    Some(match inputs.files.contains_key(&started_marker(id)) {
-        true => {
-            let why = format!(
-                "clusterd on {} stopped while taking the snapshot",
-                inputs.me
-            );
-            Step::Fail(id.clone(), why)
-        }
-        false => Step::Take(id.clone()),
+    Some(if inputs.files.contains_key(&started_marker(id)) {
+        let why = format!(
+            "clusterd on {} stopped while taking the snapshot",
+            inputs.me
+        );
+        Step::Fail(id.clone(), why)
+    } else {
+        Step::Take(id.clone())
     })
 }
 

@@ -62,9 +62,12 @@ impl Validator<'_> {
             let has_value = option.contains('=');
             let known = CLONE_OPTIONS.iter().find(|(known, _)| *known == name);
             if known.is_none_or(|(_, takes_value)| *takes_value != has_value) {
-                let shown = |(name, takes_value): &(&str, bool)| match takes_value {
-                    true => format!("{name}=…"),
-                    false => (*name).to_owned(),
+                let shown = |(name, takes_value): &(&str, bool)| {
+                    if *takes_value {
+                        format!("{name}=…")
+                    } else {
+                        (*name).to_owned()
+                    }
                 };
                 let all: Vec<String> = CLONE_OPTIONS.iter().map(shown).collect();
                 let text = format!("`{option}` is not allowed (allowed: {})", all.join(", "));

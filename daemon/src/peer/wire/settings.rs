@@ -72,9 +72,10 @@ pub fn encode_settings(settings: &Settings) -> v1::Settings {
         probe_limit_ms,
         keep_standby_sessions,
         accept_other_collations,
-        backup_schedule: match backup_schedule.is_off() {
-            true => String::new(),
-            false => backup_schedule.to_string(),
+        backup_schedule: if backup_schedule.is_off() {
+            String::new()
+        } else {
+            backup_schedule.to_string()
         },
         recovery: SETTINGS
             .iter()

@@ -96,15 +96,14 @@ impl Postgres {
         let needed = tokio::task::spawn_blocking(move || postgres.data_bytes()).await;
         // An unknown size is not an error: pg_basebackup reports a full disk itself.
         let (needed, available) = (needed.unwrap_or(0), free_bytes(path));
-        match needed <= available {
-            true => Ok(()),
-            false => {
-                remove_tree(path)?;
-                Err(Error::NoSpace {
-                    needs_bytes: needed,
-                    has_bytes: available,
-                })
-            }
+        if needed <= available {
+            Ok(())
+        } else {
+            remove_tree(path)?;
+            Err(Error::NoSpace {
+                needs_bytes: needed,
+                has_bytes: available,
+            })
         }
     }
 
@@ -166,9 +165,10 @@ impl Postgres {
             if is_placeholder || !is_complete && !is_history || ready.exists() {
                 continue;
             }
-            let attempt = match done.exists() {
-                true => std::fs::rename(&done, &ready),
-                false => std::fs::write(&ready, "").and_then(|()| self.owner().chown(&ready)),
+            let attempt = if done.exists() {
+                std::fs::rename(&done, &ready)
+            } else {
+                std::fs::write(&ready, "").and_then(|()| self.owner().chown(&ready))
             };
             attempt.map_err(|source| Error::File {
                 verb: "write",

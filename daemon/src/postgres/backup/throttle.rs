@@ -38,9 +38,10 @@ impl Postgres {
         let mut paused = None;
         loop {
             let should_pause = *is_paused.borrow_and_update();
-            paused = match should_pause {
-                false => None,
-                true => paused.or_else(|| basebackup_pid(&path).map(PausedProcess::pause)),
+            paused = if should_pause {
+                paused.or_else(|| basebackup_pid(&path).map(PausedProcess::pause))
+            } else {
+                None
             };
             if is_paused.changed().await.is_err() {
                 return;

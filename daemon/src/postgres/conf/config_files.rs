@@ -318,9 +318,10 @@ impl Postgres {
         let slot = inputs.upstream.as_ref().and_then(|up| up.slot.clone());
         let conninfo = conninfo.unwrap_or_default();
         let is_archive_only = inputs.upstream.as_ref().is_some_and(|up| up.only_named);
-        let (connects_to, named) = match is_archive_only {
-            true => ("", conninfo.as_str()),
-            false => (conninfo.as_str(), ""),
+        let (connects_to, named) = if is_archive_only {
+            ("", conninfo.as_str())
+        } else {
+            (conninfo.as_str(), "")
         };
         line("primary_conninfo", connects_to);
         line("clusterd.follows", named);

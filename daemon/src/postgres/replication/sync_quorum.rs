@@ -119,9 +119,10 @@ impl Postgres {
         let limit = self.limits().statement;
         let mut found = CommitOverrides::default();
         for row in session.query(limit, sql::COMMIT_OVERRIDES, &[]).await? {
-            let kind = match row.get("is_momentary") {
-                true => &mut found.transient,
-                false => &mut found.persistent,
+            let kind = if row.get("is_momentary") {
+                &mut found.transient
+            } else {
+                &mut found.persistent
             };
             kind.push(row.get::<_, Text>("line").0);
         }

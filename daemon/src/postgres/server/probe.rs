@@ -47,9 +47,10 @@ impl Postgres {
         let device = |path: &std::path::Path| path.metadata().map(|meta| meta.dev()).ok();
         let is_same_volume = device(data_dir) == device(&wal_dir);
         // Before initdb, a probe file must not make the data directory look non-empty.
-        let data_file = match self.data_path("PG_VERSION").exists() {
-            true => self.data_path(DATA_FILE),
-            false => self.state_path(WAL_FILE),
+        let data_file = if self.data_path("PG_VERSION").exists() {
+            self.data_path(DATA_FILE)
+        } else {
+            self.state_path(WAL_FILE)
         };
         let is_same_volume = is_same_volume || !wal_dir.exists();
         let data = self.write_block("data volume", &self.inner.probes.data, data_file, limit);

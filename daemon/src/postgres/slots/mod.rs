@@ -114,9 +114,10 @@ impl Postgres {
                     .get::<_, Option<String>>("catalog_xmin")
                     .and_then(|xid| xid.parse().ok()),
                 has_snapshot: row.get("has_snapshot"),
-                state: match row.get::<_, bool>("in_recovery") {
-                    true => None,
-                    false => self.state_of_slot(row.get("name")),
+                state: if row.get::<_, bool>("in_recovery") {
+                    None
+                } else {
+                    self.state_of_slot(row.get("name"))
                 },
             }
         });
@@ -142,9 +143,10 @@ impl Postgres {
                     let session = self.connect_to(database, LOGICAL_LIMIT).await?;
                     // Creation waits for the lock of every running transaction.
                     session.batch(limit, "SET lock_timeout = 0").await?;
-                    let create = match self.has_native_slot_sync() {
-                        true => sql::CREATE_LOGICAL_SLOT,
-                        false => sql::CREATE_LOCAL_LOGICAL_SLOT,
+                    let create = if self.has_native_slot_sync() {
+                        sql::CREATE_LOGICAL_SLOT
+                    } else {
+                        sql::CREATE_LOCAL_LOGICAL_SLOT
                     };
                     session.query(LOGICAL_LIMIT, create, &[name, plugin]).await
                 }

@@ -36,9 +36,10 @@ const SYNC_TIME_FROM_BGWRITER: &str = "SELECT (checkpoint_sync_time / \
 
 /// Samples a primary of this major version.
 pub(crate) async fn read(session: &Session, major: Major) -> Result<ServerActivity, Error> {
-    let sync = match major.has_checkpointer_statistics() {
-        true => SYNC_TIME_FROM_CHECKPOINTER,
-        false => SYNC_TIME_FROM_BGWRITER,
+    let sync = if major.has_checkpointer_statistics() {
+        SYNC_TIME_FROM_CHECKPOINTER
+    } else {
+        SYNC_TIME_FROM_BGWRITER
     };
     let mean_ms: f64 = session.query_one(LIMIT, sync, &[]).await?.get(0);
     let sessions: i64 = session.query_one(LIMIT, SESSIONS, &[]).await?.get(0);

@@ -126,11 +126,12 @@ impl Postgres {
         let connection = conninfo::replication_command(self.options(), upstream);
         let args = ["-XAtqw", "-d", &connection, "-c", command].map(str::to_owned);
         let output = self.read_tool("psql", &args).await?;
-        match output.success {
-            true => Ok(output.stdout),
-            false => Err(Error::SourceUnreachable {
+        if output.success {
+            Ok(output.stdout)
+        } else {
+            Err(Error::SourceUnreachable {
                 why: tool::tail(&output.stderr),
-            }),
+            })
         }
     }
 }

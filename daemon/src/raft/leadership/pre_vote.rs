@@ -93,9 +93,10 @@ impl PreVote {
         match self.round.take() {
             Some(round) if round.task.is_finished() => {
                 // An aborted probe counts as failed.
-                let wanted = match round.task.await.unwrap_or(false) {
-                    true => self.reached(times.election_max, now),
-                    false => Elections::NoQuorum,
+                let wanted = if round.task.await.unwrap_or(false) {
+                    self.reached(times.election_max, now)
+                } else {
+                    Elections::NoQuorum
                 };
                 self.set(shared, wanted);
                 self.next_round = Some(now + times.election_min);
@@ -129,9 +130,10 @@ impl PreVote {
                 *self.backoff.insert((now + length, rand::random()))
             }
         };
-        match abstains {
-            true => Elections::BackingOff,
-            false => Elections::Allowed,
+        if abstains {
+            Elections::BackingOff
+        } else {
+            Elections::Allowed
         }
     }
 

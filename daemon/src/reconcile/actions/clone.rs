@@ -54,9 +54,10 @@ impl ActionExecutor {
     ) -> Result<ActionOutcome, Error> {
         let source = source_of(&context.state, request.as_ref());
         let is_remote = from.as_str() == standby_cluster::REMOTE;
-        let repository = match is_remote {
-            true => self.upstream_repository.as_deref(),
-            false => self.repository.as_deref(),
+        let repository = if is_remote {
+            self.upstream_repository.as_deref()
+        } else {
+            self.repository.as_deref()
         };
         let from_repository = CopyMethod::Repository(repository);
         if let Some(request) = request.as_ref().filter(|_| source == CloneSource::Backup) {

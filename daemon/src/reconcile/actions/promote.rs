@@ -135,12 +135,13 @@ impl ActionExecutor {
         has_slots: bool,
         state: &ClusterState,
     ) -> (ActionOutcome, bool) {
-        let prepared = match has_slots && has_roles(state, epoch) {
-            true => self.prepared(epoch, state),
-            false => match self.prepare(epoch, state).await {
+        let prepared = if has_slots && has_roles(state, epoch) {
+            self.prepared(epoch, state)
+        } else {
+            match self.prepare(epoch, state).await {
                 Ok(prepared) => prepared,
                 Err(_) => return (ActionOutcome::Plain, false),
-            },
+            }
         };
         let proposal = self.propose_command(Command::Promoted {
             epoch,

@@ -28,9 +28,10 @@ impl ActionExecutor {
             return self.propose_command(Command::End { id, outcome }).await;
         }
         let granted = context.state.granted();
-        let role = match granted.is_some_and(|epoch_state| epoch_state.holder == self.me) {
-            true => Role::Primary,
-            false => Role::Standby,
+        let role = if granted.is_some_and(|epoch_state| epoch_state.holder == self.me) {
+            Role::Primary
+        } else {
+            Role::Standby
         };
         let wanted = parameters::for_member(&self.me, &context.state.settings, role);
         let members = member_addresses(&self.me, &context.state);

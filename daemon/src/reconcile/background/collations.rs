@@ -29,16 +29,16 @@ impl BackgroundTasks {
     /// them yet.
     fn reported_by_primary(&self) -> Option<PrimaryCollations> {
         let member = self.state.borrow().state.granted()?.holder.clone();
-        let collations = match member == self.me {
-            true => self.findings.collations(),
-            false => self
-                .merged
+        let collations = if member == self.me {
+            self.findings.collations()
+        } else {
+            self.merged
                 .borrow()
                 .get(&member)?
                 .report
                 .health
                 .collations
-                .clone(),
+                .clone()
         };
         collations.map(|collations| PrimaryCollations { member, collations })
     }

@@ -168,9 +168,10 @@ fn shortest_path(
             }
             if next != start && !predecessors.contains_key(&next) {
                 predecessors.insert(next, (at, *edge));
-                match edge.to < graph.transactions {
-                    true => queue.push_back(next),
-                    false => queue.push_front(next),
+                if edge.to < graph.transactions {
+                    queue.push_back(next)
+                } else {
+                    queue.push_front(next)
                 }
             }
         }
@@ -193,8 +194,9 @@ fn name(cycle: &Cycle) -> String {
         _ if is_adjacent => "G2-item",
         _ => "G-nonadjacent",
     };
-    match kinds.contains(&Dependency::Rt) {
-        true => format!("{name}-realtime"),
-        false => name.to_owned(),
+    if kinds.contains(&Dependency::Rt) {
+        format!("{name}-realtime")
+    } else {
+        name.to_owned()
     }
 }

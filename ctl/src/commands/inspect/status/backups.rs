@@ -50,10 +50,7 @@ impl Screen {
         }
         for (name, job) in dr::schedules(status) {
             let (is_good, text) = dr::describe_job(name, job, now);
-            let text = match is_good {
-                true => text,
-                false => self.paint.bad(&text),
-            };
+            let text = if is_good { text } else { self.paint.bad(&text) };
             self.line(name, &text);
         }
         if status
@@ -62,10 +59,7 @@ impl Screen {
             .any(|objective| objective.limit_ms.is_some())
         {
             let (is_met, text) = dr::summarize_objectives(&status.objectives, now);
-            let text = match is_met {
-                true => text,
-                false => self.paint.bad(&text),
-            };
+            let text = if is_met { text } else { self.paint.bad(&text) };
             self.line("Objectives", &text);
         }
     }

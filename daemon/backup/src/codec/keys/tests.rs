@@ -124,9 +124,10 @@ impl Fixture {
     fn objects(&self) -> Vec<PathBuf> {
         fn walk(folder: &Path, found: &mut Vec<PathBuf>) {
             for entry in std::fs::read_dir(folder).expect("listed").flatten() {
-                match entry.path().is_dir() {
-                    true => walk(&entry.path(), found),
-                    false => found.push(entry.path()),
+                if entry.path().is_dir() {
+                    walk(&entry.path(), found)
+                } else {
+                    found.push(entry.path())
                 }
             }
         }

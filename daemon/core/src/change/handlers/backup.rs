@@ -75,12 +75,13 @@ fn attempt(newest: Option<&BackupRun>, kind: RunKind, due_unix_ms: u64) -> Resul
         return Ok(1);
     }
     let is_same = newest.due_unix_ms == due_unix_ms;
-    match is_same && newest.failed_at().is_some() && newest.attempt < MAX_RUN_ATTEMPTS {
-        true => Ok(newest.attempt + 1),
-        false => Err(Rejected::Refused(format!(
+    if is_same && newest.failed_at().is_some() && newest.attempt < MAX_RUN_ATTEMPTS {
+        Ok(newest.attempt + 1)
+    } else {
+        Err(Rejected::Refused(format!(
             "this occurrence of {} has already been handled",
             kind.key()
-        ))),
+        )))
     }
 }
 
@@ -124,12 +125,13 @@ pub(in crate::change) fn end(
         )));
     }
     if let Some((_, recorded)) = backup_run.ended() {
-        return match recorded == outcome {
-            true => Ok(Applied::Unchanged),
-            false => Err(Rejected::Refused(format!(
+        return if recorded == outcome {
+            Ok(Applied::Unchanged)
+        } else {
+            Err(Rejected::Refused(format!(
                 "the {} at log index {run} has already ended",
                 backup_run.what.as_str()
-            ))),
+            )))
         };
     }
     if !outcome.matches_kind(backup_run.what) {

@@ -183,9 +183,10 @@ pub(in crate::change) fn replaced(
     let Some(node) = member.joining.take() else {
         return Ok(Applied::Unchanged);
     };
-    let kind = match member.node == node {
-        true => EventKind::MemberJoined,
-        false => EventKind::Replaced,
+    let kind = if member.node == node {
+        EventKind::MemberJoined
+    } else {
+        EventKind::Replaced
     };
     member.node = node;
     record_history(state, at, kind, Some(name), format!("votes as {node}"));

@@ -28,11 +28,12 @@ pub(in crate::change) fn begin(
     let refused = |reason: String| Err(Rejected::Refused(reason));
     if let Some(existing) = &state.restore {
         if existing.id == *id {
-            return match existing.wish == *spec {
-                true => Ok(Applied::Unchanged),
-                false => refused(format!(
+            return if existing.wish == *spec {
+                Ok(Applied::Unchanged)
+            } else {
+                refused(format!(
                     "restore id {id} is already used by a different restore"
-                )),
+                ))
             };
         }
         if state.is_undo_in_progress() {
@@ -334,12 +335,13 @@ pub(in crate::change) fn check_grant(
     (member, incarnation): (&MemberName, Incarnation),
     position: (TimelineId, Lsn),
 ) -> Result<(), Rejected> {
-    match state.is_current_generation((member, incarnation), position) {
-        true => Ok(()),
-        false => Err(Rejected::BadSeal {
+    if state.is_current_generation((member, incarnation), position) {
+        Ok(())
+    } else {
+        Err(Rejected::BadSeal {
             member: member.clone(),
             why: "its data directory belongs to another generation of the cluster".to_owned(),
-        }),
+        })
     }
 }
 
@@ -349,10 +351,11 @@ pub(in crate::change) fn check_move(state: &ClusterState) -> Result<(), Rejected
         .restore
         .as_ref()
         .is_some_and(Restore::needs_new_generation);
-    match is_turning || state.awaited_copy().is_some() {
-        true => Err(Rejected::Refused(
+    if is_turning || state.awaited_copy().is_some() {
+        Err(Rejected::Refused(
             "a cluster restore is in progress (see `clusterctl restore status`)".to_owned(),
-        )),
-        false => Ok(()),
+        ))
+    } else {
+        Ok(())
     }
 }

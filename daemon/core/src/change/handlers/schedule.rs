@@ -25,11 +25,12 @@ pub(in crate::change) fn schedule(
         by,
     } = spec;
     if let Some(known) = state.schedules.iter().find(|existing| existing.id == *id) {
-        return match known.work == *work && known.due == *due {
-            true => Ok(Applied::Unchanged),
-            false => Err(Rejected::Refused(format!(
+        return if known.work == *work && known.due == *due {
+            Ok(Applied::Unchanged)
+        } else {
+            Err(Rejected::Refused(format!(
                 "schedule id {id} is already used by a different schedule"
-            ))),
+            )))
         };
     }
     // This is a retry of a schedule that has already become a request.

@@ -27,11 +27,12 @@ pub(in crate::change) fn begin(
         by,
     } = spec;
     if let Some(existing) = state.snapshots.get(id) {
-        return match existing.taker == *taker && existing.recipients == *recipients {
-            true => Ok(Applied::Unchanged),
-            false => Err(Rejected::Refused(format!(
+        return if existing.taker == *taker && existing.recipients == *recipients {
+            Ok(Applied::Unchanged)
+        } else {
+            Err(Rejected::Refused(format!(
                 "snapshot id {id} is already used by a different snapshot"
-            ))),
+            )))
         };
     }
     let open = state.snapshots.iter().find(|(_, entry)| entry.is_open());

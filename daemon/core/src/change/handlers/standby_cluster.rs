@@ -57,9 +57,10 @@ pub(in crate::change) fn reset_ledger(
     state.ledger = empty_ledger;
     state.live_rules.clear();
     (state.trunk, state.fast_forward) = (None, None);
-    let text = match is_foreign {
-        true => format!("continues from timeline {timeline} of the remote cluster"),
-        false => format!("starts on timeline {timeline}"),
+    let text = if is_foreign {
+        format!("continues from timeline {timeline} of the remote cluster")
+    } else {
+        format!("starts on timeline {timeline}")
     };
     record_history(state, at, EventKind::Timeline, None, text);
     Ok(Applied::Changed)

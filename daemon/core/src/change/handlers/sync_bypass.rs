@@ -34,12 +34,13 @@ pub(in crate::change) fn record(
         .map_or(&[][..], |previous| &previous.overrides);
     let mut lines = Vec::new();
     if overrides != report.overrides {
-        let text = match report.overrides.is_empty() {
-            true => "no synchronous_commit override is detected any longer".to_owned(),
-            false => format!(
+        let text = if report.overrides.is_empty() {
+            "no synchronous_commit override is detected any longer".to_owned()
+        } else {
+            format!(
                 "commits bypass synchronous replication: {}",
                 report.overrides.join("; ")
-            ),
+            )
         };
         lines.push((EventKind::CommitsOverridden, text));
     }

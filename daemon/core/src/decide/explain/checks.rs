@@ -118,7 +118,10 @@ fn quorum(up: usize, total: usize) -> Outcome {
 }
 
 fn primary(view: &ClusterView) -> Outcome {
-    let epoch_state = view.state.granted().filter(|epoch_state| epoch_state.is_activated);
+    let epoch_state = view
+        .state
+        .granted()
+        .filter(|epoch_state| epoch_state.is_activated);
     let report = epoch_state.and_then(|epoch_state| reachable(view, &epoch_state.holder));
     if report.is_some_and(|report| matches!(report.postgres, PostgresStatus::Primary(_))) {
         return Outcome::Passed;

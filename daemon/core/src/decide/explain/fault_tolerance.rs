@@ -40,7 +40,9 @@ pub fn fault_tolerance(view: &ClusterView, acknowledging: &BTreeSet<MemberName>)
     let reachable = reachable_standbys(view, &epoch_state.holder);
     let spare = spare_votes(view);
     let of_epoch = state.live_rules.iter();
-    let of_epoch: Vec<&SyncQuorum> = of_epoch.filter(|rule| rule.epoch == epoch_state.epoch).collect();
+    let of_epoch: Vec<&SyncQuorum> = of_epoch
+        .filter(|rule| rule.epoch == epoch_state.epoch)
+        .collect();
     // During a change, PostgreSQL may apply any of the live sync quorums.
     let by_rule = of_epoch
         .iter()

@@ -140,7 +140,10 @@ pub fn explain(view: &ClusterView) -> (RuleVerdict, Assessment) {
         return (verdict, assess(view));
     }
     let mut state: ClusterState = view.state.clone();
-    let holder = state.reign.as_ref().map(|epoch_state| epoch_state.holder.clone());
+    let holder = state
+        .reign
+        .as_ref()
+        .map(|epoch_state| epoch_state.holder.clone());
     if let Some(epoch_state) = &mut state.reign {
         epoch_state.phase = Phase::Revoked;
         epoch_state.ended_because = Some("primary-silent".to_owned());

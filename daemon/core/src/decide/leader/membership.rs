@@ -47,9 +47,10 @@ fn retired(view: &ClusterView) -> Option<NodeId> {
 /// additional or replacement voter.
 fn join_step(view: &ClusterView, name: &MemberName, member: &Member, new: NodeId) -> Verdict {
     let is_new = member.node == new;
-    let reason = match is_new {
-        true => Reason::Joining(name.clone()),
-        false => Reason::Replacing(name.clone()),
+    let reason = if is_new {
+        Reason::Joining(name.clone())
+    } else {
+        Reason::Replacing(name.clone())
     };
     let is_voter = |node| view.voters.contains(&node);
     if is_voter(new) && (is_new || !is_voter(member.node)) {
@@ -86,7 +87,11 @@ pub fn placement(view: &ClusterView) -> Verdict {
     if requests::is_moving_primary(view) {
         return Verdict::Pass;
     }
-    let Some(epoch_state) = view.state.granted().filter(|epoch_state| epoch_state.is_activated) else {
+    let Some(epoch_state) = view
+        .state
+        .granted()
+        .filter(|epoch_state| epoch_state.is_activated)
+    else {
         return Verdict::Pass;
     };
     let leads_on_primary = view

@@ -143,7 +143,11 @@ pub(crate) fn best_target(
     view: &ClusterView,
     is_eligible: impl Fn(&MemberName) -> bool,
 ) -> Result<MemberName, String> {
-    let Some(epoch_state) = view.state.granted().filter(|epoch_state| epoch_state.is_activated) else {
+    let Some(epoch_state) = view
+        .state
+        .granted()
+        .filter(|epoch_state| epoch_state.is_activated)
+    else {
         return Err("there is no active primary to switch over from".to_owned());
     };
     let mut ready = Vec::new();
@@ -319,9 +323,10 @@ fn failover(view: &ClusterView, request: &Request, to: &MemberName) -> Verdict {
     match &request.step {
         Step::Accepted | Step::Prepare { .. } | Step::Drain { .. } => {
             if view.fresh(to).is_none() {
-                return match is_late(view, to) {
-                    true => Verdict::Pass,
-                    false => fail(request, format!("{to} is unreachable")),
+                return if is_late(view, to) {
+                    Verdict::Pass
+                } else {
+                    fail(request, format!("{to} is unreachable"))
                 };
             }
             propose(

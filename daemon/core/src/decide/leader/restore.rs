@@ -211,9 +211,10 @@ pub fn preserve_old_data(view: &MemberView, epoch_state: &EpochState) -> Option<
     if !is_unconfirmed || has_followed || view.durable.incarnation.is_none() {
         return None;
     }
-    Some(match may_overwrite_data(view, epoch_state) {
-        true => set_aside(view, restore),
-        false => idle(Reason::WaitingForActivation(epoch_state.epoch)),
+    Some(if may_overwrite_data(view, epoch_state) {
+        set_aside(view, restore)
+    } else {
+        idle(Reason::WaitingForActivation(epoch_state.epoch))
     })
 }
 

@@ -156,7 +156,10 @@ enum NotReady {
 }
 
 fn next(view: &ClusterView, asked: &[&Request]) -> Result<NextStep, NotReady> {
-    let epoch_state = view.state.granted().filter(|epoch_state| epoch_state.is_activated);
+    let epoch_state = view
+        .state
+        .granted()
+        .filter(|epoch_state| epoch_state.is_activated);
     let Some(epoch_state) = epoch_state else {
         return Err(NotReady::Temporary("there is no active primary".to_owned()));
     };
@@ -175,9 +178,13 @@ fn next(view: &ClusterView, asked: &[&Request]) -> Result<NextStep, NotReady> {
     if stays && !held.is_empty() {
         // A standby cannot replay with a lower value than the primary's, so increases reach the
         // standbys first.
-        if let Some(next) =
-            next_standby(view, epoch_state, asked, &pending_changes, PendingRestart::raises)?
-        {
+        if let Some(next) = next_standby(
+            view,
+            epoch_state,
+            asked,
+            &pending_changes,
+            PendingRestart::raises,
+        )? {
             return Ok(next);
         }
         only_once(asked, holder, &own)?;

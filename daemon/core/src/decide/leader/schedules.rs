@@ -87,7 +87,10 @@ fn ready(view: &ClusterView, work: &ScheduledAction) -> Result<(), NotReady> {
     if view.state.pause.is_some() {
         return Err(NotReady::Temporary("the cluster is paused".to_owned()));
     }
-    let is_open = view.state.granted().is_some_and(|epoch_state| epoch_state.is_activated);
+    let is_open = view
+        .state
+        .granted()
+        .is_some_and(|epoch_state| epoch_state.is_activated);
     if !is_open && view.state.settings.standby_cluster.is_none() {
         return Err(NotReady::Temporary("there is no primary".to_owned()));
     }

@@ -175,9 +175,10 @@ pub fn follow(view: &MemberView) -> Option<MemberVerdict> {
     let Some(leader) = &view.state.standby_leader else {
         return Some(idle(Reason::NoPrimaryYet));
     };
-    let holder = match leader == view.me {
-        true => RemotePrimary::name(),
-        false => leader.clone(),
+    let holder = if leader == view.me {
+        RemotePrimary::name()
+    } else {
+        leader.clone()
     };
     // The persisted `min_epoch` still applies, and no epoch is granted in a standby cluster.
     let epoch = view.state.epoch().max(view.durable.min_epoch);

@@ -29,7 +29,11 @@ pub fn attach(view: &MemberView, epoch_state: &EpochState) -> Option<MemberVerdi
 
 /// Switches a following standby between streaming and archive-only mode to match its tag. `None` if
 /// it should stream and already does.
-pub fn change(view: &MemberView, epoch_state: &EpochState, standby: &Standby) -> Option<MemberVerdict> {
+pub fn change(
+    view: &MemberView,
+    epoch_state: &EpochState,
+    standby: &Standby,
+) -> Option<MemberVerdict> {
     match standby.lives_on_archive {
         true if is_wanted(view) => Some(idle(Reason::LivesOnArchive)),
         true => {

@@ -20,13 +20,15 @@ const MAX_REPORT_AGE: Duration = Duration::from_secs(2);
 
 /// Whether `upstream` is the primary or this member's configured `replicatefrom` source.
 pub fn is_source(view: &MemberView, epoch_state: &EpochState, upstream: &MemberName) -> bool {
-    *upstream == epoch_state.holder || cascade::upstream(view.state, view.me).as_ref() == Some(upstream)
+    *upstream == epoch_state.holder
+        || cascade::upstream(view.state, view.me).as_ref() == Some(upstream)
 }
 
 /// The member to stream from now.
 pub fn source(view: &MemberView, epoch_state: &EpochState) -> MemberName {
     let is_usable = |named: &MemberName| {
-        view.failed_upstream != Some(named) && leads_to_primary(view, epoch_state, named) == Some(true)
+        view.failed_upstream != Some(named)
+            && leads_to_primary(view, epoch_state, named) == Some(true)
     };
     let named = cascade::upstream(view.state, view.me);
     named
@@ -36,7 +38,11 @@ pub fn source(view: &MemberView, epoch_state: &EpochState) -> MemberName {
 
 /// Whether the replication chain from `from` ends at the primary, according to the latest reports.
 /// `None` if that is unknown.
-fn leads_to_primary(view: &MemberView, epoch_state: &EpochState, from: &MemberName) -> Option<bool> {
+fn leads_to_primary(
+    view: &MemberView,
+    epoch_state: &EpochState,
+    from: &MemberName,
+) -> Option<bool> {
     let mut hop = from;
     for _ in 0..=view.reports.len() {
         if *hop == epoch_state.holder || hop == view.me {
@@ -64,7 +70,11 @@ fn leads_to_primary(view: &MemberView, epoch_state: &EpochState, from: &MemberNa
 
 /// Changes the upstream within an epoch. Both sources have the primary's history, so no divergence
 /// check is needed in between.
-pub fn change(view: &MemberView, epoch_state: &EpochState, standby: &Standby) -> Option<MemberVerdict> {
+pub fn change(
+    view: &MemberView,
+    epoch_state: &EpochState,
+    standby: &Standby,
+) -> Option<MemberVerdict> {
     let current = &standby.follows.as_ref()?.member;
     let is_streaming = standby
         .receiver
@@ -75,7 +85,13 @@ pub fn change(view: &MemberView, epoch_state: &EpochState, standby: &Standby) ->
         let unattached_for = standby.unattached_for_ms.map(Duration::from_millis);
         let has_timed_out = *current != epoch_state.holder
             && unattached_for.is_some_and(|elapsed| elapsed >= UPSTREAM_TIMEOUT);
-        let leave = || attach(&epoch_state.holder, epoch_state, Reason::LeavesSource(current.clone()));
+        let leave = || {
+            attach(
+                &epoch_state.holder,
+                epoch_state,
+                Reason::LeavesSource(current.clone()),
+            )
+        };
         return has_timed_out.then(leave);
     }
     // Keep an upstream that is streaming, even if its reports are stale.

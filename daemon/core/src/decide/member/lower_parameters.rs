@@ -37,7 +37,11 @@ const GRANT_TIMEOUT: Duration = Duration::from_secs(5);
 const SHUTDOWN_LIMIT: Duration = Duration::from_secs(600);
 
 /// The primary's part of a planned restart: a clean shutdown, whether or not values are lowered.
-pub fn stop(view: &MemberView, epoch_state: &EpochState, primary: &Primary) -> Option<MemberVerdict> {
+pub fn stop(
+    view: &MemberView,
+    epoch_state: &EpochState,
+    primary: &Primary,
+) -> Option<MemberVerdict> {
     let mut open = view.state.open_requests().into_iter();
     open.find(|request| restarts(request, view.me) && !view.state.granted_since(request.index))?;
     let pending = view.health.pending_restart.iter();
@@ -57,7 +61,11 @@ pub fn stop(view: &MemberView, epoch_state: &EpochState, primary: &Primary) -> O
 
 /// Whether the leader can expect the primary to shut down by itself for this request.
 pub fn stops(view: &ClusterView, request: &Request) -> bool {
-    let Some(epoch_state) = view.state.granted().filter(|epoch_state| epoch_state.is_activated) else {
+    let Some(epoch_state) = view
+        .state
+        .granted()
+        .filter(|epoch_state| epoch_state.is_activated)
+    else {
         return false;
     };
     // The report may be stale: another rule detects an unreachable primary.
@@ -93,9 +101,13 @@ pub fn waits_for_grant(view: &MemberView) -> bool {
 
 /// Runs `postgres --single`. This requires a valid grant, a clean shutdown as primary, the
 /// incarnation that held the previous epoch, and WAL that ends on that epoch's timeline.
-pub fn record(view: &MemberView, epoch_state: &EpochState, stopped: &Stopped) -> Option<MemberVerdict> {
-    let lowering =
-        from_previous_epoch(view, epoch_state).filter(|lowering| lowering.run == LoweringRun::Due)?;
+pub fn record(
+    view: &MemberView,
+    epoch_state: &EpochState,
+    stopped: &Stopped,
+) -> Option<MemberVerdict> {
+    let lowering = from_previous_epoch(view, epoch_state)
+        .filter(|lowering| lowering.run == LoweringRun::Due)?;
     let (epoch, start) = (epoch_state.epoch, epoch_state.start);
     let own = view.state.ledger.of_epoch(lowering.epoch)?;
     let granted = view.state.ledger.of_epoch(epoch)?;

@@ -75,10 +75,9 @@ pub fn rolled_back(view: &MemberView) -> Option<(Lsn, Lsn)> {
 
 /// The epoch that this member holds and has not released yet.
 pub fn unreleased<'a>(view: &MemberView<'a>) -> Option<&'a EpochState> {
-    view.state
-        .reign
-        .as_ref()
-        .filter(|epoch_state| epoch_state.holder == *view.me && epoch_state.phase != Phase::Released)
+    view.state.reign.as_ref().filter(|epoch_state| {
+        epoch_state.holder == *view.me && epoch_state.phase != Phase::Released
+    })
 }
 
 /// Whether this incarnation was promoted onto `timeline` under a grant, which may since have ended.

@@ -169,13 +169,20 @@ fn clone(view: &MemberView, epoch_state: &EpochState, why: &str) -> MemberVerdic
     cloning::clone(view, epoch_state, None, why.to_owned())
 }
 
-fn relation(view: &MemberView, timeline: TimelineId, end: Lsn, epoch_state: &EpochState) -> Relation {
+fn relation(
+    view: &MemberView,
+    timeline: TimelineId,
+    end: Lsn,
+    epoch_state: &EpochState,
+) -> Relation {
     // The ledger does not contain the remote cluster's timelines. History files are compared
     // instead before a standby is attached.
     if view.state.settings.standby_cluster.is_some() {
         return Relation::InHistory;
     }
-    view.state.ledger.relation(timeline, end, epoch_state.timeline)
+    view.state
+        .ledger
+        .relation(timeline, end, epoch_state.timeline)
 }
 
 /// The next action of a running standby. Divergence is checked at every start and every epoch
@@ -192,9 +199,12 @@ fn running(view: &MemberView, epoch_state: &EpochState, standby: &Standby) -> Me
         // Divergence was checked before attaching, and all WAL replayed since came from the
         // primary.
         return match relation(view, standby.timeline, standby.replayed, epoch_state) {
-            Relation::Diverged { fork } if standby.receiver.is_none() => {
-                diverged(view, epoch_state, (standby.timeline, standby.replayed), fork)
-            }
+            Relation::Diverged { fork } if standby.receiver.is_none() => diverged(
+                view,
+                epoch_state,
+                (standby.timeline, standby.replayed),
+                fork,
+            ),
             Relation::InHistory | Relation::Diverged { .. } | Relation::Unknown => {
                 following(view, epoch_state, standby)
             }
@@ -202,7 +212,9 @@ fn running(view: &MemberView, epoch_state: &EpochState, standby: &Standby) -> Me
     }
     if standby.follows.is_some() || standby.receiver.is_some() {
         return act(
-            Action::Detach { epoch: epoch_state.epoch },
+            Action::Detach {
+                epoch: epoch_state.epoch,
+            },
             Reason::StopReceiving(epoch_state.epoch),
         );
     }
@@ -210,7 +222,9 @@ fn running(view: &MemberView, epoch_state: &EpochState, standby: &Standby) -> Me
         return find_end_of_wal(view, epoch_state, standby);
     };
     match relation(view, timeline, end, epoch_state) {
-        Relation::InHistory if standby.replay_is_held && is_needed_for_commits(view, epoch_state) => {
+        Relation::InHistory
+            if standby.replay_is_held && is_needed_for_commits(view, epoch_state) =>
+        {
             seal::replay_everything(epoch_state.epoch)
         }
         Relation::InHistory => {
@@ -222,7 +236,11 @@ fn running(view: &MemberView, epoch_state: &EpochState, standby: &Standby) -> Me
             archive_only::attach(view, epoch_state).unwrap_or_else(stream)
         }
         Relation::Diverged { fork } => diverged(view, epoch_state, (timeline, end), fork),
-        Relation::Unknown => clone(view, epoch_state, "its timeline is not in the cluster's history"),
+        Relation::Unknown => clone(
+            view,
+            epoch_state,
+            "its timeline is not in the cluster's history",
+        ),
     }
 }
 
@@ -258,7 +276,12 @@ fn diverged(
     }
 }
 
-fn attach(to: MemberName, epoch_state: &EpochState, from: WalFrom, reason: Reason) -> MemberVerdict {
+fn attach(
+    to: MemberName,
+    epoch_state: &EpochState,
+    from: WalFrom,
+    reason: Reason,
+) -> MemberVerdict {
     let action = Action::Attach {
         to,
         epoch: epoch_state.epoch,
@@ -293,7 +316,9 @@ fn following(view: &MemberView, epoch_state: &EpochState, standby: &Standby) -> 
             }
             // Detach, so that its history is compared with the upstream's before it attaches again.
             (true, None) => act(
-                Action::Detach { epoch: epoch_state.epoch },
+                Action::Detach {
+                    epoch: epoch_state.epoch,
+                },
                 Reason::StopReceiving(epoch_state.epoch),
             ),
         };
@@ -321,7 +346,12 @@ fn following(view: &MemberView, epoch_state: &EpochState, standby: &Standby) -> 
     match archive {
         None if view.health.reads_archive() => {
             let reason = Reason::AsksArchive(why);
-            return attach(epoch_state.holder.clone(), epoch_state, WalFrom::Both, reason);
+            return attach(
+                epoch_state.holder.clone(),
+                epoch_state,
+                WalFrom::Both,
+                reason,
+            );
         }
         Some(silent_for) if silent_for < ARCHIVE_TIMEOUT => {
             return idle(Reason::AsksArchive(why));
@@ -361,7 +391,11 @@ fn verified_end_of_wal(
 }
 
 /// The next action towards determining the end of WAL.
-fn find_end_of_wal(view: &MemberView, epoch_state: &EpochState, standby: &Standby) -> MemberVerdict {
+fn find_end_of_wal(
+    view: &MemberView,
+    epoch_state: &EpochState,
+    standby: &Standby,
+) -> MemberVerdict {
     let epoch = epoch_state.epoch;
     if standby.replay_is_held && view.durable.min_epoch < epoch {
         return act(Action::Promise { epoch }, Reason::Promise(epoch));
@@ -395,7 +429,11 @@ fn stopped_server(view: &MemberView, epoch_state: &EpochState, stopped: &Stopped
     match relation(view, timeline, stopped.min_recovery_end, epoch_state) {
         // The control file lags behind the diverged WAL records. `pg_rewind` would do nothing, and
         // the next start would replay them again.
-        Relation::InHistory => clone(view, epoch_state, "pg_rewind would not detect the divergence"),
+        Relation::InHistory => clone(
+            view,
+            epoch_state,
+            "pg_rewind would not detect the divergence",
+        ),
         Relation::Diverged { fork } => act(
             Action::Rewind {
                 from: epoch_state.holder.clone(),
@@ -403,7 +441,11 @@ fn stopped_server(view: &MemberView, epoch_state: &EpochState, stopped: &Stopped
             },
             Reason::Rewind(epoch_state.holder.clone(), fork),
         ),
-        Relation::Unknown => clone(view, epoch_state, "its timeline is not in the cluster's history"),
+        Relation::Unknown => clone(
+            view,
+            epoch_state,
+            "its timeline is not in the cluster's history",
+        ),
     }
 }
 
@@ -434,7 +476,9 @@ pub fn interrupted(view: &MemberView, marker: Marker) -> MemberVerdict {
         .followable()
         .filter(|epoch_state| epoch_state.holder != *view.me)
     {
-        Some(epoch_state) if view.durable.min_epoch <= epoch_state.epoch => clone(view, epoch_state, &operation),
+        Some(epoch_state) if view.durable.min_epoch <= epoch_state.epoch => {
+            clone(view, epoch_state, &operation)
+        }
         Some(_) | None => idle(reason),
     }
 }

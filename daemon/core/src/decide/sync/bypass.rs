@@ -25,7 +25,12 @@ pub fn record(view: &ClusterView) -> Verdict {
     if !report.health.commits_watched {
         return Verdict::Pass;
     }
-    let current = SyncBypass::of(&epoch_state.holder, &report.daemon_start, &report.health, now);
+    let current = SyncBypass::of(
+        &epoch_state.holder,
+        &report.daemon_start,
+        &report.health,
+        now,
+    );
     let has_changed = match &view.state.bypass {
         None => !current.is_empty(),
         Some(recorded) => {
@@ -38,11 +43,12 @@ pub fn record(view: &ClusterView) -> Verdict {
             !is_recent && !both_empty && !current.eq_ignoring_time(recorded)
         }
     };
-    match has_changed {
-        true => propose(
+    if has_changed {
+        propose(
             Command::TellBypass(Box::new(current)),
             Reason::CommitsBypassed(epoch_state.holder.clone()),
-        ),
-        false => Verdict::Pass,
+        )
+    } else {
+        Verdict::Pass
     }
 }

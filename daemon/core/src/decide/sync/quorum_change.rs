@@ -92,10 +92,9 @@ pub(crate) fn sync_report<'a>(view: &'a ClusterView) -> Option<&'a SyncReport> {
     let PostgresStatus::Primary(primary) = &report.postgres else {
         return None;
     };
-    report
-        .sync
-        .as_ref()
-        .filter(|sync| sync.epoch == epoch_state.epoch && sync.started_unix_ms == primary.started_unix_ms)
+    report.sync.as_ref().filter(|sync| {
+        sync.epoch == epoch_state.epoch && sync.started_unix_ms == primary.started_unix_ms
+    })
 }
 
 fn primary_view<'a>(view: &'a ClusterView) -> Option<PrimaryView<'a>> {
@@ -197,9 +196,10 @@ pub(crate) fn standby_facts(
             let is_leaving = is_leaving(view, name, report);
             let facts = StandbyFacts {
                 incarnation: member.incarnation,
-                priority: match is_leaving {
-                    true => 0,
-                    false => view.state.sync_priority(name),
+                priority: if is_leaving {
+                    0
+                } else {
+                    view.state.sync_priority(name)
                 },
                 is_leaving,
                 in_maintenance: view.state.maintenance.contains_key(name),

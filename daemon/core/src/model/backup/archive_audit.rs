@@ -49,9 +49,10 @@ impl ArchiveAudit {
             let at = |audit_result: &ArchiveAudit| {
                 audit_result.found.as_ref().map(|found| found.at_unix_ms)
             };
-            let found = match at(audit) > at(merged) {
-                true => audit.found.clone(),
-                false => merged.found.clone(),
+            let found = if at(audit) > at(merged) {
+                audit.found.clone()
+            } else {
+                merged.found.clone()
             };
             if audit.looked_unix_ms > merged.looked_unix_ms {
                 *merged_by = reporter;

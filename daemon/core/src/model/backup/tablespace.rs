@@ -47,11 +47,12 @@ pub fn parse_mapping(text: &str) -> Result<(PathBuf, PathBuf), String> {
         .ok_or_else(|| format!("invalid tablespace mapping `{text}` (expected OLDDIR=NEWDIR)"))?;
     let path = |part: &str| PathBuf::from(part.replace("\\=", "="));
     let (old_dir, new_dir) = (path(&text[..separator]), path(&text[separator + 1..]));
-    match old_dir.is_absolute() && new_dir.is_absolute() {
-        true => Ok((old_dir, new_dir)),
-        false => Err(format!(
+    if old_dir.is_absolute() && new_dir.is_absolute() {
+        Ok((old_dir, new_dir))
+    } else {
+        Err(format!(
             "invalid tablespace mapping `{text}`: both paths must be absolute"
-        )),
+        ))
     }
 }
 

@@ -216,7 +216,9 @@ pub struct ClusterState {
 impl ClusterState {
     /// The latest epoch, or 0 before the first grant.
     pub fn epoch(&self) -> Epoch {
-        self.reign.as_ref().map_or(Epoch::NONE, |epoch_state| epoch_state.epoch)
+        self.reign
+            .as_ref()
+            .map_or(Epoch::NONE, |epoch_state| epoch_state.epoch)
     }
 
     /// The latest epoch's state, if its lease can still be renewed.
@@ -233,12 +235,15 @@ impl ClusterState {
 
     /// The epoch whose primary standbys may follow: it is granted and promoted.
     pub fn followable(&self) -> Option<&EpochState> {
-        self.granted().filter(|epoch_state| epoch_state.fork.is_some())
+        self.granted()
+            .filter(|epoch_state| epoch_state.fork.is_some())
     }
 
     /// The latest activated sync quorum. `None` while no primary accepts clients.
     pub fn activated_quorum(&self) -> Option<&SyncQuorum> {
-        let epoch_state = self.granted().filter(|epoch_state| epoch_state.is_activated)?;
+        let epoch_state = self
+            .granted()
+            .filter(|epoch_state| epoch_state.is_activated)?;
         // Activation removes all older quorums, and proposals come after it in the list.
         let mut live = self.live_rules.iter();
         live.find(|rule| rule.epoch == epoch_state.epoch)
@@ -286,9 +291,10 @@ impl ClusterState {
             Some(delay) => delayed::effective_tags(tags, delay),
             None => archive_only::effective_tags(cascade::effective_tags(tags)),
         };
-        match self.maintenance.contains_key(name) {
-            true => Maintenance::effective_tags(&tags),
-            false => tags,
+        if self.maintenance.contains_key(name) {
+            Maintenance::effective_tags(&tags)
+        } else {
+            tags
         }
     }
 

@@ -181,9 +181,10 @@ impl std::fmt::Display for Conditions {
         if self.pending {
             conditions.push("something waits for a restart".to_owned());
         }
-        match conditions.is_empty() {
-            true => Ok(()),
-            false => write!(f, " if {}", conditions.join(" and ")),
+        if conditions.is_empty() {
+            Ok(())
+        } else {
+            write!(f, " if {}", conditions.join(" and "))
         }
     }
 }

@@ -34,13 +34,15 @@ pub async fn audit(flags: &Flags) -> Result<ExitCode> {
     let archived = flags.archived.as_deref().map(WalName::parse).transpose()?;
     let database = crate::database_of(&repository, flags.database).await?;
     let report = gaps::audit_archive(&repository, database, archived.as_ref()).await?;
-    match flags.json {
-        true => println!("{}", serde_json::to_string_pretty(&report)?),
-        false => print!("{}", render(&report)),
+    if flags.json {
+        println!("{}", serde_json::to_string_pretty(&report)?)
+    } else {
+        print!("{}", render(&report))
     }
-    Ok(match report.is_good() {
-        true => ExitCode::SUCCESS,
-        false => ExitCode::FAILURE,
+    Ok(if report.is_good() {
+        ExitCode::SUCCESS
+    } else {
+        ExitCode::FAILURE
     })
 }
 

@@ -22,13 +22,15 @@ pub async fn run(args: &RepositoryArgs) -> Result<ExitCode> {
     let can_be_written = report.is_writable();
     println!(
         "{}",
-        match can_be_written {
-            true => "With these credentials, members can archive WAL and take backups here.",
-            false => "With these credentials, members can NOT archive WAL and take backups here.",
+        if can_be_written {
+            "With these credentials, members can archive WAL and take backups here."
+        } else {
+            "With these credentials, members can NOT archive WAL and take backups here."
         }
     );
-    Ok(match can_be_written {
-        true => ExitCode::SUCCESS,
-        false => ExitCode::FAILURE,
+    Ok(if can_be_written {
+        ExitCode::SUCCESS
+    } else {
+        ExitCode::FAILURE
     })
 }

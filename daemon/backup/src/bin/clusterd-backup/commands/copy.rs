@@ -44,14 +44,15 @@ pub async fn run(flags: &Flags) -> Result<()> {
     cluster_backup::storage::identity::require_present(&from).await?;
     let database = crate::database_of(&from, flags.database).await?;
     let copied = mirror::copy(&from, &to, database).await?;
-    match flags.json {
-        true => println!("{}", serde_json::to_string(&copied)?),
-        false => println!(
+    if flags.json {
+        println!("{}", serde_json::to_string(&copied)?)
+    } else {
+        println!(
             "Copied {} objects to {} ({} MB).",
             copied.objects,
             flags.to,
             copied.bytes.div_ceil(1_000_000)
-        ),
+        )
     }
     Ok(())
 }

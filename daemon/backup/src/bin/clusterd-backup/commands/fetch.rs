@@ -99,9 +99,10 @@ async fn fetch_for_standby(flags: &Flags, name: &WalName, timeline: TimelineId) 
     let fetched = async {
         let archive = &flags.archive;
         let repository = archive.repository.open_unchecked(&archive.unlock)?;
-        let timeline = match flags.newest {
-            true => partial::newest(&repository, archive.database, timeline).await?,
-            false => timeline,
+        let timeline = if flags.newest {
+            partial::newest(&repository, archive.database, timeline).await?
+        } else {
+            timeline
         };
         let fetching =
             partial::fetch_for_standby(&repository, archive.database, name, timeline, &flags.path);

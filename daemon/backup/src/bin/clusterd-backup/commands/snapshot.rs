@@ -131,9 +131,10 @@ fn restore(flags: &RestoreFlags, has_begun: &Cell<bool>) -> Result<(), Error> {
         has_begun.set(true);
         println!("{}", describe(document));
     })?;
-    match restored.is_verified {
-        true => println!("pg_verifybackup: all files match the backup manifest."),
-        false => println!("pg_verifybackup is not installed, so its check was skipped."),
+    if restored.is_verified {
+        println!("pg_verifybackup: all files match the backup manifest.")
+    } else {
+        println!("pg_verifybackup is not installed, so its check was skipped.")
     }
     println!("Restored into {}.", flags.into.display());
     println!(

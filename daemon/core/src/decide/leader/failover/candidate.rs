@@ -70,10 +70,9 @@ pub(crate) fn rank_candidates(view: &ClusterView, mut assessment: Assessment) ->
         .map(|(position, seal)| (position, seal.timeline));
     assessment.best = best.map(|(position, _)| position);
     assessment.former_end = view.state.own_epoch_state().and_then(|epoch_state| {
-        let own = assessment
-            .sealed
-            .iter()
-            .find(|seal| seal.member == epoch_state.holder && seal.incarnation == epoch_state.incarnation)?;
+        let own = assessment.sealed.iter().find(|seal| {
+            seal.member == epoch_state.holder && seal.incarnation == epoch_state.incarnation
+        })?;
         ledger.position(own.timeline, own.end)
     });
     for seal in &assessment.sealed {
@@ -136,14 +135,15 @@ pub(crate) fn collect_seals(view: &ClusterView, target: Epoch) -> Assessment {
                 continue;
             }
             let end_of_wal = (seal.timeline, seal.end);
-            match view
+            if view
                 .state
                 .is_current_generation((name, seal.incarnation), end_of_wal)
             {
-                true => assessment.sealed.push(seal.clone()),
-                false => assessment
+                assessment.sealed.push(seal.clone())
+            } else {
+                assessment
                     .excluded
-                    .push((name.clone(), WRONG_GENERATION.to_owned())),
+                    .push((name.clone(), WRONG_GENERATION.to_owned()))
             }
             continue;
         }
@@ -213,10 +213,9 @@ fn evaluate(
             "is {lag} bytes behind; maximum_lag_on_failover is {limit} bytes"
         ));
     }
-    let was_primary = view
-        .state
-        .own_epoch_state()
-        .is_some_and(|epoch_state| epoch_state.holder == seal.member && epoch_state.incarnation == seal.incarnation);
+    let was_primary = view.state.own_epoch_state().is_some_and(|epoch_state| {
+        epoch_state.holder == seal.member && epoch_state.incarnation == seal.incarnation
+    });
     let is_held = view.fresh(&seal.member).is_some_and(|report| {
         matches!(&report.postgres, PostgresStatus::Standby(standby) if standby.replay_is_held)
     });

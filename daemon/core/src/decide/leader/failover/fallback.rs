@@ -27,7 +27,11 @@ const EXTENDED_DEADLINE: Duration = Duration::from_secs(300);
 
 /// Leader rule: revokes a grant whose holder is late, if another member is ready.
 pub fn promotion_stalled(view: &ClusterView) -> Verdict {
-    let Some(epoch_state) = view.state.granted().filter(|epoch_state| epoch_state.fork.is_none()) else {
+    let Some(epoch_state) = view
+        .state
+        .granted()
+        .filter(|epoch_state| epoch_state.fork.is_none())
+    else {
         return Verdict::Pass;
     };
     let Some(report) = view.fresh(&epoch_state.holder) else {

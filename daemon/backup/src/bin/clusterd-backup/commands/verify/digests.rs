@@ -65,13 +65,15 @@ pub async fn of_standby(conninfo: &str) -> Result<TableDigests> {
     let is_paused = "SELECT pg_is_wal_replay_paused()";
     let was_paused: bool = query_value(&first, is_paused).await?;
     // Since PostgreSQL 14, a requested pause differs from an effective one.
-    let has_paused = match version >= 140_000 {
-        true => "SELECT pg_get_wal_replay_pause_state() = 'paused'",
-        false => is_paused,
+    let has_paused = if version >= 140_000 {
+        "SELECT pg_get_wal_replay_pause_state() = 'paused'"
+    } else {
+        is_paused
     };
-    let pausing = match was_paused {
-        true => None,
-        false => Some(pause(&config, version).await?),
+    let pausing = if was_paused {
+        None
+    } else {
+        Some(pause(&config, version).await?)
     };
     let held = take_snapshots(&first, &sessions, has_paused).await;
     if let Some(pausing) = pausing {

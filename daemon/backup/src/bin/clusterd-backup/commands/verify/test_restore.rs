@@ -182,12 +182,13 @@ impl TestRestore<'_> {
             command.args(["-i", changed]);
         }
         let result = output(command.arg(&self.copy)).await?;
-        match result.status.success() {
-            true => findings.checked.push(format!(
+        if result.status.success() {
+            findings.checked.push(format!(
                 "pg_verifybackup: each file and the backup's own WAL, in {} ms",
                 millis(began.elapsed())
-            )),
-            false => findings.problems.extend(lines("pg_verifybackup", &result)),
+            ))
+        } else {
+            findings.problems.extend(lines("pg_verifybackup", &result))
         }
         Ok(())
     }
@@ -274,12 +275,13 @@ impl TestRestore<'_> {
             command.env_remove(variable);
         }
         let result = output(&mut command).await?;
-        match result.status.success() {
-            true => findings.checked.push(format!(
+        if result.status.success() {
+            findings.checked.push(format!(
                 "pg_amcheck: every table and B-tree index of every database, in {} ms",
                 millis(began.elapsed())
-            )),
-            false => findings.problems.extend(lines("pg_amcheck", &result)),
+            ))
+        } else {
+            findings.problems.extend(lines("pg_amcheck", &result))
         }
         Ok(())
     }
