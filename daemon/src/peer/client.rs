@@ -320,7 +320,11 @@ fn never_left(status: &tonic::Status) -> bool {
 }
 
 fn chain(error: &(dyn std::error::Error + 'static)) -> String {
-    let mut text = error.to_string();
+    // A `Status` displays its source in debug format.
+    let mut text = match error.downcast_ref::<tonic::Status>() {
+        Some(status) => status.message().to_owned(),
+        None => error.to_string(),
+    };
     for cause in anyhow::Chain::new(error).skip(1).map(ToString::to_string) {
         if !text.ends_with(&cause) {
             text = format!("{text}: {cause}");
@@ -333,5 +337,17 @@ fn decode_error(to: Target<'_>, source: wire::Error) -> Error {
     Error::Wire {
         to: to.name.clone(),
         source,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_transport_error_is_shown_without_debug_formatting() {
+        let mut status = tonic::Status::unavailable("tcp connect error");
+        status.set_source(std::sync::Arc::new(std::io::Error::other("refused")));
+        assert_eq!(chain(&status), "tcp connect error: refused");
     }
 }

@@ -28,7 +28,7 @@ impl Screen {
 
     pub(super) fn member(&self, member: &MemberView) -> String {
         let state = match (member.is_witness(), member.report_age_ms) {
-            (_, None) => self.paint.bad("never seen"),
+            (_, None) => self.paint.bad("unreachable"),
             (_, Some(age)) if member.state == "unknown" => self
                 .paint
                 .bad(&format!("unreachable for {}", format_duration(age))),
