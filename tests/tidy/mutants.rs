@@ -90,7 +90,7 @@ fn no_release_can_have_a_mutant() {
     }
     let (is_built, stderr) = compile(true, "off");
     assert!(
-        !is_built && stderr.contains("no release can have it"),
+        !is_built && stderr.contains("cannot be used in a release build"),
         "{stderr}"
     );
     let dist = read(Path::new("xtask/src/dist.rs"));
