@@ -34,6 +34,8 @@ use crate::status::model::{FailoverForecast, LeaseView, LocalStatus, Propose, Va
 use crate::sys::secret::{AdminToken, ClusterSecret};
 use crate::sys::tls::{HttpClientAuth, Tls};
 
+const VERSION: &str = env!("CARGO_PKG_VERSION");
+
 /// How long open connections may take to finish at shutdown.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
 
@@ -73,11 +75,11 @@ pub struct Dependencies {
     /// Handles requests from other members.
     pub peer: Arc<dyn PeerBackend>,
     /// Validates settings against PostgreSQL on every member.
-    pub try_settings: Arc<dyn ValidateSettings>,
+    pub validator: Arc<dyn ValidateSettings>,
     /// Operations on this member only.
     pub local: Arc<dyn LocalControl>,
     /// Predicts the outcome of a failover.
-    pub foresight: Arc<dyn FailoverForecast>,
+    pub forecast: Arc<dyn FailoverForecast>,
     /// Backup operations; `None` if no repository is configured.
     pub backups: Option<Arc<dyn BackupControl>>,
     /// Restore operations; `None` if this member has no readable repository.
@@ -202,8 +204,8 @@ impl Listeners {
             cluster: cluster.clone(),
             subscribers: subscribers.clone(),
             lease: Arc::clone(&deps.lease),
-            foresight: Arc::clone(&deps.foresight),
-            try_settings: Arc::clone(&deps.try_settings),
+            forecast: Arc::clone(&deps.forecast),
+            validator: Arc::clone(&deps.validator),
             token: options.token.clone(),
             is_https: options.tls.is_some(),
             writers_need_certificate: options
@@ -340,7 +342,7 @@ async fn serve_grpc(
             grpc::planned::PlannedService {
                 cluster: cluster.clone(),
                 lease: Arc::clone(&deps.lease),
-                foresight: Arc::clone(&deps.foresight),
+                forecast: Arc::clone(&deps.forecast),
                 token: options.token.clone(),
             },
         ));
@@ -348,8 +350,8 @@ async fn serve_grpc(
         cluster,
         lease: deps.lease,
         local: deps.local,
-        try_settings: deps.try_settings,
-        foresight: deps.foresight,
+        validator: deps.validator,
+        forecast: deps.forecast,
         backups: deps.backups,
         token: options.token.clone(),
     });

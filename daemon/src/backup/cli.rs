@@ -16,8 +16,7 @@ use cluster_core::model::{AuditFindings, CataloguedBackup};
 use serde::de::DeserializeOwned;
 use tokio::process::Command;
 
-use super::jobs::mirror::MirrorTarget;
-use super::now_unix_ms;
+use super::clock::now_unix_ms;
 
 /// Maximum number of problems kept in the replicated state; the log has all of them.
 const PROBLEMS_KEPT: usize = 5;
@@ -52,6 +51,17 @@ pub enum CliError {
     Failed(String),
     #[error("clusterd-backup exited with {0}")]
     Exited(ExitStatus),
+}
+
+/// A mirror's destination and schedule.
+#[derive(Clone, Debug)]
+pub struct MirrorTarget {
+    /// The destination repository.
+    pub repository: String,
+    /// Credentials for writing to it.
+    pub credentials: Option<PathBuf>,
+    /// Delay between the end of one run and the start of the next.
+    pub interval: Duration,
 }
 
 /// The arguments common to all invocations of `clusterd-backup`.
@@ -234,18 +244,18 @@ async fn run<T: DeserializeOwned>(command: &mut Command, limit: Duration) -> Res
     })
 }
 
-fn findings(survey: AuditReport) -> AuditFindings {
+fn findings(report: AuditReport) -> AuditFindings {
     let unix_ms = |at: i64| u64::try_from(at).unwrap_or(0);
     AuditFindings {
         at_unix_ms: unix_ms(now_unix_ms()),
-        backups: survey.backups as u64,
-        segments: survey.segments as u64,
-        first: survey
+        backups: report.backups as u64,
+        segments: report.segments as u64,
+        first: report
             .first
             .map(|first| (first.backup, unix_ms(first.at_unix_ms))),
-        missing: survey.missing as u64,
-        names: survey.names,
-        problems: survey.problems.into_iter().take(PROBLEMS_KEPT).collect(),
+        missing: report.missing as u64,
+        names: report.names,
+        problems: report.problems.into_iter().take(PROBLEMS_KEPT).collect(),
     }
 }
 

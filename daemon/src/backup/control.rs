@@ -8,11 +8,17 @@ use cluster_backup::format::restore_messages::{Planned, RunningSandbox};
 use cluster_core::model::backup::restore::RestoreTarget;
 use cluster_core::model::{CataloguedBackup, MemberName};
 
+use super::error::{BackupError, RestoreError};
+
 /// Base backup operations on this member.
 #[async_trait]
 pub trait BackupControl: Send + Sync {
     /// Takes a backup and returns once its manifest is stored in the repository.
-    async fn create(&self, by: &str, backup_type: RequestedBackupType) -> Result<Manifest, String>;
+    async fn create(
+        &self,
+        by: &str,
+        backup_type: RequestedBackupType,
+    ) -> Result<Manifest, BackupError>;
     /// Returns the progress of the running backup.
     fn progress(&self) -> Option<BackupProgress>;
     /// Returns the member that must take the backup, if only one currently can.
@@ -59,7 +65,11 @@ pub enum RequestedBackupType {
 pub trait RestoreControl: Send + Sync {
     /// Selects the backup and timeline for restoring to `target`, or fails if that is impossible.
     /// Changes nothing.
-    async fn plan(&self, target: &RestoreTarget, backup: Option<&str>) -> Result<Planned, String>;
+    async fn plan(
+        &self,
+        target: &RestoreTarget,
+        backup: Option<&str>,
+    ) -> Result<Planned, RestoreError>;
     /// Starts a standalone restore next to the running server. It is removed after `keep_for`.
     async fn sandbox(
         &self,
@@ -67,5 +77,5 @@ pub trait RestoreControl: Send + Sync {
         backup: Option<&str>,
         keep_for: Duration,
         by: &str,
-    ) -> Result<RunningSandbox, String>;
+    ) -> Result<RunningSandbox, RestoreError>;
 }

@@ -1,10 +1,13 @@
-//! Why archiving or a base backup failed.
+//! Why archiving, a base backup or a restore failed.
 
-use cluster_core::model::MemberName;
+use std::time::Duration;
+
+use cluster_core::model::{Lsn, MemberName};
+use jiff::Timestamp;
 
 /// An error from archiving or a base backup.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum BackupError {
+pub enum BackupError {
     #[error(transparent)]
     Repository(#[from] cluster_backup::Error),
     #[error(transparent)]
@@ -42,4 +45,30 @@ pub(crate) enum BackupError {
     NoPrimary,
     #[error("pgBackRest does not list the backup that it just took")]
     NotListed,
+}
+
+/// An error from planning or running a restore.
+#[derive(Debug, thiserror::Error)]
+pub enum RestoreError {
+    #[error(transparent)]
+    Backup(#[from] BackupError),
+    #[error("recovery target {0} is in the future")]
+    FutureTime(Timestamp),
+    #[error("recovery target {target} is not written yet: the cluster is at {newest}")]
+    FutureLsn { target: Lsn, newest: Lsn },
+    #[error("could not plan the restore within {} s", limit.as_secs())]
+    PlanTimedOut { limit: Duration },
+    #[error("could not run clusterd-backup: {0}")]
+    Spawn(std::io::Error),
+    #[error("could not read the output of clusterd-backup")]
+    NoOutput,
+    /// The error message of `clusterd-backup`.
+    #[error("{0}")]
+    Failed(String),
+    #[error("clusterd-backup exited without an error message")]
+    Exited,
+    #[error("clusterd-backup did not produce the requested standalone restore")]
+    NotStandalone,
+    #[error("clusterd-backup unexpectedly produced a standalone restore")]
+    UnexpectedStandalone,
 }

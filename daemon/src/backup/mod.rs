@@ -6,6 +6,7 @@
 
 pub mod archiving;
 mod cli;
+mod clock;
 pub mod control;
 mod error;
 mod identity;
@@ -32,12 +33,12 @@ use archiving::archiver::Archiver;
 pub use archiving::archiver::command;
 use archiving::progress::ArchiveProgress;
 use archiving::streamer::Streamer;
-pub use cli::BackupCli;
+pub use cli::{BackupCli, MirrorTarget};
 use error::BackupError;
 pub use jobs::auditor::Auditor;
-pub use jobs::base_backup::{Backups, now_unix_ms};
+pub use jobs::base_backup::Backups;
 pub use jobs::catalog::{CatalogUpdater, CatalogUpdates};
-pub use jobs::mirror::{MirrorTarget, MirrorTask};
+pub use jobs::mirror::MirrorTask;
 pub use jobs::schedule_runner::ScheduleRunner;
 use lazy_repository::LazyRepository;
 pub use restore::{RestorePlanner, RestoreRunner, UpstreamRepository};

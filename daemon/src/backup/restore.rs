@@ -27,6 +27,7 @@ use crate::status::model::{LocalStatus, Propose};
 use crate::sys::telemetry;
 
 use super::cli::BackupCli;
+use super::error::{BackupError, RestoreError};
 use super::require_own_repository;
 
 /// Delay before retrying a failed proposal.
@@ -69,10 +70,9 @@ pub struct RestoreRunner {
 
 impl RestorePlanner {
     /// The system identifier, if this member may restore from its repository.
-    fn database(&self, state: &ClusterState) -> Result<u64, String> {
-        require_own_repository(state, &self.cli.repository).map_err(|error| error.to_string())?;
-        let known = state.system_identifier;
-        known.ok_or_else(|| "the cluster has not been bootstrapped yet".to_owned())
+    fn database(&self, state: &ClusterState) -> Result<u64, BackupError> {
+        require_own_repository(state, &self.cli.repository)?;
+        state.system_identifier.ok_or(BackupError::NotBootstrapped)
     }
 
     fn command(
@@ -106,27 +106,24 @@ impl RestorePlanner {
 
 #[async_trait]
 impl RestoreControl for RestorePlanner {
-    async fn plan(&self, target: &RestoreTarget, backup: Option<&str>) -> Result<Planned, String> {
+    async fn plan(
+        &self,
+        target: &RestoreTarget,
+        backup: Option<&str>,
+    ) -> Result<Planned, RestoreError> {
         let status = Arc::clone(&self.status.borrow());
         let database = self.database(&status.state)?;
-        if let Some(why) = future_target_error(&status, target) {
-            return Err(why);
-        }
+        reject_future_target(&status, target)?;
         let into = self.postgres.restored_path();
         let mut command = self.command(database, target, backup, &into);
         command.arg("--dry-run").kill_on_drop(true);
         let output = tokio::time::timeout(PLAN_LIMIT, command.output()).await;
         let output = output
-            .map_err(|_| {
-                format!(
-                    "could not plan the restore within {} s",
-                    PLAN_LIMIT.as_secs()
-                )
-            })?
-            .map_err(|error| format!("could not run clusterd-backup: {error}"))?;
+            .map_err(|_| RestoreError::PlanTimedOut { limit: PLAN_LIMIT })?
+            .map_err(RestoreError::Spawn)?;
         match serde_json::from_slice(&output.stdout) {
             Ok(RestoreMessage::Plan(planned)) => Ok(planned),
-            Ok(_) | Err(_) => Err(error_message(&output.stderr)),
+            Ok(_) | Err(_) => Err(child_error(&output.stderr)),
         }
     }
 
@@ -136,15 +133,10 @@ impl RestoreControl for RestorePlanner {
         backup: Option<&str>,
         keep_for: Duration,
         by: &str,
-    ) -> Result<RunningSandbox, String> {
+    ) -> Result<RunningSandbox, RestoreError> {
         let status = Arc::clone(&self.status.borrow());
-        require_own_repository(&status.state, &self.cli.repository)
-            .map_err(|error| error.to_string())?;
-        let database = status.state.system_identifier;
-        let database = database.ok_or("the cluster has not been bootstrapped yet")?;
-        if let Some(why) = future_target_error(&status, target) {
-            return Err(why);
-        }
+        let database = self.database(&status.state)?;
+        reject_future_target(&status, target)?;
         let into = self
             .cli
             .sandboxes()
@@ -152,18 +144,14 @@ impl RestoreControl for RestorePlanner {
         let mut command = self.command_of("sandbox", database, target, backup, &into);
         command.args(["--patience", ARCHIVE_WAIT]);
         command.args(["--keep-for", &format!("{}s", keep_for.as_secs())]);
-        let spawned = command.spawn();
-        let mut child =
-            spawned.map_err(|error| format!("could not run clusterd-backup: {error}"))?;
+        let mut child = command.spawn().map_err(RestoreError::Spawn)?;
         tracing::info!(%target, by, "starting a standalone restore");
         // If this future is dropped, the child's standard input closes and it removes its copy.
         let outcome = read_child_output(&mut child, &watch::Sender::new(None)).await?;
-        let ChildOutcome::Standalone(standing) = outcome else {
-            return Err(
-                "clusterd-backup did not produce the requested standalone restore".to_owned(),
-            );
+        let ChildOutcome::Standalone(sandbox) = outcome else {
+            return Err(RestoreError::NotStandalone);
         };
-        let dir = standing.folder.clone();
+        let dir = sandbox.folder.clone();
         let stdin = child.stdin.take();
         tokio::spawn(async move {
             let _ = child.wait().await;
@@ -173,7 +161,7 @@ impl RestoreControl for RestorePlanner {
             let _ = tokio::fs::remove_dir_all(&dir).await;
             tracing::info!(dir, "removed the standalone restore");
         });
-        Ok(standing)
+        Ok(sandbox)
     }
 }
 
@@ -190,21 +178,21 @@ async fn remove_leftover_sandboxes(dir: PathBuf) {
     }
 }
 
-/// An error if the target lies in the future, because the restore would wait for it.
-fn future_target_error(status: &LocalStatus, target: &RestoreTarget) -> Option<String> {
+/// Fails if the target lies in the future, because the restore would wait for it.
+fn reject_future_target(status: &LocalStatus, target: &RestoreTarget) -> Result<(), RestoreError> {
     match target {
-        RestoreTarget::Time(at) => {
-            let at: Timestamp = at.parse().ok()?;
-            (at > Timestamp::now()).then(|| format!("recovery target {at} is in the future"))
-        }
-        RestoreTarget::Lsn(at) => {
+        RestoreTarget::Time(at) => match at.parse::<Timestamp>() {
+            Ok(at) if at > Timestamp::now() => Err(RestoreError::FutureTime(at)),
+            Ok(_) | Err(_) => Ok(()),
+        },
+        &RestoreTarget::Lsn(target) => {
             let reports = status.reports.values().map(|seen| &seen.report);
-            let newest = reports.chain([&status.own]).filter_map(written).max()?;
-            (*at > newest).then(|| {
-                format!("recovery target {at} is not written yet: the cluster is at {newest}")
-            })
+            match reports.chain([&status.own]).filter_map(written).max() {
+                Some(newest) if target > newest => Err(RestoreError::FutureLsn { target, newest }),
+                Some(_) | None => Ok(()),
+            }
         }
-        RestoreTarget::Latest | RestoreTarget::Xid(_) | RestoreTarget::Name(_) => None,
+        RestoreTarget::Latest | RestoreTarget::Xid(_) | RestoreTarget::Name(_) => Ok(()),
     }
 }
 
@@ -216,12 +204,12 @@ fn written(report: &MemberReport) -> Option<Lsn> {
     }
 }
 
-fn error_message(stderr: &[u8]) -> String {
+fn child_error(stderr: &[u8]) -> RestoreError {
     let text = String::from_utf8_lossy(stderr);
     let text = text.trim().trim_start_matches("clusterd-backup: ");
     match text {
-        "" => "clusterd-backup exited without an error message".to_owned(),
-        text => text.to_owned(),
+        "" => RestoreError::Exited,
+        text => RestoreError::Failed(text.to_owned()),
     }
 }
 
@@ -297,10 +285,10 @@ impl RestoreRunner {
         &self,
         state: &ClusterState,
         restore: &Restore,
-    ) -> Option<Result<Rebuilt, String>> {
+    ) -> Option<Result<Rebuilt, RestoreError>> {
         let database = match self.planner.database(state) {
             Ok(database) => database,
-            Err(why) => return Some(Err(why)),
+            Err(error) => return Some(Err(error.into())),
         };
         let request = &restore.wish;
         tracing::info!(target = %request.target, by = request.by, "building the data directory for a cluster restore");
@@ -316,7 +304,7 @@ impl RestoreRunner {
         }
         let mut child = match command.spawn() {
             Ok(child) => child,
-            Err(error) => return Some(Err(format!("could not run clusterd-backup: {error}"))),
+            Err(error) => return Some(Err(RestoreError::Spawn(error))),
         };
         let mut status = self.planner.status.clone();
         let finished = status.wait_for(|status| {
@@ -332,7 +320,7 @@ impl RestoreRunner {
     }
 
     /// Proposes the outcome until the cluster state no longer waits for it.
-    async fn report_outcome(&self, restore: &Restore, outcome: Result<Rebuilt, String>) {
+    async fn report_outcome(&self, restore: &Restore, outcome: Result<Rebuilt, RestoreError>) {
         let id = restore.id.clone();
         let command = match outcome {
             Ok(rebuilt) => Command::RestoreCopied {
@@ -340,7 +328,8 @@ impl RestoreRunner {
                 member: self.me.clone(),
                 copy: Box::new(copy(rebuilt)),
             },
-            Err(why) => {
+            Err(error) => {
+                let why = error.to_string();
                 tracing::warn!(
                     why,
                     "could not build the data directory for the cluster restore"
@@ -386,12 +375,10 @@ enum ChildOutcome {
 }
 
 impl ChildOutcome {
-    fn into_restored(self) -> Result<Rebuilt, String> {
+    fn into_restored(self) -> Result<Rebuilt, RestoreError> {
         match self {
             ChildOutcome::Restored(rebuilt) => Ok(rebuilt),
-            ChildOutcome::Standalone(_) => {
-                Err("clusterd-backup unexpectedly produced a standalone restore".to_owned())
-            }
+            ChildOutcome::Standalone(_) => Err(RestoreError::UnexpectedStandalone),
         }
     }
 }
@@ -400,9 +387,9 @@ impl ChildOutcome {
 async fn read_child_output(
     child: &mut Child,
     progress: &watch::Sender<Option<String>>,
-) -> Result<ChildOutcome, String> {
+) -> Result<ChildOutcome, RestoreError> {
     let (Some(out), Some(mut err)) = (child.stdout.take(), child.stderr.take()) else {
-        return Err("could not read the output of clusterd-backup".to_owned());
+        return Err(RestoreError::NoOutput);
     };
     let stderr_task = tokio::spawn(async move {
         let mut stderr = Vec::new();
@@ -413,7 +400,7 @@ async fn read_child_output(
     while let Ok(Some(line)) = lines.next_line().await {
         match serde_json::from_str(&line) {
             Ok(RestoreMessage::Done(rebuilt)) => return Ok(ChildOutcome::Restored(rebuilt)),
-            Ok(RestoreMessage::Stands(standing)) => return Ok(ChildOutcome::Standalone(standing)),
+            Ok(RestoreMessage::Stands(sandbox)) => return Ok(ChildOutcome::Standalone(sandbox)),
             Ok(RestoreMessage::Step(text)) => drop(progress.send_replace(Some(text))),
             Ok(RestoreMessage::Plan(plan)) => {
                 tracing::info!(backup = plan.backup, timeline = %plan.timeline, "restoring from a backup");
@@ -421,7 +408,7 @@ async fn read_child_output(
             Err(_) => {}
         }
     }
-    Err(error_message(&stderr_task.await.unwrap_or_default()))
+    Err(child_error(&stderr_task.await.unwrap_or_default()))
 }
 
 #[async_trait]
@@ -432,8 +419,9 @@ impl Repository for RestorePlanner {
         into: &RebuildTarget,
         purpose: &str,
     ) -> Result<TimelineId, String> {
-        let database = self.database(state)?;
-        copy_newest(&self.cli, Some(database), into, purpose).await
+        let database = self.database(state).map_err(|error| error.to_string())?;
+        let copied = copy_newest(&self.cli, Some(database), into, purpose).await;
+        copied.map_err(|error| error.to_string())
     }
 }
 
@@ -448,23 +436,23 @@ impl Repository for UpstreamRepository {
         into: &RebuildTarget,
         purpose: &str,
     ) -> Result<TimelineId, String> {
-        copy_newest(&self.0, state.system_identifier, into, purpose).await
+        let copied = copy_newest(&self.0, state.system_identifier, into, purpose).await;
+        copied.map_err(|error| error.to_string())
     }
 }
 
 async fn copy_newest(
-    programs: &BackupCli,
+    cli: &BackupCli,
     database: Option<u64>,
     into: &RebuildTarget,
     purpose: &str,
-) -> Result<TimelineId, String> {
+) -> Result<TimelineId, RestoreError> {
     let newest = RestoreTarget::Latest;
-    let mut command = programs.restore_command("rebuild", database, &newest, &into.directory);
+    let mut command = cli.restore_command("rebuild", database, &newest, &into.directory);
     command.args(&into.arguments).args(["--purpose", purpose]);
     // A standby streams the rest from its primary.
     command.arg("--stop-at-gap");
-    let spawned = command.spawn();
-    let mut child = spawned.map_err(|error| format!("could not run clusterd-backup: {error}"))?;
+    let mut child = command.spawn().map_err(RestoreError::Spawn)?;
     tracing::info!("building a standby from the latest backup and the WAL archive");
     // If this future is dropped, the child's standard input closes and it exits.
     let rebuilt = read_child_output(&mut child, &watch::Sender::new(None)).await;

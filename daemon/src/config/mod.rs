@@ -428,14 +428,6 @@ impl Config {
         }
         secrets.iter().map(|text| text.trim().to_owned()).collect()
     }
-
-    /// Returns this member's entry in `members`.
-    pub fn own_entry(&self) -> &ListedMember {
-        self.members
-            .iter()
-            .find(|member| member.name == self.name)
-            .expect("validation ensures that the member list includes this member")
-    }
 }
 
 /// Looks up a variable in the process environment.

@@ -112,7 +112,11 @@ fn a_good_file_loads_with_its_defaults() {
     assert_eq!(config.cluster.as_str(), "main");
     let names: Vec<&str> = config.members.iter().map(|m| m.name.as_str()).collect();
     assert_eq!(names, ["n1", "n2", "w"], "sorted by name");
-    assert_eq!(config.own_entry().peer, "127.0.0.1:8009");
+    let own = config
+        .members
+        .iter()
+        .find(|member| member.name == config.name);
+    assert_eq!(own.expect("this member is listed").peer, "127.0.0.1:8009");
     assert_eq!(config.advertise.http, "127.0.0.1:8008");
     assert_eq!(config.advertise.postgres, "127.0.0.1:6001");
     assert_eq!(

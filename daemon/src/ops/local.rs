@@ -11,12 +11,13 @@ use cluster_core::model::{ClusterState, MemberName, RequestId, RequestKind, Requ
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
+use super::OpError;
 use super::local_control::{Diagnostics, LocalControl};
 use crate::notify::callbacks::Callbacks;
 use crate::postgres::Postgres;
-use crate::status::model::{LocalStatus, Propose};
+use crate::status::model::{LocalStatus, Propose, ProposeError};
 use crate::sys::secret::Redactor;
-use crate::sys::telemetry::Telemetry;
+use crate::sys::telemetry::{self, Telemetry};
 
 /// Time allowed for stopping a standby, or a former primary after its switchover.
 const STOP_BUDGET: Duration = Duration::from_secs(30);
@@ -25,6 +26,28 @@ const STOP_BUDGET: Duration = Duration::from_secs(30);
 const LEAVE_QUORUM_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for `pg_controldata`, which hangs on a stalled disk.
 const CONTROL_DATA_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A failed step that is reported in the operation's result instead of failing the operation.
+#[derive(Debug, thiserror::Error)]
+enum StepError {
+    #[error(transparent)]
+    Propose(#[from] ProposeError),
+    #[error(transparent)]
+    Postgres(#[from] crate::postgres::Error),
+    #[error(transparent)]
+    Task(#[from] tokio::task::JoinError),
+    #[error("{0} did not finish within {1:?}")]
+    TimedOut(&'static str, Duration),
+    /// The reason recorded in the cluster state.
+    #[error("{0}")]
+    SwitchoverFailed(String),
+    #[error("the switchover request no longer exists")]
+    RequestGone,
+    #[error("clusterd is shutting down")]
+    ShuttingDown,
+    #[error("the log buffer is busy")]
+    LogBusy,
+}
 
 /// Implements the operations that affect only this member.
 pub struct LocalOperations {
@@ -58,7 +81,7 @@ fn is_primary(state: &ClusterState, me: &MemberName) -> bool {
 
 impl LocalOperations {
     /// Requests a switchover, waits for it to finish and returns its result message.
-    async fn switch_over(&self, by: &str, limit: Duration) -> Result<String, String> {
+    async fn switch_over(&self, by: &str, limit: Duration) -> Result<String, StepError> {
         let id = RequestId(format!("leave-{:016x}", rand::random::<u64>()));
         let kind = RequestKind::Switchover { to: None };
         let command = Command::Ask {
@@ -66,10 +89,7 @@ impl LocalOperations {
             kind,
             by: by.to_owned(),
         };
-        self.propose
-            .propose(command)
-            .await
-            .map_err(|error| error.to_string())?;
+        self.propose.propose(command).await?;
         let mut status = self.status.clone();
         let ended = status.wait_for(|status| {
             status
@@ -80,35 +100,31 @@ impl LocalOperations {
         });
         let status = tokio::time::timeout(limit, ended)
             .await
-            .map_err(|_elapsed| format!("the switchover did not finish within {limit:?}"))?
-            .map_err(|_closed| "clusterd is shutting down".to_owned())?;
+            .map_err(|_elapsed| StepError::TimedOut("the switchover", limit))?
+            .map_err(|_closed| StepError::ShuttingDown)?;
         match status.state.requests.get(&id).map(|request| &request.step) {
             Some(Step::Ended(RequestOutcome::Done { text })) => Ok(text.clone()),
-            Some(Step::Ended(RequestOutcome::Failed { why })) => Err(why.clone()),
-            Some(_) | None => Err("the switchover request no longer exists".to_owned()),
+            Some(Step::Ended(RequestOutcome::Failed { why })) => {
+                Err(StepError::SwitchoverFailed(why.clone()))
+            }
+            Some(_) | None => Err(StepError::RequestGone),
         }
     }
-}
 
-impl LocalOperations {
-    async fn control_data(&self, postgres: Postgres) -> Result<String, String> {
+    async fn control_data(&self, postgres: Postgres) -> Result<String, StepError> {
         let task = self
             .io_runtime
             .spawn(async move { postgres.control_data_text().await });
-        match tokio::time::timeout(CONTROL_DATA_TIMEOUT, task).await {
-            Ok(Ok(Ok(text))) => Ok(text),
-            Ok(Ok(Err(error))) => Err(crate::sys::telemetry::chain(&error)),
-            Ok(Err(error)) => Err(error.to_string()),
-            Err(_elapsed) => Err(format!(
-                "pg_controldata did not finish within {CONTROL_DATA_TIMEOUT:?}"
-            )),
-        }
+        let finished = tokio::time::timeout(CONTROL_DATA_TIMEOUT, task).await;
+        let joined = finished
+            .map_err(|_elapsed| StepError::TimedOut("pg_controldata", CONTROL_DATA_TIMEOUT))?;
+        Ok(joined??)
     }
 }
 
 #[async_trait]
 impl LocalControl for LocalOperations {
-    async fn leave(&self, by: &str, limit: Duration) -> Result<String, String> {
+    async fn leave(&self, by: &str, limit: Duration) -> Result<String, OpError> {
         let state = Arc::clone(&self.status.borrow().state);
         if state.system_identifier.is_none() {
             // A server running here is not managed yet: it may be waiting to be taken over.
@@ -135,18 +151,20 @@ impl LocalControl for LocalOperations {
         self.callbacks.before_stop().await;
         let stopping = async move { postgres.stop_budgeted(STOP_BUDGET).await };
         let stopped = self.io_runtime.spawn(stopping).await;
-        match stopped.map_err(|error| error.to_string())? {
+        match stopped.map_err(|error| OpError::Refused(error.to_string()))? {
             Ok(_) => Ok(format!(
                 "{summary}; PostgreSQL is stopped until clusterd starts again"
             )),
-            Err(error) => Err(format!("{summary}; could not stop PostgreSQL: {error}")),
+            Err(error) => Err(OpError::Refused(format!(
+                "{summary}; could not stop PostgreSQL: {error}"
+            ))),
         }
     }
 
-    fn set_log_level(&self, level: &str) -> Result<(), String> {
+    fn set_log_level(&self, level: &str) -> Result<(), OpError> {
         self.telemetry
             .set_level(level)
-            .map_err(|error| error.to_string())
+            .map_err(|error| OpError::invalid(error.to_string()))
     }
 
     async fn collect(&self, extra_files: Vec<(String, String)>) -> Diagnostics {
@@ -154,15 +172,16 @@ impl LocalControl for LocalOperations {
             files: extra_files,
             problems: Vec::new(),
         };
-        let mut add = |name: &str, text: Result<String, String>| match text {
+        let mut add = |name: &str, text: Result<String, StepError>| match text {
             Ok(text) => collected.files.push((name.to_owned(), text)),
-            Err(error) => collected.problems.push(format!("{name}: {error}")),
+            Err(error) => collected
+                .problems
+                .push(format!("{name}: {}", telemetry::chain(&error))),
         };
         add("config.toml", Ok(self.config.clone()));
-        let recent = self.telemetry.recent();
         add(
             "clusterd.log",
-            recent.ok_or_else(|| "the log buffer is busy".to_owned()),
+            self.telemetry.recent().ok_or(StepError::LogBusy),
         );
         if let Some(postgres) = self.postgres.clone() {
             add("pg_controldata.txt", self.control_data(postgres).await);

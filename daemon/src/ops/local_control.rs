@@ -4,17 +4,19 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 
+use super::OpError;
+
 /// Operations that affect only the member that receives the request.
 #[async_trait]
 pub trait LocalControl: Send + Sync {
     /// Switches over if this member is the primary, then stops PostgreSQL. Returns a message for
     /// the operator.
-    async fn leave(&self, by: &str, limit: Duration) -> Result<String, String>;
+    async fn leave(&self, by: &str, limit: Duration) -> Result<String, OpError>;
     /// Changes the log filter. Fails if the filter is invalid.
-    fn set_log_level(&self, level: &str) -> Result<(), String>;
-    /// Collects diagnostics, adds the files in `also`, and redacts this member's secrets from all
-    /// of them.
-    async fn collect(&self, also: Vec<(String, String)>) -> Diagnostics;
+    fn set_log_level(&self, level: &str) -> Result<(), OpError>;
+    /// Collects diagnostics, adds the files in `extra_files`, and redacts this member's secrets from
+    /// all of them.
+    async fn collect(&self, extra_files: Vec<(String, String)>) -> Diagnostics;
 }
 
 /// Diagnostics collected from one member.

@@ -31,7 +31,7 @@ pub(crate) async fn plan(
     let planned = planner
         .plan(target, backup)
         .await
-        .map_err(OpError::Refused)?;
+        .map_err(|error| OpError::Refused(error.to_string()))?;
     let mut notes = notes(&cluster.local_status(), planned.bytes);
     notes.extend(planned.passed_over.iter().cloned());
     Ok((planned, notes))
@@ -92,7 +92,7 @@ pub(crate) async fn start_sandbox(
     let planner = planner.ok_or_else(|| no_repository(cluster))?;
     let sandbox = planner.sandbox(target, backup, keep_for, by).await;
     Ok((
-        sandbox.map_err(OpError::Refused)?,
+        sandbox.map_err(|error| OpError::Refused(error.to_string()))?,
         Timestamp::now() + keep_for,
     ))
 }

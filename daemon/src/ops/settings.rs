@@ -52,7 +52,7 @@ pub struct SettingsPlan {
 /// PostgreSQL rejects.
 pub async fn plan(
     cluster: &ClusterHandle,
-    try_settings: &dyn ValidateSettings,
+    validator: &dyn ValidateSettings,
     now: BootTime,
     update: &SettingsUpdate,
     expected: Option<u64>,
@@ -82,7 +82,7 @@ pub async fn plan(
     problems.dedup();
     let mut notes = notes(&local_status, now, &next);
     if problems.is_empty() && before.affects_postgres(&next) {
-        let validation = try_settings.validate_settings(&next).await;
+        let validation = validator.validate_settings(&next).await;
         problems.extend(validation.problems);
         notes.extend(validation.unchecked);
     }

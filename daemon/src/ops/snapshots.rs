@@ -114,6 +114,7 @@ fn recipients(store: &SnapshotStore, request: &CreateSnapshot) -> Result<Vec<Str
     let problems: Vec<String> = chosen
         .iter()
         .filter_map(|text| text.parse::<Recipient>().err())
+        .map(|error| error.to_string())
         .collect();
     if problems.is_empty() {
         Ok(chosen)

@@ -29,12 +29,26 @@ const QUEUE_CAPACITY: usize = 64;
 /// A subscriber whose queue stays full for this long is disconnected.
 const SLOW_SUBSCRIBER_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The error returned when the subscriber limit is reached.
-const TOO_MANY_SUBSCRIBERS: &str =
-    "this member has reached its limit of 64 event subscribers; try another member or retry later";
-
 /// The actor recorded for automatic actions.
 const CLUSTER_ACTOR: &str = "cluster";
+
+/// Why a subscription was rejected or disconnected.
+#[derive(Clone, Copy, Debug, thiserror::Error)]
+pub enum SubscriptionError {
+    /// The subscriber limit is reached.
+    #[error(
+        "this member has reached its limit of {MAX_SUBSCRIBERS} event subscribers; try another \
+         member or retry later"
+    )]
+    TooMany,
+    /// The subscriber's queue stayed full for this long.
+    #[error(
+        "subscriber is too slow: {QUEUE_CAPACITY} events have been queued for {} s; reconnect with \
+         the last index received",
+        .0.as_secs_f32()
+    )]
+    TooSlow(Duration),
+}
 
 /// Where a subscription starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,7 +61,7 @@ pub enum Start {
 
 /// The stream sent to a subscriber. An error is always the last item and gives the reason for the
 /// disconnect.
-pub type Events = Pin<Box<dyn Stream<Item = Result<Told, String>> + Send>>;
+pub type Events = Pin<Box<dyn Stream<Item = Result<Told, SubscriptionError>> + Send>>;
 
 /// The subscribers to this member's events; cheap to clone.
 #[derive(Clone)]
@@ -80,9 +94,9 @@ impl Subscribers {
     ///
     /// # Errors
     /// The subscriber limit is reached.
-    pub fn subscribe(&self, from: Start, stops_at_end: bool) -> Result<Events, String> {
+    pub fn subscribe(&self, from: Start, stops_at_end: bool) -> Result<Events, SubscriptionError> {
         let permit = Arc::clone(&self.permits).try_acquire_owned();
-        let permit = permit.map_err(|_| TOO_MANY_SUBSCRIBERS.to_owned())?;
+        let permit = permit.map_err(|_| SubscriptionError::TooMany)?;
         let (sender, receiver) = mpsc::channel(QUEUE_CAPACITY);
         let reason = Arc::new(OnceLock::new());
         let subscription = Subscription {
@@ -93,7 +107,7 @@ impl Subscribers {
             _permit: permit,
         };
         tokio::spawn(subscription.run(from, stops_at_end));
-        let last = futures_util::stream::once(async move { reason.get().cloned() });
+        let last = futures_util::stream::once(async move { reason.get().copied() });
         let last = last.filter_map(async |reason| reason.map(Err));
         Ok(Box::pin(ReceiverStream::new(receiver).map(Ok).chain(last)))
     }
@@ -105,7 +119,7 @@ struct Subscription {
     sender: mpsc::Sender<Told>,
     send_timeout: Duration,
     /// The reason for the disconnect, if it should be reported to the subscriber.
-    disconnect_reason: Arc<OnceLock<String>>,
+    disconnect_reason: Arc<OnceLock<SubscriptionError>>,
     _permit: OwnedSemaphorePermit,
 }
 
@@ -127,11 +141,9 @@ impl Subscription {
                     Ok(()) => {}
                     Err(SendTimeoutError::Closed(_)) => return,
                     Err(SendTimeoutError::Timeout(_)) => {
-                        let seconds = self.send_timeout.as_secs_f32();
-                        let _ = self.disconnect_reason.set(format!(
-                            "subscriber is too slow: {QUEUE_CAPACITY} events have been queued for \
-                             {seconds} s; reconnect with the last index received"
-                        ));
+                        let _ = self
+                            .disconnect_reason
+                            .set(SubscriptionError::TooSlow(self.send_timeout));
                         return;
                     }
                 }

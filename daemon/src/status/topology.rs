@@ -351,23 +351,21 @@ impl Voters {
         }
     }
 
-    /// Checks whether this member's daemon can restart without risking the Raft quorum.
-    ///
-    /// # Errors
-    /// Another voter is down.
-    pub fn may_restart(&self) -> Result<String, String> {
+    /// Whether this member's daemon can restart without risking the Raft quorum, and the reason.
+    pub fn may_restart(&self) -> (bool, String) {
         if self.others_down > 0 {
-            return Err(format!(
+            let reason = format!(
                 "{} of {} voters already down; stopping this one too could stop writes",
                 self.others_down, self.total
-            ));
+            );
+            return (false, reason);
         }
-        Ok(match self.total {
-            0 => "the cluster has not formed yet".to_owned(),
-            1 => "this is the only voter; the cluster state cannot change until it is back"
-                .to_owned(),
-            _ => "all other voters are up".to_owned(),
-        })
+        let reason = match self.total {
+            0 => "the cluster has not formed yet",
+            1 => "this is the only voter; the cluster state cannot change until it is back",
+            _ => "all other voters are up",
+        };
+        (true, reason.to_owned())
     }
 }
 

@@ -6,7 +6,7 @@ use cluster_proto::v1;
 use futures_util::{Stream, StreamExt as _};
 use tonic::{Request, Response, Status};
 
-use crate::status::events::{Start, Subscribers};
+use crate::status::events::{Start, Subscribers, SubscriptionError};
 
 /// The gRPC events service.
 pub struct EventsService {
@@ -29,10 +29,15 @@ impl v1::events_server::Events for EventsService {
             (None, count) => Start::Newest(count as usize),
         };
         let events = self.subscribers.subscribe(from, params.stops_at_end);
-        let events = events.map_err(Status::resource_exhausted)?;
-        Ok(Response::new(Box::pin(events.map(|item| match item {
+        Ok(Response::new(Box::pin(events?.map(|item| match item {
             Ok(item) => Ok(v1::FollowEventsReply { told: Some(item) }),
-            Err(reason) => Err(Status::resource_exhausted(reason)),
+            Err(error) => Err(Status::from(error)),
         }))))
+    }
+}
+
+impl From<SubscriptionError> for Status {
+    fn from(error: SubscriptionError) -> Status {
+        Status::resource_exhausted(error.to_string())
     }
 }

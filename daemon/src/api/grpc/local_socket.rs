@@ -9,8 +9,6 @@ use std::path::Path;
 use cluster_proto::v1::admin_server::AdminServer;
 use tokio::net::UnixListener;
 use tokio_stream::wrappers::UnixListenerStream;
-use tonic::Request;
-use tonic::transport::server::UdsConnectInfo;
 
 use super::admin::AdminService;
 use crate::api::Listeners;
@@ -52,12 +50,4 @@ pub(in crate::api) async fn serve(
     server
         .serve_with_incoming(UnixListenerStream::new(listener))
         .await
-}
-
-/// Whether root or the daemon's own user sent the request over the socket. Both can already stop
-/// PostgreSQL with a signal.
-pub(crate) fn is_from_owner<T>(request: &Request<T>) -> bool {
-    let connection = request.extensions().get::<UdsConnectInfo>();
-    let peer = connection.and_then(|connection| connection.peer_cred);
-    peer.is_some_and(|peer| [0, nix::unistd::geteuid().as_raw()].contains(&peer.uid()))
 }

@@ -28,7 +28,7 @@ pub struct PlannedService {
     /// Provides the monotonic clock.
     pub lease: Arc<dyn LeaseView>,
     /// Predicts the outcome of a failover.
-    pub foresight: Arc<dyn FailoverForecast>,
+    pub forecast: Arc<dyn FailoverForecast>,
     /// The admin token. Without one, all changes are rejected.
     pub token: Option<AdminToken>,
 }
@@ -103,7 +103,7 @@ impl PlannedService {
             ScheduledAction::Switchover { .. } => {
                 let kind = work.kind();
                 let now = self.lease.now();
-                cluster::notes(local_status, now, self.foresight.as_ref(), &kind)
+                cluster::notes(local_status, now, self.forecast.as_ref(), &kind)
             }
             ScheduledAction::Restart { member, conditions } => {
                 match latest_report(local_status, member) {
@@ -122,7 +122,7 @@ impl PlannedService {
                         notes.extend(cluster::notes(
                             local_status,
                             now,
-                            self.foresight.as_ref(),
+                            self.forecast.as_ref(),
                             &kind,
                         ));
                         notes

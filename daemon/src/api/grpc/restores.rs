@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_core::model::MemberName;
 use cluster_core::model::backup::restore::{
     Restore, RestoreSpec, RestoreStage, RestoreTarget, RestoredCopy,
 };
+use cluster_core::model::{Lsn, MemberName};
 use cluster_proto::v1;
 use cluster_proto::v1::restore_target::Target;
 use tonic::{Request, Response, Status};
@@ -14,7 +14,7 @@ use tonic::{Request, Response, Status};
 use super::admin::authorize;
 use crate::backup::control::RestoreControl;
 use crate::ops::handle::ClusterHandle;
-use crate::ops::restore;
+use crate::ops::{OpError, restore};
 use crate::status::model::{LeaseView, LocalStatus};
 use crate::sys::secret::AdminToken;
 
@@ -30,27 +30,25 @@ pub struct RestoreService {
     pub token: Option<AdminToken>,
 }
 
-fn parse_target(params: Option<&v1::RestoreTarget>) -> Result<RestoreTarget, String> {
+fn parse_target(params: Option<&v1::RestoreTarget>) -> Result<RestoreTarget, OpError> {
     let params = params.and_then(|target| target.target.as_ref());
     Ok(match params {
         None | Some(Target::Latest(false)) => {
-            return Err("a recovery target is required".to_owned());
+            return Err(OpError::invalid("a recovery target is required"));
         }
         Some(Target::Latest(true)) => RestoreTarget::Latest,
         Some(Target::Time(text)) => {
-            let at =
-                cluster_backup::format::time::parse(text).map_err(|error| error.to_string())?;
+            let at = cluster_backup::format::time::parse(text)
+                .map_err(|error| OpError::invalid(error.to_string()))?;
             RestoreTarget::Time(at.to_string())
         }
         Some(Target::Lsn(text)) => {
-            let at = text.parse();
-            RestoreTarget::Lsn(
-                at.map_err(|error: cluster_core::model::wal::lsn::InvalidLsn| error.to_string())?,
-            )
+            let at = text.parse::<Lsn>();
+            RestoreTarget::Lsn(at.map_err(|error| OpError::invalid(error.to_string()))?)
         }
         Some(Target::Xid(xid)) => RestoreTarget::Xid(*xid),
         Some(Target::Name(name)) if name.is_empty() => {
-            return Err("the restore point name must not be empty".to_owned());
+            return Err(OpError::invalid("the restore point name must not be empty"));
         }
         Some(Target::Name(name)) => RestoreTarget::Name(name.clone()),
     })
@@ -163,7 +161,7 @@ impl v1::restores_server::Restores for RestoreService {
     ) -> Result<Response<v1::RestorePlan>, Status> {
         authorize(self.token.as_ref(), &request)?;
         let params = request.into_inner();
-        let target = parse_target(params.target.as_ref()).map_err(Status::invalid_argument)?;
+        let target = parse_target(params.target.as_ref())?;
         let backup = non_empty(params.backup);
         let planner = self.planner.as_deref();
         let (planned, notes) =
@@ -191,8 +189,8 @@ impl v1::restores_server::Restores for RestoreService {
             (Ok(target), Ok(member)) => (target, member),
             (target, member) => {
                 let member = member.err().map(|error| format!("member: {error}"));
-                let problems: Vec<String> = target.err().into_iter().chain(member).collect();
-                return Err(Status::invalid_argument(problems.join("\n")));
+                let target = target.err().map(|error| error.to_string());
+                return Err(OpError::Invalid(target.into_iter().chain(member).collect()).into());
             }
         };
         let spec = RestoreSpec {
@@ -211,7 +209,7 @@ impl v1::restores_server::Restores for RestoreService {
     ) -> Result<Response<v1::Sandbox>, Status> {
         authorize(self.token.as_ref(), &request)?;
         let params = request.into_inner();
-        let target = parse_target(params.target.as_ref()).map_err(Status::invalid_argument)?;
+        let target = parse_target(params.target.as_ref())?;
         let backup = non_empty(params.backup);
         let (sandbox, until) = restore::start_sandbox(
             &self.cluster,

@@ -58,12 +58,12 @@ impl HttpState {
                 revision: current,
             });
         }
-        let (validator, now) = (self.try_settings.as_ref(), self.lease.now());
+        let (validator, now) = (self.validator.as_ref(), self.lease.now());
         let planned = match settings::plan(&self.cluster, validator, now, &update, expected).await {
             Ok(planned) => planned,
             Err(problems) => return bad_request(problems),
         };
-        match settings::apply(&self.cluster, &planned, "HTTP API").await {
+        match settings::apply(&self.cluster, &planned, super::ACTOR).await {
             Ok(()) => settings_reply(
                 &planned.next,
                 self.cluster.local_status().state.settings_revision(),

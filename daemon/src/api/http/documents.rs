@@ -13,14 +13,12 @@ use cluster_core::model::wal::ledger::LedgerEntry;
 use cluster_core::model::{EventKind, Lsn, PostgresStatus, Schedule};
 use serde_json::{Map, Value, json};
 
+use crate::api::VERSION;
 use crate::status::health::{Health, effective_tags};
 use crate::status::model::{LeaseView, LocalStatus};
 use crate::status::timestamp::{timestamp, timestamp_iso};
 use crate::status::topology;
 use crate::status::topology::{MemberFacts, Role};
-
-/// The version of clusterd.
-pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 /// Builds the body of `/patroni` and the health check endpoints.
 pub fn status(local_status: &LocalStatus, lease: &dyn LeaseView, wall: Duration) -> Value {

@@ -30,7 +30,7 @@ pub(crate) fn server_sent(
                 "forgotten",
                 json!({ "after": gap.after, "oldest": gap.oldest }),
             ),
-            Err(reason) => named("dropped", json!({ "why": reason })),
+            Err(reason) => named("dropped", json!({ "why": reason.to_string() })),
         })
     });
     let keep_alive = sse::KeepAlive::new()

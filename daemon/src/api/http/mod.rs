@@ -12,6 +12,7 @@ mod config;
 pub mod config_document;
 pub mod documents;
 pub(super) mod events;
+mod fields;
 mod reply;
 mod routes;
 pub(crate) mod schedule;
@@ -20,13 +21,13 @@ pub mod writes;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use axum::extract::{ConnectInfo, Query as AxumQuery, Request};
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, header};
 use axum::response::{IntoResponse as _, Response};
 
 use crate::ops::handle::ClusterHandle;
+use crate::ops::schedule::wall_clock;
 
 use super::http::events::server_sent;
 use super::ui;
@@ -44,6 +45,9 @@ use reply::common_headers;
 pub(super) use reply::{HttpReply, unsupported};
 pub(super) use routes::{collapse_leading_slashes, router};
 
+/// The actor recorded in the history.
+const ACTOR: &str = "HTTP API";
+
 /// Maximum size of a request body, in bytes.
 const BODY_LIMIT: usize = 64 * 1024;
 
@@ -59,9 +63,9 @@ pub struct HttpState {
     /// The local view of the lease.
     pub lease: Arc<dyn LeaseView>,
     /// Predicts the outcome of a failover.
-    pub foresight: Arc<dyn FailoverForecast>,
+    pub forecast: Arc<dyn FailoverForecast>,
     /// Validates settings against PostgreSQL on every member.
-    pub try_settings: Arc<dyn ValidateSettings>,
+    pub validator: Arc<dyn ValidateSettings>,
     /// The admin token. Without one, all writes are rejected.
     pub token: Option<AdminToken>,
     /// Whether this listener uses TLS; selects the scheme of the URLs it returns.
@@ -77,12 +81,6 @@ pub struct HttpState {
 fn query_of(uri: &Uri) -> Query {
     AxumQuery::<Vec<(String, String)>>::try_from_uri(uri)
         .map(|AxumQuery(pairs)| Query(pairs))
-        .unwrap_or_default()
-}
-
-fn wall_clock() -> Duration {
-    SystemTime::now()
-        .duration_since(UNIX_EPOCH)
         .unwrap_or_default()
 }
 
@@ -113,9 +111,8 @@ impl HttpState {
                 common_headers(response.headers_mut(), epoch);
                 response
             }
-            Err(error) => {
-                HttpReply::text(StatusCode::SERVICE_UNAVAILABLE, error).into_response(epoch)
-            }
+            Err(error) => HttpReply::text(StatusCode::SERVICE_UNAVAILABLE, error.to_string())
+                .into_response(epoch),
         }
     }
 
@@ -143,7 +140,7 @@ impl HttpState {
             }
             "/ui/state" => {
                 let lease = self.lease.as_ref();
-                let state = ui::state(local_status, lease, self.foresight.as_ref(), wall_clock());
+                let state = ui::state(local_status, lease, self.forecast.as_ref(), wall_clock());
                 HttpReply::json(StatusCode::OK, &state).into_response(epoch)
             }
             _ => {

@@ -1,11 +1,14 @@
 //! The reply type of the HTTP handlers, and the headers common to all responses.
 
+use std::time::Duration;
+
 use axum::body::Body;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use axum::response::Response;
 use serde_json::Value;
 
 use crate::ops::OpError;
+use crate::ops::handle::PROPOSE_TIMEOUT;
 use crate::status::model::ProposeError;
 
 /// The header that carries the current epoch in every response.
@@ -94,5 +97,28 @@ pub(super) fn status_code(error: &OpError) -> StatusCode {
         | OpError::Propose(ProposeError::NoLeader(_) | ProposeError::Unknown) => {
             StatusCode::SERVICE_UNAVAILABLE
         }
+    }
+}
+
+/// The status code and body of a response.
+pub type TextReply = (StatusCode, String);
+
+pub(super) fn text_reply(code: StatusCode, text: &str) -> TextReply {
+    (code, text.to_owned())
+}
+
+pub(super) fn unknown_outcome(operation: &str, limit: Duration) -> TextReply {
+    let seconds = limit.as_secs();
+    let text = format!(
+        "{operation} status unknown after {seconds} seconds; operation may still be in progress"
+    );
+    (StatusCode::SERVICE_UNAVAILABLE, text)
+}
+
+/// Describes a failed operation, with Patroni's wording for an unknown outcome.
+pub(super) fn error_reply(operation: &str, error: &OpError) -> TextReply {
+    match error {
+        OpError::Propose(ProposeError::Unknown) => unknown_outcome(operation, PROPOSE_TIMEOUT),
+        _ => (status_code(error), error.to_string()),
     }
 }

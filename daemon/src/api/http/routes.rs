@@ -227,8 +227,7 @@ async fn submit(endpoint: Endpoint, call: Call) -> Response {
         Ok(body) => body,
         Err(reply) => return reply.into_response(epoch),
     };
-    let (code, text) =
-        writes::handle(endpoint, &body, &http.cluster, http.foresight.as_ref()).await;
+    let (code, text) = writes::handle(endpoint, &body, &http.cluster, http.forecast.as_ref()).await;
     HttpReply::text(code, text).into_response(epoch)
 }
 

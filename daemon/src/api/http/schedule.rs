@@ -7,14 +7,15 @@ use std::time::Duration;
 
 use axum::http::StatusCode;
 use cluster_core::change::command::ScheduleSpec;
-use cluster_core::decide::leader::schedules;
 use cluster_core::model::operations::schedule::{
     Conditions, DueTime, Role, ScheduleSlot, ScheduledAction, version_number,
 };
 use cluster_core::model::{MemberKind, MemberName};
 use serde_json::{Map, Value};
 
-use super::writes::{ACTOR, TextReply, error_reply, is_true, text_reply};
+use super::ACTOR;
+use super::fields::is_true;
+use super::reply::{TextReply, error_reply, text_reply};
 use crate::ops::handle::{ClusterHandle, new_request_id};
 use crate::ops::schedule::{InvalidTime, parse_due, wall_clock};
 use crate::ops::{OpError, schedule};
@@ -185,7 +186,7 @@ pub(in crate::api) fn conditions(
                 let text = value.as_str().map_or(value.to_string(), str::to_owned);
                 match version_number(&text) {
                     Ok(version) => conditions.older_than = Some(version),
-                    Err(error) => bad(error),
+                    Err(error) => bad(error.to_string()),
                 }
             }
             "timeout" => {
@@ -202,14 +203,6 @@ pub(in crate::api) fn conditions(
     }
     conditions.limit_ms = limit.map(crate::peer::wire::millis);
     (conditions, limit)
-}
-
-/// Whether this member currently meets the restart conditions.
-pub(in crate::api) fn conditions_are_met(
-    local_status: &LocalStatus,
-    conditions: &Conditions,
-) -> bool {
-    schedules::unmet(&local_status.own, conditions).is_empty()
 }
 
 /// Handles `DELETE /switchover` and `DELETE /restart`.

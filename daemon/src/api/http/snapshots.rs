@@ -190,7 +190,7 @@ fn status(local_status: &LocalStatus, text: &str) -> HttpReply {
 /// Parses `{"member": "m2", "recipients": ["age1…"], "plain": false}`. Every key is optional.
 fn parse_request(body: &[u8]) -> Result<CreateSnapshot, Vec<String>> {
     let mut snapshot_request = CreateSnapshot {
-        by: "HTTP API".to_owned(),
+        by: super::ACTOR.to_owned(),
         ..CreateSnapshot::default()
     };
     if body.iter().all(u8::is_ascii_whitespace) {

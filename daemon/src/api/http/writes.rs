@@ -5,11 +5,14 @@
 use std::time::Duration;
 
 use axum::http::StatusCode;
+use cluster_core::decide::leader::schedules;
 use cluster_core::model::{MemberName, PostgresStatus, RequestId, RequestKind};
 use serde_json::{Map, Value};
 
-use super::reply::status_code;
-use crate::ops::handle::{ClusterHandle, PROPOSE_TIMEOUT, WaitOutcome};
+use super::ACTOR;
+use super::fields::{is_true, text};
+use super::reply::{TextReply, error_reply, status_code, text_reply, unknown_outcome};
+use crate::ops::handle::{ClusterHandle, WaitOutcome};
 use crate::ops::{OpError, requests};
 use crate::status::model::{FailoverForecast, LocalStatus, ProposeError};
 use crate::status::topology;
@@ -18,12 +21,6 @@ use crate::status::topology;
 const SWITCHOVER_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long to wait for a restart by default.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(60);
-
-/// The actor recorded in the history.
-pub(super) const ACTOR: &str = "HTTP API";
-
-/// The status code and body of a response.
-pub type TextReply = (StatusCode, String);
 
 /// A write endpoint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,15 +48,15 @@ pub async fn handle(
     endpoint: Endpoint,
     body: &[u8],
     cluster: &ClusterHandle,
-    foresight: &dyn FailoverForecast,
+    forecast: &dyn FailoverForecast,
 ) -> TextReply {
     let body = match parse(endpoint, body) {
         Ok(body) => body,
         Err(reply) => return reply,
     };
     let result = match endpoint {
-        Endpoint::Switchover => switchover(&body, cluster, foresight).await,
-        Endpoint::Failover => failover(&body, cluster, foresight).await,
+        Endpoint::Switchover => switchover(&body, cluster, forecast).await,
+        Endpoint::Failover => failover(&body, cluster, forecast).await,
         Endpoint::Restart => restart(&body, cluster).await,
         Endpoint::Reload => reload(cluster).await,
         Endpoint::Reinitialize => reinitialize(&body, cluster).await,
@@ -75,31 +72,6 @@ fn parse(endpoint: Endpoint, body: &[u8]) -> Result<Map<String, Value>, TextRepl
         .map_err(|_| text_reply(StatusCode::BAD_REQUEST, "invalid JSON: expected an object"))
 }
 
-pub(crate) fn text_reply(code: StatusCode, text: &str) -> TextReply {
-    (code, text.to_owned())
-}
-
-fn text<'a>(body: &'a Map<String, Value>, key: &str) -> Option<&'a str> {
-    body.get(key)
-        .and_then(Value::as_str)
-        .filter(|text| !text.is_empty())
-}
-
-/// Reads a boolean, given as JSON or in one of the spellings that Patroni accepts.
-pub(crate) fn is_true(body: &Map<String, Value>, key: &str) -> bool {
-    match body.get(key) {
-        Some(Value::Bool(value)) => *value,
-        Some(Value::String(text)) => {
-            matches!(
-                text.to_ascii_lowercase().as_str(),
-                "true" | "on" | "yes" | "1"
-            )
-        }
-        Some(Value::Number(number)) => number.as_u64() == Some(1),
-        _ => false,
-    }
-}
-
 /// Returns `scheduled_at` unless it is null or empty.
 fn scheduled_at(body: &Map<String, Value>) -> Option<&Value> {
     let at = body.get("scheduled_at");
@@ -113,7 +85,7 @@ fn candidate_in(body: &Map<String, Value>) -> Option<&str> {
 async fn switchover(
     body: &Map<String, Value>,
     cluster: &ClusterHandle,
-    foresight: &dyn FailoverForecast,
+    forecast: &dyn FailoverForecast,
 ) -> Result<TextReply, TextReply> {
     let bad = |text| text_reply(StatusCode::BAD_REQUEST, text);
     let local_status = cluster.local_status();
@@ -144,7 +116,7 @@ async fn switchover(
     let to = candidate
         .map(|name| existing_candidate(&local_status, name))
         .transpose()?;
-    check_candidates("switchover", &local_status, foresight, to.as_ref())?;
+    check_candidates("switchover", &local_status, forecast, to.as_ref())?;
     let outcome = submit_and_wait(
         cluster,
         RequestKind::Switchover { to: to.clone() },
@@ -157,7 +129,7 @@ async fn switchover(
 async fn failover(
     body: &Map<String, Value>,
     cluster: &ClusterHandle,
-    foresight: &dyn FailoverForecast,
+    forecast: &dyn FailoverForecast,
 ) -> Result<TextReply, TextReply> {
     let bad = |text| text_reply(StatusCode::BAD_REQUEST, text);
     let local_status = cluster.local_status();
@@ -167,7 +139,7 @@ async fn failover(
         return Err(bad("Failover can't be scheduled"));
     }
     if text(body, "leader").is_some() {
-        return switchover(body, cluster, foresight).await;
+        return switchover(body, cluster, forecast).await;
     }
     let to = existing_candidate(&local_status, candidate)?;
     let is_reachable = topology::members(&local_status, local_status.merged_at)
@@ -198,7 +170,7 @@ fn existing_candidate(local_status: &LocalStatus, name: &str) -> Result<MemberNa
 fn check_candidates(
     verb: &str,
     local_status: &LocalStatus,
-    foresight: &dyn FailoverForecast,
+    forecast: &dyn FailoverForecast,
     to: Option<&MemberName>,
 ) -> Result<(), TextReply> {
     let fail = |reason| {
@@ -210,7 +182,7 @@ fn check_candidates(
     if local_status.state.databases().count() < 2 {
         return fail("cluster does not have members except leader");
     }
-    let good = foresight
+    let good = forecast
         .candidates(local_status)
         .into_iter()
         .any(|candidate| {
@@ -259,14 +231,6 @@ fn capitalized_with_to(verb: &str) -> String {
     format!("{}{rest} to", first.to_ascii_uppercase())
 }
 
-fn unknown_outcome(operation: &str, limit: Duration) -> TextReply {
-    let seconds = limit.as_secs();
-    let text = format!(
-        "{operation} status unknown after {seconds} seconds; operation may still be in progress"
-    );
-    (StatusCode::SERVICE_UNAVAILABLE, text)
-}
-
 async fn restart(
     body: &Map<String, Value>,
     cluster: &ClusterHandle,
@@ -278,7 +242,7 @@ async fn restart(
         return super::schedule::restart(cluster, at, conditions, problems).await;
     }
     problems.check()?;
-    if !super::schedule::conditions_are_met(&local_status, &conditions) {
+    if !schedules::unmet(&local_status.own, &conditions).is_empty() {
         return Err(text_reply(
             StatusCode::SERVICE_UNAVAILABLE,
             "restart conditions are not satisfied",
@@ -369,12 +333,4 @@ async fn submit(cluster: &ClusterHandle, kind: RequestKind) -> Result<RequestId,
         ),
         _ => error_reply(verb, &error),
     })
-}
-
-/// Describes a failed operation, with Patroni's wording for an unknown outcome.
-pub(super) fn error_reply(operation: &str, error: &OpError) -> TextReply {
-    match error {
-        OpError::Propose(ProposeError::Unknown) => unknown_outcome(operation, PROPOSE_TIMEOUT),
-        _ => (status_code(error), error.to_string()),
-    }
 }

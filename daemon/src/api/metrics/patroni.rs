@@ -209,7 +209,7 @@ fn patroni_cluster(
 
 /// Encodes the version as Patroni does: `4.1.4` becomes 40104.
 fn version_number() -> f64 {
-    env!("CARGO_PKG_VERSION")
+    crate::api::VERSION
         .split('.')
         .filter_map(|part| part.parse::<u32>().ok())
         .fold(0.0, |number, part| number * 100.0 + f64::from(part))

@@ -12,7 +12,7 @@ use std::time::Duration;
 use cluster_proto::v1;
 use serde_json::{Value, json};
 
-use super::http::documents::VERSION;
+use super::VERSION;
 use crate::status::model::{FailoverForecast, LeaseView, LocalStatus};
 use crate::status::timestamp::timestamp_iso;
 use crate::status::{cluster, events, explain, summary};
@@ -57,10 +57,10 @@ pub fn page() -> (String, String) {
 pub fn state(
     local_status: &LocalStatus,
     lease: &dyn LeaseView,
-    foresight: &dyn FailoverForecast,
+    forecast: &dyn FailoverForecast,
     wall: Duration,
 ) -> Value {
-    let cluster_status = cluster::build(local_status, lease, foresight);
+    let cluster_status = cluster::build(local_status, lease, forecast);
     let now = lease.now();
     let open = |request: &&v1::Request| {
         let step = request.step();
@@ -70,7 +70,7 @@ pub fn state(
         .members
         .iter()
         .map(|member_status| member(&cluster_status, member_status));
-    let prediction = foresight.explain(local_status);
+    let prediction = forecast.explain(local_status);
     let can_fail_over = prediction.first().is_some_and(|(code, _)| code == CHOSEN);
     let mut eligible = cluster_status
         .candidates

@@ -26,8 +26,8 @@ use crate::backup::require_own_repository;
 
 /// The `archive_command` for this socket. pgBackRest refuses to take a backup unless the command
 /// contains its name.
-pub fn command(program: &Path, socket: &Path, repository: &str) -> String {
-    let word = |path: &Path| quote(&path.display().to_string());
+pub fn command(binary: &Path, socket: &Path, repository: &str) -> String {
+    let quote_path = |path: &Path| quote(&path.display().to_string());
     let suffix = if pgbackrest::is_stanza_location(repository) {
         " --with pgbackrest"
     } else {
@@ -35,8 +35,8 @@ pub fn command(program: &Path, socket: &Path, repository: &str) -> String {
     };
     format!(
         "{} push --socket {}{suffix} %f",
-        word(program),
-        word(socket)
+        quote_path(binary),
+        quote_path(socket)
     )
 }
 

@@ -14,7 +14,7 @@ use tokio::sync::watch;
 use crate::status::model::LocalStatus;
 
 use super::coverage::Coverage;
-use crate::backup::jobs::base_backup::now_unix_ms;
+use crate::backup::clock::now_unix_ms;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 

@@ -17,7 +17,8 @@ use crate::status::model::LocalStatus;
 
 use super::catalog::CatalogUpdates;
 use crate::backup::cli::BackupCli;
-use crate::backup::{now_unix_ms, require_own_repository};
+use crate::backup::clock::now_unix_ms;
+use crate::backup::require_own_repository;
 
 /// Interval for checking whether an audit is due.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);

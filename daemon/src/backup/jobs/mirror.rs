@@ -3,9 +3,7 @@
 //! The member that audits the archive does this. The result is not replicated, and nothing waits
 //! for it.
 
-use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
 
 use cluster_core::decide::leader::backups;
 use cluster_core::model::MemberName;
@@ -15,19 +13,9 @@ use tokio::sync::watch;
 
 use crate::status::model::{LocalStatus, RepositoryCopy};
 
-use crate::backup::cli::BackupCli;
-use crate::backup::{now_unix_ms, require_own_repository};
-
-/// A mirror's destination and schedule.
-#[derive(Clone, Debug)]
-pub struct MirrorTarget {
-    /// The destination repository.
-    pub repository: String,
-    /// Credentials for writing to it.
-    pub credentials: Option<PathBuf>,
-    /// Delay between the end of one run and the start of the next.
-    pub interval: Duration,
-}
+use crate::backup::cli::{BackupCli, MirrorTarget};
+use crate::backup::clock::now_unix_ms;
+use crate::backup::require_own_repository;
 
 /// The task that maintains the mirrors.
 pub struct MirrorTask {

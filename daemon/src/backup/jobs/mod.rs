@@ -2,9 +2,6 @@
 
 pub(super) mod auditor;
 pub(super) mod base_backup;
-pub(super) mod capture;
 pub(super) mod catalog;
 pub(super) mod mirror;
-pub(super) mod parent;
-pub(super) mod policy;
 pub(super) mod schedule_runner;

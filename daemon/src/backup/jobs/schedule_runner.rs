@@ -9,7 +9,7 @@ use cluster_core::model::{BackupOutcome, BackupRun, ClusterState, MemberName, Ru
 use tokio::sync::watch;
 
 use crate::backup::control::{BackupControl, RequestedBackupType};
-use crate::status::model::{LocalStatus, Propose};
+use crate::status::model::{LocalStatus, Propose, ProposeError};
 use crate::sys::telemetry;
 
 use super::base_backup::Backups;
@@ -88,7 +88,7 @@ impl ScheduleRunner {
                     let job = kind.as_str();
                     tracing::warn!(
                         job,
-                        error,
+                        error = telemetry::chain(&error),
                         "could not report the outcome of a scheduled job; will retry"
                     );
                     tokio::time::sleep(RETRY_DELAY).await;
@@ -123,7 +123,9 @@ impl ScheduleRunner {
                 bytes: stored.bytes(),
                 id: stored.id,
             },
-            Err(why) => BackupOutcome::Failed { why },
+            Err(error) => BackupOutcome::Failed {
+                why: telemetry::chain(&error),
+            },
         }
     }
 
@@ -144,13 +146,12 @@ impl ScheduleRunner {
         }
     }
 
-    async fn report_outcome(&self, run: u64, outcome: &BackupOutcome) -> Result<(), String> {
+    async fn report_outcome(&self, run: u64, outcome: &BackupOutcome) -> Result<(), ProposeError> {
         let end = Command::EndBackup {
             run,
             member: self.me.clone(),
             outcome: outcome.clone(),
         };
-        let result = self.propose.propose(end).await;
-        result.map_err(|error| telemetry::chain(&error))
+        self.propose.propose(end).await
     }
 }

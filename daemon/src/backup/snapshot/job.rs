@@ -12,11 +12,12 @@ use cluster_core::model::backup::snapshot::{Snapshot, SnapshotFile};
 use cluster_core::model::{ClusterState, SnapshotId};
 use tokio::sync::watch;
 
-use crate::backup::now_unix_ms;
+use crate::backup::clock::now_unix_ms;
 use crate::postgres::{Postgres, Progress, free_bytes};
 use crate::status::model::ProposeError;
 use crate::sys::telemetry;
 
+use super::error::SnapshotError;
 use super::{SnapshotContext, steps};
 
 /// How long to wait after the copy for the members' descriptions; later ones are left out.
@@ -37,10 +38,10 @@ pub(super) struct SnapshotJob {
 impl SnapshotJob {
     /// Runs until the outcome is in the cluster state. `refused` is an error that prevents the
     /// snapshot from starting.
-    pub async fn run(self, refused: Option<String>) {
+    pub async fn run(self, refused: Option<SnapshotError>) {
         tracing::info!(id = %self.id, "snapshot started");
         let taken = match refused {
-            Some(why) => Err(why),
+            Some(error) => Err(error),
             None => self.take().await,
         };
         // The copy is as large as the database and no longer needed, whatever the outcome.
@@ -55,7 +56,8 @@ impl SnapshotJob {
                     file,
                 }
             }
-            Err(why) => {
+            Err(error) => {
+                let why = telemetry::chain(&error);
                 tracing::warn!(id = %self.id, why, "snapshot failed");
                 Command::FailSnapshot {
                     id: self.id.clone(),
@@ -95,45 +97,36 @@ impl SnapshotJob {
         let _ = status.wait_for(|status| is_over(&status.state)).await;
     }
 
-    fn record(&self, state: &ClusterState) -> Result<Snapshot, String> {
+    fn record(&self, state: &ClusterState) -> Result<Snapshot, SnapshotError> {
         let found = state.snapshots.get(&self.id);
-        let found = found.ok_or("the snapshot is no longer in the cluster state")?;
-        match found.status() {
-            _ if found.is_open() => {}
-            (status, why) => {
-                let why = why.unwrap_or_default();
-                return Err(format!(
-                    "the snapshot is already {}: {why}",
-                    status.as_str()
-                ));
-            }
+        let found = found.ok_or(SnapshotError::Deleted)?;
+        if !found.is_open() {
+            let (status, why) = found.status();
+            let why = why.unwrap_or_default().to_owned();
+            return Err(SnapshotError::Ended { status, why });
         }
         // A copy that spans a failover mixes two histories, and a copy of a standby that was
         // promoted meanwhile has the wrong one.
         if state.epoch() == found.epoch {
             Ok(found.clone())
         } else {
-            Err(format!(
-                "epoch {} began while the snapshot of epoch {} was being taken",
-                state.epoch(),
-                found.epoch
-            ))
+            Err(SnapshotError::EpochChanged {
+                current: state.epoch(),
+                began_in: found.epoch,
+            })
         }
     }
 
-    async fn take(&self) -> Result<SnapshotFile, String> {
+    async fn take(&self) -> Result<SnapshotFile, SnapshotError> {
         let context = &self.context;
-        let postgres = context
-            .postgres
-            .as_ref()
-            .ok_or("this member has no PostgreSQL")?;
+        let postgres = context.postgres.as_ref().ok_or(SnapshotError::NoPostgres)?;
         let state = || Arc::clone(&context.status.borrow().state);
         let recipients = self.recipients(&state())?;
         let began_unix_ms = now_unix_ms();
         let _guard = context
             .backup_lock
             .try_lock()
-            .map_err(|_| format!("{} is taking a backup", context.me))?;
+            .map_err(|_| SnapshotError::Busy(context.me.clone()))?;
         self.require_disk_space(postgres).await?;
         let spool = context.directory.join(steps::spool(&self.id));
         let copied = self.copy(postgres, &spool).await?;
@@ -143,10 +136,7 @@ impl SnapshotJob {
         self.record(&state)?;
         let primary_timeline = state.granted().map(|epoch_state| epoch_state.timeline);
         if primary_timeline != Some(copied.timeline) {
-            return Err(format!(
-                "the copy is on timeline {}, not the primary's",
-                copied.timeline
-            ));
+            return Err(SnapshotError::WrongTimeline(copied.timeline));
         }
         let facts = SnapshotMetadata {
             id: self.id.clone(),
@@ -165,10 +155,7 @@ impl SnapshotJob {
         let files = copied.files;
         let packed =
             tokio::task::spawn_blocking(move || snapshot::pack(&facts, &spool, &files, &into));
-        let packed = packed
-            .await
-            .map_err(|error| error.to_string())?
-            .map_err(|error| telemetry::chain(&error))?;
+        let packed = packed.await??;
         Ok(SnapshotFile {
             bytes: packed.bytes,
             sha256: packed.sha256,
@@ -179,26 +166,32 @@ impl SnapshotJob {
         })
     }
 
-    fn recipients(&self, state: &ClusterState) -> Result<Vec<Recipient>, String> {
+    fn recipients(&self, state: &ClusterState) -> Result<Vec<Recipient>, SnapshotError> {
         let wanted = self.record(state)?.recipients;
-        wanted.iter().map(|recipient| recipient.parse()).collect()
+        let parsed = wanted
+            .iter()
+            .map(|recipient| recipient.parse::<Recipient>());
+        parsed
+            .collect::<Result<_, _>>()
+            .map_err(SnapshotError::InvalidRecipient)
     }
 
     /// Requires twice the database size: the copy and its compressed form coexist, and then that
     /// form and the final file.
-    async fn require_disk_space(&self, postgres: &Postgres) -> Result<(), String> {
-        let (postgres, folder) = (postgres.clone(), self.context.directory.clone());
+    async fn require_disk_space(&self, postgres: &Postgres) -> Result<(), SnapshotError> {
+        let (postgres, directory) = (postgres.clone(), self.context.directory.clone());
         let sizes = tokio::task::spawn_blocking(move || {
             let size = postgres.data_bytes();
-            (size, free_bytes(&folder))
+            (size, free_bytes(&directory))
         });
-        let (size, available) = sizes.await.map_err(|error| error.to_string())?;
-        let needs = size * 2 + RESERVE;
-        if available < needs {
-            Err(format!(
-                "not enough disk space in {}: {needs} bytes needed, {available} available",
-                self.context.directory.display()
-            ))
+        let (size, available) = sizes.await?;
+        let needed = size * 2 + RESERVE;
+        if available < needed {
+            Err(SnapshotError::DiskSpace {
+                directory: self.context.directory.clone(),
+                needed,
+                available,
+            })
         } else {
             Ok(())
         }
@@ -208,7 +201,7 @@ impl SnapshotJob {
         &self,
         postgres: &Postgres,
         spool: &Path,
-    ) -> Result<crate::postgres::BaseBackup, String> {
+    ) -> Result<crate::postgres::BaseBackup, SnapshotError> {
         let (progress, _) = watch::channel(Progress::default());
         let label = format!("snapshot {}", self.id);
         let copying = postgres.base_backup_into(spool, &label, progress);
@@ -216,28 +209,27 @@ impl SnapshotJob {
         let mut status = self.context.status.clone();
         let invalidated = async {
             let invalidated = status.wait_for(|status| self.record(&status.state).is_err());
-            match invalidated.await {
-                Ok(status) => self.record(&status.state).err().unwrap_or_default(),
-                Err(_closed) => "clusterd is shutting down".to_owned(),
-            }
+            let status = invalidated.await.ok();
+            let error = status.and_then(|status| self.record(&status.state).err());
+            error.unwrap_or(SnapshotError::ShuttingDown)
         };
-        let why = tokio::select! {
-            copied = &mut copying => return copied.map_err(|error| telemetry::chain(&error)),
-            why = invalidated => why,
+        let error = tokio::select! {
+            copied = &mut copying => return Ok(copied?),
+            error = invalidated => error,
         };
         // Report the failure now, but let the copy finish: the guard request that stops it would
         // also stop a rewind.
         let fail = Command::FailSnapshot {
             id: self.id.clone(),
-            why: why.clone(),
+            why: telemetry::chain(&error),
         };
         let _ = self.context.propose.propose(fail).await;
         let _ = copying.await;
-        Err(why)
+        Err(error)
     }
 
     /// Waits, with a timeout, until every member has added its description.
-    async fn wait_for_parts(&self) -> Result<(), String> {
+    async fn wait_for_parts(&self) -> Result<(), SnapshotError> {
         let mut status = self.context.status.clone();
         let is_ready = |state: &ClusterState| match self.record(state) {
             Ok(record) => record
@@ -253,7 +245,7 @@ impl SnapshotJob {
         if self.record(&state)?.parts.contains_key(&self.context.me) {
             Ok(())
         } else {
-            Err("could not add this member's description to the snapshot".to_owned())
+            Err(SnapshotError::NoDescription)
         }
     }
 }

@@ -4,6 +4,7 @@
 //! A loop on a separate thread compares the cluster state with the snapshot directory and executes
 //! one step at a time. It also detects and reports anything left by a killed daemon.
 
+mod error;
 mod job;
 mod runner;
 mod steps;

@@ -15,6 +15,7 @@ use crate::status::model::LocalStatus;
 use crate::sys::telemetry;
 
 use super::SnapshotContext;
+use super::error::SnapshotError;
 use super::job::SnapshotJob;
 use super::steps::{self, Step, StepInputs};
 
@@ -60,6 +61,7 @@ impl SnapshotRunner {
                 Ok(true) => None,
                 Ok(false) => Some(POLL_INTERVAL),
                 Err(error) => {
+                    let error = telemetry::chain(&error);
                     if self.last_error != error {
                         tracing::warn!(error, "snapshot step failed; will retry");
                         self.last_error = error;
@@ -77,7 +79,7 @@ impl SnapshotRunner {
     }
 
     /// Executes the next step, if any, and returns whether there was one.
-    async fn iterate(&mut self, status: &LocalStatus) -> Result<bool, String> {
+    async fn iterate(&mut self, status: &LocalStatus) -> Result<bool, SnapshotError> {
         let state = &status.state;
         if state.snapshots.is_empty() && !self.context.directory.exists() {
             return Ok(false);
@@ -103,7 +105,7 @@ impl SnapshotRunner {
                 };
                 self.propose(describe, &id).await?;
             }
-            Step::Take(id) => self.start_job(id)?,
+            Step::Take(id) => self.start_job(id),
             Step::Fail(id, why) => {
                 tracing::warn!(%id, why, "snapshot failed");
                 let fail = Command::FailSnapshot {
@@ -127,7 +129,7 @@ impl SnapshotRunner {
                 } else {
                     std::fs::remove_file(&path)
                 };
-                removed.map_err(|error| format!("could not remove {}: {error}", path.display()))?;
+                removed.map_err(|error| SnapshotError::io("remove", path, error))?;
                 tracing::info!(name, "removed an obsolete snapshot file");
             }
         }
@@ -137,21 +139,20 @@ impl SnapshotRunner {
 
     /// Proposes a command and waits until it is also applied locally; until then the same step
     /// would be chosen again.
-    async fn propose(&self, command: Command, id: &SnapshotId) -> Result<(), String> {
+    async fn propose(&self, command: Command, id: &SnapshotId) -> Result<(), SnapshotError> {
         let snapshot_in = |status: &LocalStatus| status.state.snapshots.get(id).cloned();
         let mut status = self.context.status.clone();
         let before = snapshot_in(&status.borrow());
-        let done = self.context.propose.propose(command).await;
-        done.map_err(|error| telemetry::chain(&error))?;
+        self.context.propose.propose(command).await?;
         let seen = status.wait_for(|status| snapshot_in(status) != before);
         // A command that changes nothing is never observed, hence the timeout.
         let _ = tokio::time::timeout(POLL_INTERVAL, seen).await;
         Ok(())
     }
 
-    fn files(&self) -> Result<BTreeMap<String, u64>, String> {
+    fn files(&self) -> Result<BTreeMap<String, u64>, SnapshotError> {
         let dir = &self.context.directory;
-        let failed = |error: std::io::Error| format!("could not list {}: {error}", dir.display());
+        let failed = |error| SnapshotError::io("list", dir, error);
         let entries = match std::fs::read_dir(dir) {
             Ok(entries) => entries,
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
@@ -174,7 +175,7 @@ impl SnapshotRunner {
         Ok(files)
     }
 
-    fn start_job(&mut self, id: SnapshotId) -> Result<(), String> {
+    fn start_job(&mut self, id: SnapshotId) {
         let dir = &self.context.directory;
         let marked = std::fs::create_dir_all(dir)
             .and_then(|()| std::fs::write(dir.join(steps::started_marker(&id)), ""));
@@ -182,21 +183,20 @@ impl SnapshotRunner {
         // forever.
         let refused = marked
             .err()
-            .map(|error| format!("could not write to {}: {error}", dir.display()));
+            .map(|error| SnapshotError::io("write to", dir, error));
         let job = SnapshotJob {
             context: Arc::clone(&self.context),
             id: id.clone(),
         };
         let task = self.handle.spawn(job.run(refused));
         self.running = Some((id, task));
-        Ok(())
     }
 
     /// This member's description for the snapshot.
-    fn part(&self, status: &LocalStatus) -> Result<MemberPart, String> {
+    fn part(&self, status: &LocalStatus) -> Result<MemberPart, SnapshotError> {
         let own = &status.own;
         let member = status.state.members.get(&self.context.me);
-        let member = member.ok_or("this member is not in the cluster state yet")?;
+        let member = member.ok_or(SnapshotError::NotMember)?;
         let (postgres, timeline, lsn) = match &own.postgres {
             PostgresStatus::Primary(server) => {
                 ("primary", Some(server.timeline), Some(server.flushed))

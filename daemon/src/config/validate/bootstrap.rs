@@ -60,11 +60,11 @@ impl Validator<'_> {
             );
             self.problem(second, text);
         }
-        let programs = [
+        let commands = [
             ("bootstrap.command", &table.command),
             ("bootstrap.post_command", &table.post_command),
         ];
-        for (key, command) in programs {
+        for (key, command) in commands {
             let program = command.first().map(Path::new);
             if let Some(problem) = program.and_then(executable_problem) {
                 self.problem(key, problem);

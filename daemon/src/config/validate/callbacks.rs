@@ -49,13 +49,13 @@ impl Validator<'_> {
             ("before_stop", &table.before_stop, blocking),
             ("pre_promote", &table.pre_promote, blocking),
         ];
-        let mut programs = BTreeMap::new();
+        let mut commands = BTreeMap::new();
         for (name, callback, limits) in named {
             if let Some(callback) = callback {
-                programs.insert(name, self.callback(name, callback, limits));
+                commands.insert(name, self.callback(name, callback, limits));
             }
         }
-        programs
+        commands
     }
 
     fn callback(

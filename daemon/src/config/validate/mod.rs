@@ -25,6 +25,7 @@ use std::time::Duration;
 
 use axum::http::{HeaderMap, HeaderName, HeaderValue};
 use cluster_core::model::cluster::address::Address;
+use cluster_core::model::cluster::lease::Preset;
 use cluster_core::model::replication::{archive_only, cascade};
 use cluster_core::model::{ClusterName, MemberKind, MemberName, Tags};
 
@@ -78,8 +79,8 @@ pub fn check(mut file: ConfigFile, environment: Environment<'_>) -> Result<Confi
     let log = validator.log(&file);
     let settings = validator.settings(&file.settings, &file.preset, &members);
     let raft_preset = file.raft_preset.as_ref().and_then(|text| {
-        text.parse()
-            .map_err(|error: String| validator.problem("raft_preset", error))
+        text.parse::<Preset>()
+            .map_err(|error| validator.problem("raft_preset", error))
             .ok()
     });
     if !validator.problems.is_empty() {

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use cluster_core::model::cluster::lease::Preset;
+use cluster_core::model::replication::standby_cluster::RemotePrimary;
 use cluster_core::model::settings::Mode;
 use cluster_core::model::{MemberName, Recurrence, Settings};
 
@@ -19,26 +20,25 @@ impl Validator<'_> {
         preset: &str,
         members: &[ListedMember],
     ) -> Settings {
-        let preset = preset.parse().unwrap_or_else(|error: String| {
+        let preset = preset.parse::<Preset>().unwrap_or_else(|error| {
             self.problem("preset", error);
             Preset::Lan
         });
-        let mode = table.mode.parse().unwrap_or_else(|error: String| {
+        let mode = table.mode.parse::<Mode>().unwrap_or_else(|error| {
             self.problem("settings.mode", error);
             Mode::default()
         });
         let backup_schedule = table
             .backup_schedule
-            .parse()
-            .unwrap_or_else(|error: String| {
+            .parse::<Recurrence>()
+            .unwrap_or_else(|error| {
                 self.problem("settings.backup_schedule", error);
                 Recurrence::Off
             });
         let remote = Some(table.standby_cluster.trim()).filter(|text| !text.is_empty());
-        let standby_cluster = remote.and_then(|text| match text.parse() {
+        let standby_cluster = remote.and_then(|text| match text.parse::<RemotePrimary>() {
             Ok(remote) => Some(remote),
             Err(error) => {
-                let error: String = error;
                 self.problem("settings.standby_cluster", error);
                 None
             }

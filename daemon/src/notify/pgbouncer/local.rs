@@ -16,13 +16,26 @@ use tokio::time::sleep;
 
 use crate::status::model::LocalStatus;
 
-use super::console::{Console, Error};
+use super::console::{self, Console};
 use super::has_open_primary;
 
 /// The timeout of one console command.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(2);
 /// The delay before a retry. A PgBouncer that starts in the meantime reads the file itself.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
+
+#[derive(Debug, thiserror::Error)]
+enum RouteError {
+    #[error("invalid primary address {0}, expected host:port")]
+    InvalidAddress(String),
+    #[error("could not write {}: {cause}", file.display())]
+    Write { file: PathBuf, cause: io::Error },
+    #[error("could not reload PgBouncer at {address}: {cause}")]
+    Reload {
+        address: String,
+        cause: console::Error,
+    },
+}
 
 /// The local PgBouncer and its include file.
 pub(super) struct LocalRouter {
@@ -52,7 +65,7 @@ impl LocalRouter {
                     Err(error) => {
                         if !has_failed {
                             tracing::warn!(
-                                error,
+                                error = error.to_string(),
                                 "could not point the local PgBouncer to the primary; retrying"
                             );
                         }
@@ -68,19 +81,20 @@ impl LocalRouter {
         }
     }
 
-    async fn point_to(&self, primary: &str) -> Result<(), String> {
+    async fn point_to(&self, primary: &str) -> Result<(), RouteError> {
         let file = self.file.clone();
         let text = render_include_file(primary)
-            .ok_or_else(|| format!("invalid primary address {primary}, expected host:port"))?;
+            .ok_or_else(|| RouteError::InvalidAddress(primary.to_owned()))?;
         let written = tokio::task::spawn_blocking(move || replace(&file, &text)).await;
         let written = written.unwrap_or_else(|error| Err(io::Error::other(error)));
-        written.map_err(|error| format!("could not write {}: {error}", self.file.display()))?;
-        let reloaded: Result<(), Error> = self.console.reload_and_reconnect(COMMAND_TIMEOUT).await;
-        reloaded.map_err(|error| {
-            format!(
-                "could not reload PgBouncer at {}: {error}",
-                self.console.address
-            )
+        written.map_err(|cause| RouteError::Write {
+            file: self.file.clone(),
+            cause,
+        })?;
+        let reloaded = self.console.reload_and_reconnect(COMMAND_TIMEOUT).await;
+        reloaded.map_err(|cause| RouteError::Reload {
+            address: self.console.address.clone(),
+            cause,
         })
     }
 }

@@ -10,6 +10,7 @@ use tonic::Status;
 
 use super::replies::backup;
 use crate::backup::control::{BackupControl, BackupProgress, RequestedBackupType};
+use crate::sys::telemetry;
 
 /// Error metadata key naming the only member that can take the backup. `clusterctl` reads the same
 /// key.
@@ -41,7 +42,7 @@ pub(super) fn create(
             }
         };
         let last = result.map(|manifest| backup(&manifest.entry()));
-        let last = last.map_err(|error| error_status(error, backups.as_ref()));
+        let last = last.map_err(|error| error_status(telemetry::chain(&error), backups.as_ref()));
         let _ = sender.send(last).await;
     });
     ReceiverStream::new(receiver)

@@ -1,5 +1,6 @@
-//! Token authorization, and the mapping of errors to gRPC status codes.
+//! Authorization, and the mapping of errors to gRPC status codes.
 
+use tonic::transport::server::UdsConnectInfo;
 use tonic::{Code, Request, Status};
 
 use crate::api::{ADDRESS_NOT_ALLOWED, NO_TOKEN_CONFIGURED, bearer_token};
@@ -56,4 +57,12 @@ pub(in crate::api) fn authorize<T>(
             "the token does not match this member's admin token",
         )),
     }
+}
+
+/// Whether root or the daemon's own user sent the request over the admin socket. Both can already
+/// stop PostgreSQL with a signal.
+pub(super) fn is_from_owner<T>(request: &Request<T>) -> bool {
+    let connection = request.extensions().get::<UdsConnectInfo>();
+    let peer = connection.and_then(|connection| connection.peer_cred);
+    peer.is_some_and(|peer| [0, nix::unistd::geteuid().as_raw()].contains(&peer.uid()))
 }

@@ -14,11 +14,11 @@ use cluster_backup::{Error, Manifest, Repository};
 use cluster_core::change::feature::BLOCK_BACKUPS;
 use cluster_core::model::ClusterState;
 
+use crate::backup::clock::now_unix_ms;
 use crate::backup::control::RequestedBackupType;
 use crate::backup::error::BackupError;
 
-use super::base_backup::{Backups, now_unix_ms};
-use super::policy;
+use super::{Backups, policy};
 
 /// In the state directory, with a subdirectory for each index.
 const INDEXES: &str = "backup-previous";

@@ -1,8 +1,12 @@
 //! Takes and stores base backups of this member's server, and lists the repository.
 
+mod capture;
+mod parent;
+mod policy;
+
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, PoisonError};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use async_trait::async_trait;
 use cluster_backup::storage::chain::BackupType;
@@ -16,6 +20,7 @@ use cluster_core::model::{ClusterState, Lsn, MemberName, TimelineId};
 use tokio::runtime::Handle;
 use tokio::sync::{Mutex, watch};
 
+use crate::backup::clock::now_unix_ms;
 use crate::backup::control::{
     BackupControl, BackupProgress, ListedBackups as Listed, RequestedBackupType,
 };
@@ -25,7 +30,6 @@ use crate::status::model::LocalStatus;
 use crate::sys::telemetry;
 
 use super::catalog::CatalogUpdates;
-use super::{parent, policy};
 use crate::backup::identity::RepositoryVerifier;
 use crate::backup::require_own_repository;
 
@@ -59,12 +63,6 @@ pub struct Backups {
 
 /// Bytes uploaded so far, and the estimated total.
 pub type Meter = Arc<std::sync::Mutex<Option<(Arc<AtomicU64>, u64)>>>;
-
-/// The current Unix time in milliseconds, rounded up so that a completion time is never too early.
-pub fn now_unix_ms() -> i64 {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH);
-    since.map_or(0, |since| i64::try_from(since.as_millis() + 1).unwrap_or(0))
-}
 
 impl Backups {
     fn set_progress(&self, progress: Option<(Arc<AtomicU64>, u64)>) {
@@ -304,11 +302,14 @@ impl Backups {
 
 #[async_trait]
 impl BackupControl for Backups {
-    async fn create(&self, by: &str, requested: RequestedBackupType) -> Result<Manifest, String> {
+    async fn create(
+        &self,
+        by: &str,
+        requested: RequestedBackupType,
+    ) -> Result<Manifest, BackupError> {
         let take = self.clone().take(by.to_owned(), requested);
         let taken = self.runtime.spawn(take).await;
-        let taken = taken.unwrap_or_else(|error| Err(error.into()));
-        taken.map_err(|error| telemetry::chain(&error))
+        taken.unwrap_or_else(|error| Err(error.into()))
     }
 
     fn progress(&self) -> Option<BackupProgress> {

@@ -13,13 +13,13 @@ use cluster_core::model::ClusterState;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 
+use crate::backup::clock::now_unix_ms;
 use crate::backup::control::RequestedBackupType;
 use crate::postgres::Progress;
 use crate::sys::telemetry;
 
-use super::base_backup::{Backups, SPOOL, now_unix_ms};
 use super::parent::Parent;
-use super::policy;
+use super::{Backups, SPOOL, policy};
 
 /// The largest file of a full backup.
 const BASE: &str = "base.tar";

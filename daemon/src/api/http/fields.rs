@@ -1,0 +1,25 @@
+//! Reads the fields of a JSON request body as Patroni does.
+
+use serde_json::{Map, Value};
+
+/// Reads a string; an empty one counts as absent.
+pub(super) fn text<'a>(body: &'a Map<String, Value>, key: &str) -> Option<&'a str> {
+    body.get(key)
+        .and_then(Value::as_str)
+        .filter(|text| !text.is_empty())
+}
+
+/// Reads a boolean, given as JSON or in one of the spellings that Patroni accepts.
+pub(super) fn is_true(body: &Map<String, Value>, key: &str) -> bool {
+    match body.get(key) {
+        Some(Value::Bool(value)) => *value,
+        Some(Value::String(text)) => {
+            matches!(
+                text.to_ascii_lowercase().as_str(),
+                "true" | "on" | "yes" | "1"
+            )
+        }
+        Some(Value::Number(number)) => number.as_u64() == Some(1),
+        _ => false,
+    }
+}
