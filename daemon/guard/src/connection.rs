@@ -143,12 +143,6 @@ impl GuardConnection {
         }
     }
 
-    /// Returns the events received along with replies since the last call. Requires
-    /// `Request::Subscribe`.
-    pub fn take_events(&mut self) -> Vec<Event> {
-        std::mem::take(&mut self.events)
-    }
-
     /// Waits for the next event.
     ///
     /// # Errors

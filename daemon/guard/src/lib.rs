@@ -15,6 +15,7 @@ pub mod connection;
 pub mod guard;
 pub mod journal;
 pub mod kill;
+pub mod locks;
 pub mod log;
 pub mod mutants;
 pub mod privileges;

@@ -1,17 +1,13 @@
 //! Guard startup: takes the locks, obtains privileges, sets up the control group and kills the
 //! processes left by a previous guard.
 
-use std::fs::{File, OpenOptions};
-use std::io::{self, Read, Seek, Write};
+use std::io;
 use std::num::NonZeroU64;
-use std::os::unix::fs::OpenOptionsExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
-use nix::libc;
 use nix::sys::signal::{SigSet, Signal as NixSignal};
 use nix::sys::signalfd::{SfdFlags, SignalFd};
-use rustix::fs::{FlockOperation, flock};
 use rustix::mm::{MlockAllFlags, mlockall};
 use rustix::process::{Pid, Signal, WaitOptions, kill_process, set_child_subreaper, waitpid};
 use rustix::thread::set_current_timer_slack;
@@ -20,10 +16,10 @@ use crate::arguments::{Arguments, CgroupChoice};
 use crate::cgroup::Groups;
 use crate::clock;
 use crate::guard::{Guard, Privileges};
+use crate::locks::{LockError, Locks};
 use crate::log_line;
 use crate::processes::DirectoryId;
 use crate::protocol::Granted;
-use crate::requests::lock_path;
 use crate::server::Server;
 use crate::sys::{self, ChildPlan};
 use crate::unmanaged;
@@ -37,9 +33,9 @@ const LEFT_OVER_LIMIT: Duration = Duration::from_secs(10);
 /// Why the guard could not start.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// Another guard holds the socket or the data directory.
-    #[error("{0}")]
-    AlreadyRunning(String),
+    /// The socket or the data directory could not be locked.
+    #[error(transparent)]
+    Lock(#[from] LockError),
     /// The explicitly configured control group could not be used.
     #[error("could not use the control group")]
     Cgroup(#[source] crate::cgroup::Error),
@@ -53,97 +49,8 @@ pub enum Error {
     },
 }
 
-/// Why the data directory could not be locked.
-#[derive(Debug, thiserror::Error)]
-pub enum LockError {
-    /// The directory could not be opened.
-    #[error("could not open {0}: {1}")]
-    Open(PathBuf, std::io::Error),
-    /// Another guard has locked it.
-    #[error("another guard holds the data directory {0}")]
-    Held(PathBuf),
-}
-
 fn system(operation: &'static str) -> impl Fn(io::Error) -> Error {
     move |source| Error::System { operation, source }
-}
-
-/// The locks that exclude other guards: a lock file next to the socket, and the data directory
-/// itself.
-#[derive(Debug)]
-pub struct Locks {
-    file: File,
-    directory: Option<(DirectoryId, File)>,
-}
-
-impl Locks {
-    fn take(arguments: &Arguments) -> Result<Self, Error> {
-        let path = lock_path(&arguments.socket);
-        let file = OpenOptions::new()
-            .read(true)
-            .write(true)
-            .create(true)
-            .truncate(false)
-            .mode(0o600)
-            .custom_flags(libc::O_NOFOLLOW)
-            .open(&path)
-            .map_err(system("open the lock file"))?;
-        if flock(&file, FlockOperation::NonBlockingLockExclusive).is_err() {
-            let message = format!(
-                "another guard is listening on {}",
-                arguments.socket.display()
-            );
-            return Err(Error::AlreadyRunning(message));
-        }
-        let mut locks = Self {
-            file,
-            directory: None,
-        };
-        if let Ok(identity) = DirectoryId::of(&arguments.data_dir) {
-            locks
-                .lock_directory(&arguments.data_dir, identity)
-                .map_err(|error| Error::AlreadyRunning(error.to_string()))?;
-        }
-        Ok(locks)
-    }
-
-    /// Locks the directory that `path` currently resolves to, and releases the previously locked
-    /// one.
-    ///
-    /// # Errors
-    ///
-    /// The directory could not be opened, or another guard holds it.
-    pub fn lock_directory(&mut self, path: &Path, identity: DirectoryId) -> Result<(), LockError> {
-        if self
-            .directory
-            .as_ref()
-            .is_some_and(|(held, _)| *held == identity)
-        {
-            return Ok(());
-        }
-        let directory =
-            File::open(path).map_err(|error| LockError::Open(path.to_owned(), error))?;
-        flock(&directory, FlockOperation::NonBlockingLockExclusive)
-            .map_err(|_| LockError::Held(path.to_owned()))?;
-        self.directory = Some((identity, directory));
-        Ok(())
-    }
-
-    /// The control group path that the previous guard recorded in the lock file.
-    fn earlier_cgroup(&mut self) -> Option<PathBuf> {
-        let mut text = String::new();
-        self.file.read_to_string(&mut text).ok()?;
-        Some(text.lines().next()?.strip_prefix("cgroup ")?.into())
-    }
-
-    fn record_cgroup(&mut self, cgroup: Option<&Path>) -> io::Result<()> {
-        self.file.set_len(0)?;
-        self.file.rewind()?;
-        let cgroup = cgroup
-            .map(|path| path.display().to_string())
-            .unwrap_or_default();
-        write!(self.file, "cgroup {cgroup}\npid {}\n", std::process::id())
-    }
 }
 
 /// Sets up a guard that is ready to serve clients.

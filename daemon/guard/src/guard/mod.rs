@@ -22,6 +22,7 @@ use crate::arguments::Arguments;
 use crate::cgroup::Groups;
 use crate::clock;
 use crate::kill::{Cause, Killing, Scope};
+use crate::locks::Locks;
 use crate::log_line;
 use crate::mutants::{self, Mutant};
 use crate::process_scan;
@@ -32,7 +33,6 @@ use crate::protocol::{
     Answer, Event, Exit, Granted, GuardLine, KillReport, Outcome, PostmasterExit, Refusal,
 };
 use crate::server::{ClientId, Server};
-use crate::startup::Locks;
 use crate::tools::Tools;
 use crate::watchdog::Watchdog;
 

@@ -5,8 +5,6 @@ mod start;
 mod status;
 mod tools;
 
-use std::path::Path;
-
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::clock;
@@ -217,11 +215,4 @@ fn send(pid: i32, signal: Signal) -> Result<(), Refusal> {
                 format!("could not send the signal: {error}"),
             )
         })
-}
-
-/// The path of the guard's lock file, next to its socket.
-pub fn lock_path(socket: &Path) -> std::path::PathBuf {
-    let mut name = socket.as_os_str().to_owned();
-    name.push(".lock");
-    name.into()
 }
