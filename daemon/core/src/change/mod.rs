@@ -2,9 +2,11 @@
 
 pub mod apply;
 pub mod command;
+mod context;
 pub mod feature;
 pub(crate) mod handlers;
 pub mod invariants;
 
-pub use apply::{Applied, apply};
+pub use apply::apply;
 pub use command::{Command, Rejected, StampedCommand};
+pub use context::Applied;

@@ -10,6 +10,7 @@ pub mod member;
 pub mod pacing;
 pub mod reason;
 pub mod sync;
+mod verdict;
 
 pub use explain::explain;
 pub use explain::fault_tolerance::{BlockedFailover, FaultTolerance, blocked};

@@ -2,7 +2,9 @@
 
 pub mod backup;
 pub mod cluster;
+pub mod epoch;
 pub mod ids;
+mod keyword;
 pub mod operations;
 pub mod replication;
 pub mod settings;
@@ -14,12 +16,13 @@ pub use backup::catalog::CataloguedBackup;
 pub use backup::restore::{Restore, RestoreStage};
 pub use backup::run::{BackupOutcome, BackupRun, RunKind, Verification};
 pub use backup::snapshot::{Snapshot, SnapshotId};
-pub use cluster::epoch::{Epoch, Generation};
 pub use cluster::history::EventKind;
 pub use cluster::member::{Addresses, Member, MemberKind, MemberReport, Tags};
 pub use cluster::postgres::PostgresStatus;
 pub use cluster::state::{ClusterState, EpochState, Phase};
+pub use epoch::{Epoch, Generation};
 pub use ids::{ClusterId, ClusterName, Incarnation, MemberName, NodeId, RequestId, SyncQuorumId};
+pub use keyword::InvalidKeyword;
 pub use operations::maintenance::Maintenance;
 pub use operations::request::{Request, RequestKind, RequestOutcome};
 pub use operations::schedule::Schedule;

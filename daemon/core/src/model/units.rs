@@ -5,6 +5,20 @@ use std::time::Duration;
 
 use jiff::{Span, SpanRelativeTo};
 
+/// Text that is not a number with a known unit.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum InvalidQuantity {
+    /// Not a duration.
+    #[error(
+        "invalid duration `{0}` (expected a value such as \"250ms\", \"10s\", \"5min\", \
+         \"1h\" or \"7d\")"
+    )]
+    Duration(String),
+    /// Not a size.
+    #[error("invalid size `{0}` (expected a value such as \"512kB\", \"16MB\" or \"4GB\")")]
+    Size(String),
+}
+
 /// Splits `"250 ms"` into the number and the unit.
 fn split(text: &str) -> Option<(u64, &str)> {
     let text = text.trim();
@@ -22,15 +36,10 @@ fn split(text: &str) -> Option<(u64, &str)> {
 /// # Errors
 ///
 /// The text is invalid. The message shows the expected format.
-pub fn duration(text: &str) -> Result<Duration, String> {
+pub fn duration(text: &str) -> Result<Duration, InvalidQuantity> {
     postgres_duration(text)
         .or_else(|| span(text))
-        .ok_or_else(|| {
-            format!(
-                "invalid duration `{text}` (expected a value such as \"250ms\", \"10s\", \"5min\", \
-                 \"1h\" or \"7d\")"
-            )
-        })
+        .ok_or_else(|| InvalidQuantity::Duration(text.to_owned()))
 }
 
 /// Parses the forms of [`duration`] that PostgreSQL and release 0.1.0 also accept: an integer and
@@ -61,10 +70,8 @@ fn span(text: &str) -> Option<Duration> {
 /// # Errors
 ///
 /// The text is invalid. The message shows the expected format.
-pub fn bytes(text: &str) -> Result<u64, String> {
-    let bad = || {
-        format!("invalid size `{text}` (expected a value such as \"512kB\", \"16MB\" or \"4GB\")")
-    };
+pub fn bytes(text: &str) -> Result<u64, InvalidQuantity> {
+    let bad = || InvalidQuantity::Size(text.to_owned());
     let (number, unit) = split(text).ok_or_else(bad)?;
     let factor = match unit {
         "B" => 1,

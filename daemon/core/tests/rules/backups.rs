@@ -16,7 +16,7 @@ use cluster_core::model::cluster::postgres::Follows;
 use cluster_core::model::cluster::state::HistoryEntry;
 use cluster_core::model::cluster::view::ClusterView;
 use cluster_core::model::{
-    BackupOutcome, ClusterState, Epoch, Lsn, MemberName, NodeId, PostgresStatus, RecoverySetting,
+    Assignment, BackupOutcome, ClusterState, Epoch, Lsn, MemberName, NodeId, PostgresStatus,
     RunKind, SettingsChange, TimelineId, Verification,
 };
 
@@ -133,11 +133,12 @@ impl BackupFixture {
     }
 
     fn change(&mut self, key: &str, value: &str) {
-        let one = RecoverySetting::read(key, value).expect("known key");
-        let change = SettingsChange {
-            recovery: vec![one.expect("valid value")],
-            ..SettingsChange::default()
-        };
+        let (change, problems) = SettingsChange::read(&[Assignment {
+            key: key.to_owned(),
+            value: value.to_owned(),
+            member: None,
+        }]);
+        assert!(problems.is_empty(), "{problems:?}");
         let done = self.commit(Command::ChangeSettings {
             change: Box::new(change),
             expected: None,

@@ -333,7 +333,7 @@ fn the_history_says_who_confirms_and_what_may_be_lost_under_each_rule() {
             .last()
             .map(|entry| entry.reason.clone())
     };
-    let two = "rule 2: 2 of [b, c, d]; writes continue if 1 of them fail; no data loss if the primary and 1 of them fail";
+    let two = "rule 2: 2 of [b, c, d]; commits continue if 1 of them fails; no data loss if the primary and 1 of them fail";
     assert_eq!(activate_quorum(2, &["b", "c", "d"]).as_deref(), Some(two));
     let nobody = "rule 3: 0 of []; commits do not wait for a standby";
     assert_eq!(activate_quorum(0, &[]).as_deref(), Some(nobody));

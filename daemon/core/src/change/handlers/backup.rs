@@ -9,8 +9,8 @@ use crate::model::backup::run::{
 };
 use crate::model::{ClusterState, MemberKind, MemberName, Verification, units};
 
-use crate::change::apply::{Applied, EntryContext, record_history};
 use crate::change::command::Rejected;
+use crate::change::context::{Applied, EntryContext, record_history};
 
 /// Starts a run. If two leaders propose the same run, the second proposal is rejected.
 pub(in crate::change) fn begin(

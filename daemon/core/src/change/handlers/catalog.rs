@@ -3,7 +3,7 @@
 use crate::model::ClusterState;
 use crate::model::backup::catalog::{BACKUPS_KEPT, CataloguedBackup};
 
-use crate::change::apply::{Applied, changed};
+use crate::change::context::{Applied, changed};
 
 pub(in crate::change) fn update(
     state: &mut ClusterState,

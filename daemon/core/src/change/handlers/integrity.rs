@@ -3,8 +3,8 @@
 use crate::model::EventKind;
 use crate::model::{ClusterState, MemberName};
 
-use crate::change::apply::{Applied, EntryContext, record_history, require_database};
 use crate::change::command::Rejected;
+use crate::change::context::{Applied, EntryContext, record_history, require_database};
 
 pub(in crate::change) fn request_scrub(
     state: &mut ClusterState,

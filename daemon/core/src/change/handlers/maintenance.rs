@@ -3,9 +3,8 @@
 use crate::model::EventKind;
 use crate::model::{ClusterState, Maintenance, MemberName};
 
-use crate::change::apply;
-use crate::change::apply::{Applied, EntryContext, record_history};
 use crate::change::command::{MaintenanceSpec, Rejected};
+use crate::change::context::{Applied, EntryContext, record_history, require_database};
 
 /// Starts maintenance, or changes its end time.
 pub(in crate::change) fn begin(
@@ -20,7 +19,7 @@ pub(in crate::change) fn begin(
         force,
         by,
     } = spec;
-    apply::require_database(state, member)?;
+    require_database(state, member)?;
     if state
         .granted()
         .is_some_and(|epoch_state| epoch_state.holder == *member)

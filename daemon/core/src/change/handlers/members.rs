@@ -4,8 +4,8 @@ use crate::model::EventKind;
 use crate::model::{Addresses, ClusterState, Member, MemberKind, MemberName, NodeId, Tags};
 
 use super::settings;
-use crate::change::apply::{Applied, EntryContext, member_mut, record_history};
 use crate::change::command::Rejected;
+use crate::change::context::{Applied, EntryContext, member_mut, record_history};
 
 /// Adds a member. Its node id is the index of this entry, and it becomes a voter once it has caught
 /// up.

@@ -5,8 +5,8 @@ use crate::model::ClusterState;
 use crate::model::EventKind;
 use crate::model::cluster::missing_members::MissingMembers;
 
-use crate::change::apply::{Applied, EntryContext, record_history};
 use crate::change::command::Rejected;
+use crate::change::context::{Applied, EntryContext, record_history};
 
 /// Records the leader's report. Valid only while no epoch is granted.
 pub(in crate::change) fn record(

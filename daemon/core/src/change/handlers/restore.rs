@@ -15,8 +15,8 @@ use crate::model::{
     TimelineId,
 };
 
-use crate::change::apply::{Applied, EntryContext, record_history, require_database};
 use crate::change::command::Rejected;
+use crate::change::context::{Applied, EntryContext, record_history, require_database};
 
 /// Starts a restore. The chosen member then restores a copy.
 pub(in crate::change) fn begin(

@@ -7,9 +7,9 @@ use crate::model::EventKind;
 use crate::model::operations::schedule::{DueTime, Schedule, ScheduleSlot, ScheduledAction};
 use crate::model::{ClusterState, RequestId};
 
-use crate::change::apply;
-use crate::change::apply::{Applied, EntryContext, record_history};
+use super::requests;
 use crate::change::command::{Rejected, ScheduleSpec};
+use crate::change::context::{Applied, EntryContext, record_history, require_database};
 
 /// Records a schedule.
 pub(in crate::change) fn schedule(
@@ -38,7 +38,7 @@ pub(in crate::change) fn schedule(
         return Ok(Applied::Unchanged);
     }
     for name in work.members() {
-        apply::require_database(state, name)?;
+        require_database(state, name)?;
     }
     if let ScheduledAction::Switchover {
         from: Some(from),
@@ -159,7 +159,7 @@ pub(in crate::change) fn begin(
     let schedule = state.schedules.remove(index);
     let kind = schedule.work.kind();
     let rejection = other_primary(state, &schedule.work).or_else(|| {
-        let checked = apply::check_request(state, &kind);
+        let checked = requests::check_request(state, &kind);
         checked.err().map(|reason| reason.to_string())
     });
     match rejection {
@@ -173,7 +173,7 @@ pub(in crate::change) fn begin(
                 ..
             } = schedule;
             let by = format!("{by} (scheduled for {text})");
-            apply::record_request(state, at, &id, &kind, work.limit_ms(), &by);
+            requests::record_request(state, at, &id, &kind, work.limit_ms(), &by);
         }
     }
     Ok(Applied::Changed)

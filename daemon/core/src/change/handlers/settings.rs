@@ -8,8 +8,8 @@ use crate::model::cluster::state::{REVISIONS_KEPT, SettingsRevision};
 use crate::model::{ClusterState, EventKind, Settings, SettingsChange};
 
 use super::standby_cluster;
-use crate::change::apply::{Applied, EntryContext, record_history};
 use crate::change::command::Rejected;
+use crate::change::context::{Applied, EntryContext, record_history};
 
 /// The preset cannot change while a lease of the previous length may be outstanding.
 const NOT_SETTLED: &str =

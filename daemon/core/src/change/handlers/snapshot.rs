@@ -11,8 +11,8 @@ use crate::model::backup::snapshot::{
 };
 use crate::model::{ClusterState, MemberKind, MemberName, Settings};
 
-use crate::change::apply::{Applied, EntryContext, changed, record_history};
 use crate::change::command::{Rejected, SnapshotSpec};
+use crate::change::context::{Applied, EntryContext, changed, record_history};
 
 /// Starts a snapshot on the named member.
 pub(in crate::change) fn begin(

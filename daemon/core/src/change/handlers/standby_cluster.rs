@@ -3,8 +3,8 @@
 use crate::model::EventKind;
 use crate::model::{ClusterState, Ledger, MemberName, TimelineId};
 
-use crate::change::apply::{Applied, EntryContext, record_history, require_database};
 use crate::change::command::Rejected;
+use crate::change::context::{Applied, EntryContext, record_history, require_database};
 
 /// Makes `member` the standby leader, which streams from the remote primary.
 pub(in crate::change) fn set_leader(

@@ -4,8 +4,8 @@ use crate::model::ClusterState;
 use crate::model::EventKind;
 use crate::model::replication::sync_bypass::SyncBypass;
 
-use crate::change::apply::{Applied, EntryContext, record_history};
 use crate::change::command::Rejected;
+use crate::change::context::{Applied, EntryContext, record_history};
 
 /// Records the primary's bypasses, as relayed by the leader.
 pub(in crate::change) fn record(

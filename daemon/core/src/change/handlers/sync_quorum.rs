@@ -15,10 +15,10 @@ use crate::model::settings::{Durability, Mode};
 use crate::model::{ClusterState, Epoch, Incarnation, Lsn, MemberName, SyncQuorum, SyncQuorumId};
 
 use super::restore;
-use crate::change::apply::{
+use crate::change::command::{Grant, Rejected};
+use crate::change::context::{
     Applied, EntryContext, changed, epoch_state_mut, record_history, require_granted,
 };
-use crate::change::command::{Grant, Rejected};
 
 /// Maximum number of open proposals. The leader needs two (a change, then a degradation while it is
 /// in progress); more indicate a fault that would grow the list without bound.

@@ -423,3 +423,19 @@ pub fn member_requests(view: &ClusterView) -> Verdict {
     }
     Verdict::Pass
 }
+
+/// The target of an open request that moves the primary.
+pub(super) fn requested_target(view: &ClusterView) -> Option<MemberName> {
+    view.state
+        .requests
+        .values()
+        .filter(|request| request.is_open())
+        .find_map(|request| match &request.step {
+            Step::Moving { to } => Some(to.clone()),
+            Step::Accepted
+            | Step::Prepare { .. }
+            | Step::Drain { .. }
+            | Step::Rolling { .. }
+            | Step::Ended(_) => None,
+        })
+}

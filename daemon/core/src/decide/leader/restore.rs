@@ -1,20 +1,13 @@
-//! In-place point-in-time restore of the cluster, and its undo: the leader's rule and the members'
-//! steps.
-//!
-//! No data is destroyed. Each member's pre-restore data directory is moved aside unchanged and kept
-//! until the restore is confirmed.
+//! The leader's part of an in-place point-in-time restore and its undo.
 
 use std::time::Duration;
 
 use crate::change::Command;
 use crate::model::backup::restore::{Restore, RestoreStage};
-use crate::model::cluster::view::{ClusterView, MemberView};
-use crate::model::{ClusterState, Epoch, EpochState, MemberName, MemberReport, PostgresStatus};
+use crate::model::cluster::view::ClusterView;
+use crate::model::{ClusterState, MemberName, MemberReport, PostgresStatus};
 
 use super::{Verdict, propose};
-use crate::decide::member::quarantine;
-use crate::decide::member::rejoin::may_overwrite_data;
-use crate::decide::member::{Action, MemberVerdict, act, idle};
 use crate::decide::reason::Reason;
 
 /// How long the member preparing the restored copy may be unreachable. Longer than a reboot, after
@@ -146,84 +139,4 @@ fn has_pre_restore_data(state: &ClusterState, restore: &Restore, report: &Member
     incarnation.is_some_and(|incarnation| {
         !state.is_current_generation((&report.member, incarnation), end_of_wal)
     })
-}
-
-/// The member's data directory swap for a restore or undo. It precedes any other use of the
-/// directory.
-pub fn member_step(view: &MemberView) -> Option<MemberVerdict> {
-    let restore = view.state.restore.as_ref()?;
-    if quarantine::unreleased(view).is_some() {
-        return None;
-    }
-    match &restore.stage {
-        RestoreStage::Turned { .. } => take_copy(view, restore),
-        RestoreStage::Undone => {
-            let aside = view.durable.aside.as_ref()?;
-            (aside.restore == restore.id).then(|| act(Action::TakeBack, Reason::TakeBack))
-        }
-        RestoreStage::Copying
-        | RestoreStage::Copied(_)
-        | RestoreStage::Undoing(_)
-        | RestoreStage::Confirmed
-        | RestoreStage::Failed { .. } => None,
-    }
-}
-
-/// Installs the restored copy on the member that prepared it.
-fn take_copy(view: &MemberView, restore: &Restore) -> Option<MemberVerdict> {
-    let (member, incarnation) = view.state.awaited_copy()?;
-    if member != view.me || view.durable.incarnation == Some(*incarnation) {
-        return None;
-    }
-    let moved_aside = view.durable.aside.as_ref();
-    if moved_aside.is_some_and(|aside| aside.restore == restore.id) {
-        let take = Action::TakeRestored {
-            incarnation: *incarnation,
-        };
-        return Some(act(take, Reason::TakeRestored));
-    }
-    Some(set_aside(view, restore))
-}
-
-/// Moves the data directory aside, after removing one that an earlier restore left there.
-fn set_aside(view: &MemberView, restore: &Restore) -> MemberVerdict {
-    match view.durable.aside {
-        Some(_) => act(Action::DropAside, Reason::DropAside),
-        None => act(
-            Action::SetAside {
-                restore: restore.id.clone(),
-            },
-            Reason::SetAside,
-        ),
-    }
-}
-
-/// Protects pre-restore data from a rewind or clone by moving it aside before following the
-/// restored primary.
-pub fn preserve_old_data(view: &MemberView, epoch_state: &EpochState) -> Option<MemberVerdict> {
-    let restore = view.state.restore.as_ref()?;
-    let trunk = view.state.trunk.as_ref()?;
-    let is_unconfirmed = matches!(
-        restore.stage,
-        RestoreStage::Turned { .. } | RestoreStage::Undoing(_)
-    );
-    let has_followed = view.durable.line.unwrap_or(Epoch::NONE) > trunk.after;
-    if !is_unconfirmed || has_followed || view.durable.incarnation.is_none() {
-        return None;
-    }
-    Some(if may_overwrite_data(view, epoch_state) {
-        set_aside(view, restore)
-    } else {
-        idle(Reason::WaitingForActivation(epoch_state.epoch))
-    })
-}
-
-/// Removes the pre-restore data directory once it is no longer needed and the member is healthy.
-pub fn clean_up(view: &MemberView, verdict: &MemberVerdict) -> Option<MemberVerdict> {
-    let aside = view.durable.aside.as_ref()?;
-    let is_healthy = matches!(verdict.reason, Reason::Serving(_) | Reason::Following(..));
-    let restore = view.state.restore.as_ref();
-    let is_needed = restore.is_some_and(|restore| restore.id == aside.restore && restore.is_open());
-    (is_healthy && verdict.action == Action::Idle && !is_needed)
-        .then(|| act(Action::DropAside, Reason::DropAside))
 }

@@ -8,7 +8,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::change::Command;
-use crate::model::cluster::member::{ParameterRefusal, PendingRestart, RefusedParameter};
+use crate::model::cluster::member::{
+    ParameterRefusal, PendingRestart, RefusedParameter, format_pending,
+};
 use crate::model::cluster::view::ClusterView;
 use crate::model::operations::request::{RequestKind, RequestOutcome, Step};
 use crate::model::settings::access;
@@ -377,12 +379,6 @@ fn was_restarted(asked: &[&Request], name: &MemberName) -> bool {
         RequestKind::Restart { member } => member == name,
         _ => false,
     })
-}
-
-/// Formats pending changes with their old and new values.
-pub(crate) fn format_pending(parameters: &[&PendingRestart]) -> String {
-    let names: Vec<String> = parameters.iter().map(ToString::to_string).collect();
-    names.join(", ")
 }
 
 /// Reverts parameters that prevented a member from starting, cluster-wide, because they would fail

@@ -19,13 +19,13 @@
 use std::time::Duration;
 
 use crate::change::feature::CLEAN_RESTART;
+use crate::model::cluster::member::format_pending;
 use crate::model::cluster::postgres::{Primary, Stopped};
 use crate::model::cluster::view::{ClusterView, LoweringRun, MemberView, ParameterLowering};
 use crate::model::operations::request::Step;
 use crate::model::{EpochState, Lsn, MemberName, PostgresStatus, Request, RequestKind};
 
 use super::{Action, MemberVerdict, act, idle};
-use crate::decide::leader::rolling_restart::format_pending;
 use crate::decide::reason::Reason;
 
 /// How long a primary that was stopped to lower parameters waits for its next grant. About as long

@@ -4,10 +4,10 @@
 //! server that stopped for any other reason is left to the operator.
 
 use crate::model::cluster::view::MemberView;
+use crate::model::epoch::PRIMARY_SILENT;
 use crate::model::{ClusterState, EpochState, MemberName, PostgresStatus, RequestKind};
 
 use super::{Action, MemberVerdict, idle};
-use crate::decide::leader::failover::PRIMARY_SILENT;
 use crate::decide::reason::Reason;
 
 /// The recorded cause for ending an epoch whose primary was stopped only because its lease expired.

@@ -6,15 +6,12 @@ use std::time::Duration;
 use crate::model::cluster::postgres::{Standby, Stopped};
 use crate::model::cluster::view::{Marker, MemberView};
 use crate::model::settings::Mode;
-use crate::model::wal::ledger::Relation;
-use crate::model::{
-    EpochState, Incarnation, Lsn, MemberName, PostgresStatus, RequestKind, SyncQuorum, TimelineId,
-};
+use crate::model::wal::ledger::{Relation, primary_that_lost};
+use crate::model::{EpochState, Lsn, MemberName, PostgresStatus, RequestKind, TimelineId};
 
+use super::overwrite::may_overwrite_data;
 use super::{Action, MemberVerdict, WalFrom, act, idle};
-use super::{archive_only, cascade, cloning, seal};
-use crate::decide::leader::failover::rollback;
-use crate::decide::leader::restore;
+use super::{archive_only, cascade, cloning, restore, seal};
 use crate::decide::reason::Reason;
 
 /// How long a standby tries to stream before a WAL gap is assumed. It first has to replay local
@@ -141,27 +138,6 @@ fn has_server(view: &MemberView) -> bool {
     )
 }
 
-/// Whether local data may be overwritten from this primary, which normally requires an activated
-/// epoch.
-///
-/// In `strict` mode it is allowed earlier if too few listed standbys can acknowledge the promotion
-/// LSN, because activation then depends on this copy. That is safe: the grant blocked every live
-/// sync quorum, so the primary has every acknowledged commit, and no member that might lack one is
-/// promoted before activation. Listed standbys whose incarnation has changed cannot acknowledge,
-/// and neither can this member, whose data does not match the primary's.
-pub(crate) fn may_overwrite_data(view: &MemberView, epoch_state: &EpochState) -> bool {
-    let of_epoch = |rule: &&SyncQuorum| rule.epoch == epoch_state.epoch;
-    let newest = view.state.live_rules.iter().rev().find(of_epoch);
-    let can_acknowledge = |(name, incarnation): &(&MemberName, &Incarnation)| {
-        let member = view.state.members.get(*name);
-        *name != view.me && member.is_some_and(|member| member.incarnation == Some(**incarnation))
-    };
-    let lacks_standbys = newest.is_some_and(|rule| {
-        (rule.set.iter().filter(can_acknowledge).count() as u64) < u64::from(rule.k)
-    });
-    epoch_state.is_activated || view.state.settings.mode == Mode::Strict && lacks_standbys
-}
-
 fn clone(view: &MemberView, epoch_state: &EpochState, why: &str) -> MemberVerdict {
     if !may_overwrite_data(view, epoch_state) {
         return idle(Reason::WaitingForActivation(epoch_state.epoch));
@@ -270,7 +246,7 @@ fn diverged(
     end: (TimelineId, Lsn),
     fork: Lsn,
 ) -> MemberVerdict {
-    match rollback::primary_that_lost(&view.state.ledger, end, epoch_state.timeline) {
+    match primary_that_lost(&view.state.ledger, end, epoch_state.timeline) {
         Some(primary) => idle(Reason::RewindNeedsConsent(primary.clone(), fork)),
         None => act(Action::StopDiverged, Reason::Diverged(fork)),
     }

@@ -206,7 +206,7 @@ impl Retries {
         let seconds = operation.delay(failures.count).as_secs().max(1);
         CheckResult::failed(
             format!("failed {} times: {}", failures.count, failures.error),
-            format!("Fix the cause; clusterd retries within {seconds} s"),
+            format!("fix the cause; clusterd retries within {seconds} s"),
         )
     }
 }

@@ -9,7 +9,7 @@
 
 use crate::model::replication::slots::{ObservedSlot, PermanentSlot, SlotRecord, SlotReport};
 
-use super::slots::{SlotPlan, SlotStep, SlotsView};
+use super::slot_plan::{SlotPlan, SlotStep, SlotsView};
 
 /// How many consecutive checks must find the copy ahead of the primary's slot before it counts as
 /// stale. Reports from the primary can lag.

@@ -7,15 +7,16 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::model::replication::slots::{
-    MEMBER_SLOT_PREFIX, ObservedSlot, PermanentSlot, SlotRecord, SlotRecords, SlotReport,
+    MEMBER_SLOT_PREFIX, ObservedSlot, PermanentSlot, SlotRecord, SlotReport,
 };
 use crate::model::settings::Role;
 use crate::model::{ClusterState, Lsn, MemberName};
 
 use super::slot_copies;
+pub use super::slot_plan::{SlotPlan, SlotStep, SlotsView};
 
 /// The remedy for a logical slot whose consumer has missed changes.
-const BEGIN_ANEW: &str =
+const RESYNCHRONIZE: &str =
     "its consumer must resynchronize: remove the slot from the settings and add it again";
 
 /// The members that this server keeps a slot for: all other database members, except those
@@ -30,7 +31,7 @@ pub fn members_with_slots<'a>(
         !ttl.is_zero()
             && silent.get(name).is_some_and(|silent| *silent >= ttl)
             && !state.maintenance.contains_key(name)
-            && !is_counted_on(state, name)
+            && !is_in_live_quorum(state, name)
     };
     let others = state.databases().map(|(name, _)| name);
     others
@@ -39,60 +40,11 @@ pub fn members_with_slots<'a>(
 }
 
 /// Whether a live sync quorum lists the member.
-fn is_counted_on(state: &ClusterState, name: &MemberName) -> bool {
+fn is_in_live_quorum(state: &ClusterState, name: &MemberName) -> bool {
     state
         .live_rules
         .iter()
         .any(|rule| rule.set.contains_key(name))
-}
-
-/// The inputs of [`permanent_slots`].
-#[derive(Clone, Debug)]
-pub struct SlotsView<'a> {
-    /// This member.
-    pub me: &'a MemberName,
-    /// The locally applied cluster state, which may be stale.
-    pub state: &'a ClusterState,
-    /// The role of this server.
-    pub role: Role,
-    /// The slots that exist on this server.
-    pub found: &'a [ObservedSlot],
-    /// The primary's slots as last reported; empty on the primary or if unknown.
-    pub primary: &'a [SlotReport],
-    /// The state remembered from earlier checks.
-    pub known: &'a SlotRecords,
-    /// Why this server cannot create logical slots that survive a failover, if it cannot.
-    pub cannot_decode: Option<String>,
-    /// PostgreSQL synchronizes logical slots to standbys itself (version 17 and later).
-    pub has_native_sync: bool,
-}
-
-/// A change to one slot.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum SlotStep {
-    /// Create the slot.
-    Create(String, PermanentSlot),
-    /// Advance a physical slot to the position of the primary's slot.
-    Advance(String, Lsn),
-    /// Advance a logical slot, which requires decoding in this database.
-    Decode(String, String, Lsn),
-    /// Drop a slot that is no longer configured or can never be used again.
-    Drop(String),
-}
-
-/// The steps to execute, the status to report and the state to remember.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct SlotPlan {
-    /// The steps, in execution order.
-    pub steps: Vec<SlotStep>,
-    /// The status of every slot that exists or should exist.
-    pub reports: Vec<SlotReport>,
-    /// The state for the next check.
-    pub known: SlotRecords,
-    /// The primary's logical slot files, in base64, to install at this server's next start.
-    pub install_at_start: BTreeMap<String, String>,
-    /// Slots whose consumers would miss changes. They are dropped before a promotion.
-    pub unfinished: Vec<String>,
 }
 
 /// Plans the changes to this server's permanent slots.
@@ -199,14 +151,14 @@ fn on_primary(
     let is_logical = matches!(wanted, PermanentSlot::Logical { .. });
     let trouble = match found {
         None if !is_logical => return (create(), None),
-        None if known.was_made => format!("no longer exists, and {BEGIN_ANEW}"),
+        None if known.was_made => format!("no longer exists, and {RESYNCHRONIZE}"),
         None => match &view.cannot_decode {
             None => return (create(), None),
             Some(cause) => cause.clone(),
         },
         Some(found) if !found.matches_definition(wanted) => describe_mismatch(found),
         Some(found) if found.is_lost && is_logical => {
-            format!("has been invalidated because required WAL was removed, and {BEGIN_ANEW}")
+            format!("has been invalidated because required WAL was removed, and {RESYNCHRONIZE}")
         }
         Some(found) if found.is_lost => return recreate(found),
         Some(found) if is_logical && view.has_native_sync && !found.has_failover => {
@@ -331,7 +283,7 @@ pub fn slot_to_drop<'a>(
     }
     let counted_on: Vec<String> = state
         .databases()
-        .filter(|(name, _)| is_counted_on(state, name))
+        .filter(|(name, _)| is_in_live_quorum(state, name))
         .map(|(name, _)| name.slot_name())
         .collect();
     let drop_order = |slot: &&ObservedSlot| {

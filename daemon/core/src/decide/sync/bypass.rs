@@ -7,8 +7,8 @@ use crate::change::Command;
 use crate::model::cluster::view::ClusterView;
 use crate::model::replication::sync_bypass::SyncBypass;
 
-use crate::decide::leader::{Verdict, propose};
 use crate::decide::reason::Reason;
+use crate::decide::verdict::{Verdict, propose};
 
 /// Minimum interval between records, so that a client that cancels every wait cannot flood the
 /// history.

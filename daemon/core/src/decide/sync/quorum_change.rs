@@ -16,7 +16,7 @@ use std::time::Duration;
 use crate::change::Command;
 use crate::model::cluster::member::Probe;
 use crate::model::cluster::postgres::Primary;
-use crate::model::cluster::view::ClusterView;
+use crate::model::cluster::view::{ClusterView, FLAPPING_THRESHOLD};
 use crate::model::replication::sync_standbys::{SyncReport, confirmed_by};
 use crate::model::{
     EpochState, MemberName, MemberReport, PostgresStatus, RequestKind, SyncQuorum, SyncQuorumId,
@@ -25,10 +25,9 @@ use crate::model::{
 use super::selection::{
     Change, Reachability, STALLED_AFTER, Selection, StandbyFacts, VOLUME_HUNG_AFTER, select_quorum,
 };
-use crate::decide::leader::failover::FLAPPING_THRESHOLD;
-use crate::decide::leader::{Verdict, propose};
 use crate::decide::member::rejoin::REJOIN_CHECK;
 use crate::decide::reason::Reason;
+use crate::decide::verdict::{Verdict, propose};
 
 /// How long standbys get to connect after a grant before the sync quorum is reduced.
 const ATTACH_TIMEOUT: Duration = Duration::from_secs(3);

@@ -8,8 +8,8 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::model::cluster::epoch::Epoch;
 use crate::model::cluster::state::ClusterState;
+use crate::model::epoch::Epoch;
 use crate::model::ids::{Incarnation, MemberName, RequestId};
 use crate::model::replication::sync_quorum::{SyncQuorum, is_wal_prefix};
 use crate::model::wal::ledger::Ledger;

@@ -4,8 +4,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::model::cluster::epoch::Epoch;
 use crate::model::cluster::state::ClusterState;
+use crate::model::epoch::Epoch;
 use crate::model::ids::MemberName;
 use crate::model::settings::Settings;
 use crate::model::settings::recovery::VerifyLevel;

@@ -9,8 +9,8 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-use crate::model::cluster::epoch::{Epoch, Generation};
 use crate::model::cluster::member::{Addresses, MemberKind};
+use crate::model::epoch::{Epoch, Generation};
 use crate::model::ids::{ClusterId, Incarnation, InvalidName, MemberName, NodeId};
 use crate::model::settings::Settings;
 use crate::model::wal::lsn::Lsn;

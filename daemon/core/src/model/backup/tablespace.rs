@@ -33,26 +33,35 @@ pub fn mapping(old_dir: &Path, new_dir: &Path) -> String {
     format!("{}={}", escape(old_dir), escape(new_dir))
 }
 
+/// Text that is not a tablespace mapping.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum InvalidMapping {
+    /// It has no unescaped `=`.
+    #[error("invalid tablespace mapping `{0}` (expected OLDDIR=NEWDIR)")]
+    NoSeparator(String),
+    /// One of the paths is relative.
+    #[error("invalid tablespace mapping `{0}`: both paths must be absolute")]
+    Relative(String),
+}
+
 /// Parses a tablespace mapping.
 ///
 /// # Errors
 ///
 /// The text does not consist of two absolute paths.
-pub fn parse_mapping(text: &str) -> Result<(PathBuf, PathBuf), String> {
+pub fn parse_mapping(text: &str) -> Result<(PathBuf, PathBuf), InvalidMapping> {
     let is_separator = |at: &usize| text.as_bytes()[..*at].last() != Some(&b'\\');
     let separator = text
         .match_indices('=')
         .map(|(at, _)| at)
         .find(is_separator)
-        .ok_or_else(|| format!("invalid tablespace mapping `{text}` (expected OLDDIR=NEWDIR)"))?;
+        .ok_or_else(|| InvalidMapping::NoSeparator(text.to_owned()))?;
     let path = |part: &str| PathBuf::from(part.replace("\\=", "="));
     let (old_dir, new_dir) = (path(&text[..separator]), path(&text[separator + 1..]));
     if old_dir.is_absolute() && new_dir.is_absolute() {
         Ok((old_dir, new_dir))
     } else {
-        Err(format!(
-            "invalid tablespace mapping `{text}`: both paths must be absolute"
-        ))
+        Err(InvalidMapping::Relative(text.to_owned()))
     }
 }
 

@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::epoch::Epoch;
+use crate::model::epoch::Epoch;
+use crate::model::keyword::InvalidKeyword;
 
 /// A reading of one host's `CLOCK_BOOTTIME`. Comparable only with readings of the same boot.
 #[derive(
@@ -137,13 +138,13 @@ impl Preset {
 }
 
 impl FromStr for Preset {
-    type Err = String;
+    type Err = InvalidKeyword;
 
-    fn from_str(text: &str) -> Result<Preset, String> {
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
         [Preset::Fast, Preset::Lan, Preset::Wan]
             .into_iter()
             .find(|preset| preset.as_str() == text)
-            .ok_or_else(|| format!("invalid preset `{text}` (expected fast, lan or wan)"))
+            .ok_or_else(|| InvalidKeyword::new("preset", text, "fast, lan or wan"))
     }
 }
 
@@ -152,16 +153,6 @@ impl LeaseTimes {
     /// 1.5·heartbeat`.
     pub fn election(&self) -> Duration {
         self.election_max * 2 + self.heartbeat * 3 / 2
-    }
-
-    /// How long the primary's daemon may be down before the leader revokes the lease: `D − K_soft −
-    /// S − 2R − 1.5·heartbeat`.
-    pub fn max_daemon_downtime(&self) -> Duration {
-        self.lease
-            .saturating_sub(self.stop_soft)
-            .saturating_sub(self.suspect_early)
-            .saturating_sub(self.renew * 2)
-            .saturating_sub(self.heartbeat * 3 / 2)
     }
 
     /// The time without a renewal after which the leader revokes and starts sealing: `D − K_soft −

@@ -6,9 +6,9 @@ use serde::{Deserialize, Serialize};
 
 use super::check::CheckResult;
 use super::collations::Collations;
-use super::epoch::Epoch;
 use super::postgres::PostgresStatus;
 use crate::model::backup::archive_audit::ArchiveAudit;
+use crate::model::epoch::Epoch;
 use crate::model::ids::{Incarnation, MemberName, NodeId, RequestId};
 use crate::model::operations::integrity::IntegrityReport;
 use crate::model::replication::slots::SlotReport;
@@ -456,4 +456,10 @@ pub struct MemberReport {
     pub sync: Option<SyncReport>,
     /// A description of the latest decision of its control loop.
     pub verdict: String,
+}
+
+/// Formats pending changes with their old and new values.
+pub(crate) fn format_pending(parameters: &[&PendingRestart]) -> String {
+    let names: Vec<String> = parameters.iter().map(ToString::to_string).collect();
+    names.join(", ")
 }

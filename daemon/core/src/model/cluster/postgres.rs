@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::epoch::Epoch;
+use crate::model::epoch::Epoch;
 use crate::model::ids::MemberName;
 use crate::model::wal::lsn::Lsn;
 use crate::model::wal::timeline::TimelineId;

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::epoch::{Epoch, Generation};
 use super::history::EventKind;
 pub use super::history::HistoryEntry;
 use super::member::{Member, MemberKind, Tags};
@@ -14,6 +13,7 @@ use crate::model::backup::catalog::CataloguedBackup;
 use crate::model::backup::restore::{GenerationLineage, Restore};
 use crate::model::backup::run::BackupRun;
 use crate::model::backup::snapshot::{Origin, Snapshot, SnapshotId};
+use crate::model::epoch::{Epoch, Generation};
 use crate::model::ids::{
     ClusterId, ClusterName, Incarnation, MemberName, NodeId, RequestId, SyncQuorumId,
 };

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::epoch::Epoch;
 use super::lease::{BootTime, Holder, LeaseTimes};
 use super::member::{Health, LongOperation, MemberReport};
 use super::postgres::PostgresStatus;
 use super::state::ClusterState;
+use crate::model::epoch::Epoch;
 use crate::model::ids::{Incarnation, MemberName, NodeId};
 
 /// A member's latest report and its age on the leader's clock.
@@ -301,3 +301,6 @@ pub struct MemberView<'a> {
     /// All members' reports, as last relayed by the leader.
     pub reports: &'a BTreeMap<MemberName, ReceivedReport>,
 }
+
+/// This many failovers within ten minutes ([`ClusterView::recent_grants`]) delay the next one.
+pub const FLAPPING_THRESHOLD: usize = 3;

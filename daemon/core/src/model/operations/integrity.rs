@@ -7,6 +7,7 @@ use std::str::FromStr;
 use serde::{Deserialize, Serialize};
 
 use crate::model::ids::{Incarnation, MemberName};
+use crate::model::keyword::InvalidKeyword;
 use crate::model::settings::recurrence::Recurrence;
 
 /// The shortest wait before a scrub that could not finish is repeated.
@@ -26,15 +27,13 @@ pub enum CorruptionPolicy {
 }
 
 impl FromStr for CorruptionPolicy {
-    type Err = String;
+    type Err = InvalidKeyword;
 
-    fn from_str(text: &str) -> Result<Self, String> {
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
         match text {
             "alert" => Ok(Self::Alert),
             "repair" => Ok(Self::Repair),
-            _ => Err(format!(
-                "invalid policy `{text}` (expected alert or repair)"
-            )),
+            _ => Err(InvalidKeyword::new("policy", text, "alert or repair")),
         }
     }
 }

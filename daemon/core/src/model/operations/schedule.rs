@@ -200,14 +200,25 @@ pub fn version_text(number: u32) -> String {
     }
 }
 
+/// Text that is not a PostgreSQL version. The messages match Patroni's.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum InvalidVersion {
+    /// A part is not a number.
+    #[error("Invalid PostgreSQL version: {0}")]
+    NotNumeric(String),
+    /// It has the wrong number of parts, or one is out of range.
+    #[error("Invalid PostgreSQL version format: X.Y or X.Y.Z is accepted: {0}")]
+    Format(String),
+}
+
 /// Parses `15.21` or `9.6.24` into a server version number.
 ///
 /// # Errors
 ///
-/// The version is invalid. The message matches Patroni's.
-pub fn version_number(text: &str) -> Result<u32, String> {
+/// The version is invalid.
+pub fn version_number(text: &str) -> Result<u32, InvalidVersion> {
     let parts: Result<Vec<u32>, _> = text.split('.').map(str::parse).collect();
-    let parts = parts.map_err(|_| format!("Invalid PostgreSQL version: {text}"))?;
+    let parts = parts.map_err(|_| InvalidVersion::NotNumeric(text.to_owned()))?;
     match parts[..] {
         [major, minor] if (10..1000).contains(&major) && minor < 10_000 => {
             Ok(major * 10_000 + minor)
@@ -215,9 +226,7 @@ pub fn version_number(text: &str) -> Result<u32, String> {
         [first, second, third] if first < 1000 && second < 100 && third < 100 => {
             Ok(first * 10_000 + second * 100 + third)
         }
-        _ => Err(format!(
-            "Invalid PostgreSQL version format: X.Y or X.Y.Z is accepted: {text}"
-        )),
+        _ => Err(InvalidVersion::Format(text.to_owned())),
     }
 }
 
@@ -243,7 +252,7 @@ mod tests {
             ("1.2.3.4", "X.Y or X.Y.Z is accepted"),
             ("4000000000.1", "X.Y or X.Y.Z is accepted"),
         ] {
-            let error = version_number(text).expect_err(text);
+            let error = version_number(text).expect_err(text).to_string();
             assert!(error.contains(expected), "{error}");
         }
     }

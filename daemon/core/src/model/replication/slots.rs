@@ -9,7 +9,7 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-use crate::model::cluster::epoch::Epoch;
+use crate::model::epoch::Epoch;
 use crate::model::wal::lsn::Lsn;
 
 /// The name prefix reserved for members' slots.
@@ -48,28 +48,33 @@ impl fmt::Display for PermanentSlot {
     }
 }
 
-impl FromStr for PermanentSlot {
-    type Err = String;
+/// Text that does not define a permanent slot.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum InvalidSlot {
+    /// It has none of the accepted forms.
+    #[error("invalid slot definition `{0}` (expected physical, or logical DATABASE PLUGIN)")]
+    Form(String),
+    /// It names an output plugin that is not allowed.
+    #[error("output plugin `{0}` is not allowed in settings (use one of {allowed}, or create the slot \
+         in SQL with failover = true)", allowed = PLUGINS.join(", "))]
+    Plugin(String),
+}
 
-    fn from_str(text: &str) -> Result<PermanentSlot, String> {
+impl FromStr for PermanentSlot {
+    type Err = InvalidSlot;
+
+    fn from_str(text: &str) -> Result<PermanentSlot, InvalidSlot> {
         let words: Vec<&str> = text.split_whitespace().collect();
         let (database, plugin) = match words[..] {
             ["physical"] => return Ok(PermanentSlot::Physical),
             ["logical", database] => (database, "pgoutput"),
             ["logical", database, plugin] => (database, plugin),
             _ => {
-                return Err(format!(
-                    "invalid slot definition `{text}` (expected physical, or logical \
-                     DATABASE PLUGIN)"
-                ));
+                return Err(InvalidSlot::Form(text.to_owned()));
             }
         };
         if !PLUGINS.contains(&plugin) {
-            return Err(format!(
-                "output plugin `{plugin}` is not allowed in settings (use one of {}, or \
-                 create the slot in SQL with failover = true)",
-                PLUGINS.join(", ")
-            ));
+            return Err(InvalidSlot::Plugin(plugin.to_owned()));
         }
         Ok(PermanentSlot::Logical {
             database: database.to_owned(),
@@ -219,7 +224,7 @@ mod tests {
             ("logical app /lib/x.so", "not allowed"),
             ("temporary", "physical, or logical"),
         ] {
-            let error = text.parse::<PermanentSlot>().expect_err(text);
+            let error = text.parse::<PermanentSlot>().expect_err(text).to_string();
             assert!(error.contains(expected), "{error}");
         }
         assert!(PLUGINS.is_sorted());

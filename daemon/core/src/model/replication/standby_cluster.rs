@@ -50,23 +50,34 @@ impl From<RemotePrimary> for String {
     }
 }
 
-impl TryFrom<String> for RemotePrimary {
-    type Error = String;
+/// Text that is not the address of a remote primary.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "invalid remote primary `{text}`: {reason} (expected HOST[,HOST…]:PORT, optionally followed \
+     by slot=NAME)"
+)]
+pub struct InvalidRemotePrimary {
+    text: String,
+    reason: &'static str,
+}
 
-    fn try_from(text: String) -> Result<RemotePrimary, String> {
+impl TryFrom<String> for RemotePrimary {
+    type Error = InvalidRemotePrimary;
+
+    fn try_from(text: String) -> Result<RemotePrimary, InvalidRemotePrimary> {
         text.parse()
     }
 }
 
 impl FromStr for RemotePrimary {
-    type Err = String;
+    type Err = InvalidRemotePrimary;
 
-    fn from_str(text: &str) -> Result<RemotePrimary, String> {
-        let invalid = |reason: &str| {
-            Err(format!(
-                "invalid remote primary `{text}`: {reason} (expected HOST[,HOST…]:PORT, \
-                 optionally followed by slot=NAME)"
-            ))
+    fn from_str(text: &str) -> Result<RemotePrimary, InvalidRemotePrimary> {
+        let invalid = |reason| {
+            Err(InvalidRemotePrimary {
+                text: text.to_owned(),
+                reason,
+            })
         };
         let mut words = text.split_whitespace();
         let address = words.next().and_then(|address| address.rsplit_once(':'));
@@ -150,7 +161,7 @@ mod tests {
             "db1:5432 slot=Site-B",
             "db1:5432 slot=a b",
         ] {
-            let error = text.parse::<RemotePrimary>().expect_err(text);
+            let error = text.parse::<RemotePrimary>().expect_err(text).to_string();
             assert!(error.contains("HOST[,HOST…]:PORT"), "{error}");
         }
     }

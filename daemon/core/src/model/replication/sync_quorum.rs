@@ -10,9 +10,9 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::model::cluster::epoch::Epoch;
 use crate::model::cluster::member::SealReport;
 use crate::model::cluster::state::ClusterState;
+use crate::model::epoch::Epoch;
 use crate::model::ids::{Incarnation, MemberName, SyncQuorumId};
 use crate::model::wal::ledger::{Ledger, Relation};
 use crate::model::wal::lsn::Lsn;
@@ -69,12 +69,15 @@ impl SyncQuorum {
     /// and no data is lost if k − 1 are lost together with the primary.
     pub fn describe_tolerance(&self) -> String {
         let spare = (self.set.len() as u64).saturating_sub(u64::from(self.k));
-        match self.k {
-            0 => "commits do not wait for a standby".to_owned(),
-            k => format!(
-                "writes continue if {spare} of them fail; no data loss if the primary and {} of them fail",
-                k - 1
-            ),
+        let durability = match self.k {
+            0 => return "commits do not wait for a standby".to_owned(),
+            1 => "no data loss if only the primary fails".to_owned(),
+            k => format!("no data loss if the primary and {} of them fail", k - 1),
+        };
+        match spare {
+            0 => format!("commits wait if one of them fails; {durability}"),
+            1 => format!("commits continue if 1 of them fails; {durability}"),
+            _ => format!("commits continue if {spare} of them fail; {durability}"),
         }
     }
 }

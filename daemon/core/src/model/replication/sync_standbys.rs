@@ -8,9 +8,9 @@ use std::str::FromStr;
 use serde::{Deserialize, Serialize};
 
 use super::sync_quorum::{SyncQuorum, has_flushed};
-use crate::model::cluster::epoch::Epoch;
 use crate::model::cluster::postgres::{PostgresStatus, Primary};
 use crate::model::cluster::view::ReceivedReport;
+use crate::model::epoch::Epoch;
 use crate::model::ids::{Incarnation, MemberName, SyncQuorumId};
 use crate::model::wal::ledger::Ledger;
 use crate::model::wal::lsn::Lsn;

@@ -235,6 +235,20 @@ pub struct AccessChange {
     pub line: Option<String>,
 }
 
+/// Why an assignment to an access list is invalid.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum InvalidAccessChange {
+    /// The key, which is given, lacks a line number.
+    #[error("missing line number (for example {0}.10=…)")]
+    MissingNumber(&'static str),
+    /// The line number is not a number in the accepted range.
+    #[error("invalid line number `{0}` (expected 1 to {MAX_LINE_NUMBER})")]
+    Number(String),
+    /// The line is refused for this reason.
+    #[error("{0}")]
+    Line(String),
+}
+
 impl AccessChange {
     /// Parses a `KEY=VALUE` assignment. Returns `None` if the key does not belong to an access
     /// list.
@@ -242,7 +256,7 @@ impl AccessChange {
     /// # Errors
     ///
     /// The line number or the line is invalid.
-    pub fn read(key: &str, value: &str) -> Option<Result<AccessChange, String>> {
+    pub fn read(key: &str, value: &str) -> Option<Result<AccessChange, InvalidAccessChange>> {
         let split_key = |list: &AccessList| {
             let rest = key.strip_prefix(list.as_str())?;
             Some((*list, rest)).filter(|(_, rest)| rest.is_empty() || rest.starts_with('.'))
@@ -251,7 +265,11 @@ impl AccessChange {
         Some(Self::of(list, rest.trim_start_matches('.'), value.trim()))
     }
 
-    fn of(list: AccessList, number: &str, value: &str) -> Result<AccessChange, String> {
+    fn of(
+        list: AccessList,
+        number: &str,
+        value: &str,
+    ) -> Result<AccessChange, InvalidAccessChange> {
         let prefix = list.as_str();
         if number.is_empty() {
             return match value {
@@ -260,7 +278,7 @@ impl AccessChange {
                     number: None,
                     line: None,
                 }),
-                _ => Err(format!("missing line number (for example {prefix}.10=…)")),
+                _ => Err(InvalidAccessChange::MissingNumber(prefix)),
             };
         }
         let parsed = number
@@ -268,13 +286,11 @@ impl AccessChange {
             .ok()
             .filter(|parsed_number| (1..=MAX_LINE_NUMBER).contains(parsed_number));
         let Some(number) = parsed else {
-            return Err(format!(
-                "invalid line number `{number}` (expected 1 to {MAX_LINE_NUMBER})"
-            ));
+            return Err(InvalidAccessChange::Number(number.to_owned()));
         };
         let line = (!value.is_empty()).then(|| value.to_owned());
         match line.as_ref().and_then(|line| list.problem(line)) {
-            Some(problem) => Err(problem),
+            Some(problem) => Err(InvalidAccessChange::Line(problem)),
             None => Ok(AccessChange {
                 list,
                 number: Some(number),
@@ -326,7 +342,7 @@ pub(crate) fn problems(access: &BTreeMap<AccessList, Lines>) -> Vec<String> {
 mod tests {
     use super::*;
 
-    fn read(key: &str, value: &str) -> Result<AccessChange, String> {
+    fn read(key: &str, value: &str) -> Result<AccessChange, InvalidAccessChange> {
         AccessChange::read(key, value).expect("key of an access list")
     }
 
@@ -373,7 +389,7 @@ mod tests {
                 "is reserved",
             ),
         ] {
-            let error = read(key, value).expect_err(value);
+            let error = read(key, value).expect_err(value).to_string();
             assert!(error.contains(expected), "{value}: {error}");
         }
     }

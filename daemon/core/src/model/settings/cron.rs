@@ -13,13 +13,24 @@ use jiff::tz::TimeZone;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CronText(String);
 
+/// A cron expression that is malformed or never matches.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "invalid schedule `{text}`: {reason} (expected minute, hour, day of month, month and \
+     day of week, or a form such as `daily 02:00`)"
+)]
+pub struct InvalidCron {
+    text: String,
+    reason: String,
+}
+
 impl CronText {
     /// Parses five fields separated by single spaces.
     ///
     /// # Errors
     ///
     /// The expression is malformed or never matches, such as February 30.
-    pub(crate) fn read(text: &str) -> Result<CronText, String> {
+    pub(crate) fn read(text: &str) -> Result<CronText, InvalidCron> {
         let cron = parse(text)?;
         let first = DateTime::constant(1970, 1, 1, 0, 0, 0, 0);
         match cron.find_next_occurrence(&first, true) {
@@ -48,7 +59,7 @@ impl CronText {
     }
 }
 
-fn parse(text: &str) -> Result<Cron, String> {
+fn parse(text: &str) -> Result<Cron, InvalidCron> {
     let parser = CronParser::builder()
         .seconds(Seconds::Disallowed)
         .year(Year::Disallowed)
@@ -58,11 +69,11 @@ fn parse(text: &str) -> Result<Cron, String> {
         .map_err(|error| invalid_schedule(text, &error.to_string()))
 }
 
-fn invalid_schedule(text: &str, reason: &str) -> String {
-    format!(
-        "invalid schedule `{text}`: {reason} (expected minute, hour, day of month, month and \
-         day of week, or a form such as `daily 02:00`)"
-    )
+fn invalid_schedule(text: &str, reason: &str) -> InvalidCron {
+    InvalidCron {
+        text: text.to_owned(),
+        reason: reason.to_owned(),
+    }
 }
 
 /// Truncates to the second, so that occurrences fall on whole seconds.

@@ -2,7 +2,7 @@
 
 use super::Settings;
 use super::change::SettingsChange;
-use super::value::Value;
+use super::value::{InvalidValue, Value};
 
 /// When and where [`Settings::rows`] lists a setting. The order of the rows determines the text of
 /// history entries, which members of different versions must agree on.
@@ -16,7 +16,7 @@ pub(super) enum Listed {
 }
 
 /// Adds a value to a change. `None` stands for the default.
-pub(super) type Assign = fn(&mut SettingsChange, Option<&str>) -> Result<(), String>;
+pub(super) type Assign = fn(&mut SettingsChange, Option<&str>) -> Result<(), InvalidValue>;
 
 /// Everything that parsing, validation, output and documentation need to know about a setting.
 #[derive(Clone, Copy, Debug)]
@@ -85,14 +85,18 @@ impl Descriptor {
     /// # Errors
     ///
     /// The text is not of this setting's type.
-    pub fn parse(&self, text: &str) -> Result<Value, String> {
+    pub fn parse(&self, text: &str) -> Result<Value, InvalidValue> {
         let mut change = SettingsChange::default();
         self.add_to(&mut change, text)?;
         Ok(self.value(&change.applied_to(&Settings::default())))
     }
 
     /// Parses a value and adds it to `change`.
-    pub(super) fn add_to(&self, change: &mut SettingsChange, text: &str) -> Result<(), String> {
+    pub(super) fn add_to(
+        &self,
+        change: &mut SettingsChange,
+        text: &str,
+    ) -> Result<(), InvalidValue> {
         let is_default = text.is_empty() && !self.is_required;
         (self.assign)(change, (!is_default).then_some(text))
     }

@@ -1,7 +1,7 @@
 //! Parses the assignments of `clusterctl settings set` and `PATCH /config`, reporting all errors at
 //! once.
 
-use std::str::FromStr;
+use std::fmt::Display;
 
 use super::access::AccessChange;
 use super::change::{ParameterChange, PerMember, SettingsChange};
@@ -80,7 +80,7 @@ struct Reader {
 }
 
 impl Reader {
-    fn problem(&mut self, key: &str, text: impl std::fmt::Display) {
+    fn problem(&mut self, key: &str, text: impl Display) {
         self.problems.push(format!("{key}: {text}"));
     }
 
@@ -148,7 +148,8 @@ impl Reader {
         }
         if let Some(error) = slots::name_problem(name) {
             self.problem(key, error);
-        } else if let Some(slot) = self.parse_value(key, value) {
+        } else if let Some(slot) = self.value_or_report(key, value.parse::<slots::PermanentSlot>())
+        {
             self.change.slots.insert(name.to_owned(), Some(slot));
         }
     }
@@ -234,11 +235,7 @@ impl Reader {
         into.insert(name, switch);
     }
 
-    fn parse_value<T: FromStr<Err = String>>(&mut self, key: &str, value: &str) -> Option<T> {
-        self.value_or_report(key, value.parse())
-    }
-
-    fn value_or_report<T>(&mut self, key: &str, read: Result<T, String>) -> Option<T> {
+    fn value_or_report<T>(&mut self, key: &str, read: Result<T, impl Display>) -> Option<T> {
         read.map_err(|error| self.problem(key, error)).ok()
     }
 

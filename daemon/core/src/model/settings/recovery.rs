@@ -4,9 +4,8 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-use super::change::SettingsChange;
 use super::recurrence::Recurrence;
-use super::table;
+use crate::model::keyword::InvalidKeyword;
 use crate::model::operations::integrity::CorruptionPolicy;
 
 /// The maximum of `incrementals`. A restore reads the whole chain, and one damaged backup
@@ -44,9 +43,9 @@ impl VerifyLevel {
 }
 
 impl FromStr for VerifyLevel {
-    type Err = String;
+    type Err = InvalidKeyword;
 
-    fn from_str(text: &str) -> Result<VerifyLevel, String> {
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
         [
             VerifyLevel::Files,
             VerifyLevel::Archive,
@@ -56,8 +55,10 @@ impl FromStr for VerifyLevel {
         .into_iter()
         .find(|level| level.as_str() == text)
         .ok_or_else(|| {
-            format!(
-                "invalid verification level `{text}` (expected files, archive, start or replay)"
+            InvalidKeyword::new(
+                "verification level",
+                text,
+                "files, archive, start or replay",
             )
         })
     }
@@ -192,21 +193,6 @@ impl RecoverySettings {
             .filter(|(current, default)| current != default)
             .map(|(current, _)| current)
             .collect()
-    }
-}
-
-impl RecoverySetting {
-    /// Parses a `settings set` assignment. An empty value selects the default. Returns `None` if
-    /// the key is not that of a recovery setting.
-    ///
-    /// # Errors
-    ///
-    /// The value is invalid.
-    pub fn read(key: &str, value: &str) -> Option<Result<RecoverySetting, String>> {
-        let setting = table::find(key).filter(|setting| setting.is_recovery)?;
-        let mut change = SettingsChange::default();
-        let added = setting.add_to(&mut change, value);
-        added.map(|()| change.recovery.pop()).transpose()
     }
 }
 

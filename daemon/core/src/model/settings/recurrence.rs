@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::cron::CronText;
+use super::cron::{CronText, InvalidCron};
 use crate::model::units;
 
 const MINUTE: u64 = 60_000;
@@ -102,10 +102,24 @@ fn time_of_day(text: &str) -> Option<u64> {
     (hour < 24 && minute < 60).then_some(hour * 60 + minute)
 }
 
-impl FromStr for Recurrence {
-    type Err = String;
+/// Text that is not a schedule.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum InvalidSchedule {
+    /// It has none of the accepted forms.
+    #[error("invalid schedule `{0}` ({FORMS})")]
+    Form(String),
+    /// The period after `every` is not a duration.
+    #[error(transparent)]
+    Period(#[from] units::InvalidQuantity),
+    /// It has five fields but is not a valid cron expression.
+    #[error(transparent)]
+    Cron(#[from] InvalidCron),
+}
 
-    fn from_str(text: &str) -> Result<Recurrence, String> {
+impl FromStr for Recurrence {
+    type Err = InvalidSchedule;
+
+    fn from_str(text: &str) -> Result<Recurrence, InvalidSchedule> {
         let words: Vec<&str> = text.split_whitespace().collect();
         let found = match words.as_slice() {
             ["off"] => Some(Recurrence::Off),
@@ -125,7 +139,7 @@ impl FromStr for Recurrence {
             [_, _, _, _, _] => Some(Recurrence::Cron(CronText::read(&words.join(" "))?)),
             _ => None,
         };
-        found.ok_or_else(|| format!("invalid schedule `{text}` ({FORMS})"))
+        found.ok_or_else(|| InvalidSchedule::Form(text.to_owned()))
     }
 }
 
@@ -150,9 +164,9 @@ impl fmt::Display for Recurrence {
 }
 
 impl TryFrom<String> for Recurrence {
-    type Error = String;
+    type Error = InvalidSchedule;
 
-    fn try_from(text: String) -> Result<Recurrence, String> {
+    fn try_from(text: String) -> Result<Recurrence, InvalidSchedule> {
         text.parse()
     }
 }
@@ -249,13 +263,14 @@ mod tests {
             "a b c d e",
             "-1 * * * *",
         ] {
-            let error = bad.parse::<Recurrence>().expect_err(bad);
+            let error = bad.parse::<Recurrence>().expect_err(bad).to_string();
             assert!(error.contains("daily 02:00"), "{bad}: {error}");
         }
         assert!("every soon".parse::<Recurrence>().is_err());
         let error = "61 * * * *"
             .parse::<Recurrence>()
-            .expect_err("invalid minute");
+            .expect_err("invalid minute")
+            .to_string();
         assert!(error.contains("61"), "{error}");
     }
 

@@ -199,6 +199,7 @@ pub(super) fn member_keys() -> String {
 mod tests {
     use super::*;
     use crate::model::SettingsChange;
+    use crate::model::settings::value::InvalidValue;
 
     /// A valid value other than the default for every setting, in the released row order.
     const SAMPLES: &str = "mode=strict;k=3;k_min=2;preset=wan;maximum_lag_on_failover=2MB;\
@@ -210,7 +211,7 @@ mod tests {
         scrub_rate=1MB;corruption_policy=repair;standby_cluster=db:5432;member_slots_ttl=1min;\
         accept_other_collations=true";
 
-    fn assign(settings: &Settings, key: &str, text: &str) -> Result<Settings, String> {
+    fn assign(settings: &Settings, key: &str, text: &str) -> Result<Settings, InvalidValue> {
         let mut change = SettingsChange::default();
         find(key).expect(key).add_to(&mut change, text)?;
         Ok(change.applied_to(settings))

@@ -7,10 +7,11 @@ use serde::Serialize;
 
 use super::Mode;
 use super::recovery::VerifyLevel;
-use super::recurrence::Recurrence;
+use super::recurrence::{InvalidSchedule, Recurrence};
 use crate::model::cluster::lease::Preset;
+use crate::model::keyword::InvalidKeyword;
 use crate::model::operations::integrity::CorruptionPolicy;
-use crate::model::replication::standby_cluster::RemotePrimary;
+use crate::model::replication::standby_cluster::{InvalidRemotePrimary, RemotePrimary};
 use crate::model::units;
 
 /// The value of a setting. It displays as `settings set` accepts it, and serializes as a number,
@@ -61,13 +62,39 @@ impl fmt::Display for Value {
     }
 }
 
+/// Text that is not of the type of its setting.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum InvalidValue {
+    /// Not an integer.
+    #[error("invalid number `{0}` (expected a non-negative integer)")]
+    Count(String),
+    /// A required boolean is empty.
+    #[error("requires a value (true or false)")]
+    EmptyBoolean,
+    /// Not a boolean.
+    #[error("invalid value `{0}` (expected true or false, or empty to remove the setting)")]
+    Boolean(String),
+    /// Not one of the accepted words.
+    #[error(transparent)]
+    Keyword(#[from] InvalidKeyword),
+    /// Not a duration or size.
+    #[error(transparent)]
+    Quantity(#[from] units::InvalidQuantity),
+    /// Not a schedule.
+    #[error(transparent)]
+    Schedule(#[from] InvalidSchedule),
+    /// Not the address of a remote primary.
+    #[error(transparent)]
+    RemotePrimary(#[from] InvalidRemotePrimary),
+}
+
 /// A type of setting that is stored as `T`.
 pub(super) struct Type<T> {
     /// The name shown in the documentation.
     pub(super) name: &'static str,
     /// Appended to the key in JSON and YAML output, to name the unit.
     pub(super) suffix: &'static str,
-    pub(super) parse: fn(&str) -> Result<T, String>,
+    pub(super) parse: fn(&str) -> Result<T, InvalidValue>,
     pub(super) value: fn(&T) -> Value,
 }
 
@@ -76,7 +103,7 @@ pub(super) const COUNT: Type<u32> = Type {
     suffix: "",
     parse: |text| {
         text.parse()
-            .map_err(|_| format!("invalid number `{text}` (expected a non-negative integer)"))
+            .map_err(|_| InvalidValue::Count(text.to_owned()))
     },
     value: |count| Value::Count(u64::from(*count)),
 };
@@ -87,10 +114,8 @@ pub(super) const BOOLEAN: Type<bool> = Type {
     parse: |text| match text {
         "true" | "on" | "yes" => Ok(true),
         "false" | "off" | "no" => Ok(false),
-        "" => Err("requires a value (true or false)".to_owned()),
-        other => Err(format!(
-            "invalid value `{other}` (expected true or false, or empty to remove the setting)"
-        )),
+        "" => Err(InvalidValue::EmptyBoolean),
+        other => Err(InvalidValue::Boolean(other.to_owned())),
     },
     value: |flag| Value::Boolean(*flag),
 };
@@ -116,21 +141,21 @@ pub(super) const SIZE: Type<u64> = Type {
     name: "size",
     suffix: "_bytes",
     // Patroni takes a plain number of bytes.
-    parse: |text| text.parse::<u64>().or_else(|_| units::bytes(text)),
+    parse: |text| Ok(text.parse::<u64>().or_else(|_| units::bytes(text))?),
     value: |bytes| Value::Bytes(*bytes),
 };
 
 pub(super) const RATE: Type<u64> = Type {
     name: "size per second",
     suffix: "_bytes_per_second",
-    parse: |text| units::bytes(text.trim_end_matches("/s")),
+    parse: |text| Ok(units::bytes(text.trim_end_matches("/s"))?),
     value: |bytes| Value::Bytes(*bytes),
 };
 
 pub(super) const SCHEDULE: Type<Recurrence> = Type {
     name: "schedule",
     suffix: "",
-    parse: str::parse,
+    parse: |text| Ok(text.parse()?),
     value: |schedule| {
         if schedule.is_off() {
             Value::Off
@@ -143,7 +168,7 @@ pub(super) const SCHEDULE: Type<Recurrence> = Type {
 pub(super) const REMOTE_PRIMARY: Type<Option<RemotePrimary>> = Type {
     name: "`HOST[,HOST...]:PORT [slot=NAME]`",
     suffix: "",
-    parse: |text| text.parse::<RemotePrimary>().map(Some),
+    parse: |text| Ok(Some(text.parse()?)),
     value: |remote| match remote {
         Some(remote) => Value::Text(remote.to_string()),
         None => Value::Unset,
@@ -153,32 +178,32 @@ pub(super) const REMOTE_PRIMARY: Type<Option<RemotePrimary>> = Type {
 pub(super) const MODE: Type<Mode> = Type {
     name: "`sync`, `strict` or `async`",
     suffix: "",
-    parse: str::parse,
+    parse: |text| Ok(text.parse()?),
     value: |mode| Value::Text(mode.as_str().to_owned()),
 };
 
 pub(super) const PRESET: Type<Preset> = Type {
     name: "`fast`, `lan` or `wan`",
     suffix: "",
-    parse: str::parse,
+    parse: |text| Ok(text.parse()?),
     value: |preset| Value::Text(preset.as_str().to_owned()),
 };
 
 pub(super) const VERIFY_LEVEL: Type<VerifyLevel> = Type {
     name: "`files`, `archive`, `start` or `replay`",
     suffix: "",
-    parse: str::parse,
+    parse: |text| Ok(text.parse()?),
     value: |level| Value::Text(level.as_str().to_owned()),
 };
 
 pub(super) const CORRUPTION_POLICY: Type<CorruptionPolicy> = Type {
     name: "`alert` or `repair`",
     suffix: "",
-    parse: str::parse,
+    parse: |text| Ok(text.parse()?),
     value: |policy| Value::Text(policy.to_string()),
 };
 
-fn milliseconds(text: &str) -> Result<u64, String> {
+fn milliseconds(text: &str) -> Result<u64, InvalidValue> {
     let time = units::duration(text)?;
     Ok(u64::try_from(time.as_millis()).unwrap_or(u64::MAX))
 }

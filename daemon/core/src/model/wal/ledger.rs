@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::lsn::Lsn;
 use super::timeline::TimelineId;
-use crate::model::cluster::epoch::Epoch;
+use crate::model::epoch::Epoch;
 use crate::model::ids::{Incarnation, MemberName};
 
 /// The timeline of one epoch.
@@ -184,6 +184,21 @@ impl Ledger {
         let own = self.ancestry(timeline).into_iter().map(|(id, _)| id);
         own.filter(|id| !continues(*id)).collect()
     }
+}
+
+/// The primary that wrote `timeline` and was promoted again from before `end`, on the way to
+/// `current`. It has lost WAL that it had sent, and that WAL may hold acknowledged commits.
+pub(crate) fn primary_that_lost(
+    ledger: &Ledger,
+    (timeline, end): (TimelineId, Lsn),
+    current: TimelineId,
+) -> Option<&MemberName> {
+    let writer = ledger.entry(timeline)?;
+    let mut ancestors =
+        std::iter::successors(ledger.entry(current), |entry| ledger.entry(entry.parent));
+    let next = ancestors.find(|entry| entry.parent == timeline)?;
+    let is_same = next.member == writer.member && next.incarnation == writer.incarnation;
+    (is_same && end > next.fork()).then_some(&writer.member)
 }
 
 #[cfg(test)]

@@ -5,11 +5,14 @@
 
 use crate::model::cluster::member::SealReport;
 use crate::model::cluster::view::ClusterView;
+use crate::model::epoch::PROMOTION_STALLED;
+use crate::model::replication::sync_quorum::missing_seals;
 use crate::model::settings::Mode;
 use crate::model::wal::ledger::{Position, Relation};
-use crate::model::{Epoch, Lsn, MemberName, PostgresStatus, TimelineId};
+use crate::model::{Epoch, Lsn, MemberName, PostgresStatus, RequestKind, TimelineId};
 
-use super::{fallback, rollback};
+use super::rollback;
+use crate::decide::sync::quorum_change::REPLICATION_LOST;
 
 /// Why a member is excluded after a cluster restore.
 const WRONG_GENERATION: &str =
@@ -52,7 +55,7 @@ pub struct Assessment {
 /// Evaluates all members for the next epoch.
 pub fn assess(view: &ClusterView) -> Assessment {
     let all = collect_seals(view, view.state.epoch().next());
-    fallback::without_unfit(view, &all).unwrap_or_else(|| rank_candidates(view, all))
+    without_unfit(view, &all).unwrap_or_else(|| rank_candidates(view, all))
 }
 
 /// Ranks the sealed members.
@@ -260,6 +263,93 @@ fn last_reported_flush(view: &ClusterView) -> Option<(TimelineId, Lsn)> {
         _ => rollback::flush_mark(view, epoch_state.incarnation)?,
     };
     Some((epoch_state.timeline, flushed))
+}
+
+pub(super) const NOT_IN_TIME: &str = "was not promoted in time";
+
+/// Why the holder of the ended epoch is granted again only as a last resort.
+pub(crate) fn holder_is_unfit(view: &ClusterView) -> Option<&'static str> {
+    let epoch = view.state.own_epoch_state()?;
+    match epoch.ended_because.as_deref()? {
+        // A WAL record written after the drain must not make it the best candidate again.
+        "switchover" if view.is_corrupt(&epoch.holder) => Some("has corrupt data"),
+        REPLICATION_LOST => Some("lost replication to its standbys"),
+        PROMOTION_STALLED => Some(NOT_IN_TIME),
+        _ => None,
+    }
+}
+
+/// Whether a running standby is preferred to a member that has more WAL but must recover first. Not
+/// in a planned operation or in `async` mode, which also preserve commits that did not wait for a
+/// standby.
+pub(crate) fn prefers_running(view: &ClusterView) -> bool {
+    let cause = view.state.own_epoch_state();
+    let cause = cause.and_then(|epoch_state| epoch_state.ended_because.as_deref());
+    view.state.settings.mode != Mode::Async
+        && view.state.pause.is_none()
+        && view.state.moving_request().is_none()
+        && cause.is_some_and(|cause| !RequestKind::MOVING_VERBS.contains(&cause))
+}
+
+/// The assessment without the members that should be skipped, if it still has a safe candidate.
+fn without_unfit(view: &ClusterView, all: &Assessment) -> Option<Assessment> {
+    let holder = &view.state.own_epoch_state()?.holder;
+    let unfit = |seal: &SealReport| holder_is_unfit(view).filter(|_| seal.member == *holder);
+    // Crash recovery of an intact copy is better than promoting a corrupt one.
+    let is_ready = |seal: &SealReport| {
+        seal.is_running
+            && !view.is_corrupt(&seal.member)
+            && view.state.never_promoted(&seal.member).is_none()
+    };
+    let recovering = |seal: &SealReport| {
+        let report = view.fresh(&seal.member);
+        let is_failing = report.is_some_and(|report| !report.not_promotable.is_empty());
+        let has_better = view.is_corrupt(&seal.member) || all.sealed.iter().any(is_ready);
+        (!seal.is_running && (is_failing || prefers_running(view) && has_better))
+            .then_some("has not finished recovery")
+    };
+    without(view, all, |seal| unfit(seal).or_else(|| recovering(seal)))
+        .or_else(|| without(view, all, unfit))
+}
+
+/// The assessment in which members that `skip` returns a cause for are neither promoted nor used as
+/// a WAL source.
+///
+/// Leaving a seal out of a grant is always safe: it is the same as not having received it. If the
+/// other seals block every live sync quorum, WAL that only a skipped one has was never acknowledged.
+pub(super) fn without(
+    view: &ClusterView,
+    all: &Assessment,
+    skip: impl Fn(&SealReport) -> Option<&'static str>,
+) -> Option<Assessment> {
+    let is_async = view.state.settings.mode == Mode::Async;
+    let position = |seal: &SealReport| view.state.ledger.position(seal.timeline, seal.end);
+    let others = all.sealed.iter().filter(|seal| skip(seal).is_none());
+    let best = others.filter_map(position).max()?;
+    let mut assessment = all.clone();
+    // A seal that is not ahead of the others still helps to block the live sync quorums.
+    assessment
+        .sealed
+        .retain(|seal| is_async || position(seal) <= Some(best));
+    if !is_async && !missing_seals(view.state, &assessment.sealed).is_empty() {
+        return None;
+    }
+    let mut assessment = rank_candidates(view, assessment);
+    assessment
+        .candidates
+        .retain(|candidate| skip(&candidate.seal).is_none());
+    for seal in &all.sealed {
+        let is_listed = assessment
+            .excluded
+            .iter()
+            .any(|(name, _)| *name == seal.member);
+        if let Some(cause) = skip(seal).filter(|_| !is_listed) {
+            assessment
+                .excluded
+                .push((seal.member.clone(), cause.to_owned()));
+        }
+    }
+    (!assessment.candidates.is_empty()).then_some(assessment)
 }
 
 #[cfg(test)]

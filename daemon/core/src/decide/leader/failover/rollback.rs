@@ -2,7 +2,7 @@
 
 use crate::model::cluster::member::SealReport;
 use crate::model::cluster::view::ClusterView;
-use crate::model::{Incarnation, Ledger, Lsn, MemberName, TimelineId};
+use crate::model::{Incarnation, Lsn, MemberName};
 
 /// The highest flush mark that any member reports for an incarnation.
 pub(crate) fn flush_mark(view: &ClusterView, incarnation: Incarnation) -> Option<Lsn> {
@@ -38,19 +38,4 @@ pub(crate) fn awaited_reports(view: &ClusterView) -> Option<Vec<MemberName>> {
         let silent = silent.filter(|name| !view.reports.contains_key(*name));
         silent.cloned().collect()
     })
-}
-
-/// The primary that wrote `timeline` and was promoted again from before `end`, on the way to
-/// `current`. It has lost WAL that it had sent, and that WAL may hold acknowledged commits.
-pub(crate) fn primary_that_lost(
-    ledger: &Ledger,
-    (timeline, end): (TimelineId, Lsn),
-    current: TimelineId,
-) -> Option<&MemberName> {
-    let writer = ledger.entry(timeline)?;
-    let mut ancestors =
-        std::iter::successors(ledger.entry(current), |entry| ledger.entry(entry.parent));
-    let next = ancestors.find(|entry| entry.parent == timeline)?;
-    let is_same = next.member == writer.member && next.incarnation == writer.incarnation;
-    (is_same && end > next.fork()).then_some(&writer.member)
 }

@@ -1,5 +1,8 @@
 //! The commands that change the replicated cluster state, and the reasons for rejecting them.
 
+mod payloads;
+mod rejected;
+
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
@@ -9,17 +12,20 @@ use crate::model::backup::restore::{RestoreSpec, RestoredCopy};
 use crate::model::backup::run::{BackupOutcome, RunKind};
 use crate::model::backup::snapshot::{MemberPart, Origin, SnapshotFile};
 use crate::model::cluster::lease::Preset;
-use crate::model::cluster::member::{Addresses, SealReport, Tags};
+use crate::model::cluster::member::{Addresses, Tags};
 use crate::model::cluster::missing_members::MissingMembers;
 use crate::model::cluster::state::{FastForward, Identity};
 use crate::model::operations::request::{RequestKind, RequestOutcome, Step};
-use crate::model::operations::schedule::{DueTime, ScheduleSlot, ScheduledAction};
+use crate::model::operations::schedule::ScheduleSlot;
 use crate::model::replication::sync_bypass::SyncBypass;
 use crate::model::settings::Durability;
 use crate::model::{
     Epoch, Incarnation, Lsn, MemberKind, MemberName, NodeId, RequestId, Settings, SettingsChange,
     SnapshotId, SyncQuorum, SyncQuorumId, TimelineId,
 };
+
+pub use payloads::{Grant, MaintenanceSpec, ScheduleSpec, SnapshotSpec};
+pub use rejected::Rejected;
 
 /// A command with its format version and the proposer's wall-clock time. The time is only displayed
 /// in the history and never affects whether the command is accepted.
@@ -423,201 +429,4 @@ pub enum Command {
         /// The member.
         member: MemberName,
     },
-}
-
-/// The parameters of a scheduled action.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct ScheduleSpec {
-    /// The id of the resulting request, chosen by the client.
-    pub id: RequestId,
-    /// The action.
-    pub work: ScheduledAction,
-    /// When the action is due.
-    pub due: DueTime,
-    /// Whether to replace an existing schedule in the same slot. Otherwise that causes a rejection.
-    pub replaces: bool,
-    /// The actor and the reason.
-    pub by: String,
-}
-
-/// The parameters of a maintenance window.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct MaintenanceSpec {
-    /// The member.
-    pub member: MemberName,
-    /// When maintenance ends automatically, in Unix milliseconds.
-    pub until_unix_ms: u64,
-    /// The end time, formatted for display.
-    pub until: String,
-    /// Start maintenance even if that reduces fault tolerance.
-    pub force: bool,
-    /// The actor and the reason.
-    pub by: String,
-}
-
-/// The parameters of a snapshot.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct SnapshotSpec {
-    /// The member that is backed up and keeps the file.
-    pub taker: MemberName,
-    /// The public keys to encrypt for. Empty for no encryption.
-    pub recipients: Vec<String>,
-    /// The actor and the reason.
-    pub by: String,
-}
-
-/// A member's permission to promote. It can be used once and has no expiry; the lease limits it in
-/// time.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct Grant {
-    /// The new epoch: the latest epoch plus one.
-    pub epoch: Epoch,
-    /// The member to promote.
-    pub member: MemberName,
-    /// The incarnation of its data directory.
-    pub incarnation: Incarnation,
-    /// The timeline that it must promote onto.
-    pub timeline: TimelineId,
-    /// Its current timeline.
-    pub parent: TimelineId,
-    /// The end of its WAL.
-    pub start: Lsn,
-    /// The epoch's first sync quorum.
-    pub first_rule: SyncQuorum,
-    /// The sealed members from which it was chosen.
-    pub sealed: Vec<SealReport>,
-    /// The ids of the sync quorums that were live at the time of the decision.
-    pub live: Vec<SyncQuorumId>,
-    /// The reason code.
-    pub reason: String,
-    /// A description of the possible data loss, if any.
-    pub loss: Option<String>,
-}
-
-/// Why a command was rejected. The cluster state is unchanged.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
-pub enum Rejected {
-    /// The command is not valid in the current cluster state.
-    #[error("{0}")]
-    WrongMoment(String),
-    /// The command names the wrong epoch.
-    #[error("stale command: it names epoch {given}, but epoch {due} is expected")]
-    WrongEpoch {
-        /// The epoch in the command.
-        given: Epoch,
-        /// The expected epoch.
-        due: Epoch,
-    },
-    /// The epoch is in the wrong phase.
-    #[error("epoch {epoch} is {phase}, but the command requires it to be {needed}")]
-    WrongPhase {
-        /// The epoch.
-        epoch: Epoch,
-        /// The current phase.
-        phase: String,
-        /// The required phase.
-        needed: &'static str,
-    },
-    /// No such member.
-    #[error("there is no member `{0}` (see `clusterctl list`)")]
-    UnknownMember(MemberName),
-    /// The member's data directory has a different incarnation than the command names.
-    #[error("stale command: the data directory of {member} has been replaced or rewound")]
-    WrongIncarnation {
-        /// The member.
-        member: MemberName,
-    },
-    /// The live sync quorums changed after the decision was made.
-    #[error("stale command: the synchronous quorum changed after the decision was made")]
-    LiveChanged,
-    /// A sync quorum has an invalid id, epoch, member set or LSN.
-    #[error("{0}")]
-    BadRule(String),
-    /// In `strict` mode, a sync quorum must require at least `k_min` acknowledgements.
-    #[error("synchronous quorum of {k} standbys rejected: mode strict requires at least {k_min}")]
-    BelowMinimum {
-        /// The number of acknowledgements that the quorum requires.
-        k: u32,
-        /// The configured minimum.
-        k_min: u32,
-    },
-    /// Too many sync quorum proposals are open. One must be activated or withdrawn first.
-    #[error("{0} synchronous quorum proposals are already open")]
-    TooManyProposals(usize),
-    /// Only a proposal can be withdrawn, not the epoch's first or the activated sync quorum.
-    #[error("synchronous quorum {0} is not an open proposal of this epoch")]
-    NotAProposal(SyncQuorumId),
-    /// Too few members of the sync quorum have flushed the LSN.
-    #[error("synchronous quorum {rule} requires {needed} acknowledgements, but has {have}")]
-    NotConfirmed {
-        /// The quorum's id.
-        rule: SyncQuorumId,
-        /// The number of acknowledgements required.
-        needed: u32,
-        /// The number of quorum members, with matching incarnation, that have acknowledged.
-        have: u32,
-    },
-    /// A seal that the grant depends on is invalid.
-    #[error("invalid seal of {member}: {why}")]
-    BadSeal {
-        /// The sealed member.
-        member: MemberName,
-        /// Why the seal is invalid.
-        why: String,
-    },
-    /// An acknowledged write may be missing, because the sealed members do not block every live
-    /// sync quorum.
-    #[error("failover could lose an acknowledged write: waiting for a seal from {}", list(.missing))]
-    NotBlocked {
-        /// The members whose seals would allow the failover.
-        missing: Vec<MemberName>,
-    },
-    /// The candidate has less WAL than another sealed member.
-    #[error("cannot promote {member}: sealed member {best} has more WAL")]
-    BehindBest {
-        /// The candidate.
-        member: MemberName,
-        /// The more advanced member.
-        best: MemberName,
-    },
-    /// One or more settings are invalid.
-    #[error("{}", .0.join("; "))]
-    BadSettings(Vec<String>),
-    /// The settings were changed concurrently.
-    #[error(
-        "the settings were changed concurrently: they are at revision {revision}, not \
-         {expected} (review them and retry)"
-    )]
-    SettingsMoved {
-        /// The revision that the change is based on.
-        expected: u64,
-        /// The current revision.
-        revision: u64,
-    },
-    /// The timeline is already allocated.
-    #[error("timeline {0} is already allocated")]
-    TimelineUsed(TimelineId),
-    /// The schedule slot is occupied.
-    #[error("a {what} is already scheduled for {due}; cancel it first (`clusterctl flush`)")]
-    Scheduled {
-        /// The scheduled action.
-        what: String,
-        /// When it is due.
-        due: String,
-    },
-    /// There is no schedule to cancel.
-    #[error("{0}")]
-    NotScheduled(String),
-    /// An operator request cannot be accepted.
-    #[error("{0}")]
-    Refused(String),
-}
-
-fn list(members: &[MemberName]) -> String {
-    let names: Vec<&str> = members.iter().map(MemberName::as_str).collect();
-    names.join(", ")
 }

@@ -1,0 +1,197 @@
+//! The life cycle of an epoch: grant, promotion, revocation and release.
+
+use crate::model::EventKind;
+use crate::model::wal::ledger::LedgerEntry;
+use crate::model::{ClusterState, Epoch, EpochState, Lsn, MemberKind, MemberName, Phase};
+
+use super::{standby_cluster, sync_quorum};
+use crate::change::command::{Grant, Rejected};
+use crate::change::context::{Applied, EntryContext, epoch_state_mut, member_mut, record_history};
+
+/// Starts a new epoch, provided that the epoch, phase, incarnation and live sync quorums are
+/// unchanged since the leader decided (compare-and-set).
+pub(in crate::change) fn grant(
+    state: &mut ClusterState,
+    at: EntryContext,
+    grant: &Grant,
+) -> Result<Applied, Rejected> {
+    let expected = state.epoch().next();
+    if grant.epoch != expected {
+        return Err(Rejected::WrongEpoch {
+            given: grant.epoch,
+            due: expected,
+        });
+    }
+    if let Some(epoch_state) = &state.reign
+        && epoch_state.phase == Phase::Granted
+    {
+        return Err(Rejected::WrongPhase {
+            epoch: epoch_state.epoch,
+            phase: epoch_state.phase.to_string(),
+            needed: "revoked or released",
+        });
+    }
+    if state.system_identifier.is_none() {
+        return Err(Rejected::WrongMoment(
+            "the cluster is not initialized yet".to_owned(),
+        ));
+    }
+    let member = member_mut(state, &grant.member)?;
+    if member.kind == MemberKind::Witness || member.incarnation != Some(grant.incarnation) {
+        return Err(Rejected::WrongIncarnation {
+            member: grant.member.clone(),
+        });
+    }
+    if grant.live
+        != state
+            .live_rules
+            .iter()
+            .map(|rule| rule.id)
+            .collect::<Vec<_>>()
+    {
+        return Err(Rejected::LiveChanged);
+    }
+    if grant.timeline <= state.ledger.highest() {
+        return Err(Rejected::TimelineUsed(grant.timeline));
+    }
+    standby_cluster::check_own_primary(state)?;
+    sync_quorum::check_grant(state, grant)?;
+    state.standby_leader = None;
+    state.missing_told = None;
+    state.last_rule = grant.first_rule.id;
+    state.live_rules.push(grant.first_rule.clone());
+    state.ledger.entries.push(LedgerEntry {
+        epoch: grant.epoch,
+        member: grant.member.clone(),
+        incarnation: grant.incarnation,
+        timeline: grant.timeline,
+        parent: grant.parent,
+        start: grant.start,
+        fork: None,
+    });
+    state.fast_forward = None;
+    state.reign = Some(EpochState {
+        epoch: grant.epoch,
+        holder: grant.member.clone(),
+        incarnation: grant.incarnation,
+        timeline: grant.timeline,
+        start: grant.start,
+        phase: Phase::Granted,
+        fork: None,
+        is_activated: false,
+        reason: grant.reason.clone(),
+        ended_because: None,
+    });
+    let loss = grant
+        .loss
+        .as_ref()
+        .map(|loss| format!("; may be lost: {loss}"))
+        .unwrap_or_default();
+    record_history(
+        state,
+        at,
+        EventKind::Granted,
+        Some(&grant.member),
+        format!("{}{loss}", grant.reason),
+    );
+    Ok(Applied::Changed)
+}
+
+pub(in crate::change) fn revoke(
+    state: &mut ClusterState,
+    at: EntryContext,
+    epoch: Epoch,
+    reason: &str,
+) -> Result<Applied, Rejected> {
+    let epoch_state = epoch_state_mut(state, epoch)?;
+    if epoch_state.phase != Phase::Granted {
+        return Ok(Applied::Unchanged);
+    }
+    epoch_state.phase = Phase::Revoked;
+    epoch_state.ended_because = Some(reason.to_owned());
+    let holder = epoch_state.holder.clone();
+    record_history(
+        state,
+        at,
+        EventKind::Revoked,
+        Some(&holder),
+        reason.to_owned(),
+    );
+    Ok(Applied::Changed)
+}
+
+pub(in crate::change) fn release(
+    state: &mut ClusterState,
+    at: EntryContext,
+    epoch: Epoch,
+    member: &MemberName,
+    reason: &str,
+) -> Result<Applied, Rejected> {
+    // A late `Release` for an earlier epoch is harmless and must succeed, so the sender stops
+    // retrying.
+    if epoch < state.epoch() {
+        return Ok(Applied::Unchanged);
+    }
+    let epoch_state = epoch_state_mut(state, epoch)?;
+    if epoch_state.holder != *member {
+        return Err(Rejected::Refused(format!(
+            "{member} does not hold epoch {epoch}"
+        )));
+    }
+    if epoch_state.phase == Phase::Released {
+        return Ok(Applied::Unchanged);
+    }
+    epoch_state.phase = Phase::Released;
+    epoch_state
+        .ended_because
+        .get_or_insert_with(|| reason.to_owned());
+    record_history(
+        state,
+        at,
+        EventKind::Released,
+        Some(member),
+        reason.to_owned(),
+    );
+    Ok(Applied::Changed)
+}
+
+pub(in crate::change) fn promoted(
+    state: &mut ClusterState,
+    at: EntryContext,
+    epoch: Epoch,
+    member: &MemberName,
+    fork: Lsn,
+) -> Result<Applied, Rejected> {
+    let epoch_state = epoch_state_mut(state, epoch)?;
+    if epoch_state.holder != *member {
+        return Err(Rejected::Refused(format!(
+            "{member} does not hold epoch {epoch}"
+        )));
+    }
+    if let Some(recorded) = epoch_state.fork {
+        return if recorded == fork {
+            Ok(Applied::Unchanged)
+        } else {
+            Err(Rejected::Refused(format!(
+                "epoch {epoch} forked at {recorded}, not at {fork}"
+            )))
+        };
+    }
+    if fork < epoch_state.start {
+        return Err(Rejected::Refused(format!(
+            "fork LSN {fork} precedes the epoch's start LSN {}",
+            epoch_state.start
+        )));
+    }
+    epoch_state.fork = Some(fork);
+    if let Some(entry) = state
+        .ledger
+        .entries
+        .iter_mut()
+        .find(|entry| entry.epoch == epoch)
+    {
+        entry.fork = Some(fork);
+    }
+    record_history(state, at, EventKind::Promoted, Some(member), String::new());
+    Ok(Applied::Changed)
+}

@@ -1,0 +1,119 @@
+//! Failovers that may lose commits: those forced by an operator, and those in `async` mode.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use crate::model::MemberName;
+use crate::model::cluster::view::ClusterView;
+use crate::model::operations::request::{RequestKind, Step};
+use crate::model::replication::sync_quorum;
+use crate::model::settings::Mode;
+use crate::model::wal::ledger::Position;
+
+use super::candidate::{Assessment, Candidate, known_lag};
+use super::grant::known_seals;
+
+/// A forced failover in progress, for which the operator has accepted data loss.
+pub(super) struct ForcedFailover<'a> {
+    pub(super) to: &'a MemberName,
+    /// Who requested it, and why.
+    by: &'a str,
+}
+
+pub(super) fn forced_target<'a>(view: &ClusterView<'a>) -> Option<ForcedFailover<'a>> {
+    view.state
+        .requests
+        .values()
+        .filter(|request| request.is_open() && matches!(request.step, Step::Moving { .. }))
+        .find_map(|request| match &request.kind {
+            RequestKind::Failover { to } => Some(ForcedFailover {
+                to,
+                by: &request.by,
+            }),
+            RequestKind::Switchover { .. }
+            | RequestKind::Restart { .. }
+            | RequestKind::RestartPending
+            | RequestKind::Reload { .. }
+            | RequestKind::Reinit { .. } => None,
+        })
+}
+
+/// The target of a forced failover, once it has sealed, with a description of who accepted the data
+/// loss and what may be lost.
+pub(super) fn force(
+    view: &ClusterView,
+    assessment: &Assessment,
+    request: &ForcedFailover<'_>,
+) -> Option<(Candidate, String)> {
+    let seal = assessment
+        .sealed
+        .iter()
+        .find(|seal| seal.member == *request.to)?;
+    let position = view.state.ledger.position(seal.timeline, seal.end)?;
+    let best = assessment.best?;
+    let missing = match view.state.settings.mode {
+        Mode::Async => BTreeSet::new(),
+        Mode::Sync | Mode::Strict => {
+            sync_quorum::missing_seals(view.state, &known_seals(view, assessment))
+        }
+    };
+    let from = format!("{} in epoch {}", seal.end, position.epoch);
+    let mut loss = if !missing.is_empty() {
+        let missing: Vec<&str> = missing.iter().map(MemberName::as_str).collect();
+        format!(
+            "commits acknowledged after {from} that exist only on {}",
+            missing.join(", ")
+        )
+    } else if position < best {
+        format!(
+            "all WAL between {from} and {} in epoch {}",
+            best.end, best.epoch
+        )
+    } else {
+        "nothing that the other reachable members have".to_owned()
+    };
+    let behind = known_lag(view, seal, best);
+    if behind > 0 {
+        loss = format!("{loss}; at least {behind} bytes of reported WAL are missing");
+    }
+    let candidate = Candidate {
+        seal: seal.clone(),
+        position,
+        priority: 1,
+        was_primary: false,
+        is_replay_blocked: false,
+    };
+    Some((candidate, format!("forced by {}: {loss}", request.by)))
+}
+
+/// The maximum age of the data in a primary's report when it arrives, on hosts that are not
+/// overloaded.
+const MAX_REPORT_DELAY: Duration = Duration::from_millis(500);
+
+/// Describes the possible data loss of a failover in `async` mode: the WAL that the candidate is
+/// known to lack, and the period in which the old primary may have acknowledged unreplicated
+/// commits. `None` if the candidate has reached the old primary's end of WAL.
+pub(super) fn expected_loss(
+    view: &ClusterView,
+    assessment: &Assessment,
+    chosen: &Candidate,
+) -> Option<String> {
+    let epoch_state = view.state.own_epoch_state();
+    let epoch_state = epoch_state.filter(|_| view.state.settings.mode == Mode::Async)?;
+    let has = |end: Option<Position>| end.is_some_and(|end| chosen.position >= end);
+    if has(assessment.former_end) && has(assessment.best) {
+        return None;
+    }
+    let period = match view.reports.get(&epoch_state.holder) {
+        Some(seen) => {
+            let tenths = (seen.age + MAX_REPORT_DELAY).as_millis().div_ceil(100);
+            format!("in the last {}.{} s", tenths / 10, tenths % 10)
+        }
+        None => "since its last report".to_owned(),
+    };
+    let unreported = format!("commits that {} acknowledged {period}", epoch_state.holder);
+    Some(match known_lag(view, &chosen.seal, assessment.best?) {
+        0 => unreported,
+        behind => format!("at least {behind} bytes of reported WAL, and {unreported}"),
+    })
+}

@@ -1,0 +1,167 @@
+//! Builds the grant for the chosen candidate: its timeline and first synchronous quorum.
+
+use crate::change::Command;
+use crate::change::command::Grant;
+use crate::model::cluster::member::SealReport;
+use crate::model::cluster::view::ClusterView;
+use crate::model::replication::sync_quorum;
+use crate::model::{
+    Epoch, MemberReport, Phase, PostgresStatus, SyncQuorum, SyncQuorumId, TimelineId,
+};
+
+use super::candidate::{Assessment, Candidate};
+use crate::decide::leader::{Verdict, propose};
+use crate::decide::reason::Reason;
+
+/// Reported timelines further than this above the ledger's highest are ignored, because the
+/// candidate must write a history file for every timeline id that is skipped.
+const MAX_TIMELINES_SKIPPED: u32 = 100;
+
+/// Grants the epoch once the old lease is released or has expired, or immediately to the former
+/// primary (`docs/internals/design.md`, section 6).
+pub(super) fn grant_when_lease_allows(
+    view: &ClusterView,
+    chosen: Candidate,
+    assessment: &Assessment,
+    loss: Option<String>,
+) -> Verdict {
+    let is_same = chosen.was_primary;
+    if !(is_released(view) || view.lease_waited_out || is_same) {
+        return Verdict::Wait(Reason::LeaseRunning(view.wait_left));
+    }
+    let member = chosen.seal.member.clone();
+    let reason = match &view.state.reign {
+        None => Reason::FirstPrimary(member),
+        Some(_) if is_same => Reason::RestartInPlace(member),
+        Some(_) => Reason::Chosen(member),
+    };
+    propose(
+        Command::Grant(Box::new(make_grant(view, chosen, assessment, loss))),
+        reason,
+    )
+}
+
+pub(super) fn is_released(view: &ClusterView) -> bool {
+    view.state
+        .reign
+        .as_ref()
+        .is_none_or(|epoch_state| epoch_state.phase == Phase::Released)
+}
+
+/// The seals on a timeline in the ledger. Any other server has left the cluster's history.
+pub(super) fn known_seals(view: &ClusterView, assessment: &Assessment) -> Vec<SealReport> {
+    let ledger = &view.state.ledger;
+    let is_known = |seal: &&SealReport| ledger.position(seal.timeline, seal.end).is_some();
+    assessment.sealed.iter().filter(is_known).cloned().collect()
+}
+
+fn make_grant(
+    view: &ClusterView,
+    chosen: Candidate,
+    assessment: &Assessment,
+    loss: Option<String>,
+) -> Grant {
+    let state = view.state;
+    let epoch = state.epoch().next();
+    let ended = state
+        .own_epoch_state()
+        .and_then(|epoch_state| epoch_state.ended_because.clone());
+    let reason = match (ended, &state.standby_leader) {
+        (Some(cause), _) => cause,
+        (None, Some(_)) => "promote-cluster".to_owned(),
+        (None, None) => "first-primary".to_owned(),
+    };
+    Grant {
+        epoch,
+        member: chosen.seal.member.clone(),
+        incarnation: chosen.seal.incarnation,
+        timeline: next_timeline(view),
+        parent: chosen.seal.timeline,
+        start: chosen.seal.end,
+        first_rule: first_rule(view, epoch, &chosen.seal, assessment),
+        sealed: known_seals(view, assessment),
+        live: state.live_rules.iter().map(|rule| rule.id).collect(),
+        reason,
+        loss,
+    }
+}
+
+/// A timeline id that no member is known to have used. A server that was promoted manually has a
+/// timeline outside the ledger, which must not be mistaken for the granted one.
+fn next_timeline(view: &ClusterView) -> TimelineId {
+    let highest = view.state.ledger.highest();
+    let system = view.state.system_identifier;
+    view.reports
+        .values()
+        .map(|seen| &seen.report)
+        .filter(|report| system.is_some() && report.system_identifier == system)
+        .flat_map(timelines_of)
+        .filter(|timeline| timeline.0 <= highest.0.saturating_add(MAX_TIMELINES_SKIPPED))
+        .fold(highest, TimelineId::max)
+        .next()
+}
+
+/// Every timeline in a member's report.
+fn timelines_of(report: &MemberReport) -> impl Iterator<Item = TimelineId> {
+    let (one, other) = match &report.postgres {
+        PostgresStatus::Stopped(stopped) => (
+            Some(stopped.checkpoint_timeline),
+            stopped.min_recovery_timeline,
+        ),
+        PostgresStatus::Standby(standby) => (Some(standby.timeline), None),
+        PostgresStatus::Primary(primary) => (Some(primary.timeline), None),
+        PostgresStatus::Unknown { .. }
+        | PostgresStatus::Empty
+        | PostgresStatus::Unusable { .. }
+        | PostgresStatus::Starting { .. }
+        | PostgresStatus::Unresponsive { .. }
+        | PostgresStatus::Stopping => (None, None),
+    };
+    let sealed = report.seal.as_ref().map(|seal| seal.timeline);
+    one.into_iter().chain(other).chain(sealed)
+}
+
+/// The first sync quorum of the new epoch; empty in `async` mode.
+///
+/// Otherwise it keeps the configured `k` and lists the sealed members whose WAL is a prefix of the
+/// candidate's. If there are too few, commits block until others join or replication degrades.
+/// During a restore, members with pre-restore data are left out even if their WAL matches, because
+/// they keep that data untouched until the new primary is activated.
+fn first_rule(
+    view: &ClusterView,
+    epoch: Epoch,
+    chosen: &SealReport,
+    assessment: &Assessment,
+) -> SyncQuorum {
+    let state = view.state;
+    let k = state.settings.wanted_k();
+    let start = (chosen.timeline, chosen.end);
+    let is_pre_restore = |seal: &SealReport| {
+        let restore = state.restore.as_ref().filter(|restore| restore.is_open());
+        let trunk = state.trunk.as_ref().filter(|_| restore.is_some());
+        let at = state.ledger.position(seal.timeline, seal.end);
+        trunk.is_some_and(|trunk| at.is_none_or(|at| at.epoch <= trunk.after))
+    };
+    let is_eligible = |seal: &&SealReport| {
+        k > 0
+            && !is_pre_restore(seal)
+            && seal.member != chosen.member
+            && state.sync_priority(&seal.member) > 0
+            && sync_quorum::is_wal_prefix(&state.ledger, (seal.timeline, seal.end), start)
+    };
+    let sealed: Vec<&SealReport> = assessment.sealed.iter().filter(is_eligible).collect();
+    // List stopped or starting members only if needed: the primary would first wait for them and
+    // then have to remove them.
+    let running = sealed.iter().filter(|seal| seal.is_running).count();
+    let is_named = |seal: &&&SealReport| seal.is_running || running < k as usize;
+    SyncQuorum {
+        id: SyncQuorumId(state.last_rule.0 + 1),
+        epoch,
+        k,
+        set: sealed
+            .iter()
+            .filter(is_named)
+            .map(|seal| (seal.member.clone(), seal.incarnation))
+            .collect(),
+    }
+}

@@ -1,0 +1,259 @@
+//! The steps of the member that holds the latest epoch: promote, serve and release.
+
+use std::time::Duration;
+
+use crate::change::Command;
+use crate::model::cluster::postgres::{Primary, Standby};
+use crate::model::cluster::view::MemberView;
+use crate::model::operations::request::Step;
+use crate::model::{Epoch, EpochState, PostgresStatus, RequestId, RequestKind};
+
+use super::fencing::cannot_write;
+use super::pause::LEASE_EXPIRED;
+use super::{Action, MemberVerdict, UNRESPONSIVE_LIMIT, act, idle, kill_leftovers};
+use super::{lower_parameters, seal};
+use crate::decide::reason::Reason;
+
+/// The next action of the member that holds the latest epoch.
+pub(super) fn as_holder(view: &MemberView, epoch_state: &EpochState) -> MemberVerdict {
+    let epoch = epoch_state.epoch;
+    if Some(epoch_state.incarnation) != view.durable.incarnation {
+        return release_grant(
+            view,
+            epoch,
+            "the data directory was replaced after the grant",
+        );
+    }
+    let is_used = view.durable.used >= epoch;
+    // A stopped primary raises `min_epoch` while its `Release` is in flight. That must not hide why
+    // it stopped.
+    let has_stopped = is_used && matches!(view.postgres, PostgresStatus::Stopped(_));
+    if view.durable.min_epoch > epoch && !has_stopped {
+        return release_grant(view, epoch, "a newer epoch was promised");
+    }
+    match view.postgres {
+        // `must_stop` has checked the grant, the timeline and the lease.
+        PostgresStatus::Primary(primary) => serve(view, epoch_state, primary),
+        PostgresStatus::Standby(standby) if !is_used => promote(view, epoch_state, standby),
+        PostgresStatus::Stopped(_) if !is_used && !view.set.is_empty => kill_leftovers(),
+        PostgresStatus::Stopped(stopped) if !is_used => {
+            lower_parameters::record(view, epoch_state, stopped)
+                .unwrap_or_else(|| act(Action::StartSealed, Reason::StartSealed))
+        }
+        PostgresStatus::Starting { .. } if !is_used => idle(Reason::Starting),
+        PostgresStatus::Stopping if !is_used => idle(Reason::Stopping),
+        PostgresStatus::Unknown { why } => idle(Reason::CannotTell(why.clone())),
+        PostgresStatus::Unresponsive { for_ms, .. } => {
+            let age = Duration::from_millis(*for_ms);
+            match cannot_write(view) {
+                // Release immediately, so that the leader need not wait for missed renewals.
+                Some(failure) => release_grant(view, epoch, &failure.cause()),
+                None if age < UNRESPONSIVE_LIMIT => idle(Reason::Unresponsive(age)),
+                None => release_grant(view, epoch, "postgres-wedged"),
+            }
+        }
+        PostgresStatus::Starting { .. } | PostgresStatus::Standby(_) => {
+            release_grant(view, epoch, "the promotion was interrupted")
+        }
+        PostgresStatus::Stopped(_) | PostgresStatus::Stopping => {
+            // A server that the daemon stopped has not crashed.
+            let gave_up = view
+                .abandoned_epoch
+                .filter(|(stopped_epoch, _)| *stopped_epoch == epoch);
+            let is_clean =
+                matches!(view.postgres, PostgresStatus::Stopped(stopped) if stopped.clean);
+            let why = match (gave_up, &view.state.settings.standby_cluster) {
+                (Some(_), Some(_)) => "demote-cluster",
+                (Some((_, why)), None) => why,
+                (None, _) if is_clean => "postgres-stopped",
+                (None, _) if !view.holder.may_serve(epoch, view.now, &view.times) => LEASE_EXPIRED,
+                (None, _) => "postgres-crashed",
+            };
+            release_grant(view, epoch, why)
+        }
+        PostgresStatus::Empty | PostgresStatus::Unusable { .. } => {
+            release_grant(view, epoch, "the data directory cannot be used")
+        }
+    }
+}
+
+/// Releases a grant that cannot be used: marks it used durably, kills all processes, then sends
+/// `Release`.
+pub(super) fn release_grant(view: &MemberView, epoch: Epoch, why: &str) -> MemberVerdict {
+    let reason = Reason::GiveBack(epoch, why.to_owned());
+    if view.durable.used < epoch {
+        return act(Action::MarkUsed { epoch }, reason);
+    }
+    if !view.set.is_empty {
+        return act(
+            Action::Fence {
+                why: why.to_owned(),
+            },
+            reason,
+        );
+    }
+    if view.releasing == Some(epoch) {
+        return seal_meanwhile(view, epoch);
+    }
+    let release = Command::Release {
+        epoch,
+        member: view.me.clone(),
+        why: why.to_owned(),
+    };
+    act(Action::Tell(Box::new(release)), Reason::Released(epoch))
+}
+
+/// While `Release` is in flight, takes the sealing steps that do not start PostgreSQL.
+fn seal_meanwhile(view: &MemberView, epoch: Epoch) -> MemberVerdict {
+    let verdict = seal::seal(view, epoch.next());
+    match verdict.action {
+        Action::Promise { .. } | Action::ReadEndOfWal { .. } => verdict,
+        _ => idle(Reason::Released(epoch)),
+    }
+}
+
+/// Kills PostgreSQL and releases a revoked epoch immediately, so that the leader need not wait for
+/// the lease to expire.
+pub(super) fn release_revoked(view: &MemberView, epoch_state: &EpochState) -> MemberVerdict {
+    release_grant(
+        view,
+        epoch_state.epoch,
+        epoch_state.ended_because.as_deref().unwrap_or("revoked"),
+    )
+}
+
+fn promote(view: &MemberView, epoch_state: &EpochState, standby: &Standby) -> MemberVerdict {
+    if view.durable.min_epoch < epoch_state.epoch {
+        let epoch = epoch_state.epoch;
+        return act(Action::Promise { epoch }, Reason::Promise(epoch));
+    }
+    if standby.follows.is_some() || standby.receiver.is_some() {
+        return act(
+            Action::Detach {
+                epoch: epoch_state.epoch,
+            },
+            Reason::StopReceiving(epoch_state.epoch),
+        );
+    }
+    if standby.replay_is_held {
+        return seal::replay_everything(epoch_state.epoch);
+    }
+    if !standby.at_end_of_wal {
+        return idle(Reason::ReadingWal);
+    }
+    let start = lower_parameters::start(view, epoch_state);
+    if standby.verified_end() != start {
+        let why = format!("WAL ends at {}, expected {start}", standby.verified_end());
+        return release_grant(view, epoch_state.epoch, &why);
+    }
+    if !view
+        .holder
+        .may_promote(epoch_state.epoch, view.now, &view.times)
+    {
+        return idle(Reason::WaitingForLease(epoch_state.epoch));
+    }
+    act(
+        Action::Promote {
+            epoch: epoch_state.epoch,
+            timeline: epoch_state.timeline,
+            start,
+        },
+        Reason::Promote(epoch_state.epoch, epoch_state.timeline),
+    )
+}
+
+/// The next action of a running primary, most urgent first.
+fn serve(view: &MemberView, epoch_state: &EpochState, primary: &Primary) -> MemberVerdict {
+    let epoch = epoch_state.epoch;
+    if !primary.has_signal {
+        return act(Action::RestoreSignal, Reason::RestoreSignal);
+    }
+    if let Some(remote) = &view.state.settings.standby_cluster {
+        // Shut down cleanly, so that the remote cluster receives all WAL.
+        let reason = Reason::StepsDown(remote.to_string());
+        return act(Action::StopToLower { epoch }, reason);
+    }
+    if epoch_state.fork.is_none() {
+        if !view.is_prepared {
+            return act(Action::Prepare { epoch }, Reason::Preparing(epoch));
+        }
+        let Some(fork) = primary.fork else {
+            return idle(Reason::CannotTell(
+                "the start of the timeline is unknown".to_owned(),
+            ));
+        };
+        let promoted = Command::Promoted {
+            epoch,
+            member: view.me.clone(),
+            fork,
+        };
+        return act(
+            Action::Tell(Box::new(promoted)),
+            Reason::TellPromoted(epoch, fork),
+        );
+    }
+    if !epoch_state.is_activated {
+        return idle(Reason::WaitingForActivation(epoch));
+    }
+    if let Some(verdict) = switchover_step(view) {
+        return verdict;
+    }
+    if !primary.is_open {
+        return act(Action::Open { epoch }, Reason::OpenGate(epoch));
+    }
+    if let Some(verdict) = lower_parameters::stop(view, epoch_state, primary) {
+        return verdict;
+    }
+    if let Some(request) = reload_request(view) {
+        return act(
+            Action::Reload { request },
+            Reason::OnRequest("reload".to_owned()),
+        );
+    }
+    idle(Reason::Serving(epoch))
+}
+
+/// Drains the primary for a switchover, or cancels the drain.
+fn switchover_step(view: &MemberView) -> Option<MemberVerdict> {
+    let wanted = view
+        .state
+        .moving_request()
+        .filter(|request| matches!(request.kind, RequestKind::Switchover { .. }))
+        .and_then(|request| match &request.step {
+            Step::Drain { to } => Some((request.id.clone(), to.clone())),
+            // A drained primary keeps clients out, but the primary that results from the switchover
+            // must not start draining.
+            Step::Moving { to } => view
+                .drained
+                .is_some()
+                .then(|| (request.id.clone(), to.clone())),
+            Step::Accepted | Step::Prepare { .. } | Step::Rolling { .. } | Step::Ended(_) => None,
+        });
+    match (wanted, view.drained) {
+        (Some((id, to)), Some((done, _))) if id == *done && to != *view.me => {
+            Some(idle(Reason::Drain(to)))
+        }
+        (Some((request, to)), _) if to != *view.me => Some(act(
+            Action::Drain {
+                request,
+                to: to.clone(),
+            },
+            Reason::Drain(to),
+        )),
+        (_, Some(_)) => Some(act(Action::Undrain, Reason::Undrain)),
+        (Some(_) | None, None) => None,
+    }
+}
+
+/// The oldest open reload request, unless it is already done. Requests run one at a time, as on a
+/// standby.
+fn reload_request(view: &MemberView) -> Option<RequestId> {
+    view.state
+        .open_requests()
+        .into_iter()
+        .find(
+            |request| matches!(&request.kind, RequestKind::Reload { member } if member == view.me),
+        )
+        .filter(|request| view.done_request != Some(&request.id))
+        .map(|request| request.id.clone())
+}

@@ -1,0 +1,56 @@
+//! The inputs and the result of planning the permanent slots.
+
+use std::collections::BTreeMap;
+
+use crate::model::replication::slots::{ObservedSlot, PermanentSlot, SlotRecords, SlotReport};
+use crate::model::settings::Role;
+use crate::model::{ClusterState, Lsn, MemberName};
+
+/// The inputs of [`super::slots::permanent_slots`].
+#[derive(Clone, Debug)]
+pub struct SlotsView<'a> {
+    /// This member.
+    pub me: &'a MemberName,
+    /// The locally applied cluster state, which may be stale.
+    pub state: &'a ClusterState,
+    /// The role of this server.
+    pub role: Role,
+    /// The slots that exist on this server.
+    pub found: &'a [ObservedSlot],
+    /// The primary's slots as last reported; empty on the primary or if unknown.
+    pub primary: &'a [SlotReport],
+    /// The state remembered from earlier checks.
+    pub known: &'a SlotRecords,
+    /// Why this server cannot create logical slots that survive a failover, if it cannot.
+    pub cannot_decode: Option<String>,
+    /// PostgreSQL synchronizes logical slots to standbys itself (version 17 and later).
+    pub has_native_sync: bool,
+}
+
+/// A change to one slot.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum SlotStep {
+    /// Create the slot.
+    Create(String, PermanentSlot),
+    /// Advance a physical slot to the position of the primary's slot.
+    Advance(String, Lsn),
+    /// Advance a logical slot, which requires decoding in this database.
+    Decode(String, String, Lsn),
+    /// Drop a slot that is no longer configured or can never be used again.
+    Drop(String),
+}
+
+/// The steps to execute, the status to report and the state to remember.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct SlotPlan {
+    /// The steps, in execution order.
+    pub steps: Vec<SlotStep>,
+    /// The status of every slot that exists or should exist.
+    pub reports: Vec<SlotReport>,
+    /// The state for the next check.
+    pub known: SlotRecords,
+    /// The primary's logical slot files, in base64, to install at this server's next start.
+    pub install_at_start: BTreeMap<String, String>,
+    /// Slots whose consumers would miss changes. They are dropped before a promotion.
+    pub unfinished: Vec<String>,
+}
