@@ -32,15 +32,15 @@ impl MemberLoop {
         let is_slow = matches!(postgres, PostgresStatus::Starting { for_ms, .. } if *for_ms > STARTUP_LIMIT_MS);
         let remedy = match reason {
             Reason::RewindNeedsConsent(..) => Some(format!(
-                "Copy the missing rows from {me}, then discard its data with `clusterctl reinit {me}`"
+                "copy the missing rows from {me}, then discard its data with `clusterctl reinit {me}`"
             )),
             Reason::CorruptSource(_) => Some(format!(
-                "Repair the primary, or run `clusterctl reinit {me} --from-backup`"
+                "repair the primary, or run `clusterctl reinit {me} --from-backup`"
             )),
-            Reason::NoRoom(_) => Some(format!("Free disk space on {me}")),
-            Reason::Unusable(_) => Some(format!("Repair or replace the data directory of {me}")),
+            Reason::NoRoom(_) => Some(format!("free disk space on {me}")),
+            Reason::Unusable(_) => Some(format!("repair or replace the data directory of {me}")),
             Reason::Starting if is_slow => Some(format!(
-                "Wait if its log shows recovery progress; if it waits for WAL, run `clusterctl reinit {me}`"
+                "wait if its log shows recovery progress; if it waits for WAL, run `clusterctl reinit {me}`"
             )),
             _ => None,
         };
@@ -67,7 +67,7 @@ impl MemberLoop {
             let error = error.as_deref().unwrap_or("the server log shows no error");
             let failed = CheckResult::failed(
                 format!("the standby cannot stream WAL: {error}"),
-                "Check the connection to its upstream server; PostgreSQL keeps retrying",
+                "check the connection to its upstream server; PostgreSQL keeps retrying",
             );
             self.findings.set_check("streaming", Some(failed));
         }

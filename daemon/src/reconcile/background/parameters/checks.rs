@@ -37,7 +37,7 @@ impl BackgroundTasks {
             Ok(None) => Some(CheckResult::Passed),
             Ok(Some(problem)) => Some(CheckResult::failed(
                 format!("PostgreSQL would not restart with its current configuration: {problem}"),
-                "Fix the file, or correct the value with clusterctl settings, in the member's config file or with ALTER SYSTEM RESET",
+                "fix the file, or correct the value with clusterctl settings, in the member's config file or with ALTER SYSTEM RESET",
             )),
             Err(error) => {
                 tracing::debug!(%error, "could not check whether PostgreSQL would start");
@@ -57,7 +57,7 @@ impl BackgroundTasks {
                 Ok(()) => CheckResult::Passed,
                 Err(error) => CheckResult::failed(
                     telemetry::chain(&error),
-                    "Move the contents of lost+found elsewhere: backups, clones and rewinds fail on a directory that they cannot read",
+                    "move the contents of lost+found elsewhere: backups, clones and rewinds fail on a directory that they cannot read",
                 ),
             });
             self.findings.set_check("data-directory", result);

@@ -70,7 +70,7 @@ impl BackgroundTasks {
         }
         Ok(CheckResult::failed(
             failures.join("; "),
-            "Fix DNS or /etc/hosts on this host: it cannot open new connections to that member",
+            "fix DNS or /etc/hosts on this host: it cannot open new connections to that member",
         ))
     }
 }
