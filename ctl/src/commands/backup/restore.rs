@@ -8,10 +8,10 @@ use cluster_proto::v1::restore_target::Target;
 use cluster_proto::v1::restores_client::RestoresClient;
 use tokio::time::Instant;
 use tonic::transport::Channel;
-use tonic::{Request, Response, Status};
 
+use super::dispatch::{call_first_capable_member, target};
 use super::sandbox;
-use crate::cli::{ChangeArgs, Restore, RestoreCommand, RestoreTarget};
+use crate::cli::{ChangeArgs, Restore, RestoreCommand};
 use crate::commands::Context;
 use crate::commands::request::requester;
 use crate::exit::{CliError, ExitKind};
@@ -56,17 +56,6 @@ pub async fn run(context: &Context, args: &Restore) -> Result<(), CliError> {
     }
 }
 
-pub(crate) fn target(args: &RestoreTarget) -> v1::RestoreTarget {
-    let time = args.to.clone().map(Target::Time);
-    let lsn = args.lsn.clone().map(Target::Lsn);
-    let xid = args.xid.map(Target::Xid);
-    let name = args.name.clone().map(Target::Name);
-    let target = time.or(lsn).or(xid).or(name);
-    v1::RestoreTarget {
-        target: Some(target.unwrap_or(Target::Latest(args.latest))),
-    }
-}
-
 async fn begin(context: &Context, args: &Restore) -> Result<(), CliError> {
     let yes = context.global.yes || args.change.dry_run;
     confirm::require_terminal(yes, "restore")?;
@@ -86,7 +75,7 @@ async fn begin(context: &Context, args: &Restore) -> Result<(), CliError> {
     }
     let mut confirmed = target(&args.target);
     // A relative time must not move between the plan and its confirmation.
-    if let Some(v1::restore_target::Target::Time(time)) = &mut confirmed.target {
+    if let Some(Target::Time(time)) = &mut confirmed.target {
         time.clone_from(&plan.target);
     }
     let message = v1::BeginRestoreRequest {
@@ -126,48 +115,6 @@ async fn plan(
     };
     let call = async |mut client: RestoresClient<Channel>, request| client.plan(request).await;
     call_first_capable_member(context, args, status, PLAN_TIMEOUT, message, call).await
-}
-
-/// Sends `message` to each eligible member until one accepts it. Standbys come first, to keep the
-/// load off the primary.
-pub(crate) async fn call_first_capable_member<M: Clone, T>(
-    context: &Context,
-    args: &Restore,
-    status: &StatusView,
-    timeout: Duration,
-    message: M,
-    call: impl AsyncFn(RestoresClient<Channel>, Request<M>) -> Result<Response<T>, Status>,
-) -> Result<T, CliError> {
-    let is_wanted = |name: &str| args.member.as_deref().is_none_or(|wanted| wanted == name);
-    let mut members: Vec<_> = status.members.iter().collect();
-    members.retain(|member| is_wanted(&member.name) && member.role != "witness");
-    members.sort_by_key(|member| (member.is_primary(), member.state != "streaming"));
-    let mut refused: Vec<String> = Vec::new();
-    for member in members {
-        let channel = match context.client.channel(&member.peer).await {
-            Ok(channel) => channel,
-            Err(error) => {
-                refused.push(error.message);
-                continue;
-            }
-        };
-        let request = context.client.authorised(message.clone())?;
-        let response = call(RestoresClient::new(channel), request);
-        match tokio::time::timeout(timeout, response).await {
-            Ok(Ok(response)) => return Ok(response.into_inner()),
-            Ok(Err(status)) if status.code() != tonic::Code::FailedPrecondition => {
-                return Err(CliError::from_status(&status));
-            }
-            Ok(Err(status)) => refused.push(status.message().to_owned()),
-            Err(_) => refused.push(format!("{} did not respond in time", member.name)),
-        }
-    }
-    refused.dedup();
-    let reason = match refused.as_slice() {
-        [] => "no matching member runs PostgreSQL".to_owned(),
-        reason => reason.join("\n"),
-    };
-    Err(CliError::new(ExitKind::Refused, reason))
 }
 
 fn describe_plan(plan: &v1::RestorePlan, status: &StatusView) -> String {

@@ -5,7 +5,7 @@ use cluster_proto::v1;
 use cluster_proto::v1::restores_client::RestoresClient;
 use tonic::transport::Channel;
 
-use super::restore::{call_first_capable_member, target};
+use super::dispatch::{call_first_capable_member, target};
 use crate::cli::Restore;
 use crate::commands::Context;
 use crate::commands::request::requester;
