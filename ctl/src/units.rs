@@ -9,8 +9,8 @@ use jiff::Timestamp;
 /// Parses the duration of a flag, where a number without a unit means seconds.
 ///
 /// # Errors
-/// Returns a message that lists the accepted forms.
-pub fn parse_duration(text: &str) -> Result<Duration, String> {
+/// The message lists the accepted forms.
+pub fn parse_duration(text: &str) -> Result<Duration, units::InvalidQuantity> {
     match text.parse::<u64>() {
         Ok(seconds) => units::duration(&format!("{seconds}s")),
         Err(_) => units::duration(text),

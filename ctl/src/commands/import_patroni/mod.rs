@@ -58,7 +58,7 @@ fn fail_on_problems(problems: &[String]) -> Result<(), CliError> {
 }
 
 fn read(path: &Path, problems: &mut Vec<String>) -> Source {
-    let text = fs::read_to_string(path).map_err(|error| error.to_string());
+    let text = fs::read_to_string(path).map_err(source::ReadError::from);
     match text.and_then(|text| Source::read(&text)) {
         Ok(source) => source,
         Err(error) => {

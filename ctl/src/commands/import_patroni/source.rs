@@ -12,16 +12,30 @@ pub struct Source {
     entries: BTreeMap<String, Value>,
 }
 
+/// Why a Patroni configuration could not be read.
+#[derive(Debug, thiserror::Error)]
+pub enum ReadError {
+    /// The file is unreadable.
+    #[error(transparent)]
+    File(#[from] std::io::Error),
+    /// The text is not valid YAML.
+    #[error(transparent)]
+    Yaml(#[from] serde_yaml_ng::Error),
+    /// The document is a scalar or a sequence.
+    #[error("expected a YAML mapping")]
+    NotMapping,
+}
+
 impl Source {
     /// Parses a YAML document.
     ///
     /// # Errors
     /// The text is not valid YAML or not a mapping.
-    pub fn read(text: &str) -> Result<Source, String> {
-        let value: Value = serde_yaml_ng::from_str(text).map_err(|error| error.to_string())?;
+    pub fn read(text: &str) -> Result<Source, ReadError> {
+        let value: Value = serde_yaml_ng::from_str(text)?;
         match value {
             Value::Mapping(_) => Ok(Source::from_value(String::new(), value)),
-            _ => Err("expected a YAML mapping".to_owned()),
+            _ => Err(ReadError::NotMapping),
         }
     }
 

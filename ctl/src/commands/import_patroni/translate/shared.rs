@@ -75,7 +75,7 @@ impl Translated {
             };
             match units::duration(&ttl) {
                 Ok(_) => self.set(&format!("member_slots_ttl={ttl}")),
-                Err(error) => self.skip_with_advice("member_slots_ttl", error),
+                Err(error) => self.skip_with_advice("member_slots_ttl", error.to_string()),
             }
         }
     }
@@ -83,7 +83,9 @@ impl Translated {
     fn slot(&mut self, path: &str, name: &str, text: &str) {
         let parsed = match slots::name_problem(name) {
             Some(error) => Err(error),
-            None => text.parse::<PermanentSlot>(),
+            None => text
+                .parse::<PermanentSlot>()
+                .map_err(|error| error.to_string()),
         };
         match parsed {
             Ok(slot) => {
