@@ -66,8 +66,7 @@ pub fn sync_directory(path: &Path) -> io::Result<()> {
 
 /// Replaces a file's content durably.
 pub fn write(path: &Path, content: &[u8], mode: u32, owner: Owner) -> Result<(), Error> {
-    atomic_file::replace(path, content, options(mode, owner))
-        .map_err(|source| write_error(path, source))
+    atomic_file::replace(path, content, options(mode, owner)).map_err(Error::file("write", path))
 }
 
 /// Replaces a file's content atomically but not durably. Does nothing if the content, mode and
@@ -80,7 +79,7 @@ pub fn replace(path: &Path, content: &[u8], mode: u32, owner: Owner) -> Result<(
         is_durable: false,
         ..options(mode, owner)
     };
-    atomic_file::replace(path, content, options).map_err(|source| write_error(path, source))
+    atomic_file::replace(path, content, options).map_err(Error::file("write", path))
 }
 
 fn is_up_to_date(path: &Path, content: &[u8], mode: u32, owner: Owner) -> bool {
@@ -99,12 +98,16 @@ fn options(mode: u32, owner: Owner) -> Options {
     }
 }
 
-fn write_error(path: &Path, source: io::Error) -> Error {
-    Error::File {
-        verb: "write",
-        path: path.to_owned(),
-        source,
-    }
+/// Runs file operations on a thread that may stall with its disk.
+pub async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, Error> {
+    tokio::task::spawn_blocking(work)
+        .await
+        .map_err(|error| Error::Probe {
+            what: "configuration",
+            why: error.to_string(),
+        })
 }
 
 /// Removes a file durably. A missing file is not an error.
@@ -117,11 +120,7 @@ pub fn remove(path: &Path) -> Result<(), Error> {
         }
         Ok(())
     };
-    attempt().map_err(|source| Error::File {
-        verb: "remove",
-        path: path.to_owned(),
-        source,
-    })
+    attempt().map_err(Error::file("remove", path))
 }
 
 /// Creates a directory with mode 0700, and its parents, unless it exists.
@@ -135,11 +134,7 @@ pub fn make_directory(path: &Path, owner: Owner) -> Result<(), Error> {
         }
         Ok(())
     };
-    attempt().map_err(|source| Error::File {
-        verb: "create directory",
-        path: path.to_owned(),
-        source,
-    })
+    attempt().map_err(Error::file("create directory", path))
 }
 
 /// Reads a small file. `None` if it does not exist.
@@ -147,11 +142,7 @@ pub fn read(path: &Path) -> Result<Option<String>, Error> {
     match fs::read_to_string(path) {
         Ok(text) => Ok(Some(text)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(source) => Err(Error::File {
-            verb: "read",
-            path: path.to_owned(),
-            source,
-        }),
+        Err(source) => Err(Error::file("read", path)(source)),
     }
 }
 
@@ -160,10 +151,6 @@ pub fn read_lossy(path: &Path) -> Result<Option<String>, Error> {
     match fs::read(path) {
         Ok(bytes) => Ok(Some(String::from_utf8_lossy(&bytes).into_owned())),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(source) => Err(Error::File {
-            verb: "read",
-            path: path.to_owned(),
-            source,
-        }),
+        Err(source) => Err(Error::file("read", path)(source)),
     }
 }

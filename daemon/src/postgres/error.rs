@@ -1,11 +1,13 @@
 //! Errors of operations on this member's PostgreSQL server.
 
-use std::path::PathBuf;
+use std::io;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use cluster_core::model::{Lsn, TimelineId};
 
-use super::{Marker, SupervisorError, ToolExit};
+use super::marker::Marker;
+use super::supervisor::{SupervisorError, ToolExit};
 
 /// A failed operation on the server. The variant tells the caller how it can recover.
 #[derive(Debug, thiserror::Error)]
@@ -37,7 +39,7 @@ pub enum Error {
         path: PathBuf,
         /// The cause.
         #[source]
-        source: std::io::Error,
+        source: io::Error,
     },
     /// The control file is incomplete or unreadable.
     #[error("could not read the control file: missing or invalid: {label}")]
@@ -52,7 +54,7 @@ pub enum Error {
         tool: String,
         /// The cause.
         #[source]
-        source: std::io::Error,
+        source: io::Error,
     },
     /// A tool exited with an error.
     #[error("{tool} failed ({exit}): {output}")]
@@ -229,6 +231,15 @@ pub enum Error {
 }
 
 impl Error {
+    /// For `map_err`: names the failed operation and its file.
+    pub(super) fn file(verb: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Error {
+        move |source| Error::File {
+            verb,
+            path: path.to_owned(),
+            source,
+        }
+    }
+
     /// The server's error message if it sent one, otherwise this error's text.
     pub(crate) fn short_message(&self) -> String {
         match self {

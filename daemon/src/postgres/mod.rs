@@ -13,6 +13,7 @@ pub mod datadir;
 mod durable_file;
 mod error;
 pub mod logging;
+mod marker;
 mod options;
 pub mod parameters;
 pub(crate) mod provision;
@@ -24,6 +25,7 @@ mod slots;
 mod sql;
 mod sql_refusal;
 mod status;
+mod supervisor;
 pub(crate) mod unmanaged;
 mod version;
 pub(crate) mod wal;
@@ -33,17 +35,16 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 pub use backup::BaseBackup;
-pub use conf::access_rules::AccessLines;
 pub use conf::import::Imported;
 pub use datadir::control_data::ControlData;
-pub use datadir::state::{DataDirKind, Marker};
+pub use datadir::state::DataDirKind;
 pub use error::Error;
+pub use marker::Marker;
 pub use options::{
-    AppDatabase, ConfigInputs, FENCE, Gate, Limits, MemberAddress, PostgresOptions, Progress,
-    ReplicationTls, Role, Secret, StopMode, Upstream,
+    AccessLines, AppDatabase, BootstrapOptions, ConfigInputs, FENCE, Gate, Limits, MemberAddress,
+    PostgresOptions, Progress, ReplicationTls, Role, Secret, StopMode, Upstream,
 };
 pub use provision::basebackup::{ExpectedSource, free_bytes};
-pub use provision::bootstrap::BootstrapOptions;
 pub use provision::rebuild::RebuildTarget;
 pub use provision::rewind::RewindOutcome;
 pub use replication::sync_quorum::{CommitOverrides, LoadedSyncQuorum};
@@ -51,8 +52,8 @@ pub use scrub::{ScrubControl, ScrubError};
 pub use server::guard::{GuardSupervisor, server_process};
 pub use server::probe::ProbeLatencies;
 pub use server::promote::Promotion;
-pub use server::supervisor::{Program, ServerProcess, Supervisor, SupervisorError, ToolExit};
 pub use slots::WantedSlot;
+pub use supervisor::{Program, ServerProcess, Supervisor, SupervisorError, ToolExit};
 pub use unmanaged::activity::ServerActivity;
 pub use unmanaged::facts::{ExistingParameter, ExistingRole, ExistingSlot, ServerFacts};
 pub use unmanaged::server::UnmanagedServer;

@@ -10,11 +10,10 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use cluster_core::model::replication::standby_cluster;
+pub use cluster_core::model::replication::sync_standbys::FENCE;
+use cluster_core::model::replication::sync_standbys::SyncName;
 use cluster_core::model::{Epoch, Incarnation, MemberName, SyncQuorumId};
 use serde::{Deserialize, Serialize};
-
-use super::conf::access_rules::AccessLines;
-use super::provision::bootstrap::BootstrapOptions;
 
 /// A string that is redacted in debug output.
 #[derive(Clone, PartialEq, Eq)]
@@ -201,6 +200,33 @@ impl PostgresOptions {
     }
 }
 
+/// How a new cluster's data is created, apart from locale, encoding and segment size. Commands and
+/// files come from the member's own config file.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct BootstrapOptions {
+    /// Additional initdb options.
+    pub initdb_options: Vec<String>,
+    /// A command and its leading arguments to run instead of initdb. Empty to use initdb.
+    pub command: Vec<String>,
+    /// A `clusterd-backup` command line with the backup source and recovery target. Empty if the
+    /// cluster is not bootstrapped from a backup.
+    pub restore: Vec<String>,
+    /// SQL files to run on the new cluster, in order.
+    pub post_sql: Vec<PathBuf>,
+    /// A hook and its leading arguments to run after the SQL files. Empty for none.
+    pub post_command: Vec<String>,
+    /// The time after which a command is killed.
+    pub time_limit: Duration,
+    /// The cluster name, passed to `command` as `--scope`.
+    pub cluster: String,
+}
+
+impl BootstrapOptions {
+    pub(super) fn has_steps(&self) -> bool {
+        !self.post_sql.is_empty() || !self.post_command.is_empty()
+    }
+}
+
 /// The server a standby streams from.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Upstream {
@@ -253,6 +279,22 @@ pub enum Gate {
     Open,
 }
 
+/// Access rules in file order, as pairs of settings key and line.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct AccessLines {
+    /// Lines for `pg_hba.conf`.
+    pub hba: Vec<(String, String)>,
+    /// Lines for `pg_ident.conf`.
+    pub ident: Vec<(String, String)>,
+}
+
+impl AccessLines {
+    pub(super) fn all(&self) -> impl Iterator<Item = &(String, String)> {
+        self.hba.iter().chain(&self.ident)
+    }
+}
+
 /// What the configuration files are generated from.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ConfigInputs {
@@ -288,9 +330,6 @@ pub struct ConfigInputs {
     #[serde(default)]
     pub replays_at_once: bool,
 }
-
-pub use cluster_core::model::replication::sync_standbys::FENCE;
-use cluster_core::model::replication::sync_standbys::SyncName;
 
 impl Default for ConfigInputs {
     /// An isolated server: no upstream, no commit acknowledged, no clients admitted.

@@ -1,7 +1,5 @@
 //! The statements that the daemon runs on its own server.
 
-pub(super) use super::session::Session;
-
 /// Everything that `observe` needs, in one row; see `status` for the columns. It runs several times
 /// per second, so it scans the backends once and avoids the joins of the `pg_stat_activity` view.
 pub(super) const OBSERVE: &str = "\
@@ -48,7 +46,7 @@ WHERE datid IS NOT NULL AND pid <> pg_backend_pid() \
 
 /// The end of the flushed WAL. Returns no row in recovery.
 pub(super) const FLUSHED: &str = "\
-SELECT file_name AS segment, file_offset AS place \
+SELECT file_name AS segment, file_offset AS segment_offset \
 FROM pg_walfile_name_offset(CASE WHEN NOT pg_is_in_recovery() THEN pg_current_wal_flush_lsn() END) \
 WHERE file_name IS NOT NULL";
 

@@ -14,7 +14,7 @@ use cluster_core::model::{Lsn, TimelineId};
 use tokio::sync::watch;
 
 use super::datadir::state::is_placeholder;
-use super::datadir::swap::remove_tree;
+use super::datadir::tree::remove_tree;
 use super::options::Progress;
 use super::provision::basebackup::free_bytes;
 use super::{Error, Postgres, durable_file};
@@ -170,11 +170,7 @@ impl Postgres {
             } else {
                 std::fs::write(&ready, "").and_then(|()| self.owner().chown(&ready))
             };
-            attempt.map_err(|source| Error::File {
-                verb: "write",
-                path: ready,
-                source,
-            })?;
+            attempt.map_err(Error::file("write", &ready))?;
         }
         Ok(())
     }
@@ -211,11 +207,7 @@ fn is_whole(name: &str, ends: &BTreeMap<TimelineId, Lsn>, segment: u64) -> bool 
 }
 
 fn names_in(path: &Path) -> Result<Vec<String>, Error> {
-    let entries = std::fs::read_dir(path).map_err(|source| Error::File {
-        verb: "list",
-        path: path.to_owned(),
-        source,
-    })?;
+    let entries = std::fs::read_dir(path).map_err(Error::file("list", path))?;
     let mut names: Vec<String> = entries
         .flatten()
         .filter_map(|entry| entry.file_name().into_string().ok())

@@ -11,27 +11,11 @@ use cluster_core::model::settings::access::words;
 use serde::{Deserialize, Serialize};
 
 use super::config_files::HBA;
-use crate::postgres::options::{ConfigInputs, Gate};
+use crate::postgres::options::{AccessLines, ConfigInputs, Gate};
 use crate::postgres::{Error, Postgres, durable_file, lock, sql};
 
 /// Stores [`AccessValidation`] in the state directory.
 const FILE: &str = "access-trials.json";
-
-/// Access rules in file order, as pairs of settings key and line.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields, default)]
-pub struct AccessLines {
-    /// Lines for `pg_hba.conf`.
-    pub hba: Vec<(String, String)>,
-    /// Lines for `pg_ident.conf`.
-    pub ident: Vec<(String, String)>,
-}
-
-impl AccessLines {
-    fn all(&self) -> impl Iterator<Item = &(String, String)> {
-        self.hba.iter().chain(&self.ident)
-    }
-}
 
 /// The last rules that this server accepted, and the last that it rejected.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]

@@ -14,23 +14,22 @@ use cluster_core::model::replication::sync_standbys::members_named;
 use cluster_core::model::settings::parameters;
 use clusterd_guard::mutants::{self, Mutant};
 
-use super::conninfo::{self, quote_setting};
-use super::recovery_parameters::RecoveryParameters;
+use super::conf_file::{name_of, quote_setting};
+use super::conninfo::{self, PASSFILE};
+use crate::postgres::datadir::control_data::RecoveryParameters;
+use crate::postgres::datadir::state::AUTO_CONF;
 use crate::postgres::options::{ConfigInputs, FENCE, Gate};
-use crate::postgres::parameters::conf_file::name_of;
-use crate::postgres::replication::blocked_replay::APPLY_DELAY;
 use crate::postgres::{Error, Postgres, durable_file, logging, version};
 
-/// The passfile's name in the state directory.
-pub const PASSFILE: &str = "passfile";
 const CONFIG: &str = "postgresql.conf";
 pub(crate) const HBA: &str = "pg_hba.conf";
-pub(crate) const AUTO_CONF: &str = "postgresql.auto.conf";
 const IDENT: &str = "pg_ident.conf";
 const INPUTS: &str = "config-inputs.json";
 /// The file with settings for a start without clusterd. The `postgresql.conf` that we create in
 /// PGDATA includes it.
 pub(crate) const MANUAL_START_CONF: &str = "clusterd-foreign-start.conf";
+/// The parameter that delays replay.
+pub(crate) const APPLY_DELAY: &str = "recovery_min_apply_delay";
 /// Defaults that suit a replicated cluster better than PostgreSQL's. Users may override them.
 const DEFAULTS: &[(&str, &str)] = &[
     ("max_replication_slots", "16"),
@@ -430,11 +429,7 @@ fn read_auto_conf(data_dir: &Path) -> Result<Vec<u8>, Error> {
     let path = data_dir.join(AUTO_CONF);
     match std::fs::read(&path) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(Vec::new()),
-        read => read.map_err(|source| Error::File {
-            verb: "read",
-            path,
-            source,
-        }),
+        read => read.map_err(Error::file("read", &path)),
     }
 }
 

@@ -10,17 +10,15 @@ pub use postgres_protocol::escape::{
 use crate::postgres::options::{PostgresOptions, Upstream};
 use crate::postgres::session::USER_OPTIONS;
 
+/// The passfile's name in the state directory.
+pub const PASSFILE: &str = "passfile";
+
 /// Makes the upstream drop a dead standby within seconds. Other consumers keep the server's value.
 const STREAMING_OPTIONS: &str = "-c wal_sender_timeout=5s";
 
 /// Quotes a value of a libpq connection string.
 pub fn quote_value(value: &str) -> String {
     format!("'{}'", value.replace('\\', "\\\\").replace('\'', "\\'"))
-}
-
-/// Quotes a value of a configuration file (PostgreSQL doubles quotes and reads backslashes).
-pub fn quote_setting(value: &str) -> String {
-    format!("'{}'", value.replace('\\', "\\\\").replace('\'', "''"))
 }
 
 /// The options common to all connections to another member: address, TLS and timeouts.
@@ -30,7 +28,7 @@ fn base<'a>(
     user: &str,
     settings: &str,
 ) -> Vec<(&'a str, String)> {
-    let passfile = options.state_dir.join(super::config_files::PASSFILE);
+    let passfile = options.state_dir.join(PASSFILE);
     let mut pairs = vec![
         // In this format libpq expects IPv6 addresses without brackets.
         ("host", upstream.host.replace(['[', ']'], "")),
@@ -162,6 +160,7 @@ pub fn passfile(options: &PostgresOptions) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::postgres::conf::conf_file::quote_setting;
     use crate::postgres::options::{Role, Secret};
     use cluster_core::model::Incarnation;
 

@@ -5,11 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::net::{IpAddr, Ipv4Addr};
 
-use super::access_rules::AccessLines;
 use super::config_files::HBA;
 use super::conninfo;
-use crate::postgres::options::{ConfigInputs, Gate, MemberAddress};
-use crate::postgres::parameters::blocking;
+use crate::postgres::options::{AccessLines, ConfigInputs, Gate, MemberAddress};
 use crate::postgres::{Error, Postgres, durable_file};
 
 const GATE_OPEN: &str = "# gate: open";
@@ -30,7 +28,7 @@ impl Postgres {
         found: Vec<(String, BTreeSet<IpAddr>)>,
     ) -> Result<bool, Error> {
         let postgres = self.clone();
-        blocking(move || {
+        durable_file::blocking(move || {
             let mut known = postgres.resolved();
             if found
                 .iter()

@@ -12,9 +12,9 @@ use std::path::Path;
 use cluster_core::model::settings::parameters;
 use serde::{Deserialize, Serialize};
 
-use super::config_files::{AUTO_CONF, MANUAL_START_CONF};
-use crate::postgres::datadir::state::STANDBY_SIGNAL;
-use crate::postgres::parameters::conf_file;
+use super::conf_file;
+use super::config_files::MANUAL_START_CONF;
+use crate::postgres::datadir::state::{AUTO_CONF, STANDBY_SIGNAL};
 use crate::postgres::{Error, Postgres, UnmanagedServer, durable_file};
 
 /// The file's name in both directories.

@@ -6,8 +6,7 @@
 
 use cluster_core::model::cluster::member::{PendingRestart, PendingRestartReport, SERVER_VERSION};
 
-use super::recovery_parameters::RecoveryParameters;
-use crate::postgres::datadir::control_data::RECOVERY_PARAMETERS;
+use crate::postgres::datadir::control_data::{RECOVERY_PARAMETERS, RecoveryParameters};
 use crate::postgres::{Error, Postgres, lock, sql, version};
 
 impl Postgres {

@@ -8,7 +8,7 @@ use tokio::time::{Instant, sleep};
 use super::access_rules::write_blocking;
 use crate::postgres::options::{ConfigInputs, Gate};
 use crate::postgres::server::processes;
-use crate::postgres::server::supervisor::ServerProcess;
+use crate::postgres::supervisor::ServerProcess;
 use crate::postgres::{Error, Postgres, lock, sql};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(2);

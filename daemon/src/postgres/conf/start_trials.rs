@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use cluster_core::model::cluster::member::{ParameterRefusal, RefusedParameter};
 use serde::{Deserialize, Serialize};
 
-use super::recovery_parameters::RecoveryParameters;
+use crate::postgres::datadir::control_data::RecoveryParameters;
 use crate::postgres::options::ConfigInputs;
 use crate::postgres::{Error, Postgres, durable_file, lock};
 

@@ -40,6 +40,9 @@ pub struct ControlData {
     pub recovery_parameters: BTreeMap<&'static str, u32>,
 }
 
+/// Values of the parameters that recovery requires to be at least the primary's.
+pub(crate) type RecoveryParameters = BTreeMap<&'static str, u32>;
+
 /// Parameters that recovery refuses to run with below the primary's value, and their labels.
 pub const RECOVERY_PARAMETERS: [(&str, &str); 5] = [
     ("max_connections", "max_connections setting"),

@@ -9,10 +9,8 @@ use std::os::fd::AsRawFd;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx};
-
-use super::swap::has_no_data;
 use super::tablespaces;
+use super::tree::{has_no_data, is_mount_point};
 use crate::postgres::durable_file::Owner;
 use crate::postgres::{Error, Postgres};
 
@@ -78,18 +76,5 @@ pub fn claim_if_fresh(path: &Path, os_user: &str) -> Result<(), Error> {
         }
         directory.set_permissions(Permissions::from_mode(0o700))
     };
-    claim().map_err(|source| Error::File {
-        verb: "set the owner and mode of",
-        path: path.to_owned(),
-        source,
-    })
-}
-
-/// A mount point cannot be renamed. A bind mount may be on the same device as its parent.
-pub(crate) fn is_mount_point(path: &Path) -> bool {
-    let device = |path: &Path| path.metadata().map(|meta| meta.dev()).ok();
-    let devices = device(path).zip(path.parent().and_then(device));
-    devices.is_some_and(|(own, parent)| own != parent)
-        || statx(CWD, path, AtFlags::empty(), StatxFlags::empty())
-            .is_ok_and(|found| found.stx_attributes.contains(StatxAttributes::MOUNT_ROOT))
+    claim().map_err(Error::file("set the owner and mode of", path))
 }

@@ -5,60 +5,22 @@
 //! finished.
 
 use std::fs;
-use std::io;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
 use cluster_core::model::backup::restore::READY_FILE;
 use cluster_core::model::backup::tablespace::work_dir;
 
-use super::mounts::is_mount_point;
-use super::state::Marker;
-use super::swap::{has_no_data, move_contents, remove_tree};
+use super::control_data::RecoveryParameters;
+use super::slot::{DataDirSlot, PRE_RESTORE_SUFFIX};
+use super::state::AUTO_CONF;
 use super::tablespaces;
-use crate::postgres::conf::recovery_parameters::RecoveryParameters;
-use crate::postgres::durable_file::Owner;
+use super::tree::{copy_tree, has_no_data, move_directory, remove_tree};
+use crate::postgres::marker::Marker;
 use crate::postgres::{Error, Postgres, durable_file};
-
-/// Written by `ALTER SYSTEM`. Its settings belong to the member, so a restore preserves them.
-pub(crate) const AUTO_CONF: &str = "postgresql.auto.conf";
-
-/// Name suffix of the pre-restore directories, which are kept until the restore is confirmed.
-pub(crate) const PRE_RESTORE_SUFFIX: &str = "aside";
 
 /// Files that the restore tool leaves in a restored data directory.
 pub(crate) const RESTORE_ARTIFACTS: &[&str] = &[READY_FILE, "restore.log", "backup_manifest"];
-
-/// A location next to a directory in use, or inside it if the directory cannot be renamed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum DataDirSlot {
-    /// The pre-restore contents.
-    PreRestore,
-    /// The restored copy, before it is activated.
-    Restored,
-    /// Contents that are being deleted.
-    Trash,
-}
-
-impl DataDirSlot {
-    pub(crate) fn as_str(self) -> &'static str {
-        match self {
-            DataDirSlot::PreRestore => PRE_RESTORE_SUFFIX,
-            DataDirSlot::Restored => "restored",
-            DataDirSlot::Trash => "doomed",
-        }
-    }
-
-    fn path_for(self, current: &Path) -> PathBuf {
-        let suffix = self.as_str();
-        if is_mount_point(current) {
-            return work_dir(current, suffix);
-        }
-        let mut name = current.as_os_str().to_owned();
-        name.push(format!(".{suffix}"));
-        PathBuf::from(name)
-    }
-}
 
 impl Postgres {
     /// Where to restore the copy that [`Postgres::activate_restored`] activates.
@@ -106,9 +68,9 @@ impl Postgres {
         let unfinished = self.any_marker();
         let data = &self.options().data_dir;
         if let Some(wal) = &self.options().wal_dir {
-            let aside = DataDirSlot::PreRestore.path_for(wal);
-            move_directory(wal, &aside)?;
-            self.link_wal(data, &aside)?;
+            let pre_restore = DataDirSlot::PreRestore.path_for(wal);
+            move_directory(wal, &pre_restore)?;
+            self.link_wal(data, &pre_restore)?;
         }
         tablespaces::move_all(data, None, Some(DataDirSlot::PreRestore))?;
         move_directory(data, &DataDirSlot::PreRestore.path_for(data))?;
@@ -121,8 +83,8 @@ impl Postgres {
     /// # Errors
     /// A marker could not be removed.
     pub fn clear_markers(&self) -> Result<(), Error> {
-        let all = [Marker::Initdb, Marker::Rewind, Marker::Swap];
-        all.into_iter()
+        Marker::ALL
+            .into_iter()
             .try_for_each(|marker| self.clear_marker(marker))
     }
 
@@ -213,14 +175,14 @@ impl Postgres {
             Some(DataDirSlot::Trash),
         )?;
         for directory in self.options().wal_dir.iter().chain([data]) {
-            let (aside, trash) = (
+            let (old, trash) = (
                 DataDirSlot::PreRestore.path_for(directory),
                 DataDirSlot::Trash.path_for(directory),
             );
-            if aside.exists() && trash.exists() {
+            if old.exists() && trash.exists() {
                 remove_tree(&trash)?;
             }
-            move_directory(&aside, &trash)?;
+            move_directory(&old, &trash)?;
         }
         self.empty_trash();
         Ok(())
@@ -250,7 +212,7 @@ impl Postgres {
             return Ok(());
         }
         let linked = fs::remove_file(&link).and_then(|()| symlink(wal, &link));
-        linked.map_err(file_error("link", &link))
+        linked.map_err(Error::file("link", &link))
     }
 
     /// Moves the WAL of a restored copy to this member's separate WAL directory, and links to it.
@@ -261,56 +223,10 @@ impl Postgres {
         }
         durable_file::make_directory(wal, self.owner())?;
         copy_tree(&inside, wal, self.owner())?;
-        durable_file::sync_directory(wal).map_err(file_error("fsync", wal))?;
+        durable_file::sync_directory(wal).map_err(Error::file("fsync", wal))?;
         remove_tree(&inside)?;
-        symlink(wal, &inside).map_err(file_error("link", &inside))
+        symlink(wal, &inside).map_err(Error::file("link", &inside))
     }
-}
-
-fn file_error<'a>(verb: &'static str, path: &'a Path) -> impl FnOnce(io::Error) -> Error + use<'a> {
-    move |source| Error::File {
-        verb,
-        path: path.to_owned(),
-        source,
-    }
-}
-
-/// Renames a directory, or moves its contents if one path is inside the other. A missing or empty
-/// source counts as already moved.
-pub(crate) fn move_directory(from: &Path, to: &Path) -> Result<(), Error> {
-    if has_no_data(from) {
-        return Ok(());
-    }
-    if from.starts_with(to) || to.starts_with(from) {
-        fs::create_dir_all(to).map_err(file_error("create", to))?;
-        move_contents(from, to).map_err(file_error("move", from))?;
-        if from.starts_with(to) {
-            fs::remove_dir(from).map_err(file_error("remove", from))?;
-        }
-        return Ok(());
-    }
-    fs::rename(from, to).map_err(file_error("rename", from))?;
-    let parent = to.parent().unwrap_or(Path::new("/"));
-    durable_file::sync_directory(parent).map_err(file_error("fsync", parent))
-}
-
-/// Copies a directory tree and fsyncs each file.
-fn copy_tree(from: &Path, to: &Path, owner: Owner) -> Result<(), Error> {
-    for entry in fs::read_dir(from)
-        .map_err(file_error("list", from))?
-        .flatten()
-    {
-        let (source, target) = (entry.path(), to.join(entry.file_name()));
-        if source.is_dir() {
-            durable_file::make_directory(&target, owner)?;
-            copy_tree(&source, &target, owner)?;
-            continue;
-        }
-        let copied = fs::copy(&source, &target).and_then(|_| fs::File::open(&target)?.sync_all());
-        let copied = copied.and_then(|()| owner.chown(&target));
-        copied.map_err(file_error("copy", &source))?;
-    }
-    Ok(())
 }
 
 #[cfg(test)]

@@ -15,7 +15,8 @@ use cluster_core::model::{Lsn, TimelineId};
 use clusterd_guard::mutants::{self, Mutant};
 
 use super::control_data::ControlData;
-use super::swap::has_no_data;
+use super::tree::has_no_data;
+use crate::postgres::marker::Marker;
 use crate::postgres::version::Major;
 use crate::postgres::{Error, Postgres, durable_file, lock};
 
@@ -38,38 +39,6 @@ pub enum DataDirKind {
         /// Whether a new clone would fix it.
         clone_would_cure: bool,
     },
-}
-
-/// An operation whose interruption must be detected; a marker file exists while it runs.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Marker {
-    /// initdb is running, or its result is incomplete.
-    Initdb,
-    /// pg_rewind is modifying the directory.
-    Rewind,
-    /// A finished clone is being swapped in.
-    Swap,
-}
-
-impl Marker {
-    const ALL: [Marker; 3] = [Marker::Initdb, Marker::Rewind, Marker::Swap];
-
-    fn file(self) -> &'static str {
-        match self {
-            Marker::Initdb => "unfinished-initdb",
-            Marker::Rewind => "unfinished-rewind",
-            Marker::Swap => "unfinished-swap",
-        }
-    }
-
-    /// The operation's name in messages.
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Marker::Initdb => "initdb",
-            Marker::Rewind => "rewind",
-            Marker::Swap => "clone swap",
-        }
-    }
 }
 
 /// Identifies one version of a file's content.
@@ -97,6 +66,9 @@ impl FileVersion {
 
 /// Longer than the slowest tick of a Linux kernel (`CONFIG_HZ=100`).
 const TICK: Duration = Duration::from_millis(20);
+
+/// Written by `ALTER SYSTEM`. Its settings belong to the member, so a restore preserves them.
+pub(crate) const AUTO_CONF: &str = "postgresql.auto.conf";
 
 /// The file that makes the server start as a standby.
 pub const STANDBY_SIGNAL: &str = "standby.signal";
@@ -275,11 +247,7 @@ impl Postgres {
     /// The history files in `pg_wal`, by timeline.
     pub(crate) fn histories(&self) -> Result<Vec<(TimelineId, String)>, Error> {
         let wal = self.data_path("pg_wal");
-        let entries = fs::read_dir(&wal).map_err(|source| Error::File {
-            verb: "list",
-            path: wal.clone(),
-            source,
-        })?;
+        let entries = fs::read_dir(&wal).map_err(Error::file("list", &wal))?;
         let mut found = Vec::new();
         for name in entries
             .flatten()

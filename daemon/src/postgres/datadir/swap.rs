@@ -6,17 +6,17 @@
 
 use std::fs;
 use std::io;
-use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 
-use cluster_core::model::backup::tablespace::{is_ignorable, work_dir};
+use cluster_core::model::backup::tablespace::work_dir;
 
-use super::mounts::is_mount_point;
-use super::restore::PRE_RESTORE_SUFFIX;
-use super::tablespaces;
+use super::slot::PRE_RESTORE_SUFFIX;
+use super::tree::{has_no_data, is_mount_point, move_contents, relink, remove_tree, with_suffix};
 use crate::postgres::{Error, Postgres, durable_file};
 
+/// The name suffix of a staged clone.
+pub(crate) const CLONE: &str = "clone";
 /// The maximum number of replaced directories kept until a clone is verified.
 const MAX_OLD_COPIES: u32 = 2;
 /// Directories numbered above this are being deleted.
@@ -31,6 +31,15 @@ pub(crate) struct SwapDir {
 }
 
 impl SwapDir {
+    /// For a tablespace or a mount point: all paths are inside the directory.
+    pub(crate) fn inside(current: PathBuf) -> SwapDir {
+        SwapDir {
+            staging: work_dir(&current, CLONE),
+            old: work_dir(&current, "old"),
+            current,
+        }
+    }
+
     /// The paths of the directories that earlier clones replaced.
     pub(crate) fn old_paths(&self) -> Vec<PathBuf> {
         (1..=MAX_OLD_COPIES)
@@ -90,7 +99,7 @@ impl Postgres {
             return Ok(any);
         }
         for (old, trash) in names.iter().filter(|(old, _)| old.exists()) {
-            fs::rename(old, trash).map_err(file_error("rename", old))?;
+            fs::rename(old, trash).map_err(Error::file("rename", old))?;
         }
         drop(guard);
         any |= remove_trash(&names).await?;
@@ -115,17 +124,12 @@ impl Postgres {
     /// The staging and old paths for `current`: next to it, or inside it if it cannot be renamed.
     pub(crate) fn swap_dir_for(&self, current: &Path) -> Result<SwapDir, Error> {
         if is_mount_point(current) {
-            return Ok(tablespaces::tablespace(current.to_owned()));
+            return Ok(SwapDir::inside(current.to_owned()));
         }
-        let sibling = |suffix: &str| {
-            let mut name = current.as_os_str().to_owned();
-            name.push(suffix);
-            PathBuf::from(name)
-        };
         Ok(SwapDir {
             current: current.to_owned(),
-            staging: sibling(".clone-new"),
-            old: sibling(".old"),
+            staging: with_suffix(current, ".clone-new"),
+            old: with_suffix(current, ".old"),
         })
     }
 
@@ -165,14 +169,14 @@ impl Postgres {
         } else {
             match &old {
                 Some(old) => {
-                    fs::rename(&dir.current, old).map_err(file_error("rename", &dir.current))?
+                    fs::rename(&dir.current, old).map_err(Error::file("rename", &dir.current))?
                 }
                 None => remove_tree(&dir.current)?,
             }
-            fs::rename(&dir.staging, &dir.current).map_err(file_error("rename", &dir.staging))?;
+            fs::rename(&dir.staging, &dir.current).map_err(Error::file("rename", &dir.staging))?;
         }
         let parent = dir.current.parent().unwrap_or(Path::new("/"));
-        durable_file::sync_directory(parent).map_err(file_error("fsync", parent))?;
+        durable_file::sync_directory(parent).map_err(Error::file("fsync", parent))?;
         Ok(old)
     }
 
@@ -181,40 +185,12 @@ impl Postgres {
         if !is_new {
             let old = old.unwrap_or(&trash);
             durable_file::make_directory(old, self.owner())?;
-            move_contents(&dir.current, old).map_err(file_error("move", &dir.current))?;
+            move_contents(&dir.current, old).map_err(Error::file("move", &dir.current))?;
         }
-        move_contents(&dir.staging, &dir.current).map_err(file_error("move", &dir.staging))?;
-        fs::remove_dir(&dir.staging).map_err(file_error("remove", &dir.staging))?;
+        move_contents(&dir.staging, &dir.current).map_err(Error::file("move", &dir.staging))?;
+        fs::remove_dir(&dir.staging).map_err(Error::file("remove", &dir.staging))?;
         remove_tree(&trash)
     }
-}
-
-fn file_error<'a>(verb: &'static str, path: &'a Path) -> impl FnOnce(io::Error) -> Error + use<'a> {
-    move |source| Error::File {
-        verb,
-        path: path.to_owned(),
-        source,
-    }
-}
-
-/// Updates the symbolic links `pg_wal` and `pg_tblspc/*` of a data directory, which hold absolute
-/// paths.
-pub(crate) fn relink(data_dir: &Path, renamed: &[(PathBuf, PathBuf)]) -> Result<(), Error> {
-    let mut links = vec![data_dir.join("pg_wal")];
-    if let Ok(entries) = fs::read_dir(data_dir.join("pg_tblspc")) {
-        links.extend(entries.flatten().map(|entry| entry.path()));
-    }
-    for link in links {
-        let Ok(target) = fs::read_link(&link) else {
-            continue;
-        };
-        if let Some((_, now)) = renamed.iter().find(|(was, _)| *was == target) {
-            fs::remove_file(&link)
-                .and_then(|()| symlink(now, &link))
-                .map_err(file_error("link", &link))?;
-        }
-    }
-    Ok(())
 }
 
 /// Empties one of our directories, except for `lost+found` and pre-restore data.
@@ -238,50 +214,11 @@ async fn remove_trash(names: &[(PathBuf, PathBuf)]) -> Result<bool, Error> {
         let owned = trash.clone();
         let removed = tokio::task::spawn_blocking(move || remove_tree(&owned)).await;
         removed
-            .unwrap_or_else(|error| Err(file_error("remove", trash)(io::Error::other(error))))?;
+            .unwrap_or_else(|error| Err(Error::file("remove", trash)(io::Error::other(error))))?;
     }
     Ok(any)
 }
 
-pub(crate) fn remove_tree(path: &Path) -> Result<(), Error> {
-    let removed = match path.symlink_metadata() {
-        Ok(meta) if meta.is_dir() => fs::remove_dir_all(path),
-        Ok(_) => fs::remove_file(path),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        Err(error) => Err(error),
-    };
-    removed.map_err(|source| Error::File {
-        verb: "remove",
-        path: path.to_owned(),
-        source,
-    })
-}
-
 fn numbered(path: &Path, number: u32) -> PathBuf {
-    let mut name = path.as_os_str().to_owned();
-    name.push(format!("-{number}"));
-    PathBuf::from(name)
-}
-
-/// Whether a directory is missing, or contains only `lost+found` and our staging directories.
-pub(crate) fn has_no_data(path: &Path) -> bool {
-    match fs::read_dir(path) {
-        Ok(entries) => entries
-            .flatten()
-            .map(|entry| entry.file_name())
-            .all(|name| is_ignorable(&name.to_string_lossy())),
-        Err(error) => error.kind() == io::ErrorKind::NotFound,
-    }
-}
-
-/// Moves all entries except `lost+found` and our staging directories.
-pub(crate) fn move_contents(from: &Path, to: &Path) -> io::Result<()> {
-    for entry in fs::read_dir(from)?.flatten() {
-        let name = entry.file_name();
-        if is_ignorable(&name.to_string_lossy()) {
-            continue;
-        }
-        fs::rename(entry.path(), to.join(&name))?;
-    }
-    durable_file::sync_directory(to)
+    with_suffix(path, &format!("-{number}"))
 }

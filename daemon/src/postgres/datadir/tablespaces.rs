@@ -10,8 +10,9 @@ use std::time::Duration;
 use cluster_core::model::backup::tablespace::{mapping, tablespace_of, work_dir};
 use tokio::time::Instant;
 
-use super::restore::{DataDirSlot, move_directory};
-use super::swap::{SwapDir, has_no_data, relink, remove_tree};
+use super::slot::DataDirSlot;
+use super::swap::SwapDir;
+use super::tree::{has_no_data, move_directory, relink, remove_tree};
 use crate::postgres::options::Upstream;
 use crate::postgres::{Error, Postgres};
 
@@ -80,7 +81,10 @@ impl Postgres {
     /// The tablespace directories of the current data directory.
     pub(crate) fn tablespace_dirs(&self) -> Vec<SwapDir> {
         let homes = linked(&self.options().data_dir).into_iter();
-        homes.filter(|home| home.is_dir()).map(tablespace).collect()
+        homes
+            .filter(|home| home.is_dir())
+            .map(SwapDir::inside)
+            .collect()
     }
 
     /// The source's tablespaces that the current data directory does not have. Empty if the source
@@ -123,7 +127,7 @@ impl Postgres {
         // Never move foreign data away: pg_basebackup rejects a non-empty directory instead.
         local
             .filter(|home| !known.iter().any(|path| path.current == *home) && has_no_data(home))
-            .map(tablespace)
+            .map(SwapDir::inside)
             .collect()
     }
 
@@ -171,18 +175,6 @@ impl Postgres {
     }
 }
 
-/// The swap paths of a tablespace, all of which are inside its directory.
-pub(crate) fn tablespace(home: PathBuf) -> SwapDir {
-    SwapDir {
-        staging: work_dir(&home, CLONE),
-        old: work_dir(&home, "old"),
-        current: home,
-    }
-}
-
-/// The name suffix of a staged clone.
-pub(crate) const CLONE: &str = "clone";
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -197,8 +189,8 @@ mod tests {
             fs::create_dir_all(directory).expect("made");
         }
         std::os::unix::fs::symlink(&home, &link).expect("linked");
-        let is_at = |shelf: Option<DataDirSlot>| {
-            let wanted = shelf.map_or(home.clone(), |slot| work_dir(&home, slot.as_str()));
+        let is_at = |slot: Option<DataDirSlot>| {
+            let wanted = slot.map_or(home.clone(), |slot| work_dir(&home, slot.as_str()));
             assert_eq!(fs::read_link(&link).expect("a link"), wanted);
             assert!(wanted.join("PG_15_1/5").is_dir(), "{wanted:?}");
         };

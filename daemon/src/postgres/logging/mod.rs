@@ -42,11 +42,7 @@ impl Postgres {
             .mode(0o600)
             .open(&path)
             .and_then(|file| self.owner().chown(&path).map(|()| file))
-            .map_err(|source| Error::File {
-                verb: "open",
-                path,
-                source,
-            })?;
+            .map_err(Error::file("open", &path))?;
         // Neither is worth failing a start for: both only make a later error message more precise.
         let _ = file.write_all(START_MARKER.as_bytes());
         let _ = fs::remove_file(self.data_path(CURRENT_LOGFILES));

@@ -1,18 +1,17 @@
 //! Validates parameters with PostgreSQL's own parser before they are applied.
 
-pub(super) mod conf_file;
 pub(super) mod host;
 mod start_check;
 mod startable;
 
 use std::collections::BTreeMap;
 
+use super::conf::conf_file;
 use super::options::ConfigInputs;
 use super::{Error, Postgres, durable_file, sql};
 
 pub use super::conf::config_files::unmanaged_auto_conf;
 pub use start_check::StartCheck;
-pub(super) use start_check::blocking;
 pub use startable::LastPassed;
 
 impl Postgres {

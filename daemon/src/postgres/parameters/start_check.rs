@@ -6,12 +6,13 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use crate::postgres::durable_file::{self, Owner};
+use crate::postgres::conf::conf_file;
+use crate::postgres::durable_file::{self, Owner, blocking};
 use crate::postgres::logging::cause_in_stderr;
 use crate::postgres::server::tool;
 use crate::postgres::{Error, Major};
 
-use super::{conf_file, host};
+use super::host;
 
 /// Time limit of one run of `postgres`.
 const LIMIT: Duration = Duration::from_secs(10);
@@ -196,21 +197,5 @@ impl StartCheck {
 }
 
 fn read(path: &Path) -> Result<Vec<u8>, Error> {
-    std::fs::read(path).map_err(|source| Error::File {
-        verb: "read",
-        path: path.to_owned(),
-        source,
-    })
-}
-
-/// Runs file operations on a thread that may stall with its disk.
-pub async fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> T + Send + 'static,
-) -> Result<T, Error> {
-    tokio::task::spawn_blocking(work)
-        .await
-        .map_err(|error| Error::Probe {
-            what: "configuration",
-            why: error.to_string(),
-        })
+    std::fs::read(path).map_err(Error::file("read", path))
 }

@@ -6,10 +6,12 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use crate::postgres::conf::config_files::unmanaged_auto_conf;
+use crate::postgres::durable_file::blocking;
 use crate::postgres::{ConfigInputs, Error, Postgres, sql};
 
 use super::host;
-use super::start_check::{StartCheck, blocking};
+use super::start_check::StartCheck;
 
 /// `postgres` is run at least this often, for changes that the fingerprint does not cover.
 const MAX_AGE: Duration = Duration::from_secs(60);
@@ -92,7 +94,7 @@ impl Postgres {
             data_dir: options.data_dir.clone(),
             scratch: self.state_path("start-check"),
             parameters: self.user_parameters(inputs),
-            auto_conf: crate::postgres::conf::config_files::unmanaged_auto_conf(&options.data_dir)?,
+            auto_conf: unmanaged_auto_conf(&options.data_dir)?,
         })
     }
 }

@@ -12,9 +12,10 @@ use cluster_core::model::backup::tablespace::mapping;
 use tokio::sync::watch;
 
 use crate::postgres::conf::conninfo;
-use crate::postgres::conf::recovery_parameters::RecoveryParameters;
-use crate::postgres::datadir::state::Marker;
-use crate::postgres::datadir::swap::{SwapDir, SwapDirs, remove_tree};
+use crate::postgres::datadir::control_data::RecoveryParameters;
+use crate::postgres::datadir::swap::{SwapDir, SwapDirs};
+use crate::postgres::datadir::tree::remove_tree;
+use crate::postgres::marker::Marker;
 use crate::postgres::options::{Progress, Upstream};
 use crate::postgres::{Error, Postgres, durable_file};
 

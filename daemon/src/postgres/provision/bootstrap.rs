@@ -4,13 +4,11 @@
 //! Pending post-bootstrap steps are recorded as a comment on the replication role. The comment is
 //! replicated, so a member that is promoted midway sees it and runs the steps again from the start.
 
-use std::path::PathBuf;
-use std::time::Duration;
-
 use crate::postgres::conf::conninfo::{quote_identifier, quote_literal};
-use crate::postgres::datadir::restore::{DataDirSlot, RESTORE_ARTIFACTS};
-use crate::postgres::datadir::swap::remove_tree;
+use crate::postgres::datadir::restore::RESTORE_ARTIFACTS;
+use crate::postgres::datadir::slot::DataDirSlot;
 use crate::postgres::datadir::tablespaces;
+use crate::postgres::datadir::tree::remove_tree;
 use crate::postgres::{Error, Postgres, durable_file};
 
 /// The role comment while post-bootstrap steps are pending. It is stored in the database and
@@ -19,33 +17,6 @@ const PENDING: &str = "clusterd: what [bootstrap] asks for has not been done to 
 /// A file in the state directory: this member created the data, and the post-bootstrap steps have
 /// not finished.
 const CREATED_MARKER: &str = "first-data-made";
-
-/// How a new cluster's data is created, apart from locale, encoding and segment size. Commands and
-/// files come from the member's own config file.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct BootstrapOptions {
-    /// Additional initdb options.
-    pub initdb_options: Vec<String>,
-    /// A command and its leading arguments to run instead of initdb. Empty to use initdb.
-    pub command: Vec<String>,
-    /// A `clusterd-backup` command line with the backup source and recovery target. Empty if the
-    /// cluster is not bootstrapped from a backup.
-    pub restore: Vec<String>,
-    /// SQL files to run on the new cluster, in order.
-    pub post_sql: Vec<PathBuf>,
-    /// A hook and its leading arguments to run after the SQL files. Empty for none.
-    pub post_command: Vec<String>,
-    /// The time after which a command is killed.
-    pub time_limit: Duration,
-    /// The cluster name, passed to `command` as `--scope`.
-    pub cluster: String,
-}
-
-impl BootstrapOptions {
-    fn has_steps(&self) -> bool {
-        !self.post_sql.is_empty() || !self.post_command.is_empty()
-    }
-}
 
 impl Postgres {
     /// Runs `bootstrap.command` to fill the empty data directory. The arguments are Patroni's:

@@ -9,8 +9,9 @@ use std::path::Path;
 use tokio::sync::watch;
 
 use super::basebackup::{ExpectedSource, free_bytes};
-use crate::postgres::datadir::state::{Marker, bytes_under};
+use crate::postgres::datadir::state::bytes_under;
 use crate::postgres::datadir::swap::{SwapDir, empty_directory};
+use crate::postgres::marker::Marker;
 use crate::postgres::options::{Progress, Upstream};
 use crate::postgres::{Error, Postgres};
 
@@ -49,7 +50,7 @@ impl Postgres {
         self.set_marker(Marker::Swap, "")?;
         for dir in dirs.all() {
             for old in dir.old_paths() {
-                crate::postgres::datadir::swap::remove_tree(&old)?;
+                crate::postgres::datadir::tree::remove_tree(&old)?;
             }
             empty_directory(&dir.current)?;
         }

@@ -6,7 +6,8 @@
 
 use std::time::Duration;
 
-use crate::postgres::datadir::state::{DataDirKind, Marker};
+use crate::postgres::datadir::state::DataDirKind;
+use crate::postgres::marker::Marker;
 use crate::postgres::{Error, Postgres, durable_file};
 
 /// Long enough for initdb on a slow disk.
@@ -55,11 +56,8 @@ impl Postgres {
             self.record_parameters().await?;
         }
         self.write_standby_signal()?;
-        durable_file::sync_directory(&self.options().data_dir).map_err(|source| Error::File {
-            verb: "fsync",
-            path: self.options().data_dir.clone(),
-            source,
-        })?;
+        durable_file::sync_directory(&self.options().data_dir)
+            .map_err(Error::file("fsync", &self.options().data_dir))?;
         let control = self.control_data().await?;
         self.mark_bootstrapped()?;
         self.clear_marker(Marker::Initdb)?;

@@ -9,9 +9,11 @@ use cluster_core::model::TimelineId;
 use cluster_core::model::backup::tablespace::tablespace_of;
 
 use crate::postgres::conf::conninfo;
-use crate::postgres::datadir::restore::{AUTO_CONF, RESTORE_ARTIFACTS};
-use crate::postgres::datadir::swap::remove_tree;
+use crate::postgres::datadir::restore::RESTORE_ARTIFACTS;
+use crate::postgres::datadir::state::AUTO_CONF;
+use crate::postgres::datadir::swap::{CLONE, SwapDir};
 use crate::postgres::datadir::tablespaces;
+use crate::postgres::datadir::tree::remove_tree;
 use crate::postgres::options::Upstream;
 use crate::postgres::{Error, Postgres, durable_file};
 
@@ -32,7 +34,7 @@ impl Postgres {
     pub fn rebuild_target(&self) -> Result<RebuildTarget, Error> {
         Ok(RebuildTarget {
             directory: self.data_swap_dir()?.staging,
-            arguments: self.rebuild_arguments(tablespaces::CLONE),
+            arguments: self.rebuild_arguments(CLONE),
         })
     }
 
@@ -104,11 +106,10 @@ impl Postgres {
             .retain(|dir| !linked.contains(&dir.current));
         for home in linked
             .iter()
-            .filter_map(|target| tablespace_of(target, tablespaces::CLONE))
+            .filter_map(|target| tablespace_of(target, CLONE))
         {
             if !dirs.tablespaces.iter().any(|dir| dir.current == home) {
-                dirs.tablespaces
-                    .push(tablespaces::tablespace(home.to_owned()));
+                dirs.tablespaces.push(SwapDir::inside(home.to_owned()));
             }
         }
         for dir in &dirs.tablespaces {

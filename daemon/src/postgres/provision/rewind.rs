@@ -14,7 +14,8 @@ use std::path::{Path, PathBuf};
 use cluster_core::model::{Lsn, TimelineId};
 use clusterd_guard::mutants::{self, Mutant};
 
-use crate::postgres::datadir::state::{Marker, segment_suffix};
+use crate::postgres::datadir::state::segment_suffix;
+use crate::postgres::marker::Marker;
 use crate::postgres::options::Upstream;
 use crate::postgres::{Error, Postgres, ToolExit, durable_file};
 
@@ -138,10 +139,6 @@ impl Postgres {
         segment_bytes: u64,
     ) -> Result<(), Error> {
         let wal = self.data_path("pg_wal");
-        let file_error = |verb, path: &Path| {
-            let path = path.to_owned();
-            move |source| Error::File { verb, path, source }
-        };
         let first = format!("{:08X}{}", timeline.0, segment_suffix(fork, segment_bytes));
         for name in self.segments_from(&first)? {
             let path = wal.join(&name);
@@ -151,7 +148,7 @@ impl Postgres {
                 0
             };
             if begin == 0 {
-                fs::remove_file(&path).map_err(file_error("remove", &path))?;
+                fs::remove_file(&path).map_err(Error::file("remove", &path))?;
                 continue;
             }
             // Zero the rest, as in a segment that PostgreSQL has not filled yet.
@@ -162,9 +159,9 @@ impl Postgres {
                     segment.write_all_at(&rest, begin)?;
                     segment.sync_all()
                 })
-                .map_err(file_error("write", &path))?;
+                .map_err(Error::file("write", &path))?;
         }
-        durable_file::sync_directory(&wal).map_err(file_error("sync", &wal))
+        durable_file::sync_directory(&wal).map_err(Error::file("sync", &wal))
     }
 
     /// The sorted names of the segments in `pg_wal` on the timeline of `first`, starting at
@@ -172,11 +169,7 @@ impl Postgres {
     fn segments_from(&self, first: &str) -> Result<Vec<String>, Error> {
         let wal = self.data_path("pg_wal");
         let mut names: Vec<String> = fs::read_dir(&wal)
-            .map_err(|source| Error::File {
-                verb: "list",
-                path: wal.clone(),
-                source,
-            })?
+            .map_err(Error::file("list", &wal))?
             .flatten()
             .filter_map(|entry| entry.file_name().into_string().ok())
             .filter(|name| {
@@ -198,10 +191,6 @@ impl Postgres {
         segment_bytes: u64,
     ) -> Result<RewindOutcome, Error> {
         let wal = self.data_path("pg_wal");
-        let file_error = |verb, path: &Path| {
-            let path = path.to_owned();
-            move |source| Error::File { verb, path, source }
-        };
         let fork_segment = segment_suffix(fork, segment_bytes);
         let mut names = Vec::new();
         for timeline in abandoned {
@@ -232,15 +221,15 @@ impl Postgres {
         durable_file::make_directory(&directory, self.owner())?;
         for name in &names {
             let target = directory.join(name);
-            fs::copy(wal.join(name), &target).map_err(file_error("copy", &target))?;
+            fs::copy(wal.join(name), &target).map_err(Error::file("copy", &target))?;
             self.owner()
                 .chown(&target)
-                .map_err(file_error("change the owner of", &target))?;
+                .map_err(Error::file("change the owner of", &target))?;
             fs::File::open(&target)
                 .and_then(|f| f.sync_all())
-                .map_err(file_error("sync", &target))?;
+                .map_err(Error::file("sync", &target))?;
         }
-        durable_file::sync_directory(&directory).map_err(file_error("sync", &directory))?;
+        durable_file::sync_directory(&directory).map_err(Error::file("sync", &directory))?;
         Ok(RewindOutcome {
             divergent_wal: Some(directory),
             saved_bytes: needed,

@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::postgres::options::ConfigInputs;
 use crate::postgres::server::processes;
-use crate::postgres::server::supervisor::ServerProcess;
+use crate::postgres::supervisor::ServerProcess;
 use crate::postgres::{Error, Postgres, sql};
 
 /// The polling interval.

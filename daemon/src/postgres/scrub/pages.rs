@@ -150,11 +150,7 @@ async fn blocking<T: Send + 'static>(
     let result = tokio::task::spawn_blocking(move || read(&owned)).await;
     result
         .unwrap_or_else(|error| Err(error.into()))
-        .map_err(|source| Error::File {
-            verb: "read",
-            path: path.to_owned(),
-            source,
-        })
+        .map_err(Error::file("read", path))
 }
 
 /// Relations, databases and tablespaces can be dropped at any time.

@@ -12,9 +12,9 @@ use clusterd_guard::protocol::{
 
 use tokio::time::{Instant, sleep};
 
-use super::supervisor::{Program, ServerProcess, Supervisor, SupervisorError, ToolExit};
 use crate::fencing::guard_client::{Error as GuardError, Guard};
 use crate::postgres::options::StopMode;
+use crate::postgres::supervisor::{Program, ServerProcess, Supervisor, SupervisorError, ToolExit};
 
 /// The timeout of requests other than status and kill. Only a guard without real-time priority on a
 /// very busy host comes close to it.

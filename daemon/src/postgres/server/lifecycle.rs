@@ -11,10 +11,10 @@ use nix::sys::signal::Signal;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::processes;
-use super::supervisor::{Program, ServerProcess};
 use super::tool::environment;
 use crate::postgres::datadir::state::DataDirKind;
 use crate::postgres::options::{ConfigInputs, Gate, MemberAddress, StopMode, Upstream};
+use crate::postgres::supervisor::{Program, ServerProcess};
 use crate::postgres::{Error, Postgres, lock, sql};
 
 /// The file the guard appends PostgreSQL's output to.

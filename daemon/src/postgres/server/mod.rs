@@ -6,5 +6,4 @@ pub(super) mod probe;
 pub(super) mod processes;
 pub(super) mod promote;
 pub(super) mod start_repairs;
-pub(super) mod supervisor;
 pub(super) mod tool;

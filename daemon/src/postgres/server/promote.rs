@@ -18,9 +18,9 @@ use tokio::time::{Instant, sleep};
 use tokio_postgres::error::SqlState;
 
 use super::processes;
-use super::supervisor::ServerProcess;
 use crate::postgres::datadir::state::{is_placeholder, placeholder, segment_suffix};
 use crate::postgres::options::{ConfigInputs, Gate};
+use crate::postgres::supervisor::ServerProcess;
 use crate::postgres::{Error, Postgres, durable_file, sql};
 
 /// How often the end of recovery is polled. The cost is negligible, and the published promotion
@@ -166,11 +166,7 @@ impl Postgres {
         let Some(partial) = partial.map(|name| wal.join(name)) else {
             return Ok(());
         };
-        let bytes = std::fs::read(&partial).map_err(|source| Error::File {
-            verb: "read",
-            path: partial,
-            source,
-        })?;
+        let bytes = std::fs::read(&partial).map_err(Error::file("read", &partial))?;
         let segment = (bytes.len() as u64).max(1);
         let path = wal.join(format!("{parent}{}", segment_suffix(end.end, segment)));
         if begin.end.0 / segment != end.end.0 / segment || path.exists() {

@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use tokio::process::Command;
 
-use super::supervisor::{Program, ToolExit};
 use crate::postgres::durable_file::Owner;
+use crate::postgres::supervisor::{Program, ToolExit};
 use crate::postgres::{Error, Postgres};
 
 /// The result of a short tool.

@@ -122,11 +122,7 @@ impl Postgres {
             durable_file::write(&temporary.join("state"), &state, 0o600, self.owner())?;
             let renamed = std::fs::rename(&temporary, &directory)
                 .and_then(|()| durable_file::sync_directory(&self.data_path("pg_replslot")));
-            renamed.map_err(|source| Error::File {
-                verb: "install",
-                path: directory,
-                source,
-            })?;
+            renamed.map_err(Error::file("install", &directory))?;
             durable_file::remove(&staged_file)?;
             tracing::info!(
                 slot = name,

@@ -18,7 +18,7 @@ use tokio::time::{Instant, timeout};
 use self::without_sql::{Evidence, PidFile};
 use super::datadir::control_data::ControlData;
 use super::datadir::state::DataDirKind;
-use super::server::supervisor::ServerProcess;
+use super::supervisor::ServerProcess;
 use super::{Error, Postgres, lock, sql};
 
 /// The timeout for reading files, including the control file.

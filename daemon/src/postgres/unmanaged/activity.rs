@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use super::facts::LIMIT;
+use super::server::QUERY_LIMIT;
 use crate::postgres::Error;
-use crate::postgres::sql::Session;
+use crate::postgres::session::Session;
 use crate::postgres::version::Major;
 
 /// The load that determines how long a shutdown takes.
@@ -41,12 +41,12 @@ pub(crate) async fn read(session: &Session, major: Major) -> Result<ServerActivi
     } else {
         SYNC_TIME_FROM_BGWRITER
     };
-    let mean_ms: f64 = session.query_one(LIMIT, sync, &[]).await?.get(0);
-    let sessions: i64 = session.query_one(LIMIT, SESSIONS, &[]).await?.get(0);
+    let mean_ms: f64 = session.query_one(QUERY_LIMIT, sync, &[]).await?.get(0);
+    let sessions: i64 = session.query_one(QUERY_LIMIT, SESSIONS, &[]).await?.get(0);
     let began = Instant::now();
-    let before: i64 = session.query_one(LIMIT, POSITION, &[]).await?.get(0);
+    let before: i64 = session.query_one(QUERY_LIMIT, POSITION, &[]).await?.get(0);
     sleep(SAMPLE_INTERVAL).await;
-    let after: i64 = session.query_one(LIMIT, POSITION, &[]).await?.get(0);
+    let after: i64 = session.query_one(QUERY_LIMIT, POSITION, &[]).await?.get(0);
     let bytes = u64::try_from(after - before).unwrap_or(0);
     let millis = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
     Ok(ServerActivity {

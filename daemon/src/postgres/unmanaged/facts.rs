@@ -4,19 +4,15 @@
 //! files, because they take effect at the next start.
 
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use super::activity;
 use super::activity::ServerActivity;
-use super::server::UnmanagedServer;
+use super::server::{QUERY_LIMIT, UnmanagedServer};
 use super::standby;
 use super::standby::UnmanagedStandby;
-use crate::postgres::sql::Session;
+use crate::postgres::session::Session;
 use crate::postgres::version::Major;
 use crate::postgres::{Error, durable_file};
-
-/// The timeout of one statement; summing the sizes of many databases can be slow.
-pub(crate) const LIMIT: Duration = Duration::from_secs(60);
 
 /// A parameter with an explicitly set value.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -163,7 +159,7 @@ impl UnmanagedServer {
     /// Connecting as `superuser`, a query or reading a file failed.
     pub async fn facts(&self, superuser: &str) -> Result<ServerFacts, Error> {
         let session = self.connect(superuser).await?;
-        let row = session.query_one(LIMIT, GENERAL, &[]).await?;
+        let row = session.query_one(QUERY_LIMIT, GENERAL, &[]).await?;
         let path = |column: &str| PathBuf::from(row.get::<_, String>(column));
         let hba_file = path("hba_file");
         let mut facts = ServerFacts {
@@ -190,9 +186,9 @@ impl UnmanagedServer {
             facts.standby = Some(standby::read(&session, self.data_dir()).await?);
         } else {
             facts.activity = activity::read(&session, Major(facts.major())).await?;
-            for row in session.query(LIMIT, DATABASES, &[]).await? {
+            for row in session.query(QUERY_LIMIT, DATABASES, &[]).await? {
                 let database_session = self.connect_to(superuser, row.get(0)).await?;
-                let found = database_session.query(LIMIT, UNLOGGED, &[]).await?;
+                let found = database_session.query(QUERY_LIMIT, UNLOGGED, &[]).await?;
                 facts
                     .unlogged
                     .extend(found.iter().map(|row| row.get::<_, String>(0)));
@@ -204,14 +200,14 @@ impl UnmanagedServer {
 
 impl ServerFacts {
     async fn read_lists(&mut self, session: &Session) -> Result<(), Error> {
-        for row in session.query(LIMIT, PARAMETERS, &[]).await? {
+        for row in session.query(QUERY_LIMIT, PARAMETERS, &[]).await? {
             self.parameters.push(ExistingParameter {
                 name: row.get(0),
                 value: row.get::<_, Option<String>>(1).unwrap_or_default(),
                 file: row.get::<_, Option<String>>(2).map(PathBuf::from),
             });
         }
-        for row in session.query(LIMIT, RECOVERY_TARGETS, &[]).await? {
+        for row in session.query(QUERY_LIMIT, RECOVERY_TARGETS, &[]).await? {
             let (name, value): (String, String) = (row.get(0), row.get(1));
             let is_neutral = match name.as_str() {
                 "recovery_target_timeline" => value == "latest",
@@ -222,25 +218,25 @@ impl ServerFacts {
                 self.recovery_targets.push(format!("{name} = '{value}'"));
             }
         }
-        for row in session.query(LIMIT, SLOTS, &[]).await? {
+        for row in session.query(QUERY_LIMIT, SLOTS, &[]).await? {
             self.slots.push(ExistingSlot {
                 name: row.get(0),
                 is_logical: row.get(1),
                 is_active: row.get(2),
             });
         }
-        for row in session.query(LIMIT, TABLESPACES, &[]).await? {
+        for row in session.query(QUERY_LIMIT, TABLESPACES, &[]).await? {
             let location: String = row.get(1);
             self.tablespaces.push((row.get(0), PathBuf::from(location)));
         }
-        for row in session.query(LIMIT, ROLES, &[]).await? {
+        for row in session.query(QUERY_LIMIT, ROLES, &[]).await? {
             self.roles.push(ExistingRole {
                 name: row.get(0),
                 is_superuser: row.get(1),
                 can_login: row.get(2),
             });
         }
-        for row in session.query(LIMIT, STANDBYS, &[]).await? {
+        for row in session.query(QUERY_LIMIT, STANDBYS, &[]).await? {
             self.standbys.push(row.get(0));
         }
         Ok(())

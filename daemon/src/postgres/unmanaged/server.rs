@@ -15,8 +15,7 @@ use tokio::time::{Instant, sleep};
 use tokio_postgres::Config;
 
 use crate::postgres::server::{processes, tool};
-use crate::postgres::session::superuser_options;
-use crate::postgres::sql::Session;
+use crate::postgres::session::{Session, superuser_options};
 use crate::postgres::{Error, Major, durable_file, logging, version};
 
 /// The polling interval. It adds to the downtime that clients see.
@@ -24,6 +23,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// The timeout of one connection attempt.
 const CONNECT_LIMIT: Duration = Duration::from_secs(5);
+
+/// The timeout of one statement; summing the sizes of many databases can be slow.
+pub(super) const QUERY_LIMIT: Duration = Duration::from_secs(60);
 
 /// A running postmaster in our data directory that clusterd did not start.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -8,10 +8,10 @@ use std::path::Path;
 use cluster_core::model::cluster::address::Address;
 use cluster_core::model::{Lsn, TimelineId};
 
-use super::facts::LIMIT;
+use super::server::QUERY_LIMIT;
 use crate::postgres::Error;
 use crate::postgres::datadir::state::STANDBY_SIGNAL;
-use crate::postgres::sql::Session;
+use crate::postgres::session::Session;
 
 /// The replication state of an unmanaged standby.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -38,7 +38,7 @@ const STANDBY: &str = "SELECT coalesce((SELECT status = 'streaming' FROM pg_stat
 
 /// Queries a server in recovery.
 pub(crate) async fn read(session: &Session, data_dir: &Path) -> Result<UnmanagedStandby, Error> {
-    let row = session.query_one(LIMIT, STANDBY, &[]).await?;
+    let row = session.query_one(QUERY_LIMIT, STANDBY, &[]).await?;
     let timeline = u32::try_from(row.get::<_, i64>("timeline")).unwrap_or(0);
     let replayed: Option<String> = row.get("replayed");
     let host: Option<String> = row.get("sender_host");

@@ -42,7 +42,7 @@ impl FlushWatch {
         self.session = Some(session);
         Ok(rows.first().map(|row| FlushPosition {
             segment: row.get("segment"),
-            offset: u64::try_from(row.get::<_, i32>("place")).unwrap_or(0),
+            offset: u64::try_from(row.get::<_, i32>("segment_offset")).unwrap_or(0),
         }))
     }
 

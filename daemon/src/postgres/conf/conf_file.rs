@@ -2,7 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use crate::postgres::conf::conninfo::quote_setting;
+/// Quotes a value of a configuration file (PostgreSQL doubles quotes and reads backslashes).
+pub fn quote_setting(value: &str) -> String {
+    format!("'{}'", value.replace('\\', "\\\\").replace('\'', "''"))
+}
 
 /// The text of a file that sets these parameters.
 pub fn render(parameters: &BTreeMap<String, String>) -> String {

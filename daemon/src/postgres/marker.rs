@@ -1,0 +1,33 @@
+//! The operations that leave a data directory unusable if they are interrupted.
+
+/// An operation whose interruption must be detected; a marker file exists while it runs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Marker {
+    /// initdb is running, or its result is incomplete.
+    Initdb,
+    /// pg_rewind is modifying the directory.
+    Rewind,
+    /// A finished clone is being swapped in.
+    Swap,
+}
+
+impl Marker {
+    pub(super) const ALL: [Marker; 3] = [Marker::Initdb, Marker::Rewind, Marker::Swap];
+
+    pub(super) fn file(self) -> &'static str {
+        match self {
+            Marker::Initdb => "unfinished-initdb",
+            Marker::Rewind => "unfinished-rewind",
+            Marker::Swap => "unfinished-swap",
+        }
+    }
+
+    /// The operation's name in messages.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Marker::Initdb => "initdb",
+            Marker::Rewind => "rewind",
+            Marker::Swap => "clone swap",
+        }
+    }
+}
