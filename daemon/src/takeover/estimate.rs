@@ -53,14 +53,14 @@ pub fn estimate(activity: &ServerActivity) -> Estimate {
 pub fn describe(activity: &ServerActivity, since_checkpoint_bytes: u64) -> Vec<String> {
     let Estimate {
         last_checkpoint,
-        min: least,
-        max: most,
+        min,
+        max,
     } = estimate(activity);
     let mut lines = vec![
         format!(
             "about {:.1} to {:.1} s without writes; the actual downtime is reported afterwards",
-            least.as_secs_f64(),
-            most.as_secs_f64()
+            min.as_secs_f64(),
+            max.as_secs_f64()
         ),
         format!(
             "breakdown: ending {} sessions and shutting down, {} ms; shutdown checkpoint, up \

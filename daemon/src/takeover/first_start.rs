@@ -4,6 +4,7 @@
 //! The new server starts in recovery, with no upstream and no clients, before the member records
 //! the data as its own. Until then it has written no WAL, so a rollback is always safe.
 
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
@@ -11,13 +12,19 @@ use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 
 use crate::config::Config;
-use crate::postgres::Error;
+use crate::postgres::{Error, Postgres};
 use crate::reconcile::background::parameters::start_inputs;
+use crate::sys::telemetry;
 
 use super::Inspection;
-use super::handover::{STOP_LIMIT, TakeoverContext};
+use super::context::TakeoverContext;
 use super::rollback::ROLLBACK_DIR;
 
+/// The timeout of the shutdown, which has little to write after a checkpoint but waits for
+/// streaming standbys.
+pub(super) const STOP_LIMIT: Duration = Duration::from_secs(600);
+/// A warning is logged if the server is not serving after this time.
+pub(super) const OPEN_LIMIT: Duration = Duration::from_secs(120);
 /// A server that is still in recovery after this time has accepted its configuration.
 const START_LIMIT: Duration = Duration::from_secs(10);
 
@@ -28,6 +35,39 @@ pub type StartGuard = for<'a> fn(&'a Config) -> BoxFuture<'a, anyhow::Result<()>
 #[derive(Debug, thiserror::Error)]
 #[error("the takeover failed, and the old server was restarted with its own configuration")]
 pub struct RolledBack;
+
+/// Saves what a rollback and the first start need, outside the data directory.
+pub(super) fn save_rollback_files(
+    config: &Config,
+    postgres: &Postgres,
+    inspection: &Inspection,
+) -> anyhow::Result<()> {
+    let backup_dir = config.state_dir.join(ROLLBACK_DIR);
+    std::fs::create_dir_all(&backup_dir)
+        .with_context(|| format!("could not create {}", backup_dir.display()))?;
+    let copy = |name: &str| {
+        let from = postgres.options().data_dir.join(name);
+        copy_if_exists(&from, &backup_dir.join(name))
+            .with_context(|| format!("could not copy {}", from.display()))
+    };
+    copy("postgresql.auto.conf")?;
+    copy("postmaster.opts")?;
+    let text = inspection.rollback_steps.join("\n") + "\n";
+    std::fs::write(backup_dir.join("way-back.txt"), text)
+        .context("could not write way-back.txt")?;
+    std::fs::write(backup_dir.join("report.txt"), inspection.report(config))
+        .context("could not write report.txt")?;
+    postgres
+        .stage_import(&inspection.findings.imported)
+        .map_err(|error| anyhow::anyhow!("{}", telemetry::chain(&error)))
+}
+
+fn copy_if_exists(from: &Path, to: &Path) -> std::io::Result<()> {
+    match std::fs::copy(from, to) {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
+        copied => copied.map(drop),
+    }
+}
 
 /// Returns how long the old server took to stop.
 pub(super) async fn replace_server(

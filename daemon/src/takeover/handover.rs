@@ -5,8 +5,6 @@
 //! they use the guard and write to the data directory. Meanwhile a single report announces that
 //! this member has data, so that the cluster decides before the downtime begins.
 
-use std::path::Path;
-use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
@@ -15,57 +13,23 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
 use crate::config::Config;
-use crate::peer::messages::MergedView;
-use crate::postgres::{Postgres, StopMode};
+use crate::postgres::StopMode;
 use crate::raft::{ClusterStore, DataDir};
-use crate::reconcile::durable::DurableRecord;
-use crate::sys::telemetry;
 
-use super::first_start::{StartGuard, replace_server};
-use super::rollback::ROLLBACK_DIR;
+use super::context::{RuntimeHold, TakeoverContext};
+use super::first_start::{OPEN_LIMIT, STOP_LIMIT, StartGuard, replace_server, save_rollback_files};
 use super::{Inspection, preflight, standby};
 
 /// The timeout of the checkpoint before the shutdown. It can be slow on a large server, but clients
 /// are still served.
 const CHECKPOINT_LIMIT: Duration = Duration::from_secs(3600);
-/// The timeout of the shutdown, which has little to write after a checkpoint but waits for
-/// streaming standbys.
-pub(super) const STOP_LIMIT: Duration = Duration::from_secs(600);
 /// The Raft leader must respond within this time after the checkpoint.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
-/// A warning is logged if the server is not serving after this time.
-pub(super) const OPEN_LIMIT: Duration = Duration::from_secs(120);
-
-/// The channels through which a takeover holds back the runtime and stands in for the member loop.
-pub struct RuntimeHold {
-    /// Starts the member loop and the background tasks.
-    pub release: watch::Sender<bool>,
-    /// This member's report.
-    pub report: watch::Sender<Option<MemberReport>>,
-    /// PostgreSQL's status, once the member loop runs.
-    pub postgres_status: watch::Receiver<PostgresStatus>,
-    /// Changes with every response from the Raft leader.
-    pub leader_view: watch::Receiver<Option<Arc<MergedView>>>,
-}
 
 /// A takeover that the operator has confirmed.
 pub struct TakeOver {
     inspection: Inspection,
     start_guard: StartGuard,
-}
-
-/// The parts of the member that a takeover uses.
-pub struct TakeoverContext<'a> {
-    /// The member's config.
-    pub config: &'a Config,
-    /// The replicated cluster state.
-    pub store: &'a ClusterStore,
-    /// The member's PostgreSQL handle. The guard is not running yet.
-    pub postgres: &'a Postgres,
-    /// The channels to the held-back runtime.
-    pub hold: &'a RuntimeHold,
-    /// The member's durable record.
-    pub durable: &'a DurableRecord,
 }
 
 /// What now runs under the guard.
@@ -284,39 +248,6 @@ async fn adopt(context: &TakeoverContext<'_>) -> anyhow::Result<()> {
         .await
         .context("could not record the data directory as this member's")?;
     Ok(())
-}
-
-/// Saves what a rollback and the first start need, outside the data directory.
-pub(super) fn save_rollback_files(
-    config: &Config,
-    postgres: &Postgres,
-    inspection: &Inspection,
-) -> anyhow::Result<()> {
-    let backup_dir = config.state_dir.join(ROLLBACK_DIR);
-    std::fs::create_dir_all(&backup_dir)
-        .with_context(|| format!("could not create {}", backup_dir.display()))?;
-    let copy = |name: &str| {
-        let from = postgres.options().data_dir.join(name);
-        copy_if_exists(&from, &backup_dir.join(name))
-            .with_context(|| format!("could not copy {}", from.display()))
-    };
-    copy("postgresql.auto.conf")?;
-    copy("postmaster.opts")?;
-    let text = inspection.rollback_steps.join("\n") + "\n";
-    std::fs::write(backup_dir.join("way-back.txt"), text)
-        .context("could not write way-back.txt")?;
-    std::fs::write(backup_dir.join("report.txt"), inspection.report(config))
-        .context("could not write report.txt")?;
-    postgres
-        .stage_import(&inspection.findings.imported)
-        .map_err(|error| anyhow::anyhow!("{}", telemetry::chain(&error)))
-}
-
-fn copy_if_exists(from: &Path, to: &Path) -> std::io::Result<()> {
-    match std::fs::copy(from, to) {
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
-        copied => copied.map(drop),
-    }
 }
 
 fn milliseconds(time: Duration) -> u64 {

@@ -8,6 +8,7 @@
 
 mod autostart;
 mod checks;
+mod context;
 mod estimate;
 mod first_start;
 mod handover;
@@ -28,8 +29,9 @@ use crate::reconcile::durable::DurableRecord;
 use crate::sys::telemetry;
 
 use checks::{AssessmentInput, Blocker, Findings};
+pub use context::{RuntimeHold, TakeoverContext};
 pub use first_start::{RolledBack, StartGuard};
-pub use handover::{RuntimeHold, TakeOver, TakeoverContext};
+pub use handover::TakeOver;
 pub use preflight::config_problems;
 pub use sample::sample;
 

@@ -1,4 +1,4 @@
-//! Assesses and takes over a standby of the old primary.
+//! Takes over a standby of the old primary.
 //!
 //! The old standby keeps streaming until its primary has been taken over; nothing here can be
 //! promoted before that (`docs/internals/design.md`, section 5). It is then shut down cleanly and
@@ -20,9 +20,9 @@ use crate::config::Config;
 use crate::postgres::UnmanagedStandby;
 use crate::raft::ClusterStore;
 
-use super::checks::{AssessmentInput, Findings, add_blocker};
-use super::first_start::{StartGuard, replace_server};
-use super::handover::{OPEN_LIMIT, RuntimeHold, TakeoverContext, save_rollback_files};
+use super::checks::standby::NOT_STREAMING;
+use super::context::{RuntimeHold, TakeoverContext};
+use super::first_start::{OPEN_LIMIT, StartGuard, replace_server, save_rollback_files};
 use super::{Inspection, inspect_server};
 
 /// How long the standby may take to replay its primary's last WAL.
@@ -31,62 +31,6 @@ const VERIFY_TIMEOUT: Duration = Duration::from_secs(60);
 const VERIFY_INTERVAL: Duration = Duration::from_millis(100);
 const CLONE_HINT: &str =
     "(to clone it instead: stop it, empty its data directory and start clusterd)";
-const NOT_STREAMING: &str =
-    "the standby is not streaming, so its WAL cannot be verified against its primary's";
-
-/// The checks that apply only to a standby.
-pub fn assess(input: &AssessmentInput<'_>, standby: &UnmanagedStandby, findings: &mut Findings) {
-    if !standby.has_signal {
-        add_blocker(
-            &mut findings.blockers,
-            "the server is in recovery without standby.signal, so it is being restored and \
-             is not a standby",
-            "let the recovery finish and then take the server over, or start this member \
-             with an empty data directory",
-        );
-    }
-    for target in &input.facts.recovery_targets {
-        let (name, value) = target.split_once(" = ").unwrap_or((target, ""));
-        if !findings.replaced.iter().any(|(known, _)| known == name) {
-            let value = value.trim_matches('\'').to_owned();
-            findings.replaced.push((name.to_owned(), value));
-        }
-    }
-    let facts = input.facts;
-    if !standby.is_streaming {
-        add_blocker(
-            &mut findings.blockers,
-            NOT_STREAMING,
-            "check its log and retry once it is streaming, or start this member with an \
-             empty data directory to have it cloned",
-        );
-    }
-    let mut warn = |text: String| findings.warnings.push(text);
-    if input.port != input.postgres.port {
-        warn(format!(
-            "the server listens on port {} and will move to port {} (postgres.port); update \
-             the clients",
-            input.port, input.postgres.port
-        ));
-    }
-    for other in &facts.standbys {
-        warn(format!(
-            "`{other}` streams from this standby; after the takeover, every member streams \
-             from the primary"
-        ));
-    }
-    let delay = facts
-        .parameters
-        .iter()
-        .find(|parameter| parameter.name == "recovery_min_apply_delay" && parameter.value != "0");
-    if delay.is_some() {
-        warn(
-            "recovery_min_apply_delay is imported, so replay stays delayed. Set it to 0 for \
-             the takeover, which waits until the standby has replayed the current WAL"
-                .to_owned(),
-        );
-    }
-}
 
 impl Inspection {
     fn standby(&self) -> anyhow::Result<&UnmanagedStandby> {
