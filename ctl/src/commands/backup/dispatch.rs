@@ -1,0 +1,67 @@
+//! Builds the recovery target of a restore or sandbox request, and finds a member that accepts it.
+
+use std::time::Duration;
+
+use cluster_proto::v1;
+use cluster_proto::v1::restore_target::Target;
+use cluster_proto::v1::restores_client::RestoresClient;
+use tonic::transport::Channel;
+use tonic::{Request, Response, Status};
+
+use crate::cli::{Restore, RestoreTarget};
+use crate::commands::Context;
+use crate::exit::{CliError, ExitKind};
+use crate::output::view::StatusView;
+
+pub(super) fn target(args: &RestoreTarget) -> v1::RestoreTarget {
+    let time = args.to.clone().map(Target::Time);
+    let lsn = args.lsn.clone().map(Target::Lsn);
+    let xid = args.xid.map(Target::Xid);
+    let name = args.name.clone().map(Target::Name);
+    let target = time.or(lsn).or(xid).or(name);
+    v1::RestoreTarget {
+        target: Some(target.unwrap_or(Target::Latest(args.latest))),
+    }
+}
+
+/// Sends `message` to each eligible member until one accepts it. Standbys come first, to keep the
+/// load off the primary.
+pub(super) async fn call_first_capable_member<M: Clone, T>(
+    context: &Context,
+    args: &Restore,
+    status: &StatusView,
+    timeout: Duration,
+    message: M,
+    call: impl AsyncFn(RestoresClient<Channel>, Request<M>) -> Result<Response<T>, Status>,
+) -> Result<T, CliError> {
+    let is_wanted = |name: &str| args.member.as_deref().is_none_or(|wanted| wanted == name);
+    let mut members: Vec<_> = status.members.iter().collect();
+    members.retain(|member| is_wanted(&member.name) && member.role != "witness");
+    members.sort_by_key(|member| (member.is_primary(), member.state != "streaming"));
+    let mut refused: Vec<String> = Vec::new();
+    for member in members {
+        let channel = match context.client.channel(&member.peer).await {
+            Ok(channel) => channel,
+            Err(error) => {
+                refused.push(error.message);
+                continue;
+            }
+        };
+        let request = context.client.authorised(message.clone())?;
+        let response = call(RestoresClient::new(channel), request);
+        match tokio::time::timeout(timeout, response).await {
+            Ok(Ok(response)) => return Ok(response.into_inner()),
+            Ok(Err(status)) if status.code() != tonic::Code::FailedPrecondition => {
+                return Err(CliError::from_status(&status));
+            }
+            Ok(Err(status)) => refused.push(status.message().to_owned()),
+            Err(_) => refused.push(format!("{} did not respond in time", member.name)),
+        }
+    }
+    refused.dedup();
+    let reason = match refused.as_slice() {
+        [] => "no matching member runs PostgreSQL".to_owned(),
+        reason => reason.join("\n"),
+    };
+    Err(CliError::new(ExitKind::Refused, reason))
+}
