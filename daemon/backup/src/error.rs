@@ -1,6 +1,7 @@
 //! The error type of this crate.
 
-use std::path::PathBuf;
+use std::io;
+use std::path::{Path, PathBuf};
 
 /// An error from a repository, backup or restore operation.
 #[derive(Debug, thiserror::Error)]
@@ -90,7 +91,7 @@ pub enum Error {
         path: PathBuf,
         /// The cause.
         #[source]
-        source: std::io::Error,
+        source: io::Error,
     },
     /// A name is not one that PostgreSQL archives or restores.
     #[error(
@@ -182,6 +183,40 @@ pub enum Error {
 }
 
 impl Error {
+    /// Converts an I/O error on a local file.
+    pub(crate) fn file(verb: &'static str, path: &Path) -> impl Fn(io::Error) -> Error + use<> {
+        let path = path.to_owned();
+        move |source| Error::File {
+            verb,
+            path: path.clone(),
+            source,
+        }
+    }
+
+    /// Converts the error of a request for an object.
+    pub(crate) fn store(
+        verb: &'static str,
+        name: &str,
+    ) -> impl Fn(object_store::Error) -> Error + use<> {
+        let name = name.to_owned();
+        move |source| Error::Store {
+            verb,
+            name: name.clone(),
+            source,
+        }
+    }
+
+    /// Converts an I/O error on an object's stream.
+    pub(crate) fn stream(verb: &'static str, name: &str) -> impl Fn(io::Error) -> Error + use<> {
+        let store_error = Error::store(verb, name);
+        move |source| {
+            store_error(object_store::Error::Generic {
+                store: "repository",
+                source: source.into(),
+            })
+        }
+    }
+
     /// Whether an object store refused the request for lack of permission.
     pub fn is_denied(&self) -> bool {
         use object_store::Error::{PermissionDenied, Unauthenticated};

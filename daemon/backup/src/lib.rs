@@ -25,7 +25,7 @@ pub mod wal;
 
 pub use codec::keys::Recipient;
 pub use error::{Error, error_chain};
-pub use storage::chain::Extent;
-pub use storage::manifest::{Manifest, StoredFile};
-pub use storage::repository::{Options, Put, Repository};
+pub use format::manifest::{Extent, Manifest, StoredFile};
+pub use storage::put::Put;
+pub use storage::repository::{Options, Repository};
 pub use storage::stores::problems;

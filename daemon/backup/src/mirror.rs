@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use tokio_util::io::SyncIoBridge;
 
 use crate::format::names::MANIFEST;
-use crate::storage::{pipeline, upload};
+use crate::storage::upload;
 use crate::wal::partial;
 use crate::{Error, Repository};
 
@@ -87,7 +87,7 @@ async fn copy_object(from: &Repository, to: &Repository, name: &str) -> Result<O
     let object = name.to_owned();
     let stored = upload::upload(to, name, size, move |mut parts| {
         let mut reader = reader;
-        let failed = pipeline::stream_error("copy", &object);
+        let failed = Error::stream("copy", &object);
         let bytes = std::io::copy(&mut reader, &mut parts).map_err(&failed)?;
         if bytes != size {
             let reason = format!("{object} ended after {bytes} of {size} bytes");

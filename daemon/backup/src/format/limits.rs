@@ -63,11 +63,7 @@ impl RecordedSettings {
             .and_then(|bytes| {
                 Self::parse(&bytes).ok_or_else(|| std::io::Error::other("unknown format"))
             })
-            .map_err(|source| Error::File {
-                verb: "read",
-                path,
-                source,
-            })
+            .map_err(Error::file("read", &path))
     }
 
     fn parse(bytes: &[u8]) -> Option<RecordedSettings> {

@@ -2,13 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use jiff::civil::DateTime;
+use jiff::civil::{Date, DateTime};
 use jiff::fmt::temporal::DateTimeParser;
 use jiff::tz::{AmbiguousOffset, Offset, TimeZone};
 use jiff::{Span, Timestamp, ToSpan as _, Zoned};
-
-const EXPECTED: &str = "expected a time with a time zone, such as \"2026-11-21 10:00:00+00\", \
-    \"2026-11-21 11:00 Europe/Berlin\" or \"15 minutes ago\"";
 
 /// PostgreSQL's other date styles, and those of `date` and `journalctl`.
 const FORMATS: [&str; 7] = [
@@ -26,7 +23,41 @@ const FORMATS: [&str; 7] = [
 #[error("invalid time `{text}`: {reason}")]
 pub struct InvalidTime {
     text: String,
-    reason: String,
+    reason: Reason,
+}
+
+#[derive(Debug, thiserror::Error)]
+enum Reason {
+    #[error(
+        "expected a time with a time zone, such as \"2026-11-21 10:00:00+00\", \
+         \"2026-11-21 11:00 Europe/Berlin\" or \"15 minutes ago\""
+    )]
+    Syntax,
+    #[error(transparent)]
+    OutOfRange(#[from] jiff::Error),
+    #[error("it has no time zone; add one, such as UTC, +01:00 or Europe/Berlin")]
+    NoZone,
+    #[error("it has both an offset and a time zone; without `{zone}` it is {time}")]
+    OffsetAndZone { zone: String, time: Timestamp },
+    #[error("the date is ambiguous; write {0} or {1}")]
+    AmbiguousDate(Date, Date),
+    #[error(
+        "`{0}` is ambiguous, because PostgreSQL and ISO 8601 give it opposite signs; \
+         write only the offset, such as +02:00 for east of Greenwich"
+    )]
+    AmbiguousSign(String),
+    #[error("{name} is ambiguous ({}); write the offset or a zone name", meanings.join(", "))]
+    AmbiguousAbbreviation { name: String, meanings: Vec<String> },
+    #[error("unknown time zone `{0}`")]
+    UnknownZone(String),
+    #[error("it does not exist in {0}, because the clocks went forward")]
+    Skipped(String),
+    #[error("it occurs twice in {zone}, because the clocks went back; write {before} or {after}")]
+    Repeated {
+        zone: String,
+        before: Offset,
+        after: Offset,
+    },
 }
 
 /// Parses `text`, using this host's clock for a relative time.
@@ -42,7 +73,7 @@ pub fn format_time(unix_ms: i64) -> String {
     Timestamp::from_millisecond(unix_ms).map_or_else(|_| unix_ms.to_string(), |at| at.to_string())
 }
 
-fn parse_at(text: &str, now: &Zoned) -> Result<Timestamp, String> {
+fn parse_at(text: &str, now: &Zoned) -> Result<Timestamp, Reason> {
     let mut words: Vec<&str> = text.split_whitespace().collect();
     let text = words.join(" ");
     if let Ok(time) = text.parse() {
@@ -53,38 +84,27 @@ fn parse_at(text: &str, now: &Zoned) -> Result<Timestamp, String> {
         return Ok(now.timestamp());
     }
     if lower.ends_with(" ago") {
-        let span: Span = lower.parse().map_err(|_| EXPECTED)?;
+        let span: Span = lower.parse().map_err(|_| Reason::Syntax)?;
         let time = now.with_time_zone(TimeZone::UTC).checked_add(span);
-        return time
-            .map(|time| time.timestamp())
-            .map_err(|error| error.to_string());
+        return Ok(time?.timestamp());
     }
     if !local_times(&text).is_empty() {
-        return Err(
-            "it has no time zone; add one, such as UTC, +01:00 or Europe/Berlin".to_owned(),
-        );
+        return Err(Reason::NoZone);
     }
     // `date` prints the zone before the year.
     if words.len() == 6 && words[5].bytes().all(|byte| byte.is_ascii_digit()) {
         words.swap(4, 5);
     }
-    let zone = words.pop().ok_or(EXPECTED)?;
+    let zone = words.pop().ok_or(Reason::Syntax)?;
     let text = words.join(" ");
     if let Ok(time) = text.parse::<Timestamp>() {
-        return Err(format!(
-            "it has both an offset and a time zone; without `{zone}` it is {time}"
-        ));
+        let zone = zone.to_owned();
+        return Err(Reason::OffsetAndZone { zone, time });
     }
     match local_times(&text)[..] {
-        [] => Err(EXPECTED.to_owned()),
-        [local] => offset_of(zone, local, now.time_zone())?
-            .to_timestamp(local)
-            .map_err(|error| error.to_string()),
-        [first, second, ..] => Err(format!(
-            "the date is ambiguous; write {} or {}",
-            first.date(),
-            second.date()
-        )),
+        [] => Err(Reason::Syntax),
+        [local] => Ok(offset_of(zone, local, now.time_zone())?.to_timestamp(local)?),
+        [first, second, ..] => Err(Reason::AmbiguousDate(first.date(), second.date())),
     }
 }
 
@@ -98,7 +118,7 @@ fn local_times(text: &str) -> Vec<DateTime> {
     times
 }
 
-fn offset_of(zone: &str, local: DateTime, host: &TimeZone) -> Result<Offset, String> {
+fn offset_of(zone: &str, local: DateTime, host: &TimeZone) -> Result<Offset, Reason> {
     let upper = zone.to_uppercase();
     if matches!(upper.as_str(), "UTC" | "GMT" | "Z") {
         return Ok(Offset::UTC);
@@ -107,10 +127,7 @@ fn offset_of(zone: &str, local: DateTime, host: &TimeZone) -> Result<Offset, Str
         .iter()
         .any(|prefix| upper.starts_with(prefix))
     {
-        return Err(format!(
-            "`{zone}` is ambiguous, because PostgreSQL and ISO 8601 give it opposite signs; \
-             write only the offset, such as +02:00 for east of Greenwich"
-        ));
+        return Err(Reason::AmbiguousSign(zone.to_owned()));
     }
     if zone.bytes().all(|byte| byte.is_ascii_alphabetic())
         && let Some(offset) = abbreviation(&upper, local, host)?
@@ -118,20 +135,20 @@ fn offset_of(zone: &str, local: DateTime, host: &TimeZone) -> Result<Offset, Str
         return Ok(offset);
     }
     let rules = DateTimeParser::new().parse_time_zone(zone);
-    let rules = rules.map_err(|_| format!("unknown time zone `{zone}`"))?;
+    let rules = rules.map_err(|_| Reason::UnknownZone(zone.to_owned()))?;
     match rules.to_ambiguous_timestamp(local).offset() {
         AmbiguousOffset::Unambiguous { offset } => Ok(offset),
-        AmbiguousOffset::Gap { .. } => Err(format!(
-            "it does not exist in {zone}, because the clocks went forward"
-        )),
-        AmbiguousOffset::Fold { before, after } => Err(format!(
-            "it occurs twice in {zone}, because the clocks went back; write {before} or {after}"
-        )),
+        AmbiguousOffset::Gap { .. } => Err(Reason::Skipped(zone.to_owned())),
+        AmbiguousOffset::Fold { before, after } => Err(Reason::Repeated {
+            zone: zone.to_owned(),
+            before,
+            after,
+        }),
     }
 }
 
 /// What an abbreviation means in the host's zone, or else in every zone that uses it that year.
-fn abbreviation(name: &str, local: DateTime, host: &TimeZone) -> Result<Option<Offset>, String> {
+fn abbreviation(name: &str, local: DateTime, host: &TimeZone) -> Result<Option<Offset>, Reason> {
     let meaning = |zone: &TimeZone| {
         [0, -4, 4].into_iter().find_map(|months: i32| {
             let time = Offset::UTC.to_timestamp(local.saturating_add(months.months()));
@@ -153,10 +170,10 @@ fn abbreviation(name: &str, local: DateTime, host: &TimeZone) -> Result<Option<O
         }
     }
     if meanings.len() > 1 {
-        let meanings = meanings.into_values().collect::<Vec<_>>().join(", ");
-        return Err(format!(
-            "{name} is ambiguous ({meanings}); write the offset or a zone name"
-        ));
+        return Err(Reason::AmbiguousAbbreviation {
+            name: name.to_owned(),
+            meanings: meanings.into_values().collect(),
+        });
     }
     Ok(meanings.into_keys().next())
 }
@@ -167,7 +184,9 @@ mod tests {
         let now = "2026-11-21T02:15:00-08[America/Los_Angeles]"
             .parse()
             .unwrap();
-        super::parse_at(text, &now).map(|time| time.to_string())
+        super::parse_at(text, &now)
+            .map(|time| time.to_string())
+            .map_err(|reason| reason.to_string())
     }
 
     #[test]

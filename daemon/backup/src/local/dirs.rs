@@ -23,13 +23,14 @@ pub fn is_content(entry: &std::io::Result<std::fs::DirEntry>) -> bool {
 /// Removes `lost+found`, which PostgreSQL's tools cannot read. Fails if it holds recovered files.
 pub fn remove_lost_and_found(dir: &Path) -> Result<(), Error> {
     let path = dir.join(LOST_AND_FOUND);
-    match std::fs::remove_dir(&path) {
-        Err(source) if source.kind() != std::io::ErrorKind::NotFound => Err(Error::File {
-            verb: "remove",
-            path,
-            source,
-        }),
-        _ => Ok(()),
+    removed(&path, std::fs::remove_dir(&path))
+}
+
+/// The result of removing `path`, where a path that did not exist counts as removed.
+pub(crate) fn removed(path: &Path, result: std::io::Result<()>) -> Result<(), Error> {
+    match result {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
+        other => other.map_err(Error::file("remove", path)),
     }
 }
 
@@ -59,11 +60,7 @@ pub(crate) fn make_private(path: &Path) -> Result<(), Error> {
             .create(path)?;
         std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o700))
     };
-    attempt().map_err(|source| Error::File {
-        verb: "create",
-        path: path.to_owned(),
-        source,
-    })
+    attempt().map_err(Error::file("create", path))
 }
 
 /// Estimates the size of the files below a directory, for progress reports. Skips unreadable

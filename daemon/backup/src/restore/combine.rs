@@ -56,25 +56,16 @@ pub fn combine(binary: &Path, plan: &Plan) -> Result<(), Error> {
         }
     }
     command.args((0..=last).map(|number| part(into, number)));
-    let output = command.output().map_err(file_error("run", binary))?;
+    let output = command.output().map_err(Error::file("run", binary))?;
     if !output.status.success() {
         let text = String::from_utf8_lossy(&output.stderr).trim().to_owned();
         return Err(Error::Refused(format!("pg_combinebackup: {text}")));
     }
-    for entry in std::fs::read_dir(&combined).map_err(file_error("read", &combined))? {
-        let entry = entry.map_err(file_error("read", &combined))?;
+    for entry in std::fs::read_dir(&combined).map_err(Error::file("read", &combined))? {
+        let entry = entry.map_err(Error::file("read", &combined))?;
         let dir = into.join(entry.file_name());
-        std::fs::rename(entry.path(), &dir).map_err(file_error("move a file to", &dir))?;
+        std::fs::rename(entry.path(), &dir).map_err(Error::file("move a file to", &dir))?;
     }
     let parts = into.join(PARTS);
-    std::fs::remove_dir_all(&parts).map_err(file_error("remove", &parts))
-}
-
-fn file_error(verb: &'static str, path: &Path) -> impl Fn(std::io::Error) -> Error + use<> {
-    let path = path.to_owned();
-    move |source| Error::File {
-        verb,
-        path: path.clone(),
-        source,
-    }
+    std::fs::remove_dir_all(&parts).map_err(Error::file("remove", &parts))
 }

@@ -44,7 +44,7 @@ pub fn end_at(data: &Path, along: TimelineId, end: Lsn) -> Result<TimelineId, Er
     if let (Some(final_segment), Some(read)) = (&kept, timeline_of(&spans, size, number)) {
         let read = wal.dir.join(name(read));
         if read != *final_segment && read.exists() {
-            fs::rename(&read, final_segment).map_err(file_error("rename", &read))?;
+            fs::rename(&read, final_segment).map_err(Error::file("rename", &read))?;
         }
         zero_tail(final_segment, end.0 % size.bytes())?;
     }
@@ -61,11 +61,6 @@ fn timeline_at(spans: &[TimelineSpan], end: Lsn) -> TimelineId {
     found.map_or(TimelineId::FIRST, |span| span.timeline)
 }
 
-fn file_error(verb: &'static str, path: &Path) -> impl FnOnce(std::io::Error) -> Error + use<> {
-    let path = path.to_owned();
-    move |source| Error::File { verb, path, source }
-}
-
 /// Zeroes a segment from an offset on, like the unwritten part of a new segment.
 fn zero_tail(segment: &Path, from: u64) -> Result<(), Error> {
     let attempt = || -> std::io::Result<()> {
@@ -75,16 +70,16 @@ fn zero_tail(segment: &Path, from: u64) -> Result<(), Error> {
         opened.write_all_at(&vec![0; rest], from)?;
         opened.sync_all()
     };
-    attempt().map_err(file_error("write", segment))
+    attempt().map_err(Error::file("write", segment))
 }
 
 fn sync(dir: &Path) -> Result<(), Error> {
     let synced = fs::File::open(dir).and_then(|dir| dir.sync_all());
-    synced.map_err(file_error("sync", dir))
+    synced.map_err(Error::file("sync", dir))
 }
 
 fn names_in(dir: &Path) -> Result<Vec<String>, Error> {
-    let entries = fs::read_dir(dir).map_err(file_error("list", dir))?;
+    let entries = fs::read_dir(dir).map_err(Error::file("list", dir))?;
     let names = entries.flatten();
     Ok(names
         .filter_map(|entry| entry.file_name().into_string().ok())
@@ -117,7 +112,7 @@ impl Wal {
         let text = match fs::read_to_string(&path) {
             Ok(text) => text,
             Err(_) if timeline == TimelineId::FIRST => return Ok(Vec::new()),
-            Err(source) => return Err(file_error("read", &path)(source)),
+            Err(source) => return Err(Error::file("read", &path)(source)),
         };
         parse_history(&text).ok_or_else(|| {
             let path = path.display();
@@ -145,7 +140,7 @@ impl Wal {
             if !is_late || Some(path.as_path()) == kept {
                 continue;
             }
-            fs::remove_file(&path).map_err(file_error("remove", &path))?;
+            fs::remove_file(&path).map_err(Error::file("remove", &path))?;
             for end in ["ready", "done"] {
                 let _ = fs::remove_file(status.join(format!("{name}.{end}")));
             }
@@ -154,7 +149,7 @@ impl Wal {
         // truncated one.
         if let Some(name) = kept.and_then(Path::file_name) {
             let done = status.join(format!("{}.done", name.to_string_lossy()));
-            fs::write(&done, "").map_err(file_error("write", &done))?;
+            fs::write(&done, "").map_err(Error::file("write", &done))?;
         }
         Ok(())
     }
@@ -168,7 +163,7 @@ impl Wal {
         let before = along.iter().take_while(|line| line.parent != timeline);
         let lines = before.map(|line| format!("{}\t{}\trestored\n", line.parent.0, line.end));
         let text: String = lines.collect();
-        fs::write(&path, text).map_err(file_error("write", &path))
+        fs::write(&path, text).map_err(Error::file("write", &path))
     }
 }
 

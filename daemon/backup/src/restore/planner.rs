@@ -6,13 +6,14 @@ use std::path::{Path, PathBuf};
 use cluster_core::model::TimelineId;
 
 use crate::error_chain;
+use crate::format::manifest::{Manifest, tablespace};
 use crate::format::tablespaces::TablespaceDirs;
 use crate::local::disk_space;
 use crate::restore::target;
 use crate::restore::target::{Route, Target};
 use crate::storage::chain;
 use crate::storage::manifest;
-use crate::storage::manifest::{BackupListing, Manifest};
+use crate::storage::manifest::BackupListing;
 use crate::unpack::tablespaces;
 use crate::unpack::tablespaces::TablespaceLayout;
 use crate::{Error, Repository};
@@ -206,7 +207,7 @@ fn require_disk_space<'a>(
     let files = backups.flat_map(Manifest::restored_sizes);
     let outside: Vec<(&Path, u64)> = files
         .filter_map(|(name, bytes)| {
-            let dir = elsewhere(manifest::tablespace(name)?)?;
+            let dir = elsewhere(tablespace(name)?)?;
             Some((dir.as_path(), bytes))
         })
         .collect();
@@ -233,11 +234,7 @@ fn require_empty(into: &Path) -> Result<(), Error> {
             ))),
         },
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
-        Err(source) => Err(Error::File {
-            verb: "read directory",
-            path: into.to_owned(),
-            source,
-        }),
+        Err(source) => Err(Error::file("read directory", into)(source)),
     }
 }
 

@@ -15,11 +15,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::format::lineage;
 use crate::format::lineage::{Segment, SegmentSize, TimelineSpan};
+use crate::format::manifest::Manifest;
 use crate::format::names;
 use crate::format::names::WalName;
 use crate::storage::chain;
 use crate::storage::holds::{Lease, Pin};
-use crate::storage::manifest::Manifest;
 use crate::wal::archive;
 use crate::wal::archive::Archive;
 use crate::wal::partial;

@@ -8,9 +8,8 @@ use std::path::Path;
 use super::DOCUMENT;
 use super::document::{Document, FORMAT, WITH_TABLESPACES};
 use super::framing::{FOOTER, footer, footer_hash};
-use super::pack::file_error;
 use crate::Error;
-use crate::storage::pipeline::HashingReader;
+use crate::format::digest::HashingReader;
 
 /// The size limit of `snapshot.json`.
 const LARGEST_DOCUMENT: u64 = 16 << 20;
@@ -52,7 +51,7 @@ pub fn check(path: &Path) -> Result<Document, Error> {
 
 /// Checks the content against the hash in the footer, and the footer byte for byte.
 fn verify_hash(path: &Path) -> Result<(), Error> {
-    let read = file_error("read", path);
+    let read = Error::file("read", path);
     let mut file = File::open(path).map_err(&read)?;
     let length = file.metadata().map_err(&read)?.len();
     let Some(before) = length.checked_sub(FOOTER as u64) else {
@@ -89,7 +88,7 @@ fn verify_hash(path: &Path) -> Result<(), Error> {
 
 /// Reads `snapshot.json`, the first entry.
 fn document(path: &Path) -> Result<Document, Error> {
-    let file = File::open(path).map_err(file_error("read", path))?;
+    let file = File::open(path).map_err(Error::file("read", path))?;
     let mut archive = tar::Archive::new(BufReader::new(file));
     let invalid_tar = |error: io::Error| damaged(path, format!("invalid tar archive: {error}"));
     let mut entries = archive.entries().map_err(invalid_tar)?;

@@ -4,7 +4,7 @@ use std::io::{self, Write};
 
 use ring::digest::{Context, SHA256};
 
-use crate::storage::pipeline::StreamDigest;
+use crate::format::digest::StreamDigest;
 
 /// The tar block size.
 pub(super) const BLOCK: usize = 512;

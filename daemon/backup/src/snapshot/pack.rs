@@ -17,9 +17,9 @@ use super::framing::{HashingWriter, footer, header, padding};
 use super::{DOCUMENT, SETTINGS, STATE};
 use crate::codec::compress::FrameWriter;
 use crate::codec::encrypt::EncryptingWriter;
+use crate::format::digest::HashingReader;
+use crate::format::manifest;
 use crate::format::tablespaces::TablespaceDirs;
-use crate::storage::manifest;
-use crate::storage::pipeline::HashingReader;
 use crate::unpack::tablespaces;
 use crate::{Error, Recipient};
 
@@ -96,7 +96,7 @@ pub fn pack(
     ];
     for (document, text) in &documents {
         let path = dir.join(document);
-        std::fs::write(&path, text).map_err(file_error("write", &path))?;
+        std::fs::write(&path, text).map_err(Error::file("write", &path))?;
     }
     let names = documents.iter().map(|(name, _)| *name);
     let mut pieces = Vec::new();
@@ -130,7 +130,7 @@ pub fn pack(
 }
 
 fn tablespaces_of(base: &Path) -> Result<TablespaceDirs, Error> {
-    let read = file_error("read", base);
+    let read = Error::file("read", base);
     let mut file = File::open(base).map_err(&read)?;
     let map = tablespaces::read_map(&mut file).map_err(&read)?;
     map.ok_or_else(|| Error::Refused("the base backup has no tablespace_map".to_owned()))
@@ -188,18 +188,6 @@ fn members(metadata: &SnapshotMetadata) -> BTreeMap<MemberName, MemberEntry> {
     asked.map(|name| (name.clone(), note(name))).collect()
 }
 
-pub(super) fn file_error(
-    verb: &'static str,
-    path: &Path,
-) -> impl Fn(std::io::Error) -> Error + use<> {
-    let path: PathBuf = path.to_owned();
-    move |source| Error::File {
-        verb,
-        path: path.clone(),
-        source,
-    }
-}
-
 /// Compresses and encrypts one file into the same directory, and removes the original.
 fn encode_file(dir: &Path, name: &str, recipients: &[Recipient]) -> Result<SnapshotEntry, Error> {
     let entry = match recipients {
@@ -207,8 +195,8 @@ fn encode_file(dir: &Path, name: &str, recipients: &[Recipient]) -> Result<Snaps
         _ => format!("{name}.zst.age"),
     };
     let (from, to) = (dir.join(name), dir.join(&entry));
-    let write_error = file_error("write", &to);
-    let mut content = HashingReader::new(File::open(&from).map_err(file_error("read", &from))?);
+    let write_error = Error::file("write", &to);
+    let mut content = HashingReader::new(File::open(&from).map_err(Error::file("read", &from))?);
     let file = BufWriter::new(File::create(&to).map_err(&write_error)?);
     let encryptor =
         EncryptingWriter::begin_for(HashingWriter::new(file), recipients).map_err(&write_error)?;
@@ -218,7 +206,7 @@ fn encode_file(dir: &Path, name: &str, recipients: &[Recipient]) -> Result<Snaps
     let written = encryptor.finish().map_err(&write_error)?;
     let (before, after) = (content.end(), written.digest());
     written.into_inner().flush().map_err(&write_error)?;
-    std::fs::remove_file(&from).map_err(file_error("remove", &from))?;
+    std::fs::remove_file(&from).map_err(Error::file("remove", &from))?;
     Ok(SnapshotEntry {
         name: name.to_owned(),
         bytes: before.bytes,
@@ -238,12 +226,14 @@ fn copy(
 ) -> Result<(), Error> {
     let mut buffer = vec![0; 256 * 1024];
     loop {
-        let read = from.read(&mut buffer).map_err(file_error("read", source))?;
+        let read = from
+            .read(&mut buffer)
+            .map_err(Error::file("read", source))?;
         if read == 0 {
             return Ok(());
         }
         to.write_all(&buffer[..read])
-            .map_err(file_error("write", sink))?;
+            .map_err(Error::file("write", sink))?;
     }
 }
 
@@ -251,7 +241,7 @@ fn write(document: &Document, text: &[u8], dir: &Path, into: &Path) -> Result<Pa
     let mut part = into.as_os_str().to_owned();
     part.push(".part");
     let part = PathBuf::from(part);
-    let write_error = file_error("write", &part);
+    let write_error = Error::file("write", &part);
     let file = BufWriter::new(File::create(&part).map_err(&write_error)?);
     let mut out = HashingWriter::new(file);
     let put = |out: &mut HashingWriter<_>, name: &str, bytes: u64, from: &mut dyn Read| {
@@ -263,9 +253,9 @@ fn write(document: &Document, text: &[u8], dir: &Path, into: &Path) -> Result<Pa
     put(&mut out, DOCUMENT, text.len() as u64, &mut { text })?;
     for piece in &document.pieces {
         let path = dir.join(&piece.entry);
-        let mut from = File::open(&path).map_err(file_error("read", &path))?;
+        let mut from = File::open(&path).map_err(Error::file("read", &path))?;
         put(&mut out, &piece.entry, piece.stored_bytes, &mut from)?;
-        std::fs::remove_file(&path).map_err(file_error("remove", &path))?;
+        std::fs::remove_file(&path).map_err(Error::file("remove", &path))?;
     }
     let end = footer(&out.digest().hash).map_err(&write_error)?;
     out.write_all(&end).map_err(&write_error)?;
@@ -273,10 +263,10 @@ fn write(document: &Document, text: &[u8], dir: &Path, into: &Path) -> Result<Pa
     let mut file = out.into_inner();
     file.flush().map_err(&write_error)?;
     file.get_ref().sync_all().map_err(&write_error)?;
-    std::fs::rename(&part, into).map_err(file_error("move the snapshot to", into))?;
+    std::fs::rename(&part, into).map_err(Error::file("move the snapshot to", into))?;
     if let Some(dir) = into.parent() {
         let synced = File::open(dir).and_then(|dir| dir.sync_all());
-        synced.map_err(file_error("sync", dir))?;
+        synced.map_err(Error::file("sync", dir))?;
     }
     Ok(Packed {
         bytes: digest.bytes,

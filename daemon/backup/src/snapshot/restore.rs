@@ -16,15 +16,14 @@ use cluster_core::model::backup::snapshot::{RESTORED_NOTE, RestoredNote};
 use super::SETTINGS;
 use super::check::{check, damaged};
 use super::document::{Document, SnapshotEntry};
-use super::pack::file_error;
 use crate::Error;
 use crate::codec::keys;
 use crate::codec::keys::Identities;
 use crate::codec::{compress, encrypt};
+use crate::format::digest::HashingReader;
+use crate::format::manifest;
 use crate::format::tablespaces::TablespaceDirs;
 use crate::local::disk_space;
-use crate::storage::manifest;
-use crate::storage::pipeline::HashingReader;
 use crate::unpack::tablespaces;
 
 /// The parameters of a snapshot restore.
@@ -163,7 +162,7 @@ fn read_piece<T>(
     identities: &Identities,
     take: impl FnOnce(&mut dyn Read) -> Result<T, Error>,
 ) -> Result<T, Error> {
-    let read = file_error("read", file);
+    let read = Error::file("read", file);
     let opened = BufReader::with_capacity(1 << 20, File::open(file).map_err(&read)?);
     let mut archive = tar::Archive::new(opened);
     for entry in archive.entries_with_seek().map_err(&read)? {
@@ -224,7 +223,7 @@ fn unpack_and_verify(
         .map_err(|error| damaged(request.file, error.to_string()))?;
     let write = |name: &str, text: &[u8]| {
         let path = into.join(name);
-        std::fs::write(&path, text).map_err(file_error("write", &path))
+        std::fs::write(&path, text).map_err(Error::file("write", &path))
     };
     write(RESTORED_NOTE, &text)?;
     let of_tablespaces = tablespace_dirs
@@ -243,7 +242,7 @@ fn unpack_and_verify(
             archive.set_overwrite(true);
             archive
                 .unpack(&dir)
-                .map_err(file_error("unpack into", &dir))
+                .map_err(Error::file("unpack into", &dir))
         })?;
     }
     let manifest = piece(request.file, document, "backup_manifest")?;
@@ -252,8 +251,8 @@ fn unpack_and_verify(
         let path = into.join("backup_manifest");
         content
             .read_to_end(&mut text)
-            .map_err(file_error("read", request.file))?;
-        std::fs::write(&path, &text).map_err(file_error("write", &path))
+            .map_err(Error::file("read", request.file))?;
+        std::fs::write(&path, &text).map_err(Error::file("write", &path))
     })?;
     tablespaces::link(tablespace_dirs, into)?;
     let is_verified = verify(request)?;
@@ -261,18 +260,13 @@ fn unpack_and_verify(
     write("standby.signal", b"")?;
     for volume in tablespace_dirs.values().map(PathBuf::as_path).chain([into]) {
         let synced = File::open(volume).and_then(|dir| Ok(rustix::fs::syncfs(dir)?));
-        synced.map_err(file_error("sync", volume))?;
+        synced.map_err(Error::file("sync", volume))?;
     }
     Ok(is_verified)
 }
 
 fn remove(path: &Path) -> Result<(), Error> {
-    match std::fs::remove_file(path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => {
-            Err(file_error("remove", path)(error))
-        }
-        Ok(()) | Err(_) => Ok(()),
-    }
+    crate::local::dirs::removed(path, std::fs::remove_file(path))
 }
 
 /// Runs `pg_verifybackup` on the files and on the WAL that makes them consistent.
@@ -284,7 +278,11 @@ fn verify(request: &Restore<'_>) -> Result<bool, Error> {
     let output = match command.arg(request.into).output() {
         Ok(output) => output,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
-        Err(error) => return Err(file_error("run pg_verifybackup in", request.bin_dir)(error)),
+        Err(error) => {
+            return Err(Error::file("run pg_verifybackup in", request.bin_dir)(
+                error,
+            ));
+        }
     };
     if output.status.success() {
         Ok(true)

@@ -82,7 +82,7 @@ impl Fixture {
         assert_eq!(std::fs::read_dir(&spool).expect("listed").count(), 0);
         let bytes = std::fs::read(&file).expect("read");
         assert_eq!(packed.bytes, bytes.len() as u64);
-        assert_eq!(packed.sha256, crate::storage::pipeline::hash(&bytes));
+        assert_eq!(packed.sha256, crate::format::digest::hash(&bytes));
         Fixture {
             temp_dir,
             file,

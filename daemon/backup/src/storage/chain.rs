@@ -1,93 +1,12 @@
 //! Backup chains: a full backup and the incremental backups that depend on it. Restoring a backup
 //! needs all of its ancestors.
 
-use std::collections::BTreeMap;
-
-use serde::{Deserialize, Serialize};
-
+use crate::format::manifest::{Extent, Manifest};
 use crate::format::names;
-use crate::storage::manifest::{BackupListing, Manifest};
+use crate::storage::manifest::BackupListing;
 use crate::{Error, Repository};
 
-/// Whether a backup is full or incremental.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Extent {
-    /// A full backup.
-    #[default]
-    Full,
-    /// An incremental backup that fell back to a full one, with the reason.
-    FullBecause(String),
-    /// The output of `pg_basebackup --incremental`, as version 0.1.0 stored it, with its chain.
-    Since(Vec<String>),
-    /// The blocks that differ from the parent; see [`crate::blocks`].
-    Blocks {
-        /// From the full backup to the parent.
-        since: Vec<String>,
-        /// Restored sizes in bytes, under the names that the archives of a full backup would have.
-        sizes: BTreeMap<String, u64>,
-    },
-    /// An incremental pgBackRest backup, with a description. pgBackRest resolves the chain itself.
-    OfEngine(String),
-}
-
-impl Extent {
-    /// Whether this is a plain full backup. The field is then omitted, so that older versions can
-    /// read the manifest.
-    pub fn is_plain(&self) -> bool {
-        *self == Extent::Full
-    }
-}
-
-/// The type of a backup, which determines its parent.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum BackupType {
-    /// Has no parent.
-    Full,
-    /// Its parent is the newest full backup.
-    Differential,
-    /// Its parent is the newest backup.
-    Incremental,
-}
-
-impl BackupType {
-    /// The type of a backup with these ancestors.
-    pub fn of_chain(ancestors: &[String]) -> BackupType {
-        match ancestors {
-            [] => BackupType::Full,
-            [_] => BackupType::Differential,
-            _ => BackupType::Incremental,
-        }
-    }
-}
-
-impl Manifest {
-    /// Whether it is a block-level incremental or differential backup.
-    pub fn has_blocks(&self) -> bool {
-        matches!(self.extent, Extent::Blocks { .. })
-    }
-
-    /// The IDs of this backup's ancestors, starting with the full backup.
-    pub fn builds_on(&self) -> &[String] {
-        match &self.extent {
-            Extent::Full | Extent::FullBecause(_) | Extent::OfEngine(_) => &[],
-            Extent::Since(chain) | Extent::Blocks { since: chain, .. } => chain,
-        }
-    }
-
-    /// Describes the backup's type for display.
-    pub fn kind(&self) -> String {
-        match &self.extent {
-            Extent::Full => "full".to_owned(),
-            Extent::FullBecause(reason) => format!("full, because {reason}"),
-            Extent::OfEngine(text) => text.clone(),
-            Extent::Since(chain) | Extent::Blocks { since: chain, .. } => match chain.last() {
-                Some(last) => format!("since {last}"),
-                None => "since nothing".to_owned(),
-            },
-        }
-    }
-}
+pub use crate::format::manifest::BackupType;
 
 /// The backups needed to restore `last`, ending with `last` itself.
 ///

@@ -8,7 +8,7 @@ use jiff::Timestamp;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::storage::manifest::Manifest;
+use crate::format::manifest::Manifest;
 use crate::{Error, Put, Repository};
 
 /// Keeps a backup until an operator unpins it.

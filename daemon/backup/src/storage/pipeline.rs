@@ -14,7 +14,8 @@ use crate::codec::compress;
 use crate::codec::compress::FrameWriter;
 use crate::codec::encrypt;
 use crate::codec::encrypt::EncryptingWriter;
-use crate::storage::manifest::{Manifest, StoredFile};
+use crate::format::digest::{HashingReader, StreamDigest};
+use crate::format::manifest::{Manifest, StoredFile};
 use crate::storage::upload;
 use crate::{Error, Put, Recipient, Repository};
 
@@ -22,70 +23,11 @@ use crate::{Error, Put, Recipient, Repository};
 const CHUNKS: usize = 8;
 const CHUNK: u64 = 512 << 10;
 
-/// The size and hash of a stream.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct StreamDigest {
-    /// The size in bytes.
-    pub bytes: u64,
-    /// SHA-256, lower-case hexadecimal.
-    pub hash: String,
-}
-
-/// Counts and hashes the bytes read through it.
-pub struct HashingReader<R> {
-    inner: R,
-    context: Context,
-    bytes: u64,
-}
-
-impl<R: Read> HashingReader<R> {
-    pub fn new(inner: R) -> HashingReader<R> {
-        HashingReader {
-            inner,
-            context: Context::new(&SHA256),
-            bytes: 0,
-        }
-    }
-
-    pub fn end(self) -> StreamDigest {
-        StreamDigest {
-            bytes: self.bytes,
-            hash: hex::encode(self.context.finish()),
-        }
-    }
-}
-
-impl<R: Read> Read for HashingReader<R> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let read = self.inner.read(buffer)?;
-        self.context.update(&buffer[..read]);
-        self.bytes += read as u64;
-        Ok(read)
-    }
-}
-
-pub fn hash(content: &[u8]) -> String {
-    hex::encode(ring::digest::digest(&SHA256, content))
-}
-
 /// Compresses `content` and, with a key, encrypts it.
 pub fn pack(mut content: impl Read, key: Option<&Recipient>) -> io::Result<Vec<u8>> {
     let mut frames = FrameWriter::begin(EncryptingWriter::begin(Vec::new(), key)?)?;
     io::copy(&mut content, &mut frames)?;
     frames.finish()?.finish()
-}
-
-/// Converts an I/O error on an object's stream into a store error.
-pub fn stream_error(verb: &'static str, name: &str) -> impl Fn(io::Error) -> Error + use<> {
-    let name = name.to_owned();
-    move |source| Error::Store {
-        verb,
-        name: name.clone(),
-        source: object_store::Error::Generic {
-            store: "repository",
-            source: source.into(),
-        },
-    }
 }
 
 /// A byte range of a file.
@@ -111,7 +53,7 @@ pub async fn store_part(
             path: part.path.clone(),
             source,
         };
-        let write_error = stream_error("store", &object);
+        let write_error = Error::stream("store", &object);
         let mut file = File::open(&part.path).map_err(read)?;
         file.seek(SeekFrom::Start(part.from)).map_err(read)?;
         let mut content = HashingReader::new(file.take(part.bytes));
@@ -212,7 +154,7 @@ fn send_chunks(
     loop {
         let mut chunk = Vec::with_capacity(usize::try_from(CHUNK).unwrap_or_default());
         let read = content.take(CHUNK).read_to_end(&mut chunk);
-        if read.map_err(stream_error("read", object))? == 0 {
+        if read.map_err(Error::stream("read", object))? == 0 {
             return Ok(());
         }
         let chunk = Arc::new(chunk);
@@ -277,7 +219,7 @@ pub async fn read_object<T: Send + 'static>(
         let mut content = HashingReader::new(content);
         let result = take(&mut content)?;
         // Hash what `take` did not read, such as tar padding.
-        io::copy(&mut content, &mut io::sink()).map_err(stream_error("read", &object))?;
+        io::copy(&mut content, &mut io::sink()).map_err(Error::stream("read", &object))?;
         let found = content.end().hash;
         match expected_hash {
             Some(expected_hash) if !crate::format::names::hash_matches(&found, &expected_hash) => {
@@ -294,23 +236,14 @@ pub async fn read_object<T: Send + 'static>(
 }
 
 /// Passes the content of an object to `take`, which may stop early. The hash is not verified.
-pub async fn read_beginning<T: Send + 'static>(
-    repository: &Repository,
-    name: &str,
-    take: impl FnOnce(&mut dyn Read) -> Result<T, Error> + Send + 'static,
-) -> Result<T, Error> {
-    read_raw(repository, name, take).await
-}
-
-/// Decrypts and decompresses an object, without verifying its hash.
-async fn read_raw<T: Send + 'static>(
+pub async fn read_raw<T: Send + 'static>(
     repository: &Repository,
     name: &str,
     take: impl FnOnce(&mut dyn Read) -> Result<T, Error> + Send + 'static,
 ) -> Result<T, Error> {
     let key = repository.key_of(name).await?;
     let reader = SyncIoBridge::new(repository.reader(name).await?);
-    let failed = stream_error("read", name);
+    let failed = Error::stream("read", name);
     let result = tokio::task::spawn_blocking(move || {
         let opened = encrypt::decrypt(reader, key.as_ref()).map_err(&failed)?;
         let mut decoder = compress::decompress(opened).map_err(&failed)?;

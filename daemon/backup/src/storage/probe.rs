@@ -5,9 +5,8 @@ use std::io::Write as _;
 use bytes::Bytes;
 
 use crate::error_chain;
-use crate::storage::repository::Put;
 use crate::storage::upload;
-use crate::{Error, Repository};
+use crate::{Error, Put, Repository};
 
 /// The prefix of the test objects. It cannot clash with a system identifier.
 const FOLDER: &str = "check";

@@ -55,7 +55,10 @@ pub fn problems(location: &str, credentials: Option<&FilePath>) -> Vec<String> {
     }
     match open(location, credentials) {
         Ok(opened) if opened.is_read_only && opened.stanza.is_none() => {
-            vec![format!("repository: {}", read_only(location))]
+            vec![format!(
+                "repository: {}",
+                Error::ReadOnly(location.to_owned())
+            )]
         }
         Ok(_) => Vec::new(),
         Err(Error::BadCredentials { path, problems }) => problems
@@ -71,11 +74,6 @@ pub fn problems(location: &str, credentials: Option<&FilePath>) -> Vec<String> {
 
 const DIRECTORY_WITH_CREDENTIALS: &str =
     "a directory repository takes no credentials (remove them)";
-
-/// The error for a write to a read-only store.
-pub(crate) fn read_only(location: &str) -> Error {
-    Error::ReadOnly(location.to_owned())
-}
 
 /// Opens a location without contacting the store.
 ///
@@ -102,7 +100,7 @@ pub(crate) fn open(location: &str, credentials: Option<&FilePath>) -> Result<Ope
         });
     }
     if pgbackrest::is_stanza_location(location) {
-        let stanza = Stanza::parse(location, credentials).map_err(invalid)?;
+        let stanza = Stanza::parse(location, credentials)?;
         if let Some(missing) = credentials.filter(|path| !path.is_file()) {
             let reason = format!("{} does not exist", missing.display());
             return Err(invalid(reason));

@@ -10,8 +10,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use crate::storage::repository::{Put, store_error};
-use crate::{Error, Repository};
+use crate::{Error, Put, Repository};
 
 /// The default part size. Several parts fit in memory, and a slow link sends one well within the
 /// read timeout.
@@ -164,13 +163,13 @@ async fn store(
         .store()
         .put_multipart_opts(&path, Default::default())
         .await;
-    let mut upload = created.map_err(store_error("store", name))?;
+    let mut upload = created.map_err(Error::store("store", name))?;
     let outcome = match send(&mut upload, first, steps).await {
         Ok(Some(bytes)) => complete(repository, name, &mut upload, bytes)
             .await
             .map(Some),
         Ok(None) => Ok(None),
-        Err(error) => Err(store_error("store", name)(error)),
+        Err(error) => Err(Error::store("store", name)(error)),
     };
     if !matches!(outcome, Ok(Some(Put::Stored))) {
         // This needs its own permission. Without it, a lifecycle rule has to remove the parts.
@@ -199,7 +198,7 @@ async fn complete(
         // A retry fails if its first attempt completed the upload.
         Err(_) if repository.size(name).await.ok().flatten() == Some(bytes) => Ok(Put::Stored),
         Err(object_store::Error::Precondition { .. }) => Ok(Put::AlreadyExists),
-        Err(error) => Err(store_error("store", name)(error)),
+        Err(error) => Err(Error::store("store", name)(error)),
     }
 }
 

@@ -6,6 +6,7 @@ use std::io::{Read, Write as _};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Component, Path, PathBuf};
 
+use crate::format::manifest::{OWN_WAL, tablespace};
 use crate::format::tablespaces::TablespaceDirs;
 use crate::local::flush::{self, Flush};
 use crate::storage::{manifest, pipeline};
@@ -24,12 +25,12 @@ pub(crate) async fn unpack(
 ) -> Result<(), Error> {
     let into = match file.name.as_str() {
         "base.tar" => into.to_owned(),
-        manifest::OWN_WAL => into.join("pg_wal"),
+        OWN_WAL => into.join("pg_wal"),
         "backup_manifest" => {
             let path = into.join(&file.name);
             return manifest::fetch(repository, backup, &file.name, &path).await;
         }
-        other => match manifest::tablespace(other).and_then(|oid| tablespaces.get(oid)) {
+        other => match tablespace(other).and_then(|oid| tablespaces.get(oid)) {
             Some(dir) => dir.clone(),
             None => {
                 let reason = format!("backup {} has an unexpected file {other}", backup.id);
@@ -38,11 +39,7 @@ pub(crate) async fn unpack(
         },
     };
     let unpacking = pipeline::read_file(repository, backup, file, move |content| {
-        unpack_archive(content, &into).map_err(|source| Error::File {
-            verb: "unpack into",
-            path: into.clone(),
-            source,
-        })
+        unpack_archive(content, &into).map_err(Error::file("unpack into", &into))
     });
     unpacking.await
 }

@@ -10,7 +10,7 @@ use cluster_core::model::backup::tablespace::{WORK_DIR_PREFIX, is_ignorable, wor
 use rustix::fs::{Access, access};
 
 use crate::format::tablespaces::{TABLESPACES, TablespaceDirs};
-use crate::local::dirs::make_private;
+use crate::local::dirs::{make_private, removed};
 use crate::storage::pipeline;
 use crate::{Error, Manifest, Repository};
 
@@ -80,8 +80,8 @@ async fn original_locations(
     let missing = || Error::Refused(format!("backup {} has no tablespace_map", backup.id));
     let (object, _hash) = object.ok_or_else(missing)?;
     let name = object.clone();
-    let read = pipeline::read_beginning(repository, &object, move |content| {
-        read_map(content).map_err(pipeline::stream_error("read", &name))
+    let read = pipeline::read_raw(repository, &object, move |content| {
+        read_map(content).map_err(Error::stream("read", &name))
     });
     read.await?.ok_or_else(missing)
 }
@@ -197,21 +197,10 @@ pub(crate) fn link(dirs: &TablespaceDirs, data: &Path) -> Result<(), Error> {
     for (number, dir) in dirs {
         let link = data.join("pg_tblspc").join(number);
         let _ = std::fs::remove_file(&link);
-        std::os::unix::fs::symlink(dir, &link).map_err(|source| Error::File {
-            verb: "link",
-            path: link,
-            source,
-        })?;
+        std::os::unix::fs::symlink(dir, &link).map_err(Error::file("link", &link))?;
     }
     let map = data.join(MAP);
-    match std::fs::remove_file(&map) {
-        Err(source) if source.kind() != std::io::ErrorKind::NotFound => Err(Error::File {
-            verb: "remove",
-            path: map,
-            source,
-        }),
-        _ => Ok(()),
-    }
+    removed(&map, std::fs::remove_file(&map))
 }
 
 /// Creates the destination directories, removing any stale staging directory first.
@@ -256,14 +245,7 @@ fn is_staging_dir(dir: &Path) -> bool {
 }
 
 fn remove(dir: &Path) -> Result<(), Error> {
-    match std::fs::remove_dir_all(dir) {
-        Err(source) if source.kind() != std::io::ErrorKind::NotFound => Err(Error::File {
-            verb: "remove",
-            path: dir.to_owned(),
-            source,
-        }),
-        _ => Ok(()),
-    }
+    removed(dir, std::fs::remove_dir_all(dir))
 }
 
 #[cfg(test)]

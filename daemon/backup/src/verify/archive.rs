@@ -9,9 +9,9 @@ use tokio::time::Instant;
 use super::report::{Findings, Level, Measurements};
 use crate::error_chain;
 use crate::format::lineage::SegmentSize;
+use crate::format::manifest::Manifest;
 use crate::format::names;
 use crate::format::names::WalName;
-use crate::storage::manifest::Manifest;
 use crate::storage::pipeline;
 use crate::wal::archive::{Archive, SegmentHeader};
 use crate::wal::continuity;
@@ -130,7 +130,7 @@ async fn read(
     object: &str,
 ) -> Result<u64, Error> {
     let expected_hash = names::hash_of(object).unwrap_or_default().to_owned();
-    let failed = pipeline::stream_error("read", object);
+    let failed = Error::stream("read", object);
     let read = pipeline::read_object(repository, object, Some(&expected_hash), move |content| {
         let mut head = Vec::new();
         let limit = SegmentHeader::BYTES as u64;

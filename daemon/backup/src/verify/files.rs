@@ -9,9 +9,10 @@ use tokio::time::Instant;
 use super::postgres_manifest::{self, PostgresManifest};
 use super::report::{Findings, Level};
 use crate::error_chain;
+use crate::format::digest::HashingReader;
+use crate::format::manifest::{Manifest, StoredFile};
 use crate::storage::chain::missing_ancestor;
 use crate::storage::manifest;
-use crate::storage::manifest::{Manifest, StoredFile};
 use crate::storage::pipeline;
 use crate::{Error, Repository, blocks};
 
@@ -167,7 +168,7 @@ async fn read_tar(
     };
     let (name, has_files) = (object.to_owned(), file.name != blocks::BLOCKS);
     let read = pipeline::read_file(repository, backup, file, move |content| {
-        let mut counted = pipeline::HashingReader::new(content);
+        let mut counted = HashingReader::new(content);
         let mut files = BTreeMap::new();
         let unpacked = if has_files {
             entries(&mut counted, &folder, &mut files)
@@ -176,7 +177,7 @@ async fn read_tar(
         };
         // Drain the rest, so that the hash covers the whole file.
         let rest = std::io::copy(&mut counted, &mut std::io::sink());
-        rest.map_err(pipeline::stream_error("read", &name))?;
+        rest.map_err(Error::stream("read", &name))?;
         Ok(Unpacked {
             files,
             problem: unpacked.err().map(|error| error.to_string()),
@@ -214,7 +215,7 @@ async fn read_manifest(
         let mut text = Vec::new();
         content
             .read_to_end(&mut text)
-            .map_err(pipeline::stream_error("read", &name))?;
+            .map_err(Error::stream("read", &name))?;
         let listed = is_postgres_manifest.then(|| postgres_manifest::read(&text, &of));
         let read = Unpacked {
             files: BTreeMap::new(),

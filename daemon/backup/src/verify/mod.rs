@@ -12,10 +12,10 @@ pub mod stored_reports;
 pub use report::{Findings, Level, Measurements, Outcome, Report, Verdict};
 
 use crate::error_chain;
+use crate::format::manifest::Manifest;
 use crate::format::names;
 use crate::restore::Target;
 use crate::storage::manifest;
-use crate::storage::manifest::Manifest;
 use crate::{Error, Repository};
 
 /// Chooses the named backup, or the one that a restore would use. An unreadable manifest is

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use cluster_core::model::{Lsn, TimelineId};
 use serde::Deserialize;
 
-use crate::storage::manifest::Manifest;
-use crate::storage::pipeline;
+use crate::format::digest;
+use crate::format::manifest::Manifest;
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
@@ -59,7 +59,7 @@ pub fn read(text: &[u8], backup: &Manifest) -> PostgresManifest {
     // The checksum covers everything before the last line, which contains it.
     let body = text.strip_suffix(b"\n").unwrap_or(text);
     let until = body.iter().rposition(|byte| *byte == b'\n');
-    let found = pipeline::hash(&text[..until.map_or(0, |at| at + 1)]);
+    let found = digest::hash(&text[..until.map_or(0, |at| at + 1)]);
     if found != document.checksum {
         listed.problems.push(format!(
             "backup_manifest is damaged: its own checksum is {}, but its content hashes to \

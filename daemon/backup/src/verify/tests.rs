@@ -5,8 +5,9 @@ use std::path::{Path, PathBuf};
 use cluster_core::model::{Epoch, Lsn, TimelineId};
 
 use super::*;
+use crate::format::digest;
 use crate::format::names::WalName;
-use crate::storage::{manifest, pipeline};
+use crate::storage::{chunks, pipeline};
 use crate::{Extent, wal};
 
 const DATABASE: u64 = 7;
@@ -48,7 +49,7 @@ fn postgres_manifest() -> String {
         { \"Path\": \"base/1/1\", \"Size\": 4, \"Last-Modified\": \"x\" }\n],\n\
         \"WAL-Ranges\": [\n\
         { \"Timeline\": 1, \"Start-LSN\": \"0/300028\", \"End-LSN\": \"0/300100\" }\n],\n";
-    let hash = pipeline::hash(body.as_bytes());
+    let hash = digest::hash(body.as_bytes());
     format!("{body}\"Manifest-Checksum\": \"{hash}\"}}\n")
 }
 
@@ -79,7 +80,7 @@ impl Fixture {
             files: Vec::new(),
         };
         let files = ["base.tar".to_owned(), "backup_manifest".to_owned()];
-        let backup = manifest::store(&repository, template, &folder, &files).await;
+        let backup = chunks::store(&repository, template, &folder, &files).await;
         let fixture = Fixture {
             backup: backup.expect("stored"),
             repository,

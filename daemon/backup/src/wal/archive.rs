@@ -9,9 +9,9 @@ use cluster_core::model::wal::timeline::parse_history;
 
 use crate::format::lineage;
 use crate::format::lineage::{Histories, SegmentSize};
+use crate::format::manifest::Manifest;
 use crate::format::names;
 use crate::format::names::WalName;
-use crate::storage::manifest::Manifest;
 use crate::storage::pipeline;
 use crate::{Error, Repository, error_chain};
 
@@ -263,7 +263,7 @@ pub fn timeline_of(name: &WalName) -> Option<TimelineId> {
 
 pub(crate) async fn read_text(repository: &Repository, object: &str) -> Result<String, Error> {
     let expected_hash = names::hash_of(object).unwrap_or_default().to_owned();
-    let failed = pipeline::stream_error("read", object);
+    let failed = Error::stream("read", object);
     let text = pipeline::read_object(repository, object, Some(&expected_hash), move |content| {
         // A timeline history may name a restore point in any encoding.
         let mut bytes = Vec::new();
@@ -277,8 +277,8 @@ pub(crate) async fn read_header(
     repository: &Repository,
     object: &str,
 ) -> Result<Option<SegmentHeader>, Error> {
-    let failed = pipeline::stream_error("read", object);
-    let head = pipeline::read_beginning(repository, object, move |content| {
+    let failed = Error::stream("read", object);
+    let head = pipeline::read_raw(repository, object, move |content| {
         let mut head = Vec::new();
         let limit = SegmentHeader::BYTES as u64;
         content.take(limit).read_to_end(&mut head).map_err(failed)?;

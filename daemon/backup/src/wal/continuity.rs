@@ -4,8 +4,8 @@ use cluster_core::model::{Lsn, TimelineId};
 
 use crate::format::lineage;
 use crate::format::lineage::{Segment, SegmentSize};
+use crate::format::manifest::Manifest;
 use crate::format::names::WalName;
-use crate::storage::manifest::Manifest;
 use crate::wal::archive::Archive;
 
 /// The range of WAL to check.
@@ -157,7 +157,7 @@ mod tests {
     use cluster_core::model::wal::timeline::HistoryLine;
 
     use super::*;
-    use crate::storage::manifest;
+    use crate::format::manifest;
     use crate::{Extent, StoredFile};
 
     const MIB16: u64 = 16 << 20;

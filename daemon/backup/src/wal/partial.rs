@@ -1,7 +1,7 @@
 //! Archives the current WAL segment in chunks as it is written, so that the archive lags by less
 //! than a second instead of a whole segment.
 //!
-//! A chunk is stored as `<database>/stream/<timeline>/<segment>/<epoch>-<from>-<to>-<hash>.zst`,
+//! A chunk is stored as `<system ID>/stream/<timeline>/<segment>/<epoch>-<from>-<to>-<hash>.zst`,
 //! and becomes obsolete once the complete segment is archived. Recovery reads chunks only at the
 //! end of the archive.
 
@@ -12,6 +12,7 @@ use bytes::Bytes;
 use cluster_core::model::wal::timeline::parse_history;
 use cluster_core::model::{Epoch, Lsn, TimelineId};
 
+use crate::format::digest;
 use crate::format::lineage;
 use crate::format::lineage::SegmentSize;
 use crate::format::names;
@@ -51,26 +52,26 @@ impl WalChunk {
 /// Fails on a store error.
 pub async fn push(
     repository: &Repository,
-    database: u64,
+    system_id: u64,
     epoch: Epoch,
     (segment, from): (&WalName, u64),
     content: Vec<u8>,
 ) -> Result<String, Error> {
-    let key = repository.data_key_of_wal(database).await?;
+    let key = repository.data_key_of_wal(system_id).await?;
     let to = from + content.len() as u64;
     let recipient = key.clone();
     let packed = tokio::task::spawn_blocking(move || {
-        let hash = pipeline::hash(&content);
+        let hash = digest::hash(&content);
         Ok((
             hash,
             pipeline::pack(content.as_slice(), recipient.as_ref())?,
         ))
     });
-    let folder = segment.partial_folder(database);
+    let folder = segment.partial_folder(system_id);
     let (hash, packed) = packed
         .await
         .map_err(|_| Error::Aborted("WAL compression"))?
-        .map_err(pipeline::stream_error("store", &folder))?;
+        .map_err(Error::stream("store", &folder))?;
     let hash = names::short(&hash);
     let plain = format!("{folder}/{:08}-{from:08X}-{to:08X}-{hash}.zst", epoch.0);
     let object = key.map_or_else(
@@ -82,33 +83,35 @@ pub async fn push(
 }
 
 /// Fetches a WAL file from the archive or, at the end of the archive, assembles it from chunks and
-/// pads it with zeros. `along` is the recovery target timeline. Returns false if neither exists.
+/// pads it with zeros. Returns false if neither exists.
 ///
 /// # Errors
 /// See [`wal::fetch`].
 pub async fn fetch(
     repository: &Repository,
-    database: u64,
+    system_id: u64,
     name: &WalName,
-    along: Option<TimelineId>,
-    to: &Path,
+    target_timeline: Option<TimelineId>,
+    destination: &Path,
 ) -> Result<bool, Error> {
     /// Chunks are deleted once their segment is archived, so a retry finds the segment.
     const MAX_ATTEMPTS: u32 = 3;
     let mut attempts = 0;
     loop {
         attempts += 1;
-        if wal::fetch(repository, database, name, to).await? {
+        if wal::fetch(repository, system_id, name, destination).await? {
             return Ok(true);
         }
         if !name.is_segment() {
             return Ok(false);
         }
-        match assemble(repository, database, name, along, to).await {
+        match assemble(repository, system_id, name, target_timeline, destination).await {
             Err(Error::Store {
                 source: object_store::Error::NotFound { .. },
                 ..
             }) if attempts < MAX_ATTEMPTS => {}
+            // The segment may have been archived, and its chunks deleted, between the two lookups.
+            // A pgBackRest stanza has no chunks.
             Ok(false) if attempts == 1 && repository.stanza().is_none() => {}
             other => return other,
         }
@@ -122,14 +125,14 @@ pub async fn fetch(
 /// Fails on a store error.
 pub async fn newest(
     repository: &Repository,
-    database: u64,
+    system_id: u64,
     since: TimelineId,
 ) -> Result<TimelineId, Error> {
     let mut newest = since;
     for number in since.0.saturating_add(1).. {
         let next = TimelineId(number);
         let history = WalName::parse(&next.history_file())?;
-        let Some(object) = wal::find(repository, database, &history).await? else {
+        let Some(object) = wal::find(repository, system_id, &history).await? else {
             break;
         };
         let text = archive::read_text(repository, &object).await?;
@@ -141,38 +144,39 @@ pub async fn newest(
     Ok(newest)
 }
 
-/// Fetches a WAL file for a standby that can also stream. Hides timelines newer than `along`, and
-/// the parent's version of a segment in which a timeline forks. Returns false if the file is
-/// missing or hidden.
+/// Fetches a WAL file for a standby that can also stream. Hides timelines newer than the target
+/// timeline, and the parent's version of a segment in which a timeline forks. Returns false if the
+/// file is missing or hidden.
 ///
 /// # Errors
 /// See [`wal::fetch`].
 pub async fn fetch_for_standby(
     repository: &Repository,
-    database: u64,
+    system_id: u64,
     name: &WalName,
-    along: TimelineId,
-    to: &Path,
+    target_timeline: TimelineId,
+    destination: &Path,
 ) -> Result<bool, Error> {
-    let is_newer =
-        archive::timeline_of(name).is_none_or(|segment_timeline| segment_timeline > along);
-    if is_newer || !wal::fetch(repository, database, name, to).await? {
+    let is_newer = archive::timeline_of(name)
+        .is_none_or(|segment_timeline| segment_timeline > target_timeline);
+    if is_newer || !wal::fetch(repository, system_id, name, destination).await? {
         return Ok(false);
     }
     if !name.is_segment() {
         return Ok(true);
     }
-    let bytes = std::fs::metadata(to).map_or(0, |file| file.len());
+    let bytes = std::fs::metadata(destination).map_or(0, |file| file.len());
     let size = SegmentSize::new(bytes).ok_or_else(|| {
         Error::Refused(format!(
             "WAL segment {} has an invalid size of {bytes} bytes",
             name.as_str()
         ))
     })?;
-    let is_complete = end_of(repository, database, name, size, Some(along)).await? >= size.bytes();
+    let is_complete = fork_offset(repository, system_id, name, size, Some(target_timeline)).await?
+        >= size.bytes();
     if !is_complete {
         // PostgreSQL goes by the exit code, but could still find the file later.
-        let _ = std::fs::remove_file(to);
+        let _ = std::fs::remove_file(destination);
     }
     Ok(is_complete)
 }
@@ -184,23 +188,23 @@ pub async fn fetch_for_standby(
 /// atomically.
 pub async fn assemble(
     repository: &Repository,
-    database: u64,
+    system_id: u64,
     name: &WalName,
-    along: Option<TimelineId>,
-    to: &Path,
+    target_timeline: Option<TimelineId>,
+    destination: &Path,
 ) -> Result<bool, Error> {
-    let objects = repository.list(&name.partial_folder(database)).await?;
+    let objects = repository.list(&name.partial_folder(system_id)).await?;
     let mut chunks: Vec<WalChunk> = objects
         .iter()
         .filter_map(|object| WalChunk::parse(object))
         .collect();
     chunks.sort();
-    require_one_content(name, &chunks)?;
+    check_no_conflicts(name, &chunks)?;
     let chunks = contiguous_chunks(&chunks);
     let Some(first) = chunks.first() else {
         return Ok(false);
     };
-    let temporary = wal::temporary_path(to);
+    let temporary = wal::temporary_path(destination);
     write(&temporary, |file| file.set_len(0))?;
     let header = write_chunk(repository, first, u64::MAX, &temporary).await?;
     let size = header.and_then(|header| SegmentSize::new(header.bytes.into()));
@@ -210,7 +214,7 @@ pub async fn assemble(
             first.object
         ))
     })?;
-    let end = end_of(repository, database, name, size, along).await?;
+    let end = fork_offset(repository, system_id, name, size, target_timeline).await?;
     for chunk in &chunks[1..] {
         write_chunk(repository, chunk, end, &temporary).await?;
     }
@@ -220,7 +224,7 @@ pub async fn assemble(
         file.set_len(size.bytes())?;
         file.sync_all()
     })?;
-    wal::rename_into_place(&temporary, to)?;
+    wal::rename_into_place(&temporary, destination)?;
     Ok(true)
 }
 
@@ -228,16 +232,16 @@ pub async fn assemble(
 ///
 /// # Errors
 /// Fails on a store error.
-pub async fn list(repository: &Repository, database: u64) -> Result<Vec<String>, Error> {
-    repository.list(&names::stream(database)).await
+pub async fn list(repository: &Repository, system_id: u64) -> Result<Vec<String>, Error> {
+    repository.list(&names::stream(system_id)).await
 }
 
 /// The segment size according to a chunk, for an archive without a complete segment.
 pub(crate) async fn segment_size(
     repository: &Repository,
-    database: u64,
+    system_id: u64,
 ) -> Result<Option<SegmentSize>, Error> {
-    let objects = list(repository, database).await?;
+    let objects = list(repository, system_id).await?;
     let mut chunks = objects.iter().filter_map(|object| WalChunk::parse(object));
     let Some(first) = chunks.rfind(|chunk| chunk.from == 0) else {
         return Ok(None);
@@ -267,7 +271,7 @@ fn contiguous_chunks(chunks: &[WalChunk]) -> Vec<&WalChunk> {
 }
 
 /// A timeline has one writer, so chunks of the same range must have the same content.
-fn require_one_content(name: &WalName, sorted: &[WalChunk]) -> Result<(), Error> {
+fn check_no_conflicts(name: &WalName, sorted: &[WalChunk]) -> Result<(), Error> {
     let differ = |pair: &&[WalChunk]| {
         (pair[0].from, pair[0].to) == (pair[1].from, pair[1].to) && pair[0].hash != pair[1].hash
     };
@@ -280,24 +284,24 @@ fn require_one_content(name: &WalName, sorted: &[WalChunk]) -> Result<(), Error>
     }
 }
 
-/// The offset in this segment at which the path to `along` forks, or else the segment size. An
-/// isolated primary may have uploaded WAL beyond the fork.
-async fn end_of(
+/// The offset in this segment at which the path to `target_timeline` forks, or else the segment
+/// size. An isolated primary may have uploaded WAL beyond the fork.
+async fn fork_offset(
     repository: &Repository,
-    database: u64,
+    system_id: u64,
     name: &WalName,
     size: SegmentSize,
-    along: Option<TimelineId>,
+    target_timeline: Option<TimelineId>,
 ) -> Result<u64, Error> {
     let segment_timeline = archive::timeline_of(name);
-    let (Some(along), Some(segment)) = (
-        along.filter(|timeline| Some(*timeline) != segment_timeline),
+    let (Some(target_timeline), Some(segment)) = (
+        target_timeline.filter(|timeline| Some(*timeline) != segment_timeline),
         size.segment(name),
     ) else {
         return Ok(size.bytes());
     };
-    let history = WalName::parse(&along.history_file())?;
-    let Some(object) = wal::find(repository, database, &history).await? else {
+    let history = WalName::parse(&target_timeline.history_file())?;
+    let Some(object) = wal::find(repository, system_id, &history).await? else {
         return Ok(size.bytes());
     };
     let text = archive::read_text(repository, &object).await?;
@@ -315,11 +319,11 @@ async fn write_chunk(
     repository: &Repository,
     chunk: &WalChunk,
     end: u64,
-    to: &Path,
+    destination: &Path,
 ) -> Result<Option<SegmentHeader>, Error> {
-    let (from, to) = (chunk.from, to.to_owned());
-    let failed = pipeline::stream_error("read", &chunk.object);
-    let pasted = pipeline::read_object(
+    let (from, destination) = (chunk.from, destination.to_owned());
+    let failed = Error::stream("read", &chunk.object);
+    let written = pipeline::read_object(
         repository,
         &chunk.object,
         Some(&chunk.hash),
@@ -328,7 +332,7 @@ async fn write_chunk(
             let limit = SegmentHeader::BYTES as u64;
             content.take(limit).read_to_end(&mut head).map_err(failed)?;
             let header = SegmentHeader::parse(&head);
-            write(&to, |file| {
+            write(&destination, |file| {
                 file.seek(SeekFrom::Start(from))?;
                 let whole = head.as_slice().chain(content);
                 std::io::copy(&mut whole.take(end.saturating_sub(from)), file)?;
@@ -337,7 +341,7 @@ async fn write_chunk(
             Ok(header)
         },
     );
-    pasted.await
+    written.await
 }
 
 fn write(
@@ -347,11 +351,7 @@ fn write(
     let mut options = std::fs::OpenOptions::new();
     let options = options.write(true).create(true).truncate(false);
     let written = options.open(path).and_then(|mut file| change(&mut file));
-    written.map_err(|source| Error::File {
-        verb: "write",
-        path: path.to_owned(),
-        source,
-    })
+    written.map_err(Error::file("write", path))
 }
 
 #[cfg(test)]
@@ -391,13 +391,13 @@ mod tests {
         }
 
         /// Returns how many bytes of the segment were restored.
-        async fn fetch(&self, along: Option<u32>) -> Result<Option<usize>, Error> {
+        async fn fetch(&self, target_timeline: Option<u32>) -> Result<Option<usize>, Error> {
             let to = self.temp_dir.path().join("back");
-            let along = along.map(TimelineId);
-            if !fetch(&self.repository, 7, &segment(), along, &to).await? {
+            let target_timeline = target_timeline.map(TimelineId);
+            if !fetch(&self.repository, 7, &segment(), target_timeline, &to).await? {
                 return Ok(None);
             }
-            let restored = std::fs::read(&to).expect("it is there");
+            let restored = std::fs::read(&to).expect("read the fetched segment");
             assert_eq!(
                 restored.len(),
                 MIB,
@@ -420,9 +420,9 @@ mod tests {
     #[tokio::test]
     async fn a_segment_begins_with_its_pieces_up_to_the_first_that_is_missing() {
         let fixture = Fixture::new();
-        assert_eq!(fixture.fetch(None).await.expect("asked"), None);
+        assert_eq!(fixture.fetch(None).await.expect("fetch"), None);
         fixture.push(50, 900).await;
-        assert_eq!(fixture.fetch(None).await.expect("asked"), None);
+        assert_eq!(fixture.fetch(None).await.expect("fetch"), None);
         fixture.push(0, 100).await;
         // Uploaded again after a daemon restart.
         fixture.push(0, 60).await;
@@ -473,7 +473,7 @@ mod tests {
         store("00000003.history", format!("1\t{fork}\tno\n").as_bytes()).await;
         store("000000010000000000000001", &fixture.content).await;
         store("000000010000000000000002", &fixture.content).await;
-        for (name, along, is_found) in [
+        for (name, target_timeline, is_found) in [
             ("00000002.history", 2, true),
             ("00000003.history", 2, false),
             ("000000010000000000000001", 2, true),
@@ -483,10 +483,22 @@ mod tests {
             ("000000010000000000000003", 1, false),
         ] {
             let to = fixture.temp_dir.path().join("back");
-            let (wanted, along) = (WalName::parse(name).expect("a name"), TimelineId(along));
-            let found = fetch_for_standby(&fixture.repository, 7, &wanted, along, &to).await;
-            assert_eq!(found.expect("asked"), is_found, "{name} along {along}");
-            assert_eq!(to.exists(), is_found, "{name} along {along}");
+            let (wanted, target_timeline) = (
+                WalName::parse(name).expect("a name"),
+                TimelineId(target_timeline),
+            );
+            let found =
+                fetch_for_standby(&fixture.repository, 7, &wanted, target_timeline, &to).await;
+            assert_eq!(
+                found.expect("fetch"),
+                is_found,
+                "{name} on timeline {target_timeline}"
+            );
+            assert_eq!(
+                to.exists(),
+                is_found,
+                "{name} on timeline {target_timeline}"
+            );
             let _ = std::fs::remove_file(&to);
         }
     }
@@ -497,7 +509,7 @@ mod tests {
         let file = fixture.temp_dir.path().join("file");
         let newest = async |since| {
             let found = newest(&fixture.repository, 7, TimelineId(since)).await;
-            found.expect("asked").0
+            found.expect("find the newest timeline").0
         };
         assert_eq!(newest(1).await, 1);
         for (timeline, parents) in [
@@ -528,7 +540,10 @@ mod tests {
         let path = fixture.temp_dir.path().join("repository").join(&object);
         let good = std::fs::read(&path).expect("read");
         std::fs::write(&path, &good[..good.len() / 2]).expect("damaged");
-        let damaged = fixture.fetch(None).await.expect_err("found");
+        let damaged = fixture
+            .fetch(None)
+            .await
+            .expect_err("fetch a damaged chunk");
         println!("{damaged}");
         std::fs::write(&path, good).expect("repaired");
         fixture.content[400] += 1;

@@ -4,7 +4,7 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::{Arc, Mutex};
 
-use cluster_backup::storage::manifest;
+use cluster_backup::storage::chunks;
 use cluster_backup::{Put, Repository};
 
 use crate::server::Server;
@@ -119,7 +119,7 @@ async fn a_multipart_upload_never_replaces_an_object() {
         let object = facts.object("base.tar");
         reader.put_new(&object, "first".into()).await.unwrap();
         std::fs::write(spool.path().join("base.tar"), noise(9 << 20)).unwrap();
-        let stored = manifest::store(writer, facts, spool.path(), &["base.tar".to_owned()]).await;
+        let stored = chunks::store(writer, facts, spool.path(), &["base.tar".to_owned()]).await;
         let error = crate::chain(&stored.unwrap_err());
         assert!(
             error.contains("already exists in the repository"),

@@ -13,7 +13,7 @@ use std::time::Duration;
 use cluster_backup::codec::keys;
 use cluster_backup::format::names::WalName;
 use cluster_backup::restore::{self, RestoreRequest, Target};
-use cluster_backup::storage::{manifest, probe};
+use cluster_backup::storage::{chunks, probe};
 use cluster_backup::{Error, Extent, Manifest, Options, Put, Repository, wal};
 use cluster_core::model::{Epoch, Lsn, TimelineId};
 use tokio::time::Instant;
@@ -90,7 +90,7 @@ async fn back_up(repository: &Repository, folder: &Path) -> Result<Manifest, Err
         archive.into_inner().expect("whole"),
     )
     .expect("written");
-    manifest::store(
+    chunks::store(
         repository,
         sample_manifest(),
         folder,

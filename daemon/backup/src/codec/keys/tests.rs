@@ -6,10 +6,11 @@ use std::path::{Path, PathBuf};
 use cluster_core::model::{Epoch, Lsn, TimelineId};
 
 use super::*;
-use crate::format::names::WalName;
+use crate::format::names::{self, WalName};
 use crate::restore::{self, RestoreRequest, Target};
-use crate::storage::manifest;
-use crate::{Extent, Manifest, Options, wal};
+use crate::storage::chunks;
+use crate::storage::repository::data_keys::{add, check};
+use crate::{Extent, Manifest, Options, Put, Repository, wal};
 
 struct Fixture {
     temp_dir: tempfile::TempDir,
@@ -101,7 +102,7 @@ impl Fixture {
             extent: Extent::Full,
             files: Vec::new(),
         };
-        let stored = manifest::store(repository, template, &folder, &["base.tar".to_owned()]).await;
+        let stored = chunks::store(repository, template, &folder, &["base.tar".to_owned()]).await;
         stored.expect("stored")
     }
 
@@ -356,7 +357,10 @@ fn only_keys_are_keys_and_private_ones_are_never_shown() {
     let text = std::fs::read_to_string(&path).expect("read");
     let private = text.lines().last().expect("a line");
     assert!(public.as_str().parse::<Recipient>().is_ok());
-    let reason = private.parse::<Recipient>().expect_err("refused");
+    let reason = private
+        .parse::<Recipient>()
+        .expect_err("refused")
+        .to_string();
     assert!(!reason.contains(private), "{reason}");
     for bad in [
         "",

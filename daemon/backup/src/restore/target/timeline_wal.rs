@@ -62,11 +62,8 @@ impl Source {
     }
 
     pub fn timeline_wal(&self, timeline: TimelineId) -> Result<TimelineWal<'_>, Error> {
-        let directory = tempfile::tempdir().map_err(|source| Error::File {
-            verb: "create a directory in",
-            path: std::env::temp_dir(),
-            source,
-        })?;
+        let directory = tempfile::tempdir()
+            .map_err(Error::file("create a directory in", &std::env::temp_dir()))?;
         let path = lineage::path(&self.archive.histories, timeline);
         let archived = (self.archive.objects.keys())
             .filter(|name| name.is_segment())

@@ -5,6 +5,7 @@ use std::path::Path;
 use cluster_core::model::{Epoch, Lsn};
 
 use super::*;
+use crate::storage::chunks;
 use crate::{Extent, retention, wal};
 
 const DATABASE: u64 = 7;
@@ -38,8 +39,7 @@ async fn fill(dir: &Path, repository: Repository) -> Repository {
             extent: Extent::Full,
             files: Vec::new(),
         };
-        let stored =
-            manifest::store(&repository, template, &folder, &["base.tar".to_owned()]).await;
+        let stored = chunks::store(&repository, template, &folder, &["base.tar".to_owned()]).await;
         stored.expect("stored");
     }
     for number in 1..10_u64 {
@@ -204,7 +204,7 @@ async fn the_key_of_a_backup_goes_with_it_and_everything_else_can_still_be_read(
     assert_eq!(prune(&repository, now()).await, 8);
     assert_eq!(wrapped(&repository, &pruned_key).await, 0);
     assert_eq!(wrapped(&repository, &kept_key).await, 1);
-    let checked = crate::codec::keys::check(&repository)
+    let checked = crate::storage::repository::data_keys::check(&repository)
         .await
         .expect("checked");
     let opened = checked.iter().filter(|key| key.opened.is_ok());

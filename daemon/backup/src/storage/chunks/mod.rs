@@ -9,7 +9,7 @@
 
 use std::collections::BTreeMap;
 use std::fs::File;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -20,14 +20,11 @@ use rustix::fs::FallocateFlags;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
+use crate::format::manifest::{BLOCKS_FORMAT, FORMAT, FileChunk, Manifest, StoredFile};
 use crate::format::names;
-use crate::storage::manifest::{BLOCKS_FORMAT, FORMAT, FileChunk, Manifest, StoredFile};
 use crate::storage::pipeline;
 use crate::{Error, Put, Recipient, Repository};
 
-/// The default chunk size, in bytes. A 100 Mbit/s link sends one in a few seconds, and little work
-/// is left for a single CPU at the end.
-pub const DEFAULT_CHUNK_BYTES: u64 = 64 << 20;
 /// The approximate limit on chunks per backup, which keeps the manifest near 1 MB. Larger backups
 /// use larger chunks.
 const MAX_CHUNKS: u64 = 5_000;
@@ -77,6 +74,21 @@ struct Job {
     object: String,
     from: u64,
     bytes: u64,
+}
+
+/// Uploads the files in a directory, then the manifest.
+///
+/// # Errors
+/// Fails on a file or store error, or if a backup with this ID exists.
+pub async fn store(
+    repository: &Repository,
+    template: Manifest,
+    dir: &Path,
+    files: &[String],
+) -> Result<Manifest, Error> {
+    let mut upload = BackupUpload::begin(repository, template.clone(), 0).await?;
+    upload.describe(template, files, dir);
+    upload.store(repository, dir).await
 }
 
 /// The interrupted upload in a spool directory, if it is for this repository and its files are
@@ -344,7 +356,7 @@ impl BackupUpload {
             Put::Stored | Put::AlreadyExists => {
                 let progress_file = spool.join(NOTE);
                 std::fs::remove_file(&progress_file)
-                    .map_err(file_error("remove", &progress_file))?;
+                    .map_err(Error::file("remove", &progress_file))?;
                 Ok(manifest)
             }
         }
@@ -355,7 +367,7 @@ impl BackupUpload {
         let (new, path) = (spool.join(format!("{NOTE}.new")), spool.join(NOTE));
         let text = serde_json::to_vec(self).map_err(|error| Error::Refused(error.to_string()))?;
         let written = std::fs::write(&new, text).and_then(|()| std::fs::rename(&new, &path));
-        written.map_err(file_error("write", &path))
+        written.map_err(Error::file("write", &path))
     }
 }
 
@@ -401,15 +413,6 @@ async fn upload_chunk(
         sha256: passed.hash,
     };
     Ok((put, piece))
-}
-
-fn file_error(verb: &'static str, path: &Path) -> impl Fn(std::io::Error) -> Error + use<> {
-    let path: PathBuf = path.to_owned();
-    move |source| Error::File {
-        verb,
-        path: path.clone(),
-        source,
-    }
 }
 
 #[cfg(test)]

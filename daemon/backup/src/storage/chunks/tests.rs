@@ -1,5 +1,7 @@
 //! Chunked uploads round-trip, and resume after an interruption.
 
+use std::path::PathBuf;
+
 use cluster_core::model::{Epoch, Lsn, TimelineId};
 
 use super::*;

@@ -6,8 +6,8 @@ use std::path::PathBuf;
 use cluster_core::model::{Epoch, Lsn, MemberName, TimelineId};
 use serde::Deserialize;
 
+use crate::format::manifest::{FORMAT, Manifest, StoredFile};
 use crate::format::tablespaces::TablespaceDirs;
-use crate::storage::manifest::{FORMAT, Manifest, StoredFile};
 use crate::{Error, Extent};
 
 /// The member name shown for a backup that clusterd did not take.

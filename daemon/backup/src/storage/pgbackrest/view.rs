@@ -198,7 +198,7 @@ impl StanzaView {
             .and_then(|_| compress(&plain));
         packed
             .map(Bytes::from)
-            .map_err(crate::storage::pipeline::stream_error("read", repo_path))
+            .map_err(crate::Error::stream("read", repo_path))
     }
 }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::PoisonError;
 
-use crate::codec::keys;
+use super::data_keys;
 use crate::codec::keys::{Identities, Recipient};
 use crate::format::names;
 use crate::{Error, Repository};
@@ -41,9 +41,7 @@ impl Repository {
     pub(crate) async fn new_data_key(&self, database: u64) -> Result<Option<Recipient>, Error> {
         match self.keyring.recipients.as_slice() {
             [] => Ok(None),
-            readers => keys::create_data_key(self, database, readers)
-                .await
-                .map(Some),
+            readers => data_keys::create(self, database, readers).await.map(Some),
         }
     }
 
@@ -84,7 +82,7 @@ impl Repository {
         if let Some(key) = opened().get(data).cloned() {
             return Ok(key);
         }
-        let key = keys::open(self, database, data).await?;
+        let key = data_keys::open(self, database, data).await?;
         opened().insert(data.to_owned(), key.clone());
         Ok(key)
     }

@@ -11,10 +11,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::format::lineage;
 use crate::format::lineage::SegmentSize;
+use crate::format::manifest::Manifest;
 use crate::format::names;
 use crate::format::names::WalName;
 use crate::storage::manifest;
-use crate::storage::manifest::Manifest;
 use crate::storage::{chain, holds};
 use crate::wal::archive;
 use crate::wal::archive::{Archive, IN_FLIGHT};

@@ -5,7 +5,8 @@ use cluster_core::model::wal::timeline::HistoryLine;
 
 use super::*;
 use crate::format::lineage::Segment;
-use crate::storage::manifest;
+use crate::format::manifest;
+use crate::storage::chunks;
 use crate::{Extent, StoredFile, wal};
 
 const MIB: u64 = 1 << 20;
@@ -187,7 +188,7 @@ async fn a_repository_with_a_lost_segment_is_told_and_a_segment_that_is_listed_l
     std::fs::create_dir(&folder).expect("made");
     std::fs::write(folder.join("base.tar"), "a copy").expect("written");
     let files = ["base.tar".to_owned()];
-    let stored = manifest::store(&repository, backup(1, 2), &folder, &files).await;
+    let stored = chunks::store(&repository, backup(1, 2), &folder, &files).await;
     stored.expect("stored");
     for number in 1..8 {
         push(&repository, dir.path(), number).await;

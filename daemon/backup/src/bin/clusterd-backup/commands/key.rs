@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::Subcommand;
 use cluster_backup::codec::keys;
-use cluster_backup::codec::keys::KeyCheck;
+use cluster_backup::storage::repository::data_keys::{self, KeyCheck};
 use cluster_backup::{Put, Recipient};
 
 use crate::{IdentityArgs, RepositoryArgs, run};
@@ -58,7 +58,7 @@ pub fn key(command: KeyCommand) -> anyhow::Result<()> {
 }
 
 async fn check(args: RepositoryArgs, unlock: IdentityArgs) -> anyhow::Result<()> {
-    let checked = keys::check(&args.open(&unlock).await?).await?;
+    let checked = data_keys::check(&args.open(&unlock).await?).await?;
     let failed = report_failures(checked.iter());
     println!(
         "{} of {} data keys can be decrypted.",
@@ -78,7 +78,7 @@ async fn add(
     unlock: IdentityArgs,
     recipient: Recipient,
 ) -> anyhow::Result<()> {
-    let results = keys::add(&args.open(&unlock).await?, &recipient).await?;
+    let results = data_keys::add(&args.open(&unlock).await?, &recipient).await?;
     let failed = report_failures(results.iter().map(|(checked, _)| checked));
     let added = results
         .iter()

@@ -40,11 +40,7 @@ pub async fn read(repository: &Repository) -> Result<Option<String>, Error> {
 pub async fn create(repository: &Repository, id: Option<String>) -> Result<String, Error> {
     if repository.is_directory() {
         let root = Path::new(repository.location());
-        directory::create_root(root).map_err(|source| Error::File {
-            verb: "create",
-            path: root.to_owned(),
-            source,
-        })?;
+        directory::create_root(root).map_err(Error::file("create", root))?;
         for database in databases(repository).await? {
             // Some network file systems have fixed modes. That must not stop archiving.
             if let Err(error) = directory::make_private(root, &database.to_string()) {
