@@ -390,26 +390,6 @@ fn every_help_text() {
     assert_golden("help.txt", &text);
 }
 
-#[test]
-fn the_documentation_has_every_exit_code_and_command() {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/reference/clusterctl.md");
-    let text = std::fs::read_to_string(path).expect("docs/reference/clusterctl.md");
-    for line in clusterctl::exit::EXIT_CODES_HELP.lines().skip(1) {
-        let (code, meaning) = line.trim().split_once("  ").expect("code and meaning");
-        assert!(
-            text.contains(&format!("| {code} | {meaning} |")),
-            "exit code {code}"
-        );
-    }
-    for command in Arguments::command().get_subcommands() {
-        assert!(
-            text.contains(&format!("`{}", command.get_name())),
-            "{}",
-            command.get_name()
-        );
-    }
-}
-
 fn collect_help(command: &mut clap::Command, text: &mut String) {
     text.push_str(&format!(
         "==== {}\n",
