@@ -156,7 +156,10 @@ async fn places_are_bounded_and_a_slow_reader_loses_its_own_with_a_sentence() {
         .collect();
     let full = followers.subscribe(Start::After(0), false).err();
     let full = full.expect("all follower slots are taken");
-    assert!(full.contains("limit of 64 event subscribers"), "{full}");
+    assert!(
+        full.to_string().contains("limit of 64 event subscribers"),
+        "{full}"
+    );
     // No follower reads, so all are disconnected and a slot becomes free.
     let free = async {
         loop {
@@ -174,7 +177,7 @@ async fn places_are_bounded_and_a_slow_reader_loses_its_own_with_a_sentence() {
         .pop()
         .expect("something")
         .expect_err("the reason for the disconnect");
-    assert!(last.contains("too slow"), "{last}");
+    assert!(last.to_string().contains("too slow"), "{last}");
     assert!(events.len() < 200 && events.iter().all(Result::is_ok));
 }
 

@@ -182,9 +182,10 @@ async fn a_tool_is_waited_for_and_a_lost_guard_is_noticed() {
         env: vec![("PATH".into(), "/usr/bin:/bin".into())],
         output: options.log.with_file_name("tool.log"),
     };
+    let id = guard.run_tool(tool("exit 3")).await.expect("started");
     assert_eq!(
         guard
-            .run_tool_to_end(tool("exit 3"))
+            .wait_for_tool(id, hello.pid)
             .await
             .expect("the tool runs"),
         Exit::Code(3)

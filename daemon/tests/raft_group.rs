@@ -197,6 +197,7 @@ impl Group {
                 .unwrap_or(DataDir::Empty),
             tls: None,
             times: self.times,
+            raft_preset: None,
             on_failure: Arc::new(move |why| failures.lock().unwrap().push(why.to_owned())),
             faults: Some(Arc::clone(&self.cuts) as Arc<dyn LinkFaults>),
             snapshot_every: self.snapshot_every,

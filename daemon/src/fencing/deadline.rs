@@ -11,11 +11,40 @@ use clusterd_guard::clock::nanoseconds;
 use clusterd_guard::protocol::{Arm, RefusalCode, Request, Status, StopMode};
 
 use crate::fencing::guard_client::{ConnectionError, GuardConnection};
-use crate::fencing::lease::DeadlineGuard;
 use crate::sys::telemetry::chain;
 
 /// Timeout for a guard call; short, so that renewals continue while the guard is slow.
 const CALL_TIMEOUT: Duration = Duration::from_millis(100);
+
+/// Why the guard was not armed or did not stop PostgreSQL.
+#[derive(Debug, thiserror::Error)]
+pub enum DeadlineError {
+    /// The running process set could not be determined, so the request was not sent.
+    #[error("{0}")]
+    Status(ConnectionError),
+    /// The request failed.
+    #[error("{}", chain(.0))]
+    Request(ConnectionError),
+}
+
+/// The guard operations used by the lease thread. Every call is bounded by the connection's
+/// timeout.
+pub trait DeadlineGuard: Send {
+    /// Sets or extends the deadline of the running process set; does nothing if none is running.
+    ///
+    /// # Errors
+    /// The guard was not armed. The lease remains valid, but the guard will refuse a promotion.
+    fn arm(
+        &mut self,
+        epoch: Epoch,
+        valid_until: BootTime,
+        kill_at: BootTime,
+    ) -> Result<(), DeadlineError>;
+    /// Requests an immediate shutdown of the postmaster.
+    fn stop_now(&mut self) -> Result<(), DeadlineError>;
+    /// The epoch and lease expiry that the running process set is armed with.
+    fn armed(&mut self) -> Option<(Epoch, BootTime)>;
+}
 
 /// A lazily opened connection to the guard.
 pub struct GuardDeadline {
@@ -55,8 +84,8 @@ impl GuardDeadline {
         self.with_connection(GuardConnection::status)
     }
 
-    fn running_set(&mut self) -> Result<Option<u64>, String> {
-        let status = self.status().map_err(|error| error.to_string())?;
+    fn running_set(&mut self) -> Result<Option<u64>, DeadlineError> {
+        let status = self.status().map_err(DeadlineError::Status)?;
         Ok(status
             .set
             .filter(|set| set.postmaster.is_some())
@@ -70,7 +99,7 @@ impl DeadlineGuard for GuardDeadline {
         epoch: Epoch,
         valid_until: BootTime,
         kill_at: BootTime,
-    ) -> Result<(), String> {
+    ) -> Result<(), DeadlineError> {
         let mut is_retry = false;
         loop {
             let set_id = match self.set_id {
@@ -101,13 +130,13 @@ impl DeadlineGuard for GuardDeadline {
                 }
                 Err(error) => {
                     self.set_id = None;
-                    return Err(chain(&error));
+                    return Err(DeadlineError::Request(error));
                 }
             }
         }
     }
 
-    fn stop_now(&mut self) -> Result<(), String> {
+    fn stop_now(&mut self) -> Result<(), DeadlineError> {
         let Some(set_id) = self.running_set()? else {
             return Ok(());
         };
@@ -117,7 +146,7 @@ impl DeadlineGuard for GuardDeadline {
         };
         self.with_connection(|connection| connection.call(stop))
             .map(|_| ())
-            .map_err(|error| chain(&error))
+            .map_err(DeadlineError::Request)
     }
 
     fn armed(&mut self) -> Option<(Epoch, BootTime)> {

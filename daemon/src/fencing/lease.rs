@@ -16,6 +16,7 @@ use cluster_core::model::{Epoch, Incarnation, SyncQuorumId};
 use clusterd_guard::clock;
 use tokio::sync::{mpsc, watch};
 
+use crate::fencing::deadline::DeadlineGuard;
 use crate::status::model::LeaseView;
 
 /// Maximum number of outstanding renewals; older ones are dropped.
@@ -30,21 +31,6 @@ const REQUEST_LIFETIME_LEASES: u32 = 3;
 
 /// SCHED_FIFO priority of the thread, where permitted; below the guard's own.
 const PRIORITY: i32 = 10;
-
-/// The guard operations used by the lease thread. Every call is bounded by the connection's
-/// timeout.
-pub trait DeadlineGuard: Send {
-    /// Sets or extends the deadline of the running process set; does nothing if none is running.
-    ///
-    /// # Errors
-    /// The guard was not armed. The lease remains valid, but the guard will refuse a promotion.
-    fn arm(&mut self, epoch: Epoch, valid_until: BootTime, kill_at: BootTime)
-    -> Result<(), String>;
-    /// Requests an immediate shutdown of the postmaster.
-    fn stop_now(&mut self) -> Result<(), String>;
-    /// The epoch and lease expiry that the running process set is armed with.
-    fn armed(&mut self) -> Option<(Epoch, BootTime)>;
-}
 
 /// One renewal to be sent by the runtime.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -466,7 +452,7 @@ impl LeaseThread {
             tracing::warn!(epoch = %self.holder.epoch, "the lease is about to expire; stopping PostgreSQL");
             if let Err(error) = self.guard.stop_now() {
                 tracing::warn!(
-                    error,
+                    %error,
                     "could not request a PostgreSQL shutdown; the guard will kill it"
                 );
             }
@@ -498,6 +484,7 @@ mod tests {
     use std::sync::Mutex;
 
     use super::*;
+    use crate::fencing::deadline::DeadlineError;
 
     #[derive(Default)]
     struct GuardCalls {
@@ -508,7 +495,12 @@ mod tests {
     struct Recorder(Arc<Mutex<GuardCalls>>);
 
     impl DeadlineGuard for Recorder {
-        fn arm(&mut self, epoch: Epoch, until: BootTime, kill: BootTime) -> Result<(), String> {
+        fn arm(
+            &mut self,
+            epoch: Epoch,
+            until: BootTime,
+            kill: BootTime,
+        ) -> Result<(), DeadlineError> {
             self.0
                 .lock()
                 .expect("lock")
@@ -517,7 +509,7 @@ mod tests {
             Ok(())
         }
 
-        fn stop_now(&mut self) -> Result<(), String> {
+        fn stop_now(&mut self) -> Result<(), DeadlineError> {
             self.0.lock().expect("lock").stops += 1;
             Ok(())
         }

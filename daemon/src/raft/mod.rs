@@ -8,6 +8,7 @@
 //! reports.
 
 mod async_runtime;
+mod channels;
 pub mod failure;
 pub mod leadership;
 pub mod membership;
@@ -23,7 +24,7 @@ use cluster_core::model::cluster::lease::BootTime;
 pub use failure::{Failure, OnFailure};
 pub use membership::{DataDir, GroupError, GroupStatus, Joiner, ListedMember};
 pub use results::{LeaseRenewal, MembershipError, ProposeError, RenewRefused, Role, Written};
-pub use start::{RaftOptions, StartError, start, start_with_timers};
+pub use start::{RaftOptions, StartError, start};
 pub use storage::open::StoreError;
 pub use storage::reserve::Reserve;
 pub use storage::state_machine::AppliedState;

@@ -1,4 +1,4 @@
-//! Result and error types of the cluster store.
+//! Result and error types of the cluster store and of the Raft RPCs.
 
 use std::time::Duration;
 
@@ -111,4 +111,24 @@ pub struct Written {
     pub applied: Applied,
     /// Its log index.
     pub index: u64,
+}
+
+/// Why a message from another member was refused.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Refusal {
+    /// The caller could not prove that it knows the cluster secret.
+    #[error("authentication failed: the caller does not have this cluster's secret")]
+    Unauthenticated,
+    /// The message is addressed to another node or cluster.
+    #[error("{0}")]
+    WrongRecipient(String),
+    /// This member is temporarily not participating in Raft.
+    #[error("{0}")]
+    Unavailable(String),
+    /// The message could not be decoded.
+    #[error("could not decode the message: {0}")]
+    Undecodable(String),
+    /// This member has failed permanently.
+    #[error("{0}")]
+    Failed(String),
 }

@@ -14,26 +14,26 @@ use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 use tonic::transport::ClientTlsConfig;
 
+use super::channels::Channels;
 use super::failure::{Failure, OnFailure};
-use super::leadership::check_quorum::QuorumMonitor;
 use super::leadership::heartbeat::HeartbeatSchedule;
+use super::leadership::node::Shared;
 use super::leadership::ticker::Ticker;
 use super::membership::formation;
 use super::membership::formation::JoinClient;
-use super::membership::{
-    DataDir, GroupError, GroupStatus, JoinHandler, Joiner, ListedMember, MemberList,
-};
+use super::membership::{DataDir, GroupError, JoinHandler, Joiner, ListedMember, MemberList};
 use super::results::{MembershipError, Role};
 use super::storage::log_store::LogStore;
 use super::storage::open::StoreError;
 use super::storage::state_machine::StateMachine;
-use super::store::{ClusterStore, Shared};
+use super::store::ClusterStore;
 use super::transport::append_stream::AppendStreams;
-use super::transport::channels::Channels;
+use super::transport::check_quorum::QuorumMonitor;
 use super::transport::handshake::SeenMarks;
 use super::transport::inbox::{Attached, Inbox};
 use super::transport::network::{LinkFaults, Network, TransportContext};
 use super::types::{Identity, PeerNode, Raft};
+use crate::sys::timers::millis;
 
 /// The number of entries between snapshots. The state is small, and frequent snapshots keep startup
 /// short.
@@ -67,6 +67,8 @@ pub struct RaftOptions {
     pub tls: Option<ClientTlsConfig>,
     /// The timing preset from the config file. A replicated preset in the store takes precedence.
     pub times: LeaseTimes,
+    /// A preset whose Raft timers are used if they are faster than the cluster's.
+    pub raft_preset: Option<Preset>,
     /// Called on a fatal error; must terminate the process.
     pub on_failure: OnFailure,
     /// Message loss injected by tests.
@@ -100,19 +102,6 @@ pub enum StartError {
 ///
 /// [`StartError`]: this member must not vote.
 pub async fn start(options: RaftOptions, inbox: Inbox) -> Result<ClusterStore, StartError> {
-    start_with_timers(options, inbox, None).await
-}
-
-/// Like [`start`], but with the timers of `raft_preset` if those are faster than the cluster's.
-///
-/// # Errors
-///
-/// [`StartError`]: this member must not vote.
-pub async fn start_with_timers(
-    options: RaftOptions,
-    inbox: Inbox,
-    raft_preset: Option<Preset>,
-) -> Result<ClusterStore, StartError> {
     let list = MemberList::new(
         &options.member,
         options.members.clone(),
@@ -139,7 +128,8 @@ pub async fn start_with_timers(
     };
     let identity = formation::find_identity(&join_handler, &join_client).await;
     let of_cluster = times_in_force(&options, &log, &machine);
-    let faster = raft_preset
+    let faster = options
+        .raft_preset
         .map(Preset::times)
         .filter(|own| own.election() < of_cluster.election());
     let opened = OpenedStore {
@@ -284,12 +274,11 @@ fn config(
     identity: &Identity,
     was_pristine: bool,
 ) -> Result<Config, StartError> {
-    let ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
     let config = Config {
         cluster_name: identity.cluster_id.clone(),
-        heartbeat_interval: ms(times.heartbeat),
-        election_timeout_min: ms(times.election_min),
-        election_timeout_max: ms(times.election_max),
+        heartbeat_interval: millis(times.heartbeat),
+        election_timeout_min: millis(times.election_min),
+        election_timeout_max: millis(times.election_max),
         install_snapshot_timeout: 5_000,
         max_payload_entries: MAX_PAYLOAD_ENTRIES,
         replication_lag_threshold: LAG_ALLOWED,
@@ -379,10 +368,5 @@ impl ClusterStore {
             Some(old) => self.replace_voter(old, new, node, limit).await,
             None => self.add_voter(new, node, limit).await,
         }
-    }
-
-    /// Watches this member's progress in joining the group.
-    pub fn group_status(&self) -> watch::Receiver<GroupStatus> {
-        self.shared.join_handler.status()
     }
 }

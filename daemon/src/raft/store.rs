@@ -5,29 +5,20 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
-use cluster_core::change::command::COMMAND_VERSION;
-use cluster_core::change::{Applied, Command, Rejected, StampedCommand};
+use cluster_core::change::{Applied, Command};
 use cluster_core::model::cluster::lease::{Granter, LeaderVote, LeaseTimes};
 use cluster_core::model::{ClusterState, Epoch, Incarnation, MemberName, NodeId};
+use openraft::ChangeMembers;
 use openraft::error::{ClientWriteError, RaftError};
-use openraft::{ChangeMembers, ServerState};
-use tokio::sync::{Notify, watch};
-use tokio::task::JoinHandle;
+use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::failure::Failure;
-use super::leadership::check_quorum::QuorumMonitor;
-use super::leadership::heartbeat::HeartbeatSchedule;
-use super::membership::JoinHandler;
-use super::membership::formation::JoinClient;
+use super::leadership::node::Shared;
 use super::results::{LeaseRenewal, MembershipError, ProposeError, RenewRefused, Role, Written};
-use super::storage::log_store::LogStore;
-use super::storage::state_machine::{AppliedState, StateMachine};
-use super::transport::inbox::Inbox;
-use super::transport::network::TransportContext;
-use super::types::{Identity, LogId, PeerNode, Raft, Vote};
+use super::storage::state_machine::AppliedState;
+use super::types::{Identity, PeerNode};
 
 /// The minimum interval between elections started by [`ClusterStore::elect`]
 /// (`docs/internals/design.md`, section 4).
@@ -37,27 +28,6 @@ pub const MIN_ELECTION_INTERVAL: Duration = Duration::from_secs(30);
 #[derive(Clone)]
 pub struct ClusterStore {
     pub(super) shared: Arc<Shared>,
-}
-
-pub(super) struct Shared {
-    pub raft: Raft,
-    pub machine: StateMachine,
-    pub log: LogStore,
-    pub inbox: Inbox,
-    pub identity: Identity,
-    pub times: LeaseTimes,
-    pub quorum_monitor: Arc<QuorumMonitor>,
-    pub links: Arc<TransportContext>,
-    pub role: watch::Sender<Role>,
-    pub last_leader_contact: Arc<watch::Sender<Option<Instant>>>,
-    pub failure: Failure,
-    pub ticker: std::sync::Mutex<Option<JoinHandle<()>>>,
-    /// Wakes the ticker immediately.
-    pub wake: Notify,
-    pub heartbeats: HeartbeatSchedule,
-    pub last_elect: std::sync::Mutex<Option<Instant>>,
-    pub join_handler: JoinHandler,
-    pub join_client: JoinClient,
 }
 
 impl ClusterStore {
@@ -150,11 +120,6 @@ impl ClusterStore {
         epoch: Epoch,
         incarnation: Incarnation,
     ) -> Result<LeaseRenewal, RenewRefused> {
-        let request = RenewRequest {
-            member,
-            epoch,
-            incarnation,
-        };
         let vote = self.confirm_leadership().await?;
         let mut inner = self.shared.machine.lock();
         let inner = &mut *inner;
@@ -162,7 +127,7 @@ impl ClusterStore {
         if !inner.granter.is_ready(vote) {
             return Err(RenewRefused::NotReady);
         }
-        request.check(&inner.state)?;
+        check_grant(&inner.state, member, epoch, incarnation)?;
         let lease = inner.state.settings.times().lease;
         inner.granter.confirm(lease);
         // Only live sync quorums of this epoch count: the primary must not wait for a withdrawn
@@ -333,135 +298,37 @@ impl ClusterStore {
     }
 }
 
-impl Shared {
-    /// Proposes `command`, stamped with the wall-clock time for display.
-    pub async fn write(
-        &self,
-        command: Command,
-        limit: Duration,
-    ) -> Result<(LogId, Option<Result<Applied, Rejected>>), ProposeError> {
-        let at_unix_ms = SystemTime::now()
-            .duration_since(UNIX_EPOCH)
-            .map_or(0, |since| {
-                u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
-            });
-        let stamp = StampedCommand {
-            version: COMMAND_VERSION,
-            at_unix_ms,
-            command,
-        };
-        match tokio::time::timeout(limit, self.raft.client_write(stamp)).await {
-            Err(_elapsed) => Err(ProposeError::TimedOutUnknown),
-            Ok(Ok(response)) => {
-                // Announce the commit now instead of with the next heartbeat, because every
-                // switchover step waits for it.
-                self.send_heartbeat().await;
-                Ok((response.log_id, response.data.outcome))
-            }
-            Ok(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(to)))) => {
-                Err(ProposeError::NotLeader {
-                    leader: to.leader_id.map(NodeId),
-                    address: to.leader_node.map(|node| node.address),
-                })
-            }
-            Ok(Err(error)) => Err(ProposeError::Stopped(error.to_string())),
-        }
-    }
-
-    /// The id and address of the leader, if it is known and is another member.
-    pub fn leader(&self) -> (Option<NodeId>, Option<String>) {
-        let metrics = self.raft.metrics();
-        let metrics = metrics.borrow();
-        let leader = metrics
-            .current_leader
-            .filter(|leader| *leader != self.identity.node_id);
-        let membership = metrics.membership_config.membership();
-        let node = leader.and_then(|leader| membership.get_node(&leader));
-        (leader.map(NodeId), node.map(|node| node.address.clone()))
-    }
-
-    /// The role according to openraft's metrics.
-    pub fn observe(&self, now: Instant) -> (Role, Option<LeaderVote>) {
-        let metrics = self.raft.metrics();
-        let metrics = metrics.borrow();
-        let membership = metrics.membership_config.membership();
-        let own = self.identity.node_id;
-        let vote = leader_vote(&metrics.vote);
-        let is_leader = metrics.state == ServerState::Leader
-            && metrics.running_state.is_ok()
-            && vote.is_some_and(|vote| vote.node == own);
-        let leader = metrics.current_leader;
-        let age = is_leader
-            .then(|| {
-                self.quorum_monitor.quorum_age(
-                    metrics.vote,
-                    own,
-                    membership.get_joint_config(),
-                    now,
-                )
-            })
-            .flatten();
-        let role = Role {
-            vote: Some(LeaderVote {
-                term: metrics.vote.leader_id().term,
-                node: metrics.vote.leader_id().node_id,
-            }),
-            is_leader,
-            is_ready: false,
-            is_voter: membership.voter_ids().any(|voter| voter == own),
-            leader: leader.map(NodeId),
-            leader_address: leader
-                .and_then(|leader| membership.get_node(&leader))
-                .map(|node| node.address.clone()),
-            term: metrics.current_term,
-            quorum_ack_age: age,
-            is_silent: self.quorum_monitor.is_suspended(),
-        };
-        (role, vote.filter(|_| is_leader))
-    }
-}
-
-/// Converts a committed vote to the granter's key.
-pub(super) fn leader_vote(vote: &Vote) -> Option<LeaderVote> {
-    vote.is_committed().then(|| LeaderVote {
-        term: vote.leader_id().term,
-        node: vote.leader_id().node_id,
-    })
-}
-
-struct RenewRequest<'a> {
-    member: &'a MemberName,
+/// Checks that `epoch` is currently granted to this incarnation of `member`.
+fn check_grant(
+    state: &ClusterState,
+    member: &MemberName,
     epoch: Epoch,
     incarnation: Incarnation,
-}
-
-impl RenewRequest<'_> {
-    fn check(&self, state: &ClusterState) -> Result<(), RenewRefused> {
-        let refuse = |why: String| Err(RenewRefused::NotGranted { why });
-        let Some(epoch_state) = state.granted() else {
-            return refuse(format!(
-                "epoch {} is not granted to any member",
-                state.epoch()
-            ));
-        };
-        if epoch_state.epoch != self.epoch {
-            return refuse(format!(
-                "the current epoch is {}, not {}",
-                epoch_state.epoch, self.epoch
-            ));
-        }
-        if epoch_state.holder != *self.member {
-            return refuse(format!(
-                "epoch {} is granted to {}",
-                epoch_state.epoch, epoch_state.holder
-            ));
-        }
-        if epoch_state.incarnation != self.incarnation {
-            return refuse(format!(
-                "epoch {} was granted to incarnation {}, not {}",
-                epoch_state.epoch, epoch_state.incarnation, self.incarnation
-            ));
-        }
-        Ok(())
+) -> Result<(), RenewRefused> {
+    let refuse = |why: String| Err(RenewRefused::NotGranted { why });
+    let Some(epoch_state) = state.granted() else {
+        return refuse(format!(
+            "epoch {} is not granted to any member",
+            state.epoch()
+        ));
+    };
+    if epoch_state.epoch != epoch {
+        return refuse(format!(
+            "the current epoch is {}, not {epoch}",
+            epoch_state.epoch
+        ));
     }
+    if epoch_state.holder != *member {
+        return refuse(format!(
+            "epoch {} is granted to {}",
+            epoch_state.epoch, epoch_state.holder
+        ));
+    }
+    if epoch_state.incarnation != incarnation {
+        return refuse(format!(
+            "epoch {} was granted to incarnation {}, not {incarnation}",
+            epoch_state.epoch, epoch_state.incarnation
+        ));
+    }
+    Ok(())
 }

@@ -174,6 +174,7 @@ pub(super) fn raft_options(config: &Config, data_dir: DataDir, tls: Option<&Tls>
         data_dir,
         tls: tls.map(Tls::client),
         times: config.settings.times(),
+        raft_preset: config.raft_preset,
         on_failure: Arc::new(|reason| {
             // A failed store must not serve any more requests. The guard keeps enforcing its
             // deadline.

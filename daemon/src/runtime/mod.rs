@@ -152,7 +152,7 @@ pub async fn run(inputs: Inputs, io_runtime: Handle) -> anyhow::Result<()> {
         lease: Arc::new(prepared.lease.clone()),
         propose: Arc::new(deferred.clone()),
         peer: Arc::new(deferred.clone()),
-        try_settings: Arc::new(deferred.clone()),
+        validator: Arc::new(deferred.clone()),
         local: Arc::new(LocalOperations {
             me: config.name.clone(),
             status: status.subscribe(),
@@ -165,7 +165,7 @@ pub async fn run(inputs: Inputs, io_runtime: Handle) -> anyhow::Result<()> {
             config: config.dump(),
             masks: Redactor::new(config.secrets()),
         }),
-        foresight: Arc::new(DecisionForecast),
+        forecast: Arc::new(DecisionForecast),
         backups: backups
             .clone()
             .map(|backups| Arc::new(backups) as Arc<dyn BackupControl>),
@@ -190,7 +190,7 @@ pub async fn run(inputs: Inputs, io_runtime: Handle) -> anyhow::Result<()> {
     // Raft: wait until the group has formed or this member has been admitted.
     let raft_options = raft_options(&config, data_dir, tls.as_ref());
     let store = tokio::select! {
-        started = raft::start_with_timers(raft_options, inbox, config.raft_preset) => started?,
+        started = raft::start(raft_options, inbox) => started?,
         () = signals.stop_or_reload() => return Ok(()),
     };
 

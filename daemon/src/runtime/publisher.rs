@@ -153,7 +153,7 @@ impl StatusPublisher {
         let view = self.view.borrow().clone();
         let LoopStatus {
             line,
-            ran_at: looked_at,
+            ran_at,
             answered_at,
         } = self.loop_status.borrow().clone();
         let mut verdicts: Vec<VerdictLine> = view
@@ -192,7 +192,7 @@ impl StatusPublisher {
                 .borrow()
                 .clone()
                 .unwrap_or_else(|| before.own.clone()),
-            refreshed_at: looked_at.unwrap_or(before.refreshed_at),
+            refreshed_at: ran_at.unwrap_or(before.refreshed_at),
             postgres_answered_at: answered_at,
             reports: view.as_ref().map_or_else(
                 || Arc::clone(&before.reports),

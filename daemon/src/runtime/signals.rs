@@ -45,7 +45,7 @@ impl Signals {
             match self.reexec.check().await {
                 Ok(()) => self.reexec.exec_or_exit(),
                 Err(problems) => tracing::error!(
-                    problems,
+                    %problems,
                     "SIGHUP: invalid configuration; keeping the current one"
                 ),
             }

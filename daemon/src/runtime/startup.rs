@@ -8,16 +8,17 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Context;
-use cluster_core::model::cluster::lease::LeaseTimes;
+use cluster_core::model::Epoch;
+use cluster_core::model::cluster::lease::{BootTime, LeaseTimes};
 use clusterd_guard::privileges::{self, Account, NICE};
 use clusterd_guard::protocol::{Granted, Hello};
 use rustix::mm::MlockAllFlags;
 use tokio::sync::mpsc;
 
 use crate::config::{Config, GuardStarter};
-use crate::fencing::deadline::GuardDeadline;
+use crate::fencing::deadline::{DeadlineError, DeadlineGuard, GuardDeadline};
 use crate::fencing::guard_client::{GuardOptions, spawn_guard};
-use crate::fencing::lease::{DeadlineGuard, LeaseKeeper, RenewOrder};
+use crate::fencing::lease::{LeaseKeeper, RenewOrder};
 use crate::reconcile::durable::FILE as DURABLE_RECORD;
 use crate::takeover::{self, Mode};
 
@@ -40,25 +41,15 @@ pub struct Prepared {
 struct NoGuard;
 
 impl DeadlineGuard for NoGuard {
-    fn arm(
-        &mut self,
-        _: cluster_core::model::Epoch,
-        _: cluster_core::model::cluster::lease::BootTime,
-        _: cluster_core::model::cluster::lease::BootTime,
-    ) -> Result<(), String> {
+    fn arm(&mut self, _: Epoch, _: BootTime, _: BootTime) -> Result<(), DeadlineError> {
         Ok(())
     }
 
-    fn stop_now(&mut self) -> Result<(), String> {
+    fn stop_now(&mut self) -> Result<(), DeadlineError> {
         Ok(())
     }
 
-    fn armed(
-        &mut self,
-    ) -> Option<(
-        cluster_core::model::Epoch,
-        cluster_core::model::cluster::lease::BootTime,
-    )> {
+    fn armed(&mut self) -> Option<(Epoch, BootTime)> {
         None
     }
 }

@@ -17,6 +17,25 @@ use clusterd_guard::sys;
 /// Timeout for validating the files. Short, so that a stalled disk does not delay SIGTERM for long.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// Why the configuration files were not accepted.
+#[derive(Debug, thiserror::Error)]
+pub enum CheckError {
+    /// Validation did not finish in time.
+    #[error("could not read the configuration files within {}s", CHECK_TIMEOUT.as_secs())]
+    TimedOut,
+    /// The executable could not be run.
+    #[error("could not run {}: {source}", executable.display())]
+    Run {
+        /// Its path.
+        executable: PathBuf,
+        /// The cause.
+        source: std::io::Error,
+    },
+    /// The problems that `--check-config` reported.
+    #[error("{0}")]
+    Invalid(String),
+}
+
 /// The command line to re-execute, and the state of the configuration files at startup.
 #[derive(Clone, Debug)]
 pub struct Reexec {
@@ -66,10 +85,7 @@ impl Reexec {
     }
 
     /// Validates the files by running the executable with `--check-config`.
-    ///
-    /// # Errors
-    /// A description of every problem found.
-    pub async fn check(&self) -> Result<(), String> {
+    pub async fn check(&self) -> Result<(), CheckError> {
         let mut command = tokio::process::Command::new(&self.executable);
         command
             .args(&self.arguments)
@@ -80,15 +96,17 @@ impl Reexec {
         sys::own_session_as_root(command.as_std_mut());
         let output = tokio::time::timeout(CHECK_TIMEOUT, command.output()).await;
         let output = output
-            .map_err(|_elapsed| {
-                format!("could not read the configuration files within {CHECK_TIMEOUT:?}")
-            })?
-            .map_err(|error| format!("could not run {}: {error}", self.executable.display()))?;
+            .map_err(|_elapsed| CheckError::TimedOut)?
+            .map_err(|source| CheckError::Run {
+                executable: self.executable.clone(),
+                source,
+            })?;
         if output.status.success() {
             Ok(())
         } else {
             let text = String::from_utf8_lossy(&output.stderr);
-            Err(text.trim().trim_start_matches("clusterd: ").to_owned())
+            let problems = text.trim().trim_start_matches("clusterd: ");
+            Err(CheckError::Invalid(problems.to_owned()))
         }
     }
 

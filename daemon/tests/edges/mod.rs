@@ -22,6 +22,7 @@ use cluster_core::model::replication::sync_standbys::{
 use cluster_core::model::settings::Mode;
 use cluster_core::model::*;
 use clusterd::api::{Dependencies, Listeners, Options};
+use clusterd::ops::OpError;
 use clusterd::ops::local_control::{Diagnostics, LocalControl};
 use clusterd::peer::messages::{
     AgedVerdict, MergedView, NotLeader, PeerBackend, RenewAnswer, RenewRequest,
@@ -519,13 +520,13 @@ impl Propose for World {
 
 #[async_trait]
 impl LocalControl for World {
-    async fn leave(&self, by: &str, _limit: Duration) -> Result<String, String> {
+    async fn leave(&self, by: &str, _limit: Duration) -> Result<String, OpError> {
         Ok(format!("left for {by}"))
     }
 
-    fn set_log_level(&self, level: &str) -> Result<(), String> {
+    fn set_log_level(&self, level: &str) -> Result<(), OpError> {
         if level == "nonsense!" {
-            Err("not a filter".to_owned())
+            Err(OpError::Invalid(vec!["not a filter".to_owned()]))
         } else {
             Ok(())
         }
@@ -678,9 +679,9 @@ pub async fn serve_with(world: &Arc<World>, options: Options) -> Running {
         lease: world.clone(),
         propose: world.clone(),
         peer: world.clone(),
-        try_settings: world.clone(),
+        validator: world.clone(),
         local: world.clone(),
-        foresight: world.clone(),
+        forecast: world.clone(),
         backups: None,
         restores: None,
         snapshots: clusterd::ops::snapshots::SnapshotStore {

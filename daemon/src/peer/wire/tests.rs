@@ -1,6 +1,7 @@
 //! Round-trip tests for the wire encodings.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use cluster_core::change::Command;
 use cluster_core::model::cluster::lease::Preset;

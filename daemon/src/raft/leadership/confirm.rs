@@ -14,8 +14,8 @@ use futures_util::stream::FuturesUnordered;
 use openraft::raft::AppendEntriesResponse;
 use tokio::time::Instant;
 
+use super::node::{Shared, is_quorum, leader_vote};
 use crate::raft::results::RenewRefused;
-use crate::raft::store::{Shared, leader_vote};
 use crate::raft::transport::network::PeerClient;
 use crate::raft::types::{PeerNode, Vote, empty_append};
 
@@ -25,14 +25,6 @@ struct CoreState {
     committed: u64,
     configurations: Vec<BTreeSet<u64>>,
     nodes: BTreeMap<u64, PeerNode>,
-}
-
-impl CoreState {
-    fn is_quorum(&self, acknowledged: &BTreeSet<u64>) -> bool {
-        self.configurations
-            .iter()
-            .all(|voters| voters.intersection(acknowledged).count() * 2 > voters.len())
-    }
 }
 
 impl Shared {
@@ -126,7 +118,7 @@ impl Shared {
                 async move { (voter, answer.await) }
             })
             .collect();
-        while !core_state.is_quorum(&acknowledged) {
+        while !is_quorum(&acknowledged, &core_state.configurations) {
             match answers.next().await {
                 None => return false,
                 Some((_, Ok(Ok(AppendEntriesResponse::HigherVote(_))))) => return false,

@@ -8,13 +8,10 @@
 //! openraft heartbeat is still triggered after each commit and once a second, because only that
 //! carries the commit index.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use tokio::time::Instant;
-
-use crate::raft::store::Shared;
-use crate::raft::transport::network::PeerClient;
 
 /// Maximum interval between full heartbeats.
 const FULL_HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
@@ -39,12 +36,12 @@ impl HeartbeatSchedule {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).newest = Some(now);
     }
 
-    fn record_full_round(&self, now: Instant) {
+    pub fn record_full_round(&self, now: Instant) {
         let mut rounds = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         (rounds.newest, rounds.last_full) = (Some(now), Some(now));
     }
 
-    fn record_announced(&self, committed: Option<u64>) {
+    pub fn record_announced(&self, committed: Option<u64>) {
         self.0
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
@@ -60,7 +57,7 @@ impl HeartbeatSchedule {
 
     /// The start of the latest round, unless a full heartbeat is due because of its age or a new
     /// commit index.
-    fn reusable_round(&self, now: Instant, committed: Option<u64>) -> Option<Instant> {
+    pub fn reusable_round(&self, now: Instant, committed: Option<u64>) -> Option<Instant> {
         let Rounds {
             newest,
             last_full,
@@ -73,51 +70,6 @@ impl HeartbeatSchedule {
 
     fn rounds(&self) -> Rounds {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-impl Shared {
-    /// Triggers a full heartbeat, which carries the commit index, to every member.
-    pub async fn send_heartbeat(&self) {
-        self.heartbeats.record_full_round(Instant::now());
-        // An error means that Raft has stopped, which is reported elsewhere.
-        let _ = self.raft.trigger().heartbeat().await;
-    }
-
-    /// The latest index that this process knows to be committed.
-    fn committed(&self) -> Option<u64> {
-        let metrics = self.raft.metrics();
-        let applied = metrics.borrow().last_applied;
-        applied.map(|log_id| log_id.index)
-    }
-
-    /// Sends a one-way or a full heartbeat, whichever is due.
-    pub async fn send_due_heartbeat(&self, now: Instant) {
-        let committed = self.committed();
-        let newest = self.heartbeats.reusable_round(now, committed);
-        if newest.is_some_and(|newest| self.send_one_way_heartbeats(newest)) {
-            self.heartbeats.record_round(now);
-        } else {
-            self.heartbeats.record_announced(committed);
-            self.send_heartbeat().await;
-        }
-    }
-
-    /// Sends one-way heartbeats if every member has answered the round that started at `newest`.
-    /// Returns false if a full heartbeat is needed.
-    fn send_one_way_heartbeats(&self, newest: Instant) -> bool {
-        let metrics = self.raft.metrics();
-        let metrics = metrics.borrow();
-        let own = self.identity.node_id;
-        let nodes = metrics.membership_config.nodes();
-        let others: Vec<_> = nodes.filter(|(node, _)| **node != own).collect();
-        let ids: Vec<u64> = others.iter().map(|(node, _)| **node).collect();
-        self.quorum_monitor
-            .all_acknowledged(metrics.vote, &ids, newest)
-            && others.into_iter().all(|(node, peer_node)| {
-                PeerClient::new(Arc::clone(&self.links), *node, peer_node)
-                    .send_one_way_heartbeat(metrics.vote)
-            })
     }
 }
 

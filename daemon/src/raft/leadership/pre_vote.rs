@@ -17,7 +17,7 @@ use std::time::Duration;
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::Instant;
 
-use crate::raft::store::Shared;
+use super::node::{Shared, is_quorum};
 use crate::raft::transport::network::{PeerClient, TransportContext};
 use crate::raft::types::PeerNode;
 
@@ -218,12 +218,6 @@ async fn probe_voters(
         }
     }
     true
-}
-
-fn is_quorum(answered: &BTreeSet<u64>, configurations: &[BTreeSet<u64>]) -> bool {
-    configurations
-        .iter()
-        .all(|voters| voters.intersection(answered).count() * 2 > voters.len())
 }
 
 #[cfg(test)]

@@ -13,10 +13,10 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::sys::timers;
 
-use super::check_quorum::QuorumAction;
+use super::node::Shared;
 use super::pre_vote::PreVote;
 use crate::raft::results::Role;
-use crate::raft::store::Shared;
+use crate::raft::transport::check_quorum::QuorumAction;
 
 /// The tick interval of a leader that is not ready or has suspended heartbeats.
 const TICK: Duration = Duration::from_millis(50);

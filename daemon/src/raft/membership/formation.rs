@@ -18,9 +18,9 @@ use futures_util::future::join_all;
 use tonic::transport::ClientTlsConfig;
 
 use super::{ADOPTABLE, DataDir, GroupStatus, JoinHandler, JoinState, ListedMember, STANDBY};
-use crate::raft::transport::channels::Channels;
-use crate::raft::transport::handshake::{Call, PROOF_KEY};
+use crate::raft::channels::Channels;
 use crate::raft::types::{Founder, Identity, PeerNode};
+use crate::sys::secret::{Call, ClusterSecret, PROOF_KEY};
 
 /// Interval between probes of the other members.
 const PROBE_INTERVAL: Duration = Duration::from_millis(200);
@@ -53,7 +53,7 @@ pub(crate) struct JoinClient {
     pub tls: Option<ClientTlsConfig>,
     pub times: LeaseTimes,
     pub own: String,
-    pub secret: crate::raft::transport::handshake::ClusterSecret,
+    pub secret: ClusterSecret,
 }
 
 impl JoinClient {

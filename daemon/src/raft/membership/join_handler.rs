@@ -12,10 +12,10 @@ use cluster_core::model::MemberName;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use crate::raft::results::Refusal;
 use crate::raft::storage::log_store::LogStore;
-use crate::raft::transport::handshake::{Call, ClusterSecret};
-use crate::raft::transport::inbox::Refusal;
 use crate::raft::types::Identity;
+use crate::sys::secret::{Call, ClusterSecret};
 
 use super::{DataDir, GroupStatus, Joiner, MemberList};
 
@@ -274,10 +274,5 @@ impl JoinHandler {
             .filter(|joiner| now.saturating_duration_since(joiner.last_request) <= within)
             .cloned()
             .collect()
-    }
-
-    /// Watches this member's progress in joining the group.
-    pub fn status(&self) -> watch::Receiver<GroupStatus> {
-        self.shared.status.subscribe()
     }
 }

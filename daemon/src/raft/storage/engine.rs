@@ -21,7 +21,7 @@ use std::time::Duration;
 use clusterd_guard::mutants::{self, Mutant};
 
 use super::durable;
-use super::reserve::{FreeSpace, Reserve};
+use super::reserve::{FreeSpace, MIN_FREE_BYTES, Reserve};
 
 /// One change in a batch. The last change to a key wins.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -94,10 +94,6 @@ impl Drop for DataFile {
         }
     }
 }
-
-/// The minimum free space in bytes, in addition to twice the batch size. sled writes 512 KiB
-/// segments and may need several for one batch.
-pub(crate) const MIN_FREE_BYTES: u64 = 4 * 1024 * 1024;
 
 /// sled's cache size in bytes. It can be small, because the log store keeps the log in memory and
 /// reads sled only on open.

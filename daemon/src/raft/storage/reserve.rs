@@ -10,6 +10,9 @@ use std::path::{Path, PathBuf};
 use rustix::fs::FallocateFlags;
 use rustix::io::Errno;
 
+/// The minimum free space in bytes, in addition to twice the batch size. sled writes 512 KiB
+/// segments and may need several for one batch.
+pub(super) const MIN_FREE_BYTES: u64 = 4 * 1024 * 1024;
 const FILES: usize = 16;
 const FILE_BYTES: usize = 1 << 20;
 /// Files that only a write to the Raft log may release.
@@ -95,7 +98,7 @@ impl Reserve {
         let is_complete =
             |file: &Path| fs::metadata(file).is_ok_and(|found| found.len() == FILE_BYTES as u64);
         let missing: Vec<PathBuf> = self.files().filter(|file| !is_complete(file)).collect();
-        let bytes = super::engine::MIN_FREE_BYTES + ((missing.len() + 1) * FILE_BYTES) as u64;
+        let bytes = MIN_FREE_BYTES + ((missing.len() + 1) * FILE_BYTES) as u64;
         let inodes = 2 * MIN_INODES + missing.len() as u64;
         let free = FreeSpace::of(&self.directory)?;
         let shortage = if free.bytes < bytes {

@@ -19,6 +19,7 @@ use tonic::{Code, Streaming};
 
 use super::handshake::PROOF_KEY;
 use crate::raft::boottime;
+use crate::sys::timers::millis;
 
 /// The maximum number of messages queued for one peer. A leader normally has two in flight;
 /// messages to a slow peer must fail instead of piling up.
@@ -95,7 +96,7 @@ impl AppendStream {
 
     /// Whether the peer is assumed to support streams.
     pub fn is_supported(&self) -> bool {
-        milliseconds(boottime().0) >= self.not_before.load(Ordering::Relaxed)
+        millis(boottime().0) >= self.not_before.load(Ordering::Relaxed)
     }
 
     /// Sends a message and waits for its reply. The caller applies the timeout.
@@ -141,7 +142,7 @@ impl StreamTask {
                 Err(status) => status,
             };
             if end_status.code() == Code::Unimplemented {
-                let until = milliseconds(boottime().0 + UNSUPPORTED_RETRY_AFTER);
+                let until = millis(boottime().0 + UNSUPPORTED_RETRY_AFTER);
                 self.not_before.store(until, Ordering::Relaxed);
             }
             for answer in std::mem::take(&mut self.waiting).into_values() {
@@ -224,10 +225,6 @@ impl StreamTask {
             }
         }
     }
-}
-
-fn milliseconds(time: Duration) -> u64 {
-    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
 #[cfg(test)]

@@ -21,28 +21,10 @@ use crate::raft::storage::codec::CodecError;
 use crate::raft::storage::mark::StoreMark;
 use crate::raft::types::{Raft, TypeConfig};
 
+pub use crate::raft::results::Refusal;
+
 /// The maximum number of nodes whose refusals are logged; more than any group has.
 const MAX_LOGGED_REFUSALS: usize = 64;
-
-/// Why a message was refused.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Refusal {
-    /// The caller could not prove that it knows the cluster secret.
-    #[error("authentication failed: the caller does not have this cluster's secret")]
-    Unauthenticated,
-    /// The message is addressed to another node or cluster.
-    #[error("{0}")]
-    WrongRecipient(String),
-    /// This member is temporarily not participating in Raft.
-    #[error("{0}")]
-    Unavailable(String),
-    /// The message could not be decoded.
-    #[error("could not decode the message: {0}")]
-    Undecodable(String),
-    /// This member has failed permanently.
-    #[error("{0}")]
-    Failed(String),
-}
 
 /// An incoming Raft message.
 #[derive(Clone, Debug)]
@@ -246,7 +228,7 @@ impl Attached {
         }
         self.links
             .check_own_mark(incoming.from, incoming.seen)
-            .map_err(Refusal::Failed)?;
+            .map_err(|error| Refusal::Failed(error.to_string()))?;
         self.links.seen.record(incoming.from, incoming.mark);
         if incoming.method == Method::Vote {
             self.check_vote(incoming.from)?;

@@ -27,10 +27,10 @@ use tokio::time::Instant;
 use tonic::transport::{Channel, ClientTlsConfig};
 
 use super::append_stream::{AppendStream, AppendStreams, StreamTarget};
-use super::channels::Channels;
+use super::check_quorum::QuorumMonitor;
 use super::handshake::{Call, ClusterSecret, PROOF_KEY, SeenMarks};
+use crate::raft::channels::Channels;
 use crate::raft::failure::Failure;
-use crate::raft::leadership::check_quorum::QuorumMonitor;
 use crate::raft::storage::codec;
 use crate::raft::storage::log_store::LogStore;
 use crate::raft::storage::mark::StoreMark;
@@ -88,29 +88,45 @@ impl From<v1::StoreMark> for StoreMark {
     }
 }
 
+/// A peer has seen a later mark from the local store than the store now has.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the Raft store of this member was rolled back: node {peer} has seen {seen}, but the store is \
+     at {current}. This member must not vote again as node {own}. Move the raft directory aside, \
+     restart clusterd, and run `clusterctl members replace` for this member"
+)]
+pub struct StoreRolledBack {
+    peer: u64,
+    seen: StoreMark,
+    current: StoreMark,
+    own: u64,
+}
+
+/// A peer's address or the TLS configuration is invalid.
+#[derive(Clone, Debug, thiserror::Error)]
+#[error("could not create a channel to {node}: {cause}")]
+struct ChannelError {
+    node: PeerNode,
+    cause: Arc<tonic::transport::Error>,
+}
+
 impl TransportContext {
     /// Checks the mark that a peer has seen from the local store, and fails this member permanently
     /// if it proves a rollback.
-    ///
-    /// # Errors
-    ///
-    /// The failure message.
-    pub fn check_own_mark(&self, peer: u64, seen: StoreMark) -> Result<(), String> {
+    pub fn check_own_mark(&self, peer: u64, seen: StoreMark) -> Result<(), StoreRolledBack> {
         if !seen.contradicts(self.store.opened_at(), self.store.mark())
             || mutants::is_on(Mutant::StorePutBackGoesOn)
         {
             return Ok(());
         }
-        let cause = format!(
-            "the Raft store of this member was rolled back: node {peer} has seen {seen}, but \
-             the store is at {}. This member must not vote again as node {}. Move the raft \
-             directory aside, restart clusterd, and run `clusterctl members replace` for \
-             this member",
-            self.store.mark(),
-            self.identity.node_id
-        );
-        self.failure.fail(&cause);
-        Err(cause)
+        let error = StoreRolledBack {
+            peer,
+            seen,
+            current: self.store.mark(),
+            own: self.identity.node_id,
+        };
+        self.failure.fail(&error.to_string());
+        Err(error)
     }
 
     /// The authentication proof for a call to `target`.
@@ -150,8 +166,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
 pub struct PeerClient {
     links: Arc<TransportContext>,
     target: u64,
-    channel: Result<Channel, String>,
-    stream: Result<AppendStream, String>,
+    connection: Result<(Channel, AppendStream), ChannelError>,
     last_acknowledged: Arc<Mutex<Option<SentEntries>>>,
 }
 
@@ -217,18 +232,22 @@ impl PeerClient {
         let channel = links
             .channels
             .to(&node.address, links.tls.as_ref(), &links.times)
-            .map_err(|error| format!("could not create a channel to {node}: {error}"));
-        let stream = channel.clone().map(|channel| {
+            .map_err(|error| ChannelError {
+                node: node.clone(),
+                cause: Arc::new(error),
+            });
+        let connection = channel.map(|channel| {
             let proof = links.proof(target, Method::AppendStream);
-            links
-                .streams
-                .to(target, &node.address, || StreamTarget { channel, proof })
+            let stream = links.streams.to(target, &node.address, || StreamTarget {
+                channel: channel.clone(),
+                proof,
+            });
+            (channel, stream)
         });
         PeerClient {
             links,
             target,
-            channel,
-            stream,
+            connection,
             last_acknowledged: Arc::default(),
         }
     }
@@ -266,7 +285,9 @@ impl PeerClient {
         {
             return true;
         }
-        let (Ok(stream), Ok(payload)) = (&self.stream, codec::to_json(&empty_append(vote))) else {
+        let (Ok((_, stream)), Ok(payload)) =
+            (&self.connection, codec::to_json(&empty_append(vote)))
+        else {
             return false;
         };
         stream.is_supported() && stream.send_one_way(self.message(payload))
@@ -361,8 +382,7 @@ impl PeerClient {
     }
 
     async fn send(&self, method: Method, payload: Vec<u8>) -> io::Result<v1::RaftReply> {
-        let channel = self.channel.clone().map_err(io::Error::other)?;
-        let stream = self.stream.clone().map_err(io::Error::other)?;
+        let (channel, stream) = self.connection.clone().map_err(io::Error::other)?;
         let message = self.message(payload);
         if method == Method::AppendEntries && stream.is_supported() {
             return stream.send(message).await;

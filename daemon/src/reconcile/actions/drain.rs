@@ -7,6 +7,7 @@ use cluster_core::model::{Lsn, MemberName, RequestId};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{ActionExecutor, ActionOutcome, Error, failed_to};
+use crate::sys::timers::millis;
 
 /// Timeout for the checkpoint before a switchover.
 pub(crate) const CHECKPOINT_LIMIT: Duration = Duration::from_secs(25);
@@ -38,7 +39,7 @@ impl ActionExecutor {
         let log_step = |what| {
             tracing::debug!(
                 what,
-                ms = milliseconds(started.elapsed()),
+                ms = millis(started.elapsed()),
                 "switchover drain step finished"
             )
         };
@@ -101,8 +102,4 @@ impl ActionExecutor {
             sleep(DRAIN_POLL_INTERVAL).await;
         }
     }
-}
-
-fn milliseconds(time: Duration) -> u64 {
-    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }

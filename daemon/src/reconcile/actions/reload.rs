@@ -21,7 +21,7 @@ impl ActionExecutor {
         if self.reexec.files_changed() {
             let why = match self.reexec.check().await {
                 Ok(()) => self.reexec.exec_or_exit(),
-                Err(why) => why,
+                Err(error) => error.to_string(),
             };
             let outcome = RequestOutcome::Failed { why };
             let id = request;

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use cluster_core::decide::MemberVerdict;
 use cluster_core::decide::member::pause::PauseGuard;
 use cluster_core::decide::member::retry::Retries;
 use cluster_core::decide::pacing::member_may_idle;
 use cluster_core::decide::sync::standby_watch::StandbyWatch;
+use cluster_core::decide::{Action, MemberVerdict};
 use cluster_core::model::cluster::lease::{BootTime, LeaseTimes};
 use cluster_core::model::cluster::member::SealReport;
 use cluster_core::model::cluster::view::{
@@ -33,9 +33,9 @@ const NORMAL_INTERVAL: Duration = Duration::from_millis(200);
 /// own probe each second.
 const IDLE_WAL_BYTES: u64 = 16 * 1024;
 /// Interval during a state transition.
-pub(crate) const FAST_INTERVAL: Duration = Duration::from_millis(10);
+const FAST_INTERVAL: Duration = Duration::from_millis(10);
 /// Interval while an action runs; its completion wakes the loop.
-pub(crate) const ACTION_INTERVAL: Duration = Duration::from_millis(40);
+const ACTION_INTERVAL: Duration = Duration::from_millis(40);
 /// Interval while a sync quorum change is open, which can last a long time.
 pub(crate) const QUORUM_CHANGE_INTERVAL: Duration = Duration::from_millis(30);
 /// A cascading source that delivered no WAL is tried again after this time.
@@ -340,6 +340,15 @@ impl MemberMemory {
             (_, true) => idle_interval(state.settings.times()),
             (_, false) => NORMAL_INTERVAL,
         }
+    }
+}
+
+/// The delay until the next iteration while `action` runs. During a promotion with synchronous
+/// replication, activation waits for the standbys to be observed, so poll faster.
+pub(crate) fn delay_during(action: &Action, state: &ClusterState) -> Duration {
+    match action {
+        Action::Promote { .. } if state.live_rules.iter().any(|rule| rule.k > 0) => FAST_INTERVAL,
+        _ => ACTION_INTERVAL,
     }
 }
 

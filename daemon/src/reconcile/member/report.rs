@@ -13,9 +13,10 @@ use crate::fencing::lease::now;
 use crate::notify::callbacks::{ServerObservation, ServerState};
 use crate::raft::AppliedState;
 use crate::status::model::LeaseView;
+use crate::sys::timers::millis;
 
 use super::memory::MemberMemory;
-use super::running::{RESTARTING, is_long, milliseconds};
+use super::running::{RESTARTING, is_long};
 use super::{LoopStatus, MemberLoop};
 use crate::reconcile::actions::promote::PRE_PROMOTE_REFUSED;
 use crate::reconcile::observe::Observation;
@@ -66,7 +67,7 @@ impl MemberLoop {
         }
         let mut health = self.findings.health();
         health.feature_version = Some(FEATURE_VERSION);
-        health.raft_election_ms = Some(milliseconds(self.store.timers().election()));
+        health.raft_election_ms = Some(millis(self.store.timers().election()));
         health.keeps_aside = durable
             .aside
             .as_ref()
@@ -91,7 +92,7 @@ impl MemberLoop {
             used: durable.used,
             seal: memory.seal.clone(),
             set_is_empty: observation.set.is_empty,
-            lease_left_ms: (!left.is_zero()).then(|| milliseconds(left)),
+            lease_left_ms: (!left.is_zero()).then(|| millis(left)),
             applied_index: applied.index,
             not_promotable: reasons,
             health,

@@ -1,18 +1,15 @@
 //! The running action, and the classification of actions.
 
-use std::time::Duration;
-
 use cluster_core::change::Command;
 use cluster_core::decide::Action;
+use cluster_core::model::Epoch;
 use cluster_core::model::cluster::member::LongOperation;
-use cluster_core::model::{ClusterState, Epoch};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 use crate::postgres::Progress;
-
-use super::memory::{ACTION_INTERVAL, FAST_INTERVAL};
+use crate::sys::timers::millis;
 
 /// The action name of a requested restart.
 pub(crate) const RESTARTING: &str = "restart";
@@ -30,21 +27,10 @@ impl RunningAction {
         let progress = *self.progress.borrow();
         LongOperation {
             with: action_name(&self.action).to_owned(),
-            for_ms: milliseconds(self.since.elapsed()),
+            for_ms: millis(self.since.elapsed()),
             bytes: progress
                 .total_bytes
                 .map(|total| (progress.done_bytes, total)),
-        }
-    }
-
-    /// The delay until the next iteration; completion also wakes the loop. During a promotion with
-    /// synchronous replication, activation waits for the standbys to be observed, so poll faster.
-    pub(crate) fn next_delay(&self, state: &ClusterState) -> Duration {
-        match self.action {
-            Action::Promote { .. } if state.live_rules.iter().any(|rule| rule.k > 0) => {
-                FAST_INTERVAL
-            }
-            _ => ACTION_INTERVAL,
         }
     }
 }
@@ -143,10 +129,6 @@ pub(crate) fn describe(action: &Action) -> String {
         Action::Drain { to, .. } => format!("{name} for a switchover to {to}"),
         _ => name.to_owned(),
     }
-}
-
-pub(crate) fn milliseconds(time: Duration) -> u64 {
-    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
 #[cfg(test)]
