@@ -4,10 +4,11 @@
 mod handlers;
 mod renewals;
 mod reporter;
+mod reports;
 mod validation;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -17,7 +18,6 @@ use cluster_core::model::{MemberName, MemberReport, NodeId};
 use tokio::runtime::Handle;
 use tokio::time::{Instant, timeout_at};
 
-use super::leader::reports::Reports;
 use crate::fencing::lease::now;
 use crate::peer::client::{Peers, Target};
 use crate::peer::messages::{AgedVerdict, MergedView};
@@ -26,6 +26,7 @@ use crate::raft::{ClusterStore, ProposeError as RaftProposeError};
 use crate::status::model::{Propose, ProposeError, VerdictLine};
 
 pub use reporter::Reporter;
+pub use reports::Reports;
 
 /// How long a proposal waits for a leader to be elected. Longer than any preset's election timeout
 /// (1.6 s in `wan`) and shorter than the callers' timeouts.
@@ -81,6 +82,12 @@ impl Backend {
         role.is_leader && role.is_ready
     }
 
+    pub(super) fn lock_leader_status(&self) -> MutexGuard<'_, LeaderStatus> {
+        self.leader_status
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// The last known leader.
     fn leader(&self) -> Option<LeaderAddress> {
         let applied = self.store.state();
@@ -114,11 +121,7 @@ impl Backend {
             let role = role.borrow();
             (role.is_leader && role.is_ready).then_some(role.term)?
         };
-        let status = self
-            .leader_status
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone();
+        let status = self.lock_leader_status().clone();
         let at = now();
         Some(MergedView {
             leader: self.me.clone(),

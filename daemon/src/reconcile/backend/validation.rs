@@ -7,7 +7,7 @@ use cluster_core::model::cluster::state::Identity;
 use cluster_core::model::{MemberName, Settings};
 use futures_util::future::join_all;
 
-use crate::peer::client::Target;
+use crate::peer::client::{self, Target};
 use crate::peer::messages::PeerBackend;
 use crate::status::model::{SettingsValidation, ValidateSettings};
 
@@ -62,16 +62,14 @@ impl Backend {
         identity: &Identity,
         (name, address): &(MemberName, String),
         settings: &Settings,
-    ) -> Result<Vec<String>, String> {
+    ) -> Result<Vec<String>, client::Error> {
         let target = Target {
             identity,
             name,
             address,
         };
-        let answer = self
-            .peers
+        self.peers
             .try_parameters(target, settings, VALIDATION_TIMEOUT)
-            .await;
-        answer.map_err(|error| error.to_string())
+            .await
     }
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use cluster_core::decide::Reason;
 use cluster_core::model::cluster::lease::{BootTime, LeaderVote};
 use cluster_core::model::ids::RequestId;
 use cluster_core::model::operations::request::Step;
@@ -28,6 +29,8 @@ pub(super) struct LeaderMemory {
     pub(super) lease_changed: Option<Duration>,
     pub(super) replacing: Option<JoinHandle<()>>,
     pub(super) verdict: Option<VerdictLine>,
+    /// The text of the verdict that was logged when it was published and is not yet acted on.
+    pub(super) logged_verdict: Option<String>,
     pub(super) failover_began: Option<BootTime>,
 }
 
@@ -44,12 +47,24 @@ impl LeaderMemory {
             lease_changed: None,
             replacing: None,
             verdict: None,
+            logged_verdict: None,
             failover_began: None,
         }
     }
-}
 
-impl LeaderMemory {
+    /// Logs a decision that is about to be executed, unless it was logged when it was published.
+    /// The two can differ: a more urgent wait is published in place of an action.
+    pub(super) fn log_action(&mut self, rule: &str, reason: &Reason) {
+        let text = reason.to_string();
+        if self
+            .logged_verdict
+            .take_if(|logged| *logged == text)
+            .is_none()
+        {
+            tracing::info!(rule, reason = reason.code(), "{text}");
+        }
+    }
+
     /// Records when this leader first saw each change of state; `stamp` is the granter's credited
     /// time.
     pub(super) fn update(&mut self, state: &ClusterState, stamp: Duration) {

@@ -1,6 +1,5 @@
 //! Publishes the leader's verdict and its failover statistics.
 
-use std::sync::PoisonError;
 use std::time::Duration;
 
 use cluster_core::decide::RuleVerdict;
@@ -9,6 +8,7 @@ use cluster_core::model::{ClusterState, Epoch, RequestKind};
 
 use crate::fencing::lease::now;
 use crate::status::model::VerdictLine;
+use crate::sys::timers::millis;
 
 use super::LeaderLoop;
 use super::memory::LeaderMemory;
@@ -28,6 +28,7 @@ impl LeaderLoop {
         };
         if !is_same {
             tracing::info!(rule = verdict.rule, reason = code, "{text}");
+            memory.logged_verdict = Some(text.clone());
         }
         let line = VerdictLine {
             rule: verdict.rule.to_owned(),
@@ -36,11 +37,7 @@ impl LeaderLoop {
             since,
         };
         memory.verdict = Some(line.clone());
-        let mut status = self
-            .backend
-            .leader_status
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut status = self.backend.lock_leader_status();
         status.verdicts = vec![line];
         // Withdraw the request to take over leadership; the chosen member limits its own election
         // rate.
@@ -79,16 +76,12 @@ impl LeaderLoop {
                 let cause = change_cause(state);
                 tracing::info!(
                     primary = state.granted().map(|granted| granted.holder.as_str()),
-                    took_ms = u64::try_from(took.as_millis()).unwrap_or(u64::MAX),
+                    took_ms = millis(took),
                     reason = cause,
                     "{} completed",
                     change_name(cause)
                 );
-                let mut status = self
-                    .backend
-                    .leader_status
-                    .lock()
-                    .unwrap_or_else(PoisonError::into_inner);
+                let mut status = self.backend.lock_leader_status();
                 status.last_failover = Some(took);
                 *status
                     .failovers
