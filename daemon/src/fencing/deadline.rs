@@ -20,7 +20,7 @@ const CALL_TIMEOUT: Duration = Duration::from_millis(100);
 #[derive(Debug, thiserror::Error)]
 pub enum DeadlineError {
     /// The running process set could not be determined, so the request was not sent.
-    #[error("{0}")]
+    #[error("{}", chain(.0))]
     Status(ConnectionError),
     /// The request failed.
     #[error("{}", chain(.0))]
