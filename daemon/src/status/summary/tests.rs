@@ -54,10 +54,42 @@ fn a_configured_limit_is_only_a_warning() {
 }
 
 #[test]
-fn an_unreachable_member_is_listed_before_its_consequences() {
-    let status = cluster(&[check("", "quorum", Failed), check("n3", "daemon", Failed)]);
-    let summary = assert_verdict(&status, "degraded", &["daemon", "quorum"]);
+fn an_unreachable_member_is_one_problem_with_its_consequences() {
+    let consequences = [check("", "quorum", Failed), check("", "failover", Failed)];
+    assert_verdict(&cluster(&consequences), "degraded", &["quorum", "failover"]);
+
+    let mut status = cluster(&consequences);
+    status.checks.push(check("n3", "daemon", Failed));
+    let summary = assert_verdict(&status, "degraded", &["daemon"]);
     assert_eq!(summary.problems[0].summary, "n3 is unreachable");
+    assert_eq!(
+        summary.problems[0].cause,
+        "the cause; the cluster now has no spare Raft voter, no automatic failover"
+    );
+}
+
+#[test]
+fn members_with_the_same_cause_share_an_entry() {
+    let mut status = cluster(&["n1", "n2", "n3"].map(|name| check(name, "repository", Failed)));
+    status.checks[2].message = "another cause".to_owned();
+    let summary = assert_verdict(&status, "degraded", &["repository", "repository"]);
+    assert_eq!(
+        summary.problems[0].summary,
+        "The repository check failed on n1 (also n2)"
+    );
+}
+
+#[test]
+fn running_standbys_are_not_blamed_for_a_missing_primary() {
+    let mut status = cluster(&[
+        check("n2", "postgres", Failed),
+        check("n2", "streaming", Failed),
+    ]);
+    assert_verdict(&status, "degraded", &["postgres", "streaming"]);
+    status.primary.clear();
+    assert_verdict(&status, "unavailable", &["primary"]);
+    status.members[1].state = "crashed".to_owned();
+    assert_verdict(&status, "unavailable", &["primary", "postgres"]);
 }
 
 #[test]
@@ -71,7 +103,8 @@ fn a_member_that_is_unknown_or_down_on_purpose_is_not_healthy() {
 fn a_stale_view_is_unavailable_even_if_it_names_a_primary() {
     let mut status = cluster(&[check("", "quorum", Failed), check("n3", "daemon", Unknown)]);
     status.voters_up = 1;
-    let summary = assert_verdict(&status, "unavailable", &["quorum", "daemon"]);
+    let summary = assert_verdict(&status, "unavailable", &["quorum"]);
+    assert!(summary.problems[0].cause.ends_with("unreachable: n3"));
     assert!(summary.headline.contains("out of date"));
 }
 
@@ -97,12 +130,15 @@ fn a_missing_primary_is_explained_by_the_leaders_decision() {
 
 #[test]
 fn blocked_commits_are_unavailable() {
-    let mut status = cluster(&[check("", "synchronous-standbys", Failed)]);
+    let mut status = cluster(&[
+        check("", "synchronous-standbys", Failed),
+        check("n3", "daemon", Failed),
+    ]);
     status.confirming = Some(v1::Confirming {
         writes_wait: true,
         ..Default::default()
     });
-    assert_verdict(&status, "unavailable", &["synchronous-standbys"]);
+    assert_verdict(&status, "unavailable", &["daemon", "synchronous-standbys"]);
 }
 
 #[test]
