@@ -1,8 +1,10 @@
 //! Checks on the repository itself: module layers, source conventions and documentation.
 
+mod cycles;
 mod docs;
 mod imports;
 mod mutants;
+mod reference;
 mod sources;
 
 use std::fs;

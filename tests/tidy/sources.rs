@@ -23,13 +23,6 @@ const LONGEST_FILE: usize = 500;
 const LONGER: &[(&str, &str)] = &[
     ("ctl/src/cli.rs", "a table: every verb and flag"),
     ("daemon/core/src/decide/reason.rs", "a table: every reason"),
-    ("daemon/core/src/change/apply.rs", "to be split"),
-    ("daemon/core/src/change/command.rs", "to be split"),
-    (
-        "daemon/core/src/decide/leader/failover/mod.rs",
-        "to be split",
-    ),
-    ("daemon/core/src/decide/member/mod.rs", "to be split"),
 ];
 
 /// Counts the lines before the test module.
