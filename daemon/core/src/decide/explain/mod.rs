@@ -1,6 +1,7 @@
 //! Explanations for operators: failover readiness, fault tolerance and health.
 //!
 //! The failover prediction runs the real decision rules on a view without the primary's report.
+//! A standby *seals* by refusing further WAL from the old primary and reporting its end of WAL.
 
 mod checks;
 pub mod fault_tolerance;
@@ -56,7 +57,7 @@ impl Obstacle {
     fn remedy(&self) -> &'static str {
         match self {
             Obstacle::NoQuorum { .. } => "start the unreachable voters, or add a voter",
-            Obstacle::Paused => "run `clusterctl resume` when the work is done",
+            Obstacle::Paused => "run `clusterctl resume` to re-enable automatic failover",
             Obstacle::NoSynchronousStandby => "see the synchronous-standbys check",
             Obstacle::CannotSeal(_) => {
                 "start clusterd on these members, or wait for the leader to choose other \
@@ -90,13 +91,14 @@ impl fmt::Display for Obstacle {
     }
 }
 
-/// What would prevent an automatic failover now. It overrides [`explain`], which assumes a leader.
-/// A switchover is not affected, because the primary votes and seals in it.
+/// Returns what would prevent an automatic failover now. Takes precedence over [`explain`], which
+/// assumes that a Raft leader exists. Does not apply to a switchover, in which the primary still
+/// votes and reports its end of WAL.
 pub fn obstacle(view: &ClusterView) -> Option<Obstacle> {
     let state = view.state;
-    let holder = state.granted().map(|epoch_state| &epoch_state.holder);
+    let primary = state.granted().map(|epoch_state| &epoch_state.holder);
     let voters = view.voters.iter().filter_map(|node| state.member_of(*node));
-    let left = voters.filter(|(name, _)| Some(*name) != holder && view.fresh(name).is_some());
+    let left = voters.filter(|(name, _)| Some(*name) != primary && view.fresh(name).is_some());
     let (left, total) = (left.count(), view.voters.len());
     if total > 0 && left <= total / 2 {
         return Some(Obstacle::NoQuorum { left, total });
@@ -107,26 +109,26 @@ pub fn obstacle(view: &ClusterView) -> Option<Obstacle> {
     if state.settings.mode == Mode::Async {
         return None;
     }
-    let Some(holder) = holder else {
+    let Some(primary) = primary else {
         let missing = super::blocked(view)?.missing.into_iter();
         return Some(Obstacle::CannotSeal(
             missing.map(|(name, _)| name).collect(),
         ));
     };
-    let reachable = reachable_standbys(view, holder);
-    let rules = with_joint_quorums(&state.live_rules);
-    let rule = rules
+    let reachable = reachable_standbys(view, primary);
+    let quorums = with_joint_quorums(&state.live_rules);
+    let quorum = quorums
         .iter()
-        .find(|rule| spare_seals(rule, &reachable) < 0)?;
-    if rule.k == 0 {
+        .find(|quorum| spare_seals(quorum, &reachable) < 0)?;
+    if quorum.k == 0 {
         return Some(Obstacle::NoSynchronousStandby);
     }
     let can_seal = |name: &MemberName| {
         reachable
             .iter()
-            .any(|report| report.member == *name && is_named(rule, report))
+            .any(|report| report.member == *name && is_named(quorum, report))
     };
-    let missing = rule.set.keys().filter(|name| !can_seal(name));
+    let missing = quorum.set.keys().filter(|name| !can_seal(name));
     Some(Obstacle::CannotSeal(missing.cloned().collect()))
 }
 
@@ -140,7 +142,7 @@ pub fn explain(view: &ClusterView) -> (RuleVerdict, Assessment) {
         return (verdict, assess(view));
     }
     let mut state: ClusterState = view.state.clone();
-    let holder = state
+    let primary = state
         .reign
         .as_ref()
         .map(|epoch_state| epoch_state.holder.clone());
@@ -152,7 +154,7 @@ pub fn explain(view: &ClusterView) -> (RuleVerdict, Assessment) {
     let reports = view
         .reports
         .iter()
-        .filter(|(name, _)| Some(*name) != holder.as_ref())
+        .filter(|(name, _)| Some(*name) != primary.as_ref())
         .map(|(name, seen)| {
             let seal = predicted_seal(&seen.report, target).or_else(|| seen.report.seal.clone());
             let report = MemberReport {
