@@ -453,6 +453,34 @@ fn the_sample_documents_every_key_and_no_other() {
     expect("members", member, keys_of::<MemberTable>());
 }
 
+#[test]
+fn the_minimal_sample_and_the_installation_example_are_valid() {
+    let minimal = include_str!("../../../config/clusterd.minimal.toml");
+    let guide = include_str!("../../../docs/install.md");
+    let (_, block) = guide.split_once("```toml\n").expect("a TOML block");
+    let (example, _) = block.split_once("```").expect("the end of the block");
+    let fixture = Fixture::new();
+    for name in [
+        "cluster-secret",
+        "admin-token",
+        "replication-password",
+        "rewind-password",
+    ] {
+        fixture.write_private(name, &format!("a-long-enough-{name}\n"));
+    }
+    for (name, text) in [("minimal sample", minimal), ("install.md", example)] {
+        let text = format!("state_dir = \"HERE/state\"\n{text}")
+            .replace("/etc/clusterd", "HERE")
+            .replace("/usr/lib/postgresql/15/bin", "HERE/bin")
+            .replace("/var/lib/postgresql/15/main", "HERE/data")
+            .replace("\n[postgres]\n", "\n[postgres]\nos_user = \"nobody\"\n")
+            .replace("HERE", &fixture.dir.path().display().to_string());
+        if let Err(error) = fixture.load(&as_this_user(text), NO_ENVIRONMENT) {
+            panic!("{name}: {error:?}");
+        }
+    }
+}
+
 /// The commented-out values in the sample match the real defaults.
 #[test]
 fn the_sample_shows_the_true_defaults() {
