@@ -135,7 +135,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_kind_has_a_code_of_its_own_that_the_help_names() {
+    fn exit_codes_are_unique_and_listed_in_help() {
         let kinds = [
             ExitKind::Unexpected,
             ExitKind::Usage,

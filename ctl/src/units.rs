@@ -74,7 +74,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn moments_are_right_around_leap_days() {
+    fn formats_timestamps_around_leap_days() {
         assert_eq!(format_timestamp(0), "1970-01-01 00:00:00 UTC");
         assert_eq!(format_timestamp(951_782_400_000), "2000-02-29 00:00:00 UTC");
         assert_eq!(
@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn lengths_are_short() {
+    fn formats_durations_compactly() {
         assert_eq!(format_duration(250), "250 ms");
         assert_eq!(format_duration(2749), "2.7 s");
         assert_eq!(format_duration(720_000), "12 min");
@@ -101,14 +101,14 @@ mod tests {
     }
 
     #[test]
-    fn sizes_are_short() {
+    fn formats_sizes_compactly() {
         assert_eq!(format_bytes(17), "17 B");
         assert_eq!(format_bytes(1 << 20), "1 MB");
         assert_eq!(format_bytes(3 << 29), "1.5 GB");
     }
 
     #[test]
-    fn times_are_read_with_and_without_unit() {
+    fn parses_durations_with_and_without_unit() {
         assert_eq!(parse_duration("30"), Ok(Duration::from_secs(30)));
         assert_eq!(parse_duration("250ms"), Ok(Duration::from_millis(250)));
         assert_eq!(parse_duration("1d"), Ok(Duration::from_secs(86_400)));

@@ -409,7 +409,7 @@ fn stdout(output: &Output) -> String {
 }
 
 #[tokio::test]
-async fn any_member_that_answers_will_do() {
+async fn uses_any_reachable_member() {
     let status = v1::Status {
         cluster: "main".to_owned(),
         ..Default::default()
@@ -462,7 +462,7 @@ async fn a_change_goes_to_the_next_member_when_one_cannot_propose_it() {
 }
 
 #[tokio::test]
-async fn a_dangerous_verb_without_terminal_and_yes_is_a_usage_error() {
+async fn dangerous_command_without_tty_or_yes_is_a_usage_error() {
     for words in [
         vec!["switchover"],
         vec!["failover", "--to", "n2"],
@@ -480,7 +480,7 @@ async fn a_dangerous_verb_without_terminal_and_yes_is_a_usage_error() {
 }
 
 #[tokio::test]
-async fn a_switchover_is_followed_to_its_end() {
+async fn switchover_reports_progress_until_completion() {
     let fake = Fake::default().asks(Ok(vec![
         step(v1::RequestStep::Accepted, ""),
         step(v1::RequestStep::Drain, "waiting for n2"),
@@ -494,7 +494,7 @@ async fn a_switchover_is_followed_to_its_end() {
 }
 
 #[tokio::test]
-async fn a_time_makes_a_schedule_of_it_and_now_does_not() {
+async fn scheduled_flag_defers_the_request_unless_now() {
     let fake = Fake::default().asks(Ok(vec![step(v1::RequestStep::Done, "n2 is primary")]));
     let address = serve(fake.clone()).await;
     let run = async |words: &[&str]| {
@@ -543,7 +543,7 @@ async fn a_time_makes_a_schedule_of_it_and_now_does_not() {
 }
 
 #[tokio::test]
-async fn what_is_scheduled_is_flushed_in_either_order_of_words() {
+async fn flush_accepts_either_argument_order() {
     let fake = Fake::default();
     let address = serve(fake.clone()).await;
     for words in [["flush", "restart", "n2"], ["flush", "n2", "restart"]] {
@@ -559,7 +559,7 @@ async fn what_is_scheduled_is_flushed_in_either_order_of_words() {
 }
 
 #[tokio::test]
-async fn maintenance_is_begun_when_no_rule_names_the_member_any_more() {
+async fn maintenance_waits_until_member_leaves_sync_quorums() {
     let status = v1::Status {
         maintenance: vec![maintained("n2"), maintained("n3")],
         rules: vec![v1::Rule {
@@ -609,7 +609,7 @@ async fn maintenance_is_begun_when_no_rule_names_the_member_any_more() {
 }
 
 #[tokio::test]
-async fn members_that_are_not_as_wanted_are_left_out_of_a_restart() {
+async fn restart_skips_members_that_do_not_match_conditions() {
     let member = |name: &str, role: v1::Role, version, pending_restart| v1::MemberStatus {
         name: name.to_owned(),
         role: role.into(),
@@ -672,7 +672,7 @@ async fn members_that_are_not_as_wanted_are_left_out_of_a_restart() {
 }
 
 #[tokio::test]
-async fn an_answer_cut_short_is_asked_for_again_under_the_same_id() {
+async fn truncated_response_is_retried_with_same_request_id() {
     let fake = Fake::default()
         .asks(Ok(vec![step(v1::RequestStep::Accepted, "")]))
         .asks(Ok(vec![step(v1::RequestStep::Done, "n2 is primary")]));
@@ -695,7 +695,7 @@ async fn an_answer_cut_short_is_asked_for_again_under_the_same_id() {
 }
 
 #[tokio::test]
-async fn every_ending_has_its_code() {
+async fn request_outcomes_map_to_exit_codes() {
     let failed = Fake::default().asks(Ok(vec![step(
         v1::RequestStep::Failed,
         "n2 did not catch up; n1 stays primary",
@@ -753,7 +753,7 @@ async fn every_ending_has_its_code() {
 }
 
 #[tokio::test]
-async fn a_dry_run_asks_nothing_of_the_operator_and_shows_the_notes() {
+async fn dry_run_shows_notes_without_prompting() {
     let progress = v1::AskProgress {
         text: "n1 would switch over to n2".to_owned(),
         notes: vec!["1 prepared transaction on n1".to_owned()],
@@ -811,14 +811,14 @@ async fn data_is_on_stdout_alone() {
 }
 
 #[tokio::test]
-async fn a_unit_whose_daemon_is_gone_has_nothing_to_leave() {
+async fn local_leave_skips_switchover_if_daemon_has_exited() {
     let words = ["local", "leave", "--unit", "clusterd.service"];
     let output = clusterctl(&[unused_address().await], None, &words).await;
     assert_exit(&output, 0, "already exited; skipping the switchover");
 }
 
 #[tokio::test]
-async fn tls_is_spoken_only_with_members_that_prove_who_they_are() {
+async fn tls_requires_a_verified_server_certificate() {
     let made =
         rcgen::generate_simple_self_signed(vec!["127.0.0.1".to_owned()]).expect("a certificate");
     let other =
@@ -864,7 +864,7 @@ fn unpacked(file: &std::path::Path) -> Vec<(String, String)> {
 }
 
 #[tokio::test]
-async fn a_bundle_names_who_is_missing_and_is_made_without_a_token_too() {
+async fn bundle_lists_unreachable_members_and_works_without_token() {
     use std::os::unix::fs::PermissionsExt as _;
     let gone = unused_address().await;
     let member = |name: &str, peer: &str| v1::MemberStatus {
@@ -934,7 +934,7 @@ async fn a_bundle_names_who_is_missing_and_is_made_without_a_token_too() {
 }
 
 #[tokio::test]
-async fn versions_are_those_of_this_tool_and_of_every_member() {
+async fn version_shows_client_and_all_members() {
     let own = env!("CARGO_PKG_VERSION");
     let output = clusterctl(&[], None, &["--version"]).await;
     assert_eq!(stdout(&output).trim(), format!("clusterctl {own}"));
@@ -960,7 +960,7 @@ async fn versions_are_those_of_this_tool_and_of_every_member() {
 }
 
 #[tokio::test]
-async fn what_is_watched_is_shown_again_until_it_is_interrupted() {
+async fn watch_refreshes_until_interrupted() {
     use tokio::io::{AsyncBufReadExt, BufReader};
 
     let good = serve(Fake::default()).await;

@@ -367,7 +367,7 @@ fn planned() -> v1::Status {
 }
 
 #[test]
-fn what_is_scheduled_is_shown() {
+fn shows_scheduled_actions() {
     let status = planned();
     let notes = ["n2 would become primary".to_owned()];
     let mut text = in_every_format(&list::list(&StatusView::from(&status), Paint::plain()));
@@ -522,7 +522,7 @@ fn status_shows_scheduled_backups_and_their_failures() {
 }
 
 #[test]
-fn list_on_a_bad_night() {
+fn list_shows_degraded_cluster() {
     let view = StatusView::from(&degraded_cluster());
     assert_golden(
         "list_bad_night.txt",
@@ -531,7 +531,7 @@ fn list_on_a_bad_night() {
 }
 
 #[test]
-fn list_before_there_is_a_cluster() {
+fn list_before_bootstrap() {
     let view = StatusView::from(&v1::Status::default());
     assert_golden(
         "list_unformed.txt",
@@ -540,7 +540,7 @@ fn list_before_there_is_a_cluster() {
 }
 
 #[test]
-fn overview_says_of_each_member_why_it_is_not_consistent() {
+fn overview_explains_each_inconsistent_member() {
     let of = |status: v1::Status| overview::report(&StatusView::from(&status), Paint::plain());
     let calm = of(healthy_cluster());
     assert_golden("overview.txt", &in_every_format(&calm));
@@ -557,7 +557,7 @@ fn overview_says_of_each_member_why_it_is_not_consistent() {
 
 /// Tests each condition that alone makes a healthy member inconsistent.
 #[test]
-fn one_thing_wrong_is_enough_to_be_inconsistent() {
+fn single_mismatch_is_reported_as_inconsistent() {
     type Change = fn(&mut v1::MemberStatus);
     let changes: [(&str, Change); 5] = [
         ("last seen 60 s ago", |member| {
@@ -701,7 +701,7 @@ fn objectives_met() -> v1::Status {
 }
 
 #[test]
-fn dr_status_says_what_is_kept_what_is_not_and_since_when() {
+fn dr_status_shows_met_and_breached_objectives() {
     let of = |status: &v1::Status| dr::report(&StatusView::from(status), NOW, Paint::plain());
     let good = of(&objectives_met());
     assert_golden("dr_status.txt", &in_every_format(&good));
@@ -1023,7 +1023,7 @@ fn settings_in_every_format() {
 }
 
 #[test]
-fn assignments_are_keys_and_values_and_everything_else_is_told_at_once() {
+fn parses_assignments_and_reports_all_malformed_ones() {
     let set = |assignments: &[&str]| SetSettings {
         assignments: assignments.iter().map(|&text| text.to_owned()).collect(),
         member: Some("n2".to_owned()),
@@ -1086,7 +1086,7 @@ fn explain_in_every_format() {
 }
 
 #[test]
-fn a_failover_says_what_is_at_risk() {
+fn failover_reports_data_loss_risk() {
     let view = StatusView::from(&degraded_cluster());
     let text = operations::at_risk(&view, "n2");
     assert!(
@@ -1097,7 +1097,7 @@ fn a_failover_says_what_is_at_risk() {
 }
 
 #[test]
-fn wait_knows_what_is_missing() {
+fn wait_lists_unmet_conditions() {
     let healthy = Wait {
         healthy: true,
         primary: None,
@@ -1143,7 +1143,7 @@ fn wait_knows_what_is_missing() {
 }
 
 #[test]
-fn colours_are_only_added_never_needed() {
+fn plain_output_has_no_color_codes() {
     let view = StatusView::from(&healthy_cluster());
     let plain = list::list(&view, Paint::plain()).human;
     assert!(!plain.contains('\u{1b}'));

@@ -41,7 +41,7 @@ fn args(folder: &Path, dynamic: Option<&str>) -> ImportPatroni {
 }
 
 #[test]
-fn a_file_becomes_a_config_and_nothing_is_dropped_in_silence() {
+fn imports_patroni_config_and_reports_dropped_keys() {
     for (dynamic, name) in [
         (None, "import_patroni"),
         (Some("dynamic.yml"), "import_patroni_dynamic"),
@@ -77,7 +77,7 @@ fn a_file_becomes_a_config_and_nothing_is_dropped_in_silence() {
 }
 
 #[test]
-fn what_will_not_do_is_told_at_once_and_nothing_is_written() {
+fn invalid_input_reports_all_errors_and_writes_nothing() {
     let folder = tempfile::tempdir().expect("a folder");
     let file = folder.path().join("patroni.yml");
     fs::write(&file, "name: pg_1\npostgresql: {listen: 'x:port'}\n").expect("written");

@@ -62,7 +62,7 @@ fn index(reply: &Told) -> u64 {
 }
 
 #[tokio::test]
-async fn a_follower_goes_on_where_it_was_without_gap_or_twin() {
+async fn subscriber_resumes_without_gaps_or_duplicates() {
     let world = World::new(board("a", primary()));
     let running = serve(&world, None, None).await;
     let mut client = EventsClient::new(channel(&running).await);
@@ -115,7 +115,7 @@ async fn a_follower_goes_on_where_it_was_without_gap_or_twin() {
 }
 
 #[tokio::test]
-async fn what_is_forgotten_is_said() {
+async fn pruned_events_are_reported_as_a_gap() {
     let world = World::new(board("a", primary()));
     add_events(&world, HISTORY_KEPT + 10);
     let followers = Subscribers::new(world.board.subscribe());
@@ -142,7 +142,7 @@ async fn what_is_forgotten_is_said() {
 }
 
 #[tokio::test]
-async fn places_are_bounded_and_a_slow_reader_loses_its_own_with_a_sentence() {
+async fn subscribers_are_limited_and_slow_ones_are_dropped_with_error() {
     let world = World::new(board("a", primary()));
     add_events(&world, 200);
     let timeout = Duration::from_millis(50);
@@ -182,7 +182,7 @@ async fn places_are_bounded_and_a_slow_reader_loses_its_own_with_a_sentence() {
 }
 
 #[tokio::test]
-async fn grpc_says_when_all_places_are_taken() {
+async fn grpc_reports_subscriber_limit() {
     let world = World::new(board("a", primary()));
     let running = serve(&world, None, None).await;
     let mut client = EventsClient::new(channel(&running).await);
@@ -218,7 +218,7 @@ async fn read_until(to: SocketAddr, path: &str, header: &str, wanted: &str) -> S
 }
 
 #[tokio::test]
-async fn server_sent_events_carry_their_index_and_go_on_after_the_last_one() {
+async fn server_sent_events_carry_index_and_resume_after_last_id() {
     let world = World::new(board("a", primary()));
     let running = serve(&world, None, None).await;
     let history = world.now().state.history.clone();
@@ -270,7 +270,7 @@ async fn get(running: &Running, path: &str) -> (String, String) {
 }
 
 #[tokio::test]
-async fn the_page_is_one_document_that_runs_nothing_else() {
+async fn web_page_is_self_contained_and_runs_no_other_scripts() {
     let world = World::new(board("a", primary()));
     let running = serve(&world, None, None).await;
     let (head, page) = get(&running, "/ui").await;
@@ -301,7 +301,7 @@ async fn the_page_is_one_document_that_runs_nothing_else() {
 }
 
 #[tokio::test]
-async fn the_pages_document_tells_what_status_tells_and_keeps_what_is_not_for_all() {
+async fn web_page_state_matches_status_and_omits_private_details() {
     let mut board = in_sync(board("a", primary()));
     board.own.health.archive = Some(ArchiveReport {
         newest: None,
@@ -406,7 +406,7 @@ async fn one_member_is_explained_and_an_unknown_one_is_refused() {
 }
 
 #[tokio::test]
-async fn collecting_needs_the_token() {
+async fn diagnostics_collection_needs_the_token() {
     let world = World::new(board("a", primary()));
     let running = serve(&world, Some(TOKEN), None).await;
     let mut client = AdminClient::new(channel(&running).await);

@@ -110,7 +110,7 @@ async fn discovery_names_the_primary_and_the_standbys_with_their_lag() {
 }
 
 #[tokio::test]
-async fn a_watch_is_told_of_a_new_primary_and_of_a_lease_that_ran_out_and_not_of_mere_lag() {
+async fn watch_reports_new_primary_and_lease_expiry_but_not_lag() {
     let world = World::new(board("a", primary()));
     let running = serve(&world, None, None).await;
     let mut client = DiscoveryClient::new(channel(&running).await);
@@ -155,7 +155,7 @@ async fn a_watch_is_told_of_a_new_primary_and_of_a_lease_that_ran_out_and_not_of
 }
 
 #[tokio::test]
-async fn status_tells_who_is_what_and_how_much_may_fail() {
+async fn status_reports_roles_and_fault_tolerance() {
     let world = World::new(board("a", primary()));
     let running = serve(&world, None, None).await;
     let mut client = AdminClient::new(channel(&running).await);
@@ -226,7 +226,7 @@ async fn status_tells_who_is_what_and_how_much_may_fail() {
 }
 
 #[tokio::test]
-async fn status_tells_who_confirms_commits_and_what_may_be_lost() {
+async fn status_reports_sync_standbys_and_possible_data_loss() {
     let world = World::new(in_sync(board("a", primary())));
     let running = serve(&world, None, None).await;
     let mut client = AdminClient::new(channel(&running).await);
@@ -284,7 +284,7 @@ async fn status_tells_who_confirms_commits_and_what_may_be_lost() {
 }
 
 #[tokio::test]
-async fn status_tells_which_members_are_missing_and_how_to_go_on_without_them() {
+async fn status_reports_missing_members_and_how_to_proceed() {
     let mut lost = in_sync(board("a", stopped()));
     let mut state = (*lost.state).clone();
     let epoch_state = state.reign.as_mut().expect("an epoch");
@@ -407,7 +407,7 @@ async fn settings_are_shown_and_changed_as_a_whole() {
 }
 
 #[tokio::test]
-async fn every_problem_of_a_change_of_settings_is_told_at_once() {
+async fn all_settings_errors_are_reported_at_once() {
     let world = World::new(board("a", primary()));
     let running = serve(&world, Some(TOKEN), None).await;
     let mut client = AdminClient::new(channel(&running).await);
@@ -474,7 +474,7 @@ async fn a_switchover_is_streamed_until_it_ends() {
 }
 
 #[tokio::test]
-async fn each_way_a_request_can_go_has_its_own_code() {
+async fn each_request_outcome_has_its_own_status_code() {
     let world = World::new(board("a", primary()));
     let running = serve(&world, Some(TOKEN), None).await;
     let mut client = AdminClient::new(channel(&running).await);
@@ -718,7 +718,7 @@ async fn every_change_needs_the_token_and_reads_do_not() {
 
 /// `c` has asked to join a cluster of three, and member `b` has been unreachable for a minute.
 #[tokio::test]
-async fn a_host_joins_as_it_told_itself_and_only_who_is_silent_is_forgotten() {
+async fn host_joins_as_announced_and_only_unreachable_member_is_removed() {
     let mut asked = board("a", primary());
     asked.joiners = vec![Joiner {
         name: name("c"),
@@ -848,7 +848,7 @@ async fn members_report_propose_and_renew() {
 }
 
 #[tokio::test]
-async fn strangers_other_clusters_and_wrong_members_are_refused() {
+async fn unauthenticated_wrong_cluster_and_wrong_member_are_refused() {
     let world = World::new(board("a", primary()));
     let running = serve(&world, None, None).await;
     let address = running.grpc.to_string();
@@ -921,7 +921,7 @@ async fn strangers_other_clusters_and_wrong_members_are_refused() {
 }
 
 #[tokio::test]
-async fn a_member_that_is_gone_is_told_from_one_that_may_have_heard() {
+async fn unsent_proposal_is_distinguished_from_unknown_outcome() {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
     let silent = listener.local_addr().expect("bound").to_string();
     let (identity, to) = (identity(), name("a"));
@@ -1144,7 +1144,7 @@ async fn both_listeners_speak_tls_when_certificates_are_configured() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn over_https_a_certificate_is_asked_for_as_far_as_the_file_says() {
+async fn https_requires_client_certificate_as_configured() {
     let dir = tempfile::tempdir().expect("a temporary folder");
     let cases = [
         (HttpClientAuth::None, [200, 202], [200, 202]),

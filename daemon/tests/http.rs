@@ -343,7 +343,7 @@ async fn the_cluster_document_lists_members_as_patroni_does() {
 }
 
 #[tokio::test]
-async fn the_cluster_document_tells_who_confirms_commits() {
+async fn cluster_document_reports_synchronous_standbys() {
     let mut sync = in_sync(board("a", primary()));
     sync.own.health.cancelled_waits = 3;
     sync.own.health.strangers_ended = 4;
@@ -391,7 +391,7 @@ async fn the_cluster_document_tells_who_confirms_commits() {
 
 /// Roles and health checks follow the activated sync quorum, not a proposed one.
 #[tokio::test]
-async fn a_proposed_rule_changes_no_role_before_it_is_activated() {
+async fn proposed_sync_quorum_changes_no_role_until_activated() {
     let mut proposed = board("b", standby(true, 0x3ff_0000));
     let mut state = (*proposed.state).clone();
     with_rule(&mut state, 1, &[]);
@@ -417,7 +417,7 @@ async fn a_proposed_rule_changes_no_role_before_it_is_activated() {
 }
 
 #[tokio::test]
-async fn the_settings_are_one_document_that_is_changed_in_parts() {
+async fn settings_document_supports_partial_updates() {
     let world = World::new(board("a", primary()));
     let running = serve(&world, Some(TOKEN), None).await;
     let before = get(running.http, "/config").await;
@@ -478,7 +478,7 @@ async fn put_if(to: SocketAddr, revision: &str, body: &str) -> HttpResponse {
 }
 
 #[tokio::test]
-async fn parameters_are_tried_by_every_postgresql_before_they_are_proposed() {
+async fn parameters_are_validated_by_every_server_before_proposal() {
     let world = World::new(board("a", primary()));
     let running = serve(&world, Some(TOKEN), None).await;
     let wanted =
@@ -523,7 +523,7 @@ async fn parameters_are_tried_by_every_postgresql_before_they_are_proposed() {
 }
 
 #[tokio::test]
-async fn a_whole_document_is_put_only_over_the_one_that_was_read() {
+async fn put_replaces_document_only_if_unchanged_since_read() {
     let world = World::new(board("a", primary()));
     let running = serve(&world, Some(TOKEN), None).await;
     let first = get(running.http, "/config").await;
@@ -557,7 +557,7 @@ async fn a_whole_document_is_put_only_over_the_one_that_was_read() {
 }
 
 #[tokio::test]
-async fn what_waits_for_a_restart_is_told_with_old_and_new_value() {
+async fn pending_restart_is_reported_with_old_and_new_value() {
     let mut board = board("a", primary());
     let PostgresStatus::Primary(primary) = &board.own.postgres else {
         panic!("a primary")
@@ -613,7 +613,7 @@ async fn what_waits_for_a_restart_is_told_with_old_and_new_value() {
 }
 
 #[tokio::test]
-async fn history_tells_where_each_timeline_was_left_and_why() {
+async fn history_reports_timeline_switch_points_and_reasons() {
     let world = World::new(board("a", primary()));
     let running = serve(&world, None, None).await;
     let body = get(running.http, "/history").await.json();
@@ -770,7 +770,7 @@ async fn nothing_is_changed_without_the_token() {
 }
 
 #[tokio::test]
-async fn the_token_counts_only_from_the_addresses_that_the_file_allows() {
+async fn token_is_accepted_only_from_allowlisted_addresses() {
     let world = World::new(board("a", primary()));
     let cases = [
         ("10.0.0.0/8", 403, "Access is denied"),
@@ -792,7 +792,7 @@ async fn the_token_counts_only_from_the_addresses_that_the_file_allows() {
 }
 
 #[tokio::test]
-async fn every_answer_has_the_headers_of_the_file() {
+async fn every_response_has_the_configured_headers() {
     let world = World::new(board("a", primary()));
     let mut options = options(None, None);
     let security = "max-age=31536000";
@@ -855,7 +855,7 @@ async fn the_token_is_also_taken_as_a_password() {
 }
 
 #[tokio::test]
-async fn a_switchover_answers_with_patronis_sentences() {
+async fn switchover_responds_with_patroni_messages() {
     let world = World::new(board("a", primary()));
     let running = serve(&world, Some(TOKEN), None).await;
     for (body, code, text) in [
@@ -900,7 +900,7 @@ async fn a_switchover_answers_with_patronis_sentences() {
 }
 
 #[tokio::test]
-async fn a_failover_needs_a_candidate_and_says_how_it_went() {
+async fn failover_needs_a_candidate_and_reports_outcome() {
     let world = World::new(board("a", primary()));
     let running = serve(&world, Some(TOKEN), None).await;
     let answer = post(running.http, "/failover", Some(TOKEN), "{}").await;
@@ -944,7 +944,7 @@ async fn a_failover_needs_a_candidate_and_says_how_it_went() {
 }
 
 #[tokio::test]
-async fn restart_reload_and_reinitialize_concern_the_member_that_is_asked() {
+async fn restart_reload_and_reinitialize_act_on_the_receiving_member() {
     let world = World::new(board("b", standby(true, 0x3ff_0000)));
     let running = serve(&world, Some(TOKEN), None).await;
     for (path, body, code, text) in [
@@ -1037,7 +1037,7 @@ async fn assert_responses(path: &str, cases: &[(&str, u16, &str)]) {
 }
 
 #[tokio::test]
-async fn a_scheduled_switchover_answers_with_patronis_codes_and_sentences() {
+async fn scheduled_switchover_uses_patroni_codes_and_messages() {
     let unreadable = "Unable to parse scheduled timestamp. It should be in an unambiguous format, e.g. ISO \
                       8601";
     assert_responses(
@@ -1131,7 +1131,7 @@ async fn a_scheduled_switchover_is_shown_replaced_and_deleted() {
 }
 
 #[tokio::test]
-async fn a_scheduled_restart_answers_with_patronis_codes_and_sentences() {
+async fn scheduled_restart_uses_patroni_codes_and_messages() {
     let role = "PostgreSQL role should be either primary, standby_leader, or replica";
     assert_responses(
         "/restart",
@@ -1188,7 +1188,7 @@ async fn a_scheduled_restart_answers_with_patronis_codes_and_sentences() {
 }
 
 #[tokio::test]
-async fn a_scheduled_restart_is_one_a_member_shown_and_deleted() {
+async fn scheduled_restart_is_per_member_and_is_shown_and_deleted() {
     let world = World::new(board("a", primary()));
     let running = serve(&world, Some(TOKEN), None).await;
     let body = r#"{"schedule":"2999-12-31T23:00:00+01:00","role":"primary","postgres_version":"15.21",
@@ -1288,7 +1288,7 @@ async fn liveness_fails_when_the_loop_hangs_and_not_while_paused() {
 }
 
 #[tokio::test]
-async fn a_member_without_data_says_so() {
+async fn member_without_data_reports_it() {
     let mut empty = board("b", PostgresStatus::Empty);
     empty.own.busy = Some(cluster_core::model::cluster::member::LongOperation {
         with: "clone".to_owned(),
@@ -1307,7 +1307,7 @@ async fn a_member_without_data_says_so() {
 
 /// `/readiness` measures lag by replayed WAL, or by received WAL with `mode=write`.
 #[tokio::test]
-async fn readiness_counts_what_is_replayed_or_what_is_received() {
+async fn readiness_uses_replayed_or_received_lag() {
     // The standby has received nearly all WAL and replayed little of it.
     let running = serve(
         &World::new(board("b", standby(true, 0x100_0000))),

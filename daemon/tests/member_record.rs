@@ -15,7 +15,7 @@ use images::{Mounted, cut_power, make_image, need_root};
 const PROMISES: u64 = 20;
 
 #[tokio::test]
-async fn a_power_cut_takes_back_no_promise() {
+async fn power_cut_loses_no_acknowledged_record_change() {
     need_root("the power-cut test");
     let folder = tempfile::tempdir().unwrap();
     let (disk, copied) = (folder.path().join("disk"), folder.path().join("copy"));

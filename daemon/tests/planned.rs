@@ -58,7 +58,7 @@ fn unschedule(what: v1::unschedule_request::What) -> v1::UnscheduleRequest {
 }
 
 #[tokio::test]
-async fn a_switchover_is_scheduled_once_shown_by_status_and_explain_and_taken_back() {
+async fn switchover_is_scheduled_once_shown_and_cancelled() {
     let world = World::new(board("a", primary()));
     let running = serve(&world, Some(TOKEN), None).await;
     let mut client = PlannedClient::new(channel(&running).await);
@@ -135,7 +135,7 @@ async fn a_switchover_is_scheduled_once_shown_by_status_and_explain_and_taken_ba
 }
 
 #[tokio::test]
-async fn a_restart_is_scheduled_with_its_conditions_and_what_is_against_them_now() {
+async fn scheduled_restart_reports_currently_unmet_conditions() {
     let world = World::new(board("a", primary()));
     let running = serve(&world, Some(TOKEN), None).await;
     let mut client = PlannedClient::new(channel(&running).await);
@@ -176,7 +176,7 @@ async fn a_restart_is_scheduled_with_its_conditions_and_what_is_against_them_now
 }
 
 #[tokio::test]
-async fn maintenance_begins_is_shown_and_ends_and_what_cannot_be_is_refused() {
+async fn maintenance_starts_ends_and_rejects_invalid_requests() {
     let world = World::new(board("a", primary()));
     let running = serve(&world, Some(TOKEN), None).await;
     let mut client = PlannedClient::new(channel(&running).await);
@@ -249,7 +249,7 @@ async fn maintenance_begins_is_shown_and_ends_and_what_cannot_be_is_refused() {
 }
 
 #[tokio::test]
-async fn all_that_is_wrong_is_told_at_once_and_nothing_is_changed() {
+async fn invalid_request_reports_all_errors_and_changes_nothing() {
     let world = World::new(board("a", primary()));
     let running = serve(&world, Some(TOKEN), None).await;
     let mut client = PlannedClient::new(channel(&running).await);
@@ -314,7 +314,7 @@ async fn planned_work_needs_the_token_and_a_leader_and_is_refused_while_paused()
 }
 
 #[tokio::test]
-async fn a_member_that_is_not_running_is_bound_to_no_server() {
+async fn restart_of_stopped_member_is_scheduled_without_conditions() {
     let world = World::new(board("b", PostgresStatus::Stopping));
     let running = serve(&world, Some(TOKEN), None).await;
     let mut client = PlannedClient::new(channel(&running).await);

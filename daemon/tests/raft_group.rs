@@ -413,7 +413,7 @@ fn pause(by: &str) -> Command {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn three_members_form_elect_commit_and_outlive_their_leader() {
+async fn three_members_elect_commit_and_survive_leader_loss() {
     let mut group = Group::formed(3).await;
     let leader = group.leader().await;
     assert_eq!(group.store(leader).voters(), BTreeSet::from([1, 2, 3]));
@@ -443,7 +443,7 @@ async fn three_members_form_elect_commit_and_outlive_their_leader() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_confirms_a_renewal_only_to_the_holder_of_the_epoch() {
+async fn leader_renews_lease_only_for_the_epoch_holder() {
     let group = Group::formed(3).await;
     let leader = group.store(group.leader().await);
     grant_to_a(leader).await;
@@ -563,7 +563,7 @@ async fn messages_lost_in_one_direction_do_not_block_an_election() {
 /// openraft has no pre-vote: an isolated member would raise its term with every election, and
 /// depose the leader when it reconnects.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_that_was_cut_off_called_no_elections_and_deposes_nobody() {
+async fn partitioned_member_starts_no_election_and_keeps_the_leader() {
     let group = Group::formed(3).await;
     let index = group.leader().await;
     let leader = group.store(index);
@@ -607,7 +607,7 @@ async fn a_member_that_was_cut_off_called_no_elections_and_deposes_nobody() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_that_sees_only_the_bridge_lets_the_others_elect() {
+async fn leader_reaching_only_one_peer_does_not_block_an_election() {
     let mut group = Group::formed(5).await;
     let index = group.leader().await;
     let others = group.others(index);
@@ -620,7 +620,7 @@ async fn a_leader_that_sees_only_the_bridge_lets_the_others_elect() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_restarted_leader_is_not_ready_before_an_entry_of_its_own() {
+async fn restarted_leader_is_not_ready_until_it_commits_an_entry() {
     let mut group = Group::formed(3).await;
     let index = group.leader().await;
     grant_to_a(group.store(index)).await;
@@ -757,7 +757,7 @@ async fn the_group_waits_for_every_listed_member() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn different_lists_and_foreign_data_do_not_form_a_group() {
+async fn mismatched_member_lists_or_foreign_data_prevent_formation() {
     let mut group = Group::of(3).await;
     group.data_dirs.insert("c".to_owned(), DataDir::Ours);
     group.launch(0).await;
@@ -822,7 +822,7 @@ async fn two_members_without_witness_are_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_wiped_member_is_let_in_under_a_new_id_and_never_votes_under_the_old_one() {
+async fn wiped_member_rejoins_and_votes_only_under_a_new_id() {
     let mut group = Group::formed(3).await;
     let leader = group.leader().await;
     grant_to_a(group.store(leader)).await;
@@ -888,7 +888,7 @@ async fn a_wiped_member_is_let_in_under_a_new_id_and_never_votes_under_the_old_o
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_store_put_back_is_noticed_by_the_peers_when_both_of_its_files_are_old() {
+async fn peers_detect_a_store_with_both_files_rolled_back() {
     let mut group = Group::formed(3).await;
     let leader = group.leader().await;
     grant_to_a(group.store(leader)).await;
@@ -937,7 +937,7 @@ fn copy(from: &std::path::Path, to: &std::path::Path) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_stranger_without_the_secret_is_not_answered() {
+async fn peer_without_the_cluster_secret_is_rejected() {
     let group = Group::formed(3).await;
     let index = group.leader().await;
     let inbox = Inbox::new(ClusterSecret::new(b"another secret altogether"));
@@ -999,7 +999,7 @@ async fn ask_for_vote(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_answers_only_to_its_own_id_in_its_own_cluster_and_generation() {
+async fn member_rejects_wrong_node_id_cluster_or_generation() {
     let group = Group::formed(3).await;
     let leader = group.leader().await;
     let index = group.others(leader)[0];
@@ -1046,7 +1046,7 @@ async fn a_member_answers_only_to_its_own_id_in_its_own_cluster_and_generation()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_forming_that_was_cut_off_goes_on_with_the_same_cluster() {
+async fn interrupted_formation_resumes_with_the_same_cluster() {
     // The state after a crash of the first member during formation: `a` and `b` have their identity
     // on disk, `c` does not.
     let mut group = Group::of(3).await;
@@ -1109,7 +1109,7 @@ fn founders_identity(group: &Group) -> raft::Identity {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_identity_is_taken_once_and_only_for_the_process_that_was_asked() {
+async fn identity_offer_is_accepted_once_by_the_probed_process() {
     let mut group = Group::of(3).await;
     group.launch(1).await;
     let handler = {
@@ -1180,7 +1180,7 @@ async fn an_identity_is_taken_once_and_only_for_the_process_that_was_asked() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_that_calls_for_an_election_leads() {
+async fn member_that_triggers_an_election_becomes_leader() {
     let group = Group::formed(3).await;
     let before = group.leader().await;
     let wanted = group.others(before)[0];
@@ -1215,7 +1215,7 @@ async fn a_member_that_calls_for_an_election_leads() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_that_is_taken_out_of_the_group_steps_back() {
+async fn removed_leader_steps_down() {
     let group = Group::formed(3).await;
     let leader = group.leader().await;
     let (gone, store) = (NodeId(group.node(leader)), group.store(leader));

@@ -124,12 +124,12 @@ impl StoreBuilder<TypeConfig, LogStore, StateMachine, TempDir> for Builder {
 }
 
 #[test]
-fn the_library_s_own_suite_passes() {
+fn openraft_storage_suite_passes() {
     Suite::test_all(Builder).unwrap();
 }
 
 #[test]
-fn what_was_answered_is_there_after_a_restart() {
+fn acknowledged_writes_survive_a_restart() {
     let folder = tempfile::tempdir().unwrap();
     filled(folder.path(), 20);
     runtime().block_on(async {
@@ -193,7 +193,7 @@ fn assert_names_remedy(text: &str, folder: &Path) {
 }
 
 #[test]
-fn a_log_put_back_from_a_copy_is_refused() {
+fn rolled_back_log_is_refused() {
     let folder = tempfile::tempdir().unwrap();
     let (live, saved) = (folder.path().join("raft"), folder.path().join("saved"));
     filled(&live, 5);
@@ -211,7 +211,7 @@ fn a_log_put_back_from_a_copy_is_refused() {
 }
 
 #[test]
-fn a_log_that_is_gone_is_refused() {
+fn missing_log_is_refused() {
     let folder = tempfile::tempdir().unwrap();
     filled(folder.path(), 5);
     fs::remove_dir_all(folder.path().join("log")).unwrap();
@@ -219,7 +219,7 @@ fn a_log_that_is_gone_is_refused() {
 }
 
 #[test]
-fn a_mark_that_is_gone_or_spoilt_is_refused() {
+fn missing_or_corrupt_mark_file_is_refused() {
     let folder = tempfile::tempdir().unwrap();
     filled(folder.path(), 5);
     fs::write(folder.path().join("mark"), vec![7u8; 1024]).unwrap();
@@ -230,7 +230,7 @@ fn a_mark_that_is_gone_or_spoilt_is_refused() {
 
 /// Flips bytes across the log file. Each time, the store must either refuse to open or be intact.
 #[test]
-fn a_flipped_byte_is_never_taken_for_the_truth() {
+fn flipped_byte_is_detected_or_harmless() {
     let folder = tempfile::tempdir().unwrap();
     let clean = folder.path().join("clean");
     filled(&clean, 30);
@@ -256,7 +256,7 @@ fn a_flipped_byte_is_never_taken_for_the_truth() {
 }
 
 #[test]
-fn a_cut_file_is_never_taken_for_the_truth() {
+fn truncated_file_is_detected_or_harmless() {
     let folder = tempfile::tempdir().unwrap();
     let clean = folder.path().join("clean");
     filled(&clean, 30);
@@ -315,7 +315,7 @@ fn is_intact_or_refused(folder: &Path, last: u64, what: &str) -> bool {
 /// If sled is killed while writing its own snapshot, the leftover file makes it report the whole
 /// store as corrupt at the next start.
 #[test]
-fn an_unfinished_snapshot_of_the_engine_is_swept() {
+fn unfinished_engine_snapshot_is_removed() {
     let folder = tempfile::tempdir().unwrap();
     filled(folder.path(), 30);
     let draft = folder.path().join("log/snap.7FFFFFFFFFFFFFFF.generating");
@@ -327,7 +327,7 @@ fn an_unfinished_snapshot_of_the_engine_is_swept() {
 }
 
 #[test]
-fn a_spoilt_snapshot_is_refused() {
+fn corrupt_snapshot_is_refused() {
     let folder = tempfile::tempdir().unwrap();
     fs::write(folder.path().join("snapshot"), b"half a snapsh").unwrap();
     let refused = StateMachine::open(folder.path(), "c", failure())
@@ -534,7 +534,7 @@ impl Drop for Worker {
 }
 
 #[test]
-fn killed_at_any_moment_it_has_everything_it_answered() {
+fn kill_at_any_time_loses_no_acknowledged_write() {
     let mut folder = tempfile::tempdir().unwrap();
     let mut acknowledged = Acknowledged::default();
     let mut votes = 0;
@@ -572,7 +572,7 @@ fn killed_at_any_moment_it_has_everything_it_answered() {
 
 /// Kills the worker while it creates the store, and again while it recreates it over the leftovers.
 #[test]
-fn killed_while_it_is_made_it_can_be_opened() {
+fn store_opens_after_a_kill_during_creation() {
     let mut unfinished = 0;
     for round in 0..CREATION_ROUNDS {
         let folder = tempfile::tempdir().unwrap();
@@ -604,7 +604,7 @@ fn killed_while_it_is_made_it_can_be_opened() {
 
 /// Uses the files that a kill during store creation can leave.
 #[test]
-fn what_an_unfinished_making_left_is_swept() {
+fn leftovers_of_interrupted_creation_are_removed() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("raft");
     fs::create_dir_all(path.join("log.new/blobs")).unwrap();
@@ -632,7 +632,7 @@ fn wait_until_read(worker: &Worker) {
 }
 
 #[test]
-fn a_power_cut_at_any_moment_loses_nothing_that_was_answered() {
+fn power_loss_at_any_time_loses_no_acknowledged_write() {
     need_root("the power-cut test");
     let folder = tempfile::tempdir().unwrap();
     let (disk, copied) = (folder.path().join("disk"), folder.path().join("copy"));
@@ -668,7 +668,7 @@ fn a_power_cut_at_any_moment_loses_nothing_that_was_answered() {
 }
 
 #[test]
-fn a_full_disk_stops_the_member_and_loses_nothing_that_was_answered() {
+fn full_disk_stops_the_member_and_loses_no_acknowledged_write() {
     need_root("the full-disk test");
     let folder = tempfile::tempdir().unwrap();
     let disk = folder.path().join("disk");

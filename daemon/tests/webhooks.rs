@@ -125,7 +125,7 @@ fn indexes(arrived: &[(String, Value)]) -> Vec<u64> {
 }
 
 #[tokio::test]
-async fn the_leader_tells_every_event_once_and_again_until_it_is_taken() {
+async fn leader_sends_each_event_and_retries_until_accepted() {
     let busy = StatusCode::SERVICE_UNAVAILABLE;
     let (endpoint, url) = Endpoint::open(&[busy, StatusCode::OK]).await;
     let world = World::new(board("a", primary()));
@@ -147,7 +147,7 @@ async fn the_leader_tells_every_event_once_and_again_until_it_is_taken() {
 }
 
 #[tokio::test]
-async fn whoever_does_not_lead_is_silent_and_a_new_leader_tells_what_just_happened() {
+async fn only_the_leader_sends_and_a_new_one_resends_recent_events() {
     let (endpoint, url) = Endpoint::open(&[]).await;
     let world = World::new(board("a", primary()));
     set_leader(&world, false);
@@ -168,7 +168,7 @@ async fn whoever_does_not_lead_is_silent_and_a_new_leader_tells_what_just_happen
 }
 
 #[tokio::test]
-async fn what_is_refused_is_not_sent_again_and_what_is_not_grave_is_not_sent() {
+async fn rejected_events_are_not_retried_and_low_severity_is_skipped() {
     let (endpoint, url) = Endpoint::open(&[StatusCode::BAD_REQUEST]).await;
     let (severe, severe_url) = Endpoint::open(&[]).await;
     let world = World::new(board("a", primary()));

@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn a_fault_that_missed_is_none() {
+    fn ineffective_fault_does_not_count_as_coverage() {
         let requested = Requested::Named(vec![Fault::KillHost, Fault::Mute]);
         let hit = [
             injection(Fault::KillHost, None),
@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn each_class_of_a_menu_has_to_occur_as_far_as_there_were_faults() {
+    fn menu_requires_each_class_once_enough_faults_ran() {
         let requested = Requested::Menu(vec![Fault::KillHost, Fault::KillGuard, Fault::Mute]);
         let kill = || injection(Fault::KillHost, None);
         assert!(requested.missing(&[kill()]).is_empty());

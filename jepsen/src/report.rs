@@ -343,7 +343,7 @@ mod tests {
     use crate::checker::Finding;
 
     #[test]
-    fn what_must_fail_and_does_not_is_not_good() {
+    fn expected_failure_that_does_not_occur_fails_the_report() {
         let history = History::default();
         let minimums = Minimums::for_rounds(0);
         let mut report = Report::new(
@@ -362,7 +362,7 @@ mod tests {
     }
 
     #[test]
-    fn a_campaign_without_changes_of_the_primary_is_not_good() {
+    fn campaign_without_primary_changes_fails() {
         let history = History::default();
         let report = |minimums| {
             Report::new(
@@ -383,7 +383,7 @@ mod tests {
     }
 
     #[test]
-    fn a_violated_and_an_unknown_property_are_not_good() {
+    fn violated_or_unknown_property_fails_the_report() {
         let history = History::default();
         let report_with = |verdict| {
             let minimums = Minimums::for_rounds(0);

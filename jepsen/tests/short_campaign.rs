@@ -21,7 +21,7 @@ fn campaign(arguments: &[&str]) {
 }
 
 #[test]
-fn nothing_acknowledged_is_lost_whatever_clients_do_and_whoever_fails() {
+fn no_acknowledged_write_is_lost_across_workloads_and_faults() {
     let seed = ["--seed", "1", "--rounds", "8"];
     let options = ["--mode", "sync", "--menu", "members", "--workload", "all"];
     campaign(&[seed.as_slice(), options.as_slice()].concat());

@@ -14,7 +14,7 @@ fn lines(hba: &str, ident: &str) -> AccessLines {
 }
 
 #[test]
-fn lines_that_the_server_cannot_read_never_take_the_place_of_good_ones() {
+fn invalid_access_rules_never_replace_valid_ones() {
     on_every_major(|bin| async move {
         let a = Server::new(&bin, "a").await?;
         a.bootstrap().await?;

@@ -41,7 +41,7 @@ fn a_clone_replaces_a_directory_and_keeps_the_old_one_until_it_is_discarded() {
 }
 
 #[test]
-fn a_clone_that_is_cut_off_leaves_what_was_there() {
+fn interrupted_clone_keeps_the_existing_directory() {
     on_every_major(|bin| async move {
         let a = Server::new(&bin, "a").await?;
         let b = Server::with(&bin, "b", |options| options.clone_rate_kb = Some(1024)).await?;
@@ -71,7 +71,7 @@ fn a_clone_that_is_cut_off_leaves_what_was_there() {
 }
 
 #[test]
-fn a_clone_nobody_answers_for_says_so() {
+fn clone_reports_an_unreachable_source() {
     on_every_major(|bin| async move {
         let (a, b) = (Server::new(&bin, "a").await?, Server::new(&bin, "b").await?);
         let (progress, _) = watch::channel(Progress::default());
@@ -142,7 +142,7 @@ fn of(database: u64, timeline: u32) -> ExpectedSource {
 /// The source was granted a newer epoch meanwhile. The copy then holds WAL unknown to the member,
 /// which would be attributed to the old epoch.
 #[test]
-fn a_copy_of_another_timeline_than_the_epochs_is_not_put_in_place() {
+fn clone_on_a_timeline_other_than_the_epochs_is_not_installed() {
     on_every_major(|bin| async move {
         let (a, b) = (Server::new(&bin, "a").await?, Server::new(&bin, "b").await?);
         a.bootstrap().await?;
@@ -195,7 +195,7 @@ fn fingerprint(root: &std::path::Path) -> Result<Vec<String>> {
 }
 
 #[test]
-fn a_clone_that_does_not_fit_says_how_much_is_missing_and_leaves_what_was_there() {
+fn clone_without_disk_space_reports_shortfall_and_keeps_data() {
     Mounted::require_root();
     on_every_major(|bin| async move {
         let (a, b) = (Server::new(&bin, "a").await?, Server::new(&bin, "b").await?);
@@ -226,7 +226,7 @@ fn a_clone_that_does_not_fit_says_how_much_is_missing_and_leaves_what_was_there(
 }
 
 #[test]
-fn a_clone_in_place_fits_where_two_copies_do_not_and_is_refused_where_not_even_one_does() {
+fn in_place_clone_needs_disk_space_for_only_one_copy() {
     Mounted::require_root();
     on_every_major(|bin| async move {
         let (a, b) = (Server::new(&bin, "a").await?, Server::new(&bin, "b").await?);

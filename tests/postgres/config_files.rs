@@ -7,7 +7,7 @@ use clusterd::postgres::{ConfigInputs, Error};
 use crate::place::{LIMIT, Server, on_every_major};
 
 #[test]
-fn managed_parameters_are_ours_whatever_lies_in_the_data_directory() {
+fn managed_parameters_override_auto_conf() {
     on_every_major(|bin| async move {
         let a = Server::new(&bin, "a").await?;
         a.postgres.initdb().await?;
@@ -42,7 +42,7 @@ fn managed_parameters_are_ours_whatever_lies_in_the_data_directory() {
 }
 
 #[test]
-fn a_foreign_value_is_found_and_removed() {
+fn external_override_is_detected_and_removed() {
     on_every_major(|bin| async move {
         let a = Server::new(&bin, "a").await?;
         a.bootstrap().await?;
@@ -123,7 +123,7 @@ fn bad_parameters_are_all_found_before_anything_is_applied() {
 }
 
 #[test]
-fn probes_write_where_they_should() {
+fn volume_and_commit_probes_perform_writes() {
     on_every_major(|bin| async move {
         let a = Server::new(&bin, "a").await?;
         a.postgres.probe_volumes(LIMIT).await?;

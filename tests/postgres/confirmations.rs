@@ -14,7 +14,7 @@ use crate::place::{LIMIT, Server, on_every_major};
 const NAMES: &str = "ANY 1 (\"b~00000001~1\")";
 
 #[test]
-fn a_rule_is_given_in_order_and_the_server_says_which() {
+fn sync_quorums_apply_in_order_and_the_loaded_one_is_reported() {
     on_every_major(|bin| async move {
         let a = Server::new(&bin, "a").await?;
         a.bootstrap().await?;
@@ -44,7 +44,7 @@ fn a_rule_is_given_in_order_and_the_server_says_which() {
 }
 
 #[test]
-fn a_commit_is_seen_waiting_behind_the_fence_and_passing_without_it() {
+fn commit_is_observed_waiting_only_while_fenced() {
     on_every_major(|bin| async move {
         let a = Server::new(&bin, "a").await?;
         a.bootstrap().await?;
@@ -72,7 +72,7 @@ fn a_commit_is_seen_waiting_behind_the_fence_and_passing_without_it() {
 }
 
 #[test]
-fn walsenders_take_a_new_rule_and_one_that_is_ended_comes_back_with_it() {
+fn walsenders_load_a_new_sync_quorum_and_keep_it_on_reconnect() {
     on_every_major(|bin| async move {
         let (a, b) = (Server::new(&bin, "a").await?, Server::new(&bin, "b").await?);
         a.bootstrap().await?;
@@ -94,7 +94,7 @@ fn walsenders_take_a_new_rule_and_one_that_is_ended_comes_back_with_it() {
 }
 
 #[test]
-fn what_is_fetched_from_a_sealed_member_comes_under_no_members_name() {
+fn wal_fetch_from_sealed_member_uses_a_non_synchronous_name() {
     on_every_major(|bin| async move {
         let (a, b) = (Server::new(&bin, "a").await?, Server::new(&bin, "b").await?);
         a.bootstrap().await?;
@@ -118,7 +118,7 @@ fn what_is_fetched_from_a_sealed_member_comes_under_no_members_name() {
 }
 
 #[test]
-fn roles_and_databases_that_do_not_wait_are_named() {
+fn role_and_database_synchronous_commit_overrides_are_reported() {
     on_every_major(|bin| async move {
         let a = Server::new(&bin, "a").await?;
         a.bootstrap().await?;
@@ -159,7 +159,7 @@ fn none() -> CommitOverrides {
 /// A server-wide value is attributed to no role. A value that is only in the file counts too,
 /// because the next reload applies it.
 #[test]
-fn a_server_that_does_not_wait_is_named_and_so_is_a_session_by_its_last_statement() {
+fn server_and_session_commit_overrides_are_reported() {
     on_every_major(|bin| async move {
         let a = Server::new(&bin, "a").await?;
         a.bootstrap().await?;

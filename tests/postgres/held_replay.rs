@@ -103,18 +103,18 @@ async fn seals(bin: std::path::PathBuf, delay: Option<&'static str>) -> Result<(
 }
 
 #[test]
-fn a_standby_with_paused_replay_seals_beside_a_living_primary_and_tells_all_it_has() {
+fn paused_standby_seals_with_live_primary_and_reports_all_wal() {
     on_every_major(|bin| seals(bin, None));
 }
 
 #[test]
-fn a_standby_with_an_apply_delay_seals_beside_a_living_primary_and_tells_all_it_has() {
+fn delayed_standby_seals_with_live_primary_and_reports_all_wal() {
     on_every_major(|bin| seals(bin, Some("1h")));
 }
 
 /// After a restart the receive position is unknown, and only the files show the end of WAL.
 #[test]
-fn a_delayed_standby_that_crashed_tells_from_its_files_what_it_had_before() {
+fn crashed_delayed_standby_reports_end_of_wal_from_its_files() {
     on_every_major(|bin| async move {
         let (a, b, written) = held(&bin, Some("1h")).await?;
         // After a WAL switch record, recovery ends at the end of the segment.
@@ -142,7 +142,7 @@ fn a_delayed_standby_that_crashed_tells_from_its_files_what_it_had_before() {
 
 /// The unreplayed WAL may contain a timeline switch.
 #[test]
-fn the_end_of_held_wal_is_on_the_timeline_that_recovery_would_go_over_to() {
+fn end_of_unreplayed_wal_follows_a_timeline_switch() {
     on_every_major(|bin| async move {
         let (a, b, _) = held(&bin, Some("1h")).await?;
         a.crash().await?;

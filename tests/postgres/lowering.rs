@@ -118,7 +118,7 @@ fn lower_values_are_recorded_by_the_primary_and_followed_by_its_standby() {
 /// A standby that crashes just after replaying the record restarts from before it. With the lower
 /// value it could not replay the earlier prepared transactions, and every start would fail.
 #[test]
-fn a_standby_that_crashed_starts_with_what_it_had_until_it_ends_cleanly() {
+fn crashed_standby_keeps_old_values_until_a_clean_shutdown() {
     on_every_major(|bin| async move {
         let prepared = |options: &mut clusterd::postgres::PostgresOptions| {
             let name = "max_prepared_transactions";
@@ -171,7 +171,7 @@ fn a_standby_that_crashed_starts_with_what_it_had_until_it_ends_cleanly() {
 /// If the run is killed after it has begun to write, the server still starts as a standby and can
 /// be promoted.
 #[test]
-fn a_run_that_is_killed_leaves_a_server_that_starts_as_ever() {
+fn server_still_starts_after_a_killed_lowering_run() {
     on_every_major(|bin| async move {
         let tool = HeldTool::new(&bin, "postgres", "--single")?;
         let a = Server::new(tool.bin(), "a").await?;
@@ -205,7 +205,7 @@ fn a_run_that_is_killed_leaves_a_server_that_starts_as_ever() {
 /// With more prepared transactions than the lower value allows, PostgreSQL rejects it and the
 /// server keeps the old value.
 #[test]
-fn a_value_that_the_run_refuses_is_taken_back() {
+fn value_rejected_by_the_lowering_run_is_reverted() {
     on_every_major(|bin| async move {
         let name = "max_prepared_transactions";
         let a = Server::new(&bin, "a").await?;

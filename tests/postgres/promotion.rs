@@ -79,9 +79,9 @@ fn x24_a_promotion_replays_what_an_apply_delay_held_back() {
 
 /// The primary restarts with a higher `max_connections` than its running standby. Replay pauses,
 /// and a promotion would shut the standby down. The pause is reported, which rules out promotion
-/// (`a_member_that_says_why_not_is_no_candidate`), and a restart fixes it.
+/// (`ineligible_member_is_not_a_candidate`), and a restart fixes it.
 #[test]
-fn x23_a_running_standby_with_less_than_the_primary_is_seen_paused_and_cured_by_its_next_start() {
+fn x23_standby_paused_by_low_limits_is_fixed_by_a_restart() {
     on_every_major(|bin| async move {
         let few = |options: &mut clusterd::postgres::PostgresOptions| {
             let name = "max_connections".to_owned();

@@ -59,7 +59,7 @@ fn a_standby_follows_under_its_name_is_detached_and_attached_again() {
 /// After a crash and restart, a standby briefly reports less WAL than it acknowledged. Its position
 /// counts only once it has verifiably reached the end of WAL.
 #[test]
-fn x1_a_restarted_standby_proves_its_end_of_wal_before_its_position_counts() {
+fn x1_restarted_standby_position_counts_only_once_verified() {
     on_every_major(|bin| async move {
         let (a, b) = (Server::new(&bin, "a").await?, Server::new(&bin, "b").await?);
         a.bootstrap().await?;
@@ -102,7 +102,7 @@ fn x1_a_restarted_standby_proves_its_end_of_wal_before_its_position_counts() {
 /// process, which has reloaded before the detach returns.
 #[cfg(target_arch = "x86_64")]
 #[test]
-fn a_detach_does_not_depend_on_when_the_postmaster_tells_the_startup_process() {
+fn detach_does_not_wait_for_postmaster_to_signal_startup() {
     on_every_major(|bin| async move {
         let (a, b) = (Server::new(&bin, "a").await?, Server::new(&bin, "b").await?);
         a.bootstrap().await?;
@@ -148,7 +148,7 @@ fn has_exited(pid: i32) -> bool {
 /// While its startup process is frozen, a standby keeps receiving WAL although `primary_conninfo`
 /// is cleared.
 #[test]
-fn x10_a_cleared_conninfo_is_no_seal_while_the_receiver_lives() {
+fn x10_cleared_conninfo_is_not_a_seal_while_walreceiver_runs() {
     on_every_major(|bin| async move {
         let (a, b) = (Server::new(&bin, "a").await?, Server::new(&bin, "b").await?);
         a.bootstrap().await?;
@@ -173,7 +173,7 @@ fn x10_a_cleared_conninfo_is_no_seal_while_the_receiver_lives() {
 /// Replay would pause if the primary's `max_connections` were larger, so the standby uses the
 /// larger value.
 #[test]
-fn x23_a_standby_that_is_started_with_less_than_the_primary_has_runs_with_the_primarys_value() {
+fn x23_standby_with_lower_limits_starts_with_primary_values() {
     on_every_major(|bin| async move {
         let a = Server::with(&bin, "a", |options| {
             options

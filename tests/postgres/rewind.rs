@@ -41,7 +41,7 @@ async fn diverged_after(
 }
 
 #[test]
-fn a_crashed_primary_that_carries_the_signal_is_recovered_rewound_and_follows() {
+fn crashed_primary_with_standby_signal_is_recovered_and_rewound() {
     on_every_major(|bin| async move {
         let (a, b, promotion) = diverged(&bin).await?;
         let upstream = b.upstream(&a, 2);
@@ -109,7 +109,7 @@ fn a_crashed_primary_that_carries_the_signal_is_recovered_rewound_and_follows() 
 /// Without the rejoin checks, a diverged old primary acknowledges WAL that it does not have. The
 /// new primary detects this by inspecting its walsenders.
 #[test]
-fn x28_a_diverged_old_primary_under_a_sync_name_is_seen_as_poison() {
+fn x28_diverged_old_primary_under_a_sync_name_is_detected() {
     on_every_major(|bin| async move {
         // A base backup starts a new segment. With the fork exactly there, A would request nothing
         // from B.
@@ -164,7 +164,7 @@ fn x28_a_diverged_old_primary_under_a_sync_name_is_seen_as_poison() {
 /// The source's latest WAL may be lost with the source. Without that WAL, a rewound copy never
 /// becomes consistent.
 #[test]
-fn a_rewound_server_that_is_not_consistent_is_told_from_one_that_starts_or_is_stopped() {
+fn inconsistent_rewind_is_distinguished_from_start_or_stop() {
     on_every_major(|bin| async move {
         let (a, b, promotion) = diverged(&bin).await?;
         a.start().await?;
@@ -261,7 +261,7 @@ fn a_source_that_cannot_be_reached_changes_nothing() {
 }
 
 #[test]
-fn an_interrupted_rewind_is_never_started_and_a_clone_cures_it() {
+fn interrupted_rewind_is_never_started_and_a_clone_fixes_it() {
     on_every_major(|bin| async move {
         let (a, b, _) = diverged(&bin).await?;
         // The marker that a crash during a rewind leaves.
@@ -375,7 +375,7 @@ fn x19_a_rewound_directory_has_its_signal_and_starts_read_only() {
 
 /// pg_rewind compares only timeline numbers.
 #[test]
-fn x15_no_rewind_required_is_not_taken_as_proof() {
+fn x15_no_rewind_required_result_is_not_trusted() {
     on_every_major(|bin| async move {
         let (a, b) = (Server::new(&bin, "a").await?, Server::new(&bin, "b").await?);
         a.bootstrap().await?;

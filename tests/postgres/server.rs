@@ -69,7 +69,7 @@ fn a_new_database_has_the_locale_and_encoding_it_was_asked_for() {
 }
 
 #[test]
-fn an_option_of_initdb_and_a_program_in_its_place_make_the_first_data() {
+fn bootstrap_uses_initdb_options_or_a_custom_command() {
     on_every_major(|bin| async move {
         let a = Server::with(&bin, "a", |options| {
             options.bootstrap.initdb_options = vec!["--lc-collate=C".to_owned()];
@@ -108,7 +108,7 @@ fn an_option_of_initdb_and_a_program_in_its_place_make_the_first_data() {
 }
 
 #[test]
-fn a_server_that_cannot_start_says_why_and_where_there_is_more() {
+fn failed_start_reports_the_cause_and_log_location() {
     on_every_major(|bin| async move {
         let b = Server::new(&bin, "b").await?;
         b.postgres.initdb().await?;
@@ -171,7 +171,7 @@ fn x26_a_crashed_primary_comes_back_read_only_and_is_promoted_onto_a_new_timelin
 /// PostgreSQL would recover from the crash of one process by itself, and expose commits that no
 /// standby has acknowledged.
 #[test]
-fn a_server_that_lost_a_process_ends_and_stays_ended() {
+fn server_stays_down_after_a_child_process_crash() {
     on_every_major(|bin| async move {
         let a = Server::new(&bin, "a").await?;
         a.bootstrap().await?;
@@ -190,7 +190,7 @@ fn a_server_that_lost_a_process_ends_and_stays_ended() {
 }
 
 #[test]
-fn a_foreign_pg_ctl_start_on_an_old_primary_is_read_only() {
+fn external_pg_ctl_start_of_an_old_primary_is_read_only() {
     on_every_major(|bin| async move {
         let a = Server::new(&bin, "a").await?;
         a.bootstrap().await?;
@@ -254,7 +254,7 @@ fn a_foreign_pg_ctl_start_on_an_old_primary_is_read_only() {
 }
 
 #[test]
-fn stops_are_clean_or_immediate_and_the_control_file_says_which() {
+fn control_file_distinguishes_clean_and_immediate_stops() {
     on_every_major(|bin| async move {
         let a = Server::new(&bin, "a").await?;
         a.bootstrap().await?;
@@ -319,7 +319,7 @@ fn the_end_of_wal_on_disk_is_where_recovery_ends_after_a_crash() {
 }
 
 #[test]
-fn clients_come_in_only_while_the_gate_is_open() {
+fn clients_connect_only_while_the_gate_is_open() {
     on_every_major(|bin| async move {
         let a = Server::with(&bin, "a", |options| {
             options.app = Some(clusterd::postgres::AppDatabase {
@@ -354,7 +354,7 @@ fn clients_come_in_only_while_the_gate_is_open() {
 }
 
 #[test]
-fn no_password_is_in_a_log_an_argument_or_a_file_that_others_read() {
+fn passwords_stay_out_of_logs_arguments_and_readable_files() {
     on_every_major(|bin| async move {
         let a = Server::new(&bin, "a").await?;
         a.bootstrap().await?;
@@ -404,7 +404,7 @@ fn no_password_is_in_a_log_an_argument_or_a_file_that_others_read() {
 }
 
 #[test]
-fn functions_of_somebody_elses_are_not_asked_who_the_server_is() {
+fn status_queries_ignore_functions_shadowed_via_search_path() {
     on_every_major(|bin| async move {
         let server = Server::new(&bin, "a").await?;
         server.bootstrap().await?;
@@ -431,7 +431,7 @@ fn functions_of_somebody_elses_are_not_asked_who_the_server_is() {
 }
 
 #[test]
-fn another_minor_version_that_is_installed_waits_for_a_restart() {
+fn newly_installed_minor_version_is_pending_restart() {
     on_every_major(|bin| async move {
         // Symlink the binaries, so that one of them can be replaced.
         let folder = tempfile::tempdir()?;

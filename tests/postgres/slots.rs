@@ -14,7 +14,7 @@ fn wanted(name: &str) -> WantedSlot {
 }
 
 #[test]
-fn members_slots_are_made_moved_along_and_dropped() {
+fn member_slots_are_created_advanced_and_dropped() {
     on_every_major(|bin| async move {
         let (a, b) = (Server::new(&bin, "a").await?, Server::new(&bin, "b").await?);
         a.bootstrap().await?;
@@ -48,7 +48,7 @@ fn members_slots_are_made_moved_along_and_dropped() {
 }
 
 #[test]
-fn a_slot_whose_consumer_would_miss_changes_is_dropped_while_it_is_used() {
+fn active_slot_is_dropped_if_its_consumer_would_miss_changes() {
     on_every_major(|bin| async move {
         let server = Server::new(&bin, "a").await?;
         server.bootstrap().await?;
@@ -82,7 +82,7 @@ fn a_slot_whose_consumer_would_miss_changes_is_dropped_while_it_is_used() {
 }
 
 #[test]
-fn a_members_slot_that_lost_its_wal_to_the_cap_is_made_anew() {
+fn member_slot_invalidated_by_the_wal_limit_is_recreated() {
     on_every_major(|bin| async move {
         let small_cap = |options: &mut clusterd::postgres::PostgresOptions| {
             for (name, value) in [("max_slot_wal_keep_size", "1MB"), ("wal_keep_size", "0")] {

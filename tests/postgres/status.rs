@@ -10,7 +10,7 @@ use nix::unistd::Pid;
 use crate::place::{Server, on_every_major};
 
 #[test]
-fn every_condition_of_a_server_is_seen() {
+fn every_server_state_is_observed() {
     on_every_major(|bin| async move {
         let a = Server::new(&bin, "a").await?;
         assert_eq!(a.postgres.observe().await, PostgresStatus::Empty);
@@ -75,7 +75,7 @@ fn every_condition_of_a_server_is_seen() {
 }
 
 #[test]
-fn a_server_that_is_told_to_stop_is_seen_stopping() {
+fn server_shutting_down_is_observed_as_stopping() {
     on_every_major(|bin| async move {
         let a = Server::new(&bin, "a").await?;
         a.bootstrap().await?;

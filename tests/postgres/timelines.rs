@@ -7,7 +7,7 @@ use clusterd::postgres::{ConfigInputs, Error, StopMode};
 use crate::place::{LIMIT, Server, on_every_major};
 
 #[test]
-fn x20_a_promotion_takes_exactly_the_number_it_is_given() {
+fn x20_promotion_uses_exactly_the_assigned_timeline_id() {
     on_every_major(|bin| async move {
         let a = Server::new(&bin, "a").await?;
         a.postgres.initdb().await?;
@@ -49,7 +49,7 @@ fn x20_a_promotion_takes_exactly_the_number_it_is_given() {
 /// A standby that followed across unused timeline numbers must not lose acknowledged WAL in a
 /// crash. PostgreSQL searches for newer timelines only up to the first gap in their numbers.
 #[test]
-fn a_standby_that_crashes_after_numbers_nobody_used_still_has_what_it_received() {
+fn standby_crash_after_skipped_timeline_ids_keeps_received_wal() {
     on_every_major(|bin| async move {
         let (a, b) = (Server::new(&bin, "a").await?, Server::new(&bin, "b").await?);
         a.bootstrap().await?;
@@ -97,7 +97,7 @@ fn x20_a_left_over_placeholder_is_removed_before_the_start() {
 }
 
 #[test]
-fn a_number_that_is_taken_or_lies_behind_is_refused_before_anything_happens() {
+fn used_or_older_timeline_id_is_refused_before_any_change() {
     on_every_major(|bin| async move {
         let a = Server::new(&bin, "a").await?;
         a.bootstrap().await?;
@@ -121,7 +121,7 @@ fn a_number_that_is_taken_or_lies_behind_is_refused_before_anything_happens() {
 /// Without allocation, both would become timeline 3 with different rows, and would stream from each
 /// other as if they shared one history.
 #[test]
-fn x15_x16_two_standbys_of_one_primary_promoted_one_after_the_other_are_told_apart() {
+fn x15_x16_successive_promotions_get_distinct_timelines() {
     on_every_major(|bin| async move {
         let (a, b) = (Server::new(&bin, "a").await?, Server::new(&bin, "b").await?);
         a.bootstrap().await?;
@@ -178,7 +178,7 @@ fn x15_x16_two_standbys_of_one_primary_promoted_one_after_the_other_are_told_apa
 /// PostgreSQL removes `standby.signal` before the end of recovery is durable. A crash in between
 /// leaves a directory that would start as a primary on its old timeline.
 #[test]
-fn x17_a_signal_that_an_interrupted_promotion_removed_is_put_back_before_the_start() {
+fn x17_standby_signal_is_restored_after_interrupted_promotion() {
     on_every_major(|bin| async move {
         let (a, b) = (Server::new(&bin, "a").await?, Server::new(&bin, "b").await?);
         a.bootstrap().await?;

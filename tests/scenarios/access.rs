@@ -39,7 +39,7 @@ fn wait_rejected(cluster: &Cluster, member: usize) -> Result<()> {
 }
 
 #[test]
-fn lines_of_access_follow_the_role_and_can_keep_no_member_out() -> Result<()> {
+fn access_rules_follow_the_role_and_never_lock_out_members() -> Result<()> {
     let mut cluster = ClusterBuilder::new("access").start()?;
     let old = cluster.wait_healthy(WAIT_TIMEOUT)?;
     cluster.sql(old, "CREATE ROLE reader LOGIN")?;

@@ -35,7 +35,7 @@ fn insert(cluster: &Cluster, from: u32, to: u32) -> Result<()> {
 }
 
 #[test]
-fn a_store_that_lies_and_credentials_that_expire_lose_nothing_and_are_told() -> Result<()> {
+fn faulty_store_and_expired_credentials_are_reported_without_loss() -> Result<()> {
     let cluster = ClusterBuilder::new("false-store")
         .repository()
         .object_store()
@@ -65,7 +65,7 @@ fn a_store_that_lies_and_credentials_that_expire_lose_nothing_and_are_told() -> 
 }
 
 #[test]
-fn a_backup_without_room_for_its_copy_says_so_and_leaves_nothing() -> Result<()> {
+fn backup_without_disk_space_reports_it_and_cleans_up() -> Result<()> {
     let cluster = ClusterBuilder::new("no-room")
         .repository()
         .host_disks(DISK)

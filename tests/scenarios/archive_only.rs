@@ -40,8 +40,7 @@ fn wait_streams(cluster: &Cluster, standby: usize, wanted: bool) -> Result<()> {
 }
 
 #[test]
-fn a_standby_lives_on_the_archive_alone_through_a_failover_until_its_tag_is_taken_away()
--> Result<()> {
+fn archive_only_standby_follows_a_failover_until_untagged() -> Result<()> {
     let mut cluster = ClusterBuilder::new("archive-only").repository().start()?;
     let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
     let (other, standby) = ((primary + 1) % 3, (primary + 2) % 3);

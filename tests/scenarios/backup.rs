@@ -123,20 +123,20 @@ impl Fixture {
 
 /// Backup, inserts, failover, inserts, DELETE: every point in between can be restored.
 #[test]
-fn a_mistaken_delete_is_undone_by_a_restore_to_the_moment_before_across_a_failover() -> Result<()> {
+fn pitr_undoes_an_accidental_delete_across_a_failover() -> Result<()> {
     undo_a_mistaken_delete(Fixture::new("backup")?)
 }
 
 /// The same with pgBackRest instead of the built-in repository.
 #[test]
-fn pgbackrest_behind_the_same_commands_undoes_a_mistaken_delete_too() -> Result<()> {
+fn pgbackrest_pitr_undoes_an_accidental_delete() -> Result<()> {
     undo_a_mistaken_delete(Fixture::of(ClusterBuilder::new("pgbackrest").pgbackrest())?)
 }
 
 /// The remaining commands on a stanza: incremental backup, verification, gap audit, expiry and
 /// in-place restore.
 #[test]
-fn a_stanza_is_proven_looked_at_and_the_running_cluster_is_put_back_from_it() -> Result<()> {
+fn pgbackrest_stanza_is_verified_audited_and_restored_in_place() -> Result<()> {
     let fixture = Fixture::of(ClusterBuilder::new("stanza").pgbackrest())?;
     fixture
         .cluster
@@ -238,7 +238,7 @@ fn undo_a_mistaken_delete(mut fixture: Fixture) -> Result<()> {
 
 /// The primary dies with unarchived segments. Its successor archives them, so there is no WAL gap.
 #[test]
-fn segments_that_the_lost_primary_had_not_archived_are_archived_by_the_next_one() -> Result<()> {
+fn new_primary_archives_segments_the_failed_one_missed() -> Result<()> {
     let mut fixture = Fixture::new("hole")?;
     fixture.cluster.ctl(&["backup", "create"])?;
     let old = fixture.cluster.wait_primary(WAIT_TIMEOUT)?;
@@ -272,7 +272,7 @@ fn segments_that_the_lost_primary_had_not_archived_are_archived_by_the_next_one(
 /// The repository is unavailable when a daemon starts. The cluster keeps running and archives once
 /// it is back.
 #[test]
-fn a_repository_that_is_away_stops_neither_daemon_nor_commits() -> Result<()> {
+fn unavailable_repository_stops_neither_daemon_nor_commits() -> Result<()> {
     let mut fixture = Fixture::new("away")?;
     fixture.fill(1, 100)?;
     let repository = fixture.cluster.repository();
@@ -392,7 +392,7 @@ fn archiving_is_switched_on_while_the_cluster_runs() -> Result<()> {
 
 /// Verification of an intact, a damaged and a pruned repository.
 #[test]
-fn a_backup_is_proven_and_pruning_leaves_what_a_restore_needs() -> Result<()> {
+fn backup_is_verified_and_pruning_keeps_it_restorable() -> Result<()> {
     let mut fixture = Fixture::new("proven")?;
     let copies = |fixture: &Fixture| -> Result<usize> {
         Ok(std::fs::read_dir(fixture.restore_root()?)?.count())
@@ -512,7 +512,7 @@ fn a_server_without_an_epoch_archives_nothing() -> Result<()> {
 /// A standby is rebuilt from the newest backup and the archive, then streams from where they end. A
 /// repository error fails the request and leaves the standby as it was.
 #[test]
-fn a_standby_is_made_anew_of_the_repository() -> Result<()> {
+fn standby_is_rebuilt_from_the_repository() -> Result<()> {
     let mut fixture = Fixture::new("from-backup")?;
     fixture.fill(1, 1000)?;
     let primary = fixture.cluster.wait_healthy(WAIT_TIMEOUT)?;
@@ -559,8 +559,7 @@ fn a_standby_is_made_anew_of_the_repository() -> Result<()> {
 
 /// `clone_methods` is tried in order: the repository if it has a backup, otherwise a server.
 #[test]
-fn a_standby_whose_disk_is_new_is_made_of_the_repository_first_when_its_file_says_so() -> Result<()>
-{
+fn empty_standby_clones_from_repository_first_when_configured() -> Result<()> {
     let methods =
         "clone_methods = [\"repository\", \"basebackup\"]\nclone_compression = \"zstd\"\n";
     let mut cluster = ClusterBuilder::new("methods").repository().make()?;
@@ -604,7 +603,7 @@ fn a_standby_whose_disk_is_new_is_made_of_the_repository_first_when_its_file_say
 
 /// Compares a restored copy with a standby at the same LSN while clients write.
 #[test]
-fn a_backup_is_proven_by_what_a_running_standby_holds() -> Result<()> {
+fn backup_is_verified_against_a_running_standby() -> Result<()> {
     let fixture = Fixture::new("counted")?;
     fixture.fill(1, 1000)?;
     fixture.cluster.ctl(&["backup", "create"])?;
@@ -643,8 +642,7 @@ fn a_backup_is_proven_by_what_a_running_standby_holds() -> Result<()> {
 /// PostgreSQL replays CREATE TABLESPACE at the original location. On the live server's host, that
 /// would overwrite live data.
 #[test]
-fn a_copy_has_its_tablespaces_for_itself_and_cannot_write_into_those_of_the_live_server()
--> Result<()> {
+fn standalone_restore_never_writes_to_live_tablespaces() -> Result<()> {
     // One member only: members on one machine would share the directory.
     let cluster = ClusterBuilder::new("tablespaces")
         .members(1, 0)

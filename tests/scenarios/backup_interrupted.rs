@@ -44,7 +44,7 @@ fn listed(cluster: &Cluster) -> Result<Vec<String>> {
 }
 
 #[test]
-fn a_backup_whose_daemon_died_goes_on_with_the_pieces_that_are_missing() -> Result<()> {
+fn backup_resumes_with_missing_chunks_after_a_daemon_crash() -> Result<()> {
     let mut cluster = ClusterBuilder::new("interrupted")
         .repository_with(SLOW)
         .start()?;

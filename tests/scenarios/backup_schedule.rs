@@ -89,7 +89,7 @@ pub fn far_away() -> Result<String> {
 }
 
 #[test]
-fn a_scheduled_backup_outlives_its_leader_and_is_taken_once() -> Result<()> {
+fn scheduled_backup_survives_leader_loss_and_runs_once() -> Result<()> {
     let mut cluster = slow_cluster()?;
     let refused = cluster.ctl(&["settings", "set", "backup_schedule=sometimes", "--yes"]);
     let message = format!("{:#}", refused.expect_err("no schedule"));

@@ -103,7 +103,7 @@ fn member_with_another_secret_is_kept_out() -> Result<()> {
 }
 
 #[test]
-fn port_in_use_is_said_and_changes_nothing() -> Result<()> {
+fn port_in_use_is_reported_and_changes_nothing() -> Result<()> {
     let mut cluster = ClusterBuilder::new("port-in-use").make()?;
     let before = fingerprints(&cluster)?;
     let member = &cluster.members[0];
@@ -160,7 +160,7 @@ fn changes_without_the_token_are_refused() -> Result<()> {
 }
 
 #[test]
-fn requests_to_members_that_do_not_exist_or_are_not_there_change_nothing() -> Result<()> {
+fn requests_for_unknown_or_unreachable_members_change_nothing() -> Result<()> {
     let mut cluster = ClusterBuilder::new("no-such-member").start()?;
     let primary = cluster.wait_primary(WAIT_TIMEOUT)?;
     let epoch =

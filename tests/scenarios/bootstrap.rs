@@ -74,7 +74,7 @@ fn second_start_keeps_cluster_and_data() -> Result<()> {
 /// As with `exec` into a container: the session leader is outside the namespace, so the session ID
 /// is 0.
 #[test]
-fn a_member_in_a_process_namespace_of_its_own_joins() -> Result<()> {
+fn member_in_its_own_pid_namespace_joins() -> Result<()> {
     let mut cluster = ClusterBuilder::new("process-namespace").make()?;
     let words = ["unshare", "--pid", "--fork", "--mount-proc", "--kill-child"];
     cluster.members[2].wrapper = words.map(str::to_owned).to_vec();
@@ -113,8 +113,7 @@ while [ -e hold ]; do sleep 0.05; done
 "#;
 
 #[test]
-fn a_new_cluster_lets_clients_in_when_its_own_sql_and_program_are_done_whoever_is_primary()
--> Result<()> {
+fn clients_are_admitted_only_after_bootstrap_sql_and_hook() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let path = |name: &str| dir.path().join(name);
     fs::write(path("hold"), "")?;
@@ -213,7 +212,7 @@ exec BIN/pg_basebackup --pgdata="$place" --dbname="$source" --checkpoint=fast --
 "#;
 
 #[test]
-fn a_program_of_the_operators_makes_the_copy_and_a_server_does_where_it_fails() -> Result<()> {
+fn custom_clone_command_is_used_and_falls_back_to_a_server() -> Result<()> {
     let mut cluster = ClusterBuilder::new("own-clone").make()?;
     let dir = tempfile::tempdir()?;
     let here = dir.path();

@@ -42,7 +42,7 @@ fn retry_sql(cluster: &Cluster, member: usize, sql: &str) -> Result<Vec<String>>
 }
 
 #[test]
-fn standby_promoted_by_hand_is_killed_and_cloned_anew() -> Result<()> {
+fn manually_promoted_standby_is_killed_and_recloned() -> Result<()> {
     let cluster = ClusterBuilder::new("by-hand").start()?;
     let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
     let standby = (primary + 1) % 3;
@@ -66,7 +66,7 @@ fn standby_promoted_by_hand_is_killed_and_cloned_anew() -> Result<()> {
 /// The promotion goes unobserved: the daemon is down, and the host fails before it returns. A
 /// switchover then picks the same timeline ID as the manual promotion.
 #[test]
-fn standby_promoted_by_hand_while_nobody_looked_never_follows_with_its_own_rows() -> Result<()> {
+fn unobserved_manual_promotion_never_rejoins_with_diverged_rows() -> Result<()> {
     let mut cluster = ClusterBuilder::new("by-hand-unseen").start()?;
     let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
     let (standby, third) = ((primary + 1) % 3, (primary + 2) % 3);

@@ -19,8 +19,7 @@ fn wait_streams(cluster: &Cluster, standby: usize, member: usize) -> Result<()> 
 }
 
 #[test]
-fn a_standby_streams_from_the_one_its_tag_names_and_from_the_primary_when_that_one_is_gone()
--> Result<()> {
+fn cascading_standby_uses_tagged_upstream_or_falls_back() -> Result<()> {
     let mut cluster = ClusterBuilder::new("cascade").start()?;
     let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
     let (middle, last) = ((primary + 1) % 3, (primary + 2) % 3);

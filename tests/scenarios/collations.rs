@@ -47,7 +47,7 @@ fn other_icu(bin: &Path, folder: &Path) -> Result<PathBuf> {
 }
 
 #[test]
-fn l4_a_member_that_sorts_text_otherwise_is_promoted_only_with_permission() -> Result<()> {
+fn l4_collation_mismatch_needs_permission_for_promotion() -> Result<()> {
     let mut cluster = ClusterBuilder::new("collations").start()?;
     let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
     let (other, upgraded) = ((primary + 1) % 3, (primary + 2) % 3);

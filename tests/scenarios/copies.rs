@@ -33,7 +33,7 @@ fn tool(cluster: &Cluster, verb: &str, repository: &Path) -> Command {
 }
 
 #[test]
-fn when_the_repository_is_lost_its_copy_has_every_backup_and_all_wal() -> Result<()> {
+fn mirror_has_all_backups_and_wal_after_repository_loss() -> Result<()> {
     let far = tempfile::tempdir()?;
     chown_to_postgres(far.path())?;
     let config = format!(

@@ -127,8 +127,7 @@ fn a_standby_and_then_the_primary_are_repaired_under_load() -> Result<()> {
 }
 
 #[test]
-fn a_failed_query_marks_the_member_and_its_copy_is_kept_until_the_new_one_is_verified() -> Result<()>
-{
+fn failed_query_marks_corruption_and_old_data_stays_until_verified() -> Result<()> {
     let mut cluster = ClusterBuilder::new("bad-query").start()?;
     let standby = (create_cold_table(&cluster)? + 1) % 3;
     let name = cluster.members[standby].name.clone();
@@ -170,7 +169,7 @@ fn a_failed_query_marks_the_member_and_its_copy_is_kept_until_the_new_one_is_ver
 }
 
 #[test]
-fn backups_avoid_corrupt_members_and_the_verified_one_is_named_when_all_are() -> Result<()> {
+fn backups_avoid_corrupt_members_or_name_the_verified_backup() -> Result<()> {
     let cluster = ClusterBuilder::new("bad-backup").repository().start()?;
     let primary = create_cold_table(&cluster)?;
     let standbys = [(primary + 1) % 3, (primary + 2) % 3];

@@ -13,7 +13,7 @@ fn run(cluster: &Cluster, program: &std::path::Path, arguments: &[&str]) -> Resu
 }
 
 #[test]
-fn a_cluster_is_made_of_the_repository_when_every_host_is_lost() -> Result<()> {
+fn cluster_is_rebuilt_from_repository_after_losing_all_hosts() -> Result<()> {
     let mut cluster = ClusterBuilder::new("lost-site").repository().start()?;
     let primary = cluster.wait_primary(WAIT_TIMEOUT)?;
     cluster.sql(primary, "CREATE TABLE kept (number int PRIMARY KEY)")?;
@@ -125,7 +125,7 @@ fn check_sandbox(cluster: &Cluster, time: &str) -> Result<()> {
 }
 
 #[test]
-fn what_a_mistaken_delete_took_is_brought_back_into_the_running_cluster() -> Result<()> {
+fn deleted_rows_are_recovered_into_the_running_cluster() -> Result<()> {
     let cluster = ClusterBuilder::new("mistake").repository().start()?;
     let primary = cluster.wait_primary(WAIT_TIMEOUT)?;
     cluster.sql(

@@ -33,7 +33,7 @@ impl Drop for Frozen<'_> {
 /// There is no other synchronous standby, so commits continue without one. The hanging disk is not
 /// the primary's fault.
 #[test]
-fn the_disk_of_the_last_standby_stands_still_and_the_primary_stays_and_goes_on() -> Result<()> {
+fn last_standby_disk_stall_keeps_the_primary_and_commits_resume() -> Result<()> {
     let mut cluster = ClusterBuilder::new("disk-last")
         .members(2, 1)
         .block_disks(DISK)
@@ -67,8 +67,7 @@ fn the_disk_of_the_last_standby_stands_still_and_the_primary_stays_and_goes_on()
 }
 
 #[test]
-fn the_disk_of_one_of_two_standbys_stands_still_it_leaves_the_rule_and_no_commit_waits()
--> Result<()> {
+fn standby_with_stalled_disk_leaves_quorum_without_blocking() -> Result<()> {
     let cluster = ClusterBuilder::new("disk-one")
         .block_disks(DISK)
         .mode("sync")

@@ -75,19 +75,19 @@ fn loses_nothing(name: &str, mode: &str, faults: &[Fault]) -> Result<()> {
 }
 
 #[test]
-fn in_sync_a_primary_lost_frozen_or_cut_off_under_load_loses_no_acknowledged_row() -> Result<()> {
+fn sync_mode_loses_no_row_on_primary_crash_freeze_or_partition() -> Result<()> {
     let faults = [HOST_LOST, FROZEN, CUT_OFF, WITHOUT_PEERS];
     loses_nothing("sync-blows", "sync", &faults)
 }
 
 #[test]
-fn in_strict_a_lost_primary_host_under_load_loses_no_acknowledged_row() -> Result<()> {
+fn strict_mode_loses_no_row_on_primary_host_loss() -> Result<()> {
     loses_nothing("strict-host-lost", "strict", &[HOST_LOST])
 }
 
 /// Every commit waits for both standbys, so either one has all acknowledged rows.
 #[test]
-fn with_two_confirmations_primary_and_standby_may_be_lost_one_after_the_other() -> Result<()> {
+fn two_sync_standbys_tolerate_losing_primary_then_standby() -> Result<()> {
     let mut cluster = ClusterBuilder::new("sync-two-lost")
         .members(3, 2)
         .mode("sync")
@@ -108,8 +108,7 @@ fn with_two_confirmations_primary_and_standby_may_be_lost_one_after_the_other() 
 /// k = 1, three databases, five voters: the primary and an acknowledging standby fail together. The
 /// third member has enough votes but may lack rows, so it must not be promoted.
 #[test]
-fn with_one_confirmation_primary_and_confirming_standby_lost_together_nobody_is_promoted()
--> Result<()> {
+fn losing_primary_and_only_sync_standby_prevents_promotion() -> Result<()> {
     let mut cluster = ClusterBuilder::new("sync-two-at-once")
         .members(3, 2)
         .mode("sync")
@@ -157,7 +156,7 @@ fn with_one_confirmation_primary_and_confirming_standby_lost_together_nobody_is_
 
 /// pgconsul #199: the old primary returns during the election.
 #[test]
-fn in_sync_an_old_primary_that_returns_in_the_middle_of_the_election_loses_nothing() -> Result<()> {
+fn sync_mode_loses_nothing_if_old_primary_returns_mid_election() -> Result<()> {
     let mut cluster = ClusterBuilder::new("sync-returns").mode("sync").start()?;
     let drill = Drill::begin_confirmed(&cluster, 1, 1)?;
     let old = drill.primary;
@@ -183,7 +182,7 @@ fn in_sync_an_old_primary_that_returns_in_the_middle_of_the_election_loses_nothi
 
 /// Patroni #3703: unreplicated WAL without commits (a checkpoint, a segment switch) is not lag.
 #[test]
-fn in_sync_an_idle_primary_with_wal_of_its_own_is_replaced_at_once() -> Result<()> {
+fn sync_mode_replaces_idle_primary_with_unsent_wal_at_once() -> Result<()> {
     let mut cluster = ClusterBuilder::new("sync-idle").mode("sync").start()?;
     let old = cluster.wait_stable_quorum(1, 1, 2 * WAIT_TIMEOUT)?;
     cluster.sql(old, "CREATE TABLE kept AS SELECT 1 AS x")?;
@@ -203,7 +202,7 @@ fn in_sync_an_idle_primary_with_wal_of_its_own_is_replaced_at_once() -> Result<(
 /// CNPG #11114: the target was chosen before the old primary had stopped, so a switchover lost rows
 /// that only the other standby had acknowledged.
 #[test]
-fn in_sync_switchovers_under_load_lose_nothing_whoever_confirmed() -> Result<()> {
+fn sync_switchover_keeps_rows_acknowledged_by_either_standby() -> Result<()> {
     let cluster = ClusterBuilder::new("sync-switchover")
         .mode("sync")
         .start()?;
@@ -231,7 +230,7 @@ fn in_sync_switchovers_under_load_lose_nothing_whoever_confirmed() -> Result<()>
 /// A session terminated mid-statement leaves an unflushed abort record. The target must receive
 /// that too, or the old primary is ahead of it and remains primary.
 #[test]
-fn in_sync_every_switchover_under_load_reaches_its_target() -> Result<()> {
+fn sync_switchover_under_load_always_reaches_its_target() -> Result<()> {
     let cluster = ClusterBuilder::new("sync-switchovers")
         .mode("sync")
         .start()?;
@@ -249,8 +248,7 @@ fn in_sync_every_switchover_under_load_reaches_its_target() -> Result<()> {
 /// resource-agents #24: a standby that had left the sync quorum was promoted instead of the one
 /// that acknowledged.
 #[test]
-fn in_sync_a_standby_that_left_the_rule_and_came_back_behind_is_not_promoted_as_it_is() -> Result<()>
-{
+fn lagging_standby_that_left_sync_quorum_is_not_promoted_as_is() -> Result<()> {
     let mut cluster = ClusterBuilder::new("sync-left-behind")
         .mode("sync")
         .setting("k = 2")

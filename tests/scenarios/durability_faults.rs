@@ -26,7 +26,7 @@ pub fn walsender_of(cluster: &Cluster, primary: usize, standby: usize) -> Result
 /// published it. A sync quorum that is not in force must not be relied on; the old one still
 /// counts.
 #[test]
-fn x2_a_rule_that_the_checkpointer_holds_up_is_not_counted_on() -> Result<()> {
+fn x2_sync_quorum_delayed_by_checkpointer_is_not_relied_on() -> Result<()> {
     let mut cluster = ClusterBuilder::new("checkpointer")
         .members(2, 1)
         .mode("sync")
@@ -67,7 +67,7 @@ fn x2_a_rule_that_the_checkpointer_holds_up_is_not_counted_on() -> Result<()> {
 /// The WAL receiver outlives the removal of its upstream, because the startup process that would
 /// stop it hangs. Its position cannot be used as a seal.
 #[test]
-fn x10_standbys_whose_startup_process_stands_still_lose_nothing() -> Result<()> {
+fn x10_stalled_standby_startup_processes_lose_nothing() -> Result<()> {
     let cluster = ClusterBuilder::new("startup").mode("sync").start()?;
     let drill = Drill::begin_confirmed(&cluster, 1, 1)?;
     let old = drill.primary;
@@ -141,7 +141,7 @@ fn x9_a_standby_that_reconnects_is_not_counted_twice() -> Result<()> {
 /// Any client can use a standby's `application_name`, so the client network may not replicate at
 /// all.
 #[test]
-fn x7_a_stranger_with_a_standbys_name_is_not_let_in_to_confirm() -> Result<()> {
+fn x7_client_using_a_standby_name_cannot_replicate() -> Result<()> {
     let mut cluster = ClusterBuilder::new("stranger")
         .members(2, 1)
         .mode("strict")
@@ -178,7 +178,7 @@ fn x7_a_stranger_with_a_standbys_name_is_not_let_in_to_confirm() -> Result<()> {
 /// The same from a member's host, which `pg_hba.conf` admits: the client has the name but not the
 /// member's slot.
 #[test]
-fn x7_a_stranger_on_a_members_own_host_is_ended_and_counted() -> Result<()> {
+fn x7_impostor_on_a_member_host_is_terminated_and_counted() -> Result<()> {
     let mut cluster = ClusterBuilder::new("stranger-inside")
         .members(2, 1)
         .mode("strict")
@@ -219,7 +219,7 @@ fn x7_a_stranger_on_a_members_own_host_is_ended_and_counted() -> Result<()> {
 /// A cancelled wait is acknowledged with a warning. That cannot be prevented, so the daemon reports
 /// it.
 #[test]
-fn x3_a_cancelled_wait_is_told() -> Result<()> {
+fn x3_cancelled_sync_wait_is_reported() -> Result<()> {
     let mut cluster = ClusterBuilder::new("cancelled")
         .members(2, 1)
         .mode("strict")
@@ -280,7 +280,7 @@ fn x3_a_cancelled_wait_is_told() -> Result<()> {
 /// As documented: no timeout ends a sync wait, and a session terminated during one leaves a visible
 /// row that was never acknowledged.
 #[test]
-fn x4_x5_no_timeout_ends_a_wait_and_a_terminated_one_is_not_acknowledged() -> Result<()> {
+fn x4_x5_sync_wait_never_times_out_nor_acknowledges_if_killed() -> Result<()> {
     let mut cluster = ClusterBuilder::new("terminated")
         .members(2, 1)
         .mode("strict")
@@ -329,7 +329,7 @@ fn x4_x5_no_timeout_ends_a_wait_and_a_terminated_one_is_not_acknowledged() -> Re
 /// CNPG #11114 as reported: the WAL receiver of the switchover target hangs, so rows acknowledged
 /// meanwhile are only on the other standby.
 #[test]
-fn a_switchover_whose_targets_receiver_stands_still_loses_nothing() -> Result<()> {
+fn switchover_with_stalled_target_walreceiver_loses_nothing() -> Result<()> {
     let cluster = ClusterBuilder::new("frozen-target").mode("sync").start()?;
     let drill = Drill::begin_confirmed(&cluster, 1, 2)?;
     let target = (drill.primary + 1) % 3;
@@ -355,8 +355,7 @@ fn a_switchover_whose_targets_receiver_stands_still_loses_nothing() -> Result<()
 /// pgconsul #199 as reported: the old primary returns during the election while both standbys'
 /// startup processes hang, so their WAL receivers keep running.
 #[test]
-fn an_old_primary_that_returns_to_standbys_whose_startup_stands_still_loses_nothing() -> Result<()>
-{
+fn old_primary_returning_to_stalled_standbys_loses_nothing() -> Result<()> {
     let cluster = ClusterBuilder::new("returning").mode("sync").start()?;
     let drill = Drill::begin_confirmed(&cluster, 1, 1)?;
     let old = drill.primary;

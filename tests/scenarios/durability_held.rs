@@ -33,8 +33,7 @@ fn resume_replay(cluster: &Cluster, index: usize) -> Result<()> {
 /// One standby is paused and the other is delayed by an hour. With no alternative, one of them
 /// replays everything and is promoted.
 #[test]
-fn in_sync_a_primary_lost_with_one_standby_paused_and_one_delayed_loses_no_acknowledged_row()
--> Result<()> {
+fn failover_with_paused_and_delayed_standbys_loses_no_row() -> Result<()> {
     let mut cluster = ClusterBuilder::new("held-both").mode("sync").start()?;
     let drill = Drill::begin_confirmed(&cluster, 1, 1)?;
     let old = drill.primary;
@@ -63,7 +62,7 @@ fn in_sync_a_primary_lost_with_one_standby_paused_and_one_delayed_loses_no_ackno
 /// it acknowledged, and less than the other standby, until it has read its own WAL. With the apply
 /// delay that would take an hour.
 #[test]
-fn x1_a_confirming_standby_that_dies_with_the_primary_is_not_read_as_behind() -> Result<()> {
+fn x1_sync_standby_crashing_with_primary_is_not_seen_as_behind() -> Result<()> {
     let mut cluster = ClusterBuilder::new("held-killed").mode("sync").start()?;
     let drill = Drill::begin_confirmed(&cluster, 1, 2)?;
     let old = drill.primary;
@@ -134,7 +133,7 @@ fn a_paused_standby_seals_after_a_transient_wal_read_error() -> Result<()> {
 /// Only the paused standby has the last rows. The other one fetches them, and the operator's pause
 /// is kept.
 #[test]
-fn in_sync_a_paused_standby_hands_what_it_has_to_the_one_that_is_promoted() -> Result<()> {
+fn paused_standby_forwards_its_wal_to_the_promoted_one() -> Result<()> {
     let mut cluster = ClusterBuilder::new("held-source").mode("sync").start()?;
     let drill = Drill::begin_confirmed(&cluster, 1, 2)?;
     let old = drill.primary;
@@ -166,8 +165,7 @@ fn in_sync_a_paused_standby_hands_what_it_has_to_the_one_that_is_promoted() -> R
 
 /// Deleted rows are still on a delayed standby, which is neither synchronous nor promoted.
 #[test]
-fn a_standby_that_is_late_on_purpose_still_has_what_was_deleted_and_is_not_promoted() -> Result<()>
-{
+fn delayed_standby_keeps_deleted_rows_and_is_not_promoted() -> Result<()> {
     let mut cluster = ClusterBuilder::new("late-on-purpose").start()?;
     let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
     let (late, other) = ((primary + 1) % 3, (primary + 2) % 3);

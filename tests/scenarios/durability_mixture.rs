@@ -23,7 +23,7 @@ const ATTEMPTS: u32 = 5;
 /// While k shrinks, one walsender is stopped and the others mix the old quorum with the new one.
 /// The primary fails in the middle.
 #[test]
-fn x27_a_walsender_frozen_while_k_shrinks_and_the_primary_lost_lose_nothing() -> Result<()> {
+fn x27_failover_with_frozen_walsender_as_k_shrinks_loses_nothing() -> Result<()> {
     let mut cluster = ClusterBuilder::new("mixture")
         .mode("sync")
         .setting("k = 2")
@@ -122,7 +122,7 @@ fn set_nosync<'a>(cluster: &'a Cluster, member: usize, tag: &'a str) -> [&'a str
 /// Forces the hazard: `left` satisfies both the old and the new quorum but lacks the row, so it
 /// must not be promoted alone.
 #[test]
-fn x27_a_row_that_only_the_mixture_of_two_rules_acknowledged_is_not_lost() -> Result<()> {
+fn x27_row_acknowledged_by_mixed_sync_quorums_is_not_lost() -> Result<()> {
     let mut cluster = ClusterBuilder::new("mixture-forced")
         .members(3, 2)
         .mode("sync")

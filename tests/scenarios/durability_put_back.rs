@@ -14,7 +14,7 @@ use crate::drill::{Drill, LEASE};
 /// A standby's directory is rolled back to before commits that it acknowledged. It is the only
 /// survivor of the sync quorum and would claim to have everything.
 #[test]
-fn a14_a_standby_put_back_to_an_older_state_is_not_promoted() -> Result<()> {
+fn a14_rolled_back_standby_is_not_promoted() -> Result<()> {
     let mut cluster = ClusterBuilder::new("put-back")
         .members(2, 1)
         .mode("sync")

@@ -43,7 +43,7 @@ fn wait_removed_from_quorum(
 /// Both standbys acknowledge each commit, so losing either blocks writes until the quorum shrinks.
 /// The quorum is then below k, so a returning standby rejoins right after verification.
 #[test]
-fn a_standby_that_cannot_confirm_leaves_the_rule_and_comes_back_without_a_failover() -> Result<()> {
+fn failed_standby_leaves_and_rejoins_quorum_without_failover() -> Result<()> {
     let wanted = ClusterBuilder::new("standby-lost")
         .mode("sync")
         .setting("k = 2");
@@ -94,7 +94,7 @@ fn a_standby_that_cannot_confirm_leaves_the_rule_and_comes_back_without_a_failov
 
 /// Its PostgreSQL crashes as soon as it needs a new file, and again after every start.
 #[test]
-fn standby_with_a_full_disk_leaves_the_rule_and_comes_back_with_room() -> Result<()> {
+fn standby_with_full_disk_leaves_quorum_until_space_is_freed() -> Result<()> {
     let mut cluster = ClusterBuilder::new("standby-full")
         .small_disks(300)
         .mode("sync")
@@ -127,7 +127,7 @@ fn standby_with_a_full_disk_leaves_the_rule_and_comes_back_with_room() -> Result
 /// The standby acknowledges occasionally but always late. It leaves the quorum and does not rejoin
 /// between two replies.
 #[test]
-fn slow_standby_leaves_the_rule_and_stays_out_as_long_as_it_is_slow() -> Result<()> {
+fn slow_standby_stays_out_of_sync_quorum_while_slow() -> Result<()> {
     let cluster = ClusterBuilder::new("standby-slow").mode("sync").start()?;
     let drill = Drill::begin_confirmed(&cluster, 1, 2)?;
     let (primary, standby) = (drill.primary, (drill.primary + 1) % 3);
@@ -169,7 +169,7 @@ fn slow_standby_leaves_the_rule_and_stays_out_as_long_as_it_is_slow() -> Result<
 /// When the standby is not needed, commits never wait, and it must stream for 30 seconds before it
 /// rejoins.
 #[test]
-fn gray_standby_that_is_not_needed_comes_back_only_after_half_a_minute() -> Result<()> {
+fn unneeded_flaky_standby_rejoins_only_after_30_seconds() -> Result<()> {
     let cluster = ClusterBuilder::new("standby-not-needed")
         .mode("sync")
         .start()?;
@@ -203,7 +203,7 @@ fn gray_standby_that_is_not_needed_comes_back_only_after_half_a_minute() -> Resu
 }
 
 #[test]
-fn the_last_standby_lost_commits_go_on_and_wait_for_it_again_when_it_is_back() -> Result<()> {
+fn commits_degrade_to_async_until_the_last_standby_returns() -> Result<()> {
     let mut cluster = ClusterBuilder::new("last-standby")
         .members(2, 1)
         .mode("sync")
@@ -238,7 +238,7 @@ fn the_last_standby_lost_commits_go_on_and_wait_for_it_again_when_it_is_back() -
 
 /// Rows acknowledged by the primary alone may exist nowhere else.
 #[test]
-fn while_nobody_confirms_a_lost_primary_is_waited_for_and_nothing_is_lost() -> Result<()> {
+fn degraded_cluster_waits_for_lost_primary_and_loses_nothing() -> Result<()> {
     let mut cluster = ClusterBuilder::new("degraded-lost")
         .members(2, 1)
         .mode("sync")
@@ -271,7 +271,7 @@ fn while_nobody_confirms_a_lost_primary_is_waited_for_and_nothing_is_lost() -> R
 /// The leader reaches the standbys, so the primary's network is at fault. The primary must not
 /// degrade to asynchronous commits.
 #[test]
-fn primary_cut_from_its_standbys_only_is_replaced_and_nothing_is_degraded() -> Result<()> {
+fn primary_cut_off_from_standbys_is_replaced_without_degrading() -> Result<()> {
     let cluster = ClusterBuilder::new("cut-from-standbys")
         .mode("sync")
         .start()?;
@@ -301,7 +301,7 @@ fn primary_cut_from_its_standbys_only_is_replaced_and_nothing_is_degraded() -> R
 /// CNPG #8790: two members with a flapping standby. The primary fails each time the standby rejoins
 /// the quorum.
 #[test]
-fn standby_that_flaps_and_a_primary_lost_at_each_return_lose_nothing() -> Result<()> {
+fn primary_loss_at_each_flapping_standby_rejoin_loses_nothing() -> Result<()> {
     let mut cluster = ClusterBuilder::new("flapping")
         .members(2, 1)
         .mode("sync")
@@ -333,8 +333,7 @@ fn standby_that_flaps_and_a_primary_lost_at_each_return_lose_nothing() -> Result
 /// A standby reports its position unprompted only occasionally, so on an idle primary a quorum
 /// change would wait for a client write. The daemon therefore writes some WAL itself.
 #[test]
-fn x22_on_an_idle_cluster_the_rule_goes_down_and_up_again_without_a_write_of_anybody() -> Result<()>
-{
+fn x22_sync_quorum_shrinks_and_grows_without_client_writes() -> Result<()> {
     let mut cluster = ClusterBuilder::new("idle-rule")
         .members(2, 1)
         .mode("sync")
@@ -364,7 +363,7 @@ fn x22_on_an_idle_cluster_the_rule_goes_down_and_up_again_without_a_write_of_any
 
 /// Settings changes use the same protocol as the loss of a standby, here under write load.
 #[test]
-fn settings_say_on_a_running_cluster_who_confirms() -> Result<()> {
+fn settings_change_the_sync_quorum_of_a_running_cluster() -> Result<()> {
     let cluster = ClusterBuilder::new("who-confirms").mode("sync").start()?;
     let drill = Drill::begin_confirmed(&cluster, 1, 2)?;
     let primary = drill.primary;

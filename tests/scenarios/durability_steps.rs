@@ -256,7 +256,7 @@ fn each_loses_nothing(name: &str, rounds: [(Step, Victim); 4]) -> Result<()> {
 }
 
 #[test]
-fn a_daemon_that_dies_at_any_step_of_a_rule_change_costs_no_acknowledged_row() -> Result<()> {
+fn daemon_crash_at_any_quorum_change_step_loses_no_row() -> Result<()> {
     each_loses_nothing(
         "steps",
         [
@@ -269,8 +269,7 @@ fn a_daemon_that_dies_at_any_step_of_a_rule_change_costs_no_acknowledged_row() -
 }
 
 #[test]
-fn the_other_daemon_that_dies_at_any_step_of_a_rule_change_costs_no_acknowledged_row() -> Result<()>
-{
+fn other_daemon_crash_at_any_quorum_change_step_loses_no_row() -> Result<()> {
     each_loses_nothing(
         "steps-other",
         [

@@ -46,7 +46,7 @@ fn writes_wait(cluster: &Cluster, drill: &Drill, time: Duration) -> Result<()> {
 }
 
 #[test]
-fn without_its_standby_a_strict_primary_lets_writes_wait_and_goes_on_with_it() -> Result<()> {
+fn strict_primary_blocks_writes_until_its_standby_returns() -> Result<()> {
     let (mut cluster, drill, standby) = pair("strict-waits")?;
     cluster.members[standby].kill_host()?;
     writes_wait(&cluster, &drill, 3 * LEASE)?;
@@ -105,8 +105,7 @@ fn a_strict_primary_lost_while_writes_wait_is_replaced_and_nothing_is_lost() -> 
 /// stolon #514: after a crash everything flushed is visible, including commits that no standby
 /// acknowledged. No client may see those before a standby has them.
 #[test]
-fn x6_a_row_that_waited_when_the_server_crashed_is_shown_to_nobody_before_a_standby_has_it()
--> Result<()> {
+fn x6_unacknowledged_row_is_hidden_after_crash_until_replicated() -> Result<()> {
     let (mut cluster, drill, standby) = pair("strict-crash")?;
     let primary = drill.primary;
     cluster.sql(primary, "CREATE TABLE seen (x int)")?;

@@ -65,7 +65,7 @@ fn up_to_pause(mut events: Vec<Value>) -> Option<Vec<Value>> {
 }
 
 #[test]
-fn events_are_followed_over_a_lost_member_without_gap_or_twin() -> Result<()> {
+fn event_stream_survives_member_loss_without_gap_or_duplicate() -> Result<()> {
     let mut cluster = ClusterBuilder::new("events").start()?;
     let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
     let others: Vec<usize> = (0..3).filter(|it| *it != primary).collect();
@@ -189,7 +189,7 @@ fn unpacked(file: &Path, into: &Path) -> Result<String> {
 }
 
 #[test]
-fn a_bundle_holds_every_member_that_answers_and_no_secret() -> Result<()> {
+fn bundle_covers_reachable_members_and_contains_no_secrets() -> Result<()> {
     let mut cluster = ClusterBuilder::new("bundle").start()?;
     let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
     let lost = (primary + 1) % 3;

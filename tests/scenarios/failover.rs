@@ -9,7 +9,7 @@ use cluster_tests::{ClusterBuilder, WAIT_TIMEOUT};
 use crate::drill::{Drill, LONGEST_OUTAGE, NO_FAILOVER};
 
 #[test]
-fn primary_host_killed_standby_takes_over_and_it_rejoins_and_so_the_second_time() -> Result<()> {
+fn primary_host_loss_fails_over_and_rejoins_twice() -> Result<()> {
     let mut cluster = ClusterBuilder::new("host-killed").start()?;
     for _ in 0..2 {
         let drill = Drill::begin(&cluster)?;
@@ -29,7 +29,7 @@ fn primary_host_killed_standby_takes_over_and_it_rejoins_and_so_the_second_time(
 }
 
 #[test]
-fn postmaster_killed_writes_go_on_soon() -> Result<()> {
+fn writes_resume_soon_after_postmaster_is_killed() -> Result<()> {
     let cluster = ClusterBuilder::new("postmaster-killed").start()?;
     let drill = Drill::begin(&cluster)?;
     let fault_at = clock();
@@ -42,7 +42,7 @@ fn postmaster_killed_writes_go_on_soon() -> Result<()> {
 }
 
 #[test]
-fn daemon_killed_and_back_in_time_interrupts_nobody() -> Result<()> {
+fn quick_daemon_restart_does_not_interrupt_clients() -> Result<()> {
     let mut cluster = ClusterBuilder::new("daemon-killed").start()?;
     let drill = Drill::begin(&cluster)?;
     cluster.members[drill.primary].kill_daemon()?;
@@ -66,7 +66,7 @@ fn daemon_killed_and_back_in_time_interrupts_nobody() -> Result<()> {
 }
 
 #[test]
-fn any_member_but_the_primary_killed_disturbs_nobody() -> Result<()> {
+fn killing_a_non_primary_member_does_not_interrupt_clients() -> Result<()> {
     let mut cluster = ClusterBuilder::new("others-killed").start()?;
     let drill = Drill::begin(&cluster)?;
     let primary = drill.primary;
@@ -85,7 +85,7 @@ fn any_member_but_the_primary_killed_disturbs_nobody() -> Result<()> {
 }
 
 #[test]
-fn primary_with_a_full_disk_is_replaced_and_comes_back_with_room() -> Result<()> {
+fn primary_with_full_disk_is_replaced_and_rejoins_once_freed() -> Result<()> {
     let mut cluster = ClusterBuilder::new("disk-full").small_disks(300).start()?;
     let drill = Drill::begin(&cluster)?;
     let old = drill.primary;
@@ -101,7 +101,7 @@ fn primary_with_a_full_disk_is_replaced_and_comes_back_with_room() -> Result<()>
 /// The daemon and host are fine, but every PostgreSQL process hangs. The probe limit counts from
 /// the last commit.
 #[test]
-fn a_primary_whose_postgres_stands_still_is_replaced_after_the_probe_limit() -> Result<()> {
+fn stalled_primary_is_replaced_after_the_probe_limit() -> Result<()> {
     let cluster = ClusterBuilder::new("stands-still").mode("sync").start()?;
     let drill = Drill::begin_confirmed(&cluster, 1, 2)?;
     let old = drill.primary;

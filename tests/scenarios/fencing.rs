@@ -28,7 +28,7 @@ fn replaced(cluster: &mut Cluster, inject: Step, repair: Step) -> Result<()> {
 }
 
 #[test]
-fn daemon_stopped_for_long_guard_ends_the_reign() -> Result<()> {
+fn guard_fences_the_primary_when_the_daemon_stalls() -> Result<()> {
     let mut cluster = ClusterBuilder::new("daemon-stopped")
         .mode("async")
         .start()?;
@@ -56,8 +56,7 @@ fn guard_killed_postgres_dies_with_it() -> Result<()> {
 }
 
 #[test]
-fn an_old_primary_whose_daemon_guard_or_host_fails_never_acknowledges_beside_its_successor()
--> Result<()> {
+fn failed_primary_never_acknowledges_alongside_its_successor() -> Result<()> {
     let mut cluster = ClusterBuilder::new("old-primaries").mode("async").start()?;
     let faults: [(&str, Step, Step); 3] = [
         (
@@ -91,7 +90,7 @@ fn an_old_primary_whose_daemon_guard_or_host_fails_never_acknowledges_beside_its
 
 /// When it resumes, all its timeouts have expired and the leader's heartbeats are still unread.
 #[test]
-fn a_member_that_was_stopped_for_a_while_calls_no_election_when_it_goes_on() -> Result<()> {
+fn suspended_member_starts_no_election_on_resume() -> Result<()> {
     let cluster = ClusterBuilder::new("thawed-follower").start()?;
     let drill = Drill::begin(&cluster)?;
     let terms = |cluster: &Cluster| -> Result<Vec<String>> {
@@ -147,7 +146,7 @@ fn a_member_that_was_stopped_for_a_while_calls_no_election_when_it_goes_on() -> 
 }
 
 #[test]
-fn foreign_start_of_an_old_primary_is_read_only() -> Result<()> {
+fn external_start_of_an_old_primary_is_read_only() -> Result<()> {
     let mut cluster = ClusterBuilder::new("foreign-start").start()?;
     let drill = Drill::begin(&cluster)?;
     cluster.members[drill.primary].kill_host()?;

@@ -4,7 +4,7 @@ use anyhow::{Context, Result, ensure};
 use cluster_tests::{ClusterBuilder, WAIT_TIMEOUT, wait_until};
 
 #[test]
-fn a_new_cluster_begins_with_what_another_one_had_at_a_moment() -> Result<()> {
+fn new_cluster_bootstraps_by_pitr_from_another_cluster() -> Result<()> {
     let old = ClusterBuilder::new("old-one")
         .members(1, 0)
         .repository()

@@ -20,7 +20,7 @@ fn reaches(from: &Host, to: &Host) -> bool {
 }
 
 #[test]
-fn cut_hosts_are_silent_and_healed_hosts_answer() -> Result<()> {
+fn partitioned_hosts_are_unreachable_until_healed() -> Result<()> {
     let cluster = ClusterBuilder::new("cuts").make()?;
     let [first, second, third] = &cluster.members[..] else {
         panic!("three members")
@@ -44,7 +44,7 @@ fn cut_hosts_are_silent_and_healed_hosts_answer() -> Result<()> {
 }
 
 #[test]
-fn killed_host_has_no_process_and_frozen_host_stands_still() -> Result<()> {
+fn killed_host_has_no_processes_and_frozen_host_stalls() -> Result<()> {
     let cluster = ClusterBuilder::new("hosts").make()?;
     let host = &cluster.members[0].host;
     let file = cluster.folder.join("ticks");

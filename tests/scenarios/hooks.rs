@@ -131,8 +131,7 @@ fn metric(cluster: &Cluster, member: usize, callback: &str, outcome: &str) -> Re
 /// `before_stop` delays until its limit, and a failover. Every callback runs and none blocks the
 /// cluster.
 #[test]
-fn programs_are_told_of_start_switchover_and_failover_and_one_that_hangs_delays_nothing()
--> Result<()> {
+fn callbacks_run_on_role_changes_and_a_hung_one_blocks_nothing() -> Result<()> {
     let recorder = Recorder::new()?;
     let mut cluster = ClusterBuilder::new("callbacks")
         .config(&recorder.config())
@@ -242,7 +241,7 @@ const REFUSING: &str = "test ! -e \"$0/refuse-$CLUSTERD_MEMBER\"";
 /// If `pre_promote` rejects the best standby, the other one is promoted. If it rejects both, there
 /// is no primary until it accepts one.
 #[test]
-fn a_member_whose_program_refuses_is_passed_over() -> Result<()> {
+fn member_rejected_by_pre_promote_hook_is_skipped() -> Result<()> {
     let recorder = Recorder::new()?;
     let here = recorder.0.path();
     let config = format!(
@@ -284,7 +283,7 @@ fn a_member_whose_program_refuses_is_passed_over() -> Result<()> {
 /// `before_stop` takes longer than `probe_limit`. No write probe runs meanwhile, which must not
 /// count as a disk failure.
 #[test]
-fn a_planned_stop_that_is_prepared_for_long_is_no_failover() -> Result<()> {
+fn slow_before_stop_hook_causes_no_failover() -> Result<()> {
     let config = "\n[callbacks.before_stop]\ncommand = [\"/bin/sh\", \"-c\", \"sleep 7\"]\ntime_limit = \"15s\"\n";
     let cluster = ClusterBuilder::new("long-stop").config(config).start()?;
     let primary = cluster.wait_primary(WAIT_TIMEOUT)?;

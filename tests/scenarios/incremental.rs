@@ -86,7 +86,7 @@ fn object(cluster: &Cluster, id: &str, name: &str) -> Result<std::path::PathBuf>
 }
 
 #[test]
-fn a_chain_of_backups_is_restored_proven_and_pruned_as_a_whole() -> Result<()> {
+fn backup_chain_is_restored_verified_and_pruned_as_a_whole() -> Result<()> {
     for major in [15, 18] {
         chain_of(major).with_context(|| format!("PostgreSQL {major}"))?;
     }

@@ -61,7 +61,7 @@ fn wait_rows(cluster: &Cluster, primary: usize, standby: usize) -> Result<()> {
 }
 
 #[test]
-fn a_standby_whose_wal_the_primary_has_dropped_is_cloned_anew_by_itself() -> Result<()> {
+fn standby_missing_removed_wal_is_recloned_automatically() -> Result<()> {
     let cluster = ClusterBuilder::new("lost-wal").mode("sync").start()?;
     let (primary, standby, old_copy) = fall_behind(&cluster)?;
     let name = cluster.members[standby].name.clone();
@@ -83,7 +83,7 @@ fn a_standby_whose_wal_the_primary_has_dropped_is_cloned_anew_by_itself() -> Res
 }
 
 #[test]
-fn a_standby_gets_from_the_archive_what_the_primary_has_dropped() -> Result<()> {
+fn standby_fetches_removed_wal_from_the_archive() -> Result<()> {
     let cluster = ClusterBuilder::new("archived-wal").repository().start()?;
     let (primary, standby, old_copy) = fall_behind(&cluster)?;
     cluster.members[standby].heal()?;

@@ -70,7 +70,7 @@ fn count(cluster: &Cluster, member: usize) -> Result<Vec<String>> {
 }
 
 #[test]
-fn a_cluster_goes_to_another_major_and_back() -> Result<()> {
+fn major_upgrade_and_rollback_succeed() -> Result<()> {
     let mut cluster = ClusterBuilder::new("major-upgrade").repository().start()?;
     let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
     cluster.sql(

@@ -28,7 +28,7 @@ fn postgres_18_fails_over_rewinds_and_switches_over() -> Result<()> {
 /// `pg_rewind` is of another major, the old primary is cloned.
 #[test]
 #[ignore = "MATRIARCH_MAJOR names a major with binaries in target/postgres/N/bin"]
-fn a_major_from_elsewhere_fails_over_and_switches_over() -> Result<()> {
+fn externally_installed_major_fails_over_and_switches_over() -> Result<()> {
     lifecycle(std::env::var("MATRIARCH_MAJOR")?.parse()?, false)
 }
 

@@ -59,7 +59,7 @@ fn change(cluster: &Cluster, words: &[&str]) -> Result<String> {
 
 /// Grows from three to four members under load. One fails, is removed, and rejoins as a new member.
 #[test]
-fn a_host_joins_and_one_that_is_gone_is_forgotten() -> Result<()> {
+fn new_host_joins_and_lost_host_is_removed() -> Result<()> {
     let mut cluster = ClusterBuilder::new("joins")
         .members(4, 0)
         .joining_later(1)

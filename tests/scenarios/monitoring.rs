@@ -170,7 +170,7 @@ fn served(cluster: &Cluster, index: usize) -> Result<(Series, BTreeMap<String, S
 }
 
 #[test]
-fn promtool_takes_the_alerts_and_the_scrape() -> Result<()> {
+fn promtool_accepts_the_alerts_and_scrape_config() -> Result<()> {
     let folder = repository("config/prometheus");
     let output = promtool(&folder, &["check", "rules", "alerts.yml"])?;
     let alerts = values_of(&rules()?, "- alert:").len();
@@ -201,7 +201,7 @@ fn each_alert_fires_when_it_must_and_none_when_all_is_well() -> Result<()> {
 
 /// Checks that the test above can fail.
 #[test]
-fn alerts_that_wait_for_nothing_and_alerts_that_never_fire_are_found() -> Result<()> {
+fn alert_tests_catch_missing_delays_and_alerts_that_never_fire() -> Result<()> {
     let cases = read("config/prometheus/alerts_test.yml")?;
     let impatient: Vec<String> = rules()?
         .lines()
@@ -317,7 +317,7 @@ fn the_dashboard_is_understood_by_grafanas_own_library() -> Result<()> {
 }
 
 #[test]
-fn metrics_alerts_and_runbooks_are_documented_and_nothing_else_is() -> Result<()> {
+fn docs_match_metrics_alerts_and_runbooks_exactly() -> Result<()> {
     let folder = repository("daemon/src/api/metrics");
     let mut source = String::new();
     for file in std::fs::read_dir(folder)? {

@@ -262,7 +262,7 @@ fn page_shows_the_cluster_and_a_failover_within_a_second() -> Result<()> {
 }
 
 #[test]
-fn page_says_when_its_member_is_cut_off_and_when_it_is_gone() -> Result<()> {
+fn page_shows_when_its_member_is_partitioned_or_down() -> Result<()> {
     let mut cluster = ClusterBuilder::new("page-old").members(3, 0).start()?;
     let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
     let watched = (primary + 1) % 3;

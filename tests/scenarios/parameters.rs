@@ -126,7 +126,7 @@ fn parameters_follow_the_settings_and_bad_ones_change_nothing() -> Result<()> {
 }
 
 #[test]
-fn what_waits_for_a_restart_is_rolled_through_while_clients_write() -> Result<()> {
+fn pending_restart_is_applied_by_rolling_restart_under_writes() -> Result<()> {
     let cluster = ClusterBuilder::new("rolling").start()?;
     let drill = Drill::begin(&cluster)?;
     let first = drill.primary;
@@ -175,7 +175,7 @@ fn what_waits_for_a_restart_is_rolled_through_while_clients_write() -> Result<()
 /// A value that PostgreSQL parses but cannot start with. The first standby detects it and keeps its
 /// old value, and the setting is reverted before it reaches another member.
 #[test]
-fn a_parameter_that_keeps_postgresql_from_starting_is_taken_back() -> Result<()> {
+fn parameter_that_prevents_startup_is_reverted() -> Result<()> {
     let cluster = ClusterBuilder::new("too-much").start()?;
     let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
     let started = "SELECT pg_postmaster_start_time()::text";
@@ -235,7 +235,7 @@ fn a_parameter_that_keeps_postgresql_from_starting_is_taken_back() -> Result<()>
 /// The primary restarts first when it has to record lowered values, and it has per-role parameters
 /// here.
 #[test]
-fn what_the_primary_could_not_start_with_is_taken_back_too() -> Result<()> {
+fn parameter_that_prevents_primary_startup_is_reverted() -> Result<()> {
     let cluster = ClusterBuilder::new("too-much-primary").start()?;
     let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
     let changes = [
@@ -269,7 +269,7 @@ fn what_the_primary_could_not_start_with_is_taken_back_too() -> Result<()> {
 }
 
 #[test]
-fn a_storm_of_settings_leaves_a_healthy_cluster() -> Result<()> {
+fn rapid_settings_changes_leave_a_healthy_cluster() -> Result<()> {
     let storm = Storm {
         changes: 40,
         failovers: 1,
@@ -285,7 +285,7 @@ fn a_storm_of_settings_leaves_a_healthy_cluster() -> Result<()> {
 /// A member with a higher value becomes primary, so the others cannot replay further and restart
 /// automatically. A value that was raised and later unset does not prevent any start.
 #[test]
-fn standbys_with_less_than_a_new_primary_start_anew_by_themselves() -> Result<()> {
+fn standbys_with_lower_limits_than_new_primary_restart() -> Result<()> {
     let cluster = ClusterBuilder::new("too-little").start()?;
     let old = cluster.wait_healthy(WAIT_TIMEOUT)?;
     let [first, last] = [(old + 1) % 3, (old + 2) % 3];

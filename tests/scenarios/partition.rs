@@ -16,7 +16,7 @@ type MakeCut = fn(Vec<String>) -> Cut;
 /// Each cut costs the primary its quorum: there is a successor, and never two primaries at once.
 /// Uses mode `async`, where only the lease stops an old primary.
 #[test]
-fn a_primary_cut_off_in_any_way_never_acknowledges_beside_its_successor() -> Result<()> {
+fn partitioned_primary_never_acknowledges_alongside_successor() -> Result<()> {
     let cluster = ClusterBuilder::new("cuts").mode("async").start()?;
     let cuts: [(&str, MakeCut); 4] = [
         ("cut off both ways", Cut::Peers),
@@ -40,7 +40,7 @@ fn a_primary_cut_off_in_any_way_never_acknowledges_beside_its_successor() -> Res
 }
 
 #[test]
-fn standby_cut_off_disturbs_nobody() -> Result<()> {
+fn partitioned_standby_does_not_interrupt_clients() -> Result<()> {
     let cluster = ClusterBuilder::new("cut-standby").start()?;
     let drill = Drill::begin_confirmed(&cluster, 1, 2)?;
     let primary = drill.primary;
@@ -67,7 +67,7 @@ fn standby_cut_off_disturbs_nobody() -> Result<()> {
 }
 
 #[test]
-fn nobody_writes_without_a_majority_and_all_goes_on_after_it() -> Result<()> {
+fn writes_stop_without_a_majority_and_resume_after_healing() -> Result<()> {
     let mut cluster = ClusterBuilder::new("no-majority").start()?;
     let drill = Drill::begin(&cluster)?;
     let primary = drill.primary;

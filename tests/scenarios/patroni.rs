@@ -268,7 +268,7 @@ fn has_everything(cluster: &Cluster, index: usize) -> Result<()> {
 }
 
 #[test]
-fn a_running_patroni_cluster_is_moved_over_by_the_documented_steps() -> Result<()> {
+fn running_patroni_cluster_migrates_by_the_documented_steps() -> Result<()> {
     let mut cluster = ClusterBuilder::new("patroni").make()?;
     let mut patroni = Patroni::start(&cluster, DYNAMIC, OWN)?;
     let primary = fill(&cluster, &patroni)?;

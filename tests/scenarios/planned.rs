@@ -57,7 +57,7 @@ fn wait_past(deadline: Duration) -> Result<()> {
 /// A scheduled switchover is visible on every member, blocks a second one, and runs on time but not
 /// earlier. Another one is cancelled and does not run.
 #[test]
-fn a_scheduled_switchover_takes_place_at_its_time_and_one_taken_back_does_not() -> Result<()> {
+fn scheduled_switchover_runs_on_time_unless_cancelled() -> Result<()> {
     let cluster = ClusterBuilder::new("scheduled").start()?;
     let drill = Drill::begin(&cluster)?;
     let first = drill.primary;
@@ -231,7 +231,7 @@ fn restarts_are_scheduled_over_http_and_bound_to_their_conditions() -> Result<()
 /// A standby in maintenance leaves the sync quorum before the command returns, and is not promoted
 /// when the primary fails. Maintenance expires automatically.
 #[test]
-fn a_member_in_maintenance_is_missed_by_nobody_and_not_promoted() -> Result<()> {
+fn member_in_maintenance_leaves_quorum_and_is_not_promoted() -> Result<()> {
     let mut cluster = ClusterBuilder::new("maintained").start()?;
     let drill = Drill::begin(&cluster)?;
     let first = drill.primary;

@@ -225,8 +225,7 @@ fn clients_of_a_paused_pgbouncer_notice_no_switchover() -> Result<()> {
 
 /// The same with a PgBouncer on a database host, which the local clusterd points at the primary.
 #[test]
-fn a_pgbouncer_on_a_database_host_leads_to_the_primary_and_its_clients_notice_no_switchover()
--> Result<()> {
+fn local_pgbouncer_follows_the_primary_and_hides_switchovers() -> Result<()> {
     // The first member's address.
     let host = "10.77.0.1";
     let dir = tempfile::tempdir()?;
@@ -325,7 +324,7 @@ fn switch_over_under_load(cluster: &Cluster, host: &str) -> Result<()> {
 /// A hanging PgBouncer delays a switchover by at most the limit and is resumed when it responds
 /// again. If the daemon dies while PgBouncer is paused, its successor resumes it.
 #[test]
-fn a_pgbouncer_is_resumed_whatever_happens() -> Result<()> {
+fn pgbouncer_is_resumed_after_a_hang_or_daemon_crash() -> Result<()> {
     let mut cluster = wanted("resumed", "2s").start()?;
     let first = cluster.wait_healthy(WAIT_TIMEOUT)?;
     let proxy = Proxy::start(&cluster)?;

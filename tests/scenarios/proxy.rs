@@ -69,7 +69,7 @@ const CHECKS_OF_PATRONI: [(u16, &str, bool); 6] = [
 ];
 
 #[test]
-fn haproxy_goes_on_with_the_checks_that_patroni_answered() -> Result<()> {
+fn haproxy_works_with_patroni_health_checks() -> Result<()> {
     let cluster = ClusterBuilder::new("haproxy-patroni").start()?;
     cluster.wait_healthy(WAIT_TIMEOUT)?;
     let mut text = "defaults\n    mode tcp\n    timeout connect 4s\n    timeout client 30m\n    timeout server 30m\n\
@@ -135,7 +135,7 @@ fn libpq_with_several_hosts_finds_the_primary() -> Result<()> {
 }
 
 #[test]
-fn an_address_that_moves_leads_to_the_primary_after_a_switchover_and_a_partition() -> Result<()> {
+fn virtual_ip_follows_primary_after_switchover_and_partition() -> Result<()> {
     let mut cluster = ClusterBuilder::new("moving-address").make()?;
     for (index, member) in cluster.members.iter().enumerate() {
         let own = format!("listen = [\"{}\"]", member.host.address);

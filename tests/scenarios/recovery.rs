@@ -167,7 +167,7 @@ fn check_wal_gap_is_reported(cluster: &Cluster, backup: &str) -> Result<()> {
 }
 
 #[test]
-fn the_schedule_prunes_and_verifies_and_a_damaged_backup_is_told() -> Result<()> {
+fn schedule_prunes_verifies_and_reports_a_damaged_backup() -> Result<()> {
     let mut cluster = ClusterBuilder::new("recovery").repository().make()?;
     audit_often(&cluster)?;
     cluster.start_all()?;

@@ -27,7 +27,7 @@ fn wait_site(cluster: &Cluster, member: usize, wanted: &str) -> Result<()> {
 }
 
 #[test]
-fn a_reload_reads_the_files_again_in_place_and_interrupts_nobody() -> Result<()> {
+fn reload_rereads_config_without_interrupting_clients() -> Result<()> {
     let mut cluster = ClusterBuilder::new("reload").start()?;
     let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
     let name = cluster.members[primary].name.clone();

@@ -9,7 +9,7 @@ use serde_json::Value;
 use crate::drill::{Drill, LEASE, LONGEST_OUTAGE};
 
 #[test]
-fn switchover_to_the_best_and_back_to_a_named_one() -> Result<()> {
+fn switchover_to_best_candidate_and_back_to_a_named_member() -> Result<()> {
     let cluster = ClusterBuilder::new("switchover").start()?;
     let drill = Drill::begin(&cluster)?;
     let first = drill.primary;
@@ -52,7 +52,7 @@ fn restart_of_standby_and_primary() -> Result<()> {
 }
 
 #[test]
-fn reinit_clones_a_standby_anew() -> Result<()> {
+fn reinit_reclones_a_standby() -> Result<()> {
     let cluster = ClusterBuilder::new("reinit").start()?;
     let primary = cluster.wait_primary(WAIT_TIMEOUT)?;
     let standby = (primary + 1) % 3;
@@ -85,7 +85,7 @@ fn reinit_clones_a_standby_anew() -> Result<()> {
 
 /// At this rate a clone would take 15 minutes.
 #[test]
-fn a_copy_under_way_is_given_up_for_another_one_or_taken_back() -> Result<()> {
+fn running_clone_can_be_replaced_or_cancelled() -> Result<()> {
     let mut cluster = ClusterBuilder::new("given-up").make()?;
     for member in 0..3 {
         let slow = "[postgres]\nclone_rate_limit = \"32kB\"\n";
@@ -145,7 +145,7 @@ fn a_copy_under_way_is_given_up_for_another_one_or_taken_back() -> Result<()> {
 
 /// A `clonefrom` standby takes the load off the primary. An unreachable one costs one attempt.
 #[test]
-fn a_standby_with_the_tag_is_cloned_from_and_the_primary_when_that_fails() -> Result<()> {
+fn clone_uses_clonefrom_standby_and_falls_back_to_primary() -> Result<()> {
     let cluster = ClusterBuilder::new("donor").start()?;
     let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
     let [standby, donor] = [(primary + 1) % 3, (primary + 2) % 3];
@@ -264,7 +264,7 @@ fn settings_are_changed_through_any_member() -> Result<()> {
 /// Two of three databases fail at once while two witnesses keep the quorum. Checks the status
 /// before and after, and the suggested command.
 #[test]
-fn status_tells_who_confirms_what_is_missing_and_what_overrides_it() -> Result<()> {
+fn status_reports_sync_standbys_blockers_and_override_command() -> Result<()> {
     let mut cluster = ClusterBuilder::new("confirming").members(3, 2).start()?;
     let primary = cluster.wait_primary(WAIT_TIMEOUT)?;
     let status = |cluster: &Cluster| -> Result<Value, String> {
@@ -351,7 +351,7 @@ fn status_tells_who_confirms_what_is_missing_and_what_overrides_it() -> Result<(
 }
 
 #[test]
-fn paused_cluster_promotes_nobody_until_resumed() -> Result<()> {
+fn paused_cluster_does_not_fail_over_until_resumed() -> Result<()> {
     let mut cluster = ClusterBuilder::new("pause").start()?;
     let old = cluster.wait_primary(WAIT_TIMEOUT)?;
     cluster.ctl(&["pause", "--yes"])?;

@@ -70,7 +70,7 @@ fn audit(cluster: &Cluster) -> Result<()> {
 }
 
 #[test]
-fn a_cluster_that_is_put_back_has_what_was_then_and_goes_on() -> Result<()> {
+fn in_place_restore_reaches_the_target_and_resumes_service() -> Result<()> {
     let mut cluster = ClusterBuilder::new("put-back").repository().start()?;
     let time = make_a_mistake(&cluster)?;
 
@@ -137,7 +137,7 @@ fn a_cluster_that_is_put_back_has_what_was_then_and_goes_on() -> Result<()> {
 }
 
 #[test]
-fn a_restore_is_taken_back_with_everything_that_was_there_before() -> Result<()> {
+fn reverting_a_restore_recovers_all_previous_data() -> Result<()> {
     let cluster = ClusterBuilder::new("taken-back").repository().start()?;
     let time = make_a_mistake(&cluster)?;
     let restore = ["restore", "--yes", "--to", &time, "--timeout", LONG];
@@ -166,7 +166,7 @@ fn a_restore_is_taken_back_with_everything_that_was_there_before() -> Result<()>
 }
 
 #[test]
-fn a_restore_goes_on_whichever_daemon_dies_in_it() -> Result<()> {
+fn restore_continues_after_any_daemon_crash() -> Result<()> {
     let mut cluster = ClusterBuilder::new("put-back-killed")
         .repository()
         .start()?;

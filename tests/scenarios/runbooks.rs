@@ -96,7 +96,7 @@ fn wait_whole(cluster: &Cluster) -> Result<()> {
 }
 
 #[test]
-fn a_member_with_a_damaged_page_is_cloned_anew_the_primary_after_a_switchover() -> Result<()> {
+fn corrupt_member_is_recloned_after_switchover_if_primary() -> Result<()> {
     let cluster = ClusterBuilder::new("damaged").start()?;
     let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
     let fill = "CREATE TABLE kept AS SELECT it, repeat('x', 100) AS note FROM generate_series(1, 1000) AS it";
@@ -134,7 +134,7 @@ fn key(cluster: &Cluster, file: &Path) -> Result<String> {
 }
 
 #[test]
-fn a_lost_key_is_replaced_by_what_another_opens_and_by_a_new_one_when_none_does() -> Result<()> {
+fn lost_key_is_recovered_with_a_second_key_or_replaced() -> Result<()> {
     let mut cluster = ClusterBuilder::new("lost-key").repository().start()?;
     let keys = folder(&cluster, "keys")?;
     let (lost, other, new) = (keys.join("lost"), keys.join("other"), keys.join("new"));
@@ -225,7 +225,7 @@ fn files(folder: &Path, ending: &str) -> Result<Vec<PathBuf>> {
 }
 
 #[test]
-fn a_ransomed_repository_is_replaced_at_once_and_says_what_it_is_worth() -> Result<()> {
+fn ransomed_repository_is_replaced_and_its_damage_reported() -> Result<()> {
     let mut cluster = ClusterBuilder::new("ransom").repository().start()?;
     let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
     cluster.sql(

@@ -72,13 +72,13 @@ fn wait_ready(cluster: &Cluster, primary: usize, consumer: &mut Consumer) -> Res
 }
 
 #[test]
-fn consumers_of_permanent_slots_go_on_when_the_primary_is_lost() -> Result<()> {
+fn permanent_slot_consumers_continue_after_failover() -> Result<()> {
     consumers_go_on(17)
 }
 
 /// These versions do not synchronize logical slots to standbys.
 #[test]
-fn consumers_go_on_before_postgresql_17_too() -> Result<()> {
+fn slot_consumers_continue_before_postgresql_17() -> Result<()> {
     consumers_go_on(15)
 }
 

@@ -175,7 +175,7 @@ fn failing(command: Command) -> Result<(Option<i32>, String)> {
 
 /// From three members under load to one file, and from that file to three empty hosts.
 #[test]
-fn a_snapshot_taken_under_writes_comes_back_on_three_empty_hosts() -> Result<()> {
+fn snapshot_taken_under_writes_restores_to_three_empty_hosts() -> Result<()> {
     let staging = Staging::new()?;
     let old = ClusterBuilder::new("snapshot").repository().start()?;
     old.ctl(&["settings", "set", "zones.m1=east", "zones.m2=west", "--yes"])?;
@@ -411,8 +411,7 @@ fn standbys(cluster: &Cluster) -> Result<(usize, usize)> {
 
 /// Invalid requests fail immediately; an unreachable member is reported as missing.
 #[test]
-fn a_snapshot_is_refused_for_what_is_wrong_and_completes_without_a_member_that_is_away()
--> Result<()> {
+fn snapshot_rejects_bad_requests_and_skips_unreachable_member() -> Result<()> {
     let mut cluster = ClusterBuilder::new("snapshot-bad").start()?;
     let none = "00000000-0000-4000-8000-000000000000";
     for (arguments, code, words) in [
@@ -526,7 +525,7 @@ fn wait_no_copy(cluster: &Cluster, member: usize) -> Result<()> {
 /// The snapshot fails instead of hanging if its member is killed, is lost, enters another epoch or
 /// has no disk space.
 #[test]
-fn a_snapshot_whose_taker_fails_is_failed_with_the_reason() -> Result<()> {
+fn snapshot_fails_with_a_reason_when_its_member_fails() -> Result<()> {
     let mut cluster = ClusterBuilder::new("snapshot-lost").start()?;
     let primary = cluster.wait_primary(WAIT_TIMEOUT)?;
     cluster.sql(primary, "CREATE TABLE large AS SELECT g, repeat(md5(g::text), 30) FROM generate_series(1, 100000) g")?;
@@ -633,7 +632,7 @@ fn a_snapshot_whose_taker_fails_is_failed_with_the_reason() -> Result<()> {
 
 /// Uses a key that is on no host, and a witness, which also contributes to the snapshot.
 #[test]
-fn an_encrypted_snapshot_of_a_cluster_with_a_witness_comes_back_with_its_key_only() -> Result<()> {
+fn encrypted_snapshot_with_witness_restores_only_with_its_key() -> Result<()> {
     let staging = Staging::new()?;
     let keys = staging.path("keys");
     std::fs::create_dir(&keys)?;

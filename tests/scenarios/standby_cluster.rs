@@ -139,7 +139,7 @@ fn incarnations(cluster: &Cluster) -> Result<Vec<String>> {
 }
 
 #[test]
-fn two_clusters_change_places_without_a_copy_and_what_went_apart_is_copied() -> Result<()> {
+fn clusters_swap_roles_and_reclone_only_after_divergence() -> Result<()> {
     let upstream = |cluster: &Cluster| {
         let members = cluster.members.iter();
         let hosts: Vec<&str> = members.map(|it| it.host.address.as_str()).collect();
@@ -195,8 +195,7 @@ fn two_clusters_change_places_without_a_copy_and_what_went_apart_is_copied() -> 
 }
 
 #[test]
-fn without_a_line_a_standby_cluster_is_made_of_the_other_ones_repository_and_goes_on_with_it()
--> Result<()> {
+fn standby_cluster_bootstraps_and_follows_from_repository_alone() -> Result<()> {
     let mut active = ClusterBuilder::new("archiving")
         .on_loopback(61)
         .repository()

@@ -14,7 +14,7 @@ const WRITES: Duration = Duration::from_secs(4);
 const ROUNDS: u32 = 3;
 
 #[test]
-fn with_all_hosts_less_than_the_last_second_is_lost_when_wal_is_streamed() -> Result<()> {
+fn wal_streaming_loses_under_a_second_when_all_hosts_fail() -> Result<()> {
     let wanted = ClusterBuilder::new("streaming").repository_with("stream_interval = \"250ms\"\n");
     let mut cluster = wanted.start()?;
     cluster.ctl(&["backup", "create"])?;

@@ -145,7 +145,7 @@ fn postmaster(cluster: &Cluster) -> Result<i32> {
 }
 
 #[test]
-fn units_get_all_they_ask_for() -> Result<()> {
+fn units_are_granted_all_requested_privileges() -> Result<()> {
     let cluster = primary_under_systemd("unit-privileges")?;
     let booted = systemd(&cluster, BOOTED);
     let verify = "systemd-analyze verify --man=no /etc/systemd/system/clusterd*.service 2>&1";
@@ -193,7 +193,7 @@ fn units_get_all_they_ask_for() -> Result<()> {
 // Uses preset `wan`, so that the test checks what systemd does to the units, not how fast a busy
 // machine restarts the daemon.
 #[test]
-fn restarted_or_crashed_daemon_unit_interrupts_nobody() -> Result<()> {
+fn daemon_unit_restart_or_crash_does_not_interrupt_clients() -> Result<()> {
     let wanted = ClusterBuilder::new("unit-restart").preset("wan");
     let cluster = wanted.under_systemd(BOOTED).start()?;
     make_primary(&cluster)?;
@@ -247,7 +247,7 @@ fn crashed_guard_unit_takes_postgres_with_it_and_both_come_back() -> Result<()> 
 }
 
 #[test]
-fn stopped_daemon_unit_and_a_host_shut_down_hand_over() -> Result<()> {
+fn stopping_the_daemon_unit_or_host_triggers_a_switchover() -> Result<()> {
     let mut cluster = primary_under_systemd("unit-stop")?;
     let drill = Drill::begin(&cluster)?;
     systemd(&cluster, BOOTED).run(&["systemctl", "stop", "clusterd"])?;

@@ -156,7 +156,7 @@ impl Fixture {
 }
 
 #[test]
-fn a_cluster_is_put_back_with_its_tablespaces_and_taken_back_after_a_failover() -> Result<()> {
+fn restore_with_tablespaces_is_reverted_after_a_failover() -> Result<()> {
     let fixture = Fixture::new(ClusterBuilder::new("spaces-put-back").repository(), "")?;
     fixture.create("fast")?;
     fixture.back_up_a_new_one()?;
@@ -214,7 +214,7 @@ fn a_cluster_is_put_back_with_its_tablespaces_and_taken_back_after_a_failover() 
 }
 
 #[test]
-fn a_backup_of_pgbackrest_has_them_as_well() -> Result<()> {
+fn pgbackrest_backup_restores_tablespaces() -> Result<()> {
     let fixture = Fixture::new(ClusterBuilder::new("spaces-pgbackrest").pgbackrest(), "")?;
     fixture.create("fast")?;
     fixture.cluster.ctl(&["backup", "create"])?;
@@ -293,7 +293,7 @@ fn restore_a_snapshot(fixture: &Fixture) -> Result<()> {
 }
 
 #[test]
-fn members_and_clusters_are_made_of_incremental_backups_with_their_tablespaces() -> Result<()> {
+fn incremental_backups_rebuild_members_and_clusters_with_tablespaces() -> Result<()> {
     let wanted = ClusterBuilder::new("spaces-copied").major(17).repository();
     let methods = "clone_methods = [\"repository\", \"basebackup\"]\n";
     let mut fixture = Fixture::new(wanted, methods)?;

@@ -128,7 +128,7 @@ pub(crate) fn is_untouched(member: &Member, old: &UnmanagedServer, before: &str)
 }
 
 #[test]
-fn a_strangers_server_is_never_touched_by_an_ordinary_start_or_a_dry_run() -> Result<()> {
+fn unmanaged_server_is_untouched_by_normal_start_or_dry_run() -> Result<()> {
     let mut cluster = ClusterBuilder::new("take-over-dry").make()?;
     let old = UnmanagedServer::start(&cluster.members[0], &["--data-checksums"], "")?;
     fill(&cluster)?;
@@ -185,7 +185,7 @@ fn a_strangers_server_is_never_touched_by_an_ordinary_start_or_a_dry_run() -> Re
 }
 
 #[test]
-fn what_cannot_be_taken_over_is_refused_all_at_once_with_the_cures() -> Result<()> {
+fn takeover_reports_all_blockers_with_their_fixes() -> Result<()> {
     let cluster = ClusterBuilder::new("take-over-refused").make()?;
     let old = UnmanagedServer::start(
         &cluster.members[0],
@@ -342,7 +342,7 @@ pub(crate) fn has_everything(cluster: &Cluster, member: usize) -> Result<()> {
 }
 
 #[test]
-fn the_printed_way_back_leads_to_the_old_server_with_everything_written_since() -> Result<()> {
+fn printed_rollback_steps_restore_old_server_with_new_writes() -> Result<()> {
     let mut cluster = ClusterBuilder::new("take-over-back").make()?;
     take_over(&mut cluster)?;
     cluster.wait_healthy(LONG)?;
@@ -392,7 +392,7 @@ fn the_printed_way_back_leads_to_the_old_server_with_everything_written_since() 
 }
 
 #[test]
-fn a_take_over_that_waits_for_the_group_can_be_ended_without_a_trace() -> Result<()> {
+fn takeover_waiting_for_the_group_can_be_aborted_cleanly() -> Result<()> {
     let mut cluster = ClusterBuilder::new("take-over-waits").make()?;
     let old = UnmanagedServer::start(&cluster.members[0], &["--data-checksums"], "")?;
     fill(&cluster)?;
@@ -416,7 +416,7 @@ fn a_take_over_that_waits_for_the_group_can_be_ended_without_a_trace() -> Result
 }
 
 #[test]
-fn a_guard_of_the_service_manager_waits_for_a_strangers_server_and_serves_after_it() -> Result<()> {
+fn guard_service_waits_for_unmanaged_server_then_takes_over() -> Result<()> {
     let mut cluster = ClusterBuilder::new("take-over-unit").members(1, 0).make()?;
     let member = &cluster.members[0];
     let old = UnmanagedServer::start(member, &["--data-checksums"], "")?;

@@ -209,7 +209,7 @@ fn an_old_pair_with_a_tablespace_is_taken_over_beside_a_witness() -> Result<()> 
 }
 
 #[test]
-fn the_printed_way_back_of_a_standby_leads_to_the_old_one() -> Result<()> {
+fn printed_rollback_steps_restore_the_old_standby() -> Result<()> {
     let mut cluster = ClusterBuilder::new("take-over-standby-back")
         .members(2, 1)
         .make()?;
@@ -317,7 +317,7 @@ fn an_old_standby_that_has_followed_the_new_primary_by_itself_keeps_its_data() -
 
 /// The worst case while it waits: it gets the same timeline ID as the cluster's first primary.
 #[test]
-fn a_standby_that_somebody_promotes_while_it_waits_is_left_alone() -> Result<()> {
+fn standby_promoted_manually_during_takeover_is_left_alone() -> Result<()> {
     let mut cluster = ClusterBuilder::new("take-over-promoted").make()?;
     let (_primary, standby) = old_pair(&cluster)?;
     cluster.members[2].start()?;
@@ -341,7 +341,7 @@ fn a_standby_that_somebody_promotes_while_it_waits_is_left_alone() -> Result<()>
 }
 
 #[test]
-fn a_standby_that_was_run_out_of_recovery_is_refused_because_it_cannot_stream() -> Result<()> {
+fn standby_once_run_outside_recovery_is_refused() -> Result<()> {
     let mut cluster = ClusterBuilder::new("take-over-strayed").make()?;
     old_pair(&cluster)?;
     let member = &cluster.members[1];

@@ -287,7 +287,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_pgbench_says_is_read_and_failures_are_no_result() {
+    fn parses_pgbench_output_and_rejects_failed_runs() {
         let output = "number of clients: 8\nnumber of failed transactions: 0 (0.000%)\n\
                     latency average = 9.811 ms\ninitial connection time = 14.1 ms\n\
                     tps = 815.4 (without initial connection time)\n";
@@ -298,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn slices_are_one_run() {
+    fn slices_are_combined_into_one_run() {
         let slice = |tps, latency_ms| Run { tps, latency_ms };
         let run = Run::of(&[slice(1000.0, 8.0), slice(3000.0, 2.0)]);
         assert!((run.tps - 2000.0).abs() < 1e-9 && (run.latency_ms - 3.5).abs() < 1e-9);

@@ -60,7 +60,7 @@ mod tests {
     }
 
     #[test]
-    fn one_wild_value_moves_neither_median_nor_interval() {
+    fn outlier_moves_neither_median_nor_interval() {
         let mut values: Vec<f64> = (0..15).map(|n| 1.0 + f64::from(n) / 100.0).collect();
         let before = estimate(&values).expect("values");
         assert!((before.median - 1.07).abs() < 1e-9, "{before:?}");

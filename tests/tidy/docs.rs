@@ -107,7 +107,7 @@ fn names_of_tests() -> BTreeSet<String> {
 
 /// A row of docs/reference/patroni-parity.md names tests that are there, or says that there is none.
 #[test]
-fn every_test_that_parity_names_exists() {
+fn tests_named_in_patroni_parity_doc_exist() {
     let page = read(Path::new("docs/reference/patroni-parity.md"));
     let tests = names_of_tests();
     let mut wrong = Vec::new();
@@ -146,7 +146,7 @@ fn cells(line: &str) -> Vec<String> {
 
 /// The summary of docs/reference/patroni-parity.md matches its rows.
 #[test]
-fn parity_is_counted_right() {
+fn patroni_parity_summary_matches_its_rows() {
     const WORDS: [&str; 4] = ["yes", "differently", "partly", "not yet"];
     let page = read(Path::new("docs/reference/patroni-parity.md"));
     // Rows, one count for each word, rows with a test.
@@ -188,7 +188,7 @@ fn parity_is_counted_right() {
 }
 
 #[test]
-fn every_hazard_is_shown_by_tests_that_exist() {
+fn every_hazard_is_covered_by_existing_tests() {
     let page = read(Path::new("docs/internals/hazards.md"));
     let tests = names_of_tests();
     let mut wrong = Vec::new();

@@ -181,7 +181,7 @@ fn forbidden_dependencies_are_not_used() {
 }
 
 #[test]
-fn grouped_imports_are_seen() {
+fn grouped_imports_are_parsed() {
     let named = named_paths("use crate::{raft::Store, api};\nuse a::b; // crate::comment::x");
     for path in ["crate::raft", "crate::api", "a::b", "a"] {
         assert!(named.contains(path), "{path} in {named:?}");

@@ -9,7 +9,7 @@ const MUTANTS: &str = "daemon/guard/src/mutants.rs";
 
 /// The product tests for each mutant exactly once.
 #[test]
-fn safety_rules_are_switched_off_in_one_place_each() {
+fn each_mutant_is_checked_exactly_once_in_product_code() {
     let list = read(Path::new(MUTANTS));
     let (_, variants) = list.split_once("pub enum Mutant {").expect("the list");
     let names: Vec<&str> = variants
@@ -60,7 +60,7 @@ fn safety_rules_are_switched_off_in_one_place_each() {
 
 /// With the feature and without debug assertions it does not compile.
 #[test]
-fn no_release_can_have_a_mutant() {
+fn mutants_do_not_compile_in_release_builds() {
     let folder = tempfile::tempdir().expect("a folder");
     let compile = |with_feature: bool, debug_assertions: &str| {
         let mut rustc = std::process::Command::new("rustc");

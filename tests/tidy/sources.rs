@@ -81,7 +81,7 @@ fn file_names_are_descriptive() {
 }
 
 #[test]
-fn nothing_names_the_machine_it_was_written_on() {
+fn sources_do_not_reference_the_development_machine() {
     let root = repository().display().to_string();
     let home = std::env::var("HOME").unwrap_or_default();
     let mut forbidden = vec![root, format!("..{}shared", '/')];

@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn what_will_not_do_is_a_usage_error() {
+    fn invalid_client_config_is_a_usage_error() {
         let dir = tempfile::tempdir().expect("temporary directory");
         let path = dir.path().join("clusterctl.toml");
         std::fs::write(&path, "endpoint = \"a:1\"\n").expect("written");

@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_missing_is_copied_as_it_is_and_nothing_twice() {
+    async fn copies_missing_objects_verbatim_and_only_once() {
         let (source_dir, mirror_dir) = (
             tempfile::tempdir().expect("near"),
             tempfile::tempdir().expect("far"),
@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn a_backup_exists_only_after_everything_that_it_needs() {
+    fn manifest_is_copied_after_its_dependencies() {
         let mut names = [
             "7/pin/x.json",
             "7/backup/x/manifest.json",

@@ -59,7 +59,7 @@ fn a_leader_that_answers_without_a_quorum_is_caught() {
 }
 
 #[test]
-fn a_promotion_without_a_durable_used_is_caught() {
+fn promotion_without_persisting_used_epoch_is_caught() {
     must_be_caught(Mutant::PromoteWithoutUsed, &["S2:"]);
 }
 
@@ -69,7 +69,7 @@ fn a_receiver_that_outlives_the_seal_is_caught() {
 }
 
 #[test]
-fn a_start_without_the_signal_is_caught() {
+fn start_without_standby_signal_is_caught() {
     must_be_caught(Mutant::StartWithoutSignal, &["S10:"]);
 }
 
@@ -79,22 +79,22 @@ fn a_primary_that_opens_before_activation_is_caught() {
 }
 
 #[test]
-fn a_clone_from_anybody_is_caught() {
+fn clone_from_non_primary_is_caught() {
     must_be_caught(Mutant::CloneFromAnybody, &["S11:"]);
 }
 
 #[test]
-fn a_cluster_that_never_takes_over_is_caught() {
+fn cluster_that_never_fails_over_is_caught() {
     must_be_caught(Mutant::NobodyTakesOver, &["L1:"]);
 }
 
 #[test]
-fn a_server_that_acknowledges_alone_is_caught() {
+fn acknowledging_without_standby_is_caught() {
     must_be_caught_in(Kind::SYNC, Mutant::AcknowledgesAlone, &["S5:", "S6:"]);
 }
 
 #[test]
-fn a_disk_that_lies_is_caught() {
+fn disk_that_loses_flushed_writes_is_caught() {
     must_be_caught_in(Kind::SYNC, Mutant::DiskLies, &["S5:", "S6:", "S8:"]);
 }
 
@@ -108,7 +108,7 @@ fn a_receiver_that_outlives_the_seal_is_caught_in_sync_too() {
 }
 
 #[test]
-fn a_server_that_acknowledges_alone_is_caught_in_strict_too() {
+fn acknowledging_without_standby_is_caught_in_strict_mode() {
     must_be_caught_in(Kind::STRICT, Mutant::AcknowledgesAlone, &["k_min:"]);
 }
 

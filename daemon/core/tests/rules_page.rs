@@ -52,7 +52,7 @@ fn file() -> PathBuf {
 }
 
 #[test]
-fn rules_page_says_what_the_code_says() {
+fn rules_page_matches_the_code() {
     let wanted = page();
     if std::env::var_os("UPDATE_DOCS").is_some() {
         std::fs::write(file(), &wanted).expect("docs/reference/reasons.md is writable");
@@ -70,7 +70,7 @@ fn rules_page_says_what_the_code_says() {
 }
 
 #[test]
-fn every_rule_has_a_name_of_its_own() {
+fn decision_rule_names_are_unique() {
     let mut names: Vec<&str> = RULES.iter().map(|rule| rule.name).collect();
     names.sort_unstable();
     names.dedup();

@@ -20,7 +20,7 @@ fn stored() -> impl Iterator<Item = (&'static str, StampedCommand)> {
 }
 
 #[test]
-fn stored_commands_are_read_and_written_as_they_were() {
+fn stored_commands_round_trip_unchanged() {
     for (line, stamp) in stored() {
         let written = serde_json::to_string(&stamp).expect("the command serializes");
         assert_eq!(written, line);
@@ -30,7 +30,7 @@ fn stored_commands_are_read_and_written_as_they_were() {
 /// Replaying an old log and loading an old snapshot yield the same state. Version 0.1.0 never
 /// changed a sync quorum within an epoch.
 #[test]
-fn stored_commands_lead_where_they_led() {
+fn stored_commands_replay_to_the_same_state() {
     let mut state = ClusterState::default();
     for (index, (line, stamp)) in (1..).zip(stored()) {
         if matches!(
@@ -48,7 +48,7 @@ fn stored_commands_lead_where_they_led() {
 }
 
 #[test]
-fn a_command_with_an_unknown_word_is_refused() {
+fn command_with_unknown_field_is_refused() {
     let (line, stamp) = stored().next().expect("the fixture is not empty");
     assert_eq!(stamp.version, COMMAND_VERSION);
     let strange = line.replacen("\"command\"", "\"reason_why\":1,\"command\"", 1);

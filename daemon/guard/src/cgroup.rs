@@ -284,7 +284,7 @@ mod tests {
         41 31 0:38 / /sys/fs/cgroup/unified rw,relatime - cgroup2 cgroup2 rw\n";
 
     #[test]
-    fn the_own_group_is_found_on_a_hybrid_system() {
+    fn finds_own_cgroup_on_hybrid_system() {
         let groups = "4:memory:/x\n0::/system.slice/clusterd-guard.service\n";
         assert_eq!(
             find_group(groups, HYBRID),
@@ -297,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn the_own_group_is_found_below_a_mounted_subtree() {
+    fn finds_own_cgroup_below_mounted_subtree() {
         let mounts = "41 31 0:38 /docker/7 /sys/fs/cgroup rw shared:9 - cgroup2 cgroup rw\n";
         assert_eq!(
             find_group("0::/docker/7/a\n", mounts),
@@ -307,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn without_cgroup_v2_there_is_none() {
+    fn finds_no_cgroup_without_cgroup_v2() {
         assert_eq!(find_group("4:memory:/x\n", HYBRID), None);
         assert_eq!(
             find_group("0::/\n", "32 31 0:29 / /c rw - cgroup cgroup rw\n"),

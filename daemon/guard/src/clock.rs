@@ -85,7 +85,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn wall_text_follows_the_calendar() {
+    fn wall_clock_is_formatted_as_calendar_date() {
         assert_eq!(
             format_wall(Duration::from_millis(0)),
             "1970-01-01T00:00:00.000Z"

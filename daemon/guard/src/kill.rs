@@ -336,7 +336,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_stopped_process_that_leaves_the_census_is_still_killed() {
+    fn stopped_process_missing_from_later_scan_is_still_killed() {
         let mut child = Command::new("sleep").arg("1000").spawn().unwrap();
         let own = vec![processes::read(child.id().cast_signed()).unwrap()];
         let mut killing = Killing::begin(

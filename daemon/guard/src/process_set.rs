@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn a_burnt_epoch_and_every_older_one_is_refused_for_every_set() {
+    fn fenced_and_older_epochs_are_refused_for_every_process_set() {
         let mut fenced = FencedEpochs::default();
         fenced.fence(5);
         fenced.fence(4);
@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn a_deadline_that_makes_no_sense_binds_nothing() {
+    fn invalid_deadline_does_not_bind_epoch() {
         let mut set = standby();
         let late = Arm {
             set_id: 9,

@@ -283,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn descendants_are_known_by_the_branch_they_are_on() {
+    fn descendants_are_identified_by_process_tree_branch() {
         let process = |pid, parent| Process {
             pid,
             parent,

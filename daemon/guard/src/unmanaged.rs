@@ -74,7 +74,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_strangers_postmaster_is_waited_for_and_ours_is_not() {
+    fn waits_for_unmanaged_postmaster_but_not_managed_one() {
         let directory = tempfile::tempdir().expect("temporary directory");
         let (data, record) = (directory.path(), directory.path().join("member.json"));
         let mut child = std::process::Command::new("sleep")

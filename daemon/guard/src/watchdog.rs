@@ -108,7 +108,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_device_is_opened_by_the_first_feed_and_closed_in_order() {
+    fn device_opens_on_first_feed_and_closes_cleanly() {
         let directory = tempfile::tempdir().expect("a scratch directory");
         let path = directory.path().join("watchdog");
         std::fs::write(&path, "").expect("a fake device");
@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn a_device_that_is_not_there_is_said() {
+    fn missing_device_is_reported() {
         let mut watchdog = Watchdog::new(Some("/no/such/device".into()), 0);
         assert!(matches!(watchdog.granted(), Granted::No(_)));
         watchdog.feed();

@@ -60,12 +60,12 @@ fn a_crashed_postmaster_leaves_no_computing_orphan(cgroup: &'static str) {
 }
 
 #[test]
-fn a_crashed_postmaster_leaves_no_computing_orphan_with_a_cgroup() {
+fn postmaster_crash_leaves_no_busy_orphan_with_cgroup() {
     a_crashed_postmaster_leaves_no_computing_orphan("auto");
 }
 
 #[test]
-fn a_crashed_postmaster_leaves_no_computing_orphan_without_a_cgroup() {
+fn postmaster_crash_leaves_no_busy_orphan_without_cgroup() {
     a_crashed_postmaster_leaves_no_computing_orphan("none");
 }
 
@@ -131,12 +131,12 @@ fn at_the_deadline_everything_is_killed_and_the_epoch_is_burnt(cgroup: &'static 
 }
 
 #[test]
-fn at_the_deadline_everything_is_killed_and_the_epoch_is_burnt_with_a_cgroup() {
+fn deadline_kills_all_and_fences_epoch_with_cgroup() {
     at_the_deadline_everything_is_killed_and_the_epoch_is_burnt("auto");
 }
 
 #[test]
-fn at_the_deadline_everything_is_killed_and_the_epoch_is_burnt_without_a_cgroup() {
+fn deadline_kills_all_and_fences_epoch_without_cgroup() {
     at_the_deadline_everything_is_killed_and_the_epoch_is_burnt("none");
 }
 
@@ -242,12 +242,12 @@ fn a_dead_guard_takes_postgres_with_it(cgroup: &'static str) {
 }
 
 #[test]
-fn a_dead_guard_takes_postgres_with_it_with_a_cgroup() {
+fn postgres_dies_with_guard_with_cgroup() {
     a_dead_guard_takes_postgres_with_it("auto");
 }
 
 #[test]
-fn a_dead_guard_takes_postgres_with_it_without_a_cgroup() {
+fn postgres_dies_with_guard_without_cgroup() {
     a_dead_guard_takes_postgres_with_it("none");
 }
 
@@ -276,17 +276,17 @@ fn a_new_guard_kills_left_overs_before_it_says_empty(cgroup: &'static str) {
 }
 
 #[test]
-fn a_new_guard_kills_left_overs_before_it_says_empty_with_a_cgroup() {
+fn new_guard_kills_orphans_before_reporting_empty_with_cgroup() {
     a_new_guard_kills_left_overs_before_it_says_empty("auto");
 }
 
 #[test]
-fn a_new_guard_kills_left_overs_before_it_says_empty_without_a_cgroup() {
+fn new_guard_kills_orphans_before_reporting_empty_without_cgroup() {
     a_new_guard_kills_left_overs_before_it_says_empty("none");
 }
 
 #[test]
-fn an_ordered_kill_is_verified_and_may_be_repeated() {
+fn requested_kill_is_verified_and_idempotent() {
     for cgroup in ["auto", "none"] {
         let scratch = Scratch::new();
         let data = scratch.data("data");
@@ -342,7 +342,7 @@ fn a_clean_stop_leaves_the_epoch_usable_and_an_immediate_one_does_not() {
 }
 
 #[test]
-fn promotion_needs_a_deadline_in_force() {
+fn promotion_needs_an_armed_deadline() {
     let scratch = Scratch::new();
     let data = scratch.data("data");
     let guard = TestGuard::start(&scratch, &data, "auto");

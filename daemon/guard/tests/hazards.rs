@@ -84,7 +84,7 @@ fn x12_a_frozen_backend_delays_an_immediate_stop_and_not_the_deadline_without_a_
 /// The parent-death signal is tied to the thread that forked, so a thread that exits would kill
 /// PostgreSQL. The guard must stay single-threaded, whatever requests and clients it serves.
 #[test]
-fn x25_the_guard_stays_one_thread_and_postgres_outlives_whoever_asked_for_it() {
+fn x25_guard_stays_single_threaded_and_postgres_outlives_client() {
     for cgroup in ["auto", "none"] {
         let scratch = Scratch::new();
         let data = scratch.data("data");

@@ -28,7 +28,7 @@ fn refused(result: Result<impl std::fmt::Debug, Error>) -> RefusalCode {
 }
 
 #[test]
-fn a_start_is_refused_unless_it_is_a_standby_of_this_directory_in_an_empty_set() {
+fn start_requires_standby_own_directory_and_empty_process_set() {
     for cgroup in ["auto", "none"] {
         let scratch = Scratch::new();
         let data = scratch.data("data");
@@ -64,7 +64,7 @@ fn a_start_is_refused_unless_it_is_a_standby_of_this_directory_in_an_empty_set()
 }
 
 #[test]
-fn a_program_that_cannot_be_executed_is_an_exit_and_a_line_in_the_output() {
+fn exec_failure_is_reported_as_exit_and_output_line() {
     let scratch = Scratch::new();
     let data = scratch.data("data");
     let guard = TestGuard::start(&scratch, &data, "auto");
@@ -326,7 +326,7 @@ impl Drop for EndOnPanic {
 }
 
 #[test]
-fn the_guard_closes_what_its_starter_leaked() {
+fn guard_closes_inherited_file_descriptors() {
     let scratch = Scratch::new();
     let data = scratch.path("data");
     let leaked = scratch.path("leaked");
@@ -494,7 +494,7 @@ fn tools_run_as_the_user_and_are_reported() {
 }
 
 #[test]
-fn a_line_that_is_no_request_is_answered_and_the_connection_kept() {
+fn malformed_request_gets_a_reply_and_connection_stays_open() {
     let scratch = Scratch::new();
     let guard = TestGuard::start(&scratch, &scratch.path("data"), "none");
     let mut stream = UnixStream::connect(&guard.socket).expect("the guard listens");
@@ -698,7 +698,7 @@ fn niceness(pid: i32) -> i32 {
 }
 
 #[test]
-fn children_of_the_postmaster_are_preferred_when_asked_for_and_nobody_else() {
+fn only_postmaster_children_get_higher_priority_on_request() {
     let scratch = Scratch::new();
     let data = scratch.data("data");
     let guard = TestGuard::start(&scratch, &data, "auto");

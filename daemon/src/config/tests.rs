@@ -175,7 +175,7 @@ fn every_problem_is_reported_at_once() {
 }
 
 #[test]
-fn who_confirms_commits_in_a_new_cluster_is_read_and_checked_as_a_whole() {
+fn initial_durability_settings_are_read_and_validated_together() {
     use cluster_core::model::settings::Mode;
 
     let fixture = Fixture::new();
@@ -246,7 +246,7 @@ fn an_unknown_key_is_refused_with_its_line() {
 }
 
 #[test]
-fn two_voters_are_refused_until_it_is_accepted() {
+fn two_voters_are_refused_without_explicit_opt_in() {
     let fixture = Fixture::new();
     let text = as_this_user(fixture.good());
     let two = text
@@ -265,7 +265,7 @@ fn two_voters_are_refused_until_it_is_accepted() {
 }
 
 #[test]
-fn a_secret_is_what_an_editor_has_not_added() {
+fn secret_is_stripped_of_bom_and_trailing_newline() {
     let fixture = Fixture::new();
     fixture.write_private("secret", "\u{feff}a-long-enough-secret\r\n");
     let config = fixture.load(&fixture.good(), NO_ENVIRONMENT).expect("good");
@@ -286,7 +286,7 @@ fn a_secret_file_open_to_all_is_refused() {
 }
 
 #[test]
-fn the_environment_wins_and_no_secret_is_ever_shown() {
+fn environment_overrides_file_and_secrets_are_redacted() {
     let fixture = Fixture::new();
     let environment: Environment<'_> = &|name| match name {
         "CLUSTERD_REPLICATION_PASSWORD" => Some("from-the-environment".to_owned()),
@@ -318,7 +318,7 @@ fn the_environment_wins_and_no_secret_is_ever_shown() {
 }
 
 #[test]
-fn a_dump_is_a_config_file_again() {
+fn config_dump_is_a_valid_config_file() {
     let fixture = Fixture::new();
     let config = fixture
         .load(&as_this_user(fixture.good()), NO_ENVIRONMENT)
@@ -519,7 +519,7 @@ fn the_sample_shows_the_true_defaults() {
 }
 
 #[test]
-fn everything_wrong_about_the_repository_is_told_at_once() {
+fn all_repository_errors_are_reported_at_once() {
     let fixture = Fixture::new();
     let key = "age1lggyhqrw2nlhcxprm67z43rta597azn8gknawjehu9d9dl0jq3yqqvfafg";
     fixture.write_private(
@@ -597,7 +597,7 @@ fn everything_wrong_about_the_repository_is_told_at_once() {
 }
 
 #[test]
-fn the_archive_of_the_cluster_that_is_followed_is_another_one_than_the_own() {
+fn remote_cluster_archive_must_differ_from_own() {
     let fixture = Fixture::new();
     let with = |own: &str, other: &str| {
         let good = fixture.good();
@@ -652,7 +652,7 @@ fn a_config_made_from_a_patroni_file_loads() {
 }
 
 #[test]
-fn everything_wrong_about_webhooks_is_told_at_once() {
+fn all_webhook_errors_are_reported_at_once() {
     let fixture = Fixture::new();
     let file = fixture.good();
     let problems = fixture.problems(&format!(
@@ -680,7 +680,7 @@ fn everything_wrong_about_webhooks_is_told_at_once() {
 }
 
 #[test]
-fn everything_wrong_about_pgbouncer_is_told_at_once() {
+fn all_pgbouncer_errors_are_reported_at_once() {
     let fixture = Fixture::new();
     let file = fixture.good();
     let problems = fixture.problems(&format!(
@@ -721,7 +721,7 @@ fn everything_wrong_about_pgbouncer_is_told_at_once() {
 }
 
 #[test]
-fn what_a_new_cluster_is_made_of_is_checked_as_a_whole() {
+fn all_bootstrap_errors_are_reported_at_once() {
     let fixture = Fixture::new();
     let program = fixture.path("first").display().to_string();
     fs::write(&program, "#!/bin/sh\n").expect("written");
@@ -748,7 +748,7 @@ fn what_a_new_cluster_is_made_of_is_checked_as_a_whole() {
 }
 
 #[test]
-fn the_first_data_may_be_another_clusters_backup() {
+fn bootstrap_may_use_another_clusters_backup() {
     let fixture = Fixture::new();
     let file = as_this_user(fixture.good());
     let problems = fixture.problems(&format!(
@@ -781,7 +781,7 @@ fn the_first_data_may_be_another_clusters_backup() {
 }
 
 #[test]
-fn a_folder_is_read_as_one_file_in_the_order_of_names() {
+fn config_directory_is_merged_in_file_name_order() {
     let fixture = Fixture::new();
     let directory = fixture.path("conf");
     fs::create_dir(&directory).expect("created");
@@ -823,7 +823,7 @@ fn a_folder_is_read_as_one_file_in_the_order_of_names() {
 }
 
 #[test]
-fn certificates_are_read_when_the_file_is_and_not_later() {
+fn certificates_are_read_at_config_load() {
     let fixture = Fixture::new();
     for name in ["one", "other"] {
         let generated = rcgen::generate_simple_self_signed(vec!["db1".to_owned()]).expect("made");
@@ -888,7 +888,7 @@ fn certificates_are_read_when_the_file_is_and_not_later() {
 }
 
 #[test]
-fn who_may_write_and_what_the_log_has_is_checked() {
+fn write_access_log_and_header_settings_are_validated() {
     let fixture = Fixture::new();
     let file = as_this_user(fixture.good());
     let security = "cluster_secret_file";
@@ -909,7 +909,7 @@ fn who_may_write_and_what_the_log_has_is_checked() {
 }
 
 #[test]
-fn everything_wrong_about_callbacks_is_told_at_once() {
+fn all_callback_errors_are_reported_at_once() {
     let fixture = Fixture::new();
     let program = |name: &str, mode: u32| {
         let path = fixture.path(name);
@@ -958,7 +958,7 @@ fn everything_wrong_about_callbacks_is_told_at_once() {
 }
 
 #[test]
-fn a_stanza_of_pgbackrest_is_a_repository_without_what_that_program_does_itself() {
+fn pgbackrest_repository_loads_and_rejects_unsupported_options() {
     let fixture = Fixture::new();
     fixture.write_private("pgbackrest.conf", "[global]\n");
     let own = fixture.path("pgbackrest.conf").display().to_string();

@@ -542,7 +542,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_confirmed_renewal_arms_the_guard_from_the_time_before_it_was_sent() {
+    async fn confirmed_renewal_arms_guard_from_request_time() {
         let calls = Arc::new(Mutex::new(GuardCalls::default()));
         let (keeper, mut orders) =
             LeaseKeeper::start(Box::new(Recorder(calls.clone())), quick()).expect("thread");
@@ -570,7 +570,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_wish_to_renew_that_is_not_repeated_runs_out() {
+    async fn renewal_request_expires_unless_repeated() {
         let calls = Arc::new(Mutex::new(GuardCalls::default()));
         let (keeper, mut orders) =
             LeaseKeeper::start(Box::new(Recorder(calls)), quick()).expect("thread");
@@ -591,7 +591,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_soft_stop_is_asked_once_when_renewals_fail() {
+    async fn soft_stop_is_requested_once_when_renewals_fail() {
         let calls = Arc::new(Mutex::new(GuardCalls::default()));
         let (keeper, mut orders) =
             LeaseKeeper::start(Box::new(Recorder(calls.clone())), quick()).expect("thread");
@@ -613,7 +613,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_late_answer_for_an_unwanted_epoch_moves_nothing() {
+    async fn late_reply_for_old_epoch_is_ignored() {
         let calls = Arc::new(Mutex::new(GuardCalls::default()));
         let (keeper, mut orders) =
             LeaseKeeper::start(Box::new(Recorder(calls.clone())), quick()).expect("thread");

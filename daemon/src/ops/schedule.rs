@@ -142,7 +142,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_time_is_read_with_its_zone_and_written_as_it_was() {
+    fn time_with_zone_round_trips() {
         let now = Duration::from_secs(1_795_000_000);
         for (text, unix_ms, written) in [
             (
@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn a_time_that_will_not_do_says_why() {
+    fn invalid_time_is_rejected_with_reason() {
         let now = Duration::from_secs(1_795_000_000);
         for (text, error) in [
             ("tomorrow", InvalidTime::Malformed),

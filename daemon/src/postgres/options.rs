@@ -407,7 +407,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sync_name_says_member_incarnation_and_epoch() {
+    fn sync_name_contains_member_incarnation_and_epoch() {
         let upstream = Upstream {
             member: "n2".parse().expect("valid"),
             host: "127.0.0.1".into(),

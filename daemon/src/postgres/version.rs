@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn the_major_is_found_in_every_form() {
+    fn major_version_is_parsed_from_every_format() {
         for (text, major) in [
             ("postgres (PostgreSQL) 15.18 (Debian 15.18-0+deb12u1)", 15),
             ("postgres (PostgreSQL) 18.6", 18),

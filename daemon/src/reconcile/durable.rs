@@ -140,7 +140,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_promise_survives_and_never_goes_back() {
+    async fn min_epoch_is_persisted_and_never_decreases() {
         let dir = tempfile::tempdir().expect("a directory");
         let record = DurableRecord::open(dir.path()).expect("empty");
         let incarnation = Some(Incarnation(7));
@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_record_is_refused_with_its_name_and_the_way_out() {
+    fn damaged_record_is_refused_with_its_name_and_a_fix() {
         let dir = tempfile::tempdir().expect("a directory");
         fs::write(dir.path().join("member.json"), "{\"min_epoch\":").expect("written");
         let error = DurableRecord::open(dir.path())

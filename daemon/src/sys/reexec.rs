@@ -132,7 +132,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_that_was_replaced_written_or_removed_is_another_one() {
+    fn detects_replaced_modified_or_removed_file() {
         let dir = tempfile::tempdir().expect("temporary directory");
         let path = dir.path().join("clusterd.toml");
         std::fs::write(&path, "one").expect("written");

@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn a_proof_holds_for_its_call_and_its_secret_only() {
+    fn signature_is_valid_only_for_its_call_and_secret() {
         let secret = ClusterSecret::new(b"0123456789abcdef");
         let proof = secret.proof(&call("1", "Vote"));
         assert!(secret.verify(&call("1", "Vote"), &proof));
@@ -225,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_is_the_whole_token() {
+    fn token_must_match_in_full() {
         let token = AdminToken::new("open sesame\n");
         assert!(token.matches("open sesame"));
         for bad in ["", "open", "open sesame!", "Open sesame"] {
@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn a_secret_is_taken_out_wherever_it_stands() {
+    fn secret_is_redacted_wherever_it_appears() {
         let masks = Redactor::new(vec!["pass\"word".into(), "pass".into(), "abc".into()]);
         let text = "a = \"pass\\\"word\", b=pass\"word, pass, abc";
         assert_eq!(masks.redact(text), "a = \"***\", b=***, ***, abc");

@@ -514,7 +514,7 @@ mod tests {
     }
 
     #[test]
-    fn the_level_changes_while_it_runs() {
+    fn log_level_changes_at_runtime() {
         let text = logged(Style::Text, |telemetry| {
             tracing::debug!("before");
             telemetry.set_level("debug").expect("a level");
@@ -528,7 +528,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_lines_are_remembered_and_no_more() {
+    fn buffer_keeps_only_the_newest_lines() {
         let mut recent = Recent::default();
         let line = vec![b'x'; 1000];
         for number in 0..1000 {
@@ -548,7 +548,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_go_to_files_once_there_is_a_folder_and_the_newest_files_stay() {
+    fn logs_to_files_once_directory_is_set_and_keeps_newest() {
         let dir = tempfile::tempdir().expect("temporary directory");
         for day in ["2026-01-01", "2026-01-02"] {
             let old = dir.path().join(format!("clusterd.{day}.log"));

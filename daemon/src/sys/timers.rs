@@ -88,7 +88,7 @@ mod tests {
     }
 
     #[test]
-    fn waits_end_where_slots_begin_and_never_later_than_asked() {
+    fn deadlines_round_down_to_slot_boundaries() {
         let origin = Instant::now();
         for (asked, ends) in [(64, 64), (127, 64), (128, 128), (1_000, 960), (10, 0)] {
             assert_eq!(slot_boundary(origin, origin + ms(asked)), origin + ms(ends));
@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn waits_of_one_thread_end_together() {
+    fn timers_of_one_thread_are_coalesced() {
         let (runtime, origin) = runtime().expect("a runtime");
         set_origin(origin);
         let ends = runtime.block_on(async {

@@ -262,7 +262,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_problem_is_named_with_its_key() {
+    fn every_problem_is_reported_with_its_config_key() {
         let dir = tempfile::tempdir().expect("temporary directory");
         let junk = dir.path().join("junk.pem");
         std::fs::write(&junk, "not a certificate").expect("written");

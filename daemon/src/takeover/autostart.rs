@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn an_enabled_unit_that_restarts_and_an_automatic_cluster_are_found() {
+    fn finds_enabled_restarting_unit_and_autostart_cluster() {
         let directory = tempfile::tempdir().expect("temporary directory");
         let root = directory.path();
         let unit = "postgresql@15-main.service";

@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn a_busy_server_with_slow_syncs_has_a_longer_gap() {
+    fn busy_server_with_slow_syncs_has_longer_estimated_downtime() {
         let (idle, busy) = (estimate(&pace(0, 0)), estimate(&pace(40 << 20, 700)));
         assert_eq!(idle.last_checkpoint, Duration::ZERO);
         assert_eq!(busy.last_checkpoint, Duration::from_millis(1700));
@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn a_checkpoint_by_hand_is_advised_after_much_wal_only() {
+    fn manual_checkpoint_is_advised_only_after_much_wal() {
         let advised = |bytes| {
             let lines = describe(&pace(0, 10), bytes);
             lines.iter().any(|line| line.contains("manual CHECKPOINT"))

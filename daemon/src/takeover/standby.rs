@@ -339,7 +339,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_very_end_of_its_primarys_wal_proves_a_standby() {
+    fn standby_is_verified_only_at_exact_end_of_primary_wal() {
         assert_eq!(proof(3, 500, Some(200)), WalCheck::Verified);
         assert_eq!(proof(3, 499, Some(200)), WalCheck::Pending);
         assert_eq!(

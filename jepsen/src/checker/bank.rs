@@ -47,7 +47,7 @@ mod tests {
     }
 
     #[test]
-    fn equal_totals_are_good_on_every_member() {
+    fn equal_totals_pass_on_every_member() {
         let good = "0 invoke read nil / 0 ok read {1 10 2 10} / 1 invoke transfer {:from 1 :to 2 :amount 5} / \
                     0 invoke read nil / 0 ok read {1 5 2 15} / 1 info transfer nil / \
                     2 invoke read nil / 2 fail read nil";
@@ -55,7 +55,7 @@ mod tests {
     }
 
     #[test]
-    fn another_total_and_a_debt_are_found() {
+    fn wrong_total_and_negative_balance_are_detected() {
         assert_eq!(
             anomalies("0 invoke read nil / 0 ok read {1 5 2 10}"),
             ["wrong-total"]

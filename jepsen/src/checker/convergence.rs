@@ -30,7 +30,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn another_row_and_another_byte_are_violations() {
+    fn differing_rows_or_bytes_are_violations() {
         let found = Comparison {
             differing: vec![("m2".to_owned(), 1)],
             wal: vec!["00000002.history differs on m3".to_owned()],

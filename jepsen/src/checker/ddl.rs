@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn a_step_of_unknown_end_may_be_there_or_not() {
+    fn indeterminate_step_may_or_may_not_be_applied() {
         let text = MADE.to_owned() + "0 invoke index 4 / 0 info index 4 / ";
         for seen in ["[[4 2 0]]", "[[4 2 1]]"] {
             assert!(anomalies(&(text.clone() + &read(seen) + &read(seen))).is_empty());
@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn what_answers_do_not_explain_is_found() {
+    fn tables_not_explained_by_the_history_are_detected() {
         for seen in ["[]", "[[4 1 0]]", "[[4 2 1]]"] {
             let found = anomalies(&(MADE.to_owned() + &read(seen)));
             assert_eq!(found, ["unexplained-table"], "{seen}");

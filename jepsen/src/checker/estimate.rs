@@ -123,7 +123,7 @@ mod tests {
         {"what": "granted", "timeline": 3, "at_unix_ms": 29000, "reason": "switchover"}]"#;
 
     #[test]
-    fn a_loss_has_to_be_announced_and_not_to_be_older_than_that() {
+    fn lost_rows_must_be_within_the_reported_estimate() {
         let grants = grants(HISTORY, Duration::from_secs(10)).expect("the history is valid");
         assert_eq!(grants.len(), 2);
         assert!(check(&grants, &[row(1, 8000)]).is_good());

@@ -148,13 +148,13 @@ mod tests {
     const WRITES: &str = "0 invoke write 1 / 0 ok write 1 / 0 invoke write 2 / 0 ok write 2 / ";
 
     #[test]
-    fn reads_that_grow_are_good_and_other_sessions_may_be_behind() {
+    fn monotonic_reads_pass_and_other_sessions_may_lag() {
         let text = WRITES.to_owned() + &read(1, 1, 10) + &read(2, 2, 20) + &read(1, 2, 20);
         assert!(anomalies(&text).is_empty());
     }
 
     #[test]
-    fn going_back_and_what_nobody_sent_are_found() {
+    fn backward_reads_and_unwritten_values_are_detected() {
         let back = WRITES.to_owned() + &read(1, 2, 20) + &read(1, 1, 20);
         assert_eq!(anomalies(&back), ["value-went-back"]);
         let position = WRITES.to_owned() + &read(1, 2, 20) + &read(1, 2, 19);
@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_missing_for_longer_than_the_bound_is_found() {
+    fn reads_staler_than_the_bound_are_detected() {
         let late = (0..6).fold(WRITES.to_owned(), |text, _| text + &read(1, 1, 10));
         assert_eq!(anomalies(&late), ["staler-than-bound"]);
     }

@@ -76,7 +76,7 @@ mod tests {
     }
 
     #[test]
-    fn in_async_the_end_of_an_older_reign_may_be_lost_and_nothing_else() {
+    fn async_mode_may_lose_only_the_tail_of_an_older_epoch() {
         let verdict = check_missing(Mode::Async, &[row(1, 3)]);
         assert_eq!((verdict.violations.len(), verdict.allowed.len()), (0, 1));
         assert_eq!(check_missing(Mode::Async, &[row(2, 3)]).violations.len(), 1);

@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn a_late_row_of_an_older_reign_and_a_timeline_of_two_are_violations() {
+    fn late_row_of_old_epoch_and_shared_timeline_are_violations() {
         let good = [(1, 0, 1, "a"), (2, 1, 2, "b"), (2, 2, 3, "b")];
         assert_eq!(count_findings(&good, &[]), (0, 0));
         let late = [(1, 0, 1, "a"), (2, 1, 2, "b"), (1, 1, 3, "a")];
@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_that_a_cut_held_up_is_told_and_one_to_a_row_sent_later_is_a_violation() {
+    fn reply_delayed_by_partition_is_allowed_but_later_write_is_not() {
         let cut = |server: &str| ClientCut {
             server: server.to_owned(),
             from: Duration::from_millis(10),

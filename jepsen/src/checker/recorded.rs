@@ -59,7 +59,7 @@ fn read_first(events: &mut [Event]) -> (i64, Edn, Edn) {
 }
 
 #[test]
-fn as_recorded_they_are_good_and_not_empty() {
+fn recorded_histories_are_valid_and_not_empty() {
     let all = [
         ("append-serializable", SERIALIZABLE),
         ("register", REGISTER),
@@ -99,7 +99,7 @@ fn an_element_dropped_from_every_list_is_a_lost_write() {
 }
 
 #[test]
-fn two_elements_that_change_places_in_one_list_are_seen() {
+fn elements_swapped_in_one_list_are_detected() {
     let mut events = events(SERIALIZABLE);
     let mut is_done = false;
     change_lists(&mut events, |_, list| {
@@ -115,7 +115,7 @@ fn two_elements_that_change_places_in_one_list_are_seen() {
 }
 
 #[test]
-fn two_elements_that_change_places_in_every_list_are_a_cycle_in_real_time() {
+fn elements_swapped_in_every_list_are_a_realtime_cycle() {
     let mut events = events(SERIALIZABLE);
     // Swap the first and sixth elements, because adjacent ones may have been appended concurrently.
     change_lists(&mut events, |_, list| match list.len() {
@@ -127,7 +127,7 @@ fn two_elements_that_change_places_in_every_list_are_a_cycle_in_real_time() {
 }
 
 #[test]
-fn an_acknowledged_append_called_failed_is_an_aborted_read() {
+fn acknowledged_append_marked_failed_is_an_aborted_read() {
     let mut events = events(SERIALIZABLE);
     let (list_key, element, _) = read_first(&mut events);
     let appended = Edn::Vector(vec![
@@ -152,7 +152,7 @@ fn an_acknowledged_append_called_failed_is_an_aborted_read() {
 /// Marks each acknowledged write as failed in turn. Not every case is detectable, because the value
 /// may be overwritten before it is read.
 #[test]
-fn acknowledged_writes_called_failed_are_seen_by_the_register() {
+fn register_detects_acknowledged_writes_marked_failed() {
     let original = events(REGISTER);
     let is_write = |entry: &Event| entry.kind == Kind::Ok && entry.f == "write";
     let indexes = 0..original.len();
@@ -167,7 +167,7 @@ fn acknowledged_writes_called_failed_are_seen_by_the_register() {
 }
 
 #[test]
-fn one_read_of_another_value_is_seen_by_the_register() {
+fn register_detects_one_altered_read() {
     let mut events = events(REGISTER);
     let is_read = |entry: &&mut Event| entry.kind == Kind::Ok && entry.f == "read";
     let read = events
@@ -182,7 +182,7 @@ fn one_read_of_another_value_is_seen_by_the_register() {
 }
 
 #[test]
-fn one_coin_too_many_is_seen_by_the_bank() {
+fn bank_detects_a_total_off_by_one() {
     let mut events = events(BANK);
     let is_read = |entry: &&mut Event| entry.kind == Kind::Ok && entry.f == "read";
     let read = events
@@ -199,7 +199,7 @@ fn one_coin_too_many_is_seen_by_the_bank() {
 }
 
 #[test]
-fn two_reads_of_a_session_that_change_places_went_back() {
+fn swapped_reads_of_a_session_are_non_monotonic() {
     let mut events = events(MONOTONIC);
     let session = |entry: &Event| {
         entry
@@ -239,7 +239,7 @@ fn change_sets(events: &mut [Event], mut change: impl FnMut(usize, &mut Vec<Edn>
 }
 
 #[test]
-fn an_element_missing_from_one_late_read_is_seen() {
+fn element_missing_from_one_late_read_is_detected() {
     let mut events = events(SET_FULL);
     change_sets(&mut events, |index, elements| {
         if index == 150 {
@@ -252,7 +252,7 @@ fn an_element_missing_from_one_late_read_is_seen() {
 }
 
 #[test]
-fn an_addition_of_unknown_end_that_is_seen_once_has_vanished() {
+fn indeterminate_add_read_only_once_is_reported_as_vanished() {
     let mut events = events(SET_FULL);
     let mut removed = None;
     change_sets(&mut events, |_, elements| {

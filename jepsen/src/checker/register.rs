@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn one_after_the_other_is_linearizable_and_an_old_value_is_not() {
+    fn sequential_history_is_linearizable_and_stale_read_is_not() {
         let written = "0 invoke read [7 nil] / 0 ok read [7 nil] / 0 invoke write [7 1] / 0 ok write [7 1] / ";
         assert!(is_good(&format!(
             "{written} 1 invoke read [7 nil] / 1 ok read [7 1]"
@@ -254,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn overlapping_operations_may_come_in_either_order_but_only_one() {
+    fn concurrent_operations_take_one_of_either_order() {
         let both =
             "0 invoke write [1 1] / 1 invoke write [1 2] / 0 ok write [1 1] / 1 ok write [1 2] / ";
         let read = |value| format!("2 invoke read [1 nil] / 2 ok read [1 {value}] / ");
@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_end_may_come_late_or_never_and_a_failed_write_must_not() {
+    fn indeterminate_write_may_apply_but_failed_write_must_not() {
         let begun = "0 invoke write [1 1] / 0 info write [1 1] / ";
         let read = |value: &str| format!("2 invoke read [1 nil] / 2 ok read [1 {value}] / ");
         assert!(is_good(&(begun.to_owned() + &read("nil") + &read("1"))));
@@ -275,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn compare_and_set_needs_what_it_expects() {
+    fn compare_and_set_requires_the_expected_value() {
         let written = "0 invoke write [1 1] / 0 ok write [1 1] / ";
         let swap =
             |old, new| format!("1 invoke cas [1 [{old} {new}]] / 1 ok cas [1 [{old} {new}]] / ");
@@ -284,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn a_search_that_is_cut_short_is_not_proven() {
+    fn aborted_search_is_inconclusive() {
         let all: String = (0..12)
             .map(|n| format!("{n} invoke write [1 {n}] / {n} info write [1 {n}] / "))
             .collect();

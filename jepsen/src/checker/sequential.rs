@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_lost_or_was_never_sent_is_found() {
+    fn lost_and_unwritten_values_are_detected() {
         let lost = WRITTEN.to_owned() + "1 invoke read-all nil / 1 ok read-all [[3 [0]]]";
         assert_eq!(anomalies(&lost), ["lost-write"]);
         let early = "1 invoke read [3 nil] / 1 ok read [3 [0]] / ".to_owned() + WRITTEN;

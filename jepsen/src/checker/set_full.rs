@@ -134,7 +134,7 @@ mod tests {
     const ADDED: &str = "0 invoke add [1 7] / 0 ok add [1 7] / ";
 
     #[test]
-    fn what_is_under_way_may_be_seen_or_not_and_sets_are_apart() {
+    fn pending_adds_are_optional_and_sets_are_independent() {
         let good = "0 invoke add [1 7] / 1 invoke read [1 nil] / 1 ok read [1 []] / 1 invoke read [1 nil] / \
                     1 ok read [1 [7]] / 0 ok add [1 7] / 1 invoke read [2 nil] / 1 ok read [2 []] / \
                     2 invoke add [1 8] / 2 info add [1 8] / 1 invoke read [1 nil] / 1 ok read [1 [7]] / \
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_acknowledged_is_missing() {
+    fn missing_acknowledged_element_is_detected() {
         let bad = ADDED.to_owned() + "1 invoke read [1 nil] / 1 ok read [1 []]";
         for vanishing in [Vanishing::Never, Vanishing::IfUnknown] {
             assert_eq!(anomalies(&bad, vanishing), ["missing-after-acknowledged"]);
@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_seen_is_gone() {
+    fn vanished_element_is_detected() {
         let bad = "0 invoke add [1 7] / 0 info add [1 7] / 1 invoke read [1 nil] / 1 ok read [1 [7]] / \
                    2 invoke read [1 nil] / 2 ok read [1 []]";
         assert_eq!(anomalies(bad, Vanishing::Never), ["vanished"]);
@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn what_nobody_added_and_what_failed_is_read() {
+    fn reads_of_unwritten_or_failed_elements_are_detected() {
         let bad = "1 invoke read [1 nil] / 1 ok read [1 [7]]";
         assert_eq!(anomalies(bad, Vanishing::Never), ["never-added"]);
         let early = "1 invoke read [1 nil] / 1 ok read [1 [7]] / ".to_owned() + ADDED;

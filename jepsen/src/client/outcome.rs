@@ -95,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_table_is_the_one_of_the_page() {
+    fn outcomes_match_the_documented_table() {
         let refused = |state: &str| Observed::Refused(state.to_owned());
         let table = [
             (Stage::Commit, Observed::Done, Kind::Ok),

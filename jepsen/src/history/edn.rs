@@ -222,7 +222,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_written_is_read_again() {
+    fn values_round_trip() {
         let text =
             r#"{:index 0 :value [[:append 12 -7] [:r 9 nil]] :ok true :node "a \"b\" \\ c"}"#;
         let value = Edn::parse(text).unwrap();
@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_edn_is_refused() {
+    fn invalid_edn_is_rejected() {
         for text in ["[1", "{:a}", "1 2", "\"a", "x", "", "}"] {
             assert!(Edn::parse(text).is_err(), "{text:?}");
         }

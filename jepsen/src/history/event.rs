@@ -132,7 +132,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_is_read_as_it_was_written() {
+    fn event_line_round_trips() {
         let line = "{:index 3 :time 14903344 :type :info :process 4 :f :txn \
                     :value [[:append 12 8]] :error :connection-lost}";
         let event = Event::parse(line).unwrap();

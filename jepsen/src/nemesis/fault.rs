@@ -380,7 +380,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_fault_is_on_a_menu_and_a_ring_takes_five() {
+    fn every_fault_is_on_a_menu_and_ring_needs_five_members() {
         let every = Menu::value_variants().iter();
         let some: Vec<Fault> = every.flat_map(|menu| menu.faults(5)).collect();
         let all = Fault::value_variants();

@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn splits_are_as_their_names_say() {
+    fn partitions_have_the_named_topology() {
         assert_eq!(reachable_from(Fault::SplitMinority, 2), [3]);
         assert_eq!(reachable_from(Fault::SplitMinority, 0), [1, 4]);
         assert_eq!(reachable_from(Fault::SplitMajority, 2), [3, 4]);

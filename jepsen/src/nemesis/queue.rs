@@ -64,7 +64,7 @@ mod tests {
     use crate::nemesis::Menu;
 
     #[test]
-    fn each_class_comes_before_any_comes_again_and_so_does_each_fault() {
+    fn classes_and_faults_are_exhausted_before_repeating() {
         let menu = Menu::All.faults(5);
         let classes: BTreeSet<_> = menu.iter().map(|item| item.class()).collect();
         let mut queue = FaultQueue::new(menu.clone());

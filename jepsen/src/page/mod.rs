@@ -189,7 +189,7 @@ mod tests {
     use crate::nemesis::Fault;
 
     #[test]
-    fn the_page_says_what_was_violated_and_shows_each_reign_and_fault() {
+    fn page_shows_violations_epochs_and_faults() {
         let seconds = Duration::from_secs;
         let row = |timeline, at, server: &str| Row {
             writer: 1,

@@ -218,7 +218,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_is_written_where_it_runs_into_no_other() {
+    fn labels_are_placed_without_overlap() {
         let mut lines = Lines::<2>::default();
         assert_eq!(lines.line(10.0, "KillHost"), Some(0));
         assert_eq!(lines.line(20.0, "Flap"), Some(1));

@@ -424,7 +424,7 @@ mod tests {
     }
 
     #[test]
-    fn outage_is_the_largest_gap_and_its_ends_count() {
+    fn outage_is_the_largest_gap_including_start_and_end() {
         let rows = history(&[(1, 100), (1, 200), (2, 900), (2, 1000)]);
         let ms = Duration::from_millis;
         assert_eq!(rows.outage(ms(150), ms(1000)), ms(700));
@@ -441,7 +441,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_reign_of_the_same_server_is_no_change_of_primary() {
+    fn new_epoch_on_the_same_server_is_not_a_primary_change() {
         let mut all = history(&[(1, 100), (2, 200), (3, 300), (3, 400), (4, 500)]);
         for (row, server) in all.rows.iter_mut().zip(["a", "a", "b", "b", "a"]) {
             row.server = server.to_owned();
@@ -450,7 +450,7 @@ mod tests {
     }
 
     #[test]
-    fn late_row_of_an_older_reign_is_an_overlap() {
+    fn late_row_of_an_older_epoch_is_an_overlap() {
         assert!(require_no_overlap(&history(&[(1, 100), (2, 200), (3, 300)])).is_ok());
         let both = history(&[(1, 100), (2, 200), (1, 250), (2, 300)]);
         assert_eq!(both.overlap().0, Duration::from_millis(50));

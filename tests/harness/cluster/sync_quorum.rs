@@ -146,7 +146,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_taken_apart_and_the_fence_has_no_member() {
+    fn parses_standby_names_and_the_fence_has_no_member() {
         let quorum = SyncStandbyNames::parse("ANY 2 (\"m3~0000000a~4\",\"m1~00000001~4\")")
             .expect("valid setting");
         assert!(quorum.is(2, &["m1", "m3"]), "{quorum:?}");

@@ -7,7 +7,7 @@ use super::{Session, diverge_and_rewind, exhaust_connections, others, wait_repla
 
 /// A prepared transaction survives promotions, so hot standby stays closed until it is committed.
 #[test]
-fn standbys_that_never_open_are_promoted_attached_and_rewound() -> Result<()> {
+fn standbys_without_hot_standby_are_promoted_and_rewound() -> Result<()> {
     let wanted = ClusterBuilder::new("closed-standbys").mode("sync");
     let mut cluster = wanted
         .setting("parameters.max_prepared_transactions = \"2\"")

@@ -272,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lost_row_breaks_a_promise_unless_nothing_was_promised() {
+    fn lost_rows_fail_the_page_except_in_async_mode() {
         let kept = html(&[run("sync", 0), run("async", 7)]);
         assert!(kept.contains("<h1 class=\"good\">"), "{kept}");
         let broken = html(&[run("sync", 1)]);
@@ -281,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn every_time_is_a_dot_and_the_scale_has_two_ends() {
+    fn each_timing_is_plotted_on_a_bounded_scale() {
         assert_eq!(html(&[run("sync", 0)]).matches("<circle").count(), 3);
         assert!(x_position(0.0) < x_position(0.5) && x_position(0.5) < x_position(50.0));
         assert!(x_position(5000.0) < WIDTH);

@@ -234,7 +234,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_run_that_is_not_good_is_counted_and_named_with_its_command() {
+    fn failed_run_is_counted_and_listed_with_its_command() {
         let run = |good: bool, seed: u64| {
             json!({"profile": "members", "seed": seed, "seconds": 120, "rows": 5, "good": good,
                    "repeat": "cargo xtask chaos --seed 9", "commit": "abc", "why": "set"})

@@ -155,7 +155,7 @@ pub const ROWS: &[Row] = &[
     ),
     schedules(
         "PromoteWithoutUsed",
-        "mutants::a_promotion_without_a_durable_used_is_caught",
+        "mutants::promotion_without_persisting_used_epoch_is_caught",
     ),
     schedules(
         "ReceiverSurvivesDetach",
@@ -163,7 +163,7 @@ pub const ROWS: &[Row] = &[
     ),
     schedules(
         "StartWithoutSignal",
-        "mutants::a_start_without_the_signal_is_caught",
+        "mutants::start_without_standby_signal_is_caught",
     ),
     schedules(
         "OpenBeforeActivation",
@@ -175,17 +175,20 @@ pub const ROWS: &[Row] = &[
     ),
     schedules(
         "CloneFromAnybody",
-        "mutants::a_clone_from_anybody_is_caught",
+        "mutants::clone_from_non_primary_is_caught",
     ),
     schedules(
         "NobodyTakesOver",
-        "mutants::a_cluster_that_never_takes_over_is_caught",
+        "mutants::cluster_that_never_fails_over_is_caught",
     ),
     schedules(
         "AcknowledgesAlone",
-        "mutants::a_server_that_acknowledges_alone_is_caught",
+        "mutants::acknowledging_without_standby_is_caught",
     ),
-    schedules("DiskLies", "mutants::a_disk_that_lies_is_caught"),
+    schedules(
+        "DiskLies",
+        "mutants::disk_that_loses_flushed_writes_is_caught",
+    ),
     schedules(
         "SealsTrustTheLease",
         "mutants::seals_that_trust_the_lease_are_caught_when_clocks_jump_and_only_then",
@@ -228,7 +231,7 @@ pub const ROWS: &[Row] = &[
     ),
     lease(
         "LeaseLengthNotInTheAnswer",
-        "lease_model::search::a_lease_length_that_is_not_in_the_answer_is_caught",
+        "lease_model::search::lease_length_missing_from_reply_is_caught",
     ),
     lease(
         "ReadyForgetsALongerLease",
@@ -281,38 +284,38 @@ pub const ROWS: &[Row] = &[
     programs(
         "ReadyWithoutAnEntry",
         "raft_group",
-        "a_restarted_leader_is_not_ready_before_an_entry_of_its_own",
+        "restarted_leader_is_not_ready_until_it_commits_an_entry",
         "is_ready",
     ),
     programs(
         "StorePutBackGoesOn",
         "raft_group",
-        "a_store_put_back_is_noticed_by_the_peers_when_both_of_its_files_are_old",
+        "peers_detect_a_store_with_both_files_rolled_back",
         "no failure yet",
     ),
     programs(
         "VotesWithoutSync",
         "raft_store",
-        "a_power_cut_at_any_moment_loses_nothing_that_was_answered",
+        "power_loss_at_any_time_loses_no_acknowledged_write",
         // Either the restarted daemon or the test may detect the loss first.
         "cut 0|was rolled back",
     ),
     programs(
         "PromisesWithoutSync",
         "member_record",
-        "a_power_cut_takes_back_no_promise",
+        "power_cut_loses_no_acknowledged_record_change",
         "the power cut lost an acknowledged change",
     ),
     programs(
         "PostmasterOnly",
         "fencing",
-        "a_crashed_postmaster_leaves_no_computing_orphan_without_a_cgroup",
+        "postmaster_crash_leaves_no_busy_orphan_without_cgroup",
         "the guard must not wait for the deadline",
     ),
     programs(
         "NoDeathSignal",
         "fencing",
-        "a_dead_guard_takes_postgres_with_it_without_a_cgroup",
+        "postgres_dies_with_guard_without_cgroup",
         "PostgreSQL is gone",
     ),
     programs(
@@ -324,19 +327,19 @@ pub const ROWS: &[Row] = &[
     programs(
         "SignalNotPutBack",
         "postgres",
-        "server::a_foreign_pg_ctl_start_on_an_old_primary_is_read_only",
+        "server::external_pg_ctl_start_of_an_old_primary_is_read_only",
         "left: \"f\"",
     ),
     programs(
         "RestartsByItself",
         "postgres",
-        "server::a_server_that_lost_a_process_ends_and_stays_ended",
+        "server::server_stays_down_after_a_child_process_crash",
         "the server restarted by itself",
     ),
     programs(
         "TimelineNotChosen",
         "postgres",
-        "timelines::x20_a_promotion_takes_exactly_the_number_it_is_given",
+        "timelines::x20_promotion_uses_exactly_the_assigned_timeline_id",
         "promoted onto timeline 2 instead of 7",
     ),
     programs(
@@ -348,13 +351,13 @@ pub const ROWS: &[Row] = &[
     programs(
         "SealsWithReceiver",
         "postgres",
-        "replication::x10_a_cleared_conninfo_is_no_seal_while_the_receiver_lives",
+        "replication::x10_cleared_conninfo_is_not_a_seal_while_walreceiver_runs",
         "Ok(())",
     ),
     programs(
         "EndNotProven",
         "postgres",
-        "held_replay::a_delayed_standby_that_crashed_tells_from_its_files_what_it_had_before",
+        "held_replay::crashed_delayed_standby_reports_end_of_wal_from_its_files",
         "no standby is running|waited for delayed replay",
     ),
     programs(
@@ -366,13 +369,13 @@ pub const ROWS: &[Row] = &[
     programs(
         "GuardNeverKills",
         "scenarios",
-        "fencing::daemon_stopped_for_long_guard_ends_the_reign",
+        "fencing::guard_fences_the_primary_when_the_daemon_stalls",
         "two primaries acknowledged|writers found the new primary",
     ),
     programs(
         "DegradesAlone",
         "scenarios",
-        "durability_standbys::primary_cut_from_its_standbys_only_is_replaced_and_nothing_is_degraded",
+        "durability_standbys::primary_cut_off_from_standbys_is_replaced_without_degrading",
         "the primary degraded its sync quorum",
     ),
     programs(
@@ -388,7 +391,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_mutant_says_what_is_wrong_and_has_a_test() {
+    fn every_mutant_has_a_description_and_a_test() {
         for component in Component::ALL {
             let mutants = component.mutants().expect("the mutant enum is readable");
             assert!(mutants.len() > 8, "{component:?}: {mutants:?}");

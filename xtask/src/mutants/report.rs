@@ -162,7 +162,7 @@ mod tests {
     use super::seed_of;
 
     #[test]
-    fn the_schedule_is_read_from_what_the_simulation_says() {
+    fn seed_is_parsed_from_simulation_output() {
         let line = "DiskLies is caught by seed 17 of sync: S5: a write is lost";
         assert_eq!(seed_of(line), Some(17));
         assert_eq!(seed_of("GrantReused is caught in 9 steps: not so: x"), None);

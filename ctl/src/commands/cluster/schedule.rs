@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_flushed_is_said_as_patronis_users_say_it() {
+    fn flush_accepts_patroni_argument_forms() {
         let of = |member: &str| What::RestartOf(member.to_owned());
         assert_eq!(flushes(&["switchover"]), Ok(vec![What::Switchover(true)]));
         assert_eq!(flushes(&["n2", "restart"]), Ok(vec![of("n2")]));
@@ -266,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn now_is_no_time() {
+    fn scheduled_now_means_unscheduled() {
         assert_eq!(scheduled_time(Some(&"now".to_owned())), None);
         assert_eq!(scheduled_time(Some(&"then".to_owned())), Some("then"));
         assert_eq!(scheduled_time(None), None);

@@ -345,7 +345,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_from_a_member_stay_in_their_directory() {
+    fn member_supplied_names_cannot_escape_their_directory() {
         assert_eq!(archive_path("n1", "a.log"), "members/n1/a.log");
         assert_eq!(archive_path("../../x", ".."), "members/.._.._x/_..");
         assert_eq!(archive_path("..", "/a"), "members/_../_a");

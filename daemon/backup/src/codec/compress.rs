@@ -138,7 +138,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_length_comes_back() {
+    fn compression_round_trips_every_length() {
         for length in [0, 1, FRAME - 1, FRAME, FRAME + 1, 2 * FRAME + 7] {
             let content: Vec<u8> = (0..length).map(|at| (at % 251) as u8).collect();
             let compressed = compress(&content).expect("compressed");
@@ -155,7 +155,7 @@ mod tests {
 
     /// Text benefits from the higher level; random digits do not.
     #[test]
-    fn time_is_spent_where_it_pays() {
+    fn adaptive_level_is_high_only_where_it_helps() {
         let words = [
             "the", "primary", "was", "lost", "and", "nobody", "could", "write",
         ];

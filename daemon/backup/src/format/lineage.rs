@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn the_segment_in_which_a_timeline_begins_is_read_from_the_new_one() {
+    fn fork_segment_is_read_from_the_new_timeline() {
         let size = SegmentSize::new(16 << 20).expect("a size");
         let fork = 5 * size.bytes() + 100;
         let histories: Histories = [

@@ -202,7 +202,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_postgresql_writes_is_a_name() {
+    fn accepts_only_postgresql_wal_file_names() {
         for good in [
             "000000010000000000000003",
             "000000010000000000000003.partial",

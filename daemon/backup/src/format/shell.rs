@@ -12,7 +12,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nothing_in_a_path_is_read_by_the_shell_or_by_postgresql() {
+    fn quoting_escapes_shell_and_percent_characters() {
         assert_eq!(quote("/srv/a b"), "'/srv/a b'");
         assert_eq!(quote("/srv/100%"), "'/srv/100%%'");
         assert_eq!(quote("/it's/$HOME"), "'/it'\\''s/$HOME'");

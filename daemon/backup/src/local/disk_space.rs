@@ -33,7 +33,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_comes_to_one_volume_is_added_up() {
+    fn space_requirements_are_summed_per_volume() {
         let path = tempfile::tempdir().expect("a directory");
         let (new, existing) = (path.path().join("new/data"), path.path());
         assert_eq!(shortfalls([(new.as_path(), 1), (existing, 1)]), [""; 0]);

@@ -103,7 +103,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn finished_files_come_first_and_the_last_one_again_and_again() {
+    fn flushes_finished_files_first_then_repeats_the_last() {
         let shared = Shared::default();
         for name in ["one", "two", "three"] {
             shared.change(|files| files.paths.push_back(name.into()));

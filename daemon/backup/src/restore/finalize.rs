@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn wal_behind_the_target_is_gone_and_what_lies_before_it_is_not() {
+    fn removes_wal_after_target_and_keeps_earlier_wal() {
         let (temp, wal) = fixture();
         let end = Lsn(6 * SIZE + 4096);
         let on = end_at(temp.path(), TimelineId(2), end).expect("ended");
@@ -229,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn a_target_before_the_fork_is_on_the_timeline_that_was_left_there() {
+    fn target_before_fork_uses_the_parent_timeline() {
         let (temp, wal) = fixture();
         let end = Lsn(5 * SIZE + 8192);
         let on = end_at(temp.path(), TimelineId(2), end).expect("ended");
@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn a_target_between_two_segments_leaves_nothing_of_the_next() {
+    fn target_on_segment_boundary_removes_the_next_segment() {
         let (temp, wal) = fixture();
         end_at(temp.path(), TimelineId(2), Lsn(6 * SIZE)).expect("ended");
         assert_eq!(

@@ -321,7 +321,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_cannot_be_done_is_refused_before_anything_is_touched() {
+    async fn impossible_restore_is_rejected_before_any_change() {
         let dir = tempfile::tempdir().expect("a directory");
         let repository = filled(dir.path()).await;
         let into = dir.path().join("new");
@@ -376,7 +376,7 @@ mod tests {
     /// A grant that never led to a promotion leaves an unused timeline ID, for which other members
     /// may have archived a placeholder.
     #[tokio::test]
-    async fn the_newest_timeline_is_found_beyond_numbers_that_nobody_used() {
+    async fn finds_newest_timeline_past_unused_timeline_ids() {
         let dir = tempfile::tempdir().expect("a directory");
         let repository = filled(dir.path()).await;
         let store = async |timeline: u32, text: &str| {
@@ -411,7 +411,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_backup_of_a_line_that_was_left_is_not_chosen() {
+    async fn skips_backups_on_abandoned_timelines() {
         let dir = tempfile::tempdir().expect("a directory");
         let repository = filled(dir.path()).await;
         // Timeline 3 forked from timeline 2 between the two backups.
@@ -430,7 +430,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_damaged_manifest_keeps_nobody_from_the_other_backups() {
+    async fn damaged_manifest_does_not_block_other_backups() {
         let dir = tempfile::tempdir().expect("a directory");
         let repository = filled(dir.path()).await;
         let name = names::of_backup(7, "b", names::MANIFEST);

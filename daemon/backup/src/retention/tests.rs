@@ -187,7 +187,7 @@ fn is_restorable(inventory: &Inventory, commit: CommitPoint, along: TimelineId) 
 }
 
 #[test]
-fn whatever_the_cluster_lived_through_each_moment_of_the_window_is_restorable_as_before() {
+fn pitr_window_stays_restorable_for_any_cluster_history() {
     let (mut gone, mut commits, mut refused, mut chained) = (0, 0, 0, 0);
     for seed in 1..=300 {
         let cluster = simulate(seed);
@@ -276,7 +276,7 @@ fn days(window: i64, at_least: usize) -> Policy {
 }
 
 #[test]
-fn the_base_of_the_window_stays_and_what_is_older_goes() {
+fn keeps_base_backup_of_window_and_prunes_older_ones() {
     let cluster = three();
     let plan = plan(&cluster.inventory, days(4, 1), cluster.now).expect("a plan");
     assert_eq!(plan.backups, ["b001"]);
@@ -288,7 +288,7 @@ fn the_base_of_the_window_stays_and_what_is_older_goes() {
 }
 
 #[test]
-fn the_number_pins_and_leases_keep_what_the_window_does_not() {
+fn count_pins_and_leases_retain_backups_outside_window() {
     let mut cluster = three();
     let deleted = |cluster: &SimulatedCluster, policy| {
         plan(&cluster.inventory, policy, cluster.now)
@@ -343,7 +343,7 @@ fn a_chain_stays_as_long_as_its_last_backup_does() {
 }
 
 #[test]
-fn when_it_cannot_be_told_nothing_goes() {
+fn prunes_nothing_when_inventory_is_inconclusive() {
     let reason = |inventory: &Inventory| {
         let refused = plan(inventory, days(0, 1), 1 << 50);
         refused.expect_err("refused").to_string()
@@ -370,7 +370,7 @@ fn when_it_cannot_be_told_nothing_goes() {
 }
 
 #[test]
-fn pieces_go_once_their_segment_is_archived_or_goes_itself() {
+fn partial_wal_is_pruned_once_segment_is_archived_or_pruned() {
     let mut cluster = three();
     let piece = |number| {
         let folder = name(TimelineId(1), number).partial_folder(7);
@@ -383,7 +383,7 @@ fn pieces_go_once_their_segment_is_archived_or_goes_itself() {
 }
 
 #[test]
-fn parts_of_a_backup_go_when_nothing_was_added_for_a_day() {
+fn incomplete_backup_is_pruned_after_a_day_of_inactivity() {
     let mut cluster = three();
     for (id, age) in [("old", ABORTED_AFTER_MS + 1), ("new", ABORTED_AFTER_MS)] {
         cluster.inventory.incomplete.push(IncompleteBackup {

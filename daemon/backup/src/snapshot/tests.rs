@@ -121,7 +121,7 @@ fn content(path: &Path, name: &str) -> Vec<u8> {
 }
 
 #[test]
-fn what_was_packed_comes_back_with_a_note_of_where_it_came_from() {
+fn snapshot_round_trips_and_records_its_origin() {
     let fixture = Fixture::new(Vec::new());
     let found = check(&fixture.file).expect("the snapshot is intact");
     assert_eq!(found.origin.cluster, ClusterId("old".to_owned()));
@@ -158,7 +158,7 @@ fn what_was_packed_comes_back_with_a_note_of_where_it_came_from() {
 
 /// The `tar` tool can read a snapshot.
 #[test]
-fn a_plain_snapshot_is_a_tar_for_everybody() {
+fn unencrypted_snapshot_is_readable_by_tar() {
     let fixture = Fixture::new(Vec::new());
     let listed = std::process::Command::new("tar")
         .arg("-tf")
@@ -175,7 +175,7 @@ fn a_plain_snapshot_is_a_tar_for_everybody() {
 }
 
 #[test]
-fn every_flipped_byte_and_every_cut_is_found_before_anything_is_touched() {
+fn detects_any_flipped_byte_or_truncation_before_restore() {
     let fixture = Fixture::new(Vec::new());
     let bytes = std::fs::read(&fixture.file).expect("read");
     let size = bytes.len();
@@ -202,7 +202,7 @@ fn every_flipped_byte_and_every_cut_is_found_before_anything_is_touched() {
 }
 
 #[test]
-fn the_entry_that_was_changed_is_named() {
+fn error_names_the_modified_entry() {
     let fixture = Fixture::new(Vec::new());
     let mut bytes = std::fs::read(&fixture.file).expect("read");
     let name = b"pg_wal.tar.zst\0";
@@ -221,7 +221,7 @@ fn the_entry_that_was_changed_is_named() {
 }
 
 #[test]
-fn another_major_is_refused_with_everything_else_that_is_wrong() {
+fn major_version_mismatch_is_reported_with_other_problems() {
     let fixture = Fixture::new(Vec::new());
     std::fs::create_dir(fixture.temp_dir.path().join("data")).expect("made");
     std::fs::write(fixture.temp_dir.path().join("data/mine"), "mine").expect("written");
@@ -237,7 +237,7 @@ fn another_major_is_refused_with_everything_else_that_is_wrong() {
 }
 
 #[test]
-fn an_encrypted_one_is_opened_by_its_reader_and_by_nobody_else() {
+fn encrypted_snapshot_opens_only_with_recipient_key() {
     let temp_dir = tempfile::tempdir().expect("a directory");
     let (own, other) = (temp_dir.path().join("own"), temp_dir.path().join("other"));
     let reader = keys::generate(&own).expect("made");
@@ -263,7 +263,7 @@ fn an_encrypted_one_is_opened_by_its_reader_and_by_nobody_else() {
 
 /// A `pg_verifybackup` failure fails the restore, and the written files are removed.
 #[test]
-fn a_copy_that_postgresql_refuses_leaves_nothing() {
+fn pg_verifybackup_failure_removes_restored_files() {
     use std::os::unix::fs::PermissionsExt;
     let fixture = Fixture::new(Vec::new());
     let path = fixture.programs(15).join("pg_verifybackup");
@@ -276,7 +276,7 @@ fn a_copy_that_postgresql_refuses_leaves_nothing() {
 
 /// Each tablespace goes to its own volume, and never over another server's data.
 #[test]
-fn tablespaces_come_back_to_where_they_lay_or_are_mapped_to() {
+fn tablespaces_restore_to_original_or_mapped_paths() {
     let volumes = tempfile::tempdir().expect("a directory");
     let (original, mapped) = (volumes.path().join("lay"), volumes.path().join("ours"));
     let map = format!("16384 {}\n", original.display());
@@ -309,7 +309,7 @@ fn tablespaces_come_back_to_where_they_lay_or_are_mapped_to() {
 }
 
 #[test]
-fn a_file_that_no_base_backup_has_is_refused() {
+fn rejects_file_that_does_not_belong_in_a_base_backup() {
     let temp_dir = tempfile::tempdir().expect("a directory");
     let files = ["base.tar", "notes.tar"].map(str::to_owned);
     let into = temp_dir.path().join("it.tar");

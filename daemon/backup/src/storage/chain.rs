@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn a_backup_whose_base_is_gone_is_told_and_not_used() {
+    fn backup_with_missing_base_is_reported_and_not_used() {
         let backups = vec![
             backup("a", Extent::Full),
             backup("b", since(&["a"])),
@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_backup_is_written_as_it_always_was() {
+    fn full_backup_manifest_omits_extent_field() {
         let text = serde_json::to_string(&backup("a", Extent::Full)).expect("encodes");
         assert!(!text.contains("extent"), "{text}");
         let other = backup("b", since(&["a"]));

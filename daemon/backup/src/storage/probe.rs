@@ -124,7 +124,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_directory_can_be_a_repository_and_nothing_is_left() {
+    async fn directory_passes_probe_and_is_left_empty() {
         let dir = tempfile::tempdir().expect("a directory");
         let repository = Repository::open(&dir.path().display().to_string()).expect("opens");
         let found = check(&repository, "1").await.expect("tried");

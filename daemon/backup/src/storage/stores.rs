@@ -275,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn a_store_is_opened_without_asking_it() {
+    fn opening_a_store_makes_no_request() {
         let (_dir, path) = file(
             "aws_access_key_id = \"a\"\naws_secret_access_key = \"hush\"\naws_region = \"x\"\nread_timeout = \"2s\"\n",
         );
@@ -292,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_written_to_is_said_so() {
+    fn reports_unwritable_and_unsupported_locations() {
         let reason = |location: &str| problems(location, None).join("; ");
         assert!(
             reason("https://host/path").contains("is read-only"),

@@ -263,7 +263,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_upload_keeps_to_its_rate() {
+    async fn upload_respects_rate_limit() {
         let dir = tempfile::tempdir().expect("a directory");
         let repository = repository(&dir, Some(1 << 20));
         let began = Instant::now();
@@ -296,7 +296,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn parts_come_together_in_their_order() {
+    async fn parts_are_assembled_in_order() {
         let dir = tempfile::tempdir().expect("a directory");
         let repository = repository(&dir, None);
         let stored = upload(&repository, "x", 0, |mut parts| {

@@ -253,7 +253,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_map_is_read_with_whatever_a_path_holds() {
+    fn parses_tablespace_map_with_special_characters_in_paths() {
         let text = "16384 /mnt/fast one\n16390 /mnt/two\\\nlines\\\\end\n";
         let found = parse(text);
         let expected = [
@@ -265,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn they_come_to_where_they_lay_unless_somebody_elses_data_is_there() {
+    fn uses_original_location_unless_it_holds_foreign_data() {
         let dir = tempfile::tempdir().expect("a directory");
         let path = |name: &str| dir.path().join(name);
         for name in [

@@ -147,7 +147,7 @@ impl Fixture {
 }
 
 #[tokio::test]
-async fn what_is_whole_has_no_problem() {
+async fn intact_repository_has_no_problems() {
     let fixture = Fixture::new().await;
     assert_eq!(fixture.problems().await, "");
     let mut measured = Measurements::default();
@@ -178,7 +178,7 @@ fn other_tar(fixture: &Fixture) -> Vec<u8> {
 
 /// Damages each kind of object in each way, and checks the text of the report.
 #[tokio::test]
-async fn damage_of_every_kind_is_named() {
+async fn reports_every_kind_of_corruption() {
     type Damage<'a> = (&'a str, Box<dyn Fn(&Fixture)>, &'a [&'a str]);
     let damages: Vec<Damage> = vec![
         (
@@ -271,7 +271,7 @@ async fn damage_of_every_kind_is_named() {
 }
 
 #[tokio::test]
-async fn two_contents_and_wal_of_elsewhere_are_named() {
+async fn reports_conflicting_misplaced_and_foreign_wal() {
     let fixture = Fixture::new().await;
     let mut other = segment(6);
     other[9999] = 1;
@@ -295,7 +295,7 @@ async fn two_contents_and_wal_of_elsewhere_are_named() {
 }
 
 #[test]
-fn a_backup_manifest_that_was_changed_before_it_was_stored_is_seen() {
+fn detects_backup_manifest_modified_before_upload() {
     let backup = Manifest {
         format: 1,
         id: String::new(),
@@ -320,7 +320,7 @@ fn a_backup_manifest_that_was_changed_before_it_was_stored_is_seen() {
 }
 
 #[tokio::test]
-async fn a_result_is_kept_once_and_listed() {
+async fn report_is_stored_once_and_listed() {
     let fixture = Fixture::new().await;
     let mut report = Report {
         format: super::report::FORMAT,

@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn the_way_goes_along_the_newest_timeline_to_the_newest_segment() {
+    fn path_follows_newest_timeline_to_newest_segment() {
         let found = check_until(&archive(), None);
         assert_eq!(found.problems, Vec::<String>::new());
         assert_eq!(found.timeline, TimelineId(3));
@@ -229,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hole_is_told_by_name_and_only_before_the_target() {
+    fn wal_gap_is_reported_by_name_only_before_the_target() {
         let mut archive = archive();
         archive.objects.remove(&name(3, 6));
         let found = check_until(&archive, None);
@@ -253,7 +253,7 @@ mod tests {
     /// After a change of repository, the first backup may come from a standby whose last checkpoint
     /// is old.
     #[test]
-    fn wal_that_the_backup_brings_is_no_hole() {
+    fn wal_included_in_the_backup_is_not_a_gap() {
         let mut archive = archive();
         archive.objects.remove(&name(1, 3));
         archive.objects.remove(&name(1, 4));
@@ -278,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn two_contents_and_a_lost_history_are_told() {
+    fn reports_conflicting_segments_and_missing_history_file() {
         let mut archive = archive();
         add(&mut archive, 3, 6, "00000002-aaaaaaaaaaaaaaaa");
         assert!(check_until(&archive, None).problems.is_empty());
@@ -291,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn a_backup_of_which_nothing_was_archived_yet_ends_where_it_is_consistent() {
+    fn backup_without_archived_wal_ends_at_consistency_point() {
         let found = check_until(&Archive::default(), None);
         assert!(found.problems.is_empty());
         assert_eq!((found.first, found.last), (backup().end, backup().end));

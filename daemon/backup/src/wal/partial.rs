@@ -418,7 +418,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_segment_begins_with_its_pieces_up_to_the_first_that_is_missing() {
+    async fn assembles_chunks_up_to_the_first_gap() {
         let fixture = Fixture::new();
         assert_eq!(fixture.fetch(None).await.expect("fetch"), None);
         fixture.push(50, 900).await;
@@ -433,7 +433,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_whole_segment_is_taken_once_it_is_archived() {
+    async fn prefers_the_complete_segment_once_archived() {
         let fixture = Fixture::new();
         fixture.push(0, 100).await;
         let file = fixture.temp_dir.path().join("segment");
@@ -444,7 +444,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_a_lost_primary_wrote_after_its_end_is_left_out() {
+    async fn omits_old_primary_wal_past_the_fork_point() {
         let fixture = Fixture::new();
         fixture.push(0, 500).await;
         fixture.push(500, 900).await;
@@ -459,7 +459,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_standby_gets_no_newer_timeline_and_nothing_that_left_its_own() {
+    async fn standby_gets_no_newer_timeline_or_diverged_wal() {
         let fixture = Fixture::new();
         let file = fixture.temp_dir.path().join("file");
         let store = async |name: &str, content: &[u8]| {
@@ -504,7 +504,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_newest_timeline_is_the_last_that_goes_on_from_this_one() {
+    async fn newest_timeline_is_the_latest_descendant() {
         let fixture = Fixture::new();
         let file = fixture.temp_dir.path().join("file");
         let newest = async |since| {
@@ -533,7 +533,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn two_writers_and_damage_are_told() {
+    async fn rejects_conflicting_and_damaged_chunks() {
         let mut fixture = Fixture::new();
         let object = fixture.push(0, 500).await;
         assert_eq!(segment_of(&object), Some(segment()));

@@ -38,7 +38,7 @@ impl Fixture {
 }
 
 #[tokio::test]
-async fn the_next_segments_are_there_before_recovery_asks_for_them() {
+async fn prefetches_segments_before_recovery_requests_them() {
     let mut fixture = Fixture::new();
     std::fs::create_dir(fixture.path("wal")).expect("made");
     let (archiver, file) = (fixture.archiver(), fixture.path("segment"));
@@ -80,7 +80,7 @@ async fn the_next_segments_are_there_before_recovery_asks_for_them() {
 }
 
 #[tokio::test]
-async fn who_may_only_put_streams_and_recovery_reads_the_pieces_where_the_archive_ends() {
+async fn put_only_client_streams_chunks_that_recovery_reads() {
     let fixture = Fixture::new();
     std::fs::create_dir(fixture.path("wal")).expect("made");
     let whole = content(3);

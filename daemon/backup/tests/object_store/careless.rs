@@ -44,7 +44,7 @@ fn pass(mut client: TcpStream, mut server: TcpStream) {
 }
 
 #[tokio::test]
-async fn a_store_that_replaces_what_is_there_is_found_out() {
+async fn detects_store_that_overwrites_existing_objects() {
     let folder = tempfile::tempdir().expect("a directory");
     let server = Server::start();
     let credentials = folder.path().join("credentials");

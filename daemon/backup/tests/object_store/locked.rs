@@ -18,7 +18,7 @@ fn all_between<'a>(text: &'a str, before: &str, after: &str) -> Vec<&'a str> {
 }
 
 #[tokio::test]
-async fn what_is_deleted_under_object_lock_comes_back() {
+async fn objects_deleted_under_object_lock_are_recoverable() {
     let folder = tempfile::tempdir().expect("a directory");
     let path = |name: &str| folder.path().join(name);
     let server = Server::start();

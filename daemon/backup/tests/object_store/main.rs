@@ -186,7 +186,7 @@ impl Fixture {
 }
 
 #[tokio::test]
-async fn who_may_only_put_archives_and_backs_up_and_who_may_read_restores() {
+async fn put_only_client_backs_up_and_read_client_restores() {
     let fixture = Fixture::new();
     let file = fixture.path("segment");
     std::fs::write(&file, noise(1 << 20)).expect("written");
@@ -272,7 +272,7 @@ fn assert_cli_reads_repository(fixture: &Fixture) {
 }
 
 #[tokio::test]
-async fn a_store_that_goes_away_is_an_error_in_time_and_work_goes_on_when_it_is_back() {
+async fn store_outage_fails_promptly_and_work_resumes_afterwards() {
     let folder = tempfile::tempdir().expect("a directory");
     let mut server = Server::start();
     let credentials = folder.path().join("credentials");

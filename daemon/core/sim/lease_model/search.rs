@@ -265,7 +265,7 @@ fn the_lease_holds_over_three_terms() {
 }
 
 #[test]
-fn the_lease_holds_whoever_campaigns() {
+fn lease_holds_with_any_election_candidate() {
     must_hold(
         "anybody",
         &Bounds {
@@ -410,7 +410,7 @@ fn a_guard_that_depends_on_the_daemon_is_caught() {
 }
 
 #[test]
-fn a_lease_length_that_is_not_in_the_answer_is_caught() {
+fn lease_length_missing_from_reply_is_caught() {
     must_fail(
         Wrong::LeaseLengthNotInTheAnswer,
         &Bounds {

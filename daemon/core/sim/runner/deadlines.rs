@@ -99,7 +99,7 @@ impl World {
 }
 
 #[test]
-fn a_crash_costs_no_more_than_a_host_loss_however_long_recovery_takes() {
+fn crash_failover_is_no_slower_than_host_loss_failover() {
     for_each_seed(3, |world, primary, _| {
         world.nodes[primary].postgres.startup_takes = 600 * SECOND;
         world.write_unsent_wal(primary);
@@ -109,7 +109,7 @@ fn a_crash_costs_no_more_than_a_host_loss_however_long_recovery_takes() {
 }
 
 #[test]
-fn a_recovering_grantee_gives_way_to_standbys_that_return_later() {
+fn recovering_grantee_yields_to_standbys_that_return_later() {
     for_each_seed(3, |world, primary, _| {
         world.write_unsent_wal(primary);
         for node in 0..3 {
@@ -123,7 +123,7 @@ fn a_recovering_grantee_gives_way_to_standbys_that_return_later() {
 }
 
 #[test]
-fn a_restarted_primary_that_cannot_start_gives_way() {
+fn primary_that_cannot_restart_is_failed_over() {
     for databases in [2, 3] {
         for_each_seed(databases, |world, primary, _| {
             world.nodes[primary].postgres.cannot_start = true;
@@ -148,7 +148,7 @@ fn failed_starts_back_off_and_resume_after_the_repair() {
 }
 
 #[test]
-fn a_replacement_that_never_arrives_does_not_starve_later_rules() {
+fn stalled_replacement_does_not_block_later_decisions() {
     for_each_seed(5, |world, primary, standby| {
         let second = (primary + 2) % 5;
         world.inject(FaultKind::HostLost(standby));
@@ -175,7 +175,7 @@ fn a_standby_without_its_daemon_does_not_block_failover() {
 }
 
 #[test]
-fn during_a_pause_only_an_expired_lease_is_undone() {
+fn pause_restarts_only_a_primary_stopped_by_lease_expiry() {
     for_each_seed(3, |world, primary, standby| {
         let serves = |world: &World| world.open_primary() == Some(primary);
         world.inject(FaultKind::Paused);

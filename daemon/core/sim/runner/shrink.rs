@@ -186,7 +186,7 @@ pub fn write_transcript(script: &Script, violation: &str, name: &str) -> std::io
 
 /// A failing schedule shrinks to a few lines that fail in the same way on replay.
 #[test]
-fn a_failing_schedule_is_written_down_small_and_fails_again() {
+fn failing_schedule_shrinks_and_still_fails_on_replay() {
     let mutant = Mutant::GuardNeverKills;
     let mut failing = (1..).map(|seed| run(Kind::ASYNC, seed, mutant, false));
     let failing = failing.find(|outcome| !outcome.violations.is_empty());
@@ -209,7 +209,7 @@ fn a_failing_schedule_is_written_down_small_and_fails_again() {
 
 /// Every schedule can be recorded and replays identically.
 #[test]
-fn a_schedule_that_is_written_down_goes_as_it_went() {
+fn recorded_schedule_replays_identically() {
     for seed in 1..=40 {
         for kind in Kind::read("all") {
             let original = run(kind, seed, Mutant::None, false);

@@ -97,11 +97,11 @@ fn lose_many(kind: Kind) {
 }
 
 #[test]
-fn a_single_loss_waits_for_no_operator_in_sync() {
+fn single_failure_needs_no_operator_in_sync_mode() {
     lose_many(Kind::SYNC);
 }
 
 #[test]
-fn a_single_loss_waits_for_no_operator_in_strict() {
+fn single_failure_needs_no_operator_in_strict_mode() {
     lose_many(Kind::STRICT);
 }

@@ -221,7 +221,7 @@ fn cases() -> Vec<PathBuf> {
 }
 
 #[test]
-fn every_case_goes_as_it_is_written() {
+fn every_case_matches_its_transcript() {
     let is_update = std::env::var("UPDATE_CASES").is_ok();
     let cases = cases();
     assert!(cases.len() >= 12, "only {} cases were found", cases.len());
@@ -250,7 +250,7 @@ fn every_case_goes_as_it_is_written() {
 
 /// A wrong expected output must be detected.
 #[test]
-fn a_case_that_goes_otherwise_is_noticed() {
+fn transcript_mismatch_is_detected() {
     let text = "cluster a b c\nuntil-well\nhost-lost a\nadvance 5s\n----\n= nothing\n";
     assert_ne!(replay(text).0, text);
 }

@@ -191,7 +191,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_sort_as_their_texts() {
+    fn names_sort_lexicographically() {
         let texts = ["a", "a-b", "a1", "ab", "member-1", "member-10", "member-2"];
         let names = texts.map(|text| text.parse::<MemberName>().expect(text));
         assert!(names.is_sorted());

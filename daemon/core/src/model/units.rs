@@ -119,7 +119,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_are_read_with_their_unit() {
+    fn parses_durations_with_units() {
         assert_eq!(duration("250ms"), Ok(Duration::from_millis(250)));
         assert_eq!(duration("10s"), Ok(Duration::from_secs(10)));
         assert_eq!(duration(" 2 min "), Ok(Duration::from_secs(120)));
@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_shown_is_read_back() {
+    fn formatted_values_round_trip() {
         for ms in [0, 1, 250, 1000, 1500, 60_000, 90_000, 3_600_000] {
             let time = Duration::from_millis(ms);
             assert_eq!(duration(&show_duration(time)), Ok(time));

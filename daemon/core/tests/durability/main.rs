@@ -153,7 +153,7 @@ fn deep() -> Option<Duration> {
 }
 
 #[test]
-fn no_order_of_steps_loses_a_write_somebody_was_told_of() {
+fn no_interleaving_loses_an_acknowledged_write() {
     let mut reached = std::collections::BTreeSet::new();
     let limit = Duration::from_secs(600);
     for bounds in USUAL {
@@ -168,7 +168,7 @@ fn no_order_of_steps_loses_a_write_somebody_was_told_of() {
 }
 
 #[test]
-fn no_longer_order_of_steps_does_either() {
+fn no_deep_interleaving_loses_an_acknowledged_write() {
     let Some(limit) = deep() else {
         println!("skipped: set DURABILITY_DEEP to the minutes each search may take");
         return;

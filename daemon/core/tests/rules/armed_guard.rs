@@ -12,7 +12,7 @@ use crate::held_replay::action_for;
 /// is slow. If the restarted daemon promised the next epoch, the old promotion could still
 /// complete.
 #[test]
-fn what_was_armed_for_an_epoch_that_is_over_is_killed_before_anything_is_promised() {
+fn guard_armed_for_ended_epoch_is_fenced_before_promising() {
     let mut state = serving();
     revoke(&mut state);
     let unresponsive = PostgresStatus::Unresponsive {

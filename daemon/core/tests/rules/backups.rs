@@ -186,7 +186,7 @@ fn stored() -> BackupOutcome {
 }
 
 #[test]
-fn the_first_is_taken_at_once_and_each_moment_once_whoever_leads() {
+fn first_backup_is_immediate_then_once_per_scheduled_time() {
     let mut cluster = BackupFixture::new("daily 02:00");
     assert_eq!(
         cluster.begins(),
@@ -214,7 +214,7 @@ fn the_first_is_taken_at_once_and_each_moment_once_whoever_leads() {
 }
 
 #[test]
-fn missed_moments_are_made_up_for_once() {
+fn missed_backups_are_caught_up_once() {
     let mut cluster = BackupFixture::new("every 1h");
     cluster.begins();
     cluster.is_stored();
@@ -227,7 +227,7 @@ fn missed_moments_are_made_up_for_once() {
 }
 
 #[test]
-fn of_moments_of_cron_that_were_missed_only_the_newest_is_made_up_for() {
+fn only_newest_missed_cron_time_is_caught_up() {
     // NOW is a Monday, 06:00.
     let mut cluster = BackupFixture::new("30 2 * * mon-fri");
     cluster.begins();
@@ -248,7 +248,7 @@ fn of_moments_of_cron_that_were_missed_only_the_newest_is_made_up_for() {
 }
 
 #[test]
-fn a_clock_that_goes_back_repeats_nothing() {
+fn clock_going_backwards_repeats_no_backup() {
     let mut cluster = BackupFixture::new("0 * * * *");
     cluster.begins();
     cluster.is_stored();
@@ -261,7 +261,7 @@ fn a_clock_that_goes_back_repeats_nothing() {
 }
 
 #[test]
-fn a_failed_one_is_tried_again_a_few_times_and_then_with_the_next_moment() {
+fn failed_backup_is_retried_then_waits_for_next_scheduled_time() {
     let mut cluster = BackupFixture::new("daily 02:00");
     let retry = u64::try_from(RETRY_AFTER.as_millis()).expect("short");
     for attempt in 1..=MAX_RUN_ATTEMPTS {
@@ -282,7 +282,7 @@ fn a_failed_one_is_tried_again_a_few_times_and_then_with_the_next_moment() {
 }
 
 #[test]
-fn one_across_a_change_of_the_primary_does_not_count() {
+fn backup_spanning_a_primary_change_fails() {
     let mut cluster = BackupFixture::new("daily 02:00");
     cluster.begins();
     let state = &mut cluster.fixture.state;
@@ -298,7 +298,7 @@ fn one_across_a_change_of_the_primary_does_not_count() {
 }
 
 #[test]
-fn a_taker_that_is_gone_gives_it_up_after_a_while_and_not_before() {
+fn backup_of_lost_member_is_abandoned_only_after_timeout() {
     let mut cluster = BackupFixture::new("daily 02:00");
     let taker = cluster.begins();
     cluster.fixture.reports.remove(&taker);
@@ -319,7 +319,7 @@ fn a_taker_that_is_gone_gives_it_up_after_a_while_and_not_before() {
 }
 
 #[test]
-fn nobody_is_named_who_cannot_and_the_reason_is_told() {
+fn ineligible_members_are_not_assigned_and_reason_is_reported() {
     let mut cluster = BackupFixture::new("daily 02:00");
     for standby in ["b", "c"] {
         cluster.fixture.report(standby).health.has_repository = false;
@@ -336,7 +336,7 @@ fn nobody_is_named_who_cannot_and_the_reason_is_told() {
 }
 
 #[test]
-fn nothing_begins_while_paused_or_without_a_schedule() {
+fn no_backup_starts_while_paused_or_without_schedule() {
     let mut cluster = BackupFixture::new("daily 02:00");
     let by = "a test".to_owned();
     assert_eq!(
@@ -361,7 +361,7 @@ fn nothing_begins_while_paused_or_without_a_schedule() {
 }
 
 #[test]
-fn the_newest_stored_one_is_remembered_however_many_fail() {
+fn newest_stored_backup_is_remembered_across_failures() {
     let mut cluster = BackupFixture::new("every 1h");
     cluster.begins();
     cluster.is_stored();
@@ -392,7 +392,7 @@ fn verified(verdict: run::Verdict) -> BackupOutcome {
 }
 
 #[test]
-fn nothing_is_proven_before_the_first_backup_and_a_backup_and_a_proof_go_side_by_side() {
+fn verification_needs_a_backup_and_runs_alongside_backups() {
     let mut cluster = BackupFixture::new("every 1h");
     cluster.change("verify_schedule", "0 5 * * *");
     assert_eq!(cluster.begins(), name("c"));
@@ -413,7 +413,7 @@ fn nothing_is_proven_before_the_first_backup_and_a_backup_and_a_proof_go_side_by
 }
 
 #[test]
-fn a_proof_that_failed_is_tried_again_and_one_that_was_out_of_time_waits_for_its_next_moment() {
+fn failed_verification_is_retried_but_timed_out_one_is_not() {
     for (verdict, attempts) in [
         (run::Verdict::Failed, MAX_RUN_ATTEMPTS),
         (run::Verdict::TimedOut, 1),
@@ -446,7 +446,7 @@ fn a_proof_that_failed_is_tried_again_and_one_that_was_out_of_time_waits_for_its
 }
 
 #[test]
-fn who_cannot_read_the_repository_takes_backups_and_proves_and_prunes_nothing() {
+fn member_without_read_access_backs_up_but_cannot_verify_or_prune() {
     let mut cluster = BackupFixture::new("off");
     cluster.change("prune_schedule", "daily 02:00");
     cluster.fixture.report("c").health.reads_repository = false;
@@ -479,7 +479,7 @@ fn who_cannot_read_the_repository_takes_backups_and_proves_and_prunes_nothing() 
 }
 
 #[test]
-fn ages_are_breached_from_the_beginning_and_from_a_moment_on() {
+fn age_objectives_are_breached_when_never_met_or_exceeded() {
     let mut cluster = BackupFixture::new("every 1h");
     assert_eq!(
         cluster.objective("backup-age", None).verdict,
@@ -528,7 +528,7 @@ fn ages_are_breached_from_the_beginning_and_from_a_moment_on() {
 }
 
 #[test]
-fn recovery_is_judged_by_the_last_failover_the_last_restore_and_the_archive() {
+fn recovery_objectives_use_last_failover_restore_and_archive() {
     let mut cluster = BackupFixture::new("off");
     cluster.change("rto", "10s");
     cluster.change("rpo", "90s");
@@ -589,7 +589,7 @@ fn recovery_is_judged_by_the_last_failover_the_last_restore_and_the_archive() {
 }
 
 #[test]
-fn the_catalogue_learns_what_is_new_and_what_is_gone() {
+fn catalog_tracks_added_and_removed_backups() {
     let mut cluster = BackupFixture::new("off");
     let backup = |number: i64| CataloguedBackup {
         id: format!("{number}"),

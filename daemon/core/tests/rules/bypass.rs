@@ -85,7 +85,7 @@ impl BypassFixture {
 }
 
 #[test]
-fn an_override_is_told_and_its_end_too() {
+fn commit_override_and_its_end_are_reported() {
     let mut cluster = BypassFixture::new();
     assert_eq!(cluster.decide(), Verdict::Pass, "nothing to record");
     cluster.health().commit_overrides = vec![OVERRIDE.to_owned()];
@@ -108,7 +108,7 @@ fn an_override_is_told_and_its_end_too() {
 }
 
 #[test]
-fn counters_are_told_by_what_was_added_and_begin_anew_with_the_daemon() {
+fn counters_are_reported_as_deltas_and_reset_with_daemon() {
     let mut cluster = BypassFixture::new();
     cluster.health().cancelled_waits = 3;
     cluster.health().strangers_ended = 1;
@@ -131,7 +131,7 @@ fn counters_are_told_by_what_was_added_and_begin_anew_with_the_daemon() {
 }
 
 #[test]
-fn what_was_not_looked_at_says_nothing() {
+fn unchecked_overrides_are_not_reported_as_ended() {
     let mut cluster = BypassFixture::new();
     cluster.health().commit_overrides = vec![OVERRIDE.to_owned()];
     cluster.record();
@@ -144,7 +144,7 @@ fn what_was_not_looked_at_says_nothing() {
 }
 
 #[test]
-fn of_another_than_the_primary_nothing_is_told() {
+fn bypass_report_for_non_primary_is_rejected() {
     let mut cluster = BypassFixture::new();
     cluster.health().cancelled_waits = 1;
     let Verdict::Propose(command, _) = cluster.decide() else {
@@ -165,7 +165,7 @@ fn of_another_than_the_primary_nothing_is_told() {
 }
 
 #[test]
-fn writes_that_wait_do_not_hold_it_up() {
+fn blocked_writes_do_not_delay_bypass_report() {
     let position = |wanted: &str| RULES.iter().position(|rule| rule.name == wanted);
     assert!(position("commits-bypassed") < position("writes-wait"));
     assert!(position("commits-bypassed").is_some());

@@ -54,7 +54,7 @@ fn attached_to(verdict: &MemberVerdict) -> Option<String> {
 }
 
 #[test]
-fn it_streams_from_the_one_its_tag_names_as_long_as_that_one_has_the_primarys_wal() {
+fn streams_from_tagged_upstream_while_it_has_primary_wal() {
     let state = tagged(&[("b", "c")]);
     let upstream = |own: &PostgresStatus, c: PostgresStatus| {
         attached_to(&member_b(&state, own, None, false, &reports(c)))
@@ -93,7 +93,7 @@ fn it_streams_from_the_one_its_tag_names_as_long_as_that_one_has_the_primarys_wa
 }
 
 #[test]
-fn it_confirms_nothing_and_loops_lead_nowhere() {
+fn cascading_standby_is_not_synchronous_and_cycles_are_rejected() {
     let state = tagged(&[("b", "c")]);
     assert_eq!(state.sync_priority(&name("b")), 0);
     assert_eq!(

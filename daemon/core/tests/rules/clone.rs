@@ -177,13 +177,13 @@ fn assert_waits_for_space(verdict: &MemberVerdict, expected: &str) {
 }
 
 #[test]
-fn a_clone_is_made_beside_the_old_copy_as_long_as_nothing_is_known_against_it() {
+fn clone_keeps_old_data_directory_by_default() {
     let state = without_b();
     assert_eq!(in_place(&decide(&state, None, true, true)), None);
 }
 
 #[test]
-fn without_room_it_waits_and_says_how_much_is_missing() {
+fn clone_waits_for_disk_space_and_reports_shortfall() {
     assert_waits_for_space(
         &decide(&without_b(), Some(&TOO_LITTLE_SPACE), false, true),
         "clone_in_place is off",
@@ -191,7 +191,7 @@ fn without_room_it_waits_and_says_how_much_is_missing() {
 }
 
 #[test]
-fn where_it_is_allowed_and_others_have_good_copies_the_old_one_goes_first() {
+fn clones_in_place_when_allowed_and_others_have_good_copies() {
     let verdict = decide(&without_b(), Some(&TOO_LITTLE_SPACE), true, true);
     assert_eq!(in_place(&verdict), Some(2000));
     assert_eq!(verdict.reason.code(), "clone-in-place");
@@ -240,7 +240,7 @@ fn cloned_from(verdict: &MemberVerdict) -> &str {
 }
 
 #[test]
-fn a_standby_with_the_tag_spares_the_primary_the_work() {
+fn tagged_standby_is_preferred_as_clone_source() {
     let broken = PostgresStatus::Unusable {
         why: "its control file cannot be read".to_owned(),
         clone_would_cure: true,
@@ -303,7 +303,7 @@ fn copy_of_b(state: &ClusterState) -> Action {
 }
 
 #[test]
-fn a_copy_is_made_of_the_primary_alone_when_that_is_asked() {
+fn clone_uses_primary_as_source_when_requested() {
     for (from_primary, wanted) in [(false, "c"), (true, "a")] {
         let mut state = without_b();
         request_reinit(&mut state, "r", from_primary, false);
@@ -315,7 +315,7 @@ fn a_copy_is_made_of_the_primary_alone_when_that_is_asked() {
 }
 
 #[test]
-fn a_copy_under_way_is_given_up_when_it_is_taken_back_or_another_one_is_insisted_on() {
+fn running_clone_aborts_when_cancelled_or_superseded() {
     let mut state = without_b();
     request_reinit(&mut state, "first", false, false);
     let first = copy_of_b(&state);

@@ -16,7 +16,7 @@ use crate::cluster::{
 };
 
 #[test]
-fn a_grant_needs_every_live_rule_blocked() {
+fn grant_needs_every_live_sync_quorum_blocked() {
     let mut state = serving();
     revoke(&mut state);
     let one = grant(&state, "b", rule(2, 2, 1, &[]), vec![seal("b", 2, 200)]);
@@ -31,7 +31,7 @@ fn a_grant_needs_every_live_rule_blocked() {
 }
 
 #[test]
-fn the_old_primary_alone_blocks_its_own_rules_in_the_same_life_only() {
+fn old_primary_blocks_its_sync_quorums_only_in_same_incarnation() {
     let mut state = serving();
     revoke(&mut state);
     let own = grant(&state, "a", rule(2, 2, 1, &[]), vec![seal("a", 2, 200)]);
@@ -48,7 +48,7 @@ fn the_old_primary_alone_blocks_its_own_rules_in_the_same_life_only() {
 }
 
 #[test]
-fn joint_rule_of_an_open_change_must_be_blocked_too() {
+fn joint_quorum_of_pending_change_must_be_blocked_too() {
     let mut state = formed(Mode::Sync);
     let sealed = ["a", "b", "c"].map(|member| seal(member, 1, 100)).to_vec();
     let first = grant(&state, "a", rule(1, 1, 1, &["b"]), sealed);
@@ -74,7 +74,7 @@ fn joint_rule_of_an_open_change_must_be_blocked_too() {
 }
 
 #[test]
-fn a_grant_goes_to_nobody_who_is_behind_and_rests_on_no_seal_of_another_time() {
+fn grant_rejects_lagging_candidate_and_stale_seals() {
     let mut state = serving();
     revoke(&mut state);
     let sealed = vec![seal("b", 2, 200), seal("c", 2, 150)];
@@ -101,7 +101,7 @@ fn a_grant_goes_to_nobody_who_is_behind_and_rests_on_no_seal_of_another_time() {
 }
 
 #[test]
-fn first_rule_names_sealed_members_on_the_line_and_is_no_silent_degrade() {
+fn first_sync_quorum_rejects_diverged_members_and_silent_degrade() {
     let mut state = serving();
     revoke(&mut state);
     let sealed = vec![seal("a", 2, 300), seal("b", 2, 200), seal("c", 2, 150)];
@@ -138,7 +138,7 @@ fn first_rule_names_sealed_members_on_the_line_and_is_no_silent_degrade() {
 }
 
 #[test]
-fn a_rule_is_activated_by_k_of_its_own_members() {
+fn sync_quorum_is_activated_by_k_of_its_members() {
     let mut state = serving();
     assert_eq!(
         propose(&mut state, rule(2, 1, 2, &["b", "c"])),
@@ -163,7 +163,7 @@ fn a_rule_is_activated_by_k_of_its_own_members() {
 }
 
 #[test]
-fn proposing_removes_nothing_and_its_refusals_have_names() {
+fn proposal_keeps_live_quorums_and_invalid_ones_are_rejected() {
     let mut state = serving();
     for bad in [
         rule(9, 1, 1, &["b"]),
@@ -219,7 +219,7 @@ fn only_an_open_proposal_is_withdrawn() {
 }
 
 #[test]
-fn strict_has_no_rule_below_its_minimum() {
+fn strict_mode_rejects_sync_quorum_below_minimum() {
     let mut state = serving();
     let strict = Durability {
         mode: Mode::Strict,
@@ -290,7 +290,7 @@ fn durability_settings_are_checked_as_a_whole() {
 }
 
 #[test]
-fn fast_forward_belongs_between_two_reigns() {
+fn fast_forward_is_allowed_only_between_epochs() {
     let mut state = serving();
     let wanted = FastForward {
         target: Epoch(2),

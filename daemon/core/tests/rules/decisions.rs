@@ -284,12 +284,12 @@ impl Fixture {
 }
 
 #[test]
-fn a_healthy_rule_stays() {
+fn healthy_sync_quorum_is_unchanged() {
     assert!(Fixture::new().passes());
 }
 
 #[test]
-fn gray_standby_leaves_when_another_confirms() {
+fn lagging_standby_leaves_quorum_when_another_acknowledges() {
     let mut fixture = Fixture::new();
     assert!(fixture.late("b", 900).passes());
     fixture
@@ -301,7 +301,7 @@ fn gray_standby_leaves_when_another_confirms() {
 }
 
 #[test]
-fn last_standby_is_given_up_when_the_leader_misses_it_too_and_only_then() {
+fn last_standby_is_dropped_only_if_leader_cannot_reach_it_either() {
     let mut fixture = Fixture::new();
     fixture.late("b", 1200).late("c", 1200);
     assert!(
@@ -324,7 +324,7 @@ fn a_standby_whose_postgres_is_gone_leaves_at_once() {
 }
 
 #[test]
-fn a_leader_that_has_not_heard_a_standby_yet_neither_drops_it_nor_blames_the_primary() {
+fn new_leader_waits_before_dropping_unseen_standbys() {
     let mut fixture = Fixture::new();
     fixture
         .late("b", 9000)
@@ -338,7 +338,7 @@ fn a_leader_that_has_not_heard_a_standby_yet_neither_drops_it_nor_blames_the_pri
 }
 
 #[test]
-fn a_primary_that_alone_lost_its_standbys_is_switched_away_from_not_degraded() {
+fn primary_cut_off_from_standbys_causes_switchover_not_degrade() {
     let mut fixture = Fixture::new();
     assert!(fixture.late("b", 1400).late("c", 1600).passes());
     fixture.late("b", 1500);
@@ -378,7 +378,7 @@ fn a_stalled_disk_of_the_last_standby_is_not_the_primarys_fault() {
 }
 
 #[test]
-fn a_standby_that_failed_returns_after_thirty_seconds_or_at_once_when_it_is_needed() {
+fn failed_standby_rejoins_after_30s_or_at_once_if_needed() {
     let mut fixture = Fixture::new();
     assert!(propose(&mut fixture.state, rule(2, 1, 1, &["c"])).is_ok());
     assert!(activate(&mut fixture.state, 2, 150, &["c"]).is_ok());
@@ -398,7 +398,7 @@ fn a_standby_that_failed_returns_after_thirty_seconds_or_at_once_when_it_is_need
 }
 
 #[test]
-fn sync_comes_back_from_nobody_and_strict_never_goes_there() {
+fn sync_mode_degrades_and_recovers_but_strict_never_degrades() {
     let mut fixture = Fixture::new();
     fixture.settings(Mode::Strict, 1, 1, &[]);
     fixture
@@ -416,7 +416,7 @@ fn sync_comes_back_from_nobody_and_strict_never_goes_there() {
 }
 
 #[test]
-fn settings_move_the_rule_and_one_change_waits_for_the_other() {
+fn settings_change_sync_quorum_one_change_at_a_time() {
     let mut fixture = Fixture::new();
     fixture.settings(Mode::Sync, 2, 1, &[]);
     fixture.proposes(&rule(2, 1, 2, &["b", "c"]), "confirmations-change");
@@ -428,7 +428,7 @@ fn settings_move_the_rule_and_one_change_waits_for_the_other() {
 }
 
 #[test]
-fn a_failover_in_async_says_since_when_writes_may_be_lost() {
+fn async_failover_reports_start_of_possible_data_loss() {
     let mut fixture = Fixture::new();
     fixture.settings(Mode::Async, 1, 1, &[]);
     revoke(&mut fixture.state);
@@ -450,7 +450,7 @@ fn a_failover_in_async_says_since_when_writes_may_be_lost() {
 }
 
 #[test]
-fn tags_and_zones_say_who_confirms() {
+fn tags_and_zones_select_synchronous_standbys() {
     let mut fixture = Fixture::new();
     let nosync = Tags {
         nosync: true,
@@ -492,7 +492,7 @@ fn tags_and_zones_say_who_confirms() {
 }
 
 #[test]
-fn a_proposal_is_activated_once_its_quorum_has_x() {
+fn proposal_activates_once_quorum_flushes_activation_lsn() {
     let mut fixture = Fixture::new();
     fixture.settings(Mode::Sync, 2, 1, &[]);
     assert!(propose(&mut fixture.state, rule(2, 1, 2, &["b", "c"])).is_ok());
@@ -528,7 +528,7 @@ fn a_proposal_is_activated_once_its_quorum_has_x() {
 }
 
 #[test]
-fn a_proposal_given_up_is_withdrawn() {
+fn abandoned_proposal_is_withdrawn() {
     let mut fixture = Fixture::new();
     assert!(propose(&mut fixture.state, rule(2, 1, 0, &[])).is_ok());
     fixture.sync().given = SyncQuorumId(2);
@@ -542,7 +542,7 @@ fn a_proposal_given_up_is_withdrawn() {
 }
 
 #[test]
-fn nobody_is_promoted_before_every_live_rule_is_blocked() {
+fn no_promotion_until_every_live_sync_quorum_is_blocked() {
     let mut fixture = Fixture::new();
     revoke(&mut fixture.state);
     fixture.silent("a").silent("c");
@@ -581,7 +581,7 @@ fn nobody_is_promoted_before_every_live_rule_is_blocked() {
 /// The history records the missing members and the writes at risk, once, and not for a failover
 /// that is progressing.
 #[test]
-fn that_a_promotion_waits_for_members_is_told_once_it_has_lasted_a_lease() {
+fn blocked_promotion_is_reported_after_one_lease() {
     let mut fixture = Fixture::new();
     revoke(&mut fixture.state);
     fixture.silent("a").silent("c");
@@ -685,7 +685,7 @@ fn a_lagging_candidate_is_fast_forwarded_from_the_best() {
 }
 
 #[test]
-fn a_primary_that_comes_back_alone_keeps_k_and_lets_nobody_in_before_it_is_confirmed() {
+fn lone_restarted_primary_keeps_k_and_waits_to_accept_clients() {
     let mut fixture = Fixture::new();
     revoke(&mut fixture.state);
     fixture.silent("b").silent("c");

@@ -25,7 +25,7 @@ fn chosen(fixture: &Fixture) -> String {
 }
 
 #[test]
-fn among_those_that_are_equally_far_the_higher_priority_is_chosen() {
+fn priority_breaks_tie_between_equally_advanced_candidates() {
     for mode in [Mode::Async, Mode::Sync] {
         let mut fixture = Fixture::new();
         if mode != fixture.state.settings.mode {
@@ -47,7 +47,7 @@ fn among_those_that_are_equally_far_the_higher_priority_is_chosen() {
 }
 
 #[test]
-fn in_async_one_that_lacks_more_than_the_limit_is_never_chosen() {
+fn async_candidate_over_lag_limit_is_never_chosen() {
     let mut fixture = Fixture::new();
     fixture.settings(Mode::Async, 1, 1, &[]);
     let limit = fixture.state.settings.maximum_lag_on_failover_bytes;
@@ -72,7 +72,7 @@ fn in_async_one_that_lacks_more_than_the_limit_is_never_chosen() {
 }
 
 #[test]
-fn after_three_failovers_in_a_row_a_silent_primary_gets_its_whole_lease() {
+fn repeated_failovers_make_leader_wait_out_the_full_lease() {
     let fixture = Fixture::new();
     let ask = |grants: &[Duration], silent_for: Duration| {
         let view = ClusterView::settled(

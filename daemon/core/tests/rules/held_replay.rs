@@ -112,7 +112,7 @@ fn revoked() -> ClusterState {
 }
 
 #[test]
-fn a_held_standby_seals_by_its_files_and_one_that_still_replays_by_its_replay() {
+fn held_standby_seals_from_wal_files_and_others_from_replay() {
     let state = revoked();
     let target = Epoch(2);
     assert_eq!(
@@ -130,7 +130,7 @@ fn a_held_standby_seals_by_its_files_and_one_that_still_replays_by_its_replay() 
 }
 
 #[test]
-fn whoever_is_granted_replays_everything_before_it_is_promoted() {
+fn granted_member_replays_all_wal_before_promotion() {
     let mut state = revoked();
     let sealed = vec![seal_at(200), seal("c", 2, 190)];
     let mut wanted = grant(&state, "b", rule(2, 2, 1, &[]), sealed.clone());
@@ -145,7 +145,7 @@ fn whoever_is_granted_replays_everything_before_it_is_promoted() {
 
 /// A restarted standby can send only the WAL that it has replayed.
 #[test]
-fn a_source_replays_only_what_it_could_not_hand_on_otherwise() {
+fn fast_forward_source_replays_only_wal_it_cannot_send() {
     let mut state = revoked();
     let fetch = cluster_core::model::cluster::state::FastForward {
         target: Epoch(2),
@@ -193,7 +193,7 @@ fn both_sealed(mode: Mode) -> Fixture {
 }
 
 #[test]
-fn a_held_standby_that_has_more_is_the_source_for_one_that_replays() {
+fn held_standby_with_more_wal_is_fast_forward_source() {
     let mut fixture = both_sealed(Mode::Sync);
     let (command, code) = chosen(&mut fixture);
     assert_eq!(code, "fast-forward");
@@ -212,7 +212,7 @@ fn a_held_standby_that_has_more_is_the_source_for_one_that_replays() {
 /// Fetching WAL drops the candidate's seal. Even if sealing used up the timeout, the held standby
 /// must not be promoted in the meantime.
 #[test]
-fn while_the_candidate_fetches_nobody_else_is_promoted() {
+fn no_other_member_is_promoted_during_fast_forward() {
     let mut fixture = both_sealed(Mode::Sync);
     // Only b is synchronous, so its seal alone blocks the sync quorum.
     fixture.state.live_rules = vec![rule(1, 1, 1, &["b"])];
@@ -241,7 +241,7 @@ fn while_the_candidate_fetches_nobody_else_is_promoted() {
 }
 
 #[test]
-fn a_held_standby_is_promoted_when_nobody_else_can_be() {
+fn held_standby_is_promoted_as_last_resort() {
     let mut fixture = both_sealed(Mode::Sync);
     let never = Tags {
         nofailover: true,
@@ -256,7 +256,7 @@ fn a_held_standby_is_promoted_when_nobody_else_can_be() {
 
 /// Otherwise every new primary that the standby cannot stream from would be failed over in turn.
 #[test]
-fn a_held_standby_that_cannot_attach_leaves_the_rule_and_the_primary_is_not_blamed() {
+fn unattachable_held_standby_leaves_quorum_without_switchover() {
     let mut fixture = Fixture::new();
     fixture.report("b").postgres = PostgresStatus::Standby(held(200, 150));
     fixture.late("b", 9_000).late("c", 9_000).silent("c");
@@ -278,7 +278,7 @@ fn a_held_standby_that_cannot_attach_leaves_the_rule_and_the_primary_is_not_blam
 
 /// In `async` mode, candidates do not fetch WAL from other members.
 #[test]
-fn in_async_what_only_a_held_standby_has_is_not_left_behind() {
+fn async_failover_keeps_wal_that_only_a_held_standby_has() {
     let mut fixture = both_sealed(Mode::Async);
     let Command::Grant(granted) = chosen(&mut fixture).0 else {
         panic!("expected a grant")

@@ -25,7 +25,7 @@ fn summary(fixture: &Fixture) -> &'static str {
 }
 
 #[test]
-fn a_request_times_out_while_an_earlier_rule_waits() {
+fn request_times_out_while_earlier_decision_rule_waits() {
     let mut fixture = Fixture::new();
     let id = RequestId("r".to_owned());
     let kind = RequestKind::Reload { member: name("a") };
@@ -39,7 +39,7 @@ fn a_request_times_out_while_an_earlier_rule_waits() {
 }
 
 #[test]
-fn the_leader_does_not_report_all_well_while_a_member_is_failing() {
+fn leader_does_not_report_healthy_while_a_member_is_failing() {
     assert_eq!(summary(&Fixture::new()), "all-well");
     let faults: [fn(&mut Fixture); 3] = [
         |fixture| _ = fixture.silent("c"),
@@ -61,7 +61,7 @@ fn the_leader_does_not_report_all_well_while_a_member_is_failing() {
 }
 
 #[test]
-fn a_primary_that_has_less_than_it_sent_does_not_count_as_sealed() {
+fn primary_with_less_wal_than_it_sent_is_not_sealed() {
     let mut fixture = Fixture::new();
     revoke(&mut fixture.state);
     fixture.silent("c").sealed("b", 200);
@@ -72,7 +72,7 @@ fn a_primary_that_has_less_than_it_sent_does_not_count_as_sealed() {
 }
 
 #[test]
-fn a_flush_that_may_end_inside_a_record_is_no_mark() {
+fn flush_mark_ignores_lsn_that_may_be_mid_record() {
     let mut marks = FlushMarks::default();
     for flushed in [8000, 8192, 4000] {
         let mut status = primary(Vec::new());

@@ -181,7 +181,7 @@ impl Member {
 }
 
 #[test]
-fn a_primary_that_is_restarted_stops_cleanly_with_or_without_something_to_lower() {
+fn restarted_primary_stops_cleanly_with_or_without_lowering() {
     let runs = PostgresStatus::Primary(primary(Vec::new()));
     let mut member = asked_to_restart();
     let epoch = Epoch(1);
@@ -200,7 +200,7 @@ fn a_primary_that_is_restarted_stops_cleanly_with_or_without_something_to_lower(
 }
 
 #[test]
-fn it_stays_stopped_for_its_grant_and_not_for_ever() {
+fn stopped_primary_waits_a_bounded_time_for_its_grant() {
     let mut member = granted_again();
     member.state = serving();
     revoke(&mut member.state);
@@ -266,7 +266,7 @@ fn lower_values_are_recorded_once_by_the_former_primary_after_a_clean_stop() {
 }
 
 #[test]
-fn it_is_promoted_from_behind_its_record_and_by_nobody_who_does_not_know_of_it() {
+fn promotion_requires_known_lowering_record_at_end_of_wal() {
     let mut member = granted_again();
     let recorded = LoweringRun::Recorded(Lsn(400));
     member.lowering = member.lowering.map(|lowering| ParameterLowering {

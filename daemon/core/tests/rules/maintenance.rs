@@ -47,7 +47,7 @@ fn rejection(fixture: &mut Fixture, command: Command) -> String {
 }
 
 #[test]
-fn the_member_leaves_the_rule_first_and_comes_back_when_it_ends() {
+fn member_leaves_sync_quorum_for_maintenance_and_rejoins() {
     let mut fixture = Fixture::new();
     must_apply(&mut fixture.state, begin(maintenance_spec("b")));
     fixture.proposes(&rule(2, 1, 1, &["c"]), "standby-leaves-rule");
@@ -71,7 +71,7 @@ fn the_member_leaves_the_rule_first_and_comes_back_when_it_ends() {
 }
 
 #[test]
-fn nobody_switches_over_to_it_and_its_readers_are_sent_elsewhere() {
+fn member_in_maintenance_gets_no_switchover_or_readers() {
     let mut fixture = Fixture::new();
     must_apply(&mut fixture.state, begin(maintenance_spec("b")));
     let tags = fixture.state.tags_of(&name("b"));
@@ -84,7 +84,7 @@ fn nobody_switches_over_to_it_and_its_readers_are_sent_elsewhere() {
 }
 
 #[test]
-fn what_cannot_be_is_refused_with_the_reason() {
+fn invalid_maintenance_request_is_refused_with_reason() {
     let mut fixture = Fixture::new();
     let error = rejection(&mut fixture, begin(maintenance_spec("a")));
     assert!(
@@ -104,7 +104,7 @@ fn what_cannot_be_is_refused_with_the_reason() {
 }
 
 #[test]
-fn the_last_that_could_confirm_or_take_over_needs_force() {
+fn last_sync_standby_or_failover_candidate_needs_force() {
     let mut fixture = Fixture::new();
     must_apply(&mut fixture.state, begin(maintenance_spec("b")));
     let error = rejection(&mut fixture, begin(maintenance_spec("c")));
@@ -142,7 +142,7 @@ fn the_last_that_could_confirm_or_take_over_needs_force() {
 }
 
 #[test]
-fn asked_again_it_gets_another_end_and_the_same_question_changes_nothing() {
+fn repeated_request_is_idempotent_or_updates_end_time() {
     let mut fixture = Fixture::new();
     must_apply(&mut fixture.state, begin(maintenance_spec("b")));
     assert_eq!(
@@ -161,7 +161,7 @@ fn asked_again_it_gets_another_end_and_the_same_question_changes_nothing() {
 }
 
 #[test]
-fn it_ends_by_itself_when_its_time_is_up() {
+fn maintenance_expires_automatically() {
     let mut fixture = Fixture::new();
     must_apply(&mut fixture.state, begin(maintenance_spec("b")));
     let at = |fixture: &Fixture, wall_unix_ms| {

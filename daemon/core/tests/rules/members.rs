@@ -71,7 +71,7 @@ fn nodes(
 }
 
 #[test]
-fn a_new_host_catches_up_and_then_votes_beside_the_others() {
+fn new_host_catches_up_then_becomes_a_voter() {
     let mut fixture = Fixture::new();
     assert_eq!(
         commit(&mut fixture.state, 70, add("d")),
@@ -112,7 +112,7 @@ fn a_new_host_catches_up_and_then_votes_beside_the_others() {
 }
 
 #[test]
-fn a_name_and_an_address_belong_to_one_member() {
+fn member_names_and_addresses_are_unique() {
     let mut fixture = Fixture::new();
     let error = commit(&mut fixture.state, 70, add("b")).expect_err("b already exists");
     assert!(error.to_string().contains("members replace b"), "{error}");
@@ -135,7 +135,7 @@ fn a_name_and_an_address_belong_to_one_member() {
 }
 
 #[test]
-fn a_member_that_nobody_needs_is_forgotten_and_its_node_leaves() {
+fn unneeded_member_is_removed_with_its_raft_node() {
     let mut fixture = Fixture::new();
     commit(&mut fixture.state, 70, add("d")).expect("d is new");
     fixture
@@ -165,7 +165,7 @@ fn a_member_that_nobody_needs_is_forgotten_and_its_node_leaves() {
 }
 
 #[test]
-fn nobody_is_forgotten_who_may_have_what_was_acknowledged() {
+fn member_that_may_hold_acknowledged_commits_is_not_removed() {
     let mut fixture = Fixture::new();
     let mut rejection = |member: &str, force: bool| {
         let error = commit(&mut fixture.state, 70, remove(member, force));

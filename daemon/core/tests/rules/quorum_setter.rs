@@ -75,7 +75,7 @@ fn is_idle(step: &SetterStep) -> bool {
 }
 
 #[test]
-fn a_member_that_leaves_is_waited_for_until_its_priority_is_gone() {
+fn setter_waits_until_removed_standby_loses_sync_priority() {
     let mut server = Server::new();
     server.propose(2, 1, &["c"]);
     server.set();
@@ -90,7 +90,7 @@ fn a_member_that_leaves_is_waited_for_until_its_priority_is_gone() {
 }
 
 #[test]
-fn another_k_needs_walsenders_started_after_the_reload() {
+fn changing_k_needs_walsenders_started_after_reload() {
     let mut server = Server::new();
     server.propose(2, 2, &["b", "c"]);
     server.set();
@@ -105,7 +105,7 @@ fn another_k_needs_walsenders_started_after_the_reload() {
 }
 
 #[test]
-fn the_way_from_nobody_leads_over_the_fence_and_a_commit_that_waits() {
+fn leaving_empty_quorum_needs_fence_and_blocked_canary_commit() {
     let mut server = Server::new();
     server.propose(2, 0, &[]);
     server.set();
@@ -124,7 +124,7 @@ fn the_way_from_nobody_leads_over_the_fence_and_a_commit_that_waits() {
 }
 
 #[test]
-fn an_older_rule_an_unconfirmed_one_and_one_of_a_reign_that_ended_are_not_set() {
+fn stale_unconfirmed_or_revoked_sync_quorum_is_not_set() {
     let mut server = Server::new();
     server.propose(2, 1, &["b"]);
     server.confirmed = Some(1);
@@ -147,7 +147,7 @@ fn an_older_rule_an_unconfirmed_one_and_one_of_a_reign_that_ended_are_not_set() 
 }
 
 #[test]
-fn a_value_that_somebody_set_over_the_rule_is_taken_away() {
+fn external_override_of_sync_quorum_is_detected() {
     let mut server = Server::new();
     server.primary.sync_names.clear();
     assert_eq!(server.step(), SetterStep::Overridden);
@@ -159,7 +159,7 @@ fn a_value_that_somebody_set_over_the_rule_is_taken_away() {
 }
 
 #[test]
-fn a_flush_beyond_the_primary_is_poison_under_a_sync_name_only() {
+fn flush_ahead_of_primary_is_a_fault_only_for_sync_standby() {
     let mut server = Server::new();
     server.primary.senders[0].flushed = Lsn(201);
     assert!(matches!(server.step(), SetterStep::Poisoned { .. }));
@@ -168,7 +168,7 @@ fn a_flush_beyond_the_primary_is_poison_under_a_sync_name_only() {
 }
 
 #[test]
-fn a_name_twice_or_a_foreign_one_proves_nothing() {
+fn duplicate_or_foreign_standby_name_blocks_verification() {
     let mut server = Server::new();
     assert_eq!(
         server.step(),
@@ -195,7 +195,7 @@ fn a_name_twice_or_a_foreign_one_proves_nothing() {
 }
 
 #[test]
-fn a_members_name_without_its_slot_is_a_strangers() {
+fn member_name_without_its_slot_is_treated_as_foreign() {
     let mut server = Server::new();
     let mut rogue = sender("b", 1, 200);
     rogue.slot = Some(String::new());

@@ -96,7 +96,7 @@ fn opened() -> ClusterState {
 }
 
 #[test]
-fn nothing_changes_before_the_copy_is_there_and_one_is_made_at_a_time() {
+fn restore_changes_nothing_until_copied_and_runs_one_at_a_time() {
     let mut state = serving();
     let rules = state.live_rules.clone();
     must_apply(&mut state, begin("r1", "b"));
@@ -122,7 +122,7 @@ fn nothing_changes_before_the_copy_is_there_and_one_is_made_at_a_time() {
 }
 
 #[test]
-fn a_generation_does_not_begin_under_a_primary() {
+fn new_generation_cannot_begin_while_there_is_a_primary() {
     let mut state = serving();
     must_apply(&mut state, begin("r1", "b"));
     must_apply(&mut state, copied("b"));
@@ -138,7 +138,7 @@ fn a_generation_does_not_begin_under_a_primary() {
 }
 
 #[test]
-fn only_the_copy_is_granted_however_much_others_have() {
+fn only_restored_copy_is_granted_even_if_others_have_more_wal() {
     let mut state = serving();
     must_apply(&mut state, begin("r1", "b"));
     must_apply(&mut state, copied("b"));
@@ -172,7 +172,7 @@ fn a_restore_whose_primary_is_lost_can_be_undone_and_not_confirmed() {
 }
 
 #[test]
-fn what_was_given_up_never_counts_again() {
+fn wal_discarded_by_confirmed_restore_never_counts_again() {
     let mut state = opened();
     must_apply(&mut state, confirm());
     assert_eq!(commit(&mut state, confirm()), Ok(Applied::Unchanged));
@@ -194,7 +194,7 @@ fn what_was_given_up_never_counts_again() {
 }
 
 #[test]
-fn undone_what_was_before_counts_again_with_its_rules() {
+fn undo_reinstates_previous_data_and_sync_quorums() {
     let before = serving().live_rules;
     let mut state = opened();
     must_apply(&mut state, undo());
@@ -242,7 +242,7 @@ fn undone_what_was_before_counts_again_with_its_rules() {
 }
 
 #[test]
-fn nobody_moves_the_primary_meanwhile() {
+fn primary_cannot_be_moved_during_restore() {
     let mut state = restored();
     let ask = Command::Ask {
         id: RequestId("s".to_owned()),
@@ -257,7 +257,7 @@ fn nobody_moves_the_primary_meanwhile() {
 }
 
 #[test]
-fn what_nobody_has_any_more_is_not_gone_back_to() {
+fn undo_is_refused_when_no_member_has_pre_restore_data() {
     let mut fixture = Fixture::at(opened());
     let undo_obstacle = |fixture: &Fixture| fixture.with_view(&[], cannot_undo);
     for (member, report) in &mut fixture.reports {

@@ -31,7 +31,7 @@ fn a_rewound_server_whose_source_is_no_longer_the_primary_is_stopped_to_be_clone
 /// The parameter may have been raised on a new primary, or on one that restarted before its
 /// standbys.
 #[test]
-fn a_standby_whose_replay_is_paused_for_a_parameter_starts_anew_by_itself() {
+fn standby_paused_for_a_parameter_restarts_automatically() {
     let state = serving();
     let set = ProcessSet {
         guard_responds: true,

@@ -113,7 +113,7 @@ fn restart(member: &str) -> RequestKind {
 }
 
 #[test]
-fn standbys_first_then_a_switchover_and_the_end_tells_all() {
+fn restarts_standbys_then_switches_over_and_reports_summary() {
     let mut fixture = waiting();
     for (number, member) in [(1, "b"), (2, "c")] {
         let id = expect_request(&mut fixture, number, member, restart(member));
@@ -140,7 +140,7 @@ fn standbys_first_then_a_switchover_and_the_end_tells_all() {
 }
 
 #[test]
-fn it_waits_until_others_would_confirm_commits_and_everybody_has_spoken() {
+fn waits_for_all_reports_and_another_synchronous_standby() {
     let mut fixture = waiting();
     // The new postmaster has not reported its pending changes yet.
     fixture.report("c").health.pending_restart = None;
@@ -162,7 +162,7 @@ fn it_waits_until_others_would_confirm_commits_and_everybody_has_spoken() {
 
 /// The restarted standby need not be in the sync quorum: it rejoins as soon as the next one leaves.
 #[test]
-fn one_that_was_just_restarted_is_waited_for_until_it_streams_and_no_longer() {
+fn waits_for_restarted_standby_only_until_it_streams() {
     let mut fixture = waiting();
     set_pending(&mut fixture, "b", &[]);
     fixture.state.live_rules[0].set.remove(&name("b"));
@@ -183,7 +183,7 @@ fn expect_quorum_change(fixture: &mut Fixture) {
 }
 
 #[test]
-fn it_fails_with_the_words_of_what_failed_and_goes_no_further() {
+fn stops_at_first_failure_and_reports_its_error() {
     let mut fixture = waiting();
     let id = expect_request(&mut fixture, 1, "b", restart("b"));
     let why = "b is unreachable".to_owned();
@@ -212,7 +212,7 @@ fn it_fails_with_the_words_of_what_failed_and_goes_no_further() {
 }
 
 #[test]
-fn two_rolls_at_once_are_refused() {
+fn concurrent_rolling_restart_is_refused() {
     let mut fixture = waiting();
     let again = Command::Ask {
         id: RequestId("s".to_owned()),
@@ -223,7 +223,7 @@ fn two_rolls_at_once_are_refused() {
 }
 
 #[test]
-fn what_a_member_could_not_start_with_is_taken_back_and_nothing_else() {
+fn reverts_only_parameters_that_prevented_startup() {
     let mut fixture = Fixture::new();
     let mut change = SettingsChange::default();
     for (parameter, value) in [("shared_buffers", "1PB"), ("work_mem", "8MB")] {
@@ -297,7 +297,7 @@ fn expect_lowering_request(fixture: &mut Fixture, number: u32) -> RequestId {
 }
 
 #[test]
-fn what_is_lowered_the_primary_records_in_place_before_the_standbys() {
+fn primary_records_lowered_parameters_before_standbys_restart() {
     let mut fixture = waiting();
     for member in ["a", "b", "c"] {
         lowers(&mut fixture, member, true);
@@ -328,7 +328,7 @@ fn what_is_lowered_the_primary_records_in_place_before_the_standbys() {
 }
 
 #[test]
-fn what_is_raised_with_it_reaches_the_standbys_before() {
+fn raised_parameters_reach_standbys_before_primary_lowers_others() {
     let mut fixture = waiting();
     set_pending(&mut fixture, "c", &[]);
     for member in ["a", "b"] {
@@ -353,7 +353,7 @@ fn what_is_raised_with_it_reaches_the_standbys_before() {
 }
 
 #[test]
-fn a_standby_that_is_to_have_less_than_its_primary_keeps_nobody_waiting() {
+fn standby_value_below_primary_does_not_block_rolling_restart() {
     let mut fixture = waiting();
     recorded(&mut fixture);
     set_pending(&mut fixture, "c", &[]);

@@ -103,7 +103,7 @@ fn last_event(state: &ClusterState) -> (&str, &str) {
 }
 
 #[test]
-fn nothing_before_its_time_and_then_a_request_like_any_other() {
+fn schedule_becomes_an_ordinary_request_when_due() {
     let mut fixture = with_schedule(to("b"));
     assert_eq!(after(&fixture, -1), Verdict::Pass);
     commit_due(&mut fixture, 0);
@@ -122,7 +122,7 @@ fn nothing_before_its_time_and_then_a_request_like_any_other() {
 }
 
 #[test]
-fn it_is_begun_a_little_late_and_dropped_when_it_is_too_late() {
+fn schedule_starts_slightly_late_but_is_dropped_if_too_late() {
     let latest = i64::try_from(MAX_START_DELAY.as_millis()).expect("short");
     let mut first = with_schedule(to("b"));
     assert!(matches!(
@@ -135,7 +135,7 @@ fn it_is_begun_a_little_late_and_dropped_when_it_is_too_late() {
 }
 
 #[test]
-fn a_pause_holds_it_up_until_it_is_too_late() {
+fn pause_delays_schedule_until_it_expires() {
     let mut fixture = with_schedule(to("b"));
     must_apply(&mut fixture.state, Command::Pause { by: "x".to_owned() });
     assert_eq!(after(&fixture, 0), Verdict::Pass);
@@ -146,7 +146,7 @@ fn a_pause_holds_it_up_until_it_is_too_late() {
 }
 
 #[test]
-fn a_lost_primary_comes_first() {
+fn failover_takes_precedence_over_schedule() {
     let fixture = with_schedule(to("b"));
     let verdict = fixture.with_view(&[NodeId(1)], |view| {
         decide_cluster(&ClusterView {
@@ -160,7 +160,7 @@ fn a_lost_primary_comes_first() {
 }
 
 #[test]
-fn what_refuses_a_request_by_hand_drops_it_with_the_same_words() {
+fn refused_schedule_is_dropped_with_same_error_as_manual_request() {
     let cases = [
         (to("a"), "a is already the primary"),
         (
@@ -192,7 +192,7 @@ fn what_refuses_a_request_by_hand_drops_it_with_the_same_words() {
 }
 
 #[test]
-fn a_restart_is_bound_to_its_conditions() {
+fn scheduled_restart_respects_its_conditions() {
     let all = Conditions {
         role: Some(Role::Primary),
         older_than: Some(150_022),
@@ -247,7 +247,7 @@ fn a_restart_is_bound_to_its_conditions() {
 }
 
 #[test]
-fn a_restart_bound_to_a_version_goes_by_the_server_that_runs() {
+fn restart_version_condition_uses_running_server() {
     let older = Conditions {
         older_than: Some(150_022),
         ..Conditions::default()
@@ -270,7 +270,7 @@ fn a_restart_bound_to_a_version_goes_by_the_server_that_runs() {
 }
 
 #[test]
-fn a_member_that_is_not_heard_is_waited_for() {
+fn schedule_waits_for_unreachable_member() {
     let mut fixture = with_schedule(restart("b", Conditions::default()));
     fixture.silent("b");
     assert_eq!(after(&fixture, 10_000), Verdict::Pass);
@@ -314,7 +314,7 @@ fn a_restart_that_takes_too_long_has_failed() {
 }
 
 #[test]
-fn there_is_one_of_each_and_the_same_question_is_answered_once() {
+fn one_schedule_per_slot_and_repeated_request_is_idempotent() {
     let mut state = serving();
     must_apply(&mut state, schedule("1", to("b")));
     must_apply(
@@ -360,7 +360,7 @@ fn there_is_one_of_each_and_the_same_question_is_answered_once() {
 }
 
 #[test]
-fn what_cannot_be_scheduled_is_refused_at_once() {
+fn invalid_schedule_is_refused_immediately() {
     let mut state = serving();
     let unknown = commit(&mut state, schedule("1", to("zz")));
     assert_eq!(unknown, Err(Rejected::UnknownMember(name("zz"))));
@@ -378,7 +378,7 @@ fn what_cannot_be_scheduled_is_refused_at_once() {
 }
 
 #[test]
-fn what_is_taken_back_is_told_and_only_that_is() {
+fn unschedule_removes_and_reports_only_the_named_schedule() {
     let mut state = serving();
     must_apply(&mut state, schedule("1", to("b")));
     must_apply(

@@ -42,7 +42,7 @@ fn rejection(state: &mut ClusterState, command: Command) -> Vec<String> {
 }
 
 #[test]
-fn only_what_is_named_changes_and_the_history_tells_who_and_why() {
+fn only_named_settings_change_and_history_records_who_and_why() {
     let mut state = serving();
     must_apply(
         &mut state,
@@ -78,7 +78,7 @@ fn only_what_is_named_changes_and_the_history_tells_who_and_why() {
 }
 
 #[test]
-fn one_bad_key_keeps_all_of_them_out_and_every_one_is_told() {
+fn invalid_key_rejects_whole_change_and_all_errors_are_reported() {
     let mut state = serving();
     let problems = rejection(
         &mut state,
@@ -113,7 +113,7 @@ fn one_bad_key_keeps_all_of_them_out_and_every_one_is_told() {
 }
 
 #[test]
-fn a_changed_preset_counts_the_old_lease_until_it_is_settled() {
+fn old_lease_applies_until_preset_change_settles() {
     let mut state = serving();
     must_apply(&mut state, change(&[("preset", "fast", None)]));
     assert_eq!(state.settings.preset, Preset::Fast);
@@ -129,7 +129,7 @@ fn a_changed_preset_counts_the_old_lease_until_it_is_settled() {
 }
 
 #[test]
-fn what_is_set_for_a_member_counts_over_what_it_announces_and_can_be_taken_back() {
+fn member_setting_overrides_announced_value_and_can_be_unset() {
     let mut fixture = Fixture::new();
     let b = name("b");
     assert_eq!(fixture.state.sync_priority(&b), 1);
@@ -153,7 +153,7 @@ fn what_is_set_for_a_member_counts_over_what_it_announces_and_can_be_taken_back(
 }
 
 #[test]
-fn a_member_that_is_set_to_nosync_leaves_the_rule_whatever_its_file_says() {
+fn nosync_setting_overrides_config_file_and_leaves_sync_quorum() {
     let mut fixture = Fixture::new();
     must_apply(&mut fixture.state, change(&[("nosync", "true", Some("b"))]));
     fixture.proposes(&rule(2, 1, 1, &["c"]), "standby-leaves-rule");
@@ -178,7 +178,7 @@ fn a_member_that_is_set_to_nosync_leaves_the_rule_whatever_its_file_says() {
 }
 
 #[test]
-fn lowering_is_named_and_nothing_else_is() {
+fn warns_only_about_changes_that_lower_durability() {
     let sync = Settings {
         mode: Mode::Sync,
         k: 2,
@@ -215,7 +215,7 @@ fn lowering_is_named_and_nothing_else_is() {
 }
 
 #[test]
-fn a_standby_that_replays_late_on_purpose_confirms_nothing_and_is_never_promoted() {
+fn delayed_standby_is_never_synchronous_or_promoted() {
     let mut fixture = Fixture::new();
     let b = name("b");
     let delay = |value| change(&[("apply_delay", value, Some("b"))]);

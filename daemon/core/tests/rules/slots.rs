@@ -92,7 +92,7 @@ fn with(key: &str, value: &str) -> ClusterState {
 }
 
 #[test]
-fn a_vanished_member_keeps_its_slot_for_the_time_that_is_set_and_while_commits_count_on_it() {
+fn lost_member_keeps_slot_until_timeout_or_while_in_sync_quorum() {
     let me = name("a");
     let silent = BTreeMap::from([(name("b"), 40 * MINUTE)]);
     let all = |state: &ClusterState| members_with_slots(&me, state, &silent).len();
@@ -108,7 +108,7 @@ fn a_vanished_member_keeps_its_slot_for_the_time_that_is_set_and_while_commits_c
 }
 
 #[test]
-fn a_physical_slot_is_on_every_member_and_moves_with_the_primarys() {
+fn physical_slot_is_on_every_member_and_advances_with_primary() {
     let state = with("slots.receiver", "physical");
     let mut known = SlotRecords::new();
     for role in [Role::Primary, Role::Standby] {
@@ -132,7 +132,7 @@ fn a_physical_slot_is_on_every_member_and_moves_with_the_primarys() {
 }
 
 #[test]
-fn a_logical_slot_is_never_made_again_behind_its_consumers_back() {
+fn logical_slot_is_never_silently_recreated() {
     let state = with("slots.cdc", "logical app pgoutput");
     let mut known = SlotRecords::new();
     let plan = plan_slots(&state, Role::Standby, &[], &[], &mut known);
@@ -162,7 +162,7 @@ fn a_logical_slot_is_never_made_again_behind_its_consumers_back() {
 }
 
 #[test]
-fn what_an_old_primary_has_left_makes_room_for_the_copy() {
+fn old_primarys_logical_slot_is_dropped_for_the_synced_copy() {
     let state = with("slots.cdc", "logical app pgoutput");
     let mut known = SlotRecords::new();
     let on_primary = [SlotReport {
@@ -194,7 +194,7 @@ fn what_an_old_primary_has_left_makes_room_for_the_copy() {
 }
 
 #[test]
-fn what_is_taken_out_of_the_settings_goes_when_nobody_uses_it_and_strangers_stay() {
+fn unconfigured_slots_are_dropped_when_idle_and_foreign_ones_kept() {
     let mut state = with("slots.receiver", "physical");
     let mut known = SlotRecords::new();
     let has = [found("receiver", 20), found("somebody_elses", 20)];
@@ -215,7 +215,7 @@ fn what_is_taken_out_of_the_settings_goes_when_nobody_uses_it_and_strangers_stay
 }
 
 #[test]
-fn when_the_volume_is_nearly_full_the_cheapest_loss_comes_first() {
+fn nearly_full_wal_volume_drops_least_critical_slot_first() {
     let mut state = without_b();
     set(&mut state, "slots.receiver", "physical");
     set(&mut state, "slots.cdc", "logical app pgoutput");
@@ -310,7 +310,7 @@ fn copy(confirmed: u64, catalog_xmin: u32, has_snapshot: bool) -> [ObservedSlot;
 }
 
 #[test]
-fn before_17_a_standby_begins_with_the_primarys_logical_slot_and_moves_it_along() {
+fn standby_copies_and_advances_logical_slot_before_17() {
     let mut copying = Copying::new();
     let plan = copying.plan_slots(&[]);
     assert_eq!(plan.install_at_start["cdc"], "c2xvdA==");
@@ -323,7 +323,7 @@ fn before_17_a_standby_begins_with_the_primarys_logical_slot_and_moves_it_along(
 }
 
 #[test]
-fn a_copy_counts_once_it_holds_what_its_consumer_would_need() {
+fn slot_copy_is_ready_once_it_retains_what_consumer_needs() {
     let counts = |copying: &mut Copying, found: &[ObservedSlot]| {
         let plan = copying.plan_slots(found);
         assert_eq!(plan.unfinished.is_empty(), problem(&plan).is_empty());
@@ -351,7 +351,7 @@ fn a_copy_counts_once_it_holds_what_its_consumer_would_need() {
 }
 
 #[test]
-fn a_slot_of_an_old_primary_that_is_ahead_goes_when_that_lasts() {
+fn slot_copy_that_stays_ahead_of_primary_is_dropped() {
     let mut copying = Copying::new();
     let ahead = copy(30, 700, true);
     for _ in 0..4 {

@@ -85,7 +85,7 @@ fn part_status(state: &ClusterState, number: u128, member: &str) -> (PartStatus,
 }
 
 #[test]
-fn who_was_not_heard_is_missing_and_the_rest_is_complete() {
+fn snapshot_completes_with_unreachable_member_listed_as_missing() {
     let mut state = serving();
     must_apply(&mut state, begin(1, "b"));
     assert_eq!(commit(&mut state, begin(1, "b")), Ok(Applied::Unchanged));
@@ -132,7 +132,7 @@ fn who_was_not_heard_is_missing_and_the_rest_is_complete() {
 }
 
 #[test]
-fn one_at_a_time_and_only_under_a_primary() {
+fn snapshots_run_one_at_a_time_and_need_a_primary() {
     let mut state = serving();
     must_apply(&mut state, begin(1, "b"));
     let second = commit(&mut state, begin(2, "c")).expect_err("a snapshot is already open");
@@ -151,7 +151,7 @@ fn one_at_a_time_and_only_under_a_primary() {
 
 /// A copy taken across a failover would mix two histories.
 #[test]
-fn another_epoch_voids_what_is_under_way() {
+fn epoch_change_aborts_running_snapshot() {
     let mut state = serving();
     must_apply(&mut state, begin(1, "b"));
     must_apply(&mut state, part(1, "b"));
@@ -197,7 +197,7 @@ fn only_the_newest_files_of_a_member_are_kept_and_the_catalogue_is_bounded() {
 }
 
 #[test]
-fn a_silent_taker_voids_its_snapshot_after_a_while_and_not_before() {
+fn snapshot_of_unreachable_member_fails_only_after_timeout() {
     let mut state = serving();
     let decide = |state: &ClusterState, leading_for| {
         let (reports, requests) = (BTreeMap::new(), BTreeMap::new());
@@ -245,7 +245,7 @@ fn restored(member: &str, settings: Settings) -> Command {
 }
 
 #[test]
-fn settings_of_a_snapshot_come_back_as_far_as_they_fit() {
+fn compatible_snapshot_settings_are_restored() {
     let mut state = formed(Mode::Async);
     state.system_identifier = None;
     let mut settings = Settings {
@@ -291,7 +291,7 @@ fn settings_of_a_snapshot_come_back_as_far_as_they_fit() {
 /// If the settings need more members than exist, the initial settings stay and the data is still
 /// restored.
 #[test]
-fn settings_that_do_not_fit_do_not_keep_the_data_from_coming_back() {
+fn incompatible_settings_do_not_block_data_restore() {
     let mut state = formed(Mode::Async);
     state.system_identifier = None;
     state.initializer = Some(name("a"));

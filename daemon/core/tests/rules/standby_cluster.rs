@@ -70,7 +70,7 @@ fn fixture_for(state: &ClusterState) -> Fixture {
 }
 
 #[test]
-fn one_streams_from_the_other_cluster_and_the_others_from_it() {
+fn standby_leader_streams_from_remote_and_others_from_it() {
     let mut state = following();
     let ask = |state: &ClusterState, own: &PostgresStatus| {
         member_b(state, own, None, false, &fixture_for(state).reports).action
@@ -97,7 +97,7 @@ fn one_streams_from_the_other_cluster_and_the_others_from_it() {
 }
 
 #[test]
-fn another_one_leads_when_the_leader_is_lost_and_nobody_is_promoted() {
+fn lost_standby_leader_is_replaced_without_promotion() {
     let state = following();
     let mut fixture = fixture_for(&state);
     assert_eq!(
@@ -118,7 +118,7 @@ fn another_one_leads_when_the_leader_is_lost_and_nobody_is_promoted() {
 }
 
 #[test]
-fn nobody_is_primary_before_it_ends_and_then_the_ledger_begins_where_they_are() {
+fn no_primary_until_cluster_promotion_which_adopts_the_timeline() {
     let mut state = following();
     let sealed = || ["a", "b"].map(|member| seal(member, 1, 100)).to_vec();
     let first = grant(&state, "a", rule(1, 1, 1, &["b"]), sealed());
@@ -169,7 +169,7 @@ fn nobody_is_primary_before_it_ends_and_then_the_ledger_begins_where_they_are() 
 /// from a repository, that is too old if the primary was lost before its first checkpoint after
 /// promotion.
 #[test]
-fn a_new_cluster_begins_with_the_timeline_its_first_data_has_sealed_on() {
+fn new_cluster_starts_on_sealed_timeline_of_bootstrap_data() {
     let mut state = formed(Mode::Sync);
     let mut fixture = fixture_for(&state);
     let mut own = seal("a", 1, 100);
@@ -198,7 +198,7 @@ fn a_new_cluster_begins_with_the_timeline_its_first_data_has_sealed_on() {
 }
 
 #[test]
-fn the_first_copy_comes_from_there() {
+fn first_clone_comes_from_remote_cluster() {
     let mut state = following();
     (state.system_identifier, state.standby_leader) = (None, None);
     state.initializer = Some(name("b"));
@@ -216,7 +216,7 @@ fn the_first_copy_comes_from_there() {
 }
 
 #[test]
-fn a_cluster_with_a_primary_ends_it_and_forgets_what_counted_once_it_streams() {
+fn demotion_stops_primary_and_clears_sync_quorums_once_streaming() {
     let mut state = serving();
     must_apply(&mut state, set("db1:5432"));
     let mut fixture = fixture_for(&state);
@@ -256,7 +256,7 @@ fn a_cluster_with_a_primary_ends_it_and_forgets_what_counted_once_it_streams() {
 }
 
 #[test]
-fn who_cannot_stream_for_long_proves_its_place_anew() {
+fn standby_unable_to_stream_for_long_detaches_to_be_reverified() {
     let state = following();
     let mut own = follows("a");
     if let PostgresStatus::Standby(own) = &mut own {

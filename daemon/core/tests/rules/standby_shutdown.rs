@@ -36,7 +36,7 @@ fn restarts(fixture: &Fixture) -> bool {
 }
 
 #[test]
-fn its_server_is_restarted_when_others_confirm_in_its_place() {
+fn sync_standby_restarts_only_after_another_replaces_it() {
     let mut fixture = Fixture::new();
     asks_for_restart(&mut fixture.state);
     let (action, reason) = decide(&fixture, true);
@@ -57,7 +57,7 @@ fn its_server_is_restarted_when_others_confirm_in_its_place() {
 }
 
 #[test]
-fn one_that_confirms_nothing_or_alone_keeps_nobody_waiting() {
+fn async_or_irreplaceable_standby_restarts_without_waiting() {
     let mut fixture = Fixture::new();
     asks_for_restart(&mut fixture.state);
     assert!(matches!(
@@ -72,7 +72,7 @@ fn one_that_confirms_nothing_or_alone_keeps_nobody_waiting() {
 }
 
 #[test]
-fn one_that_was_told_to_leave_goes_first_and_is_not_taken_in() {
+fn departing_standby_leaves_sync_quorum_and_is_not_readded() {
     let mut fixture = Fixture::new();
     fixture.report("b").health.is_leaving = true;
     fixture.proposes(&rule(2, 1, 1, &["c"]), "standby-leaves-rule");
@@ -83,7 +83,7 @@ fn one_that_was_told_to_leave_goes_first_and_is_not_taken_in() {
 }
 
 #[test]
-fn the_only_one_that_confirms_stays() {
+fn only_synchronous_standby_stays_in_sync_quorum() {
     let mut fixture = Fixture::new();
     fixture.report("b").health.is_leaving = true;
     fixture.late("c", 1200);

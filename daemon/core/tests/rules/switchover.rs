@@ -68,7 +68,7 @@ fn fails_with(verdict: Verdict) -> String {
 }
 
 #[test]
-fn a_drain_found_by_a_new_leader_waits_until_the_target_is_heard() {
+fn new_leader_continues_drain_only_after_target_reports() {
     let mut fixture = draining();
     let report = fixture.reports.remove(&name("c")).expect("c has a report");
     assert_eq!(after(&fixture, 0), Verdict::Pass);
@@ -84,7 +84,7 @@ fn a_drain_found_by_a_new_leader_waits_until_the_target_is_heard() {
 }
 
 #[test]
-fn a_failover_asked_of_a_new_leader_waits_until_the_target_is_heard() {
+fn new_leader_delays_requested_failover_until_target_reports() {
     let mut fixture = with_request(RequestKind::Failover { to: name("c") });
     let report = fixture.reports.remove(&name("c")).expect("c has a report");
     assert_eq!(after(&fixture, 0), Verdict::Pass);
@@ -96,7 +96,7 @@ fn a_failover_asked_of_a_new_leader_waits_until_the_target_is_heard() {
 
 /// Each leader restarts the step timers, so frequent leader changes would prevent a timeout.
 #[test]
-fn leadership_stays_where_it_is_in_the_middle_of_a_hand_over() {
+fn raft_leadership_does_not_move_during_switchover() {
     let moves = |fixture: &Fixture| {
         fixture.with_view(&[0, 1, 2].map(NodeId), |view| {
             let view = ClusterView {
@@ -121,7 +121,7 @@ fn leadership_stays_where_it_is_in_the_middle_of_a_hand_over() {
 
 /// Otherwise a restart of the primary would turn into a failover.
 #[test]
-fn a_leader_of_a_moment_ago_waits_for_the_member_that_is_to_be_primary() {
+fn new_leader_waits_for_intended_primary() {
     let mut fixture = with_request(RequestKind::Restart { member: name("a") });
     let step = Step::Moving { to: name("a") };
     must_apply(&mut fixture.state, Command::Step { id: id(), step });
@@ -147,7 +147,7 @@ fn a_leader_of_a_moment_ago_waits_for_the_member_that_is_to_be_primary() {
 /// The target may have sealed before the old primary's last records. It must still be the one
 /// promoted.
 #[test]
-fn the_target_fetches_the_little_that_it_lacks() {
+fn switchover_target_fetches_missing_wal() {
     let mut fixture = with_request(RequestKind::Switchover {
         to: Some(name("c")),
     });

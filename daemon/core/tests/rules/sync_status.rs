@@ -76,7 +76,7 @@ fn losses(fixture: &Fixture) -> (Option<u32>, Option<u32>) {
 
 /// A sync quorum tolerates the loss of n − k standbys, or of k − 1 together with the primary.
 #[test]
-fn the_two_numbers_of_a_rule_are_those_of_the_table() {
+fn fault_tolerance_follows_from_quorum_size_and_k() {
     for (n, k, standbys, with_primary) in [
         (1, 1, 0, 0),
         (2, 1, 1, 0),
@@ -91,7 +91,7 @@ fn the_two_numbers_of_a_rule_are_those_of_the_table() {
 }
 
 #[test]
-fn only_those_who_are_well_now_are_counted() {
+fn only_currently_healthy_standbys_are_counted() {
     let mut fixture = with_standbys(4, 2);
     fixture.silent("e");
     fixture.standby_mut("e").is_connected = false;
@@ -111,7 +111,7 @@ fn only_those_who_are_well_now_are_counted() {
 }
 
 #[test]
-fn writes_that_wait_are_not_called_well() {
+fn blocked_writes_are_not_reported_as_healthy() {
     let mut fixture = with_standbys(1, 1);
     assert_eq!(
         fixture.with_view(&[], decide_cluster).reason(),
@@ -125,7 +125,7 @@ fn writes_that_wait_are_not_called_well() {
 }
 
 #[test]
-fn while_rules_change_the_weakest_of_the_live_ones_counts_and_so_does_their_joint_rule() {
+fn quorum_change_reports_weakest_live_or_joint_quorum() {
     let mut fixture = with_standbys(3, 2);
     assert_eq!(losses(&fixture), (Some(1), Some(1)));
     fixture.state.live_rules.push(rule(2, 1, 1, &["b"]));
@@ -137,7 +137,7 @@ fn while_rules_change_the_weakest_of_the_live_ones_counts_and_so_does_their_join
 }
 
 #[test]
-fn the_votes_allow_no_more_than_a_majority_can_miss() {
+fn fault_tolerance_is_limited_by_raft_majority() {
     let voters = [0, 1, 2].map(NodeId);
     let mut fixture = with_standbys(2, 2);
     let found = fixture.with_view(&voters, sync_status).survivable;
@@ -155,7 +155,7 @@ fn the_votes_allow_no_more_than_a_majority_can_miss() {
 }
 
 #[test]
-fn a_standby_that_may_not_be_promoted_saves_nobody() {
+fn unpromotable_standby_adds_no_fault_tolerance() {
     let mut fixture = with_standbys(1, 1);
     assert_eq!(losses(&fixture).1, Some(0));
     fixture.report("b").not_promotable = vec!["its replay is paused".to_owned()];
@@ -163,7 +163,7 @@ fn a_standby_that_may_not_be_promoted_saves_nobody() {
 }
 
 #[test]
-fn nobody_survives_in_async_nor_when_nobody_confirms() {
+fn no_fault_tolerance_in_async_or_without_sync_standbys() {
     let mut fixture = with_standbys(2, 0);
     assert_eq!(losses(&fixture), (Some(2), None), "writes never wait");
     fixture.state.settings.mode = Mode::Async;
@@ -183,7 +183,7 @@ fn nobody_survives_in_async_nor_when_nobody_confirms() {
 }
 
 #[test]
-fn every_standby_has_its_reason() {
+fn every_standby_status_has_a_reason() {
     let mut fixture = Fixture::new();
     let confirm: Vec<_> = status_of(&fixture).names().cloned().collect();
     assert_eq!(confirm, [name("b"), name("c")]);
@@ -231,7 +231,7 @@ fn every_standby_has_its_reason() {
 }
 
 #[test]
-fn a_standby_outside_the_rule_says_how_it_comes_in() {
+fn standby_outside_sync_quorum_reports_how_it_can_join() {
     let mut fixture = Fixture::new();
     assert!(propose(&mut fixture.state, rule(2, 1, 1, &["c"])).is_ok());
     assert!(activate(&mut fixture.state, 2, 150, &["c"]).is_ok());
@@ -274,7 +274,7 @@ fn a_standby_outside_the_rule_says_how_it_comes_in() {
 }
 
 #[test]
-fn who_is_missing_since_when_what_is_at_risk_and_what_overrides_it() {
+fn blocked_failover_reports_missing_members_risk_and_override() {
     let mut fixture = Fixture::new();
     assert_eq!(fixture.with_view(&[], blocked), None, "there is a primary");
     let mut state = fixture.state.clone();
@@ -321,7 +321,7 @@ fn who_is_missing_since_when_what_is_at_risk_and_what_overrides_it() {
 }
 
 #[test]
-fn the_history_says_who_confirms_and_what_may_be_lost_under_each_rule() {
+fn history_records_sync_standbys_and_risk_for_each_quorum() {
     let mut fixture = with_standbys(3, 1);
     let mut activate_quorum = |k: u32, named: &[&str]| {
         let id = fixture.state.last_rule.0 + 1;
@@ -355,7 +355,7 @@ fn outcome(fixture: &Fixture, member: &str, check: &str) -> Outcome {
 }
 
 #[test]
-fn a_failover_has_an_obstacle_exactly_when_the_primary_may_not_be_lost() {
+fn failover_obstacle_exists_iff_primary_loss_is_not_tolerated() {
     for (n, k) in (1..=4).flat_map(|n| (0..=n).map(move |k| (n, k))) {
         let voters: Vec<NodeId> = (0..=u64::from(n)).map(NodeId).collect();
         let mut fixture = with_standbys(n as usize, k);

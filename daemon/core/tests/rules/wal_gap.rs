@@ -54,7 +54,7 @@ fn is_cloned(verdict: &MemberVerdict) -> bool {
 }
 
 #[test]
-fn what_the_primary_no_longer_keeps_is_cured_by_a_clone_and_said() {
+fn wal_gap_is_fixed_by_reclone_and_reported() {
     let verdict = decide(&without_b(), Some(160), |_| ());
     assert!(is_cloned(&verdict), "{verdict:?}");
     assert!(
@@ -68,7 +68,7 @@ fn what_the_primary_no_longer_keeps_is_cured_by_a_clone_and_said() {
 }
 
 #[test]
-fn nothing_is_cloned_while_it_may_still_go_on() {
+fn no_reclone_while_standby_may_still_catch_up() {
     let state = without_b();
     assert!(
         !is_cloned(&decide(&state, Some(150), |_| ())),
@@ -89,7 +89,7 @@ fn nothing_is_cloned_while_it_may_still_go_on() {
 }
 
 #[test]
-fn a_copy_that_a_rule_counts_on_stays() {
+fn standby_needed_by_sync_quorum_is_not_recloned() {
     let state = serving();
     let counts_on_b =
         |quorum: &cluster_core::model::SyncQuorum| quorum.set.contains_key(&name("b"));
@@ -106,7 +106,7 @@ fn asks_archive(verdict: &MemberVerdict) -> Option<bool> {
 }
 
 #[test]
-fn the_archive_is_asked_first_and_a_copy_is_made_only_when_it_has_nothing_more() {
+fn reclones_only_after_archive_is_exhausted() {
     let (with_archive, state) = (
         Health {
             reads_repository: true,
@@ -133,7 +133,7 @@ fn the_archive_is_asked_first_and_a_copy_is_made_only_when_it_has_nothing_more()
 }
 
 #[test]
-fn the_archive_is_asked_no_more_once_the_standby_streams() {
+fn archive_is_not_used_once_standby_streams() {
     let streams = |silent_for: Option<u64>| {
         decide(&without_b(), Some(100), |status| {
             status.archive_silent_for_ms = silent_for;
@@ -151,7 +151,7 @@ fn the_archive_is_asked_no_more_once_the_standby_streams() {
 }
 
 #[test]
-fn a_standby_with_the_tag_gets_its_wal_from_the_archive_alone_and_is_never_cloned_for_a_gap() {
+fn archive_only_standby_is_never_recloned_for_wal_gap() {
     let with_archive = Health {
         reads_repository: true,
         ..Health::default()

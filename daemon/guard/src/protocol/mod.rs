@@ -372,7 +372,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_request_survives_the_wire() {
+    fn request_round_trips() {
         let line = RequestLine {
             id: 7,
             request: Request::Arm(Arm {

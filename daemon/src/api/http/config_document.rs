@@ -269,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_shown_can_be_put_back() {
+    fn config_document_round_trips() {
         let settings = read(json!({
             "mode": "strict",
             "k": 2,
@@ -295,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn patronis_list_takes_the_place_of_all_lines() {
+    fn patroni_pg_hba_list_replaces_all_lines() {
         let settings = read(json!({
             "postgresql": {"pg_hba": ["local all all peer", "host all all all reject"], "pg_ident": null},
         }));
@@ -307,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_misplaced_is_told_at_once() {
+    fn all_misplaced_keys_are_reported_at_once() {
         let body = json!({
             "zones": "east",
             "postgresql": {"use_slots": true, "parameters": []},

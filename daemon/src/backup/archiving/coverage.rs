@@ -96,7 +96,7 @@ mod tests {
     const ONE: TimelineId = TimelineId(1);
 
     #[test]
-    fn a_moment_counts_once_what_was_flushed_by_it_is_archived() {
+    fn time_is_recoverable_once_its_flushed_wal_is_archived() {
         let mut coverage = Coverage::default();
         coverage.record_flush(ONE, 1000, Lsn(50));
         coverage.record_flush(ONE, 2000, Lsn(150));
@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn a_piece_counts_when_everything_before_it_is_archived() {
+    fn streamed_wal_counts_once_all_earlier_wal_is_archived() {
         let mut coverage = Coverage::default();
         coverage.record_flush(ONE, 1000, Lsn(150));
         coverage.streamed(ONE, Lsn(100), Lsn(150));
@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn a_segment_of_another_timeline_proves_nothing() {
+    fn segment_of_another_timeline_adds_no_coverage() {
         let mut coverage = Coverage::default();
         coverage.archived(ONE, Lsn(1000));
         coverage.record_flush(TimelineId(2), 1000, Lsn(50));
@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_outage_takes_bounded_room_and_is_never_told_too_new() {
+    fn long_outage_uses_bounded_memory_and_never_overstates_coverage() {
         let mut coverage = Coverage::default();
         for at in 1..100_000 {
             coverage.record_flush(ONE, at, Lsn(at));

@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn every_member_adds_its_part_and_only_the_taker_takes_it_once() {
+    fn every_member_adds_its_part_and_one_takes_the_snapshot_once() {
         let fresh = state(Stage::Processing, &[]);
         assert_eq!(ask("a", &fresh, &[], false), Some(Step::Describe(id())));
         assert_eq!(ask("b", &fresh, &[], false), Some(Step::Describe(id())));
@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_is_gone_is_told_and_one_that_nothing_needs_is_removed() {
+    fn missing_file_is_reported_and_unneeded_file_is_removed() {
         let file_of = |bytes| SnapshotFile {
             bytes,
             sha256: String::new(),

@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn a_life_is_told_in_patronis_words_and_each_step_once() {
+    fn lifecycle_emits_each_patroni_callback_once() {
         let mut tracker = TransitionTracker::default();
         let mut observe_twice = |observed: ServerObservation| {
             let lines = observed_calls(&mut tracker, &observed);
@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn a_gate_that_closes_and_opens_in_the_same_epoch_is_no_activation() {
+    fn reopening_in_the_same_epoch_is_not_an_activation() {
         let mut tracker = TransitionTracker::default();
         tracker.observe(&standby(1));
         tracker.observe(&primary(1, true));
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn a_restart_is_told_as_one_and_one_that_fails_as_a_stop() {
+    fn restart_is_reported_as_restart_and_failed_restart_as_stop() {
         let mut tracker = TransitionTracker::default();
         tracker.observe(&standby(1));
         let down = ServerObservation {
@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn what_proves_nothing_changes_nothing() {
+    fn unknown_server_state_triggers_no_callback() {
         let mut tracker = TransitionTracker::default();
         tracker.observe(&primary(1, true));
         assert!(
@@ -229,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn a_daemon_that_starts_beside_an_open_primary_tells_a_start_and_no_activation() {
+    fn daemon_start_with_open_primary_reports_start_not_activation() {
         let mut tracker = TransitionTracker::default();
         let first = observed_calls(&mut tracker, &primary(1, true));
         assert_eq!(first, ["on_start primary"]);

@@ -128,7 +128,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_file_names_host_and_port_as_pgbouncer_reads_them() {
+    fn file_has_host_and_port_in_pgbouncer_format() {
         let text = render_include_file("10.0.0.1:5432").expect("an address");
         assert!(
             text.ends_with("[databases]\n* = host=10.0.0.1 port=5432\n"),

@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn pagerduty_is_told_of_the_beginning_and_the_end_under_one_key() {
+    fn pagerduty_trigger_and_resolve_share_one_key() {
         let payload = |sent: &v1::Event| body(WebhookFormat::Pagerduty, "R1", SOURCE, sent).1;
         let begin = payload(&event("revoked", "primary-silent"));
         let end = payload(&event("activated", ""));
@@ -229,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn plain_json_is_the_event_with_its_cluster() {
+    fn plain_json_payload_has_event_and_cluster() {
         let (_, body) = body(
             WebhookFormat::Json,
             "",

@@ -86,7 +86,7 @@ fn report(name: &str) -> MemberReport {
 }
 
 #[test]
-fn a_report_is_read_back_as_it_was_written() {
+fn report_round_trips() {
     let before = MemberReport {
         sync: Some(SyncReport {
             epoch: Epoch(4),
@@ -132,7 +132,7 @@ fn a_report_of_a_later_release_with_more_fields_is_still_read() {
 }
 
 #[test]
-fn the_merged_view_is_read_back_as_it_was_written() {
+fn merged_view_round_trips() {
     let seen = |name: &str, age| ReceivedReport {
         report: report(name),
         age: Duration::from_millis(age),
@@ -159,7 +159,7 @@ fn the_merged_view_is_read_back_as_it_was_written() {
 }
 
 #[test]
-fn every_kind_of_request_is_read_back_as_it_was_written() {
+fn every_request_kind_round_trips() {
     let name = |text: &str| text.parse::<MemberName>().expect("name");
     for kind in [
         RequestKind::Switchover { to: None },
@@ -234,7 +234,7 @@ fn a_command_of_another_version_is_refused() {
 }
 
 #[test]
-fn settings_are_read_back_as_they_were_written() {
+fn settings_round_trip() {
     let name = |text: &str| text.parse::<MemberName>().expect("name");
     let map = |key: &str, value: &str| BTreeMap::from([(key.to_owned(), value.to_owned())]);
     let own = MemberSettings {
@@ -296,7 +296,7 @@ fn settings_are_read_back_as_they_were_written() {
 }
 
 #[test]
-fn no_tag_is_lost_on_the_way() {
+fn all_tags_round_trip() {
     let sent = tags(&Tags {
         nofailover: true,
         failover_priority: Some(2),

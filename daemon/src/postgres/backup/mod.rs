@@ -254,7 +254,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_segments_that_are_whole_on_their_timeline_are_handed_over_again() {
+    fn only_segments_complete_on_their_timeline_are_rearchived() {
         // Timeline 2 was left in the middle of segment 5, timeline 3 ends with segment 7.
         let ends = BTreeMap::from([
             (TimelineId(2), Lsn(5 * 0x40_0000 + 100)),

@@ -78,7 +78,7 @@ mod tests {
     use crate::postgres::server::processes::is_frozen;
 
     #[test]
-    fn the_parent_is_found_held_and_let_go() {
+    fn basebackup_parent_process_is_found_paused_and_resumed() {
         let path = Path::new("/nowhere/a copy of this test");
         let argument = format!("--pgdata={}", path.display());
         let mut shell = Command::new("sh");

@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn whom_we_follow_is_read_back_from_the_conninfo() {
+    fn upstream_is_parsed_from_conninfo() {
         let text = streaming(&options(), &upstream());
         assert_eq!(
             follows(&text),
@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn quotes_cannot_be_broken_out_of() {
+    fn quotes_are_escaped() {
         assert_eq!(quote_value("a'b\\"), "'a\\'b\\\\'");
         assert_eq!(quote_setting("a'b\\"), "'a''b\\\\'");
         assert_eq!(quote_identifier("a\"b"), "\"a\"\"b\"");

@@ -309,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn the_second_start_is_with_what_went_well_and_then_the_parameters_are_to_blame() {
+    fn parameters_are_blamed_only_after_fallback_start_succeeds() {
         let mut trials = started_well("128MB");
         let wanted = parameters("1PB");
         assert_eq!(start(&mut trials, "1PB", None), wanted);
@@ -337,7 +337,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_waited_for_the_start_is_to_blame() {
+    fn only_parameters_pending_restart_are_blamed() {
         let mut trials = started_well("128MB");
         let mut wanted = parameters("1PB");
         wanted.insert("work_mem".to_owned(), "8MB".to_owned());
@@ -357,7 +357,7 @@ mod tests {
     }
 
     #[test]
-    fn what_fails_with_good_parameters_too_is_not_their_fault() {
+    fn parameters_are_not_blamed_if_fallback_start_also_fails() {
         let mut trials = started_well("128MB");
         start(&mut trials, "256MB", None);
         let got = start(
@@ -381,7 +381,7 @@ mod tests {
     }
 
     #[test]
-    fn a_start_that_was_killed_blames_nobody() {
+    fn killed_start_blames_no_parameter() {
         let mut trials = started_well("128MB");
         start(&mut trials, "256MB", None);
         assert_eq!(start(&mut trials, "256MB", None), parameters("256MB"));

@@ -234,7 +234,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_directory_is_moved_once_however_often_it_is_asked_for() {
+    fn directory_move_is_idempotent() {
         let directory = tempfile::tempdir().expect("temporary directory");
         let (data, aside) = (
             directory.path().join("data"),
@@ -252,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn files_of_a_mount_point_move_inside_it_and_go_on_where_they_were() {
+    fn mount_point_files_move_within_it_and_the_move_resumes() {
         let directory = tempfile::tempdir().expect("temporary directory");
         let data = directory.path();
         let aside = work_dir(data, PRE_RESTORE_SUFFIX);

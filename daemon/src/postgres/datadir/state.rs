@@ -411,7 +411,7 @@ mod tests {
     }
 
     #[test]
-    fn a_placeholder_is_told_from_a_history() {
+    fn placeholder_is_distinguished_from_real_timeline_history() {
         assert!(is_placeholder(&placeholder()));
         assert!(!is_placeholder(
             "1\t0/3000060\tno recovery target specified\n"

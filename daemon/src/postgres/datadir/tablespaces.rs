@@ -181,7 +181,7 @@ mod tests {
 
     /// Runs the steps of a restore, each twice, as after an interruption.
     #[test]
-    fn a_tablespace_goes_aside_and_comes_back_with_its_data_directory() {
+    fn tablespace_is_moved_and_restored_with_its_data_directory() {
         let path = tempfile::tempdir().expect("temporary directory");
         let (data, home) = (path.path().join("data"), path.path().join("fast"));
         let link = data.join("pg_tblspc/16384");

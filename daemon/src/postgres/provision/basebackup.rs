@@ -307,7 +307,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn progress_is_read_from_what_the_tool_prints() {
+    fn progress_is_parsed_from_pg_basebackup_output() {
         let output = "pg_basebackup: initiating base backup\n 0/31046 kB (0%), 0/1 tablespace\n  \
                     23188/31046 kB (74%), 0/1 tablespace\n";
         let progress = last_progress(output).expect("a progress line");

@@ -311,7 +311,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_pid_file_of_a_process_elsewhere_is_a_left_over() {
+    fn pid_file_of_process_in_another_directory_is_stale() {
         let directory = tempfile::tempdir().expect("temporary directory");
         assert_eq!(UnmanagedServer::find(directory.path()).expect("find"), None);
         let file = directory.path().join("postmaster.pid");
@@ -329,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn a_process_that_works_there_is_found_with_port_and_socket() {
+    fn process_in_data_directory_is_found_with_port_and_socket() {
         let directory = tempfile::tempdir().expect("temporary directory");
         let mut child = std::process::Command::new("sleep")
             .arg("60")
@@ -359,7 +359,7 @@ mod tests {
     }
 
     #[test]
-    fn a_relative_socket_directory_counts_from_the_data_directory() {
+    fn relative_socket_directory_resolves_against_data_directory() {
         let data = Path::new("/data/pg");
         assert_eq!(socket_dir(data, ".."), Some("/data/pg/..".into()));
         assert_eq!(socket_dir(data, "/run/x"), Some("/run/x".into()));

@@ -141,7 +141,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_is_known_by_where_its_timelines_began() {
+    fn lineage_is_identified_by_timeline_start_points() {
         let entry = |parent, end| HistoryLine {
             parent: TimelineId(parent),
             end: Lsn(end),

@@ -61,7 +61,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_segment_s_name_says_where_it_begins() {
+    fn segment_start_lsn_is_parsed_from_its_name() {
         let mib = 1024 * 1024;
         let begin = |name| segment_start(name, 16 * mib);
         assert_eq!(begin("000000030000000000000002"), Some(Lsn(32 * mib)));

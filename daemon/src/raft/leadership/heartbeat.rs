@@ -78,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_heartbeat_is_due_only_so_long_after_any_round() {
+    fn heartbeat_interval_restarts_after_any_round() {
         let (schedule, begin) = (HeartbeatSchedule::default(), Instant::now());
         let ms = Duration::from_millis;
         assert_eq!(schedule.time_until_due(ms(130), begin), ms(0));
@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn the_library_has_its_turn_every_second() {
+    fn full_raft_heartbeat_is_sent_every_second() {
         let (schedule, begin) = (HeartbeatSchedule::default(), Instant::now());
         let ms = Duration::from_millis;
         schedule.record_round(begin);

@@ -225,7 +225,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_member_that_stays_without_a_leader_rests_by_turns() {
+    fn leaderless_member_alternates_elections_with_backoff() {
         let (mut pre_vote, begin) = (PreVote::default(), Instant::now());
         let timeout = Duration::from_millis(100);
         let mut seen = |ms| pre_vote.reached(timeout, begin + Duration::from_millis(ms));
@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn a_quorum_is_one_of_every_configuration() {
+    fn quorum_needs_majority_of_every_configuration() {
         let of = |nodes: &[u64]| nodes.iter().copied().collect::<BTreeSet<u64>>();
         assert!(is_quorum(&of(&[1, 2]), &[of(&[1, 2, 3])]));
         assert!(!is_quorum(&of(&[1]), &[of(&[1, 2, 3])]));

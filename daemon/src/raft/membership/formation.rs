@@ -401,7 +401,7 @@ mod tests {
     }
 
     #[test]
-    fn one_database_and_its_own_standbys_may_be_brought_and_nothing_else() {
+    fn formation_accepts_only_one_database_and_its_standbys() {
         let ask = |primaries: &[(&str, u64)], standbys: &[(&str, u64)]| {
             check_databases(&owned_pairs(primaries), &owned_pairs(standbys))
         };

@@ -163,12 +163,12 @@ mod tests {
     }
 
     #[test]
-    fn a_record_comes_back_as_it_went() {
+    fn record_round_trips() {
         assert_eq!(decode::<Small>(&encode(&small()).unwrap()), Ok(small()));
     }
 
     #[test]
-    fn every_flipped_bit_is_seen() {
+    fn every_bit_flip_is_detected() {
         let record = encode(&small()).unwrap();
         for bit in 0..record.len() * 8 {
             let mut damaged = record.clone();
@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn every_cut_is_seen() {
+    fn every_truncation_is_detected() {
         let record = encode(&small()).unwrap();
         for length in 0..record.len() {
             assert!(
@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn a_later_version_stops_with_its_number() {
+    fn newer_format_version_is_rejected_with_its_number() {
         let payload = to_json(&small()).unwrap();
         let length = (payload.len() as u32).to_be_bytes();
         let mut record = vec![9];
@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_field_is_named_not_skipped() {
+    fn unknown_field_is_reported_not_skipped() {
         let refused = from_json::<Small>(br#"{"a":7,"inner":[{"b":"x","later":1}]}"#);
         assert!(refused.unwrap_err().to_string().contains("inner.[0].later"));
     }

@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn a_store_that_only_moved_on_is_believed() {
+    fn store_that_only_advanced_is_trusted() {
         let opened = mark(8, 80, 150);
         for seen in [
             mark(0, 0, 0),
@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn a_store_put_back_is_noticed_however_much_it_wrote_since() {
+    fn rolled_back_store_is_detected_despite_later_writes() {
         let opened = mark(8, 80, 100);
         let now = mark(8, 80, 5000);
         assert!(
@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn a_torn_slot_leaves_the_other() {
+    fn torn_slot_falls_back_to_the_other_slot() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("mark");
         let file = MarkFile::create(&path).unwrap();

@@ -250,7 +250,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_peer_of_an_earlier_version_is_not_asked_again_at_once() {
+    async fn older_version_peer_is_not_retried_immediately() {
         let stream = stream_to_a_server_that_knows_no_raft().await;
         assert!(stream.is_supported());
         let answer = stream.send(v1::RaftRequest::default()).await;
@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn messages_that_nobody_waits_for_are_not_sent() {
+    async fn abandoned_messages_are_not_sent() {
         let stream = stream_to_a_server_that_knows_no_raft().await;
         let (answer, answered) = oneshot::channel();
         drop(answered);

@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn the_quorum_is_as_old_as_its_youngest_majority() {
+    fn quorum_age_is_that_of_the_most_recent_majority() {
         let monitor = QuorumMonitor::new(Preset::Lan.times());
         let vote = Vote::new_committed(3, OWN);
         let start = Instant::now();
@@ -230,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_nobody_answers_goes_silent_looks_now_and_then_and_speaks_again() {
+    fn leader_without_quorum_suspends_probes_and_resumes() {
         let times = Preset::Lan.times();
         let monitor = QuorumMonitor::new(times);
         let vote = Vote::new_committed(3, OWN);

@@ -148,7 +148,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_session_that_was_caught_is_told_of_for_a_while_and_what_lasts_as_long_as_it_lasts() {
+    fn session_overrides_linger_and_persistent_ones_end_on_removal() {
         let at = |seconds: u64| BootTime(Duration::from_secs(1000 + seconds));
         let found = |lasting: &[&str], momentary: &[&str]| CommitOverrides {
             persistent: lasting.iter().map(|item| (*item).to_owned()).collect(),

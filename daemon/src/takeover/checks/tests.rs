@@ -82,7 +82,7 @@ fn set(name: &str, value: &str) -> ExistingParameter {
 }
 
 #[test]
-fn a_parameter_that_takes_the_promise_away_is_refused_until_one_of_both_sides_changes_it() {
+fn parameter_that_weakens_durability_is_refused_unless_overridden() {
     let facts = ServerFacts {
         parameters: vec![set("synchronous_commit", "local")],
         ..good()
@@ -140,7 +140,7 @@ fn parameters_are_imported_replaced_or_overruled() {
 }
 
 #[test]
-fn every_refusal_comes_with_its_cure_and_all_at_once() {
+fn all_blockers_are_reported_at_once_with_fixes() {
     let facts = ServerFacts {
         version_number: 140_001,
         has_checksums: false,
@@ -190,7 +190,7 @@ fn good_standby() -> UnmanagedStandby {
 }
 
 #[test]
-fn what_a_standby_has_of_its_own_manager_is_replaced_not_refused() {
+fn standby_replication_settings_are_replaced_not_refused() {
     let facts = ServerFacts {
         is_in_recovery: true,
         has_checksums: false,
@@ -226,7 +226,7 @@ fn what_a_standby_has_of_its_own_manager_is_replaced_not_refused() {
 }
 
 #[test]
-fn a_standby_that_cannot_be_proven_or_is_started_by_others_is_refused() {
+fn unverifiable_or_externally_started_standby_is_refused() {
     let facts = ServerFacts {
         is_in_recovery: true,
         standby: Some(UnmanagedStandby {
@@ -252,7 +252,7 @@ fn a_standby_that_cannot_be_proven_or_is_started_by_others_is_refused() {
 }
 
 #[test]
-fn a_working_archiver_needs_a_successor() {
+fn working_archiver_needs_a_replacement() {
     let own = "archive_command = 'wal-g wal-push %p'";
     for (name, value, configured, refusals) in [
         ("archive_command", "wal-g wal-push %p", "", 1),

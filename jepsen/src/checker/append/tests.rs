@@ -34,7 +34,7 @@ fn together(one: &str, other: &str) -> String {
 }
 
 #[test]
-fn good_histories_are_good_at_every_level() {
+fn valid_histories_pass_at_every_isolation_level() {
     let one_after_the_other = alone(0, "[[:append 1 1] [:r 1 [1]]]")
         + &alone(1, "[[:r 1 [1]] [:append 1 2]]")
         + &alone(0, "[[:r 1 [1 2]] [:r 2 []]]");
@@ -60,7 +60,7 @@ fn good_histories_are_good_at_every_level() {
 }
 
 #[test]
-fn what_a_failed_transaction_appended_must_not_be_read() {
+fn aborted_read_is_detected() {
     let failed = "0 invoke txn [[:append 1 1]] / 0 fail txn [[:append 1 1]] / ";
     let read = failed.to_owned() + &alone(1, "[[:r 1 [1]]]");
     assert_eq!(forbidden_at(&read, "G1a"), LEVELS);
@@ -69,7 +69,7 @@ fn what_a_failed_transaction_appended_must_not_be_read() {
 }
 
 #[test]
-fn the_middle_of_a_transaction_must_not_be_read() {
+fn intermediate_read_is_detected() {
     let text =
         together("[[:append 1 1] [:append 1 2]]", "[[:r 1 [1]]]") + &alone(1, "[[:r 1 [1 2]]]");
     assert_eq!(forbidden_at(&text, "G1b"), LEVELS);
@@ -82,7 +82,7 @@ fn a_write_that_was_acknowledged_must_be_read() {
 }
 
 #[test]
-fn reads_of_a_list_must_continue_each_other() {
+fn reads_of_a_list_must_be_prefixes_of_each_other() {
     let text = together("[[:append 1 1]]", "[[:append 1 2]]")
         + &together("[[:r 1 [1 2]]]", "[[:r 1 [2 1]]]");
     assert_eq!(forbidden_at(&text, "incompatible-order"), LEVELS);
@@ -93,7 +93,7 @@ fn reads_of_a_list_must_continue_each_other() {
 }
 
 #[test]
-fn a_transaction_must_see_its_own_appends_and_a_snapshot_must_stay() {
+fn transaction_must_see_own_appends_and_a_stable_snapshot() {
     let own = alone(0, "[[:append 1 1] [:r 1 []]]");
     assert_eq!(forbidden_at(&own, "internal"), LEVELS);
     let moved = together("[[:r 1 []] [:r 1 [1]]]", "[[:append 1 1]]");
@@ -102,7 +102,7 @@ fn a_transaction_must_see_its_own_appends_and_a_snapshot_must_stay() {
 }
 
 #[test]
-fn appends_in_a_circle_are_g0() {
+fn write_cycle_is_g0() {
     let text = together(
         "[[:append 1 1] [:append 2 1]]",
         "[[:append 1 2] [:append 2 2]]",
@@ -114,7 +114,7 @@ fn appends_in_a_circle_are_g0() {
 }
 
 #[test]
-fn two_that_read_each_other_are_g1c() {
+fn mutual_reads_are_g1c() {
     let text = together("[[:append 1 1] [:r 2 [1]]]", "[[:append 2 1] [:r 1 [1]]]");
     assert_eq!(forbidden_at(&text, "G1c"), LEVELS);
 }
@@ -126,7 +126,7 @@ fn a_read_from_the_future_is_g1c_with_real_time() {
 }
 
 #[test]
-fn half_of_a_transaction_is_g_single_and_forbidden_to_snapshots() {
+fn read_skew_is_g_single_and_violates_snapshot_isolation() {
     let text = together("[[:append 1 1] [:append 2 1]]", "[[:r 1 []] [:r 2 [1]]]")
         + &alone(3, "[[:r 1 [1]]]");
     let snapshots = [Isolation::RepeatableRead, Isolation::Serializable];
@@ -136,7 +136,7 @@ fn half_of_a_transaction_is_g_single_and_forbidden_to_snapshots() {
 }
 
 #[test]
-fn a_lost_update_is_forbidden_to_snapshots() {
+fn lost_update_violates_snapshot_isolation() {
     let text = together("[[:r 1 []] [:append 1 1]]", "[[:r 1 []] [:append 1 2]]")
         + &alone(3, "[[:r 1 [1 2]]]");
     let snapshots = [Isolation::RepeatableRead, Isolation::Serializable];
@@ -144,14 +144,14 @@ fn a_lost_update_is_forbidden_to_snapshots() {
 }
 
 #[test]
-fn write_skew_is_g2_and_forbidden_to_serializable_only() {
+fn write_skew_is_g2_and_violates_only_serializability() {
     let text = together("[[:r 1 []] [:append 2 1]]", "[[:r 2 []] [:append 1 1]]")
         + &alone(3, "[[:r 1 [1]] [:r 2 [1]]]");
     assert_eq!(forbidden_at(&text, "G2-item"), [Isolation::Serializable]);
 }
 
 #[test]
-fn a_long_fork_is_g_nonadjacent_and_forbidden_to_snapshots() {
+fn long_fork_is_g_nonadjacent_and_violates_snapshot_isolation() {
     let text = "1 invoke txn [[:append 1 1]] / 2 invoke txn [[:append 2 1]] / 3 invoke txn [] / \
                 4 invoke txn [] / 1 ok txn [[:append 1 1]] / 2 ok txn [[:append 2 1]] / \
                 3 ok txn [[:r 1 [1]] [:r 2 []]] / 4 ok txn [[:r 1 []] [:r 2 [1]]] / "
@@ -162,7 +162,7 @@ fn a_long_fork_is_g_nonadjacent_and_forbidden_to_snapshots() {
 }
 
 #[test]
-fn evidence_names_each_transaction_and_why() {
+fn evidence_names_each_transaction_and_dependency() {
     let text = together("[[:append 1 1] [:r 2 [1]]]", "[[:append 2 1] [:r 1 [1]]]");
     let verdict = check(&history(&text), Isolation::Serializable);
     let cycle = verdict
@@ -180,7 +180,7 @@ fn evidence_names_each_transaction_and_why() {
 }
 
 #[test]
-fn an_unreadable_history_proves_nothing() {
+fn malformed_history_does_not_pass() {
     let verdict = check(
         &history("0 invoke txn [7] / 0 ok txn [7]"),
         Isolation::Serializable,

@@ -144,7 +144,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_restart_is_told_from_a_stop() {
+    fn distinguishes_systemd_restart_from_stop() {
         let jobs =
             "  71 clusterd-guard.service stop running\n 123 clusterd.service restart running\n";
         assert!(is_restart(jobs, "clusterd.service"));

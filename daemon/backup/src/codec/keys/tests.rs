@@ -154,7 +154,7 @@ fn noise(length: usize) -> Vec<u8> {
 }
 
 #[tokio::test]
-async fn wal_comes_back_with_the_key_and_one_run_has_one_data_key() {
+async fn encrypted_wal_round_trips_with_one_data_key_per_process() {
     let fixture = Fixture::new();
     let writer = fixture.writer();
     assert_eq!(fixture.push(&writer, 3, b"some WAL").await, Put::Stored);
@@ -185,7 +185,7 @@ async fn wal_comes_back_with_the_key_and_one_run_has_one_data_key() {
 }
 
 #[tokio::test]
-async fn a_wrong_or_missing_key_is_told_whose_would_do() {
+async fn wrong_or_missing_key_error_names_the_recipient() {
     let fixture = Fixture::new();
     fixture.push(&fixture.writer(), 3, b"some WAL").await;
     let other = fixture.temp_dir.path().join("other");
@@ -212,7 +212,7 @@ async fn a_wrong_or_missing_key_is_told_whose_would_do() {
 }
 
 #[tokio::test]
-async fn an_encrypted_backup_is_restored_and_a_wrong_key_is_refused_before_anything_is_touched() {
+async fn encrypted_backup_restores_and_wrong_key_fails_early() {
     let fixture = Fixture::new();
     let stored = fixture.backup(&fixture.writer()).await;
     fixture.push(&fixture.writer(), 1, b"some WAL").await;
@@ -241,7 +241,7 @@ async fn an_encrypted_backup_is_restored_and_a_wrong_key_is_refused_before_anyth
 }
 
 #[tokio::test]
-async fn damage_and_truncation_of_what_is_encrypted_are_found() {
+async fn detects_corrupt_and_truncated_encrypted_objects() {
     let fixture = Fixture::new();
     fixture.push(&fixture.writer(), 3, &noise(200_000)).await;
     let of_wal = |path: &&PathBuf| path.display().to_string().contains("/wal/");
@@ -283,7 +283,7 @@ async fn damage_and_truncation_of_what_is_encrypted_are_found() {
 }
 
 #[tokio::test]
-async fn a_new_reader_is_added_without_writing_anything_again() {
+async fn adding_a_recipient_does_not_rewrite_data() {
     let fixture = Fixture::new();
     fixture.backup(&fixture.writer()).await;
     fixture.push(&fixture.writer(), 3, b"some WAL").await;
@@ -317,7 +317,7 @@ async fn a_new_reader_is_added_without_writing_anything_again() {
 }
 
 #[tokio::test]
-async fn what_was_plain_stays_plain_and_is_read_beside_what_is_encrypted() {
+async fn plaintext_and_encrypted_objects_coexist() {
     let fixture = Fixture::new();
     let plain = fixture.open(&[], None);
     let stored = fixture.backup(&plain).await;
@@ -349,7 +349,7 @@ async fn what_was_plain_stays_plain_and_is_read_beside_what_is_encrypted() {
 }
 
 #[test]
-fn only_keys_are_keys_and_private_ones_are_never_shown() {
+fn rejects_invalid_keys_and_never_prints_private_keys() {
     let temp_dir = tempfile::tempdir().expect("a directory");
     let path = temp_dir.path().join("key");
     let public = generate(&path).expect("made");

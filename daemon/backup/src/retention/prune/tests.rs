@@ -77,7 +77,7 @@ fn lease(backup: &str) -> Lease {
 }
 
 #[tokio::test]
-async fn what_goes_is_recorded_and_deleted_and_the_rest_is_whole() {
+async fn prune_records_deletions_and_leaves_the_rest_intact() {
     let dir = tempfile::tempdir().expect("a directory");
     let repository = filled(dir.path()).await;
     let inventory = read_inventory(&repository, DATABASE).await.expect("read");
@@ -113,7 +113,7 @@ async fn what_goes_is_recorded_and_deleted_and_the_rest_is_whole() {
 }
 
 #[tokio::test]
-async fn a_restore_that_begins_meanwhile_stops_it_and_keeps_its_backup() {
+async fn concurrent_restore_aborts_prune_and_keeps_its_backup() {
     let dir = tempfile::tempdir().expect("a directory");
     let repository = filled(dir.path()).await;
     let inventory = read_inventory(&repository, DATABASE).await.expect("read");
@@ -136,7 +136,7 @@ async fn a_restore_that_begins_meanwhile_stops_it_and_keeps_its_backup() {
 }
 
 #[tokio::test]
-async fn a_lease_on_what_was_just_pruned_is_refused_and_pins_are_set_once() {
+async fn lease_on_pruned_backup_is_rejected_and_pins_are_set_once() {
     let dir = tempfile::tempdir().expect("a directory");
     let repository = filled(dir.path()).await;
     let backups = manifest::list(&repository).await.expect("listed");
@@ -193,7 +193,7 @@ async fn prune(repository: &Repository, at: i64) -> usize {
 }
 
 #[tokio::test]
-async fn the_key_of_a_backup_goes_with_it_and_everything_else_can_still_be_read() {
+async fn prune_deletes_backup_key_and_keeps_the_rest_readable() {
     let dir = tempfile::tempdir().expect("a directory");
     let repository = filled_encrypted(dir.path()).await;
     let backups = manifest::list(&repository).await.expect("listed");
@@ -217,7 +217,7 @@ async fn the_key_of_a_backup_goes_with_it_and_everything_else_can_still_be_read(
 }
 
 #[tokio::test]
-async fn a_key_that_an_interrupted_pruning_left_goes_with_the_next_one_and_no_other() {
+async fn next_prune_deletes_only_keys_orphaned_by_interruption() {
     let dir = tempfile::tempdir().expect("a directory");
     let repository = filled_encrypted(dir.path()).await;
     let backups = manifest::list(&repository).await.expect("listed");

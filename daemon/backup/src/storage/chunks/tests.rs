@@ -109,7 +109,7 @@ impl Fixture {
 }
 
 #[tokio::test]
-async fn a_large_file_comes_back_from_its_pieces_and_a_small_one_is_one_object() {
+async fn large_file_is_chunked_and_small_file_is_one_object() {
     for fixture in [Fixture::new(), Fixture::encrypted()] {
         let stored = fixture.resume(fixture.begin().await).await.expect("stored");
         let pieces: Vec<usize> = stored.files.iter().map(|file| file.pieces.len()).collect();
@@ -128,7 +128,7 @@ async fn a_large_file_comes_back_from_its_pieces_and_a_small_one_is_one_object()
 }
 
 #[tokio::test]
-async fn what_was_interrupted_goes_on_with_what_is_missing() {
+async fn interrupted_upload_resumes_with_missing_chunks() {
     for fixture in [Fixture::new(), Fixture::encrypted()] {
         let upload = fixture.begin().await;
         let object_path = |piece: &str| {
@@ -158,7 +158,7 @@ async fn what_was_interrupted_goes_on_with_what_is_missing() {
 }
 
 #[tokio::test]
-async fn an_interrupted_one_is_left_alone_when_others_may_read_now_and_after_a_start_of_the_host() {
+async fn upload_is_not_resumed_after_reboot_or_key_change() {
     let fixture = Fixture::encrypted();
     let upload = fixture.begin().await;
     upload.save_progress(&fixture.files()).expect("noted");
@@ -178,7 +178,7 @@ async fn an_interrupted_one_is_left_alone_when_others_may_read_now_and_after_a_s
 
 /// A chunk may be larger than the backlog limit, and a paused writer could never complete it.
 #[tokio::test]
-async fn nobody_is_held_before_there_is_something_to_store() {
+async fn writer_is_not_paused_before_a_chunk_is_complete() {
     let fixture = Fixture::new();
     let (repository, files) = (fixture.repository(), fixture.files());
     let mut upload = fixture.begin().await;
@@ -202,7 +202,7 @@ async fn nobody_is_held_before_there_is_something_to_store() {
 }
 
 #[tokio::test]
-async fn pieces_are_stored_while_the_file_is_still_written() {
+async fn chunks_are_stored_while_the_file_is_being_written() {
     for fixture in [Fixture::new(), Fixture::encrypted()] {
         let (repository, files) = (fixture.repository(), fixture.files());
         let content = content_of("base.tar");

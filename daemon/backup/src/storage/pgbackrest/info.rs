@@ -183,7 +183,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_pgbackrest_2_45_tells_is_read() {
+    fn parses_pgbackrest_2_45_info_output() {
         let text = br#"[{"archive":[{"database":{"id":1,"repo-key":1},"id":"15-1","max":"000000010000000000000005",
             "min":"000000010000000000000001"}],"backup":[{"annotation":{"epoch":"3","member":"m1"},
             "archive":{"start":"000000010000000000000003","stop":"0000000B0000000000000003"},"database":{"id":1,"repo-key":1},

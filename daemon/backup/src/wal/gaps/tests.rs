@@ -73,7 +73,7 @@ fn first(found: &AuditReport) -> Option<&str> {
 }
 
 #[test]
-fn without_a_hole_every_moment_since_the_oldest_backup_can_be_restored() {
+fn gapless_archive_is_restorable_from_the_oldest_backup() {
     let (found, missing) = evaluate(&sample_contents(), Some(&name(3, 49)));
     assert!(found.is_good() && missing.is_empty(), "{found:?}");
     assert_eq!((found.backups, found.segments), (3, 45));
@@ -84,7 +84,7 @@ fn without_a_hole_every_moment_since_the_oldest_backup_can_be_restored() {
 }
 
 #[test]
-fn a_hole_is_told_by_name_and_what_lies_behind_it_counts_from_the_next_backup() {
+fn gap_is_reported_and_window_restarts_at_next_backup() {
     let mut contents = sample_contents();
     for number in [22, 23] {
         contents.archive.objects.remove(&name(1, number));
@@ -111,7 +111,7 @@ fn a_hole_is_told_by_name_and_what_lies_behind_it_counts_from_the_next_backup() 
 }
 
 #[test]
-fn what_is_under_way_is_no_hole_and_what_the_server_was_told_of_is_one() {
+fn missing_segment_is_a_gap_only_once_reported_archived() {
     let mut contents = sample_contents();
     for number in [45, 49] {
         contents.archive.objects.remove(&name(3, number));
@@ -134,7 +134,7 @@ fn what_is_under_way_is_no_hole_and_what_the_server_was_told_of_is_one() {
 }
 
 #[test]
-fn what_was_pruned_behind_a_pinned_backup_is_no_hole() {
+fn wal_pruned_after_a_pinned_backup_is_not_a_gap() {
     let mut contents = sample_contents();
     contents.pinned.insert("b5".to_owned());
     for number in 8..20 {
@@ -148,7 +148,7 @@ fn what_was_pruned_behind_a_pinned_backup_is_no_hole() {
 }
 
 #[test]
-fn a_timeline_of_which_nothing_arrived_is_told() {
+fn reports_timeline_with_no_archived_wal() {
     let (found, _) = evaluate(&sample_contents(), Some(&name(4, 49)));
     assert!(found.problems[0].contains("timeline 4"), "{found:?}");
     let mut contents = sample_contents();
@@ -180,7 +180,7 @@ async fn push(repository: &Repository, dir: &std::path::Path, number: u64) {
 }
 
 #[tokio::test]
-async fn a_repository_with_a_lost_segment_is_told_and_a_segment_that_is_listed_later_is_there() {
+async fn audit_reports_lost_segment_but_not_one_listed_late() {
     let dir = tempfile::tempdir().expect("a directory");
     let at = dir.path().join("repository").display().to_string();
     let repository = Repository::open(&at).expect("opens");

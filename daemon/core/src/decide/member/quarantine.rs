@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_that_nobody_made_a_members_is_left_alone() {
+    fn unadopted_data_directory_requires_take_over() {
         let state = state_with_primaries(&["a"]);
         let adopted = DurableState {
             incarnation: Some(Incarnation(1)),
@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn a_number_that_was_granted_to_somebody_else_proves_nothing() {
+    fn timeline_granted_to_another_member_is_not_trusted() {
         let state = state_with_primaries(&["a", "c"]);
         // Timeline 3 belongs to c; b last followed a, in epoch 1.
         assert!(check(&state, Some(1), 0, &stopped(3, true)).is_some());
@@ -256,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn a_primary_that_was_granted_again_in_place_is_followed_without_being_told() {
+    fn timeline_of_regranted_primary_is_not_quarantined() {
         let state = state_with_primaries(&["a", "a", "a"]);
         assert!(check(&state, Some(1), 0, &stopped(4, true)).is_none());
         let state = state_with_primaries(&["a", "c", "a"]);
@@ -270,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn a_server_that_ran_out_of_recovery_needs_a_grant_to_show_for_it() {
+    fn leaving_recovery_without_a_grant_is_quarantined() {
         let state = state_with_primaries(&["b", "a"]);
         assert!(
             check(&state, Some(1), 1, &stopped(2, false)).is_none(),

@@ -218,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn streaming_is_proven_by_replay_beyond_what_was_there_when_it_attached() {
+    fn streaming_is_verified_by_replay_past_the_attach_lsn() {
         let attached = primary(100, vec![sender(1, 100, 100)]);
         let mut tracker = watch(&[(0, attached.clone()), (200, attached)]);
         assert_eq!(
@@ -231,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn another_connection_has_to_prove_itself_anew() {
+    fn new_connection_must_be_verified_again() {
         let mut tracker = watch(&[
             (0, primary(100, vec![sender(1, 100, 100)])),
             (200, primary(150, vec![sender(1, 150, 150)])),
@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn a_standby_that_is_gone_is_late_at_once_until_it_has_what_it_missed() {
+    fn disconnected_standby_is_late_until_it_catches_up() {
         let mut tracker = watch(&[
             (0, primary(100, vec![sender(1, 100, 100)])),
             (200, primary(200, vec![])),
@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn a_standby_that_flushes_nothing_is_late_and_one_that_keeps_up_behind_writers_is_not() {
+    fn stalled_standby_is_late_but_steadily_trailing_one_is_not() {
         let frozen = |at_primary| primary(at_primary, vec![sender(1, 100, 100)]);
         let tracker = watch(&[(0, frozen(100)), (200, frozen(200)), (400, frozen(300))]);
         assert_eq!(
@@ -274,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn a_standby_that_was_gray_or_gone_is_trusted_again_after_long_streaming_only() {
+    fn failed_standby_is_trusted_only_after_sustained_streaming() {
         let healthy = |at_primary: u64, started| {
             primary(at_primary, vec![sender(started, at_primary, at_primary)])
         };
@@ -296,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn names_of_another_epoch_and_foreign_names_are_nobody() {
+    fn ignores_foreign_and_other_epoch_application_names() {
         let mut other = sender(1, 100, 100);
         other.application_name = "b~000000ab~2".to_owned();
         let mut foreign = sender(1, 100, 100);
@@ -306,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_of_the_rule_that_was_never_seen_is_late_since_the_server_came() {
+    fn unseen_sync_quorum_member_is_late_since_server_start() {
         let tracker = watch(&[(0, primary(100, vec![]))]);
         let rule = SyncQuorum {
             id: SyncQuorumId(1),

@@ -80,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn what_another_member_found_counts_until_the_next_look_goes_well() {
+    fn failed_audit_keeps_earlier_findings_of_another_member() {
         let (before, failed) = (audit(10, Some(10)), audit(20, None));
         for all in [
             [("a", &before), ("b", &failed)],

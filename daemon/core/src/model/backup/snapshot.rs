@@ -283,7 +283,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_uuid_is_read_as_it_is_written_and_nothing_else_is_one() {
+    fn uuid_round_trips_and_malformed_input_is_rejected() {
         for bits in [0, u128::MAX, 0x0123_4567_89ab_cdef_0123_4567_89ab_cdef] {
             let id = SnapshotId::from_random(bits);
             assert_eq!(id.as_str().parse::<SnapshotId>(), Ok(id.clone()));

@@ -70,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_lies_within_is_known_by_its_word() {
+    fn work_dir_maps_to_its_tablespace_only_for_same_purpose() {
         let tablespace_dir = Path::new("/mnt/fast");
         let aside = work_dir(tablespace_dir, "aside");
         assert_eq!(tablespace_of(&aside, "aside"), Some(tablespace_dir));
@@ -79,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mapping_is_read_as_it_is_written() {
+    fn tablespace_mapping_round_trips() {
         let (old_dir, new_dir) = (Path::new("/a=b/c"), Path::new("/srv/x=y"));
         let text = mapping(old_dir, new_dir);
         assert_eq!(text, "/a\\=b/c=/srv/x\\=y");

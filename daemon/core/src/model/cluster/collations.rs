@@ -62,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn another_version_of_a_locale_that_both_have_keeps_a_member_out() {
+    fn collation_version_mismatch_blocks_promotion() {
         let map = |pairs: &[(&str, &str)]| {
             let pairs = pairs
                 .iter()

@@ -318,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failover_is_called_a_failover() {
+    fn failover_is_recorded_as_failover() {
         assert_eq!(
             message("granted", "primary-silent; may be lost: 12 bytes"),
             "selected as primary in an automatic failover: primary-silent; may be lost: 12 bytes"

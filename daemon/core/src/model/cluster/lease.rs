@@ -391,7 +391,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_preset_keeps_the_inequality() {
+    fn every_preset_satisfies_lease_timing_constraints() {
         for preset in [Preset::Fast, Preset::Lan, Preset::Wan] {
             assert_eq!(
                 preset.times().problems(),

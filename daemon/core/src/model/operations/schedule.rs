@@ -235,7 +235,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn versions_are_written_as_people_write_them() {
+    fn formats_version_numbers_in_dotted_form() {
         assert_eq!(version_text(150_021), "15.21");
         assert_eq!(version_text(90_624), "9.6.24");
     }
@@ -258,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_done_reads_as_a_sentence() {
+    fn formats_scheduled_actions_and_conditions() {
         let name = |name: &str| name.parse::<MemberName>().ok();
         let to_best = ScheduledAction::Switchover {
             from: name("a"),

@@ -211,7 +211,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_slot_is_written_as_it_is_read() {
+    fn slot_definition_round_trips() {
         for text in ["physical", "logical app pgoutput", "logical app wal2json"] {
             let slot: PermanentSlot = text.parse().expect(text);
             assert_eq!(slot.to_string(), text);
@@ -231,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn names_are_postgresqls_and_not_the_members() {
+    fn rejects_invalid_and_reserved_slot_names() {
         assert_eq!(name_problem("cdc_1"), None);
         for name in ["", "Cdc", "a-b", "clusterd_b", &"x".repeat(64)] {
             assert!(name_problem(name).is_some(), "{name}");

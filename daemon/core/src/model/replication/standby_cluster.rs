@@ -133,7 +133,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_place_is_read_as_it_is_written() {
+    fn remote_primary_round_trips() {
         for text in [
             "10.1.0.1:5432",
             "db1.example,db2.example:5433 slot=site_b",
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn what_will_not_do_is_told_with_what_would() {
+    fn invalid_input_error_shows_the_expected_form() {
         for text in [
             "",
             "db1",

@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rule_is_blocked_when_fewer_than_k_are_left() {
+    fn sync_quorum_is_blocked_when_fewer_than_k_remain() {
         assert!(!rule(1, &["b", "c"]).is_blocked_by_standbys(&sealed(&["b"])));
         assert!(rule(1, &["b", "c"]).is_blocked_by_standbys(&sealed(&["b", "c"])));
         assert!(rule(2, &["b", "c"]).is_blocked_by_standbys(&sealed(&["c"])));
@@ -226,7 +226,7 @@ mod tests {
     /// In `strict` mode, b is re-cloned from c while c waits for it. Then c crashes, is granted a
     /// new epoch, and crashes again before its promotion.
     #[test]
-    fn whoever_was_promoted_later_blocks_older_rules_also_when_its_next_grant_failed() {
+    fn later_promotion_blocks_older_quorums_despite_failed_grant() {
         let seal = |name: &str, incarnation: u32| SealReport {
             member: name.parse().expect("name"),
             incarnation: Incarnation(incarnation),
@@ -269,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn the_joint_rule_asks_for_the_smallest_k_of_the_union() {
+    fn joint_quorum_uses_smallest_k_over_union_of_members() {
         let joint =
             SyncQuorum::joint([&rule(2, &["b", "c"]), &rule(1, &["d"])]).expect("two quorums");
         assert_eq!(joint.k, 1);

@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sync_name_is_read_back_as_it_was_written_and_nothing_else_is() {
+    fn sync_name_round_trips_and_other_names_are_rejected() {
         let longest = SyncName {
             member: "a23456789012345678901234567890b".parse().expect("name"),
             incarnation: Incarnation(u32::MAX),
@@ -245,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn names_are_empty_for_nobody_and_a_fence_for_a_rule_without_members() {
+    fn names_are_empty_for_k_zero_and_fence_for_empty_quorum() {
         assert_eq!(names_text(&rule(0, &[])), "");
         assert_eq!(names_text(&rule(1, &[])), FENCE);
         assert_eq!(

@@ -347,7 +347,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_have_places_and_go_one_by_one_or_all_at_once() {
+    fn lines_are_ordered_and_removed_singly_or_all_at_once() {
         let mut access = BTreeMap::new();
         for (key, value) in [
             ("hba.20", "host all all 10.0.0.0/8 scram-sha-256"),
@@ -367,7 +367,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_refused_says_why() {
+    fn rejected_lines_report_the_reason() {
         for (key, value, expected) in [
             ("hba", "host all all all trust", "hba.10="),
             ("hba.0", "local all all peer", "1 to 9999"),

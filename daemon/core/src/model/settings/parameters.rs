@@ -209,13 +209,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_list_is_sorted_and_without_twins() {
+    fn list_is_sorted_and_has_no_duplicates() {
         assert!(MANAGED.windows(2).all(|pair| pair[0].0 < pair[1].0));
         assert!(CODE_PARAMETERS.windows(2).all(|pair| pair[0] < pair[1]));
     }
 
     #[test]
-    fn what_is_refused_says_why() {
+    fn rejected_parameters_report_the_reason() {
         for (name, value, expected) in [
             ("Fsync", "off", "acknowledged commits"),
             ("primary_conninfo", "x", "controls replication"),
@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn a_program_comes_only_from_a_config_file() {
+    fn code_executing_parameters_require_a_config_file() {
         for name in [
             "Shared_Preload_Libraries",
             "plperl.on_init",

@@ -317,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_is_named_changes_and_what_is_emptied_goes() {
+    fn changes_only_named_keys_and_empty_value_unsets() {
         let (change, problems) = SettingsChange::read(&[
             set("mode", "strict", None),
             set("zones.a", "east", None),
@@ -350,7 +350,7 @@ mod tests {
     }
 
     #[test]
-    fn everything_that_will_not_do_is_told_at_once_with_what_would() {
+    fn reports_all_invalid_settings_with_expected_values() {
         let (change, problems) = SettingsChange::read(&[
             set("mode", "quorum", None),
             set("k", "-1", None),

@@ -190,7 +190,7 @@ mod tests {
     const HOUR: u64 = 60 * MINUTE;
 
     #[test]
-    fn the_newest_moment_lies_at_or_before_now_and_the_next_one_after_it() {
+    fn latest_is_at_or_before_now_and_next_is_after() {
         for (text, latest, next) in [
             ("every 4h", MONDAY - 2 * HOUR, MONDAY + 2 * HOUR),
             ("every 6h", MONDAY, MONDAY + 6 * HOUR),
@@ -221,14 +221,14 @@ mod tests {
     }
 
     #[test]
-    fn before_its_first_moment_there_is_only_a_next_one() {
+    fn has_no_latest_before_the_first_occurrence() {
         let schedule = read("daily 02:00");
         assert_eq!(schedule.latest(HOUR), None);
         assert_eq!(schedule.next(HOUR), Some(2 * HOUR));
     }
 
     #[test]
-    fn what_is_shown_is_read_back_and_what_is_no_schedule_is_refused_with_the_forms() {
+    fn schedule_round_trips_and_errors_list_valid_forms() {
         for text in [
             "off",
             "every 90min",
@@ -289,7 +289,7 @@ mod tests {
 
     /// Schedules are in UTC, so an hour that a time zone skips or repeats occurs exactly once.
     #[test]
-    fn a_change_to_or_from_summer_time_moves_nothing() {
+    fn daylight_saving_changes_do_not_shift_schedules() {
         // 2026-10-25, 2026-11-01, 2027-03-14 and 2027-03-28: Europe and North America, 00:00 UTC.
         for midnight in [
             1_792_886_400_000,
@@ -317,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn backward_and_forward_find_the_same_moments_of_cron() {
+    fn cron_latest_and_next_find_the_same_occurrences() {
         for text in [
             "*/7 */5 * * *",
             "30 2 * * mon-fri",

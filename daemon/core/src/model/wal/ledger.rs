@@ -218,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_rewind_leaves_behind() {
+    fn lists_timelines_abandoned_by_a_rewind() {
         // 1 to 2 at 200; from 2, 3 at 300 and 4 at 400; from 4, 5 at 500.
         let ledger = Ledger {
             base: TimelineId(1),
@@ -253,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn a_dead_branch_is_diverged_however_long_it_is() {
+    fn abandoned_branch_is_diverged_regardless_of_length() {
         let ledger = Ledger {
             base: TimelineId(1),
             entries: vec![

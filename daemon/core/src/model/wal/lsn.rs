@@ -55,14 +55,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_lsn_is_read_back_as_it_is_printed() {
+    fn lsn_round_trips() {
         for text in ["0/0", "16/B374D848", "FFFFFFFF/FFFFFFFF", "0/3000060"] {
             assert_eq!(text.parse::<Lsn>().expect("valid").to_string(), text);
         }
     }
 
     #[test]
-    fn what_is_no_lsn_is_refused() {
+    fn rejects_malformed_lsn() {
         for text in [
             "",
             "/",

@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_full_schedule_backups_are_counted() {
+    fn backup_type_follows_count_without_full_schedule() {
         let mut settings = RecoverySettings::default();
         assert_eq!(types(&settings, 0..3), "FFF");
         settings.incrementals = 2;
@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn schedules_select_the_type_and_a_missed_time_is_made_up_once() {
+    fn schedules_select_type_and_missed_run_is_caught_up_once() {
         let settings = schedules("daily 02:00", "every 12h");
         assert_eq!(types(&settings, 0..28), "FIFIIIIIIIIIDIIIIIIIIIIIDIFI");
         assert_eq!(types(&settings, [3, 4, 15, 16, 80, 81]), "FIDIFI");

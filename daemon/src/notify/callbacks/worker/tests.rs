@@ -127,7 +127,7 @@ const PRIMARY: ServerState = ServerState::Primary {
 };
 
 #[tokio::test]
-async fn a_program_is_told_as_patroni_tells_it_and_nothing_of_our_environment() {
+async fn hook_gets_patroni_arguments_and_no_daemon_environment() {
     let script =
         "echo \"$*\" > $HERE/arguments; env > $HERE/environment; echo said; echo wrong >&2";
     let fixture = Fixture::new(Kind::OnStart, script, LONG);
@@ -156,7 +156,7 @@ async fn a_program_is_told_as_patroni_tells_it_and_nothing_of_our_environment() 
 }
 
 #[tokio::test]
-async fn a_program_that_hangs_is_killed_with_its_children_and_the_newest_word_follows() {
+async fn hung_hook_is_killed_with_children_and_latest_call_runs() {
     let script = "case $3 in primary) sleep 1000 & echo $! > $HERE/child; wait;; \
                   *) echo $3 >> $HERE/after;; esac";
     let limit = Duration::from_secs(1);
@@ -178,7 +178,7 @@ async fn a_program_that_hangs_is_killed_with_its_children_and_the_newest_word_fo
 }
 
 #[tokio::test]
-async fn what_fails_and_what_cannot_be_started_is_recorded() {
+async fn hook_failures_and_spawn_errors_are_recorded() {
     let fixture = Fixture::new(Kind::OnStart, "exit 3", LONG);
     fixture.observe(STANDBY);
     let stats = fixture
@@ -197,7 +197,7 @@ async fn what_fails_and_what_cannot_be_started_is_recorded() {
 }
 
 #[tokio::test]
-async fn what_a_program_leaves_running_is_not_waited_for_and_its_flood_is_bounded() {
+async fn hook_background_process_is_not_awaited_and_output_is_bounded() {
     let script = "(echo $$ >/dev/null; sleep 1000) & echo $! > $HERE/child; \
                   yes | head -c 1000000; exit 0";
     let fixture = Fixture::new(Kind::OnStart, script, LONG);
@@ -217,7 +217,7 @@ async fn what_a_program_leaves_running_is_not_waited_for_and_its_flood_is_bounde
 }
 
 #[tokio::test]
-async fn before_stop_is_waited_for_within_its_limit_and_killed_when_a_fence_comes() {
+async fn before_stop_is_awaited_until_timeout_and_killed_on_fence() {
     let script = "test -e $HERE/quick && exit 1; echo $$ > $HERE/pid; sleep 1000";
     let fixture = Fixture::new(Kind::BeforeStop, script, LONG);
     fixture.callbacks.before_stop().await;
@@ -251,7 +251,7 @@ async fn before_stop_is_waited_for_within_its_limit_and_killed_when_a_fence_come
 }
 
 #[tokio::test]
-async fn pre_promote_allows_only_by_ending_well() {
+async fn pre_promote_allows_promotion_only_on_success() {
     let script = "test -e $HERE/allowed";
     let fixture = Fixture::new(Kind::PrePromote, script, LONG);
     assert!(!fixture.callbacks.pre_promote().await, "no server was seen");
@@ -269,7 +269,7 @@ async fn pre_promote_allows_only_by_ending_well() {
 }
 
 #[tokio::test]
-async fn before_stop_returns_at_its_limit() {
+async fn before_stop_returns_at_timeout() {
     let fixture = Fixture::new(Kind::BeforeStop, "sleep 1000", Duration::from_secs(1));
     fixture.observe(PRIMARY);
     let begin = Instant::now();
@@ -282,7 +282,7 @@ async fn before_stop_returns_at_its_limit() {
 }
 
 #[tokio::test]
-async fn the_end_of_the_daemon_leaves_no_program_behind() {
+async fn daemon_shutdown_leaves_no_hook_running() {
     let fixture = Fixture::new(Kind::OnStart, "echo $$ > $HERE/pid; sleep 1000", LONG);
     fixture.observe(STANDBY);
     let pid = fixture.line("pid").await;

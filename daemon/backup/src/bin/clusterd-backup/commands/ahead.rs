@@ -233,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn what_lies_ready_is_bounded_and_follows_recovery() {
+    fn prefetch_is_bounded_and_follows_recovery() {
         assert_eq!(next(at(1, 7), None, 2), Some(at(1, 8)));
         assert_eq!(next(at(1, 7), Some(at(1, 8)), 2), Some(at(1, 9)));
         assert_eq!(next(at(1, 7), Some(at(1, 9)), 2), None);

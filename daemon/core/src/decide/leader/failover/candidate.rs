@@ -375,7 +375,7 @@ mod tests {
 
     /// An ineligible member is not promoted for being ahead, but still defines the best position.
     #[test]
-    fn a_member_that_says_why_not_is_no_candidate() {
+    fn ineligible_member_is_not_a_candidate() {
         let (mut state, ages) = (ClusterState::default(), BTreeMap::new());
         let mut reports = BTreeMap::new();
         for (number, name, end) in [(1, "a", 900), (2, "b", 800)] {
@@ -443,7 +443,7 @@ mod tests {
     /// If the most advanced member is ineligible, a candidate that received nothing from the latest
     /// epoch must not count as having no lag.
     #[test]
-    fn a_member_that_lacks_a_whole_reign_is_behind_by_all_of_it() {
+    fn lag_includes_an_entirely_missed_epoch() {
         let mut state = ClusterState::default();
         for (epoch, timeline, parent, start) in [(1, 2, 1, 100), (2, 3, 2, 500)] {
             state.ledger.entries.push(LedgerEntry {

@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn every_kind_of_difference_is_told_and_none_where_there_is_none() {
+    fn reports_every_digest_difference_without_false_positives() {
         let standby = counted(&[("a", 1, "x"), ("b", 2, "y"), ("c", 3, "z"), ("d", 4, "z")]);
         assert_eq!(standby.differences(&standby.clone()), Vec::<String>::new());
         let copy = counted(&[("a", 2, "x"), ("b", 2, "Y"), ("d", 4, "z"), ("e", 0, "0")]);
