@@ -306,8 +306,9 @@ fn readme(collection: &Collection) -> String {
     text.push_str(
         "\nEach member's directory contains its view of the status, history and settings, \
          its\n`explain` output, its configuration, the end of its log and its control data. \
-         Secrets are\nreplaced by ***. The PostgreSQL log is not included because it may \
-         contain row data.\n",
+         With the admin\ntoken, the secrets of reachable members are replaced by ***; without it, \
+         nothing is redacted.\nThe PostgreSQL log is not included because it may contain row \
+         data.\n",
     );
     text
 }
