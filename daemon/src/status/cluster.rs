@@ -18,7 +18,7 @@ use crate::status::model::{FailoverForecast, Joiner, LeaseView, LocalStatus};
 pub fn build(
     local_status: &LocalStatus,
     lease: &dyn LeaseView,
-    foresight: &dyn FailoverForecast,
+    forecast: &dyn FailoverForecast,
 ) -> v1::Status {
     let now = lease.now();
     let all = topology::members(local_status, now);
@@ -77,7 +77,7 @@ pub fn build(
             .map(|(member, maintenance)| wire::maintenance(member, maintenance))
             .collect(),
         not_granted: local_status.not_granted.clone(),
-        candidates: candidates(local_status, now, foresight),
+        candidates: candidates(local_status, now, forecast),
         applied_index: local_status.applied_index,
         maximum_lag_on_failover_bytes: state.settings.maximum_lag_on_failover_bytes,
         initializer: state
@@ -132,10 +132,10 @@ fn verdicts(local_status: &LocalStatus, now: BootTime, checks: &[Check]) -> Vec<
 fn candidates(
     local_status: &LocalStatus,
     now: BootTime,
-    foresight: &dyn FailoverForecast,
+    forecast: &dyn FailoverForecast,
 ) -> Vec<v1::Candidate> {
     let obstacle = local_status.with_view(now, explain::obstacle);
-    let all = foresight.candidates(local_status).into_iter();
+    let all = forecast.candidates(local_status).into_iter();
     all.map(|mut candidate| {
         if candidate.reasons.is_empty() {
             candidate
@@ -164,7 +164,7 @@ fn joiner(local_status: &LocalStatus, joiner: &Joiner) -> v1::Joiner {
 pub fn notes(
     local_status: &LocalStatus,
     now: BootTime,
-    foresight: &dyn FailoverForecast,
+    forecast: &dyn FailoverForecast,
     kind: &RequestKind,
 ) -> Vec<String> {
     let mut notes = Vec::new();
@@ -185,7 +185,7 @@ pub fn notes(
     if !kind.moves_primary() {
         return notes;
     }
-    let candidates = foresight.candidates(local_status);
+    let candidates = forecast.candidates(local_status);
     let wanted = kind.named_member();
     match candidates
         .iter()
