@@ -416,7 +416,7 @@ fn snapshot_rejects_bad_requests_and_skips_unreachable_member() -> Result<()> {
     let none = "00000000-0000-4000-8000-000000000000";
     for (arguments, code, words) in [
         (&["status", none][..], 3, "000000000000 does not exist"),
-        (&["status", "nonsense"], 3, "is not a valid uuid"),
+        (&["status", "nonsense"], 3, "is not a valid snapshot UUID"),
         (&["download", none], 3, "000000000000 does not exist"),
         (&["create"], 3, "contains the whole database"),
         (
