@@ -121,11 +121,22 @@ fn a_daemon_that_dies_while_values_are_recorded_leaves_a_healthy_cluster() -> Re
         std::thread::yield_now();
     }
     cluster.members[primary].kill_daemon()?;
+    let logged_before_restart = std::fs::read(&log)?.len();
     cluster.members[primary].start()?;
-    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    let successor = cluster.wait_healthy(WAIT_TIMEOUT)?;
+    // The single-user run writes WAL that no standby receives. If the daemon died after that and a
+    // standby was promoted, the old primary has diverged and needs a rewind, but never a clone.
+    let after = incarnations(&cluster)?;
+    for member in (0..3).filter(|member| *member != primary || successor == primary) {
+        ensure!(
+            after[member] == before[member],
+            "member {member} was cloned or rewound"
+        );
+    }
+    let logged = std::fs::read(&log)?;
     ensure!(
-        incarnations(&cluster)? == before,
-        "a member was cloned or rewound"
+        !String::from_utf8_lossy(&logged[logged_before_restart..]).contains("action=clone"),
+        "the old primary was cloned"
     );
     wait_until("every member has the lower value", 4 * WAIT_TIMEOUT, || {
         let all: Result<Vec<String>, String> = (0..3).map(|it| shown(&cluster, it)).collect();
