@@ -1,4 +1,4 @@
-//! Forms the cluster and records its first data directory.
+//! Forms the cluster and records its bootstrap.
 
 use crate::model::EventKind;
 use crate::model::{Addresses, ClusterState, Member, MemberKind, MemberName, Tags, TimelineId};
