@@ -16,6 +16,9 @@ use crate::recovery::{self, AtTarget};
 
 /// How often to check whether the server has been stopped.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// How long the directory outlives a stopped server. `pg_ctl stop` polls it every 100 ms, and fails
+/// if it is gone.
+const REMOVAL_DELAY: Duration = Duration::from_secs(2);
 
 #[derive(clap::Args)]
 pub struct Flags {
@@ -74,7 +77,11 @@ async fn restore_and_serve(flags: &Flags) -> Result<()> {
         newest_commit_unix_ms: recovery.stop.newest_commit_unix_ms,
     }))?;
     let until = Instant::now() + flags.keep_for;
-    while Instant::now() < until && copy.into.join("postmaster.pid").exists() {
+    while Instant::now() < until {
+        if !copy.into.join("postmaster.pid").exists() {
+            tokio::time::sleep(REMOVAL_DELAY).await;
+            break;
+        }
         tokio::time::sleep(POLL_INTERVAL.min(until - Instant::now())).await;
     }
     Ok(())
