@@ -7,7 +7,7 @@ use cluster_core::change::feature::{self, FEATURE_VERSION};
 use cluster_core::decide::leader::failover::candidate::assess;
 use cluster_core::decide::leader::summarize;
 use cluster_core::decide::member::retry::Retries;
-use cluster_core::decide::{Reason, decide_member};
+use cluster_core::decide::{Action, MemberVerdict, Reason, decide_member};
 use cluster_core::model::Epoch;
 use cluster_core::model::cluster::check::CheckResult;
 use cluster_core::model::cluster::lease::BootTime;
@@ -103,6 +103,33 @@ fn a_new_feature_needs_every_member() {
     assert_eq!(check(&fixture, FEATURE_VERSION), Ok(()));
     fixture.reports.remove(&name("c"));
     assert!(check(&fixture, FEATURE_VERSION).is_err());
+}
+
+#[test]
+fn notifications_back_off_once_an_election_would_have_finished() {
+    let (fixture, health) = (Fixture::new(), Health::default());
+    let notify = MemberVerdict {
+        action: Action::Tell(Box::new(Command::SettleLease)),
+        reason: Reason::Released(Epoch(1)),
+    };
+    let mut retries = Retries::default();
+    let mut delays_ms = Vec::new();
+    for _ in 0..70 {
+        retries.failed(&notify.action, BootTime::default(), "no leader".to_owned());
+        let verdict = with_view(
+            &fixture.state,
+            &standby(200),
+            None,
+            false,
+            &fixture.reports,
+            &health,
+            |view| retries.review(view, notify.clone()),
+        );
+        if let Reason::BackingOff(delay) = verdict.reason {
+            delays_ms.push(delay.as_millis());
+        }
+    }
+    assert_eq!(delays_ms, [100, 200, 400, 800, 1000, 1000]);
 }
 
 #[test]

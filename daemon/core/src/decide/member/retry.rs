@@ -18,6 +18,8 @@ use crate::decide::reason::Reason;
 const ATTEMPTS: u32 = 3;
 /// A requested clone fails after this many attempts. An automatic one is retried indefinitely.
 const REQUESTED_CLONE_ATTEMPTS: u32 = 6;
+/// A command is resent to the Raft leader this many times without backoff, which covers an election.
+const PROMPT_NOTIFICATIONS: u32 = 64;
 /// How long other candidates are preferred after a failed promotion or fast-forward.
 const FAILURE_PENALTY: Duration = Duration::from_secs(10);
 
@@ -30,6 +32,7 @@ enum Operation {
     Start,
     FastForward,
     Promote,
+    Notify,
     Other,
 }
 
@@ -42,15 +45,22 @@ impl Operation {
             Action::StartSealed => Operation::Start,
             Action::FastForward { .. } => Operation::FastForward,
             Action::Promote { .. } => Operation::Promote,
+            Action::Tell(_) => Operation::Notify,
             _ => Operation::Other,
         }
     }
 
     /// Every clone forces a checkpoint on its source, so copies back off furthest.
     fn delay(self, failures: u32) -> Duration {
+        let failures = match self {
+            Operation::Notify if failures <= PROMPT_NOTIFICATIONS => return Duration::ZERO,
+            Operation::Notify => failures - PROMPT_NOTIFICATIONS,
+            _ => failures,
+        };
         let (first_ms, longest_ms) = match self {
             Operation::Initdb | Operation::Clone | Operation::Rewind => (1000, 120_000),
             Operation::Start => (100, 10_000),
+            Operation::Notify => (100, 1000),
             Operation::FastForward | Operation::Promote | Operation::Other => (0, 0),
         };
         let doublings = failures.saturating_sub(1).min(16);
