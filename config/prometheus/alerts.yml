@@ -664,7 +664,7 @@ groups:
           description: >-
             A change on {{ $labels.name }} ({{ $labels.scope }}) has been waiting for a PostgreSQL
             restart for an hour.
-          runbook_url: left-open.md
+          runbook_url: pause-or-pending-restart.md
 
       # There is no automatic failover during a pause. Half an hour allows for a long planned task.
       - alert: MatriarchPaused
@@ -677,4 +677,4 @@ groups:
           description: >-
             {{ $labels.scope }} has been paused for 30 minutes, so there is no automatic failover. The
             lease is still enforced.
-          runbook_url: left-open.md
+          runbook_url: pause-or-pending-restart.md
