@@ -650,6 +650,35 @@ groups:
             free. A primary steps down when its volume is full.
           runbook_url: disk-slow-or-full.md
 
+  - name: matriarch-sites
+    rules:
+      # Every member polls the paired site. One that reaches it is enough.
+      - alert: MatriarchSiteUnreachable
+        expr: max by (scope) (clusterd_site_other_reachable) == 0
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'Cluster {{ $labels.scope }} cannot reach its paired site'
+          description: >-
+            No member of {{ $labels.scope }} has received a report of the paired site for 2 minutes.
+          runbook_url: site-link.md
+
+      # An unknown lag has no series, so this fires unless the lag is known to be low.
+      - alert: MatriarchSiteLags
+        expr: >-
+          max by (scope) (clusterd_site_passive) == 1
+          unless max by (scope) (clusterd_site_lag_seconds) <= 60
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'The lag of standby cluster {{ $labels.scope }} is high or unknown'
+          description: >-
+            For 5 minutes, {{ $labels.scope }} has been more than a minute behind the active site, or
+            unable to measure its lag.
+          runbook_url: site-link.md
+
   - name: matriarch-upkeep
     rules:
       # A rolling restart applies such a change in one pass; after an hour it has probably been

@@ -1131,3 +1131,43 @@ tests:
       - expr: 'ALERTS{alertname="MatriarchCheckFailed",alertstate="firing"}'
         eval_time: 8m
         exp_samples: []
+
+  - name: the link between the sites is cut after 10 minutes, and slow from 20 to 30
+    interval: 1m
+    input_series:
+      - series: 'clusterd_site_passive{scope="west",name="b1"}'
+        values: '1x40'
+      - series: 'clusterd_site_other_reachable{scope="west",name="b1"}'
+        values: '1x9 0x9 1x20'
+      - series: 'clusterd_site_other_reachable{scope="west",name="b2"}'
+        values: '0x40'
+      - series: 'clusterd_site_lag_seconds{scope="west",name="b1"}'
+        values: '0x9 stale _x9 300x9 0x10'
+    promql_expr_test:
+      - expr: 'ALERTS{alertname="MatriarchSiteUnreachable",alertstate="firing"}'
+        eval_time: 9m
+        exp_samples: []
+      - expr: 'ALERTS{alertname="MatriarchSiteUnreachable",alertstate="firing"}'
+        eval_time: 13m
+        exp_samples:
+          - labels: 'ALERTS{alertname="MatriarchSiteUnreachable",alertstate="firing",severity="warning",scope="west"}'
+            value: 1
+      - expr: 'ALERTS{alertname="MatriarchSiteUnreachable",alertstate="firing"}'
+        eval_time: 21m
+        exp_samples: []
+      - expr: 'ALERTS{alertname="MatriarchSiteLags",alertstate="firing"}'
+        eval_time: 9m
+        exp_samples: []
+      - expr: 'ALERTS{alertname="MatriarchSiteLags",alertstate="firing"}'
+        eval_time: 16m
+        exp_samples:
+          - labels: 'ALERTS{alertname="MatriarchSiteLags",alertstate="firing",severity="warning",scope="west"}'
+            value: 1
+      - expr: 'ALERTS{alertname="MatriarchSiteLags",alertstate="firing"}'
+        eval_time: 28m
+        exp_samples:
+          - labels: 'ALERTS{alertname="MatriarchSiteLags",alertstate="firing",severity="warning",scope="west"}'
+            value: 1
+      - expr: 'ALERTS{alertname="MatriarchSiteLags",alertstate="firing"}'
+        eval_time: 32m
+        exp_samples: []

@@ -51,7 +51,8 @@ struct Flags {
     #[arg(long)]
     take_over: bool,
     /// Discard this host's cluster membership by renaming the state directory. The PostgreSQL data
-    /// is kept; once all members have done this, they form a new cluster at their next start.
+    /// is kept, but not the settings, history or backup catalog. Once all members have done this,
+    /// they form a new cluster at their next start.
     #[arg(long, conflicts_with = "take_over")]
     forget_cluster: bool,
     /// Change nothing. With --take-over, print what would be imported or refused and how to roll
@@ -162,6 +163,10 @@ fn forget_cluster(config: &Config, flags: &Flags) -> anyhow::Result<()> {
     println!(
         "{state} will be renamed to {next}; rename it back to undo this. The PostgreSQL data \
          is not touched."
+    );
+    println!(
+        "The cluster's settings, history and backup catalog are discarded. To keep them after \
+         losing a majority of the members, use `clusterctl recover` instead."
     );
     if flags.dry_run {
         return Ok(());

@@ -139,6 +139,14 @@ paths:
         "403": {description: "Not allowed"}
         "412": {description: "The revision has changed"}
         "503": {description: "Failed, no Raft leader, or outcome unknown"}
+  /site:
+    get:
+      summary: "Return the site's role, the paired site and the lag between them"
+      responses:
+        "200":
+          description: "The site's status. An unknown lag has null values"
+          content: {application/json: {}}
+        "502": {description: "The cluster has not formed yet"}
   /dsn:
     get:
       summary: "Return a libpq connection string"
@@ -189,6 +197,99 @@ paths:
       summary: "Report that Patroni's failsafe mode is not supported"
       responses:
         "502": {description: "Always"}
+  /handoff:
+    get:
+      summary: "Show the steps of the handoff"
+      responses:
+        "200":
+          description: "As `clusterctl handoff status -o json`"
+          content: {application/json: {schema: {type: object}}}
+  /handoff/report-timestamp:
+    post:
+      summary: "Report the state that would survive a handoff"
+      security: [{bearer: []}, {basic: []}]
+      requestBody:
+        content:
+          application/json:
+            schema:
+              type: object
+              properties:
+                members: {type: array, items: {}, description: "The participants; default: every database member"}
+                archive_timeout_ms: {type: integer, description: "Time limit for reading the upstream archive"}
+      responses:
+        "200": {description: "As `clusterctl handoff report-timestamp -o json`"}
+        "400": {description: "Invalid request"}
+        "401": {description: "Missing or wrong token"}
+        "403": {description: "Not allowed"}
+        "412": {description: "Not possible in the current state"}
+        "503": {description: "No Raft leader, outcome unknown, or another member must be asked"}
+  /handoff/reset-state:
+    post:
+      summary: "Accept a report and start the resolution"
+      security: [{bearer: []}, {basic: []}]
+      requestBody:
+        content:
+          application/json:
+            schema:
+              type: object
+              properties:
+                token: {type: string, description: "The token of the report"}
+                reason: {type: string, description: "Recorded in the history"}
+                dry_run: {type: boolean, description: "Change nothing"}
+      responses:
+        "200": {description: "The dry run was accepted"}
+        "202": {description: "Recorded; the body is that of GET /handoff"}
+        "400": {description: "Invalid request"}
+        "401": {description: "Missing or wrong token"}
+        "403": {description: "Not allowed"}
+        "412": {description: "Not possible in the current state"}
+        "503": {description: "No Raft leader, outcome unknown, or another member must be asked"}
+  /handoff/database:
+    post:
+      summary: "Confirm, resolve and promote"
+      security: [{bearer: []}, {basic: []}]
+      requestBody:
+        content:
+          application/json:
+            schema:
+              type: object
+              properties:
+                oldest_acceptable: {type: string, description: "Refuse an older or undated state"}
+                members: {type: array, items: {}, description: "The participants; default: every database member"}
+                archive_timeout_ms: {type: integer, description: "Time limit for reading the upstream archive"}
+                reason: {type: string, description: "Recorded in the history"}
+                dry_run: {type: boolean, description: "Change nothing"}
+      responses:
+        "200": {description: "The dry run was accepted"}
+        "202": {description: "Recorded; the body is that of GET /handoff"}
+        "400": {description: "Invalid request"}
+        "401": {description: "Missing or wrong token"}
+        "403": {description: "Not allowed"}
+        "412": {description: "Not possible in the current state"}
+        "503": {description: "No Raft leader, outcome unknown, or another member must be asked"}
+  /handoff/{step}:
+    post:
+      summary: "Start or retry a step of the handoff, or cancel it"
+      security: [{bearer: []}, {basic: []}]
+      parameters:
+        - {name: step, in: path, required: true, schema: {type: string}, description: "deprovision, promote, reprovision, migrate, protect or cancel"}
+      requestBody:
+        content:
+          application/json:
+            schema:
+              type: object
+              properties:
+                reason: {type: string, description: "Recorded in the history"}
+                dry_run: {type: boolean, description: "Change nothing"}
+      responses:
+        "200": {description: "The dry run was accepted"}
+        "202": {description: "Recorded; the body is that of GET /handoff"}
+        "404": {description: "No such step"}
+        "400": {description: "Invalid request"}
+        "401": {description: "Missing or wrong token"}
+        "403": {description: "Not allowed"}
+        "412": {description: "Not possible in the current state"}
+        "503": {description: "No Raft leader, outcome unknown, or another member must be asked"}
   /snapshot:
     get:
       summary: "List snapshots, newest first"
@@ -261,6 +362,50 @@ paths:
         "403": {description: "Not allowed"}
         "404": {description: "None is scheduled"}
         "503": {description: "Failed, no Raft leader, or outcome unknown"}
+  /site/switchover:
+    post:
+      summary: "Switch over to the paired site, waiting up to 20 s"
+      security: [{bearer: []}, {basic: []}]
+      requestBody:
+        content:
+          application/json:
+            schema:
+              type: object
+              properties:
+                request_id: {type: string, description: "Repeat it to keep waiting for the same switchover"}
+                reason: {type: string, description: "Recorded in the history"}
+                dry_run: {type: boolean, description: "Only run the checks"}
+      responses:
+        "200": {description: "The other site has a primary"}
+        "202": {description: "In progress"}
+        "400": {description: "Invalid request"}
+        "401": {description: "Missing or wrong token"}
+        "403": {description: "Not allowed"}
+        "409": {description: "Aborted"}
+        "412": {description: "Not possible in the current state"}
+        "503": {description: "In doubt, no Raft leader, or outcome unknown"}
+    delete:
+      summary: "Abort the site switchover or demotion, waiting up to 20 s"
+      security: [{bearer: []}, {basic: []}]
+      requestBody:
+        content:
+          application/json:
+            schema:
+              type: object
+              properties:
+                request_id: {type: string, description: "Abort only this switchover"}
+                reason: {type: string, description: "Recorded in the history"}
+                dry_run: {type: boolean, description: "Only run the checks"}
+      responses:
+        "200": {description: "This site accepts writes"}
+        "202": {description: "In progress"}
+        "400": {description: "Invalid request"}
+        "401": {description: "Missing or wrong token"}
+        "403": {description: "Not allowed"}
+        "404": {description: "None is in progress"}
+        "409": {description: "The other site has taken over"}
+        "412": {description: "Not possible in the current state"}
+        "503": {description: "In doubt, no Raft leader, or outcome unknown"}
   /failover:
     post:
       summary: "Force a failover, which can lose data; with `leader`, switch over instead"

@@ -125,6 +125,15 @@ fn feature_version_3() -> Result<()> {
     )
 }
 
+#[test]
+fn feature_version_4() -> Result<()> {
+    check::<change::StampedCommand>("feature-4/command", Policy::Exact)?;
+    check::<model::ClusterState>("feature-4/cluster_state", Policy::Exact)?;
+    check::<model::MemberReport>("feature-4/member_report", Policy::Extensible)?;
+    check::<model::cluster::view::DurableState>("feature-4/member_record", Policy::Extensible)?;
+    check::<model::site::SiteReport>("feature-4/site_report", Policy::Extensible)
+}
+
 /// The previous release cannot decode a message with an unknown variant, and these are sent unconditionally.
 #[test]
 fn enums_in_reports_and_guard_messages_have_no_new_variants() -> Result<()> {

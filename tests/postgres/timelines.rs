@@ -2,6 +2,7 @@
 //! history file, and never reuses a number.
 
 use cluster_core::model::TimelineId;
+use cluster_core::model::wal::timeline::{parse_switches, promotion_comment};
 use clusterd::postgres::{ConfigInputs, Error, StopMode};
 
 use crate::place::{LIMIT, Server, on_every_major};
@@ -32,16 +33,30 @@ fn x20_promotion_uses_exactly_the_assigned_timeline_id() {
             "a standby requests each of these history files"
         );
         let text = std::fs::read_to_string(a.data_dir().join("pg_wal/00000007.history"))?;
-        assert_eq!(
-            text.trim().lines().count(),
-            1,
-            "the new history must have exactly one entry: {text}"
+        let switches = parse_switches(&text).unwrap_or_default();
+        assert!(
+            matches!(&switches[..], [only] if only.promotion.is_some()),
+            "the new history must have exactly one entry, with an identifier: {text}"
         );
         a.run("CREATE TABLE t (i int)").await?;
         a.crash().await?;
+        // What an interrupted promotion and a rewind leave behind.
+        let path = |number: u32| a.data_dir().join(format!("pg_wal/{number:08X}.history"));
+        std::fs::write(path(7), text.clone() + &promotion_comment(1, None))?;
+        std::fs::remove_file(path(4))?;
         a.start().await?;
+        assert_eq!(std::fs::read_to_string(path(7))?, text);
+        assert!(path(4).exists(), "a cascading standby requests it");
         a.wait_end_of_wal().await?;
         assert_eq!(a.promote(2, 9).await?.timeline, TimelineId(9));
+        assert_eq!(std::fs::read_to_string(path(7))?, text);
+        let later = parse_switches(&std::fs::read_to_string(path(9))?).unwrap_or_default();
+        assert!(
+            matches!(&later[..], [first, second] if *first == switches[0]
+                && second.promotion.is_some()
+                && second.promotion != first.promotion),
+            "{later:?}"
+        );
         Ok(())
     });
 }

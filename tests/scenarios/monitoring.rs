@@ -24,6 +24,11 @@ const SPECIAL: &[(&str, &str)] = &[
         "clusterd_last_failover_seconds",
         "reported by the daemon that led during a change of the primary, likewise",
     ),
+    ("clusterd_site_lag_bytes", SITES),
+    ("clusterd_site_lag_seconds", SITES),
+    ("clusterd_site_other_reachable", SITES),
+    ("clusterd_site_passive", SITES),
+    ("clusterd_site_unprotected", SITES),
     ("clusterd_archive_audit_time", AUDITED),
     ("clusterd_archive_missing_segments", AUDITED),
     ("clusterd_archive_problems", AUDITED),
@@ -40,6 +45,7 @@ const SPECIAL: &[(&str, &str)] = &[
 
 /// Why some metrics are not served immediately.
 const AUDITED: &str = "served after the first archive audit: tested in recovery.rs";
+const SITES: &str = "served by standby clusters and paired sites: tested in sites/pairing.rs";
 const SCHEDULED: &str = "served after the first scheduled run: tested in recovery.rs";
 
 /// Prefixes of our metric names.

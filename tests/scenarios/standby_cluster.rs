@@ -86,6 +86,12 @@ fn a_standby_cluster_follows_through_failovers_on_both_sides_and_is_promoted() -
     );
     ensure!(refused.contains("promote-cluster"), "{refused}");
 
+    let put = passive.send(leader, "PUT", "/config", "{}")?;
+    ensure!(put.status == 400, "PUT /config promotes: {}", put.body);
+    let restart = r#"{"role": "replica"}"#;
+    let restart = passive.send(leader, "POST", "/restart", restart)?;
+    ensure!(restart.status == 503, "the standby leader is no replica");
+
     // The active cluster fails over to a new timeline.
     active.members[primary].kill_host()?;
     let second = active.wait_other_primary(primary, WAIT_TIMEOUT)?;
@@ -180,14 +186,21 @@ fn clusters_swap_roles_and_reclone_only_after_divergence() -> Result<()> {
     ensure!(incarnations(&one)? == before, "a member was cloned");
 
     // Unplanned: the first cluster is promoted while the second still takes writes. The second then
-    // discards its diverged rows.
+    // sets its diverged rows aside.
     one.ctl(&["promote-cluster", "--yes"])?;
     let own = one.wait_healthy(WAIT_TIMEOUT)?;
     one.sql(own, "INSERT INTO t VALUES (3), (4), (5)")?;
     two.sql(primary, "INSERT INTO t VALUES (666)")?;
     let dry = two.ctl(&["demote-cluster", "--to", &upstream(&one), "--dry-run"])?;
     ensure!(dry.contains("never reached it are lost"), "{dry}");
-    two.ctl(&["demote-cluster", "--to", &upstream(&one), "--yes"])?;
+    // Setting `standby_cluster`, as an older clusterctl does, is the same demotion.
+    let setting = format!("standby_cluster={}", upstream(&one));
+    let mixed = two.ctl(&["settings", "set", &setting, "k=2", "--yes"]);
+    ensure!(
+        mixed.is_err(),
+        "a demotion was combined with another change"
+    );
+    two.ctl(&["settings", "set", &setting, "--yes"])?;
     wait_standby_leader(&two, &all)?;
     wait_rows(&two, &all, "5")?;
     two.finish()?;

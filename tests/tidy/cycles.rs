@@ -22,7 +22,7 @@ const KNOWN: &[(&str, &str)] = &[
         "explain forecasts by running the leader's rules, which report what explain computes",
     ),
     (
-        "daemon/core/src/model: backup cluster operations replication settings",
+        "daemon/core/src/model: backup cluster operations replication settings site",
         "ClusterState contains the types of each subject, whose functions read ClusterState",
     ),
 ];

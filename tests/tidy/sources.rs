@@ -21,7 +21,7 @@ const LONGEST_FILE: usize = 500;
 
 /// Exceptions to that limit, with the reason.
 const LONGER: &[(&str, &str)] = &[
-    ("ctl/src/cli.rs", "a table: every verb and flag"),
+    ("ctl/src/cli/mod.rs", "a table: every verb and flag"),
     ("daemon/core/src/decide/reason.rs", "a table: every reason"),
 ];
 

@@ -2,11 +2,14 @@
 
 pub mod backup;
 pub mod cluster;
+pub mod handoff;
 pub mod import_patroni;
 pub mod inspect;
 pub mod member;
+pub mod recover;
 pub mod request;
 pub mod settings;
+pub mod site;
 
 use std::io::IsTerminal as _;
 use std::time::Duration;
@@ -131,6 +134,7 @@ pub async fn run(arguments: Arguments) -> Result<(), CliError> {
                 })
                 .await
         }
+        Command::Recover(args) => Box::pin(recover::run(&context, &args)).await,
         Command::Doctor => inspect::doctor::run(&context).await,
         Command::Scrub(args) => cluster::scrub::run(&context, &args).await,
         Command::Explain(args) => {
@@ -153,6 +157,8 @@ pub async fn run(arguments: Arguments) -> Result<(), CliError> {
         Command::Failover(args) => cluster::operations::failover(&context, &args).await,
         Command::DemoteCluster(args) => cluster::standby_cluster::demote(&context, &args).await,
         Command::PromoteCluster(args) => cluster::standby_cluster::promote(&context, &args).await,
+        Command::Site(args) => site::run(&context, &args.command).await,
+        Command::Handoff(args) => Box::pin(handoff::run(&context, &args.command)).await,
         Command::Restart(args) => cluster::operations::restart(&context, &args).await,
         Command::Reload(args) => cluster::operations::reload(&context, &args).await,
         Command::Reinit(args) => cluster::operations::reinit(&context, &args).await,

@@ -28,6 +28,7 @@ use tonic::transport::server::TcpIncoming;
 use tower::util::MapRequest;
 
 use crate::backup::control::{BackupControl, RestoreControl};
+use crate::ops::handoff::report::HandoffContext;
 use crate::ops::local_control::LocalControl;
 use crate::peer::messages::PeerBackend;
 use crate::status::model::{FailoverForecast, LeaseView, LocalStatus, Propose, ValidateSettings};
@@ -84,10 +85,24 @@ pub struct Dependencies {
     pub backups: Option<Arc<dyn BackupControl>>,
     /// Restore operations; `None` if this member has no readable repository.
     pub restores: Option<Arc<dyn RestoreControl>>,
+    /// Reads the upstream cluster's repository; `None` if none is configured.
+    pub upstream: Option<crate::backup::BackupCli>,
     /// The snapshot files on this member.
     pub snapshots: crate::ops::snapshots::SnapshotStore,
+    /// The roles that a paired site logs in with; `None` on a witness.
+    pub replication_roles: Option<crate::ops::sites::ReplicationRoles>,
     /// Adds further gRPC services, such as Raft's.
     pub extend: Box<dyn FnOnce(&mut RoutesBuilder) + Send>,
+}
+
+impl Dependencies {
+    fn handoffs(&self, cluster: &crate::ops::handle::ClusterHandle) -> HandoffContext {
+        HandoffContext {
+            cluster: cluster.clone(),
+            lease: Arc::clone(&self.lease),
+            upstream: self.upstream.clone(),
+        }
+    }
 }
 
 /// A listener could not be opened or has failed.
@@ -201,6 +216,7 @@ impl Listeners {
         );
         let subscribers = crate::status::events::Subscribers::new(deps.local_status.clone());
         let http = http::HttpState {
+            handoffs: deps.handoffs(&cluster),
             cluster: cluster.clone(),
             subscribers: subscribers.clone(),
             lease: Arc::clone(&deps.lease),
@@ -303,6 +319,12 @@ async fn serve_grpc(
         .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
         .build_v1()?;
     let mut routes = RoutesBuilder::default();
+    routes.add_service(v1::handoffs_server::HandoffsServer::new(
+        grpc::handoffs::HandoffService {
+            context: deps.handoffs(&cluster),
+            token: options.token.clone(),
+        },
+    ));
     routes
         .add_service(health)
         .add_service(reflection)
@@ -331,6 +353,13 @@ async fn serve_grpc(
                 token: options.token.clone(),
             },
         ))
+        .add_service(v1::site_roles_server::SiteRolesServer::new(
+            grpc::site_roles::SiteRoleService {
+                cluster: cluster.clone(),
+                lease: Arc::clone(&deps.lease),
+                token: options.token.clone(),
+            },
+        ))
         .add_service(v1::scrubs_server::ScrubsServer::new(
             grpc::scrubs::ScrubService {
                 cluster: cluster.clone(),
@@ -346,6 +375,16 @@ async fn serve_grpc(
                 token: options.token.clone(),
             },
         ));
+    let sites = v1::sites_server::SitesServer::new(grpc::sites::SiteService {
+        pairing: crate::ops::sites::SitePairing {
+            cluster: cluster.clone(),
+            lease: Arc::clone(&deps.lease),
+            key: crate::peer::site::SiteKey::new(&options.secret),
+            roles: deps.replication_roles,
+        },
+        token: options.token.clone(),
+    });
+    routes.add_service(sites.max_decoding_message_size(crate::peer::site::MAX_MESSAGE_BYTES));
     let admin = v1::admin_server::AdminServer::new(grpc::admin::AdminService {
         cluster,
         lease: deps.lease,

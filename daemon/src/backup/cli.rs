@@ -88,8 +88,19 @@ pub struct BackupCli {
 impl BackupCli {
     /// Verifies the latest backup of this database.
     pub async fn verify(&self, database: u64, settings: &RecoverySettings) -> BackupOutcome {
+        self.verify_with(database, settings, &["--by", "schedule"])
+            .await
+    }
+
+    /// Verifies a backup of this database, with additional arguments for `clusterd-backup verify`.
+    pub(super) async fn verify_with(
+        &self,
+        database: u64,
+        settings: &RecoverySettings,
+        arguments: &[&str],
+    ) -> BackupOutcome {
         let mut command = self.command("verify", self.read_credentials.as_ref(), database);
-        command.args(["--by", "schedule"]);
+        command.args(arguments);
         command.args(["--json", "--clear-scratch", "--while-stdin"]);
         command.args(["--level", settings.verify_level.as_str()]);
         if settings.verify_level == VerifyLevel::Replay {
@@ -195,7 +206,7 @@ impl BackupCli {
         command
     }
 
-    fn command(
+    pub(super) fn command(
         &self,
         subcommand: &str,
         credentials: Option<&PathBuf>,
@@ -223,7 +234,10 @@ impl BackupCli {
 ///
 /// Standard input stays open meanwhile. If the daemon dies, the pipe closes and a verification
 /// removes its copy and exits.
-async fn run<T: DeserializeOwned>(command: &mut Command, limit: Duration) -> Result<T, CliError> {
+pub(super) async fn run<T: DeserializeOwned>(
+    command: &mut Command,
+    limit: Duration,
+) -> Result<T, CliError> {
     command.stdin(Stdio::piped());
     command.stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.spawn().map_err(|cause| CliError::Spawn {

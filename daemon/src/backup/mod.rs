@@ -9,9 +9,11 @@ mod cli;
 mod clock;
 pub mod control;
 mod error;
+mod handoff;
 mod identity;
 pub(crate) mod jobs;
 mod lazy_repository;
+mod quorum_recovery;
 mod restore;
 pub mod snapshot;
 
@@ -35,12 +37,14 @@ use archiving::progress::ArchiveProgress;
 use archiving::streamer::Streamer;
 pub use cli::{BackupCli, MirrorTarget};
 use error::BackupError;
+pub use handoff::{ProtectionError, Protector};
 pub use jobs::auditor::Auditor;
 pub use jobs::base_backup::Backups;
 pub use jobs::catalog::{CatalogUpdater, CatalogUpdates};
 pub use jobs::mirror::MirrorTask;
 pub use jobs::schedule_runner::ScheduleRunner;
 use lazy_repository::LazyRepository;
+pub use quorum_recovery::RecoveryArchive;
 pub use restore::{RestorePlanner, RestoreRunner, UpstreamRepository};
 
 /// Rejects the repository of the cluster that this one was restored from. Both have the same system

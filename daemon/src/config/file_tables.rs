@@ -201,6 +201,9 @@ pub struct CallbacksTable {
     /// Runs before this member is promoted to replace another primary, and can veto the promotion.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pre_promote: Option<CallbackTable>,
+    /// Runs on the new primary in the migration step of a handoff.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub on_handoff: Option<CallbackTable>,
 }
 
 /// The table of one callback.

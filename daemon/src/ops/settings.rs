@@ -1,19 +1,24 @@
 //! Plans and applies changes to the cluster settings; shared by HTTP and gRPC.
 //!
 //! The checks here only give early feedback: the state machine validates the command again when it
-//! is applied.
+//! is applied. A change that demotes the cluster, or promotes a paired site, is carried out by
+//! `site_roles` instead.
 
 use std::time::Duration;
 
 use cluster_core::change::{Command, Rejected};
 use cluster_core::decide;
+use cluster_core::decide::site_role::{self, Progress};
 use cluster_core::model::cluster::check::lease_survives;
 use cluster_core::model::cluster::lease::{BootTime, Preset};
+use cluster_core::model::cluster::view::ClusterView;
+use cluster_core::model::replication::slots::PermanentSlot;
 use cluster_core::model::settings::Mode;
 use cluster_core::model::{Assignment, ClusterState, Settings, SettingsChange};
 
-use super::handle::ClusterHandle;
-use crate::status::model::{LocalStatus, ProposeError, ValidateSettings};
+use super::handle::{ClusterHandle, new_request_id};
+use super::{OpError, site_roles};
+use crate::status::model::{LeaseView, LocalStatus, ValidateSettings};
 use crate::status::topology;
 
 /// A requested change to the settings.
@@ -28,12 +33,9 @@ pub enum SettingsUpdate {
 }
 
 /// A change that is valid for the local cluster state and for PostgreSQL on every reachable member.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug)]
 pub struct SettingsPlan {
-    /// The change to propose.
-    change: SettingsChange,
-    /// The revision that the change requires; `None` accepts any.
-    expected: Option<u64>,
+    proposal: Proposal,
     /// The settings after the change.
     pub next: Settings,
     /// The differences, as `key old -> new`.
@@ -42,6 +44,31 @@ pub struct SettingsPlan {
     pub durability_reductions: Vec<String>,
     /// Warnings and hints for the operator.
     pub notes: Vec<String>,
+}
+
+/// How a planned change is carried out.
+#[derive(Clone, Debug)]
+enum Proposal {
+    /// A [`Command::ChangeSettings`].
+    Settings(Box<Command>),
+    /// A change of this site's role.
+    Role(Box<site_roles::RolePlan>),
+}
+
+/// Why a planned change has not taken effect.
+#[derive(Debug, thiserror::Error)]
+pub enum ApplyError {
+    /// The change was rejected, there is no leader, or the outcome is unknown.
+    #[error(transparent)]
+    Proposal(#[from] OpError),
+    /// The demotion that the change began has failed.
+    #[error("standby_cluster: the demotion was aborted: {0}")]
+    Aborted(String),
+    /// The demotion that the change began has not ended.
+    #[error(
+        "standby_cluster: the demotion is still in progress: {0} (see `clusterctl site status`)"
+    )]
+    InProgress(String),
 }
 
 /// Validates an update and computes its effect. `expected` is the revision that the client last
@@ -56,31 +83,50 @@ pub async fn plan(
     now: BootTime,
     update: &SettingsUpdate,
     expected: Option<u64>,
+    by: &str,
 ) -> Result<SettingsPlan, Vec<String>> {
     let local_status = cluster.local_status();
     let before = &local_status.state.settings;
-    let (change, mut problems) = parse_update(&local_status.state, update);
+    let (mut change, mut problems) = parse_update(&local_status.state, update);
+    let kept_slot = keep_pairing_slot(&local_status.state, &mut change);
     let next = change.applied_to(before);
+    let is_promotion = before.standby_cluster.is_some() && next.standby_cluster.is_none();
+    if is_promotion && !removes_source(update) {
+        problems.extend(local_status.with_view(now, site_role::omission_problem));
+    }
+    if changes_role(&local_status.state, &next) {
+        let revision = local_status.state.settings_revision();
+        if let Some(expected) = expected.filter(|expected| *expected != revision) {
+            problems.push(Rejected::SettingsMoved { expected, revision }.to_string());
+        }
+        if !problems.is_empty() {
+            return Err(problems);
+        }
+        let planned = local_status.with_view(now, |view| plan_role_change(cluster, view, next, by));
+        return planned.map_err(|error| vec![format!("standby_cluster: {error}")]);
+    }
     problems.extend(before.remote_problems(&next));
     problems.extend(check_raft_timers(&local_status, now, next.preset));
-    // A full replacement is derived from the current revision and a preset is validated against it,
-    // so both require that revision.
+    // A full replacement is derived from the current revision, and a preset and `standby_cluster`
+    // are validated against it, so they require that revision.
     let expected = expected.or_else(|| {
-        let needs_revision = change.whole.is_some() || change.preset.is_some();
+        let needs_revision =
+            change.whole.is_some() || change.preset.is_some() || change.standby_cluster.is_some();
         needs_revision.then(|| local_status.state.settings_revision())
     });
-    let dry_run = cluster.dry_run(Command::ChangeSettings {
-        change: Box::new(change.clone()),
+    let command = Box::new(Command::ChangeSettings {
+        change: Box::new(change),
         expected,
-        by: String::new(),
+        by: by.to_owned(),
     });
-    match dry_run {
+    match cluster.dry_run((*command).clone()) {
         Ok(_) => {}
         Err(Rejected::BadSettings(more)) => problems.extend(more),
         Err(other) => problems.push(other.to_string()),
     }
     problems.dedup();
     let mut notes = notes(&local_status, now, &next);
+    notes.extend(kept_slot);
     if problems.is_empty() && before.affects_postgres(&next) {
         let validation = validator.validate_settings(&next).await;
         problems.extend(validation.problems);
@@ -89,12 +135,90 @@ pub async fn plan(
     if !problems.is_empty() {
         return Err(problems);
     }
+    let mut durability_reductions = before.durability_warnings(&next);
+    if is_promotion {
+        durability_reductions.extend(local_status.with_view(now, site_role::promotion_warning));
+    }
+    Ok(SettingsPlan {
+        proposal: Proposal::Settings(command),
+        changes: before.differences(&next),
+        durability_reductions,
+        notes,
+        next,
+    })
+}
+
+/// Whether the update names `standby_cluster` in order to remove it.
+fn removes_source(update: &SettingsUpdate) -> bool {
+    match update {
+        SettingsUpdate::Assign(assignments) | SettingsUpdate::Replace(assignments) => {
+            SettingsChange::read(assignments).0.standby_cluster == Some(None)
+        }
+        SettingsUpdate::Restore(_) => false,
+    }
+}
+
+/// Keeps a full replacement from dropping or creating the slot for the paired site, which depends
+/// on this site's role. Returns a note if the replacement lacks the slot.
+fn keep_pairing_slot(state: &ClusterState, change: &mut SettingsChange) -> Option<String> {
+    let (pairing, whole) = (state.site.pairing.as_ref()?, change.whole.as_mut()?);
+    let name = &pairing.slot;
+    let given = whole.slots.remove(name);
+    let current = state.settings.slots.get(name)?;
+    whole.slots.insert(name.clone(), current.clone());
+    let other = &pairing.other_name;
+    given
+        .is_none()
+        .then(|| format!("slot {name} is kept, because it retains WAL for {other}"))
+}
+
+/// Whether `next` demotes a cluster that has data, or promotes a paired site.
+fn changes_role(state: &ClusterState, next: &Settings) -> bool {
+    match (&state.settings.standby_cluster, &next.standby_cluster) {
+        (None, Some(_)) => state.system_identifier.is_some(),
+        (Some(_), None) => state.site.pairing.is_some(),
+        (None, None) | (Some(_), Some(_)) => false,
+    }
+}
+
+/// Plans a change for which [`changes_role`] holds.
+fn plan_role_change(
+    cluster: &ClusterHandle,
+    view: &ClusterView,
+    mut next: Settings,
+    by: &str,
+) -> Result<SettingsPlan, OpError> {
+    let (state, before) = (view.state, &view.state.settings);
+    let target = next.standby_cluster.take();
+    next.standby_cluster.clone_from(&before.standby_cluster);
+    // A demotion takes several steps and can fail, so nothing can change atomically with it.
+    if next != *before {
+        return Err(OpError::Refused(
+            "this changes the role of the site, which cannot be combined with other changes; run \
+             `clusterctl demote-cluster` or `promote-cluster` separately"
+                .to_owned(),
+        ));
+    }
+    let role = match &target {
+        Some(to) => site_roles::demotion(view, new_request_id(), to, by)?,
+        None => site_roles::promotion(view, new_request_id(), by),
+    };
+    role.check(cluster)?;
+    next.standby_cluster = target;
+    if let Some(pairing) = &state.site.pairing {
+        if next.standby_cluster.is_some() {
+            next.standby_cluster = Some(pairing.other_postgres.clone());
+            next.slots.remove(&pairing.slot);
+        } else {
+            next.slots
+                .insert(pairing.slot.clone(), PermanentSlot::Physical);
+        }
+    }
     Ok(SettingsPlan {
         changes: before.differences(&next),
-        durability_reductions: before.durability_warnings(&next),
-        notes,
-        change,
-        expected,
+        durability_reductions: role.warnings.clone(),
+        notes: role.notes.clone(),
+        proposal: Proposal::Role(Box::new(role)),
         next,
     })
 }
@@ -164,23 +288,36 @@ fn parse_update(state: &ClusterState, update: &SettingsUpdate) -> (SettingsChang
 /// leader.
 const LOCAL_APPLY_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// How long to wait for a demotion. With the proposal, this stays below the 20 seconds for which
+/// `clusterctl` waits for a change of settings.
+const DEMOTION_TIMEOUT: Duration = Duration::from_secs(14);
+
 /// Proposes a planned change, then waits briefly so that the next read from this member returns the
 /// new settings.
 ///
 /// # Errors
-/// The change was rejected, there is no leader, or the outcome is unknown.
+/// See [`ApplyError`].
 pub async fn apply(
     cluster: &ClusterHandle,
+    lease: &dyn LeaseView,
     planned: &SettingsPlan,
-    by: &str,
-) -> Result<(), ProposeError> {
-    let command = Command::ChangeSettings {
-        change: Box::new(planned.change.clone()),
-        expected: planned.expected,
-        by: by.to_owned(),
-    };
+) -> Result<(), ApplyError> {
     let before = cluster.local_status().state.settings_revision();
-    cluster.propose(command).await?;
+    match &planned.proposal {
+        Proposal::Settings(command) => cluster.change((**command).clone(), false).await?,
+        Proposal::Role(role) => {
+            role.submit(cluster, false).await?;
+            if let Some(id) = &role.demotion {
+                match site_roles::wait(cluster, lease, id, DEMOTION_TIMEOUT).await {
+                    Progress::Done(..) => {}
+                    Progress::Aborted(text, _) | Progress::Superseded(text) => {
+                        return Err(ApplyError::Aborted(text));
+                    }
+                    open => return Err(ApplyError::InProgress(open.text().to_owned())),
+                }
+            }
+        }
+    }
     if !planned.changes.is_empty() {
         let mut local_status = cluster.subscribe();
         let applied =

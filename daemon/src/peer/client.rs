@@ -81,8 +81,8 @@ pub struct Target<'a> {
 /// The client side of the peer service. Share it in an `Arc`.
 pub struct Peers {
     me: MemberName,
-    secret: ClusterSecret,
-    tls: Option<ClientTlsConfig>,
+    pub(super) secret: ClusterSecret,
+    pub(super) tls: Option<ClientTlsConfig>,
     channels: Mutex<BTreeMap<String, Channel>>,
 }
 
@@ -242,7 +242,8 @@ impl Peers {
         if let Some(channel) = channels.get(to.address) {
             return Ok(channel.clone());
         }
-        let channel = connect_lazily(to.address, self.tls.clone()).map_err(|error| {
+        let channel = connect_lazily(to.address, self.tls.clone(), CONNECTION_TIMEOUT);
+        let channel = channel.map_err(|error| {
             let (to, address) = (to.name.clone(), to.address.to_owned());
             Error::Unreachable {
                 to,
@@ -256,17 +257,19 @@ impl Peers {
     }
 }
 
-fn connect_lazily(
+/// `limit` is the connect timeout and the keep-alive interval.
+pub(super) fn connect_lazily(
     address: &str,
     tls: Option<ClientTlsConfig>,
+    limit: Duration,
 ) -> Result<Channel, tonic::transport::Error> {
     let scheme = if tls.is_some() { "https" } else { "http" };
     let mut endpoint = Endpoint::from_shared(format!("{scheme}://{address}"))?
         .tcp_nodelay(true)
-        .connect_timeout(CONNECTION_TIMEOUT)
+        .connect_timeout(limit)
         .tcp_keepalive(Some(Duration::from_secs(5)))
-        .http2_keep_alive_interval(CONNECTION_TIMEOUT)
-        .keep_alive_timeout(CONNECTION_TIMEOUT)
+        .http2_keep_alive_interval(limit)
+        .keep_alive_timeout(limit)
         .keep_alive_while_idle(false);
     if let Some(tls) = tls {
         // The host of the URI would keep the brackets of an IPv6 address.
@@ -319,7 +322,7 @@ fn never_left(status: &tonic::Status) -> bool {
     anyhow::Chain::new(status).any(|error| error.is::<tonic::ConnectError>())
 }
 
-fn chain(error: &(dyn std::error::Error + 'static)) -> String {
+pub(super) fn chain(error: &(dyn std::error::Error + 'static)) -> String {
     // A `Status` displays its source in debug format.
     let mut text = match error.downcast_ref::<tonic::Status>() {
         Some(status) => status.message().to_owned(),

@@ -35,6 +35,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 pub use backup::BaseBackup;
+pub use conf::hba_order::ShadowedLine;
 pub use conf::import::Imported;
 pub use datadir::control_data::ControlData;
 pub use datadir::state::DataDirKind;
@@ -60,6 +61,8 @@ pub use unmanaged::server::UnmanagedServer;
 pub use unmanaged::standby::UnmanagedStandby;
 pub use version::Major;
 pub use wal::flush_position::{FlushPosition, FlushWatch};
+pub use wal::lineage::{Lineage, LineageRelation};
+pub use wal::remote::{RemoteSession, RemoteStatus};
 
 use durable_file::Owner;
 use session::Session;

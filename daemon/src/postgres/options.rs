@@ -273,7 +273,7 @@ impl Upstream {
 /// Whether `pg_hba.conf` admits clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Gate {
-    /// Only the daemon, and members for replication and rewind.
+    /// Only the daemon, and the replication and rewind roles.
     Closed,
     /// The configured client lines as well.
     Open,
@@ -329,6 +329,9 @@ pub struct ConfigInputs {
     /// needed now.
     #[serde(default)]
     pub replays_at_once: bool,
+    /// The cluster's id, which a promotion records in the timeline history file.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cluster_id: Option<String>,
 }
 
 impl Default for ConfigInputs {
@@ -347,6 +350,7 @@ impl Default for ConfigInputs {
             archive_command: None,
             keeps_sessions: false,
             replays_at_once: false,
+            cluster_id: None,
         }
     }
 }

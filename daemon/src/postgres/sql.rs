@@ -2,14 +2,15 @@
 
 /// Everything that `observe` needs, in one row; see `status` for the columns. It runs several times
 /// per second, so it scans the backends once and avoids the joins of the `pg_stat_activity` view.
+/// `replayed_at` is read before `replayed`, so that the position includes that transaction.
 pub(super) const OBSERVE: &str = "\
 SELECT r.recovering, \
   (extract(epoch FROM pg_postmaster_start_time()) * 1000)::int8 AS started, \
+  (extract(epoch FROM pg_last_xact_replay_timestamp()) * 1000)::int8 AS replayed_at, \
   CASE WHEN r.recovering THEN (pg_last_wal_receive_lsn() - '0/0')::int8 END AS received, \
   CASE WHEN r.recovering THEN (pg_last_wal_replay_lsn() - '0/0')::int8 END AS replayed, \
   CASE WHEN r.recovering THEN pg_is_wal_replay_paused() END AS paused, \
   current_setting('recovery_min_apply_delay') <> '0' AS delayed, \
-  (extract(epoch FROM pg_last_xact_replay_timestamp()) * 1000)::int8 AS replayed_at, \
   (extract(epoch FROM clock_timestamp() - pg_last_xact_replay_timestamp()) * 1000)::int8 AS delay, \
   a.startup_wait, a.startup_wait_type, a.receiver_seen, \
   current_setting('primary_conninfo') AS conninfo, \
@@ -235,6 +236,15 @@ SELECT count(pg_terminate_backend(pid)) FROM pg_stat_replication WHERE pid = ANY
 AND NOT EXISTS (SELECT FROM pg_replication_slots \
   WHERE active_pid = pid \
   AND slot_name = 'clusterd_' || replace(split_part(application_name, '~', 1), '-', '_'))";
+
+/// Terminates those of the walsenders `$1` that count as synchronous, and returns their clients.
+pub(super) const END_SYNCHRONOUS_WALSENDERS: &str = "\
+SELECT host(client_addr), pg_terminate_backend(pid) FROM pg_stat_replication \
+WHERE pid = ANY($1) AND sync_priority > 0 AND client_addr IS NOT NULL";
+
+/// The end of the WAL that a standby has received or replayed.
+pub(super) const RECEIVED_POSITION: &str =
+    "SELECT (greatest(pg_last_wal_receive_lsn(), pg_last_wal_replay_lsn()) - '0/0')::int8";
 
 /// The wait event of one backend.
 pub(super) const WAIT_EVENT: &str =

@@ -76,6 +76,15 @@ impl Major {
         self.0 >= 14
     }
 
+    /// A parameter that is `on` during recovery, and that a replication connection can show.
+    pub fn recovery_parameter(self) -> &'static str {
+        if self.0 >= 14 {
+            "in_hot_standby"
+        } else {
+            "transaction_read_only"
+        }
+    }
+
     /// `client_connection_check_interval` exists.
     pub fn has_client_connection_check(self) -> bool {
         self.0 >= 14

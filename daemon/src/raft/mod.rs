@@ -12,6 +12,7 @@ mod channels;
 pub mod failure;
 pub mod leadership;
 pub mod membership;
+pub mod recovery;
 pub mod results;
 pub mod start;
 pub mod storage;

@@ -128,6 +128,8 @@ pub(super) fn start_loops(
             components.secret,
             components.tls.as_ref().map(Tls::client),
         ),
+        other_site: watch::Sender::new(Arc::default()),
+        primary_seen_at: watch::Sender::new(None),
         reports: Arc::new(Reports::default()),
         leader_status: Mutex::new(LeaderStatus::default()),
         renewals_refused: std::sync::atomic::AtomicU64::default(),
@@ -136,6 +138,7 @@ pub(super) fn start_loops(
             .map(|(postgres, _, _)| (postgres.clone(), components.io_runtime.clone())),
     });
     components.deferred.set(Arc::clone(&backend));
+    tokio::spawn(Arc::clone(&backend).poll_other_site(components.shutdown.clone()));
 
     let lease = prepared.lease.clone();
     let (renew_limit, renew_limits) = watch::channel(store.timers().renew * 2);
@@ -189,6 +192,7 @@ pub(super) fn start_loops(
     subsystems.start_readiness_checks(components.reserve);
     subsystems.start_notifications();
     subsystems.start_postgres_tasks(&hold);
+    subsystems.start_handoff_steps(components.backups.clone());
     if let Some(backups) = components.backups {
         subsystems.start_backups(backups);
     }

@@ -9,12 +9,14 @@ mod from_config;
 mod loops;
 pub mod pid1;
 mod publisher;
+mod quorum_recovery;
 mod signals;
 pub mod startup;
 mod subsystems;
 
 use std::sync::Arc;
 
+use anyhow::Context;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
@@ -73,6 +75,8 @@ pub async fn run(inputs: Inputs, io_runtime: Handle) -> anyhow::Result<()> {
         reexec,
     } = inputs;
     // Disk. (`startup` has already checked the ports.)
+    let activated = quorum_recovery::raft_directory(&config).activate();
+    activated.context("could not switch to the Raft store of a quorum recovery")?;
     let reserve = raft::Reserve::in_directory(&config.state_dir.join("raft"));
     reserve.release_for_state_files();
     let durable = DurableRecord::open(&config.state_dir)?;
@@ -84,6 +88,12 @@ pub async fn run(inputs: Inputs, io_runtime: Handle) -> anyhow::Result<()> {
         Some(_) => Some(io_runtime.spawn(open_postgres(config.clone())).await??),
         None => None,
     };
+    let facade = server.as_ref().map(|server| server.0.clone());
+    if quorum_recovery::stop_if_superseded(&config, facade.clone(), &io_runtime).await? {
+        // Exiting would only make the service manager restart the daemon.
+        Signals::new(reexec)?.stop_or_reload().await;
+        return Ok(());
+    }
     let data_dir = match &take_over {
         Some(take_over) => take_over.data_dir(),
         None => classify_data_dir(server.as_ref().map(|server| &server.0), &durable).await?,
@@ -147,6 +157,12 @@ pub async fn run(inputs: Inputs, io_runtime: Handle) -> anyhow::Result<()> {
     };
     let mut listeners = Listeners::open(&options).await?;
     listeners.open_local(&config.state_dir);
+    let recoverer = quorum_recovery::recoverer(&config, status.subscribe(), &durable, &reexec);
+    let recovery_service = api::grpc::recovery::RecoveryService {
+        recoverer: Arc::clone(&recoverer),
+        token: options.token.clone(),
+        secret: secret.clone(),
+    };
     let parts = api::Dependencies {
         local_status: status.subscribe(),
         lease: Arc::new(prepared.lease.clone()),
@@ -165,6 +181,13 @@ pub async fn run(inputs: Inputs, io_runtime: Handle) -> anyhow::Result<()> {
             config: config.dump(),
             masks: Redactor::new(config.secrets()),
         }),
+        replication_roles: config.postgres.as_ref().map(|postgres| {
+            crate::ops::sites::ReplicationRoles {
+                replication: postgres.replication.name.clone(),
+                rewind: postgres.rewind.name.clone(),
+                sslmode: postgres.replication_tls.sslmode.clone(),
+            }
+        }),
         forecast: Arc::new(DecisionForecast),
         backups: backups
             .clone()
@@ -172,6 +195,7 @@ pub async fn run(inputs: Inputs, io_runtime: Handle) -> anyhow::Result<()> {
         restores: planner
             .clone()
             .map(|planner| Arc::new(planner) as Arc<dyn RestoreControl>),
+        upstream: from_config::followed_programs(&config),
         snapshots: crate::ops::snapshots::SnapshotStore {
             directory: snapshot::directory(&config.state_dir),
             recipients: backup_recipients(&config),
@@ -180,6 +204,7 @@ pub async fn run(inputs: Inputs, io_runtime: Handle) -> anyhow::Result<()> {
             let inbox = inbox.clone();
             Box::new(move |routes| {
                 routes.add_service(api::grpc::raft::service(inbox));
+                recovery_service.add_to(routes);
             })
         },
     };
@@ -193,9 +218,9 @@ pub async fn run(inputs: Inputs, io_runtime: Handle) -> anyhow::Result<()> {
         started = raft::start(raft_options, inbox) => started?,
         () = signals.stop_or_reload() => return Ok(()),
     };
+    quorum_recovery::start(&config, &recoverer, &store, facade.clone(), &io_runtime);
 
     // Control loops.
-    let facade = server.as_ref().map(|server| server.0.clone());
     let first = initial_report(&config, &durable);
     let record = durable.clone();
     let (mut running, hold, snapshots) = start_loops(Components {
@@ -224,6 +249,14 @@ pub async fn run(inputs: Inputs, io_runtime: Handle) -> anyhow::Result<()> {
     });
     snapshot::start(snapshots, shutdown.clone())?;
     tracing::info!(node = %store.identity().node_id, "clusterd is ready");
+    let state = Arc::clone(&store.state().state);
+    if state.open_recovery().is_some() {
+        let preparing = quorum_recovery::prepare_survivor(recoverer, state, facade.clone());
+        tokio::select! {
+            prepared = io_runtime.spawn(preparing) => prepared?,
+            () = signals.stop() => return Ok(()),
+        }
+    }
     if let Some((take_over, postgres)) = take_over.zip(facade) {
         let context = TakeoverContext {
             config: &config,

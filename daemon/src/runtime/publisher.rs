@@ -52,6 +52,8 @@ pub(super) fn initial_status(
         callbacks: Vec::new(),
         copies: Vec::new(),
         joiners: Vec::new(),
+        leader_index: None,
+        other_site: Arc::default(),
     }
 }
 
@@ -106,6 +108,7 @@ impl StatusPublisher {
     pub(super) async fn run(mut self, mut shutdown: watch::Receiver<bool>) {
         let mut state = self.store.watch();
         let mut role = self.store.role();
+        let mut other_site = self.backend.other_site.subscribe();
         let mut merged_at = now();
         let mut elections_won = 0;
         let mut was_leader = false;
@@ -115,6 +118,7 @@ impl StatusPublisher {
                 _ = shutdown.wait_for(|stop| *stop) => return,
                 _ = state.changed() => {}
                 _ = role.changed() => {}
+                _ = other_site.changed() => {}
                 _ = self.report.changed() => is_reported = true,
                 changed = self.view.changed() => if changed.is_ok() { merged_at = now() },
                 () = timers::sleep(PUBLISH_INTERVAL) => {}
@@ -207,6 +211,8 @@ impl StatusPublisher {
                 .map(|view| view.failovers.clone())
                 .unwrap_or_default(),
             callbacks: callback_results,
+            leader_index: view.as_ref().map(|view| view.applied_index),
+            other_site: Arc::clone(&self.backend.other_site.borrow()),
             copies,
             joiners: self.store.joiners().into_iter().map(joiner).collect(),
         }

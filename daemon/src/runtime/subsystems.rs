@@ -20,6 +20,8 @@ use crate::fencing::lease::{LeaseKeeper, now};
 use crate::notify::callbacks::Callbacks;
 use crate::notify::pgbouncer::PgBouncers;
 use crate::notify::webhooks;
+use crate::ops::handle::ClusterHandle;
+use crate::ops::handoff::runner::StepRunner;
 use crate::peer::messages::MergedView;
 use crate::postgres::{GuardSupervisor, Postgres};
 use crate::raft::{ClusterStore, Reserve};
@@ -203,6 +205,18 @@ impl Subsystems<'_> {
         schedules.start(self.shutdown.clone());
     }
 
+    /// Starts the tasks that run the steps of a handoff on the primary.
+    pub(super) fn start_handoff_steps(&self, backups: Option<backup::Backups>) {
+        let protector = backups.zip(backup_programs(self.config));
+        let runner = StepRunner {
+            cluster: ClusterHandle::new(self.status.subscribe(), self.proposer()),
+            lease: Arc::new(self.lease.clone()),
+            callbacks: self.callbacks.clone(),
+            protector: protector.map(|(backups, cli)| backup::Protector { backups, cli }),
+        };
+        runner.start(self.io_runtime, &self.shutdown);
+    }
+
     /// Starts the member loop.
     pub(super) fn start_member_loop(&self, hold: &RuntimeHold, leaving: watch::Receiver<bool>) {
         let member_loop = MemberLoop {
@@ -233,6 +247,7 @@ impl Subsystems<'_> {
                 .as_ref()
                 .is_some_and(|postgres| postgres.clone_in_place),
             leaving,
+            status: self.status.subscribe(),
             callbacks: self.callbacks.clone(),
             outputs: LoopOutputs {
                 report: self.report.clone(),

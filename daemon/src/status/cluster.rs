@@ -9,7 +9,7 @@ use cluster_core::model::{MemberKind, MemberName, PostgresStatus, RequestKind, R
 use cluster_proto::v1;
 
 use super::topology::{self, MemberFacts, Role};
-use super::{objectives, summary};
+use super::{objectives, site, summary};
 use crate::peer::messages::AgedVerdict;
 use crate::peer::wire;
 use crate::status::model::{FailoverForecast, Joiner, LeaseView, LocalStatus};
@@ -108,6 +108,7 @@ pub fn build(
             .collect(),
         fence_in_ms: lease_left
             .map(|left| left.saturating_sub(wire::millis(local_status.times.stop_soft))),
+        site: Some(site::build(local_status, now)),
         summary: None,
     };
     status.summary = Some(summary::summarize(&status));

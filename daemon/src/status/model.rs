@@ -12,12 +12,14 @@ use cluster_core::change::Command;
 use cluster_core::model::cluster::lease::{BootTime, Holder, LeaseTimes};
 use cluster_core::model::cluster::view::{ClusterView, ReceivedReport};
 use cluster_core::model::operations::callback::CallbackStats;
+use cluster_core::model::site::SiteView;
 use cluster_core::model::{
     ArchiveAudit, ClusterState, MemberKind, MemberName, MemberReport, NodeId, PostgresStatus,
     Settings,
 };
 use clusterd_guard::mutants::{self, Mutant};
 
+use super::other_site::OtherSite;
 pub use crate::peer::messages::{ProposeError, VerdictLine};
 
 /// This member's view of its Raft group.
@@ -78,6 +80,10 @@ pub struct LocalStatus {
     pub copies: Vec<RepositoryCopy>,
     /// Hosts with an empty Raft store that have asked to join.
     pub joiners: Vec<Joiner>,
+    /// The Raft leader's applied index at `merged_at`; `None` until a leader has answered.
+    pub leader_index: Option<u64>,
+    /// What this member knows about the paired site.
+    pub other_site: Arc<OtherSite>,
 }
 
 /// State of one mirror of the backup repository.
@@ -134,13 +140,19 @@ impl LocalStatus {
         let no_requests = BTreeMap::new();
         let leader = self.raft.leader.unwrap_or(NodeId(0));
         let voters = &self.raft.voters;
-        query(&ClusterView::settled(
-            leader,
-            &self.state,
-            &reports,
-            voters,
-            &no_requests,
-        ))
+        let mut view = ClusterView::settled(leader, &self.state, &reports, voters, &no_requests);
+        let open_epoch = self.state.granted().filter(|epoch| epoch.is_activated);
+        view.site = SiteView {
+            contact: self.other_site.contact(&self.state, now),
+            unchanged_for: Duration::ZERO,
+            without_primary_for: open_epoch.map(|_| Duration::ZERO),
+        };
+        query(&view)
+    }
+
+    /// Whether the paired site is reachable and reports a change of its role.
+    pub fn is_other_site_changing_role(&self, now: BootTime) -> bool {
+        self.other_site.is_changing_role(&self.state, now)
     }
 
     /// Whether every member that has reported supports the backup catalog.

@@ -14,6 +14,9 @@ use cluster_core::model::{
 
 use crate::status::model::LocalStatus;
 
+/// The Raft leader answers a member's reports several times a second.
+const MAX_VIEW_AGE: Duration = Duration::from_secs(1);
+
 /// A member's current role.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
@@ -99,6 +102,12 @@ pub fn members(local_status: &LocalStatus, now: BootTime) -> Vec<MemberFacts<'_>
             let is_fresh = age.is_some_and(|age| age <= local_status.times.lease);
             let role = role(&local_status.state, name, member, report);
             let (timeline, receive, replay) = positions(report);
+            let primary_flush = match role {
+                Role::StandbyLeader => {
+                    remote_flush(&local_status.state, report.filter(|_| is_fresh), receive)
+                }
+                _ => primary_flush,
+            };
             let state = match report {
                 Some(report) if is_fresh => member_state(report, role),
                 Some(_) | None => "unknown",
@@ -118,6 +127,19 @@ pub fn members(local_status: &LocalStatus, now: BootTime) -> Vec<MemberFacts<'_>
             }
         })
         .collect()
+}
+
+/// Returns the remote primary's flush LSN, if the standby leader's probe knows the lag. Its WAL
+/// receiver cannot tell: a stalled link looks like an idle primary.
+fn remote_flush(
+    state: &ClusterState,
+    report: Option<&MemberReport>,
+    received: Option<Lsn>,
+) -> Option<Lsn> {
+    let source = state.settings.standby_cluster.as_ref()?;
+    let probe = report?.health.remote.as_ref()?;
+    let lag = probe.lag.filter(|_| probe.target == source.to_string())?;
+    Some(Lsn(received?.0.saturating_add(lag.bytes)))
 }
 
 /// Returns a member's latest report and its age. This member's own report always has age zero.
@@ -327,6 +349,15 @@ pub fn voters(local_status: &LocalStatus, members: &[MemberFacts<'_>]) -> Voters
         total,
         others_down,
     }
+}
+
+/// Whether this member has a quorum and has applied everything that the Raft leader had a moment ago.
+pub fn is_current(local_status: &LocalStatus, now: BootTime) -> bool {
+    let voters = voters(local_status, &members(local_status, now));
+    let has_applied = |index: u64| local_status.applied_index >= index;
+    voters.up > voters.total / 2
+        && now.since(local_status.merged_at) <= MAX_VIEW_AGE
+        && local_status.leader_index.is_some_and(has_applied)
 }
 
 impl Voters {

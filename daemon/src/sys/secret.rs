@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use ipnet::IpNet;
-use ring::hmac;
+use ring::{hkdf, hmac};
 use tokio::time::Instant;
 
 /// gRPC metadata key that carries the HMAC.
@@ -25,6 +25,7 @@ const MISMATCH_LOG_INTERVAL: Duration = Duration::from_secs(60);
 #[derive(Clone)]
 pub struct ClusterSecret {
     key: hmac::Key,
+    site_seed: [u8; 32],
     mismatch_logged: Arc<Mutex<Option<Instant>>>,
 }
 
@@ -52,10 +53,22 @@ pub struct Call<'a> {
 impl ClusterSecret {
     /// Creates a secret from its raw bytes.
     pub fn new(bytes: &[u8]) -> ClusterSecret {
+        let mut site_seed = [0; 32];
+        hkdf::Salt::new(hkdf::HKDF_SHA256, b"clusterd")
+            .extract(bytes)
+            .expand(&[b"site signing key 1"], hkdf::HKDF_SHA256)
+            .and_then(|key| key.fill(&mut site_seed))
+            .expect("the seed has the length of one hash");
         ClusterSecret {
             key: hmac::Key::new(hmac::HMAC_SHA256, bytes),
+            site_seed,
             mismatch_logged: Arc::default(),
         }
+    }
+
+    /// The seed of the key that signs messages to the paired site.
+    pub fn site_seed(&self) -> &[u8] {
+        &self.site_seed
     }
 
     /// The HMAC for `call`, in hex.

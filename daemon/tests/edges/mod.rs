@@ -370,6 +370,8 @@ pub fn board(primary_name: &str, own: PostgresStatus) -> LocalStatus {
         callbacks: Vec::new(),
         copies: Vec::new(),
         joiners: Vec::new(),
+        leader_index: Some(applied_index),
+        other_site: Arc::default(),
     }
 }
 
@@ -684,6 +686,8 @@ pub async fn serve_with(world: &Arc<World>, options: Options) -> Running {
         forecast: world.clone(),
         backups: None,
         restores: None,
+        upstream: None,
+        replication_roles: None,
         snapshots: clusterd::ops::snapshots::SnapshotStore {
             directory: world.snapshots.path().to_owned(),
             recipients: Vec::new(),

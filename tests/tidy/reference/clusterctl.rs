@@ -14,7 +14,7 @@ const GROUPS: [(&str, &str); 3] = [
     ),
     (
         "operate commands",
-        "switchover failover demote-cluster promote-cluster restart reload reinit pause resume \
+        "switchover failover demote-cluster promote-cluster handoff restart reload reinit pause resume \
          cancel flush maintenance settings members local",
     ),
     ("backup commands", "scrub backup restore snapshot dr"),

@@ -3,7 +3,7 @@
 use super::{assert_generated, read_directory, table};
 
 /// The services that only members call.
-const INTERNAL: [&str; 2] = ["Peer", "Raft"];
+const INTERNAL: [&str; 3] = ["Survivors", "Peer", "Raft"];
 
 #[test]
 fn grpc_page_is_current() {

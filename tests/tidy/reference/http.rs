@@ -82,7 +82,7 @@ fn http_page_is_current() {
 }
 
 /// The calls in the router's table that serve a method.
-const HANDLERS: [(&str, &str); 9] = [
+const HANDLERS: [(&str, &str); 11] = [
     ("read(", "GET"),
     ("write(", "POST"),
     (".get(", "GET"),
@@ -90,7 +90,9 @@ const HANDLERS: [(&str, &str); 9] = [
     (".put(", "PUT"),
     (".patch(", "PATCH"),
     (".delete(", "DELETE"),
-    // This handler selects the method itself.
+    // These handlers select the method themselves.
+    ("any(handoff)", "GET"),
+    ("any(handoff)", "POST"),
     ("any(snapshot)", "GET"),
     ("any(snapshot)", "POST"),
 ];

@@ -41,19 +41,24 @@ pub fn report(status: &StatusView, now: u64, paint: Paint) -> Report {
         let line = if is_good { text } else { paint.bad(&text) };
         let _ = writeln!(human, "{name:<13}{line}");
     }
-    Report {
-        human,
-        data: json!({
-            "summary": text,
-            "is_kept": is_met,
-            "objectives": status.objectives,
-            "audit": status.audit,
-            "backups": status.backups,
-            "verifications": status.verifications,
-            "prunings": status.prunings,
-        }),
-        rows,
+    let mut data = json!({
+        "summary": text,
+        "is_kept": is_met,
+        "objectives": status.objectives,
+        "audit": status.audit,
+        "backups": status.backups,
+        "verifications": status.verifications,
+        "prunings": status.prunings,
+    });
+    if let Some(lag) = status.site.as_ref().and_then(|site| site.lag.as_ref()) {
+        let line = match lag.bytes {
+            Some(_) => lag.text(),
+            None => paint.bad(&lag.text()),
+        };
+        let _ = writeln!(human, "{:<13}{line}", "Site lag");
+        data["site_lag"] = json!(lag);
     }
+    Report { human, data, rows }
 }
 
 /// Returns whether the WAL archive audit is clean, and a description of the recovery window.

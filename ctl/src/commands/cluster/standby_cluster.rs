@@ -1,8 +1,12 @@
 //! `promote-cluster` and `demote-cluster`: swaps the roles of a primary cluster and its standby
 //! cluster.
 
-use cluster_proto::v1;
+use std::time::Duration;
 
+use cluster_proto::v1;
+use tokio::time::Instant;
+
+use super::site_role::{self, Call, Submitted};
 use super::wait;
 use crate::cli::{ChangeArgs, DemoteCluster, PromoteCluster, Wait};
 use crate::commands::request::requester;
@@ -10,7 +14,11 @@ use crate::commands::{Context, settings};
 use crate::exit::{CliError, ExitKind};
 use crate::output::Report;
 
-/// Stops following the other cluster and waits until a member accepts writes.
+/// The wait for a standby leader after a demotion that took nearly all of its timeout.
+const STANDBY_LEADER_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Stops following the other cluster and waits until a member accepts writes. On a paired site, the
+/// member that receives the change also begins a new site term.
 ///
 /// # Errors
 /// This is not a standby cluster, no member responds, or there is no primary before the timeout.
@@ -36,25 +44,52 @@ pub async fn promote(context: &Context, args: &PromoteCluster) -> Result<(), Cli
     wait::run(context, &wanted).await
 }
 
-/// Shuts the primary down cleanly and waits for a standby leader.
+/// Shuts the primary down cleanly, verifies that the other cluster has all its WAL, and waits for a
+/// standby leader.
 ///
 /// # Errors
-/// This is already a standby cluster, no member responds, or there is no standby leader before the
-/// timeout.
+/// This is already a standby cluster, no member responds, the demotion is aborted, or there is no
+/// standby leader before the timeout.
 pub async fn demote(context: &Context, args: &DemoteCluster) -> Result<(), CliError> {
+    let (change, verb) = (&args.change, "demote-cluster");
     let current = settings::settings(context).await?;
     if let Some(other) = upstream_cluster(&current) {
         let text = format!("this is already a standby cluster of {other}");
         return Err(CliError::new(ExitKind::Refused, text));
     }
-    if !set_upstream_cluster(context, &current, &args.to, &args.change, "demote-cluster").await? {
-        return Ok(());
-    }
-    let status = wait::until(context, args.timeout, |status| {
-        match status.standby_leader() {
-            Some(_) => Vec::new(),
-            None => vec!["a standby leader (see `clusterctl status`)".to_owned()],
+    let call = Call::Demote {
+        to: args.to.clone(),
+        force: args.force,
+    };
+    let mut remaining = args.timeout;
+    match site_role::submit(context, &call, change, verb, args.timeout).await? {
+        Submitted::DryRun => return Ok(()),
+        Submitted::Accepted(reply) => {
+            let deadline = Instant::now() + args.timeout;
+            if !reply.request_id.is_empty() {
+                let end = site_role::follow(context, &reply.request_id, deadline).await?;
+                site_role::require_done("the demotion", &end)?;
+            }
+            context.write(&site_role::changes_report(&reply, false))?;
+            remaining = deadline.saturating_duration_since(Instant::now());
+            remaining = remaining.max(args.timeout.min(STANDBY_LEADER_TIMEOUT));
         }
+        Submitted::Unsupported if args.force => {
+            if !set_upstream_cluster(context, &current, &args.to, change, verb).await? {
+                return Ok(());
+            }
+        }
+        Submitted::Unsupported => {
+            return Err(CliError::new(
+                ExitKind::Refused,
+                "this version of clusterd cannot verify that the other cluster has all WAL; \
+                 upgrade every member, or repeat the command with --force",
+            ));
+        }
+    }
+    let status = wait::until(context, remaining, |status| match status.standby_leader() {
+        Some(_) => Vec::new(),
+        None => vec!["a standby leader (see `clusterctl status`)".to_owned()],
     })
     .await?;
     let leader = status

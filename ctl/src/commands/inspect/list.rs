@@ -317,6 +317,9 @@ fn megabytes(member: &MemberView, bytes: Option<u64>) -> Value {
     if member.is_primary() || member.is_witness() {
         return Value::from("");
     }
+    if member.is_standby_leader() && bytes.is_none() {
+        return Value::from("unknown");
+    }
     number(bytes.map(|bytes| (bytes + (1 << 19)) >> 20))
 }
 

@@ -7,6 +7,7 @@ use super::backups::{AuditView, ObjectiveView, ScheduledJobView};
 use super::checks::CheckView;
 use super::members::{MaintenanceView, MemberView};
 use super::requests::{RequestView, ScheduleView};
+use super::site::SiteView;
 use super::summary::SummaryView;
 use super::{lsn, non_empty};
 
@@ -59,6 +60,9 @@ pub struct StatusView {
     pub is_stale: bool,
     /// `None` from a member of release 0.1.0.
     pub summary: Option<SummaryView>,
+    /// `None` from a member that does not support sites.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub site: Option<SiteView>,
 }
 
 impl From<&v1::Status> for StatusView {
@@ -122,6 +126,7 @@ impl From<&v1::Status> for StatusView {
             checks: status.checks.iter().map(CheckView::from).collect(),
             is_stale: crate::client::quorum::is_stale(status),
             summary: status.summary.as_ref().map(SummaryView::from),
+            site: status.site.as_ref().map(SiteView::from),
             joiners: status.joiners.iter().map(JoinerView::from).collect(),
         }
     }

@@ -10,7 +10,7 @@ use std::fs;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-use cluster_core::model::wal::timeline::{HistoryLine, parse_history};
+use cluster_core::model::wal::timeline::{HistoryLine, ancestor_history, parse_history};
 use cluster_core::model::{Lsn, TimelineId};
 
 use crate::Error;
@@ -34,7 +34,7 @@ pub fn end_at(data: &Path, along: TimelineId, end: Lsn) -> Result<TimelineId, Er
     let size = segment_size(&dir)?;
     let wal = Wal { dir, size };
     let lines = wal.history(along)?;
-    let spans = path(&Histories::from([(along, lines.clone())]), along);
+    let spans = path(&Histories::from([(along, lines)]), along);
     let timeline = timeline_at(&spans, end);
     let number = size.number(end);
     let name = |timeline| size.name(Segment { timeline, number });
@@ -48,8 +48,8 @@ pub fn end_at(data: &Path, along: TimelineId, end: Lsn) -> Result<TimelineId, Er
         }
         zero_tail(final_segment, end.0 % size.bytes())?;
     }
+    wal.write_history(timeline, along)?;
     wal.drop_later(timeline, number, kept.as_deref())?;
-    wal.write_history(timeline, &lines)?;
     sync(&wal.dir)?;
     Ok(timeline)
 }
@@ -155,14 +155,15 @@ impl Wal {
     }
 
     /// PostgreSQL needs the history file to find the timeline on which to continue.
-    fn write_history(&self, timeline: TimelineId, along: &[HistoryLine]) -> Result<(), Error> {
+    fn write_history(&self, timeline: TimelineId, along: TimelineId) -> Result<(), Error> {
         let path = self.dir.join(timeline.history_file());
         if timeline == TimelineId::FIRST || path.exists() {
             return Ok(());
         }
-        let before = along.iter().take_while(|line| line.parent != timeline);
-        let lines = before.map(|line| format!("{}\t{}\trestored\n", line.parent.0, line.end));
-        let text: String = lines.collect();
+        // An exact copy, so that the identifiers of the promotions are kept.
+        let source = self.dir.join(along.history_file());
+        let later = fs::read_to_string(&source).map_err(Error::file("read", &source))?;
+        let text = ancestor_history(&later, timeline);
         fs::write(&path, text).map_err(Error::file("write", &path))
     }
 }

@@ -5,7 +5,7 @@ use std::io::Read;
 use std::time::Duration;
 
 use cluster_core::model::TimelineId;
-use cluster_core::model::wal::timeline::parse_history;
+use cluster_core::model::wal::timeline::{parse_history, parse_switches};
 
 use crate::format::lineage;
 use crate::format::lineage::{Histories, SegmentSize};
@@ -58,6 +58,8 @@ pub struct Archive {
     pub objects: BTreeMap<WalName, Vec<String>>,
     /// The timeline history files that could be read.
     pub histories: Histories,
+    /// The id of the cluster that began each timeline, as far as the history files record it.
+    pub origins: BTreeMap<TimelineId, String>,
     /// The errors for history files that could not be read.
     pub problems: Vec<String>,
 }
@@ -111,6 +113,13 @@ impl Archive {
             (0, _) => {}
             (1, Some(lines)) => {
                 self.histories.insert(timeline, lines);
+                let switches = texts.first().and_then(|text| parse_switches(text));
+                let mut child = timeline;
+                for switch in switches.into_iter().flatten().rev() {
+                    self.origins
+                        .extend(switch.cluster.map(|cluster| (child, cluster)));
+                    child = switch.line.parent;
+                }
             }
             (1, None) => self.problems.push(format!(
                 "{} is not a valid timeline history file ({})",
@@ -166,6 +175,15 @@ impl Archive {
             .chain(backups.iter().map(|backup| backup.timeline))
             .max()
             .unwrap_or(TimelineId::FIRST)
+    }
+
+    /// Whether another cluster wrote this segment, and thus archived it elsewhere, while the owner
+    /// of this archive was its standby cluster. `own` are timelines that the owner wrote.
+    pub fn is_from_other_site(&self, segment: &WalName, own: &[TimelineId]) -> bool {
+        let origin = |timeline: &TimelineId| self.origins.get(timeline);
+        let owners: Vec<&String> = own.iter().filter_map(origin).collect();
+        let writer = timeline_of(segment).and_then(|timeline| origin(&timeline));
+        writer.is_some_and(|writer| !owners.is_empty() && !owners.contains(&writer))
     }
 
     /// The timelines that have segments but no readable history file, so their ancestry is unknown.
@@ -250,7 +268,7 @@ pub(crate) async fn pruned_since(
 }
 
 /// The timeline of a history file, or `None` for another kind of file.
-fn history_of(name: &WalName) -> Option<TimelineId> {
+pub fn history_of(name: &WalName) -> Option<TimelineId> {
     let digits = name.as_str().strip_suffix(".history")?;
     u32::from_str_radix(digits, 16).ok().map(TimelineId)
 }

@@ -40,8 +40,15 @@ pub struct Continuity {
 }
 
 /// Follows the timelines from the end of the backup's own WAL, and reports a gap as a problem.
+/// Without a target, WAL that another site wrote only ends the recovery range.
 pub fn follow(archive: &Archive, query: ContinuityQuery) -> Continuity {
     let mut result = trace(archive, query);
+    if query.until.is_none() {
+        let own = [query.backup.timeline, result.timeline];
+        result
+            .missing
+            .retain(|name| !archive.is_from_other_site(name, &own));
+    }
     result.problems.extend(describe_gap(&result.missing));
     result
 }

@@ -13,7 +13,6 @@ use cluster_core::model::wal::timeline::parse_history;
 use cluster_core::model::{Epoch, Lsn, TimelineId};
 
 use crate::format::digest;
-use crate::format::lineage;
 use crate::format::lineage::SegmentSize;
 use crate::format::names;
 use crate::format::names::WalName;
@@ -116,69 +115,6 @@ pub async fn fetch(
             other => return other,
         }
     }
-}
-
-/// The newest archived descendant of `since`. Like PostgreSQL, this stops searching at the first
-/// missing history file.
-///
-/// # Errors
-/// Fails on a store error.
-pub async fn newest(
-    repository: &Repository,
-    system_id: u64,
-    since: TimelineId,
-) -> Result<TimelineId, Error> {
-    let mut newest = since;
-    for number in since.0.saturating_add(1).. {
-        let next = TimelineId(number);
-        let history = WalName::parse(&next.history_file())?;
-        let Some(object) = wal::find(repository, system_id, &history).await? else {
-            break;
-        };
-        let text = archive::read_text(repository, &object).await?;
-        let lines = parse_history(&text).unwrap_or_default();
-        if lineage::was_used(&lines) && lines.iter().any(|line| line.parent == since) {
-            newest = next;
-        }
-    }
-    Ok(newest)
-}
-
-/// Fetches a WAL file for a standby that can also stream. Hides timelines newer than the target
-/// timeline, and the parent's version of a segment in which a timeline forks. Returns false if the
-/// file is missing or hidden.
-///
-/// # Errors
-/// See [`wal::fetch`].
-pub async fn fetch_for_standby(
-    repository: &Repository,
-    system_id: u64,
-    name: &WalName,
-    target_timeline: TimelineId,
-    destination: &Path,
-) -> Result<bool, Error> {
-    let is_newer = archive::timeline_of(name)
-        .is_none_or(|segment_timeline| segment_timeline > target_timeline);
-    if is_newer || !wal::fetch(repository, system_id, name, destination).await? {
-        return Ok(false);
-    }
-    if !name.is_segment() {
-        return Ok(true);
-    }
-    let bytes = std::fs::metadata(destination).map_or(0, |file| file.len());
-    let size = SegmentSize::new(bytes).ok_or_else(|| {
-        Error::Refused(format!(
-            "WAL segment {} has an invalid size of {bytes} bytes",
-            name.as_str()
-        ))
-    })?;
-    let is_complete = fork_offset(repository, system_id, name, size, Some(target_timeline)).await?
-        >= size.bytes();
-    if !is_complete {
-        // PostgreSQL goes by the exit code, but could still find the file later.
-        let _ = std::fs::remove_file(destination);
-    }
-    Ok(is_complete)
 }
 
 /// Assembles the start of a segment from its chunks. Returns false if there are none.
@@ -286,7 +222,7 @@ fn check_no_conflicts(name: &WalName, sorted: &[WalChunk]) -> Result<(), Error> 
 
 /// The offset in this segment at which the path to `target_timeline` forks, or else the segment
 /// size. An isolated primary may have uploaded WAL beyond the fork.
-async fn fork_offset(
+pub(super) async fn fork_offset(
     repository: &Repository,
     system_id: u64,
     name: &WalName,
@@ -357,6 +293,7 @@ fn write(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::wal::standby::{fetch_for_standby, newest};
 
     const MIB: usize = 1 << 20;
 
@@ -524,12 +461,14 @@ mod tests {
             let pushed = wal::push(&fixture.repository, 7, Epoch(3), &name, &file).await;
             pushed.expect("pushed");
         }
-        assert_eq!(
-            newest(2).await,
-            3,
-            "4 does not descend from 2, and 5 is missing"
-        );
-        assert_eq!(newest(1).await, 4);
+        assert_eq!(newest(2).await, 6, "5 was skipped");
+        assert_eq!(newest(4).await, 4, "6 does not descend from 4");
+        let skipped = WalName::parse("00000005.history").expect("a name");
+        for (target, expected) in [(6, true), (7, false)] {
+            let target = TimelineId(target);
+            let fetched = fetch_for_standby(&fixture.repository, 7, &skipped, target, &file).await;
+            assert_eq!(fetched.expect("fetch"), expected, "timeline {target}");
+        }
     }
 
     #[tokio::test]

@@ -49,9 +49,22 @@ pub enum Mutant {
     LeaseReplacesBlocking,
     /// `strict` mode drops its last synchronous standbys, as `sync` mode does.
     StrictDegrades,
+    /// A site is demoted although the other one may lack its final WAL position.
+    FinalPositionNotChecked,
+    /// A handoff promotes a member that may lack the confirmed WAL.
+    ConfirmedPositionNotChecked,
+    /// A site publishes its refusal of an offer but does not store it, so it can still accept.
+    RefusalNotRecorded,
+    /// A site that has made an offer becomes active again without waiting for a refusal.
+    ReclaimsWithoutRefusal,
+    /// A site without a primary chooses one without asking the other site.
+    ReturningSiteDoesNotAsk,
+    /// Each of two paired sites allocates the next timeline id that it has not used itself.
+    TimelinesWithoutParity,
 }
 
 impl Mutant {
+    /// The mutants of the single-cluster simulation.
     pub const ALL: [Mutant; 15] = [
         Mutant::GuardNeverKills,
         Mutant::GrantWithoutWaiting,

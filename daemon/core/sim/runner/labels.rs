@@ -62,6 +62,7 @@ pub fn command(command: &Command) -> &'static str {
         Command::TurnGeneration { .. } => "TurnGeneration",
         Command::ConfirmRestore { .. } => "ConfirmRestore",
         Command::UndoRestore { .. } => "UndoRestore",
+        Command::Site(_) => "Site",
     }
 }
 
@@ -121,6 +122,7 @@ pub const COMMANDS: &[&str] = &[
     "TurnGeneration",
     "ConfirmRestore",
     "UndoRestore",
+    "Site",
 ];
 
 /// Returns the stage of the newest epoch.

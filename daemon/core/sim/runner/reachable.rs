@@ -260,8 +260,30 @@ pub const UNREACHABLE: &[(Key, &str)] = &[
     (("reason", "standby-leader", ""), NO_OTHER_CLUSTER),
     (("reason", "begins-on", ""), NO_OTHER_CLUSTER),
     (("reason", "steps-down", ""), NO_OTHER_CLUSTER),
+    (("reason", "source-refused", ""), NO_OTHER_CLUSTER),
+    (("reason", "keep-diverged", ""), NO_OTHER_CLUSTER),
+    (("reason", "diverged-waits", ""), NO_OTHER_CLUSTER),
+    (("reason", "diverged-from-source", ""), NO_OTHER_CLUSTER),
+    (("action", "KeepDiverged", ""), NO_OTHER_CLUSTER),
+    (("action", "StopForDemotion", ""), NO_OTHER_CLUSTER),
     (("accepted", "LeadStandbys", ""), NO_OTHER_CLUSTER),
     (("accepted", "BeginOn", ""), NO_OTHER_CLUSTER),
+    (("rule", "site-term", ""), NO_OTHER_SITE),
+    (("rule", "site-demotion", ""), NO_OTHER_SITE),
+    (("rule", "handoff", ""), NO_OTHER_SITE),
+    (("rule", "other-site", ""), NO_OTHER_SITE),
+    (("reason", "site-updated", ""), NO_OTHER_SITE),
+    (("reason", "site-demotion", ""), NO_OTHER_SITE),
+    (("reason", "site-demotion-aborted", ""), NO_OTHER_SITE),
+    (("reason", "site-promotion", ""), NO_OTHER_SITE),
+    (("reason", "site-offer-refused", ""), NO_OTHER_SITE),
+    (("reason", "site-superseded", ""), NO_OTHER_SITE),
+    (("reason", "site-fencing", ""), NO_OTHER_SITE),
+    (("reason", "site-unconfirmed", ""), NO_OTHER_SITE),
+    (("reason", "site-lacks-wal", ""), NO_OTHER_SITE),
+    (("reason", "site-offer-in-doubt", ""), NO_OTHER_SITE),
+    (("reason", "handoff", ""), NO_OTHER_SITE),
+    (("accepted", "Site", ""), NO_OTHER_SITE),
     (
         ("accepted", "Restored", ""),
         "no simulated cluster is restored from a snapshot; covered by rule tests",
@@ -270,6 +292,7 @@ pub const UNREACHABLE: &[(Key, &str)] = &[
 
 const NO_OTHER_CLUSTER: &str =
     "no simulated cluster is a standby cluster; covered by rule tests and a scenario";
+const NO_OTHER_SITE: &str = "needs a second site; covered by the simulation in `sites`";
 const NEVER_WITHDRAWN: &str =
     "no simulated primary withdraws a proposal; covered by the durability search";
 const MANUAL_PROMOTION: &str = "needs a manual promotion; covered by a recorded case";

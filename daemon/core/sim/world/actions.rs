@@ -173,6 +173,8 @@ impl World {
                 None
             }
             Action::StopDiverged => self.stop_diverged(node, current_step),
+            // This world has no standby clusters and no demotions.
+            Action::KeepDiverged | Action::StopForDemotion { .. } => None,
             Action::Rewind { from, epoch } => {
                 let from = self.index_of(from)?;
                 if !self.nodes[node].postgres.set_is_empty() {
@@ -712,6 +714,8 @@ pub fn name(action: &Action) -> &'static str {
         Action::StartSealed => "StartSealed",
         Action::Attach { .. } => "Attach",
         Action::StopDiverged => "StopDiverged",
+        Action::KeepDiverged => "KeepDiverged",
+        Action::StopForDemotion { .. } => "StopForDemotion",
         Action::Rewind { .. } => "Rewind",
         Action::Clone { .. } => "Clone",
         Action::Promote { .. } => "Promote",
@@ -772,6 +776,8 @@ pub const NAMES: &[&str] = &[
     "TakeRestored",
     "TakeBack",
     "DropAside",
+    "KeepDiverged",
+    "StopForDemotion",
 ];
 
 /// Describes an action for a transcript.

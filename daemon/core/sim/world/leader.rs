@@ -11,6 +11,7 @@ use cluster_core::decide::{RuleVerdict, Verdict, VoterChange, decide_cluster};
 use cluster_core::model::cluster::lease::{BootTime, LeaderVote};
 use cluster_core::model::cluster::view::{ClusterView, ReceivedReport};
 use cluster_core::model::operations::request::Step;
+use cluster_core::model::site::SiteView;
 use cluster_core::model::{ClusterState, Epoch, MemberReport, NodeId, RequestId};
 
 use crate::faults::mutant::Mutant;
@@ -319,6 +320,7 @@ impl World {
             recent_grants: &recent,
             request_ages: &ages,
             wall_unix_ms: Some(WALL_UNIX_MS + self.now / MS),
+            site: SiteView::default(),
         };
         let verdict = decide_cluster(&view);
         self.check_paused(&state, &verdict);

@@ -245,6 +245,7 @@ impl World {
             insufficient_space: None,
             failed_clone_source: None,
             failed_upstream: None,
+            source_conflict: None,
             clones_in_place: false,
             reports: host
                 .scrubber

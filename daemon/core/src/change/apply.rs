@@ -10,7 +10,7 @@ use super::command::{Command, Rejected, StampedCommand};
 use super::context::{Applied, EntryContext, changed, member_mut, record_history};
 use super::handlers::{
     backup, bootstrap, catalog, epoch, integrity, maintenance, members, missing_members, requests,
-    restore, schedule, settings, snapshot, standby_cluster, sync_bypass, sync_quorum,
+    restore, schedule, settings, site, snapshot, standby_cluster, sync_bypass, sync_quorum,
 };
 
 /// Applies one committed command at log index `index`.
@@ -78,14 +78,24 @@ pub fn apply(
             rule,
             at: position,
             by,
-        } => sync_quorum::activate(state, at, *epoch, *rule, *position, by),
+        } => {
+            let was_open = state.activated_quorum().is_some();
+            let applied = sync_quorum::activate(state, at, *epoch, *rule, *position, by)?;
+            if !was_open {
+                site::on_activation(state, at);
+            }
+            Ok(applied)
+        }
         Command::Withdraw { epoch, rule } => sync_quorum::withdraw(state, at, *epoch, *rule),
         Command::SetDurability(payload) => sync_quorum::set_durability(state, at, payload),
         Command::ChangeSettings {
             change,
             expected,
             by,
-        } => settings::change(state, at, change, *expected, by),
+        } => {
+            site::check_settings(state, change)?;
+            settings::change(state, at, change, *expected, by)
+        }
         Command::SetPreset { preset } => settings::set_preset(state, at, *preset),
         Command::SettleLease => Ok(changed(state.previous_lease.take().is_some())),
         Command::Ask { id, kind, by } => requests::submit(state, at, id, kind, by),
@@ -162,7 +172,10 @@ pub fn apply(
             origin,
             settings,
         } => snapshot::restored(state, at, member, origin, settings),
-        Command::BeginRestore { id, wish: spec } => restore::begin(state, at, id, spec),
+        Command::BeginRestore { id, wish: spec } => {
+            standby_cluster::check_no_demotion(state)?;
+            restore::begin(state, at, id, spec)
+        }
         Command::RestoreCopied { id, member, copy } => restore::copied(state, at, id, member, copy),
         Command::FailRestore { id, why } => restore::fail(state, at, id, why),
         Command::TurnGeneration { restore } => restore::switch_generation(state, at, restore),
@@ -173,6 +186,7 @@ pub fn apply(
             integrity::record(state, at, member, detail)
         }
         Command::ClearCorruption { member } => Ok(integrity::clear(state, at, member)),
+        Command::Site(command) => site::apply(state, at, command),
     }
 }
 

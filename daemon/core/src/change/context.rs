@@ -49,9 +49,24 @@ pub(super) fn record_history(
         timeline: epoch_state.map(|epoch_state| epoch_state.timeline),
         lsn: epoch_state.map(|epoch_state| epoch_state.fork.unwrap_or(epoch_state.start)),
         reason,
+        by: None,
     });
     let excess = state.history.len().saturating_sub(HISTORY_KEPT);
     state.history.drain(..excess);
+}
+
+/// Appends a history entry with its actor. Only for commands of feature version 4 and later.
+pub(super) fn record_action(
+    state: &mut ClusterState,
+    at: EntryContext,
+    kind: EventKind,
+    by: Option<&str>,
+    reason: String,
+) {
+    record_history(state, at, kind, None, reason);
+    if let Some(entry) = state.history.last_mut() {
+        entry.by = by.map(str::to_owned);
+    }
 }
 
 pub(super) fn member_mut<'a>(

@@ -12,7 +12,7 @@ const FIRST: u32 = 1;
 
 /// The feature version of this build. Increase it when `apply` accepts something new, or when the
 /// leader starts to rely on new behavior of other members.
-pub const FEATURE_VERSION: u32 = 3;
+pub const FEATURE_VERSION: u32 = 4;
 
 /// From this version on, a primary shuts down by itself for a planned restart.
 pub const CLEAN_RESTART: u32 = 2;
@@ -25,6 +25,9 @@ const LOG_DESTINATION: u32 = 2;
 
 /// From this version on, members scrub their data, and corruption is recorded.
 pub const INTEGRITY: u32 = 3;
+
+/// From this version on, members know paired sites, handoffs and quorum recovery.
+pub const SITES: u32 = 4;
 
 /// The recovery settings that a change carries, singly or in a whole document.
 fn recovery_settings(change: &SettingsChange) -> Vec<RecoverySetting> {
@@ -50,6 +53,7 @@ impl Command {
     /// The lowest feature version that applies this command with the same result as this build.
     pub fn feature_version(&self) -> u32 {
         match self {
+            Command::Site(_) => SITES,
             Command::ChangeSettings { change, .. }
                 if schedules_backup_types(&recovery_settings(change)) =>
             {
@@ -153,6 +157,11 @@ pub fn check(
     state: &ClusterState,
     reports: &BTreeMap<MemberName, ReceivedReport>,
 ) -> Result<(), Rejected> {
+    // Every member supported the first site command. A disaster must not undo that knowledge by
+    // making a member unreachable.
+    if required <= SITES && !state.site.is_empty() {
+        return Ok(());
+    }
     let version = |name: &MemberName| reports.get(name)?.report.health.feature_version;
     let older: Vec<&str> = state
         .members

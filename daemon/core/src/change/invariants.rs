@@ -1,5 +1,6 @@
 //! Invariants of the cluster state, checked after every command, also in production.
 
+use crate::model::site::DemotionStage;
 use crate::model::{ClusterState, Phase};
 
 /// Returns one message for each violated invariant.
@@ -7,7 +8,9 @@ pub fn check(state: &ClusterState) -> Vec<String> {
     let mut violations = Vec::new();
     let entries = &state.ledger.entries;
     for pair in entries.windows(2) {
-        if pair[1].epoch.0 != pair[0].epoch.0 + 1 {
+        // A quorum recovery skips the epochs that the lost majority may have used.
+        let is_skip = state.quorum_recovery.is_some() && pair[1].epoch > pair[0].epoch;
+        if pair[1].epoch.0 != pair[0].epoch.0 + 1 && !is_skip {
             violations.push(format!(
                 "epoch {} follows epoch {}",
                 pair[1].epoch, pair[0].epoch
@@ -63,7 +66,9 @@ pub fn check(state: &ClusterState) -> Vec<String> {
                 epoch_state.epoch
             ));
         }
-        if !state.members.contains_key(&epoch_state.holder) {
+        let recovery = state.quorum_recovery.as_ref();
+        let may_be_lost = recovery.is_some_and(|recovery| recovery.epoch == epoch_state.epoch);
+        if !may_be_lost && !state.members.contains_key(&epoch_state.holder) {
             violations.push(format!(
                 "lease holder {} is not a member",
                 epoch_state.holder
@@ -85,5 +90,31 @@ pub fn check(state: &ClusterState) -> Vec<String> {
     if nodes.len() != state.members.len() {
         violations.push("two members have the same Raft node id".to_owned());
     }
+    violations.extend(check_site(state).map(str::to_owned));
     violations
+}
+
+fn check_site(state: &ClusterState) -> Option<&'static str> {
+    let (site, has_primary) = (&state.site, state.granted().is_some());
+    let (is_paired, is_passive) = (
+        site.pairing.is_some(),
+        state.settings.standby_cluster.is_some(),
+    );
+    let fits_demotion = match site.open_demotion().map(|demotion| &demotion.stage) {
+        None => true,
+        Some(DemotionStage::Offered { .. }) => is_passive && !has_primary,
+        Some(DemotionStage::Stopped { .. }) => !is_passive && !has_primary,
+        Some(_) => !is_passive,
+    };
+    if !fits_demotion {
+        Some("the role of the site does not match the stage of its demotion")
+    } else if is_paired && !is_passive && !site.owns_term() {
+        Some("the site is active in a term of the other site")
+    } else if is_paired && site.is_fenced && (has_primary || !is_passive) {
+        Some("the site is recorded as fenced but may have a primary")
+    } else if is_passive && site.promotion.is_some() {
+        Some("the site is being promoted but is a standby cluster")
+    } else {
+        None
+    }
 }

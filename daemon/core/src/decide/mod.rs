@@ -8,7 +8,9 @@ pub mod explain;
 pub mod leader;
 pub mod member;
 pub mod pacing;
+pub mod quorum_recovery;
 pub mod reason;
+pub mod site_role;
 pub mod sync;
 mod verdict;
 

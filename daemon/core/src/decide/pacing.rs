@@ -4,6 +4,7 @@
 //! clusters react no faster than real ones.
 
 use crate::model::replication::sync_standbys::{ObservedStandby, SyncReport};
+use crate::model::site::RemoteServer;
 use crate::model::{ClusterState, MemberReport, PostgresStatus};
 
 /// Whether a report has changed enough to be sent and evaluated immediately instead of at the next
@@ -23,7 +24,14 @@ pub fn is_significant_change(before: &MemberReport, now: &MemberReport) -> bool 
         || before.not_promotable != now.not_promotable
         || before.tags != now.tags
         || before.addresses != now.addresses
+        || remote_server(before) != remote_server(now)
         || !same_sync_status(before, now)
+}
+
+/// The standby that the target of a demotion has, whose position the leader waits for.
+fn remote_server(report: &MemberReport) -> Option<RemoteServer> {
+    let server = report.health.remote.as_ref()?.server;
+    server.filter(|server| !server.is_primary)
 }
 
 /// Whether the synchronous replication status is unchanged, ignoring ages.
@@ -84,22 +92,31 @@ fn same_standby_status((before, now): (&ObservedStandby, &ObservedStandby)) -> b
 
 /// Whether the leader may poll slowly, because no failover or request is in progress.
 pub fn leader_may_idle(state: &ClusterState) -> bool {
-    state
-        .granted()
-        .is_some_and(|epoch_state| epoch_state.is_activated)
-        && !state.requests.values().any(|request| request.is_open())
+    is_settled(state) && !state.requests.values().any(|request| request.is_open())
+}
+
+/// Whether the cluster has an open primary or a standby leader, and keeps its role.
+fn is_settled(state: &ClusterState) -> bool {
+    let has_source = match state.granted() {
+        Some(epoch_state) => epoch_state.is_activated,
+        None => state.current_standby_leader().is_some(),
+    };
+    has_source && !state.site.is_changing_role()
 }
 
 /// Whether a member may poll slowly, given the reason code of its latest verdict, if any.
 pub fn member_may_idle(state: &ClusterState, verdict: Option<&str>) -> bool {
-    let is_open = state
-        .granted()
-        .is_some_and(|epoch_state| epoch_state.is_activated);
     let is_steady = verdict.is_some_and(|code| matches!(code, "serving" | "following" | "witness"));
     let is_parked = matches!(
         verdict,
-        Some("stopped-in-pause" | "backing-off" | "rewind-needs-consent")
+        Some(
+            "stopped-in-pause"
+                | "backing-off"
+                | "rewind-needs-consent"
+                | "source-refused"
+                | "diverged-waits"
+        )
     );
-    (state.system_identifier.is_none() || is_parked || is_open && is_steady)
+    (state.system_identifier.is_none() || is_parked || is_settled(state) && is_steady)
         && state.moving_request().is_none()
 }

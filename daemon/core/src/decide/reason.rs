@@ -35,6 +35,28 @@ pub enum Reason {
     FirstDataExists(MemberName),
     /// In a standby cluster, this member streams from the remote primary.
     StandbyLeader(MemberName),
+    /// A fact about this site or the paired one is recorded.
+    SiteUpdated(String),
+    /// The progress of a planned demotion.
+    SiteDemotion(String),
+    /// A planned demotion is aborted, with the cause.
+    SiteDemotionAborted(String),
+    /// The progress of a site switchover to this site.
+    SitePromotion(String),
+    /// This site does not take over, with the cause.
+    SiteOfferRefused(String),
+    /// The other site has a higher term.
+    SiteSuperseded(String),
+    /// The promotion waits for this reachable site to stop its primary.
+    SiteFencing(String),
+    /// This site cannot be asked whether it was promoted.
+    SiteUnconfirmed(String),
+    /// No sealed member has the WAL up to this position.
+    SiteLacksWal(String),
+    /// The progress of a handoff.
+    Handoff(String),
+    /// The other site may have accepted an offer that is withdrawn.
+    SiteOfferInDoubt,
     /// The ledger starts at this timeline.
     BeginsOn(TimelineId),
     /// The member taking a snapshot is unreachable.
@@ -228,6 +250,14 @@ pub enum Reason {
     StaleTruth(Epoch),
     /// Local WAL diverged from the primary's history at this LSN.
     Diverged(Lsn),
+    /// The upstream of a standby cluster is not followed, with the cause.
+    SourceRefused(String),
+    /// Diverged data is copied before it is overwritten.
+    KeepDiverged(String),
+    /// Diverged data is not overwritten yet, with the cause.
+    DivergedWaits(String),
+    /// A member of a standby cluster stops because it has diverged from its upstream.
+    DivergedFromSource(String),
     /// `pg_rewind` runs against this member, back to this LSN.
     Rewind(MemberName, Lsn),
     /// The data directory is cloned from this member, with the cause.
@@ -307,6 +337,47 @@ pub const ALL: &[(&str, &str)] = &[
         "standby-leader",
         "Standby cluster: the standby leader streams from the remote primary, and the other \
          members stream from the standby leader.",
+    ),
+    ("site-updated", "Recording the state of the sites."),
+    ("site-demotion", "This site is being demoted."),
+    (
+        "site-demotion-aborted",
+        "Aborting the demotion of this site.",
+    ),
+    (
+        "site-promotion",
+        "The other site has offered this site the active role.",
+    ),
+    (
+        "site-offer-refused",
+        "Refusing a site switchover; the other site becomes active again.",
+    ),
+    (
+        "site-superseded",
+        "The other site was promoted, so this site is passive.",
+    ),
+    (
+        "site-fencing",
+        "Waiting for the other site to stop its primary. If it cannot, stop its hosts or run \
+         `clusterctl site unpair`.",
+    ),
+    (
+        "site-unconfirmed",
+        "This site stays read-only until the other site confirms that it was not promoted \
+         meanwhile. If you have verified that yourself, run `clusterctl site confirm-active`.",
+    ),
+    (
+        "site-lacks-wal",
+        "No reachable member has all WAL that the promotion of this site requires. Start the \
+         missing members, promote the other site again, or accept the loss with `clusterctl \
+         failover`.",
+    ),
+    ("handoff", "A handoff to this site is in progress."),
+    (
+        "site-offer-in-doubt",
+        "The other site is unreachable and may have taken over, so this site stays passive. \
+         Restore the link, or verify that the other site has no primary and run `clusterctl \
+         promote-cluster`.",
     ),
     (
         "begins-on",
@@ -691,6 +762,23 @@ pub const ALL: &[(&str, &str)] = &[
         "diverged",
         "Stopping PostgreSQL for a rewind: its WAL has diverged from the primary's history.",
     ),
+    (
+        "source-refused",
+        "Not following the upstream server, because that would lose this site's data.",
+    ),
+    (
+        "keep-diverged",
+        "Copying the data directory, which has diverged from the other site. The copy is kept \
+         until `clusterctl site discard`.",
+    ),
+    (
+        "diverged-waits",
+        "The data directory has diverged from the other site and is not overwritten yet.",
+    ),
+    (
+        "diverged-from-source",
+        "Stopping PostgreSQL for a rewind or clone: its WAL has diverged from the other site.",
+    ),
     ("rewind", "Running pg_rewind to remove the diverged WAL."),
     (
         "clone",
@@ -851,11 +939,25 @@ impl Reason {
             | Reason::Strayed(text)
             | Reason::NothingToSeal(text)
             | Reason::NoRoom(text)
+            | Reason::SourceRefused(text)
+            | Reason::KeepDiverged(text)
+            | Reason::DivergedWaits(text)
+            | Reason::DivergedFromSource(text)
             | Reason::CannotWrite(text)
             | Reason::CannotTell(text)
             | Reason::OnRequest(text)
             | Reason::AsksArchive(text)
             | Reason::StepsDown(text)
+            | Reason::SiteUpdated(text)
+            | Reason::SiteDemotion(text)
+            | Reason::SiteDemotionAborted(text)
+            | Reason::SitePromotion(text)
+            | Reason::SiteOfferRefused(text)
+            | Reason::SiteSuperseded(text)
+            | Reason::SiteFencing(text)
+            | Reason::SiteUnconfirmed(text)
+            | Reason::SiteLacksWal(text)
+            | Reason::Handoff(text)
             | Reason::StopToLower(text)
             | Reason::ParametersTakenBack(text)
             | Reason::BackupWaits(text)
@@ -886,6 +988,7 @@ impl Reason {
             Reason::Diverged(fork) => format!("diverged at {fork}"),
             Reason::Rewind(member, fork) => format!("source {member}, diverged at {fork}"),
             Reason::AllWell
+            | Reason::SiteOfferInDoubt
             | Reason::LeaseSettled
             | Reason::NobodyToInitialize
             | Reason::Paused

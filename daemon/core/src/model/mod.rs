@@ -8,6 +8,7 @@ mod keyword;
 pub mod operations;
 pub mod replication;
 pub mod settings;
+pub mod site;
 pub mod units;
 pub mod wal;
 

@@ -570,6 +570,7 @@ fn recovery_objectives_use_last_failover_restore_and_archive() {
         timeline: None,
         lsn: None,
         reason: String::new(),
+        by: None,
     };
     let history = &mut cluster.fixture.state.history;
     history.push(entry("revoked", NOW));

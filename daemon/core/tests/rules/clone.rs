@@ -147,6 +147,7 @@ pub fn with_view<T>(
         cannot_read_wal: false,
         needs_rewind: false,
         rewind_impossible: false,
+        source_conflict: None,
         high_water: None,
         abandoned_epoch: None,
         lowering: None,

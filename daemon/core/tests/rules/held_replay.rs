@@ -85,6 +85,7 @@ pub fn action_after_promise(
         cannot_read_wal: false,
         needs_rewind: false,
         rewind_impossible: false,
+        source_conflict: None,
         high_water: None,
         insufficient_space: None,
         failed_clone_source: None,

@@ -153,7 +153,8 @@ fn no_primary_until_cluster_promotion_which_adopts_the_timeline() {
     let Command::Grant(first) = *command else {
         panic!("{command:?}");
     };
-    assert_eq!((first.parent, first.timeline), (timeline, TimelineId(8)));
+    // Timelines 8 to 15 are left to the source.
+    assert_eq!((first.parent, first.timeline), (timeline, TimelineId(16)));
     assert_eq!(commit_grant(&mut state, *first), Ok(Applied::Changed));
     assert_eq!(state.standby_leader, None);
     assert!(commit(&mut state, Command::BeginOn { timeline }).is_err());

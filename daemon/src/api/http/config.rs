@@ -6,8 +6,8 @@ use cluster_core::change::Rejected;
 use cluster_core::model::Settings;
 
 use crate::api::http::config_document;
-use crate::ops::settings;
-use crate::ops::settings::SettingsUpdate;
+use crate::ops::settings::{ApplyError, SettingsUpdate};
+use crate::ops::{OpError, settings};
 use crate::status::model::ProposeError;
 
 use super::HttpState;
@@ -59,19 +59,29 @@ impl HttpState {
             });
         }
         let (validator, now) = (self.validator.as_ref(), self.lease.now());
-        let planned = match settings::plan(&self.cluster, validator, now, &update, expected).await {
+        let planned = settings::plan(
+            &self.cluster,
+            validator,
+            now,
+            &update,
+            expected,
+            super::ACTOR,
+        );
+        let planned = match planned.await {
             Ok(planned) => planned,
             Err(problems) => return bad_request(problems),
         };
-        match settings::apply(&self.cluster, &planned, super::ACTOR).await {
+        match settings::apply(&self.cluster, self.lease.as_ref(), &planned).await {
             Ok(()) => settings_reply(
                 &planned.next,
                 self.cluster.local_status().state.settings_revision(),
             ),
-            Err(ProposeError::Rejected(rejection @ Rejected::SettingsMoved { .. })) => {
-                revision_conflict(&rejection)
+            Err(ApplyError::Proposal(OpError::Propose(ProposeError::Rejected(rejection)))) => {
+                match rejection {
+                    Rejected::SettingsMoved { .. } => revision_conflict(&rejection),
+                    _ => bad_request(vec![rejection.to_string()]),
+                }
             }
-            Err(ProposeError::Rejected(rejection)) => bad_request(vec![rejection.to_string()]),
             Err(error) => HttpReply::text(StatusCode::SERVICE_UNAVAILABLE, error.to_string()),
         }
     }

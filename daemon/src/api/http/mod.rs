@@ -13,9 +13,11 @@ pub mod config_document;
 pub mod documents;
 pub(super) mod events;
 mod fields;
+mod handoff;
 mod reply;
 mod routes;
 pub(crate) mod schedule;
+mod site_roles;
 pub mod snapshots;
 pub mod writes;
 
@@ -74,6 +76,8 @@ pub struct HttpState {
     pub writers_need_certificate: bool,
     /// Configured headers added to every response; they override the built-in ones.
     pub headers: HeaderMap,
+    /// The handoff operations.
+    pub(super) handoffs: crate::ops::handoff::report::HandoffContext,
     /// The snapshot files on this member.
     pub snapshots: crate::ops::snapshots::SnapshotStore,
 }

@@ -28,6 +28,7 @@ fn routes() -> Vec<(&'static str, Methods)> {
         ("/cluster", read(cluster)),
         ("/config", read(config).patch(configure).put(configure)),
         ("/history", read(history)),
+        ("/site", read(site).post(switch_site).delete(switch_site)),
         ("/dsn", read(connection_string)),
         ("/metrics", read(prometheus_metrics)),
         ("/liveness", read(liveness)),
@@ -44,6 +45,7 @@ fn routes() -> Vec<(&'static str, Methods)> {
         ("/events", any(health_check).get(events)),
         ("/ui", any(health_check).get(page)),
         ("/snapshot", any(snapshot)),
+        ("/handoff", any(handoff)),
     ]
 }
 
@@ -173,6 +175,14 @@ fn history(call: &Call) -> HttpReply {
     HttpReply::json(StatusCode::OK, &documents::history(&call.status))
 }
 
+fn site(call: &Call) -> HttpReply {
+    if call.status.state.identity.is_none() {
+        return HttpReply::text(StatusCode::BAD_GATEWAY, "the cluster has not formed yet");
+    }
+    let status = crate::status::site::build(&call.status, call.http.lease.now());
+    HttpReply::json(StatusCode::OK, &crate::status::site::json(&status))
+}
+
 fn connection_string(call: &Call) -> HttpReply {
     dsn(
         &call.status,
@@ -213,6 +223,17 @@ async fn page(call: Call) -> Response {
 
 async fn snapshot(call: Call) -> Response {
     call.http.snapshot(&call.status, call.request).await
+}
+
+async fn switch_site(call: Call) -> Response {
+    let epoch = call.epoch();
+    let reply = call.http.site_switchover(call.request).await;
+    reply.into_response(epoch)
+}
+
+async fn handoff(call: Call) -> Response {
+    let epoch = call.epoch();
+    call.http.handoff(call.request).await.into_response(epoch)
 }
 
 async fn configure(call: Call) -> Response {

@@ -48,6 +48,7 @@ impl Validator<'_> {
             ("post_activate", &table.post_activate, background),
             ("before_stop", &table.before_stop, blocking),
             ("pre_promote", &table.pre_promote, blocking),
+            ("on_handoff", &table.on_handoff, background),
         ];
         let mut commands = BTreeMap::new();
         for (name, callback, limits) in named {

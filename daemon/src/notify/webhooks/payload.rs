@@ -158,6 +158,7 @@ mod tests {
             timeline: None,
             lsn: None,
             reason: reason.to_owned(),
+            by: None,
         };
         v1::Event {
             outcome: entry.outcome().map_or("", <&str>::from).to_owned(),

@@ -11,6 +11,7 @@ use cluster_core::model::settings::access::words;
 use serde::{Deserialize, Serialize};
 
 use super::config_files::HBA;
+use super::hba_order::COPY_MARK;
 use crate::postgres::options::{AccessLines, ConfigInputs, Gate};
 use crate::postgres::{Error, Postgres, durable_file, lock, sql};
 
@@ -143,6 +144,10 @@ impl Postgres {
             let index = usize::try_from(number).unwrap_or(0).saturating_sub(1);
             let line = text.lines().nth(index).unwrap_or_default();
             let key = lines.hba.iter().find(|(_, candidate)| candidate == line);
+            if key.is_none() && line.ends_with(COPY_MARK) {
+                // The original has the same error.
+                continue;
+            }
             found.push(match key {
                 Some((key, _)) => (Some(key.clone()), message),
                 None => (None, format!("`{line}`: {message}")),

@@ -16,23 +16,43 @@ pub const PASSFILE: &str = "passfile";
 /// Makes the upstream drop a dead standby within seconds. Other consumers keep the server's value.
 const STREAMING_OPTIONS: &str = "-c wal_sender_timeout=5s";
 
+/// Makes the server drop an idle probe whose link is lost, which would keep a WAL sender for hours.
+const PROBE_OPTIONS: &str = "-c tcp_keepalives_idle=5 -c tcp_keepalives_interval=1 -c tcp_keepalives_count=5 \
+     -c tcp_user_timeout=10000";
+
 /// Quotes a value of a libpq connection string.
 pub fn quote_value(value: &str) -> String {
     format!("'{}'", value.replace('\\', "\\\\").replace('\'', "\\'"))
 }
 
-/// The options common to all connections to another member: address, TLS and timeouts.
+/// The options common to all connections to an upstream.
 fn base<'a>(
     options: &'a PostgresOptions,
     upstream: &Upstream,
     user: &str,
     settings: &str,
 ) -> Vec<(&'a str, String)> {
+    let mut pairs = Vec::new();
+    if upstream.member.as_str() == standby_cluster::REMOTE {
+        pairs.push(("target_session_attrs", "read-write".to_owned()));
+    }
+    let address = (upstream.host.as_str(), upstream.port);
+    pairs.extend(connection(options, address, user, settings));
+    pairs
+}
+
+/// The options common to all connections to another server: address, TLS and timeouts.
+fn connection<'a>(
+    options: &'a PostgresOptions,
+    (host, port): (&str, u16),
+    user: &str,
+    settings: &str,
+) -> Vec<(&'a str, String)> {
     let passfile = options.state_dir.join(PASSFILE);
     let mut pairs = vec![
         // In this format libpq expects IPv6 addresses without brackets.
-        ("host", upstream.host.replace(['[', ']'], "")),
-        ("port", upstream.port.to_string()),
+        ("host", host.replace(['[', ']'], "")),
+        ("port", port.to_string()),
         ("user", user.to_owned()),
         ("passfile", passfile.display().to_string()),
         ("connect_timeout", "3".to_owned()),
@@ -43,9 +63,6 @@ fn base<'a>(
         ("tcp_user_timeout", "5000".to_owned()),
         ("gssencmode", "disable".to_owned()),
     ];
-    if upstream.member.as_str() == standby_cluster::REMOTE {
-        pairs.push(("target_session_attrs", "read-write".to_owned()));
-    }
     let tls = &options.replication_tls;
     if let Some(mode) = &tls.sslmode {
         pairs.push(("sslmode", mode.clone()));
@@ -109,6 +126,16 @@ pub fn replication_command(options: &PostgresOptions, upstream: &Upstream) -> St
     let mut pairs = base(options, upstream, &options.replication.name, "");
     pairs.push(("replication", "true".to_owned()));
     pairs.push(("application_name", format!("line~{}", options.member)));
+    join(&pairs)
+}
+
+/// The connection string of a lasting replication connection to a primary or standby of another
+/// cluster.
+pub fn probe(options: &PostgresOptions, host: &str, port: u16) -> String {
+    let role = &options.replication.name;
+    let mut pairs = connection(options, (host, port), role, PROBE_OPTIONS);
+    pairs.push(("replication", "true".to_owned()));
+    pairs.push(("application_name", format!("_probe~{}", options.member)));
     join(&pairs)
 }
 

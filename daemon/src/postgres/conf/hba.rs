@@ -5,10 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::net::{IpAddr, Ipv4Addr};
 
+use cluster_core::model::cluster::postgres::Sender;
+
 use super::config_files::HBA;
 use super::conninfo;
+use super::hba_order::{self, ShadowedLine};
 use crate::postgres::options::{AccessLines, ConfigInputs, Gate, MemberAddress};
-use crate::postgres::{Error, Postgres, durable_file};
+use crate::postgres::{Error, Postgres, durable_file, sql};
 
 const GATE_OPEN: &str = "# gate: open";
 const GATE_CLOSED: &str = "# gate: closed";
@@ -97,14 +100,102 @@ impl Postgres {
     /// rules come first and the first match wins, so no user rule can lock out the daemon or a
     /// member.
     pub(crate) fn hba_with(&self, inputs: &ConfigInputs, lines: &AccessLines) -> String {
-        let options = self.options();
         let gate = match inputs.gate {
             Gate::Open => GATE_OPEN,
             Gate::Closed => GATE_CLOSED,
         };
-        let superuser = conninfo::quote_identifier(&options.superuser);
         let mut text = format!("# Written by clusterd; edits are lost.\n{gate}\n");
-        let _ = writeln!(text, "local all,replication {superuser} peer map=clusterd");
+        text += &self.own_hba_lines(inputs);
+        let lines = self.operator_hba_lines(lines);
+        text += &hba_order::role_lines(&lines, self.member_role_names(), inputs.gate);
+        // No other host may use the members' roles: it could stream under a synchronous standby's
+        // name.
+        let [replication, rewind] = self.member_role_names().map(conninfo::quote_identifier);
+        let _ = writeln!(text, "host replication {replication} all reject");
+        let _ = writeln!(text, "host all {replication},{rewind} all reject");
+        if inputs.gate == Gate::Open {
+            for (_, line) in &lines {
+                let _ = writeln!(text, "{line}");
+            }
+            for line in &self.imported().hba {
+                let _ = writeln!(text, "{}", line.replace(['\n', '\r'], " "));
+            }
+        }
+        text
+    }
+
+    /// The lines of the settings and the config file that can never match.
+    ///
+    /// # Errors
+    /// The task that reads the members' addresses was aborted.
+    pub async fn shadowed_hba_lines(&self) -> Result<Vec<ShadowedLine>, Error> {
+        let postgres = self.clone();
+        durable_file::blocking(move || {
+            let inputs = postgres.inputs();
+            let lines = postgres.operator_hba_lines(&postgres.access_lines(&inputs));
+            let own = postgres.own_hba_lines(&inputs);
+            hba_order::shadowed(&own, &lines, postgres.member_role_names())
+        })
+        .await
+    }
+
+    /// Terminates those of the synchronous `senders` that an operator's line has admitted from a
+    /// host of none of the `members`. Returns their addresses.
+    ///
+    /// # Errors
+    /// The server does not respond.
+    pub async fn end_outside_walsenders(
+        &self,
+        senders: Vec<Sender>,
+        mut members: Vec<MemberAddress>,
+    ) -> Result<Vec<String>, Error> {
+        let inputs = self.inputs();
+        let lines = self.operator_hba_lines(&self.access_lines(&inputs));
+        if hba_order::role_lines(&lines, self.member_role_names(), Gate::Open).is_empty() {
+            return Ok(Vec::new());
+        }
+        members.extend(inputs.members);
+        let postgres = self.clone();
+        let resolved = durable_file::blocking(move || postgres.resolved()).await?;
+        let hosts = source_addresses(&members, &resolved);
+        let is_outside = |sender: &&Sender| {
+            let client = sender.client.parse::<IpAddr>();
+            client.is_ok_and(|client| !hosts.contains(&client.to_canonical()))
+        };
+        let outside = senders.iter().filter(is_outside);
+        let pids: Vec<i32> = outside.map(|sender| sender.pid).collect();
+        if pids.is_empty() {
+            return Ok(Vec::new());
+        }
+        let (session, limit) = (self.session().await?, self.limits().observe);
+        let rows = session
+            .query(limit, sql::END_SYNCHRONOUS_WALSENDERS, &[&pids])
+            .await?;
+        Ok(rows.iter().map(|row| row.get(0)).collect())
+    }
+
+    /// The replication role and the rewind role.
+    fn member_role_names(&self) -> [&str; 2] {
+        let options = self.options();
+        [&options.replication.name, &options.rewind.name]
+    }
+
+    /// The lines of the settings and of the config file, with their keys. Imported lines are not
+    /// among them: they were written for the members of the previous cluster.
+    fn operator_hba_lines(&self, lines: &AccessLines) -> Vec<(String, String)> {
+        let configured = self.options().hba_lines.iter().enumerate();
+        let configured = configured.map(|(index, line)| {
+            let key = format!("postgres.hba[{index}]");
+            (key, line.replace(['\n', '\r'], " "))
+        });
+        lines.hba.iter().cloned().chain(configured).collect()
+    }
+
+    /// The lines that admit the daemon and the other members.
+    fn own_hba_lines(&self, inputs: &ConfigInputs) -> String {
+        let options = self.options();
+        let superuser = conninfo::quote_identifier(&options.superuser);
+        let mut text = format!("local all,replication {superuser} peer map=clusterd\n");
         let kind = if options
             .replication_tls
             .sslmode
@@ -133,18 +224,6 @@ impl Postgres {
                     text,
                     "{kind} postgres,clusterd {replication} {address} scram-sha-256"
                 );
-            }
-        }
-        // No other host may use the members' roles: it could stream under a synchronous standby's
-        // name.
-        let _ = writeln!(text, "host replication {replication} all reject");
-        let _ = writeln!(text, "host all {replication},{rewind} all reject");
-        if inputs.gate == Gate::Open {
-            for (_, line) in &lines.hba {
-                let _ = writeln!(text, "{line}");
-            }
-            for line in options.hba_lines.iter().chain(&self.imported().hba) {
-                let _ = writeln!(text, "{}", line.replace(['\n', '\r'], " "));
             }
         }
         text

@@ -1,4 +1,4 @@
-//! Where the directories of an in-place restore are kept while they are not in use.
+//! Where the directories of an in-place restore, and copies of diverged data, are kept.
 
 use std::path::{Path, PathBuf};
 
@@ -18,6 +18,8 @@ pub(crate) enum DataDirSlot {
     Restored,
     /// Contents that are being deleted.
     Trash,
+    /// The start of the name of each copy of diverged data.
+    Diverged,
 }
 
 impl DataDirSlot {
@@ -26,6 +28,7 @@ impl DataDirSlot {
             DataDirSlot::PreRestore => PRE_RESTORE_SUFFIX,
             DataDirSlot::Restored => "restored",
             DataDirSlot::Trash => "doomed",
+            DataDirSlot::Diverged => "diverged",
         }
     }
 

@@ -304,6 +304,20 @@ impl Postgres {
         Ok(())
     }
 
+    /// Removes the history files that a diverged standby fetched for timelines it could not follow.
+    /// They would make its next start fail.
+    pub fn remove_histories_after(&self, timeline: TimelineId) -> Result<(), Error> {
+        for (later, _) in self
+            .histories()?
+            .iter()
+            .rev()
+            .filter(|(id, _)| *id > timeline)
+        {
+            durable_file::remove(&self.data_path("pg_wal").join(later.history_file()))?;
+        }
+        Ok(())
+    }
+
     /// The LSN at which a timeline forked from its parent, according to its history file.
     pub fn fork_of(&self, timeline: TimelineId) -> Result<Option<Lsn>, Error> {
         Ok(self.history_of(timeline)?.last().map(|line| line.end))
@@ -367,7 +381,7 @@ pub(crate) fn is_placeholder(text: &str) -> bool {
 
 /// The content of a placeholder history.
 pub(crate) fn placeholder() -> String {
-    "1\t0/0\treserved by clusterd; never a real timeline\n".to_owned()
+    cluster_core::model::wal::timeline::PLACEHOLDER.to_owned()
 }
 
 fn timeline_of_history(name: &str) -> Option<TimelineId> {

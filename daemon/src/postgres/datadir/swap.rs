@@ -11,7 +11,7 @@ use std::sync::atomic::Ordering;
 
 use cluster_core::model::backup::tablespace::work_dir;
 
-use super::slot::PRE_RESTORE_SUFFIX;
+use super::slot::{DataDirSlot, PRE_RESTORE_SUFFIX};
 use super::tree::{has_no_data, is_mount_point, move_contents, relink, remove_tree, with_suffix};
 use crate::postgres::{Error, Postgres, durable_file};
 
@@ -193,13 +193,22 @@ impl Postgres {
     }
 }
 
-/// Empties one of our directories, except for `lost+found` and pre-restore data.
+/// Empties one of our directories, except for `lost+found`, pre-restore data and diverged copies.
 pub(crate) fn empty_directory(path: &Path) -> Result<(), Error> {
     let Ok(entries) = fs::read_dir(path) else {
         return Ok(());
     };
+    let diverged = work_dir(path, DataDirSlot::Diverged.as_str());
+    let diverged = diverged.as_os_str().as_encoded_bytes();
     for entry in entries.flatten() {
-        if entry.file_name() != "lost+found" && entry.path() != work_dir(path, PRE_RESTORE_SUFFIX) {
+        let is_kept = entry.file_name() == "lost+found"
+            || entry.path() == work_dir(path, PRE_RESTORE_SUFFIX)
+            || entry
+                .path()
+                .as_os_str()
+                .as_encoded_bytes()
+                .starts_with(diverged);
+        if !is_kept {
             remove_tree(&entry.path())?;
         }
     }

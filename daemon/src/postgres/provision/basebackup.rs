@@ -17,7 +17,7 @@ use crate::postgres::datadir::swap::{SwapDir, SwapDirs};
 use crate::postgres::datadir::tree::remove_tree;
 use crate::postgres::marker::Marker;
 use crate::postgres::options::{Progress, Upstream};
-use crate::postgres::{Error, Postgres, durable_file};
+use crate::postgres::{Error, Lineage, Postgres, durable_file};
 
 /// The C library's message for `ENOSPC`. Tools run in the C locale.
 const NO_SPACE: &str = "No space left on device";
@@ -67,6 +67,18 @@ impl Postgres {
         Ok(())
     }
 
+    /// The lineage of the source of a clone. Works before this member has any data.
+    ///
+    /// # Errors
+    /// The source is unreachable.
+    pub async fn source_lineage(&self, source: &Upstream) -> Result<Lineage, Error> {
+        {
+            let _lock = self.inner.change_lock.lock().await;
+            self.write_config(&self.inputs())?; // creates the passfile
+        }
+        self.lineage_of(source).await
+    }
+
     /// The directories that a clone replaces, according to the current symbolic links.
     pub(crate) fn clone_dirs(&self) -> Result<SwapDirs, Error> {
         let wal = self.options().wal_dir.as_deref();
@@ -100,8 +112,7 @@ impl Postgres {
             .await?;
         self.verify_clone(&data.staging).await?;
         if let Some(wanted) = wanted {
-            self.require_timeline(&data.staging, wanted.timeline)
-                .await?;
+            self.require_copy_of(&data.staging, wanted).await?;
         }
         self.activate_staged(&dirs)
     }
@@ -125,9 +136,14 @@ impl Postgres {
     }
 
     /// A source that was promoted in a newer epoch meanwhile has WAL that the caller does not know
-    /// about.
-    async fn require_timeline(&self, copy: &Path, wanted: TimelineId) -> Result<(), Error> {
-        let found = self.control_data_in(copy).await?.checkpoint_timeline;
+    /// about. With several hosts, pg_basebackup may also have reached another server than the check.
+    async fn require_copy_of(&self, copy: &Path, source: ExpectedSource) -> Result<(), Error> {
+        let control = self.control_data_in(copy).await?;
+        let (found, wanted) = (control.system_identifier, source.database);
+        if found != wanted {
+            return Err(Error::WrongSystemIdentifier { found, wanted });
+        }
+        let (found, wanted) = (control.checkpoint_timeline, source.timeline);
         if found == wanted {
             return Ok(());
         }

@@ -6,4 +6,5 @@ pub(super) mod clone_in_place;
 pub(super) mod initdb;
 pub(super) mod rebuild;
 pub(super) mod rewind;
+pub(super) mod rewind_plan;
 pub(super) mod rewind_state;

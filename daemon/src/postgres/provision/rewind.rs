@@ -5,7 +5,7 @@
 //! `standby.signal`, which is recreated before the marker is removed.
 //!
 //! "no rewind required" is never accepted as success: the caller has already determined from the
-//! timeline ledger that this directory diverged.
+//! timeline ledger or the history files that this directory diverged.
 
 use std::fs;
 use std::os::unix::fs::FileExt;
@@ -55,6 +55,11 @@ impl Postgres {
         if self.contains_pre_restore_data() {
             return Err(needs_clone(
                 "it contains the pre-restore data, which pg_rewind would delete",
+            ));
+        }
+        if self.contains_diverged_copy()? {
+            return Err(needs_clone(
+                "it contains a copy of diverged data, which pg_rewind would delete",
             ));
         }
         if !control.is_clean() {

@@ -65,7 +65,9 @@ impl Postgres {
     pub(crate) async fn launch(&self, inputs: &ConfigInputs) -> Result<i32, Error> {
         self.repair_before_start();
         let control = self.control_data().await?;
+        self.remove_leftover_comments()?;
         self.adjust_placeholders(control.checkpoint_timeline)?;
+        self.fill_skipped_timelines()?;
         self.write_standby_signal()?;
         self.install_staged_import()?;
         crate::postgres::durable_file::remove(&self.data_path("recovery.signal"))?;

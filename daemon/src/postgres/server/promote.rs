@@ -86,6 +86,7 @@ impl Postgres {
             };
             self.apply_config_locked(&closed).await?;
         }
+        self.remove_leftover_comments()?;
         let newest = self.write_placeholders(timeline, sealed.checkpointed)?;
         // A gap in the WAL archive is better than a cluster without a primary.
         if let Err(error) = self.resubmit_wal_for_archiving(newest, sealed.end, sealed.segment) {
@@ -93,7 +94,9 @@ impl Postgres {
              a gap");
         }
         log_step("placeholders written");
-        let promoted = self.leave_recovery(epoch, limit).await;
+        let promoted = self
+            .leave_recovery_with_identifier(epoch, sealed.checkpointed, limit)
+            .await;
         log_step("out of recovery");
         if !matches!(promoted, Ok(found) if found == timeline) {
             // A placeholder above the server's own timeline is fatal at its next start.
@@ -308,6 +311,22 @@ impl Postgres {
             }
         }
         Ok(own)
+    }
+
+    /// Like [`Postgres::leave_recovery`], and has the new history file identify this promotion.
+    async fn leave_recovery_with_identifier(
+        &self,
+        epoch: Epoch,
+        checkpointed: TimelineId,
+        limit: Duration,
+    ) -> Result<TimelineId, Error> {
+        let parents = self.append_promotion_comment(checkpointed)?;
+        let promoted = self.leave_recovery(epoch, limit).await;
+        // The archiver and the next start remove it too.
+        if let Err(error) = self.remove_promotion_comment(&parents) {
+            tracing::warn!(%error, "could not restore the history file of the previous timeline");
+        }
+        promoted
     }
 
     /// Requests the promotion and waits for recovery to end. Returns the new timeline.

@@ -1,17 +1,38 @@
-//! Checks whether the WAL of another cluster's server continues from the end of ours.
+//! Compares the WAL of another cluster's server with ours.
 //!
-//! Within a cluster the timeline ledger answers this. For another cluster only its history files
-//! do, and timeline numbers alone prove nothing: after a split, two clusters use the same numbers
-//! for different timelines.
+//! Within a cluster the timeline ledger does this. For another cluster only its history files can,
+//! and timeline ids alone prove nothing: two clusters can use the same id, even at the same switch
+//! point. The identifier of the promotion tells them apart.
 
 use cluster_core::model::replication::standby_cluster;
-use cluster_core::model::wal::timeline::{HistoryLine, parse_history};
+use cluster_core::model::wal::timeline::{TimelineSwitch, parse_switches};
 use cluster_core::model::{Lsn, PostgresStatus, TimelineId};
 
 use crate::postgres::conf::conninfo;
+use crate::postgres::datadir::state::is_placeholder;
 use crate::postgres::options::Upstream;
 use crate::postgres::server::tool;
-use crate::postgres::{Error, Postgres};
+use crate::postgres::{Error, Postgres, durable_file};
+
+/// How the local WAL relates to an upstream server's.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LineageRelation {
+    /// Our WAL is a prefix of the upstream's, or the upstream is a standby that will catch up.
+    Follows,
+    /// The upstream is a primary whose WAL is a proper prefix of ours.
+    Behind,
+    /// The two have different WAL after some point.
+    Diverged {
+        /// False if both use one timeline id for different timelines, which `pg_rewind` cannot
+        /// tell apart.
+        can_rewind: bool,
+    },
+    /// The upstream has another database.
+    OtherDatabase {
+        /// The upstream's system identifier.
+        system_identifier: u64,
+    },
+}
 
 /// A server's WAL position and the timelines that led to it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -22,34 +43,86 @@ pub struct Lineage {
     pub timeline: TimelineId,
     /// The end of WAL.
     pub end: Lsn,
-    /// The ancestors of the current timeline, oldest first.
-    pub history: Vec<HistoryLine>,
+    /// The switches that led to the current timeline, oldest first. Empty without a history file.
+    pub history: Vec<TimelineSwitch>,
 }
 
 impl Lineage {
-    /// Whether this lineage contains `timeline` up to `end`. `began` is the LSN at which that
-    /// timeline forked, or `None` if it has no history file.
-    pub fn contains(&self, timeline: TimelineId, began: Option<Lsn>, end: Lsn) -> bool {
-        let index = self
-            .history
-            .iter()
-            .position(|entry| entry.parent == timeline);
-        let is_last = timeline == self.timeline;
-        let index = index.or(is_last.then_some(self.history.len()));
-        let Some(index) = index else {
-            return false;
+    /// Parses psql's output for `IDENTIFY_SYSTEM`. The history is left empty.
+    pub(crate) fn parse_identification(reply: &str) -> Result<Lineage, Error> {
+        let parse = || {
+            let mut columns = reply.trim().split('|');
+            Some(Lineage {
+                system_identifier: columns.next()?.parse().ok()?,
+                timeline: TimelineId(columns.next()?.parse().ok()?),
+                end: columns.next()?.parse().ok()?,
+                history: Vec::new(),
+            })
         };
-        let begins = index.checked_sub(1).map(|before| self.history[before].end);
-        // A timeline without a local history file came with the base backup, so its fork cannot be
-        // compared.
-        let is_same = began.is_none() || began == begins;
-        is_same && self.history.get(index).is_none_or(|entry| end <= entry.end)
+        parse().ok_or_else(|| Error::SourceUnreachable {
+            why: format!("unexpected reply to IDENTIFY_SYSTEM: {}", tool::tail(reply)),
+        })
     }
 
-    /// Whether all of `other`'s WAL is part of this lineage.
-    fn descends_from(&self, other: &Lineage) -> bool {
-        let began = other.history.last().map(|entry| entry.end);
-        self.contains(other.timeline, began, other.end)
+    /// Parses psql's output for `TIMELINE_HISTORY`.
+    pub(crate) fn parse_history_reply(reply: &str) -> Result<Vec<TimelineSwitch>, Error> {
+        let parsed = reply.split_once('|');
+        let parsed = parsed.and_then(|(_name, content)| parse_switches(content));
+        parsed.ok_or_else(|| Error::SourceUnreachable {
+            why: format!(
+                "unexpected reply to TIMELINE_HISTORY: {}",
+                tool::tail(reply)
+            ),
+        })
+    }
+
+    /// The ancestors and the current timeline, oldest first.
+    fn timelines(&self) -> impl Iterator<Item = TimelineId> {
+        let ancestors = self.history.iter().map(|switch| switch.line.parent);
+        ancestors.chain([self.timeline])
+    }
+
+    /// The position of `other`'s timeline in [`Lineage::timelines`], if the same promotions led to
+    /// it. History files are copied verbatim, so a promotion with an identifier is never the same
+    /// as one without.
+    fn index_of(&self, other: &Lineage) -> Option<usize> {
+        let index = self.timelines().position(|own| own == other.timeline)?;
+        // Without a history file there is nothing to compare.
+        let is_unknown = other.history.is_empty() || self.history.is_empty();
+        let is_same = is_unknown || self.history[..index] == other.history[..];
+        (is_same && self.system_identifier == other.system_identifier).then_some(index)
+    }
+
+    /// Whether `other` is on our timeline, or on an ancestor and not beyond the switch point.
+    pub fn contains(&self, other: &Lineage) -> bool {
+        self.index_of(other).is_some_and(|index| {
+            let left = self.history.get(index);
+            left.is_none_or(|switch| other.end <= switch.line.end)
+        })
+    }
+
+    /// How this lineage relates to that of an upstream server. Ours must have been read first.
+    fn relation_to(&self, upstream: &Lineage, is_primary: bool) -> LineageRelation {
+        if self.system_identifier != upstream.system_identifier {
+            let system_identifier = upstream.system_identifier;
+            return LineageRelation::OtherDatabase { system_identifier };
+        }
+        if let Some(index) = self.index_of(upstream) {
+            let left = self.history.get(index);
+            if is_primary && upstream.end < left.map_or(self.end, |switch| switch.line.end) {
+                return LineageRelation::Behind;
+            }
+        }
+        if upstream.contains(self) || !is_primary && self.contains(upstream) {
+            return LineageRelation::Follows;
+        }
+        let has_twin = self.timelines().enumerate().any(|(index, own)| {
+            let twin = upstream.timelines().position(|other| other == own);
+            twin.is_some_and(|other| self.history[..index] != upstream.history[..other])
+        });
+        LineageRelation::Diverged {
+            can_rewind: !has_twin,
+        }
     }
 }
 
@@ -62,59 +135,81 @@ impl Postgres {
         let reply = self
             .run_replication_command(upstream, "IDENTIFY_SYSTEM")
             .await?;
-        let malformed = || Error::SourceUnreachable {
-            why: format!(
-                "could not determine its timeline history; IDENTIFY_SYSTEM returned: {}",
-                reply.trim()
-            ),
-        };
-        let mut columns = reply.trim().split('|');
-        let (database, timeline, end) = (columns.next(), columns.next(), columns.next());
-        let database = database.and_then(|field| field.parse().ok());
-        let timeline = timeline
-            .and_then(|field| field.parse().ok())
-            .map(TimelineId);
-        let end = end.and_then(|field| field.parse().ok());
-        let known = database.zip(timeline).zip(end);
-        let ((database, timeline), end) = known.ok_or_else(malformed)?;
-        let mut lineage = Lineage {
-            system_identifier: database,
-            timeline,
-            end,
-            history: Vec::new(),
-        };
-        if timeline == TimelineId::FIRST {
-            return Ok(lineage);
+        let mut lineage = Lineage::parse_identification(&reply)?;
+        if lineage.timeline != TimelineId::FIRST {
+            let command = format!("TIMELINE_HISTORY {}", lineage.timeline);
+            let reply = self.run_replication_command(upstream, &command).await?;
+            lineage.history = Lineage::parse_history_reply(&reply)?;
         }
-        let command = format!("TIMELINE_HISTORY {timeline}");
-        let file = self.run_replication_command(upstream, &command).await?;
-        let lines = file.split_once('|').map(|(_name, lines)| lines);
-        lineage.history = lines.and_then(parse_history).ok_or_else(malformed)?;
         Ok(lineage)
     }
 
-    /// Whether this standby can follow `upstream`: both have the same system identifier, and our
-    /// WAL is a prefix of the upstream's. If the upstream is a standby, its WAL may instead be a
-    /// prefix of ours, because it will catch up.
+    /// The lineage of the local WAL that ends at `end` on `timeline`. The server need not run.
+    ///
+    /// # Errors
+    /// The history file could not be read.
+    pub async fn local_lineage(
+        &self,
+        system_identifier: u64,
+        timeline: TimelineId,
+        end: Lsn,
+    ) -> Result<Lineage, Error> {
+        let postgres = self.clone();
+        let history = durable_file::blocking(move || postgres.switches_of(timeline)).await??;
+        Ok(Lineage {
+            system_identifier,
+            timeline,
+            end,
+            history,
+        })
+    }
+
+    /// Compares this standby's WAL with that of `upstream`.
     ///
     /// # Errors
     /// One of the two servers could not be queried.
-    pub async fn shares_lineage_with(&self, upstream: &Upstream) -> Result<bool, Error> {
-        let lineage = self.lineage_of(upstream).await?;
+    pub async fn compare_lineage(&self, upstream: &Upstream) -> Result<LineageRelation, Error> {
         let PostgresStatus::Standby(own) = self.observe().await else {
             let why = "the local server is not a responding standby".to_owned();
             return Err(Error::Unusable { why });
         };
-        let local = Lineage {
-            system_identifier: self.control_data().await?.system_identifier,
-            timeline: own.timeline,
-            end: own.end_of_wal(),
-            history: self.history_of(own.timeline)?,
-        };
+        let system_identifier = self.control_data().await?.system_identifier;
+        let local = self
+            .local_lineage(system_identifier, own.timeline, own.end_of_wal())
+            .await?;
+        let (postgres, current) = (self.clone(), local.clone());
+        let target = durable_file::blocking(move || postgres.recovery_target(&current)).await??;
+        let lineage = self.lineage_of(upstream).await?;
         let is_primary = upstream.member.as_str() == standby_cluster::REMOTE;
-        let is_compatible =
-            lineage.descends_from(&local) || !is_primary && local.descends_from(&lineage);
-        Ok(local.system_identifier == lineage.system_identifier && is_compatible)
+        let relation = local.relation_to(&lineage, is_primary);
+        // Recovery would insist on a timeline that the upstream does not have. `pg_rewind` finds
+        // nothing to do, because no WAL of that timeline was replayed.
+        let is_misdirected = target.is_some_and(|target| {
+            !lineage.contains(&target) && (is_primary || !target.contains(&lineage))
+        });
+        Ok(match relation {
+            LineageRelation::Follows if is_misdirected => {
+                LineageRelation::Diverged { can_rewind: false }
+            }
+            relation => relation,
+        })
+    }
+
+    /// The start of the later timeline that recovery heads for, if there is a history file of one.
+    fn recovery_target(&self, current: &Lineage) -> Result<Option<Lineage>, Error> {
+        let known = self.histories()?;
+        let newest = known.iter().rfind(|(_, text)| !is_placeholder(text));
+        let newest = newest.filter(|(timeline, _)| *timeline > current.timeline);
+        let target = newest.and_then(|(timeline, text)| {
+            let history = parse_switches(text)?;
+            Some(Lineage {
+                system_identifier: current.system_identifier,
+                timeline: *timeline,
+                end: history.last()?.line.end,
+                history,
+            })
+        });
+        Ok(target.filter(|target| target.contains(current)))
     }
 
     /// Runs one replication protocol command. Returns the reply's columns, separated by `|`.
@@ -138,27 +233,72 @@ impl Postgres {
 
 #[cfg(test)]
 mod tests {
+    use cluster_core::model::wal::timeline::HistoryLine;
+
+    use super::LineageRelation::{Behind, Diverged, Follows, OtherDatabase};
     use super::*;
 
-    #[test]
-    fn lineage_is_identified_by_timeline_start_points() {
-        let entry = |parent, end| HistoryLine {
-            parent: TimelineId(parent),
-            end: Lsn(end),
-        };
-        let lineage = Lineage {
+    const REWIND: LineageRelation = Diverged { can_rewind: true };
+    const CLONE: LineageRelation = Diverged { can_rewind: false };
+
+    /// Each switch is a parent, a switch point and an identifier, which may be empty.
+    fn lineage(switches: &[(u32, u64, &str)], timeline: u32, end: u64) -> Lineage {
+        let history = switches.iter().map(|(parent, end, id)| TimelineSwitch {
+            line: HistoryLine {
+                parent: TimelineId(*parent),
+                end: Lsn(*end),
+            },
+            promotion: (!id.is_empty()).then(|| (*id).to_owned()),
+            cluster: None,
+        });
+        Lineage {
             system_identifier: 1,
-            timeline: TimelineId(8),
-            end: Lsn(900),
-            history: vec![entry(1, 100), entry(7, 500)],
+            timeline: TimelineId(timeline),
+            end: Lsn(end),
+            history: history.collect(),
+        }
+    }
+
+    #[test]
+    fn a_standby_is_compared_with_a_primary() {
+        let (a, b) = ((1, 100, "a"), (7, 500, "b"));
+        let primary = lineage(&[a, b], 8, 900);
+        for (own, expected) in [
+            (lineage(&[], 1, 50), Follows),
+            (lineage(&[a], 7, 500), Follows),
+            (lineage(&[a, b], 8, 900), Follows),
+            (lineage(&[], 8, 600), Follows),
+            (lineage(&[a, b], 8, 901), Behind),
+            (lineage(&[a, b, (8, 901, "c")], 9, 950), Behind),
+            (lineage(&[a, b, (8, 900, "c")], 9, 950), REWIND),
+            (lineage(&[a], 7, 501), REWIND),
+            (lineage(&[a, (7, 500, "c")], 9, 600), REWIND),
+            (lineage(&[a, (7, 400, "c")], 8, 600), CLONE),
+            (lineage(&[a, (7, 500, "twin")], 8, 600), CLONE),
+            (lineage(&[a, (7, 500, "")], 8, 600), CLONE),
+            (lineage(&[(1, 100, "twin")], 7, 200), CLONE),
+            (lineage(&[(1, 100, "twin"), (7, 300, "c")], 9, 400), CLONE),
+        ] {
+            assert_eq!(own.relation_to(&primary, true), expected, "{own:?}");
+        }
+    }
+
+    #[test]
+    fn an_upstream_standby_may_be_behind() {
+        let own = lineage(&[(1, 100, ""), (2, 500, "")], 3, 900);
+        let upstream = |end| lineage(&[(1, 100, "")], 2, end);
+        assert_eq!(own.relation_to(&upstream(500), false), Follows);
+        assert_eq!(own.relation_to(&upstream(501), false), REWIND);
+    }
+
+    #[test]
+    fn another_database_is_recognized_first() {
+        let other = Lineage::parse_identification("77|1|0/60|\n").expect("valid");
+        let expected = OtherDatabase {
+            system_identifier: 77,
         };
-        let has = |timeline, began: Option<u64>, end| {
-            lineage.contains(TimelineId(timeline), began.map(Lsn), Lsn(end))
-        };
-        assert!(has(7, Some(100), 500), "ends exactly at the fork");
-        assert!(!has(7, Some(100), 501), "continues past the fork");
-        assert!(has(8, Some(500), 900));
-        assert!(!has(8, Some(600), 900), "same number, different fork");
-        assert!(!has(6, Some(100), 200) && has(1, None, 50));
+        assert_eq!(lineage(&[], 1, 50).relation_to(&other, true), expected);
+        assert!(!other.contains(&lineage(&[], 1, 50)));
+        assert!(Lineage::parse_identification("77|x").is_err());
     }
 }

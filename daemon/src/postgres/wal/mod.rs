@@ -3,5 +3,7 @@
 pub(super) mod archiver;
 pub(super) mod end_of_wal;
 pub(super) mod flush_position;
+mod history_files;
 pub(super) mod lineage;
 pub(super) mod oldest_wal;
+pub(super) mod remote;

@@ -143,6 +143,15 @@ impl LogStore {
         self.read(|contents| contents.entries.len())
     }
 
+    /// The retained entries after `index`, and the id of the last entry.
+    pub fn entries_after(&self, index: u64) -> (Vec<Entry>, Option<LogId>) {
+        self.read(|contents| {
+            let later = contents.entries.range(index + 1..);
+            let later = later.map(|(_, entry)| entry.clone()).collect();
+            (later, contents.last_log_id())
+        })
+    }
+
     /// The result of `pick` for the latest retained command that it accepts.
     pub fn last_command<T>(&self, mut pick: impl FnMut(&Command) -> Option<T>) -> Option<T> {
         self.read(|contents| {

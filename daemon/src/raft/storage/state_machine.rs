@@ -28,6 +28,8 @@ use crate::raft::types::{
 };
 use crate::sys::atomic_file;
 
+const SNAPSHOT_FILE: &str = "snapshot";
+
 /// The state after an applied entry.
 #[derive(Clone, Debug, Default)]
 pub struct AppliedState {
@@ -94,7 +96,7 @@ impl StateMachine {
         member: &str,
         failure: Failure,
     ) -> Result<StateMachine, StoreError> {
-        let path = directory.join("snapshot");
+        let path = directory.join(SNAPSHOT_FILE);
         let stored = read_snapshot(&path, directory, member)?;
         let (state, snapshot) = match stored {
             None => (ClusterState::default(), None),
@@ -210,6 +212,16 @@ impl StateMachine {
 
 fn storage_error(subject: ErrorSubject<u64>, verb: ErrorVerb, error: &io::Error) -> StorageError {
     StorageIOError::new(subject, verb, openraft::AnyError::new(error)).into()
+}
+
+/// Writes the first snapshot of a store that is being built. The caller syncs it.
+pub(in crate::raft) fn create_snapshot(
+    directory: &Path,
+    meta: SnapshotMeta,
+    state: ClusterState,
+) -> io::Result<()> {
+    let bytes = codec::encode(&SnapshotFile { meta, state }).map_err(io::Error::other)?;
+    std::fs::write(directory.join(SNAPSHOT_FILE), bytes)
 }
 
 fn read_snapshot(

@@ -74,7 +74,23 @@ impl ActionExecutor {
                 }
             };
         }
-        if (self.prefers_repository || context.clone_is_exhausted && repository.is_some())
+        let upstream = Upstream {
+            slot: None,
+            ..self.upstream(from, epoch, &context.state)?
+        };
+        let is_standby_cluster = context.state.settings.standby_cluster.is_some();
+        let database = context.state.system_identifier;
+        // An unreachable source is reported only after the repository has been tried.
+        let mut checked = Ok(None);
+        if let Some(database) = database.filter(|_| is_standby_cluster) {
+            checked = match Box::pin(self.check_clone_source(&upstream, database)).await {
+                Ok(Ok(timeline)) => Ok(Some(timeline)),
+                Ok(Err(conflict)) => return Ok(ActionOutcome::Conflict(conflict)),
+                Err(error) => Err(error),
+            };
+        }
+        let is_exhausted = context.clone_is_exhausted || is_remote && checked.is_err();
+        if (self.prefers_repository || is_exhausted && repository.is_some())
             && source == CloneSource::Any
             && let Ok(done) = self
                 .copy_and_swap(from_repository, epoch, request.as_ref(), &context)
@@ -82,11 +98,6 @@ impl ActionExecutor {
         {
             return Ok(done);
         }
-        let upstream = self.upstream(from, epoch, &context.state)?;
-        let upstream = Upstream {
-            slot: None,
-            ..upstream
-        };
         if !self.postgres.options().clone_command.is_empty()
             && source == CloneSource::Any
             && let Ok(done) = self
@@ -100,6 +111,8 @@ impl ActionExecutor {
         {
             return Ok(done);
         }
+        // A copy of a standby may start on an earlier timeline than the one that it streams.
+        let remote_timeline = checked?.filter(|_| is_remote);
         self.postgres
             .stop_budgeted(STOP_BUDGET)
             .await
@@ -110,14 +123,11 @@ impl ActionExecutor {
             .await
             .map_err(failed_to("write the configuration"))?;
         let epoch_state = context.state.reign.as_ref();
-        let is_standby_cluster = context.state.settings.standby_cluster.is_some();
         let epoch_state =
             epoch_state.filter(|epoch_state| epoch_state.epoch == epoch && !is_standby_cluster);
-        let wanted = context.state.system_identifier.zip(epoch_state);
-        let wanted = wanted.map(|(database, epoch_state)| ExpectedSource {
-            database,
-            timeline: epoch_state.timeline,
-        });
+        let timeline = epoch_state.map(|epoch_state| epoch_state.timeline);
+        let wanted = database.zip(timeline.or(remote_timeline));
+        let wanted = wanted.map(|(database, timeline)| ExpectedSource { database, timeline });
         let cloned = match in_place {
             None => {
                 let postgres = &self.postgres;

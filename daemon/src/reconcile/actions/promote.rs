@@ -88,6 +88,17 @@ impl ActionExecutor {
                 .abort_promotion(format!("the lease of epoch {epoch} is too old to promote"))
                 .await;
         }
+        if self
+            .applied
+            .borrow()
+            .state
+            .settings
+            .standby_cluster
+            .is_some()
+        {
+            let reason = "this cluster has become a standby cluster".to_owned();
+            return self.abort_promotion(reason).await;
+        }
         match self
             .postgres
             .promote(epoch, timeline, PROMOTE_TIMEOUT)

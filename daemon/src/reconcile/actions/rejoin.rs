@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use cluster_core::decide::WalFrom;
 use cluster_core::model::cluster::address::Address;
+use cluster_core::model::cluster::view::ConflictKind;
 use cluster_core::model::replication::standby_cluster::{self, RemotePrimary};
-use cluster_core::model::{ClusterState, Epoch, Incarnation, MemberName};
+use cluster_core::model::{ClusterState, Epoch, Incarnation, Lsn, MemberName, TimelineId};
 use tokio::time::timeout;
 
 use crate::postgres::{self, ConfigInputs, Gate, Upstream};
@@ -68,16 +69,30 @@ impl ActionExecutor {
     ) -> Result<ActionOutcome, Error> {
         let mut upstream = self.upstream(to, epoch, &context.state)?;
         upstream.only_named = from == WalFrom::Archive;
-        let is_standby_cluster = context.state.settings.standby_cluster.is_some();
         let followed = self.upstream_restore_command(to).await;
-        if is_standby_cluster
-            && !self
-                .is_on_upstream_history(&upstream, followed.is_some())
-                .await?
-        {
-            tracing::warn!(%to, "the local WAL has diverged from the upstream; a new clone is needed");
-            self.stop_receiving().await?;
-            return Ok(ActionOutcome::NeedsRewind);
+        let mut outcome = ActionOutcome::Plain;
+        if followed.is_some() && context.state.site.confirmation().is_some() {
+            // A handoff needs the archived WAL, and does not wait for the lost site to answer.
+            upstream.only_named = true;
+        } else if context.state.settings.standby_cluster.is_some() {
+            let comparing = Box::pin(self.compare_before_attach(&upstream, followed.is_some()));
+            let conflict = self.while_following(&context.state, comparing).await?;
+            match conflict {
+                None => {}
+                Some(kind @ ConflictKind::Diverged(_)) => return Ok(ActionOutcome::Conflict(kind)),
+                // The source is refused. Reads continue, and so does replay from its archive.
+                Some(kind) if followed.is_some() => {
+                    upstream.only_named = true;
+                    outcome = ActionOutcome::Conflict(kind);
+                }
+                Some(kind) => {
+                    if self.postgres.inputs().gate != Gate::Open {
+                        let opened = self.postgres.open_gate().await;
+                        opened.map_err(failed_to("admit clients"))?;
+                    }
+                    return Ok(ActionOutcome::Conflict(kind));
+                }
+            }
         }
         let restore_command = match from {
             _ if followed.is_some() => followed,
@@ -112,31 +127,28 @@ impl ActionExecutor {
             let started = self.postgres.start_standby(&inputs).await;
             started.map_err(failed_to("start the standby"))?;
         }
-        Ok(ActionOutcome::Plain)
+        Ok(outcome)
     }
 
-    /// Whether the local WAL is on the upstream's timeline history. A standby cluster has no
-    /// ledger, so the upstream is asked. An unreachable upstream is accepted if there is an archive
-    /// to continue from. If the standby is already attached, the upstream lacks the WAL that it
-    /// needs.
-    async fn is_on_upstream_history(
+    /// Why the upstream cannot be followed, if it cannot. A standby cluster has no ledger, so the
+    /// upstream is asked. An unreachable upstream is accepted if there is an archive to continue
+    /// from. If the standby is already attached, the upstream lacks the WAL that it needs.
+    async fn compare_before_attach(
         &self,
         upstream: &Upstream,
         has_archive: bool,
-    ) -> Result<bool, Error> {
+    ) -> Result<Option<ConflictKind>, Error> {
         let is_attached = self.postgres.inputs().upstream.as_ref() == Some(upstream);
-        let result = self.postgres.shares_lineage_with(upstream).await;
-        let result = result.map_err(failed_to("compare timelines with the upstream"));
-        match result {
+        match self.conflict_with(upstream).await {
             Err(error) if has_archive && !is_attached => {
                 let why = crate::sys::telemetry::chain(&error);
                 tracing::warn!(
                     why,
                     "could not compare timelines with the upstream; continuing from its WAL archive"
                 );
-                Ok(true)
+                Ok(None)
             }
-            Ok(true) if has_archive && is_attached => Err(Error::Other(
+            Ok(None) if has_archive && is_attached => Err(Error::Other(
                 "the upstream cluster's primary is reachable, but neither it nor its archive \
                  has the next WAL yet"
                     .to_owned(),
@@ -201,6 +213,9 @@ impl ActionExecutor {
         epoch: Epoch,
         context: &ActionContext,
     ) -> Result<ActionOutcome, Error> {
+        if context.state.settings.standby_cluster.is_some() {
+            return Box::pin(self.rewind_from_upstream(from, epoch, context)).await;
+        }
         let upstream = self.upstream(from, epoch, &context.state)?;
         self.wait_for_checkpoint(from, epoch).await?;
         self.record_wal_epoch(epoch).await?;
@@ -232,7 +247,18 @@ impl ActionExecutor {
             .state
             .ledger
             .abandoned_timelines(timeline, target, fork);
-        match self.postgres.rewind(&upstream, &left, fork).await {
+        Box::pin(self.run_rewind(&upstream, &left, fork, context)).await
+    }
+
+    /// Runs `pg_rewind`, then starts the server and waits until it is consistent.
+    pub(crate) async fn run_rewind(
+        &self,
+        source: &Upstream,
+        abandoned: &[TimelineId],
+        fork: Lsn,
+        context: &ActionContext,
+    ) -> Result<ActionOutcome, Error> {
+        match self.postgres.rewind(source, abandoned, fork).await {
             Ok(outcome) => {
                 let saved_in = outcome.divergent_wal.as_ref();
                 tracing::info!(
@@ -241,7 +267,7 @@ impl ActionExecutor {
                     "rewound the data directory"
                 );
                 self.new_incarnation().await?;
-                self.start_rewound(from, epoch, context).await?;
+                Box::pin(self.start_rewound(&source.member, source.epoch, context)).await?;
                 Ok(ActionOutcome::Rejoined { request: None })
             }
             Err(postgres::Error::NeedsClone { why }) => {
@@ -266,6 +292,7 @@ impl ActionExecutor {
         let upstream = self.upstream(from, epoch, &context.state)?;
         let inputs = ConfigInputs {
             upstream: Some(upstream),
+            restore_command: self.upstream_restore_command(from).await,
             ..self.sealed_config(&context.state)
         };
         self.postgres
@@ -274,15 +301,18 @@ impl ActionExecutor {
             .map_err(failed_to("start PostgreSQL"))?;
         let mut applied = self.applied.clone();
         let epoch_ended = applied.wait_for(|applied| {
-            let epoch_state = applied.state.granted();
-            epoch_state.is_none_or(|epoch_state| epoch_state.epoch != epoch)
+            let (before, now) = (&context.state, &applied.state);
+            match before.current_standby_leader() {
+                Some(leader) => now.current_standby_leader() != Some(leader),
+                None => now.granted().is_none_or(|granted| granted.epoch != epoch),
+            }
         });
         tokio::select! {
             answers = self.postgres.wait_until_responding(REWOUND_START_LIMIT) => {
                 answers.map_err(failed_to("wait for the rewound server"))?;
             }
             _ = epoch_ended => {
-                return Err(Error::Other(format!("epoch {epoch} has ended")));
+                return Err(Error::Other(format!("{from} is no longer the upstream in epoch {epoch}")));
             }
         }
         self.attach(from, epoch, WalFrom::Primary, context)

@@ -1,12 +1,13 @@
-//! A planned restart of the primary: the clean shutdown, and the single-user run that records
-//! lowered parameters.
+//! A planned restart or demotion of the primary: the clean shutdown, and the single-user run that
+//! records lowered parameters.
 //!
 //! `cluster_core::decide::lowering` decides when these run and how to resume if the daemon dies
 //! between them.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_core::model::{Lsn, TimelineId};
+use cluster_core::model::{Epoch, Lsn, TimelineId};
 use tokio::time::Instant;
 
 use crate::postgres::StopMode;
@@ -22,14 +23,37 @@ const CHECKPOINT_LIMIT: Duration = Duration::from_secs(240);
 const STOP_LIMIT: Duration = Duration::from_secs(30);
 
 impl ActionExecutor {
-    /// Shuts the primary down cleanly. The hook and a checkpoint come first, while clients still write.
+    /// Shuts the primary down cleanly.
     pub(crate) async fn shut_down(&self) -> Result<(), Error> {
+        self.prepare_shutdown().await;
+        self.stop_primary().await
+    }
+
+    /// Shuts the primary down cleanly, unless the demotion was aborted during the checkpoint. In a
+    /// planned demotion the poolers are paused, so that an abort costs their clients only a delay.
+    pub(crate) async fn stop_for_demotion(&self, epoch: Epoch) -> Result<ActionOutcome, Error> {
+        self.prepare_shutdown().await;
+        let state = Arc::clone(&self.applied.borrow().state);
+        match state.site.open_demotion() {
+            Some(demotion) if state.site.stops_primary() => self.poolers.pause(&demotion.id).await,
+            _ if state.settings.standby_cluster.is_some() => {}
+            _ => return Ok(ActionOutcome::Plain),
+        }
+        self.stop_primary().await?;
+        Ok(ActionOutcome::StoppedForDemotion(epoch))
+    }
+
+    /// Runs the hook and a checkpoint while clients still write.
+    async fn prepare_shutdown(&self) {
         self.callbacks.before_stop().await;
         let started = Instant::now();
         self.checkpoint().await;
         if started.elapsed() > LONG_CHECKPOINT {
             self.checkpoint().await;
         }
+    }
+
+    async fn stop_primary(&self) -> Result<(), Error> {
         let stopped = self.postgres.stop(StopMode::Fast, STOP_LIMIT).await;
         stopped.map_err(failed_to("stop PostgreSQL"))
     }

@@ -165,8 +165,9 @@ impl ActionExecutor {
                 "this member is no longer sealed for epoch {target}"
             )));
         }
-        let timeline_epoch = context.state.ledger.entry(timeline);
-        let timeline_epoch = timeline_epoch.map(|entry| entry.epoch).ok_or_else(|| {
+        // The base timeline of a promoted standby cluster has a position, but no ledger entry.
+        let position = context.state.ledger.position(timeline, until);
+        let timeline_epoch = position.map(|position| position.epoch).ok_or_else(|| {
             Error::Other(format!("timeline {timeline} is not in the timeline ledger"))
         })?;
         self.record_wal_epoch(timeline_epoch).await?;

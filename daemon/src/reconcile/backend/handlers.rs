@@ -155,6 +155,7 @@ fn may_forward(from: &MemberName, command: &Command) -> bool {
         | Command::EndBackup { member, .. }
         | Command::RestoreCopied { member, .. }
         | Command::Restored { member, .. } => member == from,
+        Command::Site(command) => command.is_request(),
         Command::Ask { .. }
         | Command::TellBackups { .. }
         | Command::End { .. }

@@ -2,6 +2,7 @@
 //! to the leader, and answers them when this member is the leader.
 
 mod handlers;
+mod other_site;
 mod renewals;
 mod reporter;
 mod reports;
@@ -13,9 +14,11 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use cluster_core::change::{Command, feature};
+use cluster_core::model::cluster::lease::BootTime;
 use cluster_core::model::cluster::state::Identity;
 use cluster_core::model::{MemberName, MemberReport, NodeId};
 use tokio::runtime::Handle;
+use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
 use crate::fencing::lease::now;
@@ -24,6 +27,7 @@ use crate::peer::messages::{AgedVerdict, MergedView};
 use crate::postgres::Postgres;
 use crate::raft::{ClusterStore, ProposeError as RaftProposeError};
 use crate::status::model::{Propose, ProposeError, VerdictLine};
+use crate::status::other_site::OtherSite;
 
 pub use reporter::Reporter;
 pub use reports::Reports;
@@ -65,6 +69,10 @@ pub struct Backend {
     pub renewals_refused: std::sync::atomic::AtomicU64,
     /// The local PostgreSQL and the runtime for its I/O; `None` on a witness.
     pub postgres: Option<(Postgres, Handle)>,
+    /// The results of polling the paired site.
+    pub other_site: watch::Sender<Arc<OtherSite>>,
+    /// When this process last knew that a primary of its cluster accepted writes.
+    pub primary_seen_at: watch::Sender<Option<BootTime>>,
 }
 
 /// The leader's name and address.

@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cluster_core::model::cluster::lease::BootTime;
 use cluster_core::model::cluster::view::ReceivedReport;
-use cluster_core::model::{MemberName, MemberReport};
+use cluster_core::model::{MemberName, MemberReport, PostgresStatus};
 use tokio::sync::watch;
 
 use crate::fencing::lease::now;
@@ -14,8 +15,8 @@ use crate::reconcile::member::LoopStatus;
 
 use super::Backend;
 
-/// Sends a report immediately if it has changed significantly, otherwise at most five times a
-/// second, and publishes the merged view that the leader returns.
+/// Sends a report immediately if it has changed significantly or a site is changing its role,
+/// otherwise at most five times a second, and publishes the merged view that the leader returns.
 pub struct Reporter {
     /// Connection to the leader.
     pub backend: Arc<Backend>,
@@ -60,8 +61,8 @@ impl Reporter {
             let has_changed = sent.as_ref().is_none_or(|before| {
                 cluster_core::decide::pacing::is_significant_change(before, &report)
             });
-            let now = tokio::time::Instant::now();
-            if !has_changed && now < due {
+            let (asked_at, now) = (now(), tokio::time::Instant::now());
+            if !has_changed && now < due && !self.backend.is_any_site_changing_role() {
                 repeat_at = due;
                 continue;
             }
@@ -82,6 +83,7 @@ impl Reporter {
             if !*self.is_current.borrow() && self.backend.store.state().index >= needed {
                 self.is_current.send_replace(true);
             }
+            self.record_open_primary(&view, asked_at);
             if view.asked_to_lead.as_ref() == Some(&self.backend.me) {
                 let store = self.backend.store.clone();
                 tokio::spawn(async move {
@@ -95,6 +97,24 @@ impl Reporter {
             }
             self.merged.send_replace(Arc::new(view.reports.clone()));
             self.view.send_replace(Some(Arc::new(view)));
+        }
+    }
+
+    /// Records when the primary was last known to accept writes. A granted epoch alone is no
+    /// evidence: the log may be days old.
+    fn record_open_primary(&self, view: &MergedView, asked_at: BootTime) {
+        let applied = self.backend.store.state();
+        let epoch = applied.state.granted().filter(|epoch| epoch.is_activated);
+        let Some(seen) = epoch.and_then(|epoch| view.reports.get(&epoch.holder)) else {
+            return;
+        };
+        let lease_left = Duration::from_millis(seen.report.lease_left_ms.unwrap_or(0));
+        if applied.index >= view.applied_index
+            && seen.age < lease_left
+            && matches!(&seen.report.postgres, PostgresStatus::Primary(primary) if primary.is_open)
+        {
+            let at = asked_at.before(seen.age);
+            self.backend.primary_seen_at.send_replace(Some(at));
         }
     }
 

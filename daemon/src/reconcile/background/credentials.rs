@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use cluster_core::model::cluster::check::CheckResult;
-use cluster_core::model::cluster::postgres::Primary;
+use cluster_core::model::cluster::postgres::{Primary, Sender};
 use cluster_core::model::{Epoch, PostgresStatus};
 use tokio::time::Instant;
 
@@ -186,7 +186,10 @@ impl BackgroundTasks {
                 if standby.follows.as_ref().is_some_and(|follows| follows.member == self.me)
                     && standby.unattached_for_ms.map(Duration::from_millis) >= Some(TICK))
         });
-        !primary.senders.iter().any(|sender| sender.user == *role)
+        // Another site uses the same role, under names that are not those of members.
+        let is_member =
+            |sender: &Sender| sender.user == *role && !sender.application_name.starts_with('_');
+        !primary.senders.iter().any(is_member)
             && followers.any(|seen| {
                 let check = seen.report.health.checks.get(REPLICATION_LOGIN);
                 check.and_then(CheckResult::problem).is_some()

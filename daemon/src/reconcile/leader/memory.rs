@@ -32,6 +32,8 @@ pub(super) struct LeaderMemory {
     /// The text of the verdict that was logged when it was published and is not yet acted on.
     pub(super) logged_verdict: Option<String>,
     pub(super) failover_began: Option<BootTime>,
+    /// The revision of the site's state, and when this leader first saw it.
+    pub(super) site_changed: (u64, BootTime),
 }
 
 impl LeaderMemory {
@@ -49,6 +51,7 @@ impl LeaderMemory {
             verdict: None,
             logged_verdict: None,
             failover_began: None,
+            site_changed: (0, now()),
         }
     }
 
@@ -69,6 +72,9 @@ impl LeaderMemory {
     /// time.
     pub(super) fn update(&mut self, state: &ClusterState, stamp: Duration) {
         let at = now();
+        if self.site_changed.0 != state.site.revision {
+            self.site_changed = (state.site.revision, at);
+        }
         let ended = state
             .reign
             .as_ref()

@@ -7,6 +7,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use cluster_core::decide::leader::summarize;
 use cluster_core::decide::{RuleVerdict, decide_cluster};
 use cluster_core::model::cluster::view::{ClusterView, ReceivedReport};
+use cluster_core::model::site::SiteView;
 use cluster_core::model::{ClusterState, MemberName, NodeId};
 
 use crate::fencing::lease::now;
@@ -58,6 +59,8 @@ impl LeaderLoop {
                 _ => false,
             },
         });
+        let other_site = Arc::clone(&self.backend.other_site.borrow());
+        let primary_seen_at = *self.backend.primary_seen_at.borrow();
         let view = ClusterView {
             me: self.me,
             state,
@@ -78,6 +81,11 @@ impl LeaderLoop {
             recent_grants: &recent,
             request_ages: &request_ages,
             wall_unix_ms: wall_unix_ms(),
+            site: SiteView {
+                contact: other_site.contact(state, at),
+                unchanged_for: at.since(memory.site_changed.1),
+                without_primary_for: primary_seen_at.map(|seen| at.since(seen)),
+            },
         };
         query(&view)
     }

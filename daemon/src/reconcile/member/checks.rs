@@ -45,6 +45,7 @@ impl MemberLoop {
             _ => None,
         };
         let rejoin = remedy.map(|remedy| CheckResult::failed(reason.to_string(), remedy));
+        let rejoin = memory.source_check.clone().or(rejoin);
         self.findings.set_check(REJOIN_CHECK, rejoin);
         self.findings
             .set_check("last-action", Some(memory.retries.check()));

@@ -1,5 +1,6 @@
 //! State that the member loop keeps between iterations. None of it needs to survive a restart.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_core::decide::member::pause::PauseGuard;
@@ -7,11 +8,14 @@ use cluster_core::decide::member::retry::Retries;
 use cluster_core::decide::pacing::member_may_idle;
 use cluster_core::decide::sync::standby_watch::StandbyWatch;
 use cluster_core::decide::{Action, MemberVerdict};
+use cluster_core::model::cluster::check::CheckResult;
 use cluster_core::model::cluster::lease::{BootTime, LeaseTimes};
 use cluster_core::model::cluster::member::SealReport;
 use cluster_core::model::cluster::view::{
-    DurableState, InsufficientSpace, LoweringRun, ParameterLowering,
+    ConflictKind, Divergence, DurableState, InsufficientSpace, LoweringRun, ParameterLowering,
+    SourceConflict,
 };
+use cluster_core::model::replication::standby_cluster::{DEMOTED, RemotePrimary};
 use cluster_core::model::replication::sync_standbys::SyncReport;
 use cluster_core::model::{
     ClusterState, Epoch, Lsn, MemberName, PostgresStatus, RequestId, RequestKind, TimelineId,
@@ -21,6 +25,7 @@ use tokio::time::Instant;
 use crate::fencing::lease::now;
 use crate::status::model::VerdictLine;
 
+use super::diverged::DivergedCopies;
 use super::running::action_name;
 use crate::reconcile::actions::ActionOutcome;
 use crate::reconcile::actions::promote::PRE_PROMOTE_REFUSED;
@@ -59,6 +64,14 @@ pub(crate) struct MemberMemory {
     pub(crate) seal: Option<SealReport>,
     pub(crate) needs_rewind: bool,
     pub(crate) rewind_impossible: bool,
+    /// In a standby cluster, why the upstream cannot be followed.
+    pub(crate) source_conflict: Option<SourceConflict>,
+    /// The failed check that results from it, if any.
+    pub(crate) source_check: Option<CheckResult>,
+    /// What the conflict is valid for: the source, the standby leader, and whether a handoff is
+    /// confirmed.
+    conflict_scope: (Option<RemotePrimary>, Option<MemberName>, bool),
+    pub(crate) diverged_copies: Arc<DivergedCopies>,
     /// When the end of WAL last could not be read from the files.
     pub(crate) wal_read_failed_at: Option<Instant>,
     pub(crate) prepared: Option<Epoch>,
@@ -234,12 +247,60 @@ impl MemberMemory {
         }
     }
 
+    /// Forgets a conflict that was found with another upstream, or before a handoff.
+    pub(crate) fn expire_source_conflict(&mut self, state: &ClusterState) {
+        let scope = (
+            state.settings.standby_cluster.clone(),
+            state.standby_leader.clone(),
+            state.site.confirmation().is_some(),
+        );
+        if scope != self.conflict_scope {
+            (self.conflict_scope, self.source_conflict) = (scope, None);
+        }
+    }
+
+    /// Forgets that the upstream was refused, because it no longer answers.
+    pub(crate) fn forget_refusal(&mut self) {
+        if self.divergence().is_none() {
+            self.source_conflict = None;
+        }
+    }
+
+    pub(crate) fn divergence(&self) -> Option<Divergence> {
+        match self.source_conflict?.kind {
+            ConflictKind::Diverged(divergence) => Some(divergence),
+            ConflictKind::OtherDatabase { .. } | ConflictKind::Behind => None,
+        }
+    }
+
+    fn set_conflict(&mut self, kind: ConflictKind) {
+        let checked_at = now();
+        self.source_conflict = Some(SourceConflict { kind, checked_at });
+    }
+
     pub(crate) fn record_outcome(&mut self, done: ActionOutcome) {
         match done {
             ActionOutcome::Plain => {}
             ActionOutcome::Sealed(seal) => self.seal = Some(seal),
             ActionOutcome::NeedsRewind => self.needs_rewind = true,
+            ActionOutcome::Conflict(mut kind) => {
+                // The same data keeps its copy, and a discard since it was first found applies.
+                if let (ConflictKind::Diverged(found), Some(known)) = (&mut kind, self.divergence())
+                    && found.end == known.end
+                {
+                    (found.found_at_index, found.copy) = (known.found_at_index, known.copy);
+                }
+                self.set_conflict(kind);
+            }
+            ActionOutcome::ConflictOutdated => self.source_conflict = None,
+            ActionOutcome::Copied(copy) => {
+                self.diverged_copies.refresh();
+                if let Some(known) = self.divergence() {
+                    self.set_conflict(ConflictKind::Diverged(Divergence { copy, ..known }));
+                }
+            }
             ActionOutcome::Rejoined { request } => {
+                self.source_conflict = None;
                 self.system_identifier = None;
                 self.needs_rewind = false;
                 self.rewind_impossible = false;
@@ -263,6 +324,7 @@ impl MemberMemory {
             ActionOutcome::Drained(request, at) => self.drained = Some((request, at)),
             ActionOutcome::Undrained => self.drained = None,
             ActionOutcome::StoppedForRestart(epoch) => self.stopped_for_restart(epoch),
+            ActionOutcome::StoppedForDemotion(epoch) => self.stopped_for_demotion(epoch),
             ActionOutcome::StoppedToLower(epoch) => {
                 self.stopped_for_restart(epoch);
                 self.lowering = Some(ParameterLowering {
@@ -280,6 +342,11 @@ impl MemberMemory {
     pub(crate) fn stopped_for_restart(&mut self, epoch: Epoch) {
         let restart = RequestKind::RESTART;
         self.relinquished = Some((epoch, restart.to_owned()));
+    }
+
+    /// Records that the primary stopped for a demotion, even if that is aborted meanwhile.
+    pub(crate) fn stopped_for_demotion(&mut self, epoch: Epoch) {
+        self.relinquished = Some((epoch, DEMOTED.to_owned()));
     }
 
     /// Records the result of the run that writes the lowered parameters.
@@ -323,14 +390,16 @@ impl MemberMemory {
             .is_some_and(|line| line.code == "waiting-for-lease")
     }
 
-    /// The delay until the next iteration when there is no action to run.
-    pub(crate) fn next_delay(&self, state: &ClusterState) -> Duration {
+    /// The delay until the next iteration when there is no action to run. `is_awaited`: the paired
+    /// site is changing its role, and waits for this one's WAL position.
+    pub(crate) fn next_delay(&self, state: &ClusterState, is_awaited: bool) -> Duration {
         let verdict = self.verdict.as_ref().map(|line| line.code.as_str());
         // During a switchover, state changes wake the members that wait; polling would take CPU
         // from those doing the work.
         let is_woken = state.moving_request().is_some()
             && matches!(verdict, Some("sealed" | "serving" | "following"));
-        if !is_woken && !member_may_idle(state, verdict) {
+        let is_awaited = is_awaited && state.settings.standby_cluster.is_some();
+        if is_awaited || !is_woken && !member_may_idle(state, verdict) {
             return FAST_INTERVAL;
         }
         // During a sync quorum change, every flush by a standby matters.

@@ -16,7 +16,7 @@ use crate::status::model::LeaseView;
 use crate::sys::timers::millis;
 
 use super::memory::MemberMemory;
-use super::running::{RESTARTING, is_long};
+use super::running::{ATTACHING, RESTARTING, is_long};
 use super::{LoopStatus, MemberLoop};
 use crate::reconcile::actions::promote::PRE_PROMOTE_REFUSED;
 use crate::reconcile::observe::Observation;
@@ -73,6 +73,11 @@ impl MemberLoop {
             .as_ref()
             .and_then(|aside| aside.intact_restore_id().cloned());
         health.is_leaving = *self.leaving.borrow();
+        health.diverged_copies = memory.diverged_copies.get();
+        // A standby cluster follows its source even in a promised epoch, so a seal that is not
+        // required now could be outdated when the leader uses it.
+        let may_receive = busy.as_ref().is_some_and(|busy| busy.with == ATTACHING)
+            || applied.state.settings.standby_cluster.is_some() && !applied.state.site.is_frozen();
         let mut reasons = not_promotable(memory, &observation.postgres, &health);
         if !applied.state.settings.accept_other_collations {
             reasons.extend(self.collation_mismatch(&health));
@@ -90,7 +95,7 @@ impl MemberLoop {
             postgres: observation.postgres.clone(),
             min_epoch: durable.min_epoch,
             used: durable.used,
-            seal: memory.seal.clone(),
+            seal: memory.seal.clone().filter(|_| !may_receive),
             set_is_empty: observation.set.is_empty,
             lease_left_ms: (!left.is_zero()).then(|| millis(left)),
             applied_index: applied.index,

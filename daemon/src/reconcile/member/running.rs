@@ -14,6 +14,12 @@ use crate::sys::timers::millis;
 /// The action name of a requested restart.
 pub(crate) const RESTARTING: &str = "restart";
 
+/// The action name of [`Action::Attach`].
+pub(crate) const ATTACHING: &str = "attach";
+
+/// The action name of [`Action::KeepDiverged`].
+const KEEPING_DIVERGED: &str = "copy of diverged data";
+
 /// The action in progress.
 pub(crate) struct RunningAction {
     pub(crate) action: Action,
@@ -61,6 +67,7 @@ pub(crate) fn starts_something(action: &Action) -> bool {
         action,
         Action::Initdb
             | Action::StartSealed
+            | Action::KeepDiverged
             | Action::Rewind { .. }
             | Action::Clone { .. }
             | Action::RestartStandby { .. }
@@ -76,9 +83,12 @@ pub(crate) fn kills(action: &Action) -> bool {
     matches!(action, Action::Fence { .. } | Action::Quarantine { .. })
 }
 
-/// Whether the named action writes the data directory; all others finish quickly.
+/// Whether the named action writes or copies the data directory; all others finish quickly.
 pub(crate) fn is_long(action_name: &str) -> bool {
-    matches!(action_name, "initdb" | "clone" | "rewind")
+    matches!(
+        action_name,
+        "initdb" | "clone" | "rewind" | KEEPING_DIVERGED
+    )
 }
 
 pub(crate) fn action_name(action: &Action) -> &'static str {
@@ -92,8 +102,9 @@ pub(crate) fn action_name(action: &Action) -> &'static str {
         Action::ReadEndOfWal { .. } => "reading the end of WAL",
         Action::ReplayEverything { .. } => "replaying all WAL",
         Action::StartSealed => "start",
-        Action::Attach { .. } => "attach",
+        Action::Attach { .. } => ATTACHING,
         Action::StopDiverged => "stop",
+        Action::KeepDiverged => KEEPING_DIVERGED,
         Action::Rewind { .. } => "rewind",
         Action::Clone { .. } => "clone",
         Action::Promote { .. } => "promote",
@@ -103,7 +114,9 @@ pub(crate) fn action_name(action: &Action) -> &'static str {
         Action::Open { .. } => "open",
         Action::Drain { .. } => "drain",
         Action::Undrain => "undrain",
-        Action::StopForRestart { .. } | Action::StopToLower { .. } => "stop",
+        Action::StopForRestart { .. }
+        | Action::StopToLower { .. }
+        | Action::StopForDemotion { .. } => "stop",
         Action::LowerParameters { .. } => "recording lowered parameters",
         Action::MarkUsed { .. } => "used",
         Action::Fence { .. } => "fence",

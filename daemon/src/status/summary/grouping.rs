@@ -2,7 +2,7 @@
 
 use cluster_proto::v1;
 
-use super::has_quorum;
+use super::{has_quorum, sites};
 
 /// Checks of a member that fail when it cannot connect to another member.
 const CONNECTION_CHECKS: &[&str] = &["streaming", "replication-login", "rewind-login"];
@@ -54,8 +54,9 @@ fn fold_into_lost_member(status: &v1::Status, problems: &mut Vec<v1::Problem>) {
 
 /// Without a primary, the standbys that are running have no server to connect to.
 fn fold_into_missing_primary(status: &v1::Status, problems: &mut Vec<v1::Problem>) {
-    let is_outage =
-        |problem: &v1::Problem| matches!(&*problem.code, "primary" | "failover-blocked");
+    let is_outage = |problem: &v1::Problem| {
+        matches!(&*problem.code, "primary" | "failover-blocked") || sites::is_wait(&problem.code)
+    };
     if !problems.iter().any(is_outage) {
         return;
     }

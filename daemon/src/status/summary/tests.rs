@@ -205,3 +205,32 @@ fn the_web_page_omits_causes_that_may_quote_errors() {
     assert!(public["member"].is_null());
     assert_eq!(public["cause"], "the cause");
 }
+
+#[test]
+fn site_problems_are_listed_once_with_their_remedies() {
+    let mut status = cluster(&[]);
+    status.site = Some(v1::SiteStatus {
+        role: "active".to_owned(),
+        other: Some(v1::PairedSite {
+            contact: "unreachable".to_owned(),
+            error: Some("the cause".to_owned()),
+            remedy: Some("the remedy".to_owned()),
+            ..Default::default()
+        }),
+        lag: Some(v1::SiteLag::default()),
+        diverged_copies: vec![v1::SiteDivergedCopy::default()],
+        is_unprotected: true,
+        ..Default::default()
+    });
+    let codes = ["site-unreachable", "site-unprotected", "site-diverged-copy"];
+    assert_verdict(&status, "degraded", &codes);
+
+    status.site = None;
+    status.primary.clear();
+    status.verdicts = vec![v1::VerdictLine {
+        code: "site-unconfirmed".to_owned(),
+        ..Default::default()
+    }];
+    let summary = assert_verdict(&status, "unavailable", &["site-unconfirmed"]);
+    assert!(summary.problems[0].remedy.contains("site confirm-active"));
+}

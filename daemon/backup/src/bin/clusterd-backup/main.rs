@@ -79,6 +79,9 @@ enum Command {
     /// by clusterd.
     #[command(hide = true)]
     Rebuild(commands::rebuild::Flags),
+    /// Find how far a standby can replay the archive. Started by clusterd.
+    #[command(hide = true)]
+    Replayable(commands::replayable::Flags),
     /// Check or restore a cluster snapshot file.
     #[command(subcommand)]
     Snapshot(commands::snapshot::SnapshotCommand),
@@ -242,6 +245,9 @@ fn main() -> ExitCode {
         Command::Sandbox(flags) => run(commands::sandbox::run(&flags)).map(|()| ExitCode::SUCCESS),
         Command::Rebuild(flags) => {
             run(commands::rebuild::rebuild(&flags)).map(|()| ExitCode::SUCCESS)
+        }
+        Command::Replayable(flags) => {
+            run(commands::replayable::run(&flags)).map(|()| ExitCode::SUCCESS)
         }
         Command::Snapshot(command) => Ok(commands::snapshot::run(&command)),
         Command::Key(command) => commands::key::key(command).map(|()| ExitCode::SUCCESS),

@@ -6,6 +6,7 @@
 mod by_record;
 mod by_time;
 mod events;
+mod replayable;
 mod route;
 mod stop;
 mod timeline_wal;
@@ -15,6 +16,7 @@ use std::fmt;
 use cluster_core::model::Lsn;
 use jiff::Timestamp;
 
+pub use replayable::replayable;
 pub use route::Route;
 pub(crate) use route::choose;
 pub use stop::Stop;

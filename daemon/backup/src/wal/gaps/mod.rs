@@ -2,7 +2,8 @@
 //! listings, manifests, history files and a segment header, so it is cheap to run often.
 //!
 //! Segments are uploaded concurrently, so the newest few may appear in any order. A missing segment
-//! is a gap only if its upload should have finished.
+//! is a gap only if its upload should have finished. WAL that another site wrote while this one was
+//! passive is not a gap either, although it limits the recovery range.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -258,6 +259,9 @@ pub fn evaluate(
             .problems
             .push(format!("no backup leads to the newest timeline {main}"));
     }
+    let backed_up = contents.backups.iter().map(|backup| backup.timeline);
+    let own: Vec<TimelineId> = backed_up.chain([main]).collect();
+    let is_expected = |name: &WalName| contents.archive.is_from_other_site(name, &own);
     for (timeline, bases) in lines {
         let to = archived
             .map(|reported| reported.number)
@@ -291,6 +295,11 @@ pub fn evaluate(
             let first = after
                 .filter(|backup| gap.is_none_or(|gap| size.number(backup.end) > gap))
                 .min_by_key(|backup| backup.ended_unix_ms);
+            if first.is_none() && missing.last().is_some_and(is_expected) {
+                let text = "no backup leads to the end of the archive, which lacks the WAL from \
+                            the time when this site was passive (take a new backup)";
+                found.problems.push(text.to_owned());
+            }
             found.last = first.map(|backup| trace(backup).last);
             found.first = first.map(|backup| EarliestTarget {
                 backup: backup.id.clone(),
@@ -298,7 +307,7 @@ pub fn evaluate(
                 lsn: backup.end,
             });
         }
-        all_missing.extend(missing);
+        all_missing.extend(missing.into_iter().filter(|name| !is_expected(name)));
     }
     let all_missing: Vec<WalName> = all_missing.into_iter().collect();
     found.missing = all_missing.len();

@@ -214,3 +214,29 @@ async fn audit_reports_lost_segment_but_not_one_listed_late() {
     assert!(again.expect("asked"));
     assert!(archive.objects.contains_key(&name(1, 4)));
 }
+
+#[test]
+fn wal_of_a_passive_period_limits_the_window_but_is_not_a_gap() {
+    // The other site wrote timeline 2, from segment 25 to the fork of timeline 3.
+    let mut contents = sample_contents();
+    let line = |parent, number: u64| HistoryLine {
+        parent: TimelineId(parent),
+        end: Lsn(number * MIB + 8),
+    };
+    let archive = &mut contents.archive;
+    let lines = vec![line(1, 25), line(2, 30)];
+    archive.histories.insert(TimelineId(3), lines);
+    assert_eq!(evaluate(&contents, None).0.missing, 5);
+    for (timeline, cluster) in [(2, "other"), (3, "own")] {
+        let origins = &mut contents.archive.origins;
+        origins.insert(TimelineId(timeline), cluster.to_owned());
+    }
+    let (found, _) = evaluate(&contents, None);
+    assert!(found.is_good(), "{found:?}");
+    assert_eq!(first(&found), Some("b35"));
+    contents.archive.objects.remove(&name(1, 22));
+    contents.backups.retain(|backup| backup.id != "b35");
+    let (found, missing) = evaluate(&contents, None);
+    assert_eq!(missing, [name(1, 22)]);
+    assert!(found.problems[0].contains("take a new backup"), "{found:?}");
+}

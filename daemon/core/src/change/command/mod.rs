@@ -2,6 +2,7 @@
 
 mod payloads;
 mod rejected;
+mod site;
 
 use std::collections::BTreeMap;
 
@@ -26,6 +27,7 @@ use crate::model::{
 
 pub use payloads::{Grant, MaintenanceSpec, ScheduleSpec, SnapshotSpec};
 pub use rejected::Rejected;
+pub use site::SiteCommand;
 
 /// A command with its format version and the proposer's wall-clock time. The time is only displayed
 /// in the history and never affects whether the command is accepted.
@@ -429,4 +431,6 @@ pub enum Command {
         /// The member.
         member: MemberName,
     },
+    /// Pairs this site with another one, or changes its role.
+    Site(Box<SiteCommand>),
 }

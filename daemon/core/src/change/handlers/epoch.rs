@@ -55,6 +55,9 @@ pub(in crate::change) fn grant(
         return Err(Rejected::TimelineUsed(grant.timeline));
     }
     standby_cluster::check_own_primary(state)?;
+    if state.site.stops_primary() {
+        standby_cluster::check_no_demotion(state)?;
+    }
     sync_quorum::check_grant(state, grant)?;
     state.standby_leader = None;
     state.missing_told = None;

@@ -95,6 +95,7 @@ pub(super) fn check_request(state: &ClusterState, kind: &RequestKind) -> Result<
     let holder = state.granted().map(|epoch_state| &epoch_state.holder);
     if kind.moves_primary() {
         standby_cluster::check_own_primary(state)?;
+        standby_cluster::check_no_demotion(state)?;
         restore::check_move(state)?;
         if let Some(open) = state.moving_request() {
             return Err(Rejected::Refused(format!(

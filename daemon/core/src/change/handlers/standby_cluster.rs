@@ -77,6 +77,17 @@ pub(in crate::change) fn check_own_primary(state: &ClusterState) -> Result<(), R
     }
 }
 
+/// Checks that this site is not being demoted.
+pub(in crate::change) fn check_no_demotion(state: &ClusterState) -> Result<(), Rejected> {
+    match state.site.open_demotion() {
+        None => Ok(()),
+        Some(_) => Err(Rejected::Refused(
+            "this site is being demoted; wait for that to finish or run `clusterctl site abort`"
+                .to_owned(),
+        )),
+    }
+}
+
 /// Why the cluster cannot become a standby cluster now, as `key: message`.
 pub(in crate::change) fn problem(
     state: &ClusterState,

@@ -84,7 +84,7 @@ fn join_step(view: &ClusterView, name: &MemberName, member: &Member, new: NodeId
 /// It does not move during a switchover: step timeouts restart with each leader, so repeated moves
 /// could keep the switchover from ever ending.
 pub fn placement(view: &ClusterView) -> Verdict {
-    if requests::is_moving_primary(view) {
+    if requests::is_moving_primary(view) || view.state.site.is_changing_role() {
         return Verdict::Pass;
     }
     let Some(epoch_state) = view

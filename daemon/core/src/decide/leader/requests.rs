@@ -21,6 +21,11 @@ pub const SWITCHOVER_LAG: u64 = 16 * 1024 * 1024;
 /// Advances a switchover, a forced failover or a restart of the primary.
 pub fn move_primary(view: &ClusterView) -> Verdict {
     for request in view.state.open_requests() {
+        // Otherwise the request would choose the primary when the site is next promoted.
+        let is_moving = request.kind.moves_primary() || matches!(request.step, Step::Moving { .. });
+        if is_moving && view.state.settings.standby_cluster.is_some() {
+            return fail(request, "this is now a standby cluster".to_owned());
+        }
         let verdict = match &request.kind {
             RequestKind::Switchover { to } => switchover(view, request, to.as_ref()),
             RequestKind::Failover { to } => failover(view, request, to),

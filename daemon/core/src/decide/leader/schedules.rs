@@ -9,6 +9,7 @@ use crate::model::cluster::view::ClusterView;
 use crate::model::operations::schedule::{
     Conditions, Role, ScheduledAction, version_number, version_text,
 };
+use crate::model::replication::standby_cluster::REMOTE;
 use crate::model::{MemberName, MemberReport, PostgresStatus, Schedule};
 
 use super::{Verdict, propose};
@@ -134,6 +135,14 @@ pub fn unmet(report: &MemberReport, conditions: &Conditions) -> Vec<String> {
             | PostgresStatus::Unresponsive {
                 was_primary: true, ..
             } => Some(Role::Primary),
+            PostgresStatus::Standby(standby)
+                if standby
+                    .follows
+                    .as_ref()
+                    .is_some_and(|follows| follows.member.as_str() == REMOTE) =>
+            {
+                Some(Role::StandbyLeader)
+            }
             PostgresStatus::Standby(_) | PostgresStatus::Unresponsive { .. } => Some(Role::Replica),
             _ => None,
         };

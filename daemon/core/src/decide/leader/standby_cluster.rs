@@ -3,7 +3,8 @@
 use std::cmp::Reverse;
 use std::time::Duration;
 
-use crate::change::Command;
+use crate::change::command::SiteCommand;
+use crate::change::{Command, feature};
 use crate::model::cluster::view::ClusterView;
 use crate::model::replication::standby_cluster::REMOTE;
 use crate::model::{Lsn, MemberName, PostgresStatus, TimelineId};
@@ -18,9 +19,22 @@ const START_LIMIT: Duration = Duration::from_secs(30);
 /// Leader rule: chooses the standby leader and records the timeline at which the ledger starts.
 pub fn decide(view: &ClusterView) -> Verdict {
     match choose_standby_leader(view) {
-        Verdict::Pass => update_base_timeline(view),
+        Verdict::Pass => reserve_timelines(view).unwrap_or_else(|| update_base_timeline(view)),
         verdict => verdict,
     }
+}
+
+/// Reserves the ledger's timeline ids before it is reset: this cluster's archive may contain them.
+fn reserve_timelines(view: &ClusterView) -> Option<Verdict> {
+    let (state, highest) = (view.state, view.state.ledger.highest());
+    let is_due = state.standby_leader.is_some()
+        && state.site.reserved_timeline < Some(highest)
+        && feature::check(feature::SITES, state, view.reports).is_ok();
+    is_due.then(|| {
+        let reserve = Command::Site(Box::new(SiteCommand::ReserveTimelines { highest }));
+        let text = format!("timelines up to {highest} are in use");
+        propose(reserve, Reason::SiteUpdated(text))
+    })
 }
 
 fn choose_standby_leader(view: &ClusterView) -> Verdict {
@@ -40,7 +54,7 @@ fn choose_standby_leader(view: &ClusterView) -> Verdict {
     let Some(why) = cannot_lead(view, leader) else {
         return Verdict::Pass;
     };
-    if state.pause.is_some() {
+    if state.pause.is_some() || state.site.is_frozen() {
         return Verdict::Pass;
     }
     let eligible = state.databases().filter_map(|(name, _)| {
@@ -81,7 +95,11 @@ fn cannot_lead(view: &ClusterView, leader: &MemberName) -> Option<String> {
         return Some("is unreachable".to_owned());
     }
     let report = view.reports.get(leader).map(|seen| &seen.report)?;
+    let has_copy = !report.health.diverged_copies.is_empty();
+    let busy = report.busy.as_ref();
     match &report.postgres {
+        // After a change of role, the others have diverged too and wait for this member.
+        _ if busy.is_some_and(|busy| has_copy || busy.with == "rewind") => None,
         PostgresStatus::Empty | PostgresStatus::Unusable { .. } => {
             Some("has no usable data directory".to_owned())
         }
@@ -105,10 +123,11 @@ fn update_base_timeline(view: &ClusterView) -> Verdict {
     let timeline = match (&state.settings.standby_cluster, &state.standby_leader) {
         _ if state.granted().is_some() => None,
         (Some(_), Some(leader)) => streamed(view, leader),
-        (None, Some(_)) => sealed(view, |_| true).filter(is_unknown),
+        (None, Some(_)) => promoted_timeline(view),
         // Only the bootstrap member defines the base; other members' data is compared with it.
         (None, None) if state.awaits_first_grant() => {
-            sealed(view, |name| state.initializer.as_ref() == Some(name)).filter(is_unknown)
+            let own = sealed(view, |name| state.initializer.as_ref() == Some(name));
+            own.into_iter().max().filter(is_unknown)
         }
         _ => None,
     };
@@ -118,6 +137,22 @@ fn update_base_timeline(view: &ClusterView) -> Verdict {
         Some(timeline) => propose(Command::BeginOn { timeline }, Reason::BeginsOn(timeline)),
         None => Verdict::Pass,
     }
+}
+
+/// The timeline from which a promoted standby cluster continues, unless the ledger already leads to
+/// it. The highest one may be that of a member which diverged and has not been rewound yet.
+fn promoted_timeline(view: &ClusterView) -> Option<TimelineId> {
+    let (state, sealed) = (view.state, sealed(view, |_| true));
+    let promotion = state.site.promotion.as_ref();
+    let required = promotion.and_then(|promotion| promotion.required);
+    if let Some(end) = required.filter(|end| sealed.contains(&end.timeline)) {
+        return (state.ledger.highest() != end.timeline).then_some(end.timeline);
+    }
+    sealed
+        .into_iter()
+        .filter(|timeline| !state.is_from_earlier_role(*timeline))
+        .max()
+        .filter(|timeline| state.ledger.position(*timeline, Lsn::ZERO).is_none())
 }
 
 /// The timeline that the standby leader receives from the remote primary.
@@ -133,8 +168,8 @@ fn streamed(view: &ClusterView, leader: &MemberName) -> Option<TimelineId> {
     (follows.member.as_str() == REMOTE).then_some(receiver.timeline)
 }
 
-/// The latest timeline on which one of these members has sealed.
-fn sealed(view: &ClusterView, among: impl Fn(&MemberName) -> bool) -> Option<TimelineId> {
+/// The timelines on which these members have sealed.
+fn sealed(view: &ClusterView, among: impl Fn(&MemberName) -> bool) -> Vec<TimelineId> {
     let state = view.state;
     let members = state.databases().filter(|(name, _)| among(name));
     let sealed = members.filter_map(|(name, member)| {
@@ -145,5 +180,5 @@ fn sealed(view: &ClusterView, among: impl Fn(&MemberName) -> bool) -> Option<Tim
             && report.incarnation == member.incarnation;
         is_current.then_some(seal.timeline)
     });
-    sealed.max()
+    sealed.collect()
 }

@@ -79,6 +79,8 @@ pub enum Action {
     },
     /// Shut down a diverged standby cleanly, in preparation for a rewind.
     StopDiverged,
+    /// Shut down a diverged member of a standby cluster cleanly, and copy its data for the operator.
+    KeepDiverged,
     /// Run `pg_rewind`, which creates a new incarnation.
     Rewind {
         /// The primary.
@@ -138,6 +140,11 @@ pub enum Action {
     },
     /// Checkpoint, then stop cleanly, so that lower values can be recorded before the next promotion.
     StopToLower {
+        /// The primary's epoch.
+        epoch: Epoch,
+    },
+    /// Checkpoint, then stop cleanly, so that the other site receives all WAL.
+    StopForDemotion {
         /// The primary's epoch.
         epoch: Epoch,
     },

@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use crate::model::cluster::view::{InsufficientSpace, MemberView, ReceivedReport};
+use crate::model::replication::standby_cluster::REMOTE;
 use crate::model::{
     ClusterState, EpochState, MemberName, MemberReport, PostgresStatus, Request, RequestId,
     RequestKind,
@@ -107,14 +108,16 @@ fn requests_primary(view: &MemberView, request: Option<&RequestId>) -> bool {
     })
 }
 
-/// Why a clone in progress should be aborted: its request was cancelled, or a forced reinit
-/// supersedes it. A clone in place always continues, because the old data is already gone.
+/// Why a clone in progress should be aborted: its request was cancelled, a forced reinit supersedes
+/// it, or its source is a site that this one is replacing. A clone in place always continues, because
+/// the old data is already gone.
 pub fn clone_abort_reason(
     state: &ClusterState,
     me: &MemberName,
     running: &Action,
 ) -> Option<String> {
     let Action::Clone {
+        from,
         request,
         in_place: None,
         ..
@@ -122,6 +125,11 @@ pub fn clone_abort_reason(
     else {
         return None;
     };
+    let is_promoting =
+        state.settings.standby_cluster.is_none() || state.site.confirmation().is_some();
+    if from.as_str() == REMOTE && is_promoting {
+        return Some("this site is being promoted".to_owned());
+    }
     let is_open = |id: &RequestId| {
         state
             .requests

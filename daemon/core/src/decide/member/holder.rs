@@ -6,6 +6,7 @@ use crate::change::Command;
 use crate::model::cluster::postgres::{Primary, Standby};
 use crate::model::cluster::view::MemberView;
 use crate::model::operations::request::Step;
+use crate::model::replication::standby_cluster::{DEMOTED, RemotePrimary};
 use crate::model::{Epoch, EpochState, PostgresStatus, RequestId, RequestKind};
 
 use super::fencing::cannot_write;
@@ -30,6 +31,10 @@ pub(super) fn as_holder(view: &MemberView, epoch_state: &EpochState) -> MemberVe
     let has_stopped = is_used && matches!(view.postgres, PostgresStatus::Stopped(_));
     if view.durable.min_epoch > epoch && !has_stopped {
         return release_grant(view, epoch, "a newer epoch was promised");
+    }
+    let is_demoted = demoted_to(view).is_some();
+    if is_demoted && !is_used {
+        return release_grant(view, epoch, DEMOTED);
     }
     match view.postgres {
         // `must_stop` has checked the grant, the timeline and the lease.
@@ -62,12 +67,12 @@ pub(super) fn as_holder(view: &MemberView, epoch_state: &EpochState) -> MemberVe
                 .filter(|(stopped_epoch, _)| *stopped_epoch == epoch);
             let is_clean =
                 matches!(view.postgres, PostgresStatus::Stopped(stopped) if stopped.clean);
-            let why = match (gave_up, &view.state.settings.standby_cluster) {
-                (Some(_), Some(_)) => "demote-cluster",
-                (Some((_, why)), None) => why,
-                (None, _) if is_clean => "postgres-stopped",
-                (None, _) if !view.holder.may_serve(epoch, view.now, &view.times) => LEASE_EXPIRED,
-                (None, _) => "postgres-crashed",
+            let why = match gave_up {
+                _ if is_demoted && (is_clean || gave_up.is_some()) => DEMOTED,
+                Some((_, why)) => why,
+                None if is_clean => "postgres-stopped",
+                None if !view.holder.may_serve(epoch, view.now, &view.times) => LEASE_EXPIRED,
+                None => "postgres-crashed",
             };
             release_grant(view, epoch, why)
         }
@@ -75,6 +80,15 @@ pub(super) fn as_holder(view: &MemberView, epoch_state: &EpochState) -> MemberVe
             release_grant(view, epoch, "the data directory cannot be used")
         }
     }
+}
+
+/// The cluster in whose favor this one must give up its primary.
+fn demoted_to<'a>(view: &MemberView<'a>) -> Option<&'a RemotePrimary> {
+    let state = view.state;
+    let demotion = state.site.open_demotion();
+    let demotion = demotion.filter(|_| state.site.stops_primary());
+    let source = state.settings.standby_cluster.as_ref();
+    source.or(demotion.map(|demotion| &demotion.to))
 }
 
 /// Releases a grant that cannot be used: marks it used durably, kills all processes, then sends
@@ -168,10 +182,10 @@ fn serve(view: &MemberView, epoch_state: &EpochState, primary: &Primary) -> Memb
     if !primary.has_signal {
         return act(Action::RestoreSignal, Reason::RestoreSignal);
     }
-    if let Some(remote) = &view.state.settings.standby_cluster {
+    if let Some(remote) = demoted_to(view) {
         // Shut down cleanly, so that the remote cluster receives all WAL.
         let reason = Reason::StepsDown(remote.to_string());
-        return act(Action::StopToLower { epoch }, reason);
+        return act(Action::StopForDemotion { epoch }, reason);
     }
     if epoch_state.fork.is_none() {
         if !view.is_prepared {

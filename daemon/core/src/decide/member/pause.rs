@@ -5,6 +5,7 @@
 
 use crate::model::cluster::view::MemberView;
 use crate::model::epoch::PRIMARY_SILENT;
+use crate::model::replication::standby_cluster::DEMOTED;
 use crate::model::{ClusterState, EpochState, MemberName, PostgresStatus, RequestKind};
 
 use super::{Action, MemberVerdict, idle};
@@ -61,7 +62,8 @@ fn is_wanted(view: &MemberView) -> bool {
     let holds_or_handed_over = |epoch_state: &EpochState| {
         let cause = epoch_state.ended_because.as_deref();
         epoch_state.holder == *view.me
-            && cause.is_none_or(|cause| RequestKind::MOVING_VERBS.contains(&cause))
+            && (state.site.is_changing_role()
+                || cause.is_none_or(|cause| RequestKind::MOVING_VERBS.contains(&cause)))
     };
     let is_requested = state.open_requests().iter().any(|request| {
         request.kind.named_member() == Some(view.me)
@@ -76,7 +78,7 @@ fn may_leave_stopped(action: &Action) -> bool {
     if let Action::Tell(command) = action
         && let crate::change::Command::Release { why, .. } = &**command
     {
-        return RequestKind::MOVING_VERBS.contains(&why.as_str());
+        return why == DEMOTED || RequestKind::MOVING_VERBS.contains(&why.as_str());
     }
     matches!(
         action,
@@ -84,6 +86,8 @@ fn may_leave_stopped(action: &Action) -> bool {
             | Action::Detach { .. }
             | Action::Attach { .. }
             | Action::StopDiverged
+            | Action::KeepDiverged
+            | Action::StopForDemotion { .. }
             | Action::Clone { .. }
             | Action::RestartStandby { .. }
             | Action::StopToLower { .. }

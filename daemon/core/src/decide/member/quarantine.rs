@@ -215,6 +215,7 @@ mod tests {
             cannot_read_wal: false,
             needs_rewind: false,
             rewind_impossible: false,
+            source_conflict: None,
             high_water: None,
             insufficient_space: None,
             failed_clone_source: None,

@@ -383,7 +383,8 @@ fn find_end_of_wal(
 /// end of WAL. A server that was stopped for diverging is rewound.
 fn stopped_server(view: &MemberView, epoch_state: &EpochState, stopped: &Stopped) -> MemberVerdict {
     let was_diverged = stopped.clean && stopped.was_in_recovery && view.needs_rewind;
-    if !was_diverged {
+    // A standby cluster acts only on a comparison with the upstream (see `diverged`).
+    if !was_diverged || view.state.settings.standby_cluster.is_some() {
         return act(Action::StartSealed, Reason::StartSealed);
     }
     if view.rewind_impossible {
@@ -395,13 +396,6 @@ fn stopped_server(view: &MemberView, epoch_state: &EpochState, stopped: &Stopped
     let timeline = stopped
         .min_recovery_timeline
         .unwrap_or(stopped.checkpoint_timeline);
-    if view.state.settings.standby_cluster.is_some() {
-        return clone(
-            view,
-            epoch_state,
-            "its WAL has diverged from the remote cluster's history",
-        );
-    }
     match relation(view, timeline, stopped.min_recovery_end, epoch_state) {
         // The control file lags behind the diverged WAL records. `pg_rewind` would do nothing, and
         // the next start would replay them again.
@@ -427,7 +421,11 @@ fn stopped_server(view: &MemberView, epoch_state: &EpochState, stopped: &Stopped
 
 /// The next action for a data directory with a marker of interrupted work or quarantine. It is
 /// never started while the marker exists.
-pub fn interrupted(view: &MemberView, marker: Marker) -> MemberVerdict {
+pub fn interrupted(
+    view: &MemberView,
+    marker: Marker,
+    followed: Option<&EpochState>,
+) -> MemberVerdict {
     let (operation, reason) = match marker {
         Marker::Initdb => interrupted_work("initdb"),
         Marker::Clone => interrupted_work("clone"),
@@ -447,11 +445,7 @@ pub fn interrupted(view: &MemberView, marker: Marker) -> MemberVerdict {
             idle(Reason::NoPrimaryYet)
         };
     }
-    match view
-        .state
-        .followable()
-        .filter(|epoch_state| epoch_state.holder != *view.me)
-    {
+    match followed.filter(|epoch_state| epoch_state.holder != *view.me) {
         Some(epoch_state) if view.durable.min_epoch <= epoch_state.epoch => {
             clone(view, epoch_state, &operation)
         }

@@ -29,6 +29,7 @@ enum Operation {
     Initdb,
     Clone,
     Rewind,
+    Keep,
     Start,
     FastForward,
     Promote,
@@ -42,6 +43,7 @@ impl Operation {
             Action::Initdb => Operation::Initdb,
             Action::Clone { .. } => Operation::Clone,
             Action::Rewind { .. } => Operation::Rewind,
+            Action::KeepDiverged => Operation::Keep,
             Action::StartSealed => Operation::Start,
             Action::FastForward { .. } => Operation::FastForward,
             Action::Promote { .. } => Operation::Promote,
@@ -58,7 +60,9 @@ impl Operation {
             _ => failures,
         };
         let (first_ms, longest_ms) = match self {
-            Operation::Initdb | Operation::Clone | Operation::Rewind => (1000, 120_000),
+            Operation::Initdb | Operation::Clone | Operation::Rewind | Operation::Keep => {
+                (1000, 120_000)
+            }
             Operation::Start => (100, 10_000),
             Operation::Notify => (100, 1000),
             Operation::FastForward | Operation::Promote | Operation::Other => (0, 0),

@@ -1,12 +1,22 @@
 //! A member's steps in a standby cluster.
 
-use crate::model::cluster::view::MemberView;
-use crate::model::replication::standby_cluster::RemotePrimary;
-use crate::model::{Epoch, EpochState, Incarnation, Lsn, MemberName, Phase, TimelineId};
+use std::time::Duration;
 
-use super::rejoin;
-use super::{Action, MemberVerdict, act, idle};
+use crate::change::Command;
+use crate::model::cluster::view::{Marker, MemberView};
+use crate::model::replication::standby_cluster::{REMOTE, RemotePrimary};
+use crate::model::{
+    Epoch, EpochState, Incarnation, Lsn, MemberName, Phase, PostgresStatus, RequestOutcome,
+    TimelineId,
+};
+
+use super::{Action, MemberVerdict, WalFrom, act, idle};
+use super::{diverged, rejoin, seal};
 use crate::decide::reason::Reason;
+
+/// How long a member may take to reach the standby leader's timeline before the histories are
+/// compared.
+const TIMELINE_SWITCH_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Bootstraps a standby cluster by cloning the remote primary.
 pub fn bootstrap_clone(view: &MemberView) -> Option<MemberVerdict> {
@@ -28,18 +38,102 @@ pub fn bootstrap_clone(view: &MemberView) -> Option<MemberVerdict> {
 /// the primary, and the standby leader follows the remote primary.
 pub fn follow(view: &MemberView) -> Option<MemberVerdict> {
     view.state.settings.standby_cluster.as_ref()?;
-    let Some(leader) = &view.state.standby_leader else {
+    if view.state.site.is_frozen() {
+        return Some(seal::seal(view, view.state.epoch().next()));
+    }
+    let Some(epoch_state) = upstream(view) else {
         return Some(idle(Reason::NoPrimaryYet));
     };
+    let verdict = diverged::replace(view, &epoch_state)
+        .or_else(|| replay_archive(view, &epoch_state))
+        .or_else(|| compare_again(view, &epoch_state))
+        .unwrap_or_else(|| rejoin::follow(view, &epoch_state));
+    Some(review(view, verdict))
+}
+
+/// The next action for a data directory that has a marker, if there is an upstream to clone.
+pub fn interrupted(view: &MemberView, marker: Marker) -> Option<MemberVerdict> {
+    let epoch_state = upstream(view)?;
+    let verdict = rejoin::interrupted(view, marker, Some(&epoch_state));
+    Some(review(view, verdict))
+}
+
+/// What this member follows, if this is a standby cluster with a standby leader.
+pub fn upstream(view: &MemberView) -> Option<EpochState> {
+    let leader = view.state.current_standby_leader()?;
     let holder = if leader == view.me {
         RemotePrimary::name()
     } else {
         leader.clone()
     };
-    // The persisted `min_epoch` still applies, and no epoch is granted in a standby cluster.
+    // The persisted `min_epoch` still applies. It is at most the next epoch, so the member can seal
+    // for that epoch again however often it follows in between.
     let epoch = view.state.epoch().max(view.durable.min_epoch);
-    let epoch_state = synthetic_epoch(epoch, holder, view.state.ledger.base);
-    Some(rejoin::follow(view, &epoch_state))
+    Some(synthetic_epoch(epoch, holder, view.state.ledger.base))
+}
+
+/// Holds back an attach or a clone that a conflict with the upstream, or a handoff, forbids. Both
+/// actions compare the histories first, so they also serve to repeat the comparison.
+pub fn review(view: &MemberView, verdict: MemberVerdict) -> MemberVerdict {
+    let (clones_remote, request) = match &verdict.action {
+        Action::Attach { .. } => (false, None),
+        Action::Clone { from, request, .. } => (from.as_str() == REMOTE, request.clone()),
+        _ => return verdict,
+    };
+    if clones_remote && view.state.site.confirmation().is_some() {
+        let text = "no data is copied from the other site".to_owned();
+        return idle(Reason::Handoff(text));
+    }
+    match (diverged::obstacle(view), request) {
+        (None, _) => verdict,
+        (Some(Reason::SourceRefused(why)), Some(id)) => {
+            let outcome = RequestOutcome::Failed { why: why.clone() };
+            let end = Command::End { id, outcome };
+            act(Action::Tell(Box::new(end)), Reason::RequestFailed(why))
+        }
+        // An operator may replace the data of a member other than the standby leader.
+        (Some(_), Some(_)) if !clones_remote => verdict,
+        (Some(reason), _) if diverged::is_check_due(view) => act(verdict.action, reason),
+        (Some(reason), _) => idle(reason),
+    }
+}
+
+/// In a handoff, a standby leader that cannot stream reads only the upstream archive. PostgreSQL
+/// would otherwise wait for a connection to each lost server whenever the archive ends.
+fn replay_archive(view: &MemberView, epoch_state: &EpochState) -> Option<MemberVerdict> {
+    view.state.site.confirmation()?;
+    let PostgresStatus::Standby(standby) = view.postgres else {
+        return None;
+    };
+    let follows = standby.follows.as_ref()?;
+    if follows.member != epoch_state.holder || follows.member.as_str() != REMOTE {
+        return None;
+    }
+    let reason = Reason::AsksArchive("a handoff is in progress".to_owned());
+    if standby.lives_on_archive {
+        return (!standby.has_too_little).then(|| idle(reason));
+    }
+    let attach = Action::Attach {
+        to: epoch_state.holder.clone(),
+        epoch: epoch_state.epoch,
+        from: WalFrom::Archive,
+    };
+    (standby.archive_silent_for_ms.is_some() && standby.unattached_for_ms.is_some())
+        .then(|| act(attach, reason))
+}
+
+/// Detaches a member that does not reach the standby leader's timeline, so that a divergence is found
+/// without waiting for [`rejoin::WAL_GAP_TIMEOUT`].
+fn compare_again(view: &MemberView, epoch_state: &EpochState) -> Option<MemberVerdict> {
+    let PostgresStatus::Standby(standby) = view.postgres else {
+        return None;
+    };
+    let has_timed_out =
+        Duration::from_millis(standby.unattached_for_ms?) >= TIMELINE_SWITCH_TIMEOUT;
+    let is_left_behind = diverged::leader_timeline(view)? != standby.timeline;
+    let epoch = epoch_state.epoch;
+    (has_timed_out && is_left_behind && standby.at_end_of_wal && standby.follows.is_some())
+        .then(|| act(Action::Detach { epoch }, Reason::StopReceiving(epoch)))
 }
 
 /// A synthetic epoch that was never granted, so that the normal rejoin logic can follow `holder`.

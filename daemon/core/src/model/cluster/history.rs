@@ -1,6 +1,6 @@
 //! History entries, and their kind, actor, outcome and message.
 //!
-//! Release 0.1.0 rejects a snapshot with unknown fields, so an entry stores only a kind and a text.
+//! Release 0.1.0 rejects a snapshot with unknown fields, so its events store only a kind and a text.
 //! Everything else is derived here, and no other module interprets the text.
 
 use serde::{Deserialize, Serialize};
@@ -30,6 +30,9 @@ pub struct HistoryEntry {
     pub lsn: Option<Lsn>,
     /// The reason's code and text.
     pub reason: String,
+    /// The operator who caused the event. Only events of feature version 4 and later store it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub by: Option<String>,
 }
 
 /// The kind of an event. The kebab-case names are stored and released.
@@ -85,6 +88,8 @@ pub enum EventKind {
     MemberRemoved,
     Replace,
     Replaced,
+    /// The survivors of a lost Raft majority formed a new group.
+    QuorumRecovered,
 
     // Backup jobs and snapshots.
     Backup,
@@ -110,6 +115,22 @@ pub enum EventKind {
     RestoreFailed,
     RestoreUndo,
     RestoreUndone,
+
+    // Sites.
+    SitePaired,
+    SiteUnpaired,
+    /// An operator allowed the site to open without asking the other one.
+    SiteConfirmed,
+    SiteDemotion,
+    SiteDemoted,
+    SiteDemotionFailed,
+    SitePromotion,
+    SiteSuperseded,
+    SiteRejoined,
+    DivergedDataDiscarded,
+    Handoff,
+    HandoffStepCompleted,
+    HandoffFailed,
 }
 
 /// The state in which an event leaves the operation that it belongs to.
@@ -145,6 +166,16 @@ impl HistoryEntry {
             | MaintenanceEnded | MemberJoined | MemberRemoved | Replaced | BackupCompleted
             | VerifyCompleted | PruneCompleted | SnapshotCompleted | RestoreConfirmed
             | RestoreUndone => Some(Outcome::Succeeded),
+            SiteDemotion | SitePromotion | Handoff => Some(Outcome::Pending),
+            SitePaired
+            | SiteUnpaired
+            | SiteConfirmed
+            | SiteDemoted
+            | DivergedDataDiscarded
+            | HandoffStepCompleted => Some(Outcome::Succeeded),
+            QuorumRecovered => Some(Outcome::Succeeded),
+            SiteDemotionFailed | HandoffFailed => Some(Outcome::Failed),
+            SiteSuperseded | SiteRejoined => None,
             RequestEnded | RuleWithdrawn | ScheduleDropped | BackupFailed | VerifyFailed
             | PruneFailed | SnapshotFailed | RestoreFailed => Some(Outcome::Failed),
             MembersMissing | CommitsOverridden | WaitsCancelled | StrangersEnded
@@ -172,7 +203,7 @@ impl HistoryEntry {
                 let restore = restore.filter(|restore| restore.index == self.index);
                 restore.map(|restore| restore.wish.by.as_str())
             }
-            _ => None,
+            _ => self.by.as_deref(),
         };
         recorded.or_else(|| stored_text::actor(kind, &self.reason))
     }
@@ -195,8 +226,10 @@ pub fn message(what: &str, reason: &str) -> String {
         Ok(EventKind::Granted) => {
             let (cause, loss) = stored_text::grant(reason);
             let purpose = match cause {
+                "quorum-recovery" => "primary after a quorum recovery".to_owned(),
                 "first-primary" => "the first primary".to_owned(),
                 "promote-cluster" => "primary of the promoted standby cluster".to_owned(),
+                "demote-cluster" => "primary again after an aborted demotion".to_owned(),
                 "failover" => "primary in a manual failover".to_owned(),
                 RequestKind::RESTART | Restore::VERB => format!("primary after a {cause}"),
                 "switchover" => "primary in a switchover".to_owned(),
@@ -272,6 +305,7 @@ mod tests {
             timeline: None,
             lsn: None,
             reason: reason.to_owned(),
+            by: None,
         }
     }
 

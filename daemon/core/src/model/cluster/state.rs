@@ -19,6 +19,7 @@ use crate::model::ids::{
 };
 use crate::model::operations::integrity::IntegrityState;
 use crate::model::operations::maintenance::Maintenance;
+use crate::model::operations::quorum_recovery::QuorumRecovery;
 use crate::model::operations::request::Request;
 use crate::model::operations::schedule::{Schedule, ScheduleSlot};
 use crate::model::replication::archive_only;
@@ -27,6 +28,7 @@ use crate::model::replication::delayed;
 use crate::model::replication::sync_bypass::SyncBypass;
 use crate::model::replication::sync_quorum::SyncQuorum;
 use crate::model::settings::Settings;
+use crate::model::site::SiteState;
 use crate::model::wal::ledger::Ledger;
 use crate::model::wal::lsn::Lsn;
 use crate::model::wal::timeline::TimelineId;
@@ -211,6 +213,12 @@ pub struct ClusterState {
     /// Scrub requests and confirmed corruption.
     #[serde(default, skip_serializing_if = "IntegrityState::is_empty")]
     pub integrity: IntegrityState,
+    /// The paired site, and changes of this site's role.
+    #[serde(default, skip_serializing_if = "SiteState::is_empty")]
+    pub site: SiteState,
+    /// The latest recovery from a lost Raft majority.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub quorum_recovery: Option<QuorumRecovery>,
 }
 
 impl ClusterState {

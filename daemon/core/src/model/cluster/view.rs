@@ -9,6 +9,7 @@ use super::postgres::PostgresStatus;
 use super::state::ClusterState;
 use crate::model::epoch::Epoch;
 use crate::model::ids::{Incarnation, MemberName, NodeId};
+use crate::model::site::{SiteView, WalEnd};
 
 /// A member's latest report and its age on the leader's clock.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -59,6 +60,8 @@ pub struct ClusterView<'a> {
     /// The leader's wall clock in Unix milliseconds, used only for schedules. `None` disables
     /// scheduled actions.
     pub wall_unix_ms: Option<u64>,
+    /// The paired site, and the timers of site operations.
+    pub site: SiteView<'a>,
 }
 
 impl<'a> ClusterView<'a> {
@@ -90,6 +93,7 @@ impl<'a> ClusterView<'a> {
             recent_grants: &[],
             request_ages,
             wall_unix_ms: None,
+            site: SiteView::default(),
         }
     }
 
@@ -221,6 +225,54 @@ pub enum LoweringRun {
     Recorded(crate::model::wal::lsn::Lsn),
 }
 
+/// Why a member of a standby cluster cannot follow its upstream. This is not persisted: a restarted
+/// daemon compares the histories again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SourceConflict {
+    /// The result of the comparison.
+    pub kind: ConflictKind,
+    /// When it was last confirmed.
+    pub checked_at: BootTime,
+}
+
+/// How the data of an upstream conflicts with this member's.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ConflictKind {
+    /// The upstream has a different database.
+    OtherDatabase {
+        /// Its system identifier.
+        system_identifier: u64,
+    },
+    /// The upstream is a primary on the same history, with less WAL.
+    Behind,
+    /// This member has WAL that is not in the upstream's history.
+    Diverged(Divergence),
+}
+
+/// The diverged data of a member of a standby cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Divergence {
+    /// The member's end of WAL.
+    pub end: WalEnd,
+    /// The last common LSN, or `None` if `pg_rewind` cannot find it.
+    pub fork: Option<crate::model::wal::lsn::Lsn>,
+    /// The applied log index when the divergence was found.
+    pub found_at_index: u64,
+    /// Whether a copy of the data is kept.
+    pub copy: CopyState,
+}
+
+/// The progress of the copy of diverged data.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CopyState {
+    /// Not attempted yet.
+    Missing,
+    /// The last attempt failed for lack of disk space.
+    NoRoom(InsufficientSpace),
+    /// The copy is complete and durable.
+    Kept,
+}
+
 /// The guard's report on the PostgreSQL processes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ProcessSet {
@@ -287,6 +339,8 @@ pub struct MemberView<'a> {
     pub needs_rewind: bool,
     /// Whether the last rewind failed in a way that requires a clone.
     pub rewind_impossible: bool,
+    /// In a standby cluster, why this member cannot follow its current upstream.
+    pub source_conflict: Option<SourceConflict>,
     /// The flush mark of this incarnation, as known to this or any other member.
     pub high_water: Option<crate::model::wal::lsn::Lsn>,
     /// Set if a recent clone failed for lack of disk space.

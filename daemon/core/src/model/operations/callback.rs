@@ -24,11 +24,13 @@ pub enum Kind {
     BeforeStop,
     /// This member is about to replace another primary. The callback can veto the promotion.
     PrePromote,
+    /// A handoff has promoted this site and moves the clients to it.
+    OnHandoff,
 }
 
 impl Kind {
     /// All kinds.
-    pub const ALL: [Kind; 8] = [
+    pub const ALL: [Kind; 9] = [
         Kind::OnStart,
         Kind::OnStop,
         Kind::OnRestart,
@@ -37,6 +39,7 @@ impl Kind {
         Kind::PostActivate,
         Kind::BeforeStop,
         Kind::PrePromote,
+        Kind::OnHandoff,
     ];
 
     /// Returns the name used in the configuration file, the command's arguments and the metrics.

@@ -11,9 +11,13 @@ use serde::{Deserialize, Serialize};
 
 use crate::model::MemberName;
 use crate::model::cluster::state::{ClusterState, EpochState};
+use crate::model::wal::timeline::TimelineId;
 
 /// The placeholder member name for the remote primary. No member of a standby cluster may use it.
 pub const REMOTE: &str = "remote-primary";
+
+/// The reason code of an epoch that ended because its site was being demoted.
+pub const DEMOTED: &str = "demote-cluster";
 
 /// The address of the remote primary, written as `HOST[,HOST…]:PORT [slot=NAME]`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -118,6 +122,27 @@ impl ClusterState {
     pub fn current_standby_leader(&self) -> Option<&MemberName> {
         self.settings.standby_cluster.as_ref()?;
         self.standby_leader.as_ref()
+    }
+
+    /// Whether the next primary is the first one of a promoted standby cluster.
+    pub fn is_site_promotion(&self) -> bool {
+        self.standby_leader.is_some() || self.site.promotion.is_some()
+    }
+
+    /// Whether a member of a passive or promoted site that is on `timeline` has data from an earlier
+    /// role of the site, which must not be taken for the other site's WAL.
+    pub fn is_from_earlier_role(&self, timeline: TimelineId) -> bool {
+        let (Some(epoch), Some(_)) = (&self.reign, &self.standby_leader) else {
+            return false;
+        };
+        if !self.ledger.entries.is_empty() {
+            return timeline < self.ledger.base;
+        }
+        // The site wrote this timeline, and has since followed a lower one of the other site.
+        let pairing = self.site.pairing.as_ref();
+        pairing.is_some_and(|pairing| pairing.side.allocates(timeline))
+            && self.ledger.base < timeline
+            && timeline <= epoch.timeline
     }
 
     /// The latest epoch's state, or `None` if the cluster has since followed a remote primary.

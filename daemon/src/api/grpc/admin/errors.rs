@@ -5,6 +5,7 @@ use tonic::{Code, Request, Status};
 
 use crate::api::{ADDRESS_NOT_ALLOWED, NO_TOKEN_CONFIGURED, bearer_token};
 use crate::ops::OpError;
+use crate::ops::settings::ApplyError;
 use crate::peer::wire;
 use crate::status::model::ProposeError;
 use crate::sys::secret::AdminToken;
@@ -27,6 +28,16 @@ impl From<OpError> for Status {
             OpError::Propose(ProposeError::Unknown) => Code::DeadlineExceeded,
         };
         Status::new(code, error.to_string())
+    }
+}
+
+impl From<ApplyError> for Status {
+    fn from(error: ApplyError) -> Status {
+        match error {
+            ApplyError::Proposal(error) => error.into(),
+            ApplyError::Aborted(_) => Status::aborted(error.to_string()),
+            ApplyError::InProgress(_) => Status::deadline_exceeded(error.to_string()),
+        }
     }
 }
 

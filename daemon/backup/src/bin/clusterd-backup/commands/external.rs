@@ -4,14 +4,15 @@
 
 use std::fs::{self, File};
 use std::io::Read as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 
 use anyhow::{Context, Result, ensure};
 use clap::Subcommand;
 use cluster_backup::format::lineage::SegmentSize;
 use cluster_backup::format::names::WalName;
-use cluster_backup::wal::archive::timeline_of;
+use cluster_backup::local::history_file;
+use cluster_backup::wal::archive::{history_of, timeline_of};
 use cluster_core::model::TimelineId;
 use cluster_core::model::wal::timeline::parse_history;
 
@@ -51,6 +52,8 @@ pub fn run(command: External) -> Result<ExitCode> {
         } => {
             crate::commands::push::run(&socket, &name)?;
             let path = format!("pg_wal/{name}");
+            history_file::remove_pending_comment(Path::new(&path))
+                .with_context(|| format!("could not restore {path}"))?;
             shell(&archive_command, &name, &path)?
                 || restore_command
                     .map_or(Ok(false), |restore| is_archived(&restore, &name, &path))?
@@ -99,10 +102,21 @@ fn is_archived(restore_command: &str, name: &str, path: &str) -> Result<bool> {
 }
 
 /// Hides later timelines, and segments that an earlier timeline continued after it was abandoned.
+/// Supplies a history file for each timeline id that was skipped.
 fn restore(command: &str, timeline: TimelineId, name: &WalName, path: &str) -> Result<bool> {
     let file_timeline = timeline_of(name).context("the WAL file name has no timeline")?;
-    if file_timeline > timeline || !shell(command, name.as_str(), path)? {
+    if file_timeline > timeline {
         return Ok(false);
+    }
+    if !shell(command, name.as_str(), path)? {
+        let may_be_skipped = history_of(name).is_some_and(|id| id < timeline);
+        if !may_be_skipped || !shell(command, &timeline.history_file(), path)? {
+            return Ok(false);
+        }
+        let later = String::from_utf8_lossy(&fs::read(path)?).into_owned();
+        fs::remove_file(path)?;
+        let written = history_file::write_placeholder(file_timeline, &later, Path::new(path));
+        return written.with_context(|| format!("could not write {path}"));
     }
     if file_timeline == timeline || !name.is_segment() {
         return Ok(true);

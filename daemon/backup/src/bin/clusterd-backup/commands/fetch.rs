@@ -8,7 +8,7 @@ use clap::Args;
 use cluster_backup::format::names::WalName;
 use cluster_backup::format::shell;
 use cluster_backup::storage::identity;
-use cluster_backup::wal::partial;
+use cluster_backup::wal::{partial, standby};
 use cluster_core::model::TimelineId;
 
 use crate::commands::ahead::PrefetchDir;
@@ -100,12 +100,12 @@ async fn fetch_for_standby(flags: &Flags, name: &WalName, timeline: TimelineId) 
         let archive = &flags.archive;
         let repository = archive.repository.open_unchecked(&archive.unlock)?;
         let timeline = if flags.newest {
-            partial::newest(&repository, archive.database, timeline).await?
+            standby::newest(&repository, archive.database, timeline).await?
         } else {
             timeline
         };
         let fetching =
-            partial::fetch_for_standby(&repository, archive.database, name, timeline, &flags.path);
+            standby::fetch_for_standby(&repository, archive.database, name, timeline, &flags.path);
         anyhow::Ok(fetching.await?)
     };
     let reason = match tokio::time::timeout(STANDBY_LIMIT, fetched).await {

@@ -14,6 +14,7 @@ pub(super) mod pin;
 pub(super) mod prune;
 pub(super) mod push;
 pub(super) mod rebuild;
+pub(super) mod replayable;
 pub(super) mod restore;
 pub(super) mod sandbox;
 pub(super) mod snapshot;

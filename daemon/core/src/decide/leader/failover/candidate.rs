@@ -6,6 +6,7 @@
 use crate::model::cluster::member::SealReport;
 use crate::model::cluster::view::ClusterView;
 use crate::model::epoch::PROMOTION_STALLED;
+use crate::model::replication::standby_cluster::DEMOTED;
 use crate::model::replication::sync_quorum::missing_seals;
 use crate::model::settings::Mode;
 use crate::model::wal::ledger::{Position, Relation};
@@ -185,12 +186,18 @@ fn evaluate(
         return Err("is not a cluster member".to_owned());
     }
     let priority = view.state.tags_of(&seal.member).priority();
-    // Tags are ignored for the first epoch: the bootstrap member may be tagged `nofailover`, and no
-    // other member has data.
-    if view.state.reign.is_some()
+    // Tags are ignored after a bootstrap: its member may be tagged `nofailover`, and no other member
+    // has data.
+    if (view.state.reign.is_some() || view.state.standby_leader.is_some())
         && let Some(cause) = view.state.never_promoted(&seal.member)
     {
         return Err(cause.to_owned());
+    }
+    let confirmation = view.state.site.confirmation();
+    if confirmation.is_some_and(|confirmed| !confirmed.members.contains_key(&seal.member))
+        && view.state.standby_leader.is_some()
+    {
+        return Err("was not chosen for the handoff".to_owned());
     }
     if let Some(report) = view.fresh(&seal.member)
         && let Some(cause) = report.not_promotable.first()
@@ -210,8 +217,8 @@ fn evaluate(
     let limit = view.state.settings.maximum_lag_on_failover_bytes;
     // The lag limit applies only in `async` mode. Otherwise the most advanced member has every
     // acknowledged commit and the candidate catches up from it.
-    let is_restored = view.state.awaited_copy().is_some();
-    if view.state.settings.mode == Mode::Async && lag > limit && !is_restored {
+    let is_exempt = view.state.awaited_copy().is_some() || view.state.is_site_promotion();
+    if view.state.settings.mode == Mode::Async && lag > limit && !is_exempt {
         return Err(format!(
             "is {lag} bytes behind; maximum_lag_on_failover is {limit} bytes"
         ));
@@ -288,7 +295,8 @@ pub(crate) fn prefers_running(view: &ClusterView) -> bool {
     view.state.settings.mode != Mode::Async
         && view.state.pause.is_none()
         && view.state.moving_request().is_none()
-        && cause.is_some_and(|cause| !RequestKind::MOVING_VERBS.contains(&cause))
+        && cause
+            .is_some_and(|cause| cause != DEMOTED && !RequestKind::MOVING_VERBS.contains(&cause))
 }
 
 /// The assessment without the members that should be skipped, if it still has a safe candidate.

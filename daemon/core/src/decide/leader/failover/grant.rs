@@ -17,6 +17,10 @@ use crate::decide::reason::Reason;
 /// candidate must write a history file for every timeline id that is skipped.
 const MAX_TIMELINES_SKIPPED: u32 = 100;
 
+/// The timeline ids that a promoted standby cluster skips if it is not paired. Its source, if it
+/// returns, then has to fail over this often before it uses the same id.
+const TIMELINES_LEFT_TO_SOURCE: u32 = 8;
+
 /// Grants the epoch once the old lease is released or has expired, or immediately to the former
 /// primary (`docs/internals/design.md`, section 6).
 pub(super) fn grant_when_lease_allows(
@@ -89,16 +93,22 @@ fn make_grant(
 /// A timeline id that no member is known to have used. A server that was promoted manually has a
 /// timeline outside the ledger, which must not be mistaken for the granted one.
 fn next_timeline(view: &ClusterView) -> TimelineId {
-    let highest = view.state.ledger.highest();
-    let system = view.state.system_identifier;
-    view.reports
+    let (state, system) = (view.state, view.state.system_identifier);
+    let highest = state.ledger.highest();
+    let highest = highest.max(state.site.reserved_timeline.unwrap_or(highest));
+    let used = view
+        .reports
         .values()
         .map(|seen| &seen.report)
         .filter(|report| system.is_some() && report.system_identifier == system)
         .flat_map(timelines_of)
         .filter(|timeline| timeline.0 <= highest.0.saturating_add(MAX_TIMELINES_SKIPPED))
-        .fold(highest, TimelineId::max)
-        .next()
+        .fold(highest, TimelineId::max);
+    match (&state.site.pairing, &state.standby_leader) {
+        (Some(pairing), _) => pairing.side.timeline_after(used),
+        (None, Some(_)) => TimelineId(used.0 + TIMELINES_LEFT_TO_SOURCE).next(),
+        (None, None) => used.next(),
+    }
 }
 
 /// Every timeline in a member's report.

@@ -1,5 +1,11 @@
 //! Command-line arguments and help text.
 
+pub mod recover;
+pub mod site;
+pub mod site_role;
+
+pub mod handoff;
+
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -124,6 +130,10 @@ pub enum Command {
     DemoteCluster(DemoteCluster),
     /// Promote a standby cluster: stop following the other cluster and start accepting writes
     PromoteCluster(PromoteCluster),
+    /// Hand off the database to this standby cluster after a disaster
+    Handoff(handoff::Handoff),
+    /// Pair two clusters at different sites, show their state and switch their roles
+    Site(site::Site),
     /// Restart PostgreSQL on members, one at a time
     Restart(Restart),
     /// Regenerate and reload the PostgreSQL configuration on members
@@ -144,6 +154,8 @@ pub enum Command {
     Settings(Settings),
     /// List, add, remove and replace members
     Members(Members),
+    /// Rebuild the cluster from its survivors after a majority of the members is permanently lost
+    Recover(recover::Recover),
     /// Create and list base backups
     Backup(Backup),
     /// Restore the running cluster to a point in time (PITR); can be undone until confirmed
@@ -363,6 +375,9 @@ pub struct DemoteCluster {
     /// slot
     #[arg(long, value_name = "HOST[,HOST…]:PORT [slot=NAME]")]
     pub to: String,
+    /// Do not verify that the other cluster has all WAL; commits that it lacks can be lost
+    #[arg(long)]
+    pub force: bool,
     /// Dry run and reason.
     #[command(flatten)]
     pub change: ChangeArgs,

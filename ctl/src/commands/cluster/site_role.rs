@@ -1,0 +1,314 @@
+//! `site switchover`, `abort`, `confirm-active` and `discard`, and the calls that they share with
+//! `demote-cluster`.
+//!
+//! The client chooses the id of a demotion and polls any member for its progress, so the loss of a
+//! member does not interrupt the command.
+
+use std::time::Duration;
+
+use cluster_proto::v1;
+use cluster_proto::v1::DemotionOutcome;
+use cluster_proto::v1::site_roles_client::SiteRolesClient;
+use tokio::time::Instant;
+use tonic::transport::Channel;
+use tonic::{Code, Request, Response, Status};
+
+use super::wait;
+use crate::cli::site_role::{SiteRoleArgs, SiteRoleCommand};
+use crate::cli::{ChangeArgs, Wait};
+use crate::commands::request::requester;
+use crate::commands::{Context, settings};
+use crate::exit::{CliError, ExitKind};
+use crate::output::{Report, confirm};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// A call that changes the role of the site.
+#[derive(Clone)]
+pub(super) enum Call {
+    Switchover,
+    Demote { to: String, force: bool },
+    Abort,
+    ConfirmActive,
+    Discard,
+}
+
+/// The result of [`submit`].
+pub(super) enum Submitted {
+    /// The cluster has accepted the call.
+    Accepted(v1::SiteRoleReply),
+    /// The dry run has succeeded and is printed.
+    DryRun,
+    /// The member's version does not have the call.
+    Unsupported,
+}
+
+/// Runs a subcommand of `site` that changes the role of the site.
+///
+/// # Errors
+/// The operator declines, or the request is refused, fails, reaches no member or times out.
+pub async fn run(context: &Context, command: &SiteRoleCommand) -> Result<(), CliError> {
+    let (call, verb, args) = match command {
+        SiteRoleCommand::Switchover(args) => (Call::Switchover, "site switchover", args),
+        SiteRoleCommand::Abort(args) => (Call::Abort, "site abort", args),
+        SiteRoleCommand::ConfirmActive(args) => (Call::ConfirmActive, "site confirm-active", args),
+        SiteRoleCommand::Discard(args) => (Call::Discard, "site discard", args),
+    };
+    confirm::require_terminal(context.global.yes || args.change.dry_run, verb)?;
+    let reply = match submit(context, &call, &args.change, verb, args.timeout).await? {
+        Submitted::Accepted(reply) => reply,
+        Submitted::DryRun => return Ok(()),
+        Submitted::Unsupported => {
+            let text = format!("this version of clusterd has no `{verb}`; upgrade every member");
+            return Err(CliError::new(ExitKind::Refused, text));
+        }
+    };
+    let (id, deadline) = (&reply.request_id, Instant::now() + args.timeout);
+    match command {
+        SiteRoleCommand::Switchover(_) => {
+            let end = follow(context, id, deadline).await?;
+            require_done("the site switchover", &end)?;
+            context.write(&outcome_report(id, "done", &end))
+        }
+        SiteRoleCommand::Abort(_) => {
+            let end = follow(context, id, deadline).await?;
+            if end.outcome() != DemotionOutcome::Aborted {
+                let text = format!("it was too late to abort: {}", end.text);
+                return Err(CliError::new(ExitKind::Failed, text));
+            }
+            context.write(&outcome_report(id, "aborted", &end))
+        }
+        SiteRoleCommand::ConfirmActive(_) => wait_for_primary(context, args).await,
+        SiteRoleCommand::Discard(_) => {
+            wait_until_discarded(context, deadline).await?;
+            context.write(&changes_report(&reply, false))
+        }
+    }
+}
+
+/// Asks for confirmation and sends the call, or prints the result of a dry run.
+pub(super) async fn submit(
+    context: &Context,
+    call: &Call,
+    change: &ChangeArgs,
+    verb: &str,
+    timeout: Duration,
+) -> Result<Submitted, CliError> {
+    let is_abort = matches!(call, Call::Abort);
+    let mut message = v1::SiteRoleRequest {
+        request_id: String::new(),
+        by: requester(change.reason.as_deref()),
+        dry_run: true,
+    };
+    if change.dry_run || !context.global.yes {
+        let Some(preview) = send(context, call, &message).await? else {
+            return Ok(Submitted::Unsupported);
+        };
+        if change.dry_run {
+            context.write(&changes_report(&preview, true))?;
+            return Ok(Submitted::DryRun);
+        }
+        confirm::require_terminal(false, verb)?;
+        confirm::prompt(&[preview.changes, preview.warnings].concat().join("\n"))?;
+        // Abort only the demotion that the operator has seen.
+        message.request_id = preview.request_id;
+    }
+    if !is_abort {
+        message.request_id = format!("{:016x}", rand::random::<u64>());
+    }
+    message.dry_run = false;
+    let is_repeatable = matches!(call, Call::Switchover | Call::Demote { force: false, .. });
+    let deadline = Instant::now() + timeout;
+    let mut unknown = None;
+    loop {
+        match send(context, call, &message).await {
+            Ok(Some(reply)) => return Ok(Submitted::Accepted(reply)),
+            Ok(None) => return Ok(Submitted::Unsupported),
+            Err(error) if is_repeatable && error.kind == ExitKind::TimedOut => {
+                unknown = Some(error)
+            }
+            Err(error) if unknown.is_some() && error.kind == ExitKind::Unreachable => {}
+            Err(error) => return Err(error),
+        }
+        if let Some(error) = unknown.take_if(|_| Instant::now() >= deadline) {
+            return Err(error);
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Sends the call once. Returns `None` if the member's version does not have it.
+async fn send(
+    context: &Context,
+    call: &Call,
+    message: &v1::SiteRoleRequest,
+) -> Result<Option<v1::SiteRoleReply>, CliError> {
+    let invoke = |channel, request| Box::pin(invoke(call, channel, request));
+    context
+        .client
+        .change_on(None, message.clone(), invoke)
+        .await
+}
+
+async fn invoke(
+    call: &Call,
+    channel: Channel,
+    request: Request<v1::SiteRoleRequest>,
+) -> Result<Response<Option<v1::SiteRoleReply>>, Status> {
+    let mut client = SiteRolesClient::new(channel);
+    let response = match call {
+        Call::Switchover => client.switch_site(request).await,
+        Call::Demote { to, force } => {
+            let request = request.map(|message| v1::DemoteSiteRequest {
+                request_id: message.request_id,
+                by: message.by,
+                dry_run: message.dry_run,
+                to: to.clone(),
+                force: *force,
+            });
+            client.demote_site(request).await
+        }
+        Call::Abort => client.abort_demotion(request).await,
+        Call::ConfirmActive => client.confirm_active(request).await,
+        Call::Discard => client.discard_diverged(request).await,
+    };
+    match response {
+        Ok(response) => Ok(response.map(Some)),
+        Err(status) if status.code() == Code::Unimplemented => Ok(Response::new(None)),
+        Err(status) => Err(status),
+    }
+}
+
+/// Shows the stages of a demotion on stderr until its outcome is known.
+pub(super) async fn follow(
+    context: &Context,
+    id: &str,
+    deadline: Instant,
+) -> Result<v1::DemotionProgress, CliError> {
+    let mut last = v1::DemotionProgress {
+        text: "no member has reported its progress".to_owned(),
+        ..v1::DemotionProgress::default()
+    };
+    loop {
+        let read = context.client.read_on(|channel| async move {
+            let request_id = id.to_owned();
+            let mut client = SiteRolesClient::new(channel);
+            client
+                .get_demotion(v1::GetDemotionRequest { request_id })
+                .await
+        });
+        match tokio::time::timeout_at(deadline, Box::pin(read)).await {
+            Ok(Ok(progress)) => match progress.outcome() {
+                DemotionOutcome::Done | DemotionOutcome::Aborted | DemotionOutcome::Superseded => {
+                    return Ok(progress);
+                }
+                DemotionOutcome::Running | DemotionOutcome::InDoubt => {
+                    if progress.text != last.text {
+                        eprintln!("{}", progress.text);
+                    }
+                    last = progress;
+                }
+                // This member lags behind the one that accepted the request.
+                DemotionOutcome::Unspecified => {}
+            },
+            Ok(Err(error)) if error.kind != ExitKind::Unreachable => {
+                let text = format!("could not follow request {id}: {}", error.message);
+                return Err(CliError::new(ExitKind::TimedOut, text));
+            }
+            Ok(Err(_)) | Err(_) => {}
+        }
+        if Instant::now() >= deadline {
+            return Err(unfinished(id, &last));
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+fn unfinished(id: &str, last: &v1::DemotionProgress) -> CliError {
+    let stage = &last.text;
+    let text = if last.outcome() == DemotionOutcome::InDoubt {
+        format!(
+            "the site switchover is in doubt: {stage}. It completes or aborts when the sites reach \
+             each other. Until then, run `clusterctl site status` on the other site; only if that \
+             site is passive or fenced, run `clusterctl promote-cluster` on this one"
+        )
+    } else {
+        format!(
+            "request {id} has not finished ({stage}) and is still running; follow it with \
+             `clusterctl site status` or abort it with `clusterctl site abort`"
+        )
+    };
+    CliError::new(ExitKind::TimedOut, text)
+}
+
+/// Fails unless the demotion has succeeded.
+pub(super) fn require_done(operation: &str, end: &v1::DemotionProgress) -> Result<(), CliError> {
+    if end.outcome() == DemotionOutcome::Done {
+        return Ok(());
+    }
+    let text = format!("{operation} was aborted: {}", end.text);
+    Err(CliError::new(ExitKind::Failed, text))
+}
+
+async fn wait_for_primary(context: &Context, args: &SiteRoleArgs) -> Result<(), CliError> {
+    let wanted = Wait {
+        healthy: false,
+        primary: None,
+        streaming: false,
+        open: true,
+        timeout: args.timeout,
+    };
+    wait::run(context, &wanted).await
+}
+
+/// Waits until every member reports that it has no copy of diverged data.
+async fn wait_until_discarded(context: &Context, deadline: Instant) -> Result<(), CliError> {
+    let mut remaining = vec!["no member responded".to_owned()];
+    loop {
+        let read = context.client.read_on(|channel| async move {
+            let mut client = SiteRolesClient::new(channel);
+            client.list_diverged(v1::ListDivergedRequest {}).await
+        });
+        if let Ok(Ok(listing)) = tokio::time::timeout_at(deadline, Box::pin(read)).await {
+            let kept = listing.directories.iter();
+            let kept = kept.map(|kept| format!("{} still has {}", kept.member, kept.path));
+            let unknown = listing.unreachable.iter();
+            let unknown = unknown.map(|member| format!("{member} is unreachable"));
+            remaining = kept.chain(unknown).collect();
+        }
+        if remaining.is_empty() {
+            return Ok(());
+        }
+        if Instant::now() >= deadline {
+            let text = format!("the removal is recorded, but {}", remaining.join("; "));
+            return Err(CliError::new(ExitKind::TimedOut, text));
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Renders what was, or would be, changed, in the format of `settings set`.
+pub(super) fn changes_report(reply: &v1::SiteRoleReply, is_dry_run: bool) -> Report {
+    let reply = v1::ChangeSettingsReply {
+        changes: reply.changes.clone(),
+        lowers: reply.warnings.clone(),
+        notes: reply.notes.clone(),
+        ..v1::ChangeSettingsReply::default()
+    };
+    settings::changed(&reply, is_dry_run)
+}
+
+fn outcome_report(id: &str, outcome: &str, end: &v1::DemotionProgress) -> Report {
+    let columns = ["request", "outcome", "primary", "text"];
+    let cells = [id, outcome, end.primary(), end.text.as_str()];
+    Report {
+        human: format!("Done: {}\n", end.text),
+        data: serde_json::json!({
+            "request": id, "outcome": outcome, "primary": end.primary, "text": end.text,
+        }),
+        rows: vec![
+            columns.map(str::to_owned).to_vec(),
+            cells.map(str::to_owned).to_vec(),
+        ],
+    }
+}

@@ -1,0 +1,93 @@
+//! Formats the plan and the result of a recovery.
+
+use cluster_core::model::Lsn;
+use cluster_proto::v1;
+use serde_json::json;
+
+use crate::output::{Align, Paint, Report, table};
+
+fn loss(plan: &v1::RecoverQuorumReply) -> &'static str {
+    if plan.is_lossless { "none" } else { "unknown" }
+}
+
+fn position(lsn: Option<u64>) -> Option<String> {
+    lsn.map(|lsn| Lsn(lsn).to_string())
+}
+
+/// The plan as text.
+pub(super) fn describe(plan: &v1::RecoverQuorumReply, paint: Paint) -> String {
+    let columns = ["Member", "Raft index", "Data", "Timeline", "LSN"];
+    let rows: Vec<Vec<String>> = plan.survivors.iter().map(cells).collect();
+    let columns = columns.map(|name| (name, Align::Left));
+    let mut lines = vec![
+        format!("Lost members:  {}", plan.lost.join(", ")),
+        format!("Cluster state: from {}", plan.source),
+        format!("Data loss:     {}", loss(plan)),
+    ];
+    lines.extend(position(plan.archived_lsn).map(|end| format!("WAL archive:   ends at {end}")));
+    if plan.is_resumed {
+        lines.push("This recovery was started earlier.".to_owned());
+    }
+    lines.extend(plan.warnings.iter().map(|text| format!("Warning: {text}")));
+    let survivors = table("Survivors", &columns, &rows, paint);
+    format!("{survivors}{}\n", lines.join("\n"))
+}
+
+fn cells(member: &v1::SurvivingMember) -> Vec<String> {
+    let timeline = member.timeline.map(|timeline| timeline.to_string());
+    vec![
+        member.name.clone(),
+        member.log_index.to_string(),
+        if member.has_data { "yes" } else { "no" }.to_owned(),
+        timeline.unwrap_or_default(),
+        position(member.lsn).unwrap_or_default(),
+    ]
+}
+
+/// `leader` is the new primary or standby leader, and `None` in a dry run.
+pub(super) fn render(plan: &v1::RecoverQuorumReply, leader: Option<&str>, paint: Paint) -> Report {
+    let result = match leader {
+        Some(leader) => format!(
+            "Recovered as generation {}, led by {leader}",
+            plan.generation
+        ),
+        None => "Dry run: nothing was changed".to_owned(),
+    };
+    let survivors = plan.survivors.iter().map(|member| {
+        json!({
+            "name": member.name,
+            "log_index": member.log_index,
+            "has_data": member.has_data,
+            "timeline": member.timeline,
+            "lsn": position(member.lsn),
+        })
+    });
+    let header = ["generation", "lost", "source", "loss", "leader", "warnings"];
+    Report {
+        human: format!("{}{result}\n", describe(plan, paint)),
+        data: json!({
+            "dry_run": leader.is_none(),
+            "is_resumed": plan.is_resumed,
+            "generation": plan.generation,
+            "lost": plan.lost,
+            "survivors": survivors.collect::<Vec<_>>(),
+            "source": plan.source,
+            "loss": loss(plan),
+            "archived_lsn": position(plan.archived_lsn),
+            "blocks_writes": plan.blocks_writes,
+            "warnings": plan.warnings,
+            "leader": leader,
+        }),
+        rows: vec![
+            header.map(str::to_owned).to_vec(),
+            vec![
+                plan.generation.to_string(),
+                plan.lost.join(","),
+                plan.source.clone(),
+                loss(plan).to_owned(),
+                leader.unwrap_or_default().to_owned(),
+                plan.warnings.join("; "),
+            ],
+        ],
+    }
+}

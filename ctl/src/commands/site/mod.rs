@@ -1,0 +1,27 @@
+//! `site`: pairs two clusters, shows their state and changes their roles.
+
+mod pair;
+mod status;
+
+use super::Context;
+use super::cluster::site_role;
+use crate::cli::site::SiteCommand;
+use crate::exit::CliError;
+
+/// Runs a `site` subcommand.
+///
+/// # Errors
+/// The operator declines, or the request is refused, fails, reaches no member or times out.
+pub async fn run(context: &Context, command: &SiteCommand) -> Result<(), CliError> {
+    match command {
+        SiteCommand::Pair(args) => Box::pin(pair::pair(context, args)).await,
+        SiteCommand::Unpair(change) => Box::pin(pair::unpair(context, change)).await,
+        SiteCommand::Status(watch) => {
+            let shown = context.show(*watch, async |context| {
+                status::report(&context.status().await?, context.paint)
+            });
+            Box::pin(shown).await
+        }
+        SiteCommand::Role(command) => Box::pin(site_role::run(context, command)).await,
+    }
+}

@@ -1,0 +1,50 @@
+//! The conditions that a quorum recovery adds to the grant of an epoch.
+
+use super::failover::candidate::collect_seals;
+use crate::change::Command;
+use crate::decide::reason::Reason;
+use crate::decide::verdict::Verdict;
+use crate::model::cluster::view::ClusterView;
+use crate::model::{MemberName, RequestKind};
+
+/// Delays a grant until every lease of the old group has expired and every survivor has sealed, in
+/// every mode. A grant that starts before the end of the archive records that as a loss.
+pub(super) fn review(view: &ClusterView, verdict: Verdict) -> Verdict {
+    let state = view.state;
+    let Some((recovery, survivors)) = state.open_recovery() else {
+        return verdict;
+    };
+    let Verdict::Propose(command, reason) = verdict else {
+        return verdict;
+    };
+    let mut grant = match *command {
+        Command::Grant(grant) => grant,
+        other => return Verdict::Propose(Box::new(other), reason),
+    };
+    if state.epoch() == recovery.epoch && !view.lease_waited_out {
+        return Verdict::Wait(Reason::LeaseRunning(view.wait_left));
+    }
+    let sealed = collect_seals(view, grant.epoch).sealed;
+    let names = survivors.set.keys();
+    let unsealed: Vec<MemberName> = names
+        .filter(|name| !sealed.iter().any(|seal| seal.member == **name))
+        .cloned()
+        .collect();
+    let request = state.moving_request();
+    let is_forced =
+        request.is_some_and(|request| matches!(request.kind, RequestKind::Failover { .. }));
+    if !unsealed.is_empty() && !is_forced {
+        return Verdict::Wait(Reason::Sealing(unsealed));
+    }
+    let start = state.ledger.position(grant.parent, grant.start);
+    if let Some(end) = recovery.archived
+        && start < state.ledger.position(end.timeline, end.lsn)
+    {
+        let archived = format!("the archived WAL from {} to {end}", grant.start);
+        grant.loss = Some(match grant.loss.take() {
+            Some(other) => format!("{other}, and {archived}"),
+            None => archived,
+        });
+    }
+    Verdict::Propose(Box::new(Command::Grant(grant)), reason)
+}

@@ -1,0 +1,52 @@
+//! The conditions that sites add to the grant and the activation of an epoch.
+
+use std::time::Duration;
+
+use super::term::{is_fenced, other};
+use crate::change::Command;
+use crate::decide::reason::Reason;
+use crate::decide::verdict::Verdict;
+use crate::model::cluster::view::ClusterView;
+use crate::model::site::Contact;
+
+/// A site that has had no primary for this long may have been replaced, and must ask the other site
+/// before it opens. A local failover is faster, so it does not depend on the other site.
+pub const RETURNING_AFTER: Duration = Duration::from_secs(60);
+
+/// Delays the activation of an epoch like a grant. The site may have been lost and replaced between
+/// the two.
+pub(in crate::decide::leader) fn hold_opening(view: &ClusterView, verdict: Verdict) -> Verdict {
+    let is_activation = matches!(&verdict, Verdict::Propose(command, _)
+        if matches!(**command, Command::Activate { .. }));
+    if !is_activation || view.state.activated_quorum().is_some() {
+        return verdict;
+    }
+    awaited(view).map_or(verdict, Verdict::Wait)
+}
+
+/// Why no epoch may be granted now.
+pub(in crate::decide::leader) fn awaited(view: &ClusterView) -> Option<Reason> {
+    let site = &view.state.site;
+    if site.stops_primary() {
+        return Some(Reason::SiteDemotion("no primary is chosen".to_owned()));
+    }
+    let name = site.pairing.as_ref()?.other_name.to_string();
+    let other = other(view);
+    if other.is_some_and(|other| other.term > site.term) {
+        return Some(Reason::SiteSuperseded(name));
+    }
+    let is_recent = view.site.without_primary_for;
+    let is_recent = is_recent.is_some_and(|time| time < RETURNING_AFTER);
+    let is_unknown = view.site.contact == Contact::Unknown;
+    match (other, &site.promotion) {
+        (Some(other), Some(promotion)) if !promotion.is_other_fenced && !is_fenced(view, other) => {
+            Some(Reason::SiteFencing(name))
+        }
+        (Some(_), _) => None,
+        (None, None) if is_recent => None,
+        (None, _) if is_unknown => Some(Reason::SiteUnconfirmed(name)),
+        (None, Some(promotion)) if promotion.is_other_fenced => None,
+        (None, _) if site.opens_without_asking || site.is_other_lost => None,
+        (None, _) => Some(Reason::SiteUnconfirmed(name)),
+    }
+}

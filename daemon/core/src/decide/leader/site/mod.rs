@@ -1,0 +1,26 @@
+//! Leader rules for sites: terms, planned demotions and handoffs.
+
+mod demotion;
+pub(super) mod gate;
+mod handoff;
+mod report;
+mod survival;
+mod term;
+
+use crate::change::Command;
+use crate::change::command::SiteCommand;
+use crate::decide::reason::Reason;
+use crate::decide::verdict::{Verdict, propose};
+
+pub use demotion::advance_demotion;
+pub use gate::RETURNING_AFTER;
+pub use handoff::advance_handoff;
+pub use report::{remote_probe, site_report};
+pub use survival::{
+    EstimatedLoss, MemberWal, Survival, UnusableMember, is_source_primary, member_wal, survival,
+};
+pub use term::{follow_term, record_other_site};
+
+fn propose_site(command: SiteCommand, reason: Reason) -> Verdict {
+    propose(Command::Site(Box::new(command)), reason)
+}

@@ -1,0 +1,136 @@
+//! Builds the report that this site publishes to its paired site.
+
+use std::collections::BTreeMap;
+
+use crate::model::cluster::view::ClusterView;
+use crate::model::site::{DemotionStage, Offer, RemoteProbe, SiteReport, WalEnd};
+use crate::model::{ClusterState, MemberReport, PostgresStatus};
+
+/// The settings that a handoff copies to a site that has not set them.
+const BACKUP_SETTINGS: [&str; 8] = [
+    "backup_schedule",
+    "full_backup_schedule",
+    "differential_backup_schedule",
+    "verify_schedule",
+    "prune_schedule",
+    "incrementals",
+    "keep_window",
+    "keep_at_least",
+];
+
+/// This site's report, or `None` if it is not paired.
+pub fn site_report(view: &ClusterView) -> Option<SiteReport> {
+    let (state, site) = (view.state, &view.state.site);
+    let is_passive = state.settings.standby_cluster.is_some();
+    let primary = state.granted().filter(|epoch| epoch.is_activated);
+    let probe = remote_probe(view).filter(|_| is_passive);
+    Some(SiteReport {
+        pairing: site.pairing.as_ref()?.id.clone(),
+        term: site.term.clone(),
+        is_passive,
+        is_fenced: is_passive && site.is_fenced,
+        primary: primary.map(|epoch| epoch.holder.clone()),
+        end: most_wal(view),
+        obstacle: takeover_obstacle(view),
+        lag: probe.and_then(|probe| probe.lag),
+        is_changing_role: site.is_changing_role(),
+        offer: offer(state),
+        refused_offers: site.refused_offers,
+        final_end: final_end(state).filter(|_| is_passive && site.owns_term()),
+        backup_settings: backup_settings(state, is_passive),
+    })
+}
+
+/// The latest probe of the other cluster: of its source by a standby leader, and of the target of a
+/// demotion by the primary.
+pub fn remote_probe<'a>(view: &'a ClusterView) -> Option<&'a RemoteProbe> {
+    let state = view.state;
+    let (prober, target) = match (&state.settings.standby_cluster, state.site.open_demotion()) {
+        (Some(source), _) => (state.standby_leader.as_ref()?, source),
+        (None, Some(demotion)) => (&state.reign.as_ref()?.holder, &demotion.to),
+        (None, None) => return None,
+    };
+    let probe = view.fresh(prober)?.health.remote.as_deref()?;
+    (probe.target == target.to_string()).then_some(probe)
+}
+
+/// The WAL that a member has flushed, as far as its report shows.
+pub(super) fn end_of(report: &MemberReport) -> Option<WalEnd> {
+    let (timeline, lsn) = match &report.postgres {
+        PostgresStatus::Primary(primary) => (primary.timeline, primary.flushed),
+        PostgresStatus::Standby(standby) => {
+            let received = standby.receiver.as_ref().map(|receiver| receiver.timeline);
+            let timeline = received.map_or(standby.timeline, |id| id.max(standby.timeline));
+            (timeline, standby.end_of_wal())
+        }
+        _ => return None,
+    };
+    Some(WalEnd { timeline, lsn })
+}
+
+/// The most WAL on a reachable member.
+pub(super) fn most_wal(view: &ClusterView) -> Option<WalEnd> {
+    view.state
+        .databases()
+        .filter_map(|(name, _)| end_of(view.fresh(name)?))
+        .filter(|end| !view.state.is_from_earlier_role(end.timeline))
+        .max()
+}
+
+/// Why this site could not take over in a switchover now.
+pub(super) fn takeover_obstacle(view: &ClusterView) -> Option<String> {
+    let state = view.state;
+    // A member can fetch missing WAL for its promotion only within its timeline.
+    let timeline = most_wal(view).map(|end| end.timeline);
+    let is_promotable = |name| {
+        state.never_promoted(name).is_none()
+            && view.fresh(name).is_some_and(|report| {
+                report.not_promotable.is_empty()
+                    && end_of(report).map(|end| end.timeline) == timeline
+                    && matches!(&report.postgres, PostgresStatus::Standby(standby)
+                        if standby.follows.is_some())
+            })
+    };
+    let obstacle = if state.settings.standby_cluster.is_none() {
+        "it is not a standby cluster"
+    } else if state.granted().is_some() {
+        "its former primary is still running"
+    } else if state.site.confirmation().is_some() {
+        "a handoff is in progress there"
+    } else if !state.databases().any(|(name, _)| is_promotable(name)) {
+        "none of its members follows the active site and may be promoted"
+    } else {
+        return None;
+    };
+    Some(obstacle.to_owned())
+}
+
+fn offer(state: &ClusterState) -> Option<Offer> {
+    let demotion = state.site.open_demotion()?;
+    let DemotionStage::Offered { end, withdrawn } = &demotion.stage else {
+        return None;
+    };
+    Some(Offer {
+        id: demotion.id.clone(),
+        sequence: demotion.sequence,
+        by: demotion.by.clone(),
+        term: state.site.term.clone(),
+        end: *end,
+        is_withdrawn: withdrawn.is_some(),
+    })
+}
+
+fn final_end(state: &ClusterState) -> Option<WalEnd> {
+    match state.site.demotion.as_ref()?.stage {
+        DemotionStage::Offered { end, .. } => Some(end),
+        DemotionStage::Completed { end } => end,
+        _ => None,
+    }
+}
+
+fn backup_settings(state: &ClusterState, is_passive: bool) -> BTreeMap<String, String> {
+    let rows = (!is_passive).then(|| state.settings.rows());
+    let rows = rows.into_iter().flatten();
+    rows.filter(|(key, _)| BACKUP_SETTINGS.contains(&key.as_str()))
+        .collect()
+}

@@ -1,0 +1,128 @@
+//! What a site observes about the other one. None of it is stored in the Raft log.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::{Offer, SiteTerm, WalEnd};
+use crate::model::ids::MemberName;
+
+/// What a site publishes to its paired site. Only a member with a quorum publishes it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct SiteReport {
+    /// The id of the pairing.
+    pub pairing: String,
+    /// The highest term that the site knows.
+    pub term: SiteTerm,
+    /// Whether the site is a standby cluster.
+    pub is_passive: bool,
+    /// Whether it is passive and verified to have no primary left.
+    pub is_fenced: bool,
+    /// The primary that accepts writes, if there is one.
+    pub primary: Option<MemberName>,
+    /// The primary's flush position, or the most WAL that a reachable member has flushed.
+    pub end: Option<WalEnd>,
+    /// Why a passive site could not take over now; `None` if it could.
+    pub obstacle: Option<String>,
+    /// A passive site's replication lag.
+    pub lag: Option<Lag>,
+    /// Whether the site is changing its role, so that the other polls quickly.
+    pub is_changing_role: bool,
+    /// The site's offer in a switchover.
+    pub offer: Option<Offer>,
+    /// See [`super::SiteState::refused_offers`].
+    pub refused_offers: u64,
+    /// The final WAL position of a planned demotion in this term.
+    pub final_end: Option<WalEnd>,
+    /// The backup settings of an active site, by key.
+    pub backup_settings: BTreeMap<String, String>,
+}
+
+/// The result of the latest attempts to get the paired site's report.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Contact<'a> {
+    /// No attempt has finished since the daemon started or the sites were paired.
+    #[default]
+    Unknown,
+    /// No member of the other site has answered recently.
+    Unreachable,
+    /// A recent, authenticated report.
+    Report(&'a SiteReport),
+}
+
+/// The part of the leader's view that concerns sites.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct SiteView<'a> {
+    /// The paired site.
+    pub contact: Contact<'a>,
+    /// The time since this leader first saw the current [`super::SiteState::revision`].
+    pub unchanged_for: Duration,
+    /// The time since this daemon last saw a reachable primary of its own cluster accept writes.
+    /// `None` if it has seen none since it started.
+    pub without_primary_for: Option<Duration>,
+}
+
+impl<'a> SiteView<'a> {
+    /// The paired site's report, if it is reachable.
+    pub fn other(&self) -> Option<&'a SiteReport> {
+        match self.contact {
+            Contact::Report(report) => Some(report),
+            Contact::Unknown | Contact::Unreachable => None,
+        }
+    }
+}
+
+/// How far a passive site is behind the active one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Lag {
+    /// The WAL that the active site has flushed and this one has not received.
+    pub bytes: u64,
+    /// For how long the oldest of that WAL has been known to be missing, in milliseconds.
+    pub ms: u64,
+}
+
+/// A member's probe of another cluster's PostgreSQL servers over a replication connection. It needs
+/// no pairing, and works with any PostgreSQL.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct RemoteProbe {
+    /// The probed address, in the form of the `standby_cluster` setting.
+    pub target: String,
+    /// The primary or, if there is none, the standby with the most WAL. `None` if no server has
+    /// answered recently.
+    pub server: Option<RemoteServer>,
+    /// Why no server answered.
+    pub error: Option<String>,
+    /// When a primary with this cluster's data last answered, in Unix milliseconds.
+    pub last_contact_unix_ms: Option<u64>,
+    /// That primary's flush position at the time.
+    pub last_end: Option<WalEnd>,
+    /// This member's lag. `None` means unknown.
+    pub lag: Option<Lag>,
+}
+
+/// A server of another cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RemoteServer {
+    /// Its system identifier.
+    pub system_identifier: u64,
+    /// Whether it is out of recovery.
+    pub is_primary: bool,
+    /// The WAL that it has flushed.
+    pub end: WalEnd,
+    /// Whether its timeline is part of the prober's history, with the same promotion.
+    pub is_in_history: bool,
+}
+
+/// A data directory that diverged from the active site and is kept for the operator.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DivergedCopy {
+    /// Its path on the member's host.
+    pub path: String,
+    /// The member's applied log index when the copy was made.
+    pub index: u64,
+    /// When the copy was made, in Unix milliseconds.
+    pub at_unix_ms: u64,
+}

@@ -1,0 +1,159 @@
+//! The checks of an operator's request to change a site's role, and the progress that is reported.
+
+use cluster_core::decide::site_role::{self, Progress, Source};
+use cluster_core::model::cluster::postgres::Follows;
+use cluster_core::model::cluster::view::ClusterView;
+use cluster_core::model::replication::standby_cluster::{REMOTE, RemotePrimary};
+use cluster_core::model::site::{
+    Contact, Demotion, DemotionStage, Pairing, RemoteProbe, RemoteServer, Side, SiteReport,
+    SiteTerm, WalEnd,
+};
+use cluster_core::model::{
+    Epoch, Lsn, MemberReport, NodeId, PostgresStatus, RequestId, TimelineId,
+};
+
+use crate::cluster::name;
+use crate::decisions::{Fixture, standby};
+
+const OTHER: &str = "db1,db2:5432 slot=pair";
+const END: WalEnd = WalEnd {
+    timeline: TimelineId(2),
+    lsn: Lsn(200),
+};
+
+fn address(text: &str) -> RemotePrimary {
+    text.parse().expect("valid address")
+}
+
+fn ask<T>(fixture: &Fixture, other: Option<&SiteReport>, query: impl Fn(&ClusterView) -> T) -> T {
+    let (state, reports) = (&fixture.state, &fixture.reports);
+    let mut view = ClusterView::settled(NodeId(0), state, reports, &[], &fixture.ages);
+    view.site.contact = other.map_or(Contact::Unreachable, Contact::Report);
+    query(&view)
+}
+
+fn report_of_a(fixture: &mut Fixture) -> &mut MemberReport {
+    &mut fixture.reports.get_mut(&name("a")).expect("a").report
+}
+
+fn paired() -> Fixture {
+    let mut fixture = Fixture::new();
+    fixture.state.site.pairing = Some(Pairing {
+        id: "pair".to_owned(),
+        side: Side::First,
+        slot: "pair".to_owned(),
+        other_name: "west".parse().expect("valid name"),
+        other_key: String::new(),
+        other_peers: vec!["db1:8009".to_owned()],
+        other_postgres: address(OTHER),
+    });
+    fixture
+}
+
+fn switching(stage: DemotionStage) -> Fixture {
+    let mut fixture = paired();
+    fixture.state.site.demotion = Some(Demotion {
+        id: RequestId("x".to_owned()),
+        sequence: 1,
+        by: "a test".to_owned(),
+        at_unix_ms: 0,
+        to: address(OTHER),
+        is_switchover: true,
+        stage,
+    });
+    fixture
+}
+
+fn progress(fixture: &Fixture, other: Option<&SiteReport>) -> Progress {
+    let id = RequestId("x".to_owned());
+    ask(fixture, other, |view| site_role::progress(view, &id))
+}
+
+#[test]
+fn omitting_the_source_promotes_only_if_it_answers_as_a_standby() {
+    let mut fixture = Fixture::new();
+    fixture.state.settings.standby_cluster = Some(address(OTHER));
+    fixture.state.standby_leader = Some(name("a"));
+    let check = |fixture: &Fixture, expected: Source| {
+        assert_eq!(ask(fixture, None, site_role::source), expected);
+        let problem = ask(fixture, None, site_role::omission_problem);
+        assert_eq!(problem.is_none(), expected == Source::NoPrimary);
+    };
+    report_of_a(&mut fixture).postgres = standby(200);
+    check(&fixture, Source::Unknown);
+
+    let mut probe = RemoteProbe {
+        target: OTHER.to_owned(),
+        error: Some("connection refused".to_owned()),
+        ..RemoteProbe::default()
+    };
+    report_of_a(&mut fixture).health.remote = Some(Box::new(probe.clone()));
+    check(&fixture, Source::Unknown);
+
+    let mut server = RemoteServer {
+        system_identifier: 1,
+        is_primary: false,
+        end: END,
+        is_in_history: true,
+    };
+    (probe.server, probe.error) = (Some(server), None);
+    report_of_a(&mut fixture).health.remote = Some(Box::new(probe.clone()));
+    check(&fixture, Source::NoPrimary);
+
+    if let PostgresStatus::Standby(own) = &mut report_of_a(&mut fixture).postgres {
+        let (member, epoch) = (name(REMOTE), Epoch::NONE);
+        own.follows = Some(Follows { member, epoch });
+    }
+    check(&fixture, Source::Streaming);
+
+    server.is_primary = true;
+    probe.server = Some(server);
+    report_of_a(&mut fixture).health.remote = Some(Box::new(probe));
+    check(&fixture, Source::Primary);
+}
+
+#[test]
+fn a_paired_site_is_demoted_only_to_the_other_and_uses_its_slot() {
+    let state = paired().state;
+    let target = |text: &str| site_role::demotion_target(&state, &address(text));
+    assert_eq!(target("db2:5432"), Ok(address(OTHER)));
+    for text in ["db3:5432", "db1,db3:5432", "db1:5433", "db1:5432 slot=own"] {
+        assert!(target(text).is_err(), "{text}");
+    }
+}
+
+#[test]
+fn a_switchover_is_done_only_when_the_other_site_has_a_primary_in_the_new_term() {
+    let (end, withdrawn) = (END, None);
+    let offered = switching(DemotionStage::Offered { end, withdrawn });
+    assert!(matches!(progress(&offered, None), Progress::InDoubt(_)));
+
+    let mut fixture = switching(DemotionStage::Completed { end: Some(END) });
+    fixture.state.site.term = SiteTerm {
+        number: 1,
+        id: "x".to_owned(),
+        active: Side::Second,
+    };
+    let mut other = SiteReport {
+        primary: Some(name("w")),
+        ..SiteReport::default()
+    };
+    assert!(!progress(&fixture, None).is_final());
+    assert!(!progress(&fixture, Some(&other)).is_final());
+    other.term = fixture.state.site.term.clone();
+    let done = progress(&fixture, Some(&other));
+    assert!(matches!(done, Progress::Done(_, Some(_))));
+    other.primary = None;
+    assert!(!progress(&fixture, Some(&other)).is_final());
+}
+
+#[test]
+fn an_abort_is_reported_only_when_the_site_accepts_writes() {
+    let cause = "no answer".to_owned();
+    let mut fixture = switching(DemotionStage::Aborted { cause });
+    assert!(matches!(progress(&fixture, None), Progress::Aborted(..)));
+    report_of_a(&mut fixture).postgres = PostgresStatus::Stopping;
+    assert!(!progress(&fixture, None).is_final());
+    fixture.state.settings.standby_cluster = Some(address(OTHER));
+    assert!(matches!(progress(&fixture, None), Progress::Superseded(_)));
+}

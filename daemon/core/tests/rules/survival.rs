@@ -1,0 +1,65 @@
+//! The state that would survive a handoff.
+
+use std::collections::BTreeSet;
+
+use cluster_core::decide::leader::site::{Survival, UnusableMember, survival};
+use cluster_core::model::site::{SurvivingWal, WalEnd};
+use cluster_core::model::{Lsn, MemberName, PostgresStatus, TimelineId};
+
+use crate::cluster::name;
+use crate::decisions::Fixture;
+
+fn set_wal(fixture: &mut Fixture, member: &str, (replayed, received): (u64, u64), time: u64) {
+    let PostgresStatus::Standby(standby) = &mut fixture.report(member).postgres else {
+        panic!("{member} is not a standby");
+    };
+    (standby.replayed, standby.received) = (Lsn(replayed), Some(Lsn(received)));
+    standby.replayed_at_unix_ms = Some(time);
+}
+
+fn survive(
+    fixture: &Fixture,
+    chosen: &[&str],
+    archive: Option<SurvivingWal>,
+) -> Result<Survival, Vec<UnusableMember>> {
+    let chosen: BTreeSet<MemberName> = chosen.iter().copied().map(name).collect();
+    fixture.with_view(&[], |view| survival(view, &chosen, archive))
+}
+
+#[test]
+fn only_the_replayed_wal_of_chosen_members_and_the_archive_is_promised() {
+    let mut fixture = Fixture::new();
+    set_wal(&mut fixture, "b", (200, 900), 2001);
+    set_wal(&mut fixture, "c", (300, 300), 3001);
+    let promised = |chosen: &[&str], archive| {
+        let found = survive(&fixture, chosen, archive).expect("usable members");
+        assert_eq!(found.loss, None);
+        let confirmation = found.confirmation;
+        (confirmation.end.lsn.0, confirmation.last_commit_unix_ms)
+    };
+    assert_eq!(promised(&["b"], None), (200, Some(2000)));
+    assert_eq!(promised(&["b", "c"], None), (300, Some(3000)));
+    let archive = SurvivingWal {
+        end: WalEnd {
+            timeline: TimelineId(2),
+            lsn: Lsn(400),
+        },
+        last_commit_unix_ms: Some(4000),
+    };
+    assert_eq!(promised(&["b"], Some(archive)), (400, Some(4000)));
+}
+
+#[test]
+fn every_unusable_member_is_an_error() {
+    let mut fixture = Fixture::new();
+    fixture.silent("c");
+    let expected = vec![
+        UnusableMember::NotStandby(name("a"), "running"),
+        UnusableMember::Unreachable(name("c")),
+        UnusableMember::Unknown(name("x")),
+    ];
+    assert_eq!(
+        survive(&fixture, &["a", "b", "c", "x"], None),
+        Err(expected)
+    );
+}

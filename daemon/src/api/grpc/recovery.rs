@@ -1,0 +1,192 @@
+//! The gRPC services of a quorum recovery: one for operators and one for other members.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use cluster_core::decide::quorum_recovery::{RecoveryPlan, RecoveryRequest};
+use cluster_core::model::operations::quorum_recovery::RaftGeneration;
+use cluster_core::model::{MemberName, NodeId};
+use cluster_proto::v1;
+use cluster_proto::v1::quorum_recovery_server::{QuorumRecovery, QuorumRecoveryServer};
+use cluster_proto::v1::survivors_server::{Survivors, SurvivorsServer};
+use tonic::service::RoutesBuilder;
+use tonic::{Request, Response, Status};
+
+use super::admin::authorize;
+use crate::ops::quorum_recovery::{Recoverer, Recovery, RecoveryError};
+use crate::raft::storage::codec;
+use crate::sys::secret::{AdminToken, Call, ClusterSecret, PROOF_KEY};
+
+/// The longest accepted description of the requester, in bytes.
+const MAX_BY_BYTES: usize = 1024;
+
+/// Serves `QuorumRecovery` and `Survivors`.
+#[derive(Clone)]
+pub struct RecoveryService {
+    /// This member's part in a recovery.
+    pub recoverer: Arc<Recoverer>,
+    /// Authenticates operators.
+    pub token: Option<AdminToken>,
+    /// Authenticates other members.
+    pub secret: ClusterSecret,
+}
+
+impl RecoveryService {
+    /// Adds both services.
+    pub fn add_to(self, routes: &mut RoutesBuilder) {
+        routes.add_service(QuorumRecoveryServer::new(self.clone()));
+        routes.add_service(SurvivorsServer::new(self));
+    }
+
+    /// Returns the caller's name after checking that it knows the secret, belongs to any generation
+    /// of this cluster, and addressed this member.
+    fn authenticate<T>(
+        &self,
+        request: &Request<T>,
+        header: Option<&v1::SurvivorHeader>,
+        method: &str,
+    ) -> Result<MemberName, Status> {
+        let header = header.ok_or_else(|| Status::invalid_argument("the header is missing"))?;
+        let proof = request.metadata().get(PROOF_KEY);
+        let proof = proof.and_then(|value| value.to_str().ok());
+        let call = Call {
+            cluster_id: &header.cluster_id,
+            generation: 0,
+            from: &header.from,
+            to: &header.to,
+            method,
+        };
+        if !proof.is_some_and(|proof| self.secret.verify(&call, proof)) {
+            return Err(Status::unauthenticated("the cluster secret does not match"));
+        }
+        let me = &self.recoverer.me;
+        let cluster = &self.recoverer.store()?.identity().cluster_id;
+        if header.to != me.as_str() || header.cluster_id != *cluster {
+            return Err(Status::failed_precondition(format!(
+                "this is member {me} of cluster {cluster}"
+            )));
+        }
+        member_name(&header.from)
+    }
+}
+
+fn member_name(text: &str) -> Result<MemberName, Status> {
+    text.parse::<MemberName>()
+        .map_err(|error| Status::invalid_argument(error.to_string()))
+}
+
+fn member_names(texts: &[String]) -> Result<BTreeSet<MemberName>, Status> {
+    texts.iter().map(|text| member_name(text)).collect()
+}
+
+fn internal(error: impl std::fmt::Display) -> Status {
+    Status::internal(error.to_string())
+}
+
+#[tonic::async_trait]
+impl QuorumRecovery for RecoveryService {
+    async fn recover_quorum(
+        &self,
+        request: Request<v1::RecoverQuorumRequest>,
+    ) -> Result<Response<v1::RecoverQuorumReply>, Status> {
+        authorize(self.token.as_ref(), &request)?;
+        let message = request.into_inner();
+        let dry_run = message.dry_run;
+        if message.lost.is_empty() || !(message.are_fenced || dry_run) {
+            return Err(Status::invalid_argument(
+                "name each lost member and attest that its host is fenced",
+            ));
+        }
+        if message.by.len() > MAX_BY_BYTES {
+            return Err(Status::invalid_argument("the reason is too long"));
+        }
+        let request = RecoveryRequest {
+            lost: member_names(&message.lost)?,
+            accept_archive_loss: message.accept_archive_loss,
+            by: message.by,
+            unix_ms: u64::try_from(jiff::Timestamp::now().as_millisecond()).unwrap_or(0),
+            random: rand::random(),
+        };
+        let recoverer = Arc::clone(&self.recoverer);
+        // A client that disconnects must not cancel the installation.
+        let task = tokio::spawn(async move { Box::pin(recoverer.recover(request, dry_run)).await });
+        match task.await.map_err(internal)? {
+            Ok(recovery) => Ok(Response::new(reply(&recovery))),
+            Err(RecoveryError::NotStarted(error)) => Err(error.into()),
+            Err(error @ RecoveryError::Interrupted { .. }) => {
+                Err(Status::aborted(error.to_string()))
+            }
+        }
+    }
+}
+
+fn reply(recovery: &Recovery) -> v1::RecoverQuorumReply {
+    let Recovery { plan, reports } = recovery;
+    let record = &plan.record;
+    let survivors = reports
+        .iter()
+        .filter(|(name, _)| plan.replaces.contains_key(*name))
+        .map(|(name, report)| v1::SurvivingMember {
+            name: name.to_string(),
+            log_index: report.last_entry.1,
+            has_data: report.data.is_some(),
+            timeline: report.position.map(|end| end.timeline.0),
+            lsn: report.position.map(|end| end.lsn.0),
+        });
+    let identity = plan.state.identity.as_ref();
+    v1::RecoverQuorumReply {
+        is_resumed: reports
+            .values()
+            .any(|report| report.generation == record.generation),
+        generation: identity.map_or(0, |identity| identity.generation.0),
+        lost: record.lost.iter().map(ToString::to_string).collect(),
+        survivors: survivors.collect(),
+        source: plan.source.to_string(),
+        is_lossless: record.is_lossless,
+        archived_lsn: record.archived.map(|end| end.lsn.0),
+        blocks_writes: plan.blocks_writes(),
+        warnings: plan.warnings.clone(),
+    }
+}
+
+#[tonic::async_trait]
+impl Survivors for RecoveryService {
+    async fn inspect_survivor(
+        &self,
+        request: Request<v1::InspectSurvivorRequest>,
+    ) -> Result<Response<v1::InspectSurvivorReply>, Status> {
+        let header = request.get_ref().header.as_ref();
+        self.authenticate(&request, header, "InspectSurvivor")?;
+        let lost = member_names(&request.get_ref().lost)?;
+        let report = Box::pin(self.recoverer.inspect(&lost)).await?;
+        let survivor = codec::to_json(&report).map_err(internal)?;
+        Ok(Response::new(v1::InspectSurvivorReply { survivor }))
+    }
+
+    async fn install_plan(
+        &self,
+        request: Request<v1::InstallPlanRequest>,
+    ) -> Result<Response<v1::InstallPlanReply>, Status> {
+        self.authenticate(&request, request.get_ref().header.as_ref(), "InstallPlan")?;
+        let plan: RecoveryPlan = codec::from_json(&request.get_ref().plan)
+            .map_err(|error| Status::invalid_argument(error.to_string()))?;
+        let recoverer = Arc::clone(&self.recoverer);
+        let task = tokio::spawn(async move { Box::pin(recoverer.install(&plan)).await });
+        task.await.map_err(internal)??;
+        Ok(Response::new(v1::InstallPlanReply {}))
+    }
+
+    async fn check_generation(
+        &self,
+        request: Request<v1::CheckGenerationRequest>,
+    ) -> Result<Response<v1::CheckGenerationReply>, Status> {
+        let message = request.get_ref();
+        let from = self.authenticate(&request, message.header.as_ref(), "CheckGeneration")?;
+        let store = self.recoverer.store()?;
+        let (node, generation) = (NodeId(message.node_id), RaftGeneration(message.generation));
+        let is_superseded = store.state().state.supersedes(&from, node, generation);
+        Ok(Response::new(v1::CheckGenerationReply {
+            superseded_by: is_superseded.then_some(store.identity().generation),
+        }))
+    }
+}

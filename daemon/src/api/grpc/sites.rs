@@ -1,0 +1,71 @@
+//! The gRPC service that pairs sites and serves this site's report to the paired one.
+
+use cluster_core::decide::leader::site::site_report;
+use cluster_proto::v1;
+use tonic::{Request, Response, Status};
+
+use super::admin::authorize;
+use crate::ops::sites::SitePairing;
+use crate::peer::site::PollError;
+use crate::status::topology;
+use crate::sys::secret::AdminToken;
+
+pub(in crate::api) struct SiteService {
+    pub pairing: SitePairing,
+    pub token: Option<AdminToken>,
+}
+
+#[tonic::async_trait]
+impl v1::sites_server::Sites for SiteService {
+    async fn describe_site(
+        &self,
+        request: Request<v1::DescribeSiteRequest>,
+    ) -> Result<Response<v1::SiteDescription>, Status> {
+        authorize(self.token.as_ref(), &request)?;
+        Ok(Response::new(self.pairing.describe().await?))
+    }
+
+    async fn pair_site(
+        &self,
+        request: Request<v1::PairSiteRequest>,
+    ) -> Result<Response<v1::SitePairingReply>, Status> {
+        authorize(self.token.as_ref(), &request)?;
+        let reply = Box::pin(self.pairing.pair(request.into_inner())).await?;
+        Ok(Response::new(reply))
+    }
+
+    async fn unpair_site(
+        &self,
+        request: Request<v1::UnpairSiteRequest>,
+    ) -> Result<Response<v1::SitePairingReply>, Status> {
+        authorize(self.token.as_ref(), &request)?;
+        let reply = Box::pin(self.pairing.unpair(request.into_inner())).await?;
+        Ok(Response::new(reply))
+    }
+
+    async fn get_site_report(
+        &self,
+        request: Request<v1::SiteReportRequest>,
+    ) -> Result<Response<v1::SiteReportReply>, Status> {
+        let (status, now) = (
+            self.pairing.cluster.local_status(),
+            self.pairing.lease.now(),
+        );
+        if !topology::is_current(&status, now) {
+            return Err(Status::unavailable("the member has no quorum"));
+        }
+        let Some(pairing) = &status.state.site.pairing else {
+            return Err(Status::not_found("this cluster is not paired"));
+        };
+        let report = || {
+            let report = status.with_view(now, site_report);
+            serde_json::to_vec(&report).expect("a report has only string keys")
+        };
+        let (key, is_leader) = (&self.pairing.key, status.raft.is_ready_leader);
+        match key.reply(pairing, request.get_ref(), report, is_leader) {
+            Ok(reply) => Ok(Response::new(reply)),
+            Err(PollError::NotPaired) => Err(Status::not_found("unknown pairing")),
+            Err(_) => Err(Status::permission_denied("invalid signature")),
+        }
+    }
+}

@@ -1,0 +1,47 @@
+//! Metrics of a standby cluster and of paired sites.
+
+use cluster_core::model::cluster::lease::BootTime;
+
+use crate::status::model::LocalStatus;
+use crate::status::site::{self, PASSIVE, REACHABLE, UNREACHABLE};
+
+use super::scrape::{Scrape, number, seconds};
+
+pub(super) fn sites(scrape: &mut Scrape, local_status: &LocalStatus, now: BootTime) {
+    let state = &local_status.state;
+    if state.site.is_empty() && state.settings.standby_cluster.is_none() {
+        return;
+    }
+    let status = site::build(local_status, now);
+    scrape.flag(
+        "clusterd_site_passive",
+        "1 if this cluster is a standby cluster.",
+        status.role == PASSIVE,
+    );
+    scrape.flag(
+        "clusterd_site_unprotected",
+        "1 if no backup has been verified since a handoff promoted this site.",
+        status.is_unprotected,
+    );
+    let contact = status.other.as_ref().map(|other| other.contact.as_str());
+    if matches!(contact, Some(REACHABLE | UNREACHABLE)) {
+        scrape.flag(
+            "clusterd_site_other_reachable",
+            "1 if this member has a recent report of the paired site.",
+            contact == Some(REACHABLE),
+        );
+    }
+    if let Some((bytes, ms)) = status.lag.and_then(|lag| lag.bytes.zip(lag.ms)) {
+        scrape.gauge(
+            "clusterd_site_lag_bytes",
+            "WAL that the active site has flushed and the passive site has not received. Absent \
+             if unknown.",
+            number(bytes),
+        );
+        scrape.gauge(
+            "clusterd_site_lag_seconds",
+            "How long the passive site has been missing that WAL. Absent if unknown.",
+            seconds(ms),
+        );
+    }
+}

@@ -1,0 +1,103 @@
+//! What a handoff needs from the repositories: the end of the upstream archive, and a verified
+//! backup of the new primary.
+
+use std::time::Duration;
+
+use cluster_backup::Manifest;
+use cluster_core::model::settings::recovery::{RecoverySettings, VerifyLevel};
+use cluster_core::model::site::{SurvivingWal, WalEnd};
+use tokio::time::Instant;
+
+use super::cli::{BackupCli, CliError, run};
+use super::control::{BackupControl as _, RequestedBackupType};
+use super::error::BackupError;
+use super::jobs::base_backup::Backups;
+
+/// The actor recorded in the backup and its verification.
+const ACTOR: &str = "handoff";
+/// How long to wait for another backup of this member to end, and how often to check.
+const BUSY_TIMEOUT: Duration = Duration::from_secs(12 * 3600);
+const BUSY_RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// Why the site is still unprotected.
+#[derive(Debug, thiserror::Error)]
+pub enum ProtectionError {
+    /// The backup failed.
+    #[error("could not take a backup")]
+    Backup(#[from] BackupError),
+    /// The test restore failed.
+    #[error("could not verify backup {id}: {cause}")]
+    Verification {
+        /// The backup.
+        id: String,
+        /// The problems found.
+        cause: String,
+    },
+}
+
+impl BackupCli {
+    /// How far a standby at `from` can replay this repository's archive. `None` if the archive ends
+    /// before `from`.
+    ///
+    /// # Errors
+    /// The archive could not be read within `limit`, or does not continue the standby's history.
+    pub async fn replayable(
+        &self,
+        database: u64,
+        major: u32,
+        from: WalEnd,
+        limit: Duration,
+    ) -> Result<Option<SurvivingWal>, CliError> {
+        let mut command = self.command("replayable", self.read_credentials.as_ref(), database);
+        command.args(["--major", &major.to_string()]);
+        command.args(["--timeline", &from.timeline.0.to_string()]);
+        command.args(["--from", &from.lsn.to_string()]);
+        run(command.kill_on_drop(true), limit).await
+    }
+}
+
+/// Takes and verifies the first backup after a handoff.
+#[derive(Clone)]
+pub struct Protector {
+    /// Takes backups.
+    pub backups: Backups,
+    /// Verifies backups.
+    pub cli: BackupCli,
+}
+
+impl Protector {
+    /// Takes a full backup, verifies it by a test restore, and returns its id.
+    ///
+    /// # Errors
+    /// The backup or the test restore failed.
+    pub async fn protect(&self, settings: &RecoverySettings) -> Result<String, ProtectionError> {
+        let Manifest { id, database, .. } = self.full_backup().await?;
+        let settings = RecoverySettings {
+            verify_level: VerifyLevel::Start,
+            ..settings.clone()
+        };
+        // A scheduled verification may run at the same time, and clears its own directory.
+        let cli = BackupCli {
+            scratch: self.cli.scratch.with_file_name("handoff"),
+            ..self.cli.clone()
+        };
+        let arguments = ["--by", ACTOR, "--backup", id.as_str()];
+        let outcome = cli.verify_with(database, &settings, &arguments).await;
+        match outcome.failure() {
+            None => Ok(id),
+            Some(cause) => Err(ProtectionError::Verification { id, cause }),
+        }
+    }
+
+    /// Waits for its turn, because the migration may just have started a scheduled backup.
+    async fn full_backup(&self) -> Result<Manifest, BackupError> {
+        let deadline = Instant::now() + BUSY_TIMEOUT;
+        loop {
+            match self.backups.create(ACTOR, RequestedBackupType::Full).await {
+                Err(BackupError::Busy(_)) if Instant::now() < deadline => {}
+                result => return result,
+            }
+            tokio::time::sleep(BUSY_RETRY_DELAY).await;
+        }
+    }
+}

@@ -1,0 +1,191 @@
+//! The confirmation step: reports the state that would survive a handoff, and changes nothing.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use cluster_core::decide::leader::site::{
+    Survival, UnusableMember, is_source_primary, member_wal, survival,
+};
+use cluster_core::model::cluster::view::ClusterView;
+use cluster_core::model::site::{SurvivingWal, WalEnd};
+use cluster_core::model::{MemberName, PostgresStatus};
+
+use crate::backup::BackupCli;
+use crate::ops::OpError;
+use crate::ops::handle::ClusterHandle;
+use crate::status::model::LeaseView;
+
+/// The default and the longest time for reading the upstream archive.
+const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(60);
+const MAX_ARCHIVE_TIMEOUT: Duration = Duration::from_secs(3600);
+
+/// What the upstream archive adds to the members' WAL.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum ArchiveWal {
+    /// The standby leader does not read an archive.
+    Unused,
+    /// The archive ends before the standby leader's position.
+    Behind,
+    /// The standby leader can replay this much.
+    Replayable(SurvivingWal),
+    /// The archive is not counted, for this cause.
+    Failed(String),
+}
+
+impl ArchiveWal {
+    pub(crate) fn as_str(&self) -> &'static str {
+        match self {
+            ArchiveWal::Unused => "unused",
+            ArchiveWal::Behind => "behind",
+            ArchiveWal::Replayable(_) => "replayable",
+            ArchiveWal::Failed(_) => "error",
+        }
+    }
+
+    pub(crate) fn wal(&self) -> Option<SurvivingWal> {
+        match self {
+            ArchiveWal::Replayable(wal) => Some(*wal),
+            ArchiveWal::Unused | ArchiveWal::Behind | ArchiveWal::Failed(_) => None,
+        }
+    }
+
+    pub(crate) fn error(&self) -> Option<&str> {
+        match self {
+            ArchiveWal::Failed(cause) => Some(cause),
+            ArchiveWal::Unused | ArchiveWal::Behind | ArchiveWal::Replayable(_) => None,
+        }
+    }
+}
+
+/// The state that would survive.
+#[derive(Clone, Debug)]
+pub(crate) struct HandoffReport {
+    pub survival: Survival,
+    pub archive: ArchiveWal,
+    pub is_source_primary: bool,
+}
+
+/// What to report on.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct ReportRequest {
+    /// The participating members; empty means every database member.
+    pub members: Vec<String>,
+    /// The time limit for reading the archive; zero means the default.
+    pub archive_timeout: Duration,
+}
+
+/// What the handoff operations use.
+#[derive(Clone)]
+pub struct HandoffContext {
+    /// Reads the local status and proposes commands.
+    pub cluster: ClusterHandle,
+    /// Provides the monotonic clock for the age of reports.
+    pub lease: Arc<dyn LeaseView>,
+    /// Reads the upstream cluster's repository, if one is configured.
+    pub upstream: Option<BackupCli>,
+}
+
+/// The standby leader, as a reader of the upstream archive.
+struct ArchiveReader {
+    name: MemberName,
+    position: WalEnd,
+    major: Option<u32>,
+    has_restore_command: bool,
+}
+
+impl HandoffContext {
+    pub(super) fn with_view<T>(&self, query: impl FnOnce(&ClusterView) -> T) -> T {
+        self.cluster
+            .local_status()
+            .with_view(self.lease.now(), query)
+    }
+
+    /// Reports the state that would survive on the chosen members.
+    pub(crate) async fn report(&self, request: &ReportRequest) -> Result<HandoffReport, OpError> {
+        let state = Arc::clone(&self.cluster.local_status().state);
+        if state.settings.standby_cluster.is_none() {
+            let text = "this site is active: it is not a standby cluster";
+            return Err(OpError::Refused(text.to_owned()));
+        }
+        let Some(database) = state.system_identifier else {
+            let text = "this site has not copied the data of the active site yet";
+            return Err(OpError::Refused(text.to_owned()));
+        };
+        let mut chosen = BTreeSet::new();
+        for name in &request.members {
+            let name = name.parse::<MemberName>();
+            chosen.insert(name.map_err(|error| OpError::invalid(format!("members: {error}")))?);
+        }
+        if chosen.is_empty() {
+            chosen.extend(state.databases().map(|(name, _)| name.clone()));
+        }
+        // Fail early, because reading the archive may take long.
+        self.survival(&chosen, None)?;
+        let limit = match request.archive_timeout {
+            Duration::ZERO => ARCHIVE_TIMEOUT,
+            limit => limit.min(MAX_ARCHIVE_TIMEOUT),
+        };
+        let archive = self.read_archive(database, limit).await?;
+        Ok(HandoffReport {
+            survival: self.survival(&chosen, archive.wal())?,
+            archive,
+            is_source_primary: self.with_view(is_source_primary),
+        })
+    }
+
+    pub(super) fn survival(
+        &self,
+        chosen: &BTreeSet<MemberName>,
+        archive: Option<SurvivingWal>,
+    ) -> Result<Survival, OpError> {
+        let found = self.with_view(|view| survival(view, chosen, archive));
+        found.map_err(|problems| {
+            let mut lines: Vec<String> = problems.iter().map(UnusableMember::to_string).collect();
+            lines.push("choose the participants with --members".to_owned());
+            OpError::Refused(lines.join("; "))
+        })
+    }
+
+    async fn read_archive(&self, database: u64, limit: Duration) -> Result<ArchiveWal, OpError> {
+        let me = self.cluster.local_status().me.clone();
+        let (upstream, reader) = match (&self.upstream, self.with_view(archive_reader)) {
+            (None, Some(reader)) if reader.has_restore_command && reader.name != me => {
+                return Err(OpError::Unavailable(format!(
+                    "{me} has no [standby_cluster] repository; ask {}",
+                    reader.name
+                )));
+            }
+            (None, _) => return Ok(ArchiveWal::Unused),
+            (Some(_), None) => {
+                let cause = "no standby leader is running that could replay it";
+                return Ok(ArchiveWal::Failed(cause.to_owned()));
+            }
+            (Some(upstream), Some(reader)) => (upstream, reader),
+        };
+        let Some(major) = reader.major.filter(|_| reader.has_restore_command) else {
+            let cause = format!("the standby leader, {}, is not reading it", reader.name);
+            return Ok(ArchiveWal::Failed(cause));
+        };
+        let read = upstream.replayable(database, major, reader.position, limit);
+        Ok(match read.await {
+            Ok(Some(wal)) => ArchiveWal::Replayable(wal),
+            Ok(None) => ArchiveWal::Behind,
+            Err(error) => ArchiveWal::Failed(error.to_string()),
+        })
+    }
+}
+
+fn archive_reader(view: &ClusterView) -> Option<ArchiveReader> {
+    let name = view.state.current_standby_leader()?;
+    let report = view.fresh(name)?;
+    let PostgresStatus::Standby(standby) = &report.postgres else {
+        return None;
+    };
+    Some(ArchiveReader {
+        name: name.clone(),
+        position: member_wal(view, name).ok()?.replayed.end,
+        major: report.server_version.map(|version| version / 10_000),
+        has_restore_command: standby.archive_silent_for_ms.is_some(),
+    })
+}

@@ -1,0 +1,355 @@
+//! Changes the role of this site: switchover, demotion, promotion, and the return of a lost site.
+//!
+//! An operation is planned first, which is all that a dry run does, and then submitted. The leader
+//! takes a demotion through its stages.
+
+use std::time::Duration;
+
+use cluster_core::change::command::SiteCommand;
+use cluster_core::change::{Command, feature};
+use cluster_core::decide::member::diverged::lacks_space;
+use cluster_core::decide::site_role::{self, Progress};
+use cluster_core::model::cluster::lease::BootTime;
+use cluster_core::model::cluster::view::ClusterView;
+use cluster_core::model::replication::standby_cluster::RemotePrimary;
+use cluster_core::model::site::Contact;
+use cluster_core::model::{ClusterState, RequestId, Settings, SettingsChange};
+use tokio::time::Instant;
+
+use super::OpError;
+use super::handle::ClusterHandle;
+use crate::status::model::{LeaseView, ProposeError};
+
+/// An operation that has passed the checks that precede its proposal.
+#[derive(Clone, Debug)]
+pub(crate) struct RolePlan {
+    command: Command,
+    /// The demotion that the operation begins or aborts.
+    pub demotion: Option<RequestId>,
+    /// What changes.
+    pub changes: Vec<String>,
+    /// What the operator should confirm.
+    pub warnings: Vec<String>,
+    /// Additional information for the operator.
+    pub notes: Vec<String>,
+    /// A condition that the leader would wait for. It fails a dry run.
+    obstacle: Option<String>,
+}
+
+impl RolePlan {
+    fn new(command: SiteCommand) -> RolePlan {
+        RolePlan {
+            command: Command::Site(Box::new(command)),
+            demotion: None,
+            changes: Vec::new(),
+            warnings: Vec::new(),
+            notes: Vec::new(),
+            obstacle: None,
+        }
+    }
+
+    /// Checks that the command would be accepted.
+    pub(crate) fn check(&self, cluster: &ClusterHandle) -> Result<(), OpError> {
+        let applied = cluster.dry_run(self.command.clone());
+        applied.map_err(ProposeError::Rejected)?;
+        Ok(())
+    }
+
+    /// Proposes the operation, or with `dry_run` only checks whether it could be carried out now.
+    pub(crate) async fn submit(
+        &self,
+        cluster: &ClusterHandle,
+        dry_run: bool,
+    ) -> Result<(), OpError> {
+        cluster.change(self.command.clone(), dry_run).await?;
+        match &self.obstacle {
+            Some(obstacle) if dry_run => Err(OpError::Refused(obstacle.clone())),
+            Some(_) | None => Ok(()),
+        }
+    }
+}
+
+/// Plans a switchover to the paired site.
+pub(crate) fn switchover(view: &ClusterView, id: RequestId, by: &str) -> Result<RolePlan, OpError> {
+    let to = match repeated(view.state, &id) {
+        Some(to) => to,
+        None => site_role::switchover_target(view.state).map_err(OpError::Refused)?,
+    };
+    let mut plan = begin(view, id, to, true, by)?;
+    let text =
+        "writes stop at this site and resume at the other one; all clients must reconnect there";
+    plan.warnings.push(text.to_owned());
+    Ok(plan)
+}
+
+/// Plans a demotion that fails unless the other cluster has all WAL or is already a primary.
+pub(crate) fn demotion(
+    view: &ClusterView,
+    id: RequestId,
+    to: &RemotePrimary,
+    by: &str,
+) -> Result<RolePlan, OpError> {
+    let state = view.state;
+    if state.system_identifier.is_none() {
+        return forced_demotion(view, to, by);
+    }
+    let to = match repeated(state, &id) {
+        Some(to) => to,
+        None => checked_target(state, to)?,
+    };
+    if let Err(rejected) = feature::check(feature::SITES, state, view.reports) {
+        return Err(OpError::Refused(format!(
+            "{rejected}, or demote without verifying the other site's WAL (`clusterctl \
+             demote-cluster --force`)"
+        )));
+    }
+    let mut plan = begin(view, id, to.clone(), false, by)?;
+    let mut warning =
+        format!("standby_cluster: the primary is demoted and writes stop; all members follow {to}");
+    if state.site.pairing.is_none() {
+        warning.push_str(
+            "; if that is already a primary, local commits that never reached it are lost",
+        );
+        let text = "the sites are not paired, so the other one is contacted only after the demotion has begun";
+        plan.notes.push(text.to_owned());
+    }
+    plan.warnings.push(warning);
+    Ok(plan)
+}
+
+/// Plans a demotion that does not check the other cluster.
+pub(crate) fn forced_demotion(
+    view: &ClusterView,
+    to: &RemotePrimary,
+    by: &str,
+) -> Result<RolePlan, OpError> {
+    let (state, by) = (view.state, by.to_owned());
+    let to = checked_target(state, to)?;
+    let next = following(state, &to);
+    let mut plan = RolePlan::new(SiteCommand::ForceDemotion {
+        to: to.clone(),
+        by: by.clone(),
+    });
+    let is_supported = feature::check(feature::SITES, state, view.reports).is_ok();
+    if !is_supported || state.system_identifier.is_none() {
+        let change = SettingsChange {
+            standby_cluster: Some(Some(to)),
+            ..SettingsChange::default()
+        };
+        plan.command = Command::ChangeSettings {
+            change: Box::new(change),
+            expected: Some(state.settings_revision()),
+            by,
+        };
+    }
+    plan.changes = state.settings.differences(&next);
+    plan.warnings = state.settings.durability_warnings(&next);
+    Ok(plan)
+}
+
+/// The target of the latest demotion, if the client has repeated its request.
+fn repeated(state: &ClusterState, id: &RequestId) -> Option<RemotePrimary> {
+    let demotion = state.site.demotion.as_ref()?;
+    (demotion.id == *id).then(|| demotion.to.clone())
+}
+
+fn checked_target(state: &ClusterState, to: &RemotePrimary) -> Result<RemotePrimary, OpError> {
+    if let Some(source) = &state.settings.standby_cluster {
+        let text = format!("this is already a standby cluster of {source}");
+        return Err(OpError::Refused(text));
+    }
+    let to = site_role::demotion_target(state, to).map_err(OpError::Refused)?;
+    let problems = following(state, &to).problems_among(&state.kinds());
+    if problems.is_empty() {
+        Ok(to)
+    } else {
+        Err(OpError::Invalid(problems))
+    }
+}
+
+/// The settings of this cluster once it follows `to`.
+fn following(state: &ClusterState, to: &RemotePrimary) -> Settings {
+    let mut next = state.settings.clone();
+    next.standby_cluster = Some(to.clone());
+    if let Some(pairing) = &state.site.pairing {
+        next.slots.remove(&pairing.slot);
+    }
+    next
+}
+
+fn begin(
+    view: &ClusterView,
+    id: RequestId,
+    to: RemotePrimary,
+    is_switchover: bool,
+    by: &str,
+) -> Result<RolePlan, OpError> {
+    let state = view.state;
+    let obstacle = site_role::target_obstacle(view).filter(|_| repeated(state, &id).is_none());
+    if let (Some(obstacle), Contact::Unreachable) = (&obstacle, view.site.contact) {
+        return Err(OpError::Refused(obstacle.clone()));
+    }
+    let text = "this site stays active unless the other one has its final WAL position";
+    let mut notes = vec![text.to_owned()];
+    if let Some(other) = view.site.other() {
+        notes.push(match other.lag {
+            Some(lag) => format!("the other site is {} bytes behind", lag.bytes),
+            None => "the lag of the other site is unknown".to_owned(),
+        });
+    }
+    let changes = state.settings.differences(&following(state, &to));
+    let command = SiteCommand::BeginDemotion {
+        id: id.clone(),
+        to,
+        is_switchover,
+        by: by.to_owned(),
+    };
+    Ok(RolePlan {
+        demotion: Some(id),
+        changes,
+        notes,
+        obstacle,
+        ..RolePlan::new(command)
+    })
+}
+
+/// Plans the promotion of this paired site without the consent of the other.
+pub(crate) fn promotion(view: &ClusterView, id: RequestId, by: &str) -> RolePlan {
+    let required = site_role::required_end(view);
+    let note = required.map(|end| format!("the new primary must have all WAL up to {end}"));
+    let by = by.to_owned();
+    RolePlan {
+        warnings: site_role::promotion_warning(view).into_iter().collect(),
+        notes: note.into_iter().collect(),
+        ..RolePlan::new(SiteCommand::Promote { id, required, by })
+    }
+}
+
+/// Plans the abort of the demotion `id`, or of the one in progress if `id` is empty.
+pub(crate) fn abort(view: &ClusterView, id: &str, by: &str) -> Result<RolePlan, OpError> {
+    let open = view.state.site.open_demotion();
+    let Some(demotion) = open.filter(|demotion| id.is_empty() || demotion.id.0 == id) else {
+        let text = "no site switchover or demotion is in progress";
+        return Err(OpError::NotFound(text.to_owned()));
+    };
+    let (id, cause) = (demotion.id.clone(), format!("cancelled by {by}"));
+    let warning = format!(
+        "the demotion requested by {} is aborted, unless the other site has already taken over",
+        demotion.by
+    );
+    Ok(RolePlan {
+        demotion: Some(id.clone()),
+        changes: vec!["this site stays active, or becomes active again".to_owned()],
+        warnings: vec![warning],
+        notes: vec![format!("now: {}", site_role::progress(view, &id).text())],
+        ..RolePlan::new(SiteCommand::AbortDemotion { id, cause })
+    })
+}
+
+/// Plans to let this site accept writes without asking the paired one.
+pub(crate) fn confirm_active(view: &ClusterView, by: &str) -> Result<RolePlan, OpError> {
+    if view.site.other().is_some() {
+        let text =
+            "the other site is reachable, so no confirmation is needed (see `clusterctl explain`)";
+        return Err(OpError::Refused(text.to_owned()));
+    }
+    let warning =
+        "verify that the other site was not promoted, or both will accept writes (split-brain)";
+    Ok(RolePlan {
+        changes: vec!["this site chooses a primary without asking the other one".to_owned()],
+        warnings: vec![warning.to_owned()],
+        ..RolePlan::new(SiteCommand::ConfirmActive { by: by.to_owned() })
+    })
+}
+
+/// A copy of diverged data on a member.
+pub(crate) struct KeptDirectory {
+    pub member: String,
+    pub path: String,
+    pub kept_unix_ms: u64,
+}
+
+/// Returns the copies of diverged data on the reachable members, and the unreachable members.
+pub(crate) fn diverged(view: &ClusterView) -> (Vec<KeptDirectory>, Vec<String>) {
+    let (mut directories, mut unreachable) = (Vec::new(), Vec::new());
+    for (name, _) in view.state.databases() {
+        let Some(report) = view.fresh(name) else {
+            unreachable.push(name.to_string());
+            continue;
+        };
+        let copies = report.health.diverged_copies.iter();
+        directories.extend(copies.map(|copy| KeptDirectory {
+            member: name.to_string(),
+            path: copy.path.clone(),
+            kept_unix_ms: copy.at_unix_ms,
+        }));
+    }
+    (directories, unreachable)
+}
+
+/// Plans the removal of all copies of diverged data.
+pub(crate) fn discard(view: &ClusterView, by: &str) -> Result<RolePlan, OpError> {
+    let (directories, unreachable) = diverged(view);
+    let mut without_space = Vec::new();
+    for (name, _) in view.state.databases() {
+        if view
+            .fresh(name)
+            .is_some_and(|report| lacks_space(&report.health))
+        {
+            without_space.push(name);
+        }
+    }
+    if directories.is_empty() && without_space.is_empty() {
+        return Err(OpError::NotFound(if unreachable.is_empty() {
+            "no member keeps a copy of diverged data".to_owned()
+        } else {
+            let members = unreachable.join(", ");
+            format!("no reachable member keeps a copy of diverged data (unreachable: {members})")
+        }));
+    }
+    let mut plan = RolePlan::new(SiteCommand::DiscardDiverged { by: by.to_owned() });
+    for directory in directories {
+        let (path, member) = (directory.path, directory.member);
+        plan.changes.push(format!("remove {path} on {member}"));
+    }
+    for name in without_space {
+        let text = format!("overwrite the diverged data directory of {name} without a copy");
+        plan.changes.push(text);
+    }
+    let text = "commits that exist only in these directories are lost permanently";
+    plan.warnings.push(text.to_owned());
+    for member in unreachable {
+        let text =
+            format!("{member} is unreachable; if it keeps a copy, it removes it when it returns");
+        plan.warnings.push(text);
+    }
+    Ok(plan)
+}
+
+/// Waits at most `limit` for the outcome of a demotion, and returns its latest state.
+pub(crate) async fn wait(
+    cluster: &ClusterHandle,
+    lease: &dyn LeaseView,
+    id: &RequestId,
+    limit: Duration,
+) -> Progress {
+    let deadline = Instant::now() + limit;
+    let mut updates = cluster.subscribe();
+    loop {
+        updates.mark_unchanged();
+        let progress = progress(cluster, lease.now(), id);
+        if progress.is_final() {
+            return progress;
+        }
+        let changed = tokio::time::timeout_at(deadline, updates.changed()).await;
+        if !matches!(changed, Ok(Ok(()))) || Instant::now() >= deadline {
+            return progress;
+        }
+    }
+}
+
+/// The state of a demotion in this member's view.
+pub(crate) fn progress(cluster: &ClusterHandle, now: BootTime, id: &RequestId) -> Progress {
+    let local_status = cluster.local_status();
+    local_status.with_view(now, |view| site_role::progress(view, id))
+}

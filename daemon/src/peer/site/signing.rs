@@ -1,0 +1,108 @@
+//! Signs and verifies the messages between paired sites.
+//!
+//! A signature covers the kind of message, the signer's side, the pairing and the caller's nonce. A
+//! message therefore cannot be replayed as a reply to another request, or sent back to its own site,
+//! even if both sites have the same key.
+
+use cluster_core::model::site::{Pairing, Side, SiteReport};
+use cluster_proto::v1;
+use ring::signature::{ED25519, Ed25519KeyPair, KeyPair as _, UnparsedPublicKey};
+
+use super::PollError;
+use crate::sys::secret::ClusterSecret;
+
+const REQUEST: &[u8] = b"clusterd site request 1";
+const REPLY: &[u8] = b"clusterd site reply 1";
+const NONCE_BYTES: usize = 32;
+
+/// A cluster's signing key. Every member derives the same one from the cluster secret.
+pub struct SiteKey(Ed25519KeyPair);
+
+impl SiteKey {
+    /// Derives the key.
+    pub fn new(secret: &ClusterSecret) -> SiteKey {
+        let pair = Ed25519KeyPair::from_seed_unchecked(secret.site_seed());
+        SiteKey(pair.expect("any 32 bytes are a valid seed"))
+    }
+
+    /// The public key, in hexadecimal.
+    pub fn public(&self) -> String {
+        hex::encode(self.0.public_key().as_ref())
+    }
+
+    /// A request with a new nonce.
+    pub fn request(&self, pairing: &Pairing) -> v1::SiteReportRequest {
+        let nonce = rand::random::<[u8; NONCE_BYTES]>().to_vec();
+        v1::SiteReportRequest {
+            pairing_id: pairing.id.clone(),
+            signature: self.sign(pairing, &[REQUEST, &nonce]),
+            nonce,
+        }
+    }
+
+    /// The reply to a request of the other site.
+    ///
+    /// # Errors
+    /// The request is for another pairing, or was not signed by the other site.
+    pub fn reply(
+        &self,
+        pairing: &Pairing,
+        request: &v1::SiteReportRequest,
+        report: impl FnOnce() -> Vec<u8>,
+        is_raft_leader: bool,
+    ) -> Result<v1::SiteReportReply, PollError> {
+        if request.pairing_id != pairing.id {
+            return Err(PollError::NotPaired);
+        }
+        if request.nonce.len() != NONCE_BYTES {
+            return Err(PollError::KeyMismatch);
+        }
+        verify(pairing, &[REQUEST, &request.nonce], &request.signature)?;
+        let (report, flag) = (report(), [u8::from(is_raft_leader)]);
+        Ok(v1::SiteReportReply {
+            signature: self.sign(pairing, &[REPLY, &request.nonce, &flag, &report]),
+            report,
+            is_raft_leader,
+        })
+    }
+
+    fn sign(&self, pairing: &Pairing, fields: &[&[u8]]) -> Vec<u8> {
+        let message = message(pairing.side == Side::First, pairing, fields);
+        self.0.sign(&message).as_ref().to_vec()
+    }
+}
+
+/// Verifies and decodes the other site's reply to the request with `nonce`.
+pub(super) fn open_reply(
+    pairing: &Pairing,
+    nonce: &[u8],
+    reply: &v1::SiteReportReply,
+) -> Result<SiteReport, PollError> {
+    let flag = [u8::from(reply.is_raft_leader)];
+    verify(
+        pairing,
+        &[REPLY, nonce, &flag, &reply.report],
+        &reply.signature,
+    )?;
+    serde_json::from_slice(&reply.report)
+        .map_err(|error| PollError::NoAnswer(format!("could not decode its report: {error}")))
+}
+
+/// Verifies a signature of the other site.
+fn verify(pairing: &Pairing, fields: &[&[u8]], signature: &[u8]) -> Result<(), PollError> {
+    let key = hex::decode(&pairing.other_key).map_err(|_| PollError::KeyMismatch)?;
+    let message = message(pairing.side != Side::First, pairing, fields);
+    UnparsedPublicKey::new(&ED25519, key)
+        .verify(&message, signature)
+        .map_err(|_| PollError::KeyMismatch)
+}
+
+/// The signed bytes. Each field is preceded by its length, so that their boundaries are signed too.
+fn message(is_from_first: bool, pairing: &Pairing, fields: &[&[u8]]) -> Vec<u8> {
+    let mut bytes = vec![u8::from(is_from_first)];
+    for field in fields.iter().copied().chain([pairing.id.as_bytes()]) {
+        bytes.extend((field.len() as u64).to_be_bytes());
+        bytes.extend(field);
+    }
+    bytes
+}

@@ -1,0 +1,176 @@
+//! The client of the `Survivors` service.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use cluster_core::decide::quorum_recovery::{RecoveryPlan, Survivor};
+use cluster_core::model::MemberName;
+use cluster_core::model::cluster::lease::Preset;
+use cluster_core::model::operations::quorum_recovery::RaftGeneration;
+use cluster_proto::v1;
+use cluster_proto::v1::survivors_client::SurvivorsClient;
+use tonic::transport::Channel;
+
+use crate::raft::membership::formation::{JoinClient, JoinError};
+use crate::raft::storage::codec;
+use crate::raft::store::ClusterStore;
+use crate::raft::types::Identity;
+use crate::sys::secret::{Call, PROOF_KEY};
+
+/// Longer than a member may take to read the WAL archive.
+const INSPECT_TIMEOUT: Duration = Duration::from_secs(90);
+const INSTALL_TIMEOUT: Duration = Duration::from_secs(60);
+const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Why a call failed.
+#[derive(Debug, thiserror::Error)]
+pub enum CallError {
+    /// The member refused the call, or could not be reached.
+    #[error("{0}")]
+    Failed(String),
+    /// The member runs a version without quorum recovery.
+    #[error("its clusterd is too old for a quorum recovery; upgrade it")]
+    TooOld,
+    /// The member did not answer.
+    #[error("no response within {} s", .0.as_secs())]
+    TimedOut(Duration),
+}
+
+fn failed(error: impl std::fmt::Display) -> CallError {
+    CallError::Failed(error.to_string())
+}
+
+/// Calls other members on connections that are closed when it is dropped.
+pub struct SurvivorClient {
+    join: JoinClient,
+    identity: Identity,
+}
+
+impl SurvivorClient {
+    /// Uses the longest timeouts, so that a slow host is not mistaken for a lost one.
+    pub fn new(store: &ClusterStore) -> SurvivorClient {
+        SurvivorClient {
+            join: JoinClient {
+                channels: Arc::default(),
+                times: Preset::Wan.times(),
+                ..store.shared.join_client.clone()
+            },
+            identity: store.identity().clone(),
+        }
+    }
+
+    /// Whether member `to` may still have its Raft store and is running. Works with every version.
+    pub async fn answers(&self, to: &MemberName, address: &str) -> bool {
+        match self.join.probe(to.as_str(), address).await {
+            Ok(reply) => reply.cluster_id == self.identity.cluster_id,
+            Err(JoinError::Unreachable | JoinError::TimedOut | JoinError::OtherMember(_)) => false,
+            Err(_) => true,
+        }
+    }
+
+    /// What member `to` knows.
+    ///
+    /// # Errors
+    /// [`CallError`].
+    pub async fn inspect(
+        &self,
+        to: &MemberName,
+        address: &str,
+        lost: &BTreeSet<MemberName>,
+    ) -> Result<Survivor, CallError> {
+        let message = v1::InspectSurvivorRequest {
+            header: Some(self.header(to)),
+            lost: lost.iter().map(ToString::to_string).collect(),
+        };
+        let request = self.request("InspectSurvivor", to, message)?;
+        let mut client = self.client(address)?;
+        let reply = within(INSPECT_TIMEOUT, client.inspect_survivor(request)).await?;
+        codec::from_json(&reply.survivor).map_err(failed)
+    }
+
+    /// Returns once member `to` has stored the plan durably. Idempotent.
+    ///
+    /// # Errors
+    /// [`CallError`].
+    pub async fn install(
+        &self,
+        to: &MemberName,
+        address: &str,
+        plan: &RecoveryPlan,
+    ) -> Result<(), CallError> {
+        let message = v1::InstallPlanRequest {
+            header: Some(self.header(to)),
+            plan: codec::to_json(plan).map_err(failed)?,
+        };
+        let request = self.request("InstallPlan", to, message)?;
+        let mut client = self.client(address)?;
+        within(INSTALL_TIMEOUT, client.install_plan(request)).await?;
+        Ok(())
+    }
+
+    /// The generation that has excluded this member, if member `to` belongs to one.
+    ///
+    /// # Errors
+    /// [`CallError`].
+    pub async fn superseded_by(
+        &self,
+        to: &MemberName,
+        address: &str,
+    ) -> Result<Option<RaftGeneration>, CallError> {
+        let message = v1::CheckGenerationRequest {
+            header: Some(self.header(to)),
+            generation: self.identity.generation,
+            node_id: self.identity.node_id,
+        };
+        let request = self.request("CheckGeneration", to, message)?;
+        let mut client = self.client(address)?;
+        let reply = within(CHECK_TIMEOUT, client.check_generation(request)).await?;
+        Ok(reply.superseded_by.map(RaftGeneration))
+    }
+
+    fn header(&self, to: &MemberName) -> v1::SurvivorHeader {
+        v1::SurvivorHeader {
+            cluster_id: self.identity.cluster_id.clone(),
+            from: self.join.own.clone(),
+            to: to.to_string(),
+        }
+    }
+
+    fn request<T>(
+        &self,
+        method: &str,
+        to: &MemberName,
+        message: T,
+    ) -> Result<tonic::Request<T>, CallError> {
+        let proof = self.join.secret.proof(&Call {
+            cluster_id: &self.identity.cluster_id,
+            generation: 0,
+            from: &self.join.own,
+            to: to.as_str(),
+            method,
+        });
+        let proof: tonic::metadata::AsciiMetadataValue = proof.parse().map_err(failed)?;
+        let mut request = tonic::Request::new(message);
+        request.metadata_mut().insert(PROOF_KEY, proof);
+        Ok(request)
+    }
+
+    fn client(&self, address: &str) -> Result<SurvivorsClient<Channel>, CallError> {
+        let join = &self.join;
+        let channel = join.channels.to(address, join.tls.as_ref(), &join.times);
+        channel.map(SurvivorsClient::new).map_err(failed)
+    }
+}
+
+async fn within<T>(
+    limit: Duration,
+    call: impl Future<Output = Result<tonic::Response<T>, tonic::Status>>,
+) -> Result<T, CallError> {
+    match tokio::time::timeout(limit, call).await {
+        Ok(Ok(reply)) => Ok(reply.into_inner()),
+        Ok(Err(status)) if status.code() == tonic::Code::Unimplemented => Err(CallError::TooOld),
+        Ok(Err(status)) => Err(failed(status.message())),
+        Err(_elapsed) => Err(CallError::TimedOut(limit)),
+    }
+}

@@ -1,0 +1,121 @@
+//! Watches who `pg_hba.conf` admits: keeps the members' addresses current, reports lines that can
+//! never match, and keeps other hosts from acting as synchronous standbys.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use cluster_core::model::PostgresStatus;
+use cluster_core::model::cluster::check::CheckResult;
+use cluster_core::model::cluster::postgres::Sender;
+
+use crate::postgres::ShadowedLine;
+use crate::reconcile::other_members::member_addresses;
+use crate::sys::timers::interval;
+
+use super::BackgroundTasks;
+
+const CHECK: &str = "hba-order";
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+
+impl BackgroundTasks {
+    /// On the primary, keeps member addresses in `pg_hba.conf` current. Otherwise a member that was
+    /// unreachable at promotion, or has moved to another host, could not stream.
+    pub(super) async fn admit_members(self) {
+        let mut tick = interval(CHECK_INTERVAL);
+        loop {
+            tick.tick().await;
+            if !matches!(*self.postgres_status.borrow(), PostgresStatus::Primary(_)) {
+                continue;
+            }
+            let state = Arc::clone(&self.state.borrow().state);
+            let members = member_addresses(&self.me, &state);
+            match self.postgres.admit_members(&members).await {
+                Ok(true) => tracing::info!("updated the member addresses in pg_hba.conf"),
+                Ok(false) => {}
+                Err(error) => {
+                    tracing::debug!(%error, "could not update the member addresses in pg_hba.conf")
+                }
+            }
+        }
+    }
+
+    /// Maintains the check `hba-order`. It exists only while it fails.
+    pub(super) async fn check_hba_order(self) {
+        let mut tick = interval(CHECK_INTERVAL);
+        let mut checked = None;
+        loop {
+            tick.tick().await;
+            let inputs = self.postgres.inputs();
+            let current = Some((inputs.access, inputs.members));
+            if checked == current {
+                continue;
+            }
+            let Ok(found) = self.postgres.shadowed_hba_lines().await else {
+                continue;
+            };
+            checked = current;
+            let (redundant, ineffective): (Vec<_>, Vec<_>) =
+                found.into_iter().partition(|line| line.is_redundant);
+            if !redundant.is_empty() {
+                let lines = describe(&redundant);
+                tracing::warn!(lines, "pg_hba.conf has redundant lines");
+            }
+            let result = (!ineffective.is_empty()).then(|| {
+                CheckResult::failed(
+                    describe(&ineffective),
+                    "remove the line, or give it a lower number than the line that matches first; \
+                     clusterd's own lines always come first",
+                )
+            });
+            self.findings.set_check(CHECK, result);
+        }
+    }
+
+    /// On the primary: terminates a WAL sender that counts as synchronous although its client is on
+    /// no member's host. It can have a member's name and, while that member is down, its slot.
+    pub(super) async fn watch_synchronous_hosts(mut self) {
+        let mut verified: Vec<(i32, u64)> = Vec::new();
+        while self.postgres_status.changed().await.is_ok() {
+            let senders: Vec<Sender> = match &*self.postgres_status.borrow_and_update() {
+                PostgresStatus::Primary(primary) => {
+                    let all = primary.senders.iter();
+                    all.filter(|sender| sender.sync_priority > 0)
+                        .cloned()
+                        .collect()
+                }
+                _ => continue,
+            };
+            let ids = senders.iter();
+            let ids: Vec<_> = ids
+                .map(|sender| (sender.pid, sender.started_unix_ms))
+                .collect();
+            if ids.iter().all(|id| verified.contains(id)) {
+                continue;
+            }
+            let state = Arc::clone(&self.state.borrow().state);
+            let members = member_addresses(&self.me, &state);
+            match self.postgres.end_outside_walsenders(senders, members).await {
+                Ok(clients) if clients.is_empty() => verified = ids,
+                Ok(clients) => {
+                    tracing::error!(
+                        clients = clients.join(", "),
+                        "terminated a replication connection that counted as a synchronous \
+                         standby but belongs to no member"
+                    );
+                    self.findings.count_foreign_walsenders(clients.len());
+                }
+                Err(error) => {
+                    tracing::debug!(%error, "could not check the hosts of the synchronous standbys");
+                }
+            }
+        }
+    }
+}
+
+fn describe(lines: &[ShadowedLine]) -> String {
+    let each = lines.iter().map(|line| {
+        let by = line.by.join(" or ");
+        format!("{} can never match, because {by} matches first", line.key)
+    });
+    each.collect::<Vec<_>>().join("; ")
+}

@@ -1,0 +1,112 @@
+//! Problems of a standby cluster's link, of the paired site, and of changes of the site's role.
+
+use cluster_proto::v1;
+
+use super::{Findings, problem};
+use crate::status::site::{PASSIVE, UNREACHABLE};
+use crate::status::timestamp::timestamp;
+
+/// The leader's reasons to keep this site without a primary: code, summary, cause and remedy.
+const WAITS: [[&str; 4]; 4] = [
+    [
+        "site-unconfirmed",
+        "This site stays read-only until the paired site answers",
+        "the other site may have been promoted while this one was down",
+        "restore the link; or verify that the other site has no primary and run `clusterctl site \
+         confirm-active`",
+    ],
+    [
+        "site-fencing",
+        "The promotion is waiting for the paired site to stop its primary",
+        "the other site is reachable and has not confirmed that it is fenced",
+        "run `clusterctl status` there; if it cannot stop its primary, stop its hosts",
+    ],
+    [
+        "site-lacks-wal",
+        "The promotion of this site is waiting for missing WAL",
+        "no reachable member has all WAL that the promotion requires",
+        "start the missing members, promote the other site again, or accept the loss with \
+         `clusterctl failover`",
+    ],
+    [
+        "site-offer-in-doubt",
+        "The outcome of the site switchover is unknown",
+        "the other site became unreachable and may have taken over, so this site stays passive",
+        "restore the link; or verify that the other site has no primary and run `clusterctl \
+         promote-cluster`",
+    ],
+];
+
+/// Whether a problem with this code explains why there is no primary.
+pub(super) fn is_wait(code: &str) -> bool {
+    WAITS.iter().any(|wait| wait[0] == code)
+}
+
+/// The problem that the Raft leader is waiting for, if it concerns the sites.
+pub(super) fn wait(status: &v1::Status) -> Option<v1::Problem> {
+    let line = status.verdicts.first()?;
+    let [code, summary, cause, remedy] = *WAITS.iter().find(|wait| wait[0] == line.code)?;
+    Some(problem(code, "", summary, cause, remedy))
+}
+
+pub(super) fn collect(status: &v1::Status, findings: &mut Findings) {
+    let Some(site) = &status.site else {
+        return;
+    };
+    let problems = &mut findings.problems;
+    let is_passive = site.role == PASSIVE;
+    if is_passive {
+        problems.extend(wait(status));
+    }
+    let lost = site.other.as_ref();
+    let lost = lost.filter(|other| other.contact == UNREACHABLE);
+    if let Some(other) = lost {
+        problems.push(problem(
+            "site-unreachable",
+            "",
+            format!("The paired site {} is unreachable", other.cluster),
+            format!(
+                "{}{}",
+                other.error(),
+                time("last report", other.reported_unix_ms)
+            ),
+            other.remedy(),
+        ));
+    }
+    // An active site learns the lag only from the other's report.
+    if let Some(lag) = site.lag.as_ref().filter(|lag| lag.bytes.is_none())
+        && (is_passive || lost.is_none())
+    {
+        let since = time("unknown since", lag.unknown_since_unix_ms);
+        problems.push(problem(
+            "site-lag-unknown",
+            "",
+            "The lag of the passive site is unknown",
+            format!("{}{since}", lag.unknown_cause()),
+            "check that the passive site's standby leader can open a replication connection to the \
+             active site's primary; until then, a promotion may lose any amount of data",
+        ));
+    }
+    if site.is_unprotected {
+        problems.push(problem(
+            "site-unprotected",
+            "",
+            "This site is unprotected",
+            "no backup has been verified since the handoff",
+            "complete the protection step (see `clusterctl handoff status`)",
+        ));
+    }
+    for copy in &site.diverged_copies {
+        problems.push(problem(
+            "site-diverged-copy",
+            &copy.member,
+            format!("{} keeps a copy of diverged data", copy.member),
+            format!("{} may have commits that the active site lacks", copy.path),
+            "recover what you need from it, then run `clusterctl site discard`",
+        ));
+    }
+}
+
+fn time(label: &str, unix_ms: Option<u64>) -> String {
+    unix_ms.map_or_else(String::new, |at| format!("; {label} {}", timestamp(at)))
+}
