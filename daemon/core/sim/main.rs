@@ -1,5 +1,6 @@
 //! Deterministic simulation of whole clusters on the core's decision functions: random fault
-//! schedules, recorded cases (`cases/`) and an exhaustive search of the lease protocol.
+//! schedules, recorded cases (`cases/`), an exhaustive search of the lease protocol, and pairs of
+//! sites (`sites/`).
 //!
 //! `cargo xtask sim` runs any number of schedules, or traces a single one.
 
@@ -14,4 +15,5 @@ mod lease_model;
 mod mutants;
 mod real_raft;
 mod runner;
+mod sites;
 mod world;

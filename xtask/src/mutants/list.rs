@@ -201,6 +201,30 @@ pub const ROWS: &[Row] = &[
         "StrictDegrades",
         "mutants::a_strict_cluster_that_degrades_is_caught",
     ),
+    schedules(
+        "FinalPositionNotChecked",
+        "sites::an_unchecked_final_position_is_caught",
+    ),
+    schedules(
+        "ConfirmedPositionNotChecked",
+        "sites::an_unchecked_confirmed_position_is_caught",
+    ),
+    schedules(
+        "RefusalNotRecorded",
+        "sites::a_refused_offer_that_stays_valid_is_caught",
+    ),
+    schedules(
+        "ReclaimsWithoutRefusal",
+        "sites::an_offer_reclaimed_without_a_refusal_is_caught",
+    ),
+    schedules(
+        "ReturningSiteDoesNotAsk",
+        "sites::a_returning_site_that_does_not_ask_is_caught",
+    ),
+    schedules(
+        "TimelinesWithoutParity",
+        "sites::timelines_without_parity_are_caught",
+    ),
     lease(
         "CountedFromTheReply",
         "lease_model::search::a_lease_counted_from_the_reply_is_caught",
