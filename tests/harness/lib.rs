@@ -16,6 +16,7 @@ pub mod programs;
 pub mod reaper;
 pub mod restore_campaign;
 pub mod services;
+pub mod sites;
 pub mod storm;
 pub mod wait;
 
@@ -25,4 +26,5 @@ pub use cluster::member::Member;
 pub use cluster::sync_quorum::SyncStandbyNames;
 pub use cluster::{Cluster, ClusterBuilder, WAIT_TIMEOUT};
 pub use faults::network::Cut;
+pub use sites::Sites;
 pub use wait::{holds_for, wait_until};

@@ -55,6 +55,7 @@ mod requests;
 mod restore;
 mod restores;
 mod runbooks;
+mod sites;
 mod slots;
 mod snapshots;
 mod standby_cluster;

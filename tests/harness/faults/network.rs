@@ -10,8 +10,9 @@ use anyhow::{Context, Result, bail};
 
 use crate::cluster::host::Host;
 
-/// The address prefix. Namespaces allow all tests to use the same one.
-const NETWORK: &str = "10.77.0";
+/// The first two octets of every address. Namespaces allow all tests to use the same ones. The third
+/// octet is the number of the site.
+const NETWORK: &str = "10.77";
 /// The last octet of the clients' address.
 const CLIENTS: u8 = 254;
 
@@ -21,10 +22,18 @@ const TABLE: &str = "table inet cuts {
   chain outgoing { type filter hook output priority 0; policy accept; }
 }";
 
+/// Creates or empties the nftables table for the link between two sites.
+const LINK_TABLE: &str = "add table inet sites
+add chain inet sites incoming { type filter hook input priority 0; policy accept; }
+flush chain inet sites incoming";
+
 /// The bridge and its namespaces.
 #[derive(Debug)]
 pub struct Network {
     prefix: String,
+    site: u8,
+    /// The length of the network prefix, which covers both sites if there are two.
+    bits: u8,
 }
 
 /// The traffic of a host that is dropped.
@@ -49,7 +58,8 @@ pub enum Cut {
 
 impl Network {
     /// Creates the namespace of the bridge and the clients.
-    pub fn new(prefix: &str) -> Result<Self> {
+    pub fn new(prefix: &str, site: Option<u8>) -> Result<Self> {
+        let (site, bits) = site.map_or((0, 24), |site| (site, 23));
         let hub = format!("{prefix}-hub");
         ip(&["netns", "add", &hub])?;
         ip(&["-n", &hub, "link", "set", "lo", "up"])?;
@@ -69,13 +79,15 @@ impl Network {
             &hub,
             "addr",
             "add",
-            &format!("{NETWORK}.{CLIENTS}/24"),
+            &format!("{NETWORK}.{site}.{CLIENTS}/{bits}"),
             "dev",
             "bridge0",
         ])?;
         ip(&["-n", &hub, "link", "set", "bridge0", "up"])?;
         Ok(Self {
             prefix: prefix.to_owned(),
+            site,
+            bits,
         })
     }
 
@@ -86,18 +98,18 @@ impl Network {
 
     /// The network in CIDR notation.
     pub fn range(&self) -> String {
-        format!("{NETWORK}.0/24")
+        format!("{NETWORK}.0.0/{}", self.bits)
     }
 
     /// The clients' address.
     pub fn client_address(&self) -> String {
-        format!("{NETWORK}.{CLIENTS}")
+        format!("{NETWORK}.{}.{CLIENTS}", self.site)
     }
 
     /// Adds a host and returns its namespace and address.
     pub fn add_host(&self, name: &str, number: u8) -> Result<(String, String)> {
         let (hub, namespace) = (self.hub(), format!("{}-{name}", self.prefix));
-        let address = format!("{NETWORK}.{number}");
+        let address = format!("{NETWORK}.{}.{number}", self.site);
         let link = format!("cable{number}");
         ip(&["netns", "add", &namespace])?;
         ip(&["-n", &namespace, "link", "set", "lo", "up"])?;
@@ -111,7 +123,7 @@ impl Network {
             &namespace,
             "addr",
             "add",
-            &format!("{address}/24"),
+            &format!("{address}/{}", self.bits),
             "dev",
             "eth0",
         ])?;
@@ -119,6 +131,33 @@ impl Network {
         filter(&namespace, TABLE)?;
         Ok((namespace, address))
     }
+}
+
+/// The addresses of one of two sites, in CIDR notation.
+pub(crate) fn site_range(site: u8) -> String {
+    format!("{NETWORK}.{site}.0/24")
+}
+
+/// Connects the bridges in the clients' namespaces of two sites.
+pub(crate) fn connect(one: &str, other: &str) -> Result<()> {
+    ip(&[
+        "-n", one, "link", "add", "wan0", "type", "veth", "peer", "name", "wan1", "netns", other,
+    ])?;
+    ip(&["-n", one, "link", "set", "wan0", "master", "bridge0", "up"])?;
+    ip(&[
+        "-n", other, "link", "set", "wan1", "master", "bridge0", "up",
+    ])
+}
+
+/// Drops a host's incoming traffic from exactly these addresses, independently of its other cuts.
+pub(crate) fn drop_from_other_site(namespace: &str, addresses: &[&str]) -> Result<()> {
+    let mut lines = vec![LINK_TABLE.to_owned()];
+    for address in addresses {
+        lines.push(format!(
+            "add rule inet sites incoming ip saddr {address} drop"
+        ));
+    }
+    filter(namespace, &lines.join("\n"))
 }
 
 /// Adds a cut to a host's namespace.

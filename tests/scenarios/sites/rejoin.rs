@@ -1,0 +1,152 @@
+//! A replaced site rejoins without losing its diverged data, and a different database at the source's
+//! address is refused.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result, ensure};
+use cluster_tests::cluster::host::Host;
+use cluster_tests::{Cluster, ClusterBuilder, Member, Sites, WAIT_TIMEOUT, orphans, wait_until};
+
+const ROWS: &str = "SELECT string_agg(n::text, ',' ORDER BY n) FROM t";
+
+fn site(name: &str) -> ClusterBuilder {
+    ClusterBuilder::new(name).members(1, 0)
+}
+
+fn wait_rows(cluster: &Cluster, rows: &str) -> Result<()> {
+    wait_until(
+        &format!("the rows {rows}"),
+        WAIT_TIMEOUT,
+        || match cluster.sql(0, ROWS) {
+            Ok(found) if found == [rows] => Ok(()),
+            other => Err(format!("{other:?}\n{}", cluster.describe())),
+        },
+    )
+}
+
+/// The directories that a copy or a clone has left next to the data directory.
+fn kept_directories(member: &Member) -> Result<Vec<PathBuf>> {
+    let mut kept = Vec::new();
+    for entry in std::fs::read_dir(member.volume())? {
+        let entry = entry?;
+        if entry.file_name().to_string_lossy().starts_with("data.") {
+            kept.push(entry.path());
+        }
+    }
+    Ok(kept)
+}
+
+/// Starts a copy of diverged data as the manual describes, and runs one query.
+fn query_copy(member: &Member, copy: &Path, query: &str) -> Result<String> {
+    let pg_ctl = |verb: &str| {
+        let mut command = member.host.command_as_postgres(&member.bin.join("pg_ctl"));
+        command.args([verb, "-D"]).arg(copy);
+        command.arg("-l").arg(copy.join("copy.log"));
+        Host::run(command)
+    };
+    pg_ctl("start")
+        .with_context(|| format!("{:?}", std::fs::read_to_string(copy.join("copy.log"))))?;
+    let mut psql = member.host.command_as_postgres(&member.bin.join("psql"));
+    psql.args(["-XAt", "-d", "postgres", "-c", query, "-h"])
+        .arg(copy);
+    let output = Host::run(psql);
+    pg_ctl("stop")?;
+    Ok(output?.trim().to_owned())
+}
+
+#[test]
+fn replaced_site_never_writes_keeps_its_diverged_data_and_is_rewound() -> Result<()> {
+    let mut sites = Sites::paired(site("returns"), site("replaces"))?;
+    sites.first.make_table()?;
+    sites.first.sql(0, "CREATE TABLE t AS SELECT 1 AS n")?;
+    wait_rows(&sites.second, "1").context("replicate")?;
+
+    sites.cut_link()?;
+    sites.first.sql(0, "INSERT INTO t VALUES (-1)")?;
+    sites.first.members[0].kill_host()?;
+    let promoted = sites.second.ctl(&["promote-cluster", "--yes"]);
+    promoted.context("promote the second site")?;
+    sites.heal_link()?;
+    sites.second.sql(0, "INSERT INTO t VALUES (2)")?;
+
+    let canary = sites.first.canary(0);
+    sites.first.members[0].start()?;
+    wait_rows(&sites.first, "1,2").context("rejoin the first site")?;
+    Sites::wait_standby_leader(&sites.first, WAIT_TIMEOUT)?;
+    let written = canary.count();
+    canary.stop();
+    ensure!(written == 0, "the replaced site accepted {written} writes");
+
+    let member = &sites.first.members[0];
+    let log = std::fs::read_to_string(member.log())?;
+    ensure!(
+        log.contains("rewound the data directory"),
+        "it was not rewound"
+    );
+    let kept = kept_directories(member)?;
+    ensure!(kept.len() == 1, "expected only the diverged copy: {kept:?}");
+    let path = kept[0].display().to_string();
+    wait_until("the copy in `site status`", WAIT_TIMEOUT, || {
+        let output = sites.first.ctl(&["site", "status", "-o", "json"]);
+        let output = output.map_err(|error| format!("{error:#}"))?;
+        output.contains(&path).then_some(()).ok_or(output)
+    })?;
+    let query = format!("SELECT pg_is_in_recovery(), ({ROWS})");
+    let found = query_copy(member, &kept[0], &query).context("read the copy")?;
+    ensure!(found == "t|-1,1", "the copy shows {found}");
+
+    let discarded = sites.first.ctl(&["site", "discard", "--yes"]);
+    discarded.context("discard the copy")?;
+    wait_until(
+        "the copy to be removed",
+        WAIT_TIMEOUT,
+        || match kept_directories(member) {
+            Ok(kept) if kept.is_empty() => Ok(()),
+            other => Err(format!("{other:?}")),
+        },
+    )?;
+    sites.second.sql(0, "INSERT INTO t VALUES (3)")?;
+    wait_rows(&sites.first, "1,2,3").context("replicate after the discard")?;
+    sites.finish()
+}
+
+#[test]
+fn different_database_at_the_source_changes_nothing() -> Result<()> {
+    let mut sites = Sites::start(site("rebuilt"), site("survives"))?;
+    sites.first.sql(0, "CREATE TABLE t AS SELECT 1 AS n")?;
+    wait_rows(&sites.second, "1").context("replicate")?;
+    let postmaster = sites.second.members[0].postmaster_pid()?;
+
+    sites.first.members[0].wipe_disk()?;
+    sites.first.members[0].start()?;
+    let rebuilt = sites.first.wait_healthy(WAIT_TIMEOUT);
+    rebuilt.context("set up the first site again")?;
+    let address = &sites.second.members[0].host.address;
+    let rule = format!("hba.10=host replication replicator {address}/32 scram-sha-256");
+    sites.first.ctl(&["settings", "set", &rule, "--yes"])?;
+
+    let second = &sites.second;
+    wait_until("a check that names the cause", WAIT_TIMEOUT, || {
+        let command = second.ctl_command(&["doctor", "-o", "tsv"]);
+        let mut command = command.map_err(|error| format!("{error:#}"))?;
+        let output = orphans::output(&mut command).map_err(|error| error.to_string())?;
+        let output = String::from_utf8_lossy(&output.stdout).into_owned();
+        output
+            .contains("has a different database")
+            .then_some(())
+            .ok_or(output)
+    })?;
+    let member = &second.members[0];
+    let reinit = second.ctl(&["reinit", &member.name, "--yes"]);
+    let error = format!("{:#}", reinit.err().context("the reinit succeeded")?);
+    ensure!(error.contains("has a different database"), "{error}");
+
+    wait_rows(second, "1").context("read after the refusal")?;
+    ensure!(
+        member.postmaster_pid()? == postmaster,
+        "PostgreSQL was restarted"
+    );
+    let kept = kept_directories(member)?;
+    ensure!(kept.is_empty(), "something was copied: {kept:?}");
+    sites.finish()
+}
