@@ -20,7 +20,7 @@ use crate::faults::mutant::Mutant;
 use checks::{LOST_COMMIT, OFFER_REUSED, OUTCOMES, SUPERSEDED_OPENS, TWIN_TIMELINE};
 use world::{SECOND, World};
 
-const SCHEDULES: u64 = 200;
+const SCHEDULES: u64 = 400;
 /// A mutant must be caught within this many schedules.
 const MUTANT_SCHEDULES: u64 = 3000;
 const FAULT_PERIOD: u64 = 180 * SECOND;
