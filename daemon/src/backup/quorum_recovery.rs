@@ -27,7 +27,7 @@ const READ_TIMEOUT: Duration = Duration::from_secs(60);
 const FETCH_TIMEOUT: Duration = Duration::from_secs(3600);
 const STOP_BUDGET: Duration = Duration::from_secs(60);
 
-/// A member's repository, opened anew for each operation.
+/// A member's repository, reopened for each operation.
 #[derive(Clone)]
 pub struct RecoveryArchive {
     /// The location of the repository.
