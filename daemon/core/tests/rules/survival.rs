@@ -2,11 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use cluster_core::decide::leader::site::{Survival, UnusableMember, survival};
+use cluster_core::change::{Command, feature};
+use cluster_core::decide::Verdict;
+use cluster_core::decide::leader::site::{Survival, UnusableMember, advance_handoff, survival};
 use cluster_core::model::site::{SurvivingWal, WalEnd};
 use cluster_core::model::{Lsn, MemberName, PostgresStatus, TimelineId};
 
-use crate::cluster::name;
+use crate::cluster::{must_apply, name};
 use crate::decisions::Fixture;
 
 fn set_wal(fixture: &mut Fixture, member: &str, (replayed, received): (u64, u64), time: u64) {
@@ -14,7 +16,13 @@ fn set_wal(fixture: &mut Fixture, member: &str, (replayed, received): (u64, u64)
         panic!("{member} is not a standby");
     };
     (standby.replayed, standby.received) = (Lsn(replayed), Some(Lsn(received)));
-    standby.replayed_at_unix_ms = Some(time);
+    // A rollback follows the last commit.
+    standby.replayed_at_unix_ms = Some(time + 500);
+    let (timeline, lsn) = (standby.timeline, standby.replayed);
+    fixture.report(member).health.last_commit = Some(Box::new(SurvivingWal {
+        end: WalEnd { timeline, lsn },
+        last_commit_unix_ms: Some(time),
+    }));
 }
 
 fn survive(
@@ -29,8 +37,8 @@ fn survive(
 #[test]
 fn only_the_replayed_wal_of_chosen_members_and_the_archive_is_promised() {
     let mut fixture = Fixture::new();
-    set_wal(&mut fixture, "b", (200, 900), 2001);
-    set_wal(&mut fixture, "c", (300, 300), 3001);
+    set_wal(&mut fixture, "b", (200, 900), 2000);
+    set_wal(&mut fixture, "c", (300, 300), 3000);
     let promised = |chosen: &[&str], archive| {
         let found = survive(&fixture, chosen, archive).expect("usable members");
         assert_eq!(found.loss, None);
@@ -47,6 +55,37 @@ fn only_the_replayed_wal_of_chosen_members_and_the_archive_is_promised() {
         last_commit_unix_ms: Some(4000),
     };
     assert_eq!(promised(&["b"], Some(archive)), (400, Some(4000)));
+}
+
+#[test]
+fn a_commit_beyond_the_replayed_wal_does_not_date_it() {
+    let mut fixture = Fixture::new();
+    set_wal(&mut fixture, "b", (300, 300), 3000);
+    let later = fixture.report("b").health.last_commit.clone();
+    set_wal(&mut fixture, "b", (200, 300), 2000);
+    fixture.report("b").health.last_commit = later;
+    let found = survive(&fixture, &["b"], None).expect("a usable member");
+    assert_eq!(found.confirmation.last_commit_unix_ms, None);
+}
+
+#[test]
+fn a_standby_cluster_records_the_feature_version_before_it_loses_a_member() {
+    let mut fixture = Fixture::new();
+    fixture.state.settings.standby_cluster = Some("db1:5432".parse().expect("valid address"));
+    fixture.state.standby_leader = Some(name("b"));
+    for member in ["a", "b", "c"] {
+        assert_eq!(fixture.with_view(&[], advance_handoff), Verdict::Pass);
+        fixture.report(member).health.feature_version = Some(feature::DRILLS);
+    }
+    let Verdict::Propose(record, _) = fixture.with_view(&[], advance_handoff) else {
+        panic!("the version is not recorded");
+    };
+    assert!(matches!(*record, Command::Site(_)));
+    must_apply(&mut fixture.state, *record);
+    assert_eq!(fixture.with_view(&[], advance_handoff), Verdict::Pass);
+    fixture.reports.remove(&name("c"));
+    let checked = feature::check(feature::DRILLS, &fixture.state, &fixture.reports);
+    assert_eq!(checked, Ok(()));
 }
 
 #[test]

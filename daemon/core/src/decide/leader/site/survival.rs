@@ -18,9 +18,19 @@ pub struct MemberWal {
     pub incarnation: Incarnation,
     /// What it has replayed.
     pub replayed: SurvivingWal,
+    /// The position up to which it has searched its WAL for the last commit, if it has.
+    pub searched: Option<Lsn>,
     /// What it has received. This may end within a record, so it is not promised, although the
     /// resolution keeps every complete record.
     pub received: Lsn,
+}
+
+impl MemberWal {
+    /// Whether the member has received the WAL up to `end`.
+    pub fn includes(&self, end: WalEnd) -> bool {
+        let (timeline, lsn) = (self.replayed.end.timeline, self.received);
+        WalEnd { timeline, lsn }.includes(end)
+    }
 }
 
 /// What the source had at the last contact and this site lacks. Later writes are unknown.
@@ -84,13 +94,17 @@ pub fn member_wal(view: &ClusterView, name: &MemberName) -> Result<MemberWal, Un
     if view.state.is_from_earlier_role(timeline) {
         return Err(UnusableMember::Diverged(name.clone()));
     }
+    let end = WalEnd { timeline, lsn };
+    // `pg_last_xact_replay_timestamp()` is not used, because a rollback also sets it.
+    let found = report.health.last_commit.as_deref();
+    let found = found.filter(|found| end.includes(found.end));
     Ok(MemberWal {
         incarnation,
         replayed: SurvivingWal {
-            end: WalEnd { timeline, lsn },
-            // The report rounds to the nearest millisecond, which may be after the commit.
-            last_commit_unix_ms: standby.replayed_at_unix_ms.and_then(|ms| ms.checked_sub(1)),
+            end,
+            last_commit_unix_ms: found.and_then(|found| found.last_commit_unix_ms),
         },
+        searched: found.map(|found| found.end.lsn),
         received: standby.end_of_wal(),
     })
 }

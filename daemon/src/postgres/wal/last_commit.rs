@@ -1,0 +1,37 @@
+//! The last commit in the WAL that a standby has replayed.
+
+use cluster_backup::format::lineage::{self, Histories, SegmentSize};
+use cluster_backup::restore::target::LocalWal;
+use cluster_core::model::Lsn;
+use cluster_core::model::site::WalEnd;
+
+use crate::postgres::{Error, Postgres};
+
+impl Postgres {
+    /// The time of the last commit up to `until`, in Unix milliseconds. `None` if none is found
+    /// after `since`. `segment` is `wal_segment_size` in bytes.
+    pub(crate) async fn last_commit(
+        &self,
+        since: Lsn,
+        until: WalEnd,
+        segment: u64,
+    ) -> Result<Option<u64>, Error> {
+        let postgres = self.clone();
+        let unusable = |why: String| Error::Unusable { why };
+        let search = tokio::task::spawn_blocking(move || -> Result<Option<u64>, Error> {
+            let size = SegmentSize::new(segment);
+            let size = size.ok_or_else(|| unusable(format!("invalid segment size {segment}")))?;
+            let switches = postgres.switches_of(until.timeline)?;
+            let lines: Vec<_> = switches.into_iter().map(|switch| switch.line).collect();
+            let histories = Histories::from([(until.timeline, lines)]);
+            let wal = LocalWal {
+                directory: postgres.data_path("pg_wal"),
+                size,
+                path: lineage::path(&histories, until.timeline),
+            };
+            let found = wal.last_commit(since, until.lsn);
+            found.map_err(Error::file("read", &wal.directory))
+        });
+        search.await.map_err(|error| unusable(error.to_string()))?
+    }
+}
