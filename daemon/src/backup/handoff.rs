@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use cluster_backup::Manifest;
+use cluster_core::model::BackupOutcome;
 use cluster_core::model::settings::recovery::{RecoverySettings, VerifyLevel};
 use cluster_core::model::site::{SurvivingWal, WalEnd};
 use tokio::time::Instant;
@@ -66,11 +67,15 @@ pub struct Protector {
 }
 
 impl Protector {
-    /// Takes a full backup, verifies it by a test restore, and returns its id.
+    /// Takes a full backup, verifies it by a test restore, and returns its id and the restore time
+    /// in milliseconds.
     ///
     /// # Errors
     /// The backup or the test restore failed.
-    pub async fn protect(&self, settings: &RecoverySettings) -> Result<String, ProtectionError> {
+    pub async fn protect(
+        &self,
+        settings: &RecoverySettings,
+    ) -> Result<(String, Option<u64>), ProtectionError> {
         let Manifest { id, database, .. } = self.full_backup().await?;
         let settings = RecoverySettings {
             verify_level: VerifyLevel::Start,
@@ -83,9 +88,10 @@ impl Protector {
         };
         let arguments = ["--by", ACTOR, "--backup", id.as_str()];
         let outcome = cli.verify_with(database, &settings, &arguments).await;
-        match outcome.failure() {
-            None => Ok(id),
-            Some(cause) => Err(ProtectionError::Verification { id, cause }),
+        match (outcome.failure(), outcome) {
+            (Some(cause), _) => Err(ProtectionError::Verification { id, cause }),
+            (None, BackupOutcome::Verified(verification)) => Ok((id, verification.rto_ms)),
+            (None, _) => Ok((id, None)),
         }
     }
 

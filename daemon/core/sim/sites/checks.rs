@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use cluster_core::change::command::SiteCommand;
 use cluster_core::change::{Command, invariants};
-use cluster_core::model::site::{DemotionStage, HandoffStep, SiteState};
+use cluster_core::model::site::{DemotionStage, Handoff, HandoffStep, SiteState};
 use cluster_core::model::{RequestId, TimelineId};
 
 use super::member::Record;
@@ -23,6 +23,7 @@ const DEMOTED: &str = "planned demotion";
 const ABORTED: &str = "abort after the primary stopped";
 const RECLAIMED: &str = "offer reclaimed";
 const HANDED_OFF: &str = "handoff promoted a primary";
+const CONTINUED: &str = "leader started the promotion of a handoff";
 const PROTECTED: &str = "handoff completed";
 const RESTARTED: &str = "handoff restarted";
 const FORCED: &str = "forced promotion";
@@ -33,13 +34,14 @@ const SPLIT: &str = "two primaries after a forced promotion";
 pub const REWOUND: &str = "member rewound";
 
 /// Each must occur in a campaign. The last four are reason codes of a waiting leader.
-pub const OUTCOMES: [&str; 18] = [
+pub const OUTCOMES: [&str; 19] = [
     SWITCHED[0],
     SWITCHED[1],
     DEMOTED,
     ABORTED,
     RECLAIMED,
     HANDED_OFF,
+    CONTINUED,
     PROTECTED,
     RESTARTED,
     FORCED,
@@ -139,6 +141,13 @@ impl Checks {
             }
             SiteCommand::Promote { .. } | SiteCommand::BeginStep { .. } => {
                 self.is_forced |= site.term != before.term;
+                let is_requested = |handoff: &Handoff| handoff.promote_by.is_some();
+                if before.promotion.is_none()
+                    && site.promotion.is_some()
+                    && site.handoff.as_ref().is_some_and(is_requested)
+                {
+                    self.reach(CONTINUED);
+                }
             }
             SiteCommand::AdoptTerm(_) if sites[own].state.granted().is_some() => {
                 self.reach(SUPERSEDED);

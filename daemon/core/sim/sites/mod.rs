@@ -8,7 +8,7 @@
 
 mod checks;
 mod faults;
-mod member;
+pub mod member;
 mod operator;
 mod servers;
 mod site;
@@ -117,7 +117,7 @@ fn handoff_without_best_member(seed: u64, mutant: Mutant) -> Option<String> {
         member.crash(u64::MAX);
     }
     pass(&mut world, 10);
-    world.resolve(1);
+    world.resolve(1, false);
     pass(&mut world, 20);
     world.sites[1].members[0].crash(u64::MAX);
     // Its report is now too old for its seal to count, but it is not yet considered unreachable.
@@ -139,6 +139,25 @@ fn an_unchecked_confirmed_position_is_caught() {
         "{mutant:?} is caught with: {}",
         caught.expect("a violation")
     );
+}
+
+#[test]
+fn a_new_leader_promotes_exactly_if_the_resolution_asked_for_it() {
+    for (seed, promotes) in (1..=20).flat_map(|seed| [(seed, false), (seed, true)]) {
+        let mut world = World::new(seed, Mutant::None, false);
+        let pass = |world: &mut World, ticks: u32| (0..ticks).for_each(|_| world.tick());
+        pass(&mut world, 100);
+        for member in &mut world.sites[0].members {
+            member.crash(u64::MAX);
+        }
+        pass(&mut world, 10);
+        (0..3).for_each(|_| world.resolve(1, promotes));
+        world.change_leader(1, SECOND);
+        pass(&mut world, 300);
+        assert_eq!(world.checks.violation, None, "seed {seed}");
+        let is_open = world.sites[1].open_primary().is_some();
+        assert_eq!(is_open, promotes, "seed {seed}");
+    }
 }
 
 #[test]

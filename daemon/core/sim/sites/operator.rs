@@ -70,7 +70,8 @@ impl World {
     fn operate_passive(&mut self, own: usize) {
         let (id, by) = (self.request_id(), String::new());
         let command = match self.random.below(10) {
-            0..=5 => return self.resolve(own),
+            0..=2 => return self.resolve(own, false),
+            3..=5 => return self.resolve(own, true),
             6 => SiteCommand::CancelHandoff { by },
             7 => SiteCommand::BeginStep {
                 id,
@@ -88,8 +89,9 @@ impl World {
         self.request(own, command);
     }
 
-    /// Confirms the most WAL on some of the running members.
-    pub fn resolve(&mut self, own: usize) {
+    /// Confirms the most WAL on some of the running members. With `promotes`, the operator leaves
+    /// the promotion to the leader.
+    pub fn resolve(&mut self, own: usize, promotes: bool) {
         let (id, by) = (self.request_id(), String::new());
         let chosen: Vec<&Member> = self.sites[own]
             .members
@@ -111,6 +113,7 @@ impl World {
         let resolve = SiteCommand::Resolve {
             id,
             confirmation,
+            promotes,
             by,
         };
         if self.request(own, resolve)
@@ -141,6 +144,7 @@ impl World {
             return;
         };
         let command = match handoff.attempt(step) {
+            None if step == Promotion && handoff.promote_by.is_some() => return,
             None => SiteCommand::BeginStep {
                 id: handoff.id.clone(),
                 step,

@@ -121,6 +121,7 @@ impl World {
                 other_key: String::new(),
                 other_peers: Vec::new(),
                 other_postgres: other_postgres(own),
+                other_networks: Vec::new(),
             },
             term: SiteTerm::default(),
             highest_timeline: TimelineId::FIRST,

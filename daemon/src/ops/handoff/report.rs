@@ -8,8 +8,10 @@ use cluster_core::decide::leader::site::{
     Survival, UnusableMember, is_source_primary, member_wal, survival,
 };
 use cluster_core::model::cluster::view::ClusterView;
-use cluster_core::model::site::{SurvivingWal, WalEnd};
+use cluster_core::model::site::{Confirmation, SurvivingWal, WalEnd};
 use cluster_core::model::{MemberName, PostgresStatus};
+use clusterd_guard::mutants::{self, Mutant};
+use tokio::time::{Instant, sleep};
 
 use crate::backup::BackupCli;
 use crate::ops::OpError;
@@ -19,6 +21,10 @@ use crate::status::model::LeaseView;
 /// The default and the longest time for reading the upstream archive.
 const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(60);
 const MAX_ARCHIVE_TIMEOUT: Duration = Duration::from_secs(3600);
+/// How long the members may take to find their last commit, and how often to check. Afterwards the
+/// report has an earlier commit or none.
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(10);
+const SEARCH_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// What the upstream archive adds to the members' WAL.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -95,7 +101,7 @@ struct ArchiveReader {
 }
 
 impl HandoffContext {
-    pub(super) fn with_view<T>(&self, query: impl FnOnce(&ClusterView) -> T) -> T {
+    fn with_view<T>(&self, query: impl FnOnce(&ClusterView) -> T) -> T {
         self.cluster
             .local_status()
             .with_view(self.lease.now(), query)
@@ -103,15 +109,8 @@ impl HandoffContext {
 
     /// Reports the state that would survive on the chosen members.
     pub(crate) async fn report(&self, request: &ReportRequest) -> Result<HandoffReport, OpError> {
+        let database = self.followed_database()?;
         let state = Arc::clone(&self.cluster.local_status().state);
-        if state.settings.standby_cluster.is_none() {
-            let text = "this site is active: it is not a standby cluster";
-            return Err(OpError::Refused(text.to_owned()));
-        }
-        let Some(database) = state.system_identifier else {
-            let text = "this site has not copied the data of the active site yet";
-            return Err(OpError::Refused(text.to_owned()));
-        };
         let mut chosen = BTreeSet::new();
         for name in &request.members {
             let name = name.parse::<MemberName>();
@@ -121,25 +120,71 @@ impl HandoffContext {
             chosen.extend(state.databases().map(|(name, _)| name.clone()));
         }
         // Fail early, because reading the archive may take long.
-        self.survival(&chosen, None)?;
+        let first = self.survival(&chosen, None)?;
         let limit = match request.archive_timeout {
             Duration::ZERO => ARCHIVE_TIMEOUT,
             limit => limit.min(MAX_ARCHIVE_TIMEOUT),
         };
         let archive = self.read_archive(database, limit).await?;
+        let deadline = Instant::now() + SEARCH_TIMEOUT;
+        let mut survival = self.survival(&chosen, archive.wal())?;
+        while !has_searched(&survival, &first) && Instant::now() < deadline {
+            sleep(SEARCH_POLL_INTERVAL).await;
+            survival = self.survival(&chosen, archive.wal())?;
+        }
         Ok(HandoffReport {
-            survival: self.survival(&chosen, archive.wal())?,
+            survival,
             archive,
             is_source_primary: self.with_view(is_source_primary),
         })
     }
 
-    pub(super) fn survival(
+    /// Refuses a report whose position neither its members nor the archive have.
+    pub(super) async fn require_reachable(&self, confirmed: &Confirmation) -> Result<(), OpError> {
+        let database = self.followed_database()?;
+        let (chosen, end) = (confirmed.members.keys().cloned().collect(), confirmed.end);
+        let now = self.survival(&chosen, None)?;
+        if now.members.values().any(|wal| wal.includes(end)) {
+            return Ok(());
+        }
+        let own = now.confirmation.end;
+        let archive = match self.read_archive(database, ARCHIVE_TIMEOUT).await? {
+            ArchiveWal::Replayable(wal) if wal.end.includes(end) => return Ok(()),
+            ArchiveWal::Replayable(wal) => format!(" and the archive up to {}", wal.end),
+            ArchiveWal::Failed(cause) => format!(" and the archive cannot be used ({cause})"),
+            ArchiveWal::Unused | ArchiveWal::Behind => String::new(),
+        };
+        Err(OpError::Refused(format!(
+            "the report is out of date: it has {end}, but its members have WAL up to \
+             {own}{archive}; run `clusterctl handoff report-timestamp` again"
+        )))
+    }
+
+    /// The system identifier of the database that this standby cluster follows.
+    fn followed_database(&self) -> Result<u64, OpError> {
+        let local = self.cluster.local_status();
+        let text = match local.state.system_identifier {
+            _ if local.state.settings.standby_cluster.is_none() => {
+                "this site is active: it is not a standby cluster"
+            }
+            None => "this site has not copied the data of the active site yet",
+            Some(database) => return Ok(database),
+        };
+        Err(OpError::Refused(text.to_owned()))
+    }
+
+    fn survival(
         &self,
         chosen: &BTreeSet<MemberName>,
         archive: Option<SurvivingWal>,
     ) -> Result<Survival, OpError> {
-        let found = self.with_view(|view| survival(view, chosen, archive));
+        let mut found = self.with_view(|view| survival(view, chosen, archive));
+        if mutants::is_on(Mutant::ReportedTimeIsNow)
+            && let Ok(found) = &mut found
+        {
+            let now = u64::try_from(jiff::Timestamp::now().as_millisecond());
+            found.confirmation.last_commit_unix_ms = now.ok();
+        }
         found.map_err(|problems| {
             let mut lines: Vec<String> = problems.iter().map(UnusableMember::to_string).collect();
             lines.push("choose the participants with --members".to_owned());
@@ -174,6 +219,12 @@ impl HandoffContext {
             Err(error) => ArchiveWal::Failed(error.to_string()),
         })
     }
+}
+
+/// Whether every member has searched for commits in the WAL that it had replayed in `earlier`.
+fn has_searched(now: &Survival, earlier: &Survival) -> bool {
+    let mut members = now.members.values().zip(earlier.members.values());
+    members.all(|(now, earlier)| now.searched >= Some(earlier.replayed.end.lsn))
 }
 
 fn archive_reader(view: &ClusterView) -> Option<ArchiveReader> {

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use cluster_core::change::Command;
 use cluster_core::change::command::SiteCommand;
+use cluster_core::model::backup::restore_time;
 use cluster_core::model::site::HandoffStep;
 use cluster_core::model::{Assignment, ClusterState, Epoch, Settings, SettingsChange, TimelineId};
 use tokio::runtime::Handle;
@@ -169,8 +170,10 @@ impl StepRunner {
 
     async fn protect(&self, settings: &Settings) -> Result<String, StepError> {
         let protector = self.protector.as_ref().ok_or(StepError::NoRepository)?;
-        let id = protector.protect(&settings.recovery).await?;
-        Ok(format!("backup {id} passed a test restore"))
+        let (id, rto_ms) = protector.protect(&settings.recovery).await?;
+        // `dr status` reads the restore time from this text.
+        let restore_time = restore_time::suffix(rto_ms);
+        Ok(format!("backup {id} passed a test restore{restore_time}"))
     }
 }
 

@@ -134,6 +134,7 @@ mod tests {
             at_unix_ms: 0,
             confirmation: None,
             is_frozen: false,
+            promote_by: None,
             steps: done.iter().map(|step| (*step, state.clone())).collect(),
         };
         next_command(Some(&handoff), false)

@@ -1,13 +1,12 @@
 //! Starts and cancels the steps of a handoff. Starting a step again has no effect unless it failed.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use cluster_backup::format::time;
 use cluster_core::change::command::SiteCommand;
 use cluster_core::change::{Applied, Command};
+use cluster_core::model::ClusterState;
 use cluster_core::model::site::{Confirmation, HandoffStep, StepState};
-use cluster_core::model::{ClusterState, RequestId};
 use jiff::Timestamp;
 
 use super::report::{HandoffContext, HandoffReport, ReportRequest};
@@ -19,10 +18,6 @@ use crate::status::timestamp::timestamp_iso;
 
 /// How long this member may take to apply a committed command.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(5);
-/// Longer than the leader lets a resolution run.
-const RESOLUTION_TIMEOUT: Duration = Duration::from_secs(2 * 3600);
-/// The delay before a promotion is proposed again after a change of the Raft leader.
-const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// The options of every change.
 #[derive(Clone, Debug, Default)]
@@ -37,16 +32,19 @@ fn step_state(state: &ClusterState, step: HandoffStep) -> Option<&StepState> {
     state.site.handoff.as_ref()?.steps.get(&step)
 }
 
+fn is_promotion_requested(state: &ClusterState) -> bool {
+    current(state).is_some_and(|handoff| handoff.promote_by.is_some())
+}
+
 impl HandoffContext {
-    /// Accepts the report with this token and starts the resolution.
+    /// Accepts the report with this token, unless it is out of date, and starts the resolution.
     pub(crate) async fn resolve(&self, token: &str, change: &Change) -> Result<(), OpError> {
         let confirmation = token.trim().parse::<Confirmation>();
         let confirmation = confirmation.map_err(|error| OpError::invalid(error.to_string()))?;
         if self.cluster.local_status().state.site.confirmation() != Some(&confirmation) {
-            let members: BTreeSet<_> = confirmation.members.keys().cloned().collect();
-            self.survival(&members, None)?;
+            self.require_reachable(&confirmation).await?;
         }
-        self.start_resolution(confirmation, change).await
+        self.start_resolution(confirmation, false, change).await
     }
 
     /// Starts or retries a step that needs no report.
@@ -74,7 +72,7 @@ impl HandoffContext {
             .await
     }
 
-    /// Confirms the current state and starts the resolution; this member then starts the promotion.
+    /// Confirms the current state and starts the resolution; the leader then starts the promotion.
     /// Returns no report if the request was accepted before.
     pub(crate) async fn hand_off_database(
         &self,
@@ -94,73 +92,20 @@ impl HandoffContext {
         if let Some(reason) = objection(time, oldest, report.archive.error()) {
             return Err(OpError::Refused(reason));
         }
-        // A separate task, so that the operation survives the client's connection.
-        let (context, change) = (self.clone(), change.clone());
-        let started = tokio::spawn(async move {
-            context
-                .start_resolution(confirmation.clone(), &change)
-                .await?;
-            if !change.dry_run {
-                tokio::spawn(context.promote_when_resolved(confirmation, change.by));
-            }
-            Ok::<(), OpError>(())
-        });
-        started.await.map_err(|_| ProposeError::Unknown)??;
+        self.start_resolution(confirmation, true, change).await?;
         Ok(Some(report))
-    }
-
-    async fn promote_when_resolved(self, confirmation: Confirmation, by: String) {
-        let promoting = self.promote(&confirmation, by);
-        let cause = match tokio::time::timeout(RESOLUTION_TIMEOUT, promoting).await {
-            Ok(Ok(())) => return,
-            Ok(Err(error)) => error.to_string(),
-            Err(_) => "timed out".to_owned(),
-        };
-        tracing::warn!(cause, "could not start the promotion of the handoff");
-    }
-
-    /// Does nothing if the handoff is cancelled or restarted first.
-    async fn promote(&self, confirmation: &Confirmation, by: String) -> Result<(), OpError> {
-        let mut updates = self.cluster.subscribe();
-        let id_of = |state: &ClusterState| -> Option<RequestId> {
-            let is_same = state.site.confirmation() == Some(confirmation);
-            let handoff = state.site.handoff.as_ref().filter(|_| is_same);
-            handoff.map(|handoff| handoff.id.clone())
-        };
-        let Some(id) = id_of(&self.cluster.local_status().state) else {
-            return Ok(());
-        };
-        let change = Change {
-            id: id.0.clone(),
-            by,
-            dry_run: false,
-        };
-        loop {
-            let local = std::sync::Arc::clone(&updates.borrow_and_update());
-            if id_of(&local.state).as_ref() != Some(&id) {
-                return Ok(());
-            }
-            let resolution = step_state(&local.state, HandoffStep::Resolution);
-            if !matches!(resolution, Some(StepState::Done { .. })) {
-                updates.changed().await.map_err(|_| ProposeError::Unknown)?;
-                continue;
-            }
-            match self.begin(HandoffStep::Promotion, &change).await {
-                Err(OpError::Propose(ProposeError::NoLeader(_) | ProposeError::Unknown)) => {}
-                result => return result,
-            }
-            tokio::time::sleep(RETRY_DELAY).await;
-        }
     }
 
     async fn start_resolution(
         &self,
         confirmation: Confirmation,
+        promotes: bool,
         change: &Change,
     ) -> Result<(), OpError> {
         let command = SiteCommand::Resolve {
             id: request_id(&change.id)?,
             confirmation,
+            promotes,
             by: change.by.clone(),
         };
         self.record(command, Some(HandoffStep::Resolution), change.dry_run)
@@ -184,7 +129,10 @@ impl HandoffContext {
             return Ok(());
         }
         let applied = updates.wait_for(|now| match step {
-            Some(step) => step_state(&now.state, step) != step_state(&before.state, step),
+            Some(step) => {
+                step_state(&now.state, step) != step_state(&before.state, step)
+                    || is_promotion_requested(&now.state) && !is_promotion_requested(&before.state)
+            }
             None => now.state.site.handoff.is_none(),
         });
         match tokio::time::timeout(APPLY_TIMEOUT, applied).await {

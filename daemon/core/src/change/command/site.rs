@@ -77,6 +77,9 @@ pub enum SiteCommand {
     Resolve {
         id: RequestId,
         confirmation: Confirmation,
+        /// Whether the leader starts the promotion once the state is resolved.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        promotes: bool,
         by: String,
     },
     /// A participant has the confirmed WAL: stops replication from the other site.
@@ -98,9 +101,16 @@ pub enum SiteCommand {
     RestartHandoff { revision: u64, cause: String },
     /// Abandons a handoff that has not promoted a primary.
     CancelHandoff { by: String },
+    /// Records that every member supports this feature version.
+    RecordFeatureVersion { version: u32 },
 }
 
 impl SiteCommand {
+    /// Whether this stores a pairing with the networks of the other site.
+    pub(in crate::change) fn stores_networks(&self) -> bool {
+        matches!(self, SiteCommand::Pair { pairing, .. } if !pairing.other_networks.is_empty())
+    }
+
     /// Whether any member may submit the command, as opposed to only the leader's rules.
     pub fn is_request(&self) -> bool {
         match self {
@@ -121,6 +131,7 @@ impl SiteCommand {
             }
             SiteCommand::ReserveTimelines { .. }
             | SiteCommand::RecordBackupSettings { .. }
+            | SiteCommand::RecordFeatureVersion { .. }
             | SiteCommand::StopPrimary { .. }
             | SiteCommand::RecordFinalPosition { .. }
             | SiteCommand::Demote { .. }

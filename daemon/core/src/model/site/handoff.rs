@@ -103,6 +103,10 @@ pub struct Handoff {
     pub confirmation: Option<Confirmation>,
     /// Whether the members have stopped following the other site and its archive.
     pub is_frozen: bool,
+    /// The actor on whose behalf the leader starts the promotion once the state is resolved. It is
+    /// discarded with the confirmation.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub promote_by: Option<String>,
     /// The steps that have been started.
     pub steps: BTreeMap<HandoffStep, StepState>,
 }

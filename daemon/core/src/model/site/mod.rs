@@ -105,6 +105,10 @@ pub struct Pairing {
     pub other_peers: Vec<String>,
     /// The other site's PostgreSQL servers, with the slot that it keeps for this site.
     pub other_postgres: RemotePrimary,
+    /// The networks and host names from which those servers connect, which `pg_hba.conf` admits.
+    /// Empty in a pairing of feature version 4, which has `hba` settings instead.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub other_networks: Vec<String>,
 }
 
 /// What the next primary of a promoted site must satisfy. Kept until a primary is activated.
@@ -151,6 +155,10 @@ pub struct SiteState {
     pub handoff: Option<Handoff>,
     /// Copies of diverged data that were made before this log index may be removed.
     pub discarded_before: u64,
+    /// A feature version that every member has reported. A standby cluster records it in advance,
+    /// because a member may be unreachable during a handoff.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub feature_version: Option<u32>,
 }
 
 impl SiteState {

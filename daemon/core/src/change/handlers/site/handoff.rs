@@ -26,6 +26,7 @@ fn pending_or_new<'a>(
         at_unix_ms: at.unix_ms,
         confirmation: None,
         is_frozen: false,
+        promote_by: None,
         steps: BTreeMap::new(),
     })
 }
@@ -66,6 +67,7 @@ fn fail(state: &mut ClusterState, at: EntryContext, step: HandoffStep, cause: &s
 fn discard_confirmation(state: &mut ClusterState, at: EntryContext) {
     if let Some(handoff) = &mut state.site.handoff {
         (handoff.confirmation, handoff.is_frozen) = (None, false);
+        handoff.promote_by = None;
         handoff.steps.retain(|step, _| !step.restarts_on_failure());
     }
     if let Some(promotion) = state.site.promotion.take() {
@@ -78,11 +80,16 @@ pub(super) fn resolve(
     state: &mut ClusterState,
     at: EntryContext,
     id: &RequestId,
-    confirmation: &Confirmation,
+    (confirmation, promotes): (&Confirmation, bool),
     by: &str,
 ) -> Result<Applied, Rejected> {
     if state.site.confirmation() == Some(confirmation) {
-        return Ok(Applied::Unchanged);
+        let handoff = pending_or_new(state, at, id, by);
+        if !promotes || handoff.promote_by.is_some() {
+            return Ok(Applied::Unchanged);
+        }
+        handoff.promote_by = Some(by.to_owned());
+        return Ok(Applied::Changed);
     }
     require_passive(state)?;
     for (name, incarnation) in &confirmation.members {
@@ -103,7 +110,9 @@ pub(super) fn resolve(
     }
     pending_or_new(state, at, id, by);
     discard_confirmation(state, at);
-    pending_or_new(state, at, id, by).confirmation = Some(confirmation.clone());
+    let handoff = pending_or_new(state, at, id, by);
+    handoff.confirmation = Some(confirmation.clone());
+    handoff.promote_by = promotes.then(|| by.to_owned());
     let detail = format!("all WAL up to {} survives", confirmation.end);
     succeed(state, at, HandoffStep::Confirmation, detail);
     start(state, at, HandoffStep::Resolution, Some(by));

@@ -41,6 +41,10 @@ fn dispatch(
             let before = std::mem::replace(&mut state.site.other_backup_settings, settings.clone());
             Ok(changed(before != *settings))
         }
+        SiteCommand::RecordFeatureVersion { version } => {
+            let before = state.site.feature_version.replace(*version);
+            Ok(changed(before != Some(*version)))
+        }
         SiteCommand::ConfirmActive { by } => pairing::confirm_active(state, at, by),
         SiteCommand::DiscardDiverged { by } => {
             state.site.discarded_before = at.index;
@@ -69,8 +73,9 @@ fn dispatch(
         SiteCommand::Resolve {
             id,
             confirmation,
+            promotes,
             by,
-        } => handoff::resolve(state, at, id, confirmation, by),
+        } => handoff::resolve(state, at, id, (confirmation, *promotes), by),
         SiteCommand::Freeze { attempt } => handoff::freeze(state, *attempt),
         SiteCommand::BeginStep { id, step, by } => handoff::begin_step(state, at, id, *step, by),
         SiteCommand::EndStep {

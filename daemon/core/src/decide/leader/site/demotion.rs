@@ -10,7 +10,7 @@ use crate::decide::leader::failover::candidate::collect_seals;
 use crate::decide::reason::Reason;
 use crate::decide::verdict::Verdict;
 use crate::model::cluster::view::ClusterView;
-use crate::model::site::{Demotion, DemotionStage, WalEnd};
+use crate::model::site::{Demotion, DemotionStage, RemoteProbe, WalEnd};
 
 /// How long the other site may take to catch up while the primary still accepts writes.
 const PREPARE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -59,10 +59,7 @@ pub fn advance_demotion(view: &ClusterView) -> Verdict {
             (Target::Passive(end), Some(own)) if is_near(end, own) => {
                 return advance(SiteCommand::StopPrimary { id }, "stopping the primary");
             }
-            (Target::Passive(end), _) => {
-                let text = format!("the other site has not caught up: its WAL ends at {end}");
-                (PREPARE_TIMEOUT, text)
-            }
+            (Target::Passive(end), _) => (PREPARE_TIMEOUT, not_caught_up(end)),
             (Target::Unusable(cause), _) => (PREPARE_TIMEOUT, cause),
         },
         DemotionStage::Stopping => match final_position(view) {
@@ -136,9 +133,28 @@ fn target(view: &ClusterView) -> Target {
             (None, None) => unusable("the WAL position of the other site is unknown"),
         };
     }
-    let Some(probe) = remote_probe(view) else {
-        return unusable("the other site has not answered");
-    };
+    match remote_probe(view) {
+        Some(probe) => probed_target(view, probe),
+        None => unusable("the other site has not answered"),
+    }
+}
+
+/// Why the demotion of an unpaired cluster could not begin now, given a probe of its target.
+pub fn probed_obstacle(view: &ClusterView, probe: &RemoteProbe) -> Option<String> {
+    match probed_target(view, probe) {
+        Target::Active => None,
+        Target::Passive(end) if most_wal(view).is_some_and(|own| is_near(end, own)) => None,
+        Target::Passive(end) => Some(not_caught_up(end)),
+        Target::Unusable(cause) => Some(cause),
+    }
+}
+
+fn not_caught_up(end: WalEnd) -> String {
+    format!("the other site has not caught up: its WAL ends at {end}")
+}
+
+fn probed_target(view: &ClusterView, probe: &RemoteProbe) -> Target {
+    let unusable = |text: &str| Target::Unusable(text.to_owned());
     let timeline = view.state.reign.as_ref().map(|epoch| epoch.timeline);
     match probe.server {
         None => {

@@ -1,6 +1,7 @@
 //! The leader rule that completes or fails the steps of a handoff.
 //!
-//! Operators start the steps. The primary's daemon runs the migration and the protection.
+//! Operators start the steps, or ask in advance for the promotion. The primary's daemon runs the
+//! migration and the protection.
 
 use std::time::Duration;
 
@@ -8,6 +9,7 @@ use super::propose_site;
 use super::report::end_of;
 use super::term::{is_fenced, other};
 use crate::change::command::SiteCommand;
+use crate::change::feature;
 use crate::decide::leader::failover::candidate::collect_seals;
 use crate::decide::reason::Reason;
 use crate::decide::verdict::Verdict;
@@ -33,7 +35,7 @@ enum Progress {
 pub fn advance_handoff(view: &ClusterView) -> Verdict {
     let site = &view.state.site;
     let Some(handoff) = &site.handoff else {
-        return Verdict::Pass;
+        return record_feature_version(view);
     };
     // The first grant clears the standby leader. After it, failures are ordinary failovers.
     let confirmation = site.confirmation();
@@ -71,10 +73,29 @@ pub fn advance_handoff(view: &ClusterView) -> Verdict {
         };
         return propose_site(end, reason);
     }
-    waiting
+    match waiting {
+        Verdict::Pass => record_feature_version(view),
+        waiting => waiting,
+    }
 }
 
-/// Restarts the handoff, or stops replication once a participant has the confirmed WAL.
+/// Lets a standby cluster accept `handoff database` later, when some members may be unreachable.
+fn record_feature_version(view: &ClusterView) -> Verdict {
+    let (state, version) = (view.state, feature::DRILLS);
+    let is_due = state.settings.standby_cluster.is_some()
+        && state.standby_leader.is_some()
+        && state.site.feature_version < Some(version)
+        && feature::check(version, state, view.reports).is_ok();
+    if !is_due {
+        return Verdict::Pass;
+    }
+    let text = format!("every member supports feature version {version}");
+    let record = SiteCommand::RecordFeatureVersion { version };
+    propose_site(record, Reason::SiteUpdated(text))
+}
+
+/// Restarts the handoff, stops replication once a participant has the confirmed WAL, or starts a
+/// promotion that was requested with the resolution.
 fn before_promotion(
     view: &ClusterView,
     handoff: &Handoff,
@@ -87,6 +108,18 @@ fn before_promotion(
         let (revision, reason) = (view.state.site.revision, Reason::Handoff(cause.clone()));
         let restart = SiteCommand::RestartHandoff { revision, cause };
         return Some(propose_site(restart, reason));
+    }
+    if let Some(by) = &handoff.promote_by
+        && handoff.is_done(HandoffStep::Resolution)
+        && !handoff.is_running(HandoffStep::Promotion)
+    {
+        let begin = SiteCommand::BeginStep {
+            id: handoff.id.clone(),
+            step: HandoffStep::Promotion,
+            by: by.clone(),
+        };
+        let text = "the state is resolved; starting the promotion".to_owned();
+        return Some(propose_site(begin, Reason::Handoff(text)));
     }
     let attempt = handoff.attempt(HandoffStep::Resolution)?;
     let reports = confirmation

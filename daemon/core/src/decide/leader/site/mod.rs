@@ -12,7 +12,7 @@ use crate::change::command::SiteCommand;
 use crate::decide::reason::Reason;
 use crate::decide::verdict::{Verdict, propose};
 
-pub use demotion::advance_demotion;
+pub use demotion::{advance_demotion, probed_obstacle};
 pub use gate::RETURNING_AFTER;
 pub use handoff::advance_handoff;
 pub use report::{remote_probe, site_report};
