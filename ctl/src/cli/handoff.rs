@@ -35,8 +35,8 @@ pub enum HandoffCommand {
     Reprovision(StepArgs),
     /// Step 6: copy the backup schedules and run the on_handoff hook
     Migrate(StepArgs),
-    /// Step 7: take a full backup and verify it by a test restore
-    Protect(StepArgs),
+    /// Step 7: take a full backup and verify it by a test restore; optionally add a passive site
+    Protect(Box<Protect>),
     /// Run the remaining steps in order, once the state is resolved
     Finish(StepArgs),
     /// Abandon a handoff that has not promoted a member
@@ -82,6 +82,29 @@ pub struct ResetState {
     /// Accept this output of `report-timestamp -o json`; - reads standard input
     #[arg(long, value_name = "FILE", conflicts_with = "token")]
     pub report: Option<PathBuf>,
+    /// Dry run, reason and timeout.
+    #[command(flatten)]
+    pub step: StepArgs,
+}
+
+/// Arguments of `handoff protect`.
+#[derive(Clone, Debug, Args)]
+pub struct Protect {
+    /// Then pair with the standby cluster that has these members (gRPC addresses)
+    #[arg(
+        long,
+        value_name = "HOST:PORT",
+        value_delimiter = ',',
+        requires = "other_token_file"
+    )]
+    pub other_endpoints: Vec<String>,
+    /// Read the standby cluster's admin token from this file
+    #[arg(long, value_name = "PATH", requires = "other_endpoints")]
+    pub other_token_file: Option<PathBuf>,
+    /// Verify the standby cluster against the CA certificates in this file (default: as for this
+    /// cluster)
+    #[arg(long, value_name = "PATH", requires = "other_endpoints")]
+    pub other_tls_ca: Option<PathBuf>,
     /// Dry run, reason and timeout.
     #[command(flatten)]
     pub step: StepArgs,

@@ -1,6 +1,7 @@
 //! `handoff`: moves the database to this site after a disaster.
 
 mod progress;
+mod protect;
 mod render;
 
 use std::io::Read as _;
@@ -10,12 +11,14 @@ use std::time::Duration;
 use cluster_core::model::site::{Confirmation, HandoffStep};
 use cluster_proto::v1::{self, handoffs_client::HandoffsClient};
 
-use crate::cli::handoff::{HandoffCommand, HandoffDatabase, ReportTimestamp, ResetState, StepArgs};
+use crate::cli::handoff::{
+    HandoffCommand, HandoffDatabase, Protect, ReportTimestamp, ResetState, StepArgs,
+};
 use crate::commands::Context;
 use crate::exit::{CliError, ExitKind};
-use crate::output::confirm;
+use crate::output::{Report, confirm};
 
-use progress::{Session, state_of};
+use progress::{Session, state_of, unchanged};
 
 /// Time for a reply, in addition to reading the archive.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(20);
@@ -41,17 +44,18 @@ pub async fn run(context: &Context, command: &HandoffCommand) -> Result<(), CliE
         HandoffCommand::ResetState(args) => return Box::pin(reset_state(context, args)).await,
         HandoffCommand::Database(args) => return Box::pin(database(context, args)).await,
         HandoffCommand::Finish(args) => return Box::pin(finish(context, args)).await,
+        HandoffCommand::Protect(args) => return Box::pin(protect_site(context, args)).await,
         HandoffCommand::Cancel(args) => return Box::pin(cancel(context, args)).await,
         HandoffCommand::Deprovision(args) => (HandoffStep::Deprovisioning, args),
         HandoffCommand::Promote(args) => (HandoffStep::Promotion, args),
         HandoffCommand::Reprovision(args) => (HandoffStep::Reprovisioning, args),
         HandoffCommand::Migrate(args) => (HandoffStep::Migration, args),
-        HandoffCommand::Protect(args) => (HandoffStep::Protection, args),
     };
     if is_dangerous(step) {
         require_terminal(context, args)?;
     }
-    Box::pin(run_steps(context, &[step], args)).await
+    let report = Box::pin(run_steps(context, &[step], args)).await?;
+    context.write(&report)
 }
 
 fn is_dangerous(step: HandoffStep) -> bool {
@@ -103,10 +107,15 @@ async fn report_timestamp(context: &Context, args: &ReportTimestamp) -> Result<(
         HandoffsClient::new(channel).report_timestamp(request).await
     };
     let limit = Some(args.timeout.saturating_add(REPLY_TIMEOUT));
-    let report = context.client.change_on(limit, message, call).await?;
+    let report = context.client.change_on(limit, message, call).await;
+    let report = report.map_err(unchanged)?;
     warn_of_live_source(report.is_source_primary);
-    warn_of_archive(&report);
-    context.write(&render::report(&report, context.paint))
+    context.write(&render::report(&report, context.paint))?;
+    let Some(error) = &report.archive_error else {
+        return Ok(());
+    };
+    let text = format!("the report is incomplete: the upstream archive is not counted: {error}");
+    Err(CliError::new(ExitKind::Failed, text))
 }
 
 fn warn_of_archive(report: &v1::HandoffReport) {
@@ -152,8 +161,10 @@ async fn reset_state(context: &Context, args: &ResetState) -> Result<(), CliErro
     };
     let call =
         |channel, request| async move { HandoffsClient::new(channel).reset_state(request).await };
-    let preview = session.send(None, message(session.change(true)), call);
-    warn_of_live_source(preview.await?.is_source_primary);
+    // The member reads the archive if the participants lack the reported position.
+    let limit = Some(ARCHIVE_TIMEOUT + REPLY_TIMEOUT);
+    let preview = session.send(limit, message(session.change(true)), call);
+    warn_of_live_source(preview.await.map_err(unchanged)?.is_source_primary);
     let effects = [format!(
         "keep all WAL up to {} (last commit: {}) and {}",
         confirmation.end,
@@ -165,7 +176,7 @@ async fn reset_state(context: &Context, args: &ResetState) -> Result<(), CliErro
     }
     ask(context, &effects)?;
     session.restart_timer();
-    let started = session.send(None, message(session.change(false)), call);
+    let started = session.send(limit, message(session.change(false)), call);
     let started = started.await?;
     let status = session.wait(HandoffStep::Resolution, started).await?;
     context.write(&render::status(&status, context.paint))
@@ -188,7 +199,7 @@ async fn database(context: &Context, args: &HandoffDatabase) -> Result<(), CliEr
     let is_previewed = args.step.change.dry_run || !context.global.yes;
     if is_previewed {
         let preview = session.send(limit, message(session.change(true)), call);
-        let report = preview.await?.report.unwrap_or_default();
+        let report = preview.await.map_err(unchanged)?.report.unwrap_or_default();
         warn_of_live_source(report.is_source_primary);
         warn_of_archive(&report);
         let effects = [HandoffStep::Resolution, HandoffStep::Promotion];
@@ -211,12 +222,21 @@ async fn database(context: &Context, args: &HandoffDatabase) -> Result<(), CliEr
         warn_of_archive(report);
     }
     let started = reply.status.unwrap_or_default();
-    session.wait(HandoffStep::Resolution, started).await?;
-    // The member starts the promotion by itself, unless it has failed meanwhile.
-    let started = session.begin(HandoffStep::Promotion, false).await;
-    let started = started.map_err(after_changes)?;
-    let status = session.wait(HandoffStep::Promotion, started).await?;
+    let resolved = session.wait(HandoffStep::Resolution, started).await?;
+    // The Raft leader starts the promotion.
+    let status = session.wait(HandoffStep::Promotion, resolved).await?;
     context.write(&render::status(&status, context.paint))
+}
+
+/// Runs the protection. A pairing is checked before the backup, and made after it.
+async fn protect_site(context: &Context, args: &Protect) -> Result<(), CliError> {
+    let mut pairing = protect::pair(context, args, true).await?;
+    let report = Box::pin(run_steps(context, &[HandoffStep::Protection], &args.step)).await?;
+    if !args.step.change.dry_run {
+        let paired = protect::pair(context, args, false).await;
+        pairing = paired.map_err(after_changes)?;
+    }
+    context.write(&protect::with_pairing(report, pairing))
 }
 
 /// Earlier steps of this command have changed the cluster, which these exit codes would deny.
@@ -238,10 +258,7 @@ async fn finish(context: &Context, args: &StepArgs) -> Result<(), CliError> {
     }
     let mut steps = HandoffStep::ALL.to_vec();
     steps.retain(|step| state_of(&status, *step) != "done");
-    if steps.is_empty() {
-        return context.write(&render::status(&status, context.paint));
-    }
-    run_steps(context, &steps, args).await
+    context.write(&run_steps(context, &steps, args).await?)
 }
 
 /// Runs the steps in order, and stops at the first that fails.
@@ -249,16 +266,17 @@ async fn run_steps(
     context: &Context,
     steps: &[HandoffStep],
     args: &StepArgs,
-) -> Result<(), CliError> {
+) -> Result<Report, CliError> {
     let mut session = Session::new(&context.client, args);
     let Some(first) = steps.first() else {
-        return Ok(());
+        let status = progress::status(&context.client).await?;
+        return Ok(render::status(&status, context.paint));
     };
-    let mut status = session.begin(*first, true).await?;
+    let mut status = session.begin(*first, true).await.map_err(unchanged)?;
     let effects: Vec<String> = steps.iter().map(|step| effect(*step).to_owned()).collect();
     warn_of_live_source(status.is_source_primary);
     if args.change.dry_run {
-        return context.write(&render::dry_run(&effects));
+        return Ok(render::dry_run(&effects));
     }
     if steps.iter().copied().any(is_dangerous) {
         ask(context, &effects)?;
@@ -271,7 +289,7 @@ async fn run_steps(
         };
         status = session.wait(*step, started).await?;
     }
-    context.write(&render::status(&status, context.paint))
+    Ok(render::status(&status, context.paint))
 }
 
 async fn cancel(context: &Context, args: &StepArgs) -> Result<(), CliError> {
@@ -279,7 +297,8 @@ async fn cancel(context: &Context, args: &StepArgs) -> Result<(), CliError> {
     let call = |channel, request| async move {
         HandoffsClient::new(channel).cancel_handoff(request).await
     };
-    let before = session.send(None, session.change(true), call).await?;
+    let before = session.send(None, session.change(true), call).await;
+    let before = before.map_err(unchanged)?;
     let steps = [HandoffStep::Deprovisioning, HandoffStep::Promotion];
     if steps
         .iter()

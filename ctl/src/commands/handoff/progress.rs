@@ -38,6 +38,16 @@ fn detail_of(status: &v1::HandoffStatus, step: HandoffStep) -> &str {
     detail.unwrap_or_default()
 }
 
+/// Corrects the message of a report or a dry run that got no answer, because it cannot have changed
+/// anything.
+pub(super) fn unchanged(error: CliError) -> CliError {
+    if error.kind != ExitKind::TimedOut {
+        return error;
+    }
+    let cause = error.message.split(';').next().unwrap_or_default();
+    CliError::new(error.kind, format!("{cause}; nothing was changed"))
+}
+
 /// One command's requests, which share an id and a deadline.
 pub(super) struct Session<'a> {
     client: &'a Client,
@@ -172,6 +182,8 @@ fn is_done(
              report-timestamp` again",
             detail_of(now, failed)
         ),
+        // The leader starts a promotion that was requested with the resolution.
+        ("pending", _) if step == HandoffStep::Promotion && !is_replaced => return Ok(false),
         ("running", _) if !is_replaced => return Ok(false),
         ("done", _) if !is_replaced => return Ok(true),
         ("failed", _) => format!("{step}: {}", detail_of(now, step)),
