@@ -2,12 +2,17 @@
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
+use std::thread;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use cluster_tests::clients::writer::clock;
+use cluster_tests::cluster::host::Host;
+use cluster_tests::cluster::member::{is_stopped, signal};
 use cluster_tests::{Cluster, ClusterBuilder, Sites, WAIT_TIMEOUT, orphans, wait_until};
+use nix::sys::signal::Signal;
 use serde_json::Value;
+use tempfile::TempDir;
 
 const GUIDE: &str = include_str!("../../../docs/guides/handoff.md");
 
@@ -19,7 +24,7 @@ echo "$1 $2" >> calls
 "#;
 
 /// The exit codes of `clusterctl`.
-const REFUSED: i32 = 3;
+pub(super) const REFUSED: i32 = 3;
 const TIMED_OUT: i32 = 5;
 const FAILED: i32 = 7;
 
@@ -51,7 +56,7 @@ fn run_documented(site: &Cluster, subcommand: &str) -> Result<String> {
 }
 
 /// Runs `clusterctl`, and requires this exit code and these words in the error.
-fn fails(site: &Cluster, arguments: &[&str], code: i32, words: &str) -> Result<()> {
+pub(super) fn fails(site: &Cluster, arguments: &[&str], code: i32, words: &str) -> Result<()> {
     let output = orphans::output(&mut site.ctl_command(arguments)?)?;
     let error = String::from_utf8_lossy(&output.stderr);
     ensure!(
@@ -67,7 +72,7 @@ fn json(site: &Cluster, arguments: &[&str]) -> Result<Value> {
     Ok(serde_json::from_str(&output)?)
 }
 
-fn report(site: &Cluster) -> Result<Value> {
+pub(super) fn report(site: &Cluster) -> Result<Value> {
     json(site, &documented("report-timestamp")?).context("report-timestamp")
 }
 
@@ -75,7 +80,7 @@ fn status(site: &Cluster) -> Result<Value> {
     json(site, &documented("status")?)
 }
 
-fn wait_rows(site: &Cluster, member: usize, table: &str, at_least: u32) -> Result<()> {
+pub(super) fn wait_rows(site: &Cluster, member: usize, table: &str, at_least: u32) -> Result<()> {
     let query = format!("SELECT count(*) >= {at_least} FROM {table}");
     wait_until(&query, WAIT_TIMEOUT, || match site.sql(member, &query) {
         Ok(rows) if rows == ["t"] => Ok(()),
@@ -83,21 +88,76 @@ fn wait_rows(site: &Cluster, member: usize, table: &str, at_least: u32) -> Resul
     })
 }
 
-fn one_member(name: &str) -> ClusterBuilder {
+pub(super) fn one_member(name: &str) -> ClusterBuilder {
     ClusterBuilder::new(name).members(1, 0)
+}
+
+/// Writes a script into a new directory. Returns that, and the table that configures the hook.
+pub(super) fn install_hook(name: &str, script: &str) -> Result<(TempDir, String)> {
+    let directory = tempfile::tempdir()?;
+    fs::set_permissions(directory.path(), fs::Permissions::from_mode(0o777))?;
+    let hook = directory.path().join("hook");
+    fs::write(&hook, script)?;
+    fs::set_permissions(&hook, fs::Permissions::from_mode(0o755))?;
+    let table = format!("[callbacks.{name}]\ncommand = [\"{}\"]\n", hook.display());
+    Ok((directory, table))
+}
+
+/// Stops the process that reads the archive for a report, if one runs on this host.
+fn suspend_archive_reader(host: &Host) -> Option<i32> {
+    let is_reader = |pid: i32| {
+        let arguments = fs::read_to_string(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+        arguments.split('\0').any(|word| word == "replayable")
+    };
+    let mut pids = host.processes().into_iter().map(|(pid, _)| pid);
+    let pid = pids.find(|pid| is_reader(*pid))?;
+    signal(pid, Signal::SIGSTOP).ok()?;
+    let stopped = wait_until("the reader to stop", WAIT_TIMEOUT, || {
+        is_stopped(pid).then_some(()).ok_or_else(String::new)
+    });
+    // A process that has exited has no arguments.
+    (stopped.is_ok() && is_reader(pid)).then_some(pid)
+}
+
+/// Kills the daemon of a warm site while it reads the archive for a report, and restarts it.
+fn kill_during_confirmation(site: &mut Cluster) -> Result<()> {
+    for _ in 0..20 {
+        let mut command = site.ctl_command(&documented("report-timestamp")?)?;
+        let client = thread::spawn(move || orphans::output(&mut command));
+        let reader = wait_until("the report to begin or end", 2 * WAIT_TIMEOUT, || {
+            let reader = suspend_archive_reader(&site.members[0].host);
+            let is_over = reader.is_some() || client.is_finished();
+            is_over.then_some(reader).ok_or_else(String::new)
+        })?;
+        let Some(reader) = reader else {
+            continue;
+        };
+        site.members[0].kill_daemon()?;
+        // It may have been killed with the daemon.
+        let _ = signal(reader, Signal::SIGKILL);
+        let output = client.join().ok().context("the thread panicked")??;
+        let error = String::from_utf8_lossy(&output.stderr);
+        ensure!(
+            !output.status.success() && !error.contains("may or may not"),
+            "{}: {error}",
+            output.status
+        );
+        return site.members[0].start();
+    }
+    bail!("every report ended before it could be interrupted")
+}
+
+fn wait_archive_is_read(site: &Cluster) -> Result<()> {
+    wait_until("the warm site to read the archive", WAIT_TIMEOUT, || {
+        let shown = report(site).map_err(|error| format!("{error:#}"))?;
+        let is_reading = shown["archive"]["state"] == "replayable";
+        is_reading.then_some(()).ok_or(shown.to_string())
+    })
 }
 
 #[test]
 fn every_commit_up_to_the_reported_time_survives_the_seven_steps() -> Result<()> {
-    let directory = tempfile::tempdir()?;
-    fs::set_permissions(directory.path(), fs::Permissions::from_mode(0o777))?;
-    let hook = directory.path().join("hook");
-    fs::write(&hook, HOOK)?;
-    fs::set_permissions(&hook, fs::Permissions::from_mode(0o755))?;
-    let table = format!(
-        "[callbacks.on_handoff]\ncommand = [\"{}\"]\n",
-        hook.display()
-    );
+    let (directory, table) = install_hook("on_handoff", HOOK)?;
     let second = one_member("handoff-second").repository().config(&table);
     let mut sites = Sites::start(one_member("handoff-first"), second)?;
     let schedule = "backup_schedule=daily 03:00";
@@ -244,11 +304,11 @@ fn a_warm_site_replays_the_archive_before_its_promotion() -> Result<()> {
     first.sql(0, "INSERT INTO t VALUES (2)")?;
     first.wait_archived()?;
     wait_rows(second, 0, "t", 2).context("start the warm site")?;
-    wait_until("the warm site to read the archive", WAIT_TIMEOUT, || {
-        let shown = report(second).map_err(|error| format!("{error:#}"))?;
-        let is_reading = shown["archive"]["state"] == "replayable";
-        is_reading.then_some(()).ok_or(shown.to_string())
-    })?;
+    wait_archive_is_read(second)?;
+    kill_during_confirmation(second).context("step 1")?;
+    wait_archive_is_read(second)?;
+    let unchanged = status(second)?;
+    ensure!(unchanged["id"].is_null(), "{unchanged}");
 
     second.sql(0, "SELECT pg_wal_replay_pause()")?;
     first.sql(0, "INSERT INTO t VALUES (3)")?;
@@ -269,11 +329,18 @@ fn a_warm_site_replays_the_archive_before_its_promotion() -> Result<()> {
         "{shown}"
     );
 
-    // The promotion waits for the archive, and then needs no client.
+    first.close_repository()?;
+    let unreadable = documented("report-timestamp")?;
+    fails(second, &unreadable, FAILED, "archive is not counted")?;
+    first.open_repository()?;
+
+    // The promotion waits for the archive, and then needs neither the client nor the same daemon.
     let database = [documented("database")?, vec!["--timeout", "8s"]].concat();
     fails(second, &database, TIMED_OUT, "resolution has not ended")?;
     ensure!(second.primaries().is_empty(), "promoted too early");
+    second.members[0].kill_daemon()?;
     second.sql(0, "SELECT pg_wal_replay_resume()")?;
+    second.members[0].start()?;
     second.wait_primary(WAIT_TIMEOUT).context("the promotion")?;
     let rows = second.sql(0, "SELECT count(*) FROM t")?;
     ensure!(rows == ["4"], "{rows:?}");
