@@ -134,6 +134,14 @@ fn feature_version_4() -> Result<()> {
     check::<model::site::SiteReport>("feature-4/site_report", Policy::Extensible)
 }
 
+#[test]
+fn feature_version_5() -> Result<()> {
+    check::<change::StampedCommand>("feature-5/command", Policy::Exact)?;
+    check::<model::ClusterState>("feature-5/cluster_state", Policy::Exact)?;
+    check::<model::MemberReport>("feature-5/member_report", Policy::Extensible)?;
+    check::<model::site::SiteReport>("feature-5/site_report", Policy::Extensible)
+}
+
 /// The previous release cannot decode a message with an unknown variant, and these are sent unconditionally.
 #[test]
 fn enums_in_reports_and_guard_messages_have_no_new_variants() -> Result<()> {

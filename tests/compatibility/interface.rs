@@ -28,6 +28,7 @@ fn commands_and_flags() -> Result<()> {
     for command in ["ahead", "rebuild", "sandbox"] {
         from_help(&["clusterd-backup", command], &mut names)?;
     }
+    from_help(&["clusterd-backup", "drill"], &mut names)?;
     require_no_removals("command_line.txt", &names)
 }
 

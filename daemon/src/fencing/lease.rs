@@ -13,10 +13,11 @@ use std::time::Duration;
 
 use cluster_core::model::cluster::lease::{BootTime, Holder, LeaseTimes};
 use cluster_core::model::{Epoch, Incarnation, SyncQuorumId};
-use clusterd_guard::clock;
 use tokio::sync::{mpsc, watch};
 
 use crate::fencing::deadline::DeadlineGuard;
+pub use crate::fencing::host_clock::now;
+use crate::fencing::host_clock::{clock_shift_ms, process_started};
 use crate::status::model::LeaseView;
 
 /// Maximum number of outstanding renewals; older ones are dropped.
@@ -62,6 +63,7 @@ pub enum RenewOutcome {
 enum Message {
     SetWanted(Option<(Epoch, Incarnation)>),
     RenewNow,
+    Suspend(Option<(Epoch, BootTime)>),
     Answer { attempt: u64, outcome: RenewOutcome },
     Times(LeaseTimes),
     Stop,
@@ -72,6 +74,15 @@ enum Message {
 pub struct LeaseKeeper {
     messages: Sender<Message>,
     shared: Arc<Shared>,
+}
+
+/// Dropping this resumes the renewals that [`LeaseKeeper::suspend_renewals`] stopped.
+pub struct Suspension(Sender<Message>);
+
+impl Drop for Suspension {
+    fn drop(&mut self) {
+        let _ = self.0.send(Message::Suspend(None));
+    }
 }
 
 struct Shared {
@@ -98,11 +109,6 @@ impl LeaseView for LeaseKeeper {
     fn first_renewal(&self) -> Option<Duration> {
         self.shared.first_renewal.get().copied()
     }
-}
-
-/// The current time on this host's `CLOCK_BOOTTIME`.
-pub fn now() -> BootTime {
-    BootTime(clock::boottime())
 }
 
 impl LeaseKeeper {
@@ -162,6 +168,14 @@ impl LeaseKeeper {
         let _ = self.messages.send(Message::RenewNow);
     }
 
+    /// Sends no renewals of `epoch` before `until`, as the fault of a drill. The lease expires and is
+    /// enforced as usual.
+    #[must_use]
+    pub fn suspend_renewals(&self, epoch: Epoch, until: BootTime) -> Suspension {
+        let _ = self.messages.send(Message::Suspend(Some((epoch, until))));
+        Suspension(self.messages.clone())
+    }
+
     /// Reports the result of a renewal.
     pub fn answer(&self, attempt: u64, outcome: RenewOutcome) {
         let _ = self.messages.send(Message::Answer { attempt, outcome });
@@ -217,6 +231,8 @@ struct LeaseThread {
     shared: Arc<Shared>,
     holder: Holder,
     wanted: Option<(Epoch, Incarnation)>,
+    /// The epoch that is not renewed, and until when.
+    suspended: Option<(Epoch, BootTime)>,
     pending: BTreeMap<u64, Pending>,
     next_attempt: u64,
     next_renewal: BootTime,
@@ -243,6 +259,7 @@ impl LeaseThread {
             shared,
             holder: Holder::default(),
             wanted: None,
+            suspended: None,
             pending: BTreeMap::new(),
             next_attempt: 1,
             next_renewal: BootTime::default(),
@@ -301,6 +318,7 @@ impl LeaseThread {
                 }
             }
             Message::RenewNow => self.next_renewal = now(),
+            Message::Suspend(suspended) => self.suspended = suspended,
             Message::Times(times) => self.times = times,
             Message::Answer { attempt, outcome } => self.handle_answer(attempt, outcome),
             Message::Stop => {}
@@ -314,7 +332,8 @@ impl LeaseThread {
         if now() < self.next_renewal {
             return;
         }
-        if self.request_has_expired() {
+        let is_suspended = (self.suspended).is_some_and(|(of, until)| of == epoch && now() < until);
+        if self.request_has_expired() || is_suspended {
             self.next_renewal = now().after(self.times.renew);
             return;
         }
@@ -465,20 +484,6 @@ impl LeaseThread {
     }
 }
 
-/// Start time of this process, which the kernel keeps in hundredths of a second since boot
-/// (proc_pid_stat(5), field 22). Falls back to the current time.
-fn process_started() -> BootTime {
-    match procfs::process::Process::myself().and_then(|process| process.stat()) {
-        Ok(stat) => BootTime(Duration::from_millis(stat.starttime * 10)),
-        Err(_) => now(),
-    }
-}
-
-fn clock_shift_ms() -> i128 {
-    let milliseconds = |time: Duration| i128::try_from(time.as_millis()).unwrap_or(i128::MAX);
-    milliseconds(clock::realtime()) - milliseconds(clock::boottime())
-}
-
 #[cfg(test)]
 mod tests {
     use std::sync::Mutex;
@@ -587,6 +592,23 @@ mod tests {
         keeper.request_renewal(request);
         let again = tokio::time::timeout(Duration::from_secs(5), orders.recv()).await;
         assert!(again.is_ok(), "a repeated request must resume renewals");
+        keeper.stop();
+    }
+
+    #[tokio::test]
+    async fn suspension_applies_to_one_epoch_and_ends_by_itself() {
+        let calls = Arc::new(Mutex::new(GuardCalls::default()));
+        let (keeper, mut orders) =
+            LeaseKeeper::start(Box::new(Recorder(calls)), quick()).expect("thread");
+        let until = now().after(Duration::from_millis(200));
+        let suspension = keeper.suspend_renewals(Epoch(1), until);
+        keeper.request_renewal(Some((Epoch(1), Incarnation(1))));
+        orders.recv().await.expect("an order");
+        assert!(now() >= until, "renewed during the suspension");
+        drop(suspension);
+        let _suspension = keeper.suspend_renewals(Epoch(1), until.after(Duration::from_secs(3600)));
+        keeper.request_renewal(Some((Epoch(2), Incarnation(1))));
+        while orders.recv().await.expect("an order").epoch != Epoch(2) {}
         keeper.stop();
     }
 

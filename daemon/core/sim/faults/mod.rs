@@ -2,6 +2,7 @@
 //! transcript, and all of them are repaired at the end of a schedule.
 
 pub(super) mod corruption;
+pub(super) mod drills;
 pub(super) mod generator;
 pub(super) mod mutant;
 pub(super) mod operations;

@@ -7,6 +7,7 @@ use cluster_core::change::Command;
 use cluster_core::change::command::{MaintenanceSpec, ScheduleSpec, SnapshotSpec};
 use cluster_core::model::backup::run::{BackupOutcome, RunKind};
 use cluster_core::model::backup::snapshot::{MemberPart, SnapshotFile};
+use cluster_core::model::cluster::check::{CheckResult, STATE_VOLUME};
 use cluster_core::model::cluster::member::{
     Health, ParameterRefusal, PendingRestart, RefusedParameter,
 };
@@ -151,6 +152,9 @@ impl World {
 
     /// Adds the status of routine operations to a health report.
     pub fn add_health(&self, node: usize, postgres: &PostgresStatus, health: &mut Health) {
+        if self.injected_drills.is_some() {
+            (health.checks).insert(STATE_VOLUME.to_owned(), CheckResult::Passed);
+        }
         let started = match postgres {
             PostgresStatus::Standby(standby) => standby.started_unix_ms,
             PostgresStatus::Primary(primary) => primary.started_unix_ms,

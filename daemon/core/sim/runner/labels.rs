@@ -51,6 +51,7 @@ pub fn command(command: &Command) -> &'static str {
         Command::RequestScrub { .. } => "RequestScrub",
         Command::RecordCorruption { .. } => "RecordCorruption",
         Command::ClearCorruption { .. } => "ClearCorruption",
+        Command::RecordOutage { .. } => "RecordOutage",
         Command::TellBypass(_) => "TellBypass",
         Command::TellMissing(..) => "TellMissing",
         Command::LeadStandbys { .. } => "LeadStandbys",
@@ -63,6 +64,7 @@ pub fn command(command: &Command) -> &'static str {
         Command::ConfirmRestore { .. } => "ConfirmRestore",
         Command::UndoRestore { .. } => "UndoRestore",
         Command::Site(_) => "Site",
+        Command::Drill(_) => "Drill",
     }
 }
 
@@ -111,6 +113,7 @@ pub const COMMANDS: &[&str] = &[
     "RequestScrub",
     "RecordCorruption",
     "ClearCorruption",
+    "RecordOutage",
     "TellBypass",
     "TellMissing",
     "LeadStandbys",
@@ -123,6 +126,7 @@ pub const COMMANDS: &[&str] = &[
     "ConfirmRestore",
     "UndoRestore",
     "Site",
+    "Drill",
 ];
 
 /// Returns the stage of the newest epoch.

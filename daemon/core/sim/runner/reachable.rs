@@ -230,6 +230,10 @@ pub const UNREACHABLE: &[(Key, &str)] = &[
     (("accepted", "RequestScrub", ""), NEVER_CORRUPT),
     (("accepted", "RecordCorruption", ""), NEVER_CORRUPT),
     (("accepted", "ClearCorruption", ""), NEVER_CORRUPT),
+    (
+        ("accepted", "RecordOutage", ""),
+        "only the daemon measures outages; covered by a scenario",
+    ),
     (("reason", "strayed", ""), MANUAL_PROMOTION),
     (("action", "Quarantine", ""), MANUAL_PROMOTION),
     (("reason", "replay-everything", ""), NEVER_HELD),
@@ -284,6 +288,12 @@ pub const UNREACHABLE: &[(Key, &str)] = &[
     (("reason", "site-offer-in-doubt", ""), NO_OTHER_SITE),
     (("reason", "handoff", ""), NO_OTHER_SITE),
     (("accepted", "Site", ""), NO_OTHER_SITE),
+    (("rule", "drills", ""), NO_DRILLS),
+    (("reason", "drill-due", ""), NO_DRILLS),
+    (("reason", "drill-waits", ""), NO_DRILLS),
+    (("reason", "drill-skipped", ""), NO_DRILLS),
+    (("reason", "drill-aborted", ""), NO_DRILLS),
+    (("accepted", "Drill", ""), NO_DRILLS),
     (
         ("accepted", "Restored", ""),
         "no simulated cluster is restored from a snapshot; covered by rule tests",
@@ -299,4 +309,5 @@ const MANUAL_PROMOTION: &str = "needs a manual promotion; covered by a recorded 
 const NEVER_HELD: &str =
     "no simulated standby is paused or delayed; covered by rule tests and scenarios";
 const NEVER_CORRUPT: &str = "pages are damaged only in the schedules of `corruption.rs`";
+const NO_DRILLS: &str = "drills run only in the schedules of `drills.rs`";
 const NEVER_FULL: &str = "no simulated disk is full; covered by rule tests";

@@ -319,7 +319,11 @@ impl World {
                 .is_some_and(|lease| granter.has_led_for(settled_from, lease)),
             recent_grants: &recent,
             request_ages: &ages,
-            wall_unix_ms: Some(WALL_UNIX_MS + self.now / MS),
+            // Commands are stamped with time 0, from which the deadline of a drill counts.
+            wall_unix_ms: Some(match self.injected_drills {
+                Some(_) => self.now / MS,
+                None => WALL_UNIX_MS + self.now / MS,
+            }),
             site: SiteView::default(),
         };
         let verdict = decide_cluster(&view);

@@ -8,6 +8,7 @@ use std::time::Duration;
 use cluster_core::change::Command;
 use cluster_core::decide::pacing::member_may_idle;
 use cluster_core::decide::{Action, MemberVerdict, decide_member, wants_renewal};
+use cluster_core::model::backup::drill::DrillFault;
 use cluster_core::model::cluster::member::{Health, LongOperation, Probe, SealReport};
 use cluster_core::model::cluster::view::{MemberView, ProcessSet, ReceivedReport};
 use cluster_core::model::{
@@ -66,6 +67,7 @@ impl World {
                 self.decide(node);
             }
             self.advance_operations(node);
+            self.advance_drill(node);
         }
         if self.is_responsive(node) && self.nodes[node].daemon.next_report <= self.now {
             self.report(node);
@@ -246,6 +248,7 @@ impl World {
             failed_clone_source: None,
             failed_upstream: None,
             source_conflict: None,
+            configured_upstream: None,
             clones_in_place: false,
             reports: host
                 .scrubber
@@ -380,6 +383,9 @@ impl World {
         let Some(epoch) = daemon.renews.filter(|_| daemon.next_renewal <= self.now) else {
             return;
         };
+        if self.has_drill_fault(node, DrillFault::StopRenewals) {
+            return;
+        }
         let renew = self.state_of(node).settings.times().renew;
         let (from, start, sent) = (node, self.nodes[node].start, self.local(node));
         self.nodes[node].daemon.next_renewal = self.now + renew.as_micros() as Micros;
@@ -630,6 +636,7 @@ impl World {
             && !host.host_frozen
             && host.postgres.wedged_since.is_none()
             && host.postgres.writable().is_some()
+            && !self.has_drill_fault(upstream.member, DrillFault::DropReplication)
             && self.network.both_ways(node, upstream.member);
         let (Some(mine), Some(theirs)) = (
             &self.nodes[node].postgres.data,
@@ -668,7 +675,7 @@ impl World {
         let mut report = Box::new(MemberReport {
             member: host.name.clone(),
             node: host.id,
-            daemon_start: if self.has_backups {
+            daemon_start: if self.has_backups || self.injected_drills.is_some() {
                 host.start.to_string()
             } else {
                 String::new()

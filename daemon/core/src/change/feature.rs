@@ -12,7 +12,7 @@ const FIRST: u32 = 1;
 
 /// The feature version of this build. Increase it when `apply` accepts something new, or when the
 /// leader starts to rely on new behavior of other members.
-pub const FEATURE_VERSION: u32 = 4;
+pub const FEATURE_VERSION: u32 = 5;
 
 /// From this version on, a primary shuts down by itself for a planned restart.
 pub const CLEAN_RESTART: u32 = 2;
@@ -28,6 +28,9 @@ pub const INTEGRITY: u32 = 3;
 
 /// From this version on, members know paired sites, handoffs and quorum recovery.
 pub const SITES: u32 = 4;
+
+/// From this version on, members run drills and know their settings.
+pub const DRILLS: u32 = 5;
 
 /// The recovery settings that a change carries, singly or in a whole document.
 fn recovery_settings(change: &SettingsChange) -> Vec<RecoverySetting> {
@@ -49,10 +52,38 @@ fn configures_integrity(settings: &[RecoverySetting]) -> bool {
     })
 }
 
+fn configures_drills(settings: &[RecoverySetting]) -> bool {
+    settings.iter().any(|setting| {
+        matches!(
+            setting,
+            RecoverySetting::FailoverDrillSchedule(_)
+                | RecoverySetting::RestoreDrillSchedule(_)
+                | RecoverySetting::SiteDrillSchedule(_)
+                | RecoverySetting::FailoverDrillFault(_)
+                | RecoverySetting::DrillAcceptsDataLoss(_)
+                | RecoverySetting::DrillWindow(_)
+                | RecoverySetting::DrillWindowLengthMs(_)
+        )
+    })
+}
+
 impl Command {
     /// The lowest feature version that applies this command with the same result as this build.
     pub fn feature_version(&self) -> u32 {
         match self {
+            Command::Drill(_) => DRILLS,
+            Command::Site(command) if command.stores_networks() => DRILLS,
+            Command::ChangeSettings { change, .. }
+                if configures_drills(&recovery_settings(change)) =>
+            {
+                DRILLS
+            }
+            Command::Form { settings, .. } | Command::Restored { settings, .. }
+                if configures_drills(&settings.recovery.changed()) =>
+            {
+                DRILLS
+            }
+            Command::Site(command) if continues_handoffs(command) => DRILLS,
             Command::Site(_) => SITES,
             Command::ChangeSettings { change, .. }
                 if schedules_backup_types(&recovery_settings(change)) =>
@@ -64,6 +95,7 @@ impl Command {
             {
                 BLOCK_BACKUPS
             }
+            Command::RecordOutage { .. } => DRILLS,
             Command::RequestScrub { .. }
             | Command::RecordCorruption { .. }
             | Command::ClearCorruption { .. } => INTEGRITY,
@@ -138,6 +170,15 @@ impl Command {
     }
 }
 
+/// Whether a command belongs to the promotion that the leader starts by itself in a handoff.
+fn continues_handoffs(command: &super::command::SiteCommand) -> bool {
+    use super::command::SiteCommand::{RecordFeatureVersion, Resolve};
+    matches!(
+        command,
+        Resolve { promotes: true, .. } | RecordFeatureVersion { .. }
+    )
+}
+
 fn schedules_backup_types(settings: &[RecoverySetting]) -> bool {
     use RecoverySetting::{DifferentialBackupSchedule, FullBackupSchedule};
     settings.iter().any(|setting| {
@@ -160,6 +201,19 @@ pub fn check(
     // Every member supported the first site command. A disaster must not undo that knowledge by
     // making a member unreachable.
     if required <= SITES && !state.site.is_empty() {
+        return Ok(());
+    }
+    // Likewise, a drill must end or be skipped while a member is unreachable.
+    let knows_drills =
+        || !state.drills.is_empty() || configures_drills(&state.settings.recovery.changed());
+    if required == DRILLS && knows_drills() {
+        return Ok(());
+    }
+    if state.site.feature_version >= Some(required) {
+        return Ok(());
+    }
+    let pairing = state.site.pairing.as_ref();
+    if required == DRILLS && pairing.is_some_and(|pairing| !pairing.other_networks.is_empty()) {
         return Ok(());
     }
     let version = |name: &MemberName| reports.get(name)?.report.health.feature_version;

@@ -156,6 +156,7 @@ fn may_forward(from: &MemberName, command: &Command) -> bool {
         | Command::RestoreCopied { member, .. }
         | Command::Restored { member, .. } => member == from,
         Command::Site(command) => command.is_request(),
+        Command::Drill(command) => command.may_come_from(from),
         Command::Ask { .. }
         | Command::TellBackups { .. }
         | Command::End { .. }
@@ -193,6 +194,7 @@ fn may_forward(from: &MemberName, command: &Command) -> bool {
         | Command::SettleLease
         | Command::BeginBackup { .. }
         | Command::TurnGeneration { .. }
+        | Command::RecordOutage { .. }
         | Command::TellBypass(_)
         | Command::RecordCorruption { .. }
         | Command::ClearCorruption { .. }

@@ -4,7 +4,9 @@ use std::mem::{Discriminant, discriminant};
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_core::model::site::Pairing;
+use cluster_core::model::Lsn;
+use cluster_core::model::site::{Pairing, SiteReport};
+use clusterd_guard::mutants::{self, Mutant};
 use tokio::sync::watch;
 
 use super::Backend;
@@ -67,7 +69,10 @@ impl Backend {
         loop {
             let asked_at = now();
             match client.fetch().await {
-                Ok(report) => {
+                Ok(mut report) => {
+                    if mutants::is_on(Mutant::FinalPositionNotChecked) {
+                        falsify_positions(&mut report);
+                    }
                     let at_unix_ms = u64::try_from(jiff::Timestamp::now().as_millisecond());
                     let at_unix_ms = at_unix_ms.unwrap_or_default();
                     if report.lag.is_some() {
@@ -106,6 +111,15 @@ impl Backend {
             true = begun => {}
             () = timers::sleep(NORMAL_INTERVAL) => {}
         }
+    }
+}
+
+/// For a mutant: makes every comparison with the final WAL position succeed.
+fn falsify_positions(report: &mut SiteReport) {
+    if let Some(offer) = &mut report.offer {
+        offer.end.lsn = Lsn(0);
+    } else if let (true, Some(end)) = (report.is_passive, &mut report.end) {
+        end.lsn = Lsn(u64::MAX);
     }
 }
 

@@ -1,14 +1,21 @@
 //! Validates settings against every member's PostgreSQL before they are proposed.
 
+use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use cluster_core::model::cluster::state::Identity;
+use cluster_core::model::replication::standby_cluster::RemotePrimary;
+use cluster_core::model::settings::Role;
+use cluster_core::model::site::RemoteProbe;
 use cluster_core::model::{MemberName, Settings};
 use futures_util::future::join_all;
 
 use crate::peer::client::{self, Target};
 use crate::peer::messages::PeerBackend;
+use crate::postgres::AccessLines;
+use crate::reconcile::background::remote::probe_once;
 use crate::status::model::{SettingsValidation, ValidateSettings};
 
 use super::Backend;
@@ -43,10 +50,47 @@ impl ValidateSettings for Backend {
             }
         }
         validation
+            .warnings
+            .extend(self.hba_warnings(settings).await);
+        validation
+    }
+
+    async fn probe_source(&self, source: &RemotePrimary) -> Option<RemoteProbe> {
+        let (postgres, io_runtime) = self.postgres.clone()?;
+        let (state, source) = (Arc::clone(&self.store.state().state), source.clone());
+        let probing = io_runtime.spawn(async move { probe_once(&postgres, &state, &source).await });
+        probing.await.ok()
     }
 }
 
 impl Backend {
+    /// If `settings` change the access rules, the lines that could never match on this member.
+    async fn hba_warnings(&self, settings: &Settings) -> BTreeSet<String> {
+        let mut warnings = BTreeSet::new();
+        let is_changed = settings.access != self.store.state().state.settings.access;
+        let Some((postgres, _)) = self.postgres.as_ref().filter(|_| is_changed) else {
+            return warnings;
+        };
+        for role in [Role::Primary, Role::Standby] {
+            let planned = AccessLines {
+                hba: settings.access_of(role, true),
+                ident: Vec::new(),
+            };
+            match postgres.shadowed_hba_lines(Some(planned)).await {
+                Ok(lines) => {
+                    let ineffective = lines.iter().filter(|line| !line.is_redundant);
+                    warnings.extend(ineffective.map(ToString::to_string));
+                }
+                Err(error) => {
+                    warnings.insert(format!(
+                        "the order of the hba lines was not checked: {error}"
+                    ));
+                }
+            }
+        }
+        warnings
+    }
+
     /// The other database members and their addresses.
     fn other_databases(&self) -> Option<(Identity, Vec<(MemberName, String)>)> {
         let applied = self.store.state();

@@ -10,6 +10,7 @@ use cluster_core::model::operations::request::Step;
 use cluster_core::model::{ClusterState, Epoch, MemberName, Phase};
 use tokio::task::JoinHandle;
 
+use super::outage::OutageTimer;
 use crate::fencing::lease::now;
 use crate::status::model::VerdictLine;
 
@@ -32,6 +33,7 @@ pub(super) struct LeaderMemory {
     /// The text of the verdict that was logged when it was published and is not yet acted on.
     pub(super) logged_verdict: Option<String>,
     pub(super) failover_began: Option<BootTime>,
+    pub(super) outage: OutageTimer,
     /// The revision of the site's state, and when this leader first saw it.
     pub(super) site_changed: (u64, BootTime),
 }
@@ -51,6 +53,7 @@ impl LeaderMemory {
             verdict: None,
             logged_verdict: None,
             failover_began: None,
+            outage: OutageTimer::default(),
             site_changed: (0, now()),
         }
     }

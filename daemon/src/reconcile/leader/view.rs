@@ -9,6 +9,7 @@ use cluster_core::decide::{RuleVerdict, decide_cluster};
 use cluster_core::model::cluster::view::{ClusterView, ReceivedReport};
 use cluster_core::model::site::SiteView;
 use cluster_core::model::{ClusterState, MemberName, NodeId};
+use clusterd_guard::mutants::{self, Mutant};
 
 use crate::fencing::lease::now;
 
@@ -84,7 +85,11 @@ impl LeaderLoop {
             site: SiteView {
                 contact: other_site.contact(state, at),
                 unchanged_for: at.since(memory.site_changed.1),
-                without_primary_for: primary_seen_at.map(|seen| at.since(seen)),
+                without_primary_for: mutants::instead(
+                    Mutant::ReturningSiteDoesNotAsk,
+                    Some(Duration::ZERO),
+                    primary_seen_at.map(|seen| at.since(seen)),
+                ),
             },
         };
         query(&view)

@@ -2,9 +2,11 @@
 //!
 //! The caller passes in the current time and the archive's progress.
 
+use super::restore_time;
 use super::run::{BackupOutcome, RunKind};
 use crate::model::EventKind;
 use crate::model::cluster::state::ClusterState;
+use crate::model::site::{HandoffStep, StepState};
 
 /// One recovery objective and its measurement.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -67,10 +69,12 @@ pub fn objectives(
 ) -> Vec<Objective> {
     let limits = &state.settings.recovery;
     let failover = last_failover(state);
-    let restore = last_restore(state);
+    let protection = handoff_test_restore(state);
+    let restore = last_restore(state, protection);
     let backup = state.stored_backup();
     let verification = state.newest_success(RunKind::Verify);
-    let verified_at = verification.and_then(|run| run.ended()).map(|(at, _)| at);
+    let scheduled_at = verification.and_then(|run| run.ended()).map(|(at, _)| at);
+    let verified_at = scheduled_at.max(protection.map(|(at, _)| at));
     vec![
         evaluate(
             "rto-failover",
@@ -118,6 +122,7 @@ pub fn objectives(
             limits.verification_age_ms,
             verified_at.map(Measured::Since),
             match verification {
+                _ if verified_at != scheduled_at => "by the handoff".to_owned(),
                 Some(run) => format!("by {}", run.taker),
                 None => "no scheduled verification has succeeded".to_owned(),
             },
@@ -170,8 +175,8 @@ fn evaluate(
     }
 }
 
-/// The duration and description of the latest failover, from the revocation of the old epoch to the
-/// activation of the next, on the Raft leaders' clocks.
+/// The duration and description of the latest failover: its recorded outage, or else the time from
+/// the revocation of the old epoch to the activation of the next, on the Raft leaders' clocks.
 fn last_failover(state: &ClusterState) -> Option<(Measured, String)> {
     let mut activation: Option<&crate::model::cluster::state::HistoryEntry> = None;
     for entry in state.history.iter().rev() {
@@ -181,11 +186,15 @@ fn last_failover(state: &ClusterState) -> Option<(Measured, String)> {
             Some(EventKind::Released) => activation = None,
             Some(EventKind::Revoked) => {
                 if let Some(activation) = activation {
-                    let took = activation.at_unix_ms.saturating_sub(entry.at_unix_ms);
+                    let since_revocation = activation.at_unix_ms.saturating_sub(entry.at_unix_ms);
+                    let (took, from) = match activation.outage_ms {
+                        Some(outage_ms) => (outage_ms, "the last known write"),
+                        None => (since_revocation, "lease revocation"),
+                    };
                     let to = activation.member.as_ref().map(ToString::to_string);
                     let to = to.unwrap_or_default();
                     let description = format!(
-                        "failover to {to}, epoch {}, from lease revocation to accepting clients",
+                        "failover to {to}, epoch {}, from {from} to accepting clients",
                         activation.epoch
                     );
                     let measured = Measured::Took {
@@ -201,8 +210,30 @@ fn last_failover(state: &ClusterState) -> Option<(Measured, String)> {
     None
 }
 
+/// The end time and result of the test restore that completed the latest handoff.
+fn handoff_test_restore(state: &ClusterState) -> Option<(u64, &str)> {
+    let steps = &state.site.handoff.as_ref()?.steps;
+    match steps.get(&HandoffStep::Protection)? {
+        StepState::Done { at_unix_ms, detail } => Some((*at_unix_ms, detail.as_str())),
+        StepState::Running { .. } | StepState::Failed { .. } => None,
+    }
+}
+
+/// The duration and description of the latest test restore, scheduled or of a handoff.
+fn last_restore(state: &ClusterState, handoff: Option<(u64, &str)>) -> Option<(Measured, String)> {
+    let handoff = handoff.and_then(|(at_unix_ms, detail)| {
+        let ms = restore_time::parse(detail)?;
+        let description = "test restore of the handoff, until the first answered query";
+        Some((Measured::Took { ms, at_unix_ms }, description.to_owned()))
+    });
+    let both = last_scheduled_restore(state).into_iter().chain(handoff);
+    both.max_by_key(|(measured, _)| match *measured {
+        Measured::Took { at_unix_ms, .. } | Measured::Since(at_unix_ms) => at_unix_ms,
+    })
+}
+
 /// The duration and description of the latest verification restore that answered a query.
-fn last_restore(state: &ClusterState) -> Option<(Measured, String)> {
+fn last_scheduled_restore(state: &ClusterState) -> Option<(Measured, String)> {
     state
         .backup_runs
         .iter()

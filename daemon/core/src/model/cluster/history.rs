@@ -10,6 +10,9 @@ use crate::model::{
     ClusterState, Epoch, Lsn, Maintenance, MemberName, RequestKind, Restore, TimelineId,
 };
 
+/// The actor of a change of primary that a drill caused is this prefix and the drill's id.
+pub const DRILL_ACTOR: &str = "drill ";
+
 /// One history entry, for display and for `/history`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -33,6 +36,10 @@ pub struct HistoryEntry {
     /// The operator who caused the event. Only events of feature version 4 and later store it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub by: Option<String>,
+    /// For an activation: the milliseconds since the previous primary was last known to accept
+    /// writes. Only feature version 5 and later store it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub outage_ms: Option<u64>,
 }
 
 /// The kind of an event. The kebab-case names are stored and released.
@@ -131,6 +138,12 @@ pub enum EventKind {
     Handoff,
     HandoffStepCompleted,
     HandoffFailed,
+
+    // Drills.
+    Drill,
+    DrillPassed,
+    DrillFailed,
+    DrillSkipped,
 }
 
 /// The state in which an event leaves the operation that it belongs to.
@@ -149,6 +162,17 @@ impl HistoryEntry {
     /// The kind, or `None` if this version does not know it.
     pub fn kind(&self) -> Option<EventKind> {
         self.what.parse().ok()
+    }
+
+    /// Whether the event belongs to a change of primary that a failover drill caused.
+    pub fn is_part_of_drill(&self) -> bool {
+        use EventKind::{Activated, Granted, Promoted, Released, Revoked};
+        let by = self.by.as_deref();
+        by.is_some_and(|by| by.starts_with(DRILL_ACTOR))
+            && matches!(
+                self.kind(),
+                Some(Revoked | Released | Granted | Promoted | Activated)
+            )
     }
 
     /// The outcome, or `None` for an event that reports a finding instead of an operation.
@@ -176,6 +200,9 @@ impl HistoryEntry {
             QuorumRecovered => Some(Outcome::Succeeded),
             SiteDemotionFailed | HandoffFailed => Some(Outcome::Failed),
             SiteSuperseded | SiteRejoined => None,
+            Drill => Some(Outcome::Pending),
+            DrillPassed => Some(Outcome::Succeeded),
+            DrillFailed | DrillSkipped => Some(Outcome::Failed),
             RequestEnded | RuleWithdrawn | ScheduleDropped | BackupFailed | VerifyFailed
             | PruneFailed | SnapshotFailed | RestoreFailed => Some(Outcome::Failed),
             MembersMissing | CommitsOverridden | WaitsCancelled | StrangersEnded
@@ -306,6 +333,7 @@ mod tests {
             lsn: None,
             reason: reason.to_owned(),
             by: None,
+            outage_ms: None,
         }
     }
 

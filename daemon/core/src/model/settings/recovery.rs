@@ -1,10 +1,11 @@
-//! Settings for backup verification, retention, scrubbing and recovery objectives.
+//! Settings for backup verification, retention, scrubbing, drills and recovery objectives.
 
 use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
 use super::recurrence::Recurrence;
+use crate::model::backup::drill::{DrillFault, DrillKind};
 use crate::model::keyword::InvalidKeyword;
 use crate::model::operations::integrity::CorruptionPolicy;
 
@@ -14,6 +15,9 @@ pub const MAX_INCREMENTALS: u32 = 100;
 
 /// The default of `scrub_rate`, in bytes per second: a terabyte in about nine hours.
 const SCRUB_RATE: u64 = 32 << 20;
+
+/// The default of `drill_window_length`.
+const DRILL_WINDOW_LENGTH_MS: u64 = 3_600_000;
 
 /// The depth of a scheduled verification. Each level includes the previous ones.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -107,6 +111,27 @@ pub struct RecoverySettings {
     /// What happens to a corrupt member.
     #[serde(skip_serializing_if = "is_default")]
     pub corruption_policy: CorruptionPolicy,
+    /// When a failover drill is due. Default: never.
+    #[serde(skip_serializing_if = "Recurrence::is_off")]
+    pub failover_drill_schedule: Recurrence,
+    /// When a restore drill is due. Default: never.
+    #[serde(skip_serializing_if = "Recurrence::is_off")]
+    pub restore_drill_schedule: Recurrence,
+    /// When a site drill is due. Default: never.
+    #[serde(skip_serializing_if = "Recurrence::is_off")]
+    pub site_drill_schedule: Recurrence,
+    /// The fault of a failover drill that names none.
+    #[serde(skip_serializing_if = "is_default")]
+    pub failover_drill_fault: DrillFault,
+    /// Whether a scheduled failover drill runs although it can lose commits.
+    #[serde(skip_serializing_if = "is_default")]
+    pub drill_accepts_data_loss: bool,
+    /// When the window for scheduled drills opens. Default: whenever a drill is due.
+    #[serde(skip_serializing_if = "Recurrence::is_off")]
+    pub drill_window: Recurrence,
+    /// How long the window stays open. Default: 1 h.
+    #[serde(skip_serializing_if = "is_default_window_length")]
+    pub drill_window_length_ms: u64,
 }
 
 impl Default for RecoverySettings {
@@ -128,6 +153,13 @@ impl Default for RecoverySettings {
             scrub_schedule: Recurrence::Off,
             scrub_rate: SCRUB_RATE,
             corruption_policy: CorruptionPolicy::default(),
+            failover_drill_schedule: Recurrence::Off,
+            restore_drill_schedule: Recurrence::Off,
+            site_drill_schedule: Recurrence::Off,
+            failover_drill_fault: DrillFault::default(),
+            drill_accepts_data_loss: false,
+            drill_window: Recurrence::Off,
+            drill_window_length_ms: DRILL_WINDOW_LENGTH_MS,
         }
     }
 }
@@ -177,12 +209,28 @@ recovery_setting! {
     scrub_schedule: ScrubSchedule(Recurrence),
     scrub_rate: ScrubRate(u64),
     corruption_policy: CorruptionPolicy(CorruptionPolicy),
+    failover_drill_schedule: FailoverDrillSchedule(Recurrence),
+    restore_drill_schedule: RestoreDrillSchedule(Recurrence),
+    site_drill_schedule: SiteDrillSchedule(Recurrence),
+    failover_drill_fault: FailoverDrillFault(DrillFault),
+    drill_accepts_data_loss: DrillAcceptsDataLoss(bool),
+    drill_window: DrillWindow(Recurrence),
+    drill_window_length_ms: DrillWindowLengthMs(u64),
 }
 
 impl RecoverySettings {
     /// Whether all settings have their default values.
     pub fn is_default(&self) -> bool {
         *self == RecoverySettings::default()
+    }
+
+    /// The schedule of a kind of drill.
+    pub fn drill_schedule(&self, kind: DrillKind) -> &Recurrence {
+        match kind {
+            DrillKind::Failover => &self.failover_drill_schedule,
+            DrillKind::Restore => &self.restore_drill_schedule,
+            DrillKind::Site => &self.site_drill_schedule,
+        }
     }
 
     /// The settings that differ from their defaults.
@@ -198,6 +246,10 @@ impl RecoverySettings {
 
 fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
+}
+
+fn is_default_window_length(ms: &u64) -> bool {
+    *ms == DRILL_WINDOW_LENGTH_MS
 }
 
 fn is_default_scrub_rate(rate: &u64) -> bool {

@@ -8,8 +8,8 @@ use super::Settings;
 use super::descriptor::{Descriptor, Listed};
 use super::recovery::{MAX_INCREMENTALS, RecoverySetting};
 use super::value::{
-    BOOLEAN, CORRUPTION_POLICY, COUNT, DURATION, MODE, OBJECTIVE, PRESET, RATE, REMOTE_PRIMARY,
-    SCHEDULE, SIZE, VERIFY_LEVEL,
+    BOOLEAN, CORRUPTION_POLICY, COUNT, DRILL_FAULT, DURATION, MODE, OBJECTIVE, PRESET, RATE,
+    REMOTE_PRIMARY, SCHEDULE, SIZE, VERIFY_LEVEL,
 };
 
 /// Builds a [`Descriptor`] from a key, a field of [`Settings`], a type and a description.
@@ -127,6 +127,26 @@ pub static SETTINGS: &[Descriptor] = &[
     setting!("corruption_policy", recovery.corruption_policy as CorruptionPolicy, CORRUPTION_POLICY,
         "`alert` reports a corrupt member and avoids it. `repair` also rebuilds it from a verified \
          member."),
+    setting!("failover_drill_schedule",
+        recovery.failover_drill_schedule as FailoverDrillSchedule, SCHEDULE,
+        "When a failover drill is due. It injects a real fault on the primary."),
+    setting!("restore_drill_schedule",
+        recovery.restore_drill_schedule as RestoreDrillSchedule, SCHEDULE,
+        "When a restore drill is due."),
+    setting!("site_drill_schedule", recovery.site_drill_schedule as SiteDrillSchedule, SCHEDULE,
+        "When a site drill is due. It runs only on a passive site."),
+    setting!("failover_drill_fault",
+        recovery.failover_drill_fault as FailoverDrillFault, DRILL_FAULT,
+        "The fault of a scheduled failover drill, and the default of `--fault`."),
+    setting!("drill_accepts_data_loss",
+        recovery.drill_accepts_data_loss as DrillAcceptsDataLoss, BOOLEAN,
+        "Whether a scheduled failover drill runs in `async` mode, where it can lose commits."),
+    setting!("drill_window", recovery.drill_window as DrillWindow, SCHEDULE,
+        "When the window for scheduled drills opens. A drill that is due waits for it. If `off`, a \
+         window opens whenever a drill is due."),
+    setting!("drill_window_length", recovery.drill_window_length_ms as DrillWindowLengthMs, DURATION,
+        "How long the window stays open. A drill that could not start by then is skipped.")
+        .rejecting(0, 59_999, "must be at least 1min"),
     setting!("standby_cluster", standby_cluster, REMOTE_PRIMARY,
         "The remote primary that this cluster follows as a standby cluster."),
     setting!("member_slots_ttl", member_slots_ttl_ms, DURATION,
@@ -208,7 +228,10 @@ mod tests {
         differential_backup_schedule=daily 02:00;verify_schedule=0 3 * * sun;verify_level=archive;\
         verify_timeout=90min;prune_schedule=daily 04:00;keep_window=48h;keep_at_least=3;rto=10min;\
         rpo=90s;backup_age=26h;verification_age=169h;scrub_schedule=weekly sun 03:00;\
-        scrub_rate=1MB;corruption_policy=repair;standby_cluster=db:5432;member_slots_ttl=1min;\
+        scrub_rate=1MB;corruption_policy=repair;failover_drill_schedule=weekly tue 10:00;\
+        restore_drill_schedule=daily 05:00;site_drill_schedule=0 6 1 * *;\
+        failover_drill_fault=kill-postgres;drill_accepts_data_loss=true;drill_window=daily 10:00;\
+        drill_window_length=2h;standby_cluster=db:5432;member_slots_ttl=1min;\
         accept_other_collations=true";
 
     fn assign(settings: &Settings, key: &str, text: &str) -> Result<Settings, InvalidValue> {
@@ -257,6 +280,7 @@ mod tests {
             ("backup_age", "0"),
             ("verification_age", "0"),
             ("scrub_rate", "1048575B"),
+            ("drill_window_length", "59999ms"),
             ("member_slots_ttl", "1ms"),
             ("member_slots_ttl", "59999ms"),
         ] {

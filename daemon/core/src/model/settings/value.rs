@@ -8,6 +8,7 @@ use serde::Serialize;
 use super::Mode;
 use super::recovery::VerifyLevel;
 use super::recurrence::{InvalidSchedule, Recurrence};
+use crate::model::backup::drill::DrillFault;
 use crate::model::cluster::lease::Preset;
 use crate::model::keyword::InvalidKeyword;
 use crate::model::operations::integrity::CorruptionPolicy;
@@ -201,6 +202,13 @@ pub(super) const CORRUPTION_POLICY: Type<CorruptionPolicy> = Type {
     suffix: "",
     parse: |text| Ok(text.parse()?),
     value: |policy| Value::Text(policy.to_string()),
+};
+
+pub(super) const DRILL_FAULT: Type<DrillFault> = Type {
+    name: "`kill-postgres`, `stop-renewals` or `drop-replication`",
+    suffix: "",
+    parse: |text| Ok(text.parse()?),
+    value: |fault| Value::Text(fault.as_str().to_owned()),
 };
 
 fn milliseconds(text: &str) -> Result<u64, InvalidValue> {

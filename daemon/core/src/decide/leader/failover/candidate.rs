@@ -217,7 +217,9 @@ fn evaluate(
     let limit = view.state.settings.maximum_lag_on_failover_bytes;
     // The lag limit applies only in `async` mode. Otherwise the most advanced member has every
     // acknowledged commit and the candidate catches up from it.
-    let is_exempt = view.state.awaited_copy().is_some() || view.state.is_site_promotion();
+    let is_exempt = view.state.awaited_copy().is_some()
+        || view.state.is_site_promotion()
+        || view.state.open_recovery().is_some();
     if view.state.settings.mode == Mode::Async && lag > limit && !is_exempt {
         return Err(format!(
             "is {lag} bytes behind; maximum_lag_on_failover is {limit} bytes"

@@ -1,0 +1,104 @@
+//! Handlers for `/drills`: `GET` lists drills, `POST` starts one, and `DELETE` cancels the running
+//! one.
+
+use axum::extract::Request;
+use axum::http::{Method, StatusCode};
+use cluster_proto::v1;
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::reply::{HttpReply, status_code, unsupported};
+use super::{ACTOR, HttpState};
+use crate::ops::{OpError, drills};
+
+/// Unknown fields are refused, because a misspelled `dry_run` must not inject a fault.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Params {
+    kind: String,
+    fault: Option<String>,
+    #[serde(default)]
+    accept_data_loss: bool,
+    #[serde(default)]
+    reason: String,
+    #[serde(default)]
+    dry_run: bool,
+}
+
+impl HttpState {
+    /// Handles every method under `/drills`.
+    pub(super) async fn drills(&self, request: Request) -> HttpReply {
+        if request.uri().path().trim_end_matches('/') != "/drills" {
+            let text = "not found; the available path is /drills\n";
+            return HttpReply::text(StatusCode::NOT_FOUND, text);
+        }
+        let is_cancel = match *request.method() {
+            Method::GET | Method::HEAD | Method::OPTIONS => {
+                let all = drills::list(&self.cluster);
+                let body: Value = all.iter().map(document).collect();
+                return HttpReply::json(StatusCode::OK, &body);
+            }
+            Method::POST => false,
+            Method::DELETE => true,
+            _ => return unsupported(),
+        };
+        let has_query = request.uri().query().is_some();
+        let body = match self.authorized_body(request).await {
+            Ok(body) => body,
+            Err(reply) => return reply,
+        };
+        let result = if has_query {
+            Err(OpError::invalid("parameters belong in the JSON body"))
+        } else if !is_cancel {
+            self.start_drill(&body).await
+        } else if body.trim_ascii().is_empty() {
+            drills::cancel(&self.cluster, ACTOR.to_owned()).await
+        } else {
+            Err(OpError::invalid("DELETE /drills takes no parameters"))
+        };
+        match result {
+            Ok(drill) if drill.outcome == "running" => {
+                HttpReply::json(StatusCode::ACCEPTED, &document(&drill))
+            }
+            Ok(drill) => HttpReply::json(StatusCode::OK, &document(&drill)),
+            Err(error) => {
+                HttpReply::json(status_code(&error), &json!({"error": error.to_string()}))
+            }
+        }
+    }
+
+    async fn start_drill(&self, body: &[u8]) -> Result<v1::Drill, OpError> {
+        let params: Params = serde_json::from_slice(body)
+            .map_err(|error| OpError::invalid(format!("invalid JSON: {error}")))?;
+        let message = v1::StartDrillRequest {
+            kind: params.kind,
+            fault: params.fault,
+            accept_data_loss: params.accept_data_loss,
+            by: ACTOR.to_owned(),
+            reason: params.reason,
+            dry_run: params.dry_run,
+        };
+        drills::start(&self.cluster, self.lease.as_ref(), message).await
+    }
+}
+
+fn document(drill: &v1::Drill) -> Value {
+    json!({
+        "id": drill.id,
+        "kind": drill.kind,
+        "fault": drill.fault,
+        "member": drill.member,
+        "by": drill.by,
+        "reason": drill.reason,
+        "is_scheduled": drill.is_scheduled,
+        "began_unix_ms": drill.began_unix_ms,
+        "ended_unix_ms": drill.ended_unix_ms,
+        "outcome": drill.outcome,
+        "detail": drill.detail,
+        "rto_ms": drill.rto_ms,
+        "rpo_ms": drill.rpo_ms,
+        "rto_objective_ms": drill.rto_objective_ms,
+        "rpo_objective_ms": drill.rpo_objective_ms,
+        "caused_epoch": drill.caused_epoch,
+    })
+}
