@@ -174,6 +174,15 @@ pub enum Error {
     /// The repository is absent, or is not the expected one.
     #[error("{0}")]
     WrongRepository(String),
+    /// A quorum recovery has replaced the caller's Raft generation.
+    #[error("the repository belongs to a later generation of this cluster; nothing was deleted")]
+    EarlierGeneration,
+    /// A quorum recovery has marked the repository with this generation, and the caller named none.
+    #[error(
+        "the cluster was recovered from a lost quorum, so nothing was deleted; unless this is one \
+         of the lost hosts, repeat the command with --generation {0}"
+    )]
+    GenerationNotStated(String),
     /// A new repository has no marker until the primary writes it.
     #[error("could not use the repository: the primary has not initialized it yet")]
     NotInitialized,
