@@ -252,6 +252,7 @@ async fn run(
         wake: Notify::new(),
         heartbeats: HeartbeatSchedule::default(),
         last_elect: Mutex::default(),
+        generation_checked_at: Mutex::default(),
         join_handler,
         join_client,
     });

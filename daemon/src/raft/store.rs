@@ -86,7 +86,7 @@ impl ClusterStore {
     ///
     /// [`ProposeError`].
     pub async fn write(&self, command: Command) -> Result<Written, ProposeError> {
-        if self.shared.quorum_monitor.is_suspended() {
+        if self.shared.quorum_monitor.is_suspended() || self.is_excluded_from(&command).await {
             return Err(ProposeError::NotLeader {
                 leader: None,
                 address: None,

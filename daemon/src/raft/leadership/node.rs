@@ -44,6 +44,8 @@ pub(in crate::raft) struct Shared {
     pub wake: Notify,
     pub heartbeats: HeartbeatSchedule,
     pub last_elect: std::sync::Mutex<Option<Instant>>,
+    /// The start of the last check that found no later Raft generation.
+    pub generation_checked_at: std::sync::Mutex<Option<Instant>>,
     pub join_handler: JoinHandler,
     pub join_client: JoinClient,
 }

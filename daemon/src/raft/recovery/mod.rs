@@ -3,6 +3,7 @@
 
 mod client;
 mod directory;
+mod exclusion;
 
 use std::collections::BTreeSet;
 
