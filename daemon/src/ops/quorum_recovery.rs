@@ -6,24 +6,30 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use cluster_core::change::invariants;
 use cluster_core::decide::quorum_recovery::{
-    self, ArchiveState, RecoveryPlan, RecoveryRequest, Refusal, Survivor,
+    self, ArchiveContents, ArchiveState, RecoveryPlan, RecoveryRequest, Refusal, Survivor,
 };
 use cluster_core::model::operations::quorum_recovery::RaftGeneration;
 use cluster_core::model::site::WalEnd;
 use cluster_core::model::{Incarnation, MemberName, NodeId, PostgresStatus};
 use futures_util::future::join_all;
+use tokio::runtime::Handle;
 use tokio::sync::{Mutex, Notify, watch};
 
 use super::OpError;
-use crate::backup::RecoveryArchive;
+use crate::backup::{RecoveryArchive, stopped_wal_end};
+use crate::postgres::{ControlData, Postgres};
 use crate::raft::recovery::{RaftDirectory, SurvivorClient};
 use crate::raft::{ClusterStore, Identity};
 use crate::reconcile::durable::DurableRecord;
 use crate::status::model::LocalStatus;
 use crate::sys::reexec::Reexec;
+
+/// How long an inspection waits for the data directory.
+const READ_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Why a recovery did not complete.
 #[derive(Debug, thiserror::Error)]
@@ -64,8 +70,12 @@ pub struct Recoverer {
     pub status: watch::Receiver<Arc<LocalStatus>>,
     /// The durable member record.
     pub durable: DurableRecord,
-    /// The repository, if one is configured.
+    /// The WAL archive, if one is configured.
     pub archive: Option<RecoveryArchive>,
+    /// The local server; `None` on a witness.
+    pub postgres: Option<Postgres>,
+    /// Runs the work that touches PostgreSQL's files.
+    pub io_runtime: Handle,
     /// Validates the configuration that the daemon restarts with.
     pub reexec: Reexec,
     /// Held while a plan is stored.
@@ -177,11 +187,21 @@ impl Recoverer {
             }
         }
         let answering = join_all(probes).await.into_iter().flatten().collect();
-        let archive = match &self.archive {
-            Some(archive) => archive.inspect(&log.state).await,
-            None => ArchiveState::Absent,
-        };
         let (data, position) = self.data_directory();
+        let files = self.read_files().await.filter(|_| data.is_some());
+        let position = position.or(files.as_ref().and_then(|(_, end)| *end));
+        // A server has at least the WAL up to its last checkpoint.
+        let own = files.map(|(control, _)| {
+            let checkpoint = WalEnd {
+                timeline: control.checkpoint_timeline,
+                lsn: control.redo,
+            };
+            (position.unwrap_or(checkpoint), control.wal_segment_bytes)
+        });
+        let (archive, contents) = match &self.archive {
+            Some(archive) => archive.inspect(&log.state, own).await,
+            None => (ArchiveState::Absent, ArchiveContents::default()),
+        };
         Ok(Survivor {
             node: NodeId(store.identity().node_id),
             generation: RaftGeneration(store.identity().generation),
@@ -193,7 +213,31 @@ impl Recoverer {
             data,
             position,
             archive,
+            contents,
         })
+    }
+
+    /// The control file, and the end of WAL if the server is stopped.
+    async fn read_files(&self) -> Option<(ControlData, Option<WalEnd>)> {
+        let postgres = self.postgres.clone()?;
+        let status = Arc::clone(&self.status.borrow());
+        let is_running = matches!(
+            status.own.postgres,
+            PostgresStatus::Primary(_) | PostgresStatus::Standby(_)
+        );
+        let reading = self.io_runtime.spawn(async move {
+            let control = postgres.control_data().await.ok()?;
+            let end = if is_running {
+                None
+            } else {
+                stopped_wal_end(&postgres, &control).await.ok()
+            };
+            Some((control, end))
+        });
+        tokio::time::timeout(READ_TIMEOUT, reading)
+            .await
+            .ok()?
+            .ok()?
     }
 
     /// The incarnation of the data directory if it is usable, and the WAL position if it is known.

@@ -157,7 +157,14 @@ pub async fn run(inputs: Inputs, io_runtime: Handle) -> anyhow::Result<()> {
     };
     let mut listeners = Listeners::open(&options).await?;
     listeners.open_local(&config.state_dir);
-    let recoverer = quorum_recovery::recoverer(&config, status.subscribe(), &durable, &reexec);
+    let recoverer = quorum_recovery::recoverer(
+        &config,
+        status.subscribe(),
+        &durable,
+        &reexec,
+        facade.clone(),
+        &io_runtime,
+    );
     let recovery_service = api::grpc::recovery::RecoveryService {
         recoverer: Arc::clone(&recoverer),
         token: options.token.clone(),
@@ -185,7 +192,6 @@ pub async fn run(inputs: Inputs, io_runtime: Handle) -> anyhow::Result<()> {
             crate::ops::sites::ReplicationRoles {
                 replication: postgres.replication.name.clone(),
                 rewind: postgres.rewind.name.clone(),
-                sslmode: postgres.replication_tls.sslmode.clone(),
             }
         }),
         forecast: Arc::new(DecisionForecast),
@@ -218,7 +224,7 @@ pub async fn run(inputs: Inputs, io_runtime: Handle) -> anyhow::Result<()> {
         started = raft::start(raft_options, inbox) => started?,
         () = signals.stop_or_reload() => return Ok(()),
     };
-    quorum_recovery::start(&config, &recoverer, &store, facade.clone(), &io_runtime);
+    quorum_recovery::start(&config, &recoverer, &store);
 
     // Control loops.
     let first = initial_report(&config, &durable);
@@ -251,7 +257,7 @@ pub async fn run(inputs: Inputs, io_runtime: Handle) -> anyhow::Result<()> {
     tracing::info!(node = %store.identity().node_id, "clusterd is ready");
     let state = Arc::clone(&store.state().state);
     if state.open_recovery().is_some() {
-        let preparing = quorum_recovery::prepare_survivor(recoverer, state, facade.clone());
+        let preparing = quorum_recovery::prepare_survivor(recoverer, state);
         tokio::select! {
             prepared = io_runtime.spawn(preparing) => prepared?,
             () = signals.stop() => return Ok(()),

@@ -8,21 +8,21 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use anyhow::Context;
+use cluster_core::model::cluster::view::DurableState;
 use cluster_core::model::operations::quorum_recovery::RaftGeneration;
 use cluster_core::model::{ClusterState, MemberName};
-use futures_util::StreamExt;
-use futures_util::stream::FuturesUnordered;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
 use super::from_config::read_options;
-use crate::backup::RecoveryArchive;
+use crate::backup::archiving::external;
+use crate::backup::{ArchiveLocation, RecoveryArchive};
 use crate::config::Config;
 use crate::fencing::lease::now;
 use crate::ops::quorum_recovery::Recoverer;
 use crate::postgres::Postgres;
 use crate::raft::ClusterStore;
-use crate::raft::recovery::{RaftDirectory, SurvivorClient};
+use crate::raft::recovery::RaftDirectory;
 use crate::reconcile::durable::DurableRecord;
 use crate::status::model::LocalStatus;
 use crate::sys::reexec::Reexec;
@@ -32,6 +32,7 @@ use crate::sys::{atomic_file, timers};
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Time for the reply to reach the caller before the daemon restarts.
 const REPLY_GRACE: Duration = Duration::from_millis(300);
+const MARK_RETRY_DELAY: Duration = Duration::from_secs(30);
 const FETCH_ATTEMPTS: u32 = 3;
 const FETCH_RETRY_DELAY: Duration = Duration::from_secs(2);
 
@@ -43,16 +44,32 @@ fn superseded_file(config: &Config) -> PathBuf {
     config.state_dir.join("superseded")
 }
 
+fn archive_location(config: &Config) -> Option<ArchiveLocation> {
+    if let Some(backup) = &config.backup {
+        return Some(ArchiveLocation::Repository {
+            location: backup.repository.clone(),
+            write_options: Box::new(backup.options.clone()),
+            read_options: Box::new(read_options(backup)),
+        });
+    }
+    let postgres = config.postgres.as_ref()?;
+    postgres.archiver.archive_command.as_ref()?;
+    Some(ArchiveLocation::External {
+        restore_command: external::restore_command(&postgres.archiver),
+        data_dir: postgres.data_dir.clone(),
+    })
+}
+
 pub(super) fn recoverer(
     config: &Config,
     status: watch::Receiver<Arc<LocalStatus>>,
     durable: &DurableRecord,
     reexec: &Reexec,
+    postgres: Option<Postgres>,
+    io_runtime: &Handle,
 ) -> Arc<Recoverer> {
-    let archive = config.backup.as_ref().map(|backup| RecoveryArchive {
-        location: backup.repository.clone(),
-        write_options: backup.options.clone(),
-        read_options: read_options(backup),
+    let archive = archive_location(config).map(|location| RecoveryArchive {
+        location,
         scratch: config.state_dir.clone(),
     });
     Arc::new(Recoverer {
@@ -62,6 +79,8 @@ pub(super) fn recoverer(
         status,
         durable: durable.clone(),
         archive,
+        postgres,
+        io_runtime: io_runtime.clone(),
         reexec: reexec.clone(),
         staging: tokio::sync::Mutex::default(),
         restart: tokio::sync::Notify::new(),
@@ -70,16 +89,15 @@ pub(super) fn recoverer(
 
 /// Serves recoveries from `store`, and restarts the daemon once a plan is stored or another
 /// generation has excluded this member.
-pub(super) fn start(
-    config: &Config,
-    recoverer: &Arc<Recoverer>,
-    store: &ClusterStore,
-    postgres: Option<Postgres>,
-    io_runtime: &Handle,
-) {
+pub(super) fn start(config: &Config, recoverer: &Arc<Recoverer>, store: &ClusterStore) {
     recoverer.store.get_or_init(|| store.clone());
+    let state = Arc::clone(&store.state().state);
+    if let (Some(archive), Some(_)) = (&recoverer.archive, &state.quorum_recovery) {
+        let marking = mark_repository(archive.clone(), Arc::clone(&state));
+        recoverer.io_runtime.spawn(marking);
+    }
     let (recoverer, store) = (Arc::clone(recoverer), store.clone());
-    let (file, io_runtime) = (superseded_file(config), io_runtime.clone());
+    let file = superseded_file(config);
     tokio::spawn(async move {
         tokio::select! {
             () = recoverer.restart.notified() => tokio::time::sleep(REPLY_GRACE).await,
@@ -90,7 +108,7 @@ pub(super) fn start(
                 });
                 // The kill must not wait for the disk. If either step fails, the next process
                 // repeats it.
-                let _ = kill(postgres, &io_runtime).await;
+                let _ = kill(recoverer.postgres.clone(), &recoverer.io_runtime).await;
                 if let Ok(Err(error)) = writing.await {
                     tracing::error!(%error, "could not record that this member was excluded");
                 }
@@ -103,34 +121,29 @@ pub(super) fn start(
 /// Resolves when a member that is not reporting turns out to be in a generation without this one.
 async fn superseded_by(recoverer: &Recoverer, store: &ClusterStore) -> RaftGeneration {
     loop {
-        let silent = silent_members(recoverer, store);
-        let client = SurvivorClient::new(store);
-        let mut answers = FuturesUnordered::new();
-        for (name, address) in &silent {
-            answers.push(client.superseded_by(name, address));
-        }
-        while let Some(answer) = answers.next().await {
-            if let Ok(Some(generation)) = answer {
-                return generation;
-            }
+        let status = Arc::clone(&recoverer.status.borrow());
+        let since_merged = now().since(status.merged_at);
+        let is_silent = move |name: &MemberName| {
+            let seen = status.reports.get(name);
+            seen.is_none_or(|seen| seen.age + since_merged > status.times.lease)
+        };
+        if let Some(generation) = store.excluded_by(is_silent).await {
+            return generation;
         }
         timers::sleep(CHECK_INTERVAL).await;
     }
 }
 
-fn silent_members(recoverer: &Recoverer, store: &ClusterStore) -> Vec<(MemberName, String)> {
-    let status = Arc::clone(&recoverer.status.borrow());
-    let since_merged = now().since(status.merged_at);
-    let is_silent = |name: &MemberName| {
-        let seen = status.reports.get(name);
-        seen.is_none_or(|seen| seen.age + since_merged > status.times.lease)
-    };
-    let applied = store.state();
-    let members = applied.state.members.iter();
-    members
-        .filter(|(name, _)| **name != recoverer.me && is_silent(name))
-        .map(|(name, member)| (name.clone(), member.addresses.peer.clone()))
-        .collect()
+/// Marks the repository with the generation of the latest recovery, as soon as it can be written.
+async fn mark_repository(archive: RecoveryArchive, state: Arc<ClusterState>) {
+    while let Err(error) = archive.mark_generation(&state).await {
+        let error = format!("{error:#}");
+        tracing::warn!(
+            error,
+            "could not record the new generation in the repository; will retry"
+        );
+        tokio::time::sleep(MARK_RETRY_DELAY).await;
+    }
 }
 
 async fn kill(postgres: Option<Postgres>, io_runtime: &Handle) -> anyhow::Result<()> {
@@ -163,16 +176,14 @@ pub(super) async fn stop_if_superseded(
     Ok(true)
 }
 
-/// Before a survivor seals for the first primary of its new generation, marks the repository and
-/// fetches the archived WAL. After a failure, the grant records the WAL that was not replayed.
-pub(super) async fn prepare_survivor(
-    recoverer: Arc<Recoverer>,
-    state: Arc<ClusterState>,
-    postgres: Option<Postgres>,
-) {
-    let (Some((recovery, survivors)), Some(archive), Some(postgres)) =
-        (state.open_recovery(), &recoverer.archive, postgres)
-    else {
+/// Before a survivor seals for the first primary of its new generation, fetches the archived WAL.
+/// If no survivor can, the leader waits for an operator.
+pub(super) async fn prepare_survivor(recoverer: Arc<Recoverer>, state: Arc<ClusterState>) {
+    let (Some((recovery, survivors)), Some(archive), Some(postgres)) = (
+        state.open_recovery(),
+        &recoverer.archive,
+        &recoverer.postgres,
+    ) else {
         return;
     };
     // The applied state can be stale at startup, but the member record cannot.
@@ -180,19 +191,22 @@ pub(super) async fn prepare_survivor(
     if record.used > recovery.epoch || record.line > Some(recovery.epoch) {
         return;
     }
-    if let Err(error) = archive.mark_generation(&state).await {
-        let error = format!("{error:#}");
-        tracing::warn!(
-            error,
-            "could not record the new generation in the repository"
-        );
-    }
     let has_data = record.marker.is_none() && survivors.set.contains_key(&recoverer.me);
     let Some(until) = recovery.archived.filter(|_| has_data) else {
         return;
     };
+    let position = state.ledger.position(until.timeline, until.lsn);
+    let epoch = position.map(|position| position.epoch);
     for attempt in 1..=FETCH_ATTEMPTS {
-        let Err(error) = Box::pin(archive.fetch_wal(&postgres, until)).await else {
+        let fetching = async {
+            // Otherwise WAL of a later timeline looks like the result of a manual promotion.
+            let allow = move |record: &mut DurableState| {
+                record.line = record.line.and(record.line.max(epoch));
+            };
+            recoverer.durable.change(allow).await?;
+            archive.fetch_wal(postgres, &state.ledger, until).await
+        };
+        let Err(error) = Box::pin(fetching).await else {
             return;
         };
         let error = format!("{error:#}");

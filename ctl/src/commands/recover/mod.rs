@@ -5,7 +5,7 @@ mod report;
 use std::time::Duration;
 
 use cluster_core::model::Lsn;
-use cluster_core::model::operations::quorum_recovery::QUORUM_RECOVERY;
+use cluster_core::model::operations::quorum_recovery::{ARCHIVE_NOT_REPLAYED, QUORUM_RECOVERY};
 use cluster_proto::v1::{self, quorum_recovery_client::QuorumRecoveryClient};
 use tokio::time::Instant;
 
@@ -156,6 +156,15 @@ async fn wait_for_leader(
                         "the quorum is recovered, but writes block because mode strict requires \
                          more standbys; add members, or run `clusterctl settings set mode=sync`",
                     ));
+                }
+                let mut texts = status.verdicts.iter().map(|verdict| &verdict.text);
+                if let Some(cause) = texts.find(|text| text.contains(ARCHIVE_NOT_REPLAYED)) {
+                    let text = format!(
+                        "the quorum is recovered, but there is no primary ({cause}); see that \
+                         member's log and restart its clusterd to try again, or accept the loss \
+                         with `clusterctl failover --to NAME`"
+                    );
+                    return Err(CliError::new(ExitKind::Failed, text));
                 }
                 let verdict = status.verdicts.first();
                 verdict.map_or_else(String::new, |verdict| verdict.text.clone())

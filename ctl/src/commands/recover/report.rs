@@ -24,7 +24,7 @@ pub(super) fn describe(plan: &v1::RecoverQuorumReply, paint: Paint) -> String {
         format!("Cluster state: from {}", plan.source),
         format!("Data loss:     {}", loss(plan)),
     ];
-    lines.extend(position(plan.archived_lsn).map(|end| format!("WAL archive:   ends at {end}")));
+    lines.extend(position(plan.archived_lsn).map(|end| format!("WAL archive:   usable to {end}")));
     if plan.is_resumed {
         lines.push("This recovery was started earlier.".to_owned());
     }

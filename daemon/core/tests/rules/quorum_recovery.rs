@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use cluster_core::change::command::Grant;
 use cluster_core::change::{Command, invariants};
 use cluster_core::decide::quorum_recovery::{
-    ArchiveState, EPOCHS_SKIPPED, RecoveryPlan, RecoveryRequest, Refusal, Survivor,
-    TIMELINES_SKIPPED, plan,
+    ArchiveContents, ArchiveState, ArchivedTimeline, EPOCHS_SKIPPED, RecoveryPlan, RecoveryRequest,
+    Refusal, Survivor, TIMELINES_SKIPPED, WalRange, plan,
 };
 use cluster_core::decide::{Verdict, decide_cluster};
 use cluster_core::model::cluster::member::SealReport;
@@ -53,6 +53,7 @@ fn reports(state: &ClusterState, survivors: &[&str]) -> Reports {
             data: known.incarnation,
             position: None,
             archive: ArchiveState::Absent,
+            contents: ArchiveContents::default(),
         };
         (name(member), survivor)
     };
@@ -241,9 +242,9 @@ fn archived_wal_is_never_lost_silently() {
     let mut all = reports(&five_voters(), &["b"]);
     report(&mut all, "b").archive = archive(2, 300);
     let state = planned(&lost, &all).state;
-    let loss = |end| grant(&state, &[("b", end)], true).expect("a grant").loss;
-    assert_eq!(loss(300), None);
-    assert!(loss(200).is_some_and(|text| text.contains("archived WAL")));
+    let loss = |end| grant(&state, &[("b", end)], true).map(|grant| grant.loss);
+    assert_eq!(loss(300), Some(None));
+    assert_eq!(loss(200), None, "only an operator may accept the loss");
 
     let accepting = RecoveryRequest {
         accept_archive_loss: true,
@@ -266,4 +267,67 @@ fn archived_wal_is_never_lost_silently() {
         made.state.ledger.highest(),
         TimelineId(90 + TIMELINES_SKIPPED)
     );
+}
+
+fn wal_end(timeline: u32, lsn: u64) -> WalEnd {
+    WalEnd {
+        timeline: TimelineId(timeline),
+        lsn: Lsn(lsn),
+    }
+}
+
+/// b is at `own` on timeline 2, and the archive has these ranges of a timeline 4 that forks at 500.
+fn after_unknown_failover(own: u64, ranges: &[(u64, u64)]) -> Reports {
+    let mut all = reports(&five_voters(), &["b"]);
+    let range = |&(from, to): &(u64, u64)| WalRange {
+        from: Lsn(from),
+        to: Lsn(to),
+        last_record: Lsn(to),
+    };
+    let survivor = report(&mut all, "b");
+    survivor.position = Some(wal_end(2, own));
+    survivor.contents.timelines = vec![
+        ArchivedTimeline {
+            id: TimelineId(2),
+            fork: None,
+            ranges: vec![range(&(200, 400))],
+        },
+        ArchivedTimeline {
+            id: TimelineId(4),
+            fork: Some(wal_end(2, 500)),
+            ranges: ranges.iter().map(range).collect(),
+        },
+    ];
+    survivor.archive = ArchiveState::Ends(survivor.contents.end().expect("WAL"));
+    all
+}
+
+#[test]
+fn an_unknown_timeline_is_replayed_as_far_as_it_continues_a_survivor() {
+    let lost = ["a", "c", "d", "e"];
+    let made = planned(&lost, &after_unknown_failover(300, &[(400, 900)]));
+    assert_eq!(made.record.archived, Some(wal_end(4, 900)));
+    let adopted = made.state.ledger.entry(TimelineId(4)).expect("an entry");
+    assert_eq!((adopted.parent, adopted.fork()), (TimelineId(2), Lsn(500)));
+
+    let accepting = RecoveryRequest {
+        accept_archive_loss: true,
+        ..request(&lost)
+    };
+    let whole: &[(u64, u64)] = &[(400, 900)];
+    let with_gap: &[(u64, u64)] = &[(400, 600), (800, 900)];
+    for (own, ranges, reached, unused) in [
+        (501, whole, None, "timeline 4 from 0/1F4 to 0/384"),
+        (100, whole, None, "timeline 2 from 0/C8 to 0/190"),
+        (300, with_gap, Some(600), "timeline 4 from 0/320 to 0/384"),
+    ] {
+        let all = after_unknown_failover(own, ranges);
+        let refusal = plan(&request(&lost), &all).expect_err("a refusal");
+        assert!(refusal.to_string().contains(unused), "{refusal}");
+        let made = plan(&accepting, &all).expect("a plan");
+        assert!(made.warnings[0].contains(unused), "{:?}", made.warnings);
+        assert_eq!(made.record.archived, reached.map(|lsn| wal_end(4, lsn)));
+        let highest = TimelineId(4 + TIMELINES_SKIPPED);
+        assert_eq!(made.state.ledger.highest(), highest);
+    }
 }

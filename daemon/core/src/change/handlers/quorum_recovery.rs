@@ -11,6 +11,7 @@ use crate::change::context::{EntryContext, record_action};
 use crate::model::cluster::lease::Preset;
 use crate::model::operations::quorum_recovery::{QUORUM_RECOVERY, QuorumRecovery};
 use crate::model::replication::cascade;
+use crate::model::site::WalEnd;
 use crate::model::{
     ClusterState, EpochState, EventKind, Generation, Incarnation, LedgerEntry, Lsn, MemberName,
     NodeId, Phase, RequestId, RequestOutcome, RestoreStage, SyncQuorum, SyncQuorumId, TimelineId,
@@ -27,6 +28,8 @@ pub struct RecoverySpec {
     pub survivors: BTreeMap<MemberName, (NodeId, Option<Incarnation>)>,
     /// Timeline ids up to this one are never allocated.
     pub timeline: TimelineId,
+    /// The archived timelines that the ledger lacks, oldest first, each with its fork.
+    pub adopted: Vec<(TimelineId, WalEnd)>,
     /// The survivor that replaces a lost standby leader.
     pub most_advanced: MemberName,
     /// The operator and the reason.
@@ -150,8 +153,8 @@ fn remove_lost(state: &mut ClusterState, at: EntryContext, spec: &RecoverySpec) 
     settings::store_revision(state, at, next, &spec.by);
 }
 
-/// Appends an epoch that has ended without a promotion. The next grant follows its number and its
-/// timeline.
+/// Appends an epoch for each adopted timeline, and then one that has ended without a promotion. The
+/// next grant follows its number and its timeline.
 fn end_epoch(state: &mut ClusterState, spec: &RecoverySpec) {
     let epoch = spec.record.epoch;
     let last = state.reign.as_ref();
@@ -161,6 +164,20 @@ fn end_epoch(state: &mut ClusterState, spec: &RecoverySpec) {
         .map_or(&spec.most_advanced, |last| &last.holder)
         .clone();
     let incarnation = Incarnation(0);
+    let mut previous = state.epoch();
+    for (timeline, fork) in &spec.adopted {
+        // The real epoch and its holder are unknown. Positions depend only on the order.
+        previous = previous.next();
+        state.ledger.entries.push(LedgerEntry {
+            epoch: previous,
+            member: holder.clone(),
+            incarnation,
+            timeline: *timeline,
+            parent: fork.timeline,
+            start: fork.lsn,
+            fork: Some(fork.lsn),
+        });
+    }
     let parent = state.ledger.highest();
     let start = last.map_or(Lsn::ZERO, |last| last.start);
     state.ledger.entries.push(LedgerEntry {

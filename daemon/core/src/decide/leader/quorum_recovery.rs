@@ -5,10 +5,11 @@ use crate::change::Command;
 use crate::decide::reason::Reason;
 use crate::decide::verdict::Verdict;
 use crate::model::cluster::view::ClusterView;
+use crate::model::operations::quorum_recovery::ARCHIVE_NOT_REPLAYED;
 use crate::model::{MemberName, RequestKind};
 
 /// Delays a grant until every lease of the old group has expired and every survivor has sealed, in
-/// every mode. A grant that starts before the end of the archive records that as a loss.
+/// every mode. Only a forced failover may start before the end of the archive, and records the loss.
 pub(super) fn review(view: &ClusterView, verdict: Verdict) -> Verdict {
     let state = view.state;
     let Some((recovery, survivors)) = state.open_recovery() else {
@@ -40,6 +41,16 @@ pub(super) fn review(view: &ClusterView, verdict: Verdict) -> Verdict {
     if let Some(end) = recovery.archived
         && start < state.ledger.position(end.timeline, end.lsn)
     {
+        if !is_forced {
+            // A stopped server has not replayed what it fetched.
+            let stopped = sealed.into_iter().filter(|seal| !seal.is_running);
+            let stopped: Vec<MemberName> = stopped.map(|seal| seal.member).collect();
+            if !stopped.is_empty() {
+                return Verdict::Wait(Reason::Sealing(stopped));
+            }
+            let cause = format!("{ARCHIVE_NOT_REPLAYED} from {} to {end}", grant.start);
+            return Verdict::Wait(Reason::NoCandidate(vec![(grant.member.clone(), cause)]));
+        }
         let archived = format!("the archived WAL from {} to {end}", grant.start);
         grant.loss = Some(match grant.loss.take() {
             Some(other) => format!("{other}, and {archived}"),

@@ -14,6 +14,9 @@ use crate::model::site::WalEnd;
 /// The recorded cause of the first grant after a recovery.
 pub const QUORUM_RECOVERY: &str = "quorum-recovery";
 
+/// Part of the leader's explanation when no survivor could replay the archive.
+pub const ARCHIVE_NOT_REPLAYED: &str = "could not replay the archived WAL";
+
 /// The generation of a Raft group, which every Raft message carries.
 ///
 /// The upper half counts the recoveries. The lower half is random, so that two recoveries that
@@ -45,7 +48,7 @@ pub struct QuorumRecovery {
     pub lost: BTreeSet<MemberName>,
     /// An epoch without a primary. It stands for all epochs that the lost majority may have used.
     pub epoch: Epoch,
-    /// The end of the WAL archive, if the survivors can replay up to it.
+    /// The archived position that the first primary must reach.
     pub archived: Option<WalEnd>,
     /// Whether it is proven that no acknowledged commit is lost.
     pub is_lossless: bool,

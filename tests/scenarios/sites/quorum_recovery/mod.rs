@@ -1,35 +1,30 @@
 //! Recovers from the permanent loss of the Raft majority, with the commands of
 //! docs/runbooks/lost-quorum.md.
 
+mod archive;
+
 use std::fs;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use cluster_tests::cluster::member::{POSTGRES_PORT, fingerprint};
-use cluster_tests::{Cluster, ClusterBuilder, Cut, WAIT_TIMEOUT, holds_for, wait_until};
+use cluster_tests::{Cluster, ClusterBuilder, Cut, Runbook, WAIT_TIMEOUT, holds_for, wait_until};
 use serde_json::Value;
 
-const RUNBOOK: &str = include_str!("../../../docs/runbooks/lost-quorum.md");
 const DRY_RUN: &str = "clusterctl recover --lost LOST --dry-run";
 const RECOVER: &str = "clusterctl recover --lost LOST --fenced";
 const SUPERSEDED: &str = "the cluster was recovered without this member";
+const COUNT: &str = "SELECT count(*)::text FROM kept";
 
-/// The arguments of a command in the runbook, with `names` for its placeholder.
-fn arguments<'a>(command: &'a str, names: &'a str) -> Result<Vec<&'a str>> {
-    ensure!(
-        RUNBOOK.lines().any(|line| line.trim() == command),
-        "the runbook does not contain `{command}`"
-    );
-    let words = command.split(' ').skip(1);
-    let words = words.map(|word| match word {
-        "LOST" | "NAME" => names,
-        other => other,
-    });
-    Ok(words.chain(["--yes"]).collect())
+/// The runbook, for the loss of these members.
+fn runbook(cluster: &Cluster, lost: &[usize]) -> Result<Runbook> {
+    let mut book = Runbook::read("runbooks/lost-quorum.md")?;
+    book.set("LOST", &names(cluster, lost));
+    Ok(book)
 }
 
-fn follow(cluster: &Cluster, command: &str, names: &str) -> Result<String> {
-    cluster.ctl(&arguments(command, names)?)
+fn follow(cluster: &Cluster, book: &Runbook, command: &str) -> Result<String> {
+    book.run(cluster, command, &["--yes"])
 }
 
 fn require_failure(result: Result<String>, code: u8, text: &str) -> Result<()> {
@@ -76,16 +71,15 @@ fn one_survivor_keeps_settings_and_archived_rows_and_excludes_the_lost_hosts() -
     let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
     let survivor = (primary + 1) % 3;
     let lost = [primary, (primary + 2) % 3];
-    let lost_names = names(&cluster, &lost);
+    let mut book = runbook(&cluster, &lost)?;
     cluster.ctl(&["settings", "set", "parameters.work_mem=16MB", "--yes"])?;
-    let backup = cluster.ctl(&["backup", "create"])?;
+    let backup = follow(&cluster, &book, "clusterctl backup create")?;
     cluster.sql(
         primary,
         "CREATE TABLE kept AS SELECT generate_series(1, 100) AS id",
     )?;
-    let count = "SELECT count(*)::text FROM kept";
-    wait_for_value(&cluster, survivor, count, "100")?;
-    require_failure(follow(&cluster, RECOVER, &lost_names), 3, "a quorum")
+    wait_for_value(&cluster, survivor, COUNT, "100")?;
+    require_failure(follow(&cluster, &book, RECOVER), 3, "a quorum")
         .context("recover while a quorum answers")?;
 
     // Only the lost members and the archive get the next rows.
@@ -97,32 +91,31 @@ fn one_survivor_keeps_settings_and_archived_rows_and_excludes_the_lost_hosts() -
         cluster.members[member].kill_host()?;
     }
     ensure!(
-        cluster.sql(survivor, count)? == ["100"],
+        cluster.sql(survivor, COUNT)? == ["100"],
         "the survivor is not behind"
     );
-    let one_name = names(&cluster, &[primary]);
     require_failure(
-        follow(&cluster, RECOVER, &one_name),
+        follow(&cluster, &runbook(&cluster, &[primary])?, RECOVER),
         3,
         "neither named as lost",
     )
     .context("recover without naming every lost member")?;
 
     let state_dir = cluster.members[survivor].state_dir();
-    let plan = follow(&cluster, DRY_RUN, &lost_names).context("dry run")?;
+    let plan = follow(&cluster, &book, DRY_RUN).context("dry run")?;
     ensure!(plan.contains("Data loss:     unknown"), "{plan}");
     ensure!(
         !state_dir.join("raft.next").exists() && !state_dir.join("raft/recovery").exists(),
         "the dry run stored a plan"
     );
-    let result = follow(&cluster, RECOVER, &lost_names).context("recover")?;
+    let result = follow(&cluster, &book, RECOVER).context("recover")?;
     ensure!(!result.contains("was not replayed"), "{result}");
     cluster.members[survivor].heal()?;
     ensure!(cluster.primaries() == [survivor], "{}", cluster.describe());
-    wait_for_value(&cluster, survivor, count, "200").context("rows from the archive")?;
+    wait_for_value(&cluster, survivor, COUNT, "200").context("rows from the archive")?;
     cluster.sql(survivor, "INSERT INTO kept VALUES (201)")?;
-    follow(&cluster, "clusterctl status", "")?;
-    let history = follow(&cluster, "clusterctl history", "")?;
+    follow(&cluster, &book, "clusterctl status")?;
+    let history = follow(&cluster, &book, "clusterctl history")?;
     ensure!(history.contains("quorum-recovered"), "{history}");
 
     cluster.members[survivor].kill_host()?;
@@ -169,15 +162,25 @@ fn one_survivor_keeps_settings_and_archived_rows_and_excludes_the_lost_hosts() -
     let returning = lost[1];
     let member = &mut cluster.members[returning];
     member.kill_host()?;
-    let (is_done, output) = member.run_daemon(&arguments("clusterd --forget-cluster", "")?)?;
+    let forget = book.arguments("clusterd --forget-cluster")?;
+    let forget: Vec<&str> = forget.iter().map(String::as_str).chain(["--yes"]).collect();
+    let (is_done, output) = member.run_daemon(&forget)?;
     ensure!(is_done && output.contains("clusterctl recover"), "{output}");
     fs::rename(member.data_dir(), member.data_dir().with_extension("old"))?;
     member.start()?;
-    let name = names(&cluster, &[returning]);
+    book.set("NAME", &names(&cluster, &[returning]));
     wait_until("the member is added", WAIT_TIMEOUT, || {
-        follow(&cluster, "clusterctl members add NAME", &name).map_err(|error| format!("{error:#}"))
+        follow(&cluster, &book, "clusterctl members add NAME").map_err(|error| format!("{error:#}"))
     })?;
-    wait_for_value(&cluster, returning, count, "201").context("the added member")?;
+    wait_for_value(&cluster, returning, COUNT, "201").context("the added member")?;
+    // The other scenarios of this directory run the prune and the change of mode.
+    book.require_all_executed(&[
+        "clusterctl members remove",
+        "clusterctl failover --to NAME",
+        "clusterctl local may-restart",
+        "clusterctl settings set mode=sync",
+        "clusterd-backup prune --repository REPOSITORY --keep-window WINDOW --yes",
+    ])?;
     cluster.finish()
 }
 
@@ -192,29 +195,24 @@ fn interrupted_recovery_of_two_survivors_is_resumed_and_keeps_strict_mode() -> R
     )?;
     let (standby, witness) = (1 - primary, 4);
     let lost = [primary, 2, 3];
-    let lost_names = names(&cluster, &lost);
+    let book = runbook(&cluster, &lost)?;
     for member in lost {
         cluster.members[member].kill_host()?;
     }
-    let plan = follow(&cluster, DRY_RUN, &lost_names).context("dry run")?;
+    let plan = follow(&cluster, &book, DRY_RUN).context("dry run")?;
     ensure!(plan.contains("writes will block"), "{plan}");
 
     // The second survivor cannot build its new store.
     let obstacle = cluster.members[witness].state_dir().join("raft.building");
     fs::write(&obstacle, "")?;
-    require_failure(
-        follow(&cluster, RECOVER, &lost_names),
-        7,
-        "repeat the command",
-    )
-    .context("first attempt")?;
+    require_failure(follow(&cluster, &book, RECOVER), 7, "repeat the command")
+        .context("first attempt")?;
     fs::remove_file(&obstacle)?;
     cluster.members[standby].kill_host()?;
     cluster.members[standby].start()?;
-    let dry_run = [arguments(DRY_RUN, &lost_names)?, vec!["-o", "json"]].concat();
     wait_until("the first plan is found", WAIT_TIMEOUT, || {
-        let output = cluster
-            .ctl(&dry_run)
+        let output = book
+            .run(&cluster, DRY_RUN, &["-o", "json"])
             .map_err(|error| format!("{error:#}"))?;
         match serde_json::from_str::<Value>(&output) {
             Ok(plan) if plan["is_resumed"] == true && plan["generation"] == 2 => Ok(()),
@@ -222,13 +220,13 @@ fn interrupted_recovery_of_two_survivors_is_resumed_and_keeps_strict_mode() -> R
         }
     })?;
 
-    require_failure(follow(&cluster, RECOVER, &lost_names), 7, "mode strict")
+    require_failure(follow(&cluster, &book, RECOVER), 7, "mode strict")
         .context("second attempt")?;
     ensure!(cluster.primaries().is_empty(), "{}", cluster.describe());
-    cluster.ctl(&["settings", "set", "mode=sync", "--yes"])?;
-    let result = follow(&cluster, RECOVER, &lost_names).context("third attempt")?;
+    follow(&cluster, &book, "clusterctl settings set mode=sync")?;
+    let result = follow(&cluster, &book, RECOVER).context("third attempt")?;
     ensure!(result.contains("Recovered as generation 2"), "{result}");
-    wait_for_value(&cluster, standby, "SELECT count(*)::text FROM kept", "100")?;
+    wait_for_value(&cluster, standby, COUNT, "100")?;
     cluster.sql(standby, "INSERT INTO kept VALUES (101)")?;
     cluster.finish()
 }

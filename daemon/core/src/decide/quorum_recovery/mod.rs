@@ -1,5 +1,7 @@
 //! Plans the recovery from a permanent loss of the Raft majority, from what each survivor reports.
 
+mod archive;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
@@ -10,8 +12,10 @@ use crate::model::operations::quorum_recovery::{QuorumRecovery, RaftGeneration};
 use crate::model::settings::Mode;
 use crate::model::site::WalEnd;
 use crate::model::{ClusterState, Epoch, Incarnation, MemberKind, MemberName, NodeId, TimelineId};
+pub use archive::{ArchiveContents, ArchiveState, ArchivedTimeline, WalRange};
+use archive::{Reader, plan_replay};
 
-/// The epochs that are left to the lost majority, beyond the last one that a survivor knows.
+/// The epochs that are left to the lost majority, beyond the last one in the state or the archive.
 pub const EPOCHS_SKIPPED: u64 = 1000;
 
 /// The timeline ids that are left to the lost majority, beyond the last one in the ledger or the
@@ -39,19 +43,11 @@ pub struct Survivor {
     pub data: Option<Incarnation>,
     /// Its WAL position, if its server is running. This is not the verified end of WAL.
     pub position: Option<WalEnd>,
-    /// What it found in the WAL archive.
+    /// Whether it could read the WAL archive.
     pub archive: ArchiveState,
-}
-
-/// The result of reading the WAL archive.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum ArchiveState {
-    /// No repository is configured, or it has no WAL.
-    Absent,
-    /// The end of its newest timeline.
-    Ends(WalEnd),
-    /// It could not be read, for this reason.
-    Unreadable(String),
+    /// What it found there.
+    #[serde(default, skip_serializing_if = "ArchiveContents::is_empty")]
+    pub contents: ArchiveContents,
 }
 
 /// An operator's request to recover.
@@ -215,15 +211,24 @@ fn new_plan(
     let Some((most_advanced, _)) = most_advanced.filter(|_| old.system_identifier.is_some()) else {
         return Err(Refusal::NoData);
     };
-    let (archive_end, problem) = read_archive(old, survivors);
-    if let Some(problem) = problem.as_ref().filter(|_| !request.accept_archive_loss) {
+    let replay = plan_replay(old, &readers(survivors));
+    if let Some(problem) = &replay.problem
+        && !request.accept_archive_loss
+    {
         return Err(Refusal::Archive(problem.clone()));
     }
-    let highest = old.ledger.highest();
-    let highest = highest.max(archive_end.map_or(highest, |end| end.timeline));
+    let known = old.ledger.highest();
+    let highest = known.max(replay.highest.unwrap_or(known));
+    // The archive may be all that is left of an earlier recovery.
+    let (mut epoch, mut generation) = (old.epoch(), source.generation);
+    for report in survivors.values() {
+        epoch = epoch.max(report.contents.epoch);
+        generation = generation.max(report.contents.generation.unwrap_or(generation));
+    }
     // The survivors' view of the synchronous standbys may be stale, and the majority may have
-    // continued without them. Only the survival of every database proves anything.
-    let is_lossless = old.members.iter().all(|(name, member)| {
+    // continued without them. Only the survival of every database proves anything, and only if the
+    // archive shows no primary that they do not know.
+    let has_every_database = old.members.iter().all(|(name, member)| {
         member.kind == MemberKind::Witness
             || survivors
                 .get(name)
@@ -231,23 +236,37 @@ fn new_plan(
     });
     let spec = RecoverySpec {
         record: QuorumRecovery {
-            generation: source.generation.next(request.random),
+            generation: generation.next(request.random),
             lost: request.lost.clone(),
-            epoch: Epoch(old.epoch().0 + EPOCHS_SKIPPED),
-            archived: archive_end.filter(|end| is_latest_timeline(old, end.timeline)),
-            is_lossless,
+            epoch: Epoch(epoch.0 + replay.adopted.len() as u64 + EPOCHS_SKIPPED),
+            archived: replay.end,
+            is_lossless: has_every_database && highest == known && replay.problem.is_none(),
         },
         survivors: survivors
             .iter()
             .map(|(name, report)| ((*name).clone(), (report.node, report.data)))
             .collect(),
         timeline: TimelineId(highest.0.saturating_add(TIMELINES_SKIPPED)),
+        adopted: replay.adopted,
         most_advanced: (*most_advanced).clone(),
         by: request.by.clone(),
         index: source.last_entry.1 + 1,
         unix_ms: request.unix_ms,
     };
     let state = recover(old, &spec)?;
+    let mut warnings: Vec<String> = replay.problem.into_iter().collect();
+    warnings.extend(consequences(old, &state));
+    for (timeline, fork) in &spec.adopted {
+        warnings.push(format!(
+            "the lost members began timeline {timeline} at {fork}; it is replayed from the archive"
+        ));
+    }
+    if survivors.values().any(|report| report.contents.is_probed) {
+        warnings.push(
+            "restore_command cannot list the archive, so WAL after a missing file may be overlooked"
+                .to_owned(),
+        );
+    }
     Ok(RecoveryPlan {
         replaces: survivors
             .iter()
@@ -255,47 +274,24 @@ fn new_plan(
             .collect(),
         source: source_name.clone(),
         index: spec.index,
-        warnings: problem.into_iter().chain(warnings(old, &state)).collect(),
+        warnings,
         record: spec.record,
         state,
     })
 }
 
-/// The end of the archive, and why it may have commits that cannot be replayed.
-fn read_archive(
-    state: &ClusterState,
-    survivors: &BTreeMap<&MemberName, &Survivor>,
-) -> (Option<WalEnd>, Option<String>) {
-    let (mut newest, mut problem) = (None, None);
-    for (name, report) in survivors {
-        match &report.archive {
-            ArchiveState::Absent => {}
-            ArchiveState::Ends(end) => newest = newest.max(Some(*end)),
-            ArchiveState::Unreadable(cause) => {
-                problem = Some(format!(
-                    "the WAL archive may have later commits, but {name} cannot read it: {cause}"
-                ));
-            }
-        }
+fn readers<'a>(survivors: &BTreeMap<&'a MemberName, &'a Survivor>) -> Vec<Reader<'a>> {
+    let mut readers = Vec::new();
+    for (&name, &report) in survivors {
+        readers.push(Reader {
+            name,
+            has_data: report.data.is_some(),
+            position: report.position,
+            archive: &report.archive,
+            contents: &report.contents,
+        });
     }
-    let Some(end) = newest else {
-        return (None, problem);
-    };
-    let problem = (end.timeline > state.ledger.highest()).then(|| {
-        format!(
-            "the WAL archive continues to {end}, which no survivor knows; only a restore from the \
-             repository can recover those commits"
-        )
-    });
-    (Some(end), problem)
-}
-
-/// Whether this cluster's latest primary wrote `timeline`.
-fn is_latest_timeline(state: &ClusterState, timeline: TimelineId) -> bool {
-    let mut entries = state.ledger.entries.iter();
-    state.own_epoch_state().is_some()
-        && state.ledger.entry(timeline).is_some()
-        && !entries.any(|entry| entry.timeline > timeline && entry.fork.is_some())
+    readers
 }
 
 fn blocks_writes(state: &ClusterState) -> bool {
@@ -305,7 +301,7 @@ fn blocks_writes(state: &ClusterState) -> bool {
         && settings.k_min as usize >= state.databases().count()
 }
 
-fn warnings(old: &ClusterState, new: &ClusterState) -> Vec<String> {
+fn consequences(old: &ClusterState, new: &ClusterState) -> Vec<String> {
     let mut warnings = Vec::new();
     if blocks_writes(new) {
         warnings.push(
