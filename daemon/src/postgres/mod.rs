@@ -34,6 +34,8 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use cluster_core::model::cluster::view::ConfiguredUpstream;
+
 pub use backup::BaseBackup;
 pub use conf::hba_order::ShadowedLine;
 pub use conf::import::Imported;
@@ -48,6 +50,7 @@ pub use options::{
 pub use provision::basebackup::{ExpectedSource, free_bytes};
 pub use provision::rebuild::RebuildTarget;
 pub use provision::rewind::RewindOutcome;
+pub use replication::drill::{CommitProbe, ProbeCommit};
 pub use replication::sync_quorum::{CommitOverrides, LoadedSyncQuorum};
 pub use scrub::{ScrubControl, ScrubError};
 pub use server::guard::{GuardSupervisor, server_process};
@@ -181,6 +184,12 @@ impl Postgres {
     /// The inputs from which the configuration files were last written.
     pub fn inputs(&self) -> ConfigInputs {
         lock(&self.inner.inputs).clone()
+    }
+
+    /// The upstream in the configuration files, if any.
+    pub fn configured_upstream(&self) -> Option<ConfiguredUpstream> {
+        let inputs = lock(&self.inner.inputs);
+        inputs.upstream.as_ref().map(Upstream::configured)
     }
 
     fn remember_inputs(&self, inputs: ConfigInputs) {

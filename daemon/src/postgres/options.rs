@@ -9,6 +9,7 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use cluster_core::model::cluster::view::ConfiguredUpstream;
 use cluster_core::model::replication::standby_cluster;
 pub use cluster_core::model::replication::sync_standbys::FENCE;
 use cluster_core::model::replication::sync_standbys::SyncName;
@@ -252,6 +253,18 @@ pub struct Upstream {
 }
 
 impl Upstream {
+    /// This upstream as the decision core sees it.
+    pub(super) fn configured(&self) -> ConfiguredUpstream {
+        if self.member.as_str() != standby_cluster::REMOTE {
+            return ConfiguredUpstream::Member(self.member.clone());
+        }
+        ConfiguredUpstream::Remote(standby_cluster::RemotePrimary {
+            hosts: self.host.split(',').map(str::to_owned).collect(),
+            port: self.port,
+            slot: self.slot.clone(),
+        })
+    }
+
     /// The `application_name` of our WAL receiver: `member~incarnation~epoch`, or a name that no
     /// member can have if the connection must not count as a synchronous standby.
     pub fn application_name(&self, own: &MemberName) -> String {
@@ -318,6 +331,9 @@ pub struct ConfigInputs {
     pub access: AccessLines,
     /// The other members, for `pg_hba.conf`.
     pub members: Vec<MemberAddress>,
+    /// The networks and host names of the paired site's servers, for `pg_hba.conf`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub paired_networks: Vec<String>,
     /// `restore_command`; cleared by `detach`.
     pub restore_command: Option<String>,
     /// `archive_command`, when archiving is on.
@@ -346,6 +362,7 @@ impl Default for ConfigInputs {
             member_parameters: BTreeMap::new(),
             access: AccessLines::default(),
             members: Vec::new(),
+            paired_networks: Vec::new(),
             restore_command: None,
             archive_command: None,
             keeps_sessions: false,

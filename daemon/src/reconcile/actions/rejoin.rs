@@ -303,7 +303,11 @@ impl ActionExecutor {
         let epoch_ended = applied.wait_for(|applied| {
             let (before, now) = (&context.state, &applied.state);
             match before.current_standby_leader() {
-                Some(leader) => now.current_standby_leader() != Some(leader),
+                Some(leader) => {
+                    let has_moved = now.settings.standby_cluster != before.settings.standby_cluster;
+                    now.current_standby_leader() != Some(leader)
+                        || has_moved && from.as_str() == standby_cluster::REMOTE
+                }
                 None => now.granted().is_none_or(|granted| granted.epoch != epoch),
             }
         });

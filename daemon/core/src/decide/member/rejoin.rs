@@ -4,7 +4,8 @@
 use std::time::Duration;
 
 use crate::model::cluster::postgres::{Standby, Stopped};
-use crate::model::cluster::view::{Marker, MemberView};
+use crate::model::cluster::view::{ConfiguredUpstream, Marker, MemberView};
+use crate::model::replication::standby_cluster::REMOTE;
 use crate::model::settings::Mode;
 use crate::model::wal::ledger::{Relation, primary_that_lost};
 use crate::model::{EpochState, Lsn, MemberName, PostgresStatus, RequestKind, TimelineId};
@@ -50,13 +51,14 @@ pub fn follow(view: &MemberView, epoch_state: &EpochState) -> MemberVerdict {
             why,
             clone_would_cure: false,
         } => idle(Reason::Unusable(why.clone())),
-        // A rewound server becomes consistent only at the LSN its source had reached. A later
-        // primary may not have that WAL, and startup would never finish.
+        // A rewound server becomes consistent only at the LSN its source had reached. Another
+        // source may not have that WAL, and startup would never finish. The epoch does not
+        // identify the source in a standby cluster, nor across its promotion.
         PostgresStatus::Starting {
             rewound_for: Some(epoch),
             ..
-        } if *epoch != epoch_state.epoch => {
-            let operation = format!("rewind from the primary of epoch {epoch}");
+        } if *epoch != epoch_state.epoch || has_other_upstream(view, epoch_state) => {
+            let operation = format!("rewind from an earlier upstream in epoch {epoch}");
             act(Action::StopDiverged, Reason::InterruptedWork(operation))
         }
         PostgresStatus::Starting { .. } => idle(Reason::Starting),
@@ -69,6 +71,18 @@ pub fn follow(view: &MemberView, epoch_state: &EpochState) -> MemberVerdict {
             },
             Reason::PrimaryWithoutGrant,
         ),
+    }
+}
+
+/// Whether PostgreSQL is configured for another server than the holder of `epoch_state`.
+fn has_other_upstream(view: &MemberView, epoch_state: &EpochState) -> bool {
+    match view.configured_upstream {
+        None => false,
+        Some(ConfiguredUpstream::Member(member)) => *member != epoch_state.holder,
+        Some(ConfiguredUpstream::Remote(source)) => {
+            epoch_state.holder.as_str() != REMOTE
+                || view.state.settings.standby_cluster.as_ref() != Some(source)
+        }
     }
 }
 
@@ -283,6 +297,9 @@ fn following(view: &MemberView, epoch_state: &EpochState, standby: &Standby) -> 
     if view.state.settings.standby_cluster.is_some() {
         let has_timed_out = tries_for.is_some_and(|tries_for| tries_for >= WAL_GAP_TIMEOUT);
         return match (has_timed_out, standby.archive_silent_for_ms) {
+            (false, archive) if upstream.as_str() == REMOTE => {
+                leave_outdated_source(view, epoch_state, archive.is_some()).unwrap_or_else(follows)
+            }
             (false, _) => follows(),
             // Continue from the remote cluster's archive. Histories are compared as soon as the
             // upstream responds.
@@ -340,6 +357,24 @@ fn following(view: &MemberView, epoch_state: &EpochState, standby: &Standby) -> 
         return follows();
     }
     clone(view, epoch_state, &why)
+}
+
+/// Moves a standby leader to the new hosts, port or slot after `standby_cluster` has changed.
+fn leave_outdated_source(
+    view: &MemberView,
+    epoch_state: &EpochState,
+    uses_archive: bool,
+) -> Option<MemberVerdict> {
+    has_other_upstream(view, epoch_state).then(|| {
+        let (source, epoch) = (epoch_state.holder.clone(), epoch_state.epoch);
+        let reason = Reason::Follow(source.clone(), epoch);
+        // Every attach compares the histories. A detach from the archive would restart the server.
+        if uses_archive {
+            attach(source, epoch_state, WalFrom::Both, reason)
+        } else {
+            act(Action::Detach { epoch }, reason)
+        }
+    })
 }
 
 /// The oldest WAL that the primary retains, according to its last report.

@@ -9,6 +9,7 @@ use super::postgres::PostgresStatus;
 use super::state::ClusterState;
 use crate::model::epoch::Epoch;
 use crate::model::ids::{Incarnation, MemberName, NodeId};
+use crate::model::replication::standby_cluster::RemotePrimary;
 use crate::model::site::{SiteView, WalEnd};
 
 /// A member's latest report and its age on the leader's clock.
@@ -273,6 +274,16 @@ pub enum CopyState {
     Kept,
 }
 
+/// The upstream in a server's configuration files. Unlike the server's status, it has the address,
+/// and is known before the server accepts connections.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ConfiguredUpstream {
+    /// Another member.
+    Member(MemberName),
+    /// The source of a standby cluster.
+    Remote(RemotePrimary),
+}
+
 /// The guard's report on the PostgreSQL processes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ProcessSet {
@@ -341,6 +352,8 @@ pub struct MemberView<'a> {
     pub rewind_impossible: bool,
     /// In a standby cluster, why this member cannot follow its current upstream.
     pub source_conflict: Option<SourceConflict>,
+    /// The upstream that PostgreSQL is configured for, if any.
+    pub configured_upstream: Option<&'a ConfiguredUpstream>,
     /// The flush mark of this incarnation, as known to this or any other member.
     pub high_water: Option<crate::model::wal::lsn::Lsn>,
     /// Set if a recent clone failed for lack of disk space.
