@@ -17,7 +17,7 @@ use cluster_core::model::settings::Mode;
 use cluster_core::model::{Assignment, ClusterState, Settings, SettingsChange};
 
 use super::handle::{ClusterHandle, new_request_id};
-use super::{OpError, site_roles};
+use super::{OpError, site_roles, sites};
 use crate::status::model::{LeaseView, LocalStatus, ValidateSettings};
 use crate::status::topology;
 
@@ -106,6 +106,7 @@ pub async fn plan(
         return planned.map_err(|error| vec![format!("standby_cluster: {error}")]);
     }
     problems.extend(before.remote_problems(&next));
+    problems.extend(sites::lockout_problem(&local_status.state, &next));
     problems.extend(check_raft_timers(&local_status, now, next.preset));
     // A full replacement is derived from the current revision, and a preset and `standby_cluster`
     // are validated against it, so they require that revision.
@@ -131,6 +132,7 @@ pub async fn plan(
         let validation = validator.validate_settings(&next).await;
         problems.extend(validation.problems);
         notes.extend(validation.unchecked);
+        notes.extend(validation.warnings);
     }
     if !problems.is_empty() {
         return Err(problems);
@@ -291,6 +293,24 @@ const LOCAL_APPLY_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long to wait for a demotion. With the proposal, this stays below the 20 seconds for which
 /// `clusterctl` waits for a change of settings.
 const DEMOTION_TIMEOUT: Duration = Duration::from_secs(14);
+
+/// Completes a dry run. A demotion also depends on its target, which is contacted.
+///
+/// # Errors
+/// The demotion could not be carried out now.
+pub async fn dry_run(
+    cluster: &ClusterHandle,
+    validator: &dyn ValidateSettings,
+    lease: &dyn LeaseView,
+    planned: &mut SettingsPlan,
+) -> Result<(), OpError> {
+    if let Proposal::Role(role) = &planned.proposal {
+        role.submit(cluster, true).await?;
+        let warning = role.contact_target(cluster, validator, lease).await?;
+        planned.durability_reductions.extend(warning);
+    }
+    Ok(())
+}
 
 /// Proposes a planned change, then waits briefly so that the next read from this member returns the
 /// new settings.

@@ -53,7 +53,7 @@ fn paired_sites_report_their_lag_and_a_cut_link() -> Result<()> {
         let plan = sites.pair(&["--dry-run"]);
         plan.map_err(|error| format!("{error:#}"))
     })?;
-    ensure!(plan.contains("set hba.2"), "{plan}");
+    ensure!(plan.contains("admit the replication"), "{plan}");
     expect_output(&sites.first, "site status", "not paired")?;
     let refused = sites.pair(&["--other-networks", "10.0.0.0/33"]);
     ensure!(refused.is_err(), "accepted an invalid network");
@@ -69,6 +69,15 @@ fn paired_sites_report_their_lag_and_a_cut_link() -> Result<()> {
     }
     let document = sites.second.get(0, "/site")?.json();
     ensure!(document["other"]["primary"] == "m1", "{document}");
+
+    // No change of the settings locks the other site out when it reconnects below.
+    let replaced = sites
+        .first
+        .send(0, "PUT", "/config", r#"{"mode": "sync"}"#)?;
+    ensure!(replaced.status == 200, "{}", replaced.body);
+    let rejection = "hba.2=host replication all all reject";
+    let set = ["settings", "set", own_rule, rejection, "--yes"];
+    sites.first.ctl(&set)?;
 
     sites.cut_link()?;
     sites.first.sql(0, "INSERT INTO t VALUES (2)")?;
@@ -108,6 +117,19 @@ fn paired_sites_report_their_lag_and_a_cut_link() -> Result<()> {
     ensure!(settings.contains("mallory"), "{settings}");
     wait_site(&sites.second, "the other site is unpaired", |status| {
         status["other"]["error"] == "it is not paired with this site"
+    })?;
+
+    // With a rule of the operator, the second site keeps streaming without the dropped slot.
+    let address = &sites.second.members[0].host.address;
+    let rule = format!("hba.2=host replication replicator {address}/32 scram-sha-256");
+    sites.first.ctl(&["settings", "set", &rule, "--yes"])?;
+    sites.second.ctl(&["site", "unpair", "--yes"])?;
+    let query = "SELECT status || coalesce(slot_name, '') FROM pg_stat_wal_receiver";
+    wait_until("streaming without a slot", WAIT_TIMEOUT, || {
+        match sites.second.sql(0, query) {
+            Ok(rows) if rows == ["streaming"] => Ok(()),
+            other => Err(format!("{other:?}")),
+        }
     })?;
     sites.finish()
 }

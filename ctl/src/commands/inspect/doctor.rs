@@ -2,6 +2,7 @@
 
 use std::fmt::Write as _;
 
+use cluster_core::model::cluster::check::is_advisory;
 use cluster_proto::v1;
 
 use crate::commands::Context;
@@ -12,7 +13,7 @@ use crate::output::{Paint, Report};
 /// Prints the checks.
 ///
 /// # Errors
-/// No member responds, or a check does not pass.
+/// No member responds, or a check that is not advisory does not pass.
 pub async fn run(context: &Context) -> Result<(), CliError> {
     let mut status = context.status().await?;
     if status.checks.is_empty() {
@@ -26,13 +27,17 @@ pub async fn run(context: &Context) -> Result<(), CliError> {
     }
     context.write(&render(&status, context.paint))?;
     let all = &status.checks;
-    match all.iter().filter(|check| !check.has_passed()).count() {
+    match all.iter().filter(|check| !is_ready(check)).count() {
         0 => Ok(()),
         count => Err(CliError::new(
             ExitKind::NotReady,
             format!("{count} of {} checks did not pass", all.len()),
         )),
     }
+}
+
+fn is_ready(check: &CheckView) -> bool {
+    check.has_passed() || is_advisory(&check.name)
 }
 
 /// Renders the checks in every output format.
@@ -70,8 +75,26 @@ pub fn render(status: &StatusView, paint: Paint) -> Report {
     let data = serde_json::json!({
         "answered_by": status.answered_by,
         "is_stale": status.is_stale,
-        "is_ready": status.checks.iter().all(CheckView::has_passed),
+        "is_ready": status.checks.iter().all(is_ready),
         "checks": status.checks,
     });
     Report { human, data, rows }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_advisory_warning_leaves_the_cluster_ready() {
+        let warning = |name: &str| {
+            CheckView::from(&v1::Check {
+                name: name.to_owned(),
+                result: v1::CheckResult::Warning.into(),
+                ..v1::Check::default()
+            })
+        };
+        assert!(is_ready(&warning("hba-order")));
+        assert!(!is_ready(&warning("quorum")));
+    }
 }

@@ -12,8 +12,9 @@ use std::time::Duration;
 
 use cluster_core::change::command::SiteCommand;
 use cluster_core::change::{Command, feature};
+use cluster_core::model::replication::standby_cluster::RemotePrimary;
 use cluster_core::model::site::{Contact, Pairing, Side};
-use cluster_core::model::{ClusterState, MemberKind, TimelineId};
+use cluster_core::model::{ClusterState, MemberKind, SettingsChange, TimelineId};
 use cluster_proto::v1;
 
 use super::OpError;
@@ -23,6 +24,7 @@ use crate::status::model::{LeaseView, LocalStatus, ProposeError};
 use crate::status::topology;
 
 pub use access::ReplicationRoles;
+pub(super) use access::lockout_problem;
 
 /// How long this member may take to catch up with the Raft leader.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
@@ -43,7 +45,7 @@ impl SitePairing {
         self.description(&status)
     }
 
-    /// Admits the other site's servers, and records or updates the pairing.
+    /// Records or updates the pairing, which admits the other site's servers.
     pub(crate) async fn pair(
         &self,
         request: v1::PairSiteRequest,
@@ -65,37 +67,49 @@ impl SitePairing {
             )));
         }
         let is_supported = status.with_view(now, |view| {
-            feature::check(feature::SITES, state, view.reports)
+            feature::check(feature::DRILLS, state, view.reports)
         });
         is_supported.map_err(ProposeError::Rejected)?;
 
-        let lines = access::lines(self.roles()?, &other.networks)?;
-        let (rules, mut changes) = access::replace(state, &lines, &request.by)?;
+        let mut changes = Vec::new();
         if current != Some(&pairing) {
             changes.extend(describe_pairing(state, &pairing));
         }
+        let (cleanup, removed) = settings_cleanup(state, None, &request.by);
+        changes.extend(removed);
         let pair = Command::Site(Box::new(SiteCommand::Pair {
             pairing: pairing.clone(),
             term,
             highest_timeline: TimelineId(own.highest_timeline.max(other.highest_timeline)),
             by: request.by,
         }));
-        let commands = rules.into_iter().chain([pair]).collect();
+        let commands = [pair].into_iter().chain(cleanup).collect();
         self.apply(commands, Some(&pairing), changes, request.dry_run)
             .await
     }
 
-    /// Forgets the other site, and removes the access rules that [`Self::pair`] added.
+    /// Forgets the other site, and stops using the slot that the other site drops when it does
+    /// the same.
     pub(crate) async fn unpair(
         &self,
         request: v1::UnpairSiteRequest,
     ) -> Result<v1::SitePairingReply, OpError> {
         let status = self.current_status().await?;
         let state = &status.state;
-        let (rules, mut changes) = access::replace(state, &[], &request.by)?;
-        let mut commands: Vec<Command> = rules.into_iter().collect();
+        let slot = state.site.pairing.as_ref().map(|pairing| &pairing.slot);
+        let source = state.settings.standby_cluster.clone();
+        let source = source.filter(|source| slot.is_some() && source.slot.as_ref() == slot);
+        let source = source.map(|source| RemotePrimary {
+            slot: None,
+            ..source
+        });
+        let (cleanup, mut changes) = settings_cleanup(state, source, &request.by);
+        let mut commands: Vec<Command> = cleanup.into_iter().collect();
         if let Some(pairing) = &state.site.pairing {
-            changes.push(format!("forget the paired site {}", pairing.other_name));
+            let name = &pairing.other_name;
+            changes.push(format!(
+                "forget the paired site {name}, and stop admitting it"
+            ));
             if state.settings.slots.contains_key(&pairing.slot) {
                 changes.push(format!("drop the slot {}", pairing.slot));
             }
@@ -203,10 +217,39 @@ impl SitePairing {
     }
 }
 
-fn describe_pairing(state: &ClusterState, pairing: &Pairing) -> [String; 2] {
+/// The command that removes the `hba` settings of an older pairing and switches to `source`, if there
+/// is anything to do, and its description.
+fn settings_cleanup(
+    state: &ClusterState,
+    source: Option<RemotePrimary>,
+    by: &str,
+) -> (Option<Command>, Vec<String>) {
+    // A concurrent promotion must not be undone.
+    let expected = source.is_some().then(|| state.settings_revision());
+    let change = SettingsChange {
+        access: access::remove_marked_lines(&state.settings),
+        standby_cluster: source.map(Some),
+        ..SettingsChange::default()
+    };
+    let changes = state
+        .settings
+        .differences(&change.applied_to(&state.settings));
+    let command = Command::ChangeSettings {
+        change: Box::new(change),
+        expected,
+        by: by.to_owned(),
+    };
+    ((!changes.is_empty()).then_some(command), changes)
+}
+
+fn describe_pairing(state: &ClusterState, pairing: &Pairing) -> [String; 3] {
     let (name, peers) = (&pairing.other_name, pairing.other_peers.join(","));
     [
         format!("pair with {name} at {peers}, key {}", pairing.other_key),
+        format!(
+            "admit the replication and rewind roles from {}",
+            pairing.other_networks.join(",")
+        ),
         match state.settings.standby_cluster {
             Some(_) => format!("follow {}", pairing.other_postgres),
             None => format!("retain WAL for {name} in the slot {}", pairing.slot),

@@ -6,6 +6,7 @@ use cluster_core::model::replication::standby_cluster::RemotePrimary;
 use cluster_core::model::site::{Pairing, Side, SiteTerm};
 use cluster_proto::v1::SiteDescription;
 
+use super::access;
 use crate::ops::OpError;
 
 /// The slot for the passive site, unless that already streams through one.
@@ -39,6 +40,7 @@ pub(super) fn pairing(
         active: side(known.is_none_or(|known| known.is_first_active)),
     };
     let name = other.cluster.parse::<ClusterName>();
+    let networks = other.networks.iter().map(|text| access::network(text));
     let pairing = Pairing {
         id: id.to_owned(),
         side: side(is_first),
@@ -47,6 +49,7 @@ pub(super) fn pairing(
         other_key: other.public_key.clone(),
         other_peers: other.peers.clone(),
         other_postgres: servers(&other.postgres, slot)?,
+        other_networks: networks.collect::<Result<_, _>>()?,
     };
     Ok((pairing, term))
 }

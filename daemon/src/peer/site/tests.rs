@@ -18,6 +18,7 @@ pub(crate) fn pair(first: &[u8], second: &[u8]) -> [(SiteKey, Pairing); 2] {
         other_key: key(other).public(),
         other_peers: vec!["db1.example:8009".to_owned()],
         other_postgres: "db1.example:5432".parse().expect("a valid address"),
+        other_networks: Vec::new(),
     };
     [
         (key(first), pairing(Side::First, second)),

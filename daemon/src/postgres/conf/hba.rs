@@ -6,6 +6,7 @@ use std::fmt::Write as _;
 use std::net::{IpAddr, Ipv4Addr};
 
 use cluster_core::model::cluster::postgres::Sender;
+use ipnet::IpNet;
 
 use super::config_files::HBA;
 use super::conninfo;
@@ -124,23 +125,28 @@ impl Postgres {
         text
     }
 
-    /// The lines of the settings and the config file that can never match.
+    /// The lines of the settings and the config file that can never match. `planned` replaces the
+    /// lines of the settings that are in effect.
     ///
     /// # Errors
     /// The task that reads the members' addresses was aborted.
-    pub async fn shadowed_hba_lines(&self) -> Result<Vec<ShadowedLine>, Error> {
+    pub async fn shadowed_hba_lines(
+        &self,
+        planned: Option<AccessLines>,
+    ) -> Result<Vec<ShadowedLine>, Error> {
         let postgres = self.clone();
         durable_file::blocking(move || {
             let inputs = postgres.inputs();
-            let lines = postgres.operator_hba_lines(&postgres.access_lines(&inputs));
+            let access = planned.unwrap_or_else(|| postgres.access_lines(&inputs));
+            let lines = postgres.operator_hba_lines(&access);
             let own = postgres.own_hba_lines(&inputs);
             hba_order::shadowed(&own, &lines, postgres.member_role_names())
         })
         .await
     }
 
-    /// Terminates those of the synchronous `senders` that an operator's line has admitted from a
-    /// host of none of the `members`. Returns their addresses.
+    /// Terminates those of the synchronous `senders` that a pairing or an operator's line has
+    /// admitted from a host of none of the `members`. Returns their addresses.
     ///
     /// # Errors
     /// The server does not respond.
@@ -151,7 +157,8 @@ impl Postgres {
     ) -> Result<Vec<String>, Error> {
         let inputs = self.inputs();
         let lines = self.operator_hba_lines(&self.access_lines(&inputs));
-        if hba_order::role_lines(&lines, self.member_role_names(), Gate::Open).is_empty() {
+        let admitting = hba_order::role_lines(&lines, self.member_role_names(), Gate::Open);
+        if admitting.is_empty() && inputs.paired_networks.is_empty() {
             return Ok(Vec::new());
         }
         members.extend(inputs.members);
@@ -191,7 +198,7 @@ impl Postgres {
         lines.hba.iter().cloned().chain(configured).collect()
     }
 
-    /// The lines that admit the daemon and the other members.
+    /// The lines that admit the daemon, the other members and the paired site.
     fn own_hba_lines(&self, inputs: &ConfigInputs) -> String {
         let options = self.options();
         let superuser = conninfo::quote_identifier(&options.superuser);
@@ -208,8 +215,10 @@ impl Postgres {
         };
         let replication = conninfo::quote_identifier(&options.replication.name);
         let rewind = conninfo::quote_identifier(&options.rewind.name);
-        for address in source_addresses(&inputs.members, &self.resolved()) {
-            let address = ipnet::IpNet::from(address);
+        let resolved = self.resolved();
+        let members = source_addresses(&inputs.members, &resolved).into_iter();
+        let members: BTreeSet<IpNet> = members.map(IpNet::from).collect();
+        for address in members.union(&paired_networks(&inputs.paired_networks, &resolved)) {
             let _ = writeln!(
                 text,
                 "{kind} replication {replication} {address} scram-sha-256"
@@ -218,7 +227,7 @@ impl Postgres {
                 text,
                 "{kind} postgres,clusterd {rewind} {address} scram-sha-256"
             );
-            if self.major().has_failover_slots() {
+            if self.major().has_failover_slots() && members.contains(address) {
                 // For slot synchronization by the other members' servers.
                 let _ = writeln!(
                     text,
@@ -232,6 +241,21 @@ impl Postgres {
 
 fn requires_tls(sslmode: &str) -> bool {
     ["require", "verify-ca", "verify-full"].contains(&sslmode)
+}
+
+/// The networks that the paired site connects from. A host name stands for its last known addresses,
+/// because `pg_hba.conf` would need reverse DNS for it.
+fn paired_networks(entries: &[String], resolved: &Resolved) -> BTreeSet<IpNet> {
+    let mut all = BTreeSet::<IpNet>::new();
+    for entry in entries {
+        all.extend(entry.parse::<IpNet>().ok());
+        let addresses = resolved.get(entry).into_iter().flatten();
+        all.extend(addresses.copied().map(IpNet::from));
+    }
+    if all.iter().any(|network| network.addr().is_loopback()) {
+        all.insert(IpNet::from(IpAddr::from(Ipv4Addr::LOCALHOST)));
+    }
+    all
 }
 
 /// The addresses that these members connect from.
@@ -252,4 +276,19 @@ fn source_addresses(members: &[MemberAddress], resolved: &Resolved) -> BTreeSet<
         all.insert(Ipv4Addr::LOCALHOST.into());
     }
     all
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn paired_host_names_are_admitted_by_their_known_addresses() {
+        let known = BTreeSet::from([IpAddr::from([10, 3, 0, 1])]);
+        let resolved = Resolved::from([("db1.example".to_owned(), known)]);
+        let entries = ["10.2.0.0/16", "db1.example", "db2.example", "all"].map(str::to_owned);
+        let found = paired_networks(&entries, &resolved);
+        let found: Vec<String> = found.iter().map(ToString::to_string).collect();
+        assert_eq!(found, ["10.2.0.0/16", "10.3.0.1/32"]);
+    }
 }

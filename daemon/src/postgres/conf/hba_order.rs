@@ -5,7 +5,7 @@
 //! by name is an exception, so a copy of it precedes the rejection. So does a copy of every earlier
 //! line that rejects all users. A line that admits all users never applies to the two roles.
 
-use std::fmt::Write as _;
+use std::fmt::{self, Write as _};
 
 use super::conninfo::quote_identifier;
 use super::hba_rule::{Name, Rule, Transport};
@@ -23,6 +23,13 @@ pub struct ShadowedLine {
     pub by: Vec<String>,
     /// Whether those lines authenticate the connections in the same way.
     pub is_redundant: bool,
+}
+
+impl fmt::Display for ShadowedLine {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (key, by) = (&self.key, self.by.join(" or "));
+        write!(out, "{key} can never match, because {by} matches first")
+    }
 }
 
 /// The key by which [`ShadowedLine::by`] refers to the daemon's lines.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_core::model::PostgresStatus;
-use cluster_core::model::cluster::check::CheckResult;
+use cluster_core::model::cluster::check::{CheckResult, HBA_ORDER};
 use cluster_core::model::cluster::postgres::Sender;
 
 use crate::postgres::ShadowedLine;
@@ -14,7 +14,6 @@ use crate::sys::timers::interval;
 
 use super::BackgroundTasks;
 
-const CHECK: &str = "hba-order";
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 impl BackgroundTasks {
@@ -39,18 +38,18 @@ impl BackgroundTasks {
         }
     }
 
-    /// Maintains the check `hba-order`. It exists only while it fails.
+    /// Maintains the advisory check `hba-order`. It exists only while it has a finding.
     pub(super) async fn check_hba_order(self) {
         let mut tick = interval(CHECK_INTERVAL);
         let mut checked = None;
         loop {
             tick.tick().await;
             let inputs = self.postgres.inputs();
-            let current = Some((inputs.access, inputs.members));
+            let current = Some((inputs.access, inputs.members, inputs.paired_networks));
             if checked == current {
                 continue;
             }
-            let Ok(found) = self.postgres.shadowed_hba_lines().await else {
+            let Ok(found) = self.postgres.shadowed_hba_lines(None).await else {
                 continue;
             };
             checked = current;
@@ -67,7 +66,7 @@ impl BackgroundTasks {
                      clusterd's own lines always come first",
                 )
             });
-            self.findings.set_check(CHECK, result);
+            self.findings.set_check(HBA_ORDER, result);
         }
     }
 
@@ -113,9 +112,6 @@ impl BackgroundTasks {
 }
 
 fn describe(lines: &[ShadowedLine]) -> String {
-    let each = lines.iter().map(|line| {
-        let by = line.by.join(" or ");
-        format!("{} can never match, because {by} matches first", line.key)
-    });
+    let each = lines.iter().map(ToString::to_string);
     each.collect::<Vec<_>>().join("; ")
 }

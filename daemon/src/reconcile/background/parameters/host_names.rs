@@ -1,19 +1,22 @@
-//! Resolves the other members' host names for `pg_hba.conf`, where a name would need reverse DNS.
+//! Resolves the host names of the other members and of the paired site for `pg_hba.conf`, where a
+//! name would need reverse DNS.
 
 use std::collections::BTreeSet;
 use std::io;
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_core::model::cluster::check::CheckResult;
+use cluster_core::model::cluster::check::{CheckResult, PAIRED_ADDRESSES};
 use futures_util::future::join_all;
+use ipnet::IpNet;
 use tokio::time::timeout;
 
 use crate::postgres::Error;
 use crate::reconcile::background::BackgroundTasks;
 use crate::reconcile::other_members::member_addresses;
 
-use super::role;
+use super::{paired_networks, role};
 
 const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
 /// Long enough for the resolver to try a second name server.
@@ -23,19 +26,34 @@ impl BackgroundTasks {
     pub(super) async fn follow_host_names(mut self) {
         let mut needs_reload = false;
         loop {
-            let members = member_addresses(&self.me, &self.state.borrow_and_update().state);
-            let names: BTreeSet<String> = members
-                .into_iter()
-                .filter_map(|member| member.host_name)
-                .collect();
-            let mut result = None;
-            if !names.is_empty() {
-                result = self.refresh(&names, &mut needs_reload).await
-                    .inspect_err(|error| tracing::warn!(%error, "could not update member addresses in pg_hba.conf"))
-                    .ok();
+            let state = Arc::clone(&self.state.borrow_and_update().state);
+            let members = member_addresses(&self.me, &state).into_iter();
+            let members: BTreeSet<String> = members.filter_map(|member| member.host_name).collect();
+            let paired = paired_networks(&state).iter();
+            let paired = paired.filter(|entry| entry.parse::<IpNet>().is_err());
+            let paired: BTreeSet<String> = paired.cloned().collect();
+            let groups = [
+                (
+                    "member-addresses",
+                    &members,
+                    "fix DNS or /etc/hosts on this host: it cannot open new connections to that member",
+                ),
+                (
+                    PAIRED_ADDRESSES,
+                    &paired,
+                    "fix DNS or /etc/hosts on this host, or give the networks to `clusterctl site pair`",
+                ),
+            ];
+            for (check, names, remedy) in groups {
+                let mut result = None;
+                if !names.is_empty() {
+                    result = self.refresh(names, remedy, &mut needs_reload).await
+                        .inspect_err(|error| tracing::warn!(%error, "could not update the addresses in pg_hba.conf"))
+                        .ok();
+                }
+                self.findings.set_check(check, result);
             }
-            self.findings.set_check("member-addresses", result);
-            let pause = if names.is_empty() {
+            let pause = if members.is_empty() && paired.is_empty() {
                 Duration::MAX
             } else {
                 REFRESH_INTERVAL
@@ -49,6 +67,7 @@ impl BackgroundTasks {
     async fn refresh(
         &self,
         names: &BTreeSet<String>,
+        remedy: &str,
         needs_reload: &mut bool,
     ) -> Result<CheckResult, Error> {
         let answers = join_all(names.iter().map(|name| resolve(name))).await;
@@ -68,10 +87,7 @@ impl BackgroundTasks {
         if failures.is_empty() {
             return Ok(CheckResult::Passed);
         }
-        Ok(CheckResult::failed(
-            failures.join("; "),
-            "fix DNS or /etc/hosts on this host: it cannot open new connections to that member",
-        ))
+        Ok(CheckResult::failed(failures.join("; "), remedy))
     }
 }
 
