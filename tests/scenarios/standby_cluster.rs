@@ -258,6 +258,10 @@ fn standby_cluster_bootstraps_and_follows_from_repository_alone() -> Result<()> 
         },
     )?;
 
+    // A warm site does not know its lag.
+    let drill = passive.ctl(&["dr", "drill", "site", "--yes", "-o", "json"])?;
+    ensure!(drill.contains("age of the last replayed commit"), "{drill}");
+
     let line = Proxy::start(&active)?;
     write(&active, "4")?;
     wait_rows(&passive, &all, "4")?;

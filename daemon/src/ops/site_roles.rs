@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use cluster_core::change::command::SiteCommand;
 use cluster_core::change::{Command, feature};
+use cluster_core::decide::leader::site::probed_obstacle;
 use cluster_core::decide::member::diverged::lacks_space;
 use cluster_core::decide::site_role::{self, Progress};
 use cluster_core::model::cluster::lease::BootTime;
@@ -18,7 +19,7 @@ use tokio::time::Instant;
 
 use super::OpError;
 use super::handle::ClusterHandle;
-use crate::status::model::{LeaseView, ProposeError};
+use crate::status::model::{LeaseView, ProposeError, ValidateSettings};
 
 /// An operation that has passed the checks that precede its proposal.
 #[derive(Clone, Debug)]
@@ -34,6 +35,8 @@ pub(crate) struct RolePlan {
     pub notes: Vec<String>,
     /// A condition that the leader would wait for. It fails a dry run.
     obstacle: Option<String>,
+    /// The servers that this site follows after a demotion that checks them.
+    target: Option<RemotePrimary>,
 }
 
 impl RolePlan {
@@ -45,6 +48,7 @@ impl RolePlan {
             warnings: Vec::new(),
             notes: Vec::new(),
             obstacle: None,
+            target: None,
         }
     }
 
@@ -53,6 +57,36 @@ impl RolePlan {
         let applied = cluster.dry_run(self.command.clone());
         applied.map_err(ProposeError::Rejected)?;
         Ok(())
+    }
+
+    /// For a dry run, connects from this member to the target of a demotion. An unpaired cluster
+    /// depends on that connection. A paired one needs it only to follow the other site afterwards,
+    /// so a failure is returned as a warning.
+    pub(crate) async fn contact_target(
+        &self,
+        cluster: &ClusterHandle,
+        prober: &dyn ValidateSettings,
+        lease: &dyn LeaseView,
+    ) -> Result<Option<String>, OpError> {
+        let Some(target) = &self.target else {
+            return Ok(None);
+        };
+        let probe = prober.probe_source(target).await;
+        let status = cluster.local_status();
+        if status.state.site.pairing.is_some() {
+            let (me, cause) = (&status.me, probe.and_then(|probe| probe.error));
+            return Ok(cause.map(|cause| {
+                format!("this site may be unable to follow the other one; {me} cannot connect to {cause}")
+            }));
+        }
+        let Some(probe) = probe else {
+            let text = "this member has no PostgreSQL with which to contact the other cluster";
+            return Err(OpError::Unavailable(text.to_owned()));
+        };
+        match status.with_view(lease.now(), |view| probed_obstacle(view, &probe)) {
+            Some(obstacle) => Err(OpError::Refused(obstacle)),
+            None => Ok(None),
+        }
     }
 
     /// Proposes the operation, or with `dry_run` only checks whether it could be carried out now.
@@ -110,8 +144,6 @@ pub(crate) fn demotion(
         warning.push_str(
             "; if that is already a primary, local commits that never reached it are lost",
         );
-        let text = "the sites are not paired, so the other one is contacted only after the demotion has begun";
-        plan.notes.push(text.to_owned());
     }
     plan.warnings.push(warning);
     Ok(plan)
@@ -200,7 +232,7 @@ fn begin(
     let changes = state.settings.differences(&following(state, &to));
     let command = SiteCommand::BeginDemotion {
         id: id.clone(),
-        to,
+        to: to.clone(),
         is_switchover,
         by: by.to_owned(),
     };
@@ -209,6 +241,7 @@ fn begin(
         changes,
         notes,
         obstacle,
+        target: Some(to),
         ..RolePlan::new(command)
     })
 }

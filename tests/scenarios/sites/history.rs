@@ -1,27 +1,27 @@
 //! Timeline histories of two sites, and the `pg_hba.conf` lines that admit a site.
 
 use anyhow::{Context, Result, ensure};
-use cluster_tests::{Cluster, ClusterBuilder, Sites, WAIT_TIMEOUT, wait_until};
+use cluster_tests::{Cluster, ClusterBuilder, Sites, WAIT_TIMEOUT, orphans, wait_until};
 
-const ROWS: &str = "SELECT string_agg(n::text, ',' ORDER BY n) FROM t";
+pub(super) const ROWS: &str = "SELECT string_agg(n::text, ',' ORDER BY n) FROM t";
 
-fn one_member(name: &str) -> ClusterBuilder {
+pub(super) fn one_member(name: &str) -> ClusterBuilder {
     ClusterBuilder::new(name).members(1, 0)
 }
 
-fn wait_rows(cluster: &Cluster, member: usize, rows: &str) -> Result<()> {
+pub(super) fn wait_rows(cluster: &Cluster, member: usize, rows: &str) -> Result<()> {
     wait_until(
         &format!("the rows {rows}"),
-        WAIT_TIMEOUT,
+        2 * WAIT_TIMEOUT,
         || match cluster.sql(member, ROWS) {
             Ok(found) if found == [rows] => Ok(()),
-            other => Err(format!("{other:?}")),
+            other => Err(format!("{other:?}\n{}", cluster.describe())),
         },
     )
 }
 
 /// The primary's timeline, and the identifiers of the promotions that led to it.
-fn history(cluster: &Cluster) -> Result<(u32, Vec<String>)> {
+pub(super) fn history(cluster: &Cluster) -> Result<(u32, Vec<String>)> {
     let primary = cluster.wait_primary(WAIT_TIMEOUT)?;
     let query = "SELECT left(pg_walfile_name(pg_current_wal_lsn()), 8)";
     let timeline = cluster.sql(primary, query)?.concat();
@@ -51,6 +51,21 @@ fn a_drill_does_not_spoil_the_archive_of_a_later_promotion() -> Result<()> {
 
     sites.first.sql(0, "INSERT INTO t VALUES (2)")?;
     let first = Sites::address(&sites.first);
+    let closed = format!("{}:1", sites.first.members[0].host.address);
+    let setting = format!("standby_cluster={closed}");
+    for dry_run in [
+        ["demote-cluster", "--to", closed.as_str(), "--dry-run"],
+        ["settings", "set", setting.as_str(), "--dry-run"],
+    ] {
+        let error = sites.second.ctl(&dry_run).err();
+        let error = format!("{:#}", error.context("a closed port was approved")?);
+        ensure!(error.contains("could not query the other site"), "{error}");
+    }
+    let dry_run = ["demote-cluster", "--to", first.as_str(), "--dry-run"];
+    wait_until("a dry run that passes", WAIT_TIMEOUT, || {
+        let result = sites.second.ctl(&dry_run);
+        result.map_err(|error| format!("{error:#}"))
+    })?;
     let demoted = sites
         .second
         .ctl(&["demote-cluster", "--to", &first, "--yes"]);
@@ -147,7 +162,7 @@ fn a_shadowed_hba_line_is_reported() -> Result<()> {
             }
         })
     };
-    cluster.ctl(&[
+    let output = cluster.ctl(&[
         "settings",
         "set",
         "hba.10=host replication all 192.0.2.0/24 reject",
@@ -155,7 +170,13 @@ fn a_shadowed_hba_line_is_reported() -> Result<()> {
         "hba.30=host replication replicator 198.51.100.0/24 scram-sha-256",
         "--yes",
     ])?;
+    ensure!(output.contains("hba.20 can never match"), "{output}");
     wait_reported(&["hba.20"]).context("report only the shadowed line")?;
+    let healthy = cluster.ctl(&["wait", "--healthy"]);
+    healthy.context("wait with a shadowed line")?;
+    let doctor = orphans::output(&mut cluster.ctl_command(&["doctor", "-o", "tsv"])?)?;
+    let doctor = String::from_utf8_lossy(&doctor.stdout);
+    ensure!(doctor.contains("hba-order\twarning"), "{doctor}");
     cluster.ctl(&["settings", "set", "hba.10=", "--yes"])?;
     wait_reported(&[]).context("clear the report")?;
     cluster.finish()

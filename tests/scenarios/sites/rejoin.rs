@@ -5,24 +5,9 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
 use cluster_tests::cluster::host::Host;
-use cluster_tests::{Cluster, ClusterBuilder, Member, Sites, WAIT_TIMEOUT, orphans, wait_until};
+use cluster_tests::{Member, Sites, WAIT_TIMEOUT, orphans, wait_until};
 
-const ROWS: &str = "SELECT string_agg(n::text, ',' ORDER BY n) FROM t";
-
-fn site(name: &str) -> ClusterBuilder {
-    ClusterBuilder::new(name).members(1, 0)
-}
-
-fn wait_rows(cluster: &Cluster, rows: &str) -> Result<()> {
-    wait_until(
-        &format!("the rows {rows}"),
-        WAIT_TIMEOUT,
-        || match cluster.sql(0, ROWS) {
-            Ok(found) if found == [rows] => Ok(()),
-            other => Err(format!("{other:?}\n{}", cluster.describe())),
-        },
-    )
-}
+use super::history::{ROWS, one_member, wait_rows};
 
 /// The directories that a copy or a clone has left next to the data directory.
 fn kept_directories(member: &Member) -> Result<Vec<PathBuf>> {
@@ -56,10 +41,10 @@ fn query_copy(member: &Member, copy: &Path, query: &str) -> Result<String> {
 
 #[test]
 fn replaced_site_never_writes_keeps_its_diverged_data_and_is_rewound() -> Result<()> {
-    let mut sites = Sites::paired(site("returns"), site("replaces"))?;
+    let mut sites = Sites::paired(one_member("returns"), one_member("replaces"))?;
     sites.first.make_table()?;
     sites.first.sql(0, "CREATE TABLE t AS SELECT 1 AS n")?;
-    wait_rows(&sites.second, "1").context("replicate")?;
+    wait_rows(&sites.second, 0, "1").context("replicate")?;
 
     sites.cut_link()?;
     sites.first.sql(0, "INSERT INTO t VALUES (-1)")?;
@@ -71,7 +56,7 @@ fn replaced_site_never_writes_keeps_its_diverged_data_and_is_rewound() -> Result
 
     let canary = sites.first.canary(0);
     sites.first.members[0].start()?;
-    wait_rows(&sites.first, "1,2").context("rejoin the first site")?;
+    wait_rows(&sites.first, 0, "1,2").context("rejoin the first site")?;
     Sites::wait_standby_leader(&sites.first, WAIT_TIMEOUT)?;
     let written = canary.count();
     canary.stop();
@@ -106,15 +91,15 @@ fn replaced_site_never_writes_keeps_its_diverged_data_and_is_rewound() -> Result
         },
     )?;
     sites.second.sql(0, "INSERT INTO t VALUES (3)")?;
-    wait_rows(&sites.first, "1,2,3").context("replicate after the discard")?;
+    wait_rows(&sites.first, 0, "1,2,3").context("replicate after the discard")?;
     sites.finish()
 }
 
 #[test]
 fn different_database_at_the_source_changes_nothing() -> Result<()> {
-    let mut sites = Sites::start(site("rebuilt"), site("survives"))?;
+    let mut sites = Sites::start(one_member("rebuilt"), one_member("survives"))?;
     sites.first.sql(0, "CREATE TABLE t AS SELECT 1 AS n")?;
-    wait_rows(&sites.second, "1").context("replicate")?;
+    wait_rows(&sites.second, 0, "1").context("replicate")?;
     let postmaster = sites.second.members[0].postmaster_pid()?;
 
     sites.first.members[0].wipe_disk()?;
@@ -141,7 +126,7 @@ fn different_database_at_the_source_changes_nothing() -> Result<()> {
     let error = format!("{:#}", reinit.err().context("the reinit succeeded")?);
     ensure!(error.contains("has a different database"), "{error}");
 
-    wait_rows(second, "1").context("read after the refusal")?;
+    wait_rows(second, 0, "1").context("read after the refusal")?;
     ensure!(
         member.postmaster_pid()? == postmaster,
         "PostgreSQL was restarted"

@@ -7,12 +7,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_core::model::replication::standby_cluster::RemotePrimary;
+use cluster_core::model::site::RemoteProbe;
 use cluster_core::model::{ClusterState, Lsn, MemberName, PostgresStatus};
+use futures_util::future::join_all;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::postgres::{Error, Lineage, RemoteSession, RemoteStatus};
+use crate::postgres::{Error, Lineage, Postgres, RemoteSession, RemoteStatus};
 use crate::raft::AppliedState;
 use crate::sys::telemetry;
 
@@ -29,6 +31,10 @@ const STOPPED_INTERVAL: Duration = Duration::from_millis(50);
 const MAX_BACKOFF: u32 = 5;
 /// The timeout for reading the local position.
 const LOCAL_LIMIT: Duration = Duration::from_millis(500);
+
+/// The longest time until a source that has gone silent is reported as lost: its last answer
+/// expires, and the next evaluation notices that.
+pub const SOURCE_LOSS_DETECTION: Duration = tracker::MAX_AGE.saturating_add(SOURCE_INTERVAL);
 
 /// The servers that this member must probe, if any.
 fn target<'a>(me: &MemberName, state: &'a ClusterState) -> Option<&'a RemotePrimary> {
@@ -57,6 +63,45 @@ async fn wait_for_state(
 ) -> bool {
     let waited = state.wait_for(|applied| is_over(&applied.state)).await;
     waited.is_ok()
+}
+
+fn answer(host: &str, result: Result<RemoteStatus, Error>) -> Answer {
+    Answer {
+        host: host.to_owned(),
+        at: Instant::now(),
+        at_unix_ms: u64::try_from(jiff::Timestamp::now().as_millisecond()).unwrap_or(0),
+        result: result.map_err(|error| match error {
+            Error::SourceUnreachable { why } => why,
+            error => telemetry::chain(&error),
+        }),
+    }
+}
+
+/// The history of an active cluster. A demotion compares only timelines, also while the server is
+/// stopped.
+async fn active_lineage(postgres: &Postgres, state: &ClusterState) -> Option<Lineage> {
+    let (database, timeline) = (state.system_identifier?, state.reign.as_ref()?.timeline);
+    let lineage = postgres.local_lineage(database, timeline, Lsn::ZERO);
+    lineage.await.ok()
+}
+
+/// Queries each server of `target` once, as a demotion to it would.
+pub(in crate::reconcile) async fn probe_once(
+    postgres: &Postgres,
+    state: &ClusterState,
+    target: &RemotePrimary,
+) -> RemoteProbe {
+    let results = join_all(target.hosts.iter().map(|host| async move {
+        let mut session = postgres.remote_session(host, target.port)?;
+        session.status().await
+    }));
+    let results: Vec<Result<RemoteStatus, Error>> = results.await;
+    let own = active_lineage(postgres, state).await;
+    let mut tracker = Tracker::new(target.to_string());
+    for (host, result) in target.hosts.iter().zip(results) {
+        tracker.record(answer(host, result));
+    }
+    tracker.probe(state.system_identifier, own.as_ref(), Instant::now())
 }
 
 impl BackgroundTasks {
@@ -116,21 +161,19 @@ impl BackgroundTasks {
 
     /// The local WAL, or `None` if it is unknown.
     async fn own_lineage(&self, state: &ClusterState) -> Option<Lineage> {
-        let (timeline, end) = if state.settings.standby_cluster.is_none() {
-            // A demotion compares only timelines, also while the server is stopped.
-            (state.reign.as_ref()?.timeline, Lsn::ZERO)
-        } else {
-            let (timeline, observed) = match &*self.postgres_status.borrow() {
-                PostgresStatus::Standby(standby) => (standby.timeline, standby.end_of_wal()),
-                _ => return None,
-            };
-            // The last observation is older than the answers, and would overstate the lag.
-            let current = match self.postgres.sql_refusal() {
-                None => self.postgres.received_position().await.ok(),
-                Some(_) => None,
-            };
-            (timeline, current.unwrap_or(observed))
+        if state.settings.standby_cluster.is_none() {
+            return active_lineage(&self.postgres, state).await;
+        }
+        let (timeline, observed) = match &*self.postgres_status.borrow() {
+            PostgresStatus::Standby(standby) => (standby.timeline, standby.end_of_wal()),
+            _ => return None,
         };
+        // The last observation is older than the answers, and would overstate the lag.
+        let current = match self.postgres.sql_refusal() {
+            None => self.postgres.received_position().await.ok(),
+            Some(_) => None,
+        };
+        let end = current.unwrap_or(observed);
         let lineage = self
             .postgres
             .local_lineage(state.system_identifier?, timeline, end);
@@ -146,16 +189,7 @@ impl BackgroundTasks {
                 Ok(_) => 0,
                 Err(_) => MAX_BACKOFF.min(failures + 1),
             };
-            let answer = Answer {
-                host: host.clone(),
-                at: Instant::now(),
-                at_unix_ms: u64::try_from(jiff::Timestamp::now().as_millisecond()).unwrap_or(0),
-                result: result.map_err(|error| match error {
-                    Error::SourceUnreachable { why } => why,
-                    error => telemetry::chain(&error),
-                }),
-            };
-            if answers.send(answer).await.is_err() {
+            if answers.send(answer(&host, result)).await.is_err() {
                 return;
             }
             let interval = query_interval(&self.state.borrow().state);

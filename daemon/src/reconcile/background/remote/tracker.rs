@@ -11,7 +11,7 @@ use crate::postgres::{Lineage, RemoteStatus};
 use crate::sys::timers::millis;
 
 /// An older answer says nothing about the server's current state.
-const MAX_AGE: Duration = Duration::from_secs(3);
+pub(super) const MAX_AGE: Duration = Duration::from_secs(3);
 /// Beyond this many samples, neighbors are merged. That can overstate the lag, but never hide it.
 const MAX_SAMPLES: usize = 1024;
 /// The longest error in a report, in bytes.
