@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use cluster_core::model::backup::snapshot::RESTORED_NOTE;
-use cluster_core::model::wal::timeline::parse_history;
+use cluster_core::model::wal::timeline::{PLACEHOLDER, parse_history};
 use cluster_core::model::{Lsn, TimelineId};
 use tokio::sync::watch;
 
@@ -154,12 +154,21 @@ impl Postgres {
         let ancestors = lines.unwrap_or_default();
         ends.extend(ancestors.iter().map(|line| (line.parent, line.end)));
         let status = wal.join("archive_status");
+        // With `recovery_target_timeline = latest`, other tools stop at the first id without a
+        // history file, so the archive needs one for each id that this promotion skips.
+        for (timeline, text) in self.histories()? {
+            if timeline > newest && text == PLACEHOLDER {
+                let ready = status.join(format!("{}.ready", timeline.history_file()));
+                let marked = std::fs::write(&ready, "").and_then(|()| self.owner().chown(&ready));
+                marked.map_err(Error::file("write", &ready))?;
+            }
+        }
         for name in names_in(&wal)? {
             let done = status.join(format!("{name}.done"));
             let ready = status.join(format!("{name}.ready"));
             let is_complete = is_whole(&name, &ends, segment);
             let is_history = name.ends_with(".history") && done.exists();
-            // A placeholder history file must not appear in the archive as a real timeline.
+            // An earlier placeholder was submitted by the promotion that skipped its id.
             let is_placeholder = is_history
                 && durable_file::read(&wal.join(&name))?.is_none_or(|text| is_placeholder(&text));
             if is_placeholder || !is_complete && !is_history || ready.exists() {
