@@ -14,7 +14,7 @@ use tonic::transport::Channel;
 use tonic::{Code, Request, Response, Status};
 
 use super::wait;
-use crate::cli::site_role::{SiteRoleArgs, SiteRoleCommand};
+use crate::cli::site_role::SiteRoleCommand;
 use crate::cli::{ChangeArgs, Wait};
 use crate::commands::request::requester;
 use crate::commands::{Context, settings};
@@ -78,7 +78,7 @@ pub async fn run(context: &Context, command: &SiteRoleCommand) -> Result<(), Cli
             }
             context.write(&outcome_report(id, "aborted", &end))
         }
-        SiteRoleCommand::ConfirmActive(_) => wait_for_primary(context, args).await,
+        SiteRoleCommand::ConfirmActive(_) => wait_for_primary(context, args.timeout).await,
         SiteRoleCommand::Discard(_) => {
             wait_until_discarded(context, deadline).await?;
             context.write(&changes_report(&reply, false))
@@ -250,13 +250,14 @@ pub(super) fn require_done(operation: &str, end: &v1::DemotionProgress) -> Resul
     Err(CliError::new(ExitKind::Failed, text))
 }
 
-async fn wait_for_primary(context: &Context, args: &SiteRoleArgs) -> Result<(), CliError> {
+/// Waits until a member accepts writes, and prints its name.
+pub(super) async fn wait_for_primary(context: &Context, timeout: Duration) -> Result<(), CliError> {
     let wanted = Wait {
         healthy: false,
         primary: None,
         streaming: false,
         open: true,
-        timeout: args.timeout,
+        timeout,
     };
     wait::run(context, &wanted).await
 }

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 use super::site_role::{self, Call, Submitted};
 use super::wait;
-use crate::cli::{ChangeArgs, DemoteCluster, PromoteCluster, Wait};
+use crate::cli::{ChangeArgs, DemoteCluster, PromoteCluster};
 use crate::commands::request::requester;
 use crate::commands::{Context, settings};
 use crate::exit::{CliError, ExitKind};
@@ -34,14 +34,7 @@ pub async fn promote(context: &Context, args: &PromoteCluster) -> Result<(), Cli
     if !set_upstream_cluster(context, &current, "", &args.change, "promote-cluster").await? {
         return Ok(());
     }
-    let wanted = Wait {
-        healthy: false,
-        primary: None,
-        streaming: false,
-        open: true,
-        timeout: args.timeout,
-    };
-    wait::run(context, &wanted).await
+    site_role::wait_for_primary(context, args.timeout).await
 }
 
 /// Shuts the primary down cleanly, verifies that the other cluster has all its WAL, and waits for a

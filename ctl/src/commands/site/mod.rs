@@ -8,13 +8,15 @@ use super::cluster::site_role;
 use crate::cli::site::SiteCommand;
 use crate::exit::CliError;
 
+pub(super) use pair::pair_sites;
+
 /// Runs a `site` subcommand.
 ///
 /// # Errors
 /// The operator declines, or the request is refused, fails, reaches no member or times out.
 pub async fn run(context: &Context, command: &SiteCommand) -> Result<(), CliError> {
     match command {
-        SiteCommand::Pair(args) => Box::pin(pair::pair(context, args)).await,
+        SiteCommand::Pair(args) => context.write(&Box::pin(pair_sites(context, args)).await?),
         SiteCommand::Unpair(change) => Box::pin(pair::unpair(context, change)).await,
         SiteCommand::Status(watch) => {
             let shown = context.show(*watch, async |context| {

@@ -18,7 +18,7 @@ use crate::output::view::StatusView;
 use crate::output::{Report, confirm};
 
 /// Pairs the two clusters, and waits until each has received the other's report.
-pub(super) async fn pair(context: &Context, args: &SitePair) -> Result<(), CliError> {
+pub(crate) async fn pair_sites(context: &Context, args: &SitePair) -> Result<Report, CliError> {
     let other_context = other_context(context, args)?;
     let own = describe(
         context,
@@ -50,7 +50,7 @@ pub(super) async fn pair(context: &Context, args: &SitePair) -> Result<(), CliEr
         changes.push((site.cluster.clone(), reply.changes));
     }
     if args.change.dry_run {
-        return context.write(&report(&changes, true, "Nothing was changed."));
+        return Ok(report(&changes, true, "Nothing was changed."));
     }
 
     let mut indexes = Vec::new();
@@ -68,7 +68,7 @@ pub(super) async fn pair(context: &Context, args: &SitePair) -> Result<(), CliEr
     }
     let (active, passive) = (&sites[0].1.cluster, &sites[1].1.cluster);
     let text = format!("{active} and {passive} are paired, and each has the other's report.");
-    context.write(&report(&changes, false, &text))
+    Ok(report(&changes, false, &text))
 }
 
 /// Makes this cluster forget the other site, which may no longer exist.

@@ -46,7 +46,7 @@ fn lines(status: &StatusView, site: &SiteView) -> Vec<Line> {
         None => lines.push(("Other site", "not paired".to_owned(), false)),
     }
     if let Some(lag) = &site.lag {
-        lines.push(("Lag", lag.text(), lag.bytes.is_none()));
+        lines.push(("Lag", lag.text(), lag.is_unknown()));
     }
     if let Some(change) = &site.change {
         let parts = [

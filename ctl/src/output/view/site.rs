@@ -18,83 +18,78 @@ pub struct SiteView {
     pub is_unprotected: bool,
 }
 
-/// The paired site.
-#[derive(Clone, Debug, Serialize)]
-#[allow(missing_docs)] // The fields are documented in the proto file.
-pub struct PairedSiteView {
-    pub cluster: String,
-    pub contact: String,
-    pub error: Option<String>,
-    pub reported_unix_ms: Option<u64>,
-    pub role: Option<String>,
-    pub term: Option<u64>,
-    pub primary: Option<String>,
-    pub obstacle: Option<String>,
+/// Defines a view with these fields of a message, and its conversion.
+macro_rules! view_of {
+    ($(#[$doc:meta])* $view:ident($message:ty) { $($(#[$option:meta])* $field:ident: $kind:ty,)* }) => {
+        $(#[$doc])*
+        #[derive(Clone, Debug, Serialize)]
+        #[allow(missing_docs)] // The fields are documented in the proto file.
+        pub struct $view {
+            $($(#[$option])* pub $field: $kind,)*
+        }
+
+        impl From<$message> for $view {
+            fn from(message: $message) -> Self {
+                Self { $($field: message.$field,)* }
+            }
+        }
+    };
 }
 
-/// The lag of the passive site.
-#[derive(Clone, Debug, Serialize)]
-#[allow(missing_docs)] // The fields are documented in the proto file.
-pub struct SiteLagView {
-    pub bytes: Option<u64>,
-    pub ms: Option<u64>,
-    pub unknown_since_unix_ms: Option<u64>,
-    pub unknown_cause: Option<String>,
+view_of! {
+    /// The paired site.
+    PairedSiteView(v1::PairedSite) {
+        cluster: String,
+        contact: String,
+        error: Option<String>,
+        reported_unix_ms: Option<u64>,
+        role: Option<String>,
+        term: Option<u64>,
+        primary: Option<String>,
+        obstacle: Option<String>,
+    }
 }
 
-/// A change of the site's role.
-#[derive(Clone, Debug, Serialize)]
-#[allow(missing_docs)] // The fields are documented in the proto file.
-pub struct SiteChangeView {
-    pub kind: String,
-    pub stage: Option<String>,
-    pub by: Option<String>,
+view_of! {
+    /// The lag of the passive site.
+    SiteLagView(v1::SiteLag) {
+        bytes: Option<u64>,
+        ms: Option<u64>,
+        unknown_since_unix_ms: Option<u64>,
+        unknown_cause: Option<String>,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        at_most_ms: Option<u64>,
+    }
 }
 
-/// A kept copy of diverged data.
-#[derive(Clone, Debug, Serialize)]
-#[allow(missing_docs)] // The fields are documented in the proto file.
-pub struct SiteDivergedCopyView {
-    pub member: String,
-    pub path: String,
-    pub at_unix_ms: u64,
+view_of! {
+    /// A change of the site's role.
+    SiteChangeView(v1::SiteChange) {
+        kind: String,
+        stage: Option<String>,
+        by: Option<String>,
+    }
+}
+
+view_of! {
+    /// A kept copy of diverged data.
+    SiteDivergedCopyView(v1::SiteDivergedCopy) {
+        member: String,
+        path: String,
+        at_unix_ms: u64,
+    }
 }
 
 impl From<&v1::SiteStatus> for SiteView {
     fn from(site: &v1::SiteStatus) -> Self {
         let site = site.clone();
-        let copies = site.diverged_copies.into_iter();
         Self {
             role: site.role,
             term: site.term,
-            other: site.other.map(|other| PairedSiteView {
-                cluster: other.cluster,
-                contact: other.contact,
-                error: other.error,
-                reported_unix_ms: other.reported_unix_ms,
-                role: other.role,
-                term: other.term,
-                primary: other.primary,
-                obstacle: other.obstacle,
-            }),
-            lag: site.lag.map(|lag| SiteLagView {
-                bytes: lag.bytes,
-                ms: lag.ms,
-                unknown_since_unix_ms: lag.unknown_since_unix_ms,
-                unknown_cause: lag.unknown_cause,
-            }),
-            change: site.change.map(|change| SiteChangeView {
-                kind: change.kind,
-                stage: change.stage,
-                by: change.by,
-            }),
-            diverged_copies: copies
-                .map(|copy| SiteDivergedCopyView {
-                    member: copy.member,
-                    path: copy.path,
-                    at_unix_ms: copy.at_unix_ms,
-                })
-                .collect(),
+            other: site.other.map(Into::into),
+            lag: site.lag.map(Into::into),
+            change: site.change.map(Into::into),
+            diverged_copies: site.diverged_copies.into_iter().map(Into::into).collect(),
             is_unprotected: site.is_unprotected,
         }
     }
@@ -108,10 +103,18 @@ impl PairedSiteView {
 }
 
 impl SiteLagView {
+    /// Whether not even a bound is known.
+    pub fn is_unknown(&self) -> bool {
+        self.bytes.is_none() && self.at_most_ms.is_none()
+    }
+
     /// The lag in bytes and time, or since when and why it is unknown.
     pub fn text(&self) -> String {
         if let Some((bytes, ms)) = self.bytes.zip(self.ms) {
             return format!("{}, {}", format_bytes(bytes), format_duration(ms));
+        }
+        if let Some(age) = self.at_most_ms.map(format_duration) {
+            return format!("at most {age}, bytes unknown (this warm site replays the archive)");
         }
         let since = self.unknown_since_unix_ms.map(format_timestamp);
         let since = since.map_or_else(String::new, |time| format!(" since {time}"));

@@ -18,6 +18,10 @@ pub fn scheduled_runs(state: &ClusterState, kind: RunKind) -> Option<v1::Schedul
         next_unix_ms: newest.and_then(|run| schedule.next(run.due_unix_ms)),
         newest: newest.map(backup_run),
         newest_stored: state.newest_success(kind).map(backup_run),
+        runs: match kind {
+            RunKind::Verify => state.runs(kind).map(backup_run).collect(),
+            RunKind::Backup | RunKind::Prune => Vec::new(),
+        },
     })
 }
 

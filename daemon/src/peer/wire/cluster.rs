@@ -2,6 +2,7 @@
 
 use cluster_core::decide::explain::{Check, Outcome};
 use cluster_core::decide::{BlockedFailover, SyncStatus};
+use cluster_core::model::cluster::history::DRILL_ACTOR;
 use cluster_core::model::cluster::member::{Health, LongOperation, Probe};
 use cluster_core::model::cluster::state::HistoryEntry;
 use cluster_core::model::settings::Mode;
@@ -46,7 +47,9 @@ pub fn rule(rule: &SyncQuorum) -> v1::Rule {
 
 /// Encodes a history entry.
 pub fn history(entry: &HistoryEntry) -> v1::HistoryEntry {
+    let drill_actor = entry.by.as_deref().filter(|_| entry.is_part_of_drill());
     v1::HistoryEntry {
+        drill: drill_actor.and_then(|by| by.strip_prefix(DRILL_ACTOR)?.parse().ok()),
         index: entry.index,
         at_unix_ms: entry.at_unix_ms,
         epoch: entry.epoch.0,
