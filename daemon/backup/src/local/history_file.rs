@@ -31,6 +31,25 @@ pub fn remove_pending_comment(path: &Path) -> io::Result<()> {
     }
 }
 
+/// Whether the file stands for a timeline id that was skipped. Any other file, or a missing one, does
+/// not.
+pub fn is_placeholder(path: &Path) -> bool {
+    fs::metadata(path).is_ok_and(|file| file.len() == PLACEHOLDER.len() as u64)
+        && fs::read(path).is_ok_and(|content| content == PLACEHOLDER.as_bytes())
+}
+
+/// Removes a fetched file if it is a placeholder, which must not replace the history file of a
+/// timeline that another site has used. Returns whether it was one.
+///
+/// # Errors
+/// Fails on a file error.
+pub fn discard_placeholder(path: &Path) -> io::Result<bool> {
+    if !is_placeholder(path) {
+        return Ok(false);
+    }
+    fs::remove_file(path).map(|()| true)
+}
+
 /// Answers a standby's request for the history file of `timeline`, which the archive lacks, with a
 /// placeholder. PostgreSQL would otherwise not look for the later timeline whose history file has
 /// the content `later_history`. `destination` is in `pg_wal`.
