@@ -9,6 +9,7 @@ mod pages;
 mod tests;
 
 use std::io;
+use std::ops::Range;
 
 use cluster_core::model::Lsn;
 
@@ -64,7 +65,19 @@ pub(crate) fn visit_segment(
     keeps_body: fn(u8, u8) -> bool,
     visit: &mut dyn FnMut(&Record) -> io::Result<()>,
 ) -> io::Result<bool> {
-    let (begin, end) = (number * segments.size, (number + 1) * segments.size);
+    let range = number * segments.size..(number + 1) * segments.size;
+    visit_range(segments, range, fetch, keeps_body, visit)
+}
+
+/// Like [`visit_segment`], for the records that start in `range`. It must begin at a page boundary.
+pub(crate) fn visit_range(
+    segments: &Segments,
+    range: Range<u64>,
+    fetch: Fetch<'_>,
+    keeps_body: fn(u8, u8) -> bool,
+    visit: &mut dyn FnMut(&Record) -> io::Result<()>,
+) -> io::Result<bool> {
+    let (begin, end) = (range.start, range.end);
     let Some(pages) = Pages::open(segments, Lsn(begin), fetch)? else {
         return Ok(false);
     };
