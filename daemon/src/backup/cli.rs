@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
+use cluster_backup::format::generation::ClusterGeneration;
 use cluster_backup::mirror::Copied;
 use cluster_backup::retention::reply::PruneReply;
 use cluster_backup::verify::{self, Level, Report};
@@ -12,7 +13,7 @@ use cluster_backup::wal::gaps::AuditReport;
 use cluster_core::model::backup::restore::RestoreTarget;
 use cluster_core::model::backup::run::{BackupOutcome, Verdict, Verification};
 use cluster_core::model::settings::recovery::{RecoverySettings, VerifyLevel};
-use cluster_core::model::{AuditFindings, CataloguedBackup};
+use cluster_core::model::{AuditFindings, CataloguedBackup, ClusterState};
 use serde::de::DeserializeOwned;
 use tokio::process::Command;
 
@@ -22,7 +23,7 @@ use super::clock::now_unix_ms;
 const PROBLEMS_KEPT: usize = 5;
 
 /// Time beyond `verify_timeout` for a verification to stop its server and remove its copy.
-const CLEANUP_GRACE: Duration = Duration::from_secs(600);
+pub(super) const CLEANUP_GRACE: Duration = Duration::from_secs(600);
 
 /// Timeout for an archive audit, which only lists names, a thousand per request.
 const AUDIT_LIMIT: Duration = Duration::from_secs(600);
@@ -99,6 +100,21 @@ impl BackupCli {
         settings: &RecoverySettings,
         arguments: &[&str],
     ) -> BackupOutcome {
+        match self.verify_report(database, settings, arguments).await {
+            Ok(report) => outcome(report),
+            Err(error) => BackupOutcome::Failed {
+                why: error.to_string(),
+            },
+        }
+    }
+
+    /// Like [`BackupCli::verify_with`], but returns the whole report.
+    pub(super) async fn verify_report(
+        &self,
+        database: u64,
+        settings: &RecoverySettings,
+        arguments: &[&str],
+    ) -> Result<Report, CliError> {
         let mut command = self.command("verify", self.read_credentials.as_ref(), database);
         command.args(arguments);
         command.args(["--json", "--clear-scratch", "--while-stdin"]);
@@ -111,17 +127,16 @@ impl BackupCli {
         let timeout = format!("{}ms", settings.verify_timeout_ms);
         command.args(["--timeout", &timeout]);
         let limit = Duration::from_millis(settings.verify_timeout_ms).saturating_add(CLEANUP_GRACE);
-        match run(&mut command, limit).await {
-            Ok(report) => BackupOutcome::Verified(Box::new(verification(report))),
-            Err(error) => BackupOutcome::Failed {
-                why: error.to_string(),
-            },
-        }
+        run(&mut command, limit).await
     }
 
     /// Deletes this database's backups and WAL that retention no longer requires.
-    pub async fn prune(&self, database: u64, settings: &RecoverySettings) -> BackupOutcome {
+    pub async fn prune(&self, database: u64, state: &ClusterState) -> BackupOutcome {
+        let settings = &state.settings.recovery;
         let mut command = self.command("prune", self.prune_credentials.as_ref(), database);
+        if let Some(generation) = ClusterGeneration::of(state) {
+            command.arg(format!("--generation={generation}"));
+        }
         command.args(["--by", "schedule"]);
         command.args(["--keep-window", &format!("{}ms", settings.keep_window_ms)]);
         command.args(["--keep-at-least", &settings.keep_at_least.to_string()]);
@@ -271,6 +286,11 @@ fn findings(report: AuditReport) -> AuditFindings {
         names: report.names,
         problems: report.problems.into_iter().take(PROBLEMS_KEPT).collect(),
     }
+}
+
+/// The part of a verification report that is replicated.
+pub(super) fn outcome(report: Report) -> BackupOutcome {
+    BackupOutcome::Verified(Box::new(verification(report)))
 }
 
 fn verification(report: Report) -> Verification {

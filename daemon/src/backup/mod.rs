@@ -8,6 +8,7 @@ pub mod archiving;
 mod cli;
 mod clock;
 pub mod control;
+mod drills;
 mod error;
 mod handoff;
 mod identity;
@@ -36,6 +37,7 @@ pub use archiving::archiver::command;
 use archiving::progress::ArchiveProgress;
 use archiving::streamer::Streamer;
 pub use cli::{BackupCli, MirrorTarget};
+pub use drills::CopyDrills;
 use error::BackupError;
 pub use handoff::{ProtectionError, Protector};
 pub use jobs::auditor::Auditor;
@@ -44,7 +46,7 @@ pub use jobs::catalog::{CatalogUpdater, CatalogUpdates};
 pub use jobs::mirror::MirrorTask;
 pub use jobs::schedule_runner::ScheduleRunner;
 use lazy_repository::LazyRepository;
-pub use quorum_recovery::RecoveryArchive;
+pub use quorum_recovery::{ArchiveLocation, RecoveryArchive, stopped_wal_end};
 pub use restore::{RestorePlanner, RestoreRunner, UpstreamRepository};
 
 /// Rejects the repository of the cluster that this one was restored from. Both have the same system

@@ -6,6 +6,7 @@
 pub mod archive;
 pub mod files;
 mod postgres_manifest;
+pub mod promotion;
 pub mod report;
 pub mod stored_reports;
 

@@ -133,7 +133,7 @@ pub struct Measurements {
     pub first: Option<Lsn>,
     /// The last recoverable LSN: the end of the newest reachable segment.
     pub last: Option<Lsn>,
-    /// The time from the start of the restore until the server accepts connections at the target,
+    /// The time from the start of the restore until the server has committed a write at the target,
     /// in milliseconds.
     pub rto_ms: Option<u64>,
     /// The newest commit in the restored copy, in Unix milliseconds.

@@ -31,6 +31,15 @@ impl Uploader {
     /// Uploads one file.
     pub async fn send(&self, name: &WalName) -> Result<Put, Error> {
         let path = self.directory.join(name.as_str());
+        // Only pgBackRest's own restores need a placeholder, and it must not replace a real file.
+        if cluster_backup::local::history_file::is_placeholder(&path)
+            && (self.repository.stanza().is_none()
+                || wal::find(&self.repository, self.database, name)
+                    .await?
+                    .is_some())
+        {
+            return Ok(Put::AlreadyExists);
+        }
         let pushed = wal::push(&self.repository, self.database, self.epoch, name, &path).await?;
         tracing::debug!(
             name = name.as_str(),

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use clap::builder::TypedValueParser as _;
 use clap::{Args, Parser, Subcommand};
+use cluster_backup::format::generation::ClusterGeneration;
 use cluster_backup::restore::Target;
 use cluster_backup::storage::identity;
 use cluster_backup::{Options, Repository};
@@ -90,6 +91,9 @@ enum Command {
     Key(commands::key::KeyCommand),
     /// Verify a backup. Exits with 0 only if verification succeeds.
     Verify(commands::verify::Flags),
+    /// Promote a temporary copy of a standby, or remove such copies. Started by clusterd.
+    #[command(hide = true, subcommand)]
+    Drill(commands::verify::drill::DrillCommand),
     /// Delete the backups and WAL that the retention policy no longer needs.
     Prune(commands::prune::Flags),
     /// Keep a backup regardless of its age.
@@ -100,6 +104,9 @@ enum Command {
         repository: RepositoryArgs,
         /// Unpin the backup with this ID.
         id: String,
+        /// Unpin as this generation of the cluster. Required after a quorum recovery.
+        #[arg(long)]
+        generation: Option<ClusterGeneration>,
     },
     /// Test whether a store can serve as a repository, and what the credentials allow. Writes
     /// temporary objects.
@@ -253,10 +260,15 @@ fn main() -> ExitCode {
         Command::Key(command) => commands::key::key(command).map(|()| ExitCode::SUCCESS),
         Command::Prune(flags) => run(commands::prune::prune(&flags)).map(|()| ExitCode::SUCCESS),
         Command::Pin(flags) => run(commands::pin::pin(&flags)).map(|()| ExitCode::SUCCESS),
-        Command::Unpin { repository, id } => {
-            run(commands::pin::unpin(&repository, &id)).map(|()| ExitCode::SUCCESS)
-        }
+        Command::Unpin {
+            repository,
+            id,
+            generation,
+        } => run(commands::pin::unpin(&repository, &id, generation)).map(|()| ExitCode::SUCCESS),
         Command::Verify(flags) => run(commands::verify::verify(&flags)),
+        Command::Drill(command) => {
+            run(commands::verify::drill::run(&command)).map(|()| ExitCode::SUCCESS)
+        }
         Command::Copy(flags) => run(commands::copy::run(&flags)).map(|()| ExitCode::SUCCESS),
         Command::Check(args) => run(commands::check::run(&args)),
         Command::Audit(flags) => run(commands::audit::audit(&flags)),

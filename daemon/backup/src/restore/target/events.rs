@@ -98,6 +98,16 @@ pub(super) fn decode(record: &Record, major: u32) -> io::Result<Option<Event>> {
     }))
 }
 
+/// The time of a commit record. `None` for any other record.
+pub(super) fn commit_time(record: &Record) -> Option<Timestamp> {
+    let (manager, info) = record.kind();
+    if manager != XACT || !matches!(info & OPERATION_MASK, COMMIT | COMMIT_PREPARED) {
+        return None;
+    }
+    let microseconds = i64_at(main_data(&record.body)?, 0)?;
+    Timestamp::from_microsecond(microseconds.checked_add(EPOCH)?).ok()
+}
+
 fn content(record: &Record, major: u32) -> Option<(Option<Timestamp>, Kind)> {
     let data = main_data(&record.body)?;
     let time_at =

@@ -6,6 +6,7 @@
 mod by_record;
 mod by_time;
 mod events;
+mod last_commit;
 mod replayable;
 mod route;
 mod stop;
@@ -16,6 +17,7 @@ use std::fmt;
 use cluster_core::model::Lsn;
 use jiff::Timestamp;
 
+pub use last_commit::LocalWal;
 pub use replayable::replayable;
 pub use route::Route;
 pub(crate) use route::choose;

@@ -54,9 +54,7 @@ pub fn run(command: External) -> Result<ExitCode> {
             let path = format!("pg_wal/{name}");
             history_file::remove_pending_comment(Path::new(&path))
                 .with_context(|| format!("could not restore {path}"))?;
-            shell(&archive_command, &name, &path)?
-                || restore_command
-                    .map_or(Ok(false), |restore| is_archived(&restore, &name, &path))?
+            archive(&archive_command, restore_command.as_deref(), &name, &path)?
         }
         External::Restore {
             restore_command,
@@ -77,12 +75,33 @@ pub fn run(command: External) -> Result<ExitCode> {
     })
 }
 
-/// A new primary submits segments again, and many archive commands refuse a file that exists.
-fn is_archived(restore_command: &str, name: &str, path: &str) -> Result<bool> {
+fn archive(command: &str, restore_command: Option<&str>, name: &str, path: &str) -> Result<bool> {
+    // A placeholder is archived only if it is known not to replace a real history file.
+    if history_file::is_placeholder(Path::new(path)) {
+        let is_known = restore_command.map_or(Ok(true), |restore| fetch_copy(restore, name))?;
+        let _ = fs::remove_file(ARCHIVED_COPY);
+        return Ok(is_known || shell(command, name, path)?);
+    }
+    Ok(shell(command, name, path)?
+        || restore_command.map_or(Ok(false), |restore| is_archived(restore, name, path))?)
+}
+
+/// Fetches an archived file to [`ARCHIVED_COPY`]. Returns whether the archive has it.
+fn fetch_copy(restore_command: &str, name: &str) -> Result<bool> {
     // An interrupted comparison may have left one.
     let _ = fs::remove_file(ARCHIVED_COPY);
-    if !shell(restore_command, name, ARCHIVED_COPY)? {
+    shell(restore_command, name, ARCHIVED_COPY)
+}
+
+/// A new primary submits segments again, and many archive commands refuse a file that exists.
+fn is_archived(restore_command: &str, name: &str, path: &str) -> Result<bool> {
+    if !fetch_copy(restore_command, name)? {
         return Ok(false);
+    }
+    // Another site has used the id. The history files of later timelines include this one's content.
+    if history_file::discard_placeholder(Path::new(ARCHIVED_COPY))? {
+        eprintln!("clusterd-backup: the archive keeps its placeholder for {name}");
+        return Ok(true);
     }
     let files = [File::open(ARCHIVED_COPY)?, File::open(path)?];
     fs::remove_file(ARCHIVED_COPY)?;
@@ -108,7 +127,8 @@ fn restore(command: &str, timeline: TimelineId, name: &WalName, path: &str) -> R
     if file_timeline > timeline {
         return Ok(false);
     }
-    if !shell(command, name.as_str(), path)? {
+    if !shell(command, name.as_str(), path)? || history_file::discard_placeholder(Path::new(path))?
+    {
         let may_be_skipped = history_of(name).is_some_and(|id| id < timeline);
         if !may_be_skipped || !shell(command, &timeline.history_file(), path)? {
             return Ok(false);

@@ -2,6 +2,7 @@
 
 use anyhow::{Context, Result, bail};
 use clap::Args;
+use cluster_backup::format::generation::ClusterGeneration;
 use cluster_backup::storage::holds;
 use cluster_backup::storage::holds::{Pin, now_unix_ms};
 use cluster_backup::storage::{identity, manifest};
@@ -42,8 +43,13 @@ pub async fn pin(flags: &PinFlags) -> Result<()> {
 }
 
 /// Removes a pin.
-pub async fn unpin(args: &RepositoryArgs, id: &str) -> Result<()> {
+pub async fn unpin(
+    args: &RepositoryArgs,
+    id: &str,
+    generation: Option<ClusterGeneration>,
+) -> Result<()> {
     let repository = args.open(&IdentityArgs { identity: None }).await?;
+    let repository = repository.in_generation(generation);
     for database in identity::databases(&repository).await? {
         let pins = holds::pins(&repository, database).await?;
         if pins.iter().any(|pin| pin.backup == id) {

@@ -5,6 +5,7 @@ use std::time::Duration;
 use anyhow::{Result, bail, ensure};
 use clap::Args;
 use cluster_backup::Repository;
+use cluster_backup::format::generation::ClusterGeneration;
 use cluster_backup::retention::prune;
 use cluster_backup::retention::reply::{Deletion, PruneReply};
 use cluster_backup::retention::{self, Inventory, Plan, Policy};
@@ -41,6 +42,9 @@ pub struct Flags {
     /// Record this name as the requester. Defaults to the current user.
     #[arg(long)]
     by: Option<String>,
+    /// Delete as this generation of the cluster. Required after a quorum recovery.
+    #[arg(long)]
+    generation: Option<ClusterGeneration>,
     /// Print only what was deleted, as JSON. Requires --yes.
     #[arg(long, requires = "yes", conflicts_with = "dry_run")]
     json: bool,
@@ -49,6 +53,7 @@ pub struct Flags {
 /// Plans for each database, and deletes with `--yes`.
 pub async fn prune(flags: &Flags) -> Result<()> {
     let repository = flags.repository.open(&flags.unlock).await?;
+    let repository = repository.in_generation(flags.generation.clone());
     let mut deleted = Vec::new();
     let report = |deletion: Deletion| {
         if !flags.json {

@@ -139,14 +139,14 @@ impl Recovery {
             AtTarget::Pause => Some("pause"),
             AtTarget::Promote => Some("promote"),
             AtTarget::Shutdown => Some("shutdown"),
-            AtTarget::Continue => None,
+            AtTarget::Continue | AtTarget::EndOfWal => None,
         };
         match action {
             Some(action) => {
                 set("recovery_target_lsn", &self.stop.record);
                 set("recovery_target_action", &action);
             }
-            None => set("hot_standby", &true),
+            None => set("hot_standby", &(self.at_target == AtTarget::Continue)),
         }
         write(&self.data, MAIN, &text)
     }

@@ -5,6 +5,7 @@ use std::io::{self, BufRead, BufReader};
 use std::path::{Path, PathBuf};
 
 use cluster_core::model::Lsn;
+use tokio::time::Instant;
 
 /// The number of error lines that a failure repeats.
 const ERROR_LINES: usize = 5;
@@ -19,6 +20,9 @@ pub struct Log {
     pub stopped_after: Option<Lsn>,
     /// The last segment fetched from the archive.
     pub segment: Option<String>,
+    /// The last time at which recovery was known not to be consistent yet.
+    inconsistent_at: Option<Instant>,
+    is_consistent: bool,
     pub is_paused: bool,
     pub accepts_reads: bool,
     pub accepts_writes: bool,
@@ -28,18 +32,23 @@ impl Log {
     pub fn open(path: &Path) -> io::Result<Log> {
         Ok(Log {
             reader: Some(BufReader::new(File::open(path)?)),
+            inconsistent_at: Some(Instant::now()),
             ..Log::default()
         })
     }
 
     /// Reads the new lines. They are in the encodings of their databases.
     pub fn update(&mut self) -> io::Result<()> {
+        let now = Instant::now();
         while let Some(reader) = &mut self.reader
             && reader.read_until(b'\n', &mut self.partial)? > 0
             && self.partial.ends_with(b"\n")
         {
             let line = std::mem::take(&mut self.partial);
             self.parse_line(String::from_utf8_lossy(&line).trim_end());
+        }
+        if !self.is_consistent {
+            self.inconsistent_at = Some(now);
         }
         Ok(())
     }
@@ -70,9 +79,15 @@ impl Log {
             ("pausing at the end of recovery", _) => self.is_paused = true,
             ("database system is ready to accept connections", _) => self.accepts_writes = true,
             (text, _) => {
+                self.is_consistent |= text.starts_with("consistent recovery state reached");
                 self.accepts_reads |= text.starts_with("database system is ready to accept read")
             }
         }
+    }
+
+    /// A time just before recovery became consistent, if it did.
+    pub fn consistent_since(&self) -> Option<Instant> {
+        self.inconsistent_at.filter(|_| self.is_consistent)
     }
 
     /// The last errors.

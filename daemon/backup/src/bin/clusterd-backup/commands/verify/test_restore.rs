@@ -5,7 +5,6 @@
 //! it and leave nothing that still writes.
 
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use cluster_backup::format::tablespaces::TABLESPACES;
@@ -21,20 +20,10 @@ use tokio::time::Instant;
 
 use crate::commands::verify::digests;
 use crate::commands::verify::digests::TableDigests;
-use crate::recovery::{self, AtTarget, Prepared, Recovery};
+use crate::commands::verify::inspection::{self, Inspection};
+use crate::recovery::{self, AtTarget, Prepared};
 use crate::tool::{lines, output};
 use crate::{IdentityArgs, RepositoryArgs};
-
-/// The superuser that is created in the copy, and the one database that users cannot have changed.
-const ROLE: &str = "clusterd_verify";
-const DATABASE: &str = "template0";
-
-/// Keeps background work and users' event triggers from running in the copy.
-const PARAMETERS: [(&str, &str); 3] = [
-    ("autovacuum", "off"),
-    ("session_replication_role", "replica"),
-    ("search_path", "pg_catalog"),
-];
 
 /// A test restore.
 pub struct TestRestore<'a> {
@@ -94,11 +83,9 @@ impl TestRestore<'_> {
             AtTarget::Promote,
         )?;
         recovery.parameters = self.parameters.to_vec();
-        recovery
-            .parameters
-            .extend(PARAMETERS.map(|(name, value)| (name.to_owned(), value.to_owned())));
+        recovery.parameters.extend(inspection::parameters());
         recovery.run(self.bin_dir, &mut |_| {}).await?;
-        measured.rto_ms = Some(millis(unpacking + began.elapsed()));
+        let recovered = unpacking + began.elapsed();
         findings.checked.push(format!(
             "started and reached the target in {} ms, at {}",
             millis(began.elapsed()),
@@ -109,12 +96,13 @@ impl TestRestore<'_> {
             .newest_commit_unix_ms
             .filter(|_| *self.target == Target::Latest);
         measured.rpo_ms = newest.map(|commit| u64::try_from(began_unix_ms - commit).unwrap_or(0));
-        self.open(&mut recovery).await?;
-        *postgres = Some(self.query_text("SHOW server_version").await?);
+        let inspection = Inspection::open(self.bin_dir, &self.copy, &mut recovery).await?;
+        measured.rto_ms = Some(millis(recovered + inspection.write().await?));
+        *postgres = Some(inspection.query_text("SHOW server_version").await?);
         if let Some(digests) = self.digests {
-            *compared = Some(self.compare(digests).await);
+            *compared = Some(Self::compare(&inspection, digests).await);
         }
-        self.check_tables(findings).await
+        inspection.check_tables(findings).await
     }
 
     async fn route(&self) -> Result<Route> {
@@ -193,46 +181,10 @@ impl TestRestore<'_> {
         Ok(())
     }
 
-    /// Restarts the copy without network access, with a new superuser and without role and database
-    /// settings.
-    async fn open(&self, recovery: &mut Recovery) -> Result<()> {
-        recovery.disconnect(self.bin_dir).await?;
-        let script = self.copy.join("clusterd-verify.sql");
-        let statements = format!(
-            "DELETE FROM pg_db_role_setting\nCREATE ROLE {ROLE} SUPERUSER LOGIN\n\
-             ALTER DATABASE {DATABASE} ALLOW_CONNECTIONS true\n"
-        );
-        std::fs::write(&script, statements)?;
-        let mut command = recovery.postgres(self.bin_dir, Some("--single"))?;
-        command.args(["-c", "exit_on_error=on", DATABASE]);
-        let result = command
-            .stdin(std::fs::File::open(script)?)
-            .kill_on_drop(true)
-            .output()
-            .await?;
-        ensure!(
-            result.status.success(),
-            "{}",
-            lines("postgres --single", &result).join("; ")
-        );
-        recovery.run(self.bin_dir, &mut |_| {}).await?;
-        digests::roll_back_prepared(&self.login()).await
-    }
-
-    fn login(&self) -> tokio_postgres::Config {
-        let mut config = tokio_postgres::Config::new();
-        config
-            .host_path(&self.copy)
-            .port(5432)
-            .user(ROLE)
-            .dbname(DATABASE);
-        config
-    }
-
-    async fn compare(&self, digests: &TableDigests) -> Findings {
+    async fn compare(inspection: &Inspection<'_>, digests: &TableDigests) -> Findings {
         let began = Instant::now();
         let mut findings = Findings::new(Level::Replay);
-        match digests::of_copy(&self.login(), digests.at).await {
+        match digests::of_copy(&inspection.login(), digests.at).await {
             Ok(copy) => findings.problems.extend(digests.differences(&copy)),
             Err(error) => findings
                 .problems
@@ -245,64 +197,4 @@ impl TestRestore<'_> {
         ));
         findings.end(began.elapsed())
     }
-
-    async fn check_tables(&self, findings: &mut Findings) -> Result<()> {
-        let binary = self.bin_dir.join("pg_amcheck");
-        if !binary.exists() {
-            findings.skipped.push(format!(
-                "{} is missing: tables and indexes were not checked",
-                binary.display()
-            ));
-            return Ok(());
-        }
-        let has = "SELECT count(*)::text FROM pg_available_extensions WHERE name = 'amcheck'";
-        if self.query_text(has).await? != "1" {
-            findings.skipped.push(
-                "the amcheck extension is not installed: tables and indexes were not checked"
-                    .to_owned(),
-            );
-            return Ok(());
-        }
-        let began = Instant::now();
-        let mut command = Command::new(&binary);
-        command.args(["--all", "--install-missing", "--heapallindexed", "-w"]);
-        command.args(["--maintenance-db", DATABASE, "--exclude-database", DATABASE]);
-        command
-            .args(["-U", ROLE, "-p", "5432", "-h"])
-            .arg(&self.copy);
-        // These could direct it to another server, or change its sessions.
-        for variable in ["PGHOSTADDR", "PGSERVICE", "PGOPTIONS"] {
-            command.env_remove(variable);
-        }
-        let result = output(&mut command).await?;
-        if result.status.success() {
-            findings.checked.push(format!(
-                "pg_amcheck: every table and B-tree index of every database, in {} ms",
-                millis(began.elapsed())
-            ))
-        } else {
-            findings.problems.extend(lines("pg_amcheck", &result))
-        }
-        Ok(())
-    }
-
-    async fn query_text(&self, sql: &str) -> Result<String> {
-        digests::query_value(&digests::connect(&self.login(), None).await?, sql).await
-    }
-}
-
-/// Stops the server of a copy and removes the copy.
-pub async fn clear(bin_dir: &Path, copy: &Path) -> Result<()> {
-    /// A killed process may keep writing briefly.
-    const MAX_ATTEMPTS: u32 = 50;
-    recovery::stop(bin_dir, copy, "immediate").await?;
-    let mut last = Ok(());
-    for _ in 0..MAX_ATTEMPTS {
-        last = match std::fs::remove_dir_all(copy) {
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(()),
-            other => other,
-        };
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
-    last.with_context(|| format!("could not remove the restored copy in {}", copy.display()))
 }
