@@ -3,13 +3,14 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::{Parser, ValueEnum};
+use clap::{Parser, Subcommand, ValueEnum};
 use cluster_tests::production::Profile;
 use cluster_tests::{Baseline, ClusterBuilder};
 
 use crate::checker::Mode;
 use crate::coverage::{Minimums, Requested};
 use crate::nemesis::{Class, Fault, Menu};
+use crate::sites;
 use crate::workload::{WorkloadKind, WorkloadOptions};
 
 /// Size of each host's disk, in megabytes.
@@ -17,8 +18,11 @@ const DISK_SIZE_MB: u32 = 1500;
 
 /// Inject random faults into a cluster under load and check the results.
 #[derive(Debug, Parser)]
-#[command(name = "cargo xtask chaos")]
+#[command(name = "cargo xtask chaos", args_conflicts_with_subcommands = true)]
 pub struct Arguments {
+    /// A campaign to run instead of the faults within one cluster.
+    #[command(subcommand)]
+    pub campaign: Option<Campaign>,
     /// Set the random seed; the same seed repeats a run.
     #[arg(long, default_value_t = 1)]
     pub seed: u64,
@@ -90,6 +94,13 @@ pub struct Arguments {
     /// Inject only these faults.
     #[arg(long, value_enum)]
     pub fault: Vec<Fault>,
+}
+
+/// A campaign with its own arguments.
+#[derive(Debug, Subcommand)]
+pub enum Campaign {
+    /// Run rounds of site switchovers, disasters or quorum recoveries.
+    Sites(sites::Options),
 }
 
 impl Arguments {

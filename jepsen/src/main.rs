@@ -17,6 +17,7 @@ mod page;
 mod report;
 mod resource_usage;
 mod results;
+mod sites;
 mod workload;
 
 use std::process::ExitCode;
@@ -30,7 +31,7 @@ use cluster_tests::{Baseline, Cluster, wait_until};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 
-use crate::arguments::Arguments;
+use crate::arguments::{Arguments, Campaign};
 use crate::checker::{Mode, Staleness};
 use crate::nemesis::{FaultQueue, Injection, Round};
 use crate::page::Page;
@@ -40,6 +41,9 @@ use crate::workload::Workloads;
 
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
+    if let Some(Campaign::Sites(options)) = &arguments.campaign {
+        return sites::main(options);
+    }
     if let Some(folder) = &arguments.check {
         return results::recheck(folder, arguments.stale_bound());
     }

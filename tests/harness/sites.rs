@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use serde_json::Value;
 
 use crate::cluster::config::{SECRET, TOKEN};
 use crate::cluster::member::{Member, POSTGRES_PORT};
@@ -114,6 +115,37 @@ impl Sites {
                 _ => Err(cluster.describe()),
             }
         })
+    }
+
+    /// Waits until `passive` streams from `active` and a site switchover would be accepted.
+    pub fn wait_switchable(active: &Cluster, passive: &Cluster) -> Result<()> {
+        Sites::wait_standby_leader(passive, 2 * WAIT_TIMEOUT)?;
+        wait_until("a dry run that passes", 2 * WAIT_TIMEOUT, || {
+            let result = active.ctl(&["site", "switchover", "--dry-run"]);
+            result.map(drop).map_err(|error| format!("{error:#}"))
+        })
+    }
+
+    /// The site with the index `active`, 0 or 1, and the other one.
+    pub fn by_role(&mut self, active: usize) -> (&mut Cluster, &mut Cluster) {
+        match active {
+            0 => (&mut self.first, &mut self.second),
+            _ => (&mut self.second, &mut self.first),
+        }
+    }
+
+    /// The incarnations of all members, which change when a member is cloned or rewound.
+    pub fn incarnations(&self) -> Result<Vec<Value>> {
+        let mut all = Vec::new();
+        for cluster in [&self.first, &self.second] {
+            let listed = cluster.ctl(&["members", "list", "-o", "json"])?;
+            let listed: Value = serde_json::from_str(&listed)?;
+            for member in listed.as_array().context("not a list")? {
+                ensure!(!member["incarnation"].is_null(), "no incarnation: {member}");
+                all.push(member["incarnation"].clone());
+            }
+        }
+        Ok(all)
     }
 
     /// A cluster's PostgreSQL servers, in the form of `standby_cluster` and `--to`.

@@ -12,7 +12,10 @@ pub const UNPRIVILEGED: &str = "not kind(test) | package(cluster-core) | package
     | binary(tidy) | binary(compatibility) \
     | (package(clusterd) - binary(raft_store) - binary(guard_client) - binary(member_record))";
 
-/// The default set: the scenarios in `list`, and every test that is not a scenario.
+/// The tests that run by default without being listed: all but the scenarios and the long campaigns.
+const UNLISTED: &str = "not (binary(scenarios) | package(cluster-jepsen) & test(/^long::/))";
+
+/// The default set: the scenarios in `list`, and the [`UNLISTED`] tests.
 ///
 /// # Errors
 /// A listed name is not a scenario in `tests`, so renaming a scenario cannot silently drop it.
@@ -31,7 +34,7 @@ pub fn default_set(list: &str, tests: &[Test]) -> Result<String> {
         "{DEFAULT_SCENARIOS} lists scenarios that do not exist: {}",
         unknown.join(", ")
     );
-    let mut terms = vec!["not binary(scenarios)".to_owned()];
+    let mut terms = vec![UNLISTED.to_owned()];
     terms.extend(known.iter().map(|name| format!("test(={name})")));
     Ok(terms.join(" | "))
 }
@@ -58,7 +61,7 @@ pub fn only(patterns: &[String], tests: &[Test]) -> Result<String> {
 
 #[cfg(test)]
 mod tests {
-    use super::{Test, default_set, only};
+    use super::{Test, UNLISTED, default_set, only};
 
     fn tests() -> [Test; 2] {
         [
@@ -74,7 +77,7 @@ mod tests {
     #[test]
     fn every_listed_name_must_be_a_scenario() {
         let filter = default_set("# Fencing\n\nfencing::kill\n", &tests()).unwrap();
-        assert_eq!(filter, "not binary(scenarios) | test(=fencing::kill)");
+        assert_eq!(filter, format!("{UNLISTED} | test(=fencing::kill)"));
         for name in ["fencing::kil", "rewind::works"] {
             let error = default_set(&format!("fencing::kill\n{name}"), &tests()).unwrap_err();
             assert!(error.to_string().ends_with(name), "{error}");

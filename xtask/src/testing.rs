@@ -14,7 +14,7 @@ use crate::{majors, previous, root, setup};
 /// Options of `cargo xtask test`.
 #[derive(Args)]
 pub struct Options {
-    /// Run every scenario, and the PostgreSQL tests on every major version.
+    /// Run every scenario, the long site campaigns, and the PostgreSQL tests on every major version.
     #[arg(long)]
     all: bool,
     /// Run only this test target, or the tests whose name contains this text, without lints. Repeatable.

@@ -63,6 +63,11 @@ pub fn check_single_primary(cluster: &Cluster, history: &History, report: &mut R
     report.overlap = overlap;
 }
 
+/// Checks a history for split-brain, if clients could reach every server at all times.
+pub fn check_epochs(history: &History) -> Verdict {
+    one_primary::check(history, &[]).0
+}
+
 /// Compares each member's data with the acknowledged rows, under the guarantees of `mode`.
 ///
 /// # Errors

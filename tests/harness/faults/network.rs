@@ -51,6 +51,8 @@ pub enum Cut {
     Port(u16),
     /// Connections to this port, only to and from these addresses. Clients still reach it.
     PeersPort(Vec<String>, u16),
+    /// Outgoing connections to this port at these addresses. They can still connect to this host.
+    Calls(Vec<String>, u16),
     /// Established connections with these addresses, silently; new connections work. Simulates a
     /// firewall that lost its connection table.
     Open(Vec<String>),
@@ -204,6 +206,10 @@ pub fn cut(namespace: &str, what: &Cut) -> Result<()> {
                 of(&to, "dport"),
                 of(&to, "sport"),
             ]
+        }
+        Cut::Calls(peers, port) => {
+            let to = set(peers);
+            vec![format!("outgoing ip daddr {to} tcp dport {port} drop")]
         }
         Cut::Open(peers) => {
             // Only new connections are marked.

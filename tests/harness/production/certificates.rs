@@ -20,7 +20,8 @@ pub(crate) struct Authority(PathBuf);
 impl Authority {
     /// Creates its key and self-signed certificate.
     pub(crate) fn create(cluster_dir: &Path) -> Result<Self> {
-        Host::run(request(&cluster_dir.join("ca"), "test-ca"))?;
+        let name = cluster_dir.file_name().unwrap_or_default().display();
+        Host::run(request(&cluster_dir.join("ca"), &format!("test-ca-{name}")))?;
         Ok(Self(cluster_dir.to_owned()))
     }
 

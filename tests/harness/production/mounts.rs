@@ -36,6 +36,12 @@ pub(super) fn config_dir(cluster_dir: &Path, host: &Host) -> PathBuf {
     cluster_dir.join(&host.name).join("etc")
 }
 
+/// A host's entry in `/etc/hosts`. As on cloud hosts, the reverse lookup does not return the
+/// configured name.
+pub(super) fn hosts_line(Host { name, address, .. }: &Host) -> String {
+    format!("{address} vm-{name}.test {}", dns_name(name))
+}
+
 impl MountNamespaces {
     /// Gives each host a namespace. Must run before any disk is mounted.
     pub(crate) fn create(cluster_dir: &Path, hosts: &mut [&mut Host]) -> Result<Self> {
@@ -45,9 +51,9 @@ impl MountNamespaces {
         share.arg(cluster_dir).arg(cluster_dir);
         Host::run(share)?;
         let mut names = "127.0.0.1 localhost\n".to_owned();
-        for Host { name, address, .. } in hosts.iter().map(|host| &**host) {
-            // As on cloud hosts, the reverse lookup does not return the configured name.
-            names.push_str(&format!("{address} vm-{name}.test {}\n", dns_name(name)));
+        for host in hosts.iter() {
+            names.push_str(&hosts_line(host));
+            names.push('\n');
         }
         fs::write(cluster_dir.join("hosts"), names).context("write the hosts file")?;
         let mut namespaces = Self::default();

@@ -1,16 +1,9 @@
-//! A site switchover loses no row and never leaves two primaries, even if the link fails.
+//! A site switchover loses no row and never leaves two primaries. The site campaign in `jepsen`
+//! adds faults at random moments.
 
-use std::process::Output;
-use std::thread::{self, JoinHandle};
-use std::time::Duration;
-
-use anyhow::{Context, Result, anyhow, bail, ensure};
+use anyhow::{Context, Result, ensure};
 use cluster_tests::clients::writer::{clock, require_no_overlap};
-use cluster_tests::{
-    Cluster, ClusterBuilder, History, Sites, WAIT_TIMEOUT, Writers, orphans, wait_until,
-};
-use rand::rngs::StdRng;
-use rand::{RngExt as _, SeedableRng as _};
+use cluster_tests::{Cluster, ClusterBuilder, Sites, WAIT_TIMEOUT, Writers, orphans, wait_until};
 use serde_json::Value;
 
 const REFUSED: i32 = 3;
@@ -22,10 +15,10 @@ fn single(name: &str) -> ClusterBuilder {
 }
 
 /// Writers that have their own sessions at each site, so that they would notice two primaries.
-struct Load([Writers; 2]);
+pub(super) struct Load([Writers; 2]);
 
 impl Load {
-    fn start(sites: &Sites) -> Result<Load> {
+    pub(super) fn start(sites: &Sites) -> Result<Load> {
         let first = sites.first.start_writers(2).context("start the writers")?;
         let mut options = sites.second.writer_options(1);
         options.first = 100;
@@ -33,7 +26,7 @@ impl Load {
     }
 
     /// Waits until the site with this index acknowledges a row.
-    fn wait_for_write(&self, site: usize) -> Result<()> {
+    pub(super) fn wait_for_write(&self, site: usize) -> Result<()> {
         let (since, what) = (clock(), format!("a write at site {site}"));
         wait_until(&what, WAIT_TIMEOUT, || {
             let row = self.0[site].newest_after(since);
@@ -42,7 +35,7 @@ impl Load {
     }
 
     /// Stops the writers, and checks that `active` has every row and that no primaries overlapped.
-    fn verify(self, active: &Cluster) -> Result<History> {
+    pub(super) fn verify(self, active: &Cluster) -> Result<()> {
         let [first, second] = self.0;
         let mut history = first.stop();
         history.merge(second.stop());
@@ -52,61 +45,20 @@ impl Load {
             missing.is_empty(),
             "acknowledged rows are lost: {missing:?}"
         );
-        Ok(history)
-    }
-}
-
-/// A `clusterctl` process.
-struct Running(JoinHandle<std::io::Result<Output>>);
-
-impl Running {
-    fn start(cluster: &Cluster, arguments: &[&str]) -> Result<Running> {
-        let mut command = cluster.ctl_command(arguments)?;
-        Ok(Running(thread::spawn(move || {
-            orphans::output(&mut command)
-        })))
-    }
-
-    /// Returns the exit code and all output.
-    fn finish(self) -> Result<(i32, String)> {
-        let output = self
-            .0
-            .join()
-            .map_err(|_| anyhow!("the thread panicked"))??;
-        let text = [output.stdout, output.stderr].concat();
-        let code = output.status.code().context("clusterctl was killed")?;
-        Ok((code, String::from_utf8_lossy(&text).into_owned()))
+        Ok(())
     }
 }
 
 fn expect_failure(cluster: &Cluster, arguments: &[&str], code: i32, words: &str) -> Result<()> {
-    let (actual, output) = Running::start(cluster, arguments)?.finish()?;
+    let output = orphans::output(&mut cluster.ctl_command(arguments)?)?;
+    let text = [output.stdout, output.stderr].concat();
+    let text = String::from_utf8_lossy(&text);
     ensure!(
-        actual == code && output.contains(words),
-        "{arguments:?}: expected exit code {code} and `{words}`, got {actual}: {output}"
+        output.status.code() == Some(code) && text.contains(words),
+        "{arguments:?}: expected exit code {code} and `{words}`, got {}: {text}",
+        output.status
     );
     Ok(())
-}
-
-fn wait_until_ready(active: &Cluster) -> Result<()> {
-    wait_until("a dry run that passes", 2 * WAIT_TIMEOUT, || {
-        let result = active.ctl(&["site", "switchover", "--dry-run"]);
-        result.map(drop).map_err(|error| format!("{error:#}"))
-    })
-}
-
-/// The incarnations of all members, which change when a member is cloned or rewound.
-fn incarnations(sites: &Sites) -> Result<Vec<Value>> {
-    let mut all = Vec::new();
-    for cluster in [&sites.first, &sites.second] {
-        let listed: Value =
-            serde_json::from_str(&cluster.ctl(&["members", "list", "-o", "json"])?)?;
-        for member in listed.as_array().context("not a list")? {
-            ensure!(!member["incarnation"].is_null(), "no incarnation: {member}");
-            all.push(member["incarnation"].clone());
-        }
-    }
-    Ok(all)
 }
 
 #[test]
@@ -116,19 +68,16 @@ fn sites_switch_there_and_back_without_loss_or_clone() -> Result<()> {
     let load = Load::start(&sites)?;
     load.wait_for_write(0)?;
 
-    let local_start = clock();
     first
         .ctl(&["switchover", "--yes"])
         .context("local switchover")?;
     load.wait_for_write(0)?;
-    let local_end = clock();
     first.wait_healthy(WAIT_TIMEOUT)?;
-    wait_until_ready(first)?;
-    let before = incarnations(&sites)?;
+    Sites::wait_switchable(first, second)?;
+    let before = sites.incarnations()?;
     let switch = ["site", "switchover", "--yes"];
     expect_failure(second, &switch, REFUSED, "--endpoints")?;
 
-    let there_start = clock();
     let output = first.ctl(&[
         "site",
         "switchover",
@@ -144,11 +93,8 @@ fn sites_switch_there_and_back_without_loss_or_clone() -> Result<()> {
         "{output}"
     );
     load.wait_for_write(1)?;
-    let there_end = clock();
-    Sites::wait_standby_leader(first, WAIT_TIMEOUT).context("the first site follows")?;
-    wait_until_ready(second)?;
+    Sites::wait_switchable(second, first).context("the first site follows")?;
 
-    let back_start = clock();
     wait_until(
         "the switch back over REST",
         2 * WAIT_TIMEOUT,
@@ -159,22 +105,15 @@ fn sites_switch_there_and_back_without_loss_or_clone() -> Result<()> {
         },
     )?;
     load.wait_for_write(0)?;
-    let back_end = clock();
     first
         .wait_healthy(WAIT_TIMEOUT)
         .context("the first site is active")?;
     Sites::wait_standby_leader(second, WAIT_TIMEOUT).context("the second site follows")?;
 
-    let history = load.verify(first)?;
+    load.verify(first)?;
     ensure!(
-        incarnations(&sites)? == before,
+        sites.incarnations()? == before,
         "a member was cloned or rewound"
-    );
-    println!(
-        "write outage: local switchover {:?}, site switchover {:?}, and back {:?}",
-        history.outage(local_start, local_end),
-        history.outage(there_start, there_end),
-        history.outage(back_start, back_end),
     );
     sites.finish()
 }
@@ -203,7 +142,7 @@ fn a_site_stays_active_when_the_other_is_unreachable() -> Result<()> {
     let reply = first.send(0, "DELETE", "/site/switchover", "")?;
     ensure!(reply.status == 404, "nothing to abort: {}", reply.body);
 
-    wait_until_ready(first)?;
+    Sites::wait_switchable(first, second)?;
     sites.cut_link()?;
     wait_until("a dry run that fails", WAIT_TIMEOUT, || {
         match first.ctl(&["site", "switchover", "--dry-run"]) {
@@ -250,58 +189,5 @@ fn a_site_stays_active_when_the_other_is_unreachable() -> Result<()> {
     load.wait_for_write(0)?;
     sites.heal_link()?;
     load.verify(first)?;
-    sites.finish()
-}
-
-fn parameter(name: &str, default: u64) -> Result<u64> {
-    match std::env::var(name) {
-        Ok(text) => text.parse().with_context(|| format!("{name}={text}")),
-        Err(_) => Ok(default),
-    }
-}
-
-/// `SITE_SWITCHES` sets the number of attempts, and `SITE_SEED` the moments of the faults.
-#[test]
-fn switchovers_with_link_faults_lose_nothing_and_never_overlap() -> Result<()> {
-    let (attempts, seed) = (parameter("SITE_SWITCHES", 4)?, parameter("SITE_SEED", 1)?);
-    let mut random = StdRng::seed_from_u64(seed);
-    let sites = Sites::paired(single("faults-a"), single("faults-b"))?;
-    let clusters = [&sites.first, &sites.second];
-    let load = Load::start(&sites)?;
-    let before = incarnations(&sites)?;
-    let (mut active, mut completed) = (0, 0);
-    for attempt in 1..=attempts {
-        let delay = Duration::from_millis(random.random_range(500..3000));
-        // Every fourth fault outlasts the time for which a site waits for an answer.
-        let length = Duration::from_millis(match attempt % 4 {
-            0 => 12_000,
-            _ => random.random_range(200..3000),
-        });
-        let step = format!("attempt {attempt} of seed {seed}: cut after {delay:?} for {length:?}");
-        wait_until_ready(clusters[active]).context(step.clone())?;
-        let switchover = Running::start(clusters[active], &["site", "switchover", "--yes"])?;
-        thread::sleep(delay);
-        sites.cut_link()?;
-        thread::sleep(length);
-        sites.heal_link()?;
-        let (code, output) = switchover.finish()?;
-        println!("{step}: exit code {code}\n{output}");
-        match code {
-            0 => (active, completed) = (1 - active, completed + 1),
-            REFUSED | FAILED => {}
-            _ => bail!("{step}: exit code {code}: {output}"),
-        }
-        load.wait_for_write(active).context(step.clone())?;
-        let passive = clusters[1 - active];
-        Sites::wait_standby_leader(passive, 2 * WAIT_TIMEOUT).context(step)?;
-    }
-    let history = load.verify(clusters[active])?;
-    ensure!(
-        incarnations(&sites)? == before,
-        "a member was cloned or rewound"
-    );
-    ensure!(attempts < 4 || completed > 0, "no switchover completed");
-    let rows = history.rows.len();
-    println!("{completed} of {attempts} switchovers completed; all {rows} rows are present");
     sites.finish()
 }
