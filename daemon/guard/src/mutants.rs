@@ -53,6 +53,14 @@ pub enum Mutant {
     FollowsBeforeProof,
     /// A primary stops waiting for unresponsive standbys without committing that through Raft.
     DegradesAlone,
+    /// A site switchover assumes that the passive site has the final WAL position.
+    FinalPositionNotChecked,
+    /// A handoff reports the current time instead of that of the last surviving commit.
+    ReportedTimeIsNow,
+    /// A site that returns after an outage chooses a primary without asking the paired site.
+    ReturningSiteDoesNotAsk,
+    /// A host that a quorum recovery has excluded does not stop.
+    LostHostKeepsRunning,
 }
 
 /// Returns `wrong` if the mutant is active, and `right` otherwise.

@@ -225,6 +225,23 @@ pub const ROWS: &[Row] = &[
         "TimelinesWithoutParity",
         "sites::timelines_without_parity_are_caught",
     ),
+    schedules(
+        "StaleQuorumProvesNoLoss",
+        "recovery::trust_in_a_stale_quorum_is_caught",
+    ),
+    schedules(
+        "RecoveryIgnoresArchive",
+        "recovery::an_unread_archive_is_caught",
+    ),
+    schedules(
+        "RecoverySkipsNoTimelines",
+        "recovery::timelines_that_are_not_skipped_are_caught",
+    ),
+    schedules("SecondPlanAccepted", "recovery::a_second_plan_is_caught"),
+    schedules(
+        "ReturningHostDoesNotAsk",
+        "recovery::a_returning_host_that_does_not_ask_is_caught",
+    ),
     lease(
         "CountedFromTheReply",
         "lease_model::search::a_lease_counted_from_the_reply_is_caught",
@@ -407,6 +424,30 @@ pub const ROWS: &[Row] = &[
         "scenarios",
         "durability_failover::x28_a_diverged_old_primary_never_counts_before_it_was_rewound",
         "for: it streams again",
+    ),
+    programs(
+        "ReportedTimeIsNow",
+        "site_campaign",
+        "a_disaster_keeps_every_commit_up_to_the_reported_time",
+        "acknowledged rows are lost",
+    ),
+    programs(
+        "ReturningSiteDoesNotAsk",
+        "site_campaign",
+        "a_disaster_keeps_every_commit_up_to_the_reported_time",
+        "a replaced server accepted a write",
+    ),
+    programs(
+        "FinalPositionNotChecked",
+        "site_campaign",
+        "switchovers_with_faults_lose_nothing_and_never_overlap",
+        "acknowledged rows are lost",
+    ),
+    programs(
+        "LostHostKeepsRunning",
+        "site_campaign",
+        "a_recovery_keeps_the_settings_and_excludes_the_lost_hosts",
+        "a replaced server accepted a write",
     ),
 ];
 
