@@ -10,11 +10,13 @@ mod idle;
 mod load;
 mod measure;
 mod report;
+mod sites;
 
 use std::time::Duration;
 
 use anyhow::Result;
 use clap::Parser;
+use cluster_tests::measure::benchmarks;
 use cluster_tests::measure::huge_pages::HugePages;
 use cluster_tests::{Cluster, ClusterBuilder, WAIT_TIMEOUT};
 
@@ -52,6 +54,9 @@ pub struct Arguments {
     /// Measure only the idle cluster, and do not update docs/internals/benchmarks.md.
     #[arg(long)]
     only_idle: bool,
+    /// Alternate local and site switchovers on two paired sites instead, and compare their outages.
+    #[arg(long, conflicts_with_all = ["event", "only_idle", "calm"])]
+    sites: bool,
     /// Run under CPU load for this long without faults instead, and print the number of failovers.
     #[arg(long, value_name = "MINUTES")]
     calm: Option<u64>,
@@ -86,10 +91,17 @@ impl Arguments {
     /// Waits until the cluster is ready for the next fault, and returns the primary. Except in
     /// `async` mode, one standby must be synchronous, or both for a standby event.
     fn wait_ready(&self, event: Event, cluster: &Cluster) -> Result<usize> {
+        if event.affects_standby() && self.mode != "async" {
+            // A returning standby rejoins the sync quorum within 30 seconds.
+            return cluster.wait_stable_quorum(2, 2, 2 * WAIT_TIMEOUT);
+        }
+        self.wait_failover_ready(cluster)
+    }
+
+    /// Waits until a standby can replace the primary, and returns the primary.
+    fn wait_failover_ready(&self, cluster: &Cluster) -> Result<usize> {
         match self.mode.as_str() {
             "async" => cluster.wait_healthy(WAIT_TIMEOUT),
-            // A returning standby rejoins the sync quorum within 30 seconds.
-            _ if event.affects_standby() => cluster.wait_stable_quorum(2, 2, 2 * WAIT_TIMEOUT),
             _ => cluster.wait_synchronous(1, 1, WAIT_TIMEOUT),
         }
     }
@@ -116,11 +128,11 @@ impl Arguments {
 
 fn main() -> Result<()> {
     let mut arguments = Arguments::parse();
-    // Three members, plus one that restarts before its previous shared memory is freed.
+    // All members, plus one that restarts before its previous shared memory is freed.
     let huge_pages = if arguments.no_huge_pages {
         None
     } else {
-        HugePages::reserve(4)
+        HugePages::reserve(if arguments.sites { 7 } else { 4 })
     };
     arguments.no_huge_pages = huge_pages.is_none();
     if let Some(minutes) = arguments.calm {
@@ -128,6 +140,14 @@ fn main() -> Result<()> {
             "{}",
             load::measure(&arguments, Duration::from_secs(60 * minutes))?
         );
+        return Ok(());
+    }
+    if arguments.sites {
+        let (heading, section) = sites::measure(&arguments)?;
+        println!("{section}");
+        if !arguments.dry_run {
+            benchmarks::write_section(&heading, &section)?;
+        }
         return Ok(());
     }
     if arguments.only_idle {

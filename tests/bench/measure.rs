@@ -81,11 +81,8 @@ pub fn measure(event: Event, arguments: &Arguments) -> Result<Measured> {
             }
             Err(error) => {
                 eprintln!("{event:?} {number}: {error:#}");
-                let message = error.to_string();
-                measured.failure = Some(format!(
-                    "round {number}: {}",
-                    &message[..message.len().min(80)]
-                ));
+                let message: String = error.to_string().chars().take(80).collect();
+                measured.failure = Some(format!("round {number}: {message}"));
                 return Ok(measured);
             }
         }

@@ -39,15 +39,20 @@ fn line(event: Event, measured: &Measured) -> String {
     )
 }
 
-/// p50, p99 and maximum, in milliseconds.
-fn spread(mut times: Vec<Duration>) -> String {
+/// A percentile by the nearest-rank method: with few rounds, p99 equals the maximum.
+pub fn percentile(times: &[Duration], percent: usize) -> Option<Duration> {
+    let mut times = times.to_vec();
     times.sort();
-    let Some(last) = times.last() else {
-        return "–".to_owned();
-    };
-    // Nearest-rank method: with few rounds, p99 equals the maximum.
-    let rank = |percent: usize| times[(times.len() * percent).div_ceil(100).max(1) - 1].as_millis();
-    format!("{} / {} / {}", rank(50), rank(99), last.as_millis())
+    let rank = (times.len() * percent).div_ceil(100).max(1);
+    times.get(rank - 1).copied()
+}
+
+/// p50, p99 and maximum, in milliseconds.
+pub fn spread(times: Vec<Duration>) -> String {
+    match [50, 99, 100].map(|percent| percentile(&times, percent).map(|time| time.as_millis())) {
+        [Some(median), Some(p99), Some(max)] => format!("{median} / {p99} / {max}"),
+        _ => "–".to_owned(),
+    }
 }
 
 fn heading(arguments: &Arguments) -> String {
