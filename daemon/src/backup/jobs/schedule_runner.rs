@@ -14,7 +14,6 @@ use crate::sys::telemetry;
 
 use super::base_backup::Backups;
 use crate::backup::cli::BackupCli;
-use crate::backup::quorum_recovery::require_latest_generation;
 use crate::backup::require_own_repository;
 
 /// Delay before retrying to report an outcome.
@@ -140,15 +139,9 @@ impl ScheduleRunner {
             let why = "the cluster has not been bootstrapped yet".to_owned();
             return BackupOutcome::Failed { why };
         };
-        if what == RunKind::Prune
-            && let Err(error) = require_latest_generation(&self.backups.verifier, state).await
-        {
-            let why = format!("{error:#}");
-            return BackupOutcome::Failed { why };
-        }
         let settings = &state.settings.recovery;
         match what {
-            RunKind::Prune => self.cli.prune(database, settings).await,
+            RunKind::Prune => self.cli.prune(database, state).await,
             RunKind::Backup | RunKind::Verify => self.cli.verify(database, settings).await,
         }
     }
