@@ -224,6 +224,7 @@ fn event(state: &ClusterState, entry: &HistoryEntry) -> v1::Event {
         reason: entry.reason.clone(),
         who: entry.actor(state).unwrap_or(CLUSTER_ACTOR).to_owned(),
         outcome: entry.outcome().map_or("", <&str>::from).to_owned(),
+        outage_ms: entry.outage_ms,
     }
 }
 

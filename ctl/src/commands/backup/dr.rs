@@ -3,11 +3,16 @@
 
 use std::fmt::Write as _;
 
+use cluster_core::model::backup::drill::DrillKind;
+use cluster_proto::v1;
 use serde_json::json;
 
+use super::dr_records::{self, Records};
+use crate::commands::Context;
+use crate::exit::CliError;
 use crate::output::view::{AuditView, BackupRunView, ObjectiveView, ScheduledJobView, StatusView};
 use crate::output::{Align, Paint, Report, table};
-use crate::units::{format_bytes, format_duration, format_timestamp};
+use crate::units::{format_bytes, format_duration, format_timestamp, now_unix_ms};
 
 const COLUMNS: [(&str, Align); 6] = [
     ("Objective", Align::Left),
@@ -18,7 +23,85 @@ const COLUMNS: [(&str, Align); 6] = [
     ("What", Align::Left),
 ];
 
-/// Renders the report.
+/// Fetches and renders the objectives, the latest drills and the test restore of a handoff.
+///
+/// # Errors
+/// No member responds.
+pub async fn status(context: &Context) -> Result<Report, CliError> {
+    let records = dr_records::fetch(&context.client, false).await?;
+    let (now, paint) = (now_unix_ms(), context.paint);
+    let mut report = report(&StatusView::from(&records.status), now, paint);
+    add_rehearsals(&mut report, &records, now, paint);
+    Ok(report)
+}
+
+fn add_rehearsals(report: &mut Report, records: &Records, now: u64, paint: Paint) {
+    let age = |at: u64| format_duration(now.saturating_sub(at));
+    let mut lines: Vec<(&str, String, bool)> = Vec::new();
+    let mut steps = records.handoff.iter().flat_map(|handoff| &handoff.steps);
+    let protection = steps.find(|step| step.step == "protection");
+    if let Some(step) = protection.filter(|step| matches!(&*step.state, "done" | "failed")) {
+        let (state, ago) = (&step.state, age(step.at_unix_ms()));
+        let text = format!("protection {state} {ago} ago: {}", step.detail());
+        lines.push(("Handoff", text, state == "failed"));
+        report.data["handoff_protection"] =
+            json!({ "state": state, "at_unix_ms": step.at_unix_ms, "detail": step.detail });
+    }
+    let latest = records.drills.as_deref().map(latest_drills);
+    match latest.as_deref() {
+        None => lines.push(("Drills", "not supported by this member".to_owned(), false)),
+        Some([]) => lines.push(("Drills", "none has run".to_owned(), false)),
+        Some(drills) => lines.extend(drills.iter().map(|drill| {
+            let text = describe_drill(drill, now);
+            ("Drill", text, drill.outcome == "failed")
+        })),
+    }
+    let drill_json = |drill: &&v1::Drill| {
+        json!({
+            "id": drill.id,
+            "kind": drill.kind,
+            "outcome": drill.outcome,
+            "began_unix_ms": drill.began_unix_ms,
+            "ended_unix_ms": drill.ended_unix_ms,
+            "rto_ms": drill.rto_ms,
+            "rpo_ms": drill.rpo_ms,
+            "detail": drill.detail,
+        })
+    };
+    report.data["drills"] = json!(latest.map(|all| all.iter().map(drill_json).collect::<Vec<_>>()));
+    for (label, text, is_bad) in lines {
+        let text = if is_bad { paint.bad(&text) } else { text };
+        let _ = writeln!(report.human, "{label:<13}{text}");
+    }
+}
+
+/// For each kind, the latest drill that passed or failed, and then a later one that did neither.
+fn latest_drills(drills: &[v1::Drill]) -> Vec<&v1::Drill> {
+    let mut latest = Vec::new();
+    for kind in DrillKind::ALL {
+        let newest = || drills.iter().rev().filter(|it| it.kind == kind.as_str());
+        let has_result = |drill: &&v1::Drill| matches!(&*drill.outcome, "passed" | "failed");
+        latest.extend(newest().find(has_result));
+        latest.extend(newest().next().filter(|drill| !has_result(drill)));
+    }
+    latest
+}
+
+fn describe_drill(drill: &v1::Drill, now: u64) -> String {
+    let at = drill.ended_unix_ms.unwrap_or(drill.began_unix_ms);
+    let age = format_duration(now.saturating_sub(at));
+    let time = |ms: Option<u64>| ms.map_or_else(|| "unknown".to_owned(), format_duration);
+    let (kind, detail) = (&drill.kind, &drill.detail);
+    let values = format!("RTO {}, RPO {}", time(drill.rto_ms), time(drill.rpo_ms));
+    match drill.outcome.as_str() {
+        "running" => format!("{kind}: running for {age}"),
+        "passed" => format!("{kind}: passed {age} ago, {values}"),
+        "failed" => format!("{kind}: FAILED {age} ago, {values}: {detail}"),
+        outcome => format!("{kind}: {outcome} {age} ago: {detail}"),
+    }
+}
+
+/// Renders the objectives and the scheduled jobs.
 pub fn report(status: &StatusView, now: u64, paint: Paint) -> Report {
     let cells: Vec<Vec<String>> = status.objectives.iter().map(cells).collect();
     let mut rows = vec![COLUMNS.iter().map(|(name, _)| (*name).to_owned()).collect()];
@@ -51,9 +134,10 @@ pub fn report(status: &StatusView, now: u64, paint: Paint) -> Report {
         "prunings": status.prunings,
     });
     if let Some(lag) = status.site.as_ref().and_then(|site| site.lag.as_ref()) {
-        let line = match lag.bytes {
-            Some(_) => lag.text(),
-            None => paint.bad(&lag.text()),
+        let line = if lag.is_unknown() {
+            paint.bad(&lag.text())
+        } else {
+            lag.text()
         };
         let _ = writeln!(human, "{:<13}{line}", "Site lag");
         data["site_lag"] = json!(lag);
@@ -253,4 +337,48 @@ fn describe_result(run: &BackupRunView) -> String {
 fn size(run: &BackupRunView) -> String {
     run.bytes
         .map_or_else(String::new, |bytes| format!(", {bytes} bytes"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn shown(records: &Records) -> Report {
+        let mut report = Report::single("summary", "");
+        add_rehearsals(&mut report, records, 60_000, Paint::plain());
+        report
+    }
+
+    #[test]
+    fn a_skipped_drill_does_not_hide_a_failed_one() {
+        let drill = |kind: &str, outcome: &str| v1::Drill {
+            kind: kind.to_owned(),
+            outcome: outcome.to_owned(),
+            detail: "why".to_owned(),
+            rto_ms: Some(2500),
+            ..v1::Drill::default()
+        };
+        let records = Records {
+            drills: Some(vec![
+                drill("restore", "failed"),
+                drill("failover", "failed"),
+                drill("restore", "passed"),
+                drill("failover", "skipped"),
+            ]),
+            ..Records::default()
+        };
+        let expected = [
+            "Drill        failover: FAILED 1 min ago, RTO 2.5 s, RPO unknown: why",
+            "Drill        failover: skipped 1 min ago: why",
+            "Drill        restore: passed 1 min ago, RTO 2.5 s, RPO unknown",
+        ];
+        assert_eq!(shown(&records).human.trim(), expected.join("\n"));
+    }
+
+    #[test]
+    fn drills_that_are_not_supported_are_not_shown_as_none() {
+        let report = shown(&Records::default());
+        assert!(report.human.contains("not supported"), "{}", report.human);
+        assert!(report.data["drills"].is_null());
+    }
 }

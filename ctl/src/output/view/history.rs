@@ -19,6 +19,8 @@ pub struct HistoryView {
     pub timeline: Option<u32>,
     pub lsn: Option<String>,
     pub reason: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub drill: Option<u64>,
 }
 
 impl From<&v1::HistoryEntry> for HistoryView {
@@ -33,6 +35,7 @@ impl From<&v1::HistoryEntry> for HistoryView {
             timeline: entry.timeline,
             lsn: entry.lsn.map(lsn),
             reason: entry.reason.clone(),
+            drill: entry.drill,
         }
     }
 }
