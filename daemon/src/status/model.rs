@@ -12,7 +12,8 @@ use cluster_core::change::Command;
 use cluster_core::model::cluster::lease::{BootTime, Holder, LeaseTimes};
 use cluster_core::model::cluster::view::{ClusterView, ReceivedReport};
 use cluster_core::model::operations::callback::CallbackStats;
-use cluster_core::model::site::SiteView;
+use cluster_core::model::replication::standby_cluster::RemotePrimary;
+use cluster_core::model::site::{RemoteProbe, SiteView};
 use cluster_core::model::{
     ArchiveAudit, ClusterState, MemberKind, MemberName, MemberReport, NodeId, PostgresStatus,
     Settings,
@@ -215,6 +216,8 @@ pub struct SettingsValidation {
     pub problems: Vec<String>,
     /// The members that could not be asked, each with the cause.
     pub unchecked: Vec<String>,
+    /// Likely mistakes that do not prevent the change.
+    pub warnings: Vec<String>,
 }
 
 /// Validates settings against every member's PostgreSQL before they are proposed.
@@ -222,6 +225,10 @@ pub struct SettingsValidation {
 pub trait ValidateSettings: Send + Sync {
     /// Asks all members and waits for their answers; changes nothing.
     async fn validate_settings(&self, settings: &Settings) -> SettingsValidation;
+
+    /// Queries the servers of a value of `standby_cluster` from this member. `None` if it has no
+    /// PostgreSQL.
+    async fn probe_source(&self, source: &RemotePrimary) -> Option<RemoteProbe>;
 }
 
 /// Proposes a command, forwarding it if this member is not the leader.

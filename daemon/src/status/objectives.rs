@@ -3,21 +3,47 @@
 use std::time::Duration;
 
 use cluster_core::model::backup::objectives;
-use cluster_core::model::backup::objectives::Objective;
+use cluster_core::model::backup::objectives::{Objective, ObjectiveStatus};
 use cluster_core::model::cluster::lease::BootTime;
 use cluster_proto::v1;
 
-use super::topology;
+use super::{site, topology};
 use crate::peer::wire;
 use crate::status::model::LocalStatus;
 
 /// Evaluates all objectives. `wall` is this host's time since the Unix epoch.
 pub fn evaluate(local_status: &LocalStatus, now: BootTime, wall: Duration) -> Vec<Objective> {
+    if local_status.state.settings.standby_cluster.is_some() {
+        return of_passive_site(local_status, now, wire::millis(wall));
+    }
     let members = topology::members(local_status, now);
     let primary = topology::writable_primary(local_status, &members);
     let archive = primary.and_then(|facts| facts.report?.health.archive.as_ref());
     let recoverable = archive.and_then(|archive| archive.recoverable_unix_ms);
     objectives::objectives(&local_status.state, recoverable, wire::millis(wall))
+}
+
+/// A passive site has no primary, so it neither archives nor runs scheduled jobs. What it would
+/// lose is its lag.
+fn of_passive_site(local_status: &LocalStatus, now: BootTime, now_unix_ms: u64) -> Vec<Objective> {
+    let lag = site::build(local_status, now).lag;
+    let lag_ms = lag.and_then(|lag| lag.ms.or(lag.at_most_ms));
+    let received = lag_ms.map(|ms| now_unix_ms.saturating_sub(ms));
+    let mut all = objectives::objectives(&local_status.state, received, now_unix_ms);
+    for objective in &mut all {
+        let description = match objective.name {
+            "rpo-archive" if lag_ms.is_some() => "lag behind the active site",
+            "rpo-archive" => "the lag behind the active site is unknown",
+            "backup-age" | "verification-age" => {
+                (objective.limit_ms, objective.since_unix_ms) = (None, None);
+                objective.verdict = ObjectiveStatus::NotSet;
+                "applies only to the active site"
+            }
+            _ => continue,
+        };
+        objective.description = description.to_owned();
+    }
+    all
 }
 
 /// Converts objectives to their protobuf form.

@@ -1,6 +1,9 @@
 //! The status of this cluster as one of two sites, for gRPC, HTTP and the metrics.
 
+use std::time::{SystemTime, UNIX_EPOCH};
+
 use cluster_core::decide::leader::site::remote_probe;
+use cluster_core::model::PostgresStatus;
 use cluster_core::model::cluster::lease::BootTime;
 use cluster_core::model::cluster::view::ClusterView;
 use cluster_core::model::site::{Contact, Lag, Pairing, RemoteProbe, SiteState};
@@ -10,6 +13,7 @@ use serde_json::{Value, json};
 use super::model::LocalStatus;
 use super::other_site::OtherSite;
 use super::timestamp::timestamp_iso;
+use crate::peer::wire;
 
 /// The role of a standby cluster.
 pub const PASSIVE: &str = "passive";
@@ -89,9 +93,38 @@ fn unknown(since_unix_ms: Option<u64>, cause: &str) -> v1::SiteLag {
 fn own_lag(view: &ClusterView) -> v1::SiteLag {
     match remote_probe(view) {
         Some(RemoteProbe { lag: Some(lag), .. }) => known(*lag),
-        Some(probe) => unknown(probe.last_contact_unix_ms, probe_failure(view, probe)),
+        Some(probe) => archive_lag(view, probe)
+            .unwrap_or_else(|| unknown(probe.last_contact_unix_ms, probe_failure(view, probe))),
         None => unknown(None, "no standby leader has measured it"),
     }
+}
+
+/// The lag of a warm site, or `None` for any other. A pairing, a slot or an answer of the source
+/// shows that the site is meant to stream, so that its use of the archive is a fault.
+fn archive_lag(view: &ClusterView, probe: &RemoteProbe) -> Option<v1::SiteLag> {
+    let state = view.state;
+    let report = view.fresh(state.standby_leader.as_ref()?)?;
+    let PostgresStatus::Standby(standby) = &report.postgres else {
+        return None;
+    };
+    let is_hot = state.site.pairing.is_some()
+        || state.settings.standby_cluster.as_ref()?.slot.is_some()
+        || probe.server.is_some()
+        || probe.last_contact_unix_ms.is_some();
+    if is_hot || standby.archive_silent_for_ms.is_none() {
+        return None;
+    }
+    let Some(commit) = standby.replayed_at_unix_ms else {
+        return Some(unknown(
+            None,
+            "no commit has been replayed from the archive",
+        ));
+    };
+    let wall = SystemTime::now().duration_since(UNIX_EPOCH).ok()?;
+    Some(v1::SiteLag {
+        at_most_ms: Some(wire::millis(wall).saturating_sub(commit)),
+        ..v1::SiteLag::default()
+    })
 }
 
 fn probe_failure<'a>(view: &ClusterView, probe: &'a RemoteProbe) -> &'a str {
@@ -174,6 +207,7 @@ pub fn json(status: &v1::SiteStatus) -> Value {
         json!({
             "bytes": lag.bytes,
             "ms": lag.ms,
+            "at_most_ms": lag.at_most_ms,
             "unknown_since": lag.unknown_since_unix_ms.map(timestamp_iso),
         })
     });

@@ -1,6 +1,6 @@
 //! Problems from the readiness checks, and faults of members that no check covers.
 
-use cluster_core::model::cluster::check::{DATA_INTEGRITY, STATE_VOLUME};
+use cluster_core::model::cluster::check::{DATA_INTEGRITY, STATE_VOLUME, is_advisory};
 use cluster_proto::v1;
 
 use super::{Findings, has_quorum, problem};
@@ -18,6 +18,7 @@ pub(super) fn collect(status: &v1::Status, findings: &mut Findings) {
         let list = match check.result() {
             v1::CheckResult::Passed => continue,
             _ if is_recorded => continue,
+            _ if is_advisory(&check.name) => &mut findings.warnings,
             // A member that is down is a problem even during maintenance or a clone.
             v1::CheckResult::Warning if check.member.is_empty() => &mut findings.warnings,
             v1::CheckResult::Warning | v1::CheckResult::Failed | v1::CheckResult::Unknown => {
@@ -68,6 +69,7 @@ fn title(status: &v1::Status, check: &v1::Check) -> String {
         "last-action" => format!("An operation on {member} keeps failing"),
         STATE_VOLUME => format!("The state volume of {member} has a problem"),
         DATA_INTEGRITY => format!("{member} shows signs of data corruption"),
+        name if is_advisory(name) => format!("The {name} check has a warning on {member}"),
         name if member.is_empty() => format!("The {name} check failed"),
         name => format!("The {name} check failed on {member}"),
     }

@@ -6,6 +6,9 @@ use super::{Findings, problem};
 use crate::status::site::{PASSIVE, UNREACHABLE};
 use crate::status::timestamp::timestamp;
 
+/// The lag that a warm site may have if no `rpo` is set. The alert `MatriarchSiteLags` has the same.
+const MAX_WARM_LAG_MS: u64 = 600_000;
+
 /// The leader's reasons to keep this site without a primary: code, summary, cause and remedy.
 const WAITS: [[&str; 4]; 4] = [
     [
@@ -73,8 +76,11 @@ pub(super) fn collect(status: &v1::Status, findings: &mut Findings) {
             other.remedy(),
         ));
     }
+    let replayed_age_ms = site.lag.as_ref().and_then(|lag| lag.at_most_ms);
+    problems.extend(replayed_age_ms.and_then(|ms| stalled_replay(status, ms)));
     // An active site learns the lag only from the other's report.
     if let Some(lag) = site.lag.as_ref().filter(|lag| lag.bytes.is_none())
+        && replayed_age_ms.is_none()
         && (is_passive || lost.is_none())
     {
         let since = time("unknown since", lag.unknown_since_unix_ms);
@@ -105,6 +111,21 @@ pub(super) fn collect(status: &v1::Status, findings: &mut Findings) {
             "recover what you need from it, then run `clusterctl site discard`",
         ));
     }
+}
+
+/// With an `rpo`, the objective `rpo-archive` reports this instead.
+fn stalled_replay(status: &v1::Status, age_ms: u64) -> Option<v1::Problem> {
+    let mut objectives = status.objectives.iter();
+    let has_rpo = objectives.any(|it| it.name == "rpo-archive" && it.limit_ms.is_some());
+    (age_ms > MAX_WARM_LAG_MS && !has_rpo).then(|| {
+        problem(
+            "site-replay-stalled",
+            "",
+            "This warm site has replayed no recent commit",
+            format!("the last replayed commit is {} min old", age_ms / 60_000),
+            "check that the active site archives WAL and that this site can read its repository",
+        )
+    })
 }
 
 fn time(label: &str, unix_ms: Option<u64>) -> String {
