@@ -242,8 +242,12 @@ groups:
           runbook_url: member-will-not-rejoin.md
 
       # The standby is running but receives no WAL. Following a new primary takes only seconds.
+      # The standby leader of a warm site is not meant to stream.
       - alert: MatriarchStandbyNotStreaming
-        expr: (patroni_replica == 1 or patroni_standby_leader == 1) and on (scope, name) patroni_postgres_streaming == 0
+        expr: >-
+          (patroni_replica == 1
+          or (patroni_standby_leader == 1 unless on (scope, name) clusterd_site_replayed_commit_age_seconds))
+          and on (scope, name) patroni_postgres_streaming == 0
         for: 2m
         labels:
           severity: warning
@@ -452,6 +456,19 @@ groups:
             The latest measurement of {{ $labels.objective }} for {{ $labels.scope }} exceeded the rto
             setting. The next recovery is likely to exceed it too.
           runbook_url: objective-breached.md
+
+      # It fires until a later drill of the same kind passes. A skipped drill changes nothing.
+      - alert: MatriarchDrillFailed
+        expr: max by (scope, kind) (clusterd_drill_failed) == 1
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'The last {{ $labels.kind }} drill of {{ $labels.scope }} failed'
+          description: >-
+            The drill did not recover {{ $labels.scope }} within its objectives, or could not verify the
+            result. A real recovery may fail in the same way.
+          runbook_url: drill-failed.md
 
       - alert: MatriarchRpoBreached
         expr: max by (scope) (clusterd_objective_breached{objective="rpo-archive"}) == 1
@@ -664,19 +681,21 @@ groups:
             No member of {{ $labels.scope }} has received a report of the paired site for 2 minutes.
           runbook_url: site-link.md
 
-      # An unknown lag has no series, so this fires unless the lag is known to be low.
+      # An unknown lag has no series, so this fires unless the lag is known to be low. A warm site
+      # only replays the archive and may lag more.
       - alert: MatriarchSiteLags
         expr: >-
           max by (scope) (clusterd_site_passive) == 1
           unless max by (scope) (clusterd_site_lag_seconds) <= 60
+          unless max by (scope) (clusterd_site_replayed_commit_age_seconds) <= 600
         for: 5m
         labels:
           severity: warning
         annotations:
           summary: 'The lag of standby cluster {{ $labels.scope }} is high or unknown'
           description: >-
-            For 5 minutes, {{ $labels.scope }} has been more than a minute behind the active site, or
-            unable to measure its lag.
+            For 5 minutes, {{ $labels.scope }} has been more than a minute behind the active site (10
+            minutes if it is a warm site), or unable to measure its lag.
           runbook_url: site-link.md
 
   - name: matriarch-upkeep

@@ -1171,3 +1171,46 @@ tests:
       - expr: 'ALERTS{alertname="MatriarchSiteLags",alertstate="firing"}'
         eval_time: 32m
         exp_samples: []
+
+  - name: a warm site is quiet until it stops replaying after 10 minutes
+    interval: 1m
+    input_series:
+      - series: 'clusterd_site_passive{scope="west",name="b1"}'
+        values: '1x20'
+      - series: 'patroni_standby_leader{scope="west",name="b1"}'
+        values: '1x20'
+      - series: 'patroni_postgres_streaming{scope="west",name="b1"}'
+        values: '0x20'
+      - series: 'clusterd_site_replayed_commit_age_seconds{scope="west",name="b1"}'
+        values: '90x9 601+60x10'
+    promql_expr_test:
+      - expr: 'ALERTS{alertname=~"MatriarchSiteLags|MatriarchStandbyNotStreaming"}'
+        eval_time: 9m
+        exp_samples: []
+      - expr: 'ALERTS{alertname=~"MatriarchSiteLags|MatriarchStandbyNotStreaming"}'
+        eval_time: 16m
+        exp_samples:
+          - labels: 'ALERTS{alertname="MatriarchSiteLags",alertstate="firing",severity="warning",scope="west"}'
+            value: 1
+
+  - name: a restore drill fails after 3 minutes, and the next one passes after 6
+    interval: 1m
+    input_series:
+      - series: 'clusterd_drill_failed{scope="main",name="m1",kind="restore"}'
+        values: '0x2 1x2 0x2'
+      - series: 'clusterd_drill_failed{scope="main",name="m2",kind="restore"}'
+        values: '0x2 1x2 0x2'
+      - series: 'clusterd_drill_failed{scope="main",name="m1",kind="failover"}'
+        values: '0x8'
+    promql_expr_test:
+      - expr: 'ALERTS{alertname="MatriarchDrillFailed",alertstate="firing"}'
+        eval_time: 3m
+        exp_samples: []
+      - expr: 'ALERTS{alertname="MatriarchDrillFailed",alertstate="firing"}'
+        eval_time: 5m
+        exp_samples:
+          - labels: 'ALERTS{alertname="MatriarchDrillFailed",alertstate="firing",severity="warning",scope="main",kind="restore"}'
+            value: 1
+      - expr: 'ALERTS{alertname="MatriarchDrillFailed",alertstate="firing"}'
+        eval_time: 7m
+        exp_samples: []

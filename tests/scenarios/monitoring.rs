@@ -26,7 +26,17 @@ const SPECIAL: &[(&str, &str)] = &[
     ),
     ("clusterd_site_lag_bytes", SITES),
     ("clusterd_site_lag_seconds", SITES),
+    ("clusterd_site_lag_unknown_since_time", SITES),
     ("clusterd_site_other_reachable", SITES),
+    (
+        "clusterd_site_replayed_commit_age_seconds",
+        "served by a warm site: tested in sites/warm.rs",
+    ),
+    ("clusterd_drill_failed", DRILLS),
+    ("clusterd_drill_last_success_time", DRILLS),
+    ("clusterd_drill_rpo_seconds", DRILLS),
+    ("clusterd_drill_rto_seconds", DRILLS),
+    ("clusterd_drill_skipped", DRILLS),
     ("clusterd_site_passive", SITES),
     ("clusterd_site_unprotected", SITES),
     ("clusterd_archive_audit_time", AUDITED),
@@ -46,6 +56,7 @@ const SPECIAL: &[(&str, &str)] = &[
 /// Why some metrics are not served immediately.
 const AUDITED: &str = "served after the first archive audit: tested in recovery.rs";
 const SITES: &str = "served by standby clusters and paired sites: tested in sites/pairing.rs";
+const DRILLS: &str = "served after the first drill: tested in drills/report.rs";
 const SCHEDULED: &str = "served after the first scheduled run: tested in recovery.rs";
 
 /// Prefixes of our metric names.
@@ -205,10 +216,20 @@ fn each_alert_fires_when_it_must_and_none_when_all_is_well() -> Result<()> {
     Ok(())
 }
 
+/// The cases up to the first one that expects `alert` to fire. `promtool` evaluates every rule every
+/// 30 s until the last case, and all cases together cover 32 hours.
+fn cases_until(alert: &str) -> Result<String> {
+    let mut cases = read("config/prometheus/alerts_test.yml")?;
+    let expected = cases.find(&format!("alertname=\"{alert}\""));
+    let expected = expected.with_context(|| format!("{alert} is never expected to fire"))?;
+    let next = cases[expected..].find("      - expr:");
+    cases.truncate(expected + next.context("no case follows")?);
+    Ok(cases)
+}
+
 /// Checks that the test above can fail.
 #[test]
 fn alert_tests_catch_missing_delays_and_alerts_that_never_fire() -> Result<()> {
-    let cases = read("config/prometheus/alerts_test.yml")?;
     let impatient: Vec<String> = rules()?
         .lines()
         .filter(|line| !line.trim_start().starts_with("for:"))
@@ -222,14 +243,21 @@ fn alert_tests_catch_missing_delays_and_alerts_that_never_fire() -> Result<()> {
         blind != rules()?,
         "the rule for two primaries reads otherwise"
     );
-    for wrong in [impatient.join("\n"), blind] {
-        let folder = tempfile::tempdir()?;
+    for (wrong, alert) in [
+        (impatient.join("\n"), "MatriarchScrapeDown"),
+        (blind, "MatriarchTwoPrimaries"),
+    ] {
+        let (folder, cases) = (tempfile::tempdir()?, cases_until(alert)?);
         std::fs::write(folder.path().join("alerts.yml"), wrong)?;
         std::fs::write(folder.path().join("alerts_test.yml"), &cases)?;
         promtool(folder.path(), &["check", "rules", "alerts.yml"])?;
         let output = promtool(folder.path(), &["test", "rules", "alerts_test.yml"]);
         let output = output.err().context("wrong alerts passed the test")?;
-        ensure!(format!("{output:#}").contains("FAILED"), "{output:#}");
+        let output = format!("{output:#}");
+        ensure!(
+            output.contains("FAILED") && output.contains(alert),
+            "{output}"
+        );
     }
     Ok(())
 }

@@ -31,7 +31,22 @@ pub(super) fn sites(scrape: &mut Scrape, local_status: &LocalStatus, now: BootTi
             contact == Some(REACHABLE),
         );
     }
-    if let Some((bytes, ms)) = status.lag.and_then(|lag| lag.bytes.zip(lag.ms)) {
+    let lag = status.lag.unwrap_or_default();
+    if let Some(ms) = lag.at_most_ms {
+        scrape.gauge(
+            "clusterd_site_replayed_commit_age_seconds",
+            "Age of the last commit that a warm site has replayed from the archive.",
+            seconds(ms),
+        );
+    }
+    if let Some(at) = lag.unknown_since_unix_ms {
+        scrape.gauge(
+            "clusterd_site_lag_unknown_since_time",
+            "When the lag was last known, Unix seconds. Absent while it is known.",
+            seconds(at),
+        );
+    }
+    if let Some((bytes, ms)) = lag.bytes.zip(lag.ms) {
         scrape.gauge(
             "clusterd_site_lag_bytes",
             "WAL that the active site has flushed and the passive site has not received. Absent \
