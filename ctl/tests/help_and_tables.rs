@@ -491,6 +491,7 @@ fn status_shows_scheduled_backups_and_their_failures() {
         next_unix_ms: Some(NOW + 1),
         newest: Some(newest.clone()),
         newest_stored: Some(stored.clone()),
+        runs: Vec::new(),
     };
     let fine = line(with(&stored));
     assert!(
@@ -634,6 +635,7 @@ fn objectives_met() -> v1::Status {
         next_unix_ms: Some(NOW + 79_200_000),
         newest: Some(run.clone()),
         newest_stored: Some(run),
+        runs: Vec::new(),
     };
     v1::Status {
         backups: Some(with(v1::BackupRun {
@@ -1050,6 +1052,7 @@ fn parses_assignments_and_reports_all_malformed_ones() {
 #[test]
 fn history_in_every_format() {
     let line = |index, what: &str, reason: &str| v1::HistoryEntry {
+        drill: None,
         index,
         at_unix_ms: NOW + index * 1000,
         epoch: 4,

@@ -197,6 +197,46 @@ paths:
       summary: "Report that Patroni's failsafe mode is not supported"
       responses:
         "502": {description: "Always"}
+  /drills:
+    get:
+      summary: "List the drills, oldest first"
+      responses:
+        "200":
+          description: "As `clusterctl dr drill list -o json`"
+          content: {application/json: {schema: {type: array, items: {type: object}}}}
+    post:
+      summary: "Start a drill, without waiting for its result"
+      security: [{bearer: []}, {basic: []}]
+      requestBody:
+        content:
+          application/json:
+            schema:
+              type: object
+              required: [kind]
+              properties:
+                kind: {type: string, enum: [failover, restore, site]}
+                fault: {type: string, enum: [kill-postgres, stop-renewals, drop-replication]}
+                accept_data_loss: {type: boolean, description: "Allow a failover drill in async mode"}
+                reason: {type: string, description: "Stored in the record"}
+                dry_run: {type: boolean, description: "Only check the preconditions"}
+      responses:
+        "200": {description: "The record of a dry run, or of a drill that has already ended"}
+        "202": {description: "The record of the running drill"}
+        "400": {description: "Invalid request"}
+        "401": {description: "Missing or wrong token"}
+        "403": {description: "Not allowed"}
+        "412": {description: "A precondition is not met"}
+        "503": {description: "No Raft leader, or outcome unknown"}
+    delete:
+      summary: "Cancel the running drill"
+      security: [{bearer: []}, {basic: []}]
+      responses:
+        "200": {description: "The record of the cancelled drill"}
+        "400": {description: "Invalid request"}
+        "401": {description: "Missing or wrong token"}
+        "403": {description: "Not allowed"}
+        "412": {description: "No drill is running"}
+        "503": {description: "No Raft leader, or outcome unknown"}
   /handoff:
     get:
       summary: "Show the steps of the handoff"

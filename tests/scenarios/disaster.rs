@@ -3,7 +3,7 @@
 use anyhow::{Context, Result, ensure};
 use cluster_tests::cluster::host::Host;
 use cluster_tests::cluster::member::{chown_to_postgres, fingerprint};
-use cluster_tests::{Cluster, ClusterBuilder, WAIT_TIMEOUT, wait_until};
+use cluster_tests::{Cluster, ClusterBuilder, Runbook, WAIT_TIMEOUT, wait_until};
 
 /// Runs a binary as the PostgreSQL user.
 fn run(cluster: &Cluster, program: &std::path::Path, arguments: &[&str]) -> Result<String> {
@@ -31,10 +31,21 @@ fn cluster_is_rebuilt_from_repository_after_losing_all_hosts() -> Result<()> {
     // Steps 1 and 2: list the backups and audit the archive.
     let old = cluster.repository();
     let old = old.to_str().context("a path")?;
-    let program = cluster.backup_program();
-    let listed = run(&cluster, &program, &["list", "--repository", old])?;
+    let mut book =
+        Runbook::read("runbooks/lost-site.md")?.section("Restore from the repository")?;
+    book.set("/srv/matriarch", old);
+    book.set("12h", "2min");
+    let listed = book.run(
+        &cluster,
+        "clusterd-backup list --repository /srv/matriarch",
+        &[],
+    )?;
     ensure!(listed.contains("complete"), "{listed}");
-    let audited = run(&cluster, &program, &["audit", "--repository", old])?;
+    let audited = book.run(
+        &cluster,
+        "clusterd-backup audit --repository /srv/matriarch",
+        &[],
+    )?;
     ensure!(
         audited.starts_with("Point-in-time recovery is possible"),
         "{audited}"
@@ -56,13 +67,14 @@ fn cluster_is_rebuilt_from_repository_after_losing_all_hosts() -> Result<()> {
         let words = format!("repository = \"{old}\"");
         let own = format!("repository = \"{}\"", new.display());
         cluster.edit_config(member, &words, &own)?;
-        let first = format!("[bootstrap.restore]\n{words}\n\n[[members]]");
+        let first = format!("{}\n[[members]]", book.block("[bootstrap.restore]")?);
         cluster.edit_config(member, "[[members]]", &first)?;
     }
 
     // Step 4: one member restores.
     cluster.start_all()?;
-    let primary = cluster.wait_healthy(WAIT_TIMEOUT * 2)?;
+    book.run(&cluster, "clusterctl wait --healthy --timeout 12h", &[])?;
+    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
     let count = "SELECT count(*) FROM kept";
     let rows = cluster.sql(primary, count)?;
     ensure!(rows == ["200"], "{rows:?}");
@@ -77,10 +89,16 @@ fn cluster_is_rebuilt_from_repository_after_losing_all_hosts() -> Result<()> {
         })?;
     }
 
-    // Step 5: a first backup; the old repository is unchanged.
-    let stored = cluster.ctl(&["backup", "create"])?;
+    // Steps 5 and 6: the settings and a verified backup; the old repository is unchanged.
+    let setting = ["parameters.work_mem=16MB", "--yes"];
+    book.run(&cluster, "clusterctl settings set", &setting)?;
+    let stored = book.run(&cluster, "clusterctl backup create", &[])?;
     ensure!(stored.contains(" completed ("), "{stored}");
     cluster.wait_archived()?;
+    book.run(&cluster, "clusterctl dr drill restore", &["--yes"])?;
+    book.run(&cluster, "clusterctl dr status", &[])?;
+    book.require_all_executed(&[])?;
+    let program = cluster.backup_program();
     let new = new.to_str().context("a path")?;
     let audited = run(&cluster, &program, &["audit", "--repository", new])?;
     println!("{audited}");

@@ -16,6 +16,7 @@ mod corruption;
 mod databases;
 mod disaster;
 mod drill;
+mod drills;
 mod durability_disk;
 mod durability_failover;
 mod durability_faults;

@@ -15,10 +15,10 @@ use cluster_tests::services::haproxy::Proxy;
 use cluster_tests::{Cluster, ClusterBuilder, WAIT_TIMEOUT, wait_until};
 use nix::sys::signal::Signal;
 
-const ADMIN_PASSWORD: &str = "told-to-pause";
+pub(crate) const ADMIN_PASSWORD: &str = "told-to-pause";
 /// PgBouncer's address on the clients' host.
 const ADDRESS: &str = "10.77.0.254:6432";
-const PORT: &str = "6432";
+pub(crate) const PORT: &str = "6432";
 /// The lines of the shipped configuration that point to HAProxy.
 const HAPROXY: &str = "[databases]\n; Route every database through the HAProxy on this host.\n* = host=127.0.0.1 port=5000\n";
 /// A multi-statement transaction, so that most switchovers interrupt some.
@@ -32,7 +32,7 @@ fn wanted(name: &str, limit: &str) -> ClusterBuilder {
     ))
 }
 
-struct Pooler {
+pub(crate) struct Pooler {
     child: Child,
     folder: PathBuf,
 }
@@ -52,7 +52,12 @@ impl Pooler {
     }
 
     /// Starts PgBouncer on `host`, with `databases` replacing the section that points to HAProxy.
-    fn start_on(host: &Host, folder: PathBuf, pool_mode: &str, databases: &str) -> Result<Pooler> {
+    pub(crate) fn start_on(
+        host: &Host,
+        folder: PathBuf,
+        pool_mode: &str,
+        databases: &str,
+    ) -> Result<Pooler> {
         let shipped = Path::new(env!("CARGO_MANIFEST_DIR")).join("../config/pgbouncer.ini");
         let dir = folder.display();
         let text = fs::read_to_string(shipped)?
@@ -108,7 +113,7 @@ fn psql(cluster: &Cluster, database: &str, sql: &str) -> Result<String> {
 }
 
 /// Runs a query through the PgBouncer on `host`.
-fn psql_at(cluster: &Cluster, host: &str, database: &str, sql: &str) -> Result<String> {
+pub(crate) fn psql_at(cluster: &Cluster, host: &str, database: &str, sql: &str) -> Result<String> {
     let (user, password) = match database {
         "pgbouncer" => ("clusterd", ADMIN_PASSWORD),
         _ => ("postgres", PASSWORD),

@@ -229,6 +229,8 @@ fn pgbackrest_backup_restores_tablespaces() -> Result<()> {
     let found = copy.sql("SELECT count(*) FROM in_fast")?;
     ensure!(found == ["1500"], "{found:?}");
     copy.remove()?;
+    let drill = fixture.cluster.ctl(&["dr", "drill", "restore", "--yes"]);
+    drill.context("a restore drill")?;
     fixture
         .cluster
         .ctl(&["restore", "--yes", "--to", &time, "--timeout", LONG])?;

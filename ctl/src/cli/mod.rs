@@ -1,5 +1,7 @@
 //! Command-line arguments and help text.
 
+pub mod dr_report;
+pub mod drill;
 pub mod recover;
 pub mod site;
 pub mod site_role;
@@ -255,11 +257,16 @@ pub struct Dr {
 }
 
 /// Disaster recovery subcommands.
-#[derive(Clone, Copy, Debug, Subcommand)]
+#[derive(Clone, Debug, Subcommand)]
 pub enum DrCommand {
     /// Show each recovery objective, its latest measurement, and whether and since when it is
     /// breached
     Status(WatchArgs),
+    /// Rehearse a failover, a restore or the promotion of a passive site, and record RTO and RPO
+    Drill(drill::Drill),
+    /// Write an HTML and a JSON report that compare the objectives with real failovers, drills and
+    /// restore tests
+    Report(dr_report::DrReport),
 }
 
 /// Arguments of `explain`.
@@ -687,6 +694,12 @@ Keys (see also docs/reference/settings.md):
   corruption_policy
                  alert: report and avoid a corrupt member; repair: also rebuild it from a verified
                  one
+  failover_drill_schedule, restore_drill_schedule, site_drill_schedule
+                 when drills are due (off); see `dr drill`
+  drill_window, drill_window_length
+                 when the window for scheduled drills opens, and for how long (1h)
+  failover_drill_fault, drill_accepts_data_loss
+                 the default fault (stop-renewals), and whether to run scheduled drills in async mode
 With --member (overrides the member's configuration file; empty removes the override):
   parameters.NAME    PostgreSQL parameter for this member; overrides all others
   nofailover         true: never promote this member

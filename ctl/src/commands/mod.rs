@@ -2,6 +2,7 @@
 
 pub mod backup;
 pub mod cluster;
+pub mod drill;
 pub mod handoff;
 pub mod import_patroni;
 pub mod inspect;
@@ -184,17 +185,13 @@ pub async fn run(arguments: Arguments) -> Result<(), CliError> {
         Command::Restore(args) => backup::restore::run(&context, &args).await,
         Command::Snapshot(args) => backup::snapshot::run(&context, &args.command).await,
         Command::Dr(args) => match args.command {
+            DrCommand::Drill(args) => drill::run(&context, &args.command).await,
             DrCommand::Status(watch) => {
                 context
-                    .show(watch, async |context| {
-                        Ok(backup::dr::report(
-                            &context.status().await?,
-                            now_unix_ms(),
-                            context.paint,
-                        ))
-                    })
+                    .show(watch, async |context| backup::dr::status(context).await)
                     .await
             }
+            DrCommand::Report(args) => Box::pin(backup::dr_report::run(&context, &args)).await,
         },
         Command::Overview(watch) => {
             context

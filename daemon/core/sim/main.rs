@@ -14,6 +14,7 @@ mod faults;
 mod lease_model;
 mod mutants;
 mod real_raft;
+mod recovery;
 mod runner;
 mod sites;
 mod world;

@@ -355,6 +355,14 @@ async fn serve_grpc(
         ))
         .add_service(v1::site_roles_server::SiteRolesServer::new(
             grpc::site_roles::SiteRoleService {
+                validator: Arc::clone(&deps.validator),
+                cluster: cluster.clone(),
+                lease: Arc::clone(&deps.lease),
+                token: options.token.clone(),
+            },
+        ))
+        .add_service(v1::drills_server::DrillsServer::new(
+            grpc::drills::DrillService {
                 cluster: cluster.clone(),
                 lease: Arc::clone(&deps.lease),
                 token: options.token.clone(),

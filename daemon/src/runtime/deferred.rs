@@ -6,6 +6,8 @@ use std::sync::{Arc, OnceLock};
 
 use async_trait::async_trait;
 use cluster_core::change::Command;
+use cluster_core::model::replication::standby_cluster::RemotePrimary;
+use cluster_core::model::site::RemoteProbe;
 use cluster_core::model::{MemberName, MemberReport, Settings};
 
 use crate::peer::messages::{MergedView, NotLeader, PeerBackend, RenewAnswer, RenewRequest};
@@ -40,6 +42,10 @@ impl Propose for DeferredBackend {
 
 #[async_trait]
 impl ValidateSettings for DeferredBackend {
+    async fn probe_source(&self, source: &RemotePrimary) -> Option<RemoteProbe> {
+        self.inner.get()?.probe_source(source).await
+    }
+
     async fn validate_settings(&self, settings: &Settings) -> SettingsValidation {
         match self.inner.get() {
             Some(backend) => backend.validate_settings(settings).await,

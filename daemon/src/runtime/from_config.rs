@@ -217,6 +217,12 @@ pub(super) fn backup_programs(config: &Config) -> Option<backup::BackupCli> {
     })
 }
 
+/// The path of `clusterd-backup`; `None` on a witness.
+pub(super) fn backup_binary(config: &Config) -> Option<std::path::PathBuf> {
+    let default = &config.postgres.as_ref()?.archiver.binary;
+    Some(backup_programs(config).map_or_else(|| default.clone(), |programs| programs.binary))
+}
+
 /// The `clusterd-backup` setup for restoring from the repository of the upstream cluster.
 pub(super) fn followed_programs(config: &Config) -> Option<backup::BackupCli> {
     reading_programs(config, config.upstream_repository.as_ref()?)

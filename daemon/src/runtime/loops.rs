@@ -197,6 +197,7 @@ pub(super) fn start_loops(
         subsystems.start_backups(backups);
     }
     subsystems.start_member_loop(&hold, components.leaving.subscribe());
+    subsystems.start_drills();
     subsystems.start_reporter();
     subsystems.start_leader_loop();
     tokio::spawn(publisher.run(subsystems.shutdown));

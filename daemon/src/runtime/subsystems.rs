@@ -11,7 +11,7 @@ use cluster_core::model::{
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
-use super::from_config::{backup_programs, copies_of, followed_programs};
+use super::from_config::{backup_binary, backup_programs, copies_of, followed_programs};
 use super::publisher::StatusPublisher;
 use crate::backup::{self, snapshot};
 use crate::config::Config;
@@ -20,6 +20,7 @@ use crate::fencing::lease::{LeaseKeeper, now};
 use crate::notify::callbacks::Callbacks;
 use crate::notify::pgbouncer::PgBouncers;
 use crate::notify::webhooks;
+use crate::ops::drills::runner::DrillTask;
 use crate::ops::handle::ClusterHandle;
 use crate::ops::handoff::runner::StepRunner;
 use crate::peer::messages::MergedView;
@@ -215,6 +216,27 @@ impl Subsystems<'_> {
             protector: protector.map(|(backups, cli)| backup::Protector { backups, cli }),
         };
         runner.start(self.io_runtime, &self.shutdown);
+    }
+
+    /// Starts the task that runs the drills assigned to this member.
+    pub(super) fn start_drills(&self) {
+        let Some((postgres, _, _)) = &self.server else {
+            return;
+        };
+        let task = DrillTask {
+            cluster: ClusterHandle::new(self.status.subscribe(), self.proposer()),
+            daemon_start: self.daemon_start.clone(),
+            postgres: postgres.clone(),
+            lease: self.lease.clone(),
+            copies: backup_binary(self.config).map(|binary| backup::CopyDrills {
+                postgres: postgres.clone(),
+                binary,
+                repository: backup_programs(self.config),
+                status: self.status.subscribe(),
+                clock: now,
+            }),
+        };
+        self.io_runtime.spawn(task.run(self.shutdown.clone()));
     }
 
     /// Starts the member loop.

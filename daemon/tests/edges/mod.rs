@@ -570,6 +570,13 @@ impl FailoverForecast for World {
 
 #[async_trait]
 impl ValidateSettings for World {
+    async fn probe_source(
+        &self,
+        _: &cluster_core::model::replication::standby_cluster::RemotePrimary,
+    ) -> Option<cluster_core::model::site::RemoteProbe> {
+        None
+    }
+
     async fn validate_settings(&self, settings: &Settings) -> SettingsValidation {
         let mut tried = SettingsValidation::default();
         for problem in PeerBackend::try_parameters(self, settings.clone()).await {

@@ -1,8 +1,15 @@
 //! Two sites: pairing, switchover, handoff and rejoin. Also the recovery of a lost Raft majority.
 
+mod adopted;
 mod handoff;
+mod handoff_kills;
 mod history;
+mod link;
+mod lost_site;
 mod pairing;
 mod quorum_recovery;
 mod rejoin;
 mod switchover;
+mod switchover_kills;
+mod timeline_gaps;
+mod warm;

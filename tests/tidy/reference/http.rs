@@ -82,7 +82,7 @@ fn http_page_is_current() {
 }
 
 /// The calls in the router's table that serve a method.
-const HANDLERS: [(&str, &str); 11] = [
+const HANDLERS: [(&str, &str); 14] = [
     ("read(", "GET"),
     ("write(", "POST"),
     (".get(", "GET"),
@@ -91,6 +91,9 @@ const HANDLERS: [(&str, &str); 11] = [
     (".patch(", "PATCH"),
     (".delete(", "DELETE"),
     // These handlers select the method themselves.
+    ("any(drills)", "GET"),
+    ("any(drills)", "POST"),
+    ("any(drills)", "DELETE"),
     ("any(handoff)", "GET"),
     ("any(handoff)", "POST"),
     ("any(snapshot)", "GET"),

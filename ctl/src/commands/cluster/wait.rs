@@ -128,5 +128,9 @@ pub fn unmet(status: &StatusView, wanted: &Wait) -> Vec<String> {
 /// compare.
 fn streams(member: &MemberView, status: &StatusView) -> bool {
     let is_current = status.standby_cluster.is_some() || member.epoch == Some(status.epoch);
-    member.state == "streaming" && is_current
+    // The standby leader of a warm site is not meant to stream.
+    let lag = status.site.as_ref().and_then(|site| site.lag.as_ref());
+    let is_warm = lag.is_some_and(|lag| lag.at_most_ms.is_some());
+    (member.state == "streaming" && is_current)
+        || (is_warm && member.is_standby_leader() && member.state == "in archive recovery")
 }

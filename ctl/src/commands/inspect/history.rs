@@ -48,7 +48,13 @@ pub fn render(history: &v1::History, paint: Paint) -> Report {
     };
     let shown: Vec<Vec<String>> = entries
         .iter()
-        .map(|entry| row(entry, message(&entry.what, &entry.reason)))
+        .map(|entry| {
+            let mut text = message(&entry.what, &entry.reason);
+            if let Some(drill) = entry.drill {
+                text = format!("[drill {drill}] {text}");
+            }
+            row(entry, text)
+        })
         .collect();
     let human = table("", &columns, &shown, paint);
     let mut rows = vec![columns.iter().map(|(name, _)| (*name).to_owned()).collect()];

@@ -61,6 +61,16 @@ pub enum Mutant {
     ReturningSiteDoesNotAsk,
     /// Each of two paired sites allocates the next timeline id that it has not used itself.
     TimelinesWithoutParity,
+    /// A quorum recovery reports no loss if the synchronous standbys that it knows of survive.
+    StaleQuorumProvesNoLoss,
+    /// A quorum recovery does not read the WAL archive.
+    RecoveryIgnoresArchive,
+    /// A quorum recovery continues after the last timeline id that it knows.
+    RecoverySkipsNoTimelines,
+    /// A survivor accepts the plan of a second, racing recovery.
+    SecondPlanAccepted,
+    /// Lost hosts that return choose a primary without asking the survivors.
+    ReturningHostDoesNotAsk,
 }
 
 impl Mutant {

@@ -9,8 +9,9 @@ use crate::model::{Addresses, ClusterState, Incarnation, MemberName, Tags};
 use super::command::{Command, Rejected, StampedCommand};
 use super::context::{Applied, EntryContext, changed, member_mut, record_history};
 use super::handlers::{
-    backup, bootstrap, catalog, epoch, integrity, maintenance, members, missing_members, requests,
-    restore, schedule, settings, site, snapshot, standby_cluster, sync_bypass, sync_quorum,
+    backup, bootstrap, catalog, drill, epoch, integrity, maintenance, members, missing_members,
+    requests, restore, schedule, settings, site, snapshot, standby_cluster, sync_bypass,
+    sync_quorum,
 };
 
 /// Applies one committed command at log index `index`.
@@ -27,7 +28,17 @@ pub fn apply(
         index,
         unix_ms: stamp.at_unix_ms,
     };
-    match &stamp.command {
+    let applied = dispatch(state, at, &stamp.command)?;
+    drill::attribute(state, at);
+    Ok(applied)
+}
+
+fn dispatch(
+    state: &mut ClusterState,
+    at: EntryContext,
+    command: &Command,
+) -> Result<Applied, Rejected> {
+    match command {
         Command::Form {
             identity,
             members,
@@ -181,11 +192,15 @@ pub fn apply(
         Command::TurnGeneration { restore } => restore::switch_generation(state, at, restore),
         Command::ConfirmRestore { id, by } => restore::confirm(state, at, id, by),
         Command::UndoRestore { id, by } => restore::undo(state, at, id, by),
+        Command::RecordOutage { epoch, outage_ms } => {
+            Ok(epoch::record_outage(state, *epoch, *outage_ms))
+        }
         Command::RequestScrub { by } => Ok(integrity::request_scrub(state, at, by)),
         Command::RecordCorruption { member, detail } => {
             integrity::record(state, at, member, detail)
         }
         Command::ClearCorruption { member } => Ok(integrity::clear(state, at, member)),
+        Command::Drill(command) => drill::apply(state, at, command),
         Command::Site(command) => site::apply(state, at, command),
     }
 }

@@ -50,6 +50,7 @@ pub(super) fn record_history(
         lsn: epoch_state.map(|epoch_state| epoch_state.fork.unwrap_or(epoch_state.start)),
         reason,
         by: None,
+        outage_ms: None,
     });
     let excess = state.history.len().saturating_sub(HISTORY_KEPT);
     state.history.drain(..excess);

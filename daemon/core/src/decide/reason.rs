@@ -67,6 +67,14 @@ pub enum Reason {
     BackupWaits(String),
     /// The member running a scheduled backup job is unreachable.
     BackupVoid(MemberName),
+    /// This scheduled drill starts.
+    DrillDue(String),
+    /// A scheduled drill cannot start yet, with the cause.
+    DrillWaits(String),
+    /// The window of a scheduled drill has closed, with what prevented the drill.
+    DrillSkipped(String),
+    /// The running drill cannot finish, with the cause.
+    DrillAborted(String),
     /// A member's data is corrupt: the member, and the finding or the next step.
     DataCorrupt(String),
     /// A switchover or reinit repairs this member.
@@ -401,6 +409,20 @@ pub const ALL: &[(&str, &str)] = &[
         "backup-void",
         "A scheduled backup, verification or pruning job failed because its member has been \
          unreachable for 30 seconds; it may be retried.",
+    ),
+    ("drill-due", "A scheduled drill is due and starts."),
+    (
+        "drill-waits",
+        "A scheduled drill is due and will start if its preconditions are met before its window \
+         closes.",
+    ),
+    (
+        "drill-skipped",
+        "A scheduled drill could not start in its window and is recorded as skipped.",
+    ),
+    (
+        "drill-aborted",
+        "The running drill cannot finish and is recorded as failed.",
     ),
     (
         "data-corrupt",
@@ -961,6 +983,10 @@ impl Reason {
             | Reason::StopToLower(text)
             | Reason::ParametersTakenBack(text)
             | Reason::BackupWaits(text)
+            | Reason::DrillDue(text)
+            | Reason::DrillWaits(text)
+            | Reason::DrillSkipped(text)
+            | Reason::DrillAborted(text)
             | Reason::DataCorrupt(text)
             | Reason::RestoreTurns(text)
             | Reason::Unusable(text) => text.clone(),

@@ -571,6 +571,7 @@ fn recovery_objectives_use_last_failover_restore_and_archive() {
         lsn: None,
         reason: String::new(),
         by: None,
+        outage_ms: None,
     };
     let history = &mut cluster.fixture.state.history;
     history.push(entry("revoked", NOW));

@@ -148,6 +148,7 @@ pub fn with_view<T>(
         needs_rewind: false,
         rewind_impossible: false,
         source_conflict: None,
+        configured_upstream: None,
         high_water: None,
         abandoned_epoch: None,
         lowering: None,

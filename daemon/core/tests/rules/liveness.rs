@@ -172,3 +172,19 @@ fn failed_clones_back_off_until_the_standby_streams() {
     review(&mut retries, &following(true));
     assert_eq!(retries.check(), CheckResult::Passed);
 }
+
+#[test]
+fn advisory_check_is_a_warning_that_leaves_the_cluster_healthy() {
+    use cluster_core::decide::explain::{Outcome, checks};
+
+    let mut fixture = Fixture::new();
+    let reported = &mut fixture.report("a").health.checks;
+    reported.insert("hba-order".to_owned(), CheckResult::failed("a", "b"));
+    assert_eq!(summary(&fixture), "all-well");
+    let all = fixture.with_view(&[], checks);
+    let found = all.iter().find(|check| check.name == "hba-order");
+    assert!(matches!(
+        found.expect("listed").outcome,
+        Outcome::Warning(_)
+    ));
+}

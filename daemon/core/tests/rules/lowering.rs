@@ -167,6 +167,7 @@ impl Member {
             needs_rewind: false,
             rewind_impossible: false,
             source_conflict: None,
+            configured_upstream: None,
             high_water: None,
             insufficient_space: None,
             failed_clone_source: None,

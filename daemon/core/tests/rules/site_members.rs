@@ -99,6 +99,7 @@ impl Member {
                 last_commit_unix_ms: None,
             }),
             is_frozen,
+            promote_by: None,
             steps: BTreeMap::new(),
         });
     }
@@ -270,6 +271,7 @@ fn superseded_primary_is_killed_even_during_a_clean_shutdown() {
         other_key: String::new(),
         other_peers: Vec::new(),
         other_postgres: source(),
+        other_networks: Vec::new(),
     });
     assert_eq!(a.acts(&serves), Action::StopForDemotion { epoch: EPOCH });
     a.busy = Some(LongOperation {

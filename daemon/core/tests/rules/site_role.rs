@@ -1,5 +1,6 @@
 //! The checks of an operator's request to change a site's role, and the progress that is reported.
 
+use cluster_core::decide::leader::site::probed_obstacle;
 use cluster_core::decide::site_role::{self, Progress, Source};
 use cluster_core::model::cluster::postgres::Follows;
 use cluster_core::model::cluster::view::ClusterView;
@@ -46,6 +47,7 @@ fn paired() -> Fixture {
         other_key: String::new(),
         other_peers: vec!["db1:8009".to_owned()],
         other_postgres: address(OTHER),
+        other_networks: Vec::new(),
     });
     fixture
 }
@@ -156,4 +158,38 @@ fn an_abort_is_reported_only_when_the_site_accepts_writes() {
     assert!(!progress(&fixture, None).is_final());
     fixture.state.settings.standby_cluster = Some(address(OTHER));
     assert!(matches!(progress(&fixture, None), Progress::Superseded(_)));
+}
+
+#[test]
+fn a_dry_run_approves_only_a_target_that_the_demotion_would_accept() {
+    let fixture = Fixture::new();
+    let obstacle = |server| {
+        let probe = RemoteProbe {
+            server,
+            ..RemoteProbe::default()
+        };
+        ask(&fixture, None, |view| probed_obstacle(view, &probe))
+    };
+    let with = |edit: fn(&mut RemoteServer)| {
+        let mut server = RemoteServer {
+            system_identifier: fixture.state.system_identifier.expect("a database"),
+            is_primary: false,
+            end: END,
+            is_in_history: true,
+        };
+        edit(&mut server);
+        Some(server)
+    };
+    let promoted = with(|it| (it.is_primary, it.is_in_history) = (true, false));
+    assert_eq!((obstacle(with(|_| {})), obstacle(promoted)), (None, None));
+    for (server, expected) in [
+        (None, "could not query"),
+        (with(|it| it.system_identifier += 1), "different database"),
+        (with(|it| it.is_primary = true), "own primary"),
+        (with(|it| it.is_in_history = false), "does not follow"),
+        (with(|it| it.end.timeline = TimelineId(1)), "not caught up"),
+    ] {
+        let text = obstacle(server).expect(expected);
+        assert!(text.contains(expected), "{text}");
+    }
 }

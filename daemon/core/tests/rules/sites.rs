@@ -93,6 +93,7 @@ impl Site {
                 other_key: String::new(),
                 other_peers: Vec::new(),
                 other_postgres: remote(),
+                other_networks: Vec::new(),
             },
             term: term(
                 1,
@@ -429,6 +430,7 @@ fn resolving() -> Site {
             end: end(2, 200),
             last_commit_unix_ms: None,
         },
+        promotes: false,
         by: String::new(),
     });
     site

@@ -13,12 +13,13 @@ use super::admin::authorize;
 use crate::ops::OpError;
 use crate::ops::handle::{ClusterHandle, request_id};
 use crate::ops::site_roles::{self, RolePlan};
-use crate::status::model::LeaseView;
+use crate::status::model::{LeaseView, ValidateSettings};
 use crate::sys::secret::AdminToken;
 
 pub(in crate::api) struct SiteRoleService {
     pub cluster: ClusterHandle,
     pub lease: Arc<dyn LeaseView>,
+    pub validator: Arc<dyn ValidateSettings>,
     pub token: Option<AdminToken>,
 }
 
@@ -35,10 +36,15 @@ impl SiteRoleService {
 
     async fn submit(
         &self,
-        plan: RolePlan,
+        mut plan: RolePlan,
         dry_run: bool,
     ) -> Result<Response<v1::SiteRoleReply>, Status> {
         plan.submit(&self.cluster, dry_run).await?;
+        if dry_run {
+            let (prober, lease) = (self.validator.as_ref(), self.lease.as_ref());
+            let warning = plan.contact_target(&self.cluster, prober, lease).await?;
+            plan.warnings.extend(warning);
+        }
         Ok(Response::new(v1::SiteRoleReply {
             request_id: plan.demotion.map(|id| id.0).unwrap_or_default(),
             changes: plan.changes,

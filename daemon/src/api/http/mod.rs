@@ -11,6 +11,7 @@ mod client_cert;
 mod config;
 pub mod config_document;
 pub mod documents;
+mod drills;
 pub(super) mod events;
 mod fields;
 mod handoff;

@@ -46,6 +46,7 @@ fn routes() -> Vec<(&'static str, Methods)> {
         ("/ui", any(health_check).get(page)),
         ("/snapshot", any(snapshot)),
         ("/handoff", any(handoff)),
+        ("/drills", any(drills)),
     ]
 }
 
@@ -229,6 +230,11 @@ async fn switch_site(call: Call) -> Response {
     let epoch = call.epoch();
     let reply = call.http.site_switchover(call.request).await;
     reply.into_response(epoch)
+}
+
+async fn drills(call: Call) -> Response {
+    let epoch = call.epoch();
+    call.http.drills(call.request).await.into_response(epoch)
 }
 
 async fn handoff(call: Call) -> Response {

@@ -54,7 +54,7 @@ impl HttpState {
         };
         let new_id = request_id(&params.request_id)?;
         let local_status = self.cluster.local_status();
-        let plan = local_status.with_view(self.lease.now(), |view| {
+        let mut plan = local_status.with_view(self.lease.now(), |view| {
             if is_abort {
                 site_roles::abort(view, &params.request_id, &by)
             } else {
@@ -62,6 +62,11 @@ impl HttpState {
             }
         })?;
         plan.submit(&self.cluster, params.dry_run).await?;
+        if params.dry_run {
+            let (prober, lease) = (self.validator.as_ref(), self.lease.as_ref());
+            let warning = plan.contact_target(&self.cluster, prober, lease).await?;
+            plan.warnings.extend(warning);
+        }
         let Some(id) = plan.demotion.filter(|_| !params.dry_run) else {
             let body = json!({
                 "dry_run": true,

@@ -159,6 +159,7 @@ mod tests {
             lsn: None,
             reason: reason.to_owned(),
             by: None,
+            outage_ms: None,
         };
         v1::Event {
             outcome: entry.outcome().map_or("", <&str>::from).to_owned(),

@@ -1,5 +1,6 @@
 //! The commands that change the replicated cluster state, and the reasons for rejecting them.
 
+mod drill;
 mod payloads;
 mod rejected;
 mod site;
@@ -25,6 +26,7 @@ use crate::model::{
     SnapshotId, SyncQuorum, SyncQuorumId, TimelineId,
 };
 
+pub use drill::DrillCommand;
 pub use payloads::{Grant, MaintenanceSpec, ScheduleSpec, SnapshotSpec};
 pub use rejected::Rejected;
 pub use site::SiteCommand;
@@ -431,6 +433,15 @@ pub enum Command {
         /// The member.
         member: MemberName,
     },
+    /// Adds the measured outage to the history entry of an activation.
+    RecordOutage {
+        /// The activated epoch.
+        epoch: Epoch,
+        /// The milliseconds since the previous primary was last known to accept writes.
+        outage_ms: u64,
+    },
     /// Pairs this site with another one, or changes its role.
     Site(Box<SiteCommand>),
+    /// Begins or ends a drill.
+    Drill(Box<DrillCommand>),
 }

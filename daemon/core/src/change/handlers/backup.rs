@@ -4,10 +4,11 @@
 //! is invalid if a new epoch began while it was taken.
 
 use crate::model::EventKind;
+use crate::model::backup::restore_time;
 use crate::model::backup::run::{
     BackupOutcome, BackupRun, BackupStage, MAX_RUN_ATTEMPTS, RUNS_KEPT, RunKind,
 };
-use crate::model::{ClusterState, MemberKind, MemberName, Verification, units};
+use crate::model::{ClusterState, MemberKind, MemberName, Verification};
 
 use crate::change::command::Rejected;
 use crate::change::context::{Applied, EntryContext, record_history};
@@ -186,10 +187,7 @@ fn event_kinds(kind: RunKind) -> (EventKind, EventKind, EventKind) {
 }
 
 fn describe_verification(verification: &Verification) -> String {
-    let rto = verification.rto_ms.map_or_else(String::new, |ms| {
-        let length = std::time::Duration::from_millis(ms);
-        format!(", accepted queries after {}", units::show_duration(length))
-    });
+    let rto = restore_time::suffix(verification.rto_ms);
     format!(
         "{} {}, level {}, {} bytes{rto}",
         verification.verdict.as_str(),

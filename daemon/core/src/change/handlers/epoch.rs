@@ -158,6 +158,22 @@ pub(in crate::change) fn release(
     Ok(Applied::Changed)
 }
 
+/// The first measurement is kept. Nothing changes if the history no longer has the activation.
+pub(in crate::change) fn record_outage(
+    state: &mut ClusterState,
+    epoch: Epoch,
+    outage_ms: u64,
+) -> Applied {
+    let mut newest = state.history.iter_mut().rev();
+    match newest.find(|entry| entry.epoch == epoch && entry.kind() == Some(EventKind::Activated)) {
+        Some(entry) if entry.outage_ms.is_none() => {
+            entry.outage_ms = Some(outage_ms);
+            Applied::Changed
+        }
+        Some(_) | None => Applied::Unchanged,
+    }
+}
+
 pub(in crate::change) fn promoted(
     state: &mut ClusterState,
     at: EntryContext,

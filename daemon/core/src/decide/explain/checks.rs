@@ -3,7 +3,7 @@
 
 use crate::decide::explain::sync_status::sync_status;
 use crate::decide::leader::corruption;
-use crate::model::cluster::check::{DATA_INTEGRITY, Problem, STATE_VOLUME};
+use crate::model::cluster::check::{DATA_INTEGRITY, Problem, STATE_VOLUME, is_advisory};
 use crate::model::cluster::view::ClusterView;
 use crate::model::{MemberKind, MemberName, MemberReport, PostgresStatus};
 
@@ -225,8 +225,12 @@ fn of_member<'a>(
         found.extend(data_integrity(view, report).map(|outcome| (DATA_INTEGRITY, outcome)));
     }
     for (name, result) in &report.health.checks {
-        let problem = result.problem().cloned();
-        found.push((name, problem.map_or(Outcome::Passed, Outcome::Failed)));
+        let outcome = match result.problem().cloned() {
+            None => Outcome::Passed,
+            Some(problem) if is_advisory(name) => Outcome::Warning(problem),
+            Some(problem) => Outcome::Failed(problem),
+        };
+        found.push((name, outcome));
     }
     // Every member runs this check, so its absence means that the member reports none at all.
     if !report.health.checks.contains_key(STATE_VOLUME) {

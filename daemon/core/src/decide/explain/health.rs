@@ -1,5 +1,6 @@
 //! The health summary that the leader reports when no rule applies.
 
+use crate::model::cluster::check::is_advisory;
 use crate::model::cluster::view::ClusterView;
 use crate::model::{MemberKind, MemberReport, PostgresStatus};
 
@@ -22,7 +23,7 @@ pub(crate) fn degraded(view: &ClusterView) -> Option<Reason> {
 
 fn problem(kind: MemberKind, report: &MemberReport) -> Option<String> {
     let health = &report.health;
-    let mut checks = health.checks.iter();
+    let mut checks = health.checks.iter().filter(|(name, _)| !is_advisory(name));
     if let Some((name, _)) = checks.find(|(_, result)| result.problem().is_some()) {
         return Some(format!("check {name} failed"));
     }

@@ -12,6 +12,18 @@ pub const STATE_VOLUME: &str = "state-volume";
 /// Name of the check that fails while a member's data is corrupt.
 pub const DATA_INTEGRITY: &str = "data-integrity";
 
+/// Name of the check that finds `pg_hba.conf` lines that can never match.
+pub const HBA_ORDER: &str = "hba-order";
+
+/// Name of the check that resolves the host names of the paired site.
+pub const PAIRED_ADDRESSES: &str = "paired-addresses";
+
+/// Whether the named check finds problems that do not impair this cluster. They are warnings that
+/// affect neither its health nor its readiness.
+pub fn is_advisory(name: &str) -> bool {
+    [HBA_ORDER, PAIRED_ADDRESSES].contains(&name)
+}
+
 /// Longest message in a report, in bytes. Reports are sent several times a second.
 const MAX_MESSAGE_BYTES: usize = 600;
 

@@ -14,7 +14,7 @@ use crate::model::operations::integrity::IntegrityReport;
 use crate::model::replication::slots::SlotReport;
 use crate::model::replication::sync_standbys::SyncReport;
 use crate::model::settings::parameters::NEEDED_BY_RECOVERY;
-use crate::model::site::{DivergedCopy, RemoteProbe};
+use crate::model::site::{DivergedCopy, RemoteProbe, SurvivingWal};
 use crate::model::wal::flush_marks::FlushMarks;
 use crate::model::wal::lsn::Lsn;
 use crate::model::wal::timeline::TimelineId;
@@ -234,6 +234,9 @@ pub struct Health {
     /// The probe of the source of a standby cluster, or of the target of a demotion.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub remote: Option<Box<RemoteProbe>>,
+    /// In a standby cluster, the last commit in the WAL that this member has replayed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_commit: Option<Box<SurvivingWal>>,
     /// The copies of diverged data that the member keeps.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub diverged_copies: Vec<DivergedCopy>,

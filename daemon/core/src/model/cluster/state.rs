@@ -10,6 +10,7 @@ pub use super::history::HistoryEntry;
 use super::member::{Member, MemberKind, Tags};
 use super::missing_members::MissingMembers;
 use crate::model::backup::catalog::CataloguedBackup;
+use crate::model::backup::drill::Drills;
 use crate::model::backup::restore::{GenerationLineage, Restore};
 use crate::model::backup::run::BackupRun;
 use crate::model::backup::snapshot::{Origin, Snapshot, SnapshotId};
@@ -219,6 +220,9 @@ pub struct ClusterState {
     /// The latest recovery from a lost Raft majority.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub quorum_recovery: Option<QuorumRecovery>,
+    /// The running drill and recent results.
+    #[serde(default, skip_serializing_if = "Drills::is_empty")]
+    pub drills: Drills,
 }
 
 impl ClusterState {
