@@ -7,7 +7,7 @@ use cluster_core::change::Command;
 use cluster_core::decide::{Verdict, decide_cluster};
 use cluster_core::model::cluster::member::{Health, Probe, SealReport};
 use cluster_core::model::cluster::missing_members::MissingMembers;
-use cluster_core::model::cluster::postgres::{Primary, Receiver, Sender, Standby};
+use cluster_core::model::cluster::postgres::{Follows, Primary, Receiver, Sender, Standby};
 use cluster_core::model::cluster::view::{ClusterView, ReceivedReport};
 use cluster_core::model::replication::sync_standbys::{
     ObservedStandby, SyncName, SyncReport, VerifiedQuorum,
@@ -348,6 +348,29 @@ fn primary_cut_off_from_standbys_causes_switchover_not_degrade() {
         panic!("{verdict:?}")
     };
     assert!(matches!(*command, Command::Revoke { .. }));
+}
+
+/// The standby has just returned and streams, but the primary's report predates its connection.
+#[test]
+fn a_returning_standby_causes_no_failover() {
+    let mut fixture = Fixture::new();
+    for standby in ["b", "c"] {
+        fixture.late(standby, 12_000);
+        fixture.standby_mut(standby).is_connected = false;
+    }
+    assert!(fixture.passes());
+    for standby in ["b", "c"] {
+        let PostgresStatus::Standby(own) = &mut fixture.report(standby).postgres else {
+            panic!("{standby} is not a standby");
+        };
+        own.receiver = None;
+        own.unattached_for_ms = Some(1500);
+        own.follows = Some(Follows {
+            member: name("a"),
+            epoch: Epoch(1),
+        });
+    }
+    assert_eq!(fixture.verdict().1, "replication-lost");
 }
 
 /// The last standby stalls because its disk hangs, which its own daemon detects. The primary is

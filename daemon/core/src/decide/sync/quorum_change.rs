@@ -193,6 +193,7 @@ pub(crate) fn standby_facts(
                 .and_then(|standby| standby.late_for_ms)
                 .map(Duration::from_millis);
             let is_leaving = is_leaving(view, name, report);
+            let is_connected = found.is_some_and(|standby| standby.is_connected);
             let facts = StandbyFacts {
                 incarnation: member.incarnation,
                 priority: if is_leaving {
@@ -206,11 +207,12 @@ pub(crate) fn standby_facts(
                 reachability: reachability(name),
                 cannot_seal: silent_for(view, name) > view.times.lease * DAEMON_ABSENCE_LEASES,
                 cannot_acknowledge: report.and_then(|report| cannot_confirm(report, late_for)),
-                is_connected: found.is_some_and(|standby| standby.is_connected),
+                is_connected,
                 verified_for: found
                     .and_then(|standby| standby.proven_for_ms)
                     .map(Duration::from_millis),
-                connecting_for: report.and_then(|report| connecting_for(view, report)),
+                connecting_for: report
+                    .and_then(|report| connecting_for(view, report, is_connected)),
                 has_failed: found.is_some_and(|standby| standby.has_failed),
                 late_for,
             };
@@ -232,8 +234,12 @@ fn is_leaving(view: &ClusterView, name: &MemberName, report: Option<&MemberRepor
 }
 
 /// How long a standby has been configured for this epoch's primary without streaming. Zero while it
-/// is configured for another epoch; `None` if it is streaming.
-fn connecting_for(view: &ClusterView, report: &MemberReport) -> Option<Duration> {
+/// is configured for another epoch; `None` if it is streaming and the primary reports its walsender.
+fn connecting_for(
+    view: &ClusterView,
+    report: &MemberReport,
+    has_walsender: bool,
+) -> Option<Duration> {
     let PostgresStatus::Standby(standby) = &report.postgres else {
         return None;
     };
@@ -242,7 +248,8 @@ fn connecting_for(view: &ClusterView, report: &MemberReport) -> Option<Duration>
         .as_ref()
         .is_some_and(|receiver| receiver.is_streaming);
     if is_streaming {
-        return None;
+        // The primary's report can be older than the connection.
+        return (!has_walsender).then_some(Duration::ZERO);
     }
     let epoch = view.state.epoch();
     let is_pointed = standby

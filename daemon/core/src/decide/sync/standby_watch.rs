@@ -27,6 +27,9 @@ struct Track {
     /// The LSN that the standby must flush to count as on time.
     target: Lsn,
     late_since: Option<BootTime>,
+    disconnected_at: Option<BootTime>,
+    /// What it has flushed while it catches up after an absence.
+    catching_up: Option<Lsn>,
     /// An LSN generated after the standby connected.
     verify_lsn: Lsn,
     verified_since: Option<BootTime>,
@@ -74,6 +77,7 @@ impl StandbyWatch {
         for (name, track) in &mut self.tracks {
             if !connected.contains(name) {
                 track.is_connected = false;
+                track.disconnected_at.get_or_insert(now);
                 track.has_failed = true;
                 track.verified_since = None;
                 track.late_since.get_or_insert(now);
@@ -87,23 +91,36 @@ impl StandbyWatch {
             is_connected: true,
             target: flushed,
             late_since: None,
+            disconnected_at: None,
+            catching_up: None,
             verify_lsn: Lsn(flushed.0 + 1),
             verified_since: None,
             has_failed: false,
         };
         let track = self.tracks.entry(name.clone()).or_insert(fresh.clone());
         if !track.is_connected || track.started_unix_ms != sender.started_unix_ms {
-            // It stays late from the disconnect until it has flushed the LSN current at the
-            // reconnect.
+            // After a short break it stays late until it has flushed the LSN current at the
+            // reconnect. A long absence must not count against the primary's network.
+            let was_absent = track
+                .disconnected_at
+                .is_some_and(|at| now.since(at) >= STALLED_AFTER);
             *track = Track {
-                late_since: track.late_since,
+                late_since: track.late_since.filter(|_| !was_absent),
+                catching_up: was_absent.then_some(sender.flushed),
                 has_failed: true,
                 ..fresh
             };
         }
         if sender.flushed >= track.target {
             track.late_since = None;
+            track.catching_up = None;
             track.target = flushed;
+        } else if track
+            .catching_up
+            .is_some_and(|before| sender.flushed > before)
+        {
+            track.catching_up = Some(sender.flushed);
+            track.late_since = Some(now);
         } else {
             track.late_since.get_or_insert(now);
         }
@@ -256,6 +273,21 @@ mod tests {
         );
         tracker.observe(&primary(400, vec![sender(2, 300, 300)]), at(800));
         assert_eq!(only(&tracker, 900).late_for_ms, None);
+    }
+
+    #[test]
+    fn returning_standby_is_late_only_while_it_makes_no_progress() {
+        let mut tracker = watch(&[
+            (0, primary(100, vec![sender(1, 100, 100)])),
+            (200, primary(900, vec![])),
+            (12_000, primary(900, vec![sender(2, 100, 100)])),
+        ]);
+        assert_eq!(only(&tracker, 12_300).late_for_ms, Some(300));
+        tracker.observe(&primary(900, vec![sender(2, 400, 400)]), at(12_900));
+        tracker.observe(&primary(900, vec![sender(2, 400, 400)]), at(14_000));
+        let stalled = only(&tracker, 14_500);
+        assert_eq!(stalled.late_for_ms, Some(1600));
+        assert!(stalled.has_failed && stalled.proven_for_ms.is_none());
     }
 
     #[test]
