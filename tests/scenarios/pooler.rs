@@ -133,7 +133,7 @@ struct Load {
 }
 
 impl Load {
-    fn start(cluster: &Cluster, host: &str, seconds: u32) -> Result<Load> {
+    fn start(cluster: &Cluster, host: &str) -> Result<Load> {
         let primary = cluster.wait_primary(WAIT_TIMEOUT)?;
         cluster.sql(primary, "CREATE TABLE counted (id int PRIMARY KEY, n int)")?;
         cluster.sql(
@@ -148,15 +148,7 @@ impl Load {
         let mut command = cluster.clients.command(program);
         command
             .args(["-n", "-c", "8", "-j", "2", "-h", host, "-p", PORT])
-            .args([
-                "-U",
-                "postgres",
-                "-T",
-                &seconds.to_string(),
-                "-R",
-                "400",
-                "-f",
-            ])
+            .args(["-U", "postgres", "-T", "3600", "-R", "400", "-f"])
             .arg(folder.join("script"))
             .arg("postgres")
             .env("PGPASSWORD", PASSWORD)
@@ -174,9 +166,10 @@ impl Load {
         Ok(load)
     }
 
-    /// Waits for pgbench to exit, checks that no client saw an error, and returns the transaction
-    /// count.
+    /// Stops pgbench, checks that no client saw an error, and returns the transaction count.
     fn end(mut self) -> Result<i64> {
+        // pgbench treats SIGALRM as the end of `-T`, and finishes its open transactions.
+        signal(i32::try_from(self.child.id())?, Signal::SIGALRM)?;
         let status = self.child.wait()?;
         let output = fs::read_to_string(self.folder.join("output"))?;
         ensure!(status.success() && !output.contains("error"), "{output}");
@@ -294,7 +287,7 @@ fn switch_over_under_load(cluster: &Cluster, host: &str) -> Result<()> {
     let rounds: u32 = std::env::var("SWITCHOVERS")
         .ok()
         .map_or(Ok(4), |it| it.parse())?;
-    let load = Load::start(cluster, host, 8 + rounds * 4)?;
+    let load = Load::start(cluster, host)?;
     for round in 0..rounds {
         let old = cluster.wait_healthy(WAIT_TIMEOUT)?;
         let begin = clock();
