@@ -105,6 +105,10 @@ fn major_upgrade_and_rollback_succeed() -> Result<()> {
     let control = old.bin.join("pg_controldata");
     let control = run(&cluster, primary, &control, &[&text(&old.data)])?;
     ensure!(control.contains("shut down\n"), "{control}");
+    ensure!(
+        !old.data.join("postmaster.pid").exists(),
+        "the postmaster was killed"
+    );
     let segment = control.lines().find(|line| line.contains("WAL segment"));
     let segment = segment.and_then(|line| line.split_whitespace().last());
     let segment: u32 = segment.context("the size of a segment")?.parse()?;

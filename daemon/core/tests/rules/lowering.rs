@@ -202,6 +202,16 @@ fn restarted_primary_stops_cleanly_with_or_without_lowering() {
 }
 
 #[test]
+fn leaving_primary_finishes_its_shutdown() {
+    let mut member = asked_to_restart();
+    member.state = serving();
+    let action = member.acts(&PostgresStatus::Stopping);
+    assert!(matches!(action, Action::Fence { .. }), "{action:?}");
+    member.health.is_leaving = true;
+    assert_eq!(member.acts(&PostgresStatus::Stopping), Action::Idle);
+}
+
+#[test]
 fn stopped_primary_waits_a_bounded_time_for_its_grant() {
     let mut member = granted_again();
     member.state = serving();

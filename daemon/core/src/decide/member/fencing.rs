@@ -42,7 +42,9 @@ pub fn wants_renewal(view: &MemberView) -> Option<Epoch> {
         | PostgresStatus::Starting { .. } => !view.set.is_empty,
         // A planned shutdown keeps the lease until its shutdown checkpoint is written.
         PostgresStatus::Stopping => {
-            !view.set.is_empty && view.busy.is_some_and(|busy| busy.with == "stop")
+            let is_planned =
+                view.health.is_leaving || view.busy.is_some_and(|busy| busy.with == "stop");
+            is_planned && !view.set.is_empty
         }
         PostgresStatus::Empty | PostgresStatus::Unusable { .. } | PostgresStatus::Stopped(_) => {
             false

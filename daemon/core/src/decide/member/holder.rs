@@ -60,6 +60,12 @@ pub(super) fn as_holder(view: &MemberView, epoch_state: &EpochState) -> MemberVe
         PostgresStatus::Starting { .. } | PostgresStatus::Standby(_) => {
             release_grant(view, epoch, "the promotion was interrupted")
         }
+        // Releasing kills the server, so a requested shutdown may finish while the lease lasts.
+        PostgresStatus::Stopping
+            if view.health.is_leaving && view.holder.may_serve(epoch, view.now, &view.times) =>
+        {
+            idle(Reason::Stopping)
+        }
         PostgresStatus::Stopped(_) | PostgresStatus::Stopping => {
             // A server that the daemon stopped has not crashed.
             let gave_up = view
