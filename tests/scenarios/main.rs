@@ -56,6 +56,7 @@ mod requests;
 mod restore;
 mod restores;
 mod runbooks;
+mod security;
 mod sites;
 mod slots;
 mod snapshots;

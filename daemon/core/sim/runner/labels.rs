@@ -65,6 +65,7 @@ pub fn command(command: &Command) -> &'static str {
         Command::UndoRestore { .. } => "UndoRestore",
         Command::Site(_) => "Site",
         Command::Drill(_) => "Drill",
+        Command::Security(_) => "Security",
     }
 }
 

@@ -10,7 +10,7 @@ use super::command::{Command, Rejected, StampedCommand};
 use super::context::{Applied, EntryContext, changed, member_mut, record_history};
 use super::handlers::{
     backup, bootstrap, catalog, drill, epoch, integrity, maintenance, members, missing_members,
-    requests, restore, schedule, settings, site, snapshot, standby_cluster, sync_bypass,
+    requests, restore, schedule, security, settings, site, snapshot, standby_cluster, sync_bypass,
     sync_quorum,
 };
 
@@ -201,6 +201,7 @@ fn dispatch(
         }
         Command::ClearCorruption { member } => Ok(integrity::clear(state, at, member)),
         Command::Drill(command) => drill::apply(state, at, command),
+        Command::Security(command) => security::apply(state, at, command),
         Command::Site(command) => site::apply(state, at, command),
     }
 }

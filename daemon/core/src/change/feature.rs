@@ -12,7 +12,7 @@ const FIRST: u32 = 1;
 
 /// The feature version of this build. Increase it when `apply` accepts something new, or when the
 /// leader starts to rely on new behavior of other members.
-pub const FEATURE_VERSION: u32 = 5;
+pub const FEATURE_VERSION: u32 = 6;
 
 /// From this version on, a primary shuts down by itself for a planned restart.
 pub const CLEAN_RESTART: u32 = 2;
@@ -31,6 +31,9 @@ pub const SITES: u32 = 4;
 
 /// From this version on, members run drills and know their settings.
 pub const DRILLS: u32 = 5;
+
+/// From this version on, members know roles, the audit log, built-in TLS and delivery positions.
+pub const SECURITY: u32 = 6;
 
 /// The recovery settings that a change carries, singly or in a whole document.
 fn recovery_settings(change: &SettingsChange) -> Vec<RecoverySetting> {
@@ -71,6 +74,7 @@ impl Command {
     /// The lowest feature version that applies this command with the same result as this build.
     pub fn feature_version(&self) -> u32 {
         match self {
+            Command::Security(_) => SECURITY,
             Command::Drill(_) => DRILLS,
             Command::Site(command) if command.stores_networks() => DRILLS,
             Command::ChangeSettings { change, .. }
@@ -198,6 +202,10 @@ pub fn check(
     state: &ClusterState,
     reports: &BTreeMap<MemberName, ReceivedReport>,
 ) -> Result<(), Rejected> {
+    // Every member supported the first security command, also one that is unreachable now.
+    if required <= SECURITY && !state.security.is_empty() {
+        return Ok(());
+    }
     // Every member supported the first site command. A disaster must not undo that knowledge by
     // making a member unreachable.
     if required <= SITES && !state.site.is_empty() {

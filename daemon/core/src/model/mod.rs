@@ -7,6 +7,7 @@ pub mod ids;
 mod keyword;
 pub mod operations;
 pub mod replication;
+pub mod security;
 pub mod settings;
 pub mod site;
 pub mod units;

@@ -157,6 +157,7 @@ fn may_forward(from: &MemberName, command: &Command) -> bool {
         | Command::Restored { member, .. } => member == from,
         Command::Site(command) => command.is_request(),
         Command::Drill(command) => command.may_come_from(from),
+        Command::Security(command) => command.may_come_from(from),
         Command::Ask { .. }
         | Command::TellBackups { .. }
         | Command::End { .. }

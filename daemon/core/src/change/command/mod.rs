@@ -3,6 +3,7 @@
 mod drill;
 mod payloads;
 mod rejected;
+pub mod security;
 mod site;
 
 use std::collections::BTreeMap;
@@ -29,6 +30,7 @@ use crate::model::{
 pub use drill::DrillCommand;
 pub use payloads::{Grant, MaintenanceSpec, ScheduleSpec, SnapshotSpec};
 pub use rejected::Rejected;
+pub use security::SecurityCommand;
 pub use site::SiteCommand;
 
 /// A command with its format version and the proposer's wall-clock time. The time is only displayed
@@ -444,4 +446,6 @@ pub enum Command {
     Site(Box<SiteCommand>),
     /// Begins or ends a drill.
     Drill(Box<DrillCommand>),
+    /// Changes credentials, certificate authorities, the audit log or delivery positions.
+    Security(Box<SecurityCommand>),
 }

@@ -11,6 +11,7 @@ use super::member::{Member, MemberKind, Tags};
 use super::missing_members::MissingMembers;
 use crate::model::backup::catalog::CataloguedBackup;
 use crate::model::backup::drill::Drills;
+use crate::model::security::SecurityState;
 use crate::model::backup::restore::{GenerationLineage, Restore};
 use crate::model::backup::run::BackupRun;
 use crate::model::backup::snapshot::{Origin, Snapshot, SnapshotId};
@@ -223,6 +224,9 @@ pub struct ClusterState {
     /// The running drill and recent results.
     #[serde(default, skip_serializing_if = "Drills::is_empty")]
     pub drills: Drills,
+    /// Credentials, certificate authorities, the audit log and webhook delivery positions.
+    #[serde(default, skip_serializing_if = "SecurityState::is_empty")]
+    pub security: SecurityState,
 }
 
 impl ClusterState {
