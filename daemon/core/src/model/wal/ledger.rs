@@ -2,6 +2,11 @@
 //!
 //! WAL positions are compared through the ledger, never by LSN alone, because an abandoned timeline
 //! can be longer than the current one.
+//!
+//! No entry is ever dropped, because a member or a backup may return from any earlier timeline.
+//! Every query therefore reads each entry a constant number of times.
+
+use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
@@ -9,6 +14,12 @@ use super::lsn::Lsn;
 use super::timeline::TimelineId;
 use crate::model::epoch::Epoch;
 use crate::model::ids::{Incarnation, MemberName};
+
+#[cfg(test)]
+thread_local! {
+    /// Lets tests measure the work of a query.
+    pub(super) static COMPARISONS: std::cell::Cell<usize> = const { std::cell::Cell::new(0) };
+}
 
 /// The timeline of one epoch.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -36,6 +47,12 @@ impl LedgerEntry {
     /// reported.
     pub fn fork(&self) -> Lsn {
         self.fork.unwrap_or(self.start)
+    }
+
+    fn created(&self, timeline: TimelineId) -> bool {
+        #[cfg(test)]
+        COMPARISONS.set(COMPARISONS.get() + 1);
+        self.timeline == timeline
     }
 }
 
@@ -84,7 +101,32 @@ pub enum Relation {
 impl Ledger {
     /// The entry that created `timeline`.
     pub fn entry(&self, timeline: TimelineId) -> Option<&LedgerEntry> {
-        self.entries.iter().find(|entry| entry.timeline == timeline)
+        self.entries.iter().find(|entry| entry.created(timeline))
+    }
+
+    /// The entries that created `timeline` and its ancestors, newest first.
+    pub fn lineage(&self, timeline: TimelineId) -> impl Iterator<Item = &LedgerEntry> {
+        let is_ordered = self.is_ordered();
+        let (mut older, mut next) = (self.entries.iter(), timeline);
+        std::iter::from_fn(move || {
+            let found = if is_ordered {
+                older.rfind(|entry| entry.created(next))
+            } else {
+                self.entry(next)
+            };
+            let entry = found?;
+            next = entry.parent;
+            Some(entry)
+        })
+    }
+
+    /// Whether each timeline occurs once and after its parent, so that one backward pass finds all
+    /// ancestors. A ledger that violates this is searched from the start for each ancestor.
+    fn is_ordered(&self) -> bool {
+        let mut pairs = self.entries.windows(2);
+        let mut entries = self.entries.iter();
+        pairs.all(|pair| pair[0].timeline < pair[1].timeline)
+            && entries.all(|entry| entry.parent < entry.timeline)
     }
 
     /// The entry of `epoch`.
@@ -125,16 +167,12 @@ impl Ledger {
         if timeline == target {
             return Relation::InHistory;
         }
-        let mut child = target;
-        while let Some(entry) = self.entry(child) {
-            if entry.parent == timeline {
-                return if end <= entry.fork() {
-                    Relation::InHistory
-                } else {
-                    Relation::Diverged { fork: entry.fork() }
-                };
-            }
-            child = entry.parent;
+        if let Some(entry) = self.lineage(target).find(|entry| entry.parent == timeline) {
+            return if end <= entry.fork() {
+                Relation::InHistory
+            } else {
+                Relation::Diverged { fork: entry.fork() }
+            };
         }
         self.common_ancestor(timeline, target)
             .map_or(Relation::Unknown, |fork| Relation::Diverged { fork })
@@ -142,30 +180,22 @@ impl Ledger {
 
     /// The LSN at which two timelines diverge. `left` must not be an ancestor of `right`.
     fn common_ancestor(&self, left: TimelineId, right: TimelineId) -> Option<Lsn> {
-        let right_line = self.ancestry(right);
-        let mut child = left;
-        while let Some(entry) = self.entry(child) {
-            if let Some(end_on_right) = right_line
-                .iter()
-                .find(|(timeline, _)| *timeline == entry.parent)
-                .map(|(_, end)| *end)
-            {
-                return Some(end_on_right.map_or(entry.fork(), |end| end.min(entry.fork())));
-            }
-            child = entry.parent;
-        }
-        None
+        let ends_on_right = self.switch_points(right);
+        self.lineage(left).find_map(|entry| {
+            let end_on_right = *ends_on_right.get(&entry.parent)?;
+            Some(end_on_right.map_or(entry.fork(), |end| end.min(entry.fork())))
+        })
+    }
+
+    fn switch_points(&self, target: TimelineId) -> BTreeMap<TimelineId, Option<Lsn>> {
+        self.ancestry(target).into_iter().collect()
     }
 
     /// `target` and its ancestors, newest first, each with its switch point (`None` for `target`).
     pub fn ancestry(&self, target: TimelineId) -> Vec<(TimelineId, Option<Lsn>)> {
-        let mut line = vec![(target, None)];
-        let mut child = target;
-        while let Some(entry) = self.entry(child) {
-            line.push((entry.parent, Some(entry.fork())));
-            child = entry.parent;
-        }
-        line
+        let lineage = self.lineage(target);
+        let ancestors = lineage.map(|entry| (entry.parent, Some(entry.fork())));
+        std::iter::once((target, None)).chain(ancestors).collect()
     }
 
     /// `timeline` and its ancestors, newest first, except those on which the history of `target`
@@ -176,10 +206,10 @@ impl Ledger {
         target: TimelineId,
         fork: Lsn,
     ) -> Vec<TimelineId> {
-        let followed = self.ancestry(target);
+        let followed = self.switch_points(target);
         let continues = |id: TimelineId| {
-            let found = followed.iter().find(|(timeline, _)| *timeline == id);
-            found.is_some_and(|(_, end)| end.is_none_or(|end| end > fork))
+            let found = followed.get(&id).copied();
+            found.is_some_and(|end| end.is_none_or(|end| end > fork))
         };
         let own = self.ancestry(timeline).into_iter().map(|(id, _)| id);
         own.filter(|id| !continues(*id)).collect()
@@ -194,8 +224,7 @@ pub(crate) fn primary_that_lost(
     current: TimelineId,
 ) -> Option<&MemberName> {
     let writer = ledger.entry(timeline)?;
-    let mut ancestors =
-        std::iter::successors(ledger.entry(current), |entry| ledger.entry(entry.parent));
+    let mut ancestors = ledger.lineage(current);
     let next = ancestors.find(|entry| entry.parent == timeline)?;
     let is_same = next.member == writer.member && next.incarnation == writer.incarnation;
     (is_same && end > next.fork()).then_some(&writer.member)
