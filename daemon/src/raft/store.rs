@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_core::change::{Applied, Command};
+use cluster_core::change::{Applied, Command, limits};
 use cluster_core::model::cluster::lease::{Granter, LeaderVote, LeaseTimes};
 use cluster_core::model::{ClusterState, Epoch, Incarnation, MemberName, NodeId};
 use openraft::ChangeMembers;
@@ -17,6 +17,7 @@ use tokio::time::Instant;
 
 use super::leadership::node::Shared;
 use super::results::{LeaseRenewal, MembershipError, ProposeError, RenewRefused, Role, Written};
+use super::size;
 use super::storage::state_machine::AppliedState;
 use super::types::{Identity, PeerNode};
 
@@ -71,7 +72,8 @@ impl ClusterStore {
         self.shared.log.kept_entries()
     }
 
-    /// Proposes a command and returns once it is committed and applied locally.
+    /// Proposes a command and returns once it is committed and applied locally. Long texts in it
+    /// are shortened, and a command that exceeds a limit is rejected without being written.
     ///
     /// # Errors
     ///
@@ -85,13 +87,19 @@ impl ClusterStore {
     /// # Errors
     ///
     /// [`ProposeError`].
-    pub async fn write(&self, command: Command) -> Result<Written, ProposeError> {
+    pub async fn write(&self, mut command: Command) -> Result<Written, ProposeError> {
         if self.shared.quorum_monitor.is_suspended() || self.is_excluded_from(&command).await {
             return Err(ProposeError::NotLeader {
                 leader: None,
                 address: None,
             });
         }
+        limits::shorten_texts(&mut command);
+        // Only the leader's state is current. Another member returns `NotLeader` below.
+        if self.shared.raft.metrics().borrow().state.is_leader() {
+            limits::check(&self.state().state, &command)?;
+        }
+        size::check_command(&command)?;
         let limit = self.shared.times.election() * 4;
         let (log_id, answer) = self.shared.write(command, limit).await?;
         match answer {

@@ -26,6 +26,7 @@ use super::mark::{MarkFile, SYNC_EVERY_BATCHES, StoreMark};
 use super::open;
 use super::open::{Contents, StoreError, key};
 use crate::raft::failure::Failure;
+use crate::raft::size;
 use crate::raft::types::{Entry, Identity, LogId, StorageError, TypeConfig, Vote};
 
 /// Capacity of the write queue. openraft waits for each append, so only a few are ever queued.
@@ -206,6 +207,10 @@ impl LogStore {
         let _ = finished.wait_for(|is_finished| *is_finished).await;
     }
 
+    fn entry(&self, index: u64) -> Option<Entry> {
+        self.read(|contents| contents.entries.get(&index).cloned())
+    }
+
     fn read<T>(&self, work: impl FnOnce(&Contents) -> T) -> T {
         work(
             &self
@@ -369,6 +374,15 @@ impl RaftLogReader<TypeConfig> for LogStore {
                 .map(|(_, entry)| entry.clone())
                 .collect()
         }))
+    }
+
+    async fn limited_get_log_entries(
+        &mut self,
+        start: u64,
+        end: u64,
+    ) -> Result<Vec<Entry>, StorageError> {
+        let entries = (start..end).map_while(|index| self.entry(index));
+        Ok(size::first_batch(entries))
     }
 }
 
