@@ -19,7 +19,10 @@ use cluster_core::model::{
     ClusterId, Epoch, Generation, Incarnation, Lsn, MemberKind, MemberName, NodeId, Settings,
     SyncQuorum, SyncQuorumId, TimelineId,
 };
+use cluster_proto::v1::ProbeRequest;
+use cluster_proto::v1::raft_client::RaftClient;
 use clusterd::api;
+use clusterd::peer::handshake;
 use clusterd::raft::{
     self, ClusterSecret, ClusterStore, DataDir, GroupStatus, Inbox, LinkFaults, ListedMember,
     ProposeError, RaftOptions, RenewRefused, StartError,
@@ -29,6 +32,7 @@ use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_stream::wrappers::TcpListenerStream;
+use tonic::transport::Channel;
 
 const LIMIT: Duration = Duration::from_secs(60);
 const SECRET: &[u8] = b"a secret of the tests only";
@@ -940,31 +944,58 @@ fn copy(from: &std::path::Path, to: &std::path::Path) {
 async fn peer_without_the_cluster_secret_is_rejected() {
     let group = Group::formed(3).await;
     let index = group.leader().await;
-    let inbox = Inbox::new(ClusterSecret::new(b"another secret altogether"));
     let host = &group.hosts[index];
-    let handler = host.running.as_ref().unwrap().inbox.join_handler().unwrap();
-    let call = clusterd::raft::transport::handshake::Call {
+    let stranger = ClusterSecret::new(b"another secret altogether");
+    let refused = probe(host, &stranger).await.unwrap_err();
+    assert_eq!(refused.code(), tonic::Code::Unauthenticated, "{refused}");
+    probe(host, &ClusterSecret::new(SECRET)).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn replayed_call_is_rejected() {
+    let group = Group::formed(3).await;
+    let host = &group.hosts[group.leader().await];
+    let (mut metadata, message) = probe(host, &ClusterSecret::new(SECRET)).await.unwrap();
+    let address = format!("http://{}", host.address);
+    let mut client = RaftClient::connect(address).await.unwrap();
+    for expected in ["replay", "not signed"] {
+        let mut request = tonic::Request::new(message.clone());
+        *request.metadata_mut() = metadata.clone();
+        let refused = client.probe(request).await.unwrap_err();
+        assert_eq!(refused.code(), tonic::Code::Unauthenticated, "{refused}");
+        assert!(refused.message().contains(expected), "{refused}");
+        metadata.remove(handshake::TICKET_KEY);
+    }
+}
+
+/// Probes `host`, and returns the request that it accepted.
+async fn probe(
+    host: &Host,
+    secret: &ClusterSecret,
+) -> Result<(tonic::metadata::MetadataMap, ProbeRequest), tonic::Status> {
+    let call = raft::transport::handshake::Call {
         cluster_id: "",
         generation: 0,
         from: "b",
         to: host.name.as_str(),
         method: "Probe",
     };
-    let proof = inbox.secret().proof(&call);
-    assert!(
-        handler
-            .handle_probe("b", host.name.as_str(), &proof)
-            .is_err()
-    );
-    let proof = ClusterSecret::new(SECRET).proof(&call);
-    assert!(
-        handler
-            .handle_probe("b", host.name.as_str(), &proof)
-            .is_ok()
-    );
+    let message = ProbeRequest {
+        from: "b".to_owned(),
+        to: host.name.to_string(),
+    };
+    let address = format!("http://{}", host.address);
+    let client = RaftClient::connect(address.clone()).await.unwrap();
+    let send = |mut client: RaftClient<Channel>, request: tonic::Request<ProbeRequest>| async move {
+        let sent = (request.metadata().clone(), request.get_ref().clone());
+        let reply = client.probe(request).await;
+        reply.map(|_| tonic::Response::new(sent))
+    };
+    let reply = handshake::call(secret, (client, address.as_str()), call, message, send);
+    reply.await.map(tonic::Response::into_inner)
 }
 
-/// Sends a vote request for `term`, authenticated with the cluster secret.
+/// Sends a vote request for `term`, authenticated with the static proof of older versions.
 async fn ask_for_vote(
     host: &Host,
     cluster: (&str, u64),
@@ -1119,18 +1150,7 @@ async fn identity_offer_is_accepted_once_by_the_probed_process() {
         })
         .await
     };
-    let secret = ClusterSecret::new(SECRET);
-    let proof = |method| {
-        let call = clusterd::raft::transport::handshake::Call {
-            cluster_id: "",
-            generation: 0,
-            from: "a",
-            to: "b",
-            method,
-        };
-        secret.proof(&call)
-    };
-    let probe = handler.handle_probe("a", "b", &proof("Probe")).unwrap();
+    let probe = handler.handle_probe("b").unwrap();
     let offer = raft::membership::IdentityOffer {
         from: "a".to_owned(),
         nonce: probe.nonce,
@@ -1148,35 +1168,16 @@ async fn identity_offer_is_accepted_once_by_the_probed_process() {
     refused[3].from = "c".to_owned();
     for offer in refused {
         assert!(
-            handler
-                .handle_adopt(offer.clone(), "b", &proof("Adopt"))
-                .await
-                .is_err(),
+            handler.handle_adopt(offer.clone(), "b").await.is_err(),
             "{offer:?}"
         );
     }
-    assert!(
-        handler
-            .handle_adopt(offer.clone(), "c", &proof("Adopt"))
-            .await
-            .is_err()
-    );
-    handler
-        .handle_adopt(offer.clone(), "b", &proof("Adopt"))
-        .await
-        .unwrap();
-    handler
-        .handle_adopt(offer.clone(), "b", &proof("Adopt"))
-        .await
-        .unwrap();
+    assert!(handler.handle_adopt(offer.clone(), "c").await.is_err());
+    handler.handle_adopt(offer.clone(), "b").await.unwrap();
+    handler.handle_adopt(offer.clone(), "b").await.unwrap();
     let mut other = offer;
     other.identity.cluster_id = "beef".to_owned();
-    assert!(
-        handler
-            .handle_adopt(other, "b", &proof("Adopt"))
-            .await
-            .is_err()
-    );
+    assert!(handler.handle_adopt(other, "b").await.is_err());
 }
 
 #[tokio::test(flavor = "multi_thread")]

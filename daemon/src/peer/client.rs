@@ -8,20 +8,24 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use cluster_core::change::{Command, Rejected};
-use cluster_core::model::cluster::address::without_brackets;
 use cluster_core::model::cluster::state::Identity;
 use cluster_core::model::{MemberName, MemberReport, Settings};
 use cluster_proto::v1;
 use cluster_proto::v1::peer_client::PeerClient;
-use tonic::transport::{Channel, ClientTlsConfig, Endpoint};
+use tonic::Request;
+use tonic::transport::{Channel, Endpoint};
 
+use crate::peer::handshake::{self, Content};
 use crate::peer::messages::{MergedView, NotLeader, ProposeError, RenewAnswer, RenewRequest};
 use crate::peer::wire;
-use crate::sys::secret::{Call, ClusterSecret, PROOF_KEY};
+use crate::sys::secret::{Call, ClusterSecret};
+use crate::sys::tls::Connector;
 
 /// Connect timeout and keep-alive interval; a dead connection is dropped after twice this. Short
 /// compared with any lease, so that a host that returns is reached again promptly.
 const CONNECTION_TIMEOUT: Duration = Duration::from_millis(500);
+
+type Client = PeerClient<Channel>;
 
 /// Why a call to another member failed.
 #[derive(Debug, thiserror::Error)]
@@ -82,13 +86,13 @@ pub struct Target<'a> {
 pub struct Peers {
     me: MemberName,
     pub(super) secret: ClusterSecret,
-    pub(super) tls: Option<ClientTlsConfig>,
+    pub(super) tls: Option<Connector>,
     channels: Mutex<BTreeMap<String, Channel>>,
 }
 
 impl Peers {
     /// Creates a client that calls as member `me`.
-    pub fn new(me: MemberName, secret: ClusterSecret, tls: Option<ClientTlsConfig>) -> Peers {
+    pub fn new(me: MemberName, secret: ClusterSecret, tls: Option<Connector>) -> Peers {
         Peers {
             me,
             secret,
@@ -111,8 +115,10 @@ impl Peers {
             header: Some(self.header(to)),
             report: Some(wire::encode_report(report)),
         };
-        let (mut client, request) = self.prepare(to, "Peer/Report", body)?;
-        let reply = with_timeout(to, limit, client.report(request)).await?;
+        let send = |mut client: Client, request: Request<v1::ReportRequest>| async move {
+            client.report(request).await
+        };
+        let reply = self.call(to, "Peer/Report", body, limit, send).await?;
         match reply.answer {
             Some(v1::report_reply::Answer::View(view)) => {
                 wire::decode_view(view).map_err(|source| decode_error(to, source))
@@ -141,10 +147,10 @@ impl Peers {
             version,
             command,
         };
-        let (mut client, request) = self
-            .prepare(to, "Peer/Propose", body)
-            .map_err(|error| ProposeError::NoLeader(error.to_string()))?;
-        let answer = with_timeout(to, limit, client.propose(request)).await;
+        let send = |mut client: Client, request: Request<v1::ProposeRequest>| async move {
+            client.propose(request).await
+        };
+        let answer = self.call(to, "Peer/Propose", body, limit, send).await;
         match answer.map(|reply| reply.answer) {
             Ok(Some(v1::propose_reply::Answer::Applied(_))) => Ok(()),
             Ok(Some(v1::propose_reply::Answer::Rejected(message))) => {
@@ -181,8 +187,10 @@ impl Peers {
             incarnation: renewal.incarnation.0,
             attempt: renewal.attempt.clone(),
         };
-        let (mut client, request) = self.prepare(to, "Peer/Renew", body)?;
-        let reply = with_timeout(to, limit, client.renew(request)).await?;
+        let send = |mut client: Client, request: Request<v1::RenewRequest>| async move {
+            client.renew(request).await
+        };
+        let reply = self.call(to, "Peer/Renew", body, limit, send).await?;
         wire::decode_renewal_answer(&renewal.attempt, reply)
             .map_err(|source| decode_error(to, source))
     }
@@ -203,8 +211,12 @@ impl Peers {
             version,
             settings,
         };
-        let (mut client, request) = self.prepare(to, "Peer/TryParameters", body)?;
-        let reply = with_timeout(to, limit, client.try_parameters(request)).await?;
+        let send = |mut client: Client, request: Request<v1::TryParametersRequest>| async move {
+            client.try_parameters(request).await
+        };
+        let reply = self
+            .call(to, "Peer/TryParameters", body, limit, send)
+            .await?;
         Ok(reply.problems)
     }
 
@@ -217,23 +229,28 @@ impl Peers {
         }
     }
 
-    fn prepare<T>(
+    async fn call<M, T, F>(
         &self,
         to: Target<'_>,
         method: &str,
-        body: T,
-    ) -> Result<(PeerClient<Channel>, tonic::Request<T>), Error> {
-        let proof = self.secret.proof(&Call {
+        body: M,
+        limit: Duration,
+        send: impl FnMut(Client, Request<M>) -> F,
+    ) -> Result<T, Error>
+    where
+        M: Content + Clone,
+        F: Future<Output = Result<tonic::Response<T>, tonic::Status>>,
+    {
+        let call = Call {
             cluster_id: &to.identity.id.0,
             generation: to.identity.generation.0,
             from: self.me.as_str(),
             to: to.name.as_str(),
             method,
-        });
-        let mut request = tonic::Request::new(body);
-        let proof = proof.parse().expect("hex digits are valid metadata");
-        request.metadata_mut().insert(PROOF_KEY, proof);
-        Ok((PeerClient::new(self.channel(to)?), request))
+        };
+        let recipient = (PeerClient::new(self.channel(to)?), to.address);
+        let reply = Box::pin(handshake::call(&self.secret, recipient, call, body, send));
+        with_timeout(to, limit, reply).await
     }
 
     /// The channel to this address; connects when first used.
@@ -260,23 +277,16 @@ impl Peers {
 /// `limit` is the connect timeout and the keep-alive interval.
 pub(super) fn connect_lazily(
     address: &str,
-    tls: Option<ClientTlsConfig>,
+    tls: Option<Connector>,
     limit: Duration,
 ) -> Result<Channel, tonic::transport::Error> {
-    let scheme = if tls.is_some() { "https" } else { "http" };
-    let mut endpoint = Endpoint::from_shared(format!("{scheme}://{address}"))?
+    let endpoint = Endpoint::from_shared(format!("http://{address}"))?
         .tcp_nodelay(true)
-        .connect_timeout(limit)
         .tcp_keepalive(Some(Duration::from_secs(5)))
         .http2_keep_alive_interval(limit)
         .keep_alive_timeout(limit)
         .keep_alive_while_idle(false);
-    if let Some(tls) = tls {
-        // The host of the URI would keep the brackets of an IPv6 address.
-        let host = without_brackets(endpoint.uri().host().unwrap_or_default()).to_owned();
-        endpoint = endpoint.tls_config(tls.domain_name(host))?;
-    }
-    Ok(endpoint.connect_lazy())
+    Ok(crate::sys::tls::channel(endpoint, limit, tls.as_ref()))
 }
 
 async fn with_timeout<T>(

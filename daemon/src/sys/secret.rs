@@ -1,32 +1,55 @@
 //! The cluster secret, the admin token and redaction of secrets.
 //!
-//! Calls between members carry an HMAC made with the cluster secret, which keeps out unknown hosts
-//! and other clusters. It does not cover the message body and so does not replace TLS.
+//! Calls between members carry an HMAC made with the cluster secret (see `peer::handshake`), and
+//! other keys are derived from it.
 
 use std::fmt;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
+use std::sync::Arc;
 
 use ipnet::IpNet;
 use ring::{hkdf, hmac};
-use tokio::time::Instant;
 
-/// gRPC metadata key that carries the HMAC.
+use super::replay::ReplayGuard;
+
+/// gRPC metadata key that carries the static HMAC.
 pub const PROOF_KEY: &str = "clusterd-proof";
 
 /// Minimum length of a secret in bytes.
 pub const MIN_SECRET_LEN: usize = 16;
 
-/// Limits log volume: a member with the wrong secret calls many times a second.
-const MISMATCH_LOG_INTERVAL: Duration = Duration::from_secs(60);
-
-/// The secret shared by all members.
+/// The secret shared by all members. Clones share their replay protection.
 #[derive(Clone)]
 pub struct ClusterSecret {
-    key: hmac::Key,
-    site_seed: [u8; 32],
-    mismatch_logged: Arc<Mutex<Option<Instant>>>,
+    current: Keys,
+    /// Accepted but not used, during a rotation.
+    alternate: Option<Keys>,
+    replay: Arc<ReplayGuard>,
+}
+
+/// The keys of one secret.
+#[derive(Clone)]
+struct Keys {
+    signing: hmac::Key,
+    root: hkdf::Prk,
+}
+
+impl Keys {
+    fn new(bytes: &[u8]) -> Keys {
+        Keys {
+            signing: hmac::Key::new(hmac::HMAC_SHA256, bytes),
+            root: hkdf::Salt::new(hkdf::HKDF_SHA256, b"clusterd").extract(bytes),
+        }
+    }
+
+    fn derive(&self, purpose: &str) -> [u8; 32] {
+        let mut derived = [0; 32];
+        self.root
+            .expand(&[purpose.as_bytes()], hkdf::HKDF_SHA256)
+            .and_then(|key| key.fill(&mut derived))
+            .expect("the key has the length of one hash");
+        derived
+    }
 }
 
 impl fmt::Debug for ClusterSecret {
@@ -50,71 +73,73 @@ pub struct Call<'a> {
     pub method: &'a str,
 }
 
-impl ClusterSecret {
-    /// Creates a secret from its raw bytes.
-    pub fn new(bytes: &[u8]) -> ClusterSecret {
-        let mut site_seed = [0; 32];
-        hkdf::Salt::new(hkdf::HKDF_SHA256, b"clusterd")
-            .extract(bytes)
-            .expand(&[b"site signing key 1"], hkdf::HKDF_SHA256)
-            .and_then(|key| key.fill(&mut site_seed))
-            .expect("the seed has the length of one hash");
-        ClusterSecret {
-            key: hmac::Key::new(hmac::HMAC_SHA256, bytes),
-            site_seed,
-            mismatch_logged: Arc::default(),
-        }
-    }
-
-    /// The seed of the key that signs messages to the paired site.
-    pub fn site_seed(&self) -> &[u8] {
-        &self.site_seed
-    }
-
-    /// The HMAC for `call`, in hex.
-    pub fn proof(&self, call: &Call<'_>) -> String {
-        hex::encode(hmac::sign(&self.key, message(call).as_bytes()))
-    }
-
-    /// Verifies the HMAC for `call` in constant time, and logs a mismatch.
-    pub fn verify(&self, call: &Call<'_>, proof: &str) -> bool {
-        let is_proven = hex::decode(proof)
-            .is_ok_and(|tag| hmac::verify(&self.key, message(call).as_bytes(), &tag).is_ok());
-        if !is_proven {
-            self.log_mismatch(call.from);
-        }
-        is_proven
-    }
-
-    fn log_mismatch(&self, from: &str) {
-        let mut logged = self
-            .mismatch_logged
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
-        if logged.is_some_and(|at| at.elapsed() < MISMATCH_LOG_INTERVAL) {
-            return;
-        }
-        *logged = Some(Instant::now());
-        drop(logged);
-        // The caller is not authenticated, so its name is arbitrary text.
-        let from: String = from.escape_default().take(64).collect();
-        tracing::warn!(
+impl fmt::Display for Call<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Call {
+            cluster_id,
+            generation,
             from,
-            reason = "secret-mismatch",
-            "rejected a call made with a different cluster secret; security.cluster_secret must be the same on every member"
-        );
+            to,
+            method,
+        } = self;
+        write!(f, "{cluster_id}|{generation}|{from}|{to}|{method}")
     }
 }
 
-fn message(call: &Call<'_>) -> String {
-    let Call {
-        cluster_id,
-        generation,
-        from,
-        to,
-        method,
-    } = call;
-    format!("{cluster_id}|{generation}|{from}|{to}|{method}")
+impl ClusterSecret {
+    /// Creates a secret from its raw bytes.
+    pub fn new(bytes: &[u8]) -> ClusterSecret {
+        ClusterSecret {
+            current: Keys::new(bytes),
+            alternate: None,
+            replay: Arc::default(),
+        }
+    }
+
+    /// Also accepts what was signed with `bytes`.
+    pub fn with_alternate(self, bytes: Option<&[u8]>) -> ClusterSecret {
+        ClusterSecret {
+            alternate: bytes.map(Keys::new),
+            ..self
+        }
+    }
+
+    /// A key for `purpose`, derived from the current secret.
+    pub fn derive(&self, purpose: &str) -> [u8; 32] {
+        self.current.derive(purpose)
+    }
+
+    /// The keys for `purpose`: that of the current secret, then that of the alternate.
+    pub fn derive_all(&self, purpose: &str) -> Vec<[u8; 32]> {
+        self.accepted().map(|keys| keys.derive(purpose)).collect()
+    }
+
+    /// This process's challenges and counters.
+    pub fn replay(&self) -> &ReplayGuard {
+        &self.replay
+    }
+
+    /// The static HMAC for `call`, in hex, as feature versions up to 5 expect it.
+    pub fn proof(&self, call: &Call<'_>) -> String {
+        self.sign(&call.to_string())
+    }
+
+    /// The HMAC of `text` under the current secret, in hex.
+    pub fn sign(&self, text: &str) -> String {
+        hex::encode(hmac::sign(&self.current.signing, text.as_bytes()))
+    }
+
+    /// Verifies the HMAC of `text` under either secret, in constant time.
+    pub fn verify(&self, text: &str, signature: &str) -> bool {
+        hex::decode(signature).is_ok_and(|tag| {
+            self.accepted()
+                .any(|keys| hmac::verify(&keys.signing, text.as_bytes(), &tag).is_ok())
+        })
+    }
+
+    fn accepted(&self) -> impl Iterator<Item = &Keys> {
+        std::iter::once(&self.current).chain(&self.alternate)
+    }
 }
 
 /// The token that authorizes administrative requests. Both sides are hashed before the comparison,
@@ -228,13 +253,24 @@ mod tests {
     fn signature_is_valid_only_for_its_call_and_secret() {
         let secret = ClusterSecret::new(b"0123456789abcdef");
         let proof = secret.proof(&call("1", "Vote"));
-        assert!(secret.verify(&call("1", "Vote"), &proof));
-        assert!(!secret.verify(&call("3", "Vote"), &proof));
-        assert!(!secret.verify(&call("1", "AppendEntries"), &proof));
-        assert!(!ClusterSecret::new(b"another").verify(&call("1", "Vote"), &proof));
+        assert!(secret.verify("c1|1|1|2|Vote", &proof));
+        assert!(!secret.verify("c1|1|3|2|Vote", &proof));
+        assert!(!secret.verify("c1|1|1|2|AppendEntries", &proof));
+        assert!(!ClusterSecret::new(b"another").verify("c1|1|1|2|Vote", &proof));
         for bad in ["", "zz", "é", &proof[1..]] {
-            assert!(!secret.verify(&call("1", "Vote"), bad), "{bad}");
+            assert!(!secret.verify("c1|1|1|2|Vote", bad), "{bad}");
         }
+    }
+
+    #[test]
+    fn alternate_secret_is_accepted_but_not_used() {
+        let (old, new) = (ClusterSecret::new(b"old"), ClusterSecret::new(b"new"));
+        let both = ClusterSecret::new(b"old").with_alternate(Some(b"new".as_slice()));
+        assert!(both.verify("text", &old.sign("text")));
+        assert!(both.verify("text", &new.sign("text")));
+        assert_eq!(both.sign("text"), old.sign("text"));
+        assert_eq!(both.derive_all("a"), [old.derive("a"), new.derive("a")]);
+        assert_ne!(both.derive("a"), both.derive("b"));
     }
 
     #[test]

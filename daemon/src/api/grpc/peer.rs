@@ -7,10 +7,11 @@ use cluster_proto::v1;
 use tonic::{Request, Response, Status};
 
 use crate::ops::handle::ClusterHandle;
+use crate::peer::handshake::{self, Content};
 use crate::peer::messages::PeerBackend;
 use crate::peer::wire;
 use crate::status::model::ProposeError;
-use crate::sys::secret::{Call, ClusterSecret, PROOF_KEY};
+use crate::sys::secret::{Call, ClusterSecret};
 
 /// The gRPC peer service.
 pub struct PeerService {
@@ -35,7 +36,7 @@ impl PeerService {
 
     /// Returns the caller's name after checking that it knows the secret, belongs to the same
     /// cluster and generation, and addressed this member.
-    fn authenticate<T>(
+    fn authenticate<T: Content>(
         &self,
         request: &Request<T>,
         header: Option<&v1::PeerHeader>,
@@ -43,10 +44,6 @@ impl PeerService {
     ) -> Result<MemberName, Status> {
         let header =
             header.ok_or_else(|| Status::invalid_argument("the peer header is missing"))?;
-        let proof = request
-            .metadata()
-            .get(PROOF_KEY)
-            .and_then(|value| value.to_str().ok());
         let call = Call {
             cluster_id: &header.cluster_id,
             generation: header.generation,
@@ -54,11 +51,7 @@ impl PeerService {
             to: &header.to,
             method,
         };
-        if !proof.is_some_and(|proof| self.secret.verify(&call, proof)) {
-            return Err(Status::unauthenticated(
-                "the caller's cluster secret does not match (compare the secret files)",
-            ));
-        }
+        let node = handshake::verify(&self.secret, request, &call)?;
         let local_status = self.cluster.local_status();
         let Some(identity) = &local_status.state.identity else {
             return Err(Status::failed_precondition(
@@ -78,7 +71,8 @@ impl PeerService {
             )));
         }
         let from = wire::member_name("from", &header.from).map_err(invalid)?;
-        if !local_status.state.members.contains_key(&from) {
+        let state = &local_status.state;
+        if !state.members.contains_key(&from) || state.has_removed(&from, node) {
             return Err(Status::failed_precondition(format!(
                 "`{from}` is not a member of this cluster"
             )));

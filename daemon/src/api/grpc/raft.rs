@@ -1,28 +1,36 @@
 //! The gRPC service that carries Raft messages between members.
 
+use std::time::Duration;
+
 use cluster_core::model::MemberName;
 use cluster_proto::v1;
 use cluster_proto::v1::raft_server::{Raft, RaftServer};
 use tokio::sync::mpsc;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 use tokio_stream::wrappers::ReceiverStream;
+use tonic::service::interceptor::InterceptedService;
 use tonic::{Request, Response, Status, Streaming};
 
+use crate::peer::handshake::{self, Content, Credential, Precheck};
 use crate::raft::membership::{IdentityOffer, JoinHandler, Joiner};
 use crate::raft::transport::append_stream::NO_REPLY;
-use crate::raft::transport::handshake::PROOF_KEY;
 use crate::raft::transport::inbox::{Inbox, Incoming, Refusal};
 use crate::raft::transport::network::Method;
 use crate::raft::types::Identity;
+use crate::sys::secret::Call;
 
 /// Maximum number of messages in flight on one stream. Generous: a leader sends two at a time.
 const STREAM_DEPTH: usize = 64;
 
+/// A member sends its first message at once, and a static proof cannot be verified without it.
+const FIRST_MESSAGE_TIMEOUT: Duration = Duration::from_secs(5);
+
 type ReplySender = mpsc::Sender<Result<v1::AppendStreamReply, Status>>;
 
 /// Creates the service for `inbox`. It must be served even before the Raft group has formed.
-pub fn service(inbox: Inbox) -> RaftServer<RaftService> {
-    RaftServer::new(RaftService { inbox })
+pub fn service(inbox: Inbox) -> InterceptedService<RaftServer<RaftService>, Precheck> {
+    let precheck = Precheck(inbox.secret().clone());
+    RaftServer::with_interceptor(RaftService { inbox }, precheck)
 }
 
 /// The gRPC Raft service.
@@ -34,21 +42,10 @@ pub struct RaftService {
 fn refusal_status(refusal: Refusal) -> Status {
     let text = refusal.to_string();
     match refusal {
-        Refusal::Unauthenticated => Status::unauthenticated(text),
         Refusal::WrongRecipient(_) => Status::failed_precondition(text),
         Refusal::Unavailable(_) | Refusal::Failed(_) => Status::aborted(text),
         Refusal::Undecodable(_) => Status::unimplemented(text),
     }
-}
-
-fn proof<T>(request: &Request<T>) -> Result<String, Status> {
-    let proof = request
-        .metadata()
-        .get(PROOF_KEY)
-        .and_then(|proof| proof.to_str().ok());
-    proof
-        .map(str::to_owned)
-        .ok_or_else(|| refusal_status(Refusal::Unauthenticated))
 }
 
 impl RaftService {
@@ -57,9 +54,9 @@ impl RaftService {
         method: Method,
         request: Request<v1::RaftRequest>,
     ) -> Result<Response<v1::RaftReply>, Status> {
-        let proof = proof(&request)?;
+        let credential = Credential::accept(self.inbox.secret(), request.metadata())?;
         let reply = self
-            .handle_message(method, request.into_inner(), proof)
+            .handle_message(method, request.into_inner(), &credential)
             .await?;
         Ok(Response::new(reply))
     }
@@ -68,8 +65,21 @@ impl RaftService {
         &self,
         method: Method,
         message: v1::RaftRequest,
-        proof: String,
+        credential: &Credential,
     ) -> Result<v1::RaftReply, Status> {
+        let (from, to) = (message.from.to_string(), message.to.to_string());
+        let call = Call {
+            cluster_id: &message.cluster_id,
+            generation: message.generation,
+            from: &from,
+            to: &to,
+            method: method.name(),
+        };
+        if method == Method::AppendStream {
+            credential.verify(self.inbox.secret(), &call, &())?;
+        } else {
+            credential.verify(self.inbox.secret(), &call, &message)?;
+        }
         let incoming = Incoming {
             method,
             cluster_id: message.cluster_id,
@@ -79,7 +89,6 @@ impl RaftService {
             mark: message.mark.unwrap_or_default().into(),
             seen: message.seen.unwrap_or_default().into(),
             payload: message.payload,
-            proof,
         };
         let outgoing = self.inbox.handle(incoming).await.map_err(refusal_status)?;
         Ok(v1::RaftReply {
@@ -94,19 +103,22 @@ impl RaftService {
     async fn handle_stream(
         self,
         mut messages: Streaming<v1::AppendStreamRequest>,
-        proof: String,
+        credential: Credential,
         replies: ReplySender,
     ) {
-        while let Ok(Some(message)) = messages.message().await {
+        let Ok(mut next) = timeout(FIRST_MESSAGE_TIMEOUT, messages.message()).await else {
+            return;
+        };
+        while let Ok(Some(message)) = next {
             // Applies backpressure if the caller does not read its replies.
             let Ok(permit) = replies.clone().reserve_owned().await else {
                 return;
             };
-            let (service, proof) = (self.clone(), proof.clone());
+            let (service, credential) = (self.clone(), credential.clone());
             tokio::spawn(async move {
                 let request = message.request.unwrap_or_default();
                 let result = service
-                    .handle_message(Method::AppendStream, request, proof)
+                    .handle_message(Method::AppendStream, request, &credential)
                     .await;
                 if message.number == NO_REPLY && result.is_ok() {
                     return;
@@ -116,10 +128,34 @@ impl RaftService {
                     reply: Some(reply),
                 }));
             });
+            next = messages.message().await;
         }
     }
 
-    fn join_handler(&self) -> Result<JoinHandler, Status> {
+    /// Authenticates a call that forms or joins the group. A host with an empty store has no node
+    /// id, and may use the name of a removed member.
+    fn join_handler<T: Content>(
+        &self,
+        request: &Request<T>,
+        method: &str,
+        from: &str,
+        to: &str,
+    ) -> Result<JoinHandler, Status> {
+        let call = Call {
+            cluster_id: "",
+            generation: 0,
+            from,
+            to,
+            method,
+        };
+        if let Some(node) = handshake::verify(self.inbox.secret(), request, &call)?
+            && let Ok(name) = from.parse::<MemberName>()
+            && self.inbox.has_removed(&name, node)
+        {
+            return Err(Status::failed_precondition(format!(
+                "{name} has been removed from this cluster"
+            )));
+        }
         self.inbox
             .join_handler()
             .ok_or_else(|| Status::aborted("this member is starting"))
@@ -141,10 +177,10 @@ impl Raft for RaftService {
         &self,
         request: Request<Streaming<v1::AppendStreamRequest>>,
     ) -> Result<Response<Self::AppendStreamStream>, Status> {
-        let proof = proof(&request)?;
+        let credential = Credential::accept(self.inbox.secret(), request.metadata())?;
         let (sender, receiver) = mpsc::channel(STREAM_DEPTH);
         let service = self.clone();
-        tokio::spawn(service.handle_stream(request.into_inner(), proof, sender));
+        tokio::spawn(service.handle_stream(request.into_inner(), credential, sender));
         Ok(Response::new(ReceiverStream::new(receiver)))
     }
 
@@ -166,11 +202,10 @@ impl Raft for RaftService {
         &self,
         request: Request<v1::ProbeRequest>,
     ) -> Result<Response<v1::ProbeReply>, Status> {
-        let proof = proof(&request)?;
-        let v1::ProbeRequest { from, to } = request.into_inner();
+        let v1::ProbeRequest { from, to } = request.get_ref();
         let reply = self
-            .join_handler()?
-            .handle_probe(&from, &to, &proof)
+            .join_handler(&request, "Probe", from, to)?
+            .handle_probe(to)
             .map_err(refusal_status)?;
         let identity = reply.identity.as_ref();
         Ok(Response::new(v1::ProbeReply {
@@ -193,7 +228,8 @@ impl Raft for RaftService {
         &self,
         request: Request<v1::AdoptRequest>,
     ) -> Result<Response<v1::AdoptReply>, Status> {
-        let proof = proof(&request)?;
+        let v1::AdoptRequest { from, to, .. } = request.get_ref();
+        let handler = self.join_handler(&request, "Adopt", from, to)?;
         let message = request.into_inner();
         let offer = IdentityOffer {
             from: message.from,
@@ -206,8 +242,8 @@ impl Raft for RaftService {
             },
             list_hash: Some(message.list_hash).filter(|hash| !hash.is_empty()),
         };
-        self.join_handler()?
-            .handle_adopt(offer, &message.to, &proof)
+        handler
+            .handle_adopt(offer, &message.to)
             .await
             .map_err(refusal_status)?;
         Ok(Response::new(v1::AdoptReply {}))
@@ -217,7 +253,8 @@ impl Raft for RaftService {
         &self,
         request: Request<v1::JoinRequest>,
     ) -> Result<Response<v1::JoinReply>, Status> {
-        let proof = proof(&request)?;
+        let v1::JoinRequest { from, to, .. } = request.get_ref();
+        let handler = self.join_handler(&request, "Join", from, to)?;
         let message = request.into_inner();
         let name: MemberName = message
             .from
@@ -229,9 +266,8 @@ impl Raft for RaftService {
             kind: message.kind,
             last_request: Instant::now(),
         };
-        let waiting_for = self
-            .join_handler()?
-            .handle_join(joiner, &message.to, &proof)
+        let waiting_for = handler
+            .handle_join(joiner, &message.to)
             .map_err(refusal_status)?;
         Ok(Response::new(v1::JoinReply { waiting_for }))
     }

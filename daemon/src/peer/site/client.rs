@@ -9,11 +9,12 @@ use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use tokio::time::{Instant, timeout, timeout_at};
 use tonic::Code;
-use tonic::transport::{Channel, ClientTlsConfig};
+use tonic::transport::Channel;
 
-use super::signing::{SiteKey, open_reply};
+use super::signing::{SiteKey, new_key, open_reply};
 use super::{MAX_MESSAGE_BYTES, PollError};
 use crate::peer::client::{Peers, chain, connect_lazily};
+use crate::sys::tls::Connector;
 
 /// Timeout for the member that answered last, after which all members are asked.
 const PREFERRED_TIMEOUT: Duration = Duration::from_millis(500);
@@ -29,7 +30,7 @@ const MAX_ERROR_CHARS: usize = 200;
 /// The client for one pairing.
 pub struct SiteClient {
     key: SiteKey,
-    tls: Option<ClientTlsConfig>,
+    tls: Option<Connector>,
     pairing: Pairing,
     preferred: Option<Connection>,
 }
@@ -40,6 +41,8 @@ struct Connection {
     channel: Channel,
     opened_at: Instant,
     is_raft_leader: bool,
+    /// The key that its last reply announced.
+    new_key: Option<String>,
 }
 
 impl SiteClient {
@@ -47,7 +50,7 @@ impl SiteClient {
     pub fn new(peers: &Peers, pairing: Pairing) -> SiteClient {
         SiteClient {
             key: SiteKey::new(&peers.secret),
-            tls: peers.tls.clone(),
+            tls: peers.tls.as_ref().map(Connector::for_paired_site),
             pairing,
             preferred: None,
         }
@@ -71,6 +74,14 @@ impl SiteClient {
         };
         self.preferred = Some(connection);
         Ok(report)
+    }
+
+    /// The key that replaces the stored one, if the last report announced one. Only the other site's
+    /// Raft leader counts, because its members differ during a rotation.
+    pub fn new_key(&self) -> Option<String> {
+        let connection = self.preferred.as_ref()?;
+        let key = connection.new_key.clone();
+        key.filter(|_| connection.is_raft_leader)
     }
 
     /// Asks all members, and prefers the Raft leader, whose state is the most recent.
@@ -105,6 +116,7 @@ impl SiteClient {
             channel,
             opened_at: Instant::now(),
             is_raft_leader: false,
+            new_key: None,
         };
         match self.ask(connection, SURVEY_TIMEOUT).await {
             Err(PollError::NoAnswer(cause)) => {
@@ -127,6 +139,7 @@ impl SiteClient {
             .map_err(|_| PollError::NoAnswer("timed out".to_owned()))??;
         let report = open_reply(&self.pairing, &nonce, &reply)?;
         connection.is_raft_leader = reply.is_raft_leader;
+        connection.new_key = new_key(&self.pairing, &nonce, &reply);
         Ok((report, connection))
     }
 }

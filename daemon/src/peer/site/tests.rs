@@ -3,7 +3,7 @@
 use cluster_core::model::site::{Pairing, Side, SiteReport};
 use cluster_proto::v1;
 
-use super::signing::open_reply;
+use super::signing::{new_key, open_reply};
 use super::{PollError, SiteKey};
 use crate::sys::secret::ClusterSecret;
 
@@ -99,4 +99,24 @@ fn a_changed_secret_is_detected_in_both_directions() {
     let answer = reply(&changed, &request).expect("the first site's key is unchanged");
     let opened = open_reply(&first.1, &request.nonce, &answer);
     assert_eq!(opened, Err(PollError::KeyMismatch));
+}
+
+#[test]
+fn a_rotated_secret_keeps_the_link_and_announces_its_key() {
+    let [first, second] = pair(b"one", b"two");
+    let rotating = |current: &str, alternate: &str| {
+        let secret = ClusterSecret::new(current.as_bytes());
+        let secret = secret.with_alternate(Some(alternate.as_bytes()));
+        (SiteKey::new(&secret), second.1.clone())
+    };
+    let (added, swapped) = (rotating("two", "three"), rotating("three", "two"));
+    for (site, announced) in [(&added, None), (&swapped, Some(swapped.0.public()))] {
+        reply(&first, &site.0.request(&site.1)).expect("answered");
+        let request = first.0.request(&first.1);
+        let mut answer = reply(site, &request).expect("answered");
+        assert_eq!(open_reply(&first.1, &request.nonce, &answer), Ok(report()));
+        assert_eq!(new_key(&first.1, &request.nonce, &answer), announced);
+        answer.public_key = first.0.public();
+        assert_eq!(new_key(&first.1, &request.nonce, &answer), None);
+    }
 }

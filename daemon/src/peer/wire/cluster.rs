@@ -57,7 +57,7 @@ pub fn history(entry: &HistoryEntry) -> v1::HistoryEntry {
         member: name_or_empty(entry.member.as_ref()),
         timeline: entry.timeline.map(|timeline| timeline.0),
         lsn: entry.lsn.map(|lsn| lsn.0),
-        reason: entry.reason.clone(),
+        reason: cluster_core::model::text::shortened(&entry.reason),
     }
 }
 

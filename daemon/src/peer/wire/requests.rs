@@ -2,6 +2,7 @@
 
 use cluster_core::model::operations::request::Step;
 use cluster_core::model::operations::schedule::{Role, ScheduledAction, version_text};
+use cluster_core::model::text::shortened;
 use cluster_core::model::{
     Maintenance, MemberName, Request, RequestKind, RequestOutcome, Schedule,
 };
@@ -82,7 +83,7 @@ pub fn step(step: &Step) -> (v1::RequestStep, String) {
         Step::Moving { .. } => (v1::RequestStep::Moving, String::new()),
         Step::Rolling { member, .. } => (v1::RequestStep::Rolling, member.to_string()),
         Step::Ended(RequestOutcome::Done { text }) => (v1::RequestStep::Done, text.clone()),
-        Step::Ended(RequestOutcome::Failed { why }) => (v1::RequestStep::Failed, why.clone()),
+        Step::Ended(RequestOutcome::Failed { why }) => (v1::RequestStep::Failed, shortened(why)),
     }
 }
 
@@ -92,11 +93,11 @@ pub fn request(request: &Request) -> v1::Request {
     v1::Request {
         id: request.id.to_string(),
         kind: Some(encode_kind(&request.kind)),
-        by: request.by.clone(),
+        by: shortened(&request.by),
         at_unix_ms: request.at_unix_ms,
         step: at.into(),
         to: name_or_empty(request.target()),
-        text,
+        text: cluster_core::model::settings::secrets::mask_message(&text),
     }
 }
 
@@ -130,7 +131,7 @@ pub fn schedule(schedule: &Schedule) -> v1::Schedule {
         work: Some(work(&schedule.work)),
         due_unix_ms: schedule.due.unix_ms,
         due: schedule.due.text.clone(),
-        by: schedule.by.clone(),
+        by: shortened(&schedule.by),
         at_unix_ms: schedule.at_unix_ms,
         text: schedule.work.to_string(),
     }
@@ -142,6 +143,6 @@ pub fn maintenance(member: &MemberName, window: &Maintenance) -> v1::Maintenance
         member: member.to_string(),
         since_unix_ms: window.since_unix_ms,
         until_unix_ms: window.until_unix_ms,
-        by: window.by.clone(),
+        by: shortened(&window.by),
     }
 }

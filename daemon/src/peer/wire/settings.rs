@@ -148,7 +148,7 @@ pub fn settings_revision(revision: &SettingsRevision) -> v1::SettingsRevision {
     v1::SettingsRevision {
         revision: revision.revision,
         at_unix_ms: revision.at_unix_ms,
-        by: revision.by.clone(),
+        by: cluster_core::model::text::shortened(&revision.by),
         changes: revision.changes.clone(),
         rows: settings_rows(&revision.settings),
     }

@@ -15,25 +15,27 @@ use cluster_core::model::cluster::lease::LeaseTimes;
 use cluster_proto::v1;
 use cluster_proto::v1::raft_client::RaftClient;
 use futures_util::future::join_all;
-use tonic::transport::ClientTlsConfig;
+use tonic::Request;
 
 use super::{ADOPTABLE, DataDir, GroupStatus, JoinHandler, JoinState, ListedMember, STANDBY};
+use crate::peer::handshake::{self, Content};
 use crate::raft::channels::Channels;
 use crate::raft::types::{Founder, Identity, PeerNode};
-use crate::sys::secret::{Call, ClusterSecret, PROOF_KEY};
+use crate::sys::secret::{Call, ClusterSecret};
+use crate::sys::tls::Connector;
 
 /// Interval between probes of the other members.
 const PROBE_INTERVAL: Duration = Duration::from_millis(200);
 /// Timeout of one RPC to another member.
 const ASK_LIMIT: Duration = Duration::from_secs(2);
 
+type Client = RaftClient<tonic::transport::Channel>;
+
 /// Why a call to another member's `JoinHandler` failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum JoinError {
     #[error("invalid address: {0}")]
     InvalidAddress(String),
-    #[error("the authentication proof is not valid gRPC metadata")]
-    InvalidProof,
     #[error("the address belongs to member {0}")]
     OtherMember(String),
     #[error("it is already node {node_id} of cluster {cluster_id}")]
@@ -50,26 +52,31 @@ pub(crate) enum JoinError {
 #[derive(Clone)]
 pub(crate) struct JoinClient {
     pub channels: Arc<Channels>,
-    pub tls: Option<ClientTlsConfig>,
+    pub tls: Option<Connector>,
     pub times: LeaseTimes,
     pub own: String,
     pub secret: ClusterSecret,
 }
 
 impl JoinClient {
-    fn client(&self, address: &str) -> Result<RaftClient<tonic::transport::Channel>, JoinError> {
+    fn client(&self, address: &str) -> Result<Client, JoinError> {
         let channel = self.channels.to(address, self.tls.as_ref(), &self.times);
         channel
             .map(RaftClient::new)
             .map_err(|error| JoinError::InvalidAddress(error.to_string()))
     }
 
-    fn request<T>(
+    async fn call<M, T, F>(
         &self,
         method: &str,
-        to: &str,
-        message: T,
-    ) -> Result<tonic::Request<T>, JoinError> {
+        (to, address): (&str, &str),
+        message: M,
+        send: impl FnMut(Client, Request<M>) -> F,
+    ) -> Result<T, JoinError>
+    where
+        M: Content + Clone,
+        F: Future<Output = Result<tonic::Response<T>, tonic::Status>>,
+    {
         let call = Call {
             cluster_id: "",
             generation: 0,
@@ -77,11 +84,22 @@ impl JoinClient {
             to,
             method,
         };
-        let proof = self.secret.proof(&call);
-        let mut request = tonic::Request::new(message);
-        let proof = proof.parse().map_err(|_| JoinError::InvalidProof)?;
-        request.metadata_mut().insert(PROOF_KEY, proof);
-        Ok(request)
+        let recipient = (self.client(address)?, address);
+        let reply = Box::pin(handshake::call(
+            &self.secret,
+            recipient,
+            call,
+            message,
+            send,
+        ));
+        with_timeout(async { reply.await.inspect_err(|status| self.note_refusal(status)) }).await
+    }
+
+    /// Switches to TLS if the refusal asks for it.
+    pub fn note_refusal(&self, status: &tonic::Status) {
+        if let Some(tls) = &self.tls {
+            tls.note_refusal(status);
+        }
     }
 
     /// Probes the state of member `to`.
@@ -90,9 +108,10 @@ impl JoinClient {
             from: self.own.clone(),
             to: to.to_owned(),
         };
-        let request = self.request("Probe", to, message)?;
-        let mut client = self.client(address)?;
-        let reply = with_timeout(client.probe(request)).await?;
+        let send = |mut client: Client, request: Request<v1::ProbeRequest>| async move {
+            client.probe(request).await
+        };
+        let reply = self.call("Probe", (to, address), message, send).await?;
         if reply.name == to {
             Ok(reply)
         } else {
@@ -131,9 +150,11 @@ impl JoinClient {
             node_id: identity.node_id,
             list_hash: list_hash.unwrap_or_default().to_owned(),
         };
-        let request = self.request("Adopt", to, message)?;
-        let mut client = self.client(address)?;
-        with_timeout(client.adopt(request)).await.map(|_| ())
+        let send = |mut client: Client, request: Request<v1::AdoptRequest>| async move {
+            client.adopt(request).await
+        };
+        self.call("Adopt", (to, address), message, send).await?;
+        Ok(())
     }
 
     async fn ask_to_join(&self, to: &ListedMember, own: &ListedMember, nonce: u64) -> String {
@@ -145,12 +166,10 @@ impl JoinClient {
             nonce,
             kind: format!("{:?}", own.kind).to_lowercase(),
         };
-        let answer = async {
-            let request = self.request("Join", name, message)?;
-            let mut client = self.client(&to.address)?;
-            with_timeout(client.join(request)).await
+        let send = |mut client: Client, request: Request<v1::JoinRequest>| async move {
+            client.join(request).await
         };
-        answer
+        self.call("Join", (name, to.address.as_str()), message, send)
             .await
             .map_or_else(|cause| cause.to_string(), |reply| reply.waiting_for)
     }

@@ -1,5 +1,7 @@
 //! Serves the `Probe`, `Adopt` and `Join` RPCs, through which members form or join the Raft group.
 //!
+//! The gRPC service has authenticated the caller.
+//!
 //! An identity is assigned once, to an empty store, and acknowledged only when it is durable. A
 //! nonce ties it to the process that was probed, so a delayed message cannot assign it to a store
 //! that was wiped in the meantime.
@@ -15,7 +17,6 @@ use tokio::time::Instant;
 use crate::raft::results::Refusal;
 use crate::raft::storage::log_store::LogStore;
 use crate::raft::types::Identity;
-use crate::sys::secret::{Call, ClusterSecret};
 
 use super::{DataDir, GroupStatus, Joiner, MemberList};
 
@@ -61,7 +62,6 @@ pub struct JoinHandler {
 
 pub(in crate::raft) struct JoinState {
     pub own: MemberName,
-    pub secret: ClusterSecret,
     pub list: MemberList,
     pub data_dir: DataDir,
     pub boot_id: String,
@@ -75,7 +75,6 @@ pub(in crate::raft) struct JoinState {
 impl JoinHandler {
     pub(in crate::raft) fn new(
         own: MemberName,
-        secret: ClusterSecret,
         list: MemberList,
         data_dir: DataDir,
         store: LogStore,
@@ -84,7 +83,6 @@ impl JoinHandler {
         let boot_id = crate::raft::boot_id();
         let shared = JoinState {
             own,
-            secret,
             list,
             data_dir,
             boot_id,
@@ -99,18 +97,7 @@ impl JoinHandler {
         }
     }
 
-    /// Authenticates the caller and checks that the request is addressed to this member.
-    fn authenticate(&self, method: &str, from: &str, to: &str, proof: &str) -> Result<(), Refusal> {
-        let call = Call {
-            cluster_id: "",
-            generation: 0,
-            from,
-            to,
-            method,
-        };
-        if !self.shared.secret.verify(&call, proof) {
-            return Err(Refusal::Unauthenticated);
-        }
+    fn check_recipient(&self, to: &str) -> Result<(), Refusal> {
         if to != self.shared.own.as_str() {
             return Err(Refusal::WrongRecipient(format!(
                 "this is member {}, not {to}",
@@ -124,14 +111,9 @@ impl JoinHandler {
     ///
     /// # Errors
     ///
-    /// Authentication failed, or the probe is addressed to another member.
-    pub fn handle_probe(
-        &self,
-        from: &str,
-        to: &str,
-        proof: &str,
-    ) -> Result<ProbeResponse, Refusal> {
-        self.authenticate("Probe", from, to, proof)?;
+    /// The probe is addressed to another member.
+    pub fn handle_probe(&self, to: &str) -> Result<ProbeResponse, Refusal> {
+        self.check_recipient(to)?;
         let identity = self.shared.store.identity();
         Ok(ProbeResponse {
             name: self.shared.own.to_string(),
@@ -149,15 +131,9 @@ impl JoinHandler {
     ///
     /// # Errors
     ///
-    /// Authentication failed, the store is not empty, or the offer does not match this member's
-    /// list.
-    pub async fn handle_adopt(
-        &self,
-        offer: IdentityOffer,
-        to: &str,
-        proof: &str,
-    ) -> Result<(), Refusal> {
-        self.authenticate("Adopt", &offer.from, to, proof)?;
+    /// The offer is for another member, the store is not empty, or the member lists differ.
+    pub async fn handle_adopt(&self, offer: IdentityOffer, to: &str) -> Result<(), Refusal> {
+        self.check_recipient(to)?;
         let _one_at_a_time = self.shared.adopting.lock().await;
         if let Some(known) = self.shared.store.identity() {
             let same = known.cluster_id == offer.identity.cluster_id
@@ -233,9 +209,9 @@ impl JoinHandler {
     ///
     /// # Errors
     ///
-    /// Authentication failed, or this member does not belong to a cluster.
-    pub fn handle_join(&self, joiner: Joiner, to: &str, proof: &str) -> Result<String, Refusal> {
-        self.authenticate("Join", joiner.name.as_str(), to, proof)?;
+    /// The request is for another member, or this one does not belong to a cluster.
+    pub fn handle_join(&self, joiner: Joiner, to: &str) -> Result<String, Refusal> {
+        self.check_recipient(to)?;
         if self.shared.store.identity().is_none() {
             return Err(Refusal::Unavailable(
                 "this member does not belong to a cluster yet".to_owned(),

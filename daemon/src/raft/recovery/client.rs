@@ -10,18 +10,25 @@ use cluster_core::model::cluster::lease::Preset;
 use cluster_core::model::operations::quorum_recovery::RaftGeneration;
 use cluster_proto::v1;
 use cluster_proto::v1::survivors_client::SurvivorsClient;
+use tonic::Request;
 use tonic::transport::Channel;
 
+use crate::peer::handshake::{self, Content};
 use crate::raft::membership::formation::{JoinClient, JoinError};
 use crate::raft::storage::codec;
 use crate::raft::store::ClusterStore;
 use crate::raft::types::Identity;
-use crate::sys::secret::{Call, PROOF_KEY};
+use crate::sys::secret::Call;
 
 /// Longer than a member may take to read the WAL archive.
 const INSPECT_TIMEOUT: Duration = Duration::from_secs(90);
 const INSTALL_TIMEOUT: Duration = Duration::from_secs(60);
 const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The largest request or reply, in bytes. They carry the whole cluster state.
+pub const MAX_MESSAGE_BYTES: usize = 32 << 20;
+
+type Client = SurvivorsClient<Channel>;
 
 /// Why a call failed.
 #[derive(Debug, thiserror::Error)]
@@ -83,9 +90,12 @@ impl SurvivorClient {
             header: Some(self.header(to)),
             lost: lost.iter().map(ToString::to_string).collect(),
         };
-        let request = self.request("InspectSurvivor", to, message)?;
-        let mut client = self.client(address)?;
-        let reply = within(INSPECT_TIMEOUT, client.inspect_survivor(request)).await?;
+        let send = |mut client: Client, request: Request<v1::InspectSurvivorRequest>| async move {
+            client.inspect_survivor(request).await
+        };
+        let recipient = (self.client(address)?, address);
+        let answer = self.call("InspectSurvivor", to, recipient, message, send);
+        let reply = within(INSPECT_TIMEOUT, answer).await?;
         codec::from_json(&reply.survivor).map_err(failed)
     }
 
@@ -103,9 +113,12 @@ impl SurvivorClient {
             header: Some(self.header(to)),
             plan: codec::to_json(plan).map_err(failed)?,
         };
-        let request = self.request("InstallPlan", to, message)?;
-        let mut client = self.client(address)?;
-        within(INSTALL_TIMEOUT, client.install_plan(request)).await?;
+        let send = |mut client: Client, request: Request<v1::InstallPlanRequest>| async move {
+            client.install_plan(request).await
+        };
+        let recipient = (self.client(address)?, address);
+        let answer = self.call("InstallPlan", to, recipient, message, send);
+        within(INSTALL_TIMEOUT, answer).await?;
         Ok(())
     }
 
@@ -123,9 +136,12 @@ impl SurvivorClient {
             generation: self.identity.generation,
             node_id: self.identity.node_id,
         };
-        let request = self.request("CheckGeneration", to, message)?;
-        let mut client = self.client(address)?;
-        let reply = within(CHECK_TIMEOUT, client.check_generation(request)).await?;
+        let send = |mut client: Client, request: Request<v1::CheckGenerationRequest>| async move {
+            client.check_generation(request).await
+        };
+        let recipient = (self.client(address)?, address);
+        let answer = self.call("CheckGeneration", to, recipient, message, send);
+        let reply = within(CHECK_TIMEOUT, answer).await?;
         Ok(reply.superseded_by.map(RaftGeneration))
     }
 
@@ -137,29 +153,35 @@ impl SurvivorClient {
         }
     }
 
-    fn request<T>(
+    async fn call<M, T, F>(
         &self,
         method: &str,
         to: &MemberName,
-        message: T,
-    ) -> Result<tonic::Request<T>, CallError> {
-        let proof = self.join.secret.proof(&Call {
+        recipient: (Client, &str),
+        message: M,
+        send: impl FnMut(Client, Request<M>) -> F,
+    ) -> Result<tonic::Response<T>, tonic::Status>
+    where
+        M: Content + Clone,
+        F: Future<Output = Result<tonic::Response<T>, tonic::Status>>,
+    {
+        let call = Call {
             cluster_id: &self.identity.cluster_id,
             generation: 0,
             from: &self.join.own,
             to: to.as_str(),
             method,
-        });
-        let proof: tonic::metadata::AsciiMetadataValue = proof.parse().map_err(failed)?;
-        let mut request = tonic::Request::new(message);
-        request.metadata_mut().insert(PROOF_KEY, proof);
-        Ok(request)
+        };
+        let secret = &self.join.secret;
+        let reply = Box::pin(handshake::call(secret, recipient, call, message, send)).await;
+        reply.inspect_err(|status| self.join.note_refusal(status))
     }
 
-    fn client(&self, address: &str) -> Result<SurvivorsClient<Channel>, CallError> {
+    fn client(&self, address: &str) -> Result<Client, CallError> {
         let join = &self.join;
         let channel = join.channels.to(address, join.tls.as_ref(), &join.times);
-        channel.map(SurvivorsClient::new).map_err(failed)
+        let client = SurvivorsClient::new(channel.map_err(failed)?);
+        Ok(client.max_decoding_message_size(MAX_MESSAGE_BYTES))
     }
 }
 

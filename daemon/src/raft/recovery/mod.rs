@@ -13,7 +13,7 @@ use openraft::EntryPayload;
 
 use super::store::ClusterStore;
 
-pub use client::{CallError, SurvivorClient};
+pub use client::{CallError, MAX_MESSAGE_BYTES, SurvivorClient};
 pub use directory::RaftDirectory;
 
 /// The end of a member's log, including entries that are not known to be committed.

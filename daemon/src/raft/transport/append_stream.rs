@@ -13,12 +13,14 @@ use std::time::Duration;
 use cluster_proto::v1;
 use cluster_proto::v1::raft_client::RaftClient;
 use tokio::sync::{mpsc, oneshot};
+use tokio_stream::StreamExt as _;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
-use tonic::{Code, Streaming};
+use tonic::{Code, Request, Streaming};
 
-use super::handshake::PROOF_KEY;
+use crate::peer::handshake;
 use crate::raft::boottime;
+use crate::sys::secret::{Call, ClusterSecret};
 use crate::sys::timers::millis;
 
 /// The maximum number of messages queued for one peer. A leader normally has two in flight;
@@ -34,14 +36,23 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The sequence number of a message that needs no reply.
 pub const NO_REPLY: u64 = 0;
 
+/// The method name that a stream is signed for.
+pub const METHOD: &str = "AppendStream";
+
 type Answer = io::Result<v1::RaftReply>;
+type OpenStream = (
+    mpsc::Sender<v1::AppendStreamRequest>,
+    Streaming<v1::AppendStreamReply>,
+);
 
 /// The parameters for opening a stream.
 pub struct StreamTarget {
     /// The channel to the peer.
     pub channel: Channel,
-    /// The authentication proof.
-    pub proof: String,
+    /// The peer's address.
+    pub address: String,
+    /// The cluster secret.
+    pub secret: ClusterSecret,
 }
 
 /// This process's append streams: one per node and address, opened on first use.
@@ -135,10 +146,11 @@ struct StreamTask {
 impl StreamTask {
     async fn run(mut self, mut inbox: mpsc::Receiver<QueuedMessage>) {
         while let Some(first) = inbox.recv().await {
-            let (sender, messages) = mpsc::channel(QUEUE_DEPTH);
-            self.enqueue(first, &sender);
-            let end_status = match self.open(messages).await {
-                Ok(answers) => self.forward(&mut inbox, &sender, answers).await,
+            let Some(first) = self.number(first) else {
+                continue;
+            };
+            let end_status = match self.open(first).await {
+                Ok((sender, answers)) => self.forward(&mut inbox, &sender, answers).await,
                 Err(status) => status,
             };
             if end_status.code() == Code::Unimplemented {
@@ -152,18 +164,32 @@ impl StreamTask {
         }
     }
 
-    async fn open(
-        &self,
-        messages: mpsc::Receiver<v1::AppendStreamRequest>,
-    ) -> Result<Streaming<v1::AppendStreamReply>, tonic::Status> {
-        let mut request = tonic::Request::new(ReceiverStream::new(messages));
-        let proof = self.target.proof.parse();
-        let proof = proof.map_err(|_| {
-            tonic::Status::internal("the authentication proof is not valid gRPC metadata")
-        })?;
-        request.metadata_mut().insert(PROOF_KEY, proof);
-        let mut client = RaftClient::new(self.target.channel.clone());
-        Ok(client.append_stream(request).await?.into_inner())
+    /// Opens a stream that begins with `first`, and is signed for its sender and recipient.
+    async fn open(&self, first: v1::AppendStreamRequest) -> Result<OpenStream, tonic::Status> {
+        let header = first.request.clone().unwrap_or_default();
+        let (from, to) = (header.from.to_string(), header.to.to_string());
+        let call = Call {
+            cluster_id: &header.cluster_id,
+            generation: header.generation,
+            from: &from,
+            to: &to,
+            method: METHOD,
+        };
+        let send = move |mut client: RaftClient<Channel>, request: Request<()>| {
+            let (sender, rest) = mpsc::channel::<v1::AppendStreamRequest>(QUEUE_DEPTH);
+            let messages = tokio_stream::once(first.clone()).chain(ReceiverStream::new(rest));
+            let (metadata, extensions, ()) = request.into_parts();
+            let request = Request::from_parts(metadata, extensions, messages);
+            async move {
+                let response = client.append_stream(request).await;
+                response.map(|response| response.map(|answers| (sender, answers)))
+            }
+        };
+        let target = &self.target;
+        let client = RaftClient::new(target.channel.clone());
+        let recipient = (client, target.address.as_str());
+        let response = handshake::call(&target.secret, recipient, call, (), send).await?;
+        Ok(response.into_inner())
     }
 
     /// Forwards messages and replies until the stream ends, and returns why it ended.
@@ -206,24 +232,33 @@ impl StreamTask {
     /// Puts a message on the stream, unless its caller has stopped waiting. If the stream is full
     /// the message is dropped, which closes its reply channel.
     fn enqueue(&mut self, queued: QueuedMessage, sender: &mpsc::Sender<v1::AppendStreamRequest>) {
+        let Some(message) = self.number(queued) else {
+            return;
+        };
+        let number = message.number;
+        if sender.try_send(message).is_err() {
+            self.waiting.remove(&number);
+        }
+    }
+
+    /// Numbers a message and awaits its reply. `None` if its caller has stopped waiting.
+    fn number(&mut self, queued: QueuedMessage) -> Option<v1::AppendStreamRequest> {
         self.waiting.retain(|_, answer| !answer.is_closed());
         let QueuedMessage { request, answer } = queued;
-        let number = match &answer {
-            Some(answer) if answer.is_closed() => return,
-            Some(_) => self.next,
+        let number = match answer {
+            Some(answer) if answer.is_closed() => return None,
+            Some(answer) => {
+                let number = self.next;
+                self.next += 1;
+                self.waiting.insert(number, answer);
+                number
+            }
             None => NO_REPLY,
         };
-        let message = v1::AppendStreamRequest {
+        Some(v1::AppendStreamRequest {
             number,
             request: Some(request),
-        };
-        let is_sent = sender.try_send(message).is_ok();
-        if let Some(answer) = answer {
-            self.next += 1;
-            if is_sent {
-                self.waiting.insert(number, answer);
-            }
-        }
+        })
     }
 }
 
@@ -244,7 +279,8 @@ mod tests {
         let endpoint = Endpoint::from_shared(format!("http://{address}")).expect("a valid address");
         let opening = StreamTarget {
             channel: endpoint.connect_lazy(),
-            proof: "00".to_owned(),
+            address: address.to_string(),
+            secret: ClusterSecret::new(b"secret"),
         };
         AppendStreams::default().to(1, &address.to_string(), || opening)
     }
@@ -266,7 +302,8 @@ mod tests {
         let mut task = StreamTask {
             target: StreamTarget {
                 channel: Endpoint::from_static("http://127.0.0.1:1").connect_lazy(),
-                proof: "00".to_owned(),
+                address: "127.0.0.1:1".to_owned(),
+                secret: ClusterSecret::new(b"secret"),
             },
             not_before: Arc::clone(&stream.not_before),
             waiting: BTreeMap::new(),

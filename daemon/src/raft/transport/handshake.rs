@@ -1,7 +1,4 @@
-//! Peer authentication with the cluster secret, and the latest store mark seen from each peer.
-//!
-//! Authentication keeps out unknown hosts and other clusters. It does not cover the message body,
-//! so it is no substitute for TLS.
+//! The latest store mark seen from each peer. Authentication is in [`crate::peer::handshake`].
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};

@@ -1,24 +1,28 @@
 //! Validates incoming Raft messages before passing them to openraft.
 //!
-//! A member answers only authenticated messages addressed to the node id in its store, for its own
-//! cluster and generation. openraft counts even a conflict response as an acknowledgement, so a
-//! wiped store must not answer at all: it has no id, and no Raft instance is attached.
+//! The gRPC service has authenticated them. A member answers only messages addressed to the node id
+//! in its store, for its own cluster and generation, and none from a removed node.
+//!
+//! openraft counts even a conflict response as an acknowledgement, so a wiped store must not answer
+//! at all: it has no id, and no Raft instance is attached.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
+use cluster_core::model::{Member, MemberName, NodeId};
 use openraft::raft::{AppendEntriesRequest, InstallSnapshotRequest, VoteRequest};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::handshake::{Call, ClusterSecret};
+use super::handshake::ClusterSecret;
 use super::network::{Method, TransportContext};
 use crate::raft::membership::{GroupStatus, JoinHandler};
 use crate::raft::storage::codec;
 use crate::raft::storage::codec::CodecError;
 use crate::raft::storage::mark::StoreMark;
+use crate::raft::storage::state_machine::AppliedState;
 use crate::raft::types::{Raft, TypeConfig};
 
 pub use crate::raft::results::Refusal;
@@ -45,8 +49,6 @@ pub struct Incoming {
     pub seen: StoreMark,
     /// The encoded openraft message.
     pub payload: Vec<u8>,
-    /// The caller's authentication proof.
-    pub proof: String,
 }
 
 /// The reply to a Raft message.
@@ -80,6 +82,8 @@ pub struct Attached {
     pub raft: Raft,
     /// The shared transport state.
     pub links: Arc<TransportContext>,
+    /// The applied cluster state.
+    pub applied: watch::Receiver<Arc<AppliedState>>,
     /// Vote requests are refused until this time, because openraft forgets its leader lease on
     /// restart.
     pub refuse_votes_until: Instant,
@@ -125,6 +129,19 @@ impl Inbox {
 
     /// Starts passing messages to `attached`.
     pub fn attach(&self, attached: Attached) {
+        let replay = self.secret.replay();
+        replay.set_node(attached.links.identity.node_id);
+        if requires_replay_protection(&attached.applied.borrow()) {
+            replay.require();
+        } else {
+            let (secret, mut applied) = (self.secret.clone(), attached.applied.clone());
+            tokio::spawn(async move {
+                let required = applied.wait_for(|applied| requires_replay_protection(applied));
+                if required.await.is_ok() {
+                    secret.replay().require();
+                }
+            });
+        }
         *self
             .attached
             .write()
@@ -148,22 +165,21 @@ impl Inbox {
         &self.secret
     }
 
-    /// Handles one message.
+    /// Whether the caller `name` with this node id is known to have been removed or replaced.
+    pub fn has_removed(&self, name: &MemberName, node: NodeId) -> bool {
+        let attached = self.attached.read().unwrap_or_else(PoisonError::into_inner);
+        attached.as_ref().is_some_and(|attached| {
+            let applied = attached.applied.borrow();
+            applied.state.has_removed(name, Some(node))
+        })
+    }
+
+    /// Handles one authenticated message.
     ///
     /// # Errors
     ///
     /// [`Refusal`].
     pub async fn handle(&self, incoming: Incoming) -> Result<Outgoing, Refusal> {
-        let call = Call {
-            cluster_id: &incoming.cluster_id,
-            generation: incoming.generation,
-            from: &incoming.from.to_string(),
-            to: &incoming.to.to_string(),
-            method: incoming.method.name(),
-        };
-        if !self.secret.verify(&call, &incoming.proof) {
-            return Err(Refusal::Unauthenticated);
-        }
         let attached = self
             .attached
             .read()
@@ -226,6 +242,12 @@ impl Attached {
                 own.node_id, incoming.to
             )));
         }
+        if self.has_removed_node(incoming.from) {
+            return Err(Refusal::WrongRecipient(format!(
+                "node {} has been removed from this cluster",
+                incoming.from
+            )));
+        }
         self.links
             .check_own_mark(incoming.from, incoming.seen)
             .map_err(|error| Refusal::Failed(error.to_string()))?;
@@ -234,6 +256,26 @@ impl Attached {
             self.check_vote(incoming.from)?;
         }
         Ok(())
+    }
+
+    /// An unknown node may be a leader that joined while this member was away. A node's id is the
+    /// index of the entry that added it, so it is known to be removed only once that is applied.
+    fn has_removed_node(&self, node: u64) -> bool {
+        let applied = Arc::clone(&self.applied.borrow());
+        let id = NodeId(node);
+        let has_id = |member: &Member| member.node == id || member.joining == Some(id);
+        if applied.state.identity.is_none()
+            || applied.index < node
+            || applied.state.members.values().any(has_id)
+        {
+            return false;
+        }
+        // It may lead until the membership without it is committed.
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow();
+        let config = &metrics.membership_config;
+        let is_committed = config.log_id().is_some_and(|at| at.index <= applied.index);
+        is_committed && config.membership().get_node(&node).is_none()
     }
 
     fn check_vote(&self, from: u64) -> Result<(), Refusal> {
@@ -309,6 +351,10 @@ impl Attached {
             Refusal::Undecodable(cause)
         })
     }
+}
+
+fn requires_replay_protection(applied: &AppliedState) -> bool {
+    applied.state.security.peers.requires_replay_protection
 }
 
 fn encode_reply<T: Serialize>(answer: &T) -> Result<Vec<u8>, Refusal> {

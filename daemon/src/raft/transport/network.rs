@@ -24,17 +24,20 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
-use tonic::transport::{Channel, ClientTlsConfig};
+use tonic::transport::Channel;
 
-use super::append_stream::{AppendStream, AppendStreams, StreamTarget};
+use super::append_stream::{self, AppendStream, AppendStreams, StreamTarget};
 use super::check_quorum::QuorumMonitor;
-use super::handshake::{Call, ClusterSecret, PROOF_KEY, SeenMarks};
+use super::handshake::{Call, ClusterSecret, SeenMarks};
+use crate::peer::handshake;
 use crate::raft::channels::Channels;
 use crate::raft::failure::Failure;
+use crate::raft::size;
 use crate::raft::storage::codec;
 use crate::raft::storage::log_store::LogStore;
 use crate::raft::storage::mark::StoreMark;
 use crate::raft::types::{Identity, LogId, PeerNode, TypeConfig, Vote, empty_append};
+use crate::sys::tls::Connector;
 
 /// Lets tests drop messages between two nodes.
 pub trait LinkFaults: Send + Sync + 'static {
@@ -49,7 +52,7 @@ pub struct TransportContext {
     /// The cluster secret.
     pub secret: ClusterSecret,
     /// The TLS configuration for peer connections, if any.
-    pub tls: Option<ClientTlsConfig>,
+    pub tls: Option<Connector>,
     /// The timing preset.
     pub times: LeaseTimes,
     /// The local log store, for its mark.
@@ -129,17 +132,6 @@ impl TransportContext {
         Err(error)
     }
 
-    /// The authentication proof for a call to `target`.
-    fn proof(&self, target: u64, method: Method) -> String {
-        self.secret.proof(&Call {
-            cluster_id: &self.identity.cluster_id,
-            generation: self.identity.generation,
-            from: &self.identity.node_id.to_string(),
-            to: &target.to_string(),
-            method: method.name(),
-        })
-    }
-
     fn delivers(&self, from: u64, to: u64) -> bool {
         self.faults
             .as_ref()
@@ -166,8 +158,11 @@ impl RaftNetworkFactory<TypeConfig> for Network {
 pub struct PeerClient {
     links: Arc<TransportContext>,
     target: u64,
+    address: String,
     connection: Result<(Channel, AppendStream), ChannelError>,
     last_acknowledged: Arc<Mutex<Option<SentEntries>>>,
+    /// Locked while a message larger than a batch is in flight, so that copies do not pile up.
+    large_message: Arc<tokio::sync::Mutex<()>>,
 }
 
 /// Identifies a range of entries sent under a vote.
@@ -208,7 +203,7 @@ impl Method {
     pub fn name(self) -> &'static str {
         match self {
             Method::AppendEntries => "AppendEntries",
-            Method::AppendStream => "AppendStream",
+            Method::AppendStream => append_stream::METHOD,
             Method::Vote => "Vote",
             Method::InstallSnapshot => "InstallSnapshot",
         }
@@ -237,18 +232,20 @@ impl PeerClient {
                 cause: Arc::new(error),
             });
         let connection = channel.map(|channel| {
-            let proof = links.proof(target, Method::AppendStream);
             let stream = links.streams.to(target, &node.address, || StreamTarget {
                 channel: channel.clone(),
-                proof,
+                address: node.address.clone(),
+                secret: links.secret.clone(),
             });
             (channel, stream)
         });
         PeerClient {
             links,
             target,
+            address: node.address.clone(),
             connection,
             last_acknowledged: Arc::default(),
+            large_message: Arc::default(),
         }
     }
 
@@ -341,6 +338,9 @@ impl PeerClient {
             return Err(self.timed_out(method, limit));
         }
         let payload = codec::to_json(message).map_err(|error| unreachable(&error))?;
+        let transfer = size::transfer_time(payload.len());
+        let _sending = transfer.and_then(|_| self.large_message.try_lock().ok());
+        let limit = limit + transfer.unwrap_or_default();
         let reply = match tokio::time::timeout(limit, self.send(method, payload)).await {
             Err(_elapsed) => return Err(self.timed_out(method, limit)),
             Ok(Err(error)) => return Err(unreachable(&error)),
@@ -387,16 +387,27 @@ impl PeerClient {
         if method == Method::AppendEntries && stream.is_supported() {
             return stream.send(message).await;
         }
-        let mut client = RaftClient::new(channel);
-        let mut request = tonic::Request::new(message);
-        let proof = self.links.proof(self.target, method);
-        let proof = proof.parse().map_err(io::Error::other)?;
-        request.metadata_mut().insert(PROOF_KEY, proof);
-        let reply = match method {
-            Method::AppendEntries | Method::AppendStream => client.append_entries(request).await,
-            Method::Vote => client.vote(request).await,
-            Method::InstallSnapshot => client.install_snapshot(request).await,
+        let own = &self.links.identity;
+        let (from, to) = (own.node_id.to_string(), self.target.to_string());
+        let call = Call {
+            cluster_id: &own.cluster_id,
+            generation: own.generation,
+            from: &from,
+            to: &to,
+            method: method.name(),
         };
+        let send = move |mut client: RaftClient<Channel>,
+                         request: tonic::Request<v1::RaftRequest>| async move {
+            match method {
+                Method::AppendEntries | Method::AppendStream => {
+                    client.append_entries(request).await
+                }
+                Method::Vote => client.vote(request).await,
+                Method::InstallSnapshot => client.install_snapshot(request).await,
+            }
+        };
+        let recipient = (RaftClient::new(channel), self.address.as_str());
+        let reply = handshake::call(&self.links.secret, recipient, call, message, send).await;
         reply
             .map(tonic::Response::into_inner)
             .map_err(io::Error::other)
@@ -435,6 +446,9 @@ impl RaftNetwork<TypeConfig> for PeerClient {
         }
         if self.is_acknowledged(&message) {
             return Ok(AppendEntriesResponse::Success);
+        }
+        if self.large_message.try_lock().is_err() {
+            return Err(unreachable(&io::Error::other("still sending an entry")));
         }
         let limit = option.hard_ttl();
         match tokio::time::timeout(limit, self.append(message)).await {

@@ -1,0 +1,98 @@
+//! Applies the commands that change how members and sites authenticate each other.
+
+use crate::change::command::Rejected;
+use crate::change::command::security::peers::PeersCommand;
+use crate::change::context::{Applied, EntryContext, changed};
+use crate::model::{ClusterState, Member};
+
+pub(super) fn apply(
+    state: &mut ClusterState,
+    _at: EntryContext,
+    command: &PeersCommand,
+) -> Result<Applied, Rejected> {
+    match command {
+        PeersCommand::RequireReplayProtection { nodes } => {
+            let is_checked =
+                |member: &Member| member.joining.is_none() && nodes.contains(&member.node);
+            if !state.members.values().all(is_checked) {
+                return Err(Rejected::Refused(
+                    "the version of a new member is not known yet".to_owned(),
+                ));
+            }
+            let is_required = &mut state.security.peers.requires_replay_protection;
+            Ok(changed(!std::mem::replace(is_required, true)))
+        }
+        PeersCommand::ReplaceSiteKey { old, new } => match &mut state.site.pairing {
+            Some(pairing) if pairing.other_key == *old => {
+                pairing.other_key.clone_from(new);
+                Ok(changed(old != new))
+            }
+            Some(_) | None => Err(Rejected::Refused(
+                "stale command: the pairing has changed".to_owned(),
+            )),
+        },
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::model::{Addresses, MemberKind, MemberName, NodeId, Tags};
+
+    const AT: EntryContext = EntryContext {
+        index: 9,
+        unix_ms: 0,
+    };
+
+    fn name(text: &str) -> MemberName {
+        text.parse().expect("a valid name")
+    }
+
+    fn with_member(node: u64, joining: Option<u64>) -> ClusterState {
+        let member = Member {
+            node: NodeId(node),
+            kind: MemberKind::Database,
+            addresses: Addresses::default(),
+            tags: Tags::default(),
+            incarnation: None,
+            joining: joining.map(NodeId),
+        };
+        let mut state = ClusterState::default();
+        state.members.insert(name("a"), member);
+        state
+    }
+
+    fn require(state: &mut ClusterState) -> Result<Applied, Rejected> {
+        let nodes = [NodeId(5)].into();
+        apply(state, AT, &PeersCommand::RequireReplayProtection { nodes })
+    }
+
+    #[test]
+    fn replay_protection_waits_for_a_member_of_unknown_version() {
+        for mut state in [with_member(8, None), with_member(5, Some(8))] {
+            assert!(require(&mut state).is_err());
+            assert!(state.security.is_empty());
+        }
+        let mut state = with_member(5, None);
+        assert_eq!(require(&mut state), Ok(Applied::Changed));
+        assert_eq!(require(&mut state), Ok(Applied::Unchanged));
+        assert!(state.history.is_empty());
+    }
+
+    #[test]
+    fn only_a_member_known_to_be_removed_or_replaced_loses_access() {
+        let mut state = with_member(5, None);
+        state.security.peers.record_removal(&name("b"));
+        assert!(state.security.is_empty(), "older members would diverge");
+        require(&mut state).expect("applied");
+        state.security.peers.record_removal(&name("a"));
+        state.security.peers.record_removal(&name("b"));
+
+        assert!(state.has_removed(&name("b"), None));
+        assert!(!state.has_removed(&name("c"), Some(NodeId(2))));
+        assert!(state.has_removed(&name("a"), Some(NodeId(1))));
+        for node in [None, Some(NodeId(5)), Some(NodeId(8))] {
+            assert!(!state.has_removed(&name("a"), node));
+        }
+    }
+}

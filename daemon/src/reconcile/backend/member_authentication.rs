@@ -1,0 +1,74 @@
+//! The leader's proposals about authentication: requiring replay protection, and following the key
+//! of the paired site.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use cluster_core::change::command::SecurityCommand;
+use cluster_core::change::command::security::peers::PeersCommand;
+use cluster_core::change::feature;
+use cluster_core::model::site::Pairing;
+use tokio::sync::watch;
+
+use super::Backend;
+use crate::sys::timers;
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+impl Backend {
+    /// Requires replay protection as soon as every member supports it, and then returns.
+    pub async fn require_replay_protection(self: Arc<Self>, mut shutdown: watch::Receiver<bool>) {
+        loop {
+            tokio::select! {
+                _ = shutdown.wait_for(|stop| *stop) => return,
+                () = timers::sleep(CHECK_INTERVAL) => {}
+            }
+            let state = Arc::clone(&self.store.state().state);
+            if state.security.peers.requires_replay_protection {
+                return;
+            }
+            if state.identity.is_none() || !self.is_ready_leader() {
+                continue;
+            }
+            let reports = self.reports.with_ages();
+            // The report of a replaced host says nothing about its successor.
+            let is_supported = state.members.iter().all(|(name, member)| {
+                let has_reported = reports.get(name).is_some_and(|received| {
+                    received.report.node == member.node
+                        && received.report.health.feature_version >= Some(feature::SECURITY)
+                });
+                member.joining.is_none() && (has_reported || !state.security.is_empty())
+            });
+            if is_supported {
+                let nodes = state.members.values().map(|member| member.node).collect();
+                let command = PeersCommand::RequireReplayProtection { nodes };
+                if self.try_propose(command).await {
+                    tracing::info!("calls between members now require replay protection");
+                }
+            }
+        }
+    }
+
+    /// Stores the key that the paired site has announced after a rotation of its cluster secret.
+    pub(super) async fn follow_site_key(&self, pairing: &Pairing, key: String) {
+        // A changed pairing discards the latest report, which a change of roles depends on.
+        if !self.is_ready_leader() || self.is_any_site_changing_role() {
+            return;
+        }
+        let command = PeersCommand::ReplaceSiteKey {
+            old: pairing.other_key.clone(),
+            new: key,
+        };
+        self.try_propose(command).await;
+    }
+
+    /// The caller tries again on its next iteration.
+    async fn try_propose(&self, command: PeersCommand) -> bool {
+        let proposal = self.propose_here(SecurityCommand::Peers(command).into());
+        let result = Box::pin(proposal).await;
+        if let Err(error) = &result {
+            tracing::debug!(%error, "could not update the authentication of members or sites");
+        }
+        result.is_ok()
+    }
+}
