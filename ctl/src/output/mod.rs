@@ -6,12 +6,14 @@ pub mod view;
 use std::io::{self, IsTerminal as _, Write as _};
 use std::ops::ControlFlow;
 
+use cluster_core::model::terminal::escape;
 use comfy_table::presets::ASCII_FULL_CONDENSED;
 use comfy_table::{Cell, CellAlignment, LineStyle, Row, Table};
 use console::Style;
 
 use crate::cli::Format;
 use crate::exit::CliError;
+use crate::terminal;
 
 /// The result of a command, in every output format.
 #[derive(Clone, Debug, PartialEq)]
@@ -81,6 +83,7 @@ pub fn write_chunk(text: &str) -> Result<ControlFlow<()>, CliError> {
 }
 
 fn print(text: &str) -> io::Result<()> {
+    let text = terminal::escape(text);
     let mut out = io::stdout().lock();
     out.write_all(text.as_bytes()).and_then(|()| out.flush())
 }
@@ -110,10 +113,8 @@ impl Paint {
     }
 
     fn with(self, style: Style, text: &str) -> String {
-        style
-            .force_styling(self.is_enabled)
-            .apply_to(text)
-            .to_string()
+        let styled = style.force_styling(self.is_enabled).apply_to(escape(text));
+        terminal::keep_colors(&styled.to_string())
     }
 
     /// Styles a heading.
@@ -158,11 +159,11 @@ pub fn table(title: &str, columns: &[(&str, Align)], rows: &[Vec<String>], paint
     table.set_header(
         columns
             .iter()
-            .map(|(name, _)| Cell::new(name))
+            .map(|(name, _)| Cell::new(escape(name)))
             .collect::<Vec<_>>(),
     );
     for row in rows {
-        let cells = row.iter().map(|text| colour(Cell::new(text), text));
+        let cells = row.iter().map(|text| colour(Cell::new(escape(text)), text));
         table.add_row(Row::from(cells.collect::<Vec<_>>()));
     }
     for (column, (_, align)) in table.column_iter_mut().zip(columns) {
@@ -173,7 +174,7 @@ pub fn table(title: &str, columns: &[(&str, Align)], rows: &[Vec<String>], paint
     }
     let mut text: Vec<String> = table.lines().collect();
     if let (false, Some(line)) = (title.is_empty(), text.first_mut()) {
-        let head = format!("+ {title} ");
+        let head = format!("+ {} ", escape(title));
         let rest: String = line.chars().skip(head.chars().count()).collect();
         *line = if rest.is_empty() {
             format!("{head}+")
@@ -182,7 +183,7 @@ pub fn table(title: &str, columns: &[(&str, Align)], rows: &[Vec<String>], paint
         };
     }
     text.push(String::new());
-    text.join("\n")
+    terminal::keep_colors(&text.join("\n"))
 }
 
 /// Colors a cell that contains a known state or role.

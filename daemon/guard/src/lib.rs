@@ -2,8 +2,8 @@
 //!
 //! The binary is a single-threaded process with one poll loop. The daemon uses part of this
 //! library: the messages (`protocol`), the lease clock (`clock`), the PostgreSQL account
-//! (`privileges`), log priorities (`journal`) and the only module with `unsafe` code (`sys`). The
-//! other modules are public only for the binary and its tests.
+//! (`privileges`), root's path resolution (`links`), log priorities (`journal`) and the only module
+//! with `unsafe` code (`sys`). The other modules are public only for the binary and its tests.
 //!
 //! Between the deadline and the kill, the guard must not open a file on disk, write a log line or
 //! allocate more than a list of pids.
@@ -15,6 +15,7 @@ pub mod connection;
 pub mod guard;
 pub mod journal;
 pub mod kill;
+pub mod links;
 pub mod locks;
 pub mod log;
 pub mod mutants;
@@ -30,3 +31,7 @@ pub mod sys;
 pub mod tools;
 pub mod unmanaged;
 pub mod watchdog;
+
+#[cfg(test)]
+#[path = "../../../tests/fuzz/mutation.rs"]
+mod mutation;

@@ -5,10 +5,10 @@ use std::io::{self, Read, Seek, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
-use nix::libc;
 use rustix::fs::{FlockOperation, flock};
 
 use crate::arguments::Arguments;
+use crate::links;
 use crate::processes::DirectoryId;
 
 /// Why a lock could not be taken.
@@ -38,15 +38,15 @@ pub struct Locks {
 impl Locks {
     pub(crate) fn take(arguments: &Arguments) -> Result<Self, LockError> {
         let path = lock_path(&arguments.socket);
-        let file = OpenOptions::new()
+        let mut options = OpenOptions::new();
+        options
             .read(true)
             .write(true)
             .create(true)
             .truncate(false)
-            .mode(0o600)
-            .custom_flags(libc::O_NOFOLLOW)
-            .open(&path)
-            .map_err(LockError::File)?;
+            .mode(0o600);
+        let file =
+            links::open(&path, &mut options, Some(&arguments.account)).map_err(LockError::File)?;
         if flock(&file, FlockOperation::NonBlockingLockExclusive).is_err() {
             return Err(LockError::Listening(arguments.socket.clone()));
         }
@@ -82,11 +82,12 @@ impl Locks {
         Ok(())
     }
 
-    /// The control group path that the previous guard recorded in the lock file.
+    /// The control group path that the previous guard recorded in the lock file. PostgreSQL's user
+    /// may be able to replace that file, so any other kind of path is ignored.
     pub(crate) fn earlier_cgroup(&mut self) -> Option<PathBuf> {
         let mut text = String::new();
         self.file.read_to_string(&mut text).ok()?;
-        Some(text.lines().next()?.strip_prefix("cgroup ")?.into())
+        links::control_group(Path::new(text.lines().next()?.strip_prefix("cgroup ")?))
     }
 
     pub(crate) fn record_cgroup(&mut self, cgroup: Option<&Path>) -> io::Result<()> {

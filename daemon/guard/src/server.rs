@@ -3,10 +3,8 @@
 //! A client that does not read is disconnected once its output buffer grows too large. An overlong
 //! or malformed line gets an error reply, and the connection stays open.
 
-use std::fs;
 use std::io::{self, ErrorKind, Read, Write};
 use std::os::fd::AsFd;
-use std::os::unix::fs::{PermissionsExt, chown};
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::Path;
 use std::time::Duration;
@@ -14,6 +12,7 @@ use std::time::Duration;
 use rustix::event::{PollFd, PollFlags};
 use rustix::net::sockopt::socket_peercred;
 
+use crate::links;
 use crate::log_line;
 use crate::privileges::Account;
 use crate::protocol::{self, Event, GuardLine, LINE_LIMIT, RequestLine};
@@ -77,13 +76,7 @@ impl Server {
     ///
     /// The socket could not be created, or its owner or mode could not be set.
     pub fn listen(path: &Path, owner: &Account) -> io::Result<Self> {
-        match fs::remove_file(path) {
-            Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
-            Ok(()) | Err(_) => {}
-        }
-        let listener = UnixListener::bind(path)?;
-        fs::set_permissions(path, fs::Permissions::from_mode(0o600))?;
-        chown(path, Some(owner.uid.as_raw()), Some(owner.gid.as_raw()))?;
+        let listener = links::listen(path, owner)?;
         listener.set_nonblocking(true)?;
         let allowed = vec![
             0,

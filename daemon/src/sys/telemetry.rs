@@ -10,6 +10,8 @@ use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, TryLockError};
 
+use cluster_core::model::settings::secrets::mask_message;
+use cluster_core::model::terminal::escape;
 use clusterd_guard::journal::{self, Priority};
 use tracing::field::{Field, Visit};
 use tracing::{Event, Subscriber};
@@ -235,8 +237,9 @@ fn parse_level(level: &str) -> Result<EnvFilter, Error> {
 
 /// Prints an error to stderr without the logging system, which may not be set up.
 pub fn print_error(error: impl fmt::Display) {
+    let line = escape(&format!("clusterd: {error}\n"));
     // There is nowhere to report a failure.
-    let _ = journal::write(Priority::Error, format!("clusterd: {error}\n").as_bytes());
+    let _ = journal::write(Priority::Error, line.as_bytes());
 }
 
 /// Formats an error with all its causes, as in `could not start: read control file: No such file`.
@@ -266,6 +269,18 @@ struct LineFormatter {
 struct Fields {
     message: String,
     others: Vec<(&'static str, serde_json::Value)>,
+}
+
+impl Fields {
+    /// Errors from PostgreSQL may quote the value of a parameter.
+    fn mask_secrets(&mut self) {
+        self.message = mask_message(&self.message);
+        for (_, value) in &mut self.others {
+            if let serde_json::Value::String(text) = value {
+                *text = mask_message(text);
+            }
+        }
+    }
 }
 
 impl Visit for Fields {
@@ -318,6 +333,7 @@ where
     ) -> fmt::Result {
         let mut fields = Fields::default();
         event.record(&mut fields);
+        fields.mask_secrets();
         let has_field = |name: &str| fields.others.iter().any(|(other, _)| *other == name);
         let mut context_fields: Vec<(&str, serde_json::Value)> = Vec::new();
         if !has_field("member") {
@@ -345,10 +361,12 @@ where
             fields: &fields,
             context: &context_fields,
         };
+        let mut text = String::new();
         match self.style {
-            Style::Text => line.write_text(&mut writer),
-            Style::Json => line.write_json(&mut writer),
+            Style::Text => line.write_text(&mut Writer::new(&mut text))?,
+            Style::Json => line.write_json(&mut Writer::new(&mut text))?,
         }
+        writer.write_str(&escape(&text))
     }
 }
 

@@ -1,21 +1,29 @@
-//! `doctor`: every failover readiness check, with a remedy for each problem.
+//! `doctor`: every failover readiness check, with a remedy for each problem, and advice on weak
+//! security settings.
 
 use std::fmt::Write as _;
+use std::time::Duration;
 
 use cluster_core::model::cluster::check::is_advisory;
 use cluster_proto::v1;
 
+use crate::cli::Format;
+use crate::client::Client;
 use crate::commands::Context;
 use crate::exit::{CliError, ExitKind};
 use crate::output::view::{CheckView, StatusView};
 use crate::output::{Paint, Report};
+
+/// Advice must not hold up `doctor` for long while a member is down.
+const ADVICE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Prints the checks.
 ///
 /// # Errors
 /// No member responds, or a check that is not advisory does not pass.
 pub async fn run(context: &Context) -> Result<(), CliError> {
-    let mut status = context.status().await?;
+    let reply = context.client.status().await?;
+    let mut status = StatusView::from(&reply);
     if status.checks.is_empty() {
         status.checks.push(CheckView::from(&v1::Check {
             name: "daemon".to_owned(),
@@ -25,7 +33,13 @@ pub async fn run(context: &Context) -> Result<(), CliError> {
             remedy: "upgrade it, or name an upgraded member with --endpoints".to_owned(),
         }));
     }
-    context.write(&render(&status, context.paint))?;
+    let mut report = render(&status, context.paint);
+    // A TSV row could not be told from a check.
+    if context.global.output != Format::Tsv {
+        let advice = collect_advice(&context.client, &reply).await;
+        add_advice(&mut report, &advice, context.paint);
+    }
+    context.write(&report)?;
     let all = &status.checks;
     match all.iter().filter(|check| !is_ready(check)).count() {
         0 => Ok(()),
@@ -34,6 +48,77 @@ pub async fn run(context: &Context) -> Result<(), CliError> {
             format!("{count} of {} checks did not pass", all.len()),
         )),
     }
+}
+
+/// The security advice of the members. Each judges its own configuration file.
+#[derive(Default)]
+struct Advice {
+    /// Each finding, with the members that report it.
+    findings: Vec<(v1::Advisory, Vec<String>)>,
+    /// The members that did not answer, or whose release gives no advice.
+    unchecked: Vec<String>,
+}
+
+impl Advice {
+    fn add(&mut self, member: &str, status: Option<&v1::Status>) {
+        let Some(advice) = status.and_then(|status| status.security_advice.as_ref()) else {
+            self.unchecked.push(member.to_owned());
+            return;
+        };
+        for advisory in &advice.advisories {
+            match self.findings.iter_mut().find(|(known, _)| known == advisory) {
+                Some((_, members)) => members.push(member.to_owned()),
+                None => self.findings.push((advisory.clone(), vec![member.to_owned()])),
+            }
+        }
+    }
+}
+
+async fn collect_advice(client: &Client, status: &v1::Status) -> Advice {
+    let mut advice = Advice::default();
+    advice.add(&status.answered_by, Some(status));
+    let others = status.members.iter();
+    let mut requests = Vec::new();
+    for member in others.filter(|member| member.name != status.answered_by) {
+        let client = client.clone();
+        let address = member.addresses.clone().unwrap_or_default().peer;
+        let request = tokio::spawn(async move {
+            let reply = tokio::time::timeout(ADVICE_TIMEOUT, client.status_of(&address)).await;
+            reply.ok().and_then(Result::ok)
+        });
+        requests.push((&member.name, request));
+    }
+    for (name, request) in requests {
+        advice.add(name, request.await.ok().flatten().as_ref());
+    }
+    advice
+}
+
+fn add_advice(report: &mut Report, advice: &Advice, paint: Paint) {
+    let human = &mut report.human;
+    if !advice.findings.is_empty() || !advice.unchecked.is_empty() {
+        let title = paint.heading("Security advice (does not affect readiness)");
+        let _ = writeln!(human, "\n{title}");
+    }
+    let mut advisories = Vec::new();
+    for (advisory, members) in &advice.findings {
+        let (name, on) = (paint.warn(&advisory.name), members.join(", "));
+        let _ = writeln!(human, "  {name} ({on}): {}", advisory.message);
+        let _ = writeln!(human, "    Fix: {}", advisory.remedy);
+        advisories.push(serde_json::json!({
+            "name": advisory.name,
+            "members": members,
+            "message": advisory.message,
+            "remedy": advisory.remedy,
+        }));
+    }
+    if !advice.unchecked.is_empty() {
+        let _ = writeln!(human, "  Not checked: {}", advice.unchecked.join(", "));
+    }
+    report.data["security"] = serde_json::json!({
+        "advisories": advisories,
+        "unchecked": advice.unchecked,
+    });
 }
 
 fn is_ready(check: &CheckView) -> bool {
@@ -96,5 +181,26 @@ mod tests {
         };
         assert!(is_ready(&warning("hba-order")));
         assert!(!is_ready(&warning("quorum")));
+    }
+
+    #[test]
+    fn advice_is_grouped_and_leaves_the_cluster_ready() {
+        let advisories = vec![v1::Advisory {
+            name: "no-tls".to_owned(),
+            ..v1::Advisory::default()
+        }];
+        let status = v1::Status {
+            security_advice: Some(v1::SecurityAdvice { advisories }),
+            ..v1::Status::default()
+        };
+        let mut advice = Advice::default();
+        for (member, status) in [("a", Some(&status)), ("b", Some(&status)), ("c", None)] {
+            advice.add(member, status);
+        }
+        let mut report = render(&StatusView::from(&status), Paint::plain());
+        add_advice(&mut report, &advice, Paint::plain());
+        assert!(report.human.contains("no-tls (a, b)"), "{}", report.human);
+        assert!(report.human.contains("Not checked: c"), "{}", report.human);
+        assert_eq!(report.data["is_ready"], true);
     }
 }

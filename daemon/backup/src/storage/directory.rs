@@ -11,11 +11,31 @@ use std::path::Path;
 use rustix::fs::{Mode, OFlags};
 
 use crate::Put;
+use crate::local::owner::as_owner_of;
 
 const SETGID: u32 = 0o2000;
 
-/// Creates the object `name` below `root`. `write` returns false to abandon it.
+/// Creates the object `name` below `root`. `write` returns false to abandon it. Root acts as the
+/// directory's owner, so the members can also read a pin or lease that root writes.
 pub(crate) fn create(
+    root: &Path,
+    name: &str,
+    write: impl FnOnce(&mut File) -> io::Result<bool> + Send,
+) -> io::Result<Option<Put>> {
+    let path = root.join(name);
+    as_owner_of(path.parent().unwrap_or(root), || store(root, name, write))
+}
+
+/// Deletes the object `name` below `root`, if it exists.
+pub(crate) fn delete(root: &Path, name: &str) -> io::Result<()> {
+    let path = root.join(name);
+    match as_owner_of(path.parent().unwrap_or(root), || fs::remove_file(&path)) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+        removed => removed,
+    }
+}
+
+fn store(
     root: &Path,
     name: &str,
     write: impl FnOnce(&mut File) -> io::Result<bool>,
@@ -29,7 +49,6 @@ pub(crate) fn create(
                 let flags = OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
                 set_access(
                     &rustix::fs::open(&directory, flags, Mode::empty())?.into(),
-                    &parent,
                     &repository,
                     0o7777,
                 )?;
@@ -42,7 +61,7 @@ pub(crate) fn create(
     }
     // The library's listings skip names that end in `#` and a number.
     let mut file = tempfile::Builder::new().suffix("#0").tempfile_in(&parent)?;
-    set_access(file.as_file(), &parent, &repository, 0o666)?;
+    set_access(file.as_file(), &repository, 0o666)?;
     if !write(file.as_file_mut())? {
         return Ok(None);
     }
@@ -65,12 +84,7 @@ fn mode(root: &Metadata) -> u32 {
     }
 }
 
-fn set_access(file: &File, parent: &Path, root: &Metadata, mask: u32) -> io::Result<()> {
-    // The members must be able to read a pin or lease that root writes.
-    let owner = fs::metadata(parent)?;
-    if file.metadata()?.uid() == 0 && owner.uid() != 0 {
-        std::os::unix::fs::fchown(file, Some(owner.uid()), Some(owner.gid()))?;
-    }
+fn set_access(file: &File, root: &Metadata, mask: u32) -> io::Result<()> {
     // It was created private, and some network file systems refuse any change of mode.
     if root.mode() & SETGID != 0 {
         file.set_permissions(Permissions::from_mode(mode(root) & mask))?;
@@ -81,11 +95,15 @@ fn set_access(file: &File, parent: &Path, root: &Metadata, mask: u32) -> io::Res
 /// Closes a directory that an earlier version created with the process's umask.
 pub(crate) fn make_private(root: &Path, name: &str) -> io::Result<()> {
     let flags = OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-    let directory = File::from(rustix::fs::open(root.join(name), flags, Mode::empty())?);
-    directory.set_permissions(Permissions::from_mode(mode(&fs::metadata(root)?)))
+    as_owner_of(root, || {
+        let directory = File::from(rustix::fs::open(root.join(name), flags, Mode::empty())?);
+        directory.set_permissions(Permissions::from_mode(mode(&fs::metadata(root)?)))
+    })
 }
 
 /// Creates the repository's own directory.
 pub(crate) fn create_root(root: &Path) -> io::Result<()> {
-    DirBuilder::new().recursive(true).mode(0o700).create(root)
+    as_owner_of(root, || {
+        DirBuilder::new().recursive(true).mode(0o700).create(root)
+    })
 }

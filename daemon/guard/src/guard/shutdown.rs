@@ -64,7 +64,8 @@ impl Guard {
         if let Some(groups) = self.groups.take() {
             groups.remove();
         }
-        let _ = std::fs::remove_file(&self.arguments.socket);
+        let socket = crate::links::pin_for(&self.arguments.socket, Some(&self.arguments.account));
+        let _ = socket.and_then(|socket| std::fs::remove_file(socket.path()));
         log_line!("the guard has shut down");
     }
 }

@@ -368,6 +368,9 @@ pub struct Hello {
 }
 
 #[cfg(test)]
+mod fuzz;
+
+#[cfg(test)]
 mod tests {
     use super::*;
 
