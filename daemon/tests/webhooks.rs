@@ -3,6 +3,7 @@
 
 mod edges;
 
+use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -10,14 +11,17 @@ use axum::Router;
 use axum::body::Bytes;
 use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode};
+use axum::response::IntoResponse;
 use cluster_core::change::command::COMMAND_VERSION;
 use cluster_core::change::{Command, StampedCommand, apply};
 use clusterd::config::{WebhookConfig, WebhookFormat};
 use clusterd::notify::webhooks;
 use clusterd::notify::webhooks::payload::Severity;
+use clusterd::status::model::{Propose, WebhookStats};
 use edges::*;
 use serde_json::Value;
 use tokio::net::TcpListener;
+use tokio::sync::watch;
 
 /// Records the requests received and holds the next response codes. The last code repeats.
 #[derive(Clone, Default)]
@@ -56,7 +60,7 @@ async fn handle_request(
     State(endpoint): State<Endpoint>,
     headers: HeaderMap,
     body: Bytes,
-) -> StatusCode {
+) -> impl IntoResponse {
     let token = headers.get("authorization");
     let token = token
         .and_then(|value| value.to_str().ok())
@@ -64,11 +68,12 @@ async fn handle_request(
     let body = serde_json::from_slice(&body).expect("JSON");
     lock(&endpoint.arrived).push((token.to_owned(), body));
     let mut answers = lock(&endpoint.answers);
-    match answers.len() {
+    let status = match answers.len() {
         0 => StatusCode::OK,
         1 => answers[0],
         _ => answers.remove(0),
-    }
+    };
+    (status, [("location", "/moved")], "Invalid routing key")
 }
 
 fn hook(url: String, least: Severity) -> WebhookConfig {
@@ -79,6 +84,44 @@ fn hook(url: String, least: Severity) -> WebhookConfig {
         key: Some(clusterd::config::Secret::new("known")),
         min_severity: least,
     }
+}
+
+fn start_in(
+    world: &Arc<World>,
+    state_dir: &Path,
+    hooks: &[WebhookConfig],
+) -> watch::Receiver<Vec<WebhookStats>> {
+    let (stats, receiver) = watch::channel(Vec::new());
+    let proposer = Arc::clone(world) as Arc<dyn Propose>;
+    let status = world.board.subscribe();
+    webhooks::start(hooks, state_dir, &status, proposer, &stats).expect("a client");
+    receiver
+}
+
+fn start(world: &Arc<World>, hooks: &[WebhookConfig]) -> watch::Receiver<Vec<WebhookStats>> {
+    start_in(world, world.snapshots.path(), hooks)
+}
+
+async fn eventually(what: &str, is_true: impl Fn() -> bool) {
+    for _ in 0..3000 {
+        if is_true() {
+            return;
+        }
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+    panic!("timed out waiting for {what}");
+}
+
+/// Another process with the same cluster state, whose events are all older than a minute.
+fn much_later(world: &World) -> Arc<World> {
+    let mut board = (*world.now()).clone();
+    let mut state = (*board.state).clone();
+    for entry in &mut state.history {
+        entry.at_unix_ms = 0;
+    }
+    board.state = Arc::new(state);
+    set_leader(world, false);
+    World::new(board)
 }
 
 /// Sets whether this member is the Raft leader.
@@ -130,7 +173,7 @@ async fn leader_sends_each_event_and_retries_until_accepted() {
     let (endpoint, url) = Endpoint::open(&[busy, StatusCode::OK]).await;
     let world = World::new(board("a", primary()));
     set_leader(&world, true);
-    webhooks::start(&[hook(url, Severity::Info)], &world.board.subscribe()).expect("a client");
+    start(&world, &[hook(url, Severity::Info)]);
     let first = apply_command(&world, pause());
     let second = apply_command(&world, resume());
     let arrived = endpoint.arrived(3).await;
@@ -147,24 +190,23 @@ async fn leader_sends_each_event_and_retries_until_accepted() {
 }
 
 #[tokio::test]
-async fn only_the_leader_sends_and_a_new_one_resends_recent_events() {
+async fn only_the_leader_sends_and_it_continues_where_it_stopped() {
     let (endpoint, url) = Endpoint::open(&[]).await;
     let world = World::new(board("a", primary()));
     set_leader(&world, false);
-    webhooks::start(&[hook(url, Severity::Info)], &world.board.subscribe()).expect("a client");
+    let stats = start(&world, &[hook(url, Severity::Info)]);
     let before = apply_command(&world, pause());
     set_leader(&world, true);
-    assert_eq!(indexes(&endpoint.arrived(1).await), [before]);
+    eventually("the delivery", || stats.borrow()[0].delivered == 1).await;
     set_leader(&world, false);
     let meanwhile = apply_command(&world, resume());
     // The runtime has one thread, so yield to let the webhook task see the change.
     for _ in 0..10 {
         tokio::task::yield_now().await;
     }
+    assert_eq!(stats.borrow()[0].pending, None);
     set_leader(&world, true);
-    // The events of the last minute are sent again, with the same ids.
-    let arrived = endpoint.arrived(3).await;
-    assert_eq!(indexes(&arrived), [before, before, meanwhile]);
+    assert_eq!(indexes(&endpoint.arrived(2).await), [before, meanwhile]);
 }
 
 #[tokio::test]
@@ -175,15 +217,80 @@ async fn rejected_events_are_not_retried_and_low_severity_is_skipped() {
     set_leader(&world, true);
     let hooks = [
         hook(url, Severity::Info),
-        hook(severe_url, Severity::Warning),
+        WebhookConfig {
+            name: "severe".to_owned(),
+            ..hook(severe_url, Severity::Warning)
+        },
     ];
-    webhooks::start(&hooks, &world.board.subscribe()).expect("a client");
+    let stats = start(&world, &hooks);
     let first = apply_command(&world, pause());
     let second = apply_command(&world, resume());
     assert_eq!(indexes(&endpoint.arrived(2).await), [first, second]);
+    eventually("both rejections", || stats.borrow()[0].dropped == 2).await;
     let epoch = world.now().state.epoch();
     let reason = "primary-silent".to_owned();
     let lost = apply_command(&world, Command::Revoke { epoch, reason });
     assert_eq!(indexes(&severe.arrived(1).await), [lost]);
     assert_eq!(severe.arrived(1).await[0].1["severity"], "critical");
+}
+
+#[tokio::test]
+async fn a_redirect_or_a_wrong_key_does_not_lose_the_event() {
+    for (format, first_answer) in [
+        (WebhookFormat::Json, StatusCode::MOVED_PERMANENTLY),
+        (WebhookFormat::Json, StatusCode::FOUND),
+        (WebhookFormat::Json, StatusCode::UNAUTHORIZED),
+        (WebhookFormat::Pagerduty, StatusCode::BAD_REQUEST),
+    ] {
+        let (endpoint, url) = Endpoint::open(&[first_answer, StatusCode::OK]).await;
+        let world = World::new(board("a", primary()));
+        set_leader(&world, true);
+        let hook = WebhookConfig {
+            format,
+            ..hook(url, Severity::Info)
+        };
+        let stats = start(&world, &[hook]);
+        apply_command(&world, pause());
+        eventually("the delivery", || stats.borrow()[0].delivered == 1).await;
+        let arrived = endpoint.arrived(2).await;
+        assert_eq!(arrived[0], arrived[1], "{first_answer}");
+        assert_eq!(stats.borrow()[0].dropped, 0, "{first_answer}");
+    }
+}
+
+#[tokio::test]
+async fn another_leader_continues_from_the_position_in_raft() {
+    let (_, down) = Endpoint::open(&[StatusCode::SERVICE_UNAVAILABLE]).await;
+    let world = World::new(board("a", primary()));
+    set_leader(&world, true);
+    start(&world, &[hook(down, Severity::Info)]);
+    let waiting = apply_command(&world, pause());
+    let is_recorded = || !world.now().state.security.webhooks.positions.is_empty();
+    eventually("a position in Raft", is_recorded).await;
+
+    let (endpoint, url) = Endpoint::open(&[]).await;
+    let successor = much_later(&world);
+    start(&successor, &[hook(url, Severity::Info)]);
+    assert_eq!(indexes(&endpoint.arrived(1).await), [waiting]);
+}
+
+#[tokio::test]
+async fn a_restart_continues_from_the_local_position_if_raft_has_none() {
+    let (_, down) = Endpoint::open(&[StatusCode::SERVICE_UNAVAILABLE]).await;
+    let world = World::new(board("a", primary()));
+    *lock(&world.answer) = Script::NoLeader;
+    set_leader(&world, true);
+    start(&world, &[hook(down, Severity::Info)]);
+    let waiting = apply_command(&world, pause());
+    let state_dir = world.snapshots.path();
+    let is_saved = || {
+        let text = std::fs::read_to_string(state_dir.join("webhooks.json"));
+        text.is_ok_and(|text| text.contains(&format!("\"position\":{}", waiting - 1)))
+    };
+    eventually("a saved position", is_saved).await;
+
+    let (endpoint, url) = Endpoint::open(&[]).await;
+    let restarted = much_later(&world);
+    start_in(&restarted, state_dir, &[hook(url, Severity::Info)]);
+    assert_eq!(indexes(&endpoint.arrived(1).await), [waiting]);
 }

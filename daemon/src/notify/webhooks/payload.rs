@@ -9,6 +9,18 @@ pub use crate::config::Severity;
 use crate::config::WebhookFormat;
 use crate::status::events::{json as event_json, time as event_time};
 
+// Field limits. The services count characters; counting bytes is safe for any definition of one.
+// Sources: PagerDuty's "Events API v2 Overview" and Opsgenie's "Alerts and Alert Fields".
+const PAGERDUTY_SUMMARY: usize = 1024;
+const OPSGENIE_MESSAGE: usize = 130;
+const OPSGENIE_SOURCE: usize = 100;
+/// Also used for the note of a closed alert, which may be longer.
+const OPSGENIE_DESCRIPTION: usize = 15_000;
+/// The reason and the actor in an alert's details. Opsgenie allows 8000 characters for all details
+/// together, and PagerDuty 512 KB for the request.
+const DETAIL_REASON: usize = 7000;
+const DETAIL_ACTOR: usize = 512;
+
 /// Returns the severity of an event.
 pub fn severity(event: &v1::Event) -> Severity {
     match event.what.parse::<EventKind>() {
@@ -33,13 +45,23 @@ pub fn resolves_outage(event: &v1::Event) -> bool {
     event.what.parse::<EventKind>() == Ok(EventKind::Activated)
 }
 
-/// The cluster that an event belongs to.
+/// Where an event comes from.
 #[derive(Clone, Copy, Debug)]
 pub struct Source<'a> {
     /// The cluster name.
     pub cluster: &'a str,
     /// The cluster id.
     pub id: &'a str,
+    /// The number of earlier events with the same log index.
+    pub ordinal: usize,
+}
+
+/// Returns an id that differs between events and is the same for a resent one.
+fn event_id(source: Source<'_>, event: &v1::Event) -> String {
+    match source.ordinal {
+        0 => format!("{}-{}", source.id, event.index),
+        ordinal => format!("{}-{}-{ordinal}", source.id, event.index),
+    }
 }
 
 fn summary(source: Source<'_>, event: &v1::Event) -> String {
@@ -59,7 +81,7 @@ fn dedup_key(source: Source<'_>, event: &v1::Event) -> String {
     if severity(event) == Severity::Critical || resolves_outage(event) {
         return format!("{}-no-primary", source.id);
     }
-    format!("{}-{}", source.id, event.index)
+    event_id(source, event)
 }
 
 /// Returns the path to append to the webhook's URL, and the request body.
@@ -71,10 +93,15 @@ pub fn body(
 ) -> (String, Value) {
     let summary = summary(source, event);
     let severity = severity(event).as_str();
+    let details = v1::Event {
+        reason: truncate(&event.reason, DETAIL_REASON).to_owned(),
+        who: truncate(&event.who, DETAIL_ACTOR).to_owned(),
+        ..event.clone()
+    };
     match format {
         WebhookFormat::Json => {
             let mut body = event_json(event);
-            body["id"] = json!(format!("{}-{}", source.id, event.index));
+            body["id"] = json!(event_id(source, event));
             body["cluster"] = json!(source.cluster);
             body["cluster_id"] = json!(source.id);
             body["severity"] = json!(severity);
@@ -92,21 +119,25 @@ pub fn body(
                 "event_action": action,
                 "dedup_key": dedup_key(source, event),
                 "payload": {
-                    "summary": truncate(&summary, 1024),
+                    "summary": truncate(&summary, PAGERDUTY_SUMMARY),
                     "source": source.cluster,
                     "severity": severity,
                     "timestamp": event_time(event),
                     "component": event.member,
                     "group": source.cluster,
                     "class": event.what,
-                    "custom_details": event_json(event),
+                    "custom_details": event_json(&details),
                 },
             });
             (String::new(), body)
         }
         WebhookFormat::Opsgenie if resolves_outage(event) => {
             let path = format!("/{}/close?identifierType=alias", dedup_key(source, event));
-            (path, json!({ "source": source.cluster, "note": summary }))
+            let body = json!({
+                "source": truncate(source.cluster, OPSGENIE_SOURCE),
+                "note": truncate(&summary, OPSGENIE_DESCRIPTION),
+            });
+            (path, body)
         }
         WebhookFormat::Opsgenie => {
             let priority = match severity {
@@ -115,14 +146,14 @@ pub fn body(
                 _ => "P5",
             };
             let body = json!({
-                "message": truncate(&summary, 130),
+                "message": truncate(&summary, OPSGENIE_MESSAGE),
                 "alias": dedup_key(source, event),
-                "description": summary,
+                "description": truncate(&summary, OPSGENIE_DESCRIPTION),
                 "priority": priority,
-                "source": source.cluster,
+                "source": truncate(source.cluster, OPSGENIE_SOURCE),
                 "entity": event.member,
                 "details": {
-                    "what": event.what, "reason": event.reason, "who": event.who,
+                    "what": event.what, "reason": details.reason, "who": details.who,
                     "epoch": event.epoch.to_string(), "index": event.index.to_string(),
                 },
             });
@@ -131,9 +162,13 @@ pub fn body(
     }
 }
 
-/// Truncates `text` to the receiver's limit, in characters.
-fn truncate(text: &str, max_chars: usize) -> String {
-    text.chars().take(max_chars).collect()
+/// Truncates `text` at a character boundary.
+fn truncate(text: &str, max_bytes: usize) -> &str {
+    let mut end = max_bytes.min(text.len());
+    while !text.is_char_boundary(end) {
+        end -= 1;
+    }
+    &text[..end]
 }
 
 #[cfg(test)]
@@ -146,6 +181,7 @@ mod tests {
     const SOURCE: Source<'static> = Source {
         cluster: "main",
         id: "c1",
+        ordinal: 0,
     };
 
     fn event(what: &str, reason: &str) -> v1::Event {
@@ -228,6 +264,37 @@ mod tests {
         assert_eq!(begin["message"].as_str().map(str::len), Some(130));
         let (path, _) = payload(&event("activated", ""));
         assert_eq!(path, "/c1-no-primary/close?identifierType=alias");
+    }
+
+    #[test]
+    fn long_text_is_cut_to_each_limit() {
+        let length = |value: &Value| value.as_str().expect("text").len();
+        for filler in ["x", "é", "🐘", "\u{1}"] {
+            let mut long = event("backup-failed", &filler.repeat(300_000));
+            long.who = long.reason.clone();
+            let (_, alert) = body(WebhookFormat::Pagerduty, "R1", SOURCE, &long);
+            assert!(length(&alert["payload"]["summary"]) <= 1024);
+            assert!(alert.to_string().len() < 512_000);
+            let (_, alert) = body(WebhookFormat::Opsgenie, "", SOURCE, &long);
+            assert!(length(&alert["message"]) <= 130);
+            assert!(length(&alert["description"]) <= 15_000);
+            let details = alert["details"].as_object().expect("an object");
+            let sizes = details.iter().map(|(key, value)| key.len() + length(value));
+            assert!(sizes.sum::<usize>() <= 8000);
+        }
+    }
+
+    #[test]
+    fn events_of_one_log_entry_have_different_ids() {
+        let second = Source {
+            ordinal: 1,
+            ..SOURCE
+        };
+        let sent = event("backup-failed", "");
+        let (_, plain) = body(WebhookFormat::Json, "", second, &sent);
+        assert_eq!(plain["id"], "c1-17-1");
+        let (_, alert) = body(WebhookFormat::Pagerduty, "", second, &sent);
+        assert_eq!(alert["dedup_key"], "c1-17-1");
     }
 
     #[test]

@@ -1,0 +1,26 @@
+//! The command that records webhook delivery positions.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::model::MemberName;
+
+/// A change of the delivery positions.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub enum WebhooksCommand {
+    /// Advances the positions of these webhooks, and removes those of all others.
+    RecordPositions {
+        /// By webhook name: the log index up to which no event is left to deliver.
+        positions: BTreeMap<String, u64>,
+    },
+}
+
+impl WebhooksCommand {
+    /// Whether the leader accepts this command from the member `from`. A former leader may still
+    /// report what it delivered.
+    pub fn may_come_from(&self, _from: &MemberName) -> bool {
+        true
+    }
+}

@@ -1,0 +1,206 @@
+//! The task that delivers one webhook's events while this member is the Raft leader.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use cluster_core::model::ClusterState;
+use cluster_core::model::cluster::state::Identity;
+use tokio::sync::watch;
+use tokio::time::sleep;
+
+use super::endpoint::{Endpoint, Failure, Outcome};
+use super::payload::Source;
+use super::positions::Positions;
+use super::queue::{Notification, Queue};
+use crate::status::model::{LocalStatus, WebhookStats};
+
+/// The initial delay between attempts; it doubles up to `MAX_RETRY_DELAY`.
+const INITIAL_RETRY_DELAY: Duration = Duration::from_secs(1);
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(60);
+
+/// A delivery attempt, including the wait before it.
+type Attempt = Pin<Box<dyn Future<Output = (Notification, Outcome)> + Send>>;
+
+/// The state of a series of failed attempts.
+#[derive(Default)]
+struct Backoff {
+    /// The doubling delay.
+    delay: Duration,
+    /// The wait before the next attempt, which `Retry-After` may make longer than `delay`.
+    wait: Duration,
+    /// The error that was logged last.
+    error: String,
+}
+
+pub(super) struct Worker {
+    pub endpoint: Arc<Endpoint>,
+    pub status: watch::Receiver<Arc<LocalStatus>>,
+    pub positions: watch::Sender<Positions>,
+    pub stats: watch::Sender<Vec<WebhookStats>>,
+}
+
+impl Worker {
+    pub async fn run(mut self) {
+        loop {
+            let latest = Arc::clone(&self.status.borrow_and_update());
+            if latest.raft.is_ready_leader
+                && let Some(identity) = &latest.state.identity
+            {
+                self.lead(identity, &latest.state).await;
+                self.update_stats(|stats| (stats.pending, stats.oldest_unix_ms) = (None, None));
+            }
+            if self.status.changed().await.is_err() {
+                return;
+            }
+        }
+    }
+
+    /// Delivers events until this member is no longer the leader.
+    async fn lead(&mut self, identity: &Identity, state: &ClusterState) {
+        let mut position = 0;
+        self.positions
+            .send_modify(|positions| position = positions.resume(self.name(), state));
+        let mut queue = Queue::after(position, self.endpoint.hook.min_severity);
+        let mut backoff = Backoff::default();
+        let mut attempt: Option<Attempt> = None;
+        loop {
+            let latest = Arc::clone(&self.status.borrow_and_update());
+            if !latest.raft.is_ready_leader {
+                return;
+            }
+            self.refill(&mut queue, &latest.state);
+            if attempt.is_none() {
+                let next = queue.front().cloned();
+                attempt = next.map(|next| self.attempt(identity, next, backoff.wait));
+            }
+            let finished = tokio::select! {
+                changed = self.status.changed() => match changed {
+                    Ok(()) => None,
+                    Err(_) => return,
+                },
+                finished = finish(&mut attempt) => Some(finished),
+            };
+            if let Some((notification, outcome)) = finished {
+                attempt = None;
+                if self.settle(notification.event.index, outcome, &mut backoff) {
+                    queue.remove(&notification);
+                    backoff = Backoff::default();
+                }
+            }
+        }
+    }
+
+    /// Queues new events, and publishes the queue's position and length.
+    fn refill(&self, queue: &mut Queue, state: &ClusterState) {
+        let webhook = self.name();
+        let loss = queue.refill(state);
+        if loss.overflowed > 0 {
+            let events = loss.overflowed;
+            tracing::error!(
+                webhook,
+                events,
+                "dropped the oldest undelivered webhook events"
+            );
+        }
+        if loss.has_gap {
+            tracing::error!(
+                webhook,
+                "events left the history before their delivery to a webhook"
+            );
+        }
+        self.positions
+            .send_if_modified(|positions| positions.advance(webhook, queue.position()));
+        self.update_stats(|stats| {
+            stats.dropped += loss.overflowed + u64::from(loss.has_gap);
+            stats.pending = Some(queue.pending());
+            stats.oldest_unix_ms = queue.front().map(|next| next.event.at_unix_ms);
+        });
+    }
+
+    fn attempt(&self, identity: &Identity, next: Notification, wait: Duration) -> Attempt {
+        let endpoint = Arc::clone(&self.endpoint);
+        let (cluster, id) = (identity.name.to_string(), identity.id.to_string());
+        Box::pin(async move {
+            sleep(wait).await;
+            let source = Source {
+                cluster: &cluster,
+                id: &id,
+                ordinal: next.ordinal,
+            };
+            let outcome = endpoint.deliver(source, &next.event).await;
+            (next, outcome)
+        })
+    }
+
+    /// Counts and logs an outcome. Returns whether the event needs no further attempt.
+    fn settle(&self, index: u64, outcome: Outcome, backoff: &mut Backoff) -> bool {
+        let webhook = self.name();
+        match outcome {
+            Outcome::Delivered => {
+                if !backoff.error.is_empty() {
+                    tracing::info!(webhook, index, "webhook delivery resumed");
+                }
+                self.update_stats(|stats| stats.delivered += 1);
+                true
+            }
+            Outcome::Rejected(error) => {
+                tracing::error!(webhook, index, error, "webhook endpoint rejected an event");
+                self.update_stats(|stats| {
+                    stats.failed += 1;
+                    stats.dropped += 1;
+                });
+                true
+            }
+            Outcome::Failed(failure) => {
+                if failure.error != backoff.error {
+                    log_failure(webhook, index, &failure);
+                }
+                self.update_stats(|stats| stats.failed += 1);
+                backoff.delay = (backoff.delay * 2).clamp(INITIAL_RETRY_DELAY, MAX_RETRY_DELAY);
+                backoff.wait = backoff.delay.max(failure.retry_after);
+                backoff.error = failure.error;
+                false
+            }
+        }
+    }
+
+    fn name(&self) -> &str {
+        &self.endpoint.hook.name
+    }
+
+    fn update_stats(&self, update: impl FnOnce(&mut WebhookStats)) {
+        self.stats.send_modify(|all| {
+            if let Some(stats) = all.iter_mut().find(|stats| stats.name == self.name()) {
+                update(stats);
+            }
+        });
+    }
+}
+
+/// Waits for the attempt, or forever if there is none.
+async fn finish(attempt: &mut Option<Attempt>) -> (Notification, Outcome) {
+    match attempt {
+        Some(attempt) => attempt.as_mut().await,
+        None => std::future::pending().await,
+    }
+}
+
+fn log_failure(webhook: &str, index: u64, failure: &Failure) {
+    let error = failure.error.as_str();
+    if failure.is_misconfigured {
+        tracing::error!(
+            webhook,
+            index,
+            error,
+            "webhook endpoint refused the key or URL; retrying"
+        );
+    } else {
+        tracing::warn!(
+            webhook,
+            index,
+            error,
+            "could not deliver a webhook event; retrying"
+        );
+    }
+}
