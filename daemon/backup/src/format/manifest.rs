@@ -12,6 +12,9 @@ use crate::format::{digest, names, time};
 pub(crate) const FORMAT: u32 = 1;
 /// The version for block-level backups. Full backups keep version 1, which release 0.1.0 reads.
 pub(crate) const BLOCKS_FORMAT: u32 = 2;
+/// A manifest that describes more than 4 PiB is damaged. The limit keeps sums over many backups
+/// from overflowing.
+const MAX_BYTES: u64 = 1 << 52;
 
 /// One file of a backup: a tar archive or PostgreSQL's `backup_manifest`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -153,10 +156,12 @@ pub const OWN_WAL: &str = "pg_wal.tar";
 /// The tablespace OID, if `file` is a tablespace archive.
 pub fn tablespace(file: &str) -> Option<&str> {
     let number = file.strip_suffix(".tar")?;
-    number
-        .bytes()
-        .all(|byte| byte.is_ascii_digit())
-        .then_some(number)
+    let is_oid = !number.is_empty() && number.bytes().all(|byte| byte.is_ascii_digit());
+    is_oid.then_some(number)
+}
+
+fn total(sizes: impl Iterator<Item = u64>) -> u64 {
+    sizes.fold(0, u64::saturating_add)
 }
 
 impl Manifest {
@@ -211,7 +216,7 @@ impl Manifest {
 
     /// The sum of [`Self::restored_sizes`].
     pub fn restored_bytes(&self) -> u64 {
-        self.restored_sizes().iter().map(|(_, bytes)| bytes).sum()
+        total(self.restored_sizes().into_iter().map(|(_, bytes)| bytes))
     }
 
     /// The LSN from which recovery needs the WAL archive. Most backups include their own WAL up to
@@ -227,7 +232,7 @@ impl Manifest {
 
     /// The uncompressed size of the backup's own files, in bytes.
     pub fn bytes(&self) -> u64 {
-        self.files.iter().map(|file| file.bytes).sum()
+        total(self.files.iter().map(|file| file.bytes))
     }
 
     /// The backup's entry in the replicated catalog.
@@ -287,7 +292,15 @@ pub(crate) fn parse(name: &str, text: &[u8]) -> Result<Manifest, Error> {
     };
     let manifest: Manifest =
         serde_json::from_slice(text).map_err(|error| invalid(error.to_string()))?;
+    let chunks = manifest.files.iter().flat_map(|file| &file.pieces);
+    let chunk_bytes = total(chunks.map(|chunk| chunk.bytes));
+    let largest = chunk_bytes
+        .max(manifest.bytes())
+        .max(manifest.restored_bytes());
     match manifest.format {
+        FORMAT | BLOCKS_FORMAT if largest > MAX_BYTES => {
+            Err(invalid(format!("implausible size of {largest} bytes")))
+        }
         FORMAT | BLOCKS_FORMAT => Ok(manifest),
         other => Err(invalid(format!(
             "unsupported format {other}; this version supports {FORMAT} and {BLOCKS_FORMAT}"

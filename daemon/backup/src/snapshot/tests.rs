@@ -317,3 +317,19 @@ fn rejects_file_that_does_not_belong_in_a_base_backup() {
     let reason = refused.expect_err("refused").to_string();
     assert!(reason.contains("notes.tar") && !into.exists(), "{reason}");
 }
+
+mod fuzz {
+    use super::Fixture;
+    use crate::mutation;
+    use crate::snapshot::check;
+
+    #[test]
+    fn every_change_to_a_snapshot_file_is_detected() {
+        let fixture = Fixture::new(Vec::new());
+        let sample = std::fs::read(&fixture.file).expect("read");
+        mutation::check(300, mutation::bytes(vec![sample.clone()]), |bytes| {
+            std::fs::write(&fixture.file, &bytes).expect("written");
+            assert_eq!(check(&fixture.file).is_ok(), bytes == sample);
+        });
+    }
+}

@@ -9,6 +9,9 @@ use cluster_core::model::{Lsn, TimelineId};
 
 use crate::postgres::Error;
 
+/// The WAL segment sizes that PostgreSQL supports.
+const SEGMENT_BYTES: std::ops::RangeInclusive<u64> = (1 << 20)..=(1 << 30);
+
 /// The parts of the control file we use.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ControlData {
@@ -90,6 +93,15 @@ impl ControlData {
                 .map(TimelineId)
                 .map_err(|_| invalid(label))
         };
+        let flag = |label: &str, on: &str, off: &str| match get(label)? {
+            value if value == on || value == off => Ok(value == on),
+            _ => Err(invalid(label)),
+        };
+        // Callers divide by it.
+        let wal_segment_bytes = number("Bytes per WAL segment")?;
+        if !wal_segment_bytes.is_power_of_two() || !SEGMENT_BYTES.contains(&wal_segment_bytes) {
+            return Err(invalid("Bytes per WAL segment"));
+        }
         let min_timeline = timeline("Min recovery ending loc's timeline")?;
         let backup_start = lsn("Backup start location")?;
         let mut recovery_parameters = BTreeMap::new();
@@ -105,12 +117,12 @@ impl ControlData {
             checkpoint_timeline: timeline("Latest checkpoint's TimeLineID")?,
             min_recovery_end: lsn("Minimum recovery ending location")?,
             min_recovery_timeline: (min_timeline.0 != 0).then_some(min_timeline),
-            backup_end_required: get("End-of-backup record required")? == "yes"
+            backup_end_required: flag("End-of-backup record required", "yes", "no")?
                 || backup_start != Lsn::ZERO,
             has_checksums: number("Data page checksum version")? != 0,
-            wal_log_hints: get("wal_log_hints setting")? == "on",
+            wal_log_hints: flag("wal_log_hints setting", "on", "off")?,
             wal_level: get("wal_level setting")?.to_owned(),
-            wal_segment_bytes: number("Bytes per WAL segment")?,
+            wal_segment_bytes,
             recovery_parameters,
         })
     }
@@ -175,6 +187,22 @@ Data page checksum version:           1
         let stopped = data.stopped(true, false);
         assert!(stopped.was_in_recovery && stopped.has_signal);
         assert_eq!(stopped.min_recovery_timeline, Some(TimelineId(2)));
+    }
+
+    mod fuzz {
+        use super::{ControlData, SAMPLE};
+        use crate::mutation::{check, text};
+
+        #[test]
+        fn damaged_output_gives_no_unusable_value() {
+            check(2000, text(&[SAMPLE]), |text| {
+                if let Ok(data) = ControlData::parse(&text) {
+                    assert!(data.wal_segment_bytes.is_power_of_two());
+                    assert!(data.wal_log_hints, "damage turned a setting off");
+                    assert_eq!(data.recovery_parameters.len(), 5);
+                }
+            });
+        }
     }
 
     #[test]

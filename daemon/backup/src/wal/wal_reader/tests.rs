@@ -179,3 +179,57 @@ fn a_missing_truncated_unreadable_or_corrupt_segment_is_an_error() {
     let error = wal.read(START, |_| {}).expect_err("a corrupt record");
     assert!(error.contains("WAL is damaged"), "{error}");
 }
+
+mod fuzz {
+    use proptest::collection::vec;
+    use proptest::prelude::any;
+    use proptest::sample::Index;
+
+    use super::{PAGE, SEGMENT, START, Wal};
+    use crate::mutation::{bytes, check, overwrite};
+    use crate::wal::archive::SegmentHeader;
+
+    #[test]
+    fn damaged_wal_ends_at_a_real_record_and_keeps_those_before_the_damage() {
+        let lengths = vec(0..2000_usize, 1..8);
+        let damage = vec((0..3_u8, any::<Index>(), 0..40_usize, any::<u8>()), 1..4);
+        check(500, (lengths, damage), |(lengths, damage)| {
+            let mut wal = Wal::new();
+            let ends: Vec<_> = lengths
+                .iter()
+                .map(|length| wal.record(0, *length))
+                .collect();
+            assert_eq!(wal.end(START), ends.last().copied());
+            let mut first_damaged = wal.bytes.len();
+            for (target, index, offset, value) in damage {
+                let anywhere = SEGMENT + index.index(wal.bytes.len() - SEGMENT);
+                // A page header, a record header, or any byte.
+                let at = match target {
+                    0 => anywhere - anywhere % PAGE + offset,
+                    1 => ends[index.index(ends.len())].0 as usize + offset % 24,
+                    _ => anywhere,
+                };
+                let at = at.min(wal.bytes.len());
+                overwrite(&mut wal.bytes, at, value);
+                first_damaged = first_damaged.min(at);
+            }
+            if let Ok(end) = wal.read(START, |_| {}) {
+                assert!(end.is_none_or(|end| ends.contains(&end)), "{end:?}");
+                let intact = ends.iter().rfind(|end| end.0 <= first_damaged as u64);
+                assert!(end >= intact.copied(), "{end:?} is before {intact:?}");
+            }
+        });
+    }
+
+    #[test]
+    fn a_segment_header_needs_all_its_fields() {
+        let mut wal = Wal::new();
+        wal.page_header(2, 0);
+        let sample = wal.bytes.split_off(SEGMENT);
+        let header = SegmentHeader::parse(&sample).expect("a valid sample");
+        assert_eq!((header.begin, header.bytes), (START.0, SEGMENT as u32));
+        check(1000, bytes(vec![sample]), |head| {
+            assert!(SegmentHeader::parse(&head).is_none() || head.len() >= 36);
+        });
+    }
+}
