@@ -3,50 +3,43 @@
 //!
 //! Handlers only translate requests and read the local status; they make no decisions.
 
+pub mod access;
+mod audit;
 pub mod grpc;
+mod headers;
 pub mod http;
+pub mod limits;
+pub mod listener;
 pub mod metrics;
 pub mod ui;
 
-use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
 
-use axum::ServiceExt;
-use axum::extract::Request;
+use axum::Router;
 use axum::http::HeaderMap;
-use axum_server::tls_rustls::{RustlsAcceptor, RustlsConfig};
-use base64::Engine as _;
-use base64::prelude::BASE64_STANDARD;
+use axum::middleware::{from_fn, from_fn_with_state};
 use cluster_proto::v1;
 use tokio::net::{TcpListener, UnixListener};
 use tokio::sync::watch;
 use tonic::service::RoutesBuilder;
-use tonic::transport::server::TcpIncoming;
-use tower::util::MapRequest;
 
+use crate::audit::AuditLog;
 use crate::backup::control::{BackupControl, RestoreControl};
+use crate::ops::handle::ClusterHandle;
 use crate::ops::handoff::report::HandoffContext;
 use crate::ops::local_control::LocalControl;
 use crate::peer::messages::PeerBackend;
+use crate::status::events::Subscribers;
 use crate::status::model::{FailoverForecast, LeaseView, LocalStatus, Propose, ValidateSettings};
 use crate::sys::secret::{AdminToken, ClusterSecret};
-use crate::sys::tls::{HttpClientAuth, Tls};
+use crate::sys::tls::{Port, Tls};
+
+use access::{Gate, Protocol};
+use listener::{Listener, Routes};
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
-
-/// How long open connections may take to finish at shutdown.
-const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
-
-/// The error for a write to a member that has no admin token.
-pub const NO_TOKEN_CONFIGURED: &str = "this member does not accept changes because no admin token is configured (set \
- `security.admin_token_file` in its configuration file)";
-
-/// The gRPC error for a write from an address outside the allowlist.
-const ADDRESS_NOT_ALLOWED: &str = "changes are not allowed from this address (see `security.write_allowlist` in this member's \
- configuration file)";
 
 /// Listener configuration.
 #[derive(Clone, Debug)]
@@ -58,9 +51,11 @@ pub struct Options {
     /// Headers added to every HTTP response.
     pub headers: HeaderMap,
     /// TLS configuration for both listeners.
-    pub tls: Option<Tls>,
+    pub tls: Tls,
     /// The admin token. Without one, all changes are rejected.
     pub token: Option<AdminToken>,
+    /// The other access settings.
+    pub access: access::Policy,
     /// The secret that authenticates other members.
     pub secret: ClusterSecret,
 }
@@ -91,12 +86,14 @@ pub struct Dependencies {
     pub snapshots: crate::ops::snapshots::SnapshotStore,
     /// The roles that a paired site logs in with; `None` on a witness.
     pub replication_roles: Option<crate::ops::sites::ReplicationRoles>,
+    /// Records changes, downloads and refusals.
+    pub audit: AuditLog,
     /// Adds further gRPC services, such as Raft's.
     pub extend: Box<dyn FnOnce(&mut RoutesBuilder) + Send>,
 }
 
 impl Dependencies {
-    fn handoffs(&self, cluster: &crate::ops::handle::ClusterHandle) -> HandoffContext {
+    fn handoffs(&self, cluster: &ClusterHandle) -> HandoffContext {
         HandoffContext {
             cluster: cluster.clone(),
             lease: Arc::clone(&self.lease),
@@ -105,7 +102,7 @@ impl Dependencies {
     }
 }
 
-/// A listener could not be opened or has failed.
+/// A listener could not be opened.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// An address could not be bound.
@@ -121,12 +118,6 @@ pub enum Error {
         /// The operating system error.
         source: io::Error,
     },
-    /// The HTTP server failed.
-    #[error("the {0} listener failed")]
-    Http(&'static str, #[source] io::Error),
-    /// The gRPC server failed.
-    #[error("the gRPC listener failed")]
-    Grpc(#[from] tonic::transport::Error),
     /// The gRPC reflection service could not be built.
     #[error("could not set up gRPC reflection")]
     Reflection(#[from] tonic_reflection::server::Error),
@@ -189,7 +180,7 @@ async fn open(key: &'static str, address: &str) -> Result<TcpListener, Error> {
 /// Binds both listeners and serves until `shutdown` is true.
 ///
 /// # Errors
-/// A listener could not be bound or has failed.
+/// A listener could not be bound or set up.
 pub async fn serve(
     options: Options,
     deps: Dependencies,
@@ -203,101 +194,76 @@ impl Listeners {
     /// Serves requests until `shutdown` is true.
     ///
     /// # Errors
-    /// A listener has failed.
+    /// The gRPC services could not be set up.
     pub async fn serve(
         self,
         options: Options,
         deps: Dependencies,
         shutdown: watch::Receiver<bool>,
     ) -> Result<(), Error> {
-        let cluster = crate::ops::handle::ClusterHandle::new(
-            deps.local_status.clone(),
-            Arc::clone(&deps.propose),
-        );
-        let subscribers = crate::status::events::Subscribers::new(deps.local_status.clone());
-        let http = http::HttpState {
+        let cluster = ClusterHandle::new(deps.local_status.clone(), Arc::clone(&deps.propose));
+        let subscribers = Subscribers::new(deps.local_status.clone());
+        let log = deps.audit.clone();
+        let protect = |router: Router, protocol: Protocol| {
+            let gate = Gate::new(&options, &cluster, protocol);
+            with_middleware(router, gate, log.clone(), protocol)
+        };
+        let state = http::HttpState {
             handoffs: deps.handoffs(&cluster),
             cluster: cluster.clone(),
             subscribers: subscribers.clone(),
             lease: Arc::clone(&deps.lease),
             forecast: Arc::clone(&deps.forecast),
             validator: Arc::clone(&deps.validator),
-            token: options.token.clone(),
-            is_https: options.tls.is_some(),
-            writers_need_certificate: options
-                .tls
-                .as_ref()
-                .is_some_and(|tls| tls.http_client_auth() != HttpClientAuth::None),
             headers: options.headers.clone(),
+            tls: options.tls.clone(),
             snapshots: deps.snapshots.clone(),
         };
-        let services = (cluster, subscribers);
-        let grpc = serve_grpc(
-            self.grpc,
-            self.local,
-            &options,
-            deps,
-            services,
-            stopped(shutdown.clone()),
-        );
-        let http = serve_http(self.http, http, options.tls.clone(), stopped(shutdown));
-        tokio::try_join!(http, grpc).map(|_| ())
+        let http_routes = Routes {
+            router: protect(http::router(Arc::new(state)), Protocol::Http),
+            // Not a layer, because `Router::layer` runs after routing.
+            rewrite: http::collapse_leading_slashes,
+        };
+        let routers = grpc_routers(&options, deps, cluster.clone(), subscribers);
+        let (all, admin_only) = Box::pin(routers).await?;
+        let grpc_routes = Routes::from(protect(all, Protocol::Grpc));
+        let mut listeners = vec![
+            (Listener::Tcp(self.http, Port::Http), http_routes),
+            (Listener::Tcp(self.grpc, Port::Grpc), grpc_routes),
+        ];
+        if let Some(local) = self.local {
+            let routes = Routes::from(protect(admin_only, Protocol::Grpc));
+            listeners.push((Listener::Local(local), routes));
+        }
+        let mut serving = Vec::new();
+        for (listener, routes) in listeners {
+            serving.push(listener.serve(routes, options.tls.clone(), shutdown.clone()));
+        }
+        futures_util::future::join_all(serving).await;
+        Ok(())
     }
 }
 
-async fn stopped(mut shutdown: watch::Receiver<bool>) {
-    // A dropped sender means that the runtime has exited, so stop in that case too.
-    let _ = shutdown.wait_for(|stop| *stop).await;
+/// Adds the checks that every request passes. The layer added last runs first.
+fn with_middleware(router: Router, gate: Gate, log: AuditLog, protocol: Protocol) -> Router {
+    let router = match protocol {
+        Protocol::Http => router,
+        Protocol::Grpc => router.layer(from_fn(listener::deadline::enforce)),
+    };
+    router
+        .layer(from_fn_with_state(protocol, limits::check))
+        .layer(from_fn_with_state(gate.clone(), access::authorize))
+        .layer(from_fn_with_state(log, audit::record))
+        .layer(from_fn_with_state(gate, access::authenticate))
 }
 
-async fn serve_http(
-    listener: TcpListener,
-    http: http::HttpState,
-    tls: Option<Tls>,
-    stop: impl Future<Output = ()> + Send + 'static,
-) -> Result<(), Error> {
-    let failed = |error| Error::Http("HTTP", error);
-    let listener = listener.into_std().map_err(failed)?;
-    // A layer that changes the path must wrap the router, because `Router::layer` runs after routing.
-    let service = MapRequest::new(http::router(Arc::new(http)), http::collapse_leading_slashes);
-    let service =
-        ServiceExt::<Request<_>>::into_make_service_with_connect_info::<SocketAddr>(service);
-    let handle = axum_server::Handle::new();
-    let stopping = {
-        let handle = handle.clone();
-        tokio::spawn(async move {
-            stop.await;
-            handle.graceful_shutdown(Some(DRAIN_TIMEOUT));
-        })
-    };
-    let result = match tls {
-        None => {
-            let server = axum_server::from_tcp(listener).map_err(failed)?;
-            server.handle(handle).serve(service).await
-        }
-        Some(tls) => {
-            let config = RustlsConfig::from_config(tls.http_server());
-            let acceptor = http::ClientCertAcceptor(RustlsAcceptor::new(config));
-            let server = axum_server::from_tcp(listener).map_err(failed)?;
-            let server = server.acceptor(acceptor).handle(handle);
-            server.serve(service).await
-        }
-    };
-    stopping.abort();
-    result.map_err(failed)
-}
-
-async fn serve_grpc(
-    listener: TcpListener,
-    local: Option<UnixListener>,
+/// Returns the routers of the gRPC port and of the admin socket.
+async fn grpc_routers(
     options: &Options,
     deps: Dependencies,
-    (cluster, subscribers): (
-        crate::ops::handle::ClusterHandle,
-        crate::status::events::Subscribers,
-    ),
-    stop: impl Future<Output = ()>,
-) -> Result<(), Error> {
+    cluster: ClusterHandle,
+    subscribers: Subscribers,
+) -> Result<(Router, Router), Error> {
     let (reporter, health) = tonic_health::server::health_reporter();
     reporter
         .set_serving::<v1::peer_server::PeerServer<grpc::peer::PeerService>>()
@@ -322,7 +288,6 @@ async fn serve_grpc(
     routes.add_service(v1::handoffs_server::HandoffsServer::new(
         grpc::handoffs::HandoffService {
             context: deps.handoffs(&cluster),
-            token: options.token.clone(),
         },
     ));
     routes
@@ -334,15 +299,15 @@ async fn serve_grpc(
         .add_service(v1::events_server::EventsServer::new(
             grpc::events::EventsService { subscribers },
         ))
-        .add_service(v1::peer_server::PeerServer::new(
+        .add_service(v1::peer_server::PeerServer::with_interceptor(
             grpc::peer::PeerService::new(cluster.clone(), options.secret.clone(), deps.peer),
+            crate::peer::handshake::Precheck(options.secret.clone()),
         ))
         .add_service(v1::snapshots_server::SnapshotsServer::new(
             grpc::snapshots::SnapshotService {
                 cluster: cluster.clone(),
                 lease: Arc::clone(&deps.lease),
                 store: deps.snapshots,
-                token: options.token.clone(),
             },
         ))
         .add_service(v1::restores_server::RestoresServer::new(
@@ -350,7 +315,6 @@ async fn serve_grpc(
                 cluster: cluster.clone(),
                 lease: Arc::clone(&deps.lease),
                 planner: deps.restores,
-                token: options.token.clone(),
             },
         ))
         .add_service(v1::site_roles_server::SiteRolesServer::new(
@@ -358,21 +322,18 @@ async fn serve_grpc(
                 validator: Arc::clone(&deps.validator),
                 cluster: cluster.clone(),
                 lease: Arc::clone(&deps.lease),
-                token: options.token.clone(),
             },
         ))
         .add_service(v1::drills_server::DrillsServer::new(
             grpc::drills::DrillService {
                 cluster: cluster.clone(),
                 lease: Arc::clone(&deps.lease),
-                token: options.token.clone(),
             },
         ))
         .add_service(v1::scrubs_server::ScrubsServer::new(
             grpc::scrubs::ScrubService {
                 cluster: cluster.clone(),
                 lease: Arc::clone(&deps.lease),
-                token: options.token.clone(),
             },
         ))
         .add_service(v1::planned_server::PlannedServer::new(
@@ -380,7 +341,6 @@ async fn serve_grpc(
                 cluster: cluster.clone(),
                 lease: Arc::clone(&deps.lease),
                 forecast: Arc::clone(&deps.forecast),
-                token: options.token.clone(),
             },
         ));
     let sites = v1::sites_server::SitesServer::new(grpc::sites::SiteService {
@@ -390,9 +350,15 @@ async fn serve_grpc(
             key: crate::peer::site::SiteKey::new(&options.secret),
             roles: deps.replication_roles,
         },
-        token: options.token.clone(),
     });
     routes.add_service(sites.max_decoding_message_size(crate::peer::site::MAX_MESSAGE_BYTES));
+    routes
+        .add_service(grpc::access::service(cluster.clone()))
+        .add_service(grpc::audit::service(cluster.clone(), deps.audit))
+        .add_service(grpc::certificates::service(
+            cluster.clone(),
+            options.secret.clone(),
+        ));
     let admin = v1::admin_server::AdminServer::new(grpc::admin::AdminService {
         cluster,
         lease: deps.lease,
@@ -400,42 +366,12 @@ async fn serve_grpc(
         validator: deps.validator,
         forecast: deps.forecast,
         backups: deps.backups,
-        token: options.token.clone(),
     });
     routes.add_service(admin.clone());
     (deps.extend)(&mut routes);
-    let mut server = tonic::transport::Server::builder()
-        .http2_keepalive_interval(Some(Duration::from_secs(5)))
-        .http2_keepalive_timeout(Some(Duration::from_secs(5)));
-    if let Some(tls) = &options.tls {
-        server = server.tls_config(tls.grpc_server())?;
-    }
-    let serving = server
-        .add_routes(routes.routes())
-        .serve_with_incoming(TcpIncoming::from(listener).with_nodelay(Some(true)));
-    // Watch streams never end on their own, so gRPC connections are not drained.
-    tokio::select! {
-        result = serving => result.map_err(Error::from),
-        result = grpc::local_socket::serve(local, admin) => result.map_err(Error::from),
-        () = stop => Ok(()),
-    }
-}
-
-/// Extracts the password from an `Authorization: Basic …` header (RFC 7617), ignoring the user
-/// name. Clients written for Patroni authenticate this way.
-fn basic_password(header: &str) -> Option<String> {
-    let (scheme, encoded) = header.trim().split_once(' ')?;
-    if !scheme.eq_ignore_ascii_case("basic") {
-        return None;
-    }
-    let decoded = BASE64_STANDARD.decode(encoded.trim()).ok()?;
-    let text = String::from_utf8(decoded).ok()?;
-    text.split_once(':')
-        .map(|(_, password)| password.to_owned())
-}
-
-/// Extracts the token from an `Authorization: Bearer TOKEN` header.
-fn bearer_token(header: &str) -> Option<&str> {
-    let (scheme, token) = header.trim().split_once(' ')?;
-    scheme.eq_ignore_ascii_case("bearer").then(|| token.trim())
+    let admin_only = tonic::service::Routes::new(admin);
+    Ok((
+        routes.routes().prepare().into_axum_router(),
+        admin_only.prepare().into_axum_router(),
+    ))
 }

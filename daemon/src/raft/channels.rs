@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 
-use cluster_core::model::cluster::address::without_brackets;
 use cluster_core::model::cluster::lease::LeaseTimes;
-use tonic::transport::{Channel, ClientTlsConfig, Endpoint};
+use tonic::transport::{Channel, Endpoint};
+
+use crate::sys::tls::{Connector, channel};
 
 /// A cache of lazily connecting channels, one per address.
 #[derive(Debug, Default)]
@@ -18,11 +19,11 @@ impl Channels {
     ///
     /// # Errors
     ///
-    /// The address is not `host:port`, or the TLS configuration is invalid.
+    /// The address is not `host:port`.
     pub fn to(
         &self,
         address: &str,
-        tls: Option<&ClientTlsConfig>,
+        tls: Option<&Connector>,
         times: &LeaseTimes,
     ) -> Result<Channel, tonic::transport::Error> {
         let mut channels = self
@@ -32,21 +33,14 @@ impl Channels {
         if let Some(channel) = channels.get(address) {
             return Ok(channel.clone());
         }
-        let scheme = if tls.is_some() { "https" } else { "http" };
         // A connection to a vanished host must be dropped within about one election timeout, or the
         // link stays dead for many seconds after the host returns. Idle connections are not pinged.
-        let mut endpoint = Endpoint::from_shared(format!("{scheme}://{address}"))?
+        let endpoint = Endpoint::from_shared(format!("http://{address}"))?
             .tcp_nodelay(true)
-            .connect_timeout(times.election_max)
             .http2_keep_alive_interval(times.election_max)
             .keep_alive_timeout(times.election_max)
             .keep_alive_while_idle(false);
-        if let Some(tls) = tls {
-            // The host of the URI would keep the brackets of an IPv6 address.
-            let host = without_brackets(endpoint.uri().host().unwrap_or_default()).to_owned();
-            endpoint = endpoint.tls_config(tls.clone().domain_name(host))?;
-        }
-        let channel = endpoint.connect_lazy();
+        let channel = channel(endpoint, times.election_max, tls);
         channels.insert(address.to_owned(), channel.clone());
         Ok(channel)
     }

@@ -6,11 +6,8 @@ use std::io;
 use std::os::unix::fs::{FileTypeExt as _, PermissionsExt as _};
 use std::path::Path;
 
-use cluster_proto::v1::admin_server::AdminServer;
 use tokio::net::UnixListener;
-use tokio_stream::wrappers::UnixListenerStream;
 
-use super::admin::AdminService;
 use crate::api::Listeners;
 
 impl Listeners {
@@ -36,18 +33,4 @@ fn bind(path: &Path) -> io::Result<UnixListener> {
     let listener = UnixListener::bind(path)?;
     fs::set_permissions(path, Permissions::from_mode(0o600))?;
     Ok(listener)
-}
-
-/// Serves until dropped.
-pub(in crate::api) async fn serve(
-    listener: Option<UnixListener>,
-    admin: AdminServer<AdminService>,
-) -> Result<(), tonic::transport::Error> {
-    let Some(listener) = listener else {
-        return std::future::pending().await;
-    };
-    let server = tonic::transport::Server::builder().add_service(admin);
-    server
-        .serve_with_incoming(UnixListenerStream::new(listener))
-        .await
 }

@@ -1,4 +1,4 @@
-//! Loads and validates the TLS files, and builds the configuration for listeners and clients.
+//! Loads and validates the certificate files of an external PKI.
 //!
 //! All problems are reported together, each with its configuration key.
 
@@ -7,11 +7,12 @@ use std::sync::Arc;
 
 use pkcs8::der::pem::PemLabel;
 use pkcs8::{EncryptedPrivateKeyInfo, LineEnding, SecretDocument};
+use rustls::ClientConfig;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use rustls::server::WebPkiClientVerifier;
-use rustls::{RootCertStore, ServerConfig};
-use tonic::transport::{Certificate, ClientTlsConfig, Identity, ServerTlsConfig};
+use rustls::sign::CertifiedKey;
+
+use super::material::{self, Authority, Error, Issuer};
 
 /// Which HTTP requests need a client certificate signed by the CA.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -42,36 +43,18 @@ pub struct TlsFiles {
     pub http_client_auth: HttpClientAuth,
 }
 
-/// The TLS files are invalid.
-#[derive(Debug, thiserror::Error)]
-#[error("invalid TLS files: {}", problems.join("; "))]
-pub struct Error {
-    /// One `key: problem` message each.
-    pub problems: Vec<String>,
+/// The contents of valid files.
+pub(super) struct External {
+    pub(super) identity: Arc<CertifiedKey>,
+    pub(super) authority: Authority,
+    /// For calls to other members and to the paired site.
+    pub(super) client: Arc<ClientConfig>,
+    pub(super) client_auth: bool,
+    pub(super) http_client_auth: HttpClientAuth,
 }
 
-/// Loaded and validated certificates.
-#[derive(Clone)]
-pub struct Tls {
-    identity: Identity,
-    authority: Certificate,
-    client_auth: bool,
-    http_client_auth: HttpClientAuth,
-    http: Arc<ServerConfig>,
-}
-
-impl std::fmt::Debug for Tls {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Tls(..)")
-    }
-}
-
-impl Tls {
-    /// Reads and validates the files.
-    ///
-    /// # Errors
-    /// Every file that cannot be read or parsed, and a key that does not match its certificate.
-    pub fn load(files: &TlsFiles) -> Result<Tls, Error> {
+impl External {
+    pub(super) fn load(files: &TlsFiles) -> Result<External, Error> {
         let mut problems = Vec::new();
         let certificate = read("security.tls_cert", &files.certificate, &mut problems);
         let key = read("security.tls_key", &files.key, &mut problems);
@@ -90,54 +73,27 @@ impl Tls {
             &mut problems,
         );
         let private = private_key(&files.key, &key, &mut problems);
-        let clients = (files.http_client_auth, trusted);
-        let http = private.and_then(|private| match http_config(chain, private, clients) {
-            Ok(config) => Some(config),
-            Err(error) if problems.is_empty() => {
-                problems.push(format!(
-                    "security.tls_key: does not match security.tls_cert ({error})"
-                ));
-                None
-            }
-            Err(_) => None,
-        });
-        match http {
-            Some(http) if problems.is_empty() => Ok(Tls {
-                identity: Identity::from_pem(certificate, key),
-                authority: Certificate::from_pem(authority),
-                client_auth: files.client_auth,
-                http_client_auth: files.http_client_auth,
-                http: Arc::new(http),
-            }),
-            Some(_) | None => Err(Error { problems }),
-        }
-    }
-
-    /// Configuration for the gRPC listener.
-    pub fn grpc_server(&self) -> ServerTlsConfig {
-        let config = ServerTlsConfig::new().identity(self.identity.clone());
-        if self.client_auth {
-            config.client_ca_root(self.authority.clone())
-        } else {
-            config
-        }
-    }
-
-    /// Configuration for calls to other members, whose certificates must be signed by the CA.
-    pub fn client(&self) -> ClientTlsConfig {
-        ClientTlsConfig::new()
-            .ca_certificate(self.authority.clone())
-            .identity(self.identity.clone())
-    }
-
-    /// Which HTTP requests need a client certificate.
-    pub fn http_client_auth(&self) -> HttpClientAuth {
-        self.http_client_auth
-    }
-
-    /// Configuration for the HTTP listener.
-    pub fn http_server(&self) -> Arc<ServerConfig> {
-        Arc::clone(&self.http)
+        let Some(private) = private.filter(|_| problems.is_empty()) else {
+            return Err(Error { problems });
+        };
+        let identity = material::identity(chain, private).map_err(|error| {
+            Error::one(format!(
+                "security.tls_key: does not match security.tls_cert ({error})"
+            ))
+        })?;
+        let unusable = |error: rustls::Error| {
+            Error::one(format!(
+                "security.tls_ca: contains no usable CA certificate ({error})"
+            ))
+        };
+        let authority = Authority::new(Issuer::External, trusted).map_err(unusable)?;
+        Ok(External {
+            client: material::client_config(&identity, &authority).map_err(unusable)?,
+            identity,
+            authority,
+            client_auth: files.client_auth,
+            http_client_auth: files.http_client_auth,
+        })
     }
 }
 
@@ -226,37 +182,6 @@ fn private_key(
         .ok()
 }
 
-fn http_config(
-    chain: Vec<CertificateDer<'static>>,
-    key: PrivateKeyDer<'static>,
-    (clients, trusted): (HttpClientAuth, Vec<CertificateDer<'static>>),
-) -> Result<ServerConfig, rustls::Error> {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let builder = ServerConfig::builder_with_provider(Arc::clone(&provider))
-        .with_safe_default_protocol_versions()?;
-    let builder = if clients == HttpClientAuth::None {
-        builder.with_no_client_auth()
-    } else {
-        let mut roots = RootCertStore::empty();
-        for certificate in trusted {
-            roots.add(certificate)?;
-        }
-        let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider);
-        let verifier = match clients {
-            // Read-only requests need no certificate.
-            HttpClientAuth::Writes => verifier.allow_unauthenticated(),
-            HttpClientAuth::None | HttpClientAuth::All => verifier,
-        };
-        let verifier = verifier.build();
-        builder.with_client_cert_verifier(
-            verifier.map_err(|error| rustls::Error::General(error.to_string()))?,
-        )
-    };
-    let mut config = builder.with_single_cert(chain, key)?;
-    config.alpn_protocols = vec![b"http/1.1".to_vec()];
-    Ok(config)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -274,7 +199,10 @@ mod tests {
             client_auth: false,
             http_client_auth: HttpClientAuth::None,
         };
-        let problems = Tls::load(&files).expect_err("refused").problems;
+        let problems = External::load(&files)
+            .map(drop)
+            .expect_err("refused")
+            .problems;
         for key in ["security.tls_cert", "security.tls_key", "security.tls_ca"] {
             assert!(
                 problems.iter().any(|text| text.starts_with(key)),
@@ -301,9 +229,9 @@ mod tests {
             client_auth: false,
             http_client_auth: HttpClientAuth::None,
         };
-        assert!(Tls::load(&files).is_ok());
+        assert!(External::load(&files).is_ok());
         files.key = write("other.key", other.signing_key.serialize_pem());
-        let error = Tls::load(&files).expect_err("refused");
+        let error = External::load(&files).map(drop).expect_err("refused");
         assert!(
             error
                 .to_string()

@@ -1,0 +1,159 @@
+//! Outgoing gRPC connections. Whether and how to use TLS is decided at every reconnection.
+
+use std::io;
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use cluster_core::model::cluster::address::without_brackets;
+use hyper::Uri;
+use hyper_util::client::legacy::connect::HttpConnector;
+use hyper_util::rt::TokioIo;
+use rustls::pki_types::ServerName;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::time::{Instant, timeout};
+use tokio_rustls::TlsConnector;
+use tonic::transport::{Channel, Endpoint};
+use tower::ServiceExt as _;
+
+use super::handle::Tls;
+use super::member::MEMBER_SERVER_NAME;
+
+/// The response header with which a member that requires built-in TLS marks its answers to other
+/// members' plain-text calls.
+pub const TLS_REQUIRED_HEADER: &str = "clusterd-tls-required";
+
+/// The lower bound of the handshake timeout, which is otherwise twice the connect timeout.
+const MIN_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The minimum time between two warnings about a rejected certificate.
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+
+type BoxError = Box<dyn std::error::Error + Send + Sync>;
+
+/// A connection, with or without TLS.
+pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
+
+/// Secures outgoing connections according to the current configuration.
+#[derive(Clone, Debug)]
+pub struct Connector {
+    tls: Tls,
+    is_for_paired_site: bool,
+}
+
+impl Tls {
+    /// The connector for calls to other members.
+    pub fn client(&self) -> Connector {
+        Connector {
+            tls: self.clone(),
+            is_for_paired_site: false,
+        }
+    }
+}
+
+/// A channel to `endpoint` that connects on first use.
+///
+/// `endpoint` has the scheme `http` and no connect timeout: tonic would report that timeout without
+/// the `ConnectError` from which callers learn that nothing was sent.
+pub fn channel(endpoint: Endpoint, connect_timeout: Duration, tls: Option<&Connector>) -> Channel {
+    let Some(connector) = tls.cloned() else {
+        return endpoint.connect_timeout(connect_timeout).connect_lazy();
+    };
+    let mut tcp = HttpConnector::new();
+    tcp.set_nodelay(endpoint.get_tcp_nodelay());
+    tcp.set_keepalive(endpoint.get_tcp_keepalive());
+    tcp.set_connect_timeout(Some(connect_timeout));
+    let handshake_timeout = MIN_HANDSHAKE_TIMEOUT.max(2 * connect_timeout);
+    endpoint.connect_with_connector_lazy(tower::service_fn(move |uri: Uri| {
+        Box::pin(
+            connector
+                .clone()
+                .connect(tcp.clone(), uri, handshake_timeout),
+        )
+    }))
+}
+
+impl Connector {
+    /// The connector for calls to the paired site, which uses only external certificates.
+    #[must_use]
+    pub fn for_paired_site(&self) -> Connector {
+        Connector {
+            tls: self.tls.clone(),
+            is_for_paired_site: true,
+        }
+    }
+
+    /// Switches to TLS if `status` comes from a member that requires it. A new member has no other
+    /// way to learn the mode, because it has no cluster state yet.
+    pub fn note_refusal(&self, status: &tonic::Status) {
+        if !self.is_for_paired_site && status.metadata().contains_key(TLS_REQUIRED_HEADER) {
+            self.tls.note_refusal();
+        }
+    }
+
+    async fn connect(
+        self,
+        tcp: HttpConnector,
+        uri: Uri,
+        handshake_timeout: Duration,
+    ) -> Result<TokioIo<Box<dyn Stream>>, BoxError> {
+        let socket = tcp.clone().oneshot(uri.clone()).await?.into_inner();
+        let plan = if self.is_for_paired_site {
+            self.tls.outgoing_to_site()
+        } else {
+            self.tls.outgoing_to_member()
+        };
+        let Some(plan) = plan else {
+            return Ok(boxed(socket));
+        };
+        let host = without_brackets(uri.host().unwrap_or_default()).to_owned();
+        let name = if plan.is_member {
+            ServerName::try_from(MEMBER_SERVER_NAME)?
+        } else {
+            ServerName::try_from(host.clone())?
+        };
+        let handshake = Box::pin(TlsConnector::from(plan.config).connect(name, socket));
+        let error = match timeout(handshake_timeout, handshake).await {
+            Ok(Ok(stream)) => return Ok(boxed(stream)),
+            Ok(Err(error)) => error,
+            Err(_elapsed) => return Err("the TLS handshake timed out".into()),
+        };
+        if is_certificate_error(&error) {
+            if !plan.is_member {
+                return Err(error.into());
+            }
+            warn_of_other_secret(&host, &error);
+            return Err(format!("the member has a different cluster secret ({error})").into());
+        }
+        // A plain-text server answers with an HTTP/2 frame or closes the connection, so the fallback
+        // waits for no timeout.
+        if plan.may_fall_back {
+            return Ok(boxed(tcp.oneshot(uri).await?.into_inner()));
+        }
+        Err(error.into())
+    }
+}
+
+fn boxed(stream: impl Stream + 'static) -> TokioIo<Box<dyn Stream>> {
+    let stream: Box<dyn Stream> = Box::new(stream);
+    TokioIo::new(stream)
+}
+
+fn is_certificate_error(error: &io::Error) -> bool {
+    let cause = error.get_ref();
+    let cause = cause.and_then(|cause| cause.downcast_ref::<rustls::Error>());
+    matches!(cause, Some(rustls::Error::InvalidCertificate(_)))
+}
+
+fn warn_of_other_secret(host: &str, error: &io::Error) {
+    static WARNED_AT: Mutex<Option<Instant>> = Mutex::new(None);
+    let mut warned_at = WARNED_AT.lock().unwrap_or_else(PoisonError::into_inner);
+    if warned_at.is_none_or(|time| time.elapsed() >= WARNING_INTERVAL) {
+        *warned_at = Some(Instant::now());
+        tracing::warn!(
+            host,
+            %error,
+            "could not verify another member's certificate: it has a different cluster secret"
+        );
+    }
+}
