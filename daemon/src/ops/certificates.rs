@@ -1,0 +1,182 @@
+//! Changes the mode of built-in TLS, rotates its CA and issues client certificates.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use cluster_core::change::command::SecurityCommand;
+use cluster_core::change::command::security::access::AccessCommand;
+use cluster_core::change::command::security::tls::TlsCommand;
+use cluster_core::model::security::access::{Binding, IssuedCertificate, Role, check_common_name};
+use cluster_core::model::security::tls::TlsMode;
+use cluster_core::model::{ClusterState, MemberName};
+
+use super::OpError;
+use super::handle::ClusterHandle;
+use crate::certificates::{self, Issued, Signer, create_authority, now_unix_ms};
+use crate::status::model::ProposeError;
+use crate::sys::secret::ClusterSecret;
+
+/// How long the members may take to install one change.
+const INSTALL_TIMEOUT: Duration = Duration::from_secs(20);
+/// How long this member may take to apply a committed command.
+const APPLY_TIMEOUT: Duration = Duration::from_secs(5);
+const MIN_LIFETIME: Duration = Duration::from_secs(60);
+const MAX_LIFETIME: Duration = Duration::from_secs(730 * 24 * 60 * 60);
+
+impl From<certificates::Error> for OpError {
+    fn from(error: certificates::Error) -> OpError {
+        match error {
+            certificates::Error::InvalidPublicKey => OpError::invalid(error.to_string()),
+            _ => OpError::Refused(error.to_string()),
+        }
+    }
+}
+
+/// A stage of a CA rotation.
+#[derive(Clone, Copy)]
+pub(crate) enum RotationStage {
+    Trust,
+    Sign,
+    Finish,
+}
+
+/// A request for a client certificate.
+pub(crate) struct CertificateRequest {
+    pub name: String,
+    pub role: Role,
+    pub public_key: Vec<u8>,
+    pub lifetime: Duration,
+}
+
+/// One operator's request.
+pub(crate) struct TlsOperation<'a> {
+    pub cluster: &'a ClusterHandle,
+    pub secret: &'a ClusterSecret,
+    pub by: String,
+    pub dry_run: bool,
+}
+
+impl TlsOperation<'_> {
+    /// Moves to `mode`, and returns the members that have not installed it. From `require` to `off`
+    /// it stops at `prefer` if there are any.
+    pub(crate) async fn set_mode(&self, mode: TlsMode) -> Result<Vec<MemberName>, OpError> {
+        let by = self.by.clone();
+        match (self.state().security.tls.mode, mode) {
+            (TlsMode::Off, TlsMode::Prefer) => {
+                let authority = create_authority(self.secret, now_unix_ms())?;
+                return self.change(TlsCommand::Enable { authority, by }).await;
+            }
+            (TlsMode::Require, TlsMode::Off) => {
+                let relax = TlsCommand::SetMode {
+                    mode: TlsMode::Prefer,
+                    by: by.clone(),
+                };
+                let pending = self.change(relax).await?;
+                if self.dry_run || !pending.is_empty() {
+                    return Ok(pending);
+                }
+            }
+            _ => {}
+        }
+        self.change(TlsCommand::SetMode { mode, by }).await
+    }
+
+    /// Runs one stage, and returns the members that have not installed it.
+    pub(crate) async fn rotate(&self, stage: RotationStage) -> Result<Vec<MemberName>, OpError> {
+        let by = self.by.clone();
+        let command = match stage {
+            RotationStage::Trust => TlsCommand::TrustNext {
+                authority: create_authority(self.secret, now_unix_ms())?,
+                by,
+            },
+            RotationStage::Sign => TlsCommand::SignWithNext { by },
+            RotationStage::Finish => TlsCommand::DropPrevious { by },
+        };
+        self.change(command).await
+    }
+
+    /// Signs a certificate and registers its role. After a dry run it must be discarded.
+    pub(crate) async fn issue(&self, request: CertificateRequest) -> Result<Issued, OpError> {
+        check_common_name(&request.name).map_err(OpError::invalid)?;
+        if !(MIN_LIFETIME..=MAX_LIFETIME).contains(&request.lifetime) {
+            return Err(OpError::invalid(
+                "the lifetime of a certificate must be between 1 minute and 730 days",
+            ));
+        }
+        let state = self.state();
+        let Some(authority) = &state.security.tls.signing else {
+            let text = "built-in TLS is not enabled (see `clusterctl tls enable`)";
+            return Err(OpError::Refused(text.to_owned()));
+        };
+        let now = now_unix_ms();
+        let issued = Signer::open(authority, self.secret)?.client(
+            &request.name,
+            &request.public_key,
+            now,
+            request.lifetime,
+        )?;
+        let command = SecurityCommand::Access(AccessCommand::RegisterCertificate {
+            serial: issued.serial.clone(),
+            certificate: IssuedCertificate {
+                common_name: request.name,
+                binding: Binding {
+                    role: request.role,
+                    created_unix_ms: now,
+                    expires_unix_ms: Some(issued.expires_unix_ms),
+                    by: self.by.clone(),
+                },
+            },
+        });
+        self.cluster.change(command.into(), self.dry_run).await?;
+        if !self.dry_run {
+            // The client may use the certificate on this member at once.
+            self.wait(APPLY_TIMEOUT, |state| {
+                state.security.access.issued.contains_key(&issued.serial)
+            })
+            .await;
+        }
+        Ok(issued)
+    }
+
+    fn state(&self) -> Arc<ClusterState> {
+        Arc::clone(&self.cluster.local_status().state)
+    }
+
+    /// Proposes a command, waits for the members and returns those that have not installed it.
+    async fn change(&self, command: TlsCommand) -> Result<Vec<MemberName>, OpError> {
+        let before = self.state();
+        let revision = before.security.tls.revision;
+        let mode = before.security.tls.mode;
+        let is_repeated = matches!(&command, TlsCommand::SetMode { mode: set, .. } if *set == mode);
+        let command = SecurityCommand::Tls(command).into();
+        self.cluster.change(command, self.dry_run).await?;
+        if self.dry_run {
+            return Ok(Vec::new());
+        }
+        let is_applied =
+            |state: &ClusterState| is_repeated || state.security.tls.revision > revision;
+        if !self.wait(APPLY_TIMEOUT, is_applied).await {
+            return Err(OpError::Propose(ProposeError::Unknown));
+        }
+        self.wait(INSTALL_TIMEOUT, |state| pending(state).is_empty())
+            .await;
+        Ok(pending(&self.state()))
+    }
+
+    async fn wait(&self, limit: Duration, is_done: impl Fn(&ClusterState) -> bool) -> bool {
+        let mut updates = self.cluster.subscribe();
+        let done = updates.wait_for(move |status| is_done(&status.state));
+        matches!(tokio::time::timeout(limit, done).await, Ok(Ok(_)))
+    }
+}
+
+/// The members that have not installed the latest change. One that cannot read the CA's key has
+/// done all that it can; the status shows its problem.
+fn pending(state: &ClusterState) -> Vec<MemberName> {
+    let tls = &state.security.tls;
+    let members = state.members.iter();
+    members
+        .filter(|(name, member)| tls.mode != TlsMode::Off && !tls.is_current_on(name, member.node))
+        .map(|(name, _)| name.clone())
+        .collect()
+}

@@ -1,0 +1,135 @@
+//! Gives PostgreSQL the certificates of the built-in CA, unless the user has configured `ssl`.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use super::conf_file;
+use super::conninfo::TRUSTED_FILE;
+use crate::postgres::datadir::state::AUTO_CONF;
+use crate::postgres::options::{BuiltInUse, ConfigInputs};
+use crate::postgres::supervisor::ServerProcess;
+use crate::postgres::{Error, Postgres, durable_file};
+
+/// The certificate and its key share a file, so that a renewal replaces both at once.
+const SERVER_FILE: &str = "builtin-server.pem";
+/// A user who sets one of these parameters manages the server's certificate.
+const PARAMETERS: [&str; 3] = ["ssl", "ssl_cert_file", "ssl_key_file"];
+/// A clone holds the change lock for as long as it runs.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The PEM files for PostgreSQL. It has no `Debug`, because it contains a private key.
+#[derive(Clone, Default, PartialEq, Eq)]
+pub struct BuiltInCertificates {
+    /// The server's certificate and key.
+    pub server: Option<String>,
+    /// The CAs against which other members' servers are verified; `None` to verify nothing.
+    pub trusted: Option<String>,
+}
+
+impl Postgres {
+    fn builtin_use(&self) -> &BuiltInUse {
+        &self.options().replication_tls.builtin
+    }
+
+    /// Continues to use the files that an earlier daemon process installed.
+    pub(crate) fn load_builtin_tls(&self) {
+        let exists = |name: &str| self.state_path(name).exists();
+        self.builtin_use()
+            .set(exists(SERVER_FILE), exists(TRUSTED_FILE));
+    }
+
+    /// Whether any file of the built-in CA is installed.
+    pub fn has_builtin_tls(&self) -> bool {
+        let used = self.builtin_use();
+        used.serves.load(Ordering::Acquire) || used.verifies.load(Ordering::Acquire)
+    }
+
+    /// Whether installing `wanted` may change `primary_conninfo`, which restarts the WAL receiver.
+    pub fn would_reconnect(&self, wanted: &BuiltInCertificates) -> bool {
+        let verifies = self.builtin_use().verifies.load(Ordering::Acquire);
+        verifies != wanted.trusted.is_some() && self.configured_upstream().is_some()
+    }
+
+    /// Whether the binaries were built with SSL. Otherwise `ssl = on` would prevent a start.
+    ///
+    /// # Errors
+    /// `postgres` could not be run.
+    pub async fn supports_ssl(&self) -> Result<bool, Error> {
+        let _lock = self.inner.validating.lock().await;
+        let wanted = BTreeMap::from([("ssl".to_owned(), "on".to_owned())]);
+        let problems = self.parser_errors(&wanted).await?;
+        let is_unsupported = |text: &String| text.contains("SSL is not supported");
+        Ok(!problems.iter().any(is_unsupported))
+    }
+
+    /// Whether the user has configured the server's certificate, or turned `ssl` off.
+    ///
+    /// # Errors
+    /// The task that reads the files was aborted.
+    pub async fn has_own_ssl(&self) -> Result<bool, Error> {
+        let postgres = self.clone();
+        durable_file::blocking(move || postgres.configures_ssl(&postgres.inputs())).await
+    }
+
+    fn configures_ssl(&self, inputs: &ConfigInputs) -> bool {
+        let mut configured = self.user_parameters(inputs);
+        if let Ok(Some(text)) = durable_file::read_lossy(&self.data_path(AUTO_CONF)) {
+            configured.extend(conf_file::parse(&text));
+        }
+        PARAMETERS.iter().any(|name| configured.contains_key(*name))
+    }
+
+    /// The parameters that make the server present the built-in certificate, if it should.
+    pub(crate) fn builtin_ssl_parameters(&self, inputs: &ConfigInputs) -> Vec<(&str, String)> {
+        if !self.builtin_use().serves.load(Ordering::Acquire) || self.configures_ssl(inputs) {
+            return Vec::new();
+        }
+        let path = self.state_path(SERVER_FILE).display().to_string();
+        let values = ["on".to_owned(), path.clone(), path];
+        PARAMETERS.into_iter().zip(values).collect()
+    }
+
+    /// Writes the files and reloads a running server. Returns `false`, having changed nothing, if
+    /// another operation is in progress.
+    ///
+    /// # Errors
+    /// A file could not be written, or the reload failed.
+    pub async fn install_builtin_tls(&self, wanted: &BuiltInCertificates) -> Result<bool, Error> {
+        let locking = self.inner.change_lock.lock();
+        let Ok(_lock) = tokio::time::timeout(LOCK_TIMEOUT, locking).await else {
+            return Ok(false);
+        };
+        // A file exists for as long as the configuration names it.
+        let (mut needed, mut obsolete) = (Vec::new(), Vec::new());
+        for (name, text) in [
+            (SERVER_FILE, &wanted.server),
+            (TRUSTED_FILE, &wanted.trusted),
+        ] {
+            match text {
+                Some(text) => needed.push((self.state_path(name), text.clone())),
+                None => obsolete.push(self.state_path(name)),
+            }
+        }
+        let owner = self.owner();
+        durable_file::blocking(move || {
+            needed.iter().try_for_each(|(path, text)| {
+                durable_file::write(path, text.as_bytes(), 0o600, owner)
+            })
+        })
+        .await??;
+        self.builtin_use()
+            .set(wanted.server.is_some(), wanted.trusted.is_some());
+        // Every start writes the configuration.
+        if matches!(self.process().await?, ServerProcess::Running { .. }) {
+            self.apply_config_locked(&self.inputs()).await?;
+        }
+        durable_file::blocking(move || {
+            obsolete
+                .iter()
+                .try_for_each(|path| durable_file::remove(path))
+        })
+        .await??;
+        Ok(true)
+    }
+}

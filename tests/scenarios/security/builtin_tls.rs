@@ -1,0 +1,57 @@
+//! The built-in CA on a running cluster.
+
+use anyhow::{Result, ensure};
+use cluster_tests::{ClusterBuilder, WAIT_TIMEOUT, wait_until};
+
+use super::operator::{self, ctl, wait_sql, wait_verified_replication};
+
+#[test]
+fn builtin_tls_is_enabled_required_and_rotated_without_a_failed_write() -> Result<()> {
+    // The long lease of `wan` keeps a busy machine from causing a failover.
+    let wanted = ClusterBuilder::new("builtin-tls").preset("wan");
+    let mut cluster = wanted.mode("sync").start()?;
+    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
+    let standby = (primary + 1) % 3;
+    let postmaster = cluster.members[primary].postmaster_pid()?;
+    let writers = operator::start_load(&cluster, primary)?;
+
+    cluster.ctl(&["tls", "enable", "--dry-run"])?;
+    ensure!(cluster.ctl(&["tls", "ca"]).is_err(), "a dry run made a CA");
+    ensure!(cluster.ctl(&["tls", "require", "--yes"]).is_err());
+    wait_sql(&cluster, primary, "SHOW ssl", "off")?;
+
+    operator::require_tls(&cluster)?;
+    wait_verified_replication(&cluster, primary)?;
+    ensure!(cluster.ctl(&["list"]).is_err(), "plain gRPC is accepted");
+    ensure!(cluster.get(primary, "/cluster")?.status != 200);
+    ensure!(cluster.get(primary, "/primary")?.status == 200);
+
+    let before = operator::tls_status(&cluster)?;
+    operator::rotate_ca(&cluster)?;
+    let after = operator::tls_status(&cluster)?;
+    ensure!(after["authorities"][1].is_null(), "{after}");
+    ensure!(after["authorities"][0]["id"] != before["authorities"][0]["id"]);
+
+    // A standby starts from its saved copy, and verifies the primary against only the new CA.
+    cluster.members[standby].kill_host()?;
+    cluster.members[standby].start()?;
+    wait_verified_replication(&cluster, primary)?;
+    operator::wait_healthy(&cluster)?;
+
+    ctl(&cluster, &["tls", "disable", "--keep-ca"])?;
+    let metrics = cluster.get(primary, "/metrics")?.body;
+    for kind in ["builtin", "builtin-ca", "client"] {
+        let series = format!("clusterd_certificate_expiry_time{{kind=\"{kind}\"");
+        ensure!(metrics.contains(&series), "{series} is missing");
+    }
+    cluster.ctl(&["tls", "disable", "--yes"])?;
+    wait_sql(&cluster, primary, "SHOW ssl", "off")?;
+    wait_until("a healthy cluster in plain text", WAIT_TIMEOUT, || {
+        let waited = cluster.ctl(&["wait", "--healthy", "--timeout", "20s"]);
+        waited.map_err(|error| format!("{error:#}"))
+    })?;
+
+    operator::end_load(&cluster, primary, writers)?;
+    ensure!(cluster.members[primary].postmaster_pid()? == postmaster);
+    cluster.finish()
+}
