@@ -39,7 +39,7 @@ pub struct Tls {
 pub struct ClientConfig {
     /// Addresses as `host:port`, in the order in which they are tried. Never empty.
     pub endpoints: Vec<String>,
-    /// The admin token, required for changes.
+    /// The admin token or a named token.
     pub token: Option<String>,
     /// TLS settings; `None` connects in plain text.
     pub tls: Option<Tls>,
@@ -102,7 +102,7 @@ impl ClientConfig {
         let token = match (&global.token_file, token, &file.token_file) {
             (Some(path), _, _) => Some(read_token(path)?),
             (None, Some(token), _) => Some(token),
-            // Reads need no token, so a token file that only root can read is not an error here.
+            // Most reads need no token, so a token file that only root can read is not an error.
             (None, None, Some(path)) => read_token(path).ok(),
             (None, None, None) => None,
         };

@@ -5,16 +5,14 @@ use std::sync::Arc;
 use cluster_proto::v1;
 use tonic::{Request, Response, Status};
 
-use super::admin::authorize;
+use crate::api::access::attributed;
 use crate::ops::drills;
 use crate::ops::handle::ClusterHandle;
 use crate::status::model::LeaseView;
-use crate::sys::secret::AdminToken;
 
 pub(in crate::api) struct DrillService {
     pub cluster: ClusterHandle,
     pub lease: Arc<dyn LeaseView>,
-    pub token: Option<AdminToken>,
 }
 
 #[tonic::async_trait]
@@ -23,8 +21,8 @@ impl v1::drills_server::Drills for DrillService {
         &self,
         request: Request<v1::StartDrillRequest>,
     ) -> Result<Response<v1::StartDrillReply>, Status> {
-        authorize(self.token.as_ref(), &request)?;
-        let drill = drills::start(&self.cluster, self.lease.as_ref(), request.into_inner()).await?;
+        let params = attributed(request, |message| &mut message.by);
+        let drill = drills::start(&self.cluster, self.lease.as_ref(), params).await?;
         Ok(Response::new(v1::StartDrillReply { drill: Some(drill) }))
     }
 
@@ -40,8 +38,8 @@ impl v1::drills_server::Drills for DrillService {
         &self,
         request: Request<v1::CancelDrillRequest>,
     ) -> Result<Response<v1::CancelDrillReply>, Status> {
-        authorize(self.token.as_ref(), &request)?;
-        let drill = drills::cancel(&self.cluster, request.into_inner().by).await?;
+        let params = attributed(request, |message| &mut message.by);
+        let drill = drills::cancel(&self.cluster, params.by).await?;
         Ok(Response::new(v1::CancelDrillReply { drill: Some(drill) }))
     }
 }

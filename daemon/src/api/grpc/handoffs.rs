@@ -6,15 +6,17 @@ use cluster_core::model::site::{HandoffStep, SurvivingWal};
 use cluster_proto::v1;
 use tonic::{Request, Response, Status};
 
-use super::admin::authorize;
+use crate::api::access::attributed;
 use crate::ops::OpError;
 use crate::ops::handoff::report::{HandoffContext, HandoffReport, ReportRequest};
 use crate::ops::handoff::steps::Change;
-use crate::sys::secret::AdminToken;
 
 pub(in crate::api) struct HandoffService {
     pub context: HandoffContext,
-    pub token: Option<AdminToken>,
+}
+
+fn by(change: &mut Option<v1::HandoffChange>) -> &mut String {
+    &mut change.get_or_insert_default().by
 }
 
 fn read_change(change: Option<v1::HandoffChange>) -> Change {
@@ -105,7 +107,6 @@ impl v1::handoffs_server::Handoffs for HandoffService {
         &self,
         request: Request<v1::HandoffReportRequest>,
     ) -> Result<Response<v1::HandoffReport>, Status> {
-        authorize(self.token.as_ref(), &request)?;
         let request = read_report_request(request.into_inner());
         let report = self.context.report(&request).await?;
         Ok(Response::new(report_message(&report)))
@@ -115,8 +116,7 @@ impl v1::handoffs_server::Handoffs for HandoffService {
         &self,
         request: Request<v1::ResetStateRequest>,
     ) -> Result<Response<v1::HandoffStatus>, Status> {
-        authorize(self.token.as_ref(), &request)?;
-        let v1::ResetStateRequest { change, token } = request.into_inner();
+        let v1::ResetStateRequest { change, token } = attributed(request, |message| by(&mut message.change));
         self.context.resolve(&token, &read_change(change)).await?;
         Ok(Response::new(self.status()))
     }
@@ -125,8 +125,7 @@ impl v1::handoffs_server::Handoffs for HandoffService {
         &self,
         request: Request<v1::BeginHandoffStepRequest>,
     ) -> Result<Response<v1::HandoffStatus>, Status> {
-        authorize(self.token.as_ref(), &request)?;
-        let v1::BeginHandoffStepRequest { change, step } = request.into_inner();
+        let v1::BeginHandoffStepRequest { change, step } = attributed(request, |message| by(&mut message.change));
         let step = step.parse::<HandoffStep>();
         let step = step.map_err(|_| OpError::invalid("step: not a step of a handoff"))?;
         self.context.begin(step, &read_change(change)).await?;
@@ -137,8 +136,7 @@ impl v1::handoffs_server::Handoffs for HandoffService {
         &self,
         request: Request<v1::HandOffDatabaseRequest>,
     ) -> Result<Response<v1::HandOffDatabaseReply>, Status> {
-        authorize(self.token.as_ref(), &request)?;
-        let params = request.into_inner();
+        let params = attributed(request, |message| by(&mut message.change));
         let request = read_report_request(params.report.unwrap_or_default());
         let oldest = params.oldest_acceptable.as_deref();
         let change = read_change(params.change);
@@ -153,8 +151,7 @@ impl v1::handoffs_server::Handoffs for HandoffService {
         &self,
         request: Request<v1::HandoffChange>,
     ) -> Result<Response<v1::HandoffStatus>, Status> {
-        authorize(self.token.as_ref(), &request)?;
-        let change = read_change(Some(request.into_inner()));
+        let change = read_change(Some(attributed(request, |message| &mut message.by)));
         self.context.cancel(&change).await?;
         Ok(Response::new(self.status()))
     }

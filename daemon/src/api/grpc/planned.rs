@@ -12,14 +12,14 @@ use cluster_core::model::operations::schedule::{
 use cluster_proto::v1;
 use tonic::{Request, Response, Status};
 
-use super::admin::{authorize, invalid};
+use super::admin::invalid;
+use crate::api::access::attributed;
 use crate::ops::handle::{ClusterHandle, request_id};
 use crate::ops::schedule::{latest_report, parse_due, wall_clock};
 use crate::ops::{maintenance, schedule};
 use crate::peer::wire;
 use crate::status::cluster;
 use crate::status::model::{FailoverForecast, LeaseView, LocalStatus};
-use crate::sys::secret::AdminToken;
 
 /// The gRPC service for planned operations.
 pub struct PlannedService {
@@ -29,8 +29,6 @@ pub struct PlannedService {
     pub lease: Arc<dyn LeaseView>,
     /// Predicts the outcome of a failover.
     pub forecast: Arc<dyn FailoverForecast>,
-    /// The admin token. Without one, all changes are rejected.
-    pub token: Option<AdminToken>,
 }
 
 /// Parses an optional member name, adding any error to `problems`.
@@ -139,8 +137,7 @@ impl v1::planned_server::Planned for PlannedService {
         &self,
         request: Request<v1::ScheduleRequest>,
     ) -> Result<Response<v1::ScheduleReply>, Status> {
-        authorize(self.token.as_ref(), &request)?;
-        let params = request.into_inner();
+        let params = attributed(request, |message| &mut message.by);
         let local_status = self.cluster.local_status();
         let mut problems = Vec::new();
         let (work, action) = match &params.work {
@@ -192,8 +189,7 @@ impl v1::planned_server::Planned for PlannedService {
         &self,
         request: Request<v1::BeginMaintenanceRequest>,
     ) -> Result<Response<v1::MaintenanceReply>, Status> {
-        authorize(self.token.as_ref(), &request)?;
-        let params = request.into_inner();
+        let params = attributed(request, |message| &mut message.by);
         let (member, begun) = maintenance::begin(
             &self.cluster,
             &params.member,
@@ -211,8 +207,7 @@ impl v1::planned_server::Planned for PlannedService {
         &self,
         request: Request<v1::EndMaintenanceRequest>,
     ) -> Result<Response<v1::MaintenanceReply>, Status> {
-        authorize(self.token.as_ref(), &request)?;
-        let params = request.into_inner();
+        let params = attributed(request, |message| &mut message.by);
         let member = wire::member_name("member", &params.member).map_err(invalid)?;
         let ended = maintenance::end(&self.cluster, &member, params.by, params.dry_run).await?;
         let maintenance = ended.map(|ended| wire::maintenance(&member, &ended));
@@ -223,8 +218,7 @@ impl v1::planned_server::Planned for PlannedService {
         &self,
         request: Request<v1::UnscheduleRequest>,
     ) -> Result<Response<v1::UnscheduleReply>, Status> {
-        authorize(self.token.as_ref(), &request)?;
-        let params = request.into_inner();
+        let params = attributed(request, |message| &mut message.by);
         let slot = match params.what {
             Some(v1::unschedule_request::What::Switchover(true)) => ScheduleSlot::Switchover,
             Some(v1::unschedule_request::What::RestartOf(member)) => {

@@ -10,12 +10,15 @@ use cluster_proto::v1;
 use cluster_proto::v1::quorum_recovery_server::{QuorumRecovery, QuorumRecoveryServer};
 use cluster_proto::v1::survivors_server::{Survivors, SurvivorsServer};
 use tonic::service::RoutesBuilder;
+use tonic::service::interceptor::InterceptedService;
 use tonic::{Request, Response, Status};
 
-use super::admin::authorize;
+use crate::api::access::attributed;
 use crate::ops::quorum_recovery::{Recoverer, Recovery, RecoveryError};
+use crate::peer::handshake::{self, Content, Precheck};
+use crate::raft::recovery::MAX_MESSAGE_BYTES;
 use crate::raft::storage::codec;
-use crate::sys::secret::{AdminToken, Call, ClusterSecret, PROOF_KEY};
+use crate::sys::secret::{Call, ClusterSecret};
 
 /// The longest accepted description of the requester, in bytes.
 const MAX_BY_BYTES: usize = 1024;
@@ -25,8 +28,6 @@ const MAX_BY_BYTES: usize = 1024;
 pub struct RecoveryService {
     /// This member's part in a recovery.
     pub recoverer: Arc<Recoverer>,
-    /// Authenticates operators.
-    pub token: Option<AdminToken>,
     /// Authenticates other members.
     pub secret: ClusterSecret,
 }
@@ -35,20 +36,21 @@ impl RecoveryService {
     /// Adds both services.
     pub fn add_to(self, routes: &mut RoutesBuilder) {
         routes.add_service(QuorumRecoveryServer::new(self.clone()));
-        routes.add_service(SurvivorsServer::new(self));
+        let precheck = Precheck(self.secret.clone());
+        let survivors = SurvivorsServer::new(self).max_decoding_message_size(MAX_MESSAGE_BYTES);
+        routes.add_service(InterceptedService::new(survivors, precheck));
     }
 
     /// Returns the caller's name after checking that it knows the secret, belongs to any generation
-    /// of this cluster, and addressed this member.
-    fn authenticate<T>(
+    /// of this cluster, and addressed this member. A removed member may only ask whether it has
+    /// been excluded.
+    fn authenticate<T: Content>(
         &self,
         request: &Request<T>,
         header: Option<&v1::SurvivorHeader>,
         method: &str,
     ) -> Result<MemberName, Status> {
         let header = header.ok_or_else(|| Status::invalid_argument("the header is missing"))?;
-        let proof = request.metadata().get(PROOF_KEY);
-        let proof = proof.and_then(|value| value.to_str().ok());
         let call = Call {
             cluster_id: &header.cluster_id,
             generation: 0,
@@ -56,9 +58,7 @@ impl RecoveryService {
             to: &header.to,
             method,
         };
-        if !proof.is_some_and(|proof| self.secret.verify(&call, proof)) {
-            return Err(Status::unauthenticated("the cluster secret does not match"));
-        }
+        let node = handshake::verify(&self.secret, request, &call)?;
         let me = &self.recoverer.me;
         let cluster = &self.recoverer.store()?.identity().cluster_id;
         if header.to != me.as_str() || header.cluster_id != *cluster {
@@ -66,7 +66,14 @@ impl RecoveryService {
                 "this is member {me} of cluster {cluster}"
             )));
         }
-        member_name(&header.from)
+        let from = member_name(&header.from)?;
+        let applied = self.recoverer.store()?.state();
+        if method != "CheckGeneration" && applied.state.has_removed(&from, node) {
+            return Err(Status::failed_precondition(format!(
+                "{from} has been removed from this cluster"
+            )));
+        }
+        Ok(from)
     }
 }
 
@@ -89,8 +96,7 @@ impl QuorumRecovery for RecoveryService {
         &self,
         request: Request<v1::RecoverQuorumRequest>,
     ) -> Result<Response<v1::RecoverQuorumReply>, Status> {
-        authorize(self.token.as_ref(), &request)?;
-        let message = request.into_inner();
+        let message = attributed(request, |message| &mut message.by);
         let dry_run = message.dry_run;
         if message.lost.is_empty() || !(message.are_fenced || dry_run) {
             return Err(Status::invalid_argument(

@@ -11,12 +11,11 @@ use cluster_proto::v1;
 use cluster_proto::v1::restore_target::Target;
 use tonic::{Request, Response, Status};
 
-use super::admin::authorize;
+use crate::api::access::attributed;
 use crate::backup::control::RestoreControl;
 use crate::ops::handle::ClusterHandle;
 use crate::ops::{OpError, restore};
 use crate::status::model::{LeaseView, LocalStatus};
-use crate::sys::secret::AdminToken;
 
 /// The gRPC restore service.
 pub struct RestoreService {
@@ -26,8 +25,6 @@ pub struct RestoreService {
     pub lease: Arc<dyn LeaseView>,
     /// Restore operations; `None` if this member has no readable repository.
     pub planner: Option<Arc<dyn RestoreControl>>,
-    /// The admin token. Without one, all changes are rejected.
-    pub token: Option<AdminToken>,
 }
 
 fn parse_target(params: Option<&v1::RestoreTarget>) -> Result<RestoreTarget, OpError> {
@@ -159,7 +156,6 @@ impl v1::restores_server::Restores for RestoreService {
         &self,
         request: Request<v1::PlanRestoreRequest>,
     ) -> Result<Response<v1::RestorePlan>, Status> {
-        authorize(self.token.as_ref(), &request)?;
         let params = request.into_inner();
         let target = parse_target(params.target.as_ref())?;
         let backup = non_empty(params.backup);
@@ -181,8 +177,7 @@ impl v1::restores_server::Restores for RestoreService {
         &self,
         request: Request<v1::BeginRestoreRequest>,
     ) -> Result<Response<v1::Restore>, Status> {
-        authorize(self.token.as_ref(), &request)?;
-        let params = request.into_inner();
+        let params = attributed(request, |message| &mut message.by);
         let target = parse_target(params.target.as_ref());
         let member: Result<MemberName, _> = params.member.parse();
         let (target, member) = match (target, member) {
@@ -207,8 +202,7 @@ impl v1::restores_server::Restores for RestoreService {
         &self,
         request: Request<v1::StartSandboxRequest>,
     ) -> Result<Response<v1::Sandbox>, Status> {
-        authorize(self.token.as_ref(), &request)?;
-        let params = request.into_inner();
+        let params = attributed(request, |message| &mut message.by);
         let target = parse_target(params.target.as_ref())?;
         let backup = non_empty(params.backup);
         let (sandbox, until) = restore::start_sandbox(
@@ -242,8 +236,7 @@ impl v1::restores_server::Restores for RestoreService {
         &self,
         request: Request<v1::EndRestoreRequest>,
     ) -> Result<Response<v1::Restore>, Status> {
-        authorize(self.token.as_ref(), &request)?;
-        let v1::EndRestoreRequest { by, dry_run } = request.into_inner();
+        let v1::EndRestoreRequest { by, dry_run } = attributed(request, |message| &mut message.by);
         restore::confirm(&self.cluster, by, dry_run).await?;
         Ok(self.latest())
     }
@@ -252,8 +245,7 @@ impl v1::restores_server::Restores for RestoreService {
         &self,
         request: Request<v1::EndRestoreRequest>,
     ) -> Result<Response<v1::Restore>, Status> {
-        authorize(self.token.as_ref(), &request)?;
-        let v1::EndRestoreRequest { by, dry_run } = request.into_inner();
+        let v1::EndRestoreRequest { by, dry_run } = attributed(request, |message| &mut message.by);
         restore::undo(&self.cluster, self.lease.now(), by, dry_run).await?;
         Ok(self.latest())
     }

@@ -8,16 +8,14 @@ use cluster_core::model::cluster::view::ClusterView;
 use cluster_proto::v1;
 use tonic::{Request, Response, Status};
 
-use super::admin::authorize;
+use crate::api::access::attributed;
 use crate::ops::handle::ClusterHandle;
 use crate::ops::scrubs;
 use crate::status::model::LeaseView;
-use crate::sys::secret::AdminToken;
 
 pub(in crate::api) struct ScrubService {
     pub cluster: ClusterHandle,
     pub lease: Arc<dyn LeaseView>,
-    pub token: Option<AdminToken>,
 }
 
 #[tonic::async_trait]
@@ -26,8 +24,8 @@ impl v1::scrubs_server::Scrubs for ScrubService {
         &self,
         request: Request<v1::StartScrubRequest>,
     ) -> Result<Response<v1::StartScrubReply>, Status> {
-        authorize(self.token.as_ref(), &request)?;
-        let index = scrubs::start(&self.cluster, request.into_inner().by).await?;
+        let params = attributed(request, |message| &mut message.by);
+        let index = scrubs::start(&self.cluster, params.by).await?;
         Ok(Response::new(v1::StartScrubReply { index }))
     }
 

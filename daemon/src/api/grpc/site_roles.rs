@@ -9,26 +9,19 @@ use cluster_core::model::replication::standby_cluster::RemotePrimary;
 use cluster_proto::v1;
 use tonic::{Request, Response, Status};
 
-use super::admin::authorize;
+use crate::api::access::attributed;
 use crate::ops::OpError;
 use crate::ops::handle::{ClusterHandle, request_id};
 use crate::ops::site_roles::{self, RolePlan};
 use crate::status::model::{LeaseView, ValidateSettings};
-use crate::sys::secret::AdminToken;
 
 pub(in crate::api) struct SiteRoleService {
     pub cluster: ClusterHandle,
     pub lease: Arc<dyn LeaseView>,
     pub validator: Arc<dyn ValidateSettings>,
-    pub token: Option<AdminToken>,
 }
 
 impl SiteRoleService {
-    fn authorized<T>(&self, request: Request<T>) -> Result<T, Status> {
-        authorize(self.token.as_ref(), &request)?;
-        Ok(request.into_inner())
-    }
-
     fn with_view<T>(&self, query: impl FnOnce(&ClusterView) -> T) -> T {
         let local_status = self.cluster.local_status();
         local_status.with_view(self.lease.now(), query)
@@ -60,7 +53,7 @@ impl v1::site_roles_server::SiteRoles for SiteRoleService {
         &self,
         request: Request<v1::SiteRoleRequest>,
     ) -> Result<Response<v1::SiteRoleReply>, Status> {
-        let params = self.authorized(request)?;
+        let params = attributed(request, |message| &mut message.by);
         let id = request_id(&params.request_id)?;
         let plan = self.with_view(|view| site_roles::switchover(view, id, &params.by))?;
         self.submit(plan, params.dry_run).await
@@ -70,7 +63,7 @@ impl v1::site_roles_server::SiteRoles for SiteRoleService {
         &self,
         request: Request<v1::DemoteSiteRequest>,
     ) -> Result<Response<v1::SiteRoleReply>, Status> {
-        let params = self.authorized(request)?;
+        let params = attributed(request, |message| &mut message.by);
         let id = request_id(&params.request_id)?;
         let to = params.to.parse::<RemotePrimary>();
         let to = to.map_err(|error| OpError::invalid(error.to_string()))?;
@@ -88,7 +81,7 @@ impl v1::site_roles_server::SiteRoles for SiteRoleService {
         &self,
         request: Request<v1::SiteRoleRequest>,
     ) -> Result<Response<v1::SiteRoleReply>, Status> {
-        let params = self.authorized(request)?;
+        let params = attributed(request, |message| &mut message.by);
         let plan =
             self.with_view(|view| site_roles::abort(view, &params.request_id, &params.by))?;
         self.submit(plan, params.dry_run).await
@@ -120,7 +113,7 @@ impl v1::site_roles_server::SiteRoles for SiteRoleService {
         &self,
         request: Request<v1::SiteRoleRequest>,
     ) -> Result<Response<v1::SiteRoleReply>, Status> {
-        let params = self.authorized(request)?;
+        let params = attributed(request, |message| &mut message.by);
         let plan = self.with_view(|view| site_roles::confirm_active(view, &params.by))?;
         self.submit(plan, params.dry_run).await
     }
@@ -145,7 +138,7 @@ impl v1::site_roles_server::SiteRoles for SiteRoleService {
         &self,
         request: Request<v1::SiteRoleRequest>,
     ) -> Result<Response<v1::SiteRoleReply>, Status> {
-        let params = self.authorized(request)?;
+        let params = attributed(request, |message| &mut message.by);
         let plan = self.with_view(|view| site_roles::discard(view, &params.by))?;
         self.submit(plan, params.dry_run).await
     }

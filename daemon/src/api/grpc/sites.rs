@@ -4,24 +4,21 @@ use cluster_core::decide::leader::site::site_report;
 use cluster_proto::v1;
 use tonic::{Request, Response, Status};
 
-use super::admin::authorize;
+use crate::api::access::attributed;
 use crate::ops::sites::SitePairing;
 use crate::peer::site::PollError;
 use crate::status::topology;
-use crate::sys::secret::AdminToken;
 
 pub(in crate::api) struct SiteService {
     pub pairing: SitePairing,
-    pub token: Option<AdminToken>,
 }
 
 #[tonic::async_trait]
 impl v1::sites_server::Sites for SiteService {
     async fn describe_site(
         &self,
-        request: Request<v1::DescribeSiteRequest>,
+        _request: Request<v1::DescribeSiteRequest>,
     ) -> Result<Response<v1::SiteDescription>, Status> {
-        authorize(self.token.as_ref(), &request)?;
         Ok(Response::new(self.pairing.describe().await?))
     }
 
@@ -29,8 +26,8 @@ impl v1::sites_server::Sites for SiteService {
         &self,
         request: Request<v1::PairSiteRequest>,
     ) -> Result<Response<v1::SitePairingReply>, Status> {
-        authorize(self.token.as_ref(), &request)?;
-        let reply = Box::pin(self.pairing.pair(request.into_inner())).await?;
+        let params = attributed(request, |message| &mut message.by);
+        let reply = Box::pin(self.pairing.pair(params)).await?;
         Ok(Response::new(reply))
     }
 
@@ -38,8 +35,8 @@ impl v1::sites_server::Sites for SiteService {
         &self,
         request: Request<v1::UnpairSiteRequest>,
     ) -> Result<Response<v1::SitePairingReply>, Status> {
-        authorize(self.token.as_ref(), &request)?;
-        let reply = Box::pin(self.pairing.unpair(request.into_inner())).await?;
+        let params = attributed(request, |message| &mut message.by);
+        let reply = Box::pin(self.pairing.unpair(params)).await?;
         Ok(Response::new(reply))
     }
 

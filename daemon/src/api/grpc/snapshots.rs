@@ -8,13 +8,12 @@ use cluster_proto::v1;
 use futures_util::{Stream, StreamExt};
 use tonic::{Request, Response, Status};
 
-use crate::api::grpc::admin::authorize;
+use crate::api::access::attributed;
 use crate::ops::handle::ClusterHandle;
 use crate::ops::snapshots::{
     CreateSnapshot, FileUnavailable, SnapshotStore, begin, local_file_size, read,
 };
 use crate::status::model::{LeaseView, LocalStatus};
-use crate::sys::secret::AdminToken;
 
 /// The gRPC snapshot service.
 pub struct SnapshotService {
@@ -24,8 +23,6 @@ pub struct SnapshotService {
     pub lease: Arc<dyn LeaseView>,
     /// The snapshot files on this member.
     pub store: SnapshotStore,
-    /// The admin token. Without one, all changes are rejected.
-    pub token: Option<AdminToken>,
 }
 
 type Chunks = Pin<Box<dyn Stream<Item = Result<v1::SnapshotChunk, Status>> + Send>>;
@@ -56,7 +53,7 @@ fn message(local_status: &LocalStatus, id: &SnapshotId, snapshot: &Snapshot) -> 
         id: id.to_string(),
         status: status.as_str().to_owned(),
         why: reason.unwrap_or_default().to_owned(),
-        by: snapshot.by.clone(),
+        by: cluster_core::model::text::shortened(&snapshot.by),
         at_unix_ms: snapshot.at_unix_ms,
         taker: snapshot.taker.to_string(),
         taker_peer: taker.peer,
@@ -81,8 +78,7 @@ impl v1::snapshots_server::Snapshots for SnapshotService {
         &self,
         request: Request<v1::CreateSnapshotRequest>,
     ) -> Result<Response<v1::Snapshot>, Status> {
-        authorize(self.token.as_ref(), &request)?;
-        let params = request.into_inner();
+        let params = attributed(request, |message| &mut message.by);
         let snapshot_request = CreateSnapshot {
             member: Some(params.member),
             recipients: params.recipients,
@@ -148,7 +144,6 @@ impl v1::snapshots_server::Snapshots for SnapshotService {
         &self,
         request: Request<v1::DownloadSnapshotRequest>,
     ) -> Result<Response<Chunks>, Status> {
-        authorize(self.token.as_ref(), &request)?;
         let id = parse_id(&request.into_inner().id)?;
         let bytes = match local_file_size(&self.cluster.local_status(), &id) {
             Ok(bytes) => bytes,

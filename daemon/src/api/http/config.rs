@@ -10,8 +10,8 @@ use crate::ops::settings::{ApplyError, SettingsUpdate};
 use crate::ops::{OpError, settings};
 use crate::status::model::ProposeError;
 
-use super::HttpState;
 use super::reply::HttpReply;
+use super::{HttpState, actor, read_body};
 
 impl HttpState {
     /// Handles `PATCH /config` (partial document) and `PUT /config` (full document), and returns
@@ -20,7 +20,8 @@ impl HttpState {
     pub(super) async fn configure(&self, request: Request) -> HttpReply {
         let replaces = *request.method() == Method::PUT;
         let if_match = request.headers().get(header::IF_MATCH).cloned();
-        let body = match self.authorized_body(request).await {
+        let actor = actor(&request);
+        let body = match read_body(request).await {
             Ok(body) => body,
             Err(reply) => return reply,
         };
@@ -65,7 +66,7 @@ impl HttpState {
             now,
             &update,
             expected,
-            super::ACTOR,
+            &actor,
         );
         let planned = match planned.await {
             Ok(planned) => planned,

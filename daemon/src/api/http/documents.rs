@@ -325,9 +325,7 @@ pub fn history(local_status: &LocalStatus) -> Value {
         return json!([]);
     };
     let mut lines: Vec<Value> = ledger
-        .ancestry(newest.timeline)
-        .into_iter()
-        .filter_map(|(timeline, _)| ledger.entry(timeline))
+        .lineage(newest.timeline)
         .map(|entry| history_line(local_status, entry))
         .collect();
     lines.reverse();

@@ -8,7 +8,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::reply::{HttpReply, status_code, unsupported};
-use super::{ACTOR, HttpState};
+use super::{HttpState, actor, read_body};
 use crate::ops::{OpError, drills};
 
 /// Unknown fields are refused, because a misspelled `dry_run` must not inject a fault.
@@ -26,12 +26,8 @@ struct Params {
 }
 
 impl HttpState {
-    /// Handles every method under `/drills`.
+    /// Handles every method on `/drills`. The permission table answers paths below it.
     pub(super) async fn drills(&self, request: Request) -> HttpReply {
-        if request.uri().path().trim_end_matches('/') != "/drills" {
-            let text = "not found; the available path is /drills\n";
-            return HttpReply::text(StatusCode::NOT_FOUND, text);
-        }
         let is_cancel = match *request.method() {
             Method::GET | Method::HEAD | Method::OPTIONS => {
                 let all = drills::list(&self.cluster);
@@ -43,16 +39,17 @@ impl HttpState {
             _ => return unsupported(),
         };
         let has_query = request.uri().query().is_some();
-        let body = match self.authorized_body(request).await {
+        let actor = actor(&request);
+        let body = match read_body(request).await {
             Ok(body) => body,
             Err(reply) => return reply,
         };
         let result = if has_query {
             Err(OpError::invalid("parameters belong in the JSON body"))
         } else if !is_cancel {
-            self.start_drill(&body).await
+            self.start_drill(&body, actor).await
         } else if body.trim_ascii().is_empty() {
-            drills::cancel(&self.cluster, ACTOR.to_owned()).await
+            drills::cancel(&self.cluster, actor).await
         } else {
             Err(OpError::invalid("DELETE /drills takes no parameters"))
         };
@@ -67,14 +64,14 @@ impl HttpState {
         }
     }
 
-    async fn start_drill(&self, body: &[u8]) -> Result<v1::Drill, OpError> {
+    async fn start_drill(&self, body: &[u8], by: String) -> Result<v1::Drill, OpError> {
         let params: Params = serde_json::from_slice(body)
             .map_err(|error| OpError::invalid(format!("invalid JSON: {error}")))?;
         let message = v1::StartDrillRequest {
             kind: params.kind,
             fault: params.fault,
             accept_data_loss: params.accept_data_loss,
-            by: ACTOR.to_owned(),
+            by,
             reason: params.reason,
             dry_run: params.dry_run,
         };

@@ -10,7 +10,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::reply::status_code;
-use super::{ACTOR, HttpReply, HttpState, unsupported};
+use super::{HttpReply, HttpState, actor, read_body, unsupported};
 use crate::ops::OpError;
 use crate::ops::handoff::report::{HandoffContext, HandoffReport, ReportRequest};
 use crate::ops::handoff::steps::Change;
@@ -40,11 +40,12 @@ impl HttpState {
             Method::POST => {}
             _ => return unsupported(),
         }
-        let body = match self.authorized_body(request).await {
+        let actor = actor(&request);
+        let body = match read_body(request).await {
             Ok(body) => body,
             Err(reply) => return reply,
         };
-        match perform(&self.handoffs, &action, &body).await {
+        match perform(&self.handoffs, &action, &body, actor).await {
             Ok((code, document)) => HttpReply::json(code, &document),
             Err(error) => HttpReply {
                 content_type: "text/plain",
@@ -58,6 +59,7 @@ async fn perform(
     context: &HandoffContext,
     action: &str,
     body: &[u8],
+    actor: String,
 ) -> Result<(StatusCode, Value), OpError> {
     let body: Body = match body.trim_ascii() {
         [] => Body::default(),
@@ -76,8 +78,8 @@ async fn perform(
     let change = Change {
         id: String::new(),
         by: match body.reason {
-            Some(reason) => format!("{ACTOR}: {reason}"),
-            None => ACTOR.to_owned(),
+            Some(reason) => format!("{actor}: {reason}"),
+            None => actor,
         },
         dry_run: body.dry_run,
     };

@@ -7,7 +7,6 @@
 //! and HEAD on a health check endpoint return only a status code. Unlike in Patroni, HEAD and
 //! OPTIONS on other paths behave like GET.
 
-mod client_cert;
 mod config;
 pub mod config_document;
 pub mod documents;
@@ -22,10 +21,9 @@ mod site_roles;
 pub mod snapshots;
 pub mod writes;
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 
-use axum::extract::{ConnectInfo, Query as AxumQuery, Request};
+use axum::extract::{Query as AxumQuery, Request};
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, header};
 use axum::response::{IntoResponse as _, Response};
 
@@ -34,22 +32,17 @@ use crate::ops::schedule::wall_clock;
 
 use super::http::events::server_sent;
 use super::ui;
+use crate::api::access::attribute;
+use crate::api::headers::common_headers;
+use crate::api::listener::Connection;
 use crate::status::events::{Start, Subscribers};
 use crate::status::health::Query;
 use crate::status::model::{FailoverForecast, LeaseView, LocalStatus, ValidateSettings};
 use crate::status::topology;
 use crate::status::topology::DsnRole;
-use crate::sys::secret::AdminToken;
 
-pub use client_cert::ClientCertAcceptor;
-use client_cert::HasClientCert;
-pub use reply::EPOCH_HEADER;
-use reply::common_headers;
 pub(super) use reply::{HttpReply, unsupported};
 pub(super) use routes::{collapse_leading_slashes, router};
-
-/// The actor recorded in the history.
-const ACTOR: &str = "HTTP API";
 
 /// Maximum size of a request body, in bytes.
 const BODY_LIMIT: usize = 64 * 1024;
@@ -69,14 +62,10 @@ pub struct HttpState {
     pub forecast: Arc<dyn FailoverForecast>,
     /// Validates settings against PostgreSQL on every member.
     pub validator: Arc<dyn ValidateSettings>,
-    /// The admin token. Without one, all writes are rejected.
-    pub token: Option<AdminToken>,
-    /// Whether this listener uses TLS; selects the scheme of the URLs it returns.
-    pub is_https: bool,
-    /// Whether writes also require a client certificate.
-    pub writers_need_certificate: bool,
     /// Configured headers added to every response; they override the built-in ones.
     pub headers: HeaderMap,
+    /// The listeners' certificates, for their expiry metrics.
+    pub tls: crate::sys::tls::Tls,
     /// The handoff operations.
     pub(super) handoffs: crate::ops::handoff::report::HandoffContext,
     /// The snapshot files on this member.
@@ -154,50 +143,25 @@ impl HttpState {
             }
         }
     }
+}
 
-    pub(super) async fn authorized_body(
-        &self,
-        request: Request,
-    ) -> Result<axum::body::Bytes, HttpReply> {
-        self.authorize(&request)?;
-        let body = axum::body::to_bytes(request.into_body(), BODY_LIMIT).await;
-        body.map_err(|_| {
-            let text = format!("the request body could not be read or exceeds {BODY_LIMIT} bytes");
-            HttpReply::text(StatusCode::BAD_REQUEST, text)
-        })
-    }
+async fn read_body(request: Request) -> Result<axum::body::Bytes, HttpReply> {
+    let body = axum::body::to_bytes(request.into_body(), BODY_LIMIT).await;
+    body.map_err(|_| {
+        let text = format!("the request body could not be read or exceeds {BODY_LIMIT} bytes");
+        HttpReply::text(StatusCode::BAD_REQUEST, text)
+    })
+}
 
-    /// Checks the client address, the client certificate and the token, in Patroni's order and with
-    /// its messages.
-    pub(super) fn authorize(&self, request: &Request) -> Result<(), HttpReply> {
-        let forbidden = |text| Err(HttpReply::text(StatusCode::FORBIDDEN, text));
-        let Some(token) = &self.token else {
-            return forbidden(super::NO_TOKEN_CONFIGURED);
-        };
-        let extensions = request.extensions();
-        let client = extensions.get::<ConnectInfo<SocketAddr>>();
-        if !token.is_allowed_from(client.map(|ConnectInfo(address)| address.ip())) {
-            return forbidden("Access is denied");
-        }
-        let has_certificate = extensions.get::<HasClientCert>().is_some_and(|cert| cert.0);
-        if self.writers_need_certificate && !has_certificate {
-            return forbidden("client certificate required");
-        }
-        let unauthorized = |text| HttpReply {
-            requests_authentication: true,
-            ..HttpReply::text(StatusCode::UNAUTHORIZED, text)
-        };
-        let given = request
-            .headers()
-            .get(header::AUTHORIZATION)
-            .and_then(|value| value.to_str().ok())
-            .ok_or_else(|| unauthorized("no auth header received"))?;
-        let bearer_token = super::bearer_token(given).map(str::to_owned);
-        match bearer_token.or_else(|| super::basic_password(given)) {
-            Some(given) if token.matches(&given) => Ok(()),
-            Some(_) | None => Err(unauthorized("not authenticated")),
-        }
-    }
+/// Returns the requester to record in the history.
+fn actor(request: &Request) -> String {
+    attribute(request.extensions(), "HTTP API")
+}
+
+/// Whether the request came over TLS, which selects the scheme of the URLs in the response.
+fn is_https(request: &Request) -> bool {
+    let connection = request.extensions().get::<Connection>();
+    connection.is_some_and(|connection| connection.is_tls)
 }
 
 fn dsn(local_status: &LocalStatus, lease: &dyn LeaseView, query: &Query) -> HttpReply {

@@ -1,25 +1,22 @@
-//! The reply type of the HTTP handlers, and the headers common to all responses.
+//! The reply type of the HTTP handlers.
 
 use std::time::Duration;
 
 use axum::body::Body;
-use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
+use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::Response;
 use serde_json::Value;
 
+use crate::api::headers::common_headers;
 use crate::ops::OpError;
 use crate::ops::handle::PROPOSE_TIMEOUT;
 use crate::status::model::ProposeError;
-
-/// The header that carries the current epoch in every response.
-pub const EPOCH_HEADER: HeaderName = HeaderName::from_static("x-clusterd-epoch");
 
 /// A handler's reply, before the common headers are added.
 pub(in crate::api) struct HttpReply {
     pub(in crate::api) code: StatusCode,
     pub(super) content_type: &'static str,
     pub(super) body: String,
-    pub(super) requests_authentication: bool,
     /// The settings revision, sent as the `ETag`.
     pub(super) revision: Option<u64>,
 }
@@ -30,7 +27,6 @@ impl HttpReply {
             code,
             content_type: "text/html",
             body: body.into(),
-            requests_authentication: false,
             revision: None,
         }
     }
@@ -65,20 +61,8 @@ impl HttpReply {
         {
             headers.insert(header::ETAG, tag);
         }
-        if self.requests_authentication {
-            let realm = HeaderValue::from_static("Bearer realm=\"clusterd\"");
-            headers.insert(header::WWW_AUTHENTICATE, realm);
-            let realm = HeaderValue::from_static("Basic realm=\"clusterd\"");
-            headers.append(header::WWW_AUTHENTICATE, realm);
-        }
         response
     }
-}
-
-pub(super) fn common_headers(headers: &mut HeaderMap, epoch: u64) {
-    headers.insert(EPOCH_HEADER, HeaderValue::from(epoch));
-    // A cached health check would route clients to the wrong member.
-    headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
 }
 
 pub(in crate::api) fn unsupported() -> HttpReply {

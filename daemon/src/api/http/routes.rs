@@ -13,7 +13,10 @@ use cluster_core::model::operations::schedule::ScheduleSlot;
 
 use super::config::settings_reply;
 use super::writes::{self, Endpoint};
-use super::{HttpReply, HttpState, documents, dsn, query_of, schedule, unsupported, wall_clock};
+use super::{
+    HttpReply, HttpState, actor, documents, dsn, is_https, query_of, read_body, schedule,
+    unsupported, wall_clock,
+};
 use crate::api::metrics;
 use crate::status::health::{Health, is_alive};
 use crate::status::model::LocalStatus;
@@ -160,7 +163,8 @@ fn patroni(call: &Call) -> HttpReply {
 }
 
 fn cluster(call: &Call) -> HttpReply {
-    let document = documents::cluster(&call.status, call.http.lease.as_ref(), call.http.is_https);
+    let lease = call.http.lease.as_ref();
+    let document = documents::cluster(&call.status, lease, is_https(&call.request));
     HttpReply::json(StatusCode::OK, &document)
 }
 
@@ -169,7 +173,10 @@ fn config(call: &Call) -> HttpReply {
     if state.identity.is_none() {
         return HttpReply::text(StatusCode::BAD_GATEWAY, "the cluster has not formed yet");
     }
-    settings_reply(&state.settings, state.settings_revision())
+    if crate::api::access::may_see_secrets(call.request.extensions()) {
+        return settings_reply(&state.settings, state.settings_revision());
+    }
+    settings_reply(&state.settings.without_secrets(), state.settings_revision())
 }
 
 fn history(call: &Call) -> HttpReply {
@@ -193,7 +200,12 @@ fn connection_string(call: &Call) -> HttpReply {
 }
 
 fn prometheus_metrics(call: &Call) -> HttpReply {
-    let text = metrics::render(&call.status, call.http.lease.as_ref(), wall_clock());
+    let text = metrics::render(
+        &call.status,
+        call.http.lease.as_ref(),
+        &call.http.tls,
+        wall_clock(),
+    );
     HttpReply {
         content_type: "text/plain; version=0.0.4; charset=utf-8",
         ..HttpReply::text(StatusCode::OK, text)
@@ -250,11 +262,13 @@ async fn configure(call: Call) -> Response {
 async fn submit(endpoint: Endpoint, call: Call) -> Response {
     let epoch = call.epoch();
     let Call { http, request, .. } = call;
-    let body = match http.authorized_body(request).await {
+    let by = actor(&request);
+    let body = match read_body(request).await {
         Ok(body) => body,
         Err(reply) => return reply.into_response(epoch),
     };
-    let (code, text) = writes::handle(endpoint, &body, &http.cluster, http.forecast.as_ref()).await;
+    let forecast = http.forecast.as_ref();
+    let (code, text) = writes::handle(endpoint, &body, &http.cluster, forecast, &by).await;
     HttpReply::text(code, text).into_response(epoch)
 }
 
@@ -269,10 +283,8 @@ async fn cancel_restart(call: Call) -> Response {
 
 async fn cancel(slot: ScheduleSlot, call: Call) -> Response {
     let epoch = call.epoch();
-    if let Err(reply) = call.http.authorize(&call.request) {
-        return reply.into_response(epoch);
-    }
-    let (code, text) = schedule::cancel(slot, &call.http.cluster).await;
+    let by = actor(&call.request);
+    let (code, text) = schedule::cancel(slot, &call.http.cluster, by).await;
     HttpReply::text(code, text).into_response(epoch)
 }
 
@@ -294,6 +306,17 @@ mod tests {
                 openapi.contains(&format!("\n  {path}:\n")),
                 "openapi.yaml lacks {path}"
             );
+        }
+    }
+
+    /// The permission table treats a read of any other path as a health check, open to all.
+    #[test]
+    fn every_route_that_returns_data_is_in_the_permission_table() {
+        let probes = ["liveness", "readiness"];
+        let writes_only = ["switchover", "failover", "restart", "reload", "reinitialize"];
+        let known = [&crate::api::access::table::READ_SEGMENTS[..], &probes[..], &writes_only[..]].concat();
+        for (path, _) in routes() {
+            assert!(known.contains(&&path[1..]), "{path}");
         }
     }
 

@@ -13,7 +13,6 @@ use cluster_core::model::operations::schedule::{
 use cluster_core::model::{MemberKind, MemberName};
 use serde_json::{Map, Value};
 
-use super::ACTOR;
 use super::fields::is_true;
 use super::reply::{TextReply, error_reply, text_reply};
 use crate::ops::handle::{ClusterHandle, new_request_id};
@@ -65,6 +64,7 @@ pub(in crate::api) async fn switchover(
     at: &Value,
     leader: &str,
     candidate: Option<&str>,
+    by: &str,
 ) -> Result<TextReply, TextReply> {
     let local_status = cluster.local_status();
     let mut problems = Problems::default();
@@ -95,7 +95,7 @@ pub(in crate::api) async fn switchover(
         ));
     };
     let work = ScheduledAction::Switchover { from, to };
-    match create(cluster, work, due, true).await {
+    match create(cluster, work, due, true, by).await {
         Ok(()) => Ok(text_reply(StatusCode::ACCEPTED, "Switchover scheduled")),
         Err(error) => Err(error_reply("Switchover", &error)),
     }
@@ -106,13 +106,14 @@ async fn create(
     work: ScheduledAction,
     due: DueTime,
     replaces: bool,
+    by: &str,
 ) -> Result<(), OpError> {
     let spec = ScheduleSpec {
         id: new_request_id(),
         work,
         due,
         replaces,
-        by: ACTOR.to_owned(),
+        by: by.to_owned(),
     };
     schedule::create(cluster, spec, false).await.map(drop)
 }
@@ -130,6 +131,7 @@ pub(in crate::api) async fn restart(
     at: &Value,
     conditions: Conditions,
     mut problems: Problems,
+    by: &str,
 ) -> Result<TextReply, TextReply> {
     let local_status = cluster.local_status();
     if local_status.state.pause.is_some() {
@@ -146,7 +148,7 @@ pub(in crate::api) async fn restart(
     };
     let member = local_status.me.clone();
     let work = ScheduledAction::Restart { member, conditions };
-    match create(cluster, work, due, false).await {
+    match create(cluster, work, due, false, by).await {
         Ok(()) => Ok(text_reply(StatusCode::ACCEPTED, "Restart scheduled")),
         Err(OpError::Propose(ProposeError::Rejected(rejection))) => {
             if cluster.local_status().state.pause.is_some() {
@@ -206,12 +208,12 @@ pub(in crate::api) fn conditions(
 }
 
 /// Handles `DELETE /switchover` and `DELETE /restart`.
-pub(in crate::api) async fn cancel(slot: ScheduleSlot, cluster: &ClusterHandle) -> TextReply {
+pub(in crate::api) async fn cancel(slot: ScheduleSlot, cluster: &ClusterHandle, by: String) -> TextReply {
     let (operation, not_scheduled) = match &slot {
         ScheduleSlot::Switchover => ("switchover", "no switchover is scheduled"),
         ScheduleSlot::Restart(_) => ("restart", "no restarts are scheduled"),
     };
-    match schedule::cancel(cluster, slot, ACTOR.to_owned(), false).await {
+    match schedule::cancel(cluster, slot, by, false).await {
         Ok(_) => (StatusCode::OK, format!("scheduled {operation} deleted")),
         Err(OpError::NotFound(_)) => text_reply(StatusCode::NOT_FOUND, not_scheduled),
         Err(error) => error_reply(operation, &error),

@@ -9,7 +9,7 @@ use serde::Deserialize;
 use serde_json::json;
 
 use super::reply::{HttpReply, status_code};
-use super::{ACTOR, HttpState};
+use super::{HttpState, actor, read_body};
 use crate::ops::handle::request_id;
 use crate::ops::{OpError, site_roles};
 
@@ -26,20 +26,17 @@ struct Params {
 }
 
 impl HttpState {
-    /// Handles `POST` and `DELETE` under `/site`.
+    /// Handles `POST` and `DELETE` on `/site/switchover`. The permission table answers other paths.
     pub(super) async fn site_switchover(&self, request: Request) -> HttpReply {
-        if request.uri().path().trim_end_matches('/') != "/site/switchover" {
-            let text = "not found; the available path is /site/switchover\n";
-            return HttpReply::text(StatusCode::NOT_FOUND, text);
-        }
         let is_abort = *request.method() == Method::DELETE;
         let has_query = request.uri().query().is_some();
-        let body = match self.authorized_body(request).await {
+        let actor = actor(&request);
+        let body = match read_body(request).await {
             Ok(body) => body,
             Err(reply) => return reply,
         };
         let result = match parse(&body, has_query) {
-            Ok(params) => self.switch_or_abort(params, is_abort).await,
+            Ok(params) => self.switch_or_abort(params, is_abort, actor).await,
             Err(error) => Err(error),
         };
         result.unwrap_or_else(|error| {
@@ -47,10 +44,10 @@ impl HttpState {
         })
     }
 
-    async fn switch_or_abort(&self, params: Params, is_abort: bool) -> Result<HttpReply, OpError> {
+    async fn switch_or_abort(&self, params: Params, is_abort: bool, actor: String) -> Result<HttpReply, OpError> {
         let by = match &params.reason {
-            Some(reason) => format!("{ACTOR}: {reason}"),
-            None => ACTOR.to_owned(),
+            Some(reason) => format!("{actor}: {reason}"),
+            None => actor,
         };
         let new_id = request_id(&params.request_id)?;
         let local_status = self.cluster.local_status();

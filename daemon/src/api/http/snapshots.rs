@@ -1,7 +1,7 @@
 //! HTTP handlers for snapshots: `POST /snapshot`, `GET /snapshot`, `GET /snapshot/{uuid}` and `GET
 //! /snapshot/{uuid}.tar`.
 //!
-//! Creating and downloading a snapshot require the admin token. A download returns 404 until the
+//! Creating and downloading a snapshot require a role. A download returns 404 until the
 //! file is complete. A member that does not have the file redirects with 307 to the one that does;
 //! most clients forward the token to another host only on request (`curl --location-trusted`).
 
@@ -12,8 +12,9 @@ use axum::response::Response;
 use cluster_core::model::{Snapshot, SnapshotId};
 use serde_json::{Map, Value, json};
 
+use crate::api::headers::EPOCH_HEADER;
 use crate::api::http::reply::status_code;
-use crate::api::http::{EPOCH_HEADER, HttpReply, HttpState, unsupported};
+use crate::api::http::{HttpReply, HttpState, actor, is_https, read_body, unsupported};
 use crate::ops::OpError;
 use crate::ops::snapshots::{CreateSnapshot, FileUnavailable, begin, local_file_size, read};
 use crate::status::model::LocalStatus;
@@ -66,23 +67,22 @@ impl HttpState {
             (None, "") if *request.method() == Method::POST => self.begin(request).await,
             (None, "") if is_read => list(local_status),
             (None, id) if is_read => status(local_status, id),
-            (Some(id), _) if is_read => match self.authorize(&request) {
-                Err(reply) => reply,
-                Ok(()) => {
-                    let is_head = *request.method() == Method::HEAD;
-                    match self.download(local_status, id, is_head).await {
-                        Ok(response) => return response,
-                        Err(answer) => answer,
-                    }
+            (Some(id), _) if is_read => {
+                let is_head = *request.method() == Method::HEAD;
+                let scheme = if is_https(&request) { "https" } else { "http" };
+                match self.download(local_status, id, is_head, scheme).await {
+                    Ok(response) => return response,
+                    Err(answer) => answer,
                 }
-            },
+            }
             _ => unsupported(),
         };
         answer.into_response(epoch)
     }
 
     async fn begin(&self, request: Request) -> HttpReply {
-        let body = match self.authorized_body(request).await {
+        let actor = actor(&request);
+        let body = match read_body(request).await {
             Ok(body) => body,
             Err(reply) => return reply,
         };
@@ -92,7 +92,7 @@ impl HttpState {
                 format!("{}\n", problems.join("\n")),
             )
         };
-        let snapshot_request = match parse_request(&body) {
+        let snapshot_request = match parse_request(&body, actor) {
             Ok(snapshot_request) => snapshot_request,
             Err(problems) => return bad_request(problems),
         };
@@ -115,6 +115,7 @@ impl HttpState {
         local_status: &LocalStatus,
         id: &str,
         is_head: bool,
+        scheme: &str,
     ) -> Result<Response, HttpReply> {
         let missing = |reason: String| HttpReply::text(StatusCode::NOT_FOUND, reason);
         let id: SnapshotId = id
@@ -131,7 +132,6 @@ impl HttpState {
             Ok(bytes) => bytes,
             Err(FileUnavailable::Missing(reason)) => return Err(missing(reason)),
             Err(FileUnavailable::Elsewhere(_, address)) => {
-                let scheme = if self.is_https { "https" } else { "http" };
                 let location = format!("{scheme}://{address}/snapshot/{id}.tar");
                 let location = HeaderValue::try_from(location).map_err(|_| {
                     missing(
@@ -188,9 +188,9 @@ fn status(local_status: &LocalStatus, text: &str) -> HttpReply {
 }
 
 /// Parses `{"member": "m2", "recipients": ["age1…"], "plain": false}`. Every key is optional.
-fn parse_request(body: &[u8]) -> Result<CreateSnapshot, Vec<String>> {
+fn parse_request(body: &[u8], by: String) -> Result<CreateSnapshot, Vec<String>> {
     let mut snapshot_request = CreateSnapshot {
-        by: super::ACTOR.to_owned(),
+        by,
         ..CreateSnapshot::default()
     };
     if body.iter().all(u8::is_ascii_whitespace) {

@@ -9,7 +9,6 @@ use cluster_core::decide::leader::schedules;
 use cluster_core::model::{MemberName, PostgresStatus, RequestId, RequestKind};
 use serde_json::{Map, Value};
 
-use super::ACTOR;
 use super::fields::{is_true, text};
 use super::reply::{TextReply, error_reply, status_code, text_reply, unknown_outcome};
 use crate::ops::handle::{ClusterHandle, WaitOutcome};
@@ -43,23 +42,24 @@ impl Endpoint {
     }
 }
 
-/// Handles one write request.
+/// Handles one write request from the requester `by`.
 pub async fn handle(
     endpoint: Endpoint,
     body: &[u8],
     cluster: &ClusterHandle,
     forecast: &dyn FailoverForecast,
+    by: &str,
 ) -> TextReply {
     let body = match parse(endpoint, body) {
         Ok(body) => body,
         Err(reply) => return reply,
     };
     let result = match endpoint {
-        Endpoint::Switchover => switchover(&body, cluster, forecast).await,
-        Endpoint::Failover => failover(&body, cluster, forecast).await,
-        Endpoint::Restart => restart(&body, cluster).await,
-        Endpoint::Reload => reload(cluster).await,
-        Endpoint::Reinitialize => reinitialize(&body, cluster).await,
+        Endpoint::Switchover => switchover(&body, cluster, forecast, by).await,
+        Endpoint::Failover => failover(&body, cluster, forecast, by).await,
+        Endpoint::Restart => restart(&body, cluster, by).await,
+        Endpoint::Reload => reload(cluster, by).await,
+        Endpoint::Reinitialize => reinitialize(&body, cluster, by).await,
     };
     result.unwrap_or_else(|reply| reply)
 }
@@ -86,6 +86,7 @@ async fn switchover(
     body: &Map<String, Value>,
     cluster: &ClusterHandle,
     forecast: &dyn FailoverForecast,
+    by: &str,
 ) -> Result<TextReply, TextReply> {
     let bad = |text| text_reply(StatusCode::BAD_REQUEST, text);
     let local_status = cluster.local_status();
@@ -93,7 +94,7 @@ async fn switchover(
         .ok_or_else(|| bad("Switchover could be performed only from a specific leader"))?;
     let candidate = candidate_in(body);
     if let Some(at) = scheduled_at(body) {
-        return super::schedule::switchover(cluster, at, leader, candidate).await;
+        return super::schedule::switchover(cluster, at, leader, candidate, by).await;
     }
     if candidate.is_none() && local_status.state.pause.is_some() {
         return Err(bad(
@@ -121,6 +122,7 @@ async fn switchover(
         cluster,
         RequestKind::Switchover { to: to.clone() },
         SWITCHOVER_TIMEOUT,
+        by,
     )
     .await?;
     switchover_reply("Switchover", "switched over", cluster, to, outcome)
@@ -130,6 +132,7 @@ async fn failover(
     body: &Map<String, Value>,
     cluster: &ClusterHandle,
     forecast: &dyn FailoverForecast,
+    by: &str,
 ) -> Result<TextReply, TextReply> {
     let bad = |text| text_reply(StatusCode::BAD_REQUEST, text);
     let local_status = cluster.local_status();
@@ -139,7 +142,7 @@ async fn failover(
         return Err(bad("Failover can't be scheduled"));
     }
     if text(body, "leader").is_some() {
-        return switchover(body, cluster, forecast).await;
+        return switchover(body, cluster, forecast, by).await;
     }
     let to = existing_candidate(&local_status, candidate)?;
     let is_reachable = topology::members(&local_status, local_status.merged_at)
@@ -155,6 +158,7 @@ async fn failover(
         cluster,
         RequestKind::Failover { to: to.clone() },
         SWITCHOVER_TIMEOUT,
+        by,
     )
     .await?;
     switchover_reply("Failover", "failed over", cluster, Some(to), outcome)
@@ -234,12 +238,13 @@ fn capitalized_with_to(verb: &str) -> String {
 async fn restart(
     body: &Map<String, Value>,
     cluster: &ClusterHandle,
+    by: &str,
 ) -> Result<TextReply, TextReply> {
     let local_status = cluster.local_status();
     let mut problems = super::schedule::Problems::default();
     let (conditions, limit) = super::schedule::conditions(body, &mut problems);
     if let Some(at) = body.get("schedule") {
-        return super::schedule::restart(cluster, at, conditions, problems).await;
+        return super::schedule::restart(cluster, at, conditions, problems, by).await;
     }
     problems.check()?;
     if !schedules::unmet(&local_status.own, &conditions).is_empty() {
@@ -261,6 +266,7 @@ async fn restart(
             member: local_status.me.clone(),
         },
         limit,
+        by,
     )
     .await?
     {
@@ -273,12 +279,13 @@ async fn restart(
     }
 }
 
-async fn reload(cluster: &ClusterHandle) -> Result<TextReply, TextReply> {
+async fn reload(cluster: &ClusterHandle, by: &str) -> Result<TextReply, TextReply> {
     submit(
         cluster,
         RequestKind::Reload {
             member: cluster.local_status().me.clone(),
         },
+        by,
     )
     .await?;
     Ok(text_reply(StatusCode::ACCEPTED, "reload scheduled"))
@@ -287,6 +294,7 @@ async fn reload(cluster: &ClusterHandle) -> Result<TextReply, TextReply> {
 async fn reinitialize(
     body: &Map<String, Value>,
     cluster: &ClusterHandle,
+    by: &str,
 ) -> Result<TextReply, TextReply> {
     let force = is_true(body, "force");
     let local_status = cluster.local_status();
@@ -309,6 +317,7 @@ async fn reinitialize(
             from_primary: is_true(body, "from_leader"),
             force,
         },
+        by,
     )
     .await?;
     Ok(text_reply(StatusCode::OK, "reinitialize started"))
@@ -318,14 +327,15 @@ async fn submit_and_wait(
     cluster: &ClusterHandle,
     kind: RequestKind,
     limit: Duration,
+    by: &str,
 ) -> Result<WaitOutcome, TextReply> {
-    let id = submit(cluster, kind).await?;
+    let id = submit(cluster, kind, by).await?;
     Ok(cluster.wait_for_outcome(&id, limit).await)
 }
 
-async fn submit(cluster: &ClusterHandle, kind: RequestKind) -> Result<RequestId, TextReply> {
+async fn submit(cluster: &ClusterHandle, kind: RequestKind, by: &str) -> Result<RequestId, TextReply> {
     let verb = kind.verb();
-    let result = requests::submit(cluster, "", kind, None, ACTOR.to_owned(), false).await;
+    let result = requests::submit(cluster, "", kind, None, by.to_owned(), false).await;
     result.map_err(|error| match &error {
         OpError::Propose(ProposeError::Rejected(reason)) => (
             status_code(&error),

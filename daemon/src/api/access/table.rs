@@ -1,0 +1,149 @@
+//! The permission table: who may call each RPC and HTTP route.
+//!
+//! A request that matches no row never reaches a handler.
+
+use axum::http::Method;
+use cluster_core::model::security::access::Role::{self, BackupOperator, DrOperator, Operator};
+
+use super::Kind;
+
+/// The class of an operation and who may request it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Rule {
+    /// A health check, open to all.
+    Probe,
+    /// Open to all, or to every role with `require_viewer`.
+    Read,
+    /// Returns data, logs or credentials to these roles and to admin.
+    SensitiveRead(&'static [Role]),
+    /// Changes something, for these roles and for admin.
+    Change(&'static [Role]),
+    /// An operator's change to this member alone, which needs no credentials on the admin socket.
+    LocalChange,
+    /// The handler verifies the cluster secret.
+    Member,
+    /// The handler verifies the paired site's signature.
+    PairedSite,
+    /// The path does not exist, but this similar one does.
+    NotFound(&'static str),
+    /// The operation does not exist.
+    Unsupported,
+}
+
+impl Rule {
+    pub(super) fn kind(self) -> Kind {
+        match self {
+            Rule::Probe => Kind::Probe,
+            Rule::Read => Kind::Read,
+            Rule::SensitiveRead(_) => Kind::SensitiveRead,
+            Rule::Change(_) | Rule::LocalChange => Kind::Change,
+            Rule::Member | Rule::PairedSite => Kind::Member,
+            Rule::NotFound(_) | Rule::Unsupported => Kind::Unknown,
+        }
+    }
+}
+
+pub(super) const OPERATORS: &[Role] = &[Operator];
+
+const OPERATE: Rule = Rule::Change(OPERATORS);
+const BACK_UP: Rule = Rule::Change(&[BackupOperator, DrOperator]);
+const DOWNLOAD: Rule = Rule::SensitiveRead(&[BackupOperator, DrOperator]);
+const RECOVER: Rule = Rule::Change(&[DrOperator]);
+const INSPECT: Rule = Rule::SensitiveRead(&[DrOperator]);
+/// Settings, members and pairings decide who can connect to PostgreSQL, and a demotion names the
+/// host that receives the replication password. Each is therefore as powerful as the admin token.
+const ADMINISTER: Rule = Rule::Change(&[]);
+
+/// Returns the rule of a gRPC request.
+pub(super) fn rpc(path: &str) -> Rule {
+    let own = path.strip_prefix("/clusterd.v1.");
+    let Some(rpc) = own.and_then(|name| name.split_once('/')) else {
+        return match path {
+            "/grpc.health.v1.Health/Check" | "/grpc.health.v1.Health/Watch" => Rule::Probe,
+            "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo" => Rule::Read,
+            _ => Rule::Unsupported,
+        };
+    };
+    match rpc {
+        ("Raft" | "Peer" | "Survivors", _) => Rule::Member,
+        ("Sites", "GetSiteReport") => Rule::PairedSite,
+
+        ("Access", "WhoAmI")
+        | ("Admin", "GetStatus" | "GetHistory" | "Explain" | "GetDsn" | "GetVersion")
+        | ("Admin", "GetSettings" | "LocalMayRestart" | "ListBackups")
+        | ("Certificates", "GetTlsStatus")
+        | ("Discovery", "Get" | "Watch")
+        | ("Drills", "ListDrills")
+        | ("Events", "Follow")
+        | ("Handoffs", "GetHandoff")
+        | ("Restores", "Get")
+        | ("Scrubs", "ListScrubs")
+        | ("SiteRoles", "GetDemotion" | "ListDiverged")
+        | ("Snapshots", "Get" | "List") => Rule::Read,
+
+        ("Admin", "Ask" | "Pause" | "Resume")
+        | ("Planned", "Schedule" | "Unschedule" | "BeginMaintenance" | "EndMaintenance")
+        | ("Scrubs", "StartScrub") => OPERATE,
+        ("Admin", "SetLogLevel" | "LocalLeave") => Rule::LocalChange,
+        ("Admin", "LocalCollect") => Rule::SensitiveRead(OPERATORS),
+        ("Admin", "CancelRequest") => Rule::Change(&[Operator, DrOperator]),
+
+        ("Admin", "CreateBackup") | ("Snapshots", "Create") | ("Restores", "StartSandbox") => {
+            BACK_UP
+        }
+        ("Snapshots", "Download") | ("Restores", "Plan") => DOWNLOAD,
+
+        ("Drills", "StartDrill" | "CancelDrill")
+        | ("Handoffs", "ResetState" | "BeginHandoffStep" | "HandOffDatabase" | "CancelHandoff")
+        | ("QuorumRecovery", "RecoverQuorum")
+        | ("Restores", "Begin" | "Confirm" | "Undo")
+        | ("SiteRoles", "SwitchSite" | "AbortDemotion" | "ConfirmActive" | "DiscardDiverged") => {
+            RECOVER
+        }
+        ("Audit", "ListAudit" | "ExportAudit" | "VerifyAudit") | ("Handoffs", "ReportTimestamp") => {
+            INSPECT
+        }
+
+        ("Access", "CreateToken" | "RevokeToken" | "BindCertificate" | "UnbindCertificate")
+        | ("Admin", "ChangeSettings" | "AddMember" | "RemoveMember" | "ReplaceMember")
+        | ("Certificates", "SetTlsMode" | "IssueCertificate" | "RotateAuthority")
+        | ("SiteRoles", "DemoteSite")
+        | ("Sites", "PairSite" | "UnpairSite") => ADMINISTER,
+        ("Access", "ListCredentials") | ("Sites", "DescribeSite") => Rule::SensitiveRead(&[]),
+
+        _ => Rule::Unsupported,
+    }
+}
+
+/// Returns the rule of an HTTP request. Like the router, it selects by the first path segment,
+/// ignores extra slashes at both ends, and does not decode percent escapes.
+pub(super) fn route(method: &Method, path: &str) -> Rule {
+    let path = path.trim_matches('/');
+    let (segment, rest) = path.split_once('/').unwrap_or((path, ""));
+    match (method.as_str(), segment, rest) {
+        ("POST", "switchover" | "failover" | "restart" | "reload" | "reinitialize", _)
+        | ("DELETE", "switchover" | "restart", _) => OPERATE,
+        ("PATCH" | "PUT", "config", _) => ADMINISTER,
+
+        ("POST", "snapshot", "") => BACK_UP,
+        ("GET" | "HEAD", "snapshot", _) if rest.ends_with(".tar") => DOWNLOAD,
+
+        ("POST", "handoff", "report-timestamp") => INSPECT,
+        ("POST", "handoff", _)
+        | ("POST" | "DELETE", "site", "switchover")
+        | ("POST" | "DELETE", "drills", "") => RECOVER,
+        ("POST" | "DELETE", "site", _) => Rule::NotFound("/site/switchover"),
+        (_, "drills", _) if !rest.is_empty() => Rule::NotFound("/drills"),
+
+        ("GET" | "HEAD" | "OPTIONS", _, _) if READ_SEGMENTS.contains(&segment) => Rule::Read,
+        // As in Patroni, every other path is a health check.
+        ("GET" | "HEAD" | "OPTIONS", _, _) => Rule::Probe,
+        _ => Rule::Unsupported,
+    }
+}
+
+/// The first path segments under which a read returns more than a health check does.
+pub(in crate::api) const READ_SEGMENTS: [&str; 13] = [
+    "patroni", "cluster", "config", "history", "site", "dsn", "metrics", "failsafe", "events",
+    "ui", "snapshot", "handoff", "drills",
+];
