@@ -700,6 +700,30 @@ groups:
 
   - name: matriarch-upkeep
     rules:
+      # Five minutes allow for several retries and a short outage of the endpoint.
+      - alert: MatriarchWebhookStalled
+        expr: max by (scope, webhook) (clusterd_webhook_oldest_pending_seconds) > 300
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'Webhook {{ $labels.webhook }} of {{ $labels.scope }} does not receive events'
+          description: >-
+            An event of {{ $labels.scope }} has been waiting for delivery to {{ $labels.webhook }} for
+            more than 5 minutes.
+          runbook_url: webhook-failing.md
+
+      - alert: MatriarchWebhookDropped
+        expr: sum by (scope, webhook) (increase(clusterd_webhook_dropped_total[15m])) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: 'Events for webhook {{ $labels.webhook }} of {{ $labels.scope }} were dropped'
+          description: >-
+            In the last 15 minutes, {{ $labels.webhook }} rejected an event, or was unavailable for
+            so long that one could not be kept.
+          runbook_url: webhook-failing.md
+
       # A rolling restart applies such a change in one pass; after an hour it has probably been
       # forgotten.
       - alert: MatriarchPendingRestart
@@ -713,6 +737,19 @@ groups:
             A change on {{ $labels.name }} ({{ $labels.scope }}) has been waiting for a PostgreSQL
             restart for an hour.
           runbook_url: pause-or-pending-restart.md
+
+      # A member renews its built-in certificate 30 days before it expires.
+      - alert: MatriarchCertificateExpiring
+        expr: min by (scope, kind, subject) (clusterd_certificate_expiry_time) - time() < 14 * 86400
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'A certificate of {{ $labels.scope }} expires soon'
+          description: >-
+            A certificate of {{ $labels.scope }} ({{ $labels.kind }} {{ $labels.subject }}) has expired
+            or expires in less than 14 days.
+          runbook_url: certificate-expiry.md
 
       # There is no automatic failover during a pause. Half an hour allows for a long planned task.
       - alert: MatriarchPaused

@@ -1214,3 +1214,42 @@ tests:
       - expr: 'ALERTS{alertname="MatriarchDrillFailed",alertstate="firing"}'
         eval_time: 7m
         exp_samples: []
+
+  - name: one certificate expires in 13 days and another in 60
+    interval: 1m
+    input_series:
+      - series: 'clusterd_certificate_expiry_time{scope="main",name="m1",kind="client",subject="alice"}'
+        values: '1123200x15'
+      - series: 'clusterd_certificate_expiry_time{scope="main",name="m1",kind="builtin"}'
+        values: '5184000x15'
+    promql_expr_test:
+      - expr: 'ALERTS{alertname="MatriarchCertificateExpiring",alertstate="firing"}'
+        eval_time: 5m
+        exp_samples: []
+      - expr: 'ALERTS{alertname="MatriarchCertificateExpiring",alertstate="firing"}'
+        eval_time: 12m
+        exp_samples:
+          - labels: 'ALERTS{alertname="MatriarchCertificateExpiring",alertstate="firing",severity="warning",scope="main",kind="client",subject="alice"}'
+            value: 1
+
+  - name: a webhook is unavailable, and then rejects the event
+    interval: 1m
+    input_series:
+      - series: 'clusterd_webhook_oldest_pending_seconds{scope="main",name="m1",webhook="pager"}'
+        values: '0+60x9 0x3'
+      - series: 'clusterd_webhook_dropped_total{scope="main",name="m1",webhook="pager"}'
+        values: '0x9 1x3'
+    promql_expr_test:
+      - expr: 'ALERTS{alertname=~"MatriarchWebhook.*",alertstate="firing"}'
+        eval_time: 5m
+        exp_samples: []
+      - expr: 'ALERTS{alertname=~"MatriarchWebhook.*",alertstate="firing"}'
+        eval_time: 8m
+        exp_samples:
+          - labels: 'ALERTS{alertname="MatriarchWebhookStalled",alertstate="firing",severity="warning",scope="main",webhook="pager"}'
+            value: 1
+      - expr: 'ALERTS{alertname=~"MatriarchWebhook.*",alertstate="firing"}'
+        eval_time: 12m
+        exp_samples:
+          - labels: 'ALERTS{alertname="MatriarchWebhookDropped",alertstate="firing",severity="warning",scope="main",webhook="pager"}'
+            value: 1

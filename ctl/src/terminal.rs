@@ -11,8 +11,7 @@ use cluster_core::model::terminal;
 const ESCAPE: &str = "\u{1b}";
 
 /// Stands for the escape character in the client's own color sequences.
-static OWN_ESCAPE: LazyLock<String> =
-    LazyLock::new(|| format!("<{:016x}>", rand::random::<u64>()));
+static OWN_ESCAPE: LazyLock<String> = LazyLock::new(|| format!("<{:016x}>", rand::random::<u64>()));
 
 /// Marks every escape sequence in `styled` as the client's own. The text inside must already be
 /// free of control characters.

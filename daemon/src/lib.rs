@@ -13,12 +13,16 @@
 //! | `reconcile` | The leader and member control loops |
 //! | `backup` | WAL archiving, base backups, restores and snapshots |
 //! | `takeover` | Adoption of a PostgreSQL server that is already running |
+//! | `certificates` | The built-in certificate authority and certificate renewal |
+//! | `audit` | Recording, replicating and storing the audit log |
 //! | `ops` | Operations requested by an operator |
 //! | `api` | The gRPC and HTTP servers, metrics and web UI |
 //! | `runtime` | Startup, wiring and shutdown |
 
 pub mod api;
+pub mod audit;
 pub mod backup;
+pub mod certificates;
 pub mod config;
 pub mod fencing;
 pub mod notify;
@@ -31,3 +35,7 @@ pub mod runtime;
 pub mod status;
 pub mod sys;
 pub mod takeover;
+
+#[cfg(test)]
+#[path = "../../tests/fuzz/mutation.rs"]
+mod mutation;

@@ -2,6 +2,7 @@
 //! codes), the peer service (cluster secret), health, TLS and a port in use.
 
 mod edges;
+mod permissions;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -1193,13 +1194,16 @@ async fn a_client_without_certificate_is_refused_when_one_is_required() {
         name: &to,
         address: &address,
     };
-    let peers = |tls| Peers::new(name("b"), ClusterSecret::new(SECRET), Some(tls));
-    peers(tls.client())
+    Peers::new(name("b"), ClusterSecret::new(SECRET), Some(tls.client()))
         .renew(to, &renewal(1), LIMIT)
         .await
         .expect("a client with a certificate is accepted");
+    let endpoint = Endpoint::from_shared(format!("https://{address}")).expect("an address");
+    let channel = endpoint.tls_config(bare).expect("usable").connect_lazy();
+    let mut health = tonic_health::pb::health_client::HealthClient::new(channel);
+    let request = tonic_health::pb::HealthCheckRequest::default();
     assert!(
-        peers(bare).renew(to, &renewal(1), LIMIT).await.is_err(),
+        health.check(request).await.is_err(),
         "a client without a certificate must be rejected"
     );
 }

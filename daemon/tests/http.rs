@@ -777,9 +777,9 @@ async fn token_is_accepted_only_from_allowlisted_addresses() {
         ("127.0.0.0/8", 202, "reload scheduled"),
     ];
     for (network, code, text) in cases {
-        let allowed = vec![network.parse().expect("a network")];
-        let token = AdminToken::new(TOKEN).only_from(allowed);
-        let running = serve_with(&world, options(Some(token), None)).await;
+        let mut options = options(Some(AdminToken::new(TOKEN)), None);
+        options.access.write_allowlist = vec![network.parse().expect("a network")];
+        let running = serve_with(&world, options).await;
         let answer = post(running.http, "/reload", Some(TOKEN), "").await;
         assert_eq!((answer.code, answer.body.as_str()), (code, text));
         assert_eq!(

@@ -93,7 +93,7 @@ paths:
           content: {application/json: {schema: {type: array, items: {}}}}
   /config:
     get:
-      summary: "Show the cluster settings"
+      summary: "Show the cluster settings; without credentials, values that may be secrets are `********`"
       responses:
         "200":
           description: "The settings, with their revision as the ETag"

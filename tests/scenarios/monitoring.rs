@@ -32,11 +32,20 @@ const SPECIAL: &[(&str, &str)] = &[
         "clusterd_site_replayed_commit_age_seconds",
         "served by a warm site: tested in sites/warm.rs",
     ),
+    (
+        "clusterd_certificate_expiry_time",
+        "served only with TLS: tested in security/builtin_tls.rs",
+    ),
     ("clusterd_drill_failed", DRILLS),
     ("clusterd_drill_last_success_time", DRILLS),
     ("clusterd_drill_rpo_seconds", DRILLS),
     ("clusterd_drill_rto_seconds", DRILLS),
     ("clusterd_drill_skipped", DRILLS),
+    ("clusterd_webhook_delivered_total", WEBHOOKS),
+    ("clusterd_webhook_dropped_total", WEBHOOKS),
+    ("clusterd_webhook_failed_total", WEBHOOKS),
+    ("clusterd_webhook_oldest_pending_seconds", WEBHOOKS),
+    ("clusterd_webhook_pending", WEBHOOKS),
     ("clusterd_site_passive", SITES),
     ("clusterd_site_unprotected", SITES),
     ("clusterd_archive_audit_time", AUDITED),
@@ -57,6 +66,7 @@ const SPECIAL: &[(&str, &str)] = &[
 const AUDITED: &str = "served after the first archive audit: tested in recovery.rs";
 const SITES: &str = "served by standby clusters and paired sites: tested in sites/pairing.rs";
 const DRILLS: &str = "served after the first drill: tested in drills/report.rs";
+const WEBHOOKS: &str = "served only if a webhook is configured: tested in security/alerts.rs";
 const SCHEDULED: &str = "served after the first scheduled run: tested in recovery.rs";
 
 /// Prefixes of our metric names.

@@ -15,9 +15,9 @@ const LAYERS: &[(&str, &str)] = &[
     ),
     (
         "daemon/src",
-        "sys config peer status fencing raft postgres notify reconcile backup takeover ops api runtime",
+        "sys config peer status fencing raft postgres notify reconcile backup takeover certificates audit ops api runtime",
     ),
-    ("ctl/src", "exit units cli client output commands"),
+    ("ctl/src", "terminal exit units cli client output commands"),
 ];
 
 /// Paths that the files in a directory must not name, in addition to the layer order.

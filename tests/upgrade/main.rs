@@ -8,7 +8,10 @@
 mod drill;
 #[path = "../compatibility/fixtures.rs"]
 mod fixtures;
+#[path = "../scenarios/security/operator.rs"]
+mod operator;
 mod outputs;
 mod release;
 mod rolling;
+mod security;
 mod stored_data;

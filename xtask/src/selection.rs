@@ -13,7 +13,8 @@ pub const UNPRIVILEGED: &str = "not kind(test) | package(cluster-core) | package
     | (package(clusterd) - binary(raft_store) - binary(guard_client) - binary(member_record))";
 
 /// The tests that run by default without being listed: all but the scenarios and the long campaigns.
-const UNLISTED: &str = "not (binary(scenarios) | package(cluster-jepsen) & test(/^long::/))";
+const UNLISTED: &str = "not (binary(scenarios) | package(cluster-jepsen) & test(/^long::/) \
+    | binary(upgrade) & test(/^security::/))";
 
 /// The default set: the scenarios in `list`, and the [`UNLISTED`] tests.
 ///

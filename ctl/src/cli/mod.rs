@@ -1,10 +1,13 @@
 //! Command-line arguments and help text.
 
+pub mod access;
+pub mod audit;
 pub mod dr_report;
 pub mod drill;
 pub mod recover;
 pub mod site;
 pub mod site_role;
+pub mod tls;
 
 pub mod handoff;
 
@@ -75,7 +78,7 @@ pub struct Global {
     /// Skip confirmation prompts
     #[arg(short, long, global = true)]
     pub yes: bool,
-    /// Read the admin token, required for changes, from this file (or set CLUSTERCTL_TOKEN)
+    /// Read the admin token or a named token from this file (or set CLUSTERCTL_TOKEN)
     #[arg(long, global = true, value_name = "PATH")]
     pub token_file: Option<PathBuf>,
     /// Use TLS and verify members against the CA certificates in this file (PEM)
@@ -124,6 +127,8 @@ pub enum Command {
     History(History),
     /// Show or follow cluster events, including who caused them
     Events(Events),
+    /// List, export or verify the audit log of changes, downloads and refused requests
+    Audit(audit::Audit),
     /// Switch the primary role to the named standby, or to the best one
     Switchover(Switchover),
     /// Force a failover that the cluster would not perform automatically; may lose transactions
@@ -156,6 +161,10 @@ pub enum Command {
     Settings(Settings),
     /// List, add, remove and replace members
     Members(Members),
+    /// Create, list and revoke named tokens, each with a role
+    Token(access::Token),
+    /// Give roles to client certificates, and show who has access
+    Access(access::Access),
     /// Rebuild the cluster from its survivors after a majority of the members is permanently lost
     Recover(recover::Recover),
     /// Create and list base backups
@@ -172,6 +181,8 @@ pub enum Command {
     Dsn(Dsn),
     /// Run psql against a member (default: the primary)
     Query(Query),
+    /// Manage the built-in certificate authority and TLS
+    Tls(tls::Tls),
     /// Collect diagnostics from every member into a support bundle
     Bundle(Bundle),
     /// Manage the member on this host

@@ -29,7 +29,11 @@ pub async fn token(context: &Context, command: &TokenCommand) -> Result<(), CliE
             };
             let message = removal(&args.name, &args.change);
             context.client.change_on(None, message, call).await?;
-            done(context, &args.change, &format!("revoke token {}", args.name))
+            done(
+                context,
+                &args.change,
+                &format!("revoke token {}", args.name),
+            )
         }
     }
 }

@@ -1,5 +1,7 @@
 //! Dispatches commands and implements `--watch`.
 
+pub mod access;
+pub mod audit;
 pub mod backup;
 pub mod cluster;
 pub mod drill;
@@ -11,10 +13,12 @@ pub mod recover;
 pub mod request;
 pub mod settings;
 pub mod site;
+pub mod tls;
 
 use std::io::IsTerminal as _;
 use std::time::Duration;
 
+use crate::cli::audit::AuditCommand;
 use crate::cli::{
     Arguments, Command, DrCommand, Format, Global, MaintenanceCommand, MembersCommand, Snapshot,
     SnapshotCommand, WatchArgs,
@@ -99,6 +103,11 @@ pub async fn run(arguments: Arguments) -> Result<(), CliError> {
     {
         return Err(backup::snapshot::restore(args));
     }
+    if let Command::Audit(args) = &arguments.command
+        && let AuditCommand::Verify { file: Some(file) } = &args.command
+    {
+        return audit::verify_file(file, arguments.global.output);
+    }
     let context = Context::new(arguments.global)?;
     match arguments.command {
         Command::List(args) => {
@@ -147,6 +156,7 @@ pub async fn run(arguments: Arguments) -> Result<(), CliError> {
                 .await
         }
         Command::Events(args) => inspect::events::run(&context, args).await,
+        Command::Audit(args) => Box::pin(audit::run(&context, &args.command)).await,
         Command::History(history) => {
             context
                 .show(history.watch, async |context| {
@@ -159,6 +169,7 @@ pub async fn run(arguments: Arguments) -> Result<(), CliError> {
         Command::DemoteCluster(args) => cluster::standby_cluster::demote(&context, &args).await,
         Command::PromoteCluster(args) => cluster::standby_cluster::promote(&context, &args).await,
         Command::Site(args) => site::run(&context, &args.command).await,
+        Command::Tls(args) => Box::pin(tls::run(&context, &args.command)).await,
         Command::Handoff(args) => Box::pin(handoff::run(&context, &args.command)).await,
         Command::Restart(args) => cluster::operations::restart(&context, &args).await,
         Command::Reload(args) => cluster::operations::reload(&context, &args).await,
@@ -181,6 +192,8 @@ pub async fn run(arguments: Arguments) -> Result<(), CliError> {
             MembersCommand::Remove(args) => member::membership::remove(&context, &args).await,
             MembersCommand::Replace(args) => member::membership::replace(&context, &args).await,
         },
+        Command::Token(args) => Box::pin(access::token(&context, &args.command)).await,
+        Command::Access(args) => Box::pin(access::access(&context, &args.command)).await,
         Command::Backup(args) => backup::run(&context, &args.command).await,
         Command::Restore(args) => backup::restore::run(&context, &args).await,
         Command::Snapshot(args) => backup::snapshot::run(&context, &args.command).await,

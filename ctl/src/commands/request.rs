@@ -269,7 +269,7 @@ impl ProgressDisplay {
         let bar = std::io::stderr().is_terminal().then(|| {
             let bar = ProgressBar::with_draw_target(None, ProgressDrawTarget::stderr());
             bar.set_style(spinner());
-            bar.set_message(description.to_owned());
+            bar.set_message(crate::terminal::escape(description));
             bar.enable_steady_tick(Duration::from_millis(120));
             bar
         });
@@ -309,7 +309,7 @@ impl ProgressDisplay {
         } else {
             bar.set_style(spinner());
         }
-        bar.set_message(line);
+        bar.set_message(crate::terminal::escape(&line));
     }
 
     fn clear(&self) {
@@ -327,7 +327,7 @@ impl BytesBar {
     pub fn new(description: &str) -> Self {
         let bar = std::io::stderr().is_terminal().then(|| {
             let bar = ProgressBar::with_draw_target(None, ProgressDrawTarget::stderr());
-            bar.with_message(description.to_owned())
+            bar.with_message(crate::terminal::escape(description))
         });
         Self(bar)
     }

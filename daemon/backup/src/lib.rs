@@ -29,3 +29,7 @@ pub use format::manifest::{Extent, Manifest, StoredFile};
 pub use storage::put::Put;
 pub use storage::repository::{Options, Repository};
 pub use storage::stores::problems;
+
+#[cfg(test)]
+#[path = "../../../tests/fuzz/mutation.rs"]
+mod mutation;

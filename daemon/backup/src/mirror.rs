@@ -36,7 +36,7 @@ enum Rank {
     BackupFile,
     /// Makes a backup visible.
     Manifest,
-    /// Pins and verification reports.
+    /// Pins, verification reports and the audit log.
     Metadata,
 }
 
@@ -106,7 +106,7 @@ fn rank(name: &str) -> Option<Rank> {
         "wal" | "stream" => Some(Rank::Wal),
         "backup" if name.ends_with(MANIFEST) => Some(Rank::Manifest),
         "backup" => Some(Rank::BackupFile),
-        "pin" | "verification" => Some(Rank::Metadata),
+        "pin" | "verification" | "audit" => Some(Rank::Metadata),
         _ => None,
     }
 }

@@ -8,3 +8,7 @@
 pub mod change;
 pub mod decide;
 pub mod model;
+
+#[cfg(test)]
+#[path = "../../../tests/fuzz/mutation.rs"]
+mod mutation;

@@ -113,7 +113,11 @@ fn walk(path: &Path, user: Option<&Account>, creates: bool) -> io::Result<File> 
         let mut next = handle(&walk.directory, &name, OFlags::DIRECTORY);
         if creates && next.as_ref().is_err_and(|error| *error == Errno::NOENT) {
             walk.check()?;
-            match mkdirat(&walk.directory, name.as_os_str(), Mode::from_raw_mode(0o755)) {
+            match mkdirat(
+                &walk.directory,
+                name.as_os_str(),
+                Mode::from_raw_mode(0o755),
+            ) {
                 Ok(()) | Err(Errno::EXIST) => {}
                 Err(error) => return Err(error.into()),
             }
@@ -137,7 +141,10 @@ fn walk(path: &Path, user: Option<&Account>, creates: bool) -> io::Result<File> 
 }
 
 fn refusal(path: &Path, problem: &str) -> io::Error {
-    let text = format!("refusing to use {}: it {problem} (remove it)", path.display());
+    let text = format!(
+        "refusing to use {}: it {problem} (remove it)",
+        path.display()
+    );
     io::Error::new(ErrorKind::PermissionDenied, text)
 }
 
@@ -357,7 +364,10 @@ mod tests {
         listen(&fixture.path("home/state/socket"), user).unwrap();
         for (name, mode) in [("closed/a/state", 0o750), ("closed/a/state/socket", 0o600)] {
             let found = fs::metadata(fixture.path(name)).unwrap();
-            assert_eq!((found.uid(), found.mode() & 0o777), (user.uid.as_raw(), mode));
+            assert_eq!(
+                (found.uid(), found.mode() & 0o777),
+                (user.uid.as_raw(), mode)
+            );
         }
     }
 

@@ -5,6 +5,7 @@
 //! repository delays neither the member loop nor startup.
 
 pub mod archiving;
+mod audit_log;
 mod cli;
 mod clock;
 pub mod control;

@@ -250,9 +250,9 @@ pub struct PgbouncerTable {
 pub struct WebhookTable {
     /// The name used in the log.
     pub name: String,
-    /// `json`, `pagerduty` or `opsgenie`.
+    /// `json`, `pagerduty`, `opsgenie` or `jsm`.
     pub format: String,
-    /// The endpoint URL; optional for PagerDuty and Opsgenie.
+    /// The endpoint URL; required only for `json`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub url: Option<String>,
     /// The service's API key, or a bearer token for the `json` format.

@@ -38,7 +38,7 @@ pub enum WebhookFormat {
     Json,
     /// PagerDuty Events API v2.
     Pagerduty,
-    /// Opsgenie Alert API.
+    /// Opsgenie Alert API, which Jira Service Management also serves.
     Opsgenie,
 }
 

@@ -140,10 +140,18 @@ pub struct Listen {
 pub struct Security {
     /// The secret with which members authenticate each other.
     pub cluster_secret: Secret,
+    /// A second secret that is accepted but not used, during a rotation.
+    pub alternate_cluster_secret: Option<Secret>,
     /// The token required for operations that change the cluster. Without one, they are rejected.
     pub admin_token: Option<Secret>,
-    /// TLS configuration for both listeners.
+    /// A second admin token, accepted during a rotation.
+    pub alternate_admin_token: Option<Secret>,
+    /// Whether everything except health checks requires a role.
+    pub require_viewer: bool,
+    /// The certificates of an external PKI, for both listeners.
     pub tls: Option<Tls>,
+    /// Whether the cluster enables built-in TLS by itself.
+    pub builtin_tls: bool,
     /// The passphrase of the TLS key, kept so that it can be redacted.
     pub tls_key_password: Option<Secret>,
     /// The networks from which changes are allowed; empty allows all.
@@ -388,7 +396,10 @@ impl Config {
     pub fn secrets(&self) -> Vec<String> {
         let security = &self.security;
         let mut secrets: Vec<&str> = vec![security.cluster_secret.expose()];
+        let alternate = security.alternate_cluster_secret.as_ref();
+        secrets.extend(alternate.map(Secret::expose));
         secrets.extend(security.admin_token.as_ref().map(Secret::expose));
+        secrets.extend(security.alternate_admin_token.as_ref().map(Secret::expose));
         secrets.extend(security.tls_key_password.as_ref().map(Secret::expose));
         let keys = self.webhooks.iter().filter_map(|hook| hook.key.as_ref());
         secrets.extend(keys.map(Secret::expose));

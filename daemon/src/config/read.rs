@@ -120,7 +120,9 @@ impl Config {
         let security = &file.security;
         let mut named = vec![
             &security.cluster_secret_file,
+            &security.alternate_cluster_secret_file,
             &security.admin_token_file,
+            &security.alternate_admin_token_file,
             &security.tls_cert,
             &security.tls_key,
             &security.tls_key_password_file,

@@ -677,6 +677,14 @@ fn all_webhook_errors_are_reported_at_once() {
     assert!(config.secrets().contains(&"unsaid".to_owned()));
     assert!(!config.dump().contains("unsaid"), "{}", config.dump());
     assert_eq!(config.webhooks[0].url, "https://api.opsgenie.com/v2/alerts");
+    let config = fixture
+        .load(&text.replace("opsgenie", "jsm"), NO_ENVIRONMENT)
+        .expect("valid configuration");
+    assert!(
+        config.webhooks[0]
+            .url
+            .ends_with("/jsm/ops/integration/v2/alerts")
+    );
 }
 
 #[test]

@@ -90,7 +90,8 @@ fn transport(tls: &Tls) -> Option<v1::Advisory> {
 
 fn settings(configured: Configured, state: &ClusterState) -> Vec<v1::Advisory> {
     let replicates = state.databases().count() > 1 || state.settings.standby_cluster.is_some();
-    let is_unverified = configured.has_unverified_sslmode && !state.security.tls.verifies_replication();
+    let is_unverified =
+        configured.has_unverified_sslmode && !state.security.tls.verifies_replication();
     let findings = [
         (
             configured.has_admin_token && bindings(&state.security.access).next().is_none(),
@@ -131,7 +132,10 @@ fn settings(configured: Configured, state: &ClusterState) -> Vec<v1::Advisory> {
 
 fn removed_member(state: &ClusterState, now_ms: u64) -> Option<v1::Advisory> {
     let since = now_ms.saturating_sub(REMOVAL_NOTICE_DAYS * DAY_MS);
-    let mut recent = state.history.iter().filter(|entry| entry.at_unix_ms > since);
+    let mut recent = state
+        .history
+        .iter()
+        .filter(|entry| entry.at_unix_ms > since);
     let is_removal = |kind| matches!(kind, EventKind::MemberRemoved | EventKind::Replaced);
     let has_removal = recent.any(|entry| entry.kind().is_some_and(is_removal));
     has_removal.then(|| {
@@ -161,7 +165,10 @@ fn certificates(expiries: &[(&str, i64)], now_ms: u64) -> Vec<v1::Advisory> {
             continue;
         }
         let message = match expires_ms.checked_sub(now_ms) {
-            Some(left) => format!("certificate {name} expires within {} days", left / DAY_MS + 1),
+            Some(left) => format!(
+                "certificate {name} expires within {} days",
+                left / DAY_MS + 1
+            ),
             None => format!("certificate {name} has expired"),
         };
         let remedy = match *name {

@@ -71,6 +71,8 @@ pub struct LocalOperations {
     pub config: String,
     /// This member's secrets, to be redacted from diagnostics.
     pub masks: Redactor,
+    /// Finds this member's weak security settings.
+    pub advisor: super::advisories::Advisor,
 }
 
 fn is_primary(state: &ClusterState, me: &MemberName) -> bool {
@@ -124,6 +126,11 @@ impl LocalOperations {
 
 #[async_trait]
 impl LocalControl for LocalOperations {
+    fn security_advice(&self) -> Option<cluster_proto::v1::SecurityAdvice> {
+        let state = Arc::clone(&self.status.borrow().state);
+        Some(self.advisor.advice(&state))
+    }
+
     async fn leave(&self, by: &str, limit: Duration) -> Result<String, OpError> {
         let state = Arc::clone(&self.status.borrow().state);
         if state.system_identifier.is_none() {

@@ -17,6 +17,10 @@ pub trait LocalControl: Send + Sync {
     /// Collects diagnostics, adds the files in `extra_files`, and redacts this member's secrets from
     /// all of them.
     async fn collect(&self, extra_files: Vec<(String, String)>) -> Diagnostics;
+    /// This member's weak security settings, or `None` if they are not known.
+    fn security_advice(&self) -> Option<cluster_proto::v1::SecurityAdvice> {
+        None
+    }
 }
 
 /// Diagnostics collected from one member.

@@ -13,7 +13,7 @@ use cluster_core::model::cluster::check::lease_survives;
 use cluster_core::model::cluster::lease::{BootTime, Preset};
 use cluster_core::model::cluster::view::ClusterView;
 use cluster_core::model::replication::slots::PermanentSlot;
-use cluster_core::model::settings::Mode;
+use cluster_core::model::settings::{Mode, secrets};
 use cluster_core::model::{Assignment, ClusterState, Settings, SettingsChange};
 
 use super::handle::{ClusterHandle, new_request_id};
@@ -87,6 +87,7 @@ pub async fn plan(
 ) -> Result<SettingsPlan, Vec<String>> {
     let local_status = cluster.local_status();
     let before = &local_status.state.settings;
+    let update = &unmask(before, update)?;
     let (mut change, mut problems) = parse_update(&local_status.state, update);
     let kept_slot = keep_pairing_slot(&local_status.state, &mut change);
     let next = change.applied_to(before);
@@ -148,6 +149,50 @@ pub async fn plan(
         notes,
         next,
     })
+}
+
+/// A copy of the state for a caller without credentials: the values that may be secrets are masked
+/// in the settings and their revisions.
+pub fn without_secrets(state: &ClusterState) -> ClusterState {
+    let mut state = state.clone();
+    state.settings = state.settings.without_secrets();
+    for revision in &mut state.settings_log {
+        revision.changes = revision.masked_changes();
+        revision.settings = revision.settings.without_secrets();
+        revision.by = secrets::mask_message(&revision.by);
+    }
+    state
+}
+
+/// Replaces each masked value that a client has sent back with the key's current value.
+fn unmask(current: &Settings, update: &SettingsUpdate) -> Result<SettingsUpdate, Vec<String>> {
+    let mut update = update.clone();
+    let (SettingsUpdate::Assign(assignments) | SettingsUpdate::Replace(assignments)) = &mut update
+    else {
+        return Ok(update);
+    };
+    let (rows, mut problems) = (current.rows(), Vec::new());
+    for assignment in assignments {
+        let key = match &assignment.member {
+            Some(member) => format!("members.{member}.{}", assignment.key),
+            None => assignment.key.clone(),
+        };
+        if assignment.value.trim() != secrets::MASK || !secrets::is_maskable(&key) {
+            continue;
+        }
+        match rows.iter().find(|(name, _)| *name == key) {
+            Some((_, value)) => assignment.value.clone_from(value),
+            None => problems.push(format!(
+                "{key}: {} stands for the current value, but the key is not set (give the real value)",
+                secrets::MASK
+            )),
+        }
+    }
+    if problems.is_empty() {
+        Ok(update)
+    } else {
+        Err(problems)
+    }
 }
 
 /// Whether the update names `standby_cluster` in order to remove it.

@@ -37,6 +37,7 @@ use std::time::Duration;
 use cluster_core::model::cluster::view::ConfiguredUpstream;
 
 pub use backup::BaseBackup;
+pub use conf::builtin_tls::BuiltInCertificates;
 pub use conf::hba_order::ShadowedLine;
 pub use conf::import::Imported;
 pub use datadir::control_data::ControlData;
@@ -44,8 +45,8 @@ pub use datadir::state::DataDirKind;
 pub use error::Error;
 pub use marker::Marker;
 pub use options::{
-    AccessLines, AppDatabase, BootstrapOptions, ConfigInputs, FENCE, Gate, Limits, MemberAddress,
-    PostgresOptions, Progress, ReplicationTls, Role, Secret, StopMode, Upstream,
+    AccessLines, AppDatabase, BootstrapOptions, BuiltInUse, ConfigInputs, FENCE, Gate, Limits,
+    MemberAddress, PostgresOptions, Progress, ReplicationTls, Role, Secret, StopMode, Upstream,
 };
 pub use provision::basebackup::{ExpectedSource, free_bytes};
 pub use provision::rebuild::RebuildTarget;
@@ -165,6 +166,7 @@ impl Postgres {
         *lock(&postgres.inner.trials) = postgres.read_trials();
         *lock(&postgres.inner.access) = postgres.read_access();
         postgres.load_rewind_flag();
+        postgres.load_builtin_tls();
         if let Some(inputs) = postgres.read_inputs() {
             postgres.remember_inputs(inputs);
         }

@@ -7,6 +7,8 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::net::IpAddr;
 use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use cluster_core::model::cluster::view::ConfiguredUpstream;
@@ -69,6 +71,24 @@ pub struct ReplicationTls {
     pub key: Option<PathBuf>,
     /// Additional connection parameters. They override ours.
     pub extra: BTreeMap<String, String>,
+    /// Which files of the built-in CA are in use. This changes at run time.
+    pub builtin: Arc<BuiltInUse>,
+}
+
+/// Which files of the built-in CA the generated configuration may name.
+#[derive(Debug, Default)]
+pub struct BuiltInUse {
+    /// The server's certificate.
+    pub(super) serves: AtomicBool,
+    /// The CAs against which other members are verified.
+    pub(super) verifies: AtomicBool,
+}
+
+impl BuiltInUse {
+    pub(super) fn set(&self, serves: bool, verifies: bool) {
+        self.serves.store(serves, Ordering::Release);
+        self.verifies.store(verifies, Ordering::Release);
+    }
 }
 
 /// A member that `pg_hba.conf` admits for replication and rewind.

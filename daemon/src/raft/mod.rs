@@ -14,6 +14,7 @@ pub mod leadership;
 pub mod membership;
 pub mod recovery;
 pub mod results;
+mod size;
 pub mod start;
 pub mod storage;
 pub mod store;

@@ -116,9 +116,6 @@ pub struct Written {
 /// Why a message from another member was refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
-    /// The caller could not prove that it knows the cluster secret.
-    #[error("authentication failed: the caller does not have this cluster's secret")]
-    Unauthenticated,
     /// The message is addressed to another node or cluster.
     #[error("{0}")]
     WrongRecipient(String),

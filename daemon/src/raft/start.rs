@@ -12,7 +12,6 @@ use openraft::error::{InitializeError, RaftError};
 use openraft::{Config, SnapshotPolicy};
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
-use tonic::transport::ClientTlsConfig;
 
 use super::channels::Channels;
 use super::failure::{Failure, OnFailure};
@@ -43,8 +42,8 @@ pub const KEEP_ENTRIES: u64 = 200;
 /// A learner this many entries behind counts as caught up.
 const LAG_ALLOWED: u64 = 50;
 /// The snapshot bytes per message. JSON encoding makes the message about four times as large.
-const SNAPSHOT_CHUNK: u64 = 512 * 1024;
-/// The maximum number of entries per message.
+const SNAPSHOT_CHUNK: u64 = 128 * 1024;
+/// The maximum number of entries per message. The log store also limits their bytes.
 const MAX_PAYLOAD_ENTRIES: u64 = 64;
 
 /// How long to wait for an exiting daemon process to release the files.
@@ -64,7 +63,7 @@ pub struct RaftOptions {
     /// The state of the data directory.
     pub data_dir: DataDir,
     /// The TLS configuration for peer connections.
-    pub tls: Option<ClientTlsConfig>,
+    pub tls: Option<crate::sys::tls::Connector>,
     /// The timing preset from the config file. A replicated preset in the store takes precedence.
     pub times: LeaseTimes,
     /// A preset whose Raft timers are used if they are faster than the cluster's.
@@ -112,7 +111,6 @@ pub async fn start(options: RaftOptions, inbox: Inbox) -> Result<ClusterStore, S
     let was_pristine = log.is_pristine();
     let join_handler = JoinHandler::new(
         options.member.clone(),
-        inbox.secret().clone(),
         list,
         options.data_dir,
         log.clone(),
@@ -233,6 +231,7 @@ async fn run(
     inbox.attach(Attached {
         raft: raft.clone(),
         links: Arc::clone(&links),
+        applied: machine.watch(),
         refuse_votes_until,
         last_leader_contact: Arc::clone(&last_leader_contact),
     });

@@ -9,6 +9,7 @@ use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
+use clusterd_guard::links;
 use jiff::Timestamp;
 
 use crate::config::Config;
@@ -45,7 +46,11 @@ pub fn renamed_state_dir(config: &Config) -> anyhow::Result<PathBuf> {
 /// A process of this member is running, or the directory cannot be renamed.
 pub fn forget(config: &Config, target: &Path) -> anyhow::Result<()> {
     renamed_state_dir(config)?;
-    std::fs::rename(&config.state_dir, target).with_context(|| {
+    let rename = || {
+        let (from, to) = (links::pin(&config.state_dir)?, links::pin(target)?);
+        std::fs::rename(from.path(), to.path())
+    };
+    rename().with_context(|| {
         let (from, to) = (config.state_dir.display(), target.display());
         format!(
             "could not rename {from} to {to} (if it is a mount point, move its contents instead)"

@@ -76,6 +76,7 @@ pub(super) async fn open_postgres(
             certificate: postgres.replication_tls.certificate.clone(),
             key: postgres.replication_tls.key.clone(),
             extra: postgres.replication_tls.extra_conninfo.clone(),
+            builtin: std::sync::Arc::default(),
         },
         archive_command: archive_command(&config),
         // Without a way to compare, an archiver that refuses existing files would fail indefinitely.
@@ -157,7 +158,7 @@ pub(super) async fn classify_data_dir(
     })
 }
 
-pub(super) fn raft_options(config: &Config, data_dir: DataDir, tls: Option<&Tls>) -> RaftOptions {
+pub(super) fn raft_options(config: &Config, data_dir: DataDir, tls: &Tls) -> RaftOptions {
     RaftOptions {
         directory: config.state_dir.join("raft"),
         member: config.name.clone(),
@@ -172,7 +173,7 @@ pub(super) fn raft_options(config: &Config, data_dir: DataDir, tls: Option<&Tls>
             .collect(),
         accept_no_failover: config.accept_no_failover,
         data_dir,
-        tls: tls.map(Tls::client),
+        tls: Some(tls.client()),
         times: config.settings.times(),
         raft_preset: config.raft_preset,
         on_failure: Arc::new(|reason| {

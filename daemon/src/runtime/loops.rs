@@ -42,7 +42,7 @@ pub(super) struct Components<'a> {
     pub(super) server: Option<(Postgres, Arc<GuardSupervisor>, Guard)>,
     pub(super) durable: DurableRecord,
     pub(super) secret: ClusterSecret,
-    pub(super) tls: Option<Tls>,
+    pub(super) tls: Tls,
     pub(super) deferred: DeferredBackend,
     pub(super) status: watch::Sender<Arc<LocalStatus>>,
     pub(super) leaving: watch::Sender<bool>,
@@ -125,8 +125,8 @@ pub(super) fn start_loops(
         store: store.clone(),
         peers: Peers::new(
             config.name.clone(),
-            components.secret,
-            components.tls.as_ref().map(Tls::client),
+            components.secret.clone(),
+            Some(components.tls.client()),
         ),
         other_site: watch::Sender::new(Arc::default()),
         primary_seen_at: watch::Sender::new(None),
@@ -138,6 +138,7 @@ pub(super) fn start_loops(
             .map(|(postgres, _, _)| (postgres.clone(), components.io_runtime.clone())),
     });
     components.deferred.set(Arc::clone(&backend));
+    tokio::spawn(Arc::clone(&backend).require_replay_protection(components.shutdown.clone()));
     tokio::spawn(Arc::clone(&backend).poll_other_site(components.shutdown.clone()));
 
     let lease = prepared.lease.clone();
@@ -182,6 +183,7 @@ pub(super) fn start_loops(
         audited,
         restoring,
         copied: watch::Sender::new(Vec::new()),
+        webhook_stats: watch::Sender::new(Vec::new()),
     };
     // These subscribe before any task runs, so that they see its first update.
     let hold = subsystems.hold();
@@ -197,6 +199,7 @@ pub(super) fn start_loops(
         subsystems.start_backups(backups);
     }
     subsystems.start_member_loop(&hold, components.leaving.subscribe());
+    subsystems.start_certificates(&hold, components.secret, components.tls);
     subsystems.start_drills();
     subsystems.start_reporter();
     subsystems.start_leader_loop();

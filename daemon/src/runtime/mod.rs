@@ -21,6 +21,7 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 
 use crate::api::{self, Listeners};
+use crate::audit::{self, AuditLog};
 use crate::backup;
 use crate::backup::control::{BackupControl, RestoreControl};
 use crate::backup::snapshot;
@@ -103,8 +104,11 @@ pub async fn run(inputs: Inputs, io_runtime: Handle) -> anyhow::Result<()> {
     let poolers = PgBouncers::open(config.pgbouncer.as_ref(), &config.state_dir)?;
 
     // Listeners, which are needed to form the Raft group.
-    let secret = ClusterSecret::new(config.security.cluster_secret.expose().trim().as_bytes());
-    let tls = config.security.tls.clone();
+    let alternate = config.security.alternate_cluster_secret.as_ref();
+    let secret = ClusterSecret::new(config.security.cluster_secret.expose().trim().as_bytes())
+        .with_alternate(alternate.map(|secret| secret.expose().trim().as_bytes()));
+    let tls = config.security.tls.clone().unwrap_or_default();
+    let tls = tls.for_member(config.name.as_str(), &secret, config.security.builtin_tls)?;
     let deferred = DeferredBackend::default();
     let inbox = Inbox::new(secret.clone());
     let status = watch::Sender::new(Arc::new(initial_status(&config, &durable, &prepared)));
@@ -151,10 +155,19 @@ pub async fn run(inputs: Inputs, io_runtime: Handle) -> anyhow::Result<()> {
             .security
             .admin_token
             .as_ref()
-            .map(|token| AdminToken::new(token.expose()))
-            .map(|token| token.only_from(config.security.write_allowlist.clone())),
+            .map(|token| AdminToken::new(token.expose())),
+        access: api::access::Policy {
+            alternate_token: config
+                .security
+                .alternate_admin_token
+                .as_ref()
+                .map(|token| AdminToken::new(token.expose())),
+            require_viewer: config.security.require_viewer,
+            write_allowlist: config.security.write_allowlist.clone(),
+        },
         secret: secret.clone(),
     };
+    crate::certificates::load_saved(&config.state_dir, &tls);
     let mut listeners = Listeners::open(&options).await?;
     listeners.open_local(&config.state_dir);
     let recoverer = quorum_recovery::recoverer(
@@ -167,9 +180,15 @@ pub async fn run(inputs: Inputs, io_runtime: Handle) -> anyhow::Result<()> {
     );
     let recovery_service = api::grpc::recovery::RecoveryService {
         recoverer: Arc::clone(&recoverer),
-        token: options.token.clone(),
         secret: secret.clone(),
     };
+    let audit_log = AuditLog::new(&config.state_dir);
+    let proposer = Arc::new(deferred.clone());
+    audit::start(&audit_log, status.subscribe(), proposer, &io_runtime);
+    if let Some(backups) = &backups {
+        let copying = audit::copy_to_repository(audit_log.clone(), backups.clone());
+        backups.runtime.spawn(copying);
+    }
     let parts = api::Dependencies {
         local_status: status.subscribe(),
         lease: Arc::new(prepared.lease.clone()),
@@ -187,6 +206,7 @@ pub async fn run(inputs: Inputs, io_runtime: Handle) -> anyhow::Result<()> {
             telemetry: telemetry.clone(),
             config: config.dump(),
             masks: Redactor::new(config.secrets()),
+            advisor: crate::ops::advisories::Advisor::new(&config, tls.clone()),
         }),
         replication_roles: config.postgres.as_ref().map(|postgres| {
             crate::ops::sites::ReplicationRoles {
@@ -206,6 +226,7 @@ pub async fn run(inputs: Inputs, io_runtime: Handle) -> anyhow::Result<()> {
             directory: snapshot::directory(&config.state_dir),
             recipients: backup_recipients(&config),
         },
+        audit: audit_log.clone(),
         extend: {
             let inbox = inbox.clone();
             Box::new(move |routes| {
@@ -219,7 +240,7 @@ pub async fn run(inputs: Inputs, io_runtime: Handle) -> anyhow::Result<()> {
     let mut signals = Signals::new(reexec.clone())?;
 
     // Raft: wait until the group has formed or this member has been admitted.
-    let raft_options = raft_options(&config, data_dir, tls.as_ref());
+    let raft_options = raft_options(&config, data_dir, &tls);
     let store = tokio::select! {
         started = raft::start(raft_options, inbox) => started?,
         () = signals.stop_or_reload() => return Ok(()),
@@ -298,7 +319,7 @@ pub async fn run(inputs: Inputs, io_runtime: Handle) -> anyhow::Result<()> {
     tracing::info!("clusterd is stopping; PostgreSQL keeps running under the guard");
     let _ = stop.send(true);
     running.lease.stop();
-    tokio::join!(store.shutdown(), callbacks.join());
+    tokio::join!(store.shutdown(), callbacks.join(), audit_log.close());
     ended
 }
 

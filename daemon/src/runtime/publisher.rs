@@ -19,7 +19,9 @@ use crate::reconcile::backend::Backend;
 use crate::reconcile::durable::DurableRecord;
 use crate::reconcile::member::LoopStatus;
 use crate::runtime::startup::Prepared;
-use crate::status::model::{Joiner, LocalStatus, RaftSummary, RepositoryCopy, VerdictLine};
+use crate::status::model::{
+    Joiner, LocalStatus, RaftSummary, RepositoryCopy, VerdictLine, WebhookStats,
+};
 use crate::sys::telemetry::Telemetry;
 use crate::sys::timers;
 
@@ -51,6 +53,7 @@ pub(super) fn initial_status(
         failovers: BTreeMap::new(),
         callbacks: Vec::new(),
         copies: Vec::new(),
+        webhooks: Vec::new(),
         joiners: Vec::new(),
         leader_index: None,
         other_site: Arc::default(),
@@ -100,6 +103,7 @@ pub(super) struct StatusPublisher {
     pub(super) not_granted: Vec<String>,
     pub(super) callbacks: Callbacks,
     pub(super) copies: watch::Receiver<Vec<RepositoryCopy>>,
+    pub(super) webhooks: watch::Receiver<Vec<WebhookStats>>,
     pub(super) status: watch::Sender<Arc<LocalStatus>>,
     pub(super) telemetry: Telemetry,
 }
@@ -214,6 +218,7 @@ impl StatusPublisher {
             leader_index: view.as_ref().map(|view| view.applied_index),
             other_site: Arc::clone(&self.backend.other_site.borrow()),
             copies,
+            webhooks: self.webhooks.borrow().clone(),
             joiners: self.store.joiners().into_iter().map(joiner).collect(),
         }
     }

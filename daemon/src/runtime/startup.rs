@@ -3,13 +3,13 @@
 //! Only this step needs root. The guard stays root (for its priority and cgroups) and the lease
 //! thread keeps its priority; everything else runs as the PostgreSQL user.
 
-use std::os::unix::fs::{PermissionsExt, chown};
 use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Context;
 use cluster_core::model::Epoch;
 use cluster_core::model::cluster::lease::{BootTime, LeaseTimes};
+use clusterd_guard::links;
 use clusterd_guard::privileges::{self, Account, NICE};
 use clusterd_guard::protocol::{Granted, Hello};
 use rustix::mm::MlockAllFlags;
@@ -281,15 +281,12 @@ fn make_directory(path: &Path, mode: u32, owner: Option<&Account>) -> anyhow::Re
     if path.is_dir() {
         return Ok(());
     }
-    std::fs::create_dir_all(path)
-        .with_context(|| format!("could not create directory {}", path.display()))?;
-    std::fs::set_permissions(path, std::fs::Permissions::from_mode(mode))
-        .with_context(|| format!("could not set the permissions of {}", path.display()))?;
-    owner.map_or(Ok(()), |account| set_owner(path, account))
+    links::create_directory(path, mode, owner)
+        .with_context(|| format!("could not create directory {}", path.display()))
 }
 
 fn set_owner(path: &Path, account: &Account) -> anyhow::Result<()> {
-    chown(path, Some(account.uid.as_raw()), Some(account.gid.as_raw())).with_context(|| {
+    links::give_directory(path, account).with_context(|| {
         format!(
             "could not change the owner of {} to {}",
             path.display(),

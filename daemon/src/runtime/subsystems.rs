@@ -35,7 +35,7 @@ use crate::reconcile::durable::DurableRecord;
 use crate::reconcile::leader::{InitialCluster, LeaderLoop};
 use crate::reconcile::member::flush_marks::FlushMarkStore;
 use crate::reconcile::member::{LoopOutputs, LoopStatus, MemberIdentity, MemberLoop};
-use crate::status::model::{LocalStatus, Propose, RepositoryCopy};
+use crate::status::model::{LocalStatus, Propose, RepositoryCopy, WebhookStats};
 use crate::sys::reexec::Reexec;
 use crate::sys::telemetry::Telemetry;
 use crate::takeover::RuntimeHold;
@@ -68,6 +68,7 @@ pub(super) struct Subsystems<'a> {
     pub(super) audited: watch::Sender<Option<ArchiveAudit>>,
     pub(super) restoring: watch::Sender<Option<String>>,
     pub(super) copied: watch::Sender<Vec<RepositoryCopy>>,
+    pub(super) webhook_stats: watch::Sender<Vec<WebhookStats>>,
 }
 
 impl Subsystems<'_> {
@@ -99,7 +100,13 @@ impl Subsystems<'_> {
     /// Starts PgBouncer control and webhook delivery.
     pub(super) fn start_notifications(&self) {
         self.poolers.start(self.status.subscribe(), now);
-        let webhooks_started = webhooks::start(&self.config.webhooks, &self.status.subscribe());
+        let webhooks_started = webhooks::start(
+            &self.config.webhooks,
+            &self.config.state_dir,
+            &self.status.subscribe(),
+            self.proposer(),
+            &self.webhook_stats,
+        );
         if let Err(error) = webhooks_started {
             tracing::error!(%error, "could not start webhook delivery");
         }
@@ -216,6 +223,31 @@ impl Subsystems<'_> {
             protector: protector.map(|(backups, cli)| backup::Protector { backups, cli }),
         };
         runner.start(self.io_runtime, &self.shutdown);
+    }
+
+    /// Starts the task that installs and renews the certificates of the built-in CA.
+    pub(super) fn start_certificates(
+        &self,
+        hold: &RuntimeHold,
+        secret: crate::sys::secret::ClusterSecret,
+        tls: crate::sys::tls::Tls,
+    ) {
+        let server = self.server.as_ref();
+        let installer = crate::certificates::CertificateInstaller {
+            me: self.config.name.clone(),
+            node: self.node(),
+            addresses: self.config.advertise.clone(),
+            state_dir: self.config.state_dir.clone(),
+            secret,
+            tls,
+            postgres: server.map(|(postgres, _, _)| postgres.clone()),
+            state: self.store.watch(),
+            is_current: self.is_current.subscribe(),
+            propose: self.proposer(),
+        };
+        let task = Box::pin(installer.run());
+        self.io_runtime
+            .spawn(run_when_released(hold.release.subscribe(), task));
     }
 
     /// Starts the task that runs the drills assigned to this member.
@@ -344,6 +376,7 @@ impl Subsystems<'_> {
             not_granted,
             callbacks: self.callbacks.clone(),
             copies: self.copied.subscribe(),
+            webhooks: self.webhook_stats.subscribe(),
             status: self.status.clone(),
             telemetry,
         }

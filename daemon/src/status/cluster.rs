@@ -66,7 +66,7 @@ pub fn build(
         voters_total: count(voters.total),
         failure_tolerance: voters.tolerance(),
         pause: state.pause.as_ref().map(|pause| v1::PauseStatus {
-            by: pause.by.clone(),
+            by: cluster_core::model::text::shortened(&pause.by),
             at_unix_ms: pause.at_unix_ms,
         }),
         requests: requests(local_status),
@@ -109,6 +109,7 @@ pub fn build(
         fence_in_ms: lease_left
             .map(|left| left.saturating_sub(wire::millis(local_status.times.stop_soft))),
         site: Some(site::build(local_status, now)),
+        security_advice: None,
         summary: None,
     };
     status.summary = Some(summary::summarize(&status));

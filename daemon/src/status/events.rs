@@ -11,6 +11,8 @@ use std::time::Duration;
 use cluster_core::model::ClusterState;
 use cluster_core::model::cluster::history::{HistoryEntry, message};
 use cluster_core::model::cluster::state::HISTORY_KEPT;
+use cluster_core::model::settings::secrets::mask_message;
+use cluster_core::model::text::shortened;
 use cluster_proto::v1;
 use cluster_proto::v1::follow_events_reply::Told;
 use futures_util::{Stream, StreamExt as _};
@@ -209,6 +211,7 @@ pub fn time(event: &v1::Event) -> String {
 }
 
 fn event(state: &ClusterState, entry: &HistoryEntry) -> v1::Event {
+    let entry = entry.without_secrets(state);
     v1::Event {
         index: entry.index,
         at_unix_ms: entry.at_unix_ms,
@@ -221,8 +224,8 @@ fn event(state: &ClusterState, entry: &HistoryEntry) -> v1::Event {
             .unwrap_or_default(),
         timeline: entry.timeline.map(|timeline| timeline.0),
         lsn: entry.lsn.map(|lsn| lsn.0),
-        reason: entry.reason.clone(),
-        who: entry.actor(state).unwrap_or(CLUSTER_ACTOR).to_owned(),
+        reason: shortened(&entry.reason),
+        who: shortened(&mask_message(entry.actor(state).unwrap_or(CLUSTER_ACTOR))),
         outcome: entry.outcome().map_or("", <&str>::from).to_owned(),
         outage_ms: entry.outage_ms,
     }

@@ -79,12 +79,31 @@ pub struct LocalStatus {
     pub callbacks: Vec<CallbackStats>,
     /// Repository mirrors maintained by this member.
     pub copies: Vec<RepositoryCopy>,
+    /// This member's deliveries to each configured webhook.
+    pub webhooks: Vec<WebhookStats>,
     /// Hosts with an empty Raft store that have asked to join.
     pub joiners: Vec<Joiner>,
     /// The Raft leader's applied index at `merged_at`; `None` until a leader has answered.
     pub leader_index: Option<u64>,
     /// What this member knows about the paired site.
     pub other_site: Arc<OtherSite>,
+}
+
+/// Deliveries to one webhook since this daemon started.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct WebhookStats {
+    /// The webhook's name.
+    pub name: String,
+    /// Events that the endpoint accepted.
+    pub delivered: u64,
+    /// Attempts that failed.
+    pub failed: u64,
+    /// Events that will never be delivered. A gap of unknown length in the history counts as one.
+    pub dropped: u64,
+    /// Events that wait for delivery; `None` unless this member is the Raft leader.
+    pub pending: Option<u64>,
+    /// The time of the oldest waiting event, in Unix milliseconds.
+    pub oldest_unix_ms: Option<u64>,
 }
 
 /// State of one mirror of the backup repository.

@@ -4,10 +4,8 @@
 //! other keys are derived from it.
 
 use std::fmt;
-use std::net::IpAddr;
 use std::sync::Arc;
 
-use ipnet::IpNet;
 use ring::{hkdf, hmac};
 
 use super::replay::ReplayGuard;
@@ -148,7 +146,6 @@ impl ClusterSecret {
 pub struct AdminToken {
     key: hmac::Key,
     expected: Vec<u8>,
-    from: Vec<IpNet>,
 }
 
 impl fmt::Debug for AdminToken {
@@ -162,27 +159,7 @@ impl AdminToken {
     pub fn new(text: &str) -> AdminToken {
         let key = hmac::Key::new(hmac::HMAC_SHA256, b"clusterd admin token");
         let expected = hmac::sign(&key, text.trim().as_bytes()).as_ref().to_vec();
-        AdminToken {
-            key,
-            expected,
-            from: Vec::new(),
-        }
-    }
-
-    /// Accepts the token only from these networks, or from anywhere if the list is empty.
-    pub fn only_from(self, networks: Vec<IpNet>) -> AdminToken {
-        AdminToken {
-            from: networks,
-            ..self
-        }
-    }
-
-    /// Whether the token is accepted from a client at this address.
-    pub fn is_allowed_from(&self, address: Option<IpAddr>) -> bool {
-        // An IPv4 client of a listener on `[::]` has an IPv4-mapped IPv6 address.
-        let address = address.map(|address| address.to_canonical());
-        let is_in = |network: &IpNet| address.is_some_and(|address| network.contains(&address));
-        self.from.is_empty() || self.from.iter().any(is_in)
+        AdminToken { key, expected }
     }
 
     /// Whether `given` is the token.

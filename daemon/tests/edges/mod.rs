@@ -369,6 +369,7 @@ pub fn board(primary_name: &str, own: PostgresStatus) -> LocalStatus {
         failovers: BTreeMap::from([("primary-silent".to_owned(), 1)]),
         callbacks: Vec::new(),
         copies: Vec::new(),
+        webhooks: Vec::new(),
         joiners: Vec::new(),
         leader_index: Some(applied_index),
         other_site: Arc::default(),
@@ -673,7 +674,8 @@ pub fn options(token: Option<AdminToken>, tls: Option<Tls>) -> Options {
         http: "127.0.0.1:0".to_owned(),
         grpc: "127.0.0.1:0".to_owned(),
         headers: HeaderMap::new(),
-        tls,
+        access: clusterd::api::access::Policy::default(),
+        tls: tls.unwrap_or_default(),
         token,
         secret: ClusterSecret::new(SECRET),
     }
@@ -699,6 +701,7 @@ pub async fn serve_with(world: &Arc<World>, options: Options) -> Running {
             directory: world.snapshots.path().to_owned(),
             recipients: Vec::new(),
         },
+        audit: clusterd::audit::AuditLog::default(),
         extend: Box::new(|_| {}),
     };
     tokio::spawn(async move {

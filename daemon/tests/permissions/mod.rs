@@ -240,9 +240,10 @@ async fn every_rpc_admits_exactly_its_roles() {
                 let status = member.call(&path, token.as_deref()).await;
                 let status = status.unwrap_or_else(|| Status::ok(""));
                 assert_ne!(status.message(), "Unsupported method", "{name} has no rule");
-                let is_refused =
-                    matches!(status.code(), Code::PermissionDenied | Code::Unauthenticated)
-                        && reasons.iter().any(|text| status.message().contains(text));
+                let is_refused = matches!(
+                    status.code(),
+                    Code::PermissionDenied | Code::Unauthenticated
+                ) && reasons.iter().any(|text| status.message().contains(text));
                 assert_eq!(
                     !is_refused,
                     is_allowed(name, role, require_viewer),
@@ -319,7 +320,9 @@ async fn named_token_is_recorded_as_the_actor_until_it_expires_or_is_revoked() {
         name: name.to_owned(),
         ..v1::RemoveCredentialRequest::default()
     };
-    let pasted = access.revoke_token(with_token(TOKEN, removal(&token))).await;
+    let pasted = access
+        .revoke_token(with_token(TOKEN, removal(&token)))
+        .await;
     assert!(!pasted.expect_err("not a name").message().contains(&token));
     let revoked = access.revoke_token(with_token(TOKEN, removal("ci"))).await;
     revoked.expect("revoked");

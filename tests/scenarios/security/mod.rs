@@ -6,5 +6,6 @@ mod builtin_tls;
 mod limits;
 mod listeners;
 mod members;
+mod operator;
 mod privileges;
 mod roles;

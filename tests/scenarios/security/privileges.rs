@@ -65,7 +65,10 @@ fn output_hides_secrets_and_control_characters_and_doctor_gives_advice() -> Resu
             shown += &anonymous(&arguments)?;
         }
         shown += &fs::read_to_string(cluster.members[0].log())?;
-        ensure!(shown.contains("app.jwt") && !shown.contains(SECRET), "{shown}");
+        ensure!(
+            shown.contains("app.jwt") && !shown.contains(SECRET),
+            "{shown}"
+        );
         Ok(())
     };
     let assignment = format!("parameters.app.jwt={SECRET}");
@@ -88,7 +91,10 @@ fn output_hides_secrets_and_control_characters_and_doctor_gives_advice() -> Resu
     for format in ["table", "tsv", "json", "yaml"] {
         shown += &cluster.ctl(&["history", "-o", format])?;
     }
-    ensure!(shown.contains("[2J") && !shown.contains(['\u{1b}', '\u{202e}']), "{shown:?}");
+    ensure!(
+        shown.contains("[2J") && !shown.contains(['\u{1b}', '\u{202e}']),
+        "{shown:?}"
+    );
     cluster.ctl(&["settings", "set", "parameters.application_name=", "--yes"])?;
 
     let doctor = orphans::output(&mut cluster.ctl_command(&["doctor", "-o", "json"])?)?;
@@ -96,7 +102,10 @@ fn output_hides_secrets_and_control_characters_and_doctor_gives_advice() -> Resu
     let advisories = doctor["security"]["advisories"].as_array();
     let advisories = advisories.with_context(|| doctor.to_string())?;
     for name in ["no-tls", "shared-admin-token", "anonymous-reads"] {
-        ensure!(advisories.iter().any(|found| found["name"] == name), "{doctor}");
+        ensure!(
+            advisories.iter().any(|found| found["name"] == name),
+            "{doctor}"
+        );
     }
     cluster.finish()
 }

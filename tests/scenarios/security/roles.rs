@@ -28,7 +28,11 @@ fn wait_exit(cluster: &Cluster, token: &str, arguments: &[&str], code: i32) -> R
 fn named_token_has_its_role_across_a_failover_until_it_is_revoked() -> Result<()> {
     let mut cluster = ClusterBuilder::new("roles").make()?;
     for member in 0..cluster.members.len() {
-        cluster.edit_config(member, "[security]\n", "[security]\nrequire_viewer = true\n")?;
+        cluster.edit_config(
+            member,
+            "[security]\n",
+            "[security]\nrequire_viewer = true\n",
+        )?;
     }
     cluster.start_all()?;
     let old = cluster.wait_primary(WAIT_TIMEOUT)?;
@@ -40,7 +44,9 @@ fn named_token_has_its_role_across_a_failover_until_it_is_revoked() -> Result<()
     wait_exit(&cluster, "", &["list"], 6)?;
 
     let token = cluster.ctl(&["token", "create", "ci", "--role", "operator"])?;
-    let token = token.split_whitespace().find(|word| word.starts_with("matriarch_"));
+    let token = token
+        .split_whitespace()
+        .find(|word| word.starts_with("matriarch_"));
     let token = token.context("no token was printed")?;
     wait_exit(&cluster, token, &["pause", "--yes"], 0)?;
     wait_exit(&cluster, token, &["resume", "--yes"], 0)?;

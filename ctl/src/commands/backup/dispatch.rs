@@ -5,10 +5,10 @@ use std::time::Duration;
 use cluster_proto::v1;
 use cluster_proto::v1::restore_target::Target;
 use cluster_proto::v1::restores_client::RestoresClient;
-use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
 use crate::cli::{Restore, RestoreTarget};
+use crate::client::Channel;
 use crate::commands::Context;
 use crate::exit::{CliError, ExitKind};
 use crate::output::view::StatusView;

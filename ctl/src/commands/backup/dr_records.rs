@@ -6,10 +6,9 @@ use cluster_proto::v1::drills_client::DrillsClient;
 use cluster_proto::v1::events_client::EventsClient;
 use cluster_proto::v1::follow_events_reply::Told;
 use cluster_proto::v1::handoffs_client::HandoffsClient;
-use tonic::transport::Channel;
 use tonic::{Code, Response, Status};
 
-use crate::client::Client;
+use crate::client::{Channel, Client};
 use crate::exit::CliError;
 
 /// Far above what a member retains.

@@ -7,11 +7,11 @@ use cluster_proto::v1;
 use cluster_proto::v1::restore_target::Target;
 use cluster_proto::v1::restores_client::RestoresClient;
 use tokio::time::Instant;
-use tonic::transport::Channel;
 
 use super::dispatch::{call_first_capable_member, target};
 use super::sandbox;
 use crate::cli::{ChangeArgs, Restore, RestoreCommand};
+use crate::client::Channel;
 use crate::commands::Context;
 use crate::commands::request::requester;
 use crate::exit::{CliError, ExitKind};

@@ -3,10 +3,10 @@
 
 use cluster_proto::v1;
 use cluster_proto::v1::restores_client::RestoresClient;
-use tonic::transport::Channel;
 
 use super::dispatch::{call_first_capable_member, target};
 use crate::cli::Restore;
+use crate::client::Channel;
 use crate::commands::Context;
 use crate::commands::request::requester;
 use crate::exit::CliError;

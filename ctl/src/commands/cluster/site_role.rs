@@ -10,12 +10,12 @@ use cluster_proto::v1;
 use cluster_proto::v1::DemotionOutcome;
 use cluster_proto::v1::site_roles_client::SiteRolesClient;
 use tokio::time::Instant;
-use tonic::transport::Channel;
 use tonic::{Code, Request, Response, Status};
 
 use super::wait;
 use crate::cli::site_role::SiteRoleCommand;
 use crate::cli::{ChangeArgs, Wait};
+use crate::client::Channel;
 use crate::commands::request::requester;
 use crate::commands::{Context, settings};
 use crate::exit::{CliError, ExitKind};

@@ -5,9 +5,9 @@ use std::time::Duration;
 use cluster_core::model::site::HandoffStep;
 use cluster_proto::v1::{self, handoffs_client::HandoffsClient};
 use tokio::time::Instant;
-use tonic::transport::Channel;
 
 use crate::cli::handoff::StepArgs;
+use crate::client::Channel;
 use crate::client::Client;
 use crate::commands::request::requester;
 use crate::exit::{CliError, ExitKind};

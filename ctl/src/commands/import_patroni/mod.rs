@@ -111,7 +111,8 @@ pub fn parse_members(specs: &[String], problems: &mut Vec<String>) -> Vec<Member
 }
 
 fn write(folder: &Path, translated: &Translated) -> Result<(), CliError> {
-    fs::create_dir(folder).map_err(|error| io_error(folder, &error))?;
+    let created = clusterd_guard::links::pin(folder).and_then(|to| fs::create_dir(to.path()));
+    created.map_err(|error| io_error(folder, &error))?;
     write_file(folder, "clusterd.toml", &config(translated), 0o644)?;
     for (name, secret) in &translated.secrets {
         write_file(folder, name, &format!("{secret}\n"), 0o600)?;
@@ -126,11 +127,12 @@ fn write(folder: &Path, translated: &Translated) -> Result<(), CliError> {
 
 fn write_file(folder: &Path, name: &str, text: &str, mode: u32) -> Result<(), CliError> {
     let path = folder.join(name);
+    let pinned = clusterd_guard::links::pin(&path).map_err(|error| io_error(&path, &error))?;
     let mut file = fs::OpenOptions::new()
         .write(true)
         .create_new(true)
         .mode(mode)
-        .open(&path)
+        .open(pinned.path())
         .map_err(|error| io_error(&path, &error))?;
     file.write_all(text.as_bytes())
         .map_err(|error| io_error(&path, &error))

@@ -315,12 +315,13 @@ fn readme(collection: &Collection) -> String {
 
 /// Writes the archive with mode 0600. Never overwrites an existing file.
 fn write(path: &Path, collection: &Collection, secret: Option<&str>) -> std::io::Result<()> {
+    let pinned = clusterd_guard::links::pin(path)?;
     let mut options = OpenOptions::new();
     let file: File = options
         .write(true)
         .create_new(true)
         .mode(0o600)
-        .open(path)?;
+        .open(pinned.path())?;
     let mut archive = tar::Builder::new(zstd::Encoder::new(file, 0)?);
     let seconds = now_unix_ms() / 1000;
     let root = path

@@ -66,9 +66,15 @@ impl Advice {
             return;
         };
         for advisory in &advice.advisories {
-            match self.findings.iter_mut().find(|(known, _)| known == advisory) {
+            match self
+                .findings
+                .iter_mut()
+                .find(|(known, _)| known == advisory)
+            {
                 Some((_, members)) => members.push(member.to_owned()),
-                None => self.findings.push((advisory.clone(), vec![member.to_owned()])),
+                None => self
+                    .findings
+                    .push((advisory.clone(), vec![member.to_owned()])),
             }
         }
     }

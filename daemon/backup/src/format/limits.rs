@@ -66,7 +66,7 @@ impl RecordedSettings {
             .map_err(Error::file("read", &path))
     }
 
-    fn parse(bytes: &[u8]) -> Option<RecordedSettings> {
+    pub(super) fn parse(bytes: &[u8]) -> Option<RecordedSettings> {
         // This constant follows the limits, so it confirms the layout.
         if !bytes
             .get(FLOAT_FORMAT..)?

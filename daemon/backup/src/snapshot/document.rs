@@ -79,6 +79,7 @@ pub struct Document {
 impl Document {
     /// The unpacked size in bytes.
     pub fn bytes(&self) -> u64 {
-        self.pieces.iter().map(|piece| piece.bytes).sum()
+        let sizes = self.pieces.iter().map(|piece| piece.bytes);
+        sizes.fold(0, u64::saturating_add)
     }
 }

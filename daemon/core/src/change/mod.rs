@@ -6,6 +6,7 @@ mod context;
 pub mod feature;
 pub(crate) mod handlers;
 pub mod invariants;
+pub mod limits;
 
 pub use apply::apply;
 pub use command::{Command, Rejected, StampedCommand};

@@ -10,6 +10,8 @@ pub mod replication;
 pub mod security;
 pub mod settings;
 pub mod site;
+pub mod terminal;
+pub mod text;
 pub mod units;
 pub mod wal;
 
@@ -37,3 +39,6 @@ pub use settings::recurrence::Recurrence;
 pub use wal::ledger::{Ledger, LedgerEntry, Position};
 pub use wal::lsn::Lsn;
 pub use wal::timeline::TimelineId;
+
+#[cfg(test)]
+mod fuzz;

@@ -142,7 +142,9 @@ mod tests {
             binding: binding(Role::Viewer),
         };
         access.issued.insert("a1".to_owned(), issued);
-        access.common_names.insert(common_name, binding(Role::Admin));
+        access
+            .common_names
+            .insert(common_name, binding(Role::Admin));
         for (issuer, name, serial, unix_ms, expected) in [
             (Issuer::External, "alice", "a1", 0, Some(Role::Admin)),
             (Issuer::External, "alice", "a1", 11_000, None),

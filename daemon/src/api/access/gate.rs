@@ -107,7 +107,8 @@ pub(in crate::api) async fn authorize(
     request: Request,
     next: Next,
 ) -> Response {
-    let Some(Verdict { denial, hides_body }) = request.extensions().get::<Verdict>().cloned() else {
+    let Some(Verdict { denial, hides_body }) = request.extensions().get::<Verdict>().cloned()
+    else {
         return rules.deny(&Denial::Token(TokenProblem::Missing));
     };
     if let Some(denial) = denial {
@@ -134,7 +135,8 @@ impl Rules {
         let is_basic = presented.as_ref().is_ok_and(|token| token.is_basic);
         let token = presented.and_then(|token| token.verify(&self.admin_tokens, access, now));
         let certificate = connection.certificate.as_ref();
-        let certified = certificate.and_then(|found| credentials::of_certificate(found, access, now));
+        let certified =
+            certificate.and_then(|found| credentials::of_certificate(found, access, now));
         let has_certificate = certificate.is_some_and(|found| match found.issuer {
             _ if matches!(rule, Rule::Member | Rule::PairedSite) => true,
             Issuer::External => credentials::is_current(found, now),

@@ -100,9 +100,8 @@ pub(super) fn rpc(path: &str) -> Rule {
         | ("SiteRoles", "SwitchSite" | "AbortDemotion" | "ConfirmActive" | "DiscardDiverged") => {
             RECOVER
         }
-        ("Audit", "ListAudit" | "ExportAudit" | "VerifyAudit") | ("Handoffs", "ReportTimestamp") => {
-            INSPECT
-        }
+        ("Audit", "ListAudit" | "ExportAudit" | "VerifyAudit")
+        | ("Handoffs", "ReportTimestamp") => INSPECT,
 
         ("Access", "CreateToken" | "RevokeToken" | "BindCertificate" | "UnbindCertificate")
         | ("Admin", "ChangeSettings" | "AddMember" | "RemoveMember" | "ReplaceMember")

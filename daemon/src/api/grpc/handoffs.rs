@@ -116,7 +116,8 @@ impl v1::handoffs_server::Handoffs for HandoffService {
         &self,
         request: Request<v1::ResetStateRequest>,
     ) -> Result<Response<v1::HandoffStatus>, Status> {
-        let v1::ResetStateRequest { change, token } = attributed(request, |message| by(&mut message.change));
+        let v1::ResetStateRequest { change, token } =
+            attributed(request, |message| by(&mut message.change));
         self.context.resolve(&token, &read_change(change)).await?;
         Ok(Response::new(self.status()))
     }
@@ -125,7 +126,8 @@ impl v1::handoffs_server::Handoffs for HandoffService {
         &self,
         request: Request<v1::BeginHandoffStepRequest>,
     ) -> Result<Response<v1::HandoffStatus>, Status> {
-        let v1::BeginHandoffStepRequest { change, step } = attributed(request, |message| by(&mut message.change));
+        let v1::BeginHandoffStepRequest { change, step } =
+            attributed(request, |message| by(&mut message.change));
         let step = step.parse::<HandoffStep>();
         let step = step.map_err(|_| OpError::invalid("step: not a step of a handoff"))?;
         self.context.begin(step, &read_change(change)).await?;

@@ -60,14 +60,7 @@ impl HttpState {
             });
         }
         let (validator, now) = (self.validator.as_ref(), self.lease.now());
-        let planned = settings::plan(
-            &self.cluster,
-            validator,
-            now,
-            &update,
-            expected,
-            &actor,
-        );
+        let planned = settings::plan(&self.cluster, validator, now, &update, expected, &actor);
         let planned = match planned.await {
             Ok(planned) => planned,
             Err(problems) => return bad_request(problems),

@@ -313,8 +313,19 @@ mod tests {
     #[test]
     fn every_route_that_returns_data_is_in_the_permission_table() {
         let probes = ["liveness", "readiness"];
-        let writes_only = ["switchover", "failover", "restart", "reload", "reinitialize"];
-        let known = [&crate::api::access::table::READ_SEGMENTS[..], &probes[..], &writes_only[..]].concat();
+        let writes_only = [
+            "switchover",
+            "failover",
+            "restart",
+            "reload",
+            "reinitialize",
+        ];
+        let known = [
+            &crate::api::access::table::READ_SEGMENTS[..],
+            &probes[..],
+            &writes_only[..],
+        ]
+        .concat();
         for (path, _) in routes() {
             assert!(known.contains(&&path[1..]), "{path}");
         }

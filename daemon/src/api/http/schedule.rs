@@ -208,7 +208,11 @@ pub(in crate::api) fn conditions(
 }
 
 /// Handles `DELETE /switchover` and `DELETE /restart`.
-pub(in crate::api) async fn cancel(slot: ScheduleSlot, cluster: &ClusterHandle, by: String) -> TextReply {
+pub(in crate::api) async fn cancel(
+    slot: ScheduleSlot,
+    cluster: &ClusterHandle,
+    by: String,
+) -> TextReply {
     let (operation, not_scheduled) = match &slot {
         ScheduleSlot::Switchover => ("switchover", "no switchover is scheduled"),
         ScheduleSlot::Restart(_) => ("restart", "no restarts are scheduled"),

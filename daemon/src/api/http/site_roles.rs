@@ -44,7 +44,12 @@ impl HttpState {
         })
     }
 
-    async fn switch_or_abort(&self, params: Params, is_abort: bool, actor: String) -> Result<HttpReply, OpError> {
+    async fn switch_or_abort(
+        &self,
+        params: Params,
+        is_abort: bool,
+        actor: String,
+    ) -> Result<HttpReply, OpError> {
         let by = match &params.reason {
             Some(reason) => format!("{actor}: {reason}"),
             None => actor,

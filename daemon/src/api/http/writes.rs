@@ -333,7 +333,11 @@ async fn submit_and_wait(
     Ok(cluster.wait_for_outcome(&id, limit).await)
 }
 
-async fn submit(cluster: &ClusterHandle, kind: RequestKind, by: &str) -> Result<RequestId, TextReply> {
+async fn submit(
+    cluster: &ClusterHandle,
+    kind: RequestKind,
+    by: &str,
+) -> Result<RequestId, TextReply> {
     let verb = kind.verb();
     let result = requests::submit(cluster, "", kind, None, by.to_owned(), false).await;
     result.map_err(|error| match &error {

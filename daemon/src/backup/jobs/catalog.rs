@@ -15,6 +15,9 @@ use crate::sys::telemetry;
 /// Delay before retrying a failed update.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 
+/// The most backups in one command, so that it fits in a Raft entry even with long chains.
+const BACKUPS_PER_COMMAND: usize = 50;
+
 /// Queue of pending catalog updates.
 #[derive(Debug, Default)]
 pub struct CatalogUpdates {
@@ -43,14 +46,19 @@ impl CatalogUpdates {
     pub fn found(&self, known: &[CataloguedBackup], listed: Vec<CataloguedBackup>) {
         let is_listed = |id: &str| listed.iter().any(|backup| backup.id == id);
         let gone = known.iter().filter(|backup| !is_listed(&backup.id));
-        let gone = gone.map(|backup| backup.id.clone()).collect();
+        let mut gone: Vec<String> = gone.map(|backup| backup.id.clone()).collect();
         let newest = listed.len().saturating_sub(BACKUPS_KEPT);
         let stored = listed
             .iter()
             .skip(newest)
             .filter(|backup| !known.contains(backup));
-        let stored = stored.cloned().collect();
-        self.add(Change { stored, gone });
+        let mut stored = stored.cloned().peekable();
+        while stored.peek().is_some() || !gone.is_empty() {
+            self.add(Change {
+                stored: stored.by_ref().take(BACKUPS_PER_COMMAND).collect(),
+                gone: std::mem::take(&mut gone),
+            });
+        }
     }
 
     fn add(&self, change: Change) {

@@ -317,7 +317,9 @@ impl ConfigFile {
     pub(super) fn holds_secrets(&self) -> bool {
         let security = &self.security;
         security.cluster_secret.is_some()
+            || security.alternate_cluster_secret.is_some()
             || security.admin_token.is_some()
+            || security.alternate_admin_token.is_some()
             || self.postgres.as_ref().is_some_and(|table| {
                 table.superuser_password.is_some()
                     || table.replication_password.is_some()

@@ -8,7 +8,7 @@ use ipnet::IpNet;
 use super::super::file::SecurityTable;
 use super::super::{Secret, Security};
 use super::Validator;
-use crate::sys::tls::{HttpClientAuth, Tls, TlsFiles};
+use crate::sys::tls::{HttpClientAuth, Tls, TlsFiles, TlsMode};
 
 /// Minimum length of the cluster secret and the admin token. 16 random bytes are 24 characters in
 /// base64.
@@ -92,6 +92,13 @@ impl Validator<'_> {
             );
         }
         self.check_secret_length("security.cluster_secret", cluster_secret.as_ref());
+        let alternate = self.secret(SecretSource {
+            key: "security.alternate_cluster_secret",
+            variable: "CLUSTERD_ALTERNATE_CLUSTER_SECRET",
+            inline: &mut table.alternate_cluster_secret,
+            file: &table.alternate_cluster_secret_file,
+        });
+        self.check_secret_length("security.alternate_cluster_secret", alternate.as_ref());
         let admin_token = self.secret(SecretSource {
             key: "security.admin_token",
             variable: "CLUSTERD_ADMIN_TOKEN",
@@ -99,6 +106,13 @@ impl Validator<'_> {
             file: &table.admin_token_file,
         });
         self.check_secret_length("security.admin_token", admin_token.as_ref());
+        let alternate_token = self.secret(SecretSource {
+            key: "security.alternate_admin_token",
+            variable: "CLUSTERD_ALTERNATE_ADMIN_TOKEN",
+            inline: &mut table.alternate_admin_token,
+            file: &table.alternate_admin_token_file,
+        });
+        self.check_secret_length("security.alternate_admin_token", alternate_token.as_ref());
         let tls_key_password = self.secret(SecretSource {
             key: "security.tls_key_password",
             variable: "CLUSTERD_TLS_KEY_PASSWORD",
@@ -107,9 +121,13 @@ impl Validator<'_> {
         });
         Security {
             cluster_secret: cluster_secret.unwrap_or_else(|| Secret::new("")),
+            alternate_cluster_secret: alternate,
             admin_token,
             tls: self.tls(table, tls_key_password.as_ref()),
+            builtin_tls: table.builtin_tls,
             tls_key_password,
+            alternate_admin_token: alternate_token,
+            require_viewer: table.require_viewer,
             write_allowlist: self.networks(&table.write_allowlist),
         }
     }
@@ -131,7 +149,29 @@ impl Validator<'_> {
         networks
     }
 
+    fn tls_mode(&mut self, table: &SecurityTable) -> TlsMode {
+        let mode = match table.tls_mode.as_str() {
+            "accept" => TlsMode::Accept,
+            "prefer" => TlsMode::Prefer,
+            "require" => TlsMode::Require,
+            other => {
+                let text = format!("invalid value `{other}` (expected accept, prefer or require)");
+                self.problem("security.tls_mode", text);
+                TlsMode::Require
+            }
+        };
+        if mode != TlsMode::Require && (table.client_auth || table.http_client_auth != "none") {
+            self.problem(
+                "security.tls_mode",
+                "must be require with client_auth or http_client_auth, because plain text has no \
+                 client certificates",
+            );
+        }
+        mode
+    }
+
     fn tls(&mut self, table: &SecurityTable, key_password: Option<&Secret>) -> Option<Tls> {
+        let mode = self.tls_mode(table);
         let http_client_auth = match table.http_client_auth.as_str() {
             "none" => HttpClientAuth::None,
             "writes" => HttpClientAuth::Writes,
@@ -145,6 +185,7 @@ impl Validator<'_> {
         let given = [&table.tls_cert, &table.tls_key, &table.tls_ca];
         if given.iter().all(|path| path.is_none()) {
             let client_auth_keys = [
+                ("tls_mode", mode != TlsMode::Require),
                 ("client_auth", table.client_auth),
                 ("http_client_auth", http_client_auth != HttpClientAuth::None),
             ];
@@ -182,7 +223,7 @@ impl Validator<'_> {
         }
         // Load now, because the key may be readable only by root.
         match Tls::load(&files) {
-            Ok(tls) => Some(tls),
+            Ok(tls) => Some(tls.with_mode(mode, table.plain_http_probes)),
             Err(error) => {
                 self.problems.extend(error.problems);
                 None

@@ -7,6 +7,8 @@ use super::security::SecretSource;
 
 const PAGERDUTY_URL: &str = "https://events.pagerduty.com/v2/enqueue";
 const OPSGENIE_URL: &str = "https://api.opsgenie.com/v2/alerts";
+/// Jira Service Management, the successor of Opsgenie, serves the same API here.
+const JSM_URL: &str = "https://api.atlassian.com/jsm/ops/integration/v2/alerts";
 
 impl Validator<'_> {
     pub(super) fn webhooks(&mut self, tables: &mut [WebhookTable]) -> Vec<WebhookConfig> {
@@ -32,9 +34,10 @@ impl Validator<'_> {
             "json" | "" => (WebhookFormat::Json, None),
             "pagerduty" => (WebhookFormat::Pagerduty, Some(PAGERDUTY_URL)),
             "opsgenie" => (WebhookFormat::Opsgenie, Some(OPSGENIE_URL)),
+            "jsm" => (WebhookFormat::Opsgenie, Some(JSM_URL)),
             other => {
                 let text =
-                    format!("unknown format `{other}` (expected json, pagerduty or opsgenie)");
+                    format!("unknown format `{other}` (expected json, pagerduty, opsgenie or jsm)");
                 self.problem(&key_of("format"), text);
                 (WebhookFormat::Json, None)
             }

@@ -7,7 +7,9 @@ use std::time::Duration;
 
 use clusterd_guard::clock;
 use clusterd_guard::connection::GuardConnection;
+use clusterd_guard::links;
 use clusterd_guard::mutants;
+use clusterd_guard::privileges::Account;
 use clusterd_guard::protocol::Hello;
 use clusterd_guard::sys;
 
@@ -76,11 +78,13 @@ fn start(options: &GuardOptions) -> Result<tokio::process::Child, Error> {
         Some(program) => program.clone(),
         None => default_guard_path()?,
     };
-    let log = std::fs::File::options()
-        .create(true)
-        .append(true)
-        .open(&options.log)
-        .map_err(|source| Error::Start {
+    // The guard reports an unknown user itself.
+    let user = options.user.as_deref();
+    let user = user.and_then(|name| Account::by_name(name).ok());
+    let mut append = std::fs::File::options();
+    append.create(true).append(true);
+    let log =
+        links::open(&options.log, &mut append, user.as_ref()).map_err(|source| Error::Start {
             operation: "open",
             path: options.log.clone(),
             source,

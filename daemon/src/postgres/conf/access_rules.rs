@@ -150,7 +150,10 @@ impl Postgres {
             }
             found.push(match key {
                 Some((key, _)) => (Some(key.clone()), message),
-                None => (None, format!("`{line}`: {message}")),
+                None => {
+                    let line = cluster_core::model::settings::secrets::mask_line(line);
+                    (None, format!("`{line}`: {message}"))
+                }
             });
         }
         for (key, line) in &lines.ident {

@@ -308,6 +308,9 @@ impl Postgres {
         for (name, value) in self.parameters_for_role(inputs) {
             line(&name, &value);
         }
+        for (name, value) in self.builtin_ssl_parameters(inputs) {
+            line(name, &value);
+        }
         if inputs.replays_at_once {
             line(APPLY_DELAY, "0");
             line("max_standby_streaming_delay", "0");

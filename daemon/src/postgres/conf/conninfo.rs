@@ -1,5 +1,7 @@
 //! Connection strings and the passfile, quoted. Passwords appear in the passfile only.
 
+use std::sync::atomic::Ordering;
+
 use cluster_core::model::cluster::postgres::Follows;
 use cluster_core::model::replication::standby_cluster;
 use cluster_core::model::{Epoch, MemberName};
@@ -13,6 +15,9 @@ use crate::postgres::session::USER_OPTIONS;
 /// The passfile's name in the state directory.
 pub const PASSFILE: &str = "passfile";
 
+/// The name of the built-in CAs' certificates in the state directory.
+pub const TRUSTED_FILE: &str = "builtin-ca.crt";
+
 /// Makes the upstream drop a dead standby within seconds. Other consumers keep the server's value.
 const STREAMING_OPTIONS: &str = "-c wal_sender_timeout=5s";
 
@@ -25,6 +30,15 @@ pub fn quote_value(value: &str) -> String {
     format!("'{}'", value.replace('\\', "\\\\").replace('\'', "\\'"))
 }
 
+/// The user's own `sslmode` or CA takes precedence. The built-in CA issues server certificates only
+/// to members, so `verify-ca` proves that the server is one.
+fn verifies_with_builtin_ca(options: &PostgresOptions) -> bool {
+    let tls = &options.replication_tls;
+    tls.builtin.verifies.load(Ordering::Acquire)
+        && tls.sslmode.is_none()
+        && tls.root_certificate.is_none()
+}
+
 /// The options common to all connections to an upstream.
 fn base<'a>(
     options: &'a PostgresOptions,
@@ -35,6 +49,10 @@ fn base<'a>(
     let mut pairs = Vec::new();
     if upstream.member.as_str() == standby_cluster::REMOTE {
         pairs.push(("target_session_attrs", "read-write".to_owned()));
+    } else if verifies_with_builtin_ca(options) {
+        let trusted = options.state_dir.join(TRUSTED_FILE);
+        pairs.push(("sslmode", "verify-ca".to_owned()));
+        pairs.push(("sslrootcert", trusted.display().to_string()));
     }
     let address = (upstream.host.as_str(), upstream.port);
     pairs.extend(connection(options, address, user, settings));

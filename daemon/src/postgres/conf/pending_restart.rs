@@ -5,6 +5,7 @@
 //! whether a restart is enough to apply it.
 
 use cluster_core::model::cluster::member::{PendingRestart, PendingRestartReport, SERVER_VERSION};
+use cluster_core::model::settings::secrets::mask_value;
 
 use crate::postgres::datadir::control_data::{RECOVERY_PARAMETERS, RecoveryParameters};
 use crate::postgres::{Error, Postgres, lock, sql, version};
@@ -28,9 +29,10 @@ impl Postgres {
                 let name: String = row.get("name");
                 let default: Option<String> = row.get("default");
                 let to = wanted.get(&name).cloned().or(default).unwrap_or_default();
+                let from: String = row.get("value");
                 PendingRestart {
-                    from: row.get("value"),
-                    to,
+                    from: mask_value(&name, &from).to_owned(),
+                    to: mask_value(&name, &to).to_owned(),
                     name,
                     is_held: false,
                 }

@@ -283,7 +283,9 @@ impl Postgres {
 /// The message of the first FATAL line in the output.
 fn fatal_message(output: &str) -> Option<String> {
     let (_, message) = output.lines().find_map(|line| line.split_once("FATAL: "))?;
-    Some(message.trim().to_owned())
+    Some(cluster_core::model::settings::secrets::mask_message(
+        message.trim(),
+    ))
 }
 
 #[cfg(test)]

@@ -1,5 +1,7 @@
 //! Finds the error that ended a server among those that only ended a session.
 
+use cluster_core::model::settings::secrets::mask_message;
+
 use super::entry::{Entry, Format};
 
 /// Parts of FATAL messages of clients and the WAL receiver, which the server survives.
@@ -59,11 +61,11 @@ pub(super) fn find(entries: &[Entry]) -> Option<String> {
     {
         detail = &reason.message;
     }
-    Some(if detail.is_empty() {
+    Some(mask_message(&if detail.is_empty() {
         cause
     } else {
         format!("{cause} ({detail})")
-    })
+    }))
 }
 
 fn fatal_position(entries: &[Entry]) -> Option<usize> {

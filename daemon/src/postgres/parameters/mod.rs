@@ -88,7 +88,10 @@ impl Postgres {
     }
 
     /// The errors that PostgreSQL's parser reports for a file with these parameters.
-    async fn parser_errors(&self, wanted: &BTreeMap<String, String>) -> Result<Vec<String>, Error> {
+    pub(super) async fn parser_errors(
+        &self,
+        wanted: &BTreeMap<String, String>,
+    ) -> Result<Vec<String>, Error> {
         let directory = self.state_path("validate");
         durable_file::make_directory(&directory, self.owner())?;
         let file = directory.join("postgresql.conf");

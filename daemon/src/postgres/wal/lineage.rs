@@ -4,6 +4,8 @@
 //! and timeline ids alone prove nothing: two clusters can use the same id, even at the same switch
 //! point. The identifier of the promotion tells them apart.
 
+use std::collections::BTreeMap;
+
 use cluster_core::model::replication::standby_cluster;
 use cluster_core::model::wal::timeline::{TimelineSwitch, parse_switches};
 use cluster_core::model::{Lsn, PostgresStatus, TimelineId};
@@ -116,9 +118,16 @@ impl Lineage {
         if upstream.contains(self) || !is_primary && self.contains(upstream) {
             return LineageRelation::Follows;
         }
+        let pairs = self.history.iter().zip(&upstream.history);
+        let common = pairs.take_while(|(own, other)| own == other).count();
+        let mut positions = BTreeMap::new();
+        for (index, timeline) in upstream.timelines().enumerate() {
+            positions.entry(timeline).or_insert(index);
+        }
+        // A twin has the same id as one of our timelines, but other promotions led to it.
         let has_twin = self.timelines().enumerate().any(|(index, own)| {
-            let twin = upstream.timelines().position(|other| other == own);
-            twin.is_some_and(|other| self.history[..index] != upstream.history[..other])
+            let twin = positions.get(&own);
+            twin.is_some_and(|other| *other != index || index > common)
         });
         LineageRelation::Diverged {
             can_rewind: !has_twin,

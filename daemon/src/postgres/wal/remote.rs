@@ -20,8 +20,8 @@ use crate::postgres::{Error, Postgres, sql};
 const CONNECT_LIMIT: Duration = Duration::from_secs(4);
 /// The timeout of every later query.
 const QUERY_LIMIT: Duration = Duration::from_secs(2);
-/// The longest reply, in bytes: a history file with several thousand entries.
-const MAX_REPLY_BYTES: u64 = 1 << 20;
+/// The longest reply, in bytes: a history file with about 50,000 entries.
+const MAX_REPLY_BYTES: u64 = 8 << 20;
 /// The longest error output that is read, in bytes.
 const MAX_ERROR_BYTES: u64 = 4096;
 /// The line that psql prints after each reply.

@@ -2,6 +2,7 @@
 //! to the leader, and answers them when this member is the leader.
 
 mod handlers;
+mod member_authentication;
 mod other_site;
 mod renewals;
 mod reporter;

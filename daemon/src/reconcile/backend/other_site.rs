@@ -89,6 +89,9 @@ impl Backend {
             }
             log_change(&pairing, &other, &mut logged);
             self.other_site.send_replace(Arc::new(other.clone()));
+            if let Some(key) = client.new_key() {
+                self.follow_site_key(&pairing, key).await;
+            }
             self.wait_for_next_poll(other.error.is_some()).await;
         }
     }

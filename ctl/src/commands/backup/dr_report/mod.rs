@@ -89,6 +89,8 @@ fn default_path(now_unix_ms: u64, extension: &str) -> PathBuf {
 
 /// A reader sees the previous file or the complete new one.
 fn write_atomically(path: &Path, text: &str) -> io::Result<()> {
+    let pinned = clusterd_guard::links::pin(path)?;
+    let path = pinned.path();
     // The rename would replace a device such as `/dev/stdout`, or a link, instead of writing to it.
     if path.symlink_metadata().is_ok_and(|found| !found.is_file()) {
         return Err(io::Error::other("it is not a regular file"));

@@ -1,6 +1,17 @@
 //! `clusterd-backup`: PostgreSQL's archive and restore commands, and repository administration that
 //! works without a daemon, even after every host is lost.
 
+// These shadow the standard macros, because text from a repository must not control the terminal.
+macro_rules! print {
+    ($($part:tt)*) => { ::std::print!("{}", $crate::escaped(::std::format_args!($($part)*))) };
+}
+macro_rules! println {
+    ($($part:tt)*) => { ::std::println!("{}", $crate::escaped(::std::format_args!($($part)*))) };
+}
+macro_rules! eprintln {
+    ($($part:tt)*) => { ::std::eprintln!("{}", $crate::escaped(::std::format_args!($($part)*))) };
+}
+
 mod commands;
 mod operator;
 mod recovery;
@@ -280,6 +291,10 @@ fn main() -> ExitCode {
         eprintln!("clusterd-backup: {error:#}");
         ExitCode::FAILURE
     })
+}
+
+fn escaped(text: std::fmt::Arguments<'_>) -> String {
+    cluster_core::model::terminal::escape(&text.to_string())
 }
 
 fn run<T>(work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {

@@ -195,3 +195,27 @@ fn u32_at(data: &[u8], offset: usize) -> Option<u32> {
 fn i64_at(data: &[u8], offset: usize) -> Option<i64> {
     Some(i64::from_ne_bytes(*data.get(offset..)?.first_chunk()?))
 }
+
+#[cfg(test)]
+mod fuzz {
+    use super::{Record, decode, main_data, prepared_xid, shared_block};
+    use crate::mutation::{bytes, check};
+
+    #[test]
+    fn counts_and_offsets_in_a_record_stay_within_its_body() {
+        // A time, `xinfo` for one subtransaction, and the XID; the rest fills a checkpoint record.
+        let words = [0_u32, 0, 1 << 1, 1, 7, 42].map(u32::to_ne_bytes).concat();
+        let body = [vec![255, 88], words, vec![0; 64]].concat();
+        let data = main_data(&body).expect("a valid sample");
+        assert_eq!(prepared_xid(data, 15), Some(42));
+        check(3000, bytes(vec![body]), |body| {
+            let _ = shared_block(&body);
+            let data = main_data(&body).unwrap_or_default();
+            assert!(prepared_xid(data, 18).is_none() || data.len() >= 16);
+            let has_time = data.len() >= 72;
+            let mut checkpoint = Record::default();
+            checkpoint.body.extend(body);
+            assert!(decode(&checkpoint, 15).is_err() || has_time);
+        });
+    }
+}

@@ -81,6 +81,7 @@ pub(in crate::change) fn remove(
         return Err(Rejected::BadSettings(problems));
     }
     state.members.remove(name);
+    state.security.peers.record_removal(name);
     state.maintenance.remove(name);
     state.integrity.corrupt.remove(name);
     settings::store_revision(state, at, next, by);

@@ -3,6 +3,8 @@
 //! The result is a prediction from reported positions. The first grant verifies it against the
 //! sealed ends of WAL.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 use crate::model::operations::quorum_recovery::RaftGeneration;
@@ -277,8 +279,10 @@ fn latest_history(
     let known = promoted.map_or(state.ledger.base, |entry| entry.timeline);
     let mut timeline = adopted.last().map_or(known, |(id, _)| *id);
     let (mut history, mut until) = (Vec::new(), Lsn(u64::MAX));
+    let newest_first = state.ledger.entries.iter().rev();
+    let by_timeline: BTreeMap<_, _> = newest_first.map(|entry| (entry.timeline, entry)).collect();
     loop {
-        let recorded = state.ledger.entry(timeline).map(|entry| WalEnd {
+        let recorded = by_timeline.get(&timeline).map(|entry| WalEnd {
             timeline: entry.parent,
             lsn: entry.fork(),
         });

@@ -6,6 +6,7 @@
 use serde::{Deserialize, Serialize};
 use strum::{EnumString, IntoStaticStr};
 
+use crate::model::settings::secrets;
 use crate::model::{
     ClusterState, Epoch, Lsn, Maintenance, MemberName, RequestKind, Restore, TimelineId,
 };
@@ -144,6 +145,10 @@ pub enum EventKind {
     DrillPassed,
     DrillFailed,
     DrillSkipped,
+
+    // Security.
+    /// The mode or a CA of built-in TLS changed.
+    TlsChanged,
 }
 
 /// The state in which an event leaves the operation that it belongs to.
@@ -162,6 +167,25 @@ impl HistoryEntry {
     /// The kind, or `None` if this version does not know it.
     pub fn kind(&self) -> Option<EventKind> {
         self.what.parse().ok()
+    }
+
+    /// A copy for display, in which the values of settings that may be secrets are masked.
+    pub fn without_secrets(&self, state: &ClusterState) -> HistoryEntry {
+        let mut entry = self.clone();
+        if self.kind() == Some(EventKind::Settings) {
+            let mut revisions = state.settings_log.iter();
+            let revision = revisions.find(|revision| revision.revision == self.index);
+            // Only a retained revision shows where each value ends.
+            let exact = revision.and_then(|revision| {
+                let by = self
+                    .reason
+                    .strip_prefix(revision.changes.join(", ").as_str())?;
+                Some(revision.masked_changes().join(", ") + by)
+            });
+            entry.reason = exact.unwrap_or_else(|| secrets::mask_joined_changes(&self.reason));
+        }
+        entry.reason = secrets::mask_message(&entry.reason);
+        entry
     }
 
     /// Whether the event belongs to a change of primary that a failover drill caused.
@@ -201,7 +225,7 @@ impl HistoryEntry {
             SiteDemotionFailed | HandoffFailed => Some(Outcome::Failed),
             SiteSuperseded | SiteRejoined => None,
             Drill => Some(Outcome::Pending),
-            DrillPassed => Some(Outcome::Succeeded),
+            DrillPassed | TlsChanged => Some(Outcome::Succeeded),
             DrillFailed | DrillSkipped => Some(Outcome::Failed),
             RequestEnded | RuleWithdrawn | ScheduleDropped | BackupFailed | VerifyFailed
             | PruneFailed | SnapshotFailed | RestoreFailed => Some(Outcome::Failed),

@@ -361,15 +361,17 @@ pub struct RefusedParameter {
     pub kept: Option<String>,
 }
 
+/// Masks the values that may be secrets.
 impl std::fmt::Display for ParameterRefusal {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let value = |value: &Option<String>| value.clone().unwrap_or_else(|| "default".to_owned());
-        let assignments: Vec<String> = self
-            .parameters
-            .iter()
-            .map(|parameter| format!("{} = {}", parameter.name, value(&parameter.wanted)))
-            .collect();
-        write!(f, "{}: {}", assignments.join(", "), self.why)
+        use crate::model::settings::secrets::{mask_message, mask_value};
+        let assignments = self.parameters.iter().map(|parameter| {
+            let (name, wanted) = (&parameter.name, parameter.wanted.as_deref());
+            let value = wanted.map_or("default", |value| mask_value(name, value));
+            format!("{name} = {value}")
+        });
+        let assignments: Vec<String> = assignments.collect();
+        write!(f, "{}: {}", assignments.join(", "), mask_message(&self.why))
     }
 }
 

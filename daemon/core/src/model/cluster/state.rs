@@ -11,7 +11,6 @@ use super::member::{Member, MemberKind, Tags};
 use super::missing_members::MissingMembers;
 use crate::model::backup::catalog::CataloguedBackup;
 use crate::model::backup::drill::Drills;
-use crate::model::security::SecurityState;
 use crate::model::backup::restore::{GenerationLineage, Restore};
 use crate::model::backup::run::BackupRun;
 use crate::model::backup::snapshot::{Origin, Snapshot, SnapshotId};
@@ -29,6 +28,7 @@ use crate::model::replication::cascade;
 use crate::model::replication::delayed;
 use crate::model::replication::sync_bypass::SyncBypass;
 use crate::model::replication::sync_quorum::SyncQuorum;
+use crate::model::security::SecurityState;
 use crate::model::settings::Settings;
 use crate::model::site::SiteState;
 use crate::model::wal::ledger::Ledger;
@@ -136,6 +136,15 @@ pub struct SettingsRevision {
     pub changes: Vec<String>,
     /// The complete settings after the change.
     pub settings: Settings,
+}
+
+impl SettingsRevision {
+    /// The changes, with the values that may be secrets masked.
+    pub fn masked_changes(&self) -> Vec<String> {
+        use crate::model::settings::secrets::mask_change;
+        let changes = self.changes.iter();
+        changes.map(|change| mask_change(change)).collect()
+    }
 }
 
 /// All persistent cluster state, replicated through Raft.
@@ -268,6 +277,15 @@ impl ClusterState {
     /// The member with this Raft id.
     pub fn member_of(&self, node: NodeId) -> Option<(&MemberName, &Member)> {
         self.members.iter().find(|(_, member)| member.node == node)
+    }
+
+    /// Whether the caller `name`, with this node id if it stated one, is known to have been removed
+    /// or replaced. An unknown name or a higher id may belong to a member that has just joined.
+    pub fn has_removed(&self, name: &MemberName, node: Option<NodeId>) -> bool {
+        match self.members.get(name) {
+            Some(member) => node.is_some_and(|node| node < member.node),
+            None => self.security.peers.removed.contains(name),
+        }
     }
 
     /// Whether the retained history contains a grant after this log index.

@@ -87,3 +87,29 @@ fn checksum(page: &[u8], block: u32) -> u32 {
     }
     lanes.iter().fold(block, |sum, lane| sum ^ lane) % 65_535 + 1
 }
+
+#[cfg(test)]
+mod fuzz {
+    use super::{PD_CHECKSUM, PD_LOWER, PageFormat, checksum};
+    use crate::mutation::{bytes, check};
+
+    #[test]
+    fn a_damaged_page_is_refused() {
+        let format = PageFormat {
+            block_size: 1024,
+            has_checksums: true,
+        };
+        let mut sample: Vec<u8> = (0..=255).cycle().take(1024).collect();
+        sample[..24].fill(0);
+        let offsets = [24_u16, 512, 1024].map(u16::to_ne_bytes).concat();
+        sample[PD_LOWER..PD_LOWER + 6].copy_from_slice(&offsets);
+        let sum = u16::try_from(checksum(&sample, 7)).expect("16 bits");
+        sample[PD_CHECKSUM..PD_CHECKSUM + 2].copy_from_slice(&sum.to_ne_bytes());
+        assert_eq!(format.verify(&sample, 7), Ok(()));
+        // The checksum has 16 bits, so a much longer run would find a collision.
+        check(500, bytes(vec![sample.clone()]), |page| {
+            let is_valid = page == sample || page.iter().all(|byte| *byte == 0);
+            assert_eq!(format.verify(&page, 7).is_ok(), is_valid);
+        });
+    }
+}

@@ -129,7 +129,7 @@ fn optional_text<T: ToString>(value: Option<T>) -> Option<String> {
 }
 
 /// The text shown for a key that has no value.
-fn absent(key: &str) -> String {
+pub(super) fn absent(key: &str) -> String {
     let text = if key.contains("parameters.") {
         "not set"
     } else if key.starts_with("members.") {

@@ -74,7 +74,9 @@ fn has_credential(text: &str) -> bool {
     let text = text.to_ascii_lowercase();
     let compact = text.replace(['"', ' ', '\t'], "");
     let mut authorities = text.split("://").skip(1);
-    CREDENTIAL_OPTIONS.iter().any(|option| compact.contains(option))
+    CREDENTIAL_OPTIONS
+        .iter()
+        .any(|option| compact.contains(option))
         || authorities.any(|rest| rest.split(' ').next().is_some_and(|url| url.contains('@')))
 }
 
@@ -147,7 +149,9 @@ pub fn mask_message(text: &str) -> String {
     const LISTED: &str = "could not start with ";
     let quoted = text.match_indices(QUOTED).find_map(|(at, _)| {
         let (name, rest) = text[at + QUOTED.len()..].split_once('"')?;
-        let value = rest.strip_prefix(": ").or_else(|| rest.strip_prefix(" changed to "))?;
+        let value = rest
+            .strip_prefix(": ")
+            .or_else(|| rest.strip_prefix(" changed to "))?;
         (is_secret_name(name) || has_credential(value)).then_some(text.len() - value.len())
     });
     let listed = text.find(LISTED).and_then(|start| {
@@ -221,7 +225,10 @@ mod tests {
         next.parameters.insert("app.x".to_owned(), value.to_owned());
         assert_eq!(next.without_secrets().parameters["app.x"], MASK);
         let removed = next.differences(&Settings::default());
-        assert_eq!(mask_change(&removed[0]), "parameters.app.x ******** -> not set");
+        assert_eq!(
+            mask_change(&removed[0]),
+            "parameters.app.x ******** -> not set"
+        );
         assert_eq!(
             mask_joined_changes(&format!("k 1 -> 2, {}, by ann", removed[0])),
             "k 1 -> 2, parameters.app.x ********, by ann"

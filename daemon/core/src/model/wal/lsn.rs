@@ -41,7 +41,11 @@ impl FromStr for Lsn {
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let bad = || InvalidLsn(text.to_owned());
         let (high, low) = text.split_once('/').ok_or_else(bad)?;
-        if high.is_empty() || low.is_empty() || high.len() > 8 || low.len() > 8 {
+        // `from_str_radix` would also accept a sign.
+        let is_half = |half: &str| {
+            (1..=8).contains(&half.len()) && half.bytes().all(|byte| byte.is_ascii_hexdigit())
+        };
+        if !is_half(high) || !is_half(low) {
             return Err(bad());
         }
         let high = u64::from_str_radix(high, 16).map_err(|_| bad())?;

@@ -81,7 +81,7 @@ pub fn without_pending_comment(mut content: &[u8]) -> &[u8] {
 
 /// Parses a `.history` file, oldest entry first, skipping comments and blank lines.
 ///
-/// Returns `None` if a line is malformed.
+/// Returns `None` if a line is malformed or out of order.
 pub fn parse_history(text: &str) -> Option<Vec<HistoryLine>> {
     let switches = parse_switches(text)?;
     Some(switches.iter().map(|switch| switch.line).collect())
@@ -98,6 +98,11 @@ pub fn parse_switches(text: &str) -> Option<Vec<TimelineSwitch>> {
         let mut fields = line.split_whitespace();
         let parent = TimelineId(fields.next()?.parse().ok()?);
         let end = fields.next()?.parse().ok()?;
+        // PostgreSQL also refuses a file whose timelines do not increase.
+        let last: Option<&TimelineSwitch> = switches.last();
+        if last.is_some_and(|last| last.line.parent >= parent) {
+            return None;
+        }
         let mut words = std::mem::take(&mut comment).split_whitespace();
         switches.push(TimelineSwitch {
             line: HistoryLine { parent, end },

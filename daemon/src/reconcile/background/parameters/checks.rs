@@ -36,7 +36,10 @@ impl BackgroundTasks {
         match self.postgres.restart_problem(last).await {
             Ok(None) => Some(CheckResult::Passed),
             Ok(Some(problem)) => Some(CheckResult::failed(
-                format!("PostgreSQL would not restart with its current configuration: {problem}"),
+                format!(
+                    "PostgreSQL would not restart with its current configuration: {}",
+                    cluster_core::model::settings::secrets::mask_message(&problem)
+                ),
                 "fix the file, or correct the value with clusterctl settings, in the member's config file or with ALTER SYSTEM RESET",
             )),
             Err(error) => {

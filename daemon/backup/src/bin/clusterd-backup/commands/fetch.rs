@@ -60,6 +60,7 @@ pub struct ArchiveArgs {
 /// Returns false if the archive does not have the file.
 pub async fn fetch(flags: &Flags) -> Result<bool> {
     let name = WalName::parse(&flags.name)?;
+    crate::operator::switch_to_owner_of(&flags.path)?;
     if let Some(timeline) = flags.timeline.filter(|_| flags.standby) {
         return Ok(fetch_for_standby(flags, &name, TimelineId(timeline)).await);
     }

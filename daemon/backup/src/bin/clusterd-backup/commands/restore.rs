@@ -69,6 +69,7 @@ pub async fn run(flags: &Flags) -> Result<()> {
     };
     let plan = restore::plan(&repository, request).await?;
     if flags.unpack_only {
+        operator::switch_to_owner_of(&flags.into)?;
         return Ok(restore::perform(&repository, &plan).await?);
     }
     print_plan(&plan);
@@ -85,6 +86,7 @@ pub async fn run(flags: &Flags) -> Result<()> {
     if let Some(bin_dir) = flags.bin_dir.as_deref().filter(|_| flags.start) {
         recovery::require_startable(bin_dir, backup.major, &flags.into).await?;
     }
+    operator::switch_to_owner_of(&flags.into)?;
     let lease = if flags.no_lease {
         None
     } else {
