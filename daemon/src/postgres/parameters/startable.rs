@@ -87,13 +87,18 @@ impl Postgres {
 
     fn start_check(&self, inputs: &ConfigInputs) -> Result<StartCheck, Error> {
         let options = self.options();
+        let mut parameters = self.user_parameters(inputs);
+        // Built-in TLS turns `ssl` on, and with it the user's `ssl_ca_file` and similar parameters.
+        for (name, value) in self.builtin_ssl_parameters(inputs) {
+            parameters.insert(name.to_owned(), value);
+        }
         Ok(StartCheck {
             bin_dir: options.bin_dir.clone(),
             major: self.major(),
             os_user: options.os_user.clone(),
             data_dir: options.data_dir.clone(),
             scratch: self.state_path("start-check"),
-            parameters: self.user_parameters(inputs),
+            parameters,
             auto_conf: unmanaged_auto_conf(&options.data_dir)?,
         })
     }
