@@ -18,6 +18,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 impl Backend {
     /// Requires replay protection as soon as every member supports it, and then returns.
     pub async fn require_replay_protection(self: Arc<Self>, mut shutdown: watch::Receiver<bool>) {
+        let mut has_proposed = false;
         loop {
             tokio::select! {
                 _ = shutdown.wait_for(|stop| *stop) => return,
@@ -25,6 +26,10 @@ impl Backend {
             }
             let state = Arc::clone(&self.store.state().state);
             if state.security.peers.requires_replay_protection {
+                // A proposal may take effect even though it timed out.
+                if has_proposed {
+                    tracing::info!("calls between members now require replay protection");
+                }
                 return;
             }
             if state.identity.is_none() || !self.is_ready_leader() {
@@ -42,9 +47,8 @@ impl Backend {
             if is_supported {
                 let nodes = state.members.values().map(|member| member.node).collect();
                 let command = PeersCommand::RequireReplayProtection { nodes };
-                if self.try_propose(command).await {
-                    tracing::info!("calls between members now require replay protection");
-                }
+                has_proposed = true;
+                self.try_propose(command).await;
             }
         }
     }
@@ -63,12 +67,10 @@ impl Backend {
     }
 
     /// The caller tries again on its next iteration.
-    async fn try_propose(&self, command: PeersCommand) -> bool {
+    async fn try_propose(&self, command: PeersCommand) {
         let proposal = self.propose_here(SecurityCommand::Peers(command).into());
-        let result = Box::pin(proposal).await;
-        if let Err(error) = &result {
+        if let Err(error) = Box::pin(proposal).await {
             tracing::debug!(%error, "could not update the authentication of members or sites");
         }
-        result.is_ok()
     }
 }

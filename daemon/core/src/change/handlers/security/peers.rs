@@ -37,6 +37,7 @@ pub(super) fn apply(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::model::site::{Pairing, Side};
     use crate::model::{Addresses, MemberKind, MemberName, NodeId, Tags};
 
     const AT: EntryContext = EntryContext {
@@ -77,6 +78,38 @@ mod tests {
         assert_eq!(require(&mut state), Ok(Applied::Changed));
         assert_eq!(require(&mut state), Ok(Applied::Unchanged));
         assert!(state.history.is_empty());
+    }
+
+    #[test]
+    fn site_key_is_replaced_only_while_the_signing_key_is_stored() {
+        let replace = |state: &mut ClusterState, old: &str, new: &str| {
+            let (old, new) = (old.to_owned(), new.to_owned());
+            apply(state, AT, &PeersCommand::ReplaceSiteKey { old, new })
+        };
+        let paired = |key: &str| {
+            let mut state = with_member(5, None);
+            state.site.pairing = Some(Pairing {
+                id: "the-pair".to_owned(),
+                side: Side::First,
+                slot: "paired_site".to_owned(),
+                other_name: "other".parse().expect("a valid name"),
+                other_key: key.to_owned(),
+                other_peers: vec!["db1.example:8009".to_owned()],
+                other_postgres: "db1.example:5432".parse().expect("a valid address"),
+                other_networks: Vec::new(),
+            });
+            state
+        };
+        let mut unpaired = with_member(5, None);
+        assert!(replace(&mut unpaired, "aa", "bb").is_err());
+        assert_eq!(unpaired, with_member(5, None));
+
+        let mut state = paired("aa");
+        assert_eq!(replace(&mut state, "aa", "aa"), Ok(Applied::Unchanged));
+        assert_eq!(replace(&mut state, "aa", "bb"), Ok(Applied::Changed));
+        assert_eq!(state, paired("bb"), "only the key changes");
+        assert!(replace(&mut state, "aa", "cc").is_err());
+        assert_eq!(state, paired("bb"));
     }
 
     #[test]
