@@ -348,3 +348,14 @@ async fn browser_cannot_use_stored_credentials_for_another_site() {
         assert_eq!(member.code("POST /reload", None, &headers).await, code);
     }
 }
+
+#[tokio::test]
+async fn member_without_an_admin_token_is_read_only_for_every_role() {
+    let mut member = Member::start(false).await;
+    let token = member.create("root", "admin", None).await;
+    let mut read_only = options(None, None);
+    read_only.access.require_viewer = true;
+    member.running = serve_with(&member.world, read_only).await;
+    assert_eq!(member.code("GET /cluster", Some(&token), "").await, 200);
+    assert_eq!(member.code("POST /reload", Some(&token), "").await, 403);
+}

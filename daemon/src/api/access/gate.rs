@@ -258,11 +258,8 @@ impl Rules {
 
     /// Checks the address, the certificate and the token, in Patroni's order.
     fn privileged_role(&self, evidence: &Evidence) -> Result<Role, Denial> {
-        let has_no_token = matches!(
-            evidence.role,
-            Err(TokenProblem::Missing | TokenProblem::Mismatch)
-        );
-        if self.admin_tokens.is_empty() && has_no_token {
+        // Omitting the admin token makes a member read-only, also for the cluster's credentials.
+        if self.admin_tokens.is_empty() {
             return Err(Denial::NoTokenConfigured);
         }
         // An IPv4 client of a listener on `[::]` has an IPv4-mapped IPv6 address.
