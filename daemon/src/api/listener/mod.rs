@@ -130,8 +130,7 @@ impl Listener {
                         "the connection limit is reached; closing idle connections"
                     );
                 }
-                // Lets the evicted connection release its descriptor before the next is accepted.
-                tokio::task::yield_now().await;
+                pool.wait_for_evicted().await;
             }
         }
     }

@@ -11,6 +11,8 @@ use tokio::time::Instant;
 const MAX_CONNECTIONS: usize = 1024;
 /// Enough for the other members and a few clients.
 const MIN_CONNECTIONS: usize = 16;
+/// How many evicted connections may still hold their descriptors.
+const MAX_CLOSING: usize = 4;
 
 /// The connection limit of a TCP listener: a quarter of the descriptor limit, so that about half
 /// remains for Raft, the guard and PostgreSQL.
@@ -112,6 +114,8 @@ impl Entry {
 struct Entries {
     next_id: u64,
     by_id: BTreeMap<u64, Entry>,
+    /// Evicted connections that are still open.
+    closing: usize,
 }
 
 impl Entries {
@@ -147,6 +151,8 @@ pub(super) struct Pool {
     limit: usize,
     pub(super) counts: &'static Counts,
     entries: Mutex<Entries>,
+    /// Notified when an evicted connection has closed.
+    closed: Notify,
 }
 
 impl Pool {
@@ -157,6 +163,7 @@ impl Pool {
             limit,
             counts,
             entries: Mutex::default(),
+            closed: Notify::new(),
         })
     }
 
@@ -166,6 +173,18 @@ impl Pool {
 
     pub(super) fn is_full(&self) -> bool {
         self.entries().by_id.len() >= self.limit
+    }
+
+    fn has_eviction_backlog(&self) -> bool {
+        self.entries().closing >= MAX_CLOSING
+    }
+
+    /// Waits until few evicted connections are still open. Their own tasks close them, and on a busy
+    /// host the accept loop could outrun those.
+    pub(super) async fn wait_for_evicted(&self) {
+        while self.has_eviction_backlog() {
+            self.closed.notified().await;
+        }
     }
 
     /// Registers a new connection, evicting another at the limit. `None` if all are members'.
@@ -207,6 +226,7 @@ impl Pool {
 
     fn evict(&self, entries: &mut Entries, id: u64) {
         if let Some(entry) = entries.by_id.remove(&id) {
+            entries.closing += 1;
             entry.evicted.notify_one();
             self.counts.record(DropReason::Evicted);
         }
@@ -229,7 +249,11 @@ impl Slot {
 impl Drop for Slot {
     fn drop(&mut self) {
         let Usage { pool, id } = &self.usage;
-        pool.entries().by_id.remove(id);
+        let mut entries = pool.entries();
+        if entries.by_id.remove(id).is_none() {
+            entries.closing -= 1;
+            pool.closed.notify_one();
+        }
         pool.counts.open.fetch_sub(1, Ordering::Relaxed);
     }
 }
@@ -357,6 +381,16 @@ mod tests {
         assert_eq!(evicted(&slots), [2]);
         let _probe = pool.admit().expect("room");
         assert_eq!(evicted(&slots), [1]);
+    }
+
+    #[test]
+    fn accepting_waits_until_evicted_connections_are_closed() {
+        let (pool, slots) = full_pool(MAX_CLOSING);
+        let _newcomers: Vec<_> = slots.iter().map(|_| pool.admit().expect("room")).collect();
+        let mut waiting = Box::pin(pool.wait_for_evicted());
+        assert!(waiting.as_mut().now_or_never().is_none());
+        drop(slots);
+        assert!(waiting.now_or_never().is_some());
     }
 
     #[test]

@@ -17,6 +17,7 @@ use tower::ServiceExt as _;
 
 use super::Connection;
 use super::pool::Usage;
+use crate::peer::handshake::TICKET_KEY;
 use crate::sys::tls::{BuiltInMode, TLS_REQUIRED_HEADER, Tls};
 
 /// The gRPC services that only members call.
@@ -25,7 +26,7 @@ const MEMBER_SERVICES: [&str; 3] = [
     "/clusterd.v1.Peer/",
     "/clusterd.v1.Survivors/",
 ];
-/// Its response starts before the caller is authenticated.
+/// Its response starts before a static proof is verified, but after a ticket is.
 const APPEND_STREAM: &str = "/clusterd.v1.Raft/AppendStream";
 
 /// A router, and a change to each request before routing.
@@ -76,7 +77,10 @@ impl hyper::service::Service<Request<Incoming>> for Requests {
         let path = request.uri().path();
         let is_member_call =
             self.is_grpc && MEMBER_SERVICES.iter().any(|name| path.starts_with(name));
-        let member = (is_member_call && path != APPEND_STREAM).then(|| self.usage.clone());
+        let ticket = request.headers().get(TICKET_KEY);
+        let success_proves_member =
+            path != APPEND_STREAM || ticket.is_some_and(|ticket| ticket.to_str().is_ok());
+        let member = (is_member_call && success_proves_member).then(|| self.usage.clone());
         let is_plain_member_call = is_member_call && !self.connection.is_tls;
         if is_plain_member_call && !self.seen.plain_member_call.swap(true, Ordering::Relaxed) {
             self.seen.changed.notify_one();
