@@ -15,7 +15,33 @@ use rustix::fs::{Mode, OFlags, open, openat, readlinkat};
 use rustix::io::Errno;
 
 /// The kernel's limit on the links in one path.
-const MAX_LINKS: u32 = 40;
+pub(super) const MAX_LINKS: u32 = 40;
+
+const HANDLE: OFlags = OFlags::PATH.union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC);
+
+/// The components of `path`, last first.
+pub(super) fn reversed(path: &Path) -> Vec<OsString> {
+    path.iter().rev().map(OsStr::to_owned).collect()
+}
+
+/// Opens `/`.
+pub(super) fn top() -> io::Result<File> {
+    Ok(File::from(open("/", HANDLE, Mode::empty())?))
+}
+
+/// Opens `name` itself, even if it is a link, without reading or writing it.
+pub(super) fn open_entry(directory: &File, name: &OsStr) -> Result<File, Errno> {
+    let step = |flags: OFlags| openat(directory, name, flags, Mode::empty());
+    // Only O_DIRECTORY triggers an automount.
+    let opened = step(HANDLE | OFlags::DIRECTORY).or_else(|_| step(HANDLE));
+    opened.map(File::from)
+}
+
+/// The target of a link that [`open_entry`] has opened.
+pub(super) fn link_target(link: &File) -> io::Result<PathBuf> {
+    let target = readlinkat(link, "", Vec::new())?.into_bytes();
+    Ok(OsString::from_vec(target).into())
+}
 
 /// A user other than root who controls where a path leads.
 #[derive(Debug)]
@@ -37,16 +63,16 @@ impl Owner {
         if !Uid::effective().is_root() {
             return Ok(None);
         }
-        let reversed = |path: &Path| path.iter().rev().map(OsStr::to_owned).collect::<Vec<_>>();
-        let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-        let mut remaining = reversed(&std::path::absolute(path)?);
-        let mut directory = File::from(open("/", flags, Mode::empty())?);
+        Owner::below(top()?, &std::path::absolute(path)?)
+    }
+
+    /// Like [`Owner::of`], for a path that starts at `directory`.
+    pub(super) fn below(mut directory: File, path: &Path) -> io::Result<Option<Owner>> {
+        let mut remaining = reversed(path);
         let (mut found, mut links) = (None, 0);
         while let Some(name) = remaining.pop() {
-            let step = |flags: OFlags| openat(&directory, name.as_os_str(), flags, Mode::empty());
-            // Only O_DIRECTORY triggers an automount.
-            let next = match step(flags | OFlags::DIRECTORY).or_else(|_| step(flags)) {
-                Ok(next) => File::from(next),
+            let next = match open_entry(&directory, &name) {
+                Ok(next) => next,
                 Err(Errno::NOENT | Errno::NOTDIR) => break,
                 Err(error) => return Err(error.into()),
             };
@@ -62,8 +88,7 @@ impl Owner {
                 return Err(Errno::LOOP.into());
             } else {
                 links += 1;
-                let target = readlinkat(&next, "", Vec::new())?.into_bytes();
-                remaining.extend(reversed(&PathBuf::from(OsString::from_vec(target))));
+                remaining.extend(reversed(&link_target(&next)?));
             }
         }
         found.as_ref().map(Owner::look_up).transpose()
@@ -87,26 +112,14 @@ impl Owner {
         })
     }
 
-    /// The user id.
-    pub fn uid(&self) -> u32 {
-        self.uid.as_raw()
-    }
-
-    /// Switches the whole process to this user, permanently.
-    ///
-    /// # Errors
-    /// The kernel refuses the change.
-    pub fn switch_process(&self) -> io::Result<()> {
-        unistd::setgroups(&self.groups)?;
-        unistd::setresgid(self.gid, self.gid, self.gid)?;
-        Ok(unistd::setresuid(self.uid, self.uid, self.uid)?)
-    }
-
     fn switch_thread(&self) -> io::Result<()> {
         use rustix::{process, thread};
         let convert = |gid: &Gid| process::Gid::from_raw(gid.as_raw());
         let groups: Vec<process::Gid> = self.groups.iter().map(convert).collect();
-        let (uid, gid) = (process::Uid::from_raw(self.uid()), convert(&self.gid));
+        let (uid, gid) = (
+            process::Uid::from_raw(self.uid.as_raw()),
+            convert(&self.gid),
+        );
         thread::set_thread_groups(&groups)?;
         thread::set_thread_res_gid(gid, gid, gid)?;
         Ok(thread::set_thread_res_uid(uid, uid, uid)?)

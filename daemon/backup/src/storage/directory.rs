@@ -12,8 +12,25 @@ use rustix::fs::{Mode, OFlags};
 
 use crate::Put;
 use crate::local::owner::as_owner_of;
+use crate::local::pinned::Pinned;
 
 const SETGID: u32 = 0o2000;
+
+/// Runs `work` on the object `name`, with the path of the repository to use. Root keeps its rights
+/// only in directories that it owns.
+fn in_repository<T: Send>(
+    root: &Path,
+    name: &str,
+    work: impl FnOnce(&Path) -> io::Result<T> + Send,
+) -> io::Result<T> {
+    let folder = Path::new(name).parent().unwrap_or(Path::new(""));
+    if let Ok(Some(pinned)) = Pinned::open(root, false)
+        && pinned.belongs_to_root(folder)?
+    {
+        return work(pinned.path());
+    }
+    as_owner_of(&root.join(folder), || work(root))
+}
 
 /// Creates the object `name` below `root`. `write` returns false to abandon it. Root acts as the
 /// directory's owner, so the members can also read a pin or lease that root writes.
@@ -22,14 +39,12 @@ pub(crate) fn create(
     name: &str,
     write: impl FnOnce(&mut File) -> io::Result<bool> + Send,
 ) -> io::Result<Option<Put>> {
-    let path = root.join(name);
-    as_owner_of(path.parent().unwrap_or(root), || store(root, name, write))
+    in_repository(root, name, |root| store(root, name, write))
 }
 
 /// Deletes the object `name` below `root`, if it exists.
 pub(crate) fn delete(root: &Path, name: &str) -> io::Result<()> {
-    let path = root.join(name);
-    match as_owner_of(path.parent().unwrap_or(root), || fs::remove_file(&path)) {
+    match in_repository(root, name, |root| fs::remove_file(root.join(name))) {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
         removed => removed,
     }
@@ -95,7 +110,7 @@ fn set_access(file: &File, root: &Metadata, mask: u32) -> io::Result<()> {
 /// Closes a directory that an earlier version created with the process's umask.
 pub(crate) fn make_private(root: &Path, name: &str) -> io::Result<()> {
     let flags = OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-    as_owner_of(root, || {
+    in_repository(root, name, |root| {
         let directory = File::from(rustix::fs::open(root.join(name), flags, Mode::empty())?);
         directory.set_permissions(Permissions::from_mode(mode(&fs::metadata(root)?)))
     })
@@ -103,7 +118,8 @@ pub(crate) fn make_private(root: &Path, name: &str) -> io::Result<()> {
 
 /// Creates the repository's own directory.
 pub(crate) fn create_root(root: &Path) -> io::Result<()> {
-    as_owner_of(root, || {
-        DirBuilder::new().recursive(true).mode(0o700).create(root)
-    })
+    if root.is_dir() || Pinned::open(root, true)?.is_some() {
+        return Ok(());
+    }
+    DirBuilder::new().recursive(true).mode(0o700).create(root)
 }

@@ -1,6 +1,5 @@
 //! The user and host that run the command, and the restore lease taken in their name.
 
-use cluster_backup::local::owner::Owner;
 use cluster_backup::storage::holds;
 use cluster_backup::storage::holds::{Lease, now_unix_ms};
 use cluster_backup::{Error, Manifest, Repository, error_chain};
@@ -16,24 +15,6 @@ pub fn user() -> String {
         Ok(Some(user)) => user.name,
         Ok(None) | Err(_) => format!("uid {uid}"),
     }
-}
-
-/// If this process is root and another user controls `path`, continues as that user.
-///
-/// # Errors
-/// The path cannot be inspected, or the user cannot be switched.
-pub fn switch_to_owner_of(path: &std::path::Path) -> anyhow::Result<()> {
-    use anyhow::Context as _;
-    let context = || format!("could not switch to the owner of {}", path.display());
-    if let Some(owner) = Owner::of(path).with_context(context)? {
-        owner.switch_process().with_context(context)?;
-        eprintln!(
-            "Continuing as {}, who owns a directory or link in {} and needs access to it.",
-            user(),
-            path.display()
-        );
-    }
-    Ok(())
 }
 
 /// The name of this host.

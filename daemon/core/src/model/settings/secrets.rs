@@ -169,9 +169,14 @@ pub fn mask_message(text: &str) -> String {
     }
 }
 
+/// Whether the value is a Boolean or a single digit, which cannot be a secret.
+fn is_switch(value: &str) -> bool {
+    matches!(value, "on" | "off" | "true" | "false") || matches!(value.as_bytes(), [b'0'..=b'9'])
+}
+
 fn mask_parameters(parameters: &mut BTreeMap<String, String>) {
     for (name, value) in parameters {
-        if is_secret_name(name) || has_credential(value) {
+        if (is_secret_name(name) && !is_switch(value)) || has_credential(value) {
             MASK.clone_into(value);
         }
     }

@@ -1,12 +1,15 @@
 //! `clusterd-backup fetch`: PostgreSQL's `restore_command`, with optional prefetching.
 
-use std::path::PathBuf;
+use std::fs::Permissions;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 use clap::Args;
 use cluster_backup::format::names::WalName;
 use cluster_backup::format::shell;
+use cluster_backup::local::pinned::Pinned;
 use cluster_backup::storage::identity;
 use cluster_backup::wal::{partial, standby};
 use cluster_core::model::TimelineId;
@@ -59,22 +62,42 @@ pub struct ArchiveArgs {
 
 /// Returns false if the archive does not have the file.
 pub async fn fetch(flags: &Flags) -> Result<bool> {
-    let name = WalName::parse(&flags.name)?;
-    crate::operator::switch_to_owner_of(&flags.path)?;
-    if let Some(timeline) = flags.timeline.filter(|_| flags.standby) {
-        return Ok(fetch_for_standby(flags, &name, TimelineId(timeline)).await);
+    let context = || format!("could not write {}", flags.path.display());
+    let path = Path::new(".").join(&flags.path);
+    let parent = path.parent().unwrap_or(&path);
+    let Some(directory) = Pinned::open(parent, false).with_context(context)? else {
+        return Box::pin(fetch_to(flags, &flags.path, flags.ahead)).await;
+    };
+    // Root downloads where the directory's owner cannot put a link.
+    let private = tempfile::Builder::new()
+        .permissions(Permissions::from_mode(0o700))
+        .tempdir()
+        .context("could not create a temporary directory")?;
+    let staged = private.path().join("fetched");
+    let is_found = Box::pin(fetch_to(flags, &staged, false)).await?;
+    if is_found {
+        let name = Path::new(path.file_name().with_context(context)?);
+        directory.copy_in(&staged, name).with_context(context)?;
     }
-    let ahead = (flags.ahead && name.is_segment()).then(|| PrefetchDir::next_to(&flags.path));
+    Ok(is_found)
+}
+
+async fn fetch_to(flags: &Flags, path: &Path, prefetches: bool) -> Result<bool> {
+    let name = WalName::parse(&flags.name)?;
+    if let Some(timeline) = flags.timeline.filter(|_| flags.standby) {
+        return Ok(fetch_for_standby(flags, &name, TimelineId(timeline), path).await);
+    }
+    let ahead = (prefetches && name.is_segment()).then(|| PrefetchDir::next_to(path));
     let was_prefetched = ahead
         .as_ref()
-        .is_some_and(|prefetched| prefetched.take(&name, &flags.path));
+        .is_some_and(|prefetched| prefetched.take(&name, path));
     if !was_prefetched {
         // PostgreSQL reads ahead of its target. The first eight digits are the timeline.
         let is_after = |last: &String| {
             last.get(8..)
                 .is_some_and(|last| Some(last) < flags.name.get(8..))
         };
-        match fetch_now(flags, &name).await {
+        match fetch_now(flags, &name, path).await {
             Ok(true) => {}
             Err(error) if name.is_segment() && flags.until.as_ref().is_some_and(is_after) => {
                 eprintln!(
@@ -88,7 +111,7 @@ pub async fn fetch(flags: &Flags) -> Result<bool> {
     }
     if let Some(ahead) = ahead {
         // Without prefetching, recovery is slower but still correct.
-        if let Err(error) = ahead.advance(&flags.archive, &name, &flags.path) {
+        if let Err(error) = ahead.advance(&flags.archive, &name, path) {
             eprintln!("clusterd-backup: could not prefetch WAL: {error:#}");
         }
     }
@@ -96,7 +119,12 @@ pub async fn fetch(flags: &Flags) -> Result<bool> {
 }
 
 /// Never fails, because an error would stop the standby.
-async fn fetch_for_standby(flags: &Flags, name: &WalName, timeline: TimelineId) -> bool {
+async fn fetch_for_standby(
+    flags: &Flags,
+    name: &WalName,
+    timeline: TimelineId,
+    path: &Path,
+) -> bool {
     let fetched = async {
         let archive = &flags.archive;
         let repository = archive.repository.open_unchecked(&archive.unlock)?;
@@ -106,7 +134,7 @@ async fn fetch_for_standby(flags: &Flags, name: &WalName, timeline: TimelineId) 
             timeline
         };
         let fetching =
-            standby::fetch_for_standby(&repository, archive.database, name, timeline, &flags.path);
+            standby::fetch_for_standby(&repository, archive.database, name, timeline, path);
         anyhow::Ok(fetching.await?)
     };
     let reason = match tokio::time::timeout(STANDBY_LIMIT, fetched).await {
@@ -121,12 +149,11 @@ async fn fetch_for_standby(flags: &Flags, name: &WalName, timeline: TimelineId) 
     false
 }
 
-async fn fetch_now(flags: &Flags, name: &WalName) -> Result<bool> {
+async fn fetch_now(flags: &Flags, name: &WalName, path: &Path) -> Result<bool> {
     let archive = &flags.archive;
     let repository = archive.repository.open_unchecked(&archive.unlock)?;
     let timeline = flags.timeline.map(TimelineId);
-    let is_found =
-        partial::fetch(&repository, archive.database, name, timeline, &flags.path).await?;
+    let is_found = partial::fetch(&repository, archive.database, name, timeline, path).await?;
     if !is_found {
         // Recovery would take an absent repository for the end of the archive.
         identity::require_present(&repository).await?;

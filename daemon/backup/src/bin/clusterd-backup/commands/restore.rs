@@ -1,6 +1,6 @@
 //! `clusterd-backup restore`: restores a standalone server, without a daemon.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Result, ensure};
 use clap::Args;
@@ -69,8 +69,8 @@ pub async fn run(flags: &Flags) -> Result<()> {
     };
     let plan = restore::plan(&repository, request).await?;
     if flags.unpack_only {
-        operator::switch_to_owner_of(&flags.into)?;
-        return Ok(restore::perform(&repository, &plan).await?);
+        restore::perform_pinned(&repository, &plan).await?;
+        return Ok(());
     }
     print_plan(&plan);
     let limit = plan.route.limit(&repository, flags.stop_at_gap).await;
@@ -86,26 +86,21 @@ pub async fn run(flags: &Flags) -> Result<()> {
     if let Some(bin_dir) = flags.bin_dir.as_deref().filter(|_| flags.start) {
         recovery::require_startable(bin_dir, backup.major, &flags.into).await?;
     }
-    operator::switch_to_owner_of(&flags.into)?;
     let lease = if flags.no_lease {
         None
     } else {
         operator::lease_of_restore(&repository, backup).await?
     };
     let outcome = async {
-        restore::perform(&repository, &plan).await?;
+        let pinned = restore::perform_pinned(&repository, &plan).await?;
+        let data = pinned.as_ref().map_or(plan.into.as_path(), |to| to.path());
         let limit = plan
             .route
             .refresh(&repository, limit, flags.stop_at_gap)
             .await?;
-        let stop = plan.route.stop(&repository, limit, &plan.into).await?;
-        recover(
-            flags,
-            &repository,
-            &plan,
-            Prepared::new(&plan.into, &plan.route, stop)?,
-        )
-        .await
+        let stop = plan.route.stop(&repository, limit, data).await?;
+        let prepared = Prepared::new(data, &plan.route, stop)?;
+        recover(flags, &repository, &plan, data, prepared).await
     }
     .await;
     // A copy that is started by hand needs the archive until the lease expires.
@@ -119,6 +114,7 @@ async fn recover(
     flags: &Flags,
     repository: &Repository,
     plan: &Plan,
+    data: &Path,
     prepared: Prepared,
 ) -> Result<()> {
     let at_target = match plan.route.target {
@@ -126,14 +122,14 @@ async fn recover(
         Target::Latest => AtTarget::Continue,
         _ => AtTarget::Pause,
     };
-    let mut recovery =
-        prepared.recovery(&plan.into, &flags.repository, &flags.unlock, at_target)?;
+    let mut recovery = prepared.recovery(data, &flags.repository, &flags.unlock, at_target)?;
+    recovery.sockets.clone_from(&plan.into);
     recovery.parameters.clone_from(&flags.parameter);
     let path = plan.into.display();
     let Some(bin_dir) = flags.bin_dir.as_deref().filter(|_| flags.start) else {
         recovery.limits = plan
             .route
-            .highest_limits(repository, recovery.stop, &plan.into)
+            .highest_limits(repository, recovery.stop, data)
             .await?;
         recovery.configure()?;
         println!(
