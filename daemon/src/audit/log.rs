@@ -13,6 +13,8 @@ use super::spool::Spool;
 
 /// How long a request waits for its record to reach the disk.
 const FLUSH_TIMEOUT: Duration = Duration::from_millis(200);
+/// How long a reader waits for the records of earlier requests to be replicated.
+const REPLICATION_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a reader waits for the files.
 const FILES_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -79,6 +81,14 @@ impl AuditLog {
         let mut attempted = self.shared.attempted.subscribe();
         let written = attempted.wait_for(|attempted| *attempted >= revision);
         let _ = tokio::time::timeout(FLUSH_TIMEOUT, written).await;
+    }
+
+    /// Waits briefly until the changes that have ended on this member are in its replicated state,
+    /// so that a read includes the caller's previous request.
+    pub async fn await_replication(&self) {
+        let mut revisions = self.shared.revision.subscribe();
+        let replicated = revisions.wait_for(|_| !self.spool().has_changes());
+        let _ = tokio::time::timeout(REPLICATION_TIMEOUT, replicated).await;
     }
 
     /// Saves the refusals that are still being counted. Called before the daemon stops.

@@ -118,6 +118,10 @@ impl Spool {
         }
     }
 
+    pub(super) fn has_changes(&self) -> bool {
+        !self.changes.is_empty()
+    }
+
     pub(super) fn has_open_window(&self) -> bool {
         !self.window.is_empty()
     }

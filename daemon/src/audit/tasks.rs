@@ -8,7 +8,7 @@ use std::time::Duration;
 use cluster_core::change::command::SecurityCommand;
 use cluster_core::change::command::security::audit::AuditCommand;
 use cluster_core::change::feature;
-use cluster_core::model::security::audit::AuditChain;
+use cluster_core::model::security::audit::{AuditChain, AuditRecord};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
@@ -25,6 +25,8 @@ const SPOOL_FILE: &str = "spool.json";
 const DISK_RETRY: Duration = Duration::from_secs(5);
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
 const PROPOSE_RETRY: Duration = Duration::from_secs(1);
+/// How long a committed batch stays in the spool until this member has applied it.
+const APPLY_TIMEOUT: Duration = Duration::from_secs(1);
 /// The pause between batches, in which the members copy the entries from the replicated tail.
 const BATCH_INTERVAL: Duration = Duration::from_millis(200);
 /// How long refusals are counted before they are recorded. It doubles while they continue.
@@ -132,7 +134,12 @@ fn can_append(status: &LocalStatus) -> bool {
         && feature::check(feature::SECURITY, &status.state, &status.reports).is_ok()
 }
 
-async fn submit(log: AuditLog, status: Status, propose: Arc<dyn Propose>) {
+fn has_applied(status: &LocalStatus, record: &AuditRecord) -> bool {
+    let tail = status.state.security.audit.tail(record.chain());
+    tail.iter().any(|entry| entry.record.id == record.id)
+}
+
+async fn submit(log: AuditLog, mut status: Status, propose: Arc<dyn Propose>) {
     let mut revisions = log.shared.revision.subscribe();
     loop {
         let batch = log.next_batch();
@@ -140,9 +147,11 @@ async fn submit(log: AuditLog, status: Status, propose: Arc<dyn Propose>) {
             let _ = revisions.changed().await;
             continue;
         }
-        let current = Arc::clone(&status.borrow());
+        let current = Arc::clone(&status.borrow_and_update());
         if !can_append(&current) {
-            sleep(PROPOSE_RETRY).await;
+            if status.changed().await.is_err() {
+                return;
+            }
             continue;
         }
         let command = SecurityCommand::Audit(AuditCommand::Append {
@@ -150,6 +159,9 @@ async fn submit(log: AuditLog, status: Status, propose: Arc<dyn Propose>) {
             records: batch.clone(),
         });
         if let Ok(Ok(())) = timeout(PROPOSE_TIMEOUT, propose.propose(command.into())).await {
+            let applied =
+                status.wait_for(|latest| batch.iter().all(|record| has_applied(latest, record)));
+            let _ = timeout(APPLY_TIMEOUT, applied).await;
             log.update(|spool| spool.acknowledge(&batch));
             sleep(BATCH_INTERVAL).await;
         } else {

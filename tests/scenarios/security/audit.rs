@@ -22,6 +22,8 @@ fn wait_listed(
         let text = cluster.ctl(&arguments).map_err(|error| error.to_string())?;
         let entries: Vec<Value> = serde_json::from_str(&text).map_err(|_| text.clone())?;
         let records = entries.iter().map(|entry| entry["record"].clone());
+        // `clusterctl` repeats a change on another member if the first knows no leader.
+        let records = records.filter(|record| record["status"] != "gRPC Unavailable");
         let records: Vec<Value> = records.collect();
         if is_expected(&records) {
             Ok(records)

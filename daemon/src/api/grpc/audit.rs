@@ -73,6 +73,7 @@ impl Audit for AuditService {
             since_unix_ms: params.since_unix_ms,
             actor: params.actor,
         };
+        self.log.await_replication().await;
         let state = Arc::clone(&self.cluster.local_status().state);
         let page = self.log.list(&state, &filter).await.map_err(unreadable)?;
         Ok(Response::new(v1::ListAuditReply {
@@ -89,6 +90,7 @@ impl Audit for AuditService {
         &self,
         _request: Request<v1::ExportAuditRequest>,
     ) -> Result<Response<Self::ExportAuditStream>, Status> {
+        self.log.await_replication().await;
         let state = Arc::clone(&self.cluster.local_status().state);
         let mut ranges = Vec::new();
         let mut parts: Vec<(AuditRange, u64)> = Vec::new();
@@ -119,6 +121,7 @@ impl Audit for AuditService {
         &self,
         _request: Request<v1::VerifyAuditRequest>,
     ) -> Result<Response<v1::VerifyAuditReply>, Status> {
+        self.log.await_replication().await;
         let status = self.cluster.local_status();
         let found = self.log.verify(&status.state).await.map_err(unreadable)?;
         Ok(Response::new(v1::VerifyAuditReply {
