@@ -5,6 +5,7 @@
 
 use crate::model::cluster::lease::Preset;
 use crate::model::cluster::state::{REVISIONS_KEPT, SettingsRevision};
+use crate::model::text::MAX_TEXT_BYTES;
 use crate::model::{ClusterState, EventKind, Settings, SettingsChange};
 
 use super::standby_cluster;
@@ -67,7 +68,7 @@ pub(in crate::change) fn store_revision(
         });
     }
     state.settings = next;
-    let text = format!("{}, by {by}", differences.join(", "));
+    let text = format!("{}, by {by}", summary(&differences));
     record_history(state, at, EventKind::Settings, None, text);
     state.settings_log.push(SettingsRevision {
         revision: at.index,
@@ -79,6 +80,30 @@ pub(in crate::change) fn store_revision(
     let excess = state.settings_log.len().saturating_sub(REVISIONS_KEPT);
     state.settings_log.drain(..excess);
     Applied::Changed
+}
+
+/// The changes as the history stores them. If they are too long, only keys are listed: a value that
+/// is cut could no longer be recognized as a secret. The revision has every value.
+fn summary(differences: &[String]) -> String {
+    /// Leaves room for the number of omitted keys.
+    const MAX_KEYS_BYTES: usize = MAX_TEXT_BYTES - 64;
+    let whole = differences.join(", ");
+    if whole.len() <= MAX_TEXT_BYTES {
+        return whole;
+    }
+    let (mut parts, mut bytes) = (Vec::new(), 0);
+    for difference in differences {
+        let key = difference.split(' ').next().unwrap_or_default();
+        let part = format!("{key} changed");
+        bytes += part.len() + ", ".len();
+        if bytes > MAX_KEYS_BYTES {
+            let omitted = differences.len() - parts.len();
+            parts.push(format!("{omitted} more changed"));
+            break;
+        }
+        parts.push(part);
+    }
+    parts.join(", ")
 }
 
 /// Changes only the preset. Version 0.1.0 wrote this command, so it must stay supported.
@@ -98,4 +123,38 @@ pub(in crate::change) fn set_preset(
     let text = format!("preset {}", preset.as_str());
     record_history(state, at, EventKind::Settings, None, text);
     Ok(Applied::Changed)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn recorded(parameters: usize, value: &str) -> String {
+        let (mut state, mut next) = (ClusterState::default(), Settings::default());
+        for number in 0..parameters {
+            let name = format!("app.p{number:03}");
+            next.parameters.insert(name, value.to_owned());
+        }
+        let at = EntryContext {
+            index: 1,
+            unix_ms: 0,
+        };
+        store_revision(&mut state, at, next, "ann");
+        assert_eq!(state.settings_log[1].changes.len(), parameters);
+        let entry = &state.history[0];
+        assert_eq!(entry.actor(&ClusterState::default()), Some("ann"));
+        entry.reason.clone()
+    }
+
+    #[test]
+    fn the_history_lists_only_the_keys_of_a_large_change() {
+        assert_eq!(recorded(1, "x"), "parameters.app.p000 not set -> x, by ann");
+        assert_eq!(
+            recorded(2, &"x".repeat(4000)),
+            "parameters.app.p000 changed, parameters.app.p001 changed, by ann"
+        );
+        let many = recorded(500, "x");
+        assert!(many.len() <= MAX_TEXT_BYTES, "{}", many.len());
+        assert!(many.ends_with(" more changed, by ann"), "{many}");
+    }
 }
