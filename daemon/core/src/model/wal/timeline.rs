@@ -15,9 +15,10 @@ impl TimelineId {
     /// The timeline that initdb creates.
     pub const FIRST: TimelineId = TimelineId(1);
 
-    /// The following timeline id.
+    /// The following timeline id. The highest id is followed by itself; `Grant` refuses an id that
+    /// is already in the ledger.
     pub fn next(self) -> TimelineId {
-        TimelineId(self.0 + 1)
+        TimelineId(self.0.saturating_add(1))
     }
 
     /// The name of this timeline's history file in `pg_wal`, e.g. `00000002.history`.
@@ -130,6 +131,11 @@ pub fn ancestor_history(text: &str, ancestor: TimelineId) -> &str {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_highest_id_does_not_wrap_around() {
+        assert_eq!(TimelineId(u32::MAX).next(), TimelineId(u32::MAX));
+    }
 
     #[test]
     fn a_history_file_is_read_as_postgres_writes_it() {
