@@ -214,7 +214,9 @@ mod fuzz {
                 first_damaged = first_damaged.min(at);
             }
             if let Ok(end) = wal.read(START, |_| {}) {
-                assert!(end.is_none_or(|end| ends.contains(&end)), "{end:?}");
+                // A valid page without a valid record ends where reading began.
+                let is_boundary = end.is_none_or(|end| end == START || ends.contains(&end));
+                assert!(is_boundary, "{end:?}");
                 let intact = ends.iter().rfind(|end| end.0 <= first_damaged as u64);
                 assert!(end >= intact.copied(), "{end:?} is before {intact:?}");
             }
