@@ -142,6 +142,14 @@ fn feature_version_5() -> Result<()> {
     check::<model::site::SiteReport>("feature-5/site_report", Policy::Extensible)
 }
 
+#[test]
+fn feature_version_6() -> Result<()> {
+    check::<change::StampedCommand>("feature-6/command", Policy::Exact)?;
+    check::<model::ClusterState>("feature-6/cluster_state", Policy::Exact)?;
+    check::<model::MemberReport>("feature-6/member_report", Policy::Extensible)?;
+    check::<model::security::audit::AuditEntry>("feature-6/audit_entry", Policy::Exact)
+}
+
 /// The previous release cannot decode a message with an unknown variant, and these are sent unconditionally.
 #[test]
 fn enums_in_reports_and_guard_messages_have_no_new_variants() -> Result<()> {
