@@ -17,7 +17,10 @@ fn objects(folder: &Path) -> BTreeSet<String> {
             let path = entry.path();
             if path.is_dir() {
                 folders.push(path);
-            } else if let Ok(name) = path.strip_prefix(folder) {
+            } else if let Ok(name) = path.strip_prefix(folder)
+                // The temporary file of an upload in progress is not an object.
+                && !name.to_string_lossy().ends_with("#0")
+            {
                 found.insert(name.display().to_string());
             }
         }

@@ -1,4 +1,5 @@
-//! The schema of the tables for bootstrap, backups, callbacks, PgBouncer, webhooks and logging.
+//! The schema of the tables for security, bootstrap, backups, callbacks, PgBouncer, webhooks and
+//! logging.
 //!
 //! As in the rest of the schema, only the key names are checked here.
 
@@ -8,6 +9,93 @@ use std::path::PathBuf;
 use serde::{Deserialize, Serialize};
 
 use super::secret::Secret;
+
+/// `[security]`.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct SecurityTable {
+    /// The secret with which members authenticate each other.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cluster_secret: Option<Secret>,
+    /// A file containing `cluster_secret`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cluster_secret_file: Option<PathBuf>,
+    /// A second secret that is accepted but not used, during a rotation.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub alternate_cluster_secret: Option<Secret>,
+    /// A file containing `alternate_cluster_secret`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub alternate_cluster_secret_file: Option<PathBuf>,
+    /// The token required for every operation that changes the cluster.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub admin_token: Option<Secret>,
+    /// A file containing `admin_token`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub admin_token_file: Option<PathBuf>,
+    /// A second admin token, accepted during a rotation.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub alternate_admin_token: Option<Secret>,
+    /// A file containing `alternate_admin_token`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub alternate_admin_token_file: Option<PathBuf>,
+    /// Requires a role for everything except health checks.
+    pub require_viewer: bool,
+    /// Certificate chain (PEM) of both listeners.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub tls_cert: Option<PathBuf>,
+    /// The private key (PEM) for `tls_cert`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub tls_key: Option<PathBuf>,
+    /// The passphrase of `tls_key`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub tls_key_password: Option<Secret>,
+    /// A file containing `tls_key_password`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub tls_key_password_file: Option<PathBuf>,
+    /// The CA certificates (PEM) that sign the other members' certificates.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub tls_ca: Option<PathBuf>,
+    /// How far TLS with these files is in force: `accept`, `prefer` or `require`.
+    pub tls_mode: String,
+    /// Allows health checks over plain HTTP although `tls_mode` is `require`.
+    pub plain_http_probes: bool,
+    /// Uses TLS between members from the first start, and enables the built-in CA.
+    pub builtin_tls: bool,
+    /// Requires gRPC clients to present a certificate signed by `tls_ca`.
+    pub client_auth: bool,
+    /// Which HTTP requests require such a certificate: `none`, `writes` or `all`.
+    pub http_client_auth: String,
+    /// The addresses and networks from which changes are allowed; empty allows all.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub write_allowlist: Vec<String>,
+}
+
+impl Default for SecurityTable {
+    fn default() -> Self {
+        Self {
+            cluster_secret: None,
+            cluster_secret_file: None,
+            alternate_cluster_secret: None,
+            alternate_cluster_secret_file: None,
+            admin_token: None,
+            admin_token_file: None,
+            alternate_admin_token: None,
+            alternate_admin_token_file: None,
+            require_viewer: false,
+            tls_cert: None,
+            tls_key: None,
+            tls_key_password: None,
+            tls_key_password_file: None,
+            tls_ca: None,
+            tls_mode: "require".to_owned(),
+            plain_http_probes: false,
+            builtin_tls: false,
+            client_auth: false,
+            http_client_auth: "none".to_owned(),
+            write_allowlist: Vec::new(),
+        }
+    }
+}
 
 /// `[bootstrap]`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

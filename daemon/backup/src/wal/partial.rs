@@ -241,7 +241,8 @@ pub(super) async fn fork_offset(
         return Ok(size.bytes());
     };
     let text = archive::read_text(repository, &object).await?;
-    let lines = parse_history(&text).unwrap_or_default();
+    let lines = parse_history(&text)
+        .ok_or_else(|| Error::Refused(format!("{object} is not a valid timeline history file")))?;
     let fork = lines
         .iter()
         .find(|line| Some(line.parent) == segment_timeline);

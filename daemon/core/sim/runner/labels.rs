@@ -128,6 +128,7 @@ pub const COMMANDS: &[&str] = &[
     "UndoRestore",
     "Site",
     "Drill",
+    "Security",
 ];
 
 /// Returns the stage of the newest epoch.

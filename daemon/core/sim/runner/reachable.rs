@@ -295,6 +295,10 @@ pub const UNREACHABLE: &[(Key, &str)] = &[
     (("reason", "drill-aborted", ""), NO_DRILLS),
     (("accepted", "Drill", ""), NO_DRILLS),
     (
+        ("accepted", "Security", ""),
+        "only the daemon proposes it; covered by unit tests and scenarios",
+    ),
+    (
         ("accepted", "Restored", ""),
         "no simulated cluster is restored from a snapshot; covered by rule tests",
     ),

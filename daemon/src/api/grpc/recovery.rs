@@ -68,7 +68,9 @@ impl RecoveryService {
         }
         let from = member_name(&header.from)?;
         let applied = self.recoverer.store()?.state();
-        if method != "CheckGeneration" && applied.state.has_removed(&from, node) {
+        // This member may have missed the entry that added a removed name again.
+        let is_newer = node.is_some_and(|node| node.0 > applied.index);
+        if method != "CheckGeneration" && !is_newer && applied.state.has_removed(&from, node) {
             return Err(Status::failed_precondition(format!(
                 "{from} has been removed from this cluster"
             )));

@@ -176,7 +176,9 @@ impl Inspection<'_> {
         while id.0 < found.0.saturating_add(TIMELINES_SKIPPED + 2) {
             id = id.next();
             if let Some(text) = self.history(id).await? {
-                let switches = parse_switches(&text).unwrap_or_default();
+                let switches = parse_switches(&text).with_context(|| {
+                    format!("{} is not a valid history file", id.history_file())
+                })?;
                 let start = switches.last().map_or(Lsn::ZERO, |switch| switch.line.end);
                 forks.insert(id, (start, self.own_fork(&text)));
                 found = id;

@@ -292,7 +292,7 @@ impl Postgres {
             durable_file::remove(&path(*timeline))?;
         }
         let is_known = |number: &u32| known.iter().any(|(timeline, _)| timeline.0 == *number);
-        for number in (checkpointed.0 + 1..newest.0).filter(|number| !is_known(number)) {
+        for number in (checkpointed.next().0..newest.0).filter(|number| !is_known(number)) {
             let text = placeholder();
             durable_file::write(
                 &path(TimelineId(number)),

@@ -302,7 +302,7 @@ impl Postgres {
         if mutants::is_on(Mutant::TimelineNotChosen) {
             return Ok(own);
         }
-        for number in first.0 + 1..timeline.0 {
+        for number in first.next().0..timeline.0 {
             let path = self
                 .data_path("pg_wal")
                 .join(TimelineId(number).history_file());

@@ -20,6 +20,12 @@ use cluster_core::model::wal::timeline::{
 use crate::postgres::datadir::state::is_placeholder;
 use crate::postgres::{Error, Postgres, durable_file};
 
+fn invalid_history(timeline: TimelineId) -> Error {
+    Error::Unusable {
+        why: format!("{} is not a valid history file", timeline.history_file()),
+    }
+}
+
 impl Postgres {
     fn history_path(&self, timeline: TimelineId) -> PathBuf {
         self.data_path("pg_wal").join(timeline.history_file())
@@ -30,9 +36,7 @@ impl Postgres {
         let Some(text) = durable_file::read_lossy(&self.history_path(timeline))? else {
             return Ok(Vec::new());
         };
-        parse_switches(&text).ok_or_else(|| Error::Unusable {
-            why: format!("{} is not a valid history file", timeline.history_file()),
-        })
+        parse_switches(&text).ok_or_else(|| invalid_history(timeline))
     }
 
     /// Appends a new identifier to the history file of each timeline that recovery may be on, and
@@ -85,7 +89,7 @@ impl Postgres {
         let Some((newest, text)) = known.iter().rfind(|(_, text)| !is_placeholder(text)) else {
             return Ok(());
         };
-        let ancestors = parse_history(text).unwrap_or_default();
+        let ancestors = parse_history(text).ok_or_else(|| invalid_history(*newest))?;
         let oldest = ancestors.first().map_or(*newest, |line| line.parent);
         for timeline in (oldest.0..newest.0).map(TimelineId) {
             let is_ancestor = ancestors.iter().any(|line| line.parent == timeline);

@@ -106,7 +106,7 @@ fn next_timeline(view: &ClusterView) -> TimelineId {
         .fold(highest, TimelineId::max);
     match (&state.site.pairing, &state.standby_leader) {
         (Some(pairing), _) => pairing.side.timeline_after(used),
-        (None, Some(_)) => TimelineId(used.0 + TIMELINES_LEFT_TO_SOURCE).next(),
+        (None, Some(_)) => TimelineId(used.0.saturating_add(TIMELINES_LEFT_TO_SOURCE)).next(),
         (None, None) => used.next(),
     }
 }
