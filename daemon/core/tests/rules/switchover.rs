@@ -171,3 +171,34 @@ fn switchover_target_fetches_missing_wal() {
         "{verdict:?}"
     );
 }
+
+/// The background writer can log a record between the drain and the shutdown, which no standby
+/// receives. The former primary can send it only once it runs in recovery.
+#[test]
+fn switchover_waits_for_the_former_primary_to_send_its_last_record() {
+    let mut fixture = with_request(RequestKind::Switchover {
+        to: Some(name("c")),
+    });
+    let step = Step::Moving { to: name("c") };
+    must_apply(&mut fixture.state, Command::Step { id: id(), step });
+    let (epoch, reason) = (fixture.state.epoch(), "switchover".to_owned());
+    must_apply(&mut fixture.state, Command::Revoke { epoch, reason });
+    for (member, end) in [("a", 200), ("b", 190), ("c", 190)] {
+        fixture.sealed(member, end);
+    }
+    let set_running = |fixture: &mut Fixture, is_running| {
+        let seal = fixture.report("a").seal.as_mut();
+        seal.expect("a has sealed").is_running = is_running;
+    };
+    set_running(&mut fixture, false);
+    fixture.ended_age = Duration::from_millis(300);
+    assert_eq!(fixture.verdict().1, "sealing");
+
+    set_running(&mut fixture, true);
+    assert_eq!(fixture.verdict().1, "fast-forward");
+
+    // The wait is bounded: a former primary that is slow to recover keeps its WAL and its role.
+    set_running(&mut fixture, false);
+    fixture.ended_age = Duration::from_secs(10);
+    assert_eq!(fixture.verdict().1, "restart-in-place");
+}

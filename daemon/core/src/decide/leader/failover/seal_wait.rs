@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use crate::model::cluster::view::ClusterView;
+use crate::model::settings::Mode;
 use crate::model::{MemberName, PostgresStatus};
 
 use super::candidate::{Assessment, holder_is_unfit, prefers_running};
@@ -38,7 +39,8 @@ pub(super) fn must_wait_for_seals(
     }
     let longest = view.state.settings.seal_patience() * TARGET_SEAL_TIMEOUT_FACTOR;
     if view.ended_age < longest
-        && let Some(fetching) = pending_fast_forward(view, assessment)
+        && let Some(fetching) =
+            pending_fast_forward(view, assessment).or_else(|| starting_source(view, assessment))
     {
         return Some(fetching);
     }
@@ -97,6 +99,26 @@ fn pending_fast_forward(view: &ClusterView, assessment: &Assessment) -> Option<R
         && !is_sealed
         && view.fresh(&wanted.member)?.incarnation == Some(wanted.incarnation);
     is_in_progress.then(|| Reason::FastForward(wanted.member.clone(), wanted.from.clone()))
+}
+
+/// Waits for the former primary to start in recovery if the target of a switchover lacks WAL that
+/// only it has. PostgreSQL writes some records by itself, also after the drain, and promoting the
+/// former primary again for those would fail the switchover.
+fn starting_source(view: &ClusterView, assessment: &Assessment) -> Option<Reason> {
+    let epoch = view.state.own_epoch_state()?;
+    let is_switchover = epoch.ended_because.as_deref() == Some("switchover");
+    // There is no fast-forward in `async` mode.
+    if !is_switchover || view.state.settings.mode == Mode::Async {
+        return None;
+    }
+    let (wanted, end) = (requested_target(view)?, assessment.former_end?);
+    let mut candidates = assessment.candidates.iter();
+    let target = candidates.find(|candidate| candidate.seal.member == wanted)?;
+    let has_source = assessment.sealed.iter().any(|seal| {
+        seal.is_running && view.state.ledger.position(seal.timeline, seal.end) == Some(end)
+    });
+    (target.position < end && assessment.best == Some(end) && !has_source)
+        .then(|| Reason::Sealing(vec![epoch.holder.clone()]))
 }
 
 /// Whether enough future synchronous standbys have sealed. The first sync quorum lists only sealed
