@@ -57,6 +57,10 @@ fn x13_a_frozen_standby_does_not_hold_up_a_stop_beyond_its_budget() {
         let b = Server::with(&bin, "b", no_timeout).await?;
         a.bootstrap().await?;
         b.follow_by_clone(&a, 1).await?;
+        // A receiver reports `streaming` as soon as it has connected, but a walsender delays a
+        // shutdown only after START_REPLICATION.
+        a.run("CREATE TABLE streamed ()").await?;
+        b.wait_replayed(a.flushed().await?).await?;
         let receiver = b
             .wait_status("a receiver", |status| match status {
                 // A receiver that is still starting may be replaced by another.
