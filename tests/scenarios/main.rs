@@ -34,6 +34,7 @@ mod harness_itself;
 mod hooks;
 mod hosts;
 mod incremental;
+mod install;
 mod liveness;
 mod lost_wal;
 mod lowering;
