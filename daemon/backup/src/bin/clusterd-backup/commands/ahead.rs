@@ -15,6 +15,7 @@ use anyhow::{Context, Result};
 use clap::Args;
 use cluster_backup::format::lineage::{Segment, SegmentSize};
 use cluster_backup::format::names::WalName;
+use cluster_backup::local::executable;
 use cluster_backup::restore::PREFETCH_DIR;
 use cluster_backup::{Repository, wal};
 use futures_util::StreamExt;
@@ -91,7 +92,7 @@ impl PrefetchDir {
         if ready > depth(size) / 2 || self.lock().is_none() {
             return Ok(());
         }
-        let mut command = Command::new(std::env::current_exe()?);
+        let mut command = Command::new(executable::path()?);
         command.arg("ahead");
         command.args(crate::repository_arguments(
             &archive.repository,

@@ -13,6 +13,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 use clap::Args;
+use cluster_backup::local::executable;
 use landlock::{
     ABI, AccessFs, AccessNet, Ruleset, RulesetAttr as _, RulesetCreatedAttr as _, RulesetStatus,
     path_beneath_rules,
@@ -84,7 +85,7 @@ impl Confinement {
     /// A confined command for `program`. The caller adds the arguments.
     pub fn command(&self, program: &Path) -> Result<Command> {
         let mut command = Command::new(
-            std::env::current_exe().context("could not find the clusterd-backup binary")?,
+            executable::path().context("could not find the clusterd-backup binary")?,
         );
         command.arg("confined");
         command.args(self.is_strict.then_some("--strict"));

@@ -9,6 +9,7 @@ use anyhow::{Context, Result};
 use clap::Args;
 use cluster_backup::format::names::WalName;
 use cluster_backup::format::shell;
+use cluster_backup::local::executable;
 use cluster_backup::local::pinned::Pinned;
 use cluster_backup::storage::identity;
 use cluster_backup::wal::{partial, standby};
@@ -168,7 +169,7 @@ pub fn command_line(
     database: u64,
     timeline: TimelineId,
 ) -> Result<String> {
-    let binary = std::env::current_exe()?;
+    let binary = executable::path()?;
     let mut arguments = vec![
         shell::quote(&binary.display().to_string()),
         "fetch".to_owned(),

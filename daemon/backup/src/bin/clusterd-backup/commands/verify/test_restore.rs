@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
 use cluster_backup::format::tablespaces::TABLESPACES;
+use cluster_backup::local::executable;
 use cluster_backup::restore::target::Route;
 use cluster_backup::restore::{self, RestoreRequest, Target};
 use cluster_backup::unpack::tablespaces;
@@ -123,7 +124,7 @@ impl TestRestore<'_> {
 
     async fn unpack(&self, route: &Route) -> Result<()> {
         let binary =
-            std::env::current_exe().context("could not find the clusterd-backup binary")?;
+            executable::path().context("could not find the clusterd-backup binary")?;
         let mut command = Command::new(binary);
         command.arg("restore");
         command.args(crate::repository_arguments(
