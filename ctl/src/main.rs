@@ -2,11 +2,16 @@
 
 use std::process::ExitCode;
 
-use clap::Parser as _;
-use clusterctl::cli::Arguments;
+use clap::{CommandFactory as _, Parser as _};
+use clusterctl::cli::{Arguments, manual};
 use clusterctl::{commands, exit};
 
 fn main() -> ExitCode {
+    // The guard does not link the generators, so its pages are written here.
+    let documented = || vec![Arguments::command(), clusterd_guard::arguments::command()];
+    if let Some(code) = manual::write_if_requested(documented) {
+        return code;
+    }
     let arguments = Arguments::parse();
     let runtime = match tokio::runtime::Builder::new_current_thread()
         .enable_all()

@@ -1,10 +1,13 @@
 //! Entry point of `clusterd`: parses flags, loads the configuration and starts the runtime.
 
+#[path = "../../ctl/src/cli/manual.rs"]
+mod manual;
+
 use std::convert::Infallible;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use clap::Parser;
+use clap::{CommandFactory as _, Parser};
 use clusterd::config::{self, Config, LogFormat};
 use clusterd::postgres::datadir::mounts;
 use clusterd::runtime;
@@ -24,8 +27,8 @@ use tokio::sync::oneshot;
 #[command(name = "clusterd", version)]
 #[command(group = clap::ArgGroup::new("change").args(["take_over", "forget_cluster"]))]
 struct Flags {
-    /// Read the configuration from this file, or from the *.toml files of this directory in name
-    /// order.
+    /// Read the configuration from this file and its drop-ins (FILE.d/*.toml), or from the *.toml
+    /// files of this directory, in name order.
     #[arg(
         long,
         short,
@@ -89,6 +92,9 @@ impl Flags {
 }
 
 fn main() -> ExitCode {
+    if let Some(code) = manual::write_if_requested(|| vec![Flags::command()]) {
+        return code;
+    }
     let flags = Flags::parse();
     if pid1::is_needed() {
         return pid1::run().unwrap_or_else(|error| {

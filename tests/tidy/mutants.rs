@@ -93,7 +93,7 @@ fn mutants_do_not_compile_in_release_builds() {
         !is_built && stderr.contains("cannot be used in a release build"),
         "{stderr}"
     );
-    let dist = read(Path::new("xtask/src/dist.rs"));
+    let dist = read(Path::new("xtask/src/dist/mod.rs"));
     assert!(
         !dist.contains("feature"),
         "a release is built with the default features"

@@ -6,6 +6,7 @@
 mod apt;
 mod campaign;
 mod dist;
+mod image;
 mod majors;
 mod mutants;
 mod nextest;
@@ -61,12 +62,8 @@ enum Command {
         #[command(subcommand)]
         what: Bench,
     },
-    /// Build the release tarball in `target/dist`.
-    Dist {
-        /// Allow uncommitted changes, and note them in the tarball.
-        #[arg(long)]
-        allow_changes: bool,
-    },
+    /// Build the release tarball and the Debian package in `target/dist`.
+    Dist(dist::Options),
     /// Disable each safety rule in turn and check that a test fails.
     Mutants(mutants::Options),
     /// Restore to random targets in a seeded history, and check every result and rejection.
@@ -185,7 +182,7 @@ fn main() -> ExitCode {
             what: Bench::Throughput { arguments },
         } => tools::release_tool("bench-throughput", &arguments),
         Command::Mutants(args) => return mutants::campaign(&args),
-        Command::Dist { allow_changes } => dist::make(allow_changes),
+        Command::Dist(options) => dist::make(&options),
         Command::Restores { arguments } => tools::release_tool("restores", &arguments),
         Command::Storm { arguments } => tools::release_tool("storm", &arguments),
         Command::Campaign(args) => campaign::run(&args),

@@ -29,6 +29,10 @@ pub enum Need {
     ObjectStore,
     /// A newer Patroni than the distribution's, and etcd.
     RecentPatroni,
+    /// Tools that build and check the Debian package.
+    Packaging,
+    /// The Nagios plugin for Patroni.
+    CheckPatroni,
     /// The remaining software that the scenarios integrate with.
     Integrations,
 }
@@ -38,7 +42,7 @@ impl Need {
     fn executables(self) -> &'static [(&'static str, &'static str)] {
         match self {
             Need::Postgres => &[("setpriv", "util-linux")],
-            Need::Major(_) | Need::ObjectStore => &[],
+            Need::Major(_) | Need::ObjectStore | Need::CheckPatroni => &[],
             Need::Hosts => &[
                 ("ip", "iproute2"),
                 ("nft", "nftables"),
@@ -51,6 +55,12 @@ impl Need {
             Need::Pgbackrest => &[("pgbackrest", "pgbackrest"), ("zstd", "zstd")],
             Need::Python => &[("unzip", "unzip")],
             Need::RecentPatroni => &[("etcd", "etcd-server")],
+            Need::Packaging => &[
+                ("dpkg-shlibdeps", "dpkg-dev"),
+                ("strip", "binutils"),
+                ("lintian", "lintian"),
+                ("shellcheck", "shellcheck"),
+            ],
             Need::Integrations => &[
                 ("keepalived", "keepalived"),
                 ("pgbouncer", "pgbouncer"),
@@ -64,7 +74,8 @@ impl Need {
         }
     }
 
-    fn missing_packages(self) -> Vec<&'static str> {
+    /// The distribution packages that are not installed yet.
+    pub fn missing_packages(self) -> Vec<&'static str> {
         let mut missing = match self {
             Need::Postgres if majors::distribution_servers().is_empty() => vec!["postgresql"],
             Need::Python if !has_module("pip") || !has_module("ensurepip") => {
@@ -83,7 +94,11 @@ impl Need {
     /// Fetches the parts that are not distribution packages.
     fn fetch(self) -> Result<()> {
         let grafana = target_folder().join("grafana");
+        let check_patroni = target_folder().join("check-patroni");
         match self {
+            Need::CheckPatroni if !check_patroni.join("bin/check_patroni").exists() => {
+                fetch_python("python3", &check_patroni, &CHECK_PATRONI)
+            }
             Need::Major(number) => majors::fetch(number),
             Need::ObjectStore if !object_store().exists() => fetch_object_store(),
             Need::RecentPatroni => fetch_patroni(),
@@ -100,6 +115,9 @@ const OBJECT_STORE: [&str; 3] = ["moto[iam,s3]==5.2.5", "flask==3.1.3", "flask-c
 
 /// Grafana's SDK, used to validate dashboards.
 const GRAFANA: [&str; 1] = ["grafana-foundation-sdk==1769699998!10.1.0"];
+
+/// A client of Patroni's REST API that depends on its values.
+const CHECK_PATRONI: [&str; 2] = ["check_patroni==2.2.0", "nagiosplugin==1.4.0"];
 
 /// Patroni and its PostgreSQL driver, for chaos control runs.
 const PATRONI: [&str; 2] = ["patroni[etcd3]==4.1.5", "psycopg2-binary==2.9.13"];
@@ -125,6 +143,7 @@ pub fn install_for_tests() -> Result<()> {
         Need::Haproxy,
         Need::Pgbackrest,
         Need::ObjectStore,
+        Need::Packaging,
         Need::Integrations,
     ];
     needs.extend(majors::numbers().map(Need::Major));

@@ -9,7 +9,7 @@ use clap::Args;
 use crate::nextest::{self, Counts};
 use crate::run::{cargo, repository, run};
 use crate::selection::{self, DEFAULT_SCENARIOS};
-use crate::{majors, previous, root, setup};
+use crate::{dist, majors, previous, root, setup};
 
 /// Options of `cargo xtask test`.
 #[derive(Args)]
@@ -49,6 +49,9 @@ pub fn test(options: &Options) -> ExitCode {
     } else {
         Vec::new()
     };
+    if options.only.is_empty() {
+        errors.extend(dist::check_scripts().err());
+    }
     let counts = run_tests(options, &mut errors);
     report(counts, errors)
 }
@@ -81,10 +84,17 @@ fn run_tests(options: &Options, errors: &mut Vec<anyhow::Error>) -> Result<Count
             std::env::join_paths(majors::default_servers()?)?,
         );
     }
-    if nextest::list(&filter)?
-        .iter()
-        .any(|test| test.binary == "upgrade")
-    {
+    let tests = nextest::list(&filter)?;
+    if tests.iter().any(|test| test.name.starts_with("install::")) {
+        // Without the package the installation tests fail, and the others still run.
+        match dist::test_package() {
+            Ok(package) => {
+                command.env(dist::PACKAGE_VARIABLE, package);
+            }
+            Err(error) => errors.push(error),
+        }
+    }
+    if tests.iter().any(|test| test.binary == "upgrade") {
         // Without the binaries the upgrade tests fail, and the others still run.
         match previous::binaries() {
             Ok(folder) => {

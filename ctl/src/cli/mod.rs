@@ -2,8 +2,10 @@
 
 pub mod access;
 pub mod audit;
+pub mod completions;
 pub mod dr_report;
 pub mod drill;
+pub mod manual;
 pub mod recover;
 pub mod site;
 pub mod site_role;
@@ -189,6 +191,8 @@ pub enum Command {
     Local(Local),
     /// Convert a Patroni configuration file to a clusterd configuration (offline)
     ImportPatroni(ImportPatroni),
+    /// Print a shell completion script for clusterctl
+    Completions(completions::Completions),
     /// Show the versions of clusterctl and of every member
     Version,
     /// Show how to run a demo cluster on this machine

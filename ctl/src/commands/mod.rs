@@ -4,6 +4,7 @@ pub mod access;
 pub mod audit;
 pub mod backup;
 pub mod cluster;
+pub mod completions;
 pub mod drill;
 pub mod handoff;
 pub mod import_patroni;
@@ -90,6 +91,9 @@ impl Context {
 pub async fn run(arguments: Arguments) -> Result<(), CliError> {
     if let Command::Demo = arguments.command {
         return inspect::info::demo().write(arguments.global.output);
+    }
+    if let Command::Completions(args) = &arguments.command {
+        return completions::run(args);
     }
     if let Command::ImportPatroni(args) = &arguments.command {
         return import_patroni::run(args)?.write(arguments.global.output);
@@ -220,6 +224,7 @@ pub async fn run(arguments: Arguments) -> Result<(), CliError> {
         Command::Dsn(args) => inspect::info::dsn(&context, args).await,
         Command::Query(args) => inspect::query::run(&context, &args).await,
         Command::Version => inspect::info::version(&context).await,
+        Command::Completions(_) => Ok(()),
         Command::Bundle(args) => inspect::bundle::run(&context, &args).await,
         Command::Local(_) | Command::ImportPatroni(_) | Command::Demo => Ok(()),
     }

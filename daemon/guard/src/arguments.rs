@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use clap::Parser;
+use clap::{CommandFactory as _, Parser};
 use nix::unistd::Uid;
 
 use crate::cgroup;
@@ -75,6 +75,11 @@ pub struct Arguments {
     pub watchdog: Option<PathBuf>,
     /// The watchdog timeout in seconds, or 0 to keep the device's current timeout.
     pub watchdog_timeout: i32,
+}
+
+/// The definition of the command line, from which the man page and completions are generated.
+pub fn command() -> clap::Command {
+    RawArguments::command()
 }
 
 /// Parses and validates the process's command line.

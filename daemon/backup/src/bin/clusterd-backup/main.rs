@@ -13,6 +13,8 @@ macro_rules! eprintln {
 }
 
 mod commands;
+#[path = "../../../../../ctl/src/cli/manual.rs"]
+mod manual;
 mod operator;
 mod recovery;
 mod tool;
@@ -22,7 +24,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::builder::TypedValueParser as _;
-use clap::{Args, Parser, Subcommand};
+use clap::{Args, CommandFactory as _, Parser, Subcommand};
 use cluster_backup::format::generation::ClusterGeneration;
 use cluster_backup::restore::Target;
 use cluster_backup::storage::identity;
@@ -234,6 +236,9 @@ struct TargetFlags {
 }
 
 fn main() -> ExitCode {
+    if let Some(code) = manual::write_if_requested(|| vec![Flags::command()]) {
+        return code;
+    }
     let flags = Flags::parse();
     let result = match flags.command {
         Command::Push { socket, name, .. } => {

@@ -1,0 +1,141 @@
+//! Builds the release: a tarball and a Debian package with the same contents.
+//!
+//! Both are reproducible for the same tree, compiler and machine: entries are sorted, owned by UID 0
+//! and dated at the commit time. Uncommitted changes are rejected by default, because the contents
+//! could not be traced to a commit.
+
+mod contents;
+mod debian;
+mod files;
+mod tarball;
+#[cfg(test)]
+mod tests;
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::{Context, Result, bail};
+use clap::Args;
+
+use self::contents::Contents;
+use self::debian::Compression;
+use self::files::{capture_stdout, checksum, write};
+use crate::run::{cargo, repository, run, target_folder};
+use crate::setup::{self, Need};
+
+pub use self::debian::check_scripts;
+
+/// Names the package that the installation tests use.
+pub const PACKAGE_VARIABLE: &str = "MATRIARCH_PACKAGE";
+
+/// The Cargo packages that provide the shipped binaries.
+const PACKAGES: [&str; 4] = ["clusterd", "clusterd-guard", "clusterctl", "cluster-backup"];
+
+/// Options of `cargo xtask dist`.
+#[derive(Args)]
+pub struct Options {
+    /// Allow uncommitted changes, and note them in the tarball.
+    #[arg(long)]
+    allow_changes: bool,
+    /// Ship the binaries in this directory instead of building them.
+    #[arg(long, value_name = "DIR")]
+    binaries: Option<PathBuf>,
+    /// Build only the tarball, which needs no Debian tools.
+    #[arg(long)]
+    no_package: bool,
+}
+
+/// Builds the tarball and the package, and prints their paths and checksums.
+///
+/// # Errors
+/// The tree has uncommitted changes, the build fails, a file cannot be written, or lintian reports
+/// an error.
+pub fn make(options: &Options) -> Result<()> {
+    let changes = git(&["status", "--porcelain"])?;
+    if !changes.is_empty() && !options.allow_changes {
+        bail!("the tree has uncommitted changes (use --allow-changes to include them):\n{changes}");
+    }
+    let mut commit = git(&["rev-parse", "HEAD"])?;
+    if !changes.is_empty() {
+        commit += " with changes";
+    }
+    if !options.no_package && !Need::Packaging.missing_packages().is_empty() {
+        setup::install(&[Need::Packaging])
+            .context("could not install the Debian tools (--no-package does not need them)")?;
+    }
+    let binaries = match &options.binaries {
+        Some(binaries) => binaries.clone(),
+        None => build()?,
+    };
+    let folder = target_folder().join("dist");
+    let contents = Contents::prepare(&binaries, &folder, commit_time()?)?;
+    publish(&tarball::make(&contents, &commit)?)?;
+    if !options.no_package {
+        let package = debian::make(&contents, Compression::Xz)?;
+        debian::lint(&package)?;
+        publish(&package)?;
+    }
+    Ok(())
+}
+
+/// Packages the debug binaries quickly, without lintian, and returns the package's path.
+///
+/// # Errors
+/// The binaries are not built, or a Debian tool fails.
+pub fn test_package() -> Result<PathBuf> {
+    let binaries = target_folder().join("debug");
+    let folder = target_folder().join("package");
+    let contents = Contents::prepare(&binaries, &folder, commit_time()?)?;
+    debian::make(&contents, Compression::Fast)
+}
+
+/// Writes the file's checksum beside it, and prints its path and the checksum.
+fn publish(file: &Path) -> Result<()> {
+    let folder = file.parent().context("the release has no directory")?;
+    let sum = checksum("sha256sum", folder, &[file.to_owned()])?;
+    write(Path::new(&format!("{}.sha256", file.display())), &sum)?;
+    println!("{}", file.display());
+    print!("{sum}");
+    Ok(())
+}
+
+/// A separate target directory, because the release flags would invalidate other builds.
+fn build_folder() -> PathBuf {
+    target_folder().join("dist").join("build")
+}
+
+fn commit_time() -> Result<String> {
+    git(&["show", "--no-patch", "--format=%ct", "HEAD"])
+}
+
+/// Builds the release binaries without local paths in them, and returns their directory.
+///
+/// # Errors
+/// The build fails.
+pub fn build() -> Result<PathBuf> {
+    let mut build = cargo(&["build", "--profile", "dist", "--locked"]);
+    for package in PACKAGES {
+        build.args(["-p", package]);
+    }
+    let mut flags = std::env::var("RUSTFLAGS").unwrap_or_default();
+    flags += &format!(" --remap-path-prefix={}=.", repository().display());
+    if let Some(home) = cargo_home() {
+        flags += &format!(" --remap-path-prefix={}=cargo", home.display());
+    }
+    build.env("RUSTFLAGS", flags.trim());
+    build.env("CARGO_TARGET_DIR", build_folder());
+    build.env("SOURCE_DATE_EPOCH", commit_time()?);
+    run(build).context("could not build the release")?;
+    Ok(build_folder().join("dist"))
+}
+
+fn cargo_home() -> Option<PathBuf> {
+    let set = std::env::var_os("CARGO_HOME").map(PathBuf::from);
+    set.or_else(|| Some(Path::new(&std::env::var_os("HOME")?).join(".cargo")))
+}
+
+fn git(arguments: &[&str]) -> Result<String> {
+    let mut git = Command::new("git");
+    git.args(arguments).current_dir(repository());
+    Ok(capture_stdout(git)?.trim().to_owned())
+}
