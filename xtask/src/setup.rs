@@ -33,6 +33,8 @@ pub enum Need {
     Packaging,
     /// The Nagios plugin for Patroni.
     CheckPatroni,
+    /// Ansible and its linter.
+    Ansible,
     /// The remaining software that the scenarios integrate with.
     Integrations,
 }
@@ -55,6 +57,10 @@ impl Need {
             Need::Pgbackrest => &[("pgbackrest", "pgbackrest"), ("zstd", "zstd")],
             Need::Python => &[("unzip", "unzip")],
             Need::RecentPatroni => &[("etcd", "etcd-server")],
+            Need::Ansible => &[
+                ("ansible-playbook", "ansible-core"),
+                ("ansible-lint", "ansible-lint"),
+            ],
             Need::Packaging => &[
                 ("dpkg-shlibdeps", "dpkg-dev"),
                 ("strip", "binutils"),
@@ -144,6 +150,7 @@ pub fn install_for_tests() -> Result<()> {
         Need::Pgbackrest,
         Need::ObjectStore,
         Need::Packaging,
+        Need::Ansible,
         Need::Integrations,
     ];
     needs.extend(majors::numbers().map(Need::Major));

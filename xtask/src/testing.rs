@@ -51,6 +51,7 @@ pub fn test(options: &Options) -> ExitCode {
     };
     if options.only.is_empty() {
         errors.extend(dist::check_scripts().err());
+        errors.extend(check_ansible().err());
     }
     let counts = run_tests(options, &mut errors);
     report(counts, errors)
@@ -64,6 +65,17 @@ pub fn check() -> ExitCode {
         nextest::run(command, "default")
     });
     report(counts, errors)
+}
+
+/// Lints the Ansible role and its playbooks.
+fn check_ansible() -> Result<()> {
+    let mut lint = std::process::Command::new("ansible-lint");
+    lint.args(["--offline", "--strict"])
+        .current_dir(repository().join("config/ansible"))
+        // Ansible refuses a non-blocking stdin, and any encoding but UTF-8.
+        .stdin(std::process::Stdio::null())
+        .env("LC_ALL", "C.UTF-8");
+    run(lint)
 }
 
 fn run_checks() -> Vec<anyhow::Error> {
@@ -94,6 +106,8 @@ fn run_tests(options: &Options, errors: &mut Vec<anyhow::Error>) -> Result<Count
             Err(error) => errors.push(error),
         }
     }
+    // A version that cannot be fetched fails the run, and the other tests still run.
+    errors.extend(majors::fetch_extra(options.all, &tests).err());
     if tests.iter().any(|test| test.binary == "upgrade") {
         // Without the binaries the upgrade tests fail, and the others still run.
         match previous::binaries() {

@@ -1,0 +1,44 @@
+---
+# Path of matriarch_VERSION_ARCH.deb on the control node. Required.
+matriarch_package: ""
+# Packages for the database hosts: the server and any extensions.
+matriarch_postgres_packages: [postgresql]
+# Whether to refresh apt's package lists before installing.
+matriarch_apt_update: true
+
+# Per host. These apply when the host becomes a member.
+matriarch_name: "{{ inventory_hostname_short }}"
+matriarch_address: "{{ ansible_host | default(inventory_hostname) }}"
+matriarch_witness: false
+# Empty: clusterctl finds PostgreSQL, and uses /var/lib/postgresql/MAJOR/main.
+matriarch_bin_dir: ""
+matriarch_data_dir: ""
+
+# These apply when the cluster is created.
+matriarch_cluster: main
+matriarch_preset: lan
+# Client networks. Empty: the subnet of the first host.
+matriarch_allow: []
+
+# The [backup] table of clusterd.toml. Empty: no backups.
+matriarch_backup: {}
+matriarch_backup_schedule: daily 02:00
+# The [bootstrap.restore] table, for rebuild.yml.
+matriarch_restore: {}
+# Other tables of clusterd.toml, such as {tags: {nofailover: true}}.
+matriarch_config: {}
+# Cluster settings, such as {parameters.max_connections: 200}.
+matriarch_settings: {}
+# Files in /etc/clusterd that only postgres may read, as {NAME: CONTENT}: credentials and keys.
+matriarch_secret_files: {}
+
+# Time limit for a restore or a clone.
+matriarch_timeout: 1h
+# Time limit for the cluster to become healthy.
+matriarch_health_timeout: 5min
+# Whether upgrade.yml switches over before it upgrades the primary.
+matriarch_upgrade_switchover: true
+
+matriarch_haproxy_write_bind: ":5000"
+matriarch_haproxy_read_bind: ":5001"
+matriarch_haproxy_maxconn: 1000

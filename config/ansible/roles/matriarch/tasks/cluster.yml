@@ -1,0 +1,27 @@
+---
+# Runs on one database host, once every host is a member.
+- name: Wait until the cluster is healthy
+  ansible.builtin.command:
+    argv: "{{ matriarch_wait }}"
+  changed_when: false
+
+- name: List the backups
+  ansible.builtin.command: clusterctl backup list --output=json
+  register: matriarch_backups
+  changed_when: false
+  when: matriarch_backup | length > 0
+
+# Unlike a scheduled backup, this reports its failure.
+- name: Take the first backup
+  ansible.builtin.command: clusterctl backup create --reason=Ansible
+  changed_when: true
+  when: matriarch_backup and not matriarch_backups.stdout | from_json
+
+- name: Apply the cluster settings
+  vars:
+    settings: "{{ ({'backup_schedule': matriarch_backup_schedule} if matriarch_backup else {}) | combine(matriarch_settings) }}"
+  ansible.builtin.command:
+    argv: "{{ lookup('ansible.builtin.template', 'settings-command.j2', convert_data=false) | from_json }}"
+  register: matriarch_applied
+  changed_when: matriarch_applied.rc == 0 and (matriarch_applied.stdout | from_json).changes | length > 0
+  when: settings | length > 0
