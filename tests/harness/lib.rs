@@ -7,6 +7,7 @@
 
 pub mod clients;
 pub mod cluster;
+pub mod debian;
 pub mod faults;
 pub mod measure;
 mod native;

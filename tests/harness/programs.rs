@@ -28,6 +28,12 @@ pub fn object_store() -> Result<PathBuf> {
     existing(program).context("no object store (cargo xtask setup fetches it)")
 }
 
+/// The Nagios plugin for Patroni.
+pub fn check_patroni() -> Result<PathBuf> {
+    let program = target_folder().join("check-patroni/bin/check_patroni");
+    existing(program).context("check_patroni is not installed (run `cargo xtask setup`)")
+}
+
 /// A Python interpreter with Grafana's SDK installed.
 pub fn grafana_python() -> Result<PathBuf> {
     let program = target_folder().join("grafana/bin/python");

@@ -106,6 +106,7 @@ impl SystemdContainer {
         let mut install = Command::new("install");
         install.args(["-d", "-o", "postgres", "-g", "postgres", "-m", "0755"]);
         install.arg(self.root.join("var/lib/postgresql"));
+        install.arg(self.root.join("etc/pgbouncer/clusterd"));
         Host::run(install)?;
         for name in BINARIES {
             let stub = self.layer().join("bin").join(name);
@@ -166,17 +167,7 @@ impl SystemdContainer {
 
     /// The command that boots the container and runs until it shuts down.
     pub(crate) fn command(&self) -> Result<Command> {
-        let mut command = self.host.command(Path::new("systemd-nspawn"));
-        // Do not register with the machine's service manager. Use only cgroup v2, even on a hybrid
-        // system.
-        command.env("SYSTEMD_NSPAWN_UNIFIED_HIERARCHY", "1");
-        command.args(["--quiet", "--boot", "--register=no", "--keep-unit"]);
-        command.args(["--settings=no", "--console=passive", "--link-journal=no"]);
-        command.args(["--resolv-conf=off", "--timezone=off"]);
-        // Unlike a real host, a container does not allow locked memory by default.
-        command.arg("--capability=CAP_IPC_LOCK");
-        command.arg(format!("--directory={}", self.root.display()));
-        command.arg(format!("--machine={}", self.machine));
+        let mut command = boot_command(&self.host, &self.root, &self.machine);
         command.arg(format!("--overlay-ro=/usr:{}:/usr", self.layer().display()));
         for name in BINARIES {
             let program = programs::binary_path(name)?;
@@ -190,41 +181,14 @@ impl SystemdContainer {
 
     /// Checks that systemd has finished booting; the error is its current state.
     pub(crate) fn is_up(&self) -> Result<(), String> {
-        match self.run(&["systemctl", "is-system-running"]) {
-            Ok(_) => Ok(()),
-            Err(error) => match format!("{error:#}") {
-                // Unrelated units from the machine's /usr may fail in a container.
-                output if output.contains("degraded") => Ok(()),
-                output => Err(output),
-            },
-        }
-    }
-
-    /// The PID of the container's init process, as seen from outside.
-    fn init_pid(&self) -> Result<i32> {
-        let is_first = |pid: i32| {
-            let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
-            let line = status.lines().find(|line| line.starts_with("NSpid:"));
-            line.is_some_and(|line| {
-                let numbers: Vec<&str> = line.split_whitespace().collect();
-                numbers.len() > 2 && numbers.last() == Some(&"1")
-            })
-        };
-        let all = self.host.processes();
-        let found = all
-            .iter()
-            .find(|(pid, name)| name == "systemd" && is_first(*pid));
-        found
-            .map(|(pid, _)| *pid)
-            .with_context(|| format!("systemd is not running on {}: {all:?}", self.host.name))
+        has_booted(self.run(&["systemctl", "is-system-running"]))
     }
 
     /// Runs a command in the container and returns its output.
     pub fn run(&self, arguments: &[&str]) -> Result<String> {
         let mut command = Command::new("nsenter");
-        command.args(["--target", &self.init_pid()?.to_string()]);
-        command.args(["--mount", "--uts", "--ipc", "--net", "--pid", "--cgroup"]);
-        command.args(["--root", "--wdns=/", "--"]).args(arguments);
+        command.args(["--target", &init_pid(&self.host)?.to_string()]);
+        command.args(NSENTER).args(arguments);
         Host::run(command)
     }
 
@@ -243,4 +207,53 @@ impl SystemdContainer {
         read.args(["--unit=clusterd.service", "--unit=clusterd-guard.service"]);
         Host::run(read)
     }
+}
+
+/// The options with which `nsenter` enters a container.
+pub(crate) const NSENTER: [&str; 9] = [
+    "--mount", "--uts", "--ipc", "--net", "--pid", "--cgroup", "--root", "--wdns=/", "--",
+];
+
+/// The command that boots the directory `root` on a host and runs until it shuts down.
+pub(crate) fn boot_command(host: &Host, root: &Path, machine: &str) -> Command {
+    let mut command = host.command(Path::new("systemd-nspawn"));
+    // Do not register with the machine's service manager. Use only cgroup v2, even on a hybrid
+    // system.
+    command.env("SYSTEMD_NSPAWN_UNIFIED_HIERARCHY", "1");
+    command.args(["--quiet", "--boot", "--register=no", "--keep-unit"]);
+    command.args(["--settings=no", "--console=passive", "--link-journal=no"]);
+    command.args(["--resolv-conf=off", "--timezone=off"]);
+    // Unlike a real host, a container does not allow locked memory by default.
+    command.arg("--capability=CAP_IPC_LOCK");
+    command.arg(format!("--directory={}", root.display()));
+    command.arg(format!("--machine={machine}"));
+    command
+}
+
+/// Interprets the result of `systemctl is-system-running`; the error is systemd's current state.
+pub(crate) fn has_booted(state: Result<String>) -> Result<(), String> {
+    match state.map_err(|error| format!("{error:#}")) {
+        // Unrelated units may fail in a container.
+        Err(output) if !output.contains("degraded") => Err(output),
+        _ => Ok(()),
+    }
+}
+
+/// The PID of the init process of the host's container, as seen from outside.
+pub(crate) fn init_pid(host: &Host) -> Result<i32> {
+    let is_first = |pid: i32| {
+        let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
+        let line = status.lines().find(|line| line.starts_with("NSpid:"));
+        line.is_some_and(|line| {
+            let numbers: Vec<&str> = line.split_whitespace().collect();
+            numbers.len() > 2 && numbers.last() == Some(&"1")
+        })
+    };
+    let all = host.processes();
+    let found = all
+        .iter()
+        .find(|(pid, name)| name == "systemd" && is_first(*pid));
+    found
+        .map(|(pid, _)| *pid)
+        .with_context(|| format!("systemd is not running on {}: {all:?}", host.name))
 }

@@ -1,0 +1,151 @@
+//! One fresh host: a systemd container whose root directory is an overlay on the shared image.
+
+use std::fs;
+use std::os::unix::fs::symlink;
+use std::os::unix::process::CommandExt as _;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::{Context, Result};
+
+use super::{PACKAGE, package};
+use crate::cluster::WAIT_TIMEOUT;
+use crate::cluster::host::{Host, log_file};
+use crate::cluster::systemd;
+use crate::wait::wait_until;
+
+/// Not needed without a console, and the timers would start work at random times.
+const MASKED: [&str; 3] = ["console-getty.service", "getty.target", "timers.target"];
+const PATH: &str = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+
+/// A Debian host.
+#[derive(Clone, Debug)]
+pub struct Machine {
+    host: Host,
+    container: String,
+    root: PathBuf,
+    shared: PathBuf,
+}
+
+impl Machine {
+    /// Creates the host's file system below `folder`, without booting it.
+    pub(super) fn create(host: Host, prefix: &str, folder: &Path, image: &Path) -> Result<Self> {
+        let [root, upper, work] =
+            ["root", "upper", "work"].map(|name| folder.join(&host.name).join(name));
+        for path in [&root, &upper, &work] {
+            fs::create_dir_all(path).with_context(|| format!("create {}", path.display()))?;
+        }
+        let mut mount = Command::new("mount");
+        mount.args(["-t", "overlay", "overlay", "-o"]).arg(format!(
+            "lowerdir={},upperdir={},workdir={}",
+            image.display(),
+            upper.display(),
+            work.display()
+        ));
+        mount.arg(&root);
+        Host::run(mount)?;
+        let id = fs::read_to_string("/proc/sys/kernel/random/uuid")?.replace('-', "");
+        let name = &host.name;
+        for (file, text) in [
+            ("etc/machine-id", id),
+            ("etc/hostname", format!("{name}\n")),
+            // As Debian's installer writes it.
+            (
+                "etc/hosts",
+                format!("127.0.0.1 localhost\n127.0.1.1 {name}\n::1 localhost\n"),
+            ),
+            ("etc/resolv.conf", String::new()),
+            ("etc/nsswitch.conf", "hosts: files\n".to_owned()),
+        ] {
+            fs::write(root.join(file), text).with_context(|| format!("write {file}"))?;
+        }
+        for unit in MASKED {
+            symlink("/dev/null", root.join("etc/systemd/system").join(unit))
+                .with_context(|| format!("mask {unit}"))?;
+        }
+        Ok(Self {
+            container: format!("{prefix}-{name}"),
+            host,
+            root,
+            shared: folder.join("shared"),
+        })
+    }
+
+    /// The host name.
+    pub fn name(&self) -> &str {
+        &self.host.name
+    }
+
+    /// The IP address.
+    pub fn address(&self) -> &str {
+        &self.host.address
+    }
+
+    /// The host's root directory, as seen from outside.
+    pub fn root(&self) -> &Path {
+        &self.root
+    }
+
+    /// Boots the host and waits until systemd has started its units.
+    pub fn power_on(&self) -> Result<()> {
+        fs::create_dir_all(&self.host.cgroup).context("create the host's cgroup")?;
+        let console = self.root.with_file_name("console.log");
+        let output = log_file(&console)?;
+        let mut command = systemd::boot_command(&self.host, &self.root, &self.container);
+        command
+            .arg(format!("--hostname={}", self.name()))
+            .arg(format!("--bind-ro={}:{PACKAGE}", package()?.display()))
+            .arg(format!("--bind={}:/srv/shared", self.shared.display()))
+            .process_group(0)
+            .stdin(std::process::Stdio::null())
+            .stdout(output.try_clone()?)
+            .stderr(output);
+        let mut child = command.spawn().context("start systemd-nspawn")?;
+        std::thread::spawn(move || child.wait());
+        wait_until(&format!("{} boots", self.name()), WAIT_TIMEOUT, || {
+            systemd::has_booted(self.sh("systemctl is-system-running"))
+        })
+        .with_context(|| fs::read_to_string(&console).unwrap_or_default())
+    }
+
+    /// Cuts the power: every process is killed at once, and the files stay.
+    pub fn power_off(&self) -> Result<()> {
+        self.host.kill_all()?;
+        // A cgroup that has delegated its controllers cannot hold the next systemd-nspawn.
+        let mut remove = Command::new("find");
+        remove.arg(&self.host.cgroup);
+        remove.args(["-depth", "-type", "d", "-delete"]);
+        Host::run(remove).map(drop)
+    }
+
+    /// The arguments that run the command after them on this host, as root.
+    pub fn enter(&self) -> Result<Vec<String>> {
+        let init = systemd::init_pid(&self.host)?.to_string();
+        // Joining init's cgroup makes the command die with the host.
+        let cgroup = self.host.cgroup.join("payload/init.scope/cgroup.procs");
+        let cgroup = cgroup.display().to_string();
+        let join = ["sh", "-c", "echo 0 >\"$0\" && exec \"$@\"", &cgroup];
+        let enter = ["nsenter", "--target", &init];
+        let environment = ["env", "-i", PATH, "HOME=/root", "USER=root", "LANG=C.UTF-8"];
+        let words = [&join[..], &enter, &systemd::NSENTER, &environment].concat();
+        Ok(words.into_iter().map(str::to_owned).collect())
+    }
+
+    /// Runs a shell script as root, without a terminal, and returns its stdout.
+    pub fn sh(&self, script: &str) -> Result<String> {
+        let enter = self.enter()?;
+        let mut command = Command::new(&enter[0]);
+        command.args(&enter[1..]).args(["sh", "-e", "-c", script]);
+        Host::run(command).with_context(|| format!("on {}", self.name()))
+    }
+
+    /// The last lines that the daemon and the guard logged, or the reason why they are unavailable.
+    pub(super) fn journal(&self) -> String {
+        let mut read = Command::new("journalctl");
+        read.arg("--directory")
+            .arg(self.root.join("var/log/journal"))
+            .args(["--no-pager", "--quiet", "--output=cat", "--lines=80"])
+            .args(["--unit=clusterd.service", "--unit=clusterd-guard.service"]);
+        Host::run(read).unwrap_or_else(|error| format!("{error:#}"))
+    }
+}

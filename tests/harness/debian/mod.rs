@@ -1,0 +1,137 @@
+//! Fresh Debian hosts for the installation tests: systemd containers with their own addresses, on
+//! which nothing of Matriarch or PostgreSQL is installed.
+
+mod machine;
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use anyhow::{Context, Result};
+
+use crate::cluster::host::Host;
+use crate::faults::network::Network;
+use crate::reaper::{Reaper, cgroup_root, scratch, sweep};
+
+pub use machine::Machine;
+
+/// The path of the Debian package on every host.
+pub const PACKAGE: &str = "/root/matriarch.deb";
+
+/// The Debian package that `cargo xtask test` built from the binaries under test.
+pub fn package() -> Result<PathBuf> {
+    prepared("MATRIARCH_PACKAGE")
+}
+
+fn prepared(variable: &str) -> Result<PathBuf> {
+    let path = std::env::var_os(variable).with_context(|| {
+        format!("{variable} is not set; run this test with `cargo xtask test --only NAME`")
+    })?;
+    fs::canonicalize(path).with_context(|| format!("resolve {variable}"))
+}
+
+/// Hosts on one network without a default route or DNS. They are removed when this is dropped.
+#[derive(Debug)]
+pub struct Machines {
+    prefix: String,
+    folder: PathBuf,
+    group: PathBuf,
+    network: Network,
+    clients: Host,
+    all: Mutex<Vec<Machine>>,
+    // Must be dropped last: it kills the remaining processes and removes the directory.
+    _reaper: Reaper,
+}
+
+impl Machines {
+    /// Creates and boots the hosts. They get the addresses 10.77.0.1, 10.77.0.2 and so on.
+    pub fn boot(names: &[&str]) -> Result<Self> {
+        static NUMBER: AtomicU32 = AtomicU32::new(1);
+        sweep()?;
+        let number = NUMBER.fetch_add(1, Ordering::SeqCst);
+        let prefix = format!("mt{}-d{number}", std::process::id());
+        let (group, folder) = (cgroup_root()?.join(&prefix), scratch().join(&prefix));
+        let reaper = Reaper::start(&group, &prefix, &folder)?;
+        let shared = folder.join("shared");
+        fs::create_dir_all(&shared).context("create the hosts' directory")?;
+        fs::set_permissions(&shared, fs::Permissions::from_mode(0o1777))?;
+        let network = Network::new(&prefix, None)?;
+        let clients = Host {
+            name: "clients".to_owned(),
+            address: network.client_address(),
+            namespace: Some(network.hub()),
+            mounts: None,
+            cgroup: group.join("clients"),
+        };
+        fs::create_dir_all(&clients.cgroup).context("create a cgroup (requires root)")?;
+        let machines = Self {
+            prefix,
+            folder,
+            group,
+            network,
+            clients,
+            all: Mutex::default(),
+            _reaper: reaper,
+        };
+        for name in names {
+            machines.add(name)?;
+        }
+        Ok(machines)
+    }
+
+    /// Creates and boots one more host.
+    pub fn add(&self, name: &str) -> Result<Machine> {
+        let number = u8::try_from(self.list().len() + 1).context("too many hosts")?;
+        let (namespace, address) = self.network.add_host(name, number)?;
+        let host = Host {
+            name: name.to_owned(),
+            address,
+            namespace: Some(namespace),
+            mounts: None,
+            cgroup: self.group.join(name),
+        };
+        let image = prepared("MATRIARCH_IMAGE")?;
+        let machine = Machine::create(host, &self.prefix, &self.folder, &image)?;
+        self.list().push(machine.clone());
+        machine.power_on()?;
+        Ok(machine)
+    }
+
+    /// The host of this name.
+    pub fn get(&self, name: &str) -> Result<Machine> {
+        let all = self.list();
+        let found = all.iter().find(|machine| machine.name() == name);
+        found.cloned().with_context(|| format!("no host {name}"))
+    }
+
+    /// A scratch directory on the test machine.
+    pub fn folder(&self) -> &Path {
+        &self.folder
+    }
+
+    /// The directory that every host has at `/srv/shared`.
+    pub fn shared(&self) -> PathBuf {
+        self.folder.join("shared")
+    }
+
+    /// A command that runs a program of the test machine on the hosts' network.
+    pub fn outside(&self, program: &str) -> Command {
+        self.clients.command(Path::new(program))
+    }
+
+    fn list(&self) -> MutexGuard<'_, Vec<Machine>> {
+        self.all.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Drop for Machines {
+    /// Prints the end of each host's journal. The test runner shows it only if the test failed.
+    fn drop(&mut self) {
+        for machine in self.list().iter() {
+            eprintln!("--- {}\n{}", machine.name(), machine.journal());
+        }
+    }
+}

@@ -1,0 +1,111 @@
+//! The README's installation, with its commands as they are written there.
+
+use anyhow::{Context, Result, ensure};
+use cluster_tests::cluster::host::Host;
+use cluster_tests::debian::{Machine, Machines, PACKAGE};
+use cluster_tests::{Runbook, WAIT_TIMEOUT, wait_until};
+use serde_json::Value;
+
+#[test]
+fn three_fresh_hosts_form_a_cluster_that_survives_a_host_loss() -> Result<()> {
+    let machines = Machines::boot(&["db1", "db2", "db3"])?;
+    let hosts = [machines.get("db1")?, machines.get("db2")?, machines.get("db3")?];
+    let [db1, db2, db3] = &hosts;
+    let mut readme = Runbook::read("../README.md")?.section("Install")?;
+    for host in &hosts {
+        host.sh(&format!("ln -s {PACKAGE} /root/matriarch_test.deb"))?;
+        // The user's answer to apt's question.
+        host.sh(&format!("cd /root; echo y | {}", readme.block("apt install ./matriarch_*.deb")?))?;
+    }
+    let printed = db1.sh(&readme.block("clusterctl init")?)?;
+    readme.set("STRING", word_after(&printed, "clusterctl join ")?);
+    let join = readme.block("clusterctl join STRING")?;
+    db2.sh(&join)?;
+    let printed = db3.sh(&join)?;
+    let application = Application {
+        machines: &machines,
+        connection: connection_string(&printed)?,
+        password: db3.sh("cat /etc/clusterd/app-password")?.trim().to_owned(),
+    };
+
+    // Nothing has waited since `join` returned: its exit code promises that the host may fail.
+    application.sql("CREATE TABLE orders AS SELECT generate_series(1, 1000) AS id")?;
+    for host in &hosts {
+        let output = host.sh(&format!("exec 2>&1; cd /; {}", readme.block("clusterctl status")?))?;
+        ensure!(output.contains("accepting connections"), "{output}");
+        ensure!(output.contains("database system is ready"), "{output}");
+    }
+    repeating_changes_nothing(db1, "clusterctl init")?;
+    repeating_changes_nothing(db2, join.trim())?;
+    plain_text_is_refused(db2)?;
+
+    db1.power_off()?;
+    wait_until("the application writes again", WAIT_TIMEOUT, || {
+        let written = application.sql("INSERT INTO orders SELECT 0 EXCEPT TABLE orders");
+        written.map_err(|error| format!("{error:#}"))
+    })?;
+    assert_eq!(application.sql("SELECT count(*) FROM orders")?, "1001");
+    db2.sh("clusterctl list")?;
+
+    // After a reboot, Debian's own service must not start a server beside the member's.
+    db1.power_on()?;
+    db1.sh("clusterctl wait --healthy --timeout 2min")?;
+    let standby = "SELECT pg_is_in_recovery(), count(*) FROM orders";
+    let answer = db1.sh(&format!("cd /; sudo -u postgres psql -At app -c '{standby}' 2>&1"))?;
+    assert_eq!(answer.trim(), "t|1001");
+    Ok(())
+}
+
+/// A client on another machine of the hosts' network.
+struct Application<'a> {
+    machines: &'a Machines,
+    connection: String,
+    password: String,
+}
+
+impl Application<'_> {
+    fn sql(&self, statement: &str) -> Result<String> {
+        let mut psql = self.machines.outside("psql");
+        psql.args(["-XAt", "-c", statement, &self.connection])
+            .env("PGPASSWORD", &self.password)
+            .env("PGCONNECT_TIMEOUT", "2");
+        Ok(Host::run(psql)?.trim().to_owned())
+    }
+}
+
+fn word_after<'a>(text: &'a str, before: &str) -> Result<&'a str> {
+    let rest = text.split_once(before).map(|(_, rest)| rest);
+    rest.and_then(|rest| rest.split_whitespace().next())
+        .with_context(|| format!("`{before}` was not printed: {text}"))
+}
+
+fn connection_string(text: &str) -> Result<String> {
+    let line = text.lines().find(|line| line.contains("target_session_attrs"));
+    let line = line.with_context(|| format!("no connection string was printed: {text}"))?;
+    Ok(line.trim().to_owned())
+}
+
+fn repeating_changes_nothing(host: &Machine, command: &str) -> Result<()> {
+    let state = || -> Result<_> {
+        let files = host.sh("sha256sum /etc/clusterd/*")?;
+        let processes = host.sh("systemctl show -p MainPID clusterd clusterd-guard")?;
+        let started = "SELECT pg_postmaster_start_time()";
+        let server = host.sh(&format!("cd /; sudo -u postgres psql -Atc '{started}'"))?;
+        Ok((files, processes, server))
+    };
+    let before = state()?;
+    let result: Value = serde_json::from_str(&host.sh(&format!("{command} -o json"))?)?;
+    assert_eq!(result["changed"], false, "{result}");
+    assert_eq!(state()?, before);
+    Ok(())
+}
+
+fn plain_text_is_refused(host: &Machine) -> Result<()> {
+    let status = |path: &str| {
+        let url = format!("http://{}:8008{path}", host.address());
+        host.sh(&format!("curl -s -o /dev/null -w '%{{http_code}}' {url}"))
+    };
+    assert_eq!(status("/cluster")?, "403");
+    assert_eq!(status("/health")?, "200");
+    Ok(())
+}
