@@ -277,6 +277,8 @@ async fn the_status_of_a_primary_has_patronis_fields() {
     );
     assert_eq!(body["database_system_identifier"], "77");
     assert_eq!(body["patroni"]["name"], "a");
+    assert_eq!(body["patroni"]["version"], "4.1.0");
+    assert_eq!(body["clusterd"]["version"], env!("CARGO_PKG_VERSION"));
     assert_eq!(body["replication"][0]["application_name"], "b~00000062~1");
     assert_eq!(body.get("pause"), None);
     assert_eq!(body.get("cluster_unlocked"), None);
@@ -464,6 +466,34 @@ async fn settings_document_supports_partial_updates() {
     assert_eq!(lock(&world.proposed).len(), count);
     *lock(&world.answer) = Script::NoLeader;
     let answer = send_body(running.http, "PATCH", "/config", Some(TOKEN), r#"{"k":3}"#).await;
+    assert_eq!(answer.code, 503);
+}
+
+#[tokio::test]
+async fn patch_pauses_idempotently_and_only_with_valid_settings() {
+    let world = World::new(board("a", primary()));
+    let running = serve(&world, Some(TOKEN), None).await;
+    for (method, body, code, is_paused, warning) in [
+        ("PATCH", r#"{"pause":true,"k":9}"#, 400, false, ""),
+        ("PATCH", r#"{"ttl":20}"#, 200, false, "ttl: ignored"),
+        ("PATCH", r#"{"pause":true,"mode":"sync"}"#, 200, true, ""),
+        ("PATCH", r#"{"pause":"on"}"#, 200, true, ""),
+        ("PUT", r#"{"mode":"sync"}"#, 200, true, "stays paused"),
+        ("PATCH", r#"{"pause":false,"k":9}"#, 400, true, ""),
+        ("PATCH", r#"{"pause":null}"#, 200, false, ""),
+        ("PATCH", r#"{"pause":false}"#, 200, false, ""),
+        ("PATCH", r#"{"synchronous_mode":0}"#, 200, false, "may lose"),
+    ] {
+        let answer = send_body(running.http, method, "/config", Some(TOKEN), body).await;
+        assert_eq!(answer.code, code, "{body}: {}", answer.body);
+        assert!(answer.body.contains(warning), "{body}: {}", answer.body);
+        let shown = get(running.http, "/config").await.json();
+        assert_eq!(shown["pause"] == true, is_paused, "{body}");
+    }
+    // A member without a leader cannot know that the cluster is not paused.
+    *lock(&world.answer) = Script::NoLeader;
+    let resume = r#"{"pause":false}"#;
+    let answer = send_body(running.http, "PATCH", "/config", Some(TOKEN), resume).await;
     assert_eq!(answer.code, 503);
 }
 

@@ -97,10 +97,10 @@ paths:
       responses:
         "200":
           description: "The settings, with their revision as the ETag"
-          content: {application/json: {schema: {type: object}}}
+          content: {application/json: {schema: {$ref: "#/components/schemas/Config"}}}
         "502": {description: "The cluster has not formed"}
     patch:
-      summary: "Change the given settings"
+      summary: "Change the given settings, or pause or resume the cluster"
       security: [{bearer: []}, {basic: []}]
       parameters:
         - {name: If-Match, in: header, schema: {type: string}, description: "The ETag of `GET /config`"}
@@ -112,8 +112,8 @@ paths:
               type: object
       responses:
         "200":
-          description: "The new settings"
-          content: {application/json: {schema: {type: object}}}
+          description: "The new settings, with any warnings"
+          content: {application/json: {schema: {$ref: "#/components/schemas/Config"}}}
         "400": {description: "Invalid request"}
         "401": {description: "Missing or wrong token"}
         "403": {description: "Not allowed"}
@@ -132,8 +132,8 @@ paths:
               type: object
       responses:
         "200":
-          description: "The new settings"
-          content: {application/json: {schema: {type: object}}}
+          description: "The new settings, with any warnings"
+          content: {application/json: {schema: {$ref: "#/components/schemas/Config"}}}
         "400": {description: "Invalid request"}
         "401": {description: "Missing or wrong token"}
         "403": {description: "Not allowed"}
@@ -585,7 +585,19 @@ components:
         dcs_last_seen: {type: integer}
         tags: {type: object}
         database_system_identifier: {type: string}
-        patroni: {type: object}
+        patroni: {type: object, description: "`version` of Patroni's API, `scope` and `name`"}
+        clusterd: {type: object, description: "`version` of clusterd"}
+    Config:
+      type: object
+      description: "The settings, nested at the dots, and the following keys"
+      properties:
+        pause: {type: boolean}
+        synchronous_mode: {type: boolean}
+        synchronous_mode_strict: {type: boolean}
+        synchronous_node_count: {type: integer}
+        postgresql: {type: object, description: "`parameters`, `pg_hba` and `pg_ident`"}
+        derived_from: {type: object, description: "Send it back unchanged with an edited document"}
+        warnings: {type: array, items: {type: string}}
     Cluster:
       type: object
       properties:

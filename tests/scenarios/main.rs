@@ -46,6 +46,7 @@ mod page;
 mod parameters;
 mod partition;
 mod patroni;
+mod patroni_clients;
 mod planned;
 mod pooler;
 mod production;

@@ -149,6 +149,7 @@ pub fn install_for_tests() -> Result<()> {
         Need::Haproxy,
         Need::Pgbackrest,
         Need::ObjectStore,
+        Need::CheckPatroni,
         Need::Packaging,
         Need::Ansible,
         Need::Integrations,

@@ -40,6 +40,8 @@ use access::{Gate, Protocol};
 use listener::{Listener, Routes};
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
+/// The version of Patroni whose API is served. Clients derive from it which states and fields exist.
+const PATRONI_VERSION: &str = "4.1.0";
 
 /// Listener configuration.
 #[derive(Clone, Debug)]
@@ -354,6 +356,11 @@ async fn grpc_routers(
     routes.add_service(sites.max_decoding_message_size(crate::peer::site::MAX_MESSAGE_BYTES));
     routes
         .add_service(grpc::access::service(cluster.clone()))
+        .add_service(grpc::enrollment::service(
+            cluster.clone(),
+            options.access.enrollment.clone(),
+            options.tls.has_external(),
+        ))
         .add_service(grpc::audit::service(cluster.clone(), deps.audit))
         .add_service(grpc::certificates::service(
             cluster.clone(),

@@ -116,6 +116,8 @@ struct Inner {
     access: Mutex<conf::access_rules::AccessValidation>,
     /// The modification time and version of the installed `postgres` binary.
     installed: Mutex<Option<(std::time::SystemTime, String)>>,
+    /// The version of the server that last accepted a session.
+    server_version: Mutex<Option<u32>>,
     /// Serializes parameter validation, which writes a file.
     validating: tokio::sync::Mutex<()>,
     /// Why a backup could not read the data, until the scrubber takes it.
@@ -156,6 +158,7 @@ impl Postgres {
             trials: Mutex::default(),
             access: Mutex::default(),
             installed: Mutex::default(),
+            server_version: Mutex::default(),
             backup_read_error: Mutex::default(),
             validating: tokio::sync::Mutex::default(),
         };

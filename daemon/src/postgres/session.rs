@@ -7,6 +7,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use cluster_core::model::operations::schedule::version_number;
 use tokio::time::timeout;
 use tokio_postgres::types::{FromSql, ToSql, Type};
 use tokio_postgres::{Client, Config, NoTls, Row, Statement};
@@ -57,6 +58,8 @@ impl FromSql<'_> for Text {
 pub(super) struct Session {
     client: Client,
     database: String,
+    /// The `server_version_num` that the server announced. `None` for a beta version.
+    server_version: Option<u32>,
     /// A cache of prepared statements: the same few run many times per second.
     prepared: Mutex<HashMap<String, Statement>>,
     driver: tokio::task::JoinHandle<()>,
@@ -77,6 +80,10 @@ impl Session {
             .map_err(|source| Error::Sql {
                 source: Box::new(source),
             })?;
+        // A distribution suffix may follow: `15.18 (Debian 15.18-0+deb12u1)`.
+        let server_version = connection
+            .parameter("server_version")
+            .and_then(|text| version_number(text.split_whitespace().next()?).ok());
         let driver = tokio::spawn(async move {
             // An error here closes the session, which its next user notices.
             let _ = connection.await;
@@ -84,6 +91,7 @@ impl Session {
         Ok(Session {
             client,
             database: config.get_dbname().unwrap_or_default().to_owned(),
+            server_version,
             prepared: Mutex::default(),
             driver,
         })
@@ -195,7 +203,14 @@ impl Postgres {
             .application_name("clusterd")
             .connect_timeout(limit)
             .options(superuser_options(self.major(), statement_limit));
-        Session::open(&config, limit).await
+        let session = Session::open(&config, limit).await?;
+        *lock(&self.inner.server_version) = session.server_version;
+        Ok(session)
+    }
+
+    /// The `server_version_num` of the server that last accepted a session.
+    pub fn server_version(&self) -> Option<u32> {
+        *lock(&self.inner.server_version)
     }
 
     /// The shared session, reconnected if it was lost.

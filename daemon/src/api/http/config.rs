@@ -1,83 +1,209 @@
-//! Handlers for `/config`, which exposes the settings as one JSON document.
+//! Handlers for `/config`, which exposes the settings and the pause as one JSON document.
+
+use std::sync::Arc;
+use std::time::Duration;
 
 use axum::extract::Request;
 use axum::http::{HeaderValue, Method, StatusCode, header};
 use cluster_core::change::Rejected;
-use cluster_core::model::Settings;
+use cluster_core::model::{ClusterState, Settings};
+use serde_json::{Map, Value, json};
 
 use crate::api::http::config_document;
-use crate::ops::settings::{ApplyError, SettingsUpdate};
-use crate::ops::{OpError, settings};
-use crate::status::model::ProposeError;
+use crate::ops::handle::ClusterHandle;
+use crate::ops::settings::{ApplyError, SettingsPlan, SettingsUpdate};
+use crate::ops::{OpError, requests, settings};
+use crate::status::model::{LeaseView, ProposeError};
 
 use super::reply::HttpReply;
 use super::{HttpState, actor, read_body};
+
+/// How long to wait for a committed pause or resume to be applied on this member.
+const LOCAL_APPLY_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// A validated request.
+struct ConfigPlan {
+    settings: Option<SettingsPlan>,
+    pause: Option<bool>,
+    warnings: Vec<String>,
+    actor: String,
+}
 
 impl HttpState {
     /// Handles `PATCH /config` (partial document) and `PUT /config` (full document), and returns
     /// the full document. With `If-Match`, the change is rejected if the revision has changed since
     /// it was read.
     pub(super) async fn configure(&self, request: Request) -> HttpReply {
+        let plan = match self.plan_config(request).await {
+            Ok(plan) => plan,
+            Err(reply) => return reply,
+        };
+        match apply(&self.cluster, self.lease.as_ref(), &plan).await {
+            Ok(()) => applied_reply(&self.cluster.local_status().state, &plan),
+            Err(reply) => reply,
+        }
+    }
+
+    async fn plan_config(&self, request: Request) -> Result<ConfigPlan, HttpReply> {
         let replaces = *request.method() == Method::PUT;
         let if_match = request.headers().get(header::IF_MATCH).cloned();
         let actor = actor(&request);
-        let body = match read_body(request).await {
-            Ok(body) => body,
-            Err(reply) => return reply,
+        let body = read_body(request).await?;
+        let Ok(body) = serde_json::from_slice::<Map<String, Value>>(&body) else {
+            return Err(bad_request("invalid JSON: expected an object"));
         };
-        let bad_request = |problems: Vec<String>| {
-            HttpReply::text(
-                StatusCode::BAD_REQUEST,
-                format!("{}\n", problems.join("\n")),
-            )
-        };
-        let Ok(body) = serde_json::from_slice(&body) else {
-            return bad_request(vec!["invalid JSON: expected an object".to_owned()]);
-        };
-        let expected = match if_match.map(|value| revision(&value)) {
+        let mut expected = match if_match.map(|value| revision(&value)) {
             Some(None) => {
-                return bad_request(vec![
-                    "If-Match: expected the ETag returned by GET /config".to_owned(),
-                ]);
+                return Err(bad_request(
+                    "If-Match: expected the ETag returned by GET /config",
+                ));
             }
             Some(revision) => revision,
             None => None,
         };
-        let assignments = match config_document::assignments(&body) {
-            Ok(assignments) => assignments,
-            Err(problems) => return bad_request(problems),
+        let state = Arc::clone(&self.cluster.local_status().state);
+        let is_empty = body.is_empty();
+        let mut change = config_document::read(body, &base(&state, replaces))
+            .map_err(|problems| bad_request(&problems.join("\n")))?;
+        let current = state.settings_revision();
+        if let Some(expected) = expected.filter(|expected| *expected != current) {
+            return Err(revision_conflict(&Rejected::SettingsMoved {
+                expected,
+                revision: current,
+            }));
+        }
+        if change.is_relative {
+            expected = Some(current);
+        }
+        if replaces && change.pause.is_none() && state.pause.is_some() {
+            let text = "pause: the cluster stays paused (send false to resume)";
+            change.warnings.push(text.to_owned());
+        }
+        let mut plan = ConfigPlan {
+            settings: None,
+            pause: change.pause,
+            warnings: change.warnings,
+            actor,
         };
         let update = if replaces {
-            SettingsUpdate::Replace(assignments)
+            SettingsUpdate::Replace(change.assignments)
+        } else if is_empty || !change.assignments.is_empty() {
+            SettingsUpdate::Assign(change.assignments)
         } else {
-            SettingsUpdate::Assign(assignments)
+            return Ok(plan);
         };
-        let current = self.cluster.local_status().state.settings_revision();
-        if expected.is_some_and(|expected| expected != current) {
-            return revision_conflict(&Rejected::SettingsMoved {
-                expected: expected.unwrap_or_default(),
-                revision: current,
-            });
-        }
         let (validator, now) = (self.validator.as_ref(), self.lease.now());
-        let planned = settings::plan(&self.cluster, validator, now, &update, expected, &actor);
-        let planned = match planned.await {
-            Ok(planned) => planned,
-            Err(problems) => return bad_request(problems),
-        };
-        match settings::apply(&self.cluster, self.lease.as_ref(), &planned).await {
-            Ok(()) => settings_reply(
-                &planned.next,
-                self.cluster.local_status().state.settings_revision(),
-            ),
-            Err(ApplyError::Proposal(OpError::Propose(ProposeError::Rejected(rejection)))) => {
-                match rejection {
-                    Rejected::SettingsMoved { .. } => revision_conflict(&rejection),
-                    _ => bad_request(vec![rejection.to_string()]),
-                }
-            }
-            Err(error) => HttpReply::text(StatusCode::SERVICE_UNAVAILABLE, error.to_string()),
+        let planned = settings::plan(
+            &self.cluster,
+            validator,
+            now,
+            &update,
+            expected,
+            &plan.actor,
+        )
+        .await
+        .map_err(|problems| bad_request(&problems.join("\n")))?;
+        plan.warnings
+            .extend_from_slice(&planned.durability_reductions);
+        plan.settings = Some(planned);
+        Ok(plan)
+    }
+}
+
+/// The settings that a document is applied to.
+fn base(state: &ClusterState, replaces: bool) -> Settings {
+    if replaces {
+        return Settings::default();
+    }
+    let mut settings = state.settings.clone();
+    // `"slots": null` must not drop the slot that retains WAL for the paired site.
+    if let Some(pairing) = &state.site.pairing {
+        settings.slots.remove(&pairing.slot);
+    }
+    settings
+}
+
+/// Applies the settings and the pause, which are separate commands. A pause comes first, because it
+/// can be reverted if the settings are rejected. A resume comes last, because a failover that it
+/// allows cannot.
+async fn apply(
+    cluster: &ClusterHandle,
+    lease: &dyn LeaseView,
+    plan: &ConfigPlan,
+) -> Result<(), HttpReply> {
+    let has_paused = plan.pause == Some(true)
+        && set_pause(cluster, true, &plan.actor)
+            .await
+            .map_err(|error| unavailable(&error))?;
+    if let Some(planned) = &plan.settings
+        && let Err(error) = settings::apply(cluster, lease, planned).await
+    {
+        let is_undecided = matches!(
+            error,
+            ApplyError::InProgress(_)
+                | ApplyError::Proposal(OpError::Propose(ProposeError::Unknown))
+        );
+        if has_paused && (is_undecided || set_pause(cluster, false, &plan.actor).await.is_err()) {
+            return Err(unavailable(&format!(
+                "the cluster was paused, but the change of settings was not confirmed: {error}; \
+                 repeat the request"
+            )));
         }
+        return Err(settings_failure(&error));
+    }
+    if plan.pause == Some(false)
+        && let Err(error) = set_pause(cluster, false, &plan.actor).await
+    {
+        return Err(match &plan.settings {
+            Some(_) => unavailable(&format!(
+                "the settings were applied, but the cluster may still be paused: {error}; repeat \
+                 the request"
+            )),
+            None => unavailable(&error),
+        });
+    }
+    Ok(())
+}
+
+/// Pauses or resumes the cluster, and returns whether that changed anything. The command is always
+/// proposed, because this member's view may be stale.
+async fn set_pause(cluster: &ClusterHandle, is_paused: bool, by: &str) -> Result<bool, OpError> {
+    let outcome = if is_paused {
+        requests::pause(cluster, by.to_owned(), false).await
+    } else {
+        requests::resume(cluster, by.to_owned(), false).await
+    };
+    let rejection = match outcome {
+        Ok(()) => None,
+        Err(error @ OpError::Propose(ProposeError::Rejected(_))) => Some(error),
+        Err(error) => return Err(error),
+    };
+    let mut local_status = cluster.subscribe();
+    let applied = local_status.wait_for(|status| status.state.pause.is_some() == is_paused);
+    let is_applied = tokio::time::timeout(LOCAL_APPLY_TIMEOUT, applied)
+        .await
+        .is_ok_and(|seen| seen.is_ok());
+    match rejection {
+        None => Ok(true),
+        // A repeated pause or resume is rejected, but has the requested result.
+        Some(_) if is_applied => Ok(false),
+        Some(error) => Err(error),
+    }
+}
+
+/// Logs the warnings of an applied change, and returns them with the new document.
+fn applied_reply(state: &ClusterState, plan: &ConfigPlan) -> HttpReply {
+    let next = plan.settings.as_ref().map(|planned| &planned.next);
+    let is_paused = plan.pause.unwrap_or(state.pause.is_some());
+    let mut body = config_document::document(next.unwrap_or(&state.settings), is_paused);
+    if !plan.warnings.is_empty() {
+        let warnings = plan.warnings.join("; ");
+        tracing::warn!(by = %plan.actor, %warnings, "accepted a change of /config with warnings");
+        body[config_document::WARNINGS] = json!(plan.warnings);
+    }
+    HttpReply {
+        revision: Some(state.settings_revision()),
+        ..HttpReply::json(StatusCode::OK, &body)
     }
 }
 
@@ -86,12 +212,34 @@ pub(super) fn revision(header: &HeaderValue) -> Option<u64> {
     header.to_str().ok()?.trim().trim_matches('"').parse().ok()
 }
 
-/// Returns the settings document with its revision as the `ETag`.
-pub(super) fn settings_reply(settings: &Settings, revision: u64) -> HttpReply {
+/// Returns the document for `settings`, which are those of `state` or a masked copy, with the
+/// revision as the `ETag`.
+pub(super) fn settings_reply(settings: &Settings, state: &ClusterState) -> HttpReply {
+    let body = config_document::document(settings, state.pause.is_some());
     HttpReply {
-        revision: Some(revision),
-        ..HttpReply::json(StatusCode::OK, &config_document::document(settings))
+        revision: Some(state.settings_revision()),
+        ..HttpReply::json(StatusCode::OK, &body)
     }
+}
+
+fn settings_failure(error: &ApplyError) -> HttpReply {
+    match error {
+        ApplyError::Proposal(OpError::Propose(ProposeError::Rejected(rejection))) => {
+            match rejection {
+                Rejected::SettingsMoved { .. } => revision_conflict(rejection),
+                _ => bad_request(&rejection.to_string()),
+            }
+        }
+        _ => unavailable(error),
+    }
+}
+
+fn bad_request(problems: &str) -> HttpReply {
+    HttpReply::text(StatusCode::BAD_REQUEST, format!("{problems}\n"))
+}
+
+fn unavailable(error: &impl ToString) -> HttpReply {
+    HttpReply::text(StatusCode::SERVICE_UNAVAILABLE, error.to_string())
 }
 
 fn revision_conflict(rejection: &Rejected) -> HttpReply {

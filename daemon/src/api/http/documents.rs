@@ -2,6 +2,7 @@
 //!
 //! The wall clock is used for display only.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use cluster_core::decide;
@@ -10,10 +11,10 @@ use cluster_core::model::cluster::member::PendingRestart;
 use cluster_core::model::cluster::postgres::{Primary, Standby};
 use cluster_core::model::operations::schedule::{ScheduleSlot, ScheduledAction, version_text};
 use cluster_core::model::wal::ledger::LedgerEntry;
-use cluster_core::model::{EventKind, Lsn, PostgresStatus, Schedule};
+use cluster_core::model::{EventKind, Lsn, PostgresStatus, Schedule, TimelineId};
 use serde_json::{Map, Value, json};
 
-use crate::api::VERSION;
+use crate::api::{PATRONI_VERSION, VERSION};
 use crate::status::health::{Health, effective_tags};
 use crate::status::model::{LeaseView, LocalStatus};
 use crate::status::timestamp::{timestamp, timestamp_iso};
@@ -77,7 +78,7 @@ pub fn status(local_status: &LocalStatus, lease: &dyn LeaseView, wall: Duration)
     let last_seen = wall.saturating_sub(lease.now().since(local_status.merged_at));
     put("dcs_last_seen", json!(last_seen.as_secs()));
     if !health.tags.is_empty() {
-        put("tags", json!(health.tags));
+        put("tags", typed_tags(&health.tags));
     }
     if let Some(identifier) = own
         .system_identifier
@@ -87,9 +88,25 @@ pub fn status(local_status: &LocalStatus, lease: &dyn LeaseView, wall: Duration)
     }
     put(
         "patroni",
-        json!({ "version": VERSION, "scope": scope(local_status), "name": local_status.me.as_str() }),
+        json!({ "version": PATRONI_VERSION, "scope": scope(local_status), "name": local_status.me.as_str() }),
     );
+    put("clusterd", json!({ "version": VERSION }));
     Value::Object(body)
+}
+
+/// Gives the built-in tags their JSON types. User-defined tags are strings.
+fn typed_tags(tags: &BTreeMap<String, String>) -> Value {
+    let entries = tags.iter().map(|(name, text)| {
+        let value = match name.as_str() {
+            "nofailover" | "noloadbalance" | "clonefrom" | "nosync" | "nostream" => {
+                text.parse::<bool>().ok().map(Value::from)
+            }
+            "failover_priority" | "sync_priority" => text.parse::<u64>().ok().map(Value::from),
+            _ => None,
+        };
+        (name.clone(), value.unwrap_or_else(|| json!(text)))
+    });
+    Value::Object(entries.collect())
 }
 
 /// Builds Patroni's `pending_restart_reason`: the old and new value of each parameter.
@@ -183,10 +200,11 @@ fn scope(local_status: &LocalStatus) -> &str {
 /// `members`.
 pub fn cluster(local_status: &LocalStatus, lease: &dyn LeaseView, is_https: bool) -> Value {
     let all = topology::members(local_status, lease.now());
+    let newest_timeline = all.iter().filter_map(|facts| facts.timeline).max();
     let (witnesses, members): (Vec<_>, Vec<_>) =
         all.iter().partition(|facts| facts.role == Role::Witness);
     let mut body = json!({
-        "members": members.into_iter().map(|m| member(local_status, m, is_https)).collect::<Vec<_>>(),
+        "members": members.into_iter().map(|m| member(local_status, m, newest_timeline, is_https)).collect::<Vec<_>>(),
         "scope": scope(local_status),
         "epoch": local_status.state.epoch().0,
         "durability": durability(local_status, lease.now()),
@@ -257,7 +275,12 @@ fn durability(local_status: &LocalStatus, now: BootTime) -> Value {
     })
 }
 
-fn member(local_status: &LocalStatus, facts: &MemberFacts<'_>, is_https: bool) -> Value {
+fn member(
+    local_status: &LocalStatus,
+    facts: &MemberFacts<'_>,
+    newest_timeline: Option<TimelineId>,
+    is_https: bool,
+) -> Value {
     let role = match facts.role {
         Role::Primary => "leader",
         Role::SyncStandby => "sync_standby",
@@ -278,15 +301,19 @@ fn member(local_status: &LocalStatus, facts: &MemberFacts<'_>, is_https: bool) -
     if !addresses.proxy.is_empty() {
         body["proxy_url"] = json!(format!("postgres://{}/postgres", addresses.proxy));
     }
-    if let Some(timeline) = facts.timeline {
-        body["timeline"] = json!(timeline.0);
-    }
+    // check_patroni fails on a member without this key, and on a leader without a number.
+    let timeline = facts.timeline.or(match facts.role {
+        Role::Primary => local_status.state.followable().map(|epoch| epoch.timeline),
+        Role::StandbyLeader => newest_timeline,
+        Role::Standby | Role::SyncStandby | Role::QuorumStandby | Role::Witness => None,
+    });
+    body["timeline"] = json!(timeline.map(|timeline| timeline.0));
     let announced = facts
         .report
         .map_or(&facts.member.tags, |report| &report.tags);
     let tags = effective_tags(&local_status.state.effective_tags(facts.name, announced));
     if !tags.is_empty() {
-        body["tags"] = json!(tags);
+        body["tags"] = typed_tags(&tags);
     }
     if !facts.pending().is_empty() {
         body["pending_restart"] = json!(true);

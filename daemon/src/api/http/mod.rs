@@ -8,7 +8,7 @@
 //! OPTIONS on other paths behave like GET.
 
 mod config;
-pub mod config_document;
+mod config_document;
 pub mod documents;
 mod drills;
 pub(super) mod events;

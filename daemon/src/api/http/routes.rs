@@ -174,9 +174,9 @@ fn config(call: &Call) -> HttpReply {
         return HttpReply::text(StatusCode::BAD_GATEWAY, "the cluster has not formed yet");
     }
     if crate::api::access::may_see_secrets(call.request.extensions()) {
-        return settings_reply(&state.settings, state.settings_revision());
+        return settings_reply(&state.settings, state);
     }
-    settings_reply(&state.settings.without_secrets(), state.settings_revision())
+    settings_reply(&state.settings.without_secrets(), state)
 }
 
 fn history(call: &Call) -> HttpReply {

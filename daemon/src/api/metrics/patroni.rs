@@ -25,7 +25,17 @@ pub(super) fn patroni(
         PostgresStatus::Standby(standby) => standby.started_unix_ms,
         _ => 0,
     };
-    scrape.gauge("patroni_version", "Version as a number.", version_number());
+    scrape.gauge(
+        "patroni_version",
+        "Version of Patroni's API, as a number.",
+        version_number(),
+    );
+    scrape.gauges(
+        "clusterd_build_info",
+        "Always 1; the label is the version of clusterd.",
+        &["version"],
+        &[(vec![crate::api::VERSION], 1.0)],
+    );
     scrape.flag(
         "patroni_postgres_running",
         "Value is 1 if Postgres is running, 0 otherwise.",
@@ -151,7 +161,8 @@ fn patroni_cluster(
     scrape.flag(
         "patroni_cluster_unlocked",
         "Value is 1 if the cluster is unlocked, 0 if locked.",
-        local_status.state.granted().is_none(),
+        local_status.state.granted().is_none()
+            && local_status.state.current_standby_leader().is_none(),
     );
     scrape.flag(
         "patroni_failsafe_mode_is_active",
@@ -209,7 +220,7 @@ fn patroni_cluster(
 
 /// Encodes the version as Patroni does: `4.1.4` becomes 40104.
 fn version_number() -> f64 {
-    crate::api::VERSION
+    crate::api::PATRONI_VERSION
         .split('.')
         .filter_map(|part| part.parse::<u32>().ok())
         .fold(0.0, |number, part| number * 100.0 + f64::from(part))

@@ -91,7 +91,7 @@ impl MemberLoop {
             tags: self.identity.tags.clone(),
             incarnation: durable.incarnation,
             system_identifier: memory.system_identifier,
-            server_version: self.identity.server_version,
+            server_version: self.server_version(&observation.postgres),
             postgres: observation.postgres.clone(),
             min_epoch: durable.min_epoch,
             used: durable.used,
@@ -127,6 +127,18 @@ impl MemberLoop {
             answered_at: memory.answered_at,
         });
         self.outputs.report.send_replace(Some(report));
+    }
+
+    /// The version of the running server, or else the major version alone.
+    fn server_version(&self, postgres: &PostgresStatus) -> Option<u32> {
+        let is_running = matches!(
+            postgres,
+            PostgresStatus::Primary(_) | PostgresStatus::Standby(_)
+        );
+        let executor = self.executor.as_ref().filter(|_| is_running);
+        executor
+            .and_then(|executor| executor.postgres.server_version())
+            .or(self.identity.server_version)
     }
 
     fn update_flush_marks(&self, own: &MemberReport, applied: &AppliedState) -> FlushMarks {
