@@ -10,6 +10,11 @@ use cluster_tests::{ClusterBuilder, WAIT_TIMEOUT};
 use crate::drill::{Drill, LONGEST_OUTAGE};
 
 #[test]
+fn postgres_14_fails_over_rewinds_and_switches_over() -> Result<()> {
+    lifecycle_on(14)
+}
+
+#[test]
 fn postgres_16_fails_over_rewinds_and_switches_over() -> Result<()> {
     lifecycle_on(16)
 }
@@ -24,7 +29,7 @@ fn postgres_18_fails_over_rewinds_and_switches_over() -> Result<()> {
     lifecycle_on(18)
 }
 
-/// For majors without a complete package (13, 14), with binaries in `target/postgres/N/bin`. If
+/// For a major that xtask does not fetch (13), with binaries in `target/postgres/N/bin`. If
 /// `pg_rewind` is of another major, the old primary is cloned.
 #[test]
 #[ignore = "MATRIARCH_MAJOR names a major with binaries in target/postgres/N/bin"]

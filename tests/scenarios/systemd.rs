@@ -187,7 +187,27 @@ fn units_are_granted_all_requested_privileges() -> Result<()> {
     ensure!(group_of(daemon)?.ends_with("/clusterd.service"));
     let user = effective_user(daemon)?;
     ensure!(user == effective_user(postmaster)?, "the daemon is {user}");
+    documented_paths_are_writable(booted)?;
     cluster.finish()
+}
+
+/// Checks the documented paths in the file system that the daemon's unit sees.
+fn documented_paths_are_writable(booted: &SystemdContainer) -> Result<()> {
+    let daemon = booted.property("clusterd", "MainPID")?;
+    let create = |path: &str| {
+        let path = format!("/proc/{daemon}/root{path}");
+        booted.run(&["install", "-D", "/dev/null", &path])
+    };
+    for path in [
+        "/etc/pgbouncer/clusterd/primary.ini",
+        "/srv/matriarch/probe",
+        "/var/log/clusterd/probe",
+        "/run/postgresql/probe",
+    ] {
+        create(path)?;
+    }
+    ensure!(create("/etc/clusterd/probe").is_err(), "/etc is writable");
+    Ok(())
 }
 
 // Uses preset `wan`, so that the test checks what systemd does to the units, not how fast a busy
@@ -243,6 +263,20 @@ fn crashed_guard_unit_takes_postgres_with_it_and_both_come_back() -> Result<()> 
     ensure!(history.timelines().len() == 2, "{:?}", history.timelines());
     ensure!(cluster.members[BOOTED].guard_pid()? != guard);
     postmaster(&cluster)?;
+
+    // Stopping the unit instead is a clean shutdown, which the running daemon does not cut short.
+    make_primary(&cluster)?;
+    let booted = systemd(&cluster, BOOTED);
+    let logs = || booted.run(&["clusterctl", "logs", "-n", "1000000"]);
+    let before = logs()?.len();
+    booted.run(&["systemctl", "stop", "clusterd-guard"])?;
+    let log = logs()?;
+    let added = log.get(before..).context("the log has shrunk")?;
+    ensure!(added.contains("received fast shutdown request"), "{added}");
+    ensure!(added.contains("database system is shut down"), "{added}");
+    ensure!(!added.contains("immediate shutdown"), "{added}");
+    booted.run(&["systemctl", "start", "clusterd-guard"])?;
+    cluster.wait_healthy(WAIT_TIMEOUT)?;
     cluster.finish()
 }
 

@@ -9,7 +9,7 @@ use clap::Args;
 use crate::nextest::{self, Counts};
 use crate::run::{cargo, repository, run};
 use crate::selection::{self, DEFAULT_SCENARIOS};
-use crate::{dist, majors, previous, root, setup};
+use crate::{dist, image, majors, previous, root, setup};
 
 /// Options of `cargo xtask test`.
 #[derive(Args)]
@@ -98,12 +98,17 @@ fn run_tests(options: &Options, errors: &mut Vec<anyhow::Error>) -> Result<Count
     }
     let tests = nextest::list(&filter)?;
     if tests.iter().any(|test| test.name.starts_with("install::")) {
-        // Without the package the installation tests fail, and the others still run.
-        match dist::test_package() {
-            Ok(package) => {
-                command.env(dist::PACKAGE_VARIABLE, package);
+        // Without these the installation tests fail, and the others still run.
+        for (variable, built) in [
+            (dist::PACKAGE_VARIABLE, dist::test_package()),
+            (image::VARIABLE, image::build()),
+        ] {
+            match built {
+                Ok(path) => {
+                    command.env(variable, path);
+                }
+                Err(error) => errors.push(error),
             }
-            Err(error) => errors.push(error),
         }
     }
     // A version that cannot be fetched fails the run, and the other tests still run.

@@ -5,6 +5,7 @@ pub mod audit;
 pub mod completions;
 pub mod dr_report;
 pub mod drill;
+pub mod logs;
 pub mod manual;
 pub mod recover;
 pub mod site;
@@ -187,6 +188,8 @@ pub enum Command {
     Tls(tls::Tls),
     /// Collect diagnostics from every member into a support bundle
     Bundle(Bundle),
+    /// Show or follow the log of the PostgreSQL server on this host
+    Logs(logs::Logs),
     /// Manage the member on this host
     Local(Local),
     /// Convert a Patroni configuration file to a clusterd configuration (offline)
@@ -633,8 +636,9 @@ pub struct Diff {
 /// Arguments of `settings apply`.
 #[derive(Clone, Debug, Args)]
 pub struct ApplySettings {
-    /// Read KEY = VALUE lines, or the output of `settings show -o tsv`, from this file (`-`:
-    /// standard input). Omitted settings are reset to their defaults
+    /// Read KEY = VALUE lines, or the JSON, YAML or TSV of `settings show`, from this file (`-`:
+    /// standard input). Omitted settings are reset to their defaults, unless the file is in
+    /// PostgreSQL's own form (postgresql.conf, ALTER SYSTEM, pgtune)
     pub file: PathBuf,
     /// Dry run and reason.
     #[command(flatten)]

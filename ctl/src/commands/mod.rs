@@ -98,6 +98,9 @@ pub async fn run(arguments: Arguments) -> Result<(), CliError> {
     if let Command::ImportPatroni(args) = &arguments.command {
         return import_patroni::run(args)?.write(arguments.global.output);
     }
+    if let Command::Logs(args) = &arguments.command {
+        return member::local::logs::run(args, arguments.global.output).await;
+    }
     if let Command::Local(local) = &arguments.command {
         return member::local::run(&arguments.global, local).await;
     }
@@ -226,6 +229,7 @@ pub async fn run(arguments: Arguments) -> Result<(), CliError> {
         Command::Version => inspect::info::version(&context).await,
         Command::Completions(_) => Ok(()),
         Command::Bundle(args) => inspect::bundle::run(&context, &args).await,
+        Command::Logs(_) => Ok(()),
         Command::Local(_) | Command::ImportPatroni(_) | Command::Demo => Ok(()),
     }
 }

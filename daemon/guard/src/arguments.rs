@@ -1,6 +1,7 @@
 //! Command-line parsing and validation. All problems are reported at once, with exit code 2.
 
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use clap::{CommandFactory as _, Parser};
 use nix::unistd::Uid;
@@ -43,6 +44,10 @@ struct RawArguments {
     /// Set the watchdog device's timeout, in seconds; 0 keeps the current timeout.
     #[arg(long, value_name = "SECONDS", default_value = "0")]
     watchdog_timeout: String,
+    /// On SIGTERM, wait this many seconds for PostgreSQL's fast shutdown before requesting an
+    /// immediate one.
+    #[arg(long, value_name = "SECONDS", default_value = "50")]
+    stop_timeout: String,
 }
 
 /// Where to create the control group.
@@ -75,6 +80,8 @@ pub struct Arguments {
     pub watchdog: Option<PathBuf>,
     /// The watchdog timeout in seconds, or 0 to keep the device's current timeout.
     pub watchdog_timeout: i32,
+    /// How long a fast shutdown may take after SIGTERM.
+    pub stop_timeout: Duration,
 }
 
 /// The definition of the command line, from which the man page and completions are generated.
@@ -108,8 +115,7 @@ fn check(raw: RawArguments) -> Result<Arguments, Vec<String>> {
         && !(path.is_absolute() && cgroup::is_group(path))
     {
         problems.push(format!(
-            "--cgroup: {} is not a cgroup v2 directory with cgroup.kill (use auto or none \
-             instead)",
+            "--cgroup: {} is not a cgroup v2 directory (use auto or none instead)",
             path.display()
         ));
     }
@@ -125,6 +131,7 @@ fn check(raw: RawArguments) -> Result<Arguments, Vec<String>> {
         "--watchdog-timeout",
         &mut problems,
     );
+    let stop_timeout = number(&raw.stop_timeout, 86_400, "--stop-timeout", &mut problems);
     match account {
         Some(account) if problems.is_empty() => Ok(Arguments {
             data_dir: resolve_links(&data_dir),
@@ -135,6 +142,7 @@ fn check(raw: RawArguments) -> Result<Arguments, Vec<String>> {
             member_record: raw.member_record,
             watchdog: raw.watchdog,
             watchdog_timeout,
+            stop_timeout: Duration::from_secs(stop_timeout.unsigned_abs().into()),
         }),
         Some(_) | None => Err(problems),
     }

@@ -1,17 +1,25 @@
-//! The control group that contains the postmaster. A child enters it before `execve`, one write
-//! kills all its processes, and the kernel reports when it is empty.
+//! The control group that contains the postmaster. A child enters it before `execve`, all its
+//! processes can be killed together, and the kernel reports when it is empty.
 //!
-//! This requires cgroup v2 with `cgroup.kill` (Linux 5.14), mounted at `/sys/fs/cgroup` or, on
-//! hybrid systems, at `/sys/fs/cgroup/unified`. No controller is enabled: the group only tracks
-//! processes and sets no resource limit.
+//! This requires cgroup v2, mounted at `/sys/fs/cgroup` or, on hybrid systems, at
+//! `/sys/fs/cgroup/unified`. Without `cgroup.kill` (Linux 5.14), the processes are killed one by
+//! one. No controller is enabled: the group only tracks processes and sets no resource limit.
 
+use std::collections::BTreeSet;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
 use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::fs::chown;
 use std::path::{Path, PathBuf};
 
+use rustix::io::Errno;
+use rustix::process::{Pid, Signal, kill_process};
+
 use crate::privileges::Account;
+
+/// How often a group is listed in one kill without `cgroup.kill`. Each round ends a generation of
+/// processes.
+const KILL_ROUNDS: u32 = 100;
 
 /// Why a control group could not be set up.
 #[derive(Debug, thiserror::Error)]
@@ -36,7 +44,8 @@ pub enum Error {
 pub struct Group {
     path: PathBuf,
     procs: File,
-    kill: File,
+    /// `cgroup.kill`, if the kernel has it.
+    kill: Option<File>,
 }
 
 impl Group {
@@ -51,23 +60,25 @@ impl Group {
             }
             Ok(()) | Err(_) => {}
         }
-        let open = |name: &str| {
-            let file = path.join(name);
-            OpenOptions::new()
-                .write(true)
-                .open(&file)
-                .map_err(|source| Error::Io {
-                    operation: "open",
-                    path: file,
-                    source,
-                })
+        let failed = |name: &str| {
+            let path = path.join(name);
+            move |source| Error::Io {
+                operation: "open",
+                path,
+                source,
+            }
         };
-        let (procs, kill) = (open("cgroup.procs")?, open("cgroup.kill")?);
+        let procs = OpenOptions::new()
+            .write(true)
+            .open(path.join("cgroup.procs"))
+            .map_err(failed("cgroup.procs"))?;
+        let kill = open_kill_file(&path).map_err(failed("cgroup.kill"))?;
         // Pressure accounting costs time per cgroup level at every task switch, and the service's
         // own group already provides it. The file does not exist before Linux 6.1.
         let _ = fs::write(path.join("cgroup.pressure"), "0");
         if let Some(account) = owner {
-            for name in ["cgroup.kill", "cgroup.procs"] {
+            let kill_file = kill.is_some().then_some("cgroup.kill");
+            for name in kill_file.into_iter().chain(["cgroup.procs"]) {
                 let file = path.join(name);
                 chown(
                     &file,
@@ -94,13 +105,13 @@ impl Group {
         self.procs.as_fd()
     }
 
-    /// Sends SIGKILL to all processes in the group atomically, so that none can escape by forking.
+    /// Sends SIGKILL to all processes in the group, so that none can escape by forking.
     ///
     /// # Errors
     ///
-    /// The write to `cgroup.kill` failed.
+    /// The write to `cgroup.kill` failed, or a process could not be signalled.
     pub fn kill(&self) -> io::Result<()> {
-        (&self.kill).write_all(b"1")
+        kill_with(&self.path, self.kill.as_ref())
     }
 
     /// The pids in the group, excluding zombies.
@@ -109,8 +120,7 @@ impl Group {
     ///
     /// `cgroup.procs` could not be read.
     pub fn processes(&self) -> io::Result<Vec<i32>> {
-        let text = fs::read_to_string(self.path.join("cgroup.procs"))?;
-        Ok(text.lines().filter_map(|line| line.parse().ok()).collect())
+        members(&self.path)
     }
 
     /// Whether the kernel reports that the group and its descendants are empty.
@@ -212,7 +222,7 @@ impl Groups {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
                 Err(error) => return Err(error),
             }
-            fs::write(group.join("cgroup.kill"), "1")?;
+            kill(&group)?;
             if group
                 .parent()
                 .is_some_and(|parent| parent.ends_with("tools"))
@@ -250,9 +260,55 @@ impl Groups {
     }
 }
 
-/// Whether `path` is a cgroup v2 directory that supports `cgroup.kill`.
+/// Whether `path` is a cgroup v2 directory other than the root.
 pub fn is_group(path: &Path) -> bool {
-    path.join("cgroup.kill").exists()
+    path.join("cgroup.events").exists()
+}
+
+/// Like [`Group::kill`], for the group in the directory `group`.
+///
+/// # Errors
+///
+/// The group does not exist or could not be killed.
+pub fn kill(group: &Path) -> io::Result<()> {
+    kill_with(group, open_kill_file(group)?.as_ref())
+}
+
+fn open_kill_file(group: &Path) -> io::Result<Option<File>> {
+    let path = group.join("cgroup.kill");
+    match OpenOptions::new().write(true).open(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        opened => opened.map(Some),
+    }
+}
+
+/// Without `cgroup.kill`, signals processes until the group has no new one. A process cannot begin
+/// a fork once SIGKILL is pending. One that was completing a fork may still add a child, so the
+/// caller must verify that the group is empty.
+fn kill_with(group: &Path, kill_file: Option<&File>) -> io::Result<()> {
+    if let Some(mut file) = kill_file {
+        return file.write_all(b"1");
+    }
+    let (mut signalled, mut result) = (BTreeSet::new(), Ok(()));
+    for _ in 0..KILL_ROUNDS {
+        let mut pids = members(group)?;
+        pids.retain(|pid| signalled.insert(*pid));
+        if pids.is_empty() {
+            return result;
+        }
+        for pid in pids.into_iter().filter_map(Pid::from_raw) {
+            match kill_process(pid, Signal::KILL) {
+                Ok(()) | Err(Errno::SRCH) => {}
+                Err(error) => result = Err(error.into()),
+            }
+        }
+    }
+    Err(io::Error::other("processes keep joining the control group"))
+}
+
+fn members(group: &Path) -> io::Result<Vec<i32>> {
+    let text = fs::read_to_string(group.join("cgroup.procs"))?;
+    Ok(text.lines().filter_map(|line| line.parse().ok()).collect())
 }
 
 /// The directory of this process's own group.

@@ -169,7 +169,7 @@ impl Killing {
         list.iter().for_each(|pid| processes::boost_priority(*pid));
         self.seen.extend(list);
         if let Err(error) = killed {
-            log_line!(Warning, "could not write cgroup.kill: {error}");
+            log_line!(Warning, "could not kill the control group: {error}");
         }
     }
 
@@ -198,10 +198,15 @@ impl Killing {
     /// Whether no process in the control group, and no other process found, can run user code
     /// again, so no write can be acknowledged. The kernel may still be freeing their memory.
     pub fn is_harmless(&self, groups: Option<&Groups>) -> bool {
-        let list = groups.and_then(|groups| groups.postgres.processes().ok());
+        let list = || groups.and_then(|groups| groups.postgres.processes().ok());
+        let Some(listed) = list().map(BTreeSet::from_iter) else {
+            return false;
+        };
         self.scans > 0
-            && list.is_some_and(|list| list.into_iter().all(processes::has_ended))
+            && listed.iter().copied().all(processes::has_ended)
             && self.dying.keys().copied().all(processes::has_ended)
+            // Without `cgroup.kill`, a process may have completed a fork just before it ended.
+            && list().is_some_and(|now| now.iter().all(|pid| listed.contains(pid)))
     }
 
     /// Lowers the priority of the exiting processes in favor of running ones.

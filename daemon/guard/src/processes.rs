@@ -10,6 +10,7 @@ use std::io;
 use std::path::Path;
 
 use rustix::fs::{AtFlags, CWD, StatxFlags, makedev, statx};
+use rustix::io::Errno;
 use rustix::process::{
     Pid, PidfdFlags, Signal, kill_process, pidfd_open, pidfd_send_signal, setpriority_process,
 };
@@ -84,12 +85,18 @@ impl Process {
         };
         // Open the pidfd before comparing start times, so that pid reuse cannot redirect the
         // signal.
-        let Ok(handle) = pidfd_open(pid, PidfdFlags::empty()) else {
+        let handle = pidfd_open(pid, PidfdFlags::empty());
+        if start_time(self.pid) != Some(self.start_time) {
             return;
-        };
-        if start_time(self.pid) == Some(self.start_time) {
+        }
+        match handle.and_then(|handle| pidfd_send_signal(handle, signal)) {
             // The process may already be gone. The next scan will show that.
-            let _ = pidfd_send_signal(handle, signal);
+            Ok(()) | Err(Errno::SRCH) => {}
+            // A pidfd needs Linux 5.3. Pids are assigned in a cycle, so this one can have been
+            // reused only if the whole range was used up since the comparison.
+            Err(_) => {
+                let _ = kill_process(pid, signal);
+            }
         }
     }
 }

@@ -25,7 +25,7 @@ pub const COULD_NOT_EXECUTE: i32 = 127;
 /// ns.
 const DEFAULT_TIMER_SLACK_NS: libc::c_ulong = 50_000;
 
-/// Everything a child needs, prepared before the fork so that the child only makes system calls.
+/// Everything a child needs, prepared before the fork so that the child has little to do.
 #[derive(Debug)]
 pub struct ChildPlan {
     /// Absolute path of the program.
@@ -93,8 +93,8 @@ pub fn start_child(plan: &ChildPlan, cgroup_procs: Option<BorrowedFd<'_>>) -> io
         .collect();
     // SAFETY: getpid has no preconditions.
     let guard = unsafe { libc::getpid() };
-    // SAFETY: this process has one thread, so the child may call anything; it only makes system
-    // calls on memory prepared above and never returns.
+    // SAFETY: this process has one thread, so the child may call anything; it uses the memory
+    // prepared above and never returns.
     let pid = unsafe { libc::fork() };
     match pid {
         -1 => Err(io::Error::last_os_error()),
@@ -181,7 +181,10 @@ fn set_up_child(
             CLOSE_RANGE_CLOEXEC,
         ) != 0
         {
-            return Err("close inherited descriptors");
+            // The flag needs Linux 5.11.
+            for descriptor in extra_descriptors().map_err(|_| "list inherited descriptors")? {
+                libc::fcntl(descriptor, libc::F_SETFD, libc::FD_CLOEXEC);
+            }
         }
         let mut empty_set: libc::sigset_t = std::mem::zeroed();
         libc::sigemptyset(&raw mut empty_set);
@@ -200,6 +203,16 @@ fn set_up_child(
 
 /// From linux/close_range.h: set close-on-exec instead of closing.
 const CLOSE_RANGE_CLOEXEC: libc::c_uint = 4;
+
+/// This process's descriptors from 3 up, including the one that listed them, which is closed.
+fn extra_descriptors() -> io::Result<Vec<RawFd>> {
+    let mut descriptors = Vec::new();
+    for entry in std::fs::read_dir("/proc/self/fd")? {
+        let number = entry?.file_name().to_string_lossy().parse::<RawFd>();
+        descriptors.extend(number.ok().filter(|number| *number >= 3));
+    }
+    Ok(descriptors)
+}
 
 /// Restores the default scheduling. Errors are ignored, because the kernel resets most of it at
 /// fork.
@@ -278,15 +291,17 @@ pub fn set_real_time_priority(priority: i32) -> io::Result<()> {
 ///
 /// # Errors
 ///
-/// The kernel is older than 5.9.
+/// The kernel is older than 5.9, and `/proc` could not be read.
 pub fn close_inherited() -> io::Result<()> {
     // SAFETY: called first thing in `main`, before any descriptor is owned by a value.
-    let result = unsafe { libc::syscall(libc::SYS_close_range, 3, libc::c_uint::MAX, 0) };
-    if result == 0 {
-        Ok(())
-    } else {
-        Err(io::Error::last_os_error())
+    unsafe {
+        if libc::syscall(libc::SYS_close_range, 3, libc::c_uint::MAX, 0) != 0 {
+            for descriptor in extra_descriptors()? {
+                libc::close(descriptor);
+            }
+        }
     }
+    Ok(())
 }
 
 /// Sets the timeout of a watchdog device; false if the file is not such a device.

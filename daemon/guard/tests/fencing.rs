@@ -361,3 +361,95 @@ fn promotion_needs_an_armed_deadline() {
     let answer = connection.call(promote(1)).expect("promoted");
     assert_eq!(answer, clusterd_guard::protocol::Answer::Signalled { pid });
 }
+
+/// The files that a process has open.
+fn open_files(pid: i32) -> Vec<String> {
+    let entries = fs::read_dir(format!("/proc/{pid}/fd")).expect("the process exists");
+    let targets = entries.flatten().flat_map(|entry| fs::read_link(entry.path()));
+    targets.map(|path| path.display().to_string()).collect()
+}
+
+fn fencing_works_on_linux_4_18(cgroup: &'static str) {
+    let scratch = Scratch::new();
+    let data = scratch.data("data");
+    let start = || TestGuard::start_as(old_kernel::guard(&scratch), &scratch, &data, cgroup, &[]);
+    let mut guard = start();
+    let mut connection = guard.connect();
+    let hello = connection.hello().expect("hello");
+    assert_eq!(hello.cgroup == Granted::Yes, cgroup == "auto", "{hello:?}");
+    let files = open_files(guard.pid());
+    let is_unwanted = |file: &String| file == old_kernel::LEAKED || file.ends_with("cgroup.kill");
+    assert!(!files.iter().any(is_unwanted), "{files:?}");
+
+    start_primary(&mut connection, &data, &scratch, 1, Duration::from_secs(20));
+    let (mut client, backend) = start_orphan_maker(&scratch.0);
+    let report = wait_until("the deadline", || {
+        let status = connection.status().map_err(|error| format!("{error:?}"))?;
+        let report = status.last_kill.clone();
+        let report = report.filter(|report| status.empty && report.reason == "deadline");
+        report.ok_or_else(|| format!("{status:?}"))
+    });
+    assert!(report.verified && report.killed >= 3, "{report:?}");
+    assert!(!is_alive(backend));
+    assert_eq!(processes_in(&data), Vec::<i32>::new());
+    client.wait().expect("psql ends");
+
+    // A new guard kills processes that did not react to the death of the previous one.
+    let started = start_standby(&mut connection, &data, &scratch);
+    send(started.postmaster.pid, "STOP");
+    guard.kill();
+    drop(guard);
+    let _guard = start();
+    assert_eq!(processes_in(&data), Vec::<i32>::new());
+}
+
+#[test]
+fn fencing_works_on_linux_4_18_with_cgroup() {
+    fencing_works_on_linux_4_18("auto");
+}
+
+#[test]
+fn fencing_works_on_linux_4_18_without_cgroup() {
+    fencing_works_on_linux_4_18("none");
+}
+
+#[test]
+fn sigterm_shuts_postgres_down_cleanly() {
+    let scratch = Scratch::new();
+    let data = scratch.data("data");
+    let mut guard = TestGuard::start(&scratch, &data, "auto");
+    start_primary(&mut guard.connect(), &data, &scratch, 1, LIMIT);
+    let (mut client, _) = start_orphan_maker(&scratch.0);
+    send(guard.pid(), "TERM");
+    assert!(guard.process.wait().expect("our child").success());
+    let control = run(Command::new(bin("pg_controldata"))
+        .env("LC_ALL", "C")
+        .arg(&data));
+    assert!(control.contains(" shut down\n"), "{control}");
+    client.wait().expect("psql ends");
+}
+
+#[test]
+fn deadline_is_enforced_during_a_shutdown() {
+    let scratch = Scratch::new();
+    let data = scratch.data("data");
+    let mut guard = TestGuard::start_with(&scratch, &data, "auto", &["--stop-timeout", "3600"]);
+    let mut connection = guard.connect();
+    let started = start_primary(&mut connection, &data, &scratch, 1, Duration::from_secs(15));
+    send(started.postmaster.pid, "STOP");
+    send(guard.pid(), "TERM");
+    wait_until("the guard is shutting down", || {
+        let status = connection.status().map_err(|error| format!("{error:?}"))?;
+        let is_shutting_down = status.is_shutting_down.then_some(());
+        is_shutting_down.ok_or_else(|| format!("{status:?}"))
+    });
+    let renewed = arm(started.set_id, 1, Duration::from_secs(16));
+    assert_eq!(connection.arm(renewed).expect("renewed"), renewed);
+    let status = wait_until("the guard exits", || match guard.process.try_wait() {
+        Ok(Some(status)) => Ok(status),
+        other => Err(format!("{other:?}")),
+    });
+    let log = guard.log_text();
+    assert!(status.success() && log.contains("(deadline)"), "{log}");
+    assert_eq!(processes_in(&data), Vec::<i32>::new());
+}

@@ -382,7 +382,7 @@ fn sigterm_stops_postgres_before_the_guard_ends() {
     for cgroup in ["auto", "none"] {
         let scratch = Scratch::new();
         let data = scratch.data("data");
-        let mut guard = TestGuard::start(&scratch, &data, cgroup);
+        let mut guard = TestGuard::start_with(&scratch, &data, cgroup, &["--stop-timeout", "1"]);
         let mut connection = guard.connect();
         start_primary(&mut connection, &data, &scratch, 1, LIMIT);
         let (mut client, backend) = start_orphan_maker(&scratch.0);
@@ -402,6 +402,8 @@ fn sigterm_stops_postgres_before_the_guard_ends() {
         );
         assert_eq!(processes_in(&data), Vec::<i32>::new());
         assert!(!is_alive(pid) && !is_alive(backend));
+        let log = guard.log_text();
+        assert!(log.contains("requested an immediate shutdown"), "{log}");
         client.wait().expect("psql ends");
     }
 }

@@ -59,6 +59,8 @@ pub struct Config {
     pub members: Vec<ListedMember>,
     /// Allows a cluster with only two voters, which cannot fail over.
     pub accept_no_failover: bool,
+    /// With an empty Raft store, waits to be admitted instead of forming a cluster.
+    pub join_only: bool,
     /// Raft's timers use this preset if it is faster than the cluster's.
     pub raft_preset: Option<Preset>,
     /// Listen addresses.
@@ -152,6 +154,8 @@ pub struct Security {
     pub tls: Option<Tls>,
     /// Whether the cluster enables built-in TLS by itself.
     pub builtin_tls: bool,
+    /// Whether a host that runs `clusterctl join` may receive the shared secrets.
+    pub allow_join: bool,
     /// The passphrase of the TLS key, kept so that it can be redacted.
     pub tls_key_password: Option<Secret>,
     /// The networks from which changes are allowed; empty allows all.
@@ -354,8 +358,8 @@ pub enum Error {
 }
 
 impl Config {
-    /// Loads and validates a file, or all `.toml` files of a directory in name order, with later
-    /// files overriding earlier ones.
+    /// Loads and validates a file and its drop-ins (`FILE.d/*.toml`), or all `.toml` files of a
+    /// directory. Files are read in name order, and later ones override earlier ones.
     ///
     /// # Errors
     /// A file could not be read or is invalid. All validation problems are listed.
@@ -378,6 +382,7 @@ impl Config {
             }),
             Err(more) => {
                 problems.extend(more);
+                problems.extend(read::drop_in_note(path));
                 Err(Error::Invalid {
                     path: path.to_owned(),
                     problems,

@@ -789,6 +789,50 @@ fn bootstrap_may_use_another_clusters_backup() {
 }
 
 #[test]
+fn drop_ins_are_merged_after_the_config_file() {
+    let fixture = Fixture::new();
+    let good = as_this_user(fixture.good());
+    let (file, directory) = (
+        fixture.path("clusterd.toml"),
+        fixture.path("clusterd.toml.d"),
+    );
+    let config = fixture.load(&good, NO_ENVIRONMENT).expect("loads");
+    assert!(config.sources(&file).contains(&directory));
+    fs::create_dir(&directory).expect("created");
+    fixture.load(&good, NO_ENVIRONMENT).expect("no drop-ins");
+
+    let table = |name: &str, size: &str| {
+        format!(
+            "\u{feff}[postgres]\r\nhba = [\"host {name} all 10.0.0.0/8 scram-sha-256\"]\r\n\
+             [postgres.parameters]\r\nwork_mem = \"{size}\"\r\n"
+        )
+    };
+    fixture.write_private("clusterd.toml.d/20-b.toml", &table("second", "9MB"));
+    fixture.write_private("clusterd.toml.d/10-a.toml", &table("first", "8MB"));
+    fixture.write_private("clusterd.toml.d/.#10-a.toml", "no TOML at all");
+    fixture.write_private("clusterd.toml.d/10-a.toml.bak", "no TOML at all");
+    let config = fixture.load(&good, NO_ENVIRONMENT).expect("loads");
+    let postgres = config.postgres.as_ref().expect("a database");
+    assert_eq!(postgres.parameters["work_mem"], "9MB");
+    assert_eq!(postgres.parameters["max_connections"], "50");
+    assert_eq!(postgres.hba, ["host second all 10.0.0.0/8 scram-sha-256"]);
+    assert!(config.sources(&file).contains(&directory.join("10-a.toml")));
+
+    for (text, expected) in [
+        ("colour = \"red\"\n", "30-wrong.toml"),
+        ("preset = \"slow\"\n", "clusterd.toml.d)"),
+    ] {
+        fixture.write_private("clusterd.toml.d/30-wrong.toml", text);
+        let error = fixture.load(&good, NO_ENVIRONMENT).expect_err("refused");
+        assert!(error.to_string().contains(expected), "{error}");
+    }
+    fs::remove_dir_all(&directory).expect("removed");
+    std::os::unix::fs::symlink("not-mounted", &directory).expect("linked");
+    let error = fixture.load(&good, NO_ENVIRONMENT).expect_err("refused");
+    assert!(matches!(error, Error::Read { .. }), "{error}");
+}
+
+#[test]
 fn config_directory_is_merged_in_file_name_order() {
     let fixture = Fixture::new();
     let directory = fixture.path("conf");

@@ -97,15 +97,6 @@ pub fn from_version_output(output: &str) -> Option<String> {
     Some(version.to_owned())
 }
 
-/// Whether this kernel's `syncfs` reports failed writes, as 5.8 and later do. Source: PostgreSQL's
-/// manual on `recovery_init_sync_method`.
-pub fn syncfs_reports_errors(release: &str) -> bool {
-    let mut numbers = release.split(|c: char| !c.is_ascii_digit());
-    let mut next = || numbers.next().and_then(|word| word.parse::<u32>().ok());
-    let version = next().zip(next());
-    version.is_some_and(|version| version >= (5, 8))
-}
-
 impl fmt::Display for Major {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}", self.0)
@@ -115,20 +106,6 @@ impl fmt::Display for Major {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn only_new_kernels_are_trusted_with_syncfs() {
-        for (release, is_trusted) in [
-            ("6.18.44", true),
-            ("5.8.0-rc1", true),
-            ("5.7.19-generic", false),
-            ("4.18.0-553.el8", false),
-            ("10.0", true),
-            ("unknown", false),
-        ] {
-            assert_eq!(syncfs_reports_errors(release), is_trusted, "{release}");
-        }
-    }
 
     #[test]
     fn major_version_is_parsed_from_every_format() {

@@ -30,7 +30,13 @@ pub async fn observe(postgres: &Postgres, guard: &GuardSupervisor) -> Observatio
             (ProcessSet::default(), Err(error))
         }
     };
-    let (status, refusal) = postgres.observe_process(process.map_err(Into::into)).await;
+    let (mut status, refusal) = postgres.observe_process(process.map_err(Into::into)).await;
+    // A primary that stops unasked is killed to speed up the failover. A shutdown by the guard is
+    // deliberate and bounded, so the member only keeps the lease and waits for the outcome.
+    if status == PostgresStatus::Stopping && is_shutting_down(guard).await {
+        let why = "clusterd-guard is shutting PostgreSQL down".to_owned();
+        status = PostgresStatus::Unknown { why };
+    }
     // A primary that refuses the daemon still serves its clients, and they have no alternative.
     // Readers do, so such a standby is taken out of load balancing.
     let answered = match status {
@@ -43,6 +49,11 @@ pub async fn observe(postgres: &Postgres, guard: &GuardSupervisor) -> Observatio
         set,
         answered_at: answered.then(now),
     }
+}
+
+async fn is_shutting_down(guard: &GuardSupervisor) -> bool {
+    let status = guard.fresh_status().await;
+    status.is_ok_and(|status| status.is_shutting_down)
 }
 
 /// Converts the guard's status to the model.

@@ -10,7 +10,7 @@ use super::{assert_generated, code_list, table};
 const GROUPS: [(&str, &str); 3] = [
     (
         "inspect commands",
-        "list overview topology status doctor explain history events bundle version",
+        "list overview topology status doctor explain history events logs bundle version",
     ),
     (
         "operate commands",

@@ -259,8 +259,7 @@ fn unpack_and_verify(
     remove(&into.join("recovery.signal"))?;
     write("standby.signal", b"")?;
     for volume in tablespace_dirs.values().map(PathBuf::as_path).chain([into]) {
-        let synced = File::open(volume).and_then(|dir| Ok(rustix::fs::syncfs(dir)?));
-        synced.map_err(Error::file("sync", volume))?;
+        crate::local::volume::sync(volume).map_err(Error::file("sync", volume))?;
     }
     Ok(is_verified)
 }

@@ -86,7 +86,7 @@ pub struct Guard {
     pub(crate) cached_scan: Option<CachedScan>,
     pub(crate) watchdog: Watchdog,
     pub(crate) server: Option<Server>,
-    shutdown_since: Option<u64>,
+    shutdown: Option<shutdown::Shutdown>,
     /// A set whose log collector may still be writing, and when it is killed regardless.
     draining: Option<(u64, u64)>,
     signals: SignalFd,
@@ -138,7 +138,7 @@ impl Guard {
             last_id: 0,
             watchdog,
             server: None,
-            shutdown_since: None,
+            shutdown: None,
             draining: None,
             signals,
             timer,
@@ -167,7 +167,7 @@ impl Guard {
             if self.poll_shutdown() {
                 return;
             }
-            let pause = match (&self.killing, self.shutdown_since) {
+            let pause = match (&self.killing, self.shutdown) {
                 // No process can run any more, so leave the CPU to the kernel's cleanup.
                 (Some(killing), _) if killing.is_reported => Some(KILL_STEP_PAUSE * 5),
                 (Some(_), _) => Some(KILL_STEP_PAUSE),

@@ -354,9 +354,9 @@ pub struct Hello {
     pub oom_protection: Granted,
     /// Timer slack of 1 ns.
     pub timer_slack: Granted,
-    /// A control group with `cgroup.kill`.
+    /// A control group for PostgreSQL's processes.
     pub cgroup: Granted,
-    /// The control group that holds the postmaster, for writing `cgroup.kill` if the guard is gone.
+    /// The control group that holds the postmaster, for killing it if the guard is gone.
     pub cgroup_path: Option<PathBuf>,
     /// The watchdog device. Before the first lease, `Yes` only means that it exists; `Arm` opens
     /// it.

@@ -42,6 +42,9 @@ pub struct Status {
     /// The PostgreSQL processes in the data directory (by device and inode) that the guard did not
     /// start.
     pub foreign: Vec<i32>,
+    /// Whether the guard is stopping PostgreSQL in order to exit. Older guards do not report this.
+    #[serde(default)]
+    pub is_shutting_down: bool,
 }
 
 /// The current process set.

@@ -38,6 +38,7 @@ impl Guard {
             last_kill: self.last_kill.clone(),
             tools: self.tools.status(),
             foreign,
+            is_shutting_down: self.is_shutting_down(),
         }
     }
 }

@@ -2,6 +2,8 @@
 //! with a timeout. Every process started here is killed by pid when the test ends.
 #![allow(dead_code, missing_docs)]
 
+pub mod old_kernel;
+
 use std::fs::{self, File};
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
 use std::path::{Path, PathBuf};
@@ -144,6 +146,18 @@ impl TestGuard {
         cgroup: &'static str,
         extra_args: &[&str],
     ) -> Self {
+        let command = Command::new(env!("CARGO_BIN_EXE_clusterd-guard"));
+        Self::start_as(command, scratch, data, cgroup, extra_args)
+    }
+
+    /// Starts the guard through `command`, which must execute it with the arguments added here.
+    pub fn start_as(
+        mut command: Command,
+        scratch: &Scratch,
+        data: &Path,
+        cgroup: &'static str,
+        extra_args: &[&str],
+    ) -> Self {
         let socket = scratch.path("guard.sock");
         let log = scratch.path("guard.log");
         let file = File::options()
@@ -151,7 +165,7 @@ impl TestGuard {
             .append(true)
             .open(&log)
             .expect("a log file");
-        let process = Command::new(env!("CARGO_BIN_EXE_clusterd-guard"))
+        let process = command
             .arg("--socket")
             .arg(&socket)
             .arg("--data-dir")

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
+use clusterd_guard::cgroup;
 use clusterd_guard::clock;
 use clusterd_guard::connection::GuardConnection;
 use clusterd_guard::links;
@@ -156,11 +157,7 @@ async fn try_hello(socket: &Path) -> Option<Hello> {
 pub fn kill_cgroup(group: &Path, limit: Duration) -> io::Result<bool> {
     let end = clock::boottime() + limit;
     loop {
-        let written = std::fs::OpenOptions::new()
-            .write(true)
-            .open(group.join("cgroup.kill"))
-            .and_then(|mut file| io::Write::write_all(&mut file, b"1"));
-        match written {
+        match cgroup::kill(group) {
             Ok(()) => {}
             Err(error) if error.kind() == io::ErrorKind::NotFound && !group.exists() => {
                 return Ok(true);

@@ -19,7 +19,7 @@ use super::conninfo::{self, PASSFILE};
 use crate::postgres::datadir::control_data::RecoveryParameters;
 use crate::postgres::datadir::state::AUTO_CONF;
 use crate::postgres::options::{ConfigInputs, FENCE, Gate};
-use crate::postgres::{Error, Postgres, durable_file, logging, version};
+use crate::postgres::{Error, Postgres, durable_file, logging};
 
 const CONFIG: &str = "postgresql.conf";
 pub(crate) const HBA: &str = "pg_hba.conf";
@@ -236,7 +236,9 @@ impl Postgres {
         // call avoids syncing file by file, which takes seconds with thousands of files.
         let release = rustix::system::uname();
         if self.major().has_recovery_init_sync_method()
-            && version::syncfs_reports_errors(&release.release().to_string_lossy())
+            && cluster_backup::local::volume::syncfs_reports_errors(
+                &release.release().to_string_lossy(),
+            )
         {
             all.insert("recovery_init_sync_method".to_owned(), "syncfs".to_owned());
         }

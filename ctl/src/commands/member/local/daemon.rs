@@ -19,7 +19,7 @@ use crate::client::config::{ClientConfig, Tls, read, read_token};
 use crate::exit::{CliError, ExitKind};
 
 // These defaults must match those of clusterd.
-const CONFIG: &str = "/etc/clusterd/clusterd.toml";
+pub(super) const CONFIG: &str = "/etc/clusterd/clusterd.toml";
 const STATE_DIR: &str = "/var/lib/clusterd";
 const LISTEN: &str = "0.0.0.0:8009";
 
@@ -39,14 +39,14 @@ pub(super) fn clients(global: &Global, config: Option<&Path>) -> Result<Vec<Clie
     let path = explicit_path.as_deref().unwrap_or(Path::new(CONFIG));
     let config = DaemonConfig::read(path);
     let state_dir = match &config {
-        Ok(config) => config.text(&["state_dir"]),
+        Ok(config) => config.state_dir(),
         Err(error) if path != Path::new(CONFIG) => {
             let text = format!("could not read {}: {error}", path.display());
             return Err(CliError::new(ExitKind::Usage, text));
         }
-        Err(_) => None,
+        Err(_) => Path::new(STATE_DIR),
     };
-    let socket = Path::new(state_dir.unwrap_or(STATE_DIR)).join("admin.sock");
+    let socket = state_dir.join("admin.sock");
     if UnixStream::connect(&socket).is_ok() {
         return Ok(vec![Client::on_socket(&socket)]);
     }
@@ -73,29 +73,66 @@ fn config_of_unit() -> Option<PathBuf> {
     Some(OsStr::from_bytes(path).into())
 }
 
+fn toml_files(directory: &Path) -> io::Result<Vec<PathBuf>> {
+    let entries = std::fs::read_dir(directory)?.map(|entry| Ok(entry?.path()));
+    let mut files: Vec<PathBuf> = entries.collect::<io::Result<_>>()?;
+    files.retain(|file| file.extension().is_some_and(|end| end == "toml"));
+    files.sort();
+    Ok(files)
+}
+
+/// The files in `FILE.d` that clusterd merges after `file`.
+fn drop_ins(file: &Path) -> io::Result<Vec<PathBuf>> {
+    let mut name = file.as_os_str().to_owned();
+    name.push(".d");
+    let directory = PathBuf::from(name);
+    if directory.symlink_metadata().is_err() {
+        return Ok(Vec::new());
+    }
+    let mut files = toml_files(&directory).map_err(|error| naming(&directory, &error))?;
+    files.retain(|path| {
+        let name = path.file_name().unwrap_or_default();
+        !name.as_bytes().starts_with(b".")
+    });
+    Ok(files)
+}
+
+fn naming(path: &Path, error: &io::Error) -> io::Error {
+    io::Error::new(error.kind(), format!("{}: {error}", path.display()))
+}
+
 /// The daemon's config files, in order. A later file overrides an earlier one.
-struct DaemonConfig(Vec<Value>);
+pub(super) struct DaemonConfig(Vec<Value>);
 
 impl DaemonConfig {
-    fn read(path: &Path) -> io::Result<Self> {
-        let mut files = vec![path.to_owned()];
-        if path.is_dir() {
-            let entries = std::fs::read_dir(path)?.map(|entry| Ok(entry?.path()));
-            files = entries.collect::<io::Result<_>>()?;
-            files.retain(|file| file.extension().is_some_and(|end| end == "toml"));
-            files.sort();
-        }
+    pub(super) fn read(path: &Path) -> io::Result<Self> {
+        let files = if path.is_dir() {
+            toml_files(path)?
+        } else {
+            [vec![path.to_owned()], drop_ins(path)?].concat()
+        };
         if files.is_empty() {
             return Err(io::Error::other("the directory contains no .toml file"));
         }
         let tables = files.iter().map(|file| {
-            let table = toml::from_str::<Table>(&std::fs::read_to_string(file)?);
+            let text = std::fs::read_to_string(file);
             // The full error quotes the line, which may contain a secret.
-            table
-                .map(Value::Table)
-                .map_err(|error| io::Error::other(error.message().to_owned()))
+            let parse_error = |error: toml::de::Error| io::Error::other(error.message().to_owned());
+            let table = text.and_then(|text| toml::from_str::<Table>(&text).map_err(parse_error));
+            table.map(Value::Table).map_err(|error| {
+                if file == path {
+                    error
+                } else {
+                    naming(file, &error)
+                }
+            })
         });
         tables.collect::<io::Result<_>>().map(Self)
+    }
+
+    /// The directory of the daemon's own state.
+    pub(super) fn state_dir(&self) -> &Path {
+        Path::new(self.text(&["state_dir"]).unwrap_or(STATE_DIR))
     }
 
     fn get(&self, keys: &[&str]) -> Option<&Value> {
@@ -103,7 +140,7 @@ impl DaemonConfig {
         files.find_map(|file| keys.iter().try_fold(file, |table, key| table.get(*key)))
     }
 
-    fn text(&self, keys: &[&str]) -> Option<&str> {
+    pub(super) fn text(&self, keys: &[&str]) -> Option<&str> {
         self.get(keys)?.as_str()
     }
 

@@ -1,6 +1,7 @@
 //! `local`: commands for the member on this host. Used by packages and the systemd units.
 
 mod daemon;
+pub mod logs;
 
 use std::time::Duration;
 
