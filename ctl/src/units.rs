@@ -11,10 +11,7 @@ use jiff::Timestamp;
 /// # Errors
 /// The message lists the accepted forms.
 pub fn parse_duration(text: &str) -> Result<Duration, units::InvalidQuantity> {
-    match text.parse::<u64>() {
-        Ok(seconds) => units::duration(&format!("{seconds}s")),
-        Err(_) => units::duration(text),
-    }
+    units::duration_or_seconds(text)
 }
 
 /// Formats a duration: `250 ms`, `2.7 s`, `12 min`, `3 h 5 min`, `2 d 4 h`.

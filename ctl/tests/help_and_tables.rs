@@ -1001,7 +1001,8 @@ fn settings_in_every_format() {
         "revision 7 is not available (retained revisions: 0, 42)"
     );
     let text = edit::text(&reply);
-    let read = edit::assignments(&text).expect("the displayed text parses");
+    let parse = |text: &str| settings::input::read(text).map(|input| input.assignments);
+    let read = parse(&text).expect("the displayed text parses");
     let of_member: Vec<&str> = read
         .iter()
         .filter(|assignment| assignment.member == "n3")
@@ -1009,9 +1010,9 @@ fn settings_in_every_format() {
         .collect();
     assert_eq!(of_member, ["nosync", "parameters.work_mem"]);
     assert_eq!(read.len(), reply.rows.len());
-    let as_shown = edit::assignments("key\tvalue\nparameters.search_path\ta=b\n").expect("tsv");
+    let as_shown = parse("key\tvalue\nparameters.search_path\ta=b\n").expect("tsv");
     assert_eq!(as_shown[0].value, "a=b");
-    let problems = edit::assignments("mode = sync\nnonsense\n").expect_err("line 2");
+    let problems = parse("mode = sync\nnonsense\n").expect_err("line 2");
     assert_eq!(problems, ["line 2: `nonsense` is not KEY = VALUE"]);
     let done = v1::ChangeSettingsReply {
         changes: vec!["mode sync -> async".to_owned()],

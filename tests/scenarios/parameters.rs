@@ -71,6 +71,15 @@ fn parameters_follow_the_settings_and_bad_ones_change_nothing() -> Result<()> {
         wait_shown(&cluster, member, "max_standby_streaming_delay", delay)?;
         wait_shown(&cluster, member, "checkpoint_timeout", timeout)?;
     }
+    // A file for PostgreSQL adds to the settings, and our own output changes nothing.
+    let file = cluster.folder.join("pasted").display().to_string();
+    std::fs::write(&file, "Search_Path = '\"$user\", app'\t# pasted\r\n")?;
+    cluster.ctl(&["settings", "apply", &file])?;
+    wait_shown(&cluster, primary, "search_path", "\"$user\", app")?;
+    ensure!(cluster.sql(primary, "SHOW work_mem")? == ["8MB"]);
+    std::fs::write(&file, cluster.ctl(&["settings", "show", "-o", "yaml"])?)?;
+    let output = cluster.ctl(&["settings", "apply", &file])?;
+    ensure!(output.contains("already have these values"), "{output}");
     let before = cluster.ctl(&["settings", "show", "-o", "tsv"])?;
     let output = refused(
         &cluster,
@@ -111,7 +120,7 @@ fn parameters_follow_the_settings_and_bad_ones_change_nothing() -> Result<()> {
     // Roll back all changes at once.
     let history = cluster.ctl(&["settings", "history", "-o", "json"])?;
     let history: Value = serde_json::from_str(&history)?;
-    ensure!(history.as_array().map(Vec::len) == Some(3), "{history}");
+    ensure!(history.as_array().map(Vec::len) == Some(4), "{history}");
     cluster.ctl(&["settings", "rollback", "0"])?;
     wait_shown(&cluster, standby, "work_mem", "4MB")?;
     wait_shown(&cluster, primary, "checkpoint_timeout", "5min")?;

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
+use cluster_core::model::units::InvalidQuantity;
 
 use crate::units::{now_unix_ms, parse_duration};
 
@@ -55,9 +56,12 @@ fn parse_since(text: &str) -> Result<u64, String> {
     if let Ok(time) = text.parse::<jiff::Timestamp>() {
         return Ok(u64::try_from(time.as_millisecond()).unwrap_or(0));
     }
-    let age = parse_duration(text).map_err(|_| {
-        "expected a time with a zone, such as 2026-11-21T10:00:00Z, or an age, such as 12h"
-            .to_owned()
+    let age = parse_duration(text).map_err(|error| match error {
+        InvalidQuantity::DurationBecause(..) => error.to_string(),
+        InvalidQuantity::Duration(_) | InvalidQuantity::Size(_) => {
+            "expected a time with a zone, such as 2026-11-21T10:00:00Z, or an age, such as 12h"
+                .to_owned()
+        }
     })?;
     let age_ms = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
     Ok(now_unix_ms().saturating_sub(age_ms))

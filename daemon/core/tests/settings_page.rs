@@ -28,8 +28,8 @@ where `off` is null.
 
 | Type | Examples |
 |---|---|
-| boolean | `true`, `on`, `yes`; `false`, `off`, `no` |
-| duration | `250ms`, `10s`, `5min`, `1h30m`, `7d`. Only `0` needs no unit. |
+| boolean | `true`, `on`, `yes`, `1`; `false`, `off`, `no`, `0`; in any letter case |
+| [duration](configuration.md#durations) | `250ms`, `10s`, `5min`, `1h30m`, `7d`. Only `0` needs no unit. |
 | size | `512kB`, `16MB`, `4GB`, in powers of 1024 |
 | schedule | `off`, `every 6h`, `daily 02:00`, `weekly sun 02:00` or cron's `30 2 * * mon-fri`, in UTC |
 ";

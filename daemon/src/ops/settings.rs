@@ -13,7 +13,7 @@ use cluster_core::model::cluster::check::lease_survives;
 use cluster_core::model::cluster::lease::{BootTime, Preset};
 use cluster_core::model::cluster::view::ClusterView;
 use cluster_core::model::replication::slots::PermanentSlot;
-use cluster_core::model::settings::{Mode, secrets};
+use cluster_core::model::settings::{Mode, key, literal, secrets};
 use cluster_core::model::{Assignment, ClusterState, Settings, SettingsChange};
 
 use super::handle::{ClusterHandle, new_request_id};
@@ -87,7 +87,7 @@ pub async fn plan(
 ) -> Result<SettingsPlan, Vec<String>> {
     let local_status = cluster.local_status();
     let before = &local_status.state.settings;
-    let update = &unmask(before, update)?;
+    let update = &resolve_echoes(before, update)?;
     let (mut change, mut problems) = parse_update(&local_status.state, update);
     let kept_slot = keep_pairing_slot(&local_status.state, &mut change);
     let next = change.applied_to(before);
@@ -164,8 +164,13 @@ pub fn without_secrets(state: &ClusterState) -> ClusterState {
     state
 }
 
-/// Replaces each masked value that a client has sent back with the key's current value.
-fn unmask(current: &Settings, update: &SettingsUpdate) -> Result<SettingsUpdate, Vec<String>> {
+/// Makes each value that a client has read and sent back stand for the key's current value. It may
+/// be masked, and a stored value that looks quoted must not lose its quotes.
+fn resolve_echoes(
+    current: &Settings,
+    update: &SettingsUpdate,
+) -> Result<SettingsUpdate, Vec<String>> {
+    let replaces = matches!(update, SettingsUpdate::Replace(_));
     let mut update = update.clone();
     let (SettingsUpdate::Assign(assignments) | SettingsUpdate::Replace(assignments)) = &mut update
     else {
@@ -173,19 +178,20 @@ fn unmask(current: &Settings, update: &SettingsUpdate) -> Result<SettingsUpdate,
     };
     let (rows, mut problems) = (current.rows(), Vec::new());
     for assignment in assignments {
-        let key = match &assignment.member {
-            Some(member) => format!("members.{member}.{}", assignment.key),
-            None => assignment.key.clone(),
-        };
-        if assignment.value.trim() != secrets::MASK || !secrets::is_maskable(&key) {
-            continue;
-        }
-        match rows.iter().find(|(name, _)| *name == key) {
-            Some((_, value)) => assignment.value.clone_from(value),
-            None => problems.push(format!(
+        let (name, key) = (key::canonical(&assignment.key), assignment.row_key());
+        let is_masked = secrets::is_maskable(&key)
+            && literal::read(&name, &assignment.value) == Ok(Some(secrets::MASK.to_owned()));
+        // In a partial update, an empty value removes even a parameter that is the empty string.
+        let is_echo = |value: &str| value == assignment.value && (replaces || !value.is_empty());
+        match rows.iter().find(|(row_key, _)| *row_key == key) {
+            Some((_, value)) if is_masked || is_echo(value) => {
+                assignment.value = literal::write(&name, value);
+            }
+            None if is_masked => problems.push(format!(
                 "{key}: {} stands for the current value, but the key is not set (give the real value)",
                 secrets::MASK
             )),
+            Some(_) | None => {}
         }
     }
     if problems.is_empty() {
@@ -299,9 +305,11 @@ fn check_raft_timers(local_status: &LocalStatus, now: BootTime, preset: Preset) 
 
 fn parse_update(state: &ClusterState, update: &SettingsUpdate) -> (SettingsChange, Vec<String>) {
     match update {
-        SettingsUpdate::Assign(assignments) => SettingsChange::read(assignments),
+        SettingsUpdate::Assign(assignments) => {
+            SettingsChange::read_against(assignments, &state.settings)
+        }
         SettingsUpdate::Replace(assignments) => {
-            let (change, problems) = SettingsChange::read(assignments);
+            let (change, problems) = SettingsChange::read_against(assignments, &state.settings);
             let whole = change.applied_to(&Settings::default());
             (SettingsChange::replace_all(whole), problems)
         }
@@ -473,4 +481,35 @@ fn count_sync_candidates(local_status: &LocalStatus, now: BootTime, next: &Setti
         .iter()
         .filter(|name| Some(*name) != holder && is_eligible(name))
         .count() as u64
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn values_that_are_sent_back_change_nothing() {
+        let mut state = ClusterState::default();
+        for (name, value) in [
+            ("app.key", "'hush' "),
+            ("application_name", "'quoted'"),
+            ("log_line_prefix", "%m # "),
+            ("search_path", ""),
+        ] {
+            let parameters = &mut state.settings.parameters;
+            parameters.insert(name.to_owned(), value.to_owned());
+        }
+        for shown in [state.settings.clone(), state.settings.without_secrets()] {
+            let assignments = shown.rows().into_iter().map(|(key, value)| Assignment {
+                key,
+                value,
+                member: None,
+            });
+            let update = SettingsUpdate::Replace(assignments.collect());
+            let update = resolve_echoes(&state.settings, &update).expect("every key is set");
+            let (change, problems) = parse_update(&state, &update);
+            assert_eq!(problems, Vec::<String>::new());
+            assert_eq!(change.applied_to(&state.settings), state.settings);
+        }
+    }
 }

@@ -1,12 +1,13 @@
 //! `settings edit` and `settings apply`: replaces all settings from an editor or a file. Omitted
-//! settings are reset to their defaults.
+//! settings are reset to their defaults, unless the file was written for PostgreSQL.
 
 use std::fmt::Write as _;
+use std::io::Read as _;
 use std::process::Command;
 
 use cluster_proto::v1;
 
-use super::Context;
+use super::{Context, input};
 use crate::cli::{ApplySettings, ChangeArgs};
 use crate::commands::request::requester;
 use crate::exit::{CliError, ExitKind};
@@ -33,15 +34,18 @@ pub async fn edit(context: &Context, change: &ChangeArgs) -> Result<(), CliError
         if after == before {
             return Err(CliError::new(ExitKind::Usage, "nothing was changed"));
         }
-        match replace(
-            context,
-            "settings edit",
-            change,
-            &after,
-            Some(reply.revision),
-        )
-        .await
-        {
+        let result = match request(change, &after) {
+            Ok(message) => {
+                let message = v1::ChangeSettingsRequest {
+                    replaces: true,
+                    expected_revision: Some(reply.revision),
+                    ..message
+                };
+                super::change(context, message, "settings edit").await
+            }
+            Err(error) => Err(error),
+        };
+        match result {
             Err(error) if error.kind == ExitKind::Refused => {
                 confirm::prompt(&format!("{}\nThe editor will be reopened.", error.message))?;
             }
@@ -56,36 +60,37 @@ pub async fn edit(context: &Context, change: &ChangeArgs) -> Result<(), CliError
 /// The file cannot be read, or the request is refused, reaches no member or times out.
 pub async fn apply(context: &Context, args: &ApplySettings) -> Result<(), CliError> {
     let read = if args.file.as_os_str() == "-" {
-        std::io::read_to_string(std::io::stdin())
+        let mut bytes = Vec::new();
+        let result = std::io::stdin().read_to_end(&mut bytes);
+        result.map(|_| bytes)
     } else {
-        std::fs::read_to_string(&args.file)
+        std::fs::read(&args.file)
     };
-    let text = read.map_err(|error| {
+    let read = read.map_err(|error| error.to_string());
+    let text = read.and_then(|bytes| input::decode(&bytes));
+    let text = text.map_err(|error| {
         let path = args.file.display();
         CliError::new(ExitKind::Usage, format!("could not read {path}: {error}"))
     })?;
-    replace(context, "settings apply", &args.change, &text, None).await
+    let message = request(&args.change, &text)?;
+    if !message.replaces {
+        eprintln!("The file has only PostgreSQL parameters; all other settings are kept.");
+    }
+    super::change(context, message, "settings apply").await
 }
 
-async fn replace(
-    context: &Context,
-    verb: &str,
-    change: &ChangeArgs,
-    text: &str,
-    expected_revision: Option<u64>,
-) -> Result<(), CliError> {
-    let read = assignments(text);
-    let assignments =
-        read.map_err(|problems| CliError::new(ExitKind::Refused, problems.join("\n")))?;
-    let message = v1::ChangeSettingsRequest {
-        assignments,
+/// The request for a file. The output of pgtune must not reset backups, slots or access rules.
+fn request(change: &ChangeArgs, text: &str) -> Result<v1::ChangeSettingsRequest, CliError> {
+    let input = input::read(text)
+        .map_err(|problems| CliError::new(ExitKind::Refused, problems.join("\n")))?;
+    Ok(v1::ChangeSettingsRequest {
+        assignments: input.assignments,
         by: requester(change.reason.as_deref()),
         dry_run: change.dry_run,
-        replaces: true,
-        expected_revision,
+        replaces: !input.is_for_postgres,
+        expected_revision: None,
         restore_revision: None,
-    };
-    super::change(context, message, verb).await
+    })
 }
 
 fn run_editor(path: &std::path::Path) -> Result<(), CliError> {
@@ -114,50 +119,132 @@ fn run_editor(path: &std::path::Path) -> Result<(), CliError> {
 /// Returns the document to edit.
 pub fn text(reply: &v1::SettingsReply) -> String {
     let mut text = format!(
-        "# Cluster settings, revision {}. One KEY = VALUE per line. Deleting a line resets \
-         the setting to\n# its default. List of keys: clusterctl settings set --help\n",
+        "# Cluster settings, revision {}. One KEY = VALUE per line, as in postgresql.conf.\n\
+         # Deleting a line resets the setting to its default.\n\
+         # List of keys: clusterctl settings set --help\n",
         reply.revision
     );
     for row in &reply.rows {
-        let _ = writeln!(text, "{} = {}", row.key, row.value);
+        let _ = writeln!(text, "{}", input::line(row));
     }
     text
 }
 
-/// Parses an edited document into assignments.
-///
-/// # Errors
-/// Returns one message for each malformed line.
-pub fn assignments(text: &str) -> Result<Vec<v1::Assignment>, Vec<String>> {
-    let (mut found, mut problems) = (Vec::new(), Vec::new());
-    for (number, line) in text.lines().enumerate() {
-        let line = line.trim();
-        if line.is_empty() || line.starts_with('#') {
-            continue;
-        }
-        // Skip the header row of `settings show -o tsv`.
-        if line == "key\tvalue" {
-            continue;
-        }
-        let parts = line.split_once('\t').or_else(|| line.split_once('='));
-        let Some((key, value)) = parts else {
-            problems.push(format!("line {}: `{line}` is not KEY = VALUE", number + 1));
-            continue;
+#[cfg(test)]
+mod tests {
+    use cluster_core::model::settings::table::SETTINGS;
+    use cluster_core::model::{Assignment, Settings, SettingsChange};
+
+    use super::*;
+    use crate::cli::Format;
+    use crate::output::Paint;
+    use crate::output::view::SettingsView;
+
+    fn applied(text: &str) -> Settings {
+        let input = input::read(text).expect(text);
+        assert!(!input.is_for_postgres);
+        let convert = |one: v1::Assignment| Assignment {
+            key: one.key,
+            value: one.value,
+            member: Some(one.member).filter(|name| !name.is_empty()),
         };
-        let (key, value) = (key.trim(), value.trim().to_owned());
-        let member_key = key
-            .strip_prefix("members.")
-            .and_then(|rest| rest.split_once('.'));
-        let (member, key) = member_key.unwrap_or(("", key));
-        found.push(v1::Assignment {
-            key: key.to_owned(),
-            value,
-            member: member.to_owned(),
-        });
+        let assignments: Vec<Assignment> = input.assignments.into_iter().map(convert).collect();
+        let (change, problems) = SettingsChange::read(&assignments);
+        assert_eq!(problems, Vec::<String>::new(), "{text}");
+        change.applied_to(&Settings::default())
     }
-    if problems.is_empty() {
-        Ok(found)
-    } else {
-        Err(problems)
+
+    /// What a member with these settings replies, for a cluster of the member `a`.
+    fn reply(settings: &Settings) -> v1::SettingsReply {
+        let rows = settings.rows();
+        let under = |prefix: &str| -> Vec<(String, String)> {
+            let strip = |(key, value): &(String, String)| {
+                Some((key.strip_prefix(prefix)?.to_owned(), value.clone()))
+            };
+            rows.iter().filter_map(strip).collect()
+        };
+        let own = settings.members.values().next().expect("a member");
+        let member = v1::MemberSettings {
+            nosync: own.nosync,
+            sync_priority: own.sync_priority,
+            nofailover: own.nofailover,
+            failover_priority: own.failover_priority,
+            noloadbalance: own.noloadbalance,
+            clonefrom: own.clonefrom,
+            parameters: own.parameters.clone().into_iter().collect(),
+            tags: own.tags.clone().into_iter().collect(),
+        };
+        let access = rows.iter().filter(|(key, _)| key.starts_with("hba."));
+        let encoded = v1::Settings {
+            zones: under("zones.").into_iter().collect(),
+            slots: under("slots.").into_iter().collect(),
+            parameters: under("parameters.").into_iter().collect(),
+            primary_parameters: under("primary.parameters.").into_iter().collect(),
+            standby_parameters: under("standby.parameters.").into_iter().collect(),
+            access: access.cloned().collect(),
+            members: [("a".to_owned(), member)].into(),
+            ..v1::Settings::default()
+        };
+        let row = |(key, value): (String, String)| v1::SettingsRow { key, value };
+        v1::SettingsReply {
+            settings: Some(encoded),
+            priorities: vec![v1::SyncPriority {
+                member: "a".to_owned(),
+                priority: 1,
+                is_set: true,
+            }],
+            rows: rows.into_iter().map(row).collect(),
+            ..v1::SettingsReply::default()
+        }
+    }
+
+    #[test]
+    fn every_output_format_is_read_back_unchanged() {
+        let settings = applied(
+            r#"mode = strict
+            rpo = 90s
+            scrub_rate = 2MB
+            maximum_lag_on_failover = 0
+            backup_schedule = 30 2 * * mon-fri
+            standby_cluster = db:5432 slot=dr
+            zones.a = 1
+            slots.cdc = logical app pgoutput
+            hba.10 = host "a b" all all reject # why
+            parameters.search_path = '"$user", public'
+            parameters.log_line_prefix = '%m # '
+            parameters.application_name = '''a'' \\ b'
+            parameters.app.key = ********
+            primary.parameters.jit = off
+            standby.parameters.temp_tablespaces = ''
+            members.a.nosync = off
+            members.a.sync_priority = 2
+            members.a.nofailover = off
+            members.a.failover_priority = 3
+            members.a.noloadbalance = on
+            members.a.clonefrom = on
+            members.a.nostream = on
+            members.a.apply_delay = 1h
+            members.a.tags.Rack no = '7 # top'"#,
+        );
+        let reply = reply(&settings);
+        assert_eq!(applied(&text(&reply)), settings);
+        let report = super::super::render(&SettingsView::from(&reply), Paint::plain());
+        for format in [Format::Json, Format::Yaml, Format::Tsv] {
+            let shown = report.text(format).expect("serializable");
+            assert_eq!(applied(&shown), settings, "{shown}");
+        }
+    }
+
+    #[test]
+    fn a_file_for_postgres_replaces_nothing_else() {
+        let change = ChangeArgs {
+            dry_run: false,
+            reason: None,
+        };
+        let replaces = |text: &str| request(&change, text).expect(text).replaces;
+        assert!(!replaces("work_mem = 8MB"));
+        for setting in SETTINGS {
+            assert!(replaces(&format!("work_mem = 8MB\n{} = 1", setting.key)));
+        }
     }
 }

@@ -1,6 +1,7 @@
 //! `settings`: shows and changes the cluster-wide settings.
 
 pub mod edit;
+pub mod input;
 pub mod revisions;
 
 use std::fmt::Write as _;
@@ -80,18 +81,24 @@ pub fn render(settings: &SettingsView, paint: Paint) -> Report {
 /// Parses the `KEY=VALUE` arguments.
 ///
 /// # Errors
-/// An argument is not of that form.
+/// An argument is malformed or ambiguous.
 pub fn assignments(args: &SetSettings) -> Result<Vec<v1::Assignment>, CliError> {
-    let mut found = Vec::new();
+    let mut found: Vec<v1::Assignment> = Vec::new();
     let mut errors = Vec::new();
     for text in &args.assignments {
-        match text.split_once('=') {
-            Some((key, value)) if !key.is_empty() => found.push(v1::Assignment {
-                key: key.to_owned(),
-                value: value.to_owned(),
-                member: args.member.clone().unwrap_or_default(),
-            }),
-            Some(_) | None => errors.push(format!("`{text}` is not KEY=VALUE")),
+        match input::read_argument(text) {
+            Ok(assignments) => found.extend(assignments),
+            Err(problems) => errors.extend(problems),
+        }
+    }
+    if let Some(member) = &args.member {
+        for assignment in &mut found {
+            if assignment.member.is_empty() {
+                assignment.member.clone_from(member);
+            } else if assignment.member != *member {
+                let other = &assignment.member;
+                errors.push(format!("members.{other} contradicts --member {member}"));
+            }
         }
     }
     if errors.is_empty() {
@@ -122,13 +129,15 @@ pub async fn change(
     message: v1::ChangeSettingsRequest,
     verb: &str,
 ) -> Result<(), CliError> {
-    if !message.dry_run && !context.global.yes {
+    let asks = !message.dry_run && !context.global.yes;
+    if asks || message.assignments.iter().any(is_quoted) {
         let dry_run_request = v1::ChangeSettingsRequest {
             dry_run: true,
             ..message.clone()
         };
         let preview = send(context, dry_run_request).await?;
-        if !preview.lowers.is_empty() {
+        check_quotes_are_removed(&message.assignments, &preview.changes)?;
+        if asks && !preview.lowers.is_empty() {
             let verb = format!("{verb} reduces safety and");
             confirm::require_terminal(false, &verb)?;
             confirm::prompt(&preview.lowers.join("\n"))?;
@@ -137,6 +146,33 @@ pub async fn change(
     let is_dry_run = message.dry_run;
     let reply = send(context, message).await?;
     context.write(&changed(&reply, is_dry_run))
+}
+
+fn is_quoted(assignment: &v1::Assignment) -> bool {
+    assignment.value.starts_with('\'')
+}
+
+/// Refuses the change if its preview shows that the member would store our quotes, as release 0.1.0
+/// does.
+fn check_quotes_are_removed(
+    assignments: &[v1::Assignment],
+    changes: &[String],
+) -> Result<(), CliError> {
+    for assignment in assignments.iter().filter(|one| is_quoted(one)) {
+        let (key, ending) = (&assignment.key, format!(" -> {}", assignment.value));
+        let is_stored = |change: &String| {
+            let changed = change.split(' ').next().unwrap_or_default();
+            changed.ends_with(key.as_str()) && change.ends_with(&ending)
+        };
+        if changes.iter().any(is_stored) {
+            let text = format!(
+                "{key}: this value needs quotes, which the member's version would store as part \
+                 of it (upgrade the member first)"
+            );
+            return Err(CliError::new(ExitKind::Refused, text));
+        }
+    }
+    Ok(())
 }
 
 async fn send(
@@ -178,4 +214,17 @@ pub fn changed(reply: &v1::ChangeSettingsReply, is_dry_run: bool) -> Report {
         "notes": reply.notes,
     });
     Report { human, data, rows }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_member_that_would_store_the_quotes_is_detected() {
+        let assignments = input::read_argument("search_path=''").expect("valid");
+        let check = |change: &str| check_quotes_are_removed(&assignments, &[change.to_owned()]);
+        assert!(check("parameters.search_path not set -> ").is_ok());
+        assert!(check("parameters.search_path not set -> ''").is_err());
+    }
 }

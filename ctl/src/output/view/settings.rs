@@ -30,12 +30,20 @@ impl From<&v1::SettingsReply> for SettingsView {
     fn from(reply: &v1::SettingsReply) -> Self {
         let settings = reply.settings.clone().unwrap_or_default();
         let overrides = |name: &str| settings.members.get(name).cloned().unwrap_or_default();
-        let members = reply.priorities.iter().map(|entry| SyncPriorityView {
-            member: entry.member.clone(),
-            priority: entry.priority,
-            nosync_set: overrides(&entry.member).nosync,
-            sync_priority_set: overrides(&entry.member).sync_priority,
-            parameters: overrides(&entry.member).parameters.into_iter().collect(),
+        let members = reply.priorities.iter().map(|entry| {
+            let own = overrides(&entry.member);
+            SyncPriorityView {
+                member: entry.member.clone(),
+                priority: entry.priority,
+                nosync_set: own.nosync,
+                sync_priority_set: own.sync_priority,
+                nofailover_set: own.nofailover,
+                failover_priority_set: own.failover_priority,
+                noloadbalance_set: own.noloadbalance,
+                clonefrom_set: own.clonefrom,
+                tags: own.tags.into_iter().collect(),
+                parameters: own.parameters.into_iter().collect(),
+            }
         });
         Self {
             members: members.collect(),
@@ -89,6 +97,16 @@ pub struct SyncPriorityView {
     pub priority: u32,
     pub nosync_set: Option<bool>,
     pub sync_priority_set: Option<u32>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub nofailover_set: Option<bool>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub failover_priority_set: Option<u32>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub noloadbalance_set: Option<bool>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub clonefrom_set: Option<bool>,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub tags: BTreeMap<String, String>,
     pub parameters: BTreeMap<String, String>,
 }
 

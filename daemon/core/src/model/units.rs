@@ -1,5 +1,5 @@
-//! Parses and formats values with units, such as `"250ms"` and `"16MB"`. As in PostgreSQL, a kB is
-//! 1024 bytes.
+//! Parses and formats durations, sizes and booleans, such as `"250ms"`, `"16MB"` and `"on"`. As in
+//! PostgreSQL, a kB is 1024 bytes.
 
 use std::time::Duration;
 
@@ -14,6 +14,9 @@ pub enum InvalidQuantity {
          \"1h\" or \"7d\")"
     )]
     Duration(String),
+    /// A duration that is refused for the reason in the second field.
+    #[error("invalid duration `{0}`: {1}")]
+    DurationBecause(String, &'static str),
     /// Not a size.
     #[error("invalid size `{0}` (expected a value such as \"512kB\", \"16MB\" or \"4GB\")")]
     Size(String),
@@ -29,21 +32,86 @@ fn split(text: &str) -> Option<(u64, &str)> {
     Some((digits.parse().ok()?, unit.trim()))
 }
 
-/// Parses a duration such as `"250ms"`, `"10s"`, `"5min"`, `"1h30m"` or `"7d"`, rounded up to whole
-/// milliseconds. A day is 24 hours. Only `"0"` needs no unit: a retention of `7` must not be taken
-/// for seven seconds.
+/// Parses a boolean as PostgreSQL does: `true`, `on`, `yes`, `1`, their opposites, or an
+/// unambiguous prefix, in any letter case.
+pub fn boolean(text: &str) -> Option<bool> {
+    let text = text.trim().to_ascii_lowercase();
+    let abbreviates = |words: [&str; 4]| words.iter().any(|word| word.starts_with(&text));
+    let is_true = abbreviates(["true", "on", "yes", "1"]);
+    let is_false = abbreviates(["false", "off", "no", "0"]);
+    (is_true != is_false).then_some(is_true)
+}
+
+const NO_UNIT: &str = "the number has no unit (add ms, s, min, h or d, as in \"10s\")";
+const CALENDAR_UNIT: &str = "months and years have no fixed length (use days, as in \"30d\")";
+const CAPITAL_M: &str = "M could mean minutes or months (write min, or use days)";
+const COMMA: &str =
+    "the comma could separate decimals or thousands (use a decimal point, or no separator)";
+const NEGATIVE: &str = "it must not be negative";
+
+/// Parses a duration such as `"250ms"`, `"10s"`, `"5 min"`, `"1h30m"`, `"1.5d"` or `"2 weeks"`,
+/// rounded up to whole milliseconds. A day is 24 hours. Only `"0"` needs no unit: a retention of
+/// `7` must not be taken for seven seconds.
 ///
 /// # Errors
 ///
-/// The text is invalid. The message shows the expected format.
+/// The text is invalid or ambiguous. The message names the cause or shows the expected format.
 pub fn duration(text: &str) -> Result<Duration, InvalidQuantity> {
-    postgres_duration(text)
-        .or_else(|| span(text))
-        .ok_or_else(|| InvalidQuantity::Duration(text.to_owned()))
+    if let Some(time) = postgres_duration(text) {
+        return Ok(time);
+    }
+    let refused = |cause| InvalidQuantity::DurationBecause(text.to_owned(), cause);
+    let trimmed = text.trim();
+    if let Some(cause) = ambiguity(trimmed) {
+        return Err(refused(cause));
+    }
+    let lower = trimmed.to_ascii_lowercase();
+    let time = match lower.parse::<Span>() {
+        Ok(span) if span.is_negative() => return Err(refused(NEGATIVE)),
+        Ok(span) if span.get_years() != 0 || span.get_months() != 0 => {
+            return Err(refused(CALENDAR_UNIT));
+        }
+        Ok(span) => exact(span),
+        Err(_) => real_duration(&lower),
+    };
+    time.ok_or_else(|| InvalidQuantity::Duration(text.to_owned()))
+}
+
+/// Parses a [`duration`] where a whole number without a unit means seconds: in the flags of
+/// `clusterctl`, and in Patroni's files and requests.
+///
+/// # Errors
+///
+/// See [`duration`].
+pub fn duration_or_seconds(text: &str) -> Result<Duration, InvalidQuantity> {
+    match text.trim().parse::<u64>() {
+        Ok(seconds) => duration(&format!("{seconds}s")),
+        Err(_) => duration(text),
+    }
+}
+
+/// Why the text has more than one plausible meaning as a duration.
+fn ambiguity(text: &str) -> Option<&'static str> {
+    let is_digit = |c: char| c.is_ascii_digit();
+    // `1,5h` has one meaning, and `clusterd-backup` 0.1.0 accepts it. `1,500ms` has two.
+    let is_grouped = |rest: &str| rest.chars().take_while(|c| is_digit(*c)).count() == 3;
+    let is_iso_8601 = text.trim_start_matches('+').starts_with(['P', 'p']);
+    let mut units = text.split(|c: char| !c.is_ascii_alphabetic());
+    if !text.contains(is_digit) {
+        None
+    } else if text.chars().all(|c| is_digit(c) || c == '.' || c == ',') {
+        Some(NO_UNIT)
+    } else if text.split(',').skip(1).any(is_grouped) {
+        Some(COMMA)
+    } else if !is_iso_8601 && units.any(|unit| unit == "M") {
+        Some(CAPITAL_M)
+    } else {
+        None
+    }
 }
 
 /// Parses the forms of [`duration`] that PostgreSQL and release 0.1.0 also accept: an integer and
-/// `ms`, `s`, `min` or `h`.
+/// `ms`, `s`, `min` or `h`. Decisions on stored settings use this, so it must not accept more.
 pub(crate) fn postgres_duration(text: &str) -> Option<Duration> {
     let (number, unit) = split(text)?;
     let factor = match unit {
@@ -57,8 +125,25 @@ pub(crate) fn postgres_duration(text: &str) -> Option<Duration> {
     number.checked_mul(factor).map(Duration::from_millis)
 }
 
-fn span(text: &str) -> Option<Duration> {
-    let span: Span = text.trim().parse().ok()?;
+/// Parses PostgreSQL's general form, a real number and one unit: `1.5d`, `.5s` or `1e3ms`.
+pub(crate) fn real_duration(text: &str) -> Option<Duration> {
+    let number = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
+    let unit_us = match &text[number.len()..] {
+        "us" => 1.0,
+        "ms" => 1e3,
+        "s" => 1e6,
+        "min" => 6e7,
+        "h" => 3.6e9,
+        "d" => 8.64e10,
+        _ => return None,
+    };
+    let us = (number.trim().parse::<f64>().ok()? * unit_us).round();
+    // An `f64` holds every integer in this range.
+    let is_exact = (0.0..9e15).contains(&us);
+    is_exact.then(|| Duration::from_millis((us as u64).div_ceil(1000)))
+}
+
+fn exact(span: Span) -> Option<Duration> {
     let exact = span.to_duration(SpanRelativeTo::days_are_24_hours()).ok()?;
     let nanoseconds = u128::try_from(exact.as_nanos()).ok()?;
     let ms = u64::try_from(nanoseconds.div_ceil(1_000_000)).ok()?;
@@ -139,6 +224,57 @@ mod tests {
             "9999999999999999h",
         ] {
             assert!(duration(bad).is_err(), "{bad}");
+        }
+    }
+
+    #[test]
+    fn accepts_the_spellings_of_postgres_and_of_every_released_parser() {
+        for (text, ms) in [
+            ("5m", 300_000),
+            ("5 MIN", 300_000),
+            ("2H", 7_200_000),
+            ("1.5d", 129_600_000),
+            (".5s", 500),
+            ("1e3ms", 1000),
+            ("1,5h", 5_400_000),
+            ("2 weeks", 1_209_600_000),
+            ("1 day, 100 minutes", 92_400_000),
+            ("01:30:00", 5_400_000),
+            ("PT5M", 300_000),
+        ] {
+            assert_eq!(duration(text), Ok(Duration::from_millis(ms)), "{text}");
+            assert_eq!(duration_or_seconds(text), duration(text), "{text}");
+        }
+        assert_eq!(duration_or_seconds("30"), Ok(Duration::from_secs(30)));
+    }
+
+    #[test]
+    fn a_refused_duration_names_the_cause() {
+        for (text, cause) in [
+            ("7", NO_UNIT),
+            ("1,5", NO_UNIT),
+            ("1,500ms", COMMA),
+            ("1 month", CALENDAR_UNIT),
+            ("1y", CALENDAR_UNIT),
+            ("P1M", CALENDAR_UNIT),
+            ("6M", CAPITAL_M),
+            ("-1s", NEGATIVE),
+        ] {
+            let expected = InvalidQuantity::DurationBecause(text.to_owned(), cause);
+            assert_eq!(duration(text), Err(expected));
+        }
+    }
+
+    #[test]
+    fn booleans_have_any_letter_case() {
+        for (texts, expected) in [
+            (["TRUE", "On", " yes", "1", "t", "Y"], Some(true)),
+            (["False", "OFF", "no", "0", "of", "N"], Some(false)),
+            (["", "o", "2", "10", "none", "quorum"], None),
+        ] {
+            for text in texts {
+                assert_eq!(boolean(text), expected, "{text}");
+            }
         }
     }
 

@@ -1,5 +1,6 @@
 //! Reads the fields of a JSON request body as Patroni does.
 
+use cluster_core::model::units;
 use serde_json::{Map, Value};
 
 /// Reads a string; an empty one counts as absent.
@@ -13,12 +14,7 @@ pub(super) fn text<'a>(body: &'a Map<String, Value>, key: &str) -> Option<&'a st
 pub(super) fn is_true(body: &Map<String, Value>, key: &str) -> bool {
     match body.get(key) {
         Some(Value::Bool(value)) => *value,
-        Some(Value::String(text)) => {
-            matches!(
-                text.to_ascii_lowercase().as_str(),
-                "true" | "on" | "yes" | "1"
-            )
-        }
+        Some(Value::String(text)) => units::boolean(text) == Some(true),
         Some(Value::Number(number)) => number.as_u64() == Some(1),
         _ => false,
     }

@@ -10,7 +10,7 @@ use cluster_core::change::command::ScheduleSpec;
 use cluster_core::model::operations::schedule::{
     Conditions, DueTime, Role, ScheduleSlot, ScheduledAction, version_number,
 };
-use cluster_core::model::{MemberKind, MemberName};
+use cluster_core::model::{MemberKind, MemberName, units};
 use serde_json::{Map, Value};
 
 use super::fields::is_true;
@@ -192,10 +192,10 @@ pub(in crate::api) fn conditions(
                 }
             }
             "timeout" => {
-                let number = value.as_u64().or_else(|| value.as_str()?.parse().ok());
-                let seconds = number.filter(|seconds| (1..=u64::from(u32::MAX)).contains(seconds));
-                match seconds {
-                    Some(seconds) => limit = Some(Duration::from_secs(seconds)),
+                let text = value.as_str().map_or(value.to_string(), str::to_owned);
+                let time = units::duration_or_seconds(&text).ok();
+                match time.filter(|time| (1..=u64::from(u32::MAX)).contains(&time.as_secs())) {
+                    Some(time) => limit = Some(time),
                     None => bad("Timeout should be a positive number of seconds".to_owned()),
                 }
             }

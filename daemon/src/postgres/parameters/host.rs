@@ -71,9 +71,7 @@ fn is_on(parameters: &Parameters, name: &str) -> bool {
 
 /// Whether PostgreSQL reads a Boolean value as true. It accepts any unambiguous prefix.
 pub(in crate::postgres) fn is_true(value: &str) -> bool {
-    let value = value.trim().to_ascii_lowercase();
-    let abbreviates = |word: &str| !value.is_empty() && word.starts_with(value.as_str());
-    value == "on" || value == "1" || abbreviates("true") || abbreviates("yes")
+    cluster_core::model::units::boolean(value) == Some(true)
 }
 
 #[cfg(test)]

@@ -1,13 +1,15 @@
 //! Parses the assignments of `clusterctl settings set` and `PATCH /config`, reporting all errors at
 //! once.
 
+use std::collections::BTreeMap;
 use std::fmt::Display;
 
 use super::access::AccessChange;
 use super::change::{ParameterChange, PerMember, SettingsChange};
-use super::parameters;
+use super::descriptor::Descriptor;
 use super::table::{self, cluster_keys, member_keys};
-use super::value::{BOOLEAN, COUNT};
+use super::value::{BOOLEAN, COUNT, InvalidValue};
+use super::{Settings, key, literal, parameters};
 use crate::model::ids::MemberName;
 use crate::model::replication::archive_only;
 use crate::model::replication::cascade;
@@ -20,7 +22,8 @@ use crate::model::units;
 pub struct Assignment {
     /// The key.
     pub key: String,
-    /// The value. An empty value removes the setting, where that is possible.
+    /// The value, which may be quoted (see [`literal`]). An empty value removes the setting, where
+    /// that is possible.
     pub value: String,
     /// The member that it applies to, or `None` for the cluster.
     pub member: Option<String>,
@@ -39,11 +42,31 @@ const TAGS: [&str; 9] = [
     archive_only::KEY,
 ];
 
+/// The endings of the names of PostgreSQL's own parameters that take a duration.
+const DURATION_ENDINGS: [&str; 10] = [
+    "_delay",
+    "_duration",
+    "_duration_sample",
+    "_duration_statement",
+    "_idle",
+    "_interval",
+    "_naptime",
+    "_timeout",
+    "checkpoint_warning",
+    "rotation_age",
+];
+
 impl Assignment {
-    /// The member and the key, with an alias resolved.
-    fn target(&self) -> (Option<&str>, &str) {
-        let key = table::find(&self.key).map_or(self.key.as_str(), |setting| setting.key);
-        (self.member.as_deref(), key)
+    /// The key as [`Settings::rows`] lists it, with the member and without an alias.
+    pub fn row_key(&self) -> String {
+        let key = key::canonical(&self.key);
+        match &self.member {
+            Some(member) if key == delayed::KEY => {
+                format!("members.{member}.parameters.{}", delayed::PARAMETER)
+            }
+            Some(member) => format!("members.{member}.{key}"),
+            None => table::find(&key).map_or(key, |setting| setting.key.to_owned()),
+        }
     }
 }
 
@@ -53,15 +76,34 @@ impl SettingsChange {
     /// If there are errors, the change must not be applied. It holds the valid assignments only so
     /// that the caller can find further problems.
     pub fn read(assignments: &[Assignment]) -> (SettingsChange, Vec<String>) {
+        SettingsChange::read_against(assignments, &Settings::default())
+    }
+
+    /// Like [`SettingsChange::read`], but a parameter may always keep its value in `current`, even
+    /// if only a config file could have set it.
+    pub fn read_against(
+        assignments: &[Assignment],
+        current: &Settings,
+    ) -> (SettingsChange, Vec<String>) {
+        let stored: BTreeMap<String, String> = current.rows().into_iter().collect();
         let mut reader = Reader::default();
-        for (index, assignment) in assignments.iter().enumerate() {
-            let is_twice = assignments[..index]
-                .iter()
-                .any(|before| before.target() == assignment.target());
-            if is_twice {
-                reader.problem(&assignment.key, "given twice (keep one)");
+        let mut given = BTreeMap::new();
+        for assignment in assignments {
+            let (key, row_key) = (key::canonical(&assignment.key), assignment.row_key());
+            let read = literal::read(&key, &assignment.value);
+            let Some(value) = reader.value_or_report(&key, read) else {
+                continue;
+            };
+            reader.is_unchanged = value.is_some() && stored.get(&row_key) == value.as_ref();
+            match given.insert(row_key, value.clone()) {
+                Some(earlier) if earlier == value => continue,
+                Some(_) => reader.problem(&key, "given twice with different values (keep one)"),
+                None => {}
             }
-            reader.take(assignment);
+            match &assignment.member {
+                Some(member) => reader.member_setting(member, &key, value.as_deref()),
+                None => reader.cluster_setting(&key, value.as_deref()),
+            }
         }
         if assignments.is_empty() {
             reader.problem(
@@ -77,6 +119,8 @@ impl SettingsChange {
 struct Reader {
     change: SettingsChange,
     problems: Vec<String>,
+    /// Whether the assignment being read repeats the stored value.
+    is_unchanged: bool,
 }
 
 impl Reader {
@@ -84,26 +128,21 @@ impl Reader {
         self.problems.push(format!("{key}: {text}"));
     }
 
-    fn take(&mut self, assignment: &Assignment) {
-        match &assignment.member {
-            Some(member) => self.member_setting(member, &assignment.key, assignment.value.trim()),
-            None => self.cluster_setting(&assignment.key, assignment.value.trim()),
-        }
-    }
-
-    fn cluster_setting(&mut self, key: &str, value: &str) {
+    fn cluster_setting(&mut self, key: &str, given: Option<&str>) {
         if let Some(setting) = table::find(key) {
-            if let Err(error) = setting.add_to(&mut self.change, value) {
+            let value = given.unwrap_or_default();
+            if let Err(error) = add_in_any_case(setting, value, &mut self.change) {
                 self.problem(key, error);
             }
         } else if TAGS.contains(&key) {
             self.problem(key, "is a per-member setting (add --member NAME)");
         } else {
-            self.prefixed_cluster_setting(key, value);
+            self.prefixed_cluster_setting(key, given);
         }
     }
 
-    fn prefixed_cluster_setting(&mut self, key: &str, value: &str) {
+    fn prefixed_cluster_setting(&mut self, key: &str, given: Option<&str>) {
+        let value = given.unwrap_or_default();
         if let Some(read) = AccessChange::read(key, value) {
             let read = self.value_or_report(key, read);
             return self.change.access.extend(read);
@@ -118,7 +157,7 @@ impl Reader {
         ];
         for (prefix, into) in parameters {
             if let Some(name) = key.strip_prefix(prefix) {
-                let problem = parameter(name, value, into);
+                let problem = parameter(name, given, self.is_unchanged, into);
                 return self
                     .problems
                     .extend(problem.map(|error| format!("{key}: {error}")));
@@ -154,7 +193,8 @@ impl Reader {
         }
     }
 
-    fn member_setting(&mut self, member: &str, key: &str, value: &str) {
+    fn member_setting(&mut self, member: &str, key: &str, given: Option<&str>) {
+        let value = given.unwrap_or_default();
         let name = match member.parse::<MemberName>() {
             Ok(name) => name,
             Err(error) => return self.problem("--member", error),
@@ -162,7 +202,7 @@ impl Reader {
         // The delay is passed to PostgreSQL, which does not accept every form that we do.
         if key == delayed::KEY && !value.is_empty() && units::postgres_duration(value).is_none() {
             if let Some(delay) = self.value_or_report(key, units::duration(value)) {
-                self.member_setting(member, key, &units::show_duration(delay));
+                self.member_setting(member, key, Some(&units::show_duration(delay)));
             }
             return;
         }
@@ -172,7 +212,7 @@ impl Reader {
         };
         if let Some(parameter_name) = parameter_name {
             let into = self.change.member_parameters.entry(name).or_default();
-            let problem = parameter(parameter_name, value, into);
+            let problem = parameter(parameter_name, given, self.is_unchanged, into);
             return self
                 .problems
                 .extend(problem.map(|error| format!("{key}: {error}")));
@@ -256,9 +296,34 @@ impl Reader {
     }
 }
 
+/// Adds a setting to the change. Keywords have any letter case, but units do not: `M` is not `m`.
+fn add_in_any_case(
+    setting: &Descriptor,
+    value: &str,
+    change: &mut SettingsChange,
+) -> Result<(), InvalidValue> {
+    let lower = value.to_ascii_lowercase();
+    setting.add_to(change, value).or_else(|error| {
+        if matches!(error, InvalidValue::Keyword(_)) || lower == "off" {
+            setting.add_to(change, &lower)
+        } else {
+            Err(error)
+        }
+    })
+}
+
 /// Adds a parameter to the change, or returns the error message if it is invalid.
-fn parameter(name: &str, value: &str, into: &mut ParameterChange) -> Option<String> {
-    let value = (!value.is_empty()).then(|| value.to_owned());
+fn parameter(
+    name: &str,
+    value: Option<&str>,
+    is_unchanged: bool,
+    into: &mut ParameterChange,
+) -> Option<String> {
+    if is_unchanged {
+        into.insert(name.to_owned(), value.map(str::to_owned));
+        return None;
+    }
+    let value = value.map(|value| respelled(name, value).unwrap_or_else(|| value.to_owned()));
     let checked_value = value.as_deref().unwrap_or("on");
     if let Some(error) = parameters::remote_problem(name, checked_value)
         // Removal is always allowed, except for managed parameters, which are never stored.
@@ -266,16 +331,29 @@ fn parameter(name: &str, value: &str, into: &mut ParameterChange) -> Option<Stri
     {
         return Some(error);
     }
-    into.insert(name.to_ascii_lowercase(), value);
+    into.insert(name.to_owned(), value);
     None
+}
+
+/// Another spelling of a parameter's value, if `apply` or PostgreSQL may not know the given one.
+fn respelled(name: &str, value: &str) -> Option<String> {
+    if name == "wal_level" {
+        return Some(value.to_ascii_lowercase());
+    }
+    if name == "synchronous_commit" {
+        return (units::boolean(value) == Some(true)).then(|| "on".to_owned());
+    }
+    let takes_duration =
+        !name.contains('.') && DURATION_ENDINGS.iter().any(|end| name.ends_with(end));
+    if !takes_duration || units::real_duration(value).is_some() {
+        return None;
+    }
+    units::duration(value).ok().map(units::show_duration)
 }
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeMap;
-
     use super::*;
-    use crate::model::Settings;
     use crate::model::settings::{MemberSettings, Mode};
 
     fn set(key: &str, value: &str, member: Option<&str>) -> Assignment {
@@ -302,9 +380,57 @@ mod tests {
                 SettingsChange::read(&both[..1]),
                 SettingsChange::read(&both[1..])
             );
-            let problems = SettingsChange::read(&both).1;
-            assert_eq!(problems, [format!("{key}: given twice (keep one)")]);
+            assert_eq!(
+                SettingsChange::read(&both),
+                SettingsChange::read(&both[1..])
+            );
+            let different = [set(alias, "0", None), set(key, value, None)];
+            let expected = format!("{key}: given twice with different values (keep one)");
+            assert_eq!(SettingsChange::read(&different).1, [expected]);
         }
+    }
+
+    #[test]
+    fn pasted_values_are_normalized_before_they_are_proposed() {
+        for (key, given, member, stored) in [
+            ("Mode", "'STRICT'", None, "strict"),
+            ("keep_standby_sessions", "ON", None, "true"),
+            ("backup_schedule", "OFF", None, "off"),
+            ("backup_schedule", "every 1 day", None, "every 24h"),
+            ("keep_window", "'2 weeks' # audit", None, "336h"),
+            ("parameters.Search_Path", "'a, b'", None, "a, b"),
+            ("parameters.search_path", "''", None, ""),
+            ("parameters.wal_level", "Logical", None, "logical"),
+            ("parameters.synchronous_commit", "True", None, "on"),
+            ("parameters.statement_timeout", "1h30m", None, "90min"),
+            ("parameters.statement_timeout", "1.5d", None, "1.5d"),
+            ("parameters.statement_timeout", "500", None, "500"),
+            ("parameters.application_name", "30m", None, "30m"),
+            ("nosync", "Yes", Some("a"), "true"),
+            ("apply_delay", "'30m'", Some("a"), "30min"),
+        ] {
+            let assignment = set(key, given, member);
+            let row = (assignment.row_key(), stored.to_owned());
+            let (change, problems) = SettingsChange::read(&[assignment]);
+            assert_eq!(problems, Vec::<String>::new());
+            let rows = change.applied_to(&Settings::default()).rows();
+            assert!(rows.contains(&row), "{row:?} in {rows:?}");
+        }
+    }
+
+    #[test]
+    fn a_parameter_from_a_config_file_may_be_repeated_but_not_changed() {
+        let mut current = Settings::default();
+        let library = ("shared_preload_libraries".to_owned(), "pgaudit".to_owned());
+        current.parameters.extend([library]);
+        let read = |value| {
+            let assignment = set("parameters.shared_preload_libraries", value, None);
+            SettingsChange::read_against(&[assignment], &current)
+        };
+        let (change, problems) = read("'pgaudit'");
+        assert_eq!(problems, Vec::<String>::new());
+        assert_eq!(change.applied_to(&Settings::default()), current);
+        assert!(read("other").1[0].contains("can execute code"));
     }
 
     #[test]

@@ -123,8 +123,8 @@ impl FromStr for Recurrence {
         let words: Vec<&str> = text.split_whitespace().collect();
         let found = match words.as_slice() {
             ["off"] => Some(Recurrence::Off),
-            ["every", length] => {
-                let period = units::duration(length)?;
+            ["every", length @ ..] if !length.is_empty() => {
+                let period = units::duration(&length.join(" "))?;
                 let period_ms = u64::try_from(period.as_millis()).unwrap_or(u64::MAX);
                 (MINUTE..=WEEK)
                     .contains(&period_ms)

@@ -36,7 +36,7 @@ const HARMLESS_NAMES: &[&str] = &[
 ];
 
 /// Extensions whose parameters are judged by name. Any other prefix may be an application's own.
-const KNOWN_EXTENSIONS: &[&str] = &[
+pub(super) const KNOWN_EXTENSIONS: &[&str] = &[
     "auth_delay",
     "auto_explain",
     "citus",

@@ -112,11 +112,10 @@ pub(super) const COUNT: Type<u32> = Type {
 pub(super) const BOOLEAN: Type<bool> = Type {
     name: "boolean",
     suffix: "",
-    parse: |text| match text {
-        "true" | "on" | "yes" => Ok(true),
-        "false" | "off" | "no" => Ok(false),
-        "" => Err(InvalidValue::EmptyBoolean),
-        other => Err(InvalidValue::Boolean(other.to_owned())),
+    parse: |text| match units::boolean(text) {
+        Some(flag) => Ok(flag),
+        None if text.is_empty() => Err(InvalidValue::EmptyBoolean),
+        None => Err(InvalidValue::Boolean(text.to_owned())),
     },
     value: |flag| Value::Boolean(*flag),
 };
