@@ -144,14 +144,13 @@ fn newer_package(folder: &Path) -> Result<PathBuf> {
 /// Waits until everything that `primary` has committed is in the repository.
 fn archive(primary: &Machine) -> Result<()> {
     let query = |sql: &str| primary.sh(&format!("cd /; sudo -u postgres psql -XAtc \"{sql}\""));
-    let segment = query("SELECT pg_walfile_name(pg_switch_wal())")?;
-    let sql = format!(
-        "SELECT last_archived_wal::name >= '{}' FROM pg_stat_archiver",
-        segment.trim()
-    );
-    wait_until("the WAL is archived", WAIT_TIMEOUT, || match query(&sql) {
-        Ok(answer) if answer.trim() == "t" => Ok(()),
-        other => Err(format!("{other:?}")),
+    query("SELECT pg_switch_wal()")?;
+    let waiting = "SELECT name FROM pg_ls_archive_statusdir() WHERE name LIKE '%.ready'";
+    wait_until("the WAL is archived", WAIT_TIMEOUT, || {
+        match query(waiting) {
+            Ok(names) if names.trim().is_empty() => Ok(()),
+            other => Err(format!("{other:?}")),
+        }
     })
 }
 
@@ -210,11 +209,11 @@ fn upgrade(control: &mut Control<'_>) -> Result<()> {
         "{output}"
     );
     for name in &control.members {
-        let version = machines.get(name)?.sh(
-            "pid=$(systemctl show -p MainPID --value clusterd)
+        let version = machines
+            .get(name)?
+            .sh("pid=$(systemctl show -p MainPID --value clusterd)
              test \"$(readlink /proc/$pid/exe)\" = /usr/bin/clusterd
-             dpkg-query -W -f '${Version}' matriarch",
-        )?;
+             dpkg-query -W -f '${Version}' matriarch")?;
         assert_eq!(version, NEWER_VERSION, "{name}");
     }
     Ok(())
@@ -273,8 +272,8 @@ fn ansible_builds_extends_upgrades_and_rebuilds_a_cluster() -> Result<()> {
     machines.add("cold2")?;
     machines.add(WITNESS)?;
     control.members = vec![WITNESS, "cold1", "cold2"];
+    control.variables["matriarch_app_password"] = json!(password.trim());
     control.play("rebuild.yml")?;
-    let password = cold1.sh("cat /etc/clusterd/app-password")?;
     control.insert(&password, 4)?;
     let rows = control.sql(&password, "SELECT array_agg(id ORDER BY id) FROM kept")?;
     assert_eq!(rows, "{1,2,3,4}");

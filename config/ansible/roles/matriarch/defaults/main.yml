@@ -19,6 +19,8 @@ matriarch_cluster: main
 matriarch_preset: lan
 # Client networks. Empty: the subnet of the first host.
 matriarch_allow: []
+# The password of the role app. Empty: generated.
+matriarch_app_password: ""
 
 # The [backup] table of clusterd.toml. Empty: no backups.
 matriarch_backup: {}

@@ -24,6 +24,15 @@
       To restore those backups, use rebuild.yml.
     quiet: true
 
+# `init` generates only the secrets that are missing.
+- name: Provide the application's password
+  ansible.builtin.copy:
+    content: "{{ matriarch_app_password }}"
+    dest: /etc/clusterd/app-password
+    mode: "0600"
+  no_log: true
+  when: matriarch_app_password | string | length > 0 and not matriarch_host.configured
+
 # The output contains a join string.
 - name: Run clusterctl init
   ansible.builtin.command:
