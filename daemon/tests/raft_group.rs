@@ -97,6 +97,7 @@ struct Group {
     times: LeaseTimes,
     data_dirs: BTreeMap<String, DataDir>,
     snapshot_every: u64,
+    join_only: bool,
     _folder: TempDir,
 }
 
@@ -135,6 +136,7 @@ impl Group {
             times: Preset::Wan.times(),
             data_dirs: BTreeMap::new(),
             snapshot_every: 500,
+            join_only: false,
             _folder: folder,
         }
     }
@@ -194,6 +196,7 @@ impl Group {
             member: host.name.clone(),
             members,
             accept_no_failover: false,
+            join_only: self.join_only,
             data_dir: self
                 .data_dirs
                 .get(host.name.as_str())
@@ -823,6 +826,60 @@ async fn two_members_without_witness_are_refused() {
         .unwrap();
     let refused = starting.await.unwrap().err().expect("refused").to_string();
     assert!(refused.contains("--accept-no-failover"), "{refused}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn group_grows_from_one_member_and_is_never_formed_again() {
+    let mut group = Group::of(3).await;
+    let list = group.list();
+    group.launch_with(0, list[..1].to_vec()).await;
+    group.started(0).await;
+    group.commit_among(&[0]).await;
+    let store = group.store(0).clone();
+    let vote = store.confirm_leadership().await.unwrap();
+    group.join_only = true;
+    for (index, node) in [(1, 101), (2, 102)] {
+        group.launch_with(index, list[..=index].to_vec()).await;
+        let ListedMember { name, address, .. } = &list[index];
+        wait_until("the leader sees the join request", || {
+            let joiners = store.joiners();
+            let has_asked = joiners.iter().any(|joiner| joiner.name == *name);
+            has_asked.then_some(()).ok_or("no request")
+        })
+        .await;
+        // A node that receives no entries must not become a voter, however short the log is.
+        group.cuts.cut_both(1, node);
+        let briefly = Duration::from_millis(500);
+        let admitted = store.admit_node(name, address, None, NodeId(node), briefly);
+        assert!(admitted.await.is_err());
+        assert_eq!(store.voters().len(), index);
+        group.cuts.heal();
+        let admitted = store.admit_node(name, address, None, NodeId(node), LIMIT);
+        admitted.await.unwrap();
+        group.started(index).await;
+        assert_eq!(store.voters().len(), index + 1);
+        assert_eq!(store.confirm_leadership().await.unwrap(), vote);
+    }
+    drop(store);
+
+    group.stop(0).await;
+    group.launch_with(0, list[..1].to_vec()).await;
+    group.started(0).await;
+    group.commit_among(&[0, 1, 2]).await;
+    assert_eq!(group.store(0).voters().len(), 3);
+
+    group.stop(0).await;
+    std::fs::remove_dir_all(&group.hosts[0].folder).unwrap();
+    group.launch_with(0, list[..1].to_vec()).await;
+    let status = group.hosts[0].running.as_ref().unwrap().inbox.status();
+    wait_until("the wiped founder waits", || {
+        let now = status.borrow().clone();
+        match &now {
+            GroupStatus::Waiting(why) if why.contains("join_only") => Ok(()),
+            _ => Err(now),
+        }
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

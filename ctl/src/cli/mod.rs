@@ -3,8 +3,11 @@
 pub mod access;
 pub mod audit;
 pub mod completions;
+pub mod demo;
 pub mod dr_report;
 pub mod drill;
+pub mod install;
+pub mod join;
 pub mod logs;
 pub mod manual;
 pub mod recover;
@@ -162,6 +165,12 @@ pub enum Command {
     Maintenance(Maintenance),
     /// Show and change cluster-wide settings: durability mode, zones, timing, parameters
     Settings(Settings),
+    /// Create a cluster on this host, or adopt its PostgreSQL server, and print a join string
+    Init(install::Init),
+    /// Make this host a member of the cluster that a join string names
+    Join(join::Join),
+    /// Print a join string, with which new hosts can join for a limited time
+    Invite(join::Invite),
     /// List, add, remove and replace members
     Members(Members),
     /// Create, list and revoke named tokens, each with a role
@@ -198,8 +207,8 @@ pub enum Command {
     Completions(completions::Completions),
     /// Show the versions of clusterctl and of every member
     Version,
-    /// Show how to run a demo cluster on this machine
-    Demo,
+    /// Run a temporary three-member cluster on this machine and measure a failover
+    Demo(demo::Demo),
 }
 
 /// The `--watch` option of read-only commands.
@@ -245,7 +254,7 @@ pub struct List {
 /// Arguments of `import-patroni`.
 #[derive(Clone, Debug, Args)]
 pub struct ImportPatroni {
-    /// Read this member's Patroni configuration file
+    /// Read this member's Patroni configuration file or directory
     #[arg(value_name = "PATRONI.YML")]
     pub file: PathBuf,
     /// List all members of the new cluster, comma-separated:

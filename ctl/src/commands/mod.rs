@@ -5,10 +5,12 @@ pub mod audit;
 pub mod backup;
 pub mod cluster;
 pub mod completions;
+pub mod demo;
 pub mod drill;
 pub mod handoff;
 pub mod import_patroni;
 pub mod inspect;
+pub mod install;
 pub mod member;
 pub mod recover;
 pub mod request;
@@ -89,8 +91,8 @@ impl Context {
 /// # Errors
 /// The command fails. The error determines the exit code.
 pub async fn run(arguments: Arguments) -> Result<(), CliError> {
-    if let Command::Demo = arguments.command {
-        return inspect::info::demo().write(arguments.global.output);
+    if let Command::Demo(args) = &arguments.command {
+        return Box::pin(demo::run(args, arguments.global.output)).await;
     }
     if let Command::Completions(args) = &arguments.command {
         return completions::run(args);
@@ -100,6 +102,12 @@ pub async fn run(arguments: Arguments) -> Result<(), CliError> {
     }
     if let Command::Logs(args) = &arguments.command {
         return member::local::logs::run(args, arguments.global.output).await;
+    }
+    if let Command::Init(args) = &arguments.command {
+        return Box::pin(install::init::run(&arguments.global, args)).await;
+    }
+    if let Command::Join(args) = &arguments.command {
+        return Box::pin(install::join::run(&arguments.global, args)).await;
     }
     if let Command::Local(local) = &arguments.command {
         return member::local::run(&arguments.global, local).await;
@@ -223,6 +231,8 @@ pub async fn run(arguments: Arguments) -> Result<(), CliError> {
                 })
                 .await
         }
+        Command::Invite(args) => Box::pin(install::invite::run(&context, &args)).await,
+        Command::Init(_) | Command::Join(_) => Ok(()),
         Command::Wait(args) => cluster::wait::run(&context, &args).await,
         Command::Dsn(args) => inspect::info::dsn(&context, args).await,
         Command::Query(args) => inspect::query::run(&context, &args).await,
@@ -230,6 +240,6 @@ pub async fn run(arguments: Arguments) -> Result<(), CliError> {
         Command::Completions(_) => Ok(()),
         Command::Bundle(args) => inspect::bundle::run(&context, &args).await,
         Command::Logs(_) => Ok(()),
-        Command::Local(_) | Command::ImportPatroni(_) | Command::Demo => Ok(()),
+        Command::Local(_) | Command::ImportPatroni(_) | Command::Demo(_) => Ok(()),
     }
 }

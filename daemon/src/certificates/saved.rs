@@ -92,7 +92,11 @@ impl Saved {
                 TlsMode::Prefer => BuiltInMode::Prefer,
                 TlsMode::Require => BuiltInMode::Require,
             },
-            server: server.map(|server| (server.certificate.clone(), server.key.clone())),
+            // `clusterctl join` knows only the CA's hash, and finds the CA in this chain.
+            server: server.map(|server| {
+                let chain = format!("{}{}", server.certificate, self.bundle);
+                (chain, server.key.clone())
+            }),
             trusted_pem: self.bundle.clone(),
         }
     }

@@ -31,6 +31,8 @@ pub struct ConfigFile {
     pub raft_preset: Option<String>,
     /// Allows a cluster with only two voters, which cannot fail over.
     pub accept_no_failover: bool,
+    /// With an empty Raft store, waits to be admitted instead of forming a cluster.
+    pub join_only: bool,
     /// Listen addresses.
     pub listen: ListenTable,
     /// The addresses at which others reach this member.
@@ -308,6 +310,7 @@ impl Default for ConfigFile {
             preset: "lan".to_owned(),
             raft_preset: None,
             accept_no_failover: false,
+            join_only: false,
             listen: ListenTable::default(),
             advertise: AdvertiseTable::default(),
             security: SecurityTable::default(),

@@ -61,6 +61,8 @@ pub struct SecurityTable {
     pub plain_http_probes: bool,
     /// Uses TLS between members from the first start, and enables the built-in CA.
     pub builtin_tls: bool,
+    /// Gives the shared secrets to a host that runs `clusterctl join`.
+    pub allow_join: bool,
     /// Requires gRPC clients to present a certificate signed by `tls_ca`.
     pub client_auth: bool,
     /// Which HTTP requests require such a certificate: `none`, `writes` or `all`.
@@ -90,6 +92,7 @@ impl Default for SecurityTable {
             tls_mode: "require".to_owned(),
             plain_http_probes: false,
             builtin_tls: false,
+            allow_join: false,
             client_auth: false,
             http_client_auth: "none".to_owned(),
             write_allowlist: Vec::new(),

@@ -3,7 +3,7 @@
 //! They are not readiness checks: a cluster with weak settings still fails over. Any caller who may
 //! read the status sees them, so they name no token or user.
 
-use cluster_core::model::security::access::{AccessState, Binding};
+use cluster_core::model::security::access::{AccessState, Binding, is_join_token};
 use cluster_core::model::{ClusterState, EventKind};
 use cluster_proto::v1;
 
@@ -147,8 +147,11 @@ fn removed_member(state: &ClusterState, now_ms: u64) -> Option<v1::Advisory> {
     })
 }
 
+/// The operators' credentials. The token of a join string is meant to expire soon.
 fn bindings(access: &AccessState) -> impl Iterator<Item = &Binding> {
-    let tokens = access.tokens.values().map(|token| &token.binding);
+    let tokens = access.tokens.iter();
+    let tokens = tokens.filter(|(name, _)| !is_join_token(name));
+    let tokens = tokens.map(|(_, token)| &token.binding);
     let issued = access.issued.values().map(|issued| &issued.binding);
     tokens.chain(access.common_names.values()).chain(issued)
 }
@@ -213,6 +216,25 @@ mod tests {
         let names: Vec<&str> = found.iter().map(|found| found.name.as_str()).collect();
         // Without a standby there is no replication to verify.
         assert_eq!(names, ["shared-admin-token", "alternate-cluster-secret"]);
+    }
+
+    #[test]
+    fn a_join_token_is_not_reported_as_expiring() {
+        use cluster_core::model::security::access::{NamedToken, Role};
+        let token = NamedToken {
+            sha256: String::new(),
+            binding: Binding {
+                role: Role::Admin,
+                created_unix_ms: 0,
+                expires_unix_ms: Some(DAY_MS),
+                by: String::new(),
+            },
+        };
+        let mut access = AccessState::default();
+        for (name, is_reported) in [("join-00c0ffee", false), ("join-tests", true)] {
+            access.tokens.insert(name.to_owned(), token.clone());
+            assert_eq!(credentials(&access, 0).is_some(), is_reported, "{name}");
+        }
     }
 
     #[test]

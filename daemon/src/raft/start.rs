@@ -60,6 +60,8 @@ pub struct RaftOptions {
     pub members: Vec<ListedMember>,
     /// Allow two voters without a witness.
     pub accept_no_failover: bool,
+    /// Never form a group: `members` only lists whom to ask for admission.
+    pub join_only: bool,
     /// The state of the data directory.
     pub data_dir: DataDir,
     /// The TLS configuration for peer connections.
@@ -104,7 +106,7 @@ pub async fn start(options: RaftOptions, inbox: Inbox) -> Result<ClusterStore, S
     let list = MemberList::new(
         &options.member,
         options.members.clone(),
-        options.accept_no_failover,
+        options.accept_no_failover || options.join_only,
     )?;
     let failure = Failure::new(Arc::clone(&options.on_failure));
     let (log, machine) = open(&options, &failure).await?;
@@ -124,7 +126,7 @@ pub async fn start(options: RaftOptions, inbox: Inbox) -> Result<ClusterStore, S
         own: options.member.to_string(),
         secret: inbox.secret().clone(),
     };
-    let identity = formation::find_identity(&join_handler, &join_client).await;
+    let identity = formation::find_identity(&join_handler, &join_client, options.join_only).await;
     let of_cluster = times_in_force(&options, &log, &machine);
     let faster = options
         .raft_preset

@@ -210,8 +210,7 @@ impl ClusterStore {
         if voters.contains(&new.0) && !voters.contains(&old.0) {
             return Ok(());
         }
-        self.change_with_timeout(limit, self.shared.raft.add_learner(new.0, node, true))
-            .await?;
+        self.add_learner(new, node, limit).await?;
         voters.remove(&old.0);
         voters.insert(new.0);
         self.change_with_timeout(limit, self.shared.raft.change_membership(voters, false))
@@ -229,11 +228,41 @@ impl ClusterStore {
         node: PeerNode,
         limit: Duration,
     ) -> Result<(), MembershipError> {
-        self.change_with_timeout(limit, self.shared.raft.add_learner(new.0, node, true))
-            .await?;
+        self.add_learner(new, node, limit).await?;
         let added = ChangeMembers::AddVoterIds(BTreeSet::from([new.0]));
         self.change_with_timeout(limit, self.shared.raft.change_membership(added, false))
             .await
+    }
+
+    /// Adds a learner and waits until it has stored the entry that added it.
+    ///
+    /// While the log is short, openraft treats a learner that has never answered as caught up. As
+    /// the second voter, it would cost the leader its quorum and the primary its lease.
+    async fn add_learner(
+        &self,
+        new: NodeId,
+        node: PeerNode,
+        limit: Duration,
+    ) -> Result<(), MembershipError> {
+        let raft = &self.shared.raft;
+        self.change_with_timeout(limit, raft.add_learner(new.0, node, true))
+            .await?;
+        let added = *raft.metrics().borrow().membership_config.log_id();
+        let wait = raft.wait(Some(limit));
+        let stored = wait.metrics(
+            |metrics| {
+                // A former leader has no progress, and its next change is refused.
+                let progress = metrics.replication.as_ref();
+                progress.is_none_or(|matched| matched.get(&new.0).is_some_and(|at| *at >= added))
+            },
+            "the learner has stored its membership entry",
+        );
+        match Box::pin(stored).await {
+            Ok(_) => Ok(()),
+            Err(_) => Err(MembershipError::Refused(format!(
+                "node {new} does not replicate the log"
+            ))),
+        }
     }
 
     /// Removes `old` from the group, whether it is a voter or a learner.

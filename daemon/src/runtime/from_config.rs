@@ -172,6 +172,7 @@ pub(super) fn raft_options(config: &Config, data_dir: DataDir, tls: &Tls) -> Raf
             })
             .collect(),
         accept_no_failover: config.accept_no_failover,
+        join_only: config.join_only,
         data_dir,
         tls: Some(tls.client()),
         times: config.settings.times(),

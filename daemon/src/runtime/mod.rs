@@ -3,6 +3,7 @@
 //! The startup order is disk, listeners, Raft, PostgreSQL, control loops. Shutdown runs in reverse
 //! and leaves PostgreSQL running.
 
+mod client_file;
 pub mod deferred;
 pub mod forget;
 mod from_config;
@@ -164,6 +165,7 @@ pub async fn run(inputs: Inputs, io_runtime: Handle) -> anyhow::Result<()> {
                 .map(|token| AdminToken::new(token.expose())),
             require_viewer: config.security.require_viewer,
             write_allowlist: config.security.write_allowlist.clone(),
+            enrollment: crate::ops::enrollment::Enrollment::from_config(&config),
         },
         secret: secret.clone(),
     };

@@ -2,6 +2,8 @@
 //!
 //! The expectations are written from the security guide, independently of the permission table.
 
+mod enrollment;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -74,7 +76,7 @@ const EXPECTED: &[(&str, &str)] = &[
          Access/CreateToken Access/RevokeToken Access/BindCertificate Access/UnbindCertificate \
          Access/ListCredentials Certificates/SetTlsMode Certificates/IssueCertificate \
          Certificates/RotateAuthority SiteRoles/DemoteSite Sites/DescribeSite Sites/PairSite \
-         Sites/UnpairSite PATCH:/config PUT:/config",
+         Sites/UnpairSite Enrollment/Enroll PATCH:/config PUT:/config",
     ),
 ];
 

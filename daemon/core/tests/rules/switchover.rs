@@ -94,6 +94,18 @@ fn new_leader_delays_requested_failover_until_target_reports() {
         if matches!(*command, Command::Step { .. })));
 }
 
+#[test]
+fn raft_leadership_stays_on_the_primary_with_two_voters() {
+    let verdict = Fixture::new().with_view(&[0, 1].map(NodeId), |view| {
+        placement(&ClusterView {
+            me: NodeId(0),
+            leading_for: Duration::from_secs(100),
+            ..view.clone()
+        })
+    });
+    assert_eq!(verdict, Verdict::Pass);
+}
+
 /// Each leader restarts the step timers, so frequent leader changes would prevent a timeout.
 #[test]
 fn raft_leadership_does_not_move_during_switchover() {

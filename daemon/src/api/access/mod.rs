@@ -22,6 +22,8 @@ pub struct Policy {
     pub require_viewer: bool,
     /// The networks from which changes and sensitive reads are allowed; empty allows all.
     pub write_allowlist: Vec<IpNet>,
+    /// What a joining host receives; `None` if this member does not let hosts join.
+    pub enrollment: Option<crate::ops::enrollment::Enrollment>,
 }
 
 /// The API that a listener serves.

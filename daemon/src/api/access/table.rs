@@ -108,7 +108,9 @@ pub(super) fn rpc(path: &str) -> Rule {
         | ("Certificates", "SetTlsMode" | "IssueCertificate" | "RotateAuthority")
         | ("SiteRoles", "DemoteSite")
         | ("Sites", "PairSite" | "UnpairSite") => ADMINISTER,
-        ("Access", "ListCredentials") | ("Sites", "DescribeSite") => Rule::SensitiveRead(&[]),
+        ("Access", "ListCredentials") | ("Enrollment", "Enroll") | ("Sites", "DescribeSite") => {
+            Rule::SensitiveRead(&[])
+        }
 
         _ => Rule::Unsupported,
     }

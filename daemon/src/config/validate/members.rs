@@ -84,7 +84,7 @@ impl Validator<'_> {
                 "all members are witnesses (at least one needs kind = \"database\")",
             );
         }
-        if members.len() == 2 && !file.accept_no_failover {
+        if members.len() == 2 && !file.accept_no_failover && !file.join_only {
             self.problem(
                 "members",
                 "with two voters, losing either one stops all writes and failover is not \

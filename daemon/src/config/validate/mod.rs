@@ -93,6 +93,7 @@ pub fn check(mut file: ConfigFile, environment: Environment<'_>) -> Result<Confi
         state_dir: file.state_dir.clone(),
         members,
         accept_no_failover: file.accept_no_failover,
+        join_only: file.join_only,
         raft_preset,
         listen,
         http_headers,

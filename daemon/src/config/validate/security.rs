@@ -125,6 +125,7 @@ impl Validator<'_> {
             admin_token,
             tls: self.tls(table, tls_key_password.as_ref()),
             builtin_tls: table.builtin_tls,
+            allow_join: table.allow_join,
             tls_key_password,
             alternate_admin_token: alternate_token,
             require_viewer: table.require_viewer,

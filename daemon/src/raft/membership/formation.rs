@@ -198,7 +198,11 @@ enum ProbeOutcome {
 }
 
 /// Waits, without a timeout, until this member has an identity.
-pub(crate) async fn find_identity(handler: &JoinHandler, join_client: &JoinClient) -> Identity {
+pub(crate) async fn find_identity(
+    handler: &JoinHandler,
+    join_client: &JoinClient,
+    join_only: bool,
+) -> Identity {
     let state = &*handler.shared;
     let mut last_logged = String::new();
     loop {
@@ -211,7 +215,7 @@ pub(crate) async fn find_identity(handler: &JoinHandler, join_client: &JoinClien
                 .send_replace(GroupStatus::Member(identity.clone()));
             return identity;
         }
-        let waiting = probe_all(state, join_client).await;
+        let waiting = probe_all(state, join_client, join_only).await;
         if let Some(cause) = waiting
             && state.store.identity().is_none()
         {
@@ -229,7 +233,7 @@ pub(crate) async fn find_identity(handler: &JoinHandler, join_client: &JoinClien
 }
 
 /// Probes all other members once, and returns what this member is waiting for.
-async fn probe_all(state: &JoinState, join_client: &JoinClient) -> Option<String> {
+async fn probe_all(state: &JoinState, join_client: &JoinClient, join_only: bool) -> Option<String> {
     let members = state.list.members();
     let answers = join_all(members.iter().map(|member| async {
         if member.name == state.own {
@@ -256,6 +260,12 @@ async fn probe_all(state: &JoinState, join_client: &JoinClient) -> Option<String
             }
             waiting
         }
+        // The first host of a cluster that has grown lists only itself.
+        ProbeOutcome::Complete if join_only => Some(format!(
+            "the Raft store is empty and join_only is set: run `clusterctl members replace {}` on \
+             another member, or remove join_only to form a new cluster",
+            state.own
+        )),
         ProbeOutcome::Complete if *state.list.first() == state.own => create_identity(state)
             .await
             .err()

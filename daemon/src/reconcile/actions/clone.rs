@@ -1,5 +1,7 @@
 //! Replaces this member's data directory with a clone.
 
+use std::time::Duration;
+
 use cluster_core::change::Command;
 use cluster_core::decide::{Action, clone_abort_reason};
 use cluster_core::model::cluster::view::{InsufficientSpace, Marker};
@@ -13,7 +15,29 @@ use crate::postgres::{self, ExpectedSource, Upstream};
 use super::copy::CopyMethod;
 use super::{ActionContext, ActionExecutor, ActionOutcome, Error, STOP_BUDGET, failed_to};
 
+/// How long a new member's clone waits for the built-in CA to be installed.
+const AUTHORITY_TIMEOUT: Duration = Duration::from_secs(15);
+
 impl ActionExecutor {
+    /// Lets a new member verify the source of its first clone. Once the clone has started, it holds
+    /// the lock that installing the CA needs.
+    async fn wait_for_authority(&self) {
+        let mut applied = self.applied.clone();
+        let installed = applied.wait_for(|applied| {
+            let tls = &applied.state.security.tls;
+            let member = applied.state.members.get(&self.me);
+            let node = member.map(|member| member.joining.unwrap_or(member.node));
+            !tls.verifies_replication()
+                || node.is_none_or(|node| tls.report_of(&self.me, node).is_some())
+        });
+        let is_late = tokio::time::timeout(AUTHORITY_TIMEOUT, installed)
+            .await
+            .is_err();
+        if is_late {
+            tracing::warn!("the built-in CA is not installed yet; cloning without verification");
+        }
+    }
+
     /// Runs a clone unless it is cancelled first, in which case its tools are stopped and the old
     /// data stays in use.
     pub(crate) async fn clone_unless_cancelled(
@@ -52,6 +76,7 @@ impl ActionExecutor {
         in_place: Option<u64>,
         context: ActionContext,
     ) -> Result<ActionOutcome, Error> {
+        Box::pin(self.wait_for_authority()).await;
         let source = source_of(&context.state, request.as_ref());
         let is_remote = from.as_str() == standby_cluster::REMOTE;
         let repository = if is_remote {

@@ -87,6 +87,10 @@ pub fn placement(view: &ClusterView) -> Verdict {
     if requests::is_moving_primary(view) || view.state.site.is_changing_role() {
         return Verdict::Pass;
     }
+    // Two voters cannot fail over, so an election would risk the lease and gain nothing.
+    if view.voters.len() < 3 {
+        return Verdict::Pass;
+    }
     let Some(epoch_state) = view
         .state
         .granted()

@@ -15,6 +15,15 @@ pub const MAX_NAME_BYTES: usize = 64;
 /// The start of every named token, by which secret scanners recognize one.
 pub const TOKEN_PREFIX: &str = "matriarch_";
 
+/// The token of a join string is named with this prefix and eight hexadecimal digits.
+pub const JOIN_TOKEN_PREFIX: &str = "join-";
+
+/// Whether `clusterctl invite` gives its tokens names of this form.
+pub fn is_join_token(name: &str) -> bool {
+    let digits = name.strip_prefix(JOIN_TOKEN_PREFIX).unwrap_or_default();
+    digits.len() == 8 && digits.bytes().all(|digit| digit.is_ascii_hexdigit())
+}
+
 /// A set of permitted operations. Every role includes the viewer's, and admin includes all.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]

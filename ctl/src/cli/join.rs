@@ -1,0 +1,30 @@
+//! Arguments of `join` and `invite`.
+
+use std::time::Duration;
+
+use clap::Args;
+
+use super::install::HostArgs;
+use crate::units::parse_duration;
+
+/// Arguments of `join`.
+#[derive(Clone, Debug, Args)]
+pub struct Join {
+    /// The string that `init` or `invite` printed, or - to read it from stdin
+    #[arg(value_name = "STRING")]
+    pub join_string: String,
+    /// Join as a witness, which votes but runs no PostgreSQL
+    #[arg(long, conflicts_with_all = ["bin_dir", "data_dir"])]
+    pub witness: bool,
+    /// The options shared with `init`.
+    #[command(flatten)]
+    pub host: HostArgs,
+}
+
+/// Arguments of `invite`.
+#[derive(Clone, Debug, Args)]
+pub struct Invite {
+    /// Let the string expire after this time, at most 7d
+    #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "1h")]
+    pub expires_in: Duration,
+}

@@ -1,0 +1,160 @@
+//! The requests that a joining host makes with the token of the join string.
+
+use std::time::Duration;
+
+use cluster_proto::v1;
+use cluster_proto::v1::enrollment_client::EnrollmentClient;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::member;
+use crate::client::Client;
+use crate::commands::install::host::{GRPC_PORT, Peer};
+use crate::commands::request::requester;
+use crate::exit::{CliError, ExitKind};
+use crate::output::view::StatusView;
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+/// Another join can move the Raft leadership, which interrupts proposals for an election.
+const ADD_TIMEOUT: Duration = Duration::from_secs(30);
+const RETRY_DELAY: Duration = Duration::from_millis(500);
+
+/// Rewords a refusal of the token, which the user knows only as part of the string.
+fn explain(error: CliError) -> CliError {
+    if error.kind != ExitKind::NotAllowed {
+        return error;
+    }
+    let text = format!(
+        "the join string was refused: {}; run `clusterctl invite` on a member to get a new one",
+        error.message
+    );
+    CliError::new(ExitKind::NotAllowed, text)
+}
+
+/// Returns the status of a member that has a quorum.
+pub(super) async fn status(client: &Client) -> Result<StatusView, CliError> {
+    let status = StatusView::from(&client.status().await.map_err(explain)?);
+    if status.is_stale || status.cluster.is_empty() {
+        let text = format!(
+            "{} has no quorum, so no host can join now",
+            status.answered_by
+        );
+        return Err(CliError::new(ExitKind::Refused, text));
+    }
+    Ok(status)
+}
+
+/// Fetches the secrets. With `probe`, the member also connects to that address.
+pub(super) async fn fetch(
+    client: &Client,
+    own: &Peer,
+    probe: Option<&str>,
+    dry_run: bool,
+) -> Result<v1::EnrollReply, CliError> {
+    let message = v1::EnrollRequest {
+        member: own.name.clone(),
+        peer: probe.unwrap_or_default().to_owned(),
+        is_witness: own.is_witness,
+        by: requester(None),
+        dry_run,
+    };
+    let call =
+        |channel, request| async move { EnrollmentClient::new(channel).enroll(request).await };
+    let reply = Box::pin(client.change_on(None, message, call)).await;
+    reply.map_err(explain)
+}
+
+/// Like [`fetch`], and verifies that the cluster reaches this very host at its address.
+pub(super) async fn fetch_if_reachable(
+    client: &Client,
+    own: &Peer,
+    dry_run: bool,
+) -> Result<v1::EnrollReply, CliError> {
+    let peer = own.peer.as_str();
+    // The daemon chooses its listen address in the same way.
+    let any = if peer.starts_with('[') {
+        "::"
+    } else {
+        "0.0.0.0"
+    };
+    let listener = TcpListener::bind((any, GRPC_PORT)).await.map_err(|error| {
+        let text = format!("could not listen on port {GRPC_PORT}: {error}");
+        CliError::new(ExitKind::Refused, text)
+    })?;
+    let reply = fetch(client, own, Some(peer), dry_run).await?;
+    let cause = if !reply.peer_problem.is_empty() {
+        reply.peer_problem.as_str()
+    } else if timeout(CONNECT_TIMEOUT, listener.accept()).await.is_err() {
+        "another host answers there"
+    } else {
+        return Ok(reply);
+    };
+    let text = format!(
+        "the cluster cannot reach this host at {peer}: {cause}; check --address and the firewall"
+    );
+    Err(CliError::new(ExitKind::Unreachable, text))
+}
+
+/// Checks that this host reaches the server that it will clone.
+pub(super) async fn check_primary(status: &StatusView) -> Result<(), CliError> {
+    let is_primary = |name: &str| status.primary.as_deref() == Some(name);
+    let mut members = status.members.iter();
+    let Some(primary) = members.find(|member| is_primary(&member.name)) else {
+        return Ok(());
+    };
+    let address = primary.postgres.as_str();
+    let cause = match timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await {
+        Ok(Ok(_)) => return Ok(()),
+        Ok(Err(error)) => error.to_string(),
+        Err(_elapsed) => "connection timed out".to_owned(),
+    };
+    let text = format!(
+        "this host cannot reach PostgreSQL on {} at {address}: {cause}; check the firewall",
+        primary.name
+    );
+    Err(CliError::new(ExitKind::Unreachable, text))
+}
+
+/// Adds this host to the member list, unless it is listed. An error means that the host is already
+/// set up, so it never has an exit code that stands for "nothing changed".
+pub(super) async fn add(client: &Client, own: &Peer) -> Result<(), CliError> {
+    let deadline = Instant::now() + ADD_TIMEOUT;
+    let mut has_failed = false;
+    loop {
+        let Err(error) = Box::pin(add_once(client, own)).await else {
+            return Ok(());
+        };
+        let is_transient = matches!(error.kind, ExitKind::Unreachable | ExitKind::TimedOut)
+            // An attempt with an unknown outcome may have succeeded since the status was read.
+            || (error.kind == ExitKind::Refused && has_failed);
+        if !is_transient || Instant::now() >= deadline {
+            let text = format!(
+                "this host is set up, but could not be added: {}",
+                explain(error).message
+            );
+            return Err(CliError::new(ExitKind::Failed, text));
+        }
+        has_failed = true;
+        sleep(RETRY_DELAY).await;
+    }
+}
+
+async fn add_once(client: &Client, own: &Peer) -> Result<(), CliError> {
+    let status = StatusView::from(&client.status().await?);
+    if member::find_own(&status, own)?.is_some() {
+        return Ok(());
+    }
+    let message = v1::AddMemberRequest {
+        member: own.name.clone(),
+        peer: own.peer.clone(),
+        is_witness: own.is_witness,
+        by: requester(Some("clusterctl join")),
+        dry_run: false,
+    };
+    client
+        .change(None, message, |mut admin, request| async move {
+            admin.add_member(request).await
+        })
+        .await?;
+    Ok(())
+}

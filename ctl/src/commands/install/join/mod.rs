@@ -1,0 +1,187 @@
+//! `join`: makes this host a member of the cluster that a join string names.
+//!
+//! Every check comes before the first change. The member is added last, when its daemon already
+//! runs, so a host that fails to start leaves nothing behind in the cluster.
+
+mod authority;
+mod enroll;
+mod member;
+mod progress;
+mod report;
+
+use std::io::{self, Read as _};
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::host::{self, Existing, Host, Peer, Postgres, Secrets};
+use super::join_string::{JoinString, fingerprints};
+use crate::cli::Global;
+use crate::cli::join::Join;
+use crate::client::Client;
+use crate::client::config::Published;
+use crate::exit::{CliError, ExitKind};
+use crate::output::view::StatusView;
+use progress::CloneProgress;
+
+/// More than any join string.
+const MAX_INPUT_BYTES: u64 = 16 * 1024;
+/// How long the synchronous quorum gets to settle. Tags or another join can prevent that.
+const SYNC_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Runs `join`.
+///
+/// # Errors
+/// The string or this host is unsuitable, the cluster refuses, or the member is not ready in time.
+pub async fn run(global: &Global, args: &Join) -> Result<(), CliError> {
+    let join_string = read_join_string(&args.join_string)?;
+    let host = Host::open(&args.host)?;
+    let name = match Existing::read()? {
+        None => Box::pin(set_up(&host, args, &join_string)).await?,
+        Some(existing) => Box::pin(resume(&host, args, &join_string, &existing)).await?,
+    };
+    if args.host.dry_run {
+        return report::dry_run(&name, host.changed()).write(global.output);
+    }
+    let client = Box::pin(host.connect()).await?;
+    let status = Box::pin(wait_until_ready(&host, &client, &name)).await?;
+    let joined = Box::pin(report::joined(&client, &status, &name, host.changed())).await?;
+    joined.write(global.output)?;
+    for warning in report::warnings(&status) {
+        eprintln!("clusterctl: warning: {warning}");
+    }
+    Ok(())
+}
+
+fn read_join_string(argument: &str) -> Result<JoinString, CliError> {
+    if argument != "-" {
+        return JoinString::parse(argument);
+    }
+    let mut text = String::new();
+    let read = io::stdin().take(MAX_INPUT_BYTES).read_to_string(&mut text);
+    read.map_err(|error| {
+        let text = format!("could not read the join string from stdin: {error}");
+        CliError::new(ExitKind::Usage, text)
+    })?;
+    JoinString::parse(&text)
+}
+
+/// Configures, starts and adds a host that has no configuration. Returns its name.
+async fn set_up(host: &Host, args: &Join, join_string: &JoinString) -> Result<String, CliError> {
+    let name = host::member_name(&args.host)?;
+    let client = Box::pin(authority::connect(join_string)).await?;
+    let towards = client.endpoints().first().map(String::as_str);
+    let own = Peer {
+        name,
+        peer: host::endpoint(&host::address(&args.host, towards)?, host::GRPC_PORT),
+        is_witness: args.witness,
+    };
+    let dry_run = args.host.dry_run;
+    // The token comes first, so that an expired string is reported before anything else.
+    enroll::fetch(&client, &own, None, true).await?;
+    let status = Box::pin(enroll::status(&client)).await?;
+    member::check_vacant(&status, &own)?;
+    let mut postgres = None;
+    if !own.is_witness {
+        let major = member::major_version(&status)?;
+        postgres = Some(Postgres::find(&args.host, Some(major))?);
+        enroll::check_primary(&status).await?;
+    }
+    let reply = Box::pin(enroll::fetch_if_reachable(&client, &own, dry_run)).await?;
+    let configuration = member::describe(&status, &reply, &own, postgres)?;
+    host.check(&configuration)?;
+
+    // A dry run receives no secrets, but validates the configuration.
+    let secrets = if dry_run {
+        Secrets::generate()
+    } else {
+        member::secrets(reply)
+    };
+    host.configure(&configuration, &secrets)?;
+    host.start()?;
+    if !dry_run {
+        eprintln!("Adding {} to cluster {}", own.name, status.cluster);
+        Box::pin(enroll::add(&client, &own)).await?;
+    }
+    Ok(own.name)
+}
+
+/// Finishes an earlier run. Returns this member's name.
+async fn resume(
+    host: &Host,
+    args: &Join,
+    join_string: &JoinString,
+    existing: &Existing,
+) -> Result<String, CliError> {
+    existing.check_flags(&args.host)?;
+    let own = Peer {
+        name: existing.name.clone(),
+        peer: existing.peer.clone(),
+        is_witness: existing.is_witness,
+    };
+    let conflict = |cause: &str| {
+        let (name, cluster) = (&existing.name, &existing.cluster);
+        let text = format!("this host is set up as {name} of cluster {cluster}, {cause}");
+        CliError::new(ExitKind::Refused, text)
+    };
+    match (own.is_witness, args.witness) {
+        (true, false) => return Err(conflict("which is a witness; add --witness")),
+        (false, true) => return Err(conflict("which is not a witness; omit --witness")),
+        (true, true) | (false, false) => {}
+    }
+    // Only a member receives the CA. It needs no token any more, so the string may have expired.
+    let published = Published::read(&existing.config.state_dir);
+    let bundle = published.map(|published| published.ca).unwrap_or_default();
+    let trusted = fingerprints(bundle.as_bytes());
+    if trusted.contains(&join_string.authority) {
+        host.start()?;
+        return Ok(own.name);
+    }
+    if !trusted.is_empty() {
+        return Err(conflict(
+            "but the join string is from another cluster or from before a rotation of the CA",
+        ));
+    }
+    let dry_run = args.host.dry_run;
+    let client = Box::pin(authority::connect(join_string)).await?;
+    let reply = enroll::fetch(&client, &own, None, dry_run).await?;
+    if !dry_run && !existing.has_secret(&reply.cluster_secret)? {
+        return Err(conflict("and has the secret of another cluster"));
+    }
+    let status = Box::pin(enroll::status(&client)).await?;
+    let listed = member::find_own(&status, &own)?;
+    if listed.is_some_and(|member| !member.is_joining) {
+        eprintln!(
+            "If {name} has lost its state directory, run `clusterctl members replace {name}` on \
+             another member.",
+            name = own.name
+        );
+    }
+    host.mark_changed();
+    host.start()?;
+    if listed.is_none() && !dry_run {
+        Box::pin(enroll::add(&client, &own)).await?;
+    }
+    Ok(own.name)
+}
+
+/// Waits until the member votes and streams, and shows the progress of its clone.
+async fn wait_until_ready(
+    host: &Host,
+    client: &Client,
+    name: &str,
+) -> Result<StatusView, CliError> {
+    let mut progress = CloneProgress::default();
+    let mut ready_since: Option<Instant> = None;
+    let unmet = |status: &StatusView| {
+        let own = status.members.iter().find(|member| member.name == name);
+        progress.update(own.and_then(|member| member.busy.as_ref()));
+        member::unmet(status, name).or_else(|| {
+            let waited = ready_since.get_or_insert_with(Instant::now).elapsed();
+            // Until then, losing the primary could lose commits or block the failover.
+            let is_settling = status.confirming.is_settling || member::lacks_sync_standby(status);
+            (is_settling && waited < SYNC_TIMEOUT).then(|| "synchronous replication".to_owned())
+        })
+    };
+    Box::pin(host.wait(client, unmet)).await
+}

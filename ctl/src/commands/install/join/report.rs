@@ -1,0 +1,100 @@
+//! What `join` prints at the end.
+
+use cluster_core::model::cluster::address::Address;
+use cluster_proto::v1;
+use cluster_proto::v1::enrollment_client::EnrollmentClient;
+use serde_json::json;
+
+use super::member::lacks_sync_standby;
+use crate::client::Client;
+use crate::commands::install::host::{Existing, config_path};
+use crate::commands::install::init::connection_string;
+use crate::commands::install::invite::redundancy_warning;
+use crate::exit::CliError;
+use crate::output::Report;
+use crate::output::view::StatusView;
+
+/// The result of `--dry-run`.
+pub(super) fn dry_run(name: &str, changed: bool) -> Report {
+    Report {
+        human: "Dry run; nothing was changed.\n".to_owned(),
+        data: json!({ "member": name, "changed": changed, "dry_run": true }),
+        rows: vec![
+            vec!["member".to_owned(), "changed".to_owned()],
+            vec![name.to_owned(), changed.to_string()],
+        ],
+    }
+}
+
+/// The result of a join, with a connection string for all current members.
+pub(super) async fn joined(
+    client: &Client,
+    status: &StatusView,
+    name: &str,
+    changed: bool,
+) -> Result<Report, CliError> {
+    let postgres = Existing::read()?.and_then(|existing| existing.config.postgres);
+    let members = status.members.iter();
+    let servers = members.filter_map(|member| member.postgres.parse().ok());
+    let servers: Vec<Address> = servers.collect();
+    let mut dsn = connection_string(&servers, postgres.as_ref());
+    let mut password_file = None;
+    if let Some(postgres) = postgres {
+        password_file = postgres.app_password_file;
+    } else if let Some(login) = Box::pin(application_login(client)).await {
+        dsn.push_str(&login);
+        password_file = Some(config_path("app-password"));
+    }
+    let password_file = password_file.map(|path| path.display().to_string());
+    let password = password_file.as_ref().map_or_else(String::new, |path| {
+        format!("\nThe password is in {path} on each database host.\n")
+    });
+    let (cluster, verb) = (&status.cluster, if changed { "now" } else { "already" });
+    Ok(Report {
+        human: format!(
+            "{name} is {verb} a member of cluster {cluster}.\n\n\
+             Applications connect with this string:\n\n    {dsn}\n{password}"
+        ),
+        data: json!({
+            "cluster": cluster,
+            "member": name,
+            "changed": changed,
+            "dry_run": false,
+            "dsn": dsn,
+            "password_file": password_file,
+        }),
+        rows: vec![
+            ["member", "changed", "dsn"].map(str::to_owned).to_vec(),
+            vec![name.to_owned(), changed.to_string(), dsn],
+        ],
+    })
+}
+
+/// A witness is not configured with the application's database and role, so it asks a member. The
+/// connection string is valid without them.
+async fn application_login(client: &Client) -> Option<String> {
+    let message = v1::EnrollRequest {
+        dry_run: true,
+        ..v1::EnrollRequest::default()
+    };
+    let call =
+        |channel, request| async move { EnrollmentClient::new(channel).enroll(request).await };
+    let database = client.change_on(None, message, call).await.ok()?.database?;
+    let user = database.app?.name;
+    Some(format!(" dbname={} user={user}", database.app_database))
+}
+
+/// The reasons why the cluster would not survive the loss of a host.
+pub(super) fn warnings(status: &StatusView) -> Vec<String> {
+    let voters = status.members.iter().filter(|member| member.is_voter);
+    let mut warnings: Vec<String> = redundancy_warning(voters.count()).into_iter().collect();
+    let databases = status.members.iter().filter(|member| !member.is_witness());
+    if databases.count() < 2 {
+        let text = "only one member has the data; join another host without --witness";
+        warnings.push(text.to_owned());
+    }
+    if lacks_sync_standby(status) {
+        warnings.push("no standby is synchronous; see `clusterctl status`".to_owned());
+    }
+    warnings
+}

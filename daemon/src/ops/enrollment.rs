@@ -1,0 +1,142 @@
+//! Gives a new host the secrets and the configuration that all members share.
+
+use std::time::Duration;
+
+use cluster_core::model::cluster::address::Address;
+use cluster_proto::v1;
+use tokio::net::TcpStream;
+
+use super::OpError;
+use super::handle::ClusterHandle;
+use crate::config::{Config, PostgresConfig, RoleConfig, Secret};
+
+/// Timeout for connecting back to the new host.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The part of this member's configuration that a new host receives.
+#[derive(Clone, Debug)]
+pub struct Enrollment {
+    /// The secret with which members authenticate each other.
+    pub cluster_secret: Secret,
+    /// The admin token.
+    pub admin_token: Secret,
+    /// An alternate cluster secret or admin token is configured.
+    pub is_rotating: bool,
+    /// `security.require_viewer`.
+    pub require_viewer: bool,
+    /// `security.write_allowlist`.
+    pub write_allowlist: Vec<String>,
+    /// `None` on a witness.
+    pub postgres: Option<PostgresConfig>,
+}
+
+impl Enrollment {
+    /// Returns `None` without `security.allow_join` or without an admin token.
+    pub fn from_config(config: &Config) -> Option<Enrollment> {
+        let security = &config.security;
+        if !security.allow_join {
+            return None;
+        }
+        let networks = security.write_allowlist.iter();
+        Some(Enrollment {
+            cluster_secret: security.cluster_secret.clone(),
+            admin_token: security.admin_token.clone()?,
+            is_rotating: security.alternate_cluster_secret.is_some()
+                || security.alternate_admin_token.is_some(),
+            require_viewer: security.require_viewer,
+            write_allowlist: networks.map(ToString::to_string).collect(),
+            postgres: config.postgres.clone(),
+        })
+    }
+}
+
+/// Answers an admin's request. `uses_builtin_tls` describes the connection that carries it.
+pub(crate) async fn enroll(
+    cluster: &ClusterHandle,
+    enrollment: Option<&Enrollment>,
+    uses_builtin_tls: bool,
+    request: v1::EnrollRequest,
+) -> Result<v1::EnrollReply, OpError> {
+    let status = cluster.local_status();
+    let me = &status.me;
+    let Some(enrollment) = enrollment else {
+        return Err(OpError::Refused(format!(
+            "{me} does not let hosts join; set security.allow_join = true there and reload"
+        )));
+    };
+    let signing = status.state.security.tls.signing.as_ref();
+    let Some(authority) = signing.filter(|_| uses_builtin_tls) else {
+        return Err(OpError::Refused(format!(
+            "{me} lets hosts join only over TLS with the built-in CA (see `clusterctl tls enable` \
+             and --tls-ca), and not if security.tls_cert is set"
+        )));
+    };
+    if enrollment.is_rotating {
+        return Err(OpError::Refused(format!(
+            "{me} has an alternate cluster secret or admin token; finish the rotation first"
+        )));
+    }
+    let database = match &enrollment.postgres {
+        _ if request.is_witness => None,
+        Some(postgres) => Some(describe_database(postgres, request.dry_run)),
+        None => {
+            return Err(OpError::Unavailable(format!(
+                "{me} is a witness and does not have PostgreSQL's passwords"
+            )));
+        }
+    };
+    let mut peer_problem = String::new();
+    if !request.peer.is_empty() {
+        if request.peer.parse::<Address>().is_err() {
+            return Err(OpError::invalid("peer: expected host:port"));
+        }
+        let connecting = TcpStream::connect(request.peer.as_str());
+        peer_problem = match tokio::time::timeout(CONNECT_TIMEOUT, connecting).await {
+            Ok(Ok(_)) => String::new(),
+            Ok(Err(error)) => error.to_string(),
+            Err(_elapsed) => "connection timed out".to_owned(),
+        };
+    }
+    Ok(v1::EnrollReply {
+        cluster_secret: reveal(&enrollment.cluster_secret, request.dry_run),
+        admin_token: reveal(&enrollment.admin_token, request.dry_run),
+        database,
+        require_viewer: enrollment.require_viewer,
+        write_allowlist: enrollment.write_allowlist.clone(),
+        authority: authority.certificate.clone(),
+        peer_problem,
+    })
+}
+
+/// The audit log omits dry runs, so they must return no secret.
+fn reveal(secret: &Secret, dry_run: bool) -> String {
+    if dry_run {
+        String::new()
+    } else {
+        secret.expose().to_owned()
+    }
+}
+
+fn describe_database(postgres: &PostgresConfig, dry_run: bool) -> v1::EnrollmentDatabase {
+    let role = |role: &RoleConfig| v1::EnrollmentRole {
+        name: role.name.clone(),
+        password: reveal(&role.password, dry_run),
+    };
+    let app = postgres.app.as_ref();
+    let superuser_password = postgres.superuser_password.as_ref();
+    v1::EnrollmentDatabase {
+        port: postgres.port.into(),
+        superuser: postgres.superuser.clone(),
+        superuser_password: superuser_password.map(|password| reveal(password, dry_run)),
+        replication: Some(role(&postgres.replication)),
+        rewind: Some(role(&postgres.rewind)),
+        app_database: app.map(|app| app.database.clone()).unwrap_or_default(),
+        app: app.map(|app| role(&app.owner)),
+        // A line can contain an LDAP password or a RADIUS secret.
+        hba: if dry_run {
+            Vec::new()
+        } else {
+            postgres.hba.clone()
+        },
+    }
+}
