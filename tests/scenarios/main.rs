@@ -14,6 +14,7 @@ mod collations;
 mod copies;
 mod corruption;
 mod databases;
+mod demo;
 mod disaster;
 mod drill;
 mod drills;

@@ -1,8 +1,9 @@
 //! Builds and runs the developer tools: simulation, demo, benchmarks and chaos.
 
+use std::os::unix::process::CommandExt as _;
 use std::process::Command;
 
-use anyhow::Result;
+use anyhow::{Context as _, Result};
 
 use crate::run::{cargo, repository, run, target_folder};
 use crate::setup::{self, Need};
@@ -58,15 +59,24 @@ pub fn simulate(options: &Simulate) -> Result<()> {
     run(command)
 }
 
-/// Runs the demo from an unoptimized build. Its members use loopback addresses, so it needs only PostgreSQL.
+/// Runs `clusterctl demo` from an unoptimized build of the shipped binaries.
 pub fn demo(kill_primary: bool, backup: bool, preset: &str) -> Result<()> {
     setup::install(&[Need::Postgres])?;
-    build("demo", "demo")?;
-    let mut command = built_tool("demo", "demo");
-    command.args(["--preset", preset]);
-    command.args(kill_primary.then_some("--kill-primary"));
+    let mut build = cargo(&["build", "--profile", "demo", "--workspace"]);
+    for program in PROGRAMS {
+        build.args(["--bin", program]);
+    }
+    run(build)?;
+    let mode = if kill_primary {
+        "--kill-primary"
+    } else {
+        "--keep"
+    };
+    let mut command = Command::new(target_folder().join("demo/clusterctl"));
+    command.args(["demo", mode, "--preset", preset]);
     command.args(backup.then_some("--backup"));
-    run(command)
+    // Replace this process, so that after Ctrl-C the shell waits for the clean-up.
+    Err(command.exec()).context("could not start clusterctl")
 }
 
 /// What `tool` needs when it runs with `arguments`.

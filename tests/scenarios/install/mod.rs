@@ -1,6 +1,6 @@
-//! Installation: the Debian package, `init` and `join`, the demo and the Ansible role.
+//! Installation: the Debian package, `init` and `join`, and the Ansible role.
 
+mod adopt;
 mod ansible;
-mod demo;
 mod package;
 mod readme;

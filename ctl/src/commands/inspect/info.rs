@@ -1,4 +1,4 @@
-//! The `dsn`, `version` and `demo` commands.
+//! The `dsn` and `version` commands.
 
 use cluster_proto::v1;
 
@@ -78,15 +78,4 @@ pub async fn version(context: &Context) -> Result<(), CliError> {
         data: data.into(),
         rows,
     })
-}
-
-/// Returns the instructions printed by `demo`.
-pub fn demo() -> Report {
-    Report::single(
-        "text",
-        "In a source checkout, `cargo xtask demo` starts three members with real PostgreSQL \
-         on this\nmachine, prints the primary and a connection string for psql, and suggests \
-         what to kill.\n`cargo xtask demo --kill-primary` runs a failover and prints how \
-         long writes were unavailable.",
-    )
 }
