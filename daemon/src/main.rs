@@ -62,6 +62,9 @@ struct Flags {
     /// back. With --forget-cluster, print what would be renamed.
     #[arg(long, requires = "change")]
     dry_run: bool,
+    /// For `clusterctl init`: ignore the problems that it fixes before a takeover.
+    #[arg(long, hide = true, requires = "dry_run")]
+    assume_prepared: bool,
     /// Skip the confirmation prompt of --take-over and --forget-cluster.
     #[arg(long, requires = "change")]
     yes: bool,
@@ -131,7 +134,9 @@ fn main() -> ExitCode {
     }
     let takeover_request = flags.takeover_request();
     let result = match takeover_request {
-        TakeoverRequest::DryRun => as_postgres_user(&config, takeover::dry_run(&config)),
+        TakeoverRequest::DryRun => {
+            as_postgres_user(&config, takeover::dry_run(&config, flags.assume_prepared))
+        }
         TakeoverRequest::None | TakeoverRequest::TakeOver { .. } => {
             serve(config, &flags.config, takeover_request).map(|()| true)
         }

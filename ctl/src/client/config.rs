@@ -21,6 +21,25 @@ struct ConfigFile {
     tls_ca: Option<PathBuf>,
     tls_cert: Option<PathBuf>,
     tls_key: Option<PathBuf>,
+    state_dir: Option<PathBuf>,
+}
+
+/// The current members and built-in CA, which the daemon keeps in its state directory.
+#[derive(Clone, Debug, Deserialize)]
+pub struct Published {
+    /// The members' gRPC addresses, starting with this host's.
+    pub endpoints: Vec<String>,
+    /// The trusted CA certificates as PEM; empty if built-in TLS is off.
+    pub ca: String,
+}
+
+impl Published {
+    /// Returns `None` if the member has not joined yet, or this user may not read its files.
+    pub fn read(state_dir: &Path) -> Option<Self> {
+        let json = std::fs::read(state_dir.join("client.json")).ok()?;
+        let published: Self = serde_json::from_slice(&json).ok()?;
+        (!published.endpoints.is_empty()).then_some(published)
+    }
 }
 
 /// TLS certificates and keys, in PEM format.
@@ -84,9 +103,11 @@ impl ClientConfig {
             Some(path) => read_config_file(path)?,
             None => ConfigFile::default(),
         };
+        let published = file.state_dir.as_deref().and_then(Published::read);
         let mut endpoints = global.endpoints.clone();
         if endpoints.is_empty() {
-            endpoints = file.endpoints;
+            let current = published.as_ref().map(|it| it.endpoints.clone());
+            endpoints = current.unwrap_or(file.endpoints);
         }
         if endpoints.is_empty() {
             endpoints = vec![DEFAULT_ENDPOINT.to_owned()];
@@ -106,19 +127,25 @@ impl ClientConfig {
             (None, None, Some(path)) => read_token(path).ok(),
             (None, None, None) => None,
         };
-        let tls_ca = global.tls_ca.clone().or(file.tls_ca);
+        let authority = match (&global.tls_ca, published, &file.tls_ca) {
+            (Some(path), _, _) | (None, None, Some(path)) => Some(read("--tls-ca", path)?),
+            (None, Some(published), _) => {
+                Some(published.ca.into_bytes()).filter(|ca| !ca.is_empty())
+            }
+            (None, None, None) => None,
+        };
         let tls_cert = global.tls_cert.clone().or(file.tls_cert);
         let tls_key = global.tls_key.clone().or(file.tls_key);
-        let tls = match tls_ca {
+        let tls = match authority {
             None if tls_cert.is_some() => {
                 return Err(usage(
                     "a TLS client certificate also requires --tls-ca (or tls_ca)",
                 ));
             }
             None => None,
-            Some(path) => Some(Tls {
+            Some(authority) => Some(Tls {
                 server_name: None,
-                authority: read("--tls-ca", &path)?,
+                authority,
                 identity: match (tls_cert, tls_key) {
                     (Some(certificate), Some(key)) => {
                         Some((read("--tls-cert", &certificate)?, read("--tls-key", &key)?))
@@ -193,6 +220,24 @@ mod tests {
             ClientConfig::from_sources(&global(&args), &files, Some("env".into())).expect("found");
         assert_eq!(config.endpoints, ["c:3", "d:4"]);
         assert_eq!(config.token.as_deref(), Some("env"));
+    }
+
+    #[test]
+    fn members_and_ca_of_the_local_daemon_replace_those_of_the_file() {
+        let dir = tempfile::tempdir().expect("temporary directory");
+        let (state_dir, ca) = (dir.path(), dir.path().join("ca.crt"));
+        let files = [dir.path().join("clusterctl.toml")];
+        let text = format!("endpoints = [\"a:1\"]\ntls_ca = {ca:?}\nstate_dir = {state_dir:?}\n");
+        std::fs::write(&files[0], text).expect("written");
+        std::fs::write(&ca, "old").expect("written");
+        let load = || {
+            let config = ClientConfig::from_sources(&global(&[]), &files, None).expect("found");
+            (config.endpoints.join(","), config.tls.expect("TLS").authority)
+        };
+        assert_eq!(load(), ("a:1".to_owned(), b"old".to_vec()));
+        let json = r#"{"endpoints": ["a:1", "b:2"], "ca": "new"}"#;
+        std::fs::write(state_dir.join("client.json"), json).expect("written");
+        assert_eq!(load(), ("a:1,b:2".to_owned(), b"new".to_vec()));
     }
 
     #[test]

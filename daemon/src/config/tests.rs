@@ -456,7 +456,7 @@ fn the_sample_documents_every_key_and_no_other() {
 #[test]
 fn the_minimal_sample_and_the_installation_example_are_valid() {
     let minimal = include_str!("../../../config/clusterd.minimal.toml");
-    let guide = include_str!("../../../docs/install.md");
+    let guide = include_str!("../../../docs/guides/manual-install.md");
     let (_, block) = guide.split_once("```toml\n").expect("a TOML block");
     let (example, _) = block.split_once("```").expect("the end of the block");
     let fixture = Fixture::new();
@@ -468,7 +468,7 @@ fn the_minimal_sample_and_the_installation_example_are_valid() {
     ] {
         fixture.write_private(name, &format!("a-long-enough-{name}\n"));
     }
-    for (name, text) in [("minimal sample", minimal), ("install.md", example)] {
+    for (name, text) in [("minimal sample", minimal), ("manual-install.md", example)] {
         let text = format!("state_dir = \"HERE/state\"\n{text}")
             .replace("/etc/clusterd", "HERE")
             .replace("/usr/lib/postgresql/15/bin", "HERE/bin")
@@ -625,6 +625,7 @@ fn a_config_made_from_a_patroni_file_loads() {
     for generated in [
         include_str!("../../../ctl/tests/golden/import_patroni.toml"),
         include_str!("../../../ctl/tests/golden/import_patroni_dynamic.toml"),
+        include_str!("../../../ctl/tests/golden/import_patroni_defaults.toml"),
     ] {
         let fixture = Fixture::new();
         for secret in ["replication", "rewind", "superuser"] {

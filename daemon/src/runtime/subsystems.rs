@@ -248,6 +248,14 @@ impl Subsystems<'_> {
         let task = Box::pin(installer.run());
         self.io_runtime
             .spawn(run_when_released(hold.release.subscribe(), task));
+        if self.config.security.builtin_tls {
+            self.io_runtime.spawn(super::client_file::run(
+                self.config.name.clone(),
+                self.config.state_dir.clone(),
+                self.store.watch(),
+                self.is_current.subscribe(),
+            ));
+        }
     }
 
     /// Starts the task that runs the drills assigned to this member.

@@ -95,14 +95,19 @@ fn find(config: &Config) -> anyhow::Result<UnmanagedServer> {
     })
 }
 
-/// Prints what a takeover would do, and returns whether it is possible. Changes nothing.
+/// Prints what a takeover would do, and returns whether it is possible. Changes nothing. With
+/// `assume_prepared`, the caller will enable `wal_log_hints` and disable the server's service.
 ///
 /// # Errors
 /// The old server could not be inspected.
-pub async fn dry_run(config: &Config) -> anyhow::Result<bool> {
-    let inspection = preflight::inspect(config, &config.settings).await?;
+pub async fn dry_run(config: &Config, assume_prepared: bool) -> anyhow::Result<bool> {
+    let inspection = inspect_assuming(config, assume_prepared).await?;
+    let inspection = preflight::try_start(config, &config.settings, inspection).await?;
     print!("{}", inspection.report(config));
     let is_possible = inspection.findings.blockers.is_empty();
+    if assume_prepared {
+        return Ok(is_possible);
+    }
     println!(
         "\n{}",
         if is_possible && inspection.is_standby() {
@@ -196,21 +201,29 @@ impl Inspection {
 
 /// Reads the server's facts and assesses them.
 async fn inspect_server(config: &Config) -> anyhow::Result<Inspection> {
+    inspect_assuming(config, false).await
+}
+
+async fn inspect_assuming(config: &Config, is_prepared: bool) -> anyhow::Result<Inspection> {
     let own = own_postgres(config)?;
     if is_ours(&config.state_dir)? {
         bail!("nothing to take over: this member's data directory already belongs to the cluster");
     }
     let old = find(config)?;
     let major = postgres::binaries_major(&own.bin_dir, &own.os_user).await?;
-    let (facts, unreadable) = match old.facts(&own.superuser).await {
+    let (mut facts, unreadable) = match old.facts(&own.superuser).await {
         Ok(facts) => (facts, None),
         Err(error) => (
             ServerFacts::default(),
             Some(unreadable_blocker(own, &old, &error)),
         ),
     };
-    let autostarts =
+    let mut autostarts =
         autostart::find_autostarts(Path::new("/"), old.unit.as_deref(), &facts.config_file);
+    if is_prepared {
+        autostarts.clear();
+        facts.has_wal_log_hints = true;
+    }
     let findings = match unreadable {
         Some(blocker) => Findings {
             blockers: vec![blocker],

@@ -80,7 +80,16 @@ pub async fn config_problems(config: &Config) -> anyhow::Result<Vec<String>> {
 /// Inspects the old server, and adds a blocker for each reason why it would not start under
 /// clusterd.
 pub(super) async fn inspect(config: &Config, settings: &Settings) -> anyhow::Result<Inspection> {
-    let mut inspection = inspect_server(config).await?;
+    let inspection = inspect_server(config).await?;
+    try_start(config, settings, inspection).await
+}
+
+/// Adds those blockers to an inspection that has no others.
+pub(super) async fn try_start(
+    config: &Config,
+    settings: &Settings,
+    mut inspection: Inspection,
+) -> anyhow::Result<Inspection> {
     if !inspection.findings.blockers.is_empty() {
         return Ok(inspection);
     }

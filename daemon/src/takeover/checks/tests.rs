@@ -101,6 +101,29 @@ fn parameter_that_weakens_durability_is_refused_unless_overridden() {
 }
 
 #[test]
+fn builtin_tls_replaces_only_the_snakeoil_certificate() {
+    let snakeoil = "/etc/ssl/certs/ssl-cert-snakeoil.pem";
+    for (builtin_tls, certificate, imported) in [
+        (true, snakeoil, 0),
+        (false, snakeoil, 3),
+        (true, "/etc/ssl/own.pem", 3),
+    ] {
+        let mut config = config("");
+        config.security.builtin_tls = builtin_tls;
+        let facts = ServerFacts {
+            parameters: vec![
+                set("ssl", "on"),
+                set("ssl_cert_file", certificate),
+                set("ssl_key_file", "/etc/ssl/private/key.pem"),
+            ],
+            ..good()
+        };
+        let found = assess_with(&config, &facts, &[]);
+        assert_eq!(found.imported.parameters.len(), imported, "{certificate}");
+    }
+}
+
+#[test]
 fn parameters_are_imported_replaced_or_overruled() {
     let config = config("work_mem = \"9MB\"");
     let facts = ServerFacts {

@@ -1,0 +1,51 @@
+//! Arguments of `init`, and those that it shares with `join`.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::Args;
+
+use crate::units::parse_duration;
+
+/// Describes the host that becomes a member.
+#[derive(Clone, Debug, Args)]
+pub struct HostArgs {
+    /// Name this member (default: the short host name)
+    #[arg(long, value_name = "NAME")]
+    pub name: Option<String>,
+    /// Have other hosts connect to this IP address or host name (default: detected)
+    #[arg(long, value_name = "HOST")]
+    pub address: Option<String>,
+    /// Use the PostgreSQL binaries in this directory (default: detected)
+    #[arg(long, value_name = "DIR")]
+    pub bin_dir: Option<PathBuf>,
+    /// Use this data directory (default: /var/lib/postgresql/MAJOR/main)
+    #[arg(long, value_name = "DIR")]
+    pub data_dir: Option<PathBuf>,
+    /// Show what would be done, and change nothing
+    #[arg(long)]
+    pub dry_run: bool,
+    /// Stop waiting for the member after this time; repeat the command to continue
+    #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "10min")]
+    pub timeout: Duration,
+}
+
+/// Arguments of `init`.
+#[derive(Clone, Debug, Args)]
+pub struct Init {
+    /// Name the cluster (default: main)
+    #[arg(long, value_name = "NAME")]
+    pub cluster: Option<String>,
+    /// Use this timing preset (default: lan)
+    #[arg(long, value_name = "PRESET", value_parser = ["fast", "lan", "wan"])]
+    pub preset: Option<String>,
+    /// Accept password logins from this network; repeatable (default: this host's subnet)
+    #[arg(long, value_name = "CIDR", value_delimiter = ',')]
+    pub allow: Vec<String>,
+    /// Make the PostgreSQL cluster on this host the first primary, with one restart
+    #[arg(long)]
+    pub adopt: bool,
+    /// The options shared with `join`.
+    #[command(flatten)]
+    pub host: HostArgs,
+}

@@ -1,0 +1,125 @@
+//! Durable file operations as root, some of them in directories of PostgreSQL's user.
+
+use std::fs::{self, File, Permissions};
+use std::io::{self, Write as _};
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+
+use clusterd_guard::links;
+use tempfile::NamedTempFile;
+
+use crate::exit::CliError;
+
+/// Describes a failed operation on a file.
+pub fn error(verb: &str, path: &Path, cause: impl std::fmt::Display) -> CliError {
+    CliError::unexpected(format!("could not {verb} {}: {cause}", path.display()))
+}
+
+/// The text of a file, or `None` if it does not exist.
+pub fn read(path: &Path) -> Result<Option<String>, CliError> {
+    match fs::read(path) {
+        Ok(bytes) => Ok(Some(String::from_utf8_lossy(&bytes).into_owned())),
+        Err(cause) if cause.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(cause) => Err(error("read", path, cause)),
+    }
+}
+
+/// The entries of a directory in name order. A missing directory has none.
+pub fn list(directory: &Path) -> Result<Vec<PathBuf>, CliError> {
+    let absent = [io::ErrorKind::NotFound, io::ErrorKind::NotADirectory];
+    let entries = match fs::read_dir(directory) {
+        Ok(entries) => entries,
+        Err(cause) if absent.contains(&cause.kind()) => return Ok(Vec::new()),
+        Err(cause) => return Err(error("read", directory, cause)),
+    };
+    let paths: io::Result<Vec<PathBuf>> = entries.map(|entry| Ok(entry?.path())).collect();
+    let mut paths = paths.map_err(|cause| error("read", directory, cause))?;
+    paths.sort();
+    Ok(paths)
+}
+
+/// Whether a directory is missing, empty or a new file system.
+pub fn is_empty(directory: &Path) -> Result<bool, CliError> {
+    let entries = list(directory)?;
+    Ok(!directory.is_file() && entries.iter().all(|path| path.ends_with("lost+found")))
+}
+
+/// Replaces a file atomically, and creates its directory if necessary.
+pub fn write(path: &Path, text: &str, mode: u32) -> Result<(), CliError> {
+    let attempt = || -> io::Result<()> {
+        if let Some(parent) = path.parent().filter(|parent| !parent.is_dir()) {
+            links::create_directory(parent, 0o755, None)?;
+        }
+        let pinned = links::pin(path)?;
+        let directory = pinned.path().parent().unwrap_or(Path::new("."));
+        let mut file = NamedTempFile::new_in(directory)?;
+        file.write_all(text.as_bytes())?;
+        file.as_file()
+            .set_permissions(Permissions::from_mode(mode))?;
+        file.as_file().sync_all()?;
+        file.persist(pinned.path()).map_err(|failed| failed.error)?;
+        File::open(directory)?.sync_all()
+    };
+    attempt().map_err(|cause| error("write", path, cause))
+}
+
+/// Removes a file if it exists.
+pub fn remove(path: &Path) -> Result<(), CliError> {
+    match fs::remove_file(path) {
+        Err(cause) if cause.kind() != io::ErrorKind::NotFound => Err(error("remove", path, cause)),
+        Ok(()) | Err(_) => Ok(()),
+    }
+}
+
+/// Renames `path` to `PATH.unused`, or to `PATH.unused.2` and so on if that name is taken.
+pub fn move_aside(path: &Path) -> Result<(), CliError> {
+    let attempt = || -> io::Result<()> {
+        let pinned = links::pin(path)?;
+        let named = |number: u32| {
+            let mut name = pinned.path().as_os_str().to_owned();
+            name.push(".unused");
+            if number > 1 {
+                name.push(format!(".{number}"));
+            }
+            PathBuf::from(name)
+        };
+        let mut names = (1..1000).map(named);
+        let free = names.find(|name| name.symlink_metadata().is_err());
+        fs::rename(pinned.path(), free.ok_or(io::ErrorKind::AlreadyExists)?)?;
+        File::open(pinned.path().parent().unwrap_or(Path::new(".")))?.sync_all()
+    };
+    attempt().map_err(|cause| error("rename", path, cause))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn moving_aside_never_replaces_an_earlier_copy() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("new/secret");
+        for text in ["first", "second"] {
+            write(&path, text, 0o600).unwrap();
+            let mode = fs::metadata(&path).unwrap().permissions().mode();
+            assert_eq!(mode & 0o777, 0o600);
+            move_aside(&path).unwrap();
+        }
+        let kept = list(&directory.path().join("new")).unwrap();
+        let kept: Vec<_> = kept.iter().map(|path| read(path).unwrap()).collect();
+        assert_eq!(kept, [Some("first".to_owned()), Some("second".to_owned())]);
+        assert_eq!(read(&path).unwrap(), None);
+    }
+
+    #[test]
+    fn only_a_directory_without_data_is_empty() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path();
+        assert!(is_empty(&path.join("missing")).unwrap());
+        fs::create_dir(path.join("lost+found")).unwrap();
+        assert!(is_empty(path).unwrap());
+        fs::write(path.join(".hidden"), "").unwrap();
+        assert!(!is_empty(path).unwrap());
+        assert!(!is_empty(&path.join(".hidden")).unwrap());
+    }
+}

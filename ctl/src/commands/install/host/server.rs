@@ -1,0 +1,317 @@
+//! PostgreSQL clusters on this host that Matriarch does not manage: finds, queries, stops and starts
+//! them.
+
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+use nix::unistd::{Uid, User};
+
+use super::postgres::is_same;
+use super::{files, process, refused, systemd};
+use crate::exit::CliError;
+
+/// A data directory, or one of Debian's clusters whose data directory may be missing.
+#[derive(Clone, Debug)]
+pub struct Server {
+    /// The data directory.
+    pub data_dir: PathBuf,
+    /// The major version.
+    pub major: u32,
+    /// Set if postgresql-common knows the cluster.
+    pub debian: Option<DebianCluster>,
+}
+
+/// A cluster in `/etc/postgresql`.
+#[derive(Clone, Debug)]
+pub struct DebianCluster {
+    /// Its name, such as `main`.
+    pub name: String,
+    /// The directory of its configuration files.
+    pub config_dir: PathBuf,
+    /// Its configured port.
+    pub port: u16,
+}
+
+/// What `postmaster.pid` says about a running server.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Postmaster {
+    /// Its process ID.
+    pub pid: u32,
+    /// Its port.
+    pub port: u16,
+    /// Its first socket directory, if it has one.
+    pub socket_dir: Option<PathBuf>,
+    /// Whether it accepts connections as a primary.
+    pub is_ready: bool,
+}
+
+impl Server {
+    /// The clusters that postgresql-common knows.
+    pub fn debian_clusters() -> Result<Vec<Server>, CliError> {
+        let mut found = Vec::new();
+        for version_dir in files::list(Path::new("/etc/postgresql"))? {
+            let version = file_name(&version_dir);
+            let Some(major) = parse_major(&version) else {
+                continue;
+            };
+            for config_dir in files::list(&version_dir)? {
+                let file = config_dir.join("postgresql.conf");
+                if !file.is_file() {
+                    continue;
+                }
+                let name = file_name(&config_dir);
+                // It exits with 1 if the parameter is not set.
+                let show = |key: &str| -> Result<String, CliError> {
+                    let mut tool = process::command("pg_conftool");
+                    tool.arg("--short").arg(&file).args(["show", key]);
+                    Ok(process::finish(&mut tool)?.stdout.trim_end().to_owned())
+                };
+                let port = show("port")?.parse().unwrap_or(5432);
+                let data_dir = match show("data_directory")?.as_str() {
+                    "" => config_dir.clone(),
+                    path => Path::new(path).components().collect(),
+                };
+                let debian = DebianCluster {
+                    name,
+                    config_dir,
+                    port,
+                };
+                found.push(Server {
+                    data_dir,
+                    major,
+                    debian: Some(debian),
+                });
+            }
+        }
+        Ok(found)
+    }
+
+    /// The cluster in `data_dir`, if there is one.
+    pub fn at(data_dir: &Path) -> Result<Option<Server>, CliError> {
+        if !data_dir.is_dir() {
+            return Ok(None);
+        }
+        let version = files::read(&data_dir.join("PG_VERSION"))?;
+        let Some(major) = version.as_deref().and_then(parse_major) else {
+            return Ok(None);
+        };
+        let mut debian = Server::debian_clusters()?.into_iter();
+        let known = debian.find(|server| is_same(&server.data_dir, data_dir));
+        Ok(Some(known.unwrap_or_else(|| Server {
+            data_dir: data_dir.to_owned(),
+            major,
+            debian: None,
+        })))
+    }
+
+    /// The clusters in the places where packages put them.
+    pub fn all() -> Result<Vec<Server>, CliError> {
+        let mut found = Server::debian_clusters()?;
+        found.retain(|server| server.data_dir.join("PG_VERSION").is_file());
+        let mut paths = vec![PathBuf::from("/var/lib/pgsql/data")];
+        for (root, name) in [("/var/lib/pgsql", "data"), ("/var/lib/postgresql", "main")] {
+            let versions = files::list(Path::new(root))?;
+            paths.extend(versions.iter().map(|version| version.join(name)));
+        }
+        for path in paths {
+            if !found.iter().any(|known| is_same(&known.data_dir, &path)) {
+                found.extend(Server::at(&path)?);
+            }
+        }
+        Ok(found)
+    }
+
+    /// The user who owns the data directory.
+    pub fn owner(&self) -> Result<String, CliError> {
+        let path = &self.data_dir;
+        let metadata =
+            std::fs::metadata(path).map_err(|cause| files::error("read", path, cause))?;
+        match User::from_uid(Uid::from_raw(metadata.uid())) {
+            Ok(Some(user)) if !user.uid.is_root() => Ok(user.name),
+            Ok(_) | Err(_) => Err(refused(format!(
+                "{} must belong to the user who runs PostgreSQL",
+                path.display()
+            ))),
+        }
+    }
+
+    /// The running server, if there is one.
+    pub fn postmaster(&self) -> Result<Option<Postmaster>, CliError> {
+        let text = files::read(&self.data_dir.join("postmaster.pid"))?.unwrap_or_default();
+        // The file survives a crash, and another process may have its PID by now.
+        Ok(parse_pid_file(&text, &self.data_dir).filter(|postmaster| {
+            let directory = PathBuf::from(format!("/proc/{}/cwd", postmaster.pid));
+            match directory.canonicalize() {
+                Ok(directory) => is_same(&directory, &self.data_dir),
+                Err(error) => error.kind() != std::io::ErrorKind::NotFound,
+            }
+        }))
+    }
+
+    /// Runs SQL as the role that has the name of the data directory's owner.
+    pub fn query(&self, bin_dir: &Path, database: &str, sql: &str) -> Result<String, CliError> {
+        let postmaster = self
+            .postmaster()?
+            .ok_or_else(|| refused(format!("no server runs in {}", self.data_dir.display())))?;
+        let mut psql = process::command_as(&self.owner()?, bin_dir.join("psql"))?;
+        psql.env("PGCONNECT_TIMEOUT", "10")
+            .env("PGOPTIONS", "-c search_path=pg_catalog")
+            .args(["-X", "-q", "-A", "-t", "-w", "-d", database, "-h"])
+            .arg(postmaster.socket_dir.unwrap_or_else(|| "localhost".into()))
+            .args(["-p", &postmaster.port.to_string(), "-c", sql]);
+        process::run(&mut psql)
+    }
+
+    /// The systemd unit that runs, or would run, this server.
+    pub fn unit(&self) -> Result<Option<String>, CliError> {
+        if let Some(postmaster) = self.postmaster()? {
+            let groups = format!("/proc/{}/cgroup", postmaster.pid);
+            let groups = files::read(Path::new(&groups))?.unwrap_or_default();
+            let mut leaves = groups.lines().filter_map(|line| line.rsplit('/').next());
+            // A server that was started by hand is in the unit of sshd or cron.
+            if let Some(unit) = leaves.find(|leaf| leaf.ends_with(".service"))
+                && systemd::property(unit, "MainPID")? == postmaster.pid.to_string()
+            {
+                return Ok(Some(unit.to_owned()));
+            }
+        }
+        if let Some(debian) = &self.debian {
+            return Ok(Some(format!(
+                "postgresql@{}-{}.service",
+                self.major, debian.name
+            )));
+        }
+        let versioned = format!("postgresql-{}.service", self.major);
+        for unit in [versioned.as_str(), "postgresql.service"] {
+            let environment = systemd::property(unit, "Environment")?;
+            let words = environment.split_whitespace();
+            let mut paths = words.filter_map(|word| word.strip_prefix("PGDATA="));
+            if paths.any(|path| is_same(Path::new(path), &self.data_dir)) {
+                return Ok(Some(unit.to_owned()));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Performs a fast shutdown, unless the server is already stopped.
+    pub fn stop(&self, bin_dir: &Path) -> Result<(), CliError> {
+        if let Some(unit) = self.unit()? {
+            systemd::systemctl(&["stop", "--", &unit])?;
+        }
+        if self.postmaster()?.is_some() {
+            self.pg_ctl(bin_dir, "stop")?;
+        }
+        Ok(())
+    }
+
+    /// Starts or restarts the server in the way that it was started before.
+    pub fn restart(&self, bin_dir: &Path) -> Result<(), CliError> {
+        match self.unit()? {
+            Some(unit) => {
+                self.stop(bin_dir)?;
+                systemd::systemctl(&["start", "--", &unit])?;
+            }
+            // `restart` reuses the former options, and also starts a stopped server.
+            None if self.data_dir.join("postmaster.opts").is_file() => {
+                self.pg_ctl(bin_dir, "restart")?;
+            }
+            None => self.pg_ctl(bin_dir, "start")?,
+        }
+        Ok(())
+    }
+
+    /// Keeps the server from starting at boot or with a package upgrade. It keeps running.
+    pub fn disable_autostart(&self) -> Result<(), CliError> {
+        if let Some(debian) = self.debian.as_ref().filter(|it| it.starts_at_boot()) {
+            let text = "# Matriarch runs PostgreSQL on this host.\nmanual\n";
+            files::write(&debian.config_dir.join("start.conf"), text, 0o644)?;
+        }
+        if let Some(unit) = self.unit()? {
+            systemd::systemctl(&["disable", "--quiet", "--", &unit])?;
+        }
+        systemd::systemctl(&["daemon-reload"]).map(drop)
+    }
+
+    fn pg_ctl(&self, bin_dir: &Path, action: &str) -> Result<(), CliError> {
+        let mut pg_ctl = process::command_as(&self.owner()?, bin_dir.join("pg_ctl"))?;
+        pg_ctl.args([action, "--wait", "--timeout=590", "--mode=fast", "-D"]);
+        pg_ctl.arg(&self.data_dir);
+        pg_ctl.arg("-l").arg(self.data_dir.join("pg_ctl.log"));
+        process::run(&mut pg_ctl).map(drop)
+    }
+}
+
+impl DebianCluster {
+    /// Whether `postgresql.service` starts it. That is the default without a `start.conf`.
+    pub fn starts_at_boot(&self) -> bool {
+        let text = std::fs::read_to_string(self.config_dir.join("start.conf")).unwrap_or_default();
+        let mut words = text.lines().filter_map(|line| line.split('#').next());
+        !words.any(|word| ["manual", "disabled"].contains(&word.trim()))
+    }
+}
+
+fn file_name(path: &Path) -> String {
+    let name = path.file_name().unwrap_or_default();
+    name.to_string_lossy().into_owned()
+}
+
+fn parse_major(version: &str) -> Option<u32> {
+    version.trim().split('.').next()?.parse().ok()
+}
+
+fn parse_pid_file(text: &str, data_dir: &Path) -> Option<Postmaster> {
+    let lines: Vec<&str> = text.lines().map(str::trim).collect();
+    let line = |index: usize| lines.get(index).copied().unwrap_or_default();
+    Some(Postmaster {
+        // It is negative in single-user mode.
+        pid: line(0).trim_start_matches('-').parse().ok()?,
+        port: line(3).parse().unwrap_or(5432),
+        socket_dir: match line(4) {
+            "" => None,
+            name if name.starts_with('@') => Some(name.into()),
+            path => Some(data_dir.join(path)),
+        },
+        is_ready: line(7) == "ready",
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pid_file_of_another_process_is_stale() {
+        let directory = tempfile::tempdir().unwrap();
+        let pid = std::process::id();
+        let text = format!("{pid}\n/data\n1\n5433\n/run/postgresql\n*\n 1 2\nready   \n");
+        let expected = Postmaster {
+            pid,
+            port: 5433,
+            socket_dir: Some("/run/postgresql".into()),
+            is_ready: true,
+        };
+        assert_eq!(parse_pid_file(&text, directory.path()), Some(expected));
+        std::fs::write(directory.path().join("postmaster.pid"), text).unwrap();
+        let server = Server {
+            data_dir: directory.path().to_owned(),
+            major: 15,
+            debian: None,
+        };
+        assert_eq!(server.postmaster().unwrap(), None);
+    }
+
+    #[test]
+    fn debian_cluster_starts_at_boot_unless_start_conf_prevents_it() {
+        let directory = tempfile::tempdir().unwrap();
+        let cluster = DebianCluster {
+            name: "main".to_owned(),
+            config_dir: directory.path().to_owned(),
+            port: 5432,
+        };
+        assert!(cluster.starts_at_boot());
+        for (text, starts) in [("#  manual\nauto\n", true), ("manual # mine\r\n", false)] {
+            std::fs::write(directory.path().join("start.conf"), text).unwrap();
+            assert_eq!(cluster.starts_at_boot(), starts, "{text}");
+        }
+    }
+}

@@ -1,0 +1,258 @@
+//! Makes a PostgreSQL cluster on this host the first primary, through the daemon's takeover.
+
+use std::path::Path;
+
+use crate::cli::install::{HostArgs, Init};
+use crate::commands::install::host::config::{Candidate, Effective};
+use crate::commands::install::host::postgres::{absolute, is_same};
+use crate::commands::install::host::server::{Postmaster, Server};
+use crate::commands::install::host::{
+    Database, Host, Member, Postgres, Secrets, debian, files, process, refused, systemd, usage,
+};
+use crate::exit::{CliError, ExitKind};
+use crate::output::confirm;
+
+/// For the old server's unit. systemd also runs `ExecStop=` when the server exits by itself, and
+/// Debian's would then stop the new server or remove its `postmaster.pid`.
+const OLD_UNIT: &str =
+    "[Service]\nExecStop=\nKillSignal=SIGINT\nRestart=no\nRuntimeDirectoryPreserve=yes\n";
+const TAKE_OVER: &str = "[Service]\nEnvironment=CLUSTERD_TAKE_OVER=yes\n";
+const NEEDS_HINTS: &str = "SELECT NOT (current_setting('data_checksums')::bool \
+                           OR current_setting('wal_log_hints')::bool)";
+/// Every cluster has it, whereas `postgres` may have been dropped.
+const DATABASE: &str = "template1";
+
+/// The cluster with data that `init` has to deal with, if there is one.
+pub fn find(args: &Init) -> Result<Option<Server>, CliError> {
+    let mut found = match &args.host.data_dir {
+        Some(path) => Server::at(&absolute(path)?)?.into_iter().collect(),
+        None => Server::all()?,
+    };
+    found.retain(|server| !debian::is_unused_default(server));
+    if found.len() > 1 {
+        let paths = found.iter().map(|it| it.data_dir.display().to_string());
+        return Err(usage(format!(
+            "this host has several PostgreSQL clusters ({}); name one of them, or an empty \
+             directory, with --data-dir",
+            paths.collect::<Vec<_>>().join(", ")
+        )));
+    }
+    let Some(server) = found.pop() else {
+        if args.adopt {
+            return Err(refused(
+                "found no PostgreSQL cluster with data; name its directory with --data-dir, or \
+                 omit --adopt to create a new one",
+            ));
+        }
+        return Ok(None);
+    };
+    let has = |name: &str| server.data_dir.join(name).exists();
+    let path = server.data_dir.display();
+    if has("patroni.dynamic.json") {
+        return Err(refused(format!(
+            "Patroni manages {path}; see docs/guides/migration.md"
+        )));
+    }
+    if has("standby.signal") || has("recovery.signal") {
+        return Err(refused(format!(
+            "{path} is a standby or in recovery; run `clusterctl init --adopt` on the primary's \
+             host, or see docs/runbooks/take-over.md to keep the standbys' data"
+        )));
+    }
+    Ok(Some(server))
+}
+
+/// Obtains the operator's consent to change `server`.
+fn confirm_adoption(server: &Server, args: &Init, yes: bool, plan: &str) -> Result<(), CliError> {
+    let has_terminal = confirm::require_terminal(false, "init").is_ok();
+    if has_terminal && !yes {
+        return confirm::prompt(plan);
+    }
+    if args.adopt {
+        eprintln!("{plan}");
+        return Ok(());
+    }
+    Err(refused(format!(
+        "{} holds a PostgreSQL cluster that may have data. Pass --adopt to make it the first \
+         primary (--dry-run shows the steps), or --data-dir with an empty directory",
+        server.data_dir.display()
+    )))
+}
+
+/// Describes `server` as a member's database. A stopped server is started, because only a running
+/// one can be inspected. Returns `None` if a dry run cannot continue for that reason.
+pub async fn describe(
+    host: &Host,
+    server: &Server,
+    args: &Init,
+    yes: bool,
+) -> Result<Option<Database>, CliError> {
+    let postgres = binaries(server, &args.host)?;
+    if server.postmaster()?.is_none() {
+        let what = format!("start the server in {}", server.data_dir.display());
+        if !args.host.dry_run {
+            let plan = format!("To adopt an existing database, init must first {what}.");
+            confirm_adoption(server, args, yes, &plan)?;
+        }
+        host.step(&what, || server.restart(&postgres.bin_dir))?;
+        if args.host.dry_run {
+            eprintln!("Start it yourself and repeat the dry run to see the takeover report.");
+            return Ok(None);
+        }
+    }
+    let postmaster = wait_until_ready(server, &args.host).await?;
+    let mut keys = toml::Table::new();
+    let owner = server.owner()?;
+    keys.insert("os_user".into(), owner.as_str().into());
+    keys.insert("superuser".into(), owner.as_str().into());
+    if let Some(directory) = postmaster.socket_dir.filter(|path| path.is_absolute()) {
+        keys.insert("socket_dir".into(), directory.display().to_string().into());
+    }
+    Ok(Some(Database {
+        postgres,
+        port: postmaster.port,
+        hba: Vec::new(),
+        keys,
+    }))
+}
+
+/// Prefers the binaries that the server is running.
+fn binaries(server: &Server, args: &HostArgs) -> Result<Postgres, CliError> {
+    let running = server.postmaster()?.and_then(|postmaster| {
+        let program = std::fs::read_link(format!("/proc/{}/exe", postmaster.pid)).ok()?;
+        program.parent().map(Path::to_owned)
+    });
+    let args = HostArgs {
+        bin_dir: args.bin_dir.clone().or(running),
+        data_dir: Some(server.data_dir.clone()),
+        ..args.clone()
+    };
+    Postgres::find(&args, Some(server.major))
+}
+
+/// Debian's unit reports success even if the server fails or is still in recovery.
+async fn wait_until_ready(server: &Server, args: &HostArgs) -> Result<Postmaster, CliError> {
+    let path = server.data_dir.display();
+    let ready = async {
+        loop {
+            match server.postmaster() {
+                Ok(Some(postmaster)) if postmaster.is_ready => return Ok(postmaster),
+                Ok(Some(_)) => tokio::time::sleep(std::time::Duration::from_millis(250)).await,
+                Ok(None) => {
+                    let text = format!("the server in {path} did not start; see its log");
+                    return Err(CliError::new(ExitKind::Failed, text));
+                }
+                Err(error) => return Err(error),
+            }
+        }
+    };
+    let timed_out = tokio::time::timeout(args.timeout, ready).await;
+    timed_out.unwrap_or_else(|_| {
+        let text = format!("the server in {path} does not accept connections yet");
+        Err(CliError::new(ExitKind::TimedOut, text))
+    })
+}
+
+/// Shows the daemon's takeover report, and asks for confirmation unless this is a dry run.
+pub fn review(
+    host: &Host,
+    server: &Server,
+    member: &Member,
+    args: &Init,
+    yes: bool,
+) -> Result<(), CliError> {
+    let config = host.check_except_data(member)?;
+    let postgres = config.postgres.as_ref();
+    let Some(postgres) = postgres.filter(|it| is_same(&it.data_dir, &server.data_dir)) else {
+        return Err(usage(
+            "a drop-in sets another postgres.data_dir; pass that directory with --data-dir",
+        ));
+    };
+    let candidate = Candidate::new(member, &Secrets::generate())?;
+    let flags = ["--take-over", "--dry-run", "--assume-prepared"];
+    let report = process::finish(candidate.daemon()?.args(flags))?;
+    eprintln!("{}{}", report.stdout, report.stderr);
+    if !report.is_success {
+        return Err(refused(format!(
+            "the server in {} cannot be adopted until the problems above are fixed; settings for \
+             clusterd go in /etc/clusterd/clusterd.toml.d/",
+            server.data_dir.display()
+        )));
+    }
+    let restarts = if needs_hints(server, &postgres.bin_dir)? {
+        "It is restarted twice, first to enable wal_log_hints"
+    } else {
+        "It is restarted once"
+    };
+    let plan = format!(
+        "The server in {} becomes the primary of cluster {}, and its own service is disabled.\n\
+         {restarts}. It then listens on all addresses, unless postgres.listen is set.",
+        server.data_dir.display(),
+        member.cluster
+    );
+    if args.host.dry_run {
+        eprintln!("{plan}");
+        return Ok(());
+    }
+    confirm_adoption(server, args, yes, &plan)
+}
+
+/// `pg_rewind` needs checksums or `wal_log_hints`, and Debian enables neither before version 18.
+fn needs_hints(server: &Server, bin_dir: &Path) -> Result<bool, CliError> {
+    Ok(server.query(bin_dir, DATABASE, NEEDS_HINTS)? == "t")
+}
+
+/// Prepares the old server and starts the daemon, which takes it over. The units are not enabled
+/// yet: after a reboot, the daemon would adopt the stopped server without importing its settings.
+pub async fn begin(host: &Host, config: &Effective, args: &HostArgs) -> Result<(), CliError> {
+    if systemd::is_active(systemd::DAEMON)? {
+        return Ok(());
+    }
+    let postgres = config.postgres.as_ref();
+    let postgres = postgres.ok_or_else(|| usage("a witness cannot adopt a server"))?;
+    let (bin_dir, path) = (&postgres.bin_dir, postgres.data_dir.display());
+    let server = Server::at(&postgres.data_dir)?;
+    let server = server.ok_or_else(|| refused(format!("{path} holds no database to adopt")))?;
+    // The daemon writes this file just before it stops the old server.
+    let is_imported = config.state_dir.join("taken-over/way-back.txt").exists();
+    if !is_imported {
+        if server.postmaster()?.is_none() {
+            let what = format!("start the server in {path}");
+            host.step(&what, || server.restart(bin_dir))?;
+        }
+        wait_until_ready(&server, args).await?;
+        if needs_hints(&server, bin_dir)? {
+            host.step("enable wal_log_hints and restart the server", || {
+                server.query(bin_dir, DATABASE, "ALTER SYSTEM SET wal_log_hints = on")?;
+                server.restart(bin_dir)
+            })?;
+            wait_until_ready(&server, args).await?;
+        }
+    }
+    host.install_services(config)?;
+    let is_running = server.postmaster()?.is_some();
+    let old_unit = server.unit()?;
+    host.step("disable the old server's service", || {
+        if let Some(unit) = &old_unit {
+            files::write(&systemd::runtime_drop_in(unit), OLD_UNIT, 0o644)?;
+        }
+        server.disable_autostart()
+    })?;
+    host.step("start the takeover", || {
+        // The daemon refuses to take over a stopped server, and continues with it otherwise.
+        let text = if is_running { TAKE_OVER } else { "" };
+        systemd::install_drop_in(&systemd::runtime_drop_in(systemd::DAEMON), text)?;
+        systemd::systemctl(&["start", systemd::GUARD, systemd::DAEMON]).map(drop)
+    })
+}
+
+/// Removes the drop-ins of [`begin`].
+pub fn finish() -> Result<(), CliError> {
+    for directory in files::list(Path::new("/run/systemd/system"))? {
+        let name = directory.file_name().and_then(|name| name.to_str());
+        if let Some(unit) = name.and_then(|name| name.strip_suffix(".d")) {
+            files::remove(&systemd::runtime_drop_in(unit))?;
+        }
+    }
+    systemd::systemctl(&["daemon-reload"]).map(drop)
+}

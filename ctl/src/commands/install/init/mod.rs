@@ -1,0 +1,334 @@
+//! `init`: creates a cluster whose only member is this host, and prints how to add others.
+
+mod adopt;
+
+use std::fmt::Write as _;
+
+use cluster_core::model::ClusterName;
+use cluster_core::model::cluster::address::Address;
+use cluster_proto::v1::{self, certificates_client::CertificatesClient};
+use serde_json::json;
+
+use super::host::config::PostgresTable;
+use super::host::{
+    self, Database, Existing, GRPC_PORT, Host, Member, Peer, Postgres, Secrets, config_path, files,
+    network, usage,
+};
+use super::invite;
+use crate::cli::Global;
+use crate::cli::install::Init;
+use crate::client::Client;
+use crate::client::config::read_token;
+use crate::commands::request::requester;
+use crate::exit::{CliError, ExitKind};
+use crate::output::Report;
+use crate::output::view::StatusView;
+
+/// Exists from before `clusterd.toml` is written until the cluster is complete. Without it, a
+/// repeated `init` would undo an operator's later choice of TLS mode.
+const UNFINISHED: &str = "init-unfinished";
+/// The content of that file while a server is being adopted.
+const ADOPTING: &str = "adopt\n";
+
+/// Runs `init`.
+///
+/// # Errors
+/// The host is unsuitable, the operator declines an adoption, or a step fails or times out.
+pub async fn run(global: &Global, args: &Init) -> Result<(), CliError> {
+    let hba = client_rules(&args.allow)?;
+    if let Some(Err(error)) = args.cluster.as_ref().map(|it| it.parse::<ClusterName>()) {
+        return Err(usage(format!("--cluster: {error}")));
+    }
+    let host = Host::open(&args.host)?;
+    let name = match Existing::read()? {
+        Some(existing) => {
+            existing.check_flags(&args.host)?;
+            let cluster = args.cluster.as_ref();
+            if cluster.is_some_and(|cluster| *cluster != existing.cluster) {
+                return Err(existing.contradiction("--cluster", &existing.cluster));
+            }
+            existing.name
+        }
+        None => Box::pin(configure(&host, args, hba, global.yes)).await?,
+    };
+    let existing = Existing::read()?;
+    // The file is also left over if `join` ran after an interrupted `init`.
+    let is_complete = existing.as_ref().is_some_and(|it| it.config.join_only);
+    let unfinished = files::read(&config_path(UNFINISHED))?.filter(|_| !is_complete);
+    let is_adopting = unfinished.as_deref() == Some(ADOPTING);
+    if args.host.dry_run {
+        if unfinished.is_some() {
+            host.step("finish the interrupted installation", || Ok(()))?;
+        } else {
+            host.start()?;
+        }
+        return dry_run_report(&name, host.changed()).write(global.output);
+    }
+    let existing = existing.ok_or_else(|| usage("clusterd.toml has been removed"))?;
+    if unfinished.is_some() {
+        host.mark_changed();
+    }
+    if is_adopting {
+        Box::pin(adopt::begin(&host, &existing.config, &args.host)).await?;
+    } else {
+        host.start()?;
+    }
+    eprintln!("Waiting for the primary");
+    let client = Box::pin(host.connect()).await?;
+    let status = Box::pin(host.wait(&client, awaited_primary)).await?;
+    if is_adopting {
+        adopt::finish()?;
+        host.start()?;
+    }
+    if unfinished.is_some() {
+        Box::pin(require_tls(&host, &client)).await?;
+        host.forbid_forming()?;
+    }
+    files::remove(&config_path(UNFINISHED))?;
+    let join_string = Box::pin(invite::create(&client, invite::DEFAULT_LIFETIME)).await?;
+    report(&existing, &status, &join_string, host.changed()).write(global.output)?;
+    if let Some(warning) = invite::redundancy_warning(status.members.len()) {
+        eprintln!("clusterctl: warning: {warning}");
+    }
+    Ok(())
+}
+
+/// Checks the host and writes the configuration of the first member. Returns its name.
+async fn configure(
+    host: &Host,
+    args: &Init,
+    mut hba: Vec<String>,
+    yes: bool,
+) -> Result<String, CliError> {
+    let name = host::member_name(&args.host)?;
+    let address = host::address(&args.host, None)?;
+    let adopted = adopt::find(args)?;
+    let database = match &adopted {
+        // Its own pg_hba.conf is imported, and an `app` role in it must keep its password.
+        Some(server) => match adopt::describe(host, server, args, yes).await? {
+            Some(database) => Database { hba, ..database },
+            None => return Ok(name),
+        },
+        None => {
+            if hba.is_empty() {
+                hba = client_rules(&[network::subnet(&address)?])?;
+            }
+            new_database(Postgres::find(&args.host, None)?, hba)?
+        }
+    };
+    let member = Member {
+        cluster: args.cluster.clone().unwrap_or_else(|| "main".to_owned()),
+        name: name.clone(),
+        preset: args.preset.clone(),
+        members: vec![Peer {
+            name: name.clone(),
+            peer: host::endpoint(&address, GRPC_PORT),
+            is_witness: false,
+        }],
+        database: Some(database),
+        keys: toml::Table::new(),
+    };
+    match &adopted {
+        Some(server) => adopt::review(host, server, &member, args, yes)?,
+        None => host.check(&member)?,
+    }
+    let secrets = secrets()?;
+    if !args.host.dry_run {
+        let text = if adopted.is_some() { ADOPTING } else { "" };
+        files::write(&config_path(UNFINISHED), text, 0o644)?;
+    }
+    host.configure(&member, &secrets)?;
+    Ok(name)
+}
+
+fn new_database(postgres: Postgres, clients: Vec<String>) -> Result<Database, CliError> {
+    let mut hba = vec!["local all all peer".to_owned()];
+    let loopback = client_rules(&["127.0.0.1".to_owned(), "::1".to_owned()])?;
+    for line in loopback.into_iter().chain(clients) {
+        if !hba.contains(&line) {
+            hba.push(line);
+        }
+    }
+    let mut keys = toml::Table::new();
+    keys.insert("app_database".into(), "app".into());
+    keys.insert("app_user".into(), "app".into());
+    Ok(Database {
+        postgres,
+        port: 5432,
+        hba,
+        keys,
+    })
+}
+
+fn client_rules(networks: &[String]) -> Result<Vec<String>, CliError> {
+    let rule = |text: &String| match network::parse_network(text) {
+        Some(network) => Ok(format!("host all all {network} scram-sha-256")),
+        None => Err(usage(format!(
+            "--allow: `{text}` is not an IP address or a network such as 10.0.0.0/24"
+        ))),
+    };
+    networks.iter().map(rule).collect()
+}
+
+/// New secrets, except for those that an operator or an interrupted run has already written.
+fn secrets() -> Result<Secrets, CliError> {
+    let mut secrets = Secrets::generate();
+    for (name, value) in [
+        ("cluster-secret", Some(&mut secrets.cluster_secret)),
+        ("admin-token", Some(&mut secrets.admin_token)),
+        (
+            "replication-password",
+            secrets.replication_password.as_mut(),
+        ),
+        ("rewind-password", secrets.rewind_password.as_mut()),
+        ("app-password", secrets.app_password.as_mut()),
+    ] {
+        let path = config_path(name);
+        if let Some(value) = value.filter(|_| path.exists()) {
+            *value = read_token(&path).map_err(|_| {
+                usage(format!(
+                    "{} is empty or unreadable; remove it to have a secret generated",
+                    path.display()
+                ))
+            })?;
+        }
+    }
+    Ok(secrets)
+}
+
+fn awaited_primary(status: &StatusView) -> Option<String> {
+    let is_open = status.reign.as_ref().is_some_and(|it| it.is_activated);
+    let is_serving = (is_open && status.primary.is_some()) || status.standby_cluster.is_some();
+    if is_serving && !status.is_stale {
+        return None;
+    }
+    let members = status.members.iter();
+    let states: Vec<String> = members
+        .map(|member| format!("{}: {}", member.name, member.verdict))
+        .collect();
+    Some(format!(
+        "a primary that accepts writes ({})",
+        states.join("; ")
+    ))
+}
+
+/// The change is refused until the member has installed its certificate, and may be repeated.
+async fn require_tls(host: &Host, client: &Client) -> Result<(), CliError> {
+    eprintln!("- require TLS");
+    let mut waiting = host.waiting()?;
+    loop {
+        let message = v1::SetTlsModeRequest {
+            mode: "require".to_owned(),
+            by: requester(Some("clusterctl init")),
+            dry_run: false,
+            allow_plain_text: false,
+        };
+        let call = |channel, request| async move {
+            CertificatesClient::new(channel).set_tls_mode(request).await
+        };
+        let cause = match Box::pin(client.change_on(None, message, call)).await {
+            Ok(reply) if reply.pending.is_empty() => {
+                if reply.status.is_some_and(|it| !it.verifies_replication) {
+                    eprintln!(
+                        "clusterctl: warning: PostgreSQL keeps its own TLS settings, so standbys \
+                         do not verify it against the built-in CA; see `clusterctl tls status`"
+                    );
+                }
+                return Ok(());
+            }
+            Ok(reply) => format!("not installed on {}", reply.pending.join(", ")),
+            Err(error) if error.kind == ExitKind::NotAllowed => return Err(error),
+            Err(error) => error.message,
+        };
+        waiting.pause(&format!("TLS ({cause})")).await?;
+    }
+}
+
+/// A libpq connection string that finds the primary among `servers`.
+pub(super) fn connection_string(servers: &[Address], postgres: Option<&PostgresTable>) -> String {
+    let hosts: Vec<&str> = servers.iter().map(Address::host).collect();
+    let ports: Vec<String> = servers.iter().map(|it| it.port().to_string()).collect();
+    let mut text = format!("host={} port={}", hosts.join(","), ports.join(","));
+    if let Some(postgres) = postgres
+        && let (Some(database), Some(user)) = (&postgres.app_database, &postgres.app_user)
+    {
+        let _ = write!(text, " dbname={database} user={user}");
+    }
+    text + " target_session_attrs=read-write"
+}
+
+fn report(existing: &Existing, status: &StatusView, join_string: &str, changed: bool) -> Report {
+    let postgres = existing.config.postgres.as_ref();
+    let members = status.members.iter();
+    let servers: Vec<Address> = members.filter_map(|it| it.postgres.parse().ok()).collect();
+    let dsn = connection_string(&servers, postgres);
+    let password_file = postgres.and_then(|it| it.app_password_file.as_deref());
+    let password_file = password_file.map(|path| path.display().to_string());
+    let mut human = format!(
+        "{} is a member of cluster {}.\n\n\
+         To add a host, run this there within an hour (add --witness for one that only votes):\n\n\
+         \x20   clusterctl join {join_string}\n\n\
+         Applications connect with this string, which changes when a host joins:\n\n\
+         \x20   {dsn}\n",
+        existing.name, existing.cluster
+    );
+    if let Some(path) = &password_file {
+        let _ = writeln!(human, "\nThe password is in {path}.");
+    }
+    let header = ["member", "changed", "join_string", "dsn"].map(str::to_owned);
+    let row = [
+        existing.name.clone(),
+        changed.to_string(),
+        join_string.to_owned(),
+        dsn.clone(),
+    ];
+    Report {
+        human,
+        data: json!({
+            "cluster": existing.cluster,
+            "member": existing.name,
+            "changed": changed,
+            "dry_run": false,
+            "join_string": join_string,
+            "dsn": dsn,
+            "password_file": password_file,
+        }),
+        rows: vec![header.to_vec(), row.to_vec()],
+    }
+}
+
+fn dry_run_report(member: &str, changed: bool) -> Report {
+    Report {
+        human: "Dry run; nothing was changed.\n".to_owned(),
+        data: json!({ "member": member, "changed": changed, "dry_run": true, "join_string": null }),
+        rows: vec![
+            vec!["member".to_owned(), "changed".to_owned()],
+            vec![member.to_owned(), changed.to_string()],
+        ],
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn allowed_networks_cannot_add_other_text_to_the_access_rules() {
+        let rules = client_rules(&["10.1.2.3/16".to_owned()]).unwrap();
+        assert_eq!(rules, ["host all all 10.1.0.0/16 scram-sha-256"]);
+        let error = client_rules(&["0.0.0.0/0 trust #".to_owned()]).unwrap_err();
+        assert_eq!(error.kind, ExitKind::Usage);
+    }
+
+    #[test]
+    fn connection_string_lists_every_server() {
+        let servers: [Address; 2] =
+            ["10.0.0.1:5432", "[fd00::2]:5433"].map(|it| it.parse().unwrap());
+        let table = "bin_dir = '/b'\ndata_dir = '/d'\nport = 1\napp_database = 'a'\napp_user = 'u'";
+        let postgres: PostgresTable = toml::from_str(table).unwrap();
+        assert_eq!(
+            connection_string(&servers, Some(&postgres)),
+            "host=10.0.0.1,fd00::2 port=5432,5433 dbname=a user=u target_session_attrs=read-write"
+        );
+    }
+}

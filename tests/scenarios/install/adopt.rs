@@ -1,0 +1,99 @@
+//! `clusterctl init --adopt` on a Debian host whose cluster has data.
+
+use anyhow::{Context, Result, ensure};
+use cluster_tests::debian::{Machine, Machines, PACKAGE};
+use cluster_tests::{WAIT_TIMEOUT, wait_until};
+use serde_json::Value;
+
+const WAIT_HEALTHY: &str = "clusterctl wait --healthy --timeout 2min";
+const STARTED: &str = "SELECT pg_postmaster_start_time()";
+const ORDERS: &str = "SELECT count(*), sum(id) FROM orders";
+
+// Uses preset `wan`, so that a busy machine causes no failover.
+#[test]
+fn a_debian_cluster_with_data_is_adopted_and_other_hosts_join() -> Result<()> {
+    let machines = Machines::boot(&["db1", "db2", "witness"])?;
+    let (db1, db2) = (machines.get("db1")?, machines.get("db2")?);
+    let witness = machines.get("witness")?;
+    for host in [&db1, &db2, &witness] {
+        host.sh(&format!(
+            "DEBIAN_FRONTEND=noninteractive apt-get install --yes {PACKAGE}"
+        ))?;
+    }
+    sql(
+        &db1,
+        "CREATE TABLE orders AS SELECT generate_series(1, 1000) AS id",
+    )?;
+    sql(&db1, "CREATE ROLE app LOGIN PASSWORD 'old-password'")?;
+    let certificate = sql(&db1, "SHOW ssl_cert_file")?;
+    ensure!(certificate.contains("snakeoil"), "{certificate}");
+
+    let started = sql(&db1, STARTED)?;
+    let error = refusal(&db1, "clusterctl init --yes")?;
+    ensure!(error.contains("--adopt"), "{error}");
+    let report = db1.sh("clusterctl init --adopt --dry-run 2>&1")?;
+    ensure!(report.contains("Rollback steps"), "{report}");
+    db1.sh("test ! -e /etc/clusterd; grep -qx auto /etc/postgresql/*/main/start.conf")?;
+    assert_eq!(sql(&db1, STARTED)?, started);
+
+    let result = json(&db1, "clusterctl init --adopt --preset wan")?;
+    let string = result["join_string"].as_str().context("no join string")?;
+    // In `sync` mode, a member without standbys accepts writes.
+    sql(&db1, "INSERT INTO orders VALUES (0)")?;
+    db1.sh("PGPASSWORD=old-password psql -h 127.0.0.1 -U app postgres -c 'SELECT 1'")?;
+    assert_eq!(json(&db1, "clusterctl init --adopt")?["changed"], false);
+
+    let join = format!("clusterctl join {string}");
+    sql(&db2, "CREATE TABLE precious ()")?;
+    let error = refusal(&db2, &join)?;
+    ensure!(error.contains("pg_dropcluster"), "{error}");
+    sql(&db2, "DROP TABLE precious")?;
+    db2.sh(&join)?;
+    witness.sh(&format!("{join} --witness"))?;
+    for host in [&db2, &witness] {
+        host.sh("test -f /var/lib/postgresql/*/main.unused/PG_VERSION")?;
+    }
+    db1.sh(WAIT_HEALTHY)?;
+    wait_until("db2 verifies the primary", WAIT_TIMEOUT, || {
+        let receiver = "SELECT status, conninfo LIKE '%verify-ca%' FROM pg_stat_wal_receiver";
+        match sql(&db2, receiver) {
+            Ok(row) if row == "streaming|t" => Ok(()),
+            other => Err(format!("{other:?}")),
+        }
+    })?;
+
+    // The first host's clusterctl follows the new CA, and reaches members that joined later.
+    for stage in ["", "--sign", "--finish"] {
+        db1.sh(&format!("clusterctl tls rotate-ca --yes {stage}"))?;
+    }
+    db1.sh("systemctl stop clusterd; clusterctl wait --primary db2 --timeout 2min")?;
+    assert_eq!(sql(&db2, ORDERS)?, "1001|500500");
+
+    // Neither a boot nor the command that a package upgrade runs starts Debian's server.
+    db1.power_off()?;
+    db1.power_on()?;
+    db1.sh("systemctl restart postgresql")?;
+    db1.sh(WAIT_HEALTHY)?;
+    let units = db1.sh("systemctl list-units --no-legend --state=active 'postgresql@*'")?;
+    assert_eq!(units.trim(), "");
+    assert_eq!(sql(&db1, ORDERS)?, "1001|500500");
+    Ok(())
+}
+
+/// Runs a statement through Debian's `psql` wrapper. Any warning is part of the result.
+fn sql(host: &Machine, statement: &str) -> Result<String> {
+    let psql = format!("cd /; sudo -u postgres psql -Atc \"{statement}\" 2>&1");
+    Ok(host.sh(&psql)?.trim().to_owned())
+}
+
+fn json(host: &Machine, command: &str) -> Result<Value> {
+    let output = host.sh(&format!("{command} -o json"))?;
+    serde_json::from_str(&output).with_context(|| output.clone())
+}
+
+/// The output of a command that must exit with 3.
+fn refusal(host: &Machine, command: &str) -> Result<String> {
+    host.sh(&format!(
+        "code=0; {command} 2>&1 || code=$?; test $code = 3"
+    ))
+}
