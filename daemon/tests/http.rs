@@ -260,6 +260,25 @@ async fn tags_filter_where_patroni_filters() {
 }
 
 #[tokio::test]
+async fn tags_are_strings_unless_a_client_would_take_false_for_true() {
+    let mut tagged = board("b", standby(true, 0x3ff_0000));
+    tagged.own.tags.nofailover = true;
+    tagged.own.tags.sync_priority = Some(2);
+    for name in ["nostream", "spare"] {
+        let custom = &mut tagged.own.tags.custom;
+        custom.insert(name.to_owned(), "false".to_owned());
+    }
+    let world = World::new(tagged);
+    let running = serve(&world, None, None).await;
+    let expected = serde_json::json!({
+        "nofailover": "true", "sync_priority": "2", "nostream": false, "spare": "false",
+    });
+    assert_eq!(get(running.http, "/patroni").await.json()["tags"], expected);
+    let cluster = get(running.http, "/cluster").await.json();
+    assert_eq!(cluster["members"][1]["tags"], expected);
+}
+
+#[tokio::test]
 async fn the_status_of_a_primary_has_patronis_fields() {
     let world = World::new(board("a", primary()));
     let running = serve(&world, None, None).await;

@@ -10,6 +10,7 @@ use cluster_core::model::cluster::lease::BootTime;
 use cluster_core::model::cluster::member::PendingRestart;
 use cluster_core::model::cluster::postgres::{Primary, Standby};
 use cluster_core::model::operations::schedule::{ScheduleSlot, ScheduledAction, version_text};
+use cluster_core::model::replication::archive_only;
 use cluster_core::model::wal::ledger::LedgerEntry;
 use cluster_core::model::{EventKind, Lsn, PostgresStatus, Schedule, TimelineId};
 use serde_json::{Map, Value, json};
@@ -78,7 +79,7 @@ pub fn status(local_status: &LocalStatus, lease: &dyn LeaseView, wall: Duration)
     let last_seen = wall.saturating_sub(lease.now().since(local_status.merged_at));
     put("dcs_last_seen", json!(last_seen.as_secs()));
     if !health.tags.is_empty() {
-        put("tags", typed_tags(&health.tags));
+        put("tags", tags_document(&health.tags));
     }
     if let Some(identifier) = own
         .system_identifier
@@ -94,19 +95,14 @@ pub fn status(local_status: &LocalStatus, lease: &dyn LeaseView, wall: Duration)
     Value::Object(body)
 }
 
-/// Gives the built-in tags their JSON types. User-defined tags are strings.
-fn typed_tags(tags: &BTreeMap<String, String>) -> Value {
-    let entries = tags.iter().map(|(name, text)| {
-        let value = match name.as_str() {
-            "nofailover" | "noloadbalance" | "clonefrom" | "nosync" | "nostream" => {
-                text.parse::<bool>().ok().map(Value::from)
-            }
-            "failover_priority" | "sync_priority" => text.parse::<u64>().ok().map(Value::from),
-            _ => None,
-        };
-        (name.clone(), value.unwrap_or_else(|| json!(text)))
-    });
-    Value::Object(entries.collect())
+/// Builds `tags`. The values are strings, except for a `nostream` that is off, because clients take
+/// the string `"false"` for true. The other built-in switches are absent when they are off.
+fn tags_document(tags: &BTreeMap<String, String>) -> Value {
+    let mut body = json!(tags);
+    if body[archive_only::KEY] == "false" {
+        body[archive_only::KEY] = json!(false);
+    }
+    body
 }
 
 /// Builds Patroni's `pending_restart_reason`: the old and new value of each parameter.
@@ -313,7 +309,7 @@ fn member(
         .map_or(&facts.member.tags, |report| &report.tags);
     let tags = effective_tags(&local_status.state.effective_tags(facts.name, announced));
     if !tags.is_empty() {
-        body["tags"] = typed_tags(&tags);
+        body["tags"] = tags_document(&tags);
     }
     if !facts.pending().is_empty() {
         body["pending_restart"] = json!(true);

@@ -350,7 +350,12 @@ impl Reader<'_> {
                 _ => [None, None, None],
             };
             let names = ["type", "database", "plugin"];
+            let was_relative = self.change.is_relative;
             let [kind, database, plugin] = self.merge_fields(&key, &fields, names, current);
+            // A physical slot takes nothing from the base, so a concurrent change is no conflict.
+            if is_physical {
+                self.change.is_relative = was_relative;
+            }
             let slot = patroni::slot(kind.as_deref(), database.as_deref(), plugin.as_deref());
             self.push(&key, None, slot);
         }

@@ -119,6 +119,18 @@ fn an_object_keeps_the_fields_that_it_omits() {
 }
 
 #[test]
+fn a_change_requires_the_revision_only_if_it_depends_on_the_base() {
+    let base = everything();
+    for (body, is_relative) in [
+        (json!({"slots": {"cdc": {"type": "physical"}}}), false),
+        (json!({"slots": {"cdc": {"plugin": "wal2json"}}}), true),
+    ] {
+        let change = read(body.as_object().expect("an object").clone(), &base).expect("valid");
+        assert_eq!(change.is_relative, is_relative, "{body}");
+    }
+}
+
+#[test]
 fn a_usual_patroni_document_is_accepted_with_warnings() {
     let body = json!({
         "ttl": 30,
