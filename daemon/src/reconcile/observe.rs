@@ -23,17 +23,21 @@ pub struct Observation {
 /// Queries the guard first and PostgreSQL second, so that an empty process set can be related to
 /// the status that follows it.
 pub async fn observe(postgres: &Postgres, guard: &GuardSupervisor) -> Observation {
-    let (set, process) = match guard.fresh_status().await {
-        Ok(status) => (process_set(&status), server_process(&status)),
+    let (set, process, may_finish) = match guard.fresh_status().await {
+        Ok(status) => (
+            process_set(&status),
+            server_process(&status),
+            may_finish_shutdown(&status),
+        ),
         Err(error) => {
             tracing::warn!(%error, "could not query the guard");
-            (ProcessSet::default(), Err(error))
+            (ProcessSet::default(), Err(error), false)
         }
     };
     let (mut status, refusal) = postgres.observe_process(process.map_err(Into::into)).await;
     // A primary that stops unasked is killed to speed up the failover. A shutdown by the guard is
     // deliberate and bounded, so the member only keeps the lease and waits for the outcome.
-    if status == PostgresStatus::Stopping && is_shutting_down(guard).await {
+    if status == PostgresStatus::Stopping && may_finish && is_shutting_down(guard).await {
         let why = "clusterd-guard is shutting PostgreSQL down".to_owned();
         status = PostgresStatus::Unknown { why };
     }
@@ -51,9 +55,17 @@ pub async fn observe(postgres: &Postgres, guard: &GuardSupervisor) -> Observatio
     }
 }
 
+/// Whether the server has a lease to keep during a shutdown. A standby is reported as stopping, so
+/// that it leaves the synchronous quorum. So is a server being killed, which may take any time.
+fn may_finish_shutdown(status: &Status) -> bool {
+    let is_armed = status.set.as_ref().is_some_and(|set| set.armed.is_some());
+    is_armed && status.killing.is_none()
+}
+
+/// Asks again, because the guard may have received SIGTERM after its first answer.
 async fn is_shutting_down(guard: &GuardSupervisor) -> bool {
     let status = guard.fresh_status().await;
-    status.is_ok_and(|status| status.is_shutting_down)
+    status.is_ok_and(|status| status.is_shutting_down && may_finish_shutdown(&status))
 }
 
 /// Converts the guard's status to the model.
