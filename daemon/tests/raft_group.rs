@@ -853,6 +853,8 @@ async fn group_grows_from_one_member_and_is_never_formed_again() {
         let admitted = store.admit_node(name, address, None, NodeId(node), briefly);
         assert!(admitted.await.is_err());
         assert_eq!(store.voters().len(), index);
+        // On a slow disk, the entry that adds the learner may still block the next change.
+        group.commit_among(&[0]).await;
         group.cuts.heal();
         let admitted = store.admit_node(name, address, None, NodeId(node), LIMIT);
         admitted.await.unwrap();
