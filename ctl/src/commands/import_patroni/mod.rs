@@ -1,8 +1,11 @@
 //! `import-patroni`: converts a member's Patroni configuration and lists what could not be
 //! converted.
 
+mod host;
+mod input;
 mod source;
 mod translate;
+mod yaml;
 
 use std::fmt::Write as _;
 use std::fs;
@@ -12,8 +15,9 @@ use std::path::Path;
 
 use cluster_core::model::MemberName;
 
-pub use source::Source;
-pub use translate::{FOLDER, MemberSpec, Translated, normalize_name, translate};
+pub use host::Host;
+use translate::{DEFAULT_GRPC_PORT, translate};
+pub use translate::{FOLDER, MemberSpec, Translated, normalize_name};
 
 use cluster_core::model::cluster::address::Address;
 
@@ -21,15 +25,21 @@ use crate::cli::ImportPatroni;
 use crate::exit::{CliError, ExitKind};
 use crate::output::Report;
 
-/// Default gRPC port of a member.
-const DEFAULT_GRPC_PORT: u16 = 8009;
-
 /// Converts the configuration and writes the result to a new directory. Changes nothing else.
 ///
 /// # Errors
 /// A file cannot be read, the directory already exists, or the resulting configuration would be
 /// invalid.
 pub fn run(args: &ImportPatroni) -> Result<Report, CliError> {
+    let host = Host::current().map_err(|error| io_error(Path::new("."), &error))?;
+    run_on(args, &host)
+}
+
+/// Like [`run`], with the environment and the PostgreSQL installations of `host`.
+///
+/// # Errors
+/// See [`run`].
+pub fn run_on(args: &ImportPatroni, host: &Host) -> Result<Report, CliError> {
     let mut problems = Vec::new();
     let file = read(&args.file, &mut problems);
     let dynamic = args
@@ -44,7 +54,7 @@ pub fn run(args: &ImportPatroni) -> Result<Report, CliError> {
         ));
     }
     fail_on_problems(&problems)?;
-    let translated = translate(file, dynamic, &members);
+    let translated = translate(file, dynamic, &members, host);
     fail_on_problems(&translated.problems)?;
     write(&args.folder, &translated)?;
     Ok(report(&args.folder, &translated))
@@ -57,15 +67,11 @@ fn fail_on_problems(problems: &[String]) -> Result<(), CliError> {
     Err(CliError::new(ExitKind::Usage, problems.join("\n")))
 }
 
-fn read(path: &Path, problems: &mut Vec<String>) -> Source {
-    let text = fs::read_to_string(path).map_err(source::ReadError::from);
-    match text.and_then(|text| Source::read(&text)) {
-        Ok(source) => source,
-        Err(error) => {
-            problems.push(format!("{}: {error}", path.display()));
-            Source::default()
-        }
-    }
+fn read(path: &Path, problems: &mut Vec<String>) -> yaml::Entries {
+    input::read(path).unwrap_or_else(|error| {
+        problems.push(error.to_string());
+        yaml::Entries::new()
+    })
 }
 
 /// Parses `--members`: `NAME=HOST`, `NAME=HOST:PORT`, `NAME=HOST:witness` or
@@ -95,7 +101,7 @@ pub fn parse_members(specs: &[String], problems: &mut Vec<String>) -> Vec<Member
             continue;
         }
         let peer = match Address::with_default_port(host, DEFAULT_GRPC_PORT) {
-            Ok(address) => address.to_string(),
+            Ok(address) => address,
             Err(error) => {
                 problems.push(format!("--members: {error}"));
                 continue;

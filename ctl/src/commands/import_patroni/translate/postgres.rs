@@ -1,221 +1,224 @@
-//! Converts PostgreSQL settings: directories, roles, `pg_hba.conf` and parameters.
+//! Converts PostgreSQL's directories, roles, and the options of `initdb` and `pg_basebackup`.
 
-use cluster_core::model::settings::parameters;
-use toml::Value;
+use std::path::Path;
 
+use cluster_core::model::units;
+
+use crate::commands::import_patroni::host::{self, Host};
 use crate::commands::import_patroni::source::Source;
 
-use super::{FOLDER, Translated};
+use super::translated::{Translated, path};
+
+/// The oldest major version that clusterd supports.
+const OLDEST_MAJOR: u32 = 13;
+
+/// The `pg_basebackup` options that `postgres.clone_options` accepts.
+const CLONE_OPTIONS: [&str; 5] = [
+    "checkpoint",
+    "label",
+    "manifest-checksums",
+    "no-estimate-size",
+    "no-verify-checksums",
+];
 
 impl Translated {
-    pub(super) fn postgres(&mut self, postgresql: &mut Source) {
-        for (patroni_key, clusterd_key) in [("data_dir", "data_dir"), ("bin_dir", "bin_dir")] {
-            match postgresql.text(patroni_key) {
-                Some(value) => self.put("postgres", clusterd_key, value),
-                None => self.problem(format!(
-                    "postgresql.{patroni_key}: missing, and clusterd has no default"
-                )),
-            }
-        }
-        let mut roles = postgresql.map("authentication");
-        for (role, user, file) in [
-            ("superuser", "superuser", "superuser-password"),
-            ("replication", "replication_user", "replication-password"),
-            ("rewind", "rewind_user", "rewind-password"),
-        ] {
-            let mut credentials = roles.map(role);
-            if let Some(name) = credentials.text("username") {
-                self.put("postgres", user, name);
-            }
-            if let Some(password) = credentials.text("password") {
-                let key = format!("{}_file", file.replace('-', "_"));
-                self.put("postgres", &key, format!("{FOLDER}/{file}"));
-                self.secrets.insert(file.to_owned(), password);
-            } else if role != "superuser" {
-                self.problem(format!(
-                    "postgresql.authentication.{role}.password: missing; members need it to \
-                     connect over TCP. Add a password, the same on every host, to a copy of \
-                     this file and import the copy. clusterd sets it on the role and creates \
-                     the role if necessary (postgres.{}_file)",
-                    file.replace('-', "_")
-                ));
-            }
-            for (patroni_key, clusterd_key) in [
-                ("sslmode", "sslmode"),
-                ("sslcert", "ssl_cert"),
-                ("sslkey", "ssl_key"),
-                ("sslrootcert", "ssl_ca"),
-            ] {
-                if let Some(value) = credentials.text(patroni_key)
-                    && role == "replication"
-                {
-                    self.put("postgres", clusterd_key, value);
-                }
-            }
-            for path in credentials.remaining() {
-                self.skip_with_advice(&path, "has no equivalent");
-            }
-        }
-    }
-
-    pub(super) fn hba(
+    /// Converts `data_dir` and `bin_dir`. Returns the major version, if either shows it.
+    pub(super) fn directories(
         &mut self,
-        postgresql: &mut Source,
+        local: &mut Source,
         shared: &mut Source,
-        bootstrap: &mut Source,
-    ) {
-        let mut lines = postgresql.list("pg_hba");
-        if lines.is_empty() {
-            lines = shared.list("pg_hba");
-        }
-        if lines.is_empty() {
-            lines = bootstrap.list("pg_hba");
-        }
-        shared.discard("pg_hba");
-        bootstrap.discard("pg_hba");
-        let replication = self.get("postgres", "replication_user");
-        let replication = replication.and_then(Value::as_str).unwrap_or("replicator");
-        let is_members = |line: &String| {
-            let fields: Vec<&str> = line.split_whitespace().collect();
-            let has = |index: usize, wanted: &[&str]| {
-                let list = fields.get(index).copied().unwrap_or_default();
-                list.split(',')
-                    .all(|entry| wanted.contains(&entry.trim_matches('"')))
-            };
-            has(1, &["replication"]) && has(2, &["all", replication])
-        };
-        let (member_lines, client_lines): (Vec<String>, Vec<String>) =
-            lines.into_iter().partition(is_members);
-        for line in member_lines {
-            let text = format!("`{line}`: not needed, clusterd adds the entries for its members");
-            self.skip_with_advice("postgresql.pg_hba", text);
-        }
-        let client_lines: Vec<Value> = client_lines.into_iter().map(Value::from).collect();
-        self.put("postgres", "hba", client_lines);
-    }
-
-    /// Keeps the Unix socket where local clients expect it.
-    fn socket(&mut self, local: &mut Source, cluster_wide: &mut Source) {
-        const NAME: &str = "unix_socket_directories";
-        let path = local.path_of(NAME);
-        let (local, cluster_wide) = (local.text(NAME), cluster_wide.text(NAME));
-        let Some(list) = local.or(cluster_wide) else {
-            self.skip_with_advice(
-                &path,
-                "is not set, so the socket is in PostgreSQL's built-in directory (Debian: \
-                 /var/run/postgresql). clusterd puts it under state_dir; set \
-                 postgres.socket_dir if local clients use it",
-            );
-            return;
-        };
-        let mut directories = list
-            .split(',')
-            .map(str::trim)
-            .filter(|entry| !entry.is_empty());
-        match directories.next() {
-            Some(first) if first.starts_with('/') => self.put("postgres", "socket_dir", first),
-            Some(first) => self.skip_with_advice(
-                &path,
-                format!(
-                    "`{first}` is not an absolute path, so the socket will be under \
-                     state_dir; set postgres.socket_dir if local clients use it"
-                ),
-            ),
-            None => self.skip_with_advice(
-                &path,
-                "is empty, but clusterd always creates a socket, under state_dir",
-            ),
-        }
-        for other in directories {
-            self.skip_with_advice(
-                &path,
-                format!("`{other}`: postgres.socket_dir supports only one directory"),
-            );
-        }
-    }
-
-    pub(super) fn parameters(&mut self, postgresql: &mut Source, shared: &mut Source) {
-        let (mut local, mut cluster_wide) =
-            (postgresql.map("parameters"), shared.map("parameters"));
-        self.socket(&mut local, &mut cluster_wide);
-        let (local, cluster_wide) = (local.texts(), cluster_wide.texts());
-        self.parameters_into("postgres.parameters", local, false);
-        self.parameters_into("settings.parameters", cluster_wide, true);
-        for (patroni_key, clusterd_key) in [
-            ("parameters_primary", "primary"),
-            ("parameters_replica", "standby"),
-        ] {
-            for (name, value) in shared.map(patroni_key).texts() {
-                match parameters::remote_problem(&name, &value) {
-                    None => self.commands.push(format!(
-                        "clusterctl settings set {}",
-                        quoted(&format!("{clusterd_key}.parameters.{name}={value}"))
-                    )),
-                    Some(problem) => {
-                        self.skip_with_advice(&format!("postgresql.{patroni_key}.{name}"), problem)
-                    }
-                }
+        host: &Host,
+    ) -> Option<u32> {
+        let mut major = None;
+        match path(local, "data_dir", host) {
+            Some(data_dir) => {
+                major = host::major_of(Path::new(&data_dir));
+                self.put("postgres", "data_dir", data_dir);
             }
-            for (name, _) in postgresql.map(patroni_key).texts() {
-                self.skip_with_advice(
-                    &format!("postgresql.{patroni_key}.{name}"),
-                    format!(
-                        "can only be set cluster-wide: clusterctl settings set \
-                     {clusterd_key}.parameters.{name}=…"
-                    ),
+            None => local.problem("data_dir", "missing"),
+        }
+        let written = path(local, "bin_dir", host).or_else(|| path(shared, "bin_dir", host));
+        let bin_dir = written.or_else(|| {
+            let found = host.bin_dir(major)?.display().to_string();
+            local.note("bin_dir", format!("is not set; using {found}"));
+            Some(found)
+        });
+        let Some(bin_dir) = bin_dir else {
+            local.problem(
+                "bin_dir",
+                "missing, and this host has no PostgreSQL for this data directory or several (use \
+                 Patroni's PATH, or set PATRONI_POSTGRESQL_BIN_DIR)",
+            );
+            return major;
+        };
+        let major = major.or_else(|| host::major_in(Path::new(&bin_dir)));
+        if let Some(major) = major.filter(|major| *major < OLDEST_MAJOR) {
+            let advice = format!(
+                "PostgreSQL {major} is not supported; upgrade to {OLDEST_MAJOR} or later first"
+            );
+            local.note("bin_dir", advice);
+        }
+        self.put("postgres", "bin_dir", bin_dir);
+        major
+    }
+
+    /// Converts the three roles. clusterd admits the replication and rewind roles only from members,
+    /// so each must be a role of its own; it creates those that do not exist.
+    pub(super) fn roles(&mut self, postgresql: &mut Source, host: &Host) {
+        let is_old_format =
+            postgresql.peek("authentication").is_none() && postgresql.peek("replication").is_some();
+        let mut authentication = postgresql.map("authentication");
+        let roles = if is_old_format {
+            postgresql
+        } else {
+            &mut authentication
+        };
+
+        let mut login = roles.map("superuser");
+        let superuser = login.text("username");
+        let superuser = superuser.unwrap_or_else(|| "postgres".to_owned());
+        if let Some(password) = login.password("password") {
+            self.put_secret("postgres", "superuser_password", password);
+        }
+        login.skip_rest("not needed: clusterd connects as the superuser over the Unix socket");
+
+        let mut login = roles.map("replication");
+        let replication = login.text("username");
+        let mut replication = replication.unwrap_or_else(|| "replicator".to_owned());
+        if replication == superuser {
+            replication = "clusterd_replicator".to_owned();
+            let advice = format!(
+                "is the superuser; clusterd creates the role {replication} with the same password"
+            );
+            login.note("username", advice);
+        }
+        let password = login.password("password").unwrap_or_else(|| {
+            login.problem(
+                "password",
+                "missing; members need it to connect over TCP. Set PATRONI_REPLICATION_PASSWORD \
+                 to the same password on every host, and clusterd sets it on the role",
+            );
+            String::new()
+        });
+        self.connection_options(&mut login, host);
+
+        let mut login = roles.map("rewind");
+        let written = login.text("username");
+        let (rewind, rewind_password) = match written {
+            Some(name) if name != superuser && name != replication => {
+                (name, login.password("password"))
+            }
+            _ => {
+                login.note(
+                    "username",
+                    "pg_rewind has no role of its own; clusterd creates the role clusterd_rewind",
                 );
+                ("clusterd_rewind".to_owned(), None)
             }
-        }
+        };
+        // A generated password would differ between the hosts.
+        let rewind_password = rewind_password.unwrap_or_else(|| {
+            login.note(
+                "password",
+                format!("{rewind} gets the replication password"),
+            );
+            password.clone()
+        });
+        login.skip_rest("not used: pg_rewind connects with the options of the replication role");
+
+        self.put("postgres", "superuser", superuser);
+        self.put("postgres", "replication_user", replication);
+        self.put("postgres", "rewind_user", rewind);
+        self.put_secret("postgres", "replication_password", password);
+        self.put_secret("postgres", "rewind_password", rewind_password);
     }
 
-    fn parameters_into(&mut self, table: &str, entries: Vec<(String, String)>, is_shared: bool) {
-        for (name, value) in entries {
-            let path = if is_shared {
-                format!("postgresql.parameters.{name} (shared)")
-            } else {
-                format!("postgresql.parameters.{name}")
-            };
-            match parameters::problem(&name, &value) {
-                Some(problem) => self.skip_with_advice(&path, problem),
-                None if is_shared && parameters::executes_code(&name) => {
-                    self.skip_with_advice(
-                        &path,
-                        "names a command or library, so it was moved to \
-                         [postgres.parameters]; keep it the same on every member",
-                    );
-                    // A local value has already been stored and takes precedence, as in Patroni.
-                    if self.get("postgres.parameters", &name).is_none() {
-                        self.put("postgres.parameters", &name, value);
-                    }
-                }
-                None => self.put(table, &name, value),
+    fn connection_options(&mut self, login: &mut Source, host: &Host) {
+        if let Some(mode) = login.text("sslmode") {
+            self.put("postgres", "sslmode", mode);
+        }
+        for (patroni_key, key) in [
+            ("sslcert", "ssl_cert"),
+            ("sslkey", "ssl_key"),
+            ("sslrootcert", "ssl_ca"),
+        ] {
+            if let Some(file) = path(login, patroni_key, host) {
+                self.put("postgres", key, file);
             }
         }
+        for key in [
+            "channel_binding",
+            "gssencmode",
+            "sslcrl",
+            "sslcrldir",
+            "sslnegotiation",
+        ] {
+            if let Some(value) = login.text(key) {
+                self.put("postgres.conninfo", key, value);
+            }
+        }
+        login.skip_rest("has no equivalent");
     }
 
     pub(super) fn initdb(&mut self, bootstrap: &mut Source) {
-        for option in bootstrap.list("initdb") {
-            match option.split_once(": ") {
-                Some(("encoding", value)) => self.put("postgres", "encoding", value),
-                Some(("locale", value)) => self.put("postgres", "locale", value),
-                None if option == "data-checksums" => {}
-                _ => self.skip_with_advice(
-                    "bootstrap.initdb",
-                    format!("`{option}` is not passed to initdb"),
+        for (name, value) in bootstrap.options("initdb") {
+            match (name.as_str(), value) {
+                ("encoding", Some(value)) => self.put("postgres", "encoding", encoding(&value)),
+                ("locale", Some(value)) => self.put("postgres", "locale", value),
+                // clusterd always enables them.
+                ("data-checksums", None) => {}
+                (_, value) => {
+                    let value = value.map(|value| format!(": {value}")).unwrap_or_default();
+                    bootstrap.note("initdb", format!("`{name}{value}` is not passed to initdb"));
+                }
+            }
+        }
+    }
+
+    pub(super) fn basebackup(&mut self, source: &mut Source) {
+        let mut options: Vec<String> = Vec::new();
+        for (name, value) in source.options("basebackup") {
+            match (name.as_str(), value) {
+                ("max-rate", Some(rate)) => {
+                    let unit = if rate.ends_with('M') { "MB" } else { "kB" };
+                    let limit = format!("{}{unit}", rate.trim_end_matches(['k', 'M']).trim());
+                    if units::bytes(&limit).is_err() {
+                        let text = format!("max-rate: `{rate}` is not a rate such as 100M or 512k");
+                        source.problem("basebackup", text);
+                    }
+                    self.put("postgres", "clone_rate_limit", limit);
+                }
+                (name, value) if CLONE_OPTIONS.contains(&name) => {
+                    let value = value.map(|value| format!("={value}")).unwrap_or_default();
+                    options.push(format!("--{name}{value}"));
+                }
+                (name, _) => source.note(
+                    "basebackup",
+                    format!("{name}: see postgres.clone_options, clone_compression, wal_dir"),
                 ),
             }
+        }
+        if !options.is_empty() {
+            self.put("postgres", "clone_options", options);
+        }
+        if let Some(name) = source.text("krbsrvname") {
+            self.put("postgres.conninfo", "krbsrvname", name);
         }
     }
 }
 
-/// Quotes `text` for a shell if necessary.
-pub(super) fn quoted(text: &str) -> String {
-    let is_plain = text
-        .chars()
-        .all(|c| c.is_ascii_alphanumeric() || "._=-,/:".contains(c));
-    if is_plain {
-        text.to_owned()
-    } else {
-        format!("'{}'", text.replace('\'', "'\\''"))
+/// Returns the canonical name of an encoding. `initdb` ignores case and punctuation.
+fn encoding(written: &str) -> String {
+    let upper = written.to_ascii_uppercase();
+    match upper.replace(['-', '_'], "").as_str() {
+        "UTF8" | "UNICODE" => "UTF8".to_owned(),
+        "ISO88591" => "LATIN1".to_owned(),
+        name if ["LATIN", "WIN", "KOI"]
+            .iter()
+            .any(|start| name.starts_with(*start)) =>
+        {
+            name.replace("WINDOWS", "WIN")
+        }
+        _ => upper.replace('-', "_"),
     }
 }

@@ -1,102 +1,110 @@
-//! Converts cluster-wide settings that have no configuration file key into commands to run after
-//! the cluster has formed.
+//! Converts the dynamic configuration: durability and replication slots.
 
-use cluster_core::model::replication::slots;
-use cluster_core::model::replication::slots::PermanentSlot;
-use cluster_core::model::settings::access::AccessChange;
+use cluster_core::model::replication::slots::{self, PermanentSlot};
+use cluster_core::model::settings::{MAX_SYNC_STANDBYS, patroni};
 use cluster_core::model::units;
 
 use crate::commands::import_patroni::source::Source;
+use crate::commands::import_patroni::yaml::{self, Node};
 
-use super::Translated;
-use super::postgres::quoted;
+use super::translated::Translated;
 
-/// Step between the numbers given to consecutive `hba` and `ident` lines.
-const LINE_NUMBER_STEP: usize = 10;
+/// Reports the shared `postgresql` keys that local ones replace. Only parameters are merged.
+pub(super) fn apply_overrides(local: &Source, shared: &mut Source) {
+    for key in local.keys() {
+        if local.peek(&key).is_some() && !key.starts_with("parameters") {
+            shared.skip(&key, "overridden by this member's value");
+        }
+    }
+}
 
 impl Translated {
-    fn set(&mut self, assignment: &str) {
-        self.commands
-            .push(format!("clusterctl settings set {}", quoted(assignment)));
-    }
-
-    /// Converts user name maps and role-specific `pg_hba.conf` lines.
-    pub(super) fn access(&mut self, local: &mut Source, shared: &mut Source) {
-        for (patroni_key, clusterd_key) in [
-            ("pg_ident", "ident"),
-            ("pg_ident_primary", "primary.ident"),
-            ("pg_ident_replica", "standby.ident"),
-            ("pg_hba_primary", "primary.hba"),
-            ("pg_hba_replica", "standby.hba"),
-        ] {
-            let (mut lines, all) = (local.list(patroni_key), shared.list(patroni_key));
-            if lines.is_empty() {
-                lines = all;
+    pub(super) fn durability(&mut self, dynamic: &mut Source) {
+        let lag = dynamic.parsed("maximum_lag_on_failover", "a number of bytes", |text| {
+            match yaml::integer(text) {
+                Some(bytes) => u64::try_from(bytes).ok(),
+                None => units::bytes(text).ok(),
             }
-            let path = local.path_of(patroni_key);
-            if clusterd_key.contains('.') && !lines.is_empty() {
-                let text = "these lines are placed before the lines common to all members instead of \
-                 replacing them";
-                self.skip_with_advice(&path, text);
-            }
-            for (number, line) in lines.iter().enumerate() {
-                let key = format!("{clusterd_key}.{}", (number + 1) * LINE_NUMBER_STEP);
-                match AccessChange::read(&key, line) {
-                    Some(Err(error)) => self.skip_with_advice(&path, format!("`{line}`: {error}")),
-                    Some(Ok(_)) | None => self.set(&format!("{key}={line}")),
-                }
-            }
+        });
+        if let Some(bytes) = lag {
+            self.put(
+                "settings",
+                "maximum_lag_on_failover",
+                units::show_bytes(bytes),
+            );
+        }
+        let expected = "a boolean or quorum";
+        let mode = dynamic.parsed("synchronous_mode", expected, patroni::synchronous_mode);
+        let is_strict = dynamic.boolean("synchronous_mode_strict") == Some(true);
+        let expected = format!("a number up to {MAX_SYNC_STANDBYS}");
+        let count = dynamic.parsed("synchronous_node_count", &expected, |text| {
+            let count = u32::try_from(yaml::integer(text)?.max(1)).ok()?;
+            (count <= MAX_SYNC_STANDBYS).then_some(i64::from(count))
+        });
+        let is_synchronous = mode == Some(true);
+        let mode = patroni::mode(is_synchronous, is_strict);
+        self.put("settings", "mode", mode.as_str());
+        if is_synchronous || count.is_some() {
+            self.put("settings", "k", count.unwrap_or(1));
+        }
+        if !is_synchronous {
+            dynamic.note(
+                "synchronous_mode",
+                "is off, so replication stays asynchronous and a failover may lose the latest \
+                 commits; to prevent that, run `clusterctl settings set mode=sync`",
+            );
+        }
+        if is_strict && is_synchronous {
+            self.put("settings", "k_min", 1_i64);
+        } else if is_strict {
+            let advice = "has no effect while synchronous_mode is off";
+            dynamic.note("synchronous_mode_strict", advice);
         }
     }
 
     /// Converts permanent slots and the retention time of an absent member's slots.
     pub(super) fn slots(&mut self, dynamic: &mut Source) {
-        for key in ["slots", "permanent_slots", "permanent_replication_slots"] {
+        for key in patroni::SLOT_KEYS {
             let mut slots = dynamic.map(key);
-            for (name, mut slot) in slots.maps() {
-                slot.discard("cluster_type");
-                let kind = slot.text("type").unwrap_or_else(|| "physical".to_owned());
-                let parts = [Some(kind), slot.text("database"), slot.text("plugin")];
-                let parts: Vec<String> = parts.into_iter().flatten().collect();
-                self.slot(&slots.path_of(&name), &name, &parts.join(" "));
-            }
-            // A scalar entry such as `name: 0` is a physical slot.
-            for (name, _) in slots.texts() {
-                self.slot(&slots.path_of(&name), &name, "physical");
+            for name in slots.keys() {
+                self.slot(&mut slots, &name);
             }
         }
-        if let Some(ttl) = dynamic.text("member_slots_ttl") {
-            let ttl = match ttl.parse::<u64>() {
-                // In Patroni, 0 drops the slot immediately. Allow a minute so that a rebooting host
-                // keeps it.
-                Ok(0) => "1min".to_owned(),
-                Ok(seconds) => format!("{seconds}s"),
-                Err(_) => ttl,
-            };
-            match units::duration(&ttl) {
-                Ok(_) => self.set(&format!("member_slots_ttl={ttl}")),
-                Err(error) => self.skip_with_advice("member_slots_ttl", error.to_string()),
-            }
+        let ttl = dynamic.parsed("member_slots_ttl", "a duration", |text| {
+            Some(patroni::member_slots_ttl(text)).filter(|ttl| units::duration(ttl).is_ok())
+        });
+        if let Some(ttl) = ttl {
+            self.set("member_slots_ttl", &ttl);
         }
     }
 
-    fn slot(&mut self, path: &str, name: &str, text: &str) {
-        let parsed = match slots::name_problem(name) {
-            Some(error) => Err(error),
-            None => text
-                .parse::<PermanentSlot>()
-                .map_err(|error| error.to_string()),
+    fn slot(&mut self, slots: &mut Source, name: &str) {
+        // An entry without a mapping, such as `name:` or `name: 0`, is a physical slot.
+        let text = if matches!(slots.peek(name), Some(Node::Map(_))) {
+            let mut slot = slots.map(name);
+            let [kind, database, plugin] = ["type", "database", "plugin"].map(|key| slot.text(key));
+            slot.skip_rest("has no equivalent");
+            patroni::slot(kind.as_deref(), database.as_deref(), plugin.as_deref())
+        } else {
+            slots.scalar(name);
+            patroni::slot(None, None, None)
         };
-        match parsed {
+        if let Some(problem) = slots::name_problem(name) {
+            slots.note(name, problem);
+            return;
+        }
+        match text.parse::<PermanentSlot>() {
             Ok(slot) => {
                 if slot != PermanentSlot::Physical {
-                    let text = "before PostgreSQL 17, a standby gets a logical slot only at its next \
-                     start; run `clusterctl restart --pending`";
-                    self.skip_with_advice(path, text);
+                    slots.note(
+                        name,
+                        "before PostgreSQL 17, a standby gets a logical slot only at its next \
+                         start; run `clusterctl restart --pending`",
+                    );
                 }
-                self.set(&format!("slots.{name}={slot}"));
+                self.set(&format!("slots.{name}"), &slot.to_string());
             }
-            Err(error) => self.skip_with_advice(path, error),
+            Err(error) => slots.note(name, error),
         }
     }
 }
