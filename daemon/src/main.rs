@@ -269,6 +269,7 @@ fn serve(config: Config, path: &Path, takeover_request: TakeoverRequest) -> anyh
     };
     claim_fresh_mounts(&config);
     let prepared = startup::prepare(&config, mode)?;
+    takeover::remove_rollback_note(&config);
     if let Some(directory) = &config.log.directory {
         telemetry.write_files(directory, config.log.keep)?;
     }

@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use crate::config::Config;
 use crate::postgres::{Error, Postgres};
 use crate::reconcile::background::parameters::start_inputs;
-use crate::sys::telemetry;
+use crate::sys::{atomic_file, telemetry};
 
 use super::Inspection;
 use super::context::TakeoverContext;
@@ -62,6 +62,29 @@ pub(super) fn save_rollback_files(
         .map_err(|error| anyhow::anyhow!("{}", telemetry::chain(&error)))
 }
 
+fn rollback_note(config: &Config) -> std::path::PathBuf {
+    config.state_dir.join(ROLLBACK_DIR).join("rolled-back.txt")
+}
+
+/// Saves the error for `clusterctl init`, which cannot tell an idle daemon from a slow one.
+fn note_rollback(config: &Config, error: anyhow::Error) -> anyhow::Error {
+    let text = format!("{error:#}\n");
+    let options = atomic_file::Options::default();
+    if let Err(cause) = atomic_file::replace(&rollback_note(config), text.as_bytes(), options) {
+        tracing::warn!(error = %cause, "could not write rolled-back.txt");
+    }
+    error
+}
+
+/// Removes the note about a rollback by an earlier daemon process.
+pub fn remove_rollback_note(config: &Config) {
+    if let Err(error) = std::fs::remove_file(rollback_note(config))
+        && error.kind() != std::io::ErrorKind::NotFound
+    {
+        tracing::warn!(%error, "could not remove rolled-back.txt");
+    }
+}
+
 fn copy_if_exists(from: &Path, to: &Path) -> std::io::Result<()> {
     match std::fs::copy(from, to) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
@@ -85,7 +108,7 @@ pub(super) async fn replace_server(
         return Ok(stop);
     };
     Err(match roll_back(inspection, context).await {
-        Ok(()) => error.context(RolledBack),
+        Ok(()) => note_rollback(context.config, error.context(RolledBack)),
         Err(rollback_error) => error.context(format!(
             "the takeover failed, and the old server could not be restarted ({rollback_error:#}); follow {}",
             context.config.state_dir.join(ROLLBACK_DIR).join("way-back.txt").display()

@@ -30,7 +30,7 @@ use crate::sys::telemetry;
 
 use checks::{AssessmentInput, Blocker, Findings};
 pub use context::{RuntimeHold, TakeoverContext};
-pub use first_start::{RolledBack, StartGuard};
+pub use first_start::{RolledBack, StartGuard, remove_rollback_note};
 pub use handover::TakeOver;
 pub use preflight::config_problems;
 pub use sample::sample;

@@ -70,6 +70,12 @@ fn a_failing_takeover_is_refused_or_rolled_back() -> Result<()> {
         );
         Ok(())
     })?;
+    // `clusterctl init` learns of the rollback from this file.
+    let note = cluster.members[0]
+        .state_dir()
+        .join("taken-over/rolled-back.txt");
+    let cause = std::fs::read_to_string(&note)?;
+    ensure!(cause.contains("old server was restarted"), "{cause}");
     cluster.sql(0, "CREATE TABLE written AS SELECT 1 AS n")?;
     wait_sql(&cluster, 0, "SHOW track_counts", "off")?;
     wait_sql(
@@ -87,6 +93,7 @@ fn a_failing_takeover_is_refused_or_rolled_back() -> Result<()> {
     cluster.members[0].start_with(&["--take-over", "--yes"])?;
     cluster.wait_primary(WAIT_TIMEOUT)?;
     wait_sql(&cluster, 0, "SELECT n::text FROM written", "1")?;
+    ensure!(!note.exists(), "the note outlived the next start");
     for (name, value) in [
         ("statement_timeout", "1h"),
         ("app.tenant", "a"),

@@ -266,6 +266,11 @@ impl Effective {
     pub fn has_started(&self) -> bool {
         self.state_dir.join("raft").exists()
     }
+
+    /// The file in which the daemon explains a takeover that it rolled back, until its next start.
+    pub fn rollback_note(&self) -> PathBuf {
+        self.state_dir.join("taken-over/rolled-back.txt")
+    }
 }
 
 /// `clusterd --config PATH`, with the variables that its unit would read.

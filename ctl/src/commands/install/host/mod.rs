@@ -48,6 +48,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const SLOW_POLLS: u32 = 120;
 /// A daemon that systemd has restarted this often during a wait will not recover.
 const MAX_RESTARTS: u64 = 10;
+const AFTER_ROLLBACK: &str = "That server runs outside its own service and does not start at boot. \
+                              Correct the cause and repeat this command, or see \
+                              docs/runbooks/take-over.md to abandon the adoption";
 const CLIENT_HEADER: &str = "\
 # Users who can read state_dir get the current members and CA from there. Others use endpoints and
 # tls_ca. Remove state_dir to use those for everyone.
@@ -247,6 +250,11 @@ impl Host {
         let config = config.config;
         let mut waiting = self.waiting()?;
         let published = loop {
+            // After a rollback the daemon stays idle, so nothing else would end this wait.
+            if let Some(cause) = files::read(&config.rollback_note())? {
+                let text = format!("{}\n{AFTER_ROLLBACK}", cause.trim_end());
+                return Err(CliError::new(ExitKind::Failed, text));
+            }
             match Published::read(&config.state_dir) {
                 Some(published) if !published.ca.is_empty() => break published,
                 Some(_) if !self.changed() && config_path("ca.crt").exists() => {

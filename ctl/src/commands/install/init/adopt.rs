@@ -17,6 +17,8 @@ use crate::output::confirm;
 const OLD_UNIT: &str =
     "[Service]\nExecStop=\nKillSignal=SIGINT\nRestart=no\nRuntimeDirectoryPreserve=yes\n";
 const TAKE_OVER: &str = "[Service]\nEnvironment=CLUSTERD_TAKE_OVER=yes\n";
+/// The daemon writes this file in its state directory just before it stops the old server.
+const WAY_BACK: &str = "taken-over/way-back.txt";
 const NEEDS_HINTS: &str = "SELECT NOT (current_setting('data_checksums')::bool \
                            OR current_setting('wal_log_hints')::bool)";
 /// Every cluster has it, whereas `postgres` may have been dropped.
@@ -205,7 +207,8 @@ fn needs_hints(server: &Server, bin_dir: &Path) -> Result<bool, CliError> {
 /// Prepares the old server and starts the daemon, which takes it over. The units are not enabled
 /// yet: after a reboot, the daemon would adopt the stopped server without importing its settings.
 pub async fn begin(host: &Host, config: &Effective, args: &HostArgs) -> Result<(), CliError> {
-    if systemd::is_active(systemd::DAEMON)? {
+    let is_rolled_back = config.rollback_note().exists();
+    if systemd::is_active(systemd::DAEMON)? && !is_rolled_back {
         return Ok(());
     }
     let postgres = config.postgres.as_ref();
@@ -213,9 +216,10 @@ pub async fn begin(host: &Host, config: &Effective, args: &HostArgs) -> Result<(
     let (bin_dir, path) = (&postgres.bin_dir, postgres.data_dir.display());
     let server = Server::at(&postgres.data_dir)?;
     let server = server.ok_or_else(|| refused(format!("{path} holds no database to adopt")))?;
-    // The daemon writes this file just before it stops the old server.
-    let is_imported = config.state_dir.join("taken-over/way-back.txt").exists();
-    if !is_imported {
+    if is_rolled_back {
+        prepare_retry(host, config, &server, bin_dir)?;
+    }
+    if !config.state_dir.join(WAY_BACK).exists() {
         if server.postmaster()?.is_none() {
             let what = format!("start the server in {path}");
             host.step(&what, || server.restart(bin_dir))?;
@@ -243,6 +247,29 @@ pub async fn begin(host: &Host, config: &Effective, args: &HostArgs) -> Result<(
         let text = if is_running { TAKE_OVER } else { "" };
         systemd::install_drop_in(&systemd::runtime_drop_in(systemd::DAEMON), text)?;
         systemd::systemctl(&["start", systemd::GUARD, systemd::DAEMON]).map(drop)
+    })
+}
+
+/// Returns to the state before a takeover that the daemon rolled back. The daemon refuses to take
+/// over a server in its own unit, because systemd restarts that unit.
+fn prepare_retry(
+    host: &Host,
+    config: &Effective,
+    server: &Server,
+    bin_dir: &Path,
+) -> Result<(), CliError> {
+    if let Some(postmaster) = server.postmaster()? {
+        let groups = format!("/proc/{}/cgroup", postmaster.pid);
+        let groups = files::read(Path::new(&groups))?.unwrap_or_default();
+        if groups.contains(&format!("/{}", systemd::DAEMON)) {
+            let what = "restart the server outside clusterd's unit";
+            host.step(what, || server.restart(bin_dir))?;
+        }
+    }
+    host.step("stop clusterd, which rolled back the last takeover", || {
+        systemd::systemctl(&["stop", systemd::DAEMON])?;
+        files::remove(&config.state_dir.join(WAY_BACK))?;
+        files::remove(&config.rollback_note())
     })
 }
 
