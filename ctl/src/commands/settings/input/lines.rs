@@ -70,7 +70,9 @@ fn entry(line: &str, is_tsv: bool) -> Result<Entry, String> {
     }
     let (key, rest) = line.split_at(end);
     let mut entry = Entry::new(key);
+    let is_free_text = key::is_free_text(&entry.key);
     if is_tsv && let Some(cell) = rest.strip_prefix('\t') {
+        let cell = if is_free_text { cell } else { cell.trim() };
         entry.value = Some(cell.to_owned());
         return Ok(entry);
     }
@@ -79,9 +81,10 @@ fn entry(line: &str, is_tsv: bool) -> Result<Entry, String> {
         return Err(format!("`{}` is not KEY = VALUE", line.trim_end()));
     }
     let text = rest.strip_prefix('=').unwrap_or(rest).trim_start();
-    // A line of `pg_hba.conf` keeps its comment, and the comment after a quoted value is skipped
-    // when the quotes are removed.
-    let text = if text.starts_with(literal::OPENING_QUOTES) || key::is_access_line(&entry.key) {
+    // Free text and a line of `pg_hba.conf` keep a `#`, as in release 0.1.0. The comment after a
+    // quoted value is skipped when the quotes are removed.
+    let keeps_hash = is_free_text || key::is_access_line(&entry.key);
+    let text = if keeps_hash || text.starts_with(literal::OPENING_QUOTES) {
         text
     } else {
         without_comment(text, key::is_known(&entry.key))

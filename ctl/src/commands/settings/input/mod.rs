@@ -180,6 +180,11 @@ mod tests {
             ("jit = off\napp.x = 1", "p.jit=off|p.app.x=1"),
             ("k = 2 # c\nzone.a = b", "k=2|zone.a=b"),
             ("members.a.tags.c = #fff", "tags.c=#fff"),
+            ("members.a.tags.c = rack #7", "tags.c=rack #7"),
+            ("parameters.a.b = x # y", "p.a.b=x # y"),
+            ("parameters.a.b = 'x' # y", "p.a.b=x"),
+            ("log_line_prefix = %m # c", "p.log_line_prefix=%m"),
+            ("key\tvalue\nmode\tsync \n", "mode=sync"),
             (
                 "hba.1 = local all all peer # c",
                 "hba.1=local all all peer # c",
@@ -206,8 +211,8 @@ mod tests {
     #[test]
     fn an_argument_has_a_comment_only_in_the_syntax_of_a_file() {
         for (text, expected) in [
-            ("parameters.a.b=x # y", "p.a.b=x # y"),
-            ("parameters.a.b = x # y", "p.a.b=x"),
+            ("parameters.jit=on # y", "p.jit=on # y"),
+            ("parameters.jit = on # y", "p.jit=on"),
             ("Search_Path='a, b'", "p.search_path=a, b"),
         ] {
             assert_eq!(sent(&read_argument(text).expect(text)), expected);

@@ -48,6 +48,15 @@ pub fn is_access_line(key: &str) -> bool {
     key.starts_with("hba.") || key.starts_with("ident.")
 }
 
+/// Whether a canonical key takes arbitrary text, in which `#`, commas and lone quotes are common.
+pub fn is_free_text(key: &str) -> bool {
+    match parameter(key) {
+        Some("application_name" | "log_line_prefix") => true,
+        Some(name) => name.contains('.') && !is_bare_parameter(name),
+        None => key.starts_with("tags."),
+    }
+}
+
 /// Whether a canonical key, or its part before the first dot, is one of ours.
 pub fn is_known(key: &str) -> bool {
     let head = key.split('.').next().unwrap_or(key);

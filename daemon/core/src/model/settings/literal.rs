@@ -63,6 +63,9 @@ pub fn read(key: &str, text: &str) -> Result<Option<String>, InvalidLiteral> {
         Some(name) if IDENTIFIER_LISTS.contains(&name) => identifier_list(trimmed)?,
         // The syntax of an extension's or application's parameter is unknown.
         Some(name) if name.contains('.') => trimmed.to_owned(),
+        // Here, double quotes preserve the letter case of an identifier.
+        Some("default_text_search_config") if !trimmed.contains('.') => trimmed.to_owned(),
+        _ if key::is_free_text(key) => in_double_quotes(trimmed).unwrap_or(trimmed).to_owned(),
         Some(_) if is_number_with_comma(trimmed) => return Err(InvalidLiteral::Comma),
         None if key::is_access_line(key) => trimmed.to_owned(),
         Some(_) | None => scalar(trimmed)?.to_owned(),
@@ -171,6 +174,7 @@ mod tests {
     const PREFIX: &str = "standby.parameters.log_line_prefix";
     const MEMORY: &str = "parameters.work_mem";
     const CUSTOM: &str = "parameters.app.x";
+    const SEARCH: &str = "parameters.default_text_search_config";
 
     #[test]
     fn quotes_are_removed_once_and_every_value_can_be_written() {
@@ -194,6 +198,11 @@ mod tests {
             (CUSTOM, r"C:\new", r"C:\new"),
             ("ident.1", r"m /^(.*)$ \1 # why", r"m /^(.*)$ \1 # why"),
             ("mode", r#""strict""#, "strict"),
+            (SEARCH, r#""Mine""#, r#""Mine""#),
+            (SEARCH, r#""pg_catalog.simple""#, "pg_catalog.simple"),
+            ("parameters.application_name", "users'", "users'"),
+            ("tags.rack", "19\"", "19\""),
+            ("tags.rack", r#""r1""#, "r1"),
         ] {
             let expected = Some(expected.to_owned());
             assert_eq!(read(key, text), Ok(expected.clone()), "{text}");
