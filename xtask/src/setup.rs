@@ -31,6 +31,8 @@ pub enum Need {
     RecentPatroni,
     /// Tools that build and check the Debian package.
     Packaging,
+    /// The linter for shell scripts.
+    Shellcheck,
     /// The Nagios plugin for Patroni.
     CheckPatroni,
     /// Ansible and its linter.
@@ -65,8 +67,8 @@ impl Need {
                 ("dpkg-shlibdeps", "dpkg-dev"),
                 ("strip", "binutils"),
                 ("lintian", "lintian"),
-                ("shellcheck", "shellcheck"),
             ],
+            Need::Shellcheck => &[("shellcheck", "shellcheck")],
             Need::Integrations => &[
                 ("keepalived", "keepalived"),
                 ("pgbouncer", "pgbouncer"),
@@ -150,7 +152,7 @@ pub fn install_for_tests() -> Result<()> {
         Need::Pgbackrest,
         Need::ObjectStore,
         Need::CheckPatroni,
-        Need::Packaging,
+        Need::Shellcheck,
         Need::Ansible,
         Need::Integrations,
     ];

@@ -83,6 +83,8 @@ pub fn make(options: &Options) -> Result<()> {
 /// # Errors
 /// The binaries are not built, or a Debian tool fails.
 pub fn test_package() -> Result<PathBuf> {
+    // Installed only here, because lintian needs more than a hundred packages.
+    setup::install(&[Need::Packaging])?;
     let binaries = target_folder().join("debug");
     let folder = target_folder().join("package");
     let contents = Contents::prepare(&binaries, &folder, commit_time()?)?;
