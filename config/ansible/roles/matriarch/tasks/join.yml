@@ -10,7 +10,8 @@
   retries: 5
   delay: 2
   changed_when: true
-  failed_when: false
+  # Unlike failed_when, this also applies after the last retry.
+  ignore_errors: true
   no_log: true
 
 - name: Run clusterctl join
