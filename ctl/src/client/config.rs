@@ -232,7 +232,10 @@ mod tests {
         std::fs::write(&ca, "old").expect("written");
         let load = || {
             let config = ClientConfig::from_sources(&global(&[]), &files, None).expect("found");
-            (config.endpoints.join(","), config.tls.expect("TLS").authority)
+            (
+                config.endpoints.join(","),
+                config.tls.expect("TLS").authority,
+            )
         };
         assert_eq!(load(), ("a:1".to_owned(), b"old".to_vec()));
         let json = r#"{"endpoints": ["a:1", "b:2"], "ca": "new"}"#;

@@ -365,7 +365,9 @@ fn promotion_needs_an_armed_deadline() {
 /// The files that a process has open.
 fn open_files(pid: i32) -> Vec<String> {
     let entries = fs::read_dir(format!("/proc/{pid}/fd")).expect("the process exists");
-    let targets = entries.flatten().flat_map(|entry| fs::read_link(entry.path()));
+    let targets = entries
+        .flatten()
+        .flat_map(|entry| fs::read_link(entry.path()));
     targets.map(|path| path.display().to_string()).collect()
 }
 

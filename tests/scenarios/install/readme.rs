@@ -9,13 +9,20 @@ use serde_json::Value;
 #[test]
 fn three_fresh_hosts_form_a_cluster_that_survives_a_host_loss() -> Result<()> {
     let machines = Machines::boot(&["db1", "db2", "db3"])?;
-    let hosts = [machines.get("db1")?, machines.get("db2")?, machines.get("db3")?];
+    let hosts = [
+        machines.get("db1")?,
+        machines.get("db2")?,
+        machines.get("db3")?,
+    ];
     let [db1, db2, db3] = &hosts;
     let mut readme = Runbook::read("../README.md")?.section("Install")?;
     for host in &hosts {
         host.sh(&format!("ln -s {PACKAGE} /root/matriarch_test.deb"))?;
         // The user's answer to apt's question.
-        host.sh(&format!("cd /root; echo y | {}", readme.block("apt install ./matriarch_*.deb")?))?;
+        host.sh(&format!(
+            "cd /root; echo y | {}",
+            readme.block("apt install ./matriarch_*.deb")?
+        ))?;
     }
     let printed = db1.sh(&readme.block("clusterctl init")?)?;
     readme.set("STRING", word_after(&printed, "clusterctl join ")?);
@@ -31,7 +38,10 @@ fn three_fresh_hosts_form_a_cluster_that_survives_a_host_loss() -> Result<()> {
     // Nothing has waited since `join` returned: its exit code promises that the host may fail.
     application.sql("CREATE TABLE orders AS SELECT generate_series(1, 1000) AS id")?;
     for host in &hosts {
-        let output = host.sh(&format!("exec 2>&1; cd /; {}", readme.block("clusterctl status")?))?;
+        let output = host.sh(&format!(
+            "exec 2>&1; cd /; {}",
+            readme.block("clusterctl status")?
+        ))?;
         ensure!(output.contains("accepting connections"), "{output}");
         ensure!(output.contains("database system is ready"), "{output}");
     }
@@ -51,7 +61,9 @@ fn three_fresh_hosts_form_a_cluster_that_survives_a_host_loss() -> Result<()> {
     db1.power_on()?;
     db1.sh("clusterctl wait --healthy --timeout 2min")?;
     let standby = "SELECT pg_is_in_recovery(), count(*) FROM orders";
-    let answer = db1.sh(&format!("cd /; sudo -u postgres psql -At app -c '{standby}' 2>&1"))?;
+    let answer = db1.sh(&format!(
+        "cd /; sudo -u postgres psql -At app -c '{standby}' 2>&1"
+    ))?;
     assert_eq!(answer.trim(), "t|1001");
     Ok(())
 }
@@ -80,14 +92,16 @@ fn word_after<'a>(text: &'a str, before: &str) -> Result<&'a str> {
 }
 
 fn connection_string(text: &str) -> Result<String> {
-    let line = text.lines().find(|line| line.contains("target_session_attrs"));
+    let line = text
+        .lines()
+        .find(|line| line.contains("target_session_attrs"));
     let line = line.with_context(|| format!("no connection string was printed: {text}"))?;
     Ok(line.trim().to_owned())
 }
 
 fn repeating_changes_nothing(host: &Machine, command: &str) -> Result<()> {
     let state = || -> Result<_> {
-        let files = host.sh("sha256sum /etc/clusterd/*")?;
+        let files = host.sh("find /etc/clusterd -type f | sort | xargs sha256sum")?;
         let processes = host.sh("systemctl show -p MainPID clusterd clusterd-guard")?;
         let started = "SELECT pg_postmaster_start_time()";
         let server = host.sh(&format!("cd /; sudo -u postgres psql -Atc '{started}'"))?;

@@ -111,7 +111,10 @@ impl Location {
     fn find(path: &Path) -> Result<Self, CliError> {
         let config = DaemonConfig::read(path).map_err(|error| {
             if error.kind() == io::ErrorKind::PermissionDenied {
-                let text = format!("could not read {}: {error}; run this as root", path.display());
+                let text = format!(
+                    "could not read {}: {error}; run this as root",
+                    path.display()
+                );
                 return CliError::new(ExitKind::NotAllowed, text);
             }
             let text = format!(

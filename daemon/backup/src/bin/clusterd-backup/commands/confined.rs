@@ -84,9 +84,8 @@ pub struct Confinement {
 impl Confinement {
     /// A confined command for `program`. The caller adds the arguments.
     pub fn command(&self, program: &Path) -> Result<Command> {
-        let mut command = Command::new(
-            executable::path().context("could not find the clusterd-backup binary")?,
-        );
+        let mut command =
+            Command::new(executable::path().context("could not find the clusterd-backup binary")?);
         command.arg("confined");
         command.args(self.is_strict.then_some("--strict"));
         command.args(self.is_offline.then_some("--offline"));

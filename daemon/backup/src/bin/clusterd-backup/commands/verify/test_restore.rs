@@ -123,8 +123,7 @@ impl TestRestore<'_> {
     }
 
     async fn unpack(&self, route: &Route) -> Result<()> {
-        let binary =
-            executable::path().context("could not find the clusterd-backup binary")?;
+        let binary = executable::path().context("could not find the clusterd-backup binary")?;
         let mut command = Command::new(binary);
         command.arg("restore");
         command.args(crate::repository_arguments(
