@@ -12,6 +12,8 @@ use super::{Postgres, collector_file, open_regular, rotation};
 const CANCELLED: &str = "canceling wait for synchronous replication";
 /// Longer lines are read in parts.
 const LINE_BYTES: u64 = 1 << 20;
+/// How often a log that keeps growing is read again before it is truncated.
+const CATCH_UP_SCANS: u32 = 10;
 
 /// Read positions in the stderr file and the collector's files.
 #[derive(Clone, Debug)]
@@ -59,7 +61,24 @@ impl LogMonitor {
         } else {
             path.metadata().map_or(0, |file| file.len())
         };
-        self.output_offset -= rotation::rotate(&path, self.output_offset, rotation::ARCHIVE_BYTES)?;
+        self.rotate_output(count, rotation::ARCHIVE_BYTES)
+    }
+
+    /// Rotates what has been read. Messages that arrive meanwhile are counted before a truncation.
+    fn rotate_output(&mut self, count: bool, size: u64) -> io::Result<()> {
+        let (path, end) = (self.output.clone(), self.output_offset);
+        let removed = rotation::rotate(&path, end, size, || {
+            let mut offset = end;
+            for _ in 0..if count { CATCH_UP_SCANS } else { 0 } {
+                let from = offset;
+                offset = self.scan(&path, Format::Stderr, from)?;
+                if offset == from {
+                    break;
+                }
+            }
+            Ok(())
+        })?;
+        self.output_offset -= removed;
         Ok(())
     }
 
@@ -138,18 +157,38 @@ mod tests {
 
     use super::*;
 
-    #[test]
-    fn cancelled_waits_are_counted_once_across_truncation_and_rotation() -> io::Result<()> {
-        let directory = tempfile::tempdir()?;
-        let write = |name: &str, text: &str| fs::write(directory.path().join(name), text);
-        let mut monitor = LogMonitor {
-            output: directory.path().join("stderr"),
-            data_dir: directory.path().to_owned(),
+    fn monitor_of(directory: &Path) -> LogMonitor {
+        LogMonitor {
+            output: directory.join("stderr"),
+            data_dir: directory.to_owned(),
             output_offset: 0,
             collector: None,
             offsets: BTreeMap::new(),
             cancelled_waits: 0,
-        };
+        }
+    }
+
+    #[test]
+    fn a_wait_that_is_cancelled_during_a_rotation_is_counted_once() -> io::Result<()> {
+        // A size that is not a multiple of the block size forces truncation.
+        for size in [65536, 1000] {
+            let directory = tempfile::tempdir()?;
+            let mut monitor = monitor_of(directory.path());
+            let read = "LOG:  old\n".repeat(7001);
+            fs::write(&monitor.output, format!("{read}WARNING:  {CANCELLED}\n"))?;
+            monitor.output_offset = read.len() as u64;
+            monitor.rotate_output(true, size)?;
+            monitor.poll(true)?;
+            assert_eq!(monitor.cancelled_waits(), 1, "size {size}");
+        }
+        Ok(())
+    }
+
+    #[test]
+    fn cancelled_waits_are_counted_once_across_truncation_and_rotation() -> io::Result<()> {
+        let directory = tempfile::tempdir()?;
+        let write = |name: &str, text: &str| fs::write(directory.path().join(name), text);
+        let mut monitor = monitor_of(directory.path());
         let mut count = || monitor.poll(true).map(|()| monitor.cancelled_waits());
         let line = format!("WARNING:  {CANCELLED}\n");
         write(

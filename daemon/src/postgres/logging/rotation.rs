@@ -23,7 +23,15 @@ pub(super) fn archive(log: &Path, number: u64) -> PathBuf {
 }
 
 /// Archives the whole pieces of `size` bytes that end before `end`. Returns the bytes removed.
-pub(super) fn rotate(log: &Path, end: u64, size: u64) -> io::Result<u64> {
+///
+/// Some file systems can only truncate the whole file. `read_rest` is called just before that, for
+/// what was appended after `end`.
+pub(super) fn rotate(
+    log: &Path,
+    end: u64,
+    size: u64,
+    read_rest: impl FnOnce() -> io::Result<()>,
+) -> io::Result<u64> {
     let pieces = end.saturating_sub(1) / size;
     if pieces == 0 {
         return Ok(0);
@@ -40,8 +48,9 @@ pub(super) fn rotate(log: &Path, end: u64, size: u64) -> io::Result<u64> {
     }
     let copied =
         open_newest(log).and_then(|mut newest| io::copy(&mut (&file).take(2 * size), &mut newest));
+    let read = read_rest();
     file.set_len(0)?;
-    copied.map(|_| end)
+    copied.and(read).map(|()| end)
 }
 
 fn save(file: &mut File, log: &Path, start: u64, size: u64) -> io::Result<()> {
@@ -78,7 +87,7 @@ mod tests {
             let mut server = OpenOptions::new().append(true).create(true).open(&log)?;
             let text: String = (0..99_999).map(|n| n.to_string() + "\n").collect();
             server.write_all(text.as_bytes())?;
-            rotate(&log, text.len() as u64, size)?;
+            rotate(&log, text.len() as u64, size, || Ok(()))?;
             server.write_all(b"after\n")?;
             let files = [archive(&log, 3), archive(&log, 2), archive(&log, 1), log];
             let kept = files
