@@ -275,7 +275,7 @@ async fn tags_are_strings_unless_a_client_would_take_false_for_true() {
     });
     assert_eq!(get(running.http, "/patroni").await.json()["tags"], expected);
     let cluster = get(running.http, "/cluster").await.json();
-    assert_eq!(cluster["members"][1]["tags"], expected);
+    assert_eq!(cluster["members"][0]["tags"], expected);
 }
 
 #[tokio::test]
