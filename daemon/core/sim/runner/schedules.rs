@@ -66,6 +66,7 @@ pub fn run(kind: Kind, seed: u64, mutant: Mutant, is_verbose: bool) -> Outcome {
         header: Header {
             setup,
             seed: Some(seed),
+            is_quiet: false,
             mutant,
         },
         // Most schedules start with a healthy cluster.
@@ -161,7 +162,7 @@ impl Header {
         if is_verbose {
             world.trace = Some(Vec::new());
         }
-        if self.seed.is_none() {
+        if self.is_quiet {
             world.plan = BackgroundConditions {
                 writes: 0,
                 has_reliable_probes: true,

@@ -20,8 +20,10 @@ use crate::world::network::{Micros, SECOND};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Header {
     pub setup: Setup,
-    /// The world's seed. `None` selects the default seed, with no client writes or probe failures.
+    /// The world's seed. `None` selects the default seed.
     pub seed: Option<u64>,
+    /// There are no client writes or probe failures. A line without a seed implies this.
+    pub is_quiet: bool,
     pub mutant: Mutant,
 }
 
@@ -116,6 +118,9 @@ impl Header {
         if setup.on_openraft {
             text.push_str(" openraft");
         }
+        if self.is_quiet {
+            text.push_str(" quiet");
+        }
         if let Some(seed) = self.seed {
             let _ = write!(text, " seed={seed}");
         }
@@ -133,12 +138,14 @@ impl Header {
             ..Setup::default()
         };
         let (mut seed, mut mutant) = (None, Mutant::None);
+        let mut is_quiet = false;
         for word in words {
             match word.split_once('=').filter(|_| !word.contains('(')) {
                 None if *word == "witness" => setup.has_witness = true,
                 None if *word == "changes" => setup.changes = true,
                 None if *word == "backups" => setup.has_backups = true,
                 None if *word == "openraft" => setup.on_openraft = true,
+                None if *word == "quiet" => is_quiet = true,
                 None => {
                     let tags = word.split_once('(').map_or("", |(_, tags)| tags);
                     setup.databases += 1;
@@ -164,6 +171,7 @@ impl Header {
         Some(Header {
             setup,
             seed,
+            is_quiet: is_quiet || seed.is_none(),
             mutant,
         })
     }

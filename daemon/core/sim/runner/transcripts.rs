@@ -1,5 +1,6 @@
 //! Recorded cases in `cases/*.txt`: commands, then `----`, then the expected output.
-//! `UPDATE_CASES=1` rewrites the output; review the diff.
+//! `UPDATE_CASES=1` rewrites the output, and finds another seed for a case that no longer meets its
+//! [`expectations`]; review the diff.
 //!
 //! A case runs in the same world as the random schedules, with a fixed seed and no other faults.
 
@@ -8,11 +9,15 @@ use std::path::{Path, PathBuf};
 use cluster_core::change::Command;
 use cluster_core::model::Lsn;
 
+use crate::runner::expectations;
 use crate::runner::schedules::heal;
 use crate::runner::syntax::{Header, read_fault, read_plan, time};
 use crate::world::World;
 use crate::world::network::{MS, SECOND};
 use crate::world::postgres::Process;
+
+/// Number of seeds that are tried for a case that no longer meets its expectations.
+const SEEDS: u64 = 2000;
 
 /// A running case.
 struct Case {
@@ -196,6 +201,7 @@ pub fn replay(text: &str) -> (String, Vec<String>) {
         let words: Vec<&str> = line.split_whitespace().collect();
         match words.first() {
             None | Some(&"#") => {}
+            Some(command) if expectations::is_expectation(command) => {}
             Some(&"cluster") => case = Some(Case::new(&words[1..])),
             Some(_) => case
                 .as_mut()
@@ -220,32 +226,92 @@ fn cases() -> Vec<PathBuf> {
     found
 }
 
+/// Returns the case with another seed.
+fn with_seed(text: &str, seed: u64) -> String {
+    let mut out = String::new();
+    for line in text.lines() {
+        if line.starts_with("cluster ") {
+            let (setup, seeds): (Vec<&str>, Vec<&str>) = line
+                .split_whitespace()
+                .partition(|word| !word.starts_with("seed="));
+            let implies_quiet = seeds.is_empty() && !setup.contains(&"quiet");
+            let quiet = if implies_quiet { " quiet" } else { "" };
+            out.push_str(&format!("{}{quiet} seed={seed}", setup.join(" ")));
+        } else {
+            out.push_str(line);
+        }
+        out.push('\n');
+    }
+    out
+}
+
+/// Returns the current transcript of the case, with the first seed that meets its expectations: its
+/// own, or one from 1 to `seeds`. A violation under any seed that is tried is an error.
+fn regenerate(written: &str, seeds: u64) -> Result<String, String> {
+    if !expectations::are_stated(written) {
+        return Err("the case has no `expect` line".to_owned());
+    }
+    let others = (1..=seeds).map(|seed| with_seed(written, seed));
+    for text in std::iter::once(written.to_owned()).chain(others) {
+        let (actual, violations) = replay(&text);
+        if !violations.is_empty() {
+            let cluster = text.lines().find(|line| line.starts_with("cluster "));
+            return Err(format!("{}: {violations:?}", cluster.unwrap_or_default()));
+        }
+        if expectations::are_met(&actual) {
+            return Ok(actual);
+        }
+    }
+    Err(format!(
+        "the `expect` and `forbid` lines are not met ({seeds} other seeds tried)"
+    ))
+}
+
 #[test]
 fn every_case_matches_its_transcript() {
     let is_update = std::env::var("UPDATE_CASES").is_ok();
     let cases = cases();
     assert!(cases.len() >= 12, "only {} cases were found", cases.len());
-    let mut different = Vec::new();
+    let mut problems = Vec::new();
     for path in cases {
         let written = std::fs::read_to_string(&path).expect("the case is readable");
-        let (actual, violations) = replay(&written);
-        assert!(violations.is_empty(), "{}: {violations:?}", path.display());
-        if is_update {
-            std::fs::write(&path, &actual).expect("the case is writable");
-        } else if actual != written {
-            let first = actual
-                .lines()
-                .zip(written.lines())
-                .find(|(actual, expected)| actual != expected);
-            different.push(format!("{}: first difference {first:?}", path.display()));
+        match regenerate(&written, if is_update { SEEDS } else { 0 }) {
+            Err(problem) => problems.push(format!("{}: {problem}", path.display())),
+            Ok(actual) if actual == written => {}
+            Ok(actual) if is_update => std::fs::write(&path, actual).expect("the case is writable"),
+            Ok(actual) => {
+                let first = actual
+                    .lines()
+                    .zip(written.lines())
+                    .find(|(actual, expected)| actual != expected);
+                problems.push(format!("{}: first difference {first:?}", path.display()));
+            }
         }
     }
     assert!(
-        different.is_empty(),
-        "{}\nif this is intended, run: UPDATE_CASES=1 cargo test -p cluster-core --test sim \
-         case",
-        different.join("\n")
+        problems.is_empty(),
+        "{}\nafter an intended change, run: UPDATE_CASES=1 cargo test --workspace --test sim case",
+        problems.join("\n")
     );
+}
+
+#[test]
+fn a_case_that_misses_its_situation_is_not_regenerated() {
+    let case = "cluster a b c\nuntil-well\nhost-lost a\nadvance 5s\n----\n";
+    assert!(regenerate(&format!("expect a: host dies\n{case}"), 0).is_ok());
+    assert!(regenerate(&format!("expect b: host dies\n{case}"), 3).is_err());
+    assert!(regenerate(case, 0).is_err());
+}
+
+#[test]
+fn another_seed_keeps_the_background_conditions() {
+    let quiet = with_seed("cluster a b\nwell\n", 7);
+    assert_eq!(quiet, "cluster a b quiet seed=7\nwell\n");
+    assert_eq!(with_seed(&quiet, 8), "cluster a b quiet seed=8\nwell\n");
+    assert_eq!(with_seed("cluster a seed=5\n", 7), "cluster a seed=7\n");
+    let header = Header::read(&["a", "b", "quiet", "seed=7"]).expect("a valid line");
+    assert_eq!((header.is_quiet, header.seed), (true, Some(7)));
+    assert_eq!(header.setup.databases, 2);
 }
 
 /// A wrong expected output must be detected.
