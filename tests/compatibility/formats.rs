@@ -150,6 +150,9 @@ fn feature_version_6() -> Result<()> {
     check::<model::security::audit::AuditEntry>("feature-6/audit_entry", Policy::Exact)
 }
 
+/// Requests that the daemon sends only if the guard's `Hello` announces them.
+const ANNOUNCED_GUARD_REQUESTS: [&str; 2] = ["accept_connections", "refuse_connections"];
+
 /// The previous release cannot decode a message with an unknown variant, and these are sent unconditionally.
 #[test]
 fn enums_in_reports_and_guard_messages_have_no_new_variants() -> Result<()> {
@@ -161,6 +164,7 @@ fn enums_in_reports_and_guard_messages_have_no_new_variants() -> Result<()> {
     ] {
         for (path, variants) in enums {
             let mut variants = variants.to_vec();
+            variants.retain(|variant| !ANNOUNCED_GUARD_REQUESTS.contains(variant));
             variants.sort_unstable();
             names.insert(format!("{format}.{path}: {}", variants.join(" ")));
         }

@@ -16,6 +16,7 @@ pub mod guard;
 pub mod journal;
 pub mod kill;
 pub mod links;
+pub mod listeners;
 pub mod locks;
 pub mod log;
 pub mod mutants;

@@ -23,6 +23,8 @@ pub struct ProcessSet {
     pub armed: Option<Arm>,
     /// Whether the set was killed, so that none of its processes can run user code again.
     pub is_killed: bool,
+    /// Whether any of the postmaster's sockets may have been made to refuse connections.
+    pub may_refuse_connections: bool,
 }
 
 impl ProcessSet {
@@ -125,6 +127,7 @@ mod tests {
             started_ns: 1,
             armed: None,
             is_killed: false,
+            may_refuse_connections: false,
         }
     }
 

@@ -313,6 +313,48 @@ pub fn set_watchdog_timeout(device: BorrowedFd<'_>, seconds: i32) -> bool {
     unsafe { libc::ioctl(device.as_raw_fd(), WDIOC_SETTIMEOUT as _, &raw mut value) == 0 }
 }
 
+/// The index of the network interface that a socket is bound to, or 0.
+///
+/// # Errors
+/// The descriptor is not a socket, or the kernel is older than 5.1.
+pub fn bound_interface(socket: BorrowedFd<'_>) -> io::Result<i32> {
+    let mut index: libc::c_int = 0;
+    let mut length = INT_LENGTH;
+    // SAFETY: the call writes at most `length` bytes to `index`, and both outlive it.
+    let result = unsafe {
+        libc::getsockopt(
+            socket.as_raw_fd(),
+            libc::SOL_SOCKET,
+            libc::SO_BINDTOIFINDEX,
+            (&raw mut index).cast(),
+            &raw mut length,
+        )
+    };
+    nix::Error::result(result)?;
+    Ok(index)
+}
+
+/// Binds a socket to the network interface with this index, which need not exist. 0 unbinds it.
+///
+/// # Errors
+/// The socket is already bound and this process lacks `CAP_NET_RAW`, or the kernel is too old.
+pub fn bind_to_interface(socket: BorrowedFd<'_>, index: i32) -> io::Result<()> {
+    // SAFETY: the call reads one int, which outlives it.
+    let result = unsafe {
+        libc::setsockopt(
+            socket.as_raw_fd(),
+            libc::SOL_SOCKET,
+            libc::SO_BINDTOIFINDEX,
+            (&raw const index).cast(),
+            INT_LENGTH,
+        )
+    };
+    nix::Error::result(result)?;
+    Ok(())
+}
+
+const INT_LENGTH: libc::socklen_t = size_of::<libc::c_int>() as libc::socklen_t;
+
 /// Makes the command start in its own session, and as root if this process kept root as its saved
 /// user id (`privileges::drop_to`). Otherwise the child keeps the current user.
 pub fn own_session_as_root(command: &mut Command) {

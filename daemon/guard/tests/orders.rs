@@ -700,6 +700,55 @@ fn niceness(pid: i32) -> i32 {
 }
 
 #[test]
+fn a_standby_refuses_tcp_connections_until_it_is_reloaded_or_promoted() {
+    let scratch = Scratch::new();
+    let data = scratch.data("data");
+    let guard = TestGuard::start(&scratch, &data, "auto");
+    let mut connection = guard.connect();
+    // An address of its own, because other tests use the same port.
+    let [_, high, middle, low] = std::process::id().to_be_bytes();
+    let address = std::net::Ipv4Addr::new(127, high | 0x80, middle, low);
+    put_standby_signal(&data);
+    let mut request = start_request(&data, &scratch.0);
+    let listen = ["-c".to_owned(), format!("listen_addresses={address}")];
+    request.args.extend(listen);
+    let Ok(Answer::Started { set_id, .. }) = connection.call(Request::StartPostmaster(request))
+    else {
+        panic!("PostgreSQL was not started");
+    };
+    wait_until("PostgreSQL accepts connections", || {
+        try_sql(&scratch.0, "select 1")
+    });
+    let error = || {
+        let connected = std::net::TcpStream::connect((address, 5432));
+        connected.err().map(|error| error.kind())
+    };
+    assert_eq!(error(), None);
+
+    for undo in [
+        Request::AcceptConnections { set_id },
+        Request::Reload { set_id },
+        Request::Promote { set_id, epoch: 1 },
+    ] {
+        for _ in 0..2 {
+            let refuse = Request::RefuseConnections { set_id };
+            connection.call(refuse).expect("connections are refused");
+        }
+        assert_eq!(error(), Some(std::io::ErrorKind::ConnectionRefused));
+        try_sql(&scratch.0, "select 1").expect("the Unix-domain socket works");
+        if matches!(undo, Request::Promote { .. }) {
+            connection.arm(arm(set_id, 1, LIMIT)).expect("armed");
+        }
+        connection.call(undo).expect("accepted");
+        assert_eq!(error(), None);
+    }
+
+    let on_primary = connection.call(Request::RefuseConnections { set_id });
+    assert_eq!(refused(on_primary), RefusalCode::WrongEpoch);
+    assert_eq!(error(), None);
+}
+
+#[test]
 fn only_postmaster_children_get_higher_priority_on_request() {
     let scratch = Scratch::new();
     let data = scratch.data("data");

@@ -88,6 +88,11 @@ pub trait Supervisor: Send + Sync + 'static {
     async fn promote(&self, epoch: u64) -> Result<(), SupervisorError>;
     /// Raises the CPU priority of a child of the postmaster to that of the daemon. Best effort.
     async fn raise_priority(&self, pid: i32);
+    /// Makes a standby refuse TCP connections until the next reload or promotion. Returns false if
+    /// no postmaster is listening.
+    async fn refuse_connections(&self) -> Result<bool, SupervisorError>;
+    /// Makes the server, if one is running, accept TCP connections.
+    async fn accept_connections(&self) -> Result<(), SupervisorError>;
     /// Kills every process of the server and verifies that none is left.
     async fn kill(&self, reason: &str) -> Result<(), SupervisorError>;
     /// The state of the server's processes.

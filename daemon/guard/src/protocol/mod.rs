@@ -110,6 +110,17 @@ pub enum Request {
     },
     /// Returns the current status.
     Status,
+    /// Refuse new TCP connections to a standby until `AcceptConnections`, `Reload` or `Promote`.
+    /// Sent only to a guard that reports [`Hello::can_refuse_connections`].
+    RefuseConnections {
+        /// The target process set.
+        set_id: u64,
+    },
+    /// Undo `RefuseConnections`.
+    AcceptConnections {
+        /// The target process set.
+        set_id: u64,
+    },
 }
 
 /// A request to start a postmaster. It is refused unless the process set is verified to be empty.
@@ -237,7 +248,7 @@ pub enum RefusalCode {
     DataDirectoryLocked,
     /// The request names a process set that is not the current one.
     NoSuchSet,
-    /// The set's postmaster has exited.
+    /// The set's postmaster has exited, or does not listen yet.
     NoPostmaster,
     /// The epoch is fenced: it, or a later epoch, was killed.
     EpochBurnt,
@@ -249,7 +260,7 @@ pub enum RefusalCode {
     NotArmed,
     /// The child process could not be started.
     SpawnFailed,
-    /// A signal could not be sent.
+    /// A signal could not be sent, or the postmaster's sockets could not be changed.
     SignalFailed,
     /// The process is not a child of the postmaster.
     NotOurs,
@@ -292,7 +303,7 @@ pub enum Answer {
         /// The tool's pid.
         pid: i32,
     },
-    /// Reply to `AcknowledgeTool` and `Hasten`.
+    /// Reply to a request that has no result.
     Acknowledged,
     /// Reply to `Status`.
     Status(Box<Status>),
@@ -363,6 +374,9 @@ pub struct Hello {
     pub watchdog: Granted,
     /// The time to kill one child and verify it, in microseconds, measured at guard startup.
     pub kill_latency_us: Option<u64>,
+    /// Whether the guard knows `RefuseConnections` and `AcceptConnections`, and its host supports them.
+    #[serde(default)]
+    pub can_refuse_connections: bool,
     /// The current status.
     pub status: Status,
 }

@@ -1,6 +1,7 @@
 //! Handles client requests. Each request is fully validated before anything changes, and every
 //! refusal has a code and a message.
 
+mod reachability;
 mod start;
 mod status;
 mod tools;
@@ -58,7 +59,7 @@ impl Guard {
             Request::StartPostmaster(start) => self.start_postmaster(&start),
             Request::Arm(requested) => self.arm(requested),
             Request::Stop { set_id, mode } => self.stop(set_id, mode),
-            Request::Reload { set_id } => self.signal_postmaster(set_id, Signal::HUP),
+            Request::Reload { set_id } => self.reload(set_id),
             Request::Promote { set_id, epoch } => self.promote(set_id, epoch),
             Request::Hasten { set_id, pid } => self.raise_child_priority(set_id, pid),
             Request::Kill { reason } => {
@@ -74,6 +75,8 @@ impl Guard {
             Request::StopTool { id, how } => self.stop_tool(id, how),
             Request::AcknowledgeTool { id } => self.acknowledge_tool(id),
             Request::Status => Ok(Answer::Status(Box::new(self.status()))),
+            Request::RefuseConnections { set_id } => self.refuse_connections(set_id),
+            Request::AcceptConnections { set_id } => self.accept_connections(set_id),
         })
     }
 
@@ -100,6 +103,7 @@ impl Guard {
             kill_latency_us: granted
                 .kill_latency
                 .map(|latency| u64::try_from(latency.as_micros()).unwrap_or(u64::MAX)),
+            can_refuse_connections: crate::listeners::is_supported(),
             status: self.status(),
         })))
     }
@@ -163,6 +167,13 @@ impl Guard {
         }
     }
 
+    /// The new configuration may admit clients, so the server becomes reachable again.
+    fn reload(&mut self, set_id: u64) -> Result<Answer, Refusal> {
+        let answer = self.signal_postmaster(set_id, Signal::HUP)?;
+        self.accept_connections(set_id)?;
+        Ok(answer)
+    }
+
     /// A promotion requires an armed deadline. Otherwise nothing would stop the new primary.
     fn promote(&mut self, set_id: u64, epoch: u64) -> Result<Answer, Refusal> {
         let fenced = self.fenced_epochs.highest();
@@ -177,6 +188,7 @@ impl Guard {
         if fenced >= Some(epoch) {
             return refuse(RefusalCode::EpochBurnt, format!("epoch {epoch} is fenced"));
         }
+        self.accept_connections(set_id)?;
         self.signal_postmaster(set_id, Signal::USR1)
     }
 

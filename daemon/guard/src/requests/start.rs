@@ -76,6 +76,7 @@ impl Guard {
             started_ns: clock::boottime_ns(),
             armed: None,
             is_killed: false,
+            may_refuse_connections: false,
         });
         self.set_directory = Some(directory);
         self.set_timer();

@@ -7,7 +7,8 @@ use std::time::Duration;
 use async_trait::async_trait;
 use clusterd_guard::clock::boottime_ns;
 use clusterd_guard::protocol::{
-    Answer, Exit, Request, RunTool, StartPostmaster, Status, StopMode as GuardStop, ToolStop,
+    Answer, Exit, RefusalCode, Request, RunTool, StartPostmaster, Status, StopMode as GuardStop,
+    ToolStop,
 };
 
 use tokio::time::{Instant, sleep};
@@ -119,6 +120,28 @@ impl GuardSupervisor {
         let set = self.guard.status().await?.set;
         set.map(|set| set.set_id)
             .ok_or_else(|| SupervisorError("no server is running".to_owned()))
+    }
+
+    /// Sends a request about the postmaster's sockets. Returns whether it took effect, or `None` if
+    /// the guard does not support it.
+    async fn change_sockets(
+        &self,
+        request: fn(u64) -> Request,
+    ) -> Result<Option<bool>, SupervisorError> {
+        let hello = self.guard.hello().await?;
+        if !hello.can_refuse_connections {
+            return Ok(None);
+        }
+        let Some(set) = hello.status.set else {
+            return Ok(Some(false));
+        };
+        match self.guard.call(request(set.set_id)).await {
+            Ok(_) => Ok(Some(true)),
+            Err(GuardError::Refused(refusal)) if refusal.code != RefusalCode::SignalFailed => {
+                Ok(Some(false))
+            }
+            Err(error) => Err(error.into()),
+        }
     }
 
     async fn wait_for_tool(
@@ -235,6 +258,19 @@ impl Supervisor for GuardSupervisor {
                 tracing::debug!(pid, %error, "could not raise the priority of a PostgreSQL process");
             }
         });
+    }
+
+    async fn refuse_connections(&self) -> Result<bool, SupervisorError> {
+        let changed = self.change_sockets(|set_id| Request::RefuseConnections { set_id });
+        changed.await?.ok_or_else(|| {
+            let text = "this needs Linux 5.6, and a guard of this release that runs as root";
+            SupervisorError(text.to_owned())
+        })
+    }
+
+    async fn accept_connections(&self) -> Result<(), SupervisorError> {
+        let changed = self.change_sockets(|set_id| Request::AcceptConnections { set_id });
+        changed.await.map(drop)
     }
 
     async fn kill(&self, reason: &str) -> Result<(), SupervisorError> {

@@ -5,5 +5,6 @@ pub(super) mod lifecycle;
 pub(super) mod probe;
 pub(super) mod processes;
 pub(super) mod promote;
+mod reachability;
 pub(super) mod start_repairs;
 pub(super) mod tool;

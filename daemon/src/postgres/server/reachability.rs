@@ -1,0 +1,31 @@
+//! Refuses TCP connections to a standby that is closed to clients.
+
+use crate::postgres::options::Gate;
+use crate::postgres::{Error, Postgres, lock};
+
+impl Postgres {
+    /// Whether the configuration that was last written rejects clients.
+    pub fn is_closed_to_clients(&self) -> bool {
+        lock(&self.inner.inputs).gate == Gate::Closed
+    }
+
+    /// Refuses new TCP connections until the next reload or promotion, or until
+    /// [`Postgres::accept_connections`]. Returns false, and does nothing, if the server admits
+    /// clients or does not listen yet.
+    ///
+    /// # Errors
+    /// The guard or this host cannot do it.
+    pub async fn refuse_connections(&self) -> Result<bool, Error> {
+        // Otherwise this could follow the reload that admits clients.
+        let _lock = self.inner.change_lock.lock().await;
+        Ok(self.is_closed_to_clients() && self.supervisor().refuse_connections().await?)
+    }
+
+    /// Undoes [`Postgres::refuse_connections`].
+    ///
+    /// # Errors
+    /// The guard is unreachable, or could not change the sockets.
+    pub async fn accept_connections(&self) -> Result<(), Error> {
+        Ok(self.supervisor().accept_connections().await?)
+    }
+}

@@ -1,0 +1,81 @@
+//! Makes a standby that is closed to clients refuse their TCP connections while another member is
+//! the primary. libpq tries the next host after a refused connection, but gives up after a
+//! rejection by `pg_hba.conf`.
+
+use std::time::Duration;
+
+use cluster_core::model::{ClusterState, MemberName, PostgresStatus};
+use tokio::time::sleep;
+
+use super::BackgroundTasks;
+
+/// A starting postmaster listens within milliseconds, and soon afterwards begins to authenticate.
+const STARTUP_INTERVAL: Duration = Duration::from_millis(5);
+/// Every reload makes the server accept connections again, so the request is repeated.
+const REPEAT_INTERVAL: Duration = Duration::from_millis(100);
+/// Delay after a failure, which usually means that the host lacks support.
+const RETRY_DELAY: Duration = Duration::from_secs(2);
+
+impl BackgroundTasks {
+    pub(super) async fn refuse_connections_while_closed(mut self) {
+        // An earlier daemon process may have left the server so.
+        let mut may_refuse = true;
+        let mut has_logged = false;
+        loop {
+            let state = std::sync::Arc::clone(&self.state.borrow_and_update().state);
+            let is_running = is_standby_running(&self.postgres_status.borrow_and_update());
+            let should_refuse = is_running
+                && has_other_primary(&self.me, &state)
+                && self.postgres.is_closed_to_clients();
+            let delay = if should_refuse {
+                may_refuse = true;
+                Some(match self.postgres.refuse_connections().await {
+                    Ok(true) => REPEAT_INTERVAL,
+                    Ok(false) => STARTUP_INTERVAL,
+                    Err(error) => {
+                        if !std::mem::replace(&mut has_logged, true) {
+                            log_unsupported(&error);
+                        }
+                        RETRY_DELAY
+                    }
+                })
+            } else if may_refuse {
+                may_refuse = self.postgres.accept_connections().await.is_err();
+                may_refuse.then_some(REPEAT_INTERVAL)
+            } else {
+                None
+            };
+            let changed = tokio::select! {
+                changed = self.state.changed() => changed,
+                changed = self.postgres_status.changed(), if delay.is_none() => changed,
+                () = sleep(delay.unwrap_or_default()), if delay.is_some() => Ok(()),
+            };
+            if changed.is_err() {
+                return;
+            }
+        }
+    }
+}
+
+fn log_unsupported(error: &crate::postgres::Error) {
+    tracing::info!(
+        error = crate::sys::telemetry::chain(error),
+        "could not refuse TCP connections while closed to clients; libpq will not try the next \
+         host after this one"
+    );
+}
+
+fn is_standby_running(status: &PostgresStatus) -> bool {
+    matches!(
+        status,
+        PostgresStatus::Starting { .. }
+            | PostgresStatus::Standby(_)
+            | PostgresStatus::Unresponsive { .. }
+    )
+}
+
+/// Without another primary, clients have no host to continue to, and a candidate may need to fetch
+/// WAL from this member.
+fn has_other_primary(me: &MemberName, state: &ClusterState) -> bool {
+    state.granted().is_some_and(|epoch| epoch.holder != *me)
+}
