@@ -1,7 +1,8 @@
-//! PgBouncer is paused around switchovers. Uses real PgBouncer and HAProxy with the shipped
-//! configurations.
+//! PgBouncer is paused around switchovers and restarts of the primary. Uses real PgBouncer and
+//! HAProxy with the shipped configurations.
 
 use std::fs;
+use std::io::{BufRead as _, BufReader, Write as _};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
@@ -13,6 +14,7 @@ use cluster_tests::cluster::host::{Host, log_file};
 use cluster_tests::cluster::member::{chown_to_postgres, signal};
 use cluster_tests::services::haproxy::Proxy;
 use cluster_tests::{Cluster, ClusterBuilder, WAIT_TIMEOUT, wait_until};
+use jiff::Timestamp;
 use nix::sys::signal::Signal;
 
 pub(crate) const ADMIN_PASSWORD: &str = "told-to-pause";
@@ -209,7 +211,7 @@ fn log(cluster: &Cluster, member: usize) -> String {
     fs::read_to_string(cluster.members[member].log()).unwrap_or_default()
 }
 
-/// Several switchovers in a row: every acknowledged transaction counts once and none fails.
+/// Several switchovers and a restart: every acknowledged transaction counts once and none fails.
 #[test]
 fn clients_of_a_paused_pgbouncer_notice_no_switchover() -> Result<()> {
     let cluster = wanted("pooled", "3s").start()?;
@@ -312,11 +314,177 @@ fn switch_over_under_load(cluster: &Cluster, host: &str) -> Result<()> {
         );
         ensure!(log(cluster, old).contains("PgBouncers are paused"));
     }
+    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
+    restart_under_load(cluster, primary, host, || {
+        cluster.ctl(&["restart", &cluster.members[primary].name, "--yes"])
+    })?;
     let done = load.end()?;
     let counted = counted(cluster, host)?;
     ensure!(counted == done, "{counted} counted, {done} acknowledged");
-    println!("{done} transactions over {rounds} switchovers, none failed");
+    println!("{done} transactions over {rounds} switchovers and a restart, none failed");
     Ok(())
+}
+
+/// Calls `restart`, and waits until `primary` has a new postmaster that the load writes to.
+fn restart_under_load<T>(
+    cluster: &Cluster,
+    primary: usize,
+    host: &str,
+    restart: impl FnOnce() -> Result<T>,
+) -> Result<()> {
+    let old = cluster.members[primary].postmaster_pid()?;
+    restart()?;
+    wait_until("a new postmaster", WAIT_TIMEOUT, || {
+        match cluster.members[primary].postmaster_pid() {
+            Ok(pid) if pid != old => Ok(()),
+            other => Err(format!("{other:?}")),
+        }
+    })?;
+    ensure!(cluster.wait_healthy(WAIT_TIMEOUT)? == primary);
+    wait_for_marker(cluster, primary, false)?;
+    let before = counted(cluster, host)?;
+    wait_until(
+        "transactions after the restart",
+        WAIT_TIMEOUT,
+        || match counted(cluster, host) {
+            Ok(now) if now > before => Ok(()),
+            other => Err(format!("{other:?}")),
+        },
+    )
+}
+
+/// Waits until the member's record of a pause exists, or is gone.
+fn wait_for_marker(cluster: &Cluster, member: usize, exists: bool) -> Result<()> {
+    let marker = cluster.members[member]
+        .state_dir()
+        .join("pgbouncers-paused");
+    wait_until("the pause marker file", WAIT_TIMEOUT, || {
+        if marker.exists() == exists {
+            Ok(())
+        } else {
+            Err(format!("{} exists: {}", marker.display(), !exists))
+        }
+    })
+}
+
+/// An open transaction through PgBouncer, which PAUSE waits for.
+struct OpenTransaction(Child);
+
+impl OpenTransaction {
+    fn begin(cluster: &Cluster) -> Result<OpenTransaction> {
+        let conninfo = format!(
+            "host=127.0.0.1 port={PORT} user=postgres password={PASSWORD} dbname=postgres \
+             connect_timeout=10"
+        );
+        let mut psql = cluster.clients.command(Path::new("psql"));
+        psql.args([&conninfo, "-AtXq", "-v", "ON_ERROR_STOP=1"])
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped());
+        let mut transaction = OpenTransaction(psql.spawn().context("start psql")?);
+        transaction.send("BEGIN; SELECT 'begun';")?;
+        let output = transaction.0.stdout.as_mut().context("no stdout pipe")?;
+        let mut line = String::new();
+        BufReader::new(output).read_line(&mut line)?;
+        ensure!(line.trim() == "begun", "{line}");
+        Ok(transaction)
+    }
+
+    fn send(&mut self, sql: &str) -> Result<()> {
+        let input = self.0.stdin.as_mut().context("no stdin pipe")?;
+        Ok(writeln!(input, "{sql}")?)
+    }
+
+    fn commit(mut self) -> Result<()> {
+        self.send("COMMIT;")?;
+        // `wait` closes stdin, which ends psql.
+        ensure!(self.0.wait()?.success(), "the open transaction failed");
+        Ok(())
+    }
+}
+
+/// A single member cannot switch over, so every restart is in place. PgBouncer points directly at
+/// it, so no load balancer's delay hides a RESUME that comes too early.
+#[test]
+fn clients_of_a_paused_pgbouncer_notice_no_restart_of_the_primary() -> Result<()> {
+    let host = "127.0.0.1";
+    let mut cluster = wanted("pooled-restart", "10s").members(1, 0).start()?;
+    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    let name = cluster.members[0].name.clone();
+    let folder = cluster.folder.join("pgbouncer");
+    fs::create_dir(&folder)?;
+    let address = &cluster.members[0].host.address;
+    let direct = format!("[databases]\n* = host={address} port=5432\n");
+    let pooler = Pooler::start_on(&cluster.clients, folder, "transaction", &direct)?;
+    wait_until("PgBouncer leads to the primary", WAIT_TIMEOUT, || {
+        psql(&cluster, "postgres", "SELECT 1").map_err(|error| format!("{error:#}"))
+    })?;
+    let load = Load::start(&cluster, host)?;
+
+    restart_under_load(&cluster, 0, host, || {
+        let reply = cluster.send(0, "POST", "/restart", "{}")?;
+        ensure!(reply.status == 200, "{}", reply.body);
+        Ok(())
+    })?;
+
+    // A rolling restart that lowers a parameter, which adds a single-user run.
+    cluster.ctl(&["settings", "set", "parameters.max_connections=60"])?;
+    wait_until("a restart is pending", WAIT_TIMEOUT, || {
+        match cluster.get(0, "/patroni") {
+            Ok(reply) if reply.json()["pending_restart"] == true => Ok(()),
+            Ok(reply) => Err(reply.body),
+            Err(error) => Err(format!("{error:#}")),
+        }
+    })?;
+    restart_under_load(&cluster, 0, host, || {
+        cluster.ctl(&["restart", "--pending", "--yes"])
+    })?;
+    ensure!(psql(&cluster, "postgres", "SHOW max_connections")? == "60");
+
+    // A scheduled restart times out while PAUSE waits, and the shutdown follows nevertheless.
+    restart_under_load(&cluster, 0, host, || {
+        let transaction = OpenTransaction::begin(&cluster)?;
+        let at = (Timestamp::now() + Duration::from_secs(3)).to_string();
+        let restart = ["restart", &name, "--yes", "--limit", "2s"];
+        cluster.ctl(&[&restart[..], &["--scheduled", at.as_str()]].concat())?;
+        wait_until("the request times out", WAIT_TIMEOUT, || {
+            match cluster.ctl(&["history", "-o", "json"]) {
+                Ok(history) if history.contains("timed out after 2 s") => Ok(()),
+                other => Err(format!("{other:?}")),
+            }
+        })?;
+        transaction.commit()
+    })?;
+    let done = load.end()?;
+    let counted = counted(&cluster, host)?;
+    ensure!(counted == done, "{counted} counted, {done} acknowledged");
+
+    // The daemon dies between PAUSE and the shutdown. Its successor restarts and resumes.
+    let old = cluster.members[0].postmaster_pid()?;
+    let transaction = OpenTransaction::begin(&cluster)?;
+    let pauses = pooler.log().matches("PAUSE command issued").count();
+    let mut restart = cluster.ctl_command(&["restart", &name, "--yes"])?.spawn()?;
+    let paused = wait_until("another PAUSE", WAIT_TIMEOUT, || {
+        let is_issued = pooler.log().matches("PAUSE command issued").count() > pauses;
+        is_issued.then_some(()).ok_or("not logged".to_owned())
+    });
+    restart.kill()?;
+    restart.wait()?;
+    paused?;
+    cluster.members[0].kill_daemon()?;
+    transaction.commit()?;
+    wait_for_marker(&cluster, 0, true)?;
+    cluster.members[0].start()?;
+    wait_until("a new postmaster", WAIT_TIMEOUT, || {
+        match cluster.members[0].postmaster_pid() {
+            Ok(pid) if pid != old => Ok(()),
+            other => Err(format!("{other:?}")),
+        }
+    })?;
+    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    wait_for_marker(&cluster, 0, false)?;
+    ensure!(psql(&cluster, "postgres", "SELECT 1")? == "1");
+    drop(pooler);
+    cluster.finish()
 }
 
 /// A hanging PgBouncer delays a switchover by at most the limit and is resumed when it responds
@@ -332,7 +500,7 @@ fn pgbouncer_is_resumed_after_a_hang_or_daemon_crash() -> Result<()> {
     cluster.ctl(&["switchover", "--yes"])?;
     let took = clock() - begin;
     ensure!(took < Duration::from_secs(8), "{took:?}");
-    ensure!(log(&cluster, first).contains("could not pause PgBouncer before the switchover"));
+    ensure!(log(&cluster, first).contains("could not pause PgBouncer"));
     pooler.signal(Signal::SIGCONT)?;
     let wait_resumed = |cluster: &Cluster| {
         wait_until("PgBouncer is resumed", WAIT_TIMEOUT, || {
@@ -343,19 +511,7 @@ fn pgbouncer_is_resumed_after_a_hang_or_daemon_crash() -> Result<()> {
         })
     };
     wait_resumed(&cluster)?;
-    let note = |cluster: &Cluster, member: usize| {
-        let note = cluster.members[member]
-            .state_dir()
-            .join("pgbouncers-paused");
-        wait_until("the marker file is gone", WAIT_TIMEOUT, || {
-            if note.exists() {
-                Err(format!("{}", note.display()))
-            } else {
-                Ok(())
-            }
-        })
-    };
-    note(&cluster, first)?;
+    wait_for_marker(&cluster, first, false)?;
 
     // The daemon dies between PAUSE and RESUME, leaving its marker file.
     let second = cluster.wait_healthy(WAIT_TIMEOUT)?;
@@ -373,7 +529,7 @@ fn pgbouncer_is_resumed_after_a_hang_or_daemon_crash() -> Result<()> {
     fs::write(marker, "0123456789abcdef")?;
     cluster.members[second].start()?;
     wait_resumed(&cluster)?;
-    note(&cluster, second)?;
+    wait_for_marker(&cluster, second, false)?;
     cluster.wait_healthy(WAIT_TIMEOUT)?;
     ensure!(!pooler.log().is_empty());
     // The old primary's host dies while PgBouncer is paused.

@@ -56,7 +56,7 @@ pub struct ConfigFile {
     /// Commands run when the state of the local PostgreSQL changes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub callbacks: Option<CallbacksTable>,
-    /// The PgBouncer instances that are paused during a switchover.
+    /// The PgBouncer instances that are paused during a switchover or restart.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pgbouncer: Option<PgbouncerTable>,
     /// HTTP endpoints to which the Raft leader sends events.

@@ -330,7 +330,7 @@ pub struct PgbouncerTable {
     /// primary's address.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub include_file: Option<PathBuf>,
-    /// How long a switchover waits for the instances to pause.
+    /// How long a switchover or restart waits for the instances to pause.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pause_limit: Option<String>,
 }

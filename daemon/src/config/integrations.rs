@@ -57,7 +57,7 @@ pub struct WebhookConfig {
     pub min_severity: Severity,
 }
 
-/// The PgBouncer instances that are paused during a switchover.
+/// The PgBouncer instances that are paused during a switchover or restart.
 #[derive(Clone, Debug)]
 pub struct PgbouncerConfig {
     /// The `host:port` of each instance.
@@ -66,7 +66,7 @@ pub struct PgbouncerConfig {
     pub user: String,
     /// The admin console password; `None` if PgBouncer does not require one.
     pub password: Option<Secret>,
-    /// How long a switchover waits for transactions to end.
+    /// How long a switchover or restart waits for transactions to end.
     pub pause_limit: Duration,
     /// The instance on this host that connects directly to the primary.
     pub local: Option<LocalPgbouncer>,

@@ -83,7 +83,7 @@ pub struct Config {
     pub upstream_repository: Option<ReadRepository>,
     /// The callback commands, by callback name.
     pub callbacks: BTreeMap<&'static str, CallbackConfig>,
-    /// The PgBouncer instances that are paused during a switchover.
+    /// The PgBouncer instances that are paused during a switchover or restart.
     pub pgbouncer: Option<PgbouncerConfig>,
     /// HTTP endpoints that receive events while this member is the Raft leader.
     pub webhooks: Vec<WebhookConfig>,

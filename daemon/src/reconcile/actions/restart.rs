@@ -7,7 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_core::model::{Epoch, Lsn, TimelineId};
+use cluster_core::model::{ClusterState, Epoch, Lsn, RequestKind, TimelineId};
 use tokio::time::Instant;
 
 use crate::postgres::StopMode;
@@ -23,9 +23,17 @@ const CHECKPOINT_LIMIT: Duration = Duration::from_secs(240);
 const STOP_LIMIT: Duration = Duration::from_secs(30);
 
 impl ActionExecutor {
-    /// Shuts the primary down cleanly.
-    pub(crate) async fn shut_down(&self) -> Result<(), Error> {
+    /// Pauses the poolers and shuts the primary of `epoch` down cleanly. `state` is the one in which
+    /// the restart was decided, so its request is still open there.
+    pub(crate) async fn shut_down(&self, epoch: Epoch, state: &ClusterState) -> Result<(), Error> {
         self.prepare_shutdown().await;
+        let restart = RequestKind::Restart {
+            member: self.me.clone(),
+        };
+        let open = state.open_requests();
+        if let Some(request) = open.into_iter().find(|request| request.kind == restart) {
+            self.poolers.pause_for_restart(&request.id, epoch).await;
+        }
         self.stop_primary().await
     }
 
