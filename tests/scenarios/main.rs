@@ -18,6 +18,7 @@ mod demo;
 mod disaster;
 mod drill;
 mod drills;
+mod drivers;
 mod durability_disk;
 mod durability_failover;
 mod durability_faults;

@@ -37,6 +37,8 @@ pub enum Need {
     CheckPatroni,
     /// Ansible and its linter.
     Ansible,
+    /// The PostgreSQL JDBC driver and a Java compiler.
+    Jdbc,
     /// The remaining software that the scenarios integrate with.
     Integrations,
 }
@@ -56,6 +58,7 @@ impl Need {
                 ("openssl", "openssl"),
             ],
             Need::Haproxy => &[("haproxy", "haproxy")],
+            Need::Jdbc => &[("javac", "default-jdk-headless")],
             Need::Pgbackrest => &[("pgbackrest", "pgbackrest"), ("zstd", "zstd")],
             Need::Python => &[("unzip", "unzip")],
             Need::RecentPatroni => &[("etcd", "etcd-server")],
@@ -88,6 +91,9 @@ impl Need {
             Need::Postgres if majors::distribution_servers().is_empty() => vec!["postgresql"],
             Need::Python if !has_module("pip") || !has_module("ensurepip") => {
                 vec!["python3-pip", "python3-venv"]
+            }
+            Need::Jdbc if !Path::new("/usr/share/java/postgresql.jar").exists() => {
+                vec!["libpostgresql-jdbc-java"]
             }
             _ => Vec::new(),
         };

@@ -111,6 +111,10 @@ fn run_tests(options: &Options, errors: &mut Vec<anyhow::Error>) -> Result<Count
             }
         }
     }
+    if tests.iter().any(|test| test.name.starts_with("drivers::")) {
+        // Without them the driver tests fail, and the others still run.
+        errors.extend(setup::install(&[setup::Need::Jdbc]).err());
+    }
     // A version that cannot be fetched fails the run, and the other tests still run.
     errors.extend(majors::fetch_extra(options.all, &tests).err());
     if tests.iter().any(|test| test.binary == "upgrade") {
