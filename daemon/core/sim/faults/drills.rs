@@ -17,9 +17,6 @@ use crate::runner::deadlines::for_each_seed;
 use crate::world::World;
 use crate::world::network::{MS, Message, Micros, SECOND};
 
-/// Three leases of preset `lan`.
-const FAULT_LASTS: Micros = 9 * SECOND;
-
 /// The drill that a daemon process runs.
 #[derive(Clone, Copy, Debug)]
 pub struct RunningDrill {
@@ -89,7 +86,8 @@ impl World {
             self.violated("the fault of a drill was injected twice");
         }
         let fault = drill.request.fault.expect("a failover drill");
-        let until = self.now + FAULT_LASTS;
+        let lasts = self.times_of(node).lease * 3;
+        let until = self.now + lasts.as_micros() as Micros;
         self.nodes[node].daemon.drill = Some(RunningDrill {
             index: drill.index,
             fault,

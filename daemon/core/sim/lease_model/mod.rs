@@ -10,7 +10,7 @@ pub(super) mod states;
 use std::time::Duration;
 
 use cluster_core::model::cluster::lease::{
-    BootTime, DRIFT_PER_MILLE, GRANULARITY, Granter, Holder, LeaderVote,
+    BootTime, DRIFT_PER_MILLE, GRANULARITY, Granter, Holder, LeaderVote, Preset,
 };
 use cluster_core::model::{ClusterState, Epoch, MemberName, Phase};
 
@@ -22,7 +22,9 @@ pub const MEMBERS: usize = 2;
 
 /// One tick of real time. The `lan` lease is two ticks: with drift, slightly more on one clock and
 /// slightly less on another.
-const TICK_MS: u64 = 1500;
+fn tick_length() -> Duration {
+    Preset::Lan.times().lease / 2
+}
 
 /// Every lease has expired on every clock after this many ticks.
 const USEFUL_TICKS: u8 = 3;
@@ -197,7 +199,7 @@ pub fn clock(bounds: &Bounds, node: usize, tick: u8) -> BootTime {
         1000 - drift
     };
     BootTime(Duration::from_micros(
-        u64::from(tick) * TICK_MS * rate + 1_000_000_000,
+        u64::from(tick) * tick_length().as_millis() as u64 * rate + 1_000_000_000,
     ))
 }
 
@@ -587,9 +589,7 @@ impl State {
         self.tick += 1;
         for node in 0..NODES {
             let now = clock(bounds, node, self.tick);
-            self.voters[node]
-                .granter
-                .advance_to(now, Duration::from_millis(TICK_MS));
+            self.voters[node].granter.advance_to(now, tick_length());
         }
         for member in 0..MEMBERS {
             let now = clock(bounds, member, self.tick);
@@ -815,4 +815,12 @@ impl Flight {
 /// Returns the name of a member.
 pub fn member_name(member: usize) -> MemberName {
     ["a", "b"][member].parse().expect("valid name")
+}
+
+/// The search's bounds assume that the short lease is waited out in one tick, on the slowest clock.
+#[test]
+fn the_fast_lease_is_one_tick() {
+    let slowest = tick_length() * (1000 - DRIFT_PER_MILLE) / 1000;
+    let wait = cluster_core::model::cluster::lease::wait_for(Preset::Fast.times().lease);
+    assert!(wait <= slowest, "{wait:?} exceeds {slowest:?}");
 }

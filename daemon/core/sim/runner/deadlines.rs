@@ -11,14 +11,18 @@ use crate::world::postgres::Process;
 use crate::world::{Setup, World};
 
 const SEEDS: u64 = 25;
-/// The lease of preset `lan`. Losing the primary's host costs at least this.
-const LEASE: Micros = 3 * SECOND;
+const PRESET: Preset = Preset::Lan;
+
+/// The length of a lease. Losing the primary's host costs at least this.
+fn lease() -> Micros {
+    PRESET.times().lease.as_micros() as Micros
+}
 
 /// Runs `check` on healthy clusters in `sync` mode, with the primary and one standby as arguments.
 pub fn for_each_seed(databases: usize, check: impl Fn(&mut World, usize, usize)) {
     let setup = Setup {
         kind: Kind::SYNC,
-        preset: Preset::Lan,
+        preset: PRESET,
         databases,
         has_witness: databases == 2,
         ..Setup::default()
@@ -104,7 +108,7 @@ fn crash_failover_is_no_slower_than_host_loss_failover() {
         world.nodes[primary].postgres.startup_takes = 600 * SECOND;
         world.write_unsent_wal(primary);
         world.inject(FaultKind::PostgresKilled(primary));
-        world.fails_over_within(LEASE, primary);
+        world.fails_over_within(lease(), primary);
     });
 }
 
@@ -152,10 +156,10 @@ fn stalled_replacement_does_not_block_later_decisions() {
     for_each_seed(5, |world, primary, standby| {
         let second = (primary + 2) % 5;
         world.inject(FaultKind::HostLost(standby));
-        world.run_until(world.now + 2 * LEASE);
+        world.run_until(world.now + 2 * lease());
         world.inject(FaultKind::Replaced(standby));
         world.inject(FaultKind::Wiped(second));
-        world.run_until(world.now + 2 * LEASE);
+        world.run_until(world.now + 2 * lease());
         world.inject(FaultKind::Replaced(second));
         world.within(20 * SECOND, "the second member is replaced", |world| {
             let member = &world.log.newest().members[&world.names[second]];
@@ -168,9 +172,9 @@ fn stalled_replacement_does_not_block_later_decisions() {
 fn a_standby_without_its_daemon_does_not_block_failover() {
     for_each_seed(5, |world, primary, standby| {
         world.inject(FaultKind::DaemonKilled(standby));
-        world.run_until(world.now + 4 * LEASE);
+        world.run_until(world.now + 4 * lease());
         world.inject(FaultKind::HostLost(primary));
-        world.fails_over_within(3 * LEASE, primary);
+        world.fails_over_within(3 * lease(), primary);
     });
 }
 
@@ -182,16 +186,16 @@ fn pause_restarts_only_a_primary_stopped_by_lease_expiry() {
         world.run_until(world.now + SECOND);
         world.inject(FaultKind::PostgresKilled(standby));
         world.inject(FaultKind::DaemonKilled(primary));
-        world.run_until(world.now + 2 * LEASE);
+        world.run_until(world.now + 2 * lease());
         world.start_daemon(primary);
         world.within(15 * SECOND, "the primary resumes", serves);
         world.inject(FaultKind::CutOff(primary));
-        world.run_until(world.now + 2 * LEASE);
+        world.run_until(world.now + 2 * lease());
         world.network.heal();
         world.within(15 * SECOND, "the primary resumes after a partition", serves);
         world.run_until(world.now + SECOND);
         world.inject(FaultKind::PostgresKilled(primary));
-        world.throughout(3 * LEASE, "stopped servers stay stopped", |world| {
+        world.throughout(3 * lease(), "stopped servers stay stopped", |world| {
             let is_stopped =
                 |node: usize| matches!(world.nodes[node].postgres.process, Process::None);
             is_stopped(primary) && is_stopped(standby) && world.open_primary().is_none()

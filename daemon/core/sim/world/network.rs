@@ -125,3 +125,9 @@ impl Network {
         Some(random.between(100, self.slowest))
     }
 }
+
+#[test]
+fn a_healthy_network_is_fast_enough_for_the_fast_preset() {
+    let times = cluster_core::model::cluster::lease::Preset::Fast.times();
+    assert!(Duration::from_micros(HEALTHY_DELAY) <= times.heartbeat / 2);
+}

@@ -6,11 +6,10 @@
 //! matters, is modelled as messages.
 
 use std::rc::Rc;
-use std::time::Duration;
 
 use cluster_core::change::command::COMMAND_VERSION;
 use cluster_core::change::{Applied, Command, Rejected, StampedCommand, invariants};
-use cluster_core::model::cluster::lease::{LeaderVote, LeaseTimes, Preset};
+use cluster_core::model::cluster::lease::{LeaderVote, LeaseTimes};
 use cluster_core::model::cluster::state::HistoryEntry;
 use cluster_core::model::{ClusterState, NodeId, Request, RequestKind};
 
@@ -172,18 +171,9 @@ impl World {
         }
     }
 
-    /// Returns the node's timings. Raft is slightly slower than in preset `lan`, because the
-    /// transcripts in `cases` depend on these values.
+    /// Returns the timings of the preset that the node has applied.
     pub fn times_of(&self, node: usize) -> LeaseTimes {
-        let times = self.state_of(node).settings.times();
-        if times != Preset::Lan.times() {
-            return times;
-        }
-        LeaseTimes {
-            heartbeat: Duration::from_millis(80),
-            election_max: Duration::from_millis(400),
-            ..times
-        }
+        self.state_of(node).settings.times()
     }
 
     pub fn campaign(&mut self, node: usize) {
