@@ -59,12 +59,14 @@ fn libpq_and_jdbc_skip_a_closed_member_and_lose_no_row_in_a_switchover() -> Resu
             }
         })?;
     }
-    let admitted = cluster.sql(closed, "SELECT 1");
-    ensure!(admitted.is_err(), "the first host admits clients");
-    cluster.members[closed].postmaster_pid()?;
+    wait_until_refused(&cluster, closed)?;
 
     cluster.members[closed].heal()?;
     cluster.wait_healthy(WAIT_TIMEOUT)?;
+    wait_until("the rejoined member admits clients", WAIT_TIMEOUT, || {
+        let rows = cluster.sql(closed, "SELECT 1");
+        rows.map_err(|error| format!("{error:#}"))
+    })?;
     // The first host is promoted, and then drained.
     write_through_switchovers(&cluster, clients, &[closed, standby])?;
     cluster.finish()
@@ -86,20 +88,34 @@ fn strand_old_primary(cluster: &Cluster, old: usize, hook_directory: &Path) -> R
     switchover.kill()?;
     switchover.wait()?;
     held?;
-    cluster.isolate(old)?;
-    fs::remove_file(hold)?;
-    let new = cluster.wait_other_primary(old, WAIT_TIMEOUT)?;
-    // While it starts, PostgreSQL itself sends clients on to the next host.
+    // A server that is down or starting would send clients on to the next host anyway.
     wait_until("the old primary has started again", WAIT_TIMEOUT, || {
         let member = &cluster.members[old];
         let pid = member.postmaster_pid();
         let file = fs::read_to_string(member.data_dir().join("postmaster.pid")).unwrap_or_default();
         match (pid, file.lines().nth(7).map(str::trim)) {
-            (Ok(pid), Some("ready" | "standby")) if pid != old_pid => Ok(()),
+            (Ok(pid), Some("ready")) if pid != old_pid => Ok(()),
             other => Err(format!("{other:?}")),
         }
     })?;
-    Ok(new)
+    // This also shows that it knows of the grant, which it cannot learn once it is partitioned off.
+    wait_until_refused(cluster, old)?;
+    cluster.isolate(old)?;
+    fs::remove_file(hold)?;
+    cluster.wait_other_primary(old, WAIT_TIMEOUT)
+}
+
+/// Waits until the member refuses TCP connections although its postmaster runs.
+fn wait_until_refused(cluster: &Cluster, member: usize) -> Result<()> {
+    wait_until(
+        "the closed member refuses TCP",
+        WAIT_TIMEOUT,
+        || match cluster.sql(member, "SELECT 1") {
+            Err(error) if format!("{error:#}").contains("Connection refused") => Ok(()),
+            other => Err(format!("{other:?}")),
+        },
+    )?;
+    cluster.members[member].postmaster_pid().map(drop)
 }
 
 /// An acknowledged row.
