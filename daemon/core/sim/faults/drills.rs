@@ -7,7 +7,7 @@ use cluster_core::change::Command;
 use cluster_core::change::command::DrillCommand;
 use cluster_core::decide::leader::drills::{failed_checks, plan};
 use cluster_core::model::backup::drill::{
-    Drill, DrillFault, DrillKind, DrillOutcome, DrillRequest, DrillResult,
+    Drill, DrillFault, DrillKind, DrillOutcome, DrillRequest, DrillResult, FAULT_LEASES,
 };
 use cluster_core::model::cluster::view::ClusterView;
 use cluster_core::model::{Epoch, EventKind, RecoverySetting, SettingsChange};
@@ -86,7 +86,7 @@ impl World {
             self.violated("the fault of a drill was injected twice");
         }
         let fault = drill.request.fault.expect("a failover drill");
-        let lasts = self.times_of(node).lease * 3;
+        let lasts = self.times_of(node).lease * FAULT_LEASES;
         let until = self.now + lasts.as_micros() as Micros;
         self.nodes[node].daemon.drill = Some(RunningDrill {
             index: drill.index,

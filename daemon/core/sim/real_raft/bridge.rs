@@ -3,7 +3,9 @@
 use cluster_core::change::Command;
 use cluster_core::decide::VoterChange;
 use cluster_core::model::NodeId;
-use cluster_core::model::cluster::lease::LeaderVote;
+use cluster_core::model::cluster::lease::{
+    BACKOFF_AFTER_TIMEOUTS, LeaderVote, MAX_BACKOFF_TIMEOUTS,
+};
 
 use super::{RaftStatus, RealRaft};
 use crate::world::World;
@@ -152,19 +154,18 @@ impl World {
     }
 
     fn is_backing_off(&mut self, node: usize) -> bool {
-        const STUCK: Micros = 8;
-        const MAX_BACKOFF: u64 = 5;
         let timeout = self.initial_settings.times().election_max.as_micros() as Micros;
         let now = self.now;
         let raft = &mut self.nodes[node].raft;
         if raft.leader.is_some() {
             raft.led_at = now;
         }
-        if now.saturating_sub(raft.led_at) < STUCK * timeout {
+        if now.saturating_sub(raft.led_at) < u64::from(BACKOFF_AFTER_TIMEOUTS) * timeout {
             return false;
         }
         if now >= raft.backoff.0 {
-            let length = self.random.between(timeout, MAX_BACKOFF * timeout);
+            let longest = u64::from(MAX_BACKOFF_TIMEOUTS) * timeout;
+            let length = self.random.between(timeout, longest);
             let backs_off = self.random.chance(500);
             self.nodes[node].raft.backoff = (now + length, backs_off);
         }

@@ -6,10 +6,10 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use cluster_core::change::Command;
-use cluster_core::decide::pacing::{is_significant_change, leader_may_idle};
+use cluster_core::decide::pacing::{LEADER_INTERVAL, is_significant_change, leader_may_idle};
 use cluster_core::decide::{RuleVerdict, Verdict, VoterChange, decide_cluster};
 use cluster_core::model::cluster::lease::{BootTime, LeaderVote};
-use cluster_core::model::cluster::view::{ClusterView, ReceivedReport};
+use cluster_core::model::cluster::view::{ClusterView, FLAPPING_WINDOW, ReceivedReport};
 use cluster_core::model::operations::request::Step;
 use cluster_core::model::site::SiteView;
 use cluster_core::model::{ClusterState, Epoch, MemberReport, NodeId, RequestId};
@@ -21,8 +21,8 @@ use crate::world::{Round, TICK, World};
 /// The wall clock of every leader at the start of a simulation, in Unix milliseconds.
 pub const WALL_UNIX_MS: u64 = 1_795_000_000_000;
 
-/// Decision interval of an idle leader, as in the daemon.
-const IDLE_INTERVAL: Micros = 250 * MS;
+/// Decision interval of an idle leader.
+const IDLE_INTERVAL: Micros = LEADER_INTERVAL.as_micros() as Micros;
 /// Decision interval while an operation is in progress. The daemon does not wait at all.
 const BUSY_INTERVAL: Micros = 40 * MS;
 
@@ -290,7 +290,7 @@ impl World {
             .grants
             .iter()
             .map(|at| now.since(*at))
-            .filter(|age| *age < Duration::from_secs(600))
+            .filter(|age| *age < FLAPPING_WINDOW)
             .collect();
         let ages: BTreeMap<RequestId, Duration> = leader_state
             .requests

@@ -1,11 +1,17 @@
 //! Decides when the control loops must wake immediately and when they may poll slowly.
 //!
-//! The loops choose the intervals. The simulation uses the same predicates, so that simulated
-//! clusters react no faster than real ones.
+//! The loops choose their other intervals. The simulation uses the same predicates, so that
+//! simulated clusters react no faster than real ones.
+
+use std::time::Duration;
 
 use crate::model::replication::sync_standbys::{ObservedStandby, SyncReport};
 use crate::model::site::RemoteServer;
 use crate::model::{ClusterState, MemberReport, PostgresStatus};
+
+/// The leader loop's interval when nothing is happening; shortened when the primary is about to be
+/// considered lost.
+pub const LEADER_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Whether a report has changed enough to be sent and evaluated immediately instead of at the next
 /// tick.

@@ -7,7 +7,9 @@
 use std::time::Duration;
 
 use cluster_core::decide::leader::drills::failed_checks;
-use cluster_core::model::backup::drill::{Drill, DrillFault, DrillOutcome, DrillResult};
+use cluster_core::model::backup::drill::{
+    Drill, DrillFault, DrillOutcome, DrillResult, FAULT_LEASES,
+};
 use cluster_core::model::cluster::address::Address;
 use cluster_core::model::replication::sync_standbys::SyncName;
 use cluster_core::model::units::show_duration;
@@ -29,8 +31,6 @@ const BASELINE: Duration = Duration::from_secs(1);
 const OUTAGE: Duration = Duration::from_millis(250);
 /// How often walsenders are terminated. A standby reconnects every 200 ms.
 const DROP_INTERVAL: Duration = Duration::from_millis(5);
-/// A fault lasts for this many leases at most, which is enough for the cluster to react.
-const FAULT_LEASES: u32 = 3;
 /// How often the checks are evaluated after the recovery, and the delay after a failed query.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 

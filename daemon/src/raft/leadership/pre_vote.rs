@@ -14,20 +14,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use cluster_core::model::cluster::lease::{BACKOFF_AFTER_TIMEOUTS, MAX_BACKOFF_TIMEOUTS};
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::Instant;
 
 use super::node::{Shared, is_quorum};
 use crate::raft::transport::network::{PeerClient, TransportContext};
 use crate::raft::types::PeerNode;
-
-/// After this many election timeouts with a quorum but no leader, members back off at random.
-///
-/// When timeouts differ after a preset change, a member with a short log can repeatedly start
-/// elections that it cannot win, deposing each new leader.
-const BACKOFF_AFTER_TIMEOUTS: u32 = 8;
-/// The maximum length of one backoff period, in election timeouts.
-const MAX_BACKOFF_TIMEOUTS: u32 = 5;
 
 /// A follower's pre-vote state.
 #[derive(Default)]

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use cluster_core::decide::Reason;
 use cluster_core::model::cluster::lease::{BootTime, LeaderVote};
+use cluster_core::model::cluster::view::FLAPPING_WINDOW;
 use cluster_core::model::ids::RequestId;
 use cluster_core::model::operations::request::Step;
 use cluster_core::model::{ClusterState, Epoch, MemberName, Phase};
@@ -13,9 +14,6 @@ use tokio::task::JoinHandle;
 use super::outage::OutageTimer;
 use crate::fencing::lease::now;
 use crate::status::model::VerdictLine;
-
-/// Grants within this window count towards the flapping limit.
-const FLAPPING_WINDOW: Duration = Duration::from_secs(600);
 
 /// State kept for the duration of one leadership.
 pub(super) struct LeaderMemory {

@@ -16,6 +16,9 @@ use crate::model::units::show_duration;
 /// that they never displace a measurement.
 pub const DRILLS_KEPT: usize = 50;
 
+/// A fault lasts for this many leases at most, which is enough for the cluster to react.
+pub const FAULT_LEASES: u32 = 3;
+
 /// What a drill rehearses.
 #[derive(
     Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, strum::IntoStaticStr,

@@ -46,6 +46,15 @@ pub const GRANULARITY: Duration = Duration::from_millis(5);
 /// The lower bound of the cap on the time credited for one tick.
 pub const MIN_CREDIT_CAP: Duration = Duration::from_millis(100);
 
+/// After this many election timeouts with a quorum but no leader, members back off at random.
+///
+/// When timeouts differ after a preset change, a member with a short log can repeatedly start
+/// elections that it cannot win, deposing each new leader.
+pub const BACKOFF_AFTER_TIMEOUTS: u32 = 8;
+
+/// The maximum length of one backoff period, in election timeouts.
+pub const MAX_BACKOFF_TIMEOUTS: u32 = 5;
+
 /// W(D): how long a leader waits after the last confirmed renewal before it may grant the lease to
 /// another member: `D·(1+ρ)/(1−ρ) + 5 ms`, for lease length D and clock drift ρ.
 pub fn wait_for(lease: Duration) -> Duration {

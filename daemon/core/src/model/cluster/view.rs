@@ -371,3 +371,6 @@ pub struct MemberView<'a> {
 
 /// This many failovers within ten minutes ([`ClusterView::recent_grants`]) delay the next one.
 pub const FLAPPING_THRESHOLD: usize = 3;
+
+/// Grants within this window count towards [`FLAPPING_THRESHOLD`].
+pub const FLAPPING_WINDOW: Duration = Duration::from_secs(600);
