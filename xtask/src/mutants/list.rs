@@ -471,4 +471,65 @@ mod tests {
             }
         }
     }
+
+    /// The source of the module that contains the row's test.
+    fn test_module(row: &Row) -> Option<String> {
+        let mut path = repository().join(match row.target {
+            "sim" => "daemon/core",
+            "durability" => "daemon/core/tests",
+            "fencing" => "daemon/guard/tests",
+            "site_campaign" => "jepsen/tests",
+            "postgres" | "scenarios" => "tests",
+            _ => "daemon/tests",
+        });
+        path.push(row.target);
+        path.extend(row.test.split("::"));
+        path.pop();
+        let files = [
+            path.with_extension("rs"),
+            path.join("mod.rs"),
+            path.join("main.rs"),
+        ];
+        files.iter().find_map(|file| fs::read_to_string(file).ok())
+    }
+
+    #[test]
+    fn every_mutant_names_an_existing_test() {
+        for row in ROWS {
+            let name = row.test.rsplit("::").next().unwrap_or_default();
+            let source = test_module(row).unwrap_or_default();
+            let exists = source.contains(&format!("fn {name}("));
+            assert!(exists, "{} has no test {}", row.target, row.test);
+        }
+    }
+
+    /// The contents of all text files under `directory`.
+    fn sources(directory: &Path) -> String {
+        let entries = fs::read_dir(directory).expect("the directory is readable");
+        let paths = entries.map(|entry| entry.expect("the entry is readable").path());
+        paths
+            .map(|path| {
+                if path.is_dir() {
+                    sources(&path)
+                } else {
+                    fs::read_to_string(path).unwrap_or_default()
+                }
+            })
+            .collect()
+    }
+
+    /// The compiler does not report an unused variant of a public enum.
+    #[test]
+    fn every_mutant_of_the_programs_disables_some_code() {
+        let directories = ["daemon/src", "daemon/guard/src"];
+        let source = directories.map(|path| sources(&repository().join(path)));
+        for row in ROWS {
+            let path = format!("Mutant::{}", row.mutant);
+            let is_used = source.iter().any(|text| text.contains(&path));
+            assert!(
+                is_used || row.component != Component::Programs,
+                "{path} is never checked"
+            );
+        }
+    }
 }
