@@ -12,6 +12,7 @@ mod held_replay;
 mod interrupted;
 mod lowering;
 mod place;
+mod prewarm;
 mod promotion;
 mod replication;
 mod rewind;

@@ -211,6 +211,15 @@ pub struct PostgresTable {
     /// Maps tablespace directories on the clone source to directories on this member.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub tablespace_map: BTreeMap<PathBuf, PathBuf>,
+    /// Keeps the primary's hot blocks in the shared buffers of standbys.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub prewarm: bool,
+    /// The read rate of prewarming, per second.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub prewarm_rate_limit: Option<String>,
+    /// The time between passes of prewarming.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub prewarm_interval: Option<String>,
     /// Additional libpq parameters for connections between members.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub conninfo: BTreeMap<String, String>,
@@ -379,6 +388,9 @@ impl Default for PostgresTable {
             clone_command: Vec::new(),
             clone_options: Vec::new(),
             tablespace_map: BTreeMap::new(),
+            prewarm: false,
+            prewarm_rate_limit: None,
+            prewarm_interval: None,
             conninfo: BTreeMap::new(),
             parameters: BTreeMap::new(),
         }

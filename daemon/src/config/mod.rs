@@ -252,6 +252,17 @@ pub struct PostgresConfig {
     pub clone_options: Vec<String>,
     /// Maps tablespace directories on the clone source to directories on this member.
     pub tablespace_map: BTreeMap<PathBuf, PathBuf>,
+    /// Prewarming of shared buffers; `None` if it is off.
+    pub prewarm: Option<PrewarmConfig>,
+}
+
+/// How a standby loads the blocks in the primary's shared buffers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct PrewarmConfig {
+    /// The rate limit in bytes per second.
+    pub rate: u64,
+    /// The time between passes.
+    pub interval: Duration,
 }
 
 /// Who starts the guard.

@@ -104,6 +104,28 @@ fn as_this_user(text: String) -> String {
 }
 
 #[test]
+fn prewarming_is_optional_and_its_limits_are_checked() {
+    let fixture = Fixture::new();
+    let with = |keys: &str| {
+        as_this_user(fixture.good()).replace("[postgres]\n", &format!("[postgres]\n{keys}\n"))
+    };
+    let load = |keys: &str| {
+        let config = fixture.load(&with(keys), NO_ENVIRONMENT).expect("loads");
+        config.postgres.expect("a database member").prewarm
+    };
+    assert_eq!(load("prewarm_interval = \"10s\""), None);
+    let defaults = PrewarmConfig {
+        rate: 32 << 20,
+        interval: std::time::Duration::from_secs(300),
+    };
+    assert_eq!(load("prewarm = true"), Some(defaults));
+    let keys = "prewarm_rate_limit = \"1kB\"\nprewarm_interval = \"0s\"";
+    let problems = fixture.problems(&with(keys));
+    assert_has(&problems, "postgres.prewarm_rate_limit", "at least 64kB");
+    assert_has(&problems, "postgres.prewarm_interval", "out of range");
+}
+
+#[test]
 fn a_good_file_loads_with_its_defaults() {
     let fixture = Fixture::new();
     let config = fixture

@@ -16,6 +16,7 @@ pub mod logging;
 mod marker;
 mod options;
 pub mod parameters;
+mod prewarm;
 pub(crate) mod provision;
 pub(crate) mod replication;
 mod scrub;
@@ -48,6 +49,7 @@ pub use options::{
     AccessLines, AppDatabase, BootstrapOptions, BuiltInUse, ConfigInputs, FENCE, Gate, Limits,
     MemberAddress, PostgresOptions, Progress, ReplicationTls, Role, Secret, StopMode, Upstream,
 };
+pub use prewarm::{PrewarmError, PrewarmOutcome};
 pub use provision::basebackup::{ExpectedSource, free_bytes};
 pub use provision::rebuild::RebuildTarget;
 pub use provision::rewind::RewindOutcome;

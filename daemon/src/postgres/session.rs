@@ -10,7 +10,7 @@ use std::time::Duration;
 use cluster_core::model::operations::schedule::version_number;
 use tokio::time::timeout;
 use tokio_postgres::types::{FromSql, ToSql, Type};
-use tokio_postgres::{Client, Config, NoTls, Row, Statement};
+use tokio_postgres::{CancelToken, Client, Config, NoTls, Row, Statement};
 
 use super::sql::{OWN_PID, SWITCHOVER_STATEMENTS};
 use super::{Error, Major, Postgres, lock};
@@ -51,6 +51,31 @@ impl FromSql<'_> for Text {
 
     fn accepts(kind: &Type) -> bool {
         <String as FromSql>::accepts(kind)
+    }
+}
+
+/// The limit for delivering a cancel request.
+const CANCEL_LIMIT: Duration = Duration::from_secs(1);
+
+/// Cancels the running statement of a session when it is dropped with its token.
+struct CancelOnDrop(Option<CancelToken>);
+
+impl CancelOnDrop {
+    fn disarm(&mut self) {
+        self.0 = None;
+    }
+}
+
+impl Drop for CancelOnDrop {
+    fn drop(&mut self) {
+        if let Some(token) = self.0.take()
+            && let Ok(runtime) = tokio::runtime::Handle::try_current()
+        {
+            runtime.spawn(async move {
+                // If the request is lost, `statement_timeout` ends the statement.
+                let _ = timeout(CANCEL_LIMIT, token.cancel_query(NoTls)).await;
+            });
+        }
     }
 }
 
@@ -124,6 +149,20 @@ impl Session {
             .map_err(|source| Error::Sql {
                 source: Box::new(source),
             })
+    }
+
+    /// Like [`Session::query`], but dropping the future cancels the statement, which a mere
+    /// disconnect does not. Not for the shared session: the request could hit a later statement.
+    pub async fn query_cancelable(
+        &self,
+        limit: Duration,
+        statement: &str,
+        parameters: &[&(dyn ToSql + Sync)],
+    ) -> Result<Vec<Row>, Error> {
+        let mut cancel = CancelOnDrop(Some(self.client.cancel_token()));
+        let result = self.query(limit, statement, parameters).await;
+        cancel.disarm();
+        result
     }
 
     async fn prepared(&self, text: &str) -> Result<Statement, tokio_postgres::Error> {

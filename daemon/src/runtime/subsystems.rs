@@ -137,8 +137,12 @@ impl Subsystems<'_> {
                 Scrubber::new(tasks.clone(), self.durable.clone()).run(self.is_current.subscribe()),
             );
             let shutdown = self.shutdown.clone();
+            let prewarm = self.config.postgres.as_ref().and_then(|own| own.prewarm);
             let start = run_when_released(hold.release.subscribe(), async move {
                 tasks.start();
+                if let Some(config) = prewarm {
+                    tokio::spawn(tasks.clone().prewarm(config));
+                }
                 tokio::spawn(scrubs);
                 if has_archive_command {
                     tokio::spawn(tasks.watch_archive_command());

@@ -12,6 +12,7 @@ mod log;
 pub(super) mod members;
 mod pgbouncer;
 pub(super) mod postgres;
+mod prewarm;
 mod security;
 mod settings;
 mod webhooks;

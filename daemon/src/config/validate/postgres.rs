@@ -183,6 +183,7 @@ impl Validator<'_> {
             clone_command: table.clone_command.clone(),
             clone_options: self.clone_options(&table.clone_options),
             tablespace_map: self.tablespace_map(table),
+            prewarm: self.prewarm(table),
         })
     }
 

@@ -18,10 +18,13 @@ pub const HBA_ORDER: &str = "hba-order";
 /// Name of the check that resolves the host names of the paired site.
 pub const PAIRED_ADDRESSES: &str = "paired-addresses";
 
+/// Name of the check that reports the latest pass of prewarming.
+pub const PREWARM: &str = "prewarm";
+
 /// Whether the named check finds problems that do not impair this cluster. They are warnings that
 /// affect neither its health nor its readiness.
 pub fn is_advisory(name: &str) -> bool {
-    [HBA_ORDER, PAIRED_ADDRESSES].contains(&name)
+    [HBA_ORDER, PREWARM, PAIRED_ADDRESSES].contains(&name)
 }
 
 /// Longest message in a report, in bytes. Reports are sent several times a second.

@@ -1,0 +1,87 @@
+//! Loads the blocks in the primary's shared buffers into those of a standby.
+//!
+//! The primary creates the functions, which reach the standby through WAL. The standby lists the
+//! primary's blocks as the rewind role, and reads them from its own files. Dropping any future of
+//! this module cancels its statement and closes its session.
+
+mod functions;
+mod hot_blocks;
+mod install;
+mod load;
+
+use std::time::Duration;
+
+use super::session::{Session, Text};
+use super::{Error, Postgres};
+
+/// The limit for one scan of the primary's shared buffers, which may be very large.
+const SCAN_LIMIT: Duration = Duration::from_secs(120);
+/// Lower OIDs and file numbers belong to the system catalogs. Source: `FirstNormalObjectId`.
+const FIRST_USER_OID: u32 = 16384;
+/// The delay before a failed step is repeated, so that concurrent DDL can finish.
+const RETRY_AFTER: Duration = Duration::from_millis(500);
+
+/// The name of database `$1`, unless it is closed, a template, or being dropped (-2).
+const DATABASE_NAME: &str = "\
+SELECT datname::text FROM pg_database \
+WHERE oid = $1::oid AND datallowconn AND NOT datistemplate AND datconnlimit <> -2";
+
+/// Why prewarming failed, as a whole or in one database.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum PrewarmError {
+    /// The primary has not created a function yet.
+    #[error("the function {function} does not exist in database {database}")]
+    NotInstalled {
+        /// The qualified name of the function.
+        function: String,
+        /// The database.
+        database: String,
+    },
+    /// Any other failure.
+    #[error("{0}")]
+    Failed(String),
+}
+
+impl From<Error> for PrewarmError {
+    fn from(error: Error) -> Self {
+        Self::Failed(error.server_message())
+    }
+}
+
+impl PrewarmError {
+    fn in_database(database: &str, error: &Error) -> Self {
+        Self::Failed(format!("database {database}: {}", error.server_message()))
+    }
+}
+
+/// The result of one pass over all databases.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct PrewarmOutcome {
+    /// The number of the primary's blocks that were chosen.
+    pub wanted: u64,
+    /// How many of them were read, or found in shared buffers.
+    pub loaded: u64,
+    /// The failures, at most one for each database. The other databases were still processed.
+    pub errors: Vec<PrewarmError>,
+}
+
+impl Postgres {
+    /// Opens a session in a database; `None` if the database no longer exists or must be left alone.
+    async fn open_for_prewarm(
+        &self,
+        database: u32,
+        statement_limit: Duration,
+    ) -> Result<Option<Session>, PrewarmError> {
+        let shared = self.session().await?;
+        let rows = shared
+            .query(self.limits().statement, DATABASE_NAME, &[&database])
+            .await?;
+        let Some(Text(name)) = rows.first().map(|row| row.get::<_, Text>(0)) else {
+            return Ok(None);
+        };
+        match self.connect_to(&name, statement_limit).await {
+            Ok(session) => Ok(Some(session)),
+            Err(error) => Err(PrewarmError::in_database(&name, &error)),
+        }
+    }
+}
