@@ -193,6 +193,17 @@ groups:
             A failover may not work. Run `clusterctl doctor` for the cause and the next step.
           runbook_url: check-failed.md
 
+      - alert: MatriarchReplayBacklog
+        expr: max by (scope, member) (clusterd_check_warning{check="replay-backlog"}) == 1
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'Standby {{ $labels.member }} of {{ $labels.scope }} has a replay backlog'
+          description: >-
+            A failover to it may exceed the RTO. Run `clusterctl doctor` for the estimate.
+          runbook_url: check-failed.md
+
       # A majority is floor(voters / 2) + 1. A voter must also be down, so that a cluster of one or
       # two voters does not fire permanently.
       - alert: MatriarchQuorumAtRisk

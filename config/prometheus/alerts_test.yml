@@ -1132,6 +1132,23 @@ tests:
         eval_time: 8m
         exp_samples: []
 
+  - name: a lasting replay backlog fires, and other warnings do not
+    interval: 30s
+    input_series:
+      - series: 'clusterd_check_warning{scope="main",name="m1",member="m3",check="replay-backlog"}'
+        values: '0 1 0 0 1+0x9 0+0x9'
+      - series: 'clusterd_check_warning{scope="main",name="m1",member="m2",check="hba-order"}'
+        values: '1+0x23'
+    promql_expr_test:
+      - expr: 'ALERTS{alertname="MatriarchReplayBacklog",alertstate="firing"}'
+        eval_time: 3m
+        exp_samples: []
+      - expr: 'ALERTS{alertname="MatriarchReplayBacklog",alertstate="firing"}'
+        eval_time: 5m
+        exp_samples:
+          - labels: 'ALERTS{alertname="MatriarchReplayBacklog",alertstate="firing",severity="warning",scope="main",member="m3"}'
+            value: 1
+
   - name: the link between the sites is cut after 10 minutes, and slow from 20 to 30
     interval: 1m
     input_series:

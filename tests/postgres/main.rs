@@ -5,6 +5,7 @@
 //! fail if none is found. When run as root, servers run as user `postgres`.
 
 mod access;
+mod analyze;
 mod basebackup;
 mod config_files;
 mod confirmations;

@@ -194,6 +194,10 @@ pub struct PostgresTable {
     pub ssl_ca: Option<PathBuf>,
     /// Allows a clone to remove the old data directory before the new one is complete.
     pub clone_in_place: bool,
+    /// Whether a new primary analyzes its tables, so that autovacuum knows their dead rows.
+    pub analyze_after_promotion: bool,
+    /// How long after admitting clients it begins.
+    pub analyze_delay: String,
     /// Disk space limit for the divergent WAL saved before a rewind.
     pub divergent_wal_cap: String,
     /// Bandwidth limit of a clone, per second.
@@ -381,6 +385,8 @@ impl Default for PostgresTable {
             ssl_key: None,
             ssl_ca: None,
             clone_in_place: false,
+            analyze_after_promotion: true,
+            analyze_delay: "1min".to_owned(),
             divergent_wal_cap: "4GB".to_owned(),
             clone_rate_limit: None,
             clone_compression: None,

@@ -238,6 +238,8 @@ pub struct PostgresConfig {
     pub replication_tls: ReplicationTls,
     /// Allows a clone to remove the old data directory before the new one is complete.
     pub clone_in_place: bool,
+    /// How long after admitting clients a new primary analyzes its tables. `None`: never.
+    pub analyze_delay: Option<Duration>,
     /// Disk space limit for the divergent WAL saved before a rewind, in bytes.
     pub divergent_wal_cap_bytes: u64,
     /// Bandwidth limit of a clone, in KiB per second.

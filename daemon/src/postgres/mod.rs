@@ -6,6 +6,7 @@
 //! `standby.signal`, never with the marker of an interrupted operation, and it leaves recovery only
 //! through [`Postgres::promote`].
 
+mod analyze;
 mod backup;
 pub(crate) mod conf;
 mod databases;
@@ -30,6 +31,7 @@ mod supervisor;
 pub(crate) mod unmanaged;
 mod version;
 pub(crate) mod wal;
+mod yielding;
 
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -37,6 +39,7 @@ use std::time::Duration;
 
 use cluster_core::model::cluster::view::ConfiguredUpstream;
 
+pub use analyze::{AnalyzePass, InheritedCounts};
 pub use backup::BaseBackup;
 pub use conf::builtin_tls::BuiltInCertificates;
 pub use conf::hba_order::ShadowedLine;

@@ -124,6 +124,8 @@ impl Subsystems<'_> {
                 merged: self.merged.subscribe(),
                 findings: Arc::clone(&self.findings),
             };
+            let configured = self.config.postgres.as_ref();
+            let analyze_delay = configured.and_then(|postgres| postgres.analyze_delay);
             let applier = QuorumApplier {
                 postgres: postgres.clone(),
                 durable: self.durable.clone(),
@@ -144,6 +146,9 @@ impl Subsystems<'_> {
                     tokio::spawn(tasks.clone().prewarm(config));
                 }
                 tokio::spawn(scrubs);
+                if let Some(delay) = analyze_delay {
+                    tokio::spawn(tasks.clone().analyze_after_promotion(delay));
+                }
                 if has_archive_command {
                     tokio::spawn(tasks.watch_archive_command());
                 }

@@ -1,6 +1,7 @@
 //! Failover readiness checks, `doctor` and `status`.
 
 mod local;
+mod new_primary;
 mod preset;
 mod state_volume;
 mod status;

@@ -10,21 +10,30 @@ use super::scrape::{Scrape, seconds};
 
 pub(super) fn checks(scrape: &mut Scrape, local_status: &LocalStatus, now: BootTime) {
     let all = local_status.with_view(now, explain::checks);
-    let rows = all.iter().filter_map(|check| {
-        let value = match check.outcome {
-            Outcome::Failed(_) => 1.0,
-            Outcome::Passed | Outcome::Warning(_) => 0.0,
-            Outcome::Unknown(_) => return None,
+    let (mut failed, mut warnings) = (Vec::new(), Vec::new());
+    for check in &all {
+        let (has_failed, warns) = match check.outcome {
+            Outcome::Failed(_) => (1.0, 0.0),
+            Outcome::Warning(_) => (0.0, 1.0),
+            Outcome::Passed => (0.0, 0.0),
+            Outcome::Unknown(_) => continue,
         };
         let member = check.member.as_ref().map_or("", MemberName::as_str);
-        Some((vec![check.name.as_str(), member], value))
-    });
+        failed.push((vec![check.name.as_str(), member], has_failed));
+        warnings.push((vec![check.name.as_str(), member], warns));
+    }
     scrape.gauges(
         "clusterd_check_failed",
         "1 if a failover readiness check fails. The member label is empty for cluster-wide \
          checks.",
         &["check", "member"],
-        &rows.collect::<Vec<_>>(),
+        &failed,
+    );
+    scrape.gauges(
+        "clusterd_check_warning",
+        "1 if a failover readiness check has a warning.",
+        &["check", "member"],
+        &warnings,
     );
     let scrub = local_status
         .own

@@ -128,6 +128,7 @@ impl Validator<'_> {
         let divergent_wal_cap_bytes =
             self.bytes("postgres.divergent_wal_cap", &table.divergent_wal_cap);
         let clone_rate_kb = self.clone_rate(table.clone_rate_limit.as_deref());
+        let analyze_delay = self.duration("postgres.analyze_delay", &table.analyze_delay);
         let mut configured = table.parameters.clone();
         let archiver = self.external_archiver(&mut configured);
         let parameters = self.parameters("postgres.parameters", &configured);
@@ -176,6 +177,7 @@ impl Validator<'_> {
             archiver,
             replication_tls: self.replication_tls(table),
             clone_in_place: table.clone_in_place,
+            analyze_delay: table.analyze_after_promotion.then_some(analyze_delay),
             divergent_wal_cap_bytes,
             clone_rate_kb,
             clone_compression: table.clone_compression.clone(),

@@ -8,25 +8,15 @@ use tokio::time::{Instant, sleep};
 use tokio_postgres::Row;
 use tokio_postgres::error::SqlState;
 
-use super::{Error, QUERY_LIMIT, ScrubError, ScrubRun};
-use crate::postgres::Postgres;
-use crate::postgres::session::{Session, Text};
-use crate::postgres::sql::OWN_PID;
+use super::{Error, ScrubError, ScrubRun};
+use crate::postgres::session::Text;
+use crate::postgres::yielding::YieldingSession;
 
-/// An index is checked in one statement.
-const STATEMENT_LIMIT: Duration = Duration::from_secs(6 * 3600);
 /// The part of a table that one statement checks.
 const HEAP_BLOCKS: u64 = 1024;
-/// DROP DATABASE and CREATE DATABASE wait five seconds for other sessions to leave.
-const SESSION_LIFETIME: Duration = Duration::from_secs(1);
-/// How often a running check looks for sessions that wait for it.
-const YIELD_CHECK_EVERY: Duration = Duration::from_millis(250);
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 /// A relation that stays locked for this long fails the scrub.
 const BUSY_LIMIT: Duration = Duration::from_secs(600);
-
-const DATABASES: &str =
-    "SELECT datname::text FROM pg_database WHERE datallowconn AND datconnlimit <> -2 ORDER BY oid";
 
 const MISSING_FILE: &str = "\
 SELECT format('file %s of relation %s is missing', path, oid::regclass) \
@@ -46,30 +36,17 @@ FROM pg_class c JOIN pg_am a ON a.oid = relam LEFT JOIN pg_index ON indexrelid =
 WHERE relpersistence = 'p' AND (relkind IN ('r', 'm', 't') AND amname = 'heap' \
   OR relkind = 'i' AND amname = 'btree' AND indisvalid AND indisready AND indislive) ORDER BY 1";
 
-/// Terminates backend `$1` if a session or WAL replay waits for its locks or for its database.
-const YIELD: &str = "\
-SELECT pg_terminate_backend(own.pid) FROM pg_stat_get_activity($1) own WHERE EXISTS (SELECT FROM pg_locks l \
-  WHERE NOT l.granted AND own.pid = ANY(pg_blocking_pids(l.pid)) \
-  OR l.classid = 'pg_database'::regclass AND l.objid = own.datid AND l.mode IN ('ShareLock', 'AccessExclusiveLock'))";
-
 impl ScrubRun<'_> {
     pub(super) async fn check_relations(&mut self) -> Result<(), ScrubError> {
-        let names = self
-            .postgres
-            .session()
-            .await?
-            .query(QUERY_LIMIT, DATABASES, &[])
-            .await?;
+        let names = self.postgres.connectable_databases().await?;
         let mut result = Ok(());
-        for row in names {
+        for name in names {
             let mut database = Database {
-                postgres: self.postgres,
-                name: text(&row, 0),
-                session: None,
+                session: YieldingSession::new(self.postgres, &name, None),
             };
             self.coverage.databases += 1;
             let checked = self.check_database(&mut database).await;
-            match checked.map_err(|error| within(error, "database", &database.name)) {
+            match checked.map_err(|error| within(error, "database", &name)) {
                 corrupt @ Err(ScrubError::Corrupt(_)) => return corrupt,
                 // One inaccessible database must not hide damage in the others.
                 other => result = result.and(other),
@@ -145,18 +122,15 @@ impl ScrubRun<'_> {
         check: &str,
         bytes: u64,
     ) -> Result<(), ScrubError> {
-        database.expire_session(self.next_read);
+        database.session.expire(self.next_read);
         self.throttle(bytes).await;
         database.require_no_rows(check).await
     }
 }
 
-/// Runs statements in one database, in short sessions that give way to other work.
+/// Runs checks in one database, and repeats those that were interrupted.
 struct Database<'a> {
-    postgres: &'a Postgres,
-    name: String,
-    /// The session, its backend's pid, and when it was opened.
-    session: Option<(Session, i32, Instant)>,
+    session: YieldingSession<'a>,
 }
 
 impl Database<'_> {
@@ -187,7 +161,7 @@ impl Database<'_> {
         let deadline = Instant::now() + BUSY_LIMIT;
         let mut has_failed = false;
         loop {
-            let error = match self.attempt(query).await {
+            let error = match self.session.query(query).await {
                 Ok(rows) => return Ok(rows),
                 Err(error) => error,
             };
@@ -204,40 +178,6 @@ impl Database<'_> {
             }
             sleep(RETRY_AFTER).await;
         }
-    }
-
-    async fn attempt(&mut self, query: &str) -> Result<Vec<Row>, Error> {
-        self.expire_session(Instant::now());
-        let (session, pid, opened) = match self.session.take() {
-            Some(open) => open,
-            None => {
-                let session = self
-                    .postgres
-                    .connect_to(&self.name, STATEMENT_LIMIT)
-                    .await?;
-                let pid = session.query_one(QUERY_LIMIT, OWN_PID, &[]).await?.get(0);
-                (session, pid, Instant::now())
-            }
-        };
-        let rows = {
-            let mut running = std::pin::pin!(session.query(STATEMENT_LIMIT, query, &[]));
-            loop {
-                if let Ok(rows) = tokio::time::timeout(YIELD_CHECK_EVERY, &mut running).await {
-                    break rows?;
-                }
-                // On failure the check keeps running, and is examined again.
-                if let Ok(observer) = self.postgres.session().await {
-                    let _ = observer.query(QUERY_LIMIT, YIELD, &[&pid]).await;
-                }
-            }
-        };
-        self.session = Some((session, pid, opened));
-        Ok(rows)
-    }
-
-    fn expire_session(&mut self, at: Instant) {
-        self.session
-            .take_if(|(_, _, opened)| at > *opened + SESSION_LIFETIME);
     }
 }
 

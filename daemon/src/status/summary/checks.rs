@@ -1,6 +1,8 @@
 //! Problems from the readiness checks, and faults of members that no check covers.
 
-use cluster_core::model::cluster::check::{DATA_INTEGRITY, STATE_VOLUME, is_advisory};
+use cluster_core::model::cluster::check::{
+    DATA_INTEGRITY, REPLAY_BACKLOG, STATE_VOLUME, TABLE_STATISTICS, is_advisory,
+};
 use cluster_proto::v1;
 
 use super::{Findings, has_quorum, problem};
@@ -69,6 +71,8 @@ fn title(status: &v1::Status, check: &v1::Check) -> String {
         "last-action" => format!("An operation on {member} keeps failing"),
         STATE_VOLUME => format!("The state volume of {member} has a problem"),
         DATA_INTEGRITY => format!("{member} shows signs of data corruption"),
+        REPLAY_BACKLOG => format!("A failover to {member} would be delayed by WAL replay"),
+        TABLE_STATISTICS => format!("Autovacuum on {member} lacks statistics for some tables"),
         name if is_advisory(name) => format!("The {name} check has a warning on {member}"),
         name if member.is_empty() => format!("The {name} check failed"),
         name => format!("The {name} check failed on {member}"),

@@ -21,10 +21,23 @@ pub const PAIRED_ADDRESSES: &str = "paired-addresses";
 /// Name of the check that reports the latest pass of prewarming.
 pub const PREWARM: &str = "prewarm";
 
+/// Name of the check that compares a standby's replay backlog with the RTO.
+pub const REPLAY_BACKLOG: &str = "replay-backlog";
+
+/// Name of the check that reports tables that a new primary could not analyze.
+pub const TABLE_STATISTICS: &str = "table-statistics";
+
 /// Whether the named check finds problems that do not impair this cluster. They are warnings that
 /// affect neither its health nor its readiness.
 pub fn is_advisory(name: &str) -> bool {
-    [HBA_ORDER, PREWARM, PAIRED_ADDRESSES].contains(&name)
+    [
+        HBA_ORDER,
+        PAIRED_ADDRESSES,
+        PREWARM,
+        REPLAY_BACKLOG,
+        TABLE_STATISTICS,
+    ]
+    .contains(&name)
 }
 
 /// Longest message in a report, in bytes. Reports are sent several times a second.

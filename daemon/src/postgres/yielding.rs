@@ -1,0 +1,102 @@
+//! Background work in a user's database, in short sessions that give way to other work.
+
+use std::time::Duration;
+
+use tokio::time::{Instant, timeout};
+use tokio_postgres::Row;
+
+use super::session::{Session, Text};
+use super::sql::OWN_PID;
+use super::{Error, Postgres};
+
+/// One statement may read a whole index or a large sample of a table.
+const STATEMENT_LIMIT: Duration = Duration::from_secs(6 * 3600);
+/// Timeout for the short statements around it.
+const QUERY_LIMIT: Duration = Duration::from_secs(60);
+/// DROP DATABASE and CREATE DATABASE wait five seconds for other sessions to leave.
+const SESSION_LIFETIME: Duration = Duration::from_secs(1);
+/// How often a running statement looks for sessions that wait for it.
+const YIELD_CHECK_EVERY: Duration = Duration::from_millis(250);
+
+const DATABASES: &str =
+    "SELECT datname::text FROM pg_database WHERE datallowconn AND datconnlimit <> -2 ORDER BY oid";
+
+/// Terminates backend `$1` if a session or WAL replay waits for its locks or for its database.
+const YIELD: &str = "\
+SELECT pg_terminate_backend(own.pid) FROM pg_stat_get_activity($1) own WHERE EXISTS (SELECT FROM pg_locks l \
+  WHERE NOT l.granted AND own.pid = ANY(pg_blocking_pids(l.pid)) \
+  OR l.classid = 'pg_database'::regclass AND l.objid = own.datid AND l.mode IN ('ShareLock', 'AccessExclusiveLock'))";
+
+impl Postgres {
+    /// The databases that allow connections.
+    pub(super) async fn connectable_databases(&self) -> Result<Vec<String>, Error> {
+        let session = self.session().await?;
+        let rows = session.query(QUERY_LIMIT, DATABASES, &[]).await?;
+        Ok(rows.iter().map(|row| row.get::<_, Text>(0).0).collect())
+    }
+}
+
+/// Runs statements in one database, and reconnects as needed.
+pub(super) struct YieldingSession<'a> {
+    postgres: &'a Postgres,
+    database: &'a str,
+    /// Statements to run after each connect.
+    setup: Option<&'a str>,
+    /// The session, its backend's pid, and when it was opened.
+    open: Option<(Session, i32, Instant)>,
+}
+
+impl<'a> YieldingSession<'a> {
+    pub(super) fn new(postgres: &'a Postgres, database: &'a str, setup: Option<&'a str>) -> Self {
+        YieldingSession {
+            postgres,
+            database,
+            setup,
+            open: None,
+        }
+    }
+
+    /// Connects in advance, to tell an inaccessible database from a failed statement.
+    pub(super) async fn connect(&mut self) -> Result<(), Error> {
+        self.open = Some(self.take_or_open().await?);
+        Ok(())
+    }
+
+    /// Runs one statement. It fails with a disconnect if it had to give way.
+    pub(super) async fn query(&mut self, query: &str) -> Result<Vec<Row>, Error> {
+        let (session, pid, opened) = self.take_or_open().await?;
+        let rows = {
+            let mut running = std::pin::pin!(session.query(STATEMENT_LIMIT, query, &[]));
+            loop {
+                if let Ok(rows) = timeout(YIELD_CHECK_EVERY, &mut running).await {
+                    break rows?;
+                }
+                // On failure the statement keeps running, and is examined again.
+                if let Ok(observer) = self.postgres.session().await {
+                    let _ = observer.query(QUERY_LIMIT, YIELD, &[&pid]).await;
+                }
+            }
+        };
+        self.open = Some((session, pid, opened));
+        Ok(rows)
+    }
+
+    /// Disconnects if the session would be too old at that time.
+    pub(super) fn expire(&mut self, at: Instant) {
+        self.open
+            .take_if(|(_, _, opened)| at > *opened + SESSION_LIFETIME);
+    }
+
+    async fn take_or_open(&mut self) -> Result<(Session, i32, Instant), Error> {
+        self.expire(Instant::now());
+        if let Some(open) = self.open.take() {
+            return Ok(open);
+        }
+        let session = Box::pin(self.postgres.connect_to(self.database, STATEMENT_LIMIT)).await?;
+        if let Some(setup) = self.setup {
+            session.batch(QUERY_LIMIT, setup).await?;
+        }
+        let pid = session.query_one(QUERY_LIMIT, OWN_PID, &[]).await?.get(0);
+        Ok((session, pid, Instant::now()))
+    }
+}

@@ -1,0 +1,59 @@
+//! A new primary is ready for work: its replay backlog is reported in advance, and autovacuum gets
+//! its counts back.
+
+use anyhow::{Result, ensure};
+use cluster_tests::{ClusterBuilder, WAIT_TIMEOUT};
+
+use super::{ctl, eventually, wait_check};
+
+#[test]
+fn a_replay_backlog_is_reported_and_a_new_primary_analyzes_its_tables() -> Result<()> {
+    let mut cluster = ClusterBuilder::new("new-primary").make()?;
+    for member in 0..3 {
+        cluster.edit_config(
+            member,
+            "[postgres]\n",
+            "[postgres]\nanalyze_delay = \"1s\"\n",
+        )?;
+    }
+    cluster.start_all()?;
+    let old = cluster.wait_healthy(WAIT_TIMEOUT)?;
+    let new = (old + 1) % 3;
+    let name = cluster.members[new].name.clone();
+    cluster.ctl(&["settings", "set", "--yes", "rto=1s"])?;
+    wait_check(&cluster, &name, "replay-backlog", "passed", "")?;
+
+    cluster.sql(new, "SELECT pg_wal_replay_pause()::text")?;
+    // Autovacuum itself never reaches these thresholds.
+    cluster.sql(
+        old,
+        "CREATE TABLE t WITH (autovacuum_analyze_threshold = 1000000, \
+         autovacuum_vacuum_threshold = 1000000) AS SELECT generate_series(1, 500) i",
+    )?;
+    cluster.sql(old, "DELETE FROM t WHERE i <= 100")?;
+    let write = "SELECT pg_logical_emit_message(true, 'test', repeat('x', 20000000))::text";
+    cluster.sql(old, write)?;
+    eventually("the backlog is reported", || {
+        let doctor = ctl(&cluster, &["doctor", "-o", "tsv"])?;
+        let row = format!("{name}\treplay-backlog\twarning\t");
+        ensure!(doctor.stdout.contains(&row), "{doctor:?}");
+        let metrics = cluster.get(new, "/metrics")?.body;
+        let is_warning = |line: &str| {
+            line.starts_with("clusterd_check_warning{check=\"replay-backlog\"")
+                && line.ends_with(" 1")
+        };
+        ensure!(metrics.lines().any(is_warning), "{metrics}");
+        Ok(())
+    })?;
+    cluster.sql(new, "SELECT pg_wal_replay_resume()::text")?;
+    wait_check(&cluster, &name, "replay-backlog", "passed", "")?;
+
+    cluster.ctl(&["switchover", "--candidate", &name, "--yes"])?;
+    eventually("the new primary has counted the dead rows", || {
+        let query = "SELECT n_dead_tup::text FROM pg_stat_user_tables WHERE relname = 't'";
+        let dead = cluster.sql(new, query)?;
+        ensure!(dead == ["100"], "{dead:?}");
+        Ok(())
+    })?;
+    cluster.finish()
+}
