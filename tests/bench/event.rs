@@ -27,9 +27,6 @@ pub enum Event {
     PostgresKilled,
     /// Run a planned switchover.
     Switchover,
-    /// Run a switchover under `pgbench -c 8`, measured by one writer with a multi-host connection
-    /// string.
-    SwitchoverPgbench,
     /// Kill the postmaster of one of two required synchronous standbys.
     StandbyPostgresKilled,
     /// Kill the host of a required synchronous standby.
@@ -81,7 +78,6 @@ impl Event {
             Event::BothKilled => "guard and clusterd killed",
             Event::PostgresKilled => "postmaster killed",
             Event::Switchover => "planned switchover",
-            Event::SwitchoverPgbench => "planned switchover under `pgbench -c 8`, one writer",
             Event::StandbyPostgresKilled => "a standby's postmaster killed, `k = 2` of 2",
             Event::StandbyHostLost => "a standby's host lost, `k = 2` of 2",
             Event::StandbyCutOff => "a standby cut off, `k = 2` of 2",
@@ -112,9 +108,7 @@ impl Event {
             }
             Event::PostgresKilled | Event::StandbyPostgresKilled => member.kill_postmaster(),
             Event::StandbyFrozen => member.stop_postgres(),
-            Event::Switchover | Event::SwitchoverPgbench => {
-                cluster.ctl(&["switchover", "--yes"]).map(drop)
-            }
+            Event::Switchover => cluster.ctl(&["switchover", "--yes"]).map(drop),
         }
     }
 
@@ -132,8 +126,7 @@ impl Event {
             | Event::BothKilled
             | Event::PostgresKilled
             | Event::StandbyPostgresKilled
-            | Event::Switchover
-            | Event::SwitchoverPgbench => {}
+            | Event::Switchover => {}
         }
         cluster
             .wait_healthy(WAIT_TIMEOUT)
@@ -156,8 +149,7 @@ impl Event {
             | Event::BothKilled
             | Event::PostgresKilled
             | Event::StandbyPostgresKilled
-            | Event::Switchover
-            | Event::SwitchoverPgbench => Duration::from_secs(1),
+            | Event::Switchover => Duration::from_secs(1),
         }
     }
 }

@@ -42,9 +42,6 @@ pub struct Arguments {
     /// Run this many direct writers, and as many through HAProxy.
     #[arg(long, default_value_t = 8)]
     writers: u32,
-    /// Run only the direct writers: none through HAProxy and none pinned to a member.
-    #[arg(long)]
-    direct_only: bool,
     /// Use this PostgreSQL major version instead of the distribution's.
     #[arg(long)]
     major: Option<u32>,

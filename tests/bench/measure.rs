@@ -3,27 +3,23 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use cluster_tests::clients::writer::{TABLE, WriterOptions, clock, require_no_overlap};
+use cluster_tests::clients::writer::{clock, require_no_overlap};
 use cluster_tests::services::haproxy::{Proxy, WRITE_PORT};
 use cluster_tests::{Cluster, History, WAIT_TIMEOUT, wait_until};
 
 use crate::Arguments;
 use crate::event::Event;
-use crate::load;
 
 /// The longest wait for writes to resume after a fault.
 const HORIZON: Duration = Duration::from_secs(90);
-
-/// How long pgbench runs before the fault.
-const UNDER_LOAD: Duration = Duration::from_secs(2);
 
 /// The result of one round.
 #[derive(Clone, Debug)]
 pub struct Round {
     /// The longest time without an acknowledgement for the direct writers.
     pub direct: Duration,
-    /// The same for the writers through HAProxy, if any.
-    pub proxied: Option<Duration>,
+    /// The same for the writers through HAProxy.
+    pub proxied: Duration,
     /// Acknowledged rows that the primary no longer has.
     pub missing: usize,
     /// Time during which two primaries acknowledged.
@@ -99,47 +95,24 @@ fn one_round(event: Event, arguments: &Arguments, cluster: &mut Cluster) -> Resu
     let primary = arguments.wait_ready(event, cluster)?;
     let victim = event.victim(cluster, primary);
     cluster.sql(primary, "DROP TABLE IF EXISTS written")?;
-    let is_under_load = event == Event::SwitchoverPgbench;
-    let direct = if is_under_load {
-        cluster.sql(primary, TABLE)?;
-        cluster.writers(&like_an_application(cluster))
-    } else {
-        cluster.start_writers(arguments.writers)?
-    };
+    let direct = cluster.start_writers(arguments.writers)?;
     let mut options = cluster.writer_options(arguments.writers);
     options.servers = vec![("127.0.0.1".to_owned(), WRITE_PORT)];
     options.first = 500;
-    // With `--direct-only` or under pgbench, only the direct writers run.
-    let (proxied_count, pinned_count) = if arguments.direct_only || is_under_load {
-        (0, 0)
-    } else {
-        (arguments.writers, cluster.members.len())
-    };
-    options.writers = proxied_count;
     let proxied = cluster.writers(&options);
-    let pinned: Vec<_> = (0..pinned_count)
+    let pinned: Vec<_> = (0..cluster.members.len())
         .map(|member| cluster.pinned_writers(member, 1))
         .collect();
     let busy = clock();
     wait_until("the writers to warm up", WAIT_TIMEOUT, || {
         let (one, two) = (direct.count(), proxied.count());
-        let is_warm = one > 200
-            && (two > 200 || proxied_count == 0)
-            && clock() - busy > Duration::from_secs(1);
+        let is_warm = one > 200 && two > 200 && clock() - busy > Duration::from_secs(1);
         if is_warm {
             Ok(())
         } else {
             Err(format!("{one} and {two} rows"))
         }
     })?;
-    let load = if is_under_load {
-        load::fill(cluster, primary)?;
-        let load = load::pgbench(cluster, primary, HORIZON)?;
-        std::thread::sleep(UNDER_LOAD);
-        Some(load)
-    } else {
-        None
-    };
     let from = clock();
     event.inject(cluster, victim)?;
     let over = from + event.duration(lease_of(&arguments.preset));
@@ -151,7 +124,7 @@ fn one_round(event: Event, arguments: &Arguments, cluster: &mut Cluster) -> Resu
         let is_back = |newest: Option<cluster_tests::clients::writer::Row>| newest.is_some();
         if clock() > over
             && is_back(direct.newest_after(settled))
-            && (proxied_count == 0 || is_back(proxied.newest_after(settled)))
+            && is_back(proxied.newest_after(settled))
         {
             Ok(())
         } else {
@@ -162,15 +135,10 @@ fn one_round(event: Event, arguments: &Arguments, cluster: &mut Cluster) -> Resu
     event.repair(cluster, victim)?;
     let to = clock();
     let (direct, proxied) = (direct.stop(), proxied.stop());
-    if let Some(mut load) = load {
-        // The switchover has terminated its sessions.
-        let _ = load.kill();
-        load.wait().context("wait for pgbench")?;
-    }
     let mut all = History::default();
     let mut round = Round {
         direct: direct.outage(from, to),
-        proxied: (proxied_count > 0).then(|| proxied.outage(from, to)),
+        proxied: proxied.outage(from, to),
         missing: 0,
         overlap: Duration::ZERO,
         late: 0,
@@ -193,16 +161,6 @@ fn one_round(event: Event, arguments: &Arguments, cluster: &mut Cluster) -> Resu
         eprintln!("{error:#}");
     }
     Ok(round)
-}
-
-/// One client with a multi-host connection string that retries after 10 ms.
-fn like_an_application(cluster: &Cluster) -> WriterOptions {
-    WriterOptions {
-        multi_host: true,
-        retry_delay: Duration::from_millis(10),
-        pause: Duration::from_millis(1),
-        ..cluster.writer_options(1)
-    }
 }
 
 /// Reads the time to the first lease renewal from the member's metrics.

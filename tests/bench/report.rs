@@ -14,7 +14,7 @@ use crate::measure::Measured;
 fn line(event: Event, measured: &Measured) -> String {
     let rounds = &measured.rounds;
     let direct = spread(rounds.iter().map(|round| round.direct).collect());
-    let proxied = spread(rounds.iter().filter_map(|round| round.proxied).collect());
+    let proxied = spread(rounds.iter().map(|round| round.proxied).collect());
     let rejoin = spread(rounds.iter().map(|round| round.rejoin).collect());
     let missing: usize = rounds.iter().map(|round| round.missing).sum();
     let overlap = rounds
@@ -62,13 +62,8 @@ fn heading(arguments: &Arguments) -> String {
         other => format!(", mode `{other}`"),
     };
     format!(
-        "## Failover, preset `{preset}`{mode}{}{}\n",
-        arguments.variant(),
-        if arguments.direct_only {
-            ", direct writers only"
-        } else {
-            ""
-        }
+        "## Failover, preset `{preset}`{mode}{}\n",
+        arguments.variant()
     )
 }
 
@@ -76,15 +71,11 @@ fn heading(arguments: &Arguments) -> String {
 pub fn table(arguments: &Arguments, all: &[(Event, Measured)], idle: Option<&str>) -> String {
     let mut text = String::new();
     let _ = writeln!(text, "{}", heading(arguments));
-    let others = if arguments.direct_only {
-        " and no other clients".to_owned()
-    } else {
-        format!(
-            " and {} through HAProxy (shipped configuration), plus one writer pinned to each \
-             member that waits for slow statements",
-            arguments.writers
-        )
-    };
+    let others = format!(
+        " and {} through HAProxy (shipped configuration), plus one writer pinned to each \
+         member that waits for slow statements",
+        arguments.writers
+    );
     let _ = writeln!(
         text,
         "Write outage in milliseconds, p50 / p99 / max, seen by {} writers connected directly{others}. \

@@ -10,7 +10,7 @@ pub mod cluster;
 pub mod debian;
 pub mod faults;
 pub mod measure;
-mod native;
+pub mod native;
 pub mod orphans;
 pub mod production;
 pub mod programs;

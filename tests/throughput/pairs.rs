@@ -93,7 +93,7 @@ pub fn run(mode: Mode, arguments: &Arguments) -> Result<Campaign> {
         mode,
         pairs: Vec::new(),
         names: ours.sync_standby_names(primary)?.text,
-        parameters: plain.parameters.len(),
+        parameters: plain.template.parameters.len(),
         idle_share: 0.0,
         volume: volume_of(&ours)?,
     };

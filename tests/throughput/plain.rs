@@ -1,62 +1,27 @@
 //! The unmanaged cluster: a primary with two standbys, set up as the PostgreSQL manual describes.
 //! All parameters except paths and names are copied from the Matriarch primary.
 
-use std::collections::BTreeMap;
-use std::fmt::Write as _;
-
-use anyhow::{Context, Result, ensure};
-use cluster_tests::cluster::host::Host;
-use cluster_tests::cluster::write_private;
-use cluster_tests::{Cluster, Member, WAIT_TIMEOUT, wait_until};
+use anyhow::Result;
+use cluster_tests::cluster::unmanaged::{self, Template};
+use cluster_tests::{Cluster, WAIT_TIMEOUT, wait_until};
 
 use crate::Arguments;
-
-/// Parameters that are not copied: paths, names, and those that only a cluster manager needs.
-const NOT_COPIED: &[&str] = &[
-    "cluster_name",
-    "config_file",
-    "data_directory",
-    "external_pid_file",
-    "hba_file",
-    "ident_file",
-    "listen_addresses",
-    "port",
-    "primary_conninfo",
-    "primary_slot_name",
-    "restart_after_crash",
-    "restore_command",
-    "synchronous_standby_names",
-    "transaction_read_only",
-    "unix_socket_directories",
-];
-
-/// Selects every parameter that is set on the primary, with its unit.
-const SET: &str = "SELECT name || '=' || current_setting(name) FROM pg_settings \
-                   WHERE source IN ('configuration file', 'command line', 'global', 'database', 'user') \
-                   AND context <> 'internal' ORDER BY name";
 
 /// A running primary with two standbys.
 pub struct Plain {
     /// The hosts; the first runs the primary.
     pub hosts: Cluster,
-    /// The parameters that both clusters share.
-    pub parameters: BTreeMap<String, String>,
+    /// The configuration that both clusters share.
+    pub template: Template,
 }
 
 impl Plain {
     /// Creates and starts the cluster with the configuration of `ours`.
     pub fn start(arguments: &Arguments, ours: &Cluster, primary: usize, k: u32) -> Result<Self> {
         let hosts = arguments.builder("bench-plain").make()?;
-        let mut parameters = BTreeMap::new();
-        for line in ours.sql(primary, SET)? {
-            let (name, value) = line.split_once('=').context("expected name=value")?;
-            // Names with a dot are clusterd's own markers.
-            if !NOT_COPIED.contains(&name) && !name.contains('.') {
-                parameters.insert(name.to_owned(), value.to_owned());
-            }
-        }
-        let plain = Self { hosts, parameters };
-        plain.make_primary(ours, primary)?;
+        let template = Template::read(ours, primary)?;
+        template.start_primary(&hosts.members[0], "")?;
+        let plain = Self { hosts, template };
         for index in 1..plain.hosts.members.len() {
             plain.make_standby(index)?;
         }
@@ -72,37 +37,8 @@ impl Plain {
 
     /// Restarts the servers and waits until commits wait for `k` standbys again.
     pub fn start_again(&self, k: u32) -> Result<()> {
-        self.hosts.members.iter().try_for_each(start)?;
+        self.hosts.members.iter().try_for_each(unmanaged::start)?;
         self.set_sync_quorum(k)
-    }
-
-    fn make_primary(&self, ours: &Cluster, primary: usize) -> Result<()> {
-        let query = |sql: &str| Ok::<_, anyhow::Error>(ours.sql(primary, sql)?.concat());
-        let segment = query(
-            "SELECT setting::bigint / 1048576 || '' FROM pg_settings \
-                           WHERE name = 'wal_segment_size'",
-        )?;
-        let locale = query("SELECT datcollate FROM pg_database WHERE datname = 'postgres'")?;
-        let mut options = vec![
-            "--username=postgres".to_owned(),
-            "--auth=trust".to_owned(),
-            format!("--wal-segsize={segment}"),
-            format!("--locale={locale}"),
-            format!("--encoding={}", query("SHOW server_encoding")?),
-        ];
-        if query("SHOW data_checksums")? == "on" {
-            options.push("--data-checksums".to_owned());
-        }
-        let member = &self.hosts.members[0];
-        let mut initdb = member.host.command_as_postgres(&member.bin.join("initdb"));
-        initdb.args(&options).arg("-D").arg(member.data_dir());
-        Host::run(initdb).context("initialize the plain primary")?;
-        write_private(
-            &member.data_dir().join("pg_hba.conf"),
-            "local all all trust\nhost all all 0.0.0.0/0 trust\nhost replication all 0.0.0.0/0 trust\n",
-        )?;
-        self.configure(member, "")?;
-        start(member)
     }
 
     fn make_standby(&self, index: usize) -> Result<()> {
@@ -112,30 +48,10 @@ impl Plain {
             member.name
         );
         self.hosts.sql(0, &slot)?;
-        let copy = member.bin.join("pg_basebackup");
-        let mut copy = member.host.command_as_postgres(&copy);
-        copy.args([
-            "-h",
-            &upstream.host.address,
-            "-U",
-            "postgres",
-            "-c",
-            "fast",
-            "-X",
-            "stream",
-        ]);
-        copy.arg("-D").arg(member.data_dir());
-        Host::run(copy).context("clone the plain primary")?;
-        let follow = format!(
-            "primary_conninfo = 'host={} port=5432 user=postgres application_name={name}'\n\
-             primary_slot_name = '{name}'\n",
-            upstream.host.address,
-            name = member.name
-        );
-        self.configure(member, &follow)?;
-        write_private(&member.data_dir().join("standby.signal"), "")?;
-        chown_data_dir(member)?;
-        start(member)
+        unmanaged::copy_data(member, upstream)?;
+        let conninfo = unmanaged::primary_conninfo(member, upstream);
+        let follow = format!("{conninfo}primary_slot_name = '{}'\n", member.name);
+        self.template.start_standby(member, &follow)
     }
 
     /// Waits until both standbys stream, then makes commits wait for `k` of them.
@@ -166,51 +82,8 @@ impl Plain {
             other => Err(format!("{other:?}")),
         })
     }
-
-    /// Replaces initdb's `postgresql.conf`, so that both clusters start from the built-in defaults.
-    fn configure(&self, member: &Member, more: &str) -> Result<()> {
-        let mut text = String::new();
-        for (name, value) in &self.parameters {
-            let _ = writeln!(text, "{name} = '{}'", value.replace('\'', "''"));
-        }
-        let _ = writeln!(text, "listen_addresses = '{}'", member.host.address);
-        let _ = writeln!(
-            text,
-            "unix_socket_directories = '{}'",
-            member.volume().display()
-        );
-        text.push_str(more);
-        write_private(&member.data_dir().join("postgresql.conf"), &text)?;
-        chown_data_dir(member)
-    }
 }
 
 fn names_count(hosts: &Cluster) -> String {
     (hosts.members.len() - 1).to_string()
-}
-
-/// Changes the owner of the files that root wrote to `postgres`.
-fn chown_data_dir(member: &Member) -> Result<()> {
-    let mut chown = std::process::Command::new("chown");
-    chown
-        .args(["-R", "postgres:postgres"])
-        .arg(member.data_dir());
-    Host::run(chown).map(drop)
-}
-
-fn start(member: &Member) -> Result<()> {
-    // Redirect stdout in a shell, because the server would keep pg_ctl's pipe open.
-    let command = format!(
-        "exec {} -D {} -w -t 60 -l {} start >/dev/null",
-        member.bin.join("pg_ctl").display(),
-        member.data_dir().display(),
-        member.volume().join("server.log").display()
-    );
-    let mut shell = member.host.command_as_postgres(std::path::Path::new("sh"));
-    shell.args(["-c", &command]);
-    let started = Host::run(shell);
-    let log = member.volume().join("server.log");
-    started.with_context(|| cluster_tests::cluster::logs::tail(&log, 20))?;
-    ensure!(member.postmaster_pid().is_ok(), "the server did not start");
-    Ok(())
 }

@@ -128,6 +128,13 @@ struct Simulate {
 
 #[derive(Subcommand)]
 enum Bench {
+    /// Compare switchovers and failovers with Patroni and an unmanaged script, by a fixed method.
+    Roles {
+        /// Pass arguments to the benchmark, such as `--size large --rounds 3`, `--event host-lost`,
+        /// `--system matriarch` or `--timeline`.
+        #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+        arguments: Vec<String>,
+    },
     /// Measure write outages during failovers (`--help` lists the benchmark's arguments).
     Failover {
         /// Pass arguments to the benchmark, such as `--preset fast --rounds 20 --event host-lost`.
@@ -169,6 +176,9 @@ fn main() -> ExitCode {
         Command::Check => return testing::check(),
         Command::Fix => tools::fix(),
         Command::Simulate(args) => tools::simulate(&args),
+        Command::Bench {
+            what: Bench::Roles { arguments },
+        } => tools::release_tool("bench-roles", &arguments),
         Command::Bench {
             what: Bench::Failover { arguments },
         } => tools::release_tool("bench-failover", &arguments),

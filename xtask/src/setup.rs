@@ -21,6 +21,8 @@ pub enum Need {
     Hosts,
     /// HAProxy.
     Haproxy,
+    /// The files for compiling a libpq client.
+    LibpqHeaders,
     /// pgBackRest.
     Pgbackrest,
     /// Python with pip and venv.
@@ -48,7 +50,7 @@ impl Need {
     fn executables(self) -> &'static [(&'static str, &'static str)] {
         match self {
             Need::Postgres => &[("setpriv", "util-linux")],
-            Need::Major(_) | Need::ObjectStore | Need::CheckPatroni => &[],
+            Need::Major(_) | Need::ObjectStore | Need::CheckPatroni | Need::LibpqHeaders => &[],
             Need::Hosts => &[
                 ("ip", "iproute2"),
                 ("nft", "nftables"),
@@ -89,6 +91,9 @@ impl Need {
     pub fn missing_packages(self) -> Vec<&'static str> {
         let mut missing = match self {
             Need::Postgres if majors::distribution_servers().is_empty() => vec!["postgresql"],
+            Need::LibpqHeaders if !Path::new("/usr/include/postgresql/libpq-fe.h").exists() => {
+                vec!["libpq-dev"]
+            }
             Need::Python if !has_module("pip") || !has_module("ensurepip") => {
                 vec!["python3-pip", "python3-venv"]
             }
@@ -133,7 +138,7 @@ const GRAFANA: [&str; 1] = ["grafana-foundation-sdk==1769699998!10.1.0"];
 /// A client of Patroni's REST API that depends on its values.
 const CHECK_PATRONI: [&str; 2] = ["check_patroni==2.2.0", "nagiosplugin==1.4.0"];
 
-/// Patroni and its PostgreSQL driver, for chaos control runs.
+/// Patroni and its PostgreSQL driver, for chaos control runs and the role-change benchmark.
 const PATRONI: [&str; 2] = ["patroni[etcd3]==4.1.5", "psycopg2-binary==2.9.13"];
 
 /// Installs whichever of `needs` are missing.

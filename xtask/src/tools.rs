@@ -84,6 +84,7 @@ fn needs(tool: &str, arguments: &[impl AsRef<str>]) -> Vec<Need> {
     let mut needs = vec![Need::Postgres, Need::Hosts];
     match tool {
         "bench-failover" => needs.push(Need::Haproxy),
+        "bench-roles" => needs.extend([Need::LibpqHeaders, Need::RecentPatroni]),
         "bench-backup" => needs.push(Need::Pgbackrest),
         _ => {}
     }

@@ -38,8 +38,6 @@ pub const CANCELLED: &str = "canceling";
 pub struct WriterOptions {
     /// The addresses and ports to try in turn.
     pub servers: Vec<(String, u16)>,
-    /// Pass all servers to each connection attempt, as with the output of `clusterctl dsn`.
-    pub multi_host: bool,
     /// The delay after a failed connection attempt. Each attempt forks a backend, so without it the
     /// writers would starve the failover that they measure.
     pub retry_delay: Duration,
@@ -172,15 +170,6 @@ async fn write(writer: u32, options: WriterOptions, shared: Arc<Shared>) {
     while !shared.is_stopped.load(Ordering::SeqCst) {
         let (address, port) = &options.servers[index];
         let mut config = options.login.config(address, *port);
-        if options.multi_host {
-            let others = options
-                .servers
-                .iter()
-                .filter(|other| *other != &options.servers[index]);
-            for (address, port) in others {
-                config.host(address).port(*port);
-            }
-        }
         config.target_session_attrs(if options.stays_on_standby {
             TargetSessionAttrs::Any
         } else {

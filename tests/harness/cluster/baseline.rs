@@ -30,11 +30,9 @@ pub enum Baseline {
 /// Timeout for Patroni's bootstrap and for cloning. Its loop runs at most once a second.
 const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(180);
 
-/// Additional lines of Patroni's `postgresql` section. Killed servers must not leak shared memory,
-/// and writers reconnect often.
+/// Additional lines of Patroni's `postgresql` section. Writers reconnect often.
 const POSTGRESQL_SECTION: &str = "  parameters:
     unix_socket_directories: '..'
-    dynamic_shared_memory_type: mmap
   pg_hba:
   - local all all trust
   - host replication replicator 0.0.0.0/0 trust
@@ -68,12 +66,25 @@ impl Baseline {
             make_database(&cluster.members[0])?;
             return cluster.start_all();
         }
-        let dynamic = format!(
+        // Killed servers must not leak shared memory.
+        self.bootstrap_patroni(cluster, &[("dynamic_shared_memory_type", "mmap")])
+    }
+
+    /// Starts Patroni with these PostgreSQL parameters on a cluster that was made for this baseline.
+    pub fn bootstrap_patroni(
+        self,
+        cluster: &mut Cluster,
+        parameters: &[(&str, &str)],
+    ) -> Result<()> {
+        let mut dynamic = format!(
             "    ttl: {}\n    loop_wait: 1\n    retry_timeout: 3\n    synchronous_mode: {}\n    \
-             postgresql:\n      use_pg_rewind: true\n      use_slots: true",
+             postgresql:\n      use_pg_rewind: true\n      use_slots: true\n      parameters:",
             self.lease().as_secs(),
             self == Baseline::PatroniSync
         );
+        for (name, value) in parameters {
+            dynamic.push_str(&format!("\n        {name}: '{value}'"));
+        }
         for index in 0..cluster.members.len() {
             patroni::write_files(cluster, index, &dynamic, POSTGRESQL_SECTION)?;
         }
@@ -91,6 +102,7 @@ impl Baseline {
                 let program = member.bin.join("postgres");
                 let mut postgres = member.host.command_as_postgres(&program);
                 postgres.arg("-D").arg(member.data_dir());
+                std::os::unix::process::CommandExt::process_group(&mut postgres, 0);
                 postgres
             }
             Baseline::Patroni | Baseline::PatroniSync => {
@@ -99,7 +111,6 @@ impl Baseline {
             }
         };
         let output = log_file(&member.log())?;
-        std::os::unix::process::CommandExt::process_group(&mut command, 0);
         command.stdin(Stdio::null());
         command.stdout(output.try_clone()?).stderr(output);
         orphans::spawn(&mut command).with_context(|| format!("start {}", member.name))
@@ -124,7 +135,7 @@ fn start_etcd(member: &Member) -> Result<()> {
         return Ok(());
     }
     let mut shell = member.host.command(Path::new("sh"));
-    shell.args(["-c", "\"$@\" >>\"$0\" 2>&1 </dev/null &"]);
+    shell.args(["-c", "setsid \"$@\" >>\"$0\" 2>&1 </dev/null &"]);
     shell.arg(member.folder.join("etcd.log"));
     shell.args(patroni::etcd_command_line(member));
     Host::run(shell).map(drop).context("start etcd")

@@ -84,9 +84,14 @@ impl Host {
         Ok(stdout)
     }
 
+    /// Kills all processes of the host atomically, without waiting for them to exit.
+    pub fn begin_kill(&self) -> Result<()> {
+        self.write("cgroup.kill", "1")
+    }
+
     /// Kills all processes of the host atomically, and waits up to ten seconds for them to exit.
     pub fn kill_all(&self) -> Result<()> {
-        self.write("cgroup.kill", "1")?;
+        self.begin_kill()?;
         wait_until(
             &format!("{}: no process left", self.name),
             Duration::from_secs(10),

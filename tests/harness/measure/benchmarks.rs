@@ -1,6 +1,6 @@
 //! Describes the benchmark machine and updates sections of `docs/internals/benchmarks.md`.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result};
@@ -52,9 +52,18 @@ pub fn load() -> Vec<String> {
     text.split(' ').take(3).map(str::to_owned).collect()
 }
 
+fn page() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/internals/benchmarks.md")
+}
+
+/// Writes a chart to the file `name` next to the page.
+pub fn write_chart(name: &str, svg: &str) -> Result<()> {
+    std::fs::write(page().with_file_name(name), svg).with_context(|| format!("write {name}"))
+}
+
 /// Writes a section, replacing the one with the same `heading` (`## …` and a newline).
 pub fn write_section(heading: &str, section: &str) -> Result<()> {
-    let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/internals/benchmarks.md");
+    let file = page();
     let old = std::fs::read_to_string(&file).unwrap_or_else(|_| "# Benchmarks\n".to_owned());
     let mut sections: Vec<String> = Vec::new();
     for (number, part) in old.split("\n## ").enumerate() {
@@ -64,8 +73,11 @@ pub fn write_section(heading: &str, section: &str) -> Result<()> {
             format!("## {part}")
         });
     }
-    sections.retain(|section| !format!("{section}\n").starts_with(heading));
-    sections.push(section.trim_end().to_owned());
+    let is_same = |existing: &String| format!("{existing}\n").starts_with(heading);
+    match sections.iter().position(is_same) {
+        Some(index) => sections[index] = section.to_owned(),
+        None => sections.push(section.to_owned()),
+    }
     let sections: Vec<&str> = sections.iter().map(|section| section.trim_end()).collect();
     std::fs::write(&file, format!("{}\n", sections.join("\n\n")))
         .context("write docs/internals/benchmarks.md")

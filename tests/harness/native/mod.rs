@@ -1,5 +1,5 @@
-//! Two small C helpers for faults that need direct access to libc or the kernel. They are compiled
-//! on demand; a C compiler is available because Rust needs one for linking.
+//! Small C helpers that need direct access to libc, libpq or the kernel. They are compiled on demand;
+//! a C compiler is available because Rust needs one for linking.
 
 use std::io::Write as _;
 use std::path::Path;
@@ -14,6 +14,8 @@ pub enum Program {
     WrongClock,
     /// An executable that shuts down the file system at a path.
     CutPower,
+    /// An executable that runs reconnecting libpq clients.
+    LibpqClients,
 }
 
 /// Compiles a helper to the file `into`.
@@ -21,6 +23,10 @@ pub fn compile(program: Program, into: &Path) -> Result<()> {
     let (source, flags): (_, &[&str]) = match program {
         Program::WrongClock => (include_str!("wrong_clock.c"), &["-shared", "-fPIC"]),
         Program::CutPower => (include_str!("cut_power.c"), &[]),
+        Program::LibpqClients => (
+            include_str!("libpq_clients.c"),
+            &["-I/usr/include/postgresql", "-pthread", "-lpq"],
+        ),
     };
     let mut compiler = Command::new("cc");
     compiler.args(["-O2", "-Wall", "-Werror", "-x", "c", "-"]);

@@ -188,7 +188,8 @@ pub(crate) fn command(program: &Path, host: &Host, file: &Path) -> Command {
     let mut command = host.command_as_postgres(Path::new("sh"));
     // With the default umask, Patroni creates a relative socket directory, and with it the data
     // directory, world-readable, which PostgreSQL rejects on a clone.
-    command.args(["-c", "umask 0077 && exec \"$0\" \"$1\""]);
+    // Like clusterd, it gets its own session, because Linux shares CPU time between sessions.
+    command.args(["-c", "umask 0077 && exec setsid \"$0\" \"$1\""]);
     command.arg(program).arg(file);
     command
 }

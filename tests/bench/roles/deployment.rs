@@ -1,0 +1,232 @@
+//! A three-member cluster under one of the systems: its setup, its faults and their repair.
+
+use std::fs;
+use std::process::Command;
+use std::sync::mpsc::{self, Receiver, Sender};
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use cluster_tests::clients::http;
+use cluster_tests::cluster::host::Host;
+use cluster_tests::cluster::members_of;
+use cluster_tests::cluster::unmanaged::Template;
+use cluster_tests::services::patroni;
+use cluster_tests::{Baseline, Cluster, ClusterBuilder, Member, wait_until};
+
+use crate::method::{Event, Size, System, TIMEOUT};
+use crate::session::Session;
+use crate::{clients, floor};
+
+/// The only parameter that the harness sets for Matriarch.
+const HARNESS_PARAMETER: &str = "dynamic_shared_memory_type = \"mmap\"\n";
+
+/// The polling interval while nothing is measured.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// A running cluster with the clients' tables.
+pub struct Deployment {
+    /// What manages it.
+    pub system: System,
+    /// Its database size.
+    pub size: Size,
+    /// Its hosts.
+    pub cluster: Cluster,
+    /// The floor's configuration.
+    template: Template,
+}
+
+impl Deployment {
+    /// Creates the cluster and loads the data.
+    pub fn start(system: System, size: Size, template: &Template) -> Result<Self> {
+        let cluster = match system {
+            System::Matriarch => start_matriarch(size)?,
+            System::Patroni => {
+                let builder = ClusterBuilder::new("roles-patroni").baseline(Baseline::PatroniSync);
+                let mut cluster = builder.make()?;
+                Baseline::PatroniSync.bootstrap_patroni(&mut cluster, &size.parameters())?;
+                cluster
+            }
+            System::Floor => {
+                let cluster = ClusterBuilder::new("roles-floor").make()?;
+                floor::start(&cluster, template)?;
+                cluster
+            }
+        };
+        let deployment = Self {
+            system,
+            size,
+            cluster,
+            template: template.clone(),
+        };
+        clients::create_tables(&deployment.cluster, deployment.wait_ready()?, size)?;
+        Ok(deployment)
+    }
+
+    /// Waits for the system's steady state, and returns the primary.
+    fn wait_ready(&self) -> Result<usize> {
+        match self.system {
+            System::Matriarch => self.cluster.wait_synchronous(1, 2, TIMEOUT),
+            System::Patroni => wait_for_patroni(&self.cluster),
+            System::Floor => floor::wait_ready(&self.cluster),
+        }
+    }
+
+    /// Establishes the state in which every trial begins: no rows of earlier clients, a checkpoint
+    /// on every member and no dirty pages in the kernel. Returns the primary.
+    pub fn prepare(&self) -> Result<usize> {
+        let (cluster, primary) = (&self.cluster, self.wait_ready()?);
+        clients::clear_rows(cluster, primary, self.size)?;
+        if self.system == System::Floor {
+            floor::release_wal(cluster)?;
+        }
+        checkpoint_all(cluster, primary)?;
+        if self.system == System::Floor {
+            floor::retain_wal(cluster)?;
+        }
+        let mut sync = Command::new("sync");
+        sync.arg("--file-system").arg(&cluster.folder);
+        Host::run(sync)?;
+        self.wait_ready()
+    }
+
+    /// Causes the event. A switchover request runs in the background, because it returns some time
+    /// after the role change. The channel closes when it has returned, after its error if any.
+    pub fn inject(&self, event: Event, primary: usize) -> Result<Receiver<anyhow::Error>> {
+        let cluster = &self.cluster;
+        let (errors, receiver) = mpsc::channel();
+        match (self.system, event) {
+            (System::Floor, _) => floor::replace_primary(cluster, event, primary)?,
+            (_, Event::PostmasterKilled) => cluster.members[primary].kill_postmaster()?,
+            (_, Event::HostLost) => cluster.lose_host(primary)?,
+            (System::Matriarch, Event::Switchover) => {
+                let command = cluster.ctl_command(&["switchover", "--yes"])?;
+                std::thread::spawn(move || send_error(&errors, Host::run(command).map(drop)));
+            }
+            (System::Patroni, Event::Switchover) => {
+                let request = switch_patroni(cluster.members[primary].http(), primary);
+                cluster.start_task(async move { send_error(&errors, request.await) });
+            }
+        }
+        Ok(receiver)
+    }
+
+    /// Does what the `old` primary needs from outside to become a standby of the `new` one.
+    pub fn repair(&mut self, event: Event, old: usize, new: usize) -> Result<()> {
+        if event == Event::HostLost {
+            let member = &mut self.cluster.members[old];
+            member.kill_host()?;
+            member.heal()?;
+            if self.system != System::Floor {
+                member.start()?;
+            }
+        }
+        if self.system == System::Floor {
+            floor::rejoin(&self.cluster, &self.template, event, old, new)?;
+        }
+        Ok(())
+    }
+
+    /// Removes the cluster.
+    pub fn close(self, keep_logs: bool) -> Result<()> {
+        close(self.cluster, keep_logs)
+    }
+}
+
+/// Reads the floor's configuration from a short-lived Matriarch cluster. A standby has the
+/// primary's parameters and those of the WAL receiver.
+pub fn read_template(size: Size) -> Result<Template> {
+    let cluster = start_matriarch(size)?;
+    let standby = (cluster.wait_healthy(TIMEOUT)? + 1) % cluster.members.len();
+    let template = Template::read(&cluster, standby)?;
+    close(cluster, false)?;
+    Ok(template)
+}
+
+fn start_matriarch(size: Size) -> Result<Cluster> {
+    let mut cluster = ClusterBuilder::new("roles-matriarch").make()?;
+    let line = |(name, value): (&str, &str)| format!("{name} = \"{value}\"\n");
+    let parameters: Vec<String> = size.parameters().into_iter().map(line).collect();
+    for member in 0..cluster.members.len() {
+        cluster.edit_config(member, HARNESS_PARAMETER, &parameters.concat())?;
+    }
+    cluster.start_all()?;
+    Ok(cluster)
+}
+
+/// Waits until both standbys stream and Patroni has recorded one as synchronous. Until then it
+/// would promote neither.
+fn wait_for_patroni(cluster: &Cluster) -> Result<usize> {
+    let observe = || -> Result<usize> {
+        let primary = cluster.wait_healthy(Duration::ZERO)?;
+        let status = cluster.get(primary, "/cluster")?.json();
+        let members = members_of(&status);
+        let is_recorded = members.iter().any(|entry| entry["role"] == "sync_standby");
+        let query = "SELECT count(*) FROM pg_stat_replication WHERE sync_state = 'sync'";
+        ensure!(
+            is_recorded && cluster.sql(primary, query)? == ["1"],
+            "{status}"
+        );
+        Ok(primary)
+    };
+    wait_until("Patroni's synchronous standby", TIMEOUT, || {
+        observe().map_err(|error| format!("{error:#}"))
+    })
+}
+
+async fn switch_patroni(address: String, primary: usize) -> Result<()> {
+    let body = format!("{{\"leader\": \"{}\"}}", patroni::name(primary));
+    let rest = format!("Content-Length: {}\r\n\r\n{body}", body.len());
+    let reply = http::send("POST", &address, "/switchover", &rest, TIMEOUT).await?;
+    // Patroni stops waiting after 20 s, while the switchover continues.
+    ensure!(
+        reply.status == 200 || reply.body.contains("status unknown"),
+        "Patroni's switchover ended with status {}: {}",
+        reply.status,
+        reply.body
+    );
+    Ok(())
+}
+
+fn send_error(errors: &Sender<anyhow::Error>, result: Result<()>) {
+    if let Err(error) = result {
+        // Without a receiver, the trial has already failed.
+        let _ = errors.send(error);
+    }
+}
+
+/// Runs a checkpoint on the primary, and a restartpoint on each standby that has replayed it.
+fn checkpoint_all(cluster: &Cluster, primary: usize) -> Result<()> {
+    let session = Session::open(cluster, primary)?;
+    session.query(cluster, "CHECKPOINT")?;
+    let location = "SELECT checkpoint_lsn FROM pg_control_checkpoint()";
+    let location = session.query(cluster, location)?.concat();
+    let replayed = format!("SELECT 1 WHERE pg_last_wal_replay_lsn() > '{location}'");
+    for standby in (0..cluster.members.len()).filter(|member| *member != primary) {
+        let session = Session::open(cluster, standby)?;
+        session.wait_for_row(cluster, &replayed, POLL_INTERVAL)?;
+        session.query(cluster, "CHECKPOINT")?;
+    }
+    Ok(())
+}
+
+fn close(mut cluster: Cluster, keep_logs: bool) -> Result<()> {
+    cluster.members.iter().for_each(unlink_shared_memory);
+    if keep_logs {
+        // A cluster that is dropped unfinished keeps them.
+        return Ok(());
+    }
+    cluster.expect_error("");
+    cluster.finish().context("remove the cluster")
+}
+
+/// Unlinks the POSIX shared memory of a server that is about to be killed, which would leak it.
+fn unlink_shared_memory(member: &Member) {
+    for (pid, _) in member.postgres_processes() {
+        // The process may have exited, and several processes map the same segment.
+        let maps = fs::read_to_string(format!("/proc/{pid}/maps")).unwrap_or_default();
+        let words = maps.split_whitespace();
+        for path in words.filter(|word| word.starts_with("/dev/shm/PostgreSQL.")) {
+            let _ = fs::remove_file(path);
+        }
+    }
+}

@@ -1,0 +1,144 @@
+//! The fixed method: what is compared, and the configuration and timing that all systems share.
+//! Results are comparable only while these values stay the same.
+
+use std::time::Duration;
+
+use clap::ValueEnum;
+
+/// The release series of Patroni.
+pub const PATRONI_VERSION: &str = "4.1";
+
+/// The number of writers, which measure the outage.
+pub const WRITERS: u32 = 8;
+/// A writer's pause between rows, which keeps the small size from saturating the CPUs.
+pub const PAUSE: Duration = Duration::from_millis(5);
+/// Every client's pause after an error.
+pub const RETRY_DELAY: Duration = Duration::from_millis(10);
+/// The clients' connection options. Two seconds is the shortest connect timeout before libpq 17.
+pub const CONNECTION_OPTIONS: &str = "target_session_attrs=read-write connect_timeout=2 \
+     keepalives_idle=1 keepalives_interval=1 tcp_user_timeout=2000 sslmode=disable gssencmode=disable";
+
+/// The number of pgbench clients in the large size.
+pub const PGBENCH_CLIENTS: u32 = 64;
+/// The pgbench scale factor of the large size.
+pub const SCALE: u32 = 100;
+
+/// For this long after the first commit of a new session, a stall still counts as the outage.
+pub const SETTLING: Duration = Duration::from_secs(2);
+/// The longest wait for writes to resume, for a member to rejoin, or for a cluster to be ready.
+pub const TIMEOUT: Duration = Duration::from_secs(300);
+
+/// What manages the servers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum System {
+    /// Matriarch in its default configuration.
+    Matriarch,
+    /// Patroni with etcd, in synchronous mode and with its shortest timers.
+    Patroni,
+    /// An unmanaged script that knows of the fault at once.
+    Floor,
+}
+
+impl System {
+    /// The name in reports.
+    pub fn title(self) -> &'static str {
+        match self {
+            System::Matriarch => "Matriarch",
+            System::Patroni => "Patroni",
+            System::Floor => "Floor",
+        }
+    }
+}
+
+/// What happens to the primary.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum Event {
+    /// A planned switchover.
+    Switchover,
+    /// SIGKILL to the postmaster.
+    PostmasterKilled,
+    /// The host is cut off from the other members, and all its processes are killed.
+    HostLost,
+}
+
+impl Event {
+    /// The name in reports.
+    pub fn title(self) -> &'static str {
+        match self {
+            Event::Switchover => "Switchover",
+            Event::PostmasterKilled => "Postmaster killed",
+            Event::HostLost => "Host lost",
+        }
+    }
+}
+
+/// The database and its load.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum Size {
+    /// An empty database with only the writers.
+    Small,
+    /// pgbench scale 100 with 64 more clients, 2 GB of shared buffers and `max_wal_size` 8 GB.
+    Large,
+}
+
+impl Size {
+    /// The value of `--size`.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Size::Small => "small",
+            Size::Large => "large",
+        }
+    }
+
+    /// The number of rounds without `--rounds`.
+    pub fn default_rounds(self) -> u32 {
+        match self {
+            Size::Small => 5,
+            Size::Large => 3,
+        }
+    }
+
+    /// The number of pgbench clients.
+    pub fn pgbench_clients(self) -> u32 {
+        match self {
+            Size::Small => 0,
+            Size::Large => PGBENCH_CLIENTS,
+        }
+    }
+
+    /// How long the clients run between the checkpoint and the event.
+    pub fn warm_up(self) -> Duration {
+        match self {
+            Size::Small => Duration::from_secs(6),
+            Size::Large => Duration::from_secs(30),
+        }
+    }
+
+    /// The last part of the warm-up, which gives the throughput before the event.
+    pub fn reference_period(self) -> Duration {
+        self.warm_up() / 3
+    }
+
+    /// The longest wait for throughput to recover after the outage.
+    pub fn recovery_limit(self) -> Duration {
+        match self {
+            Size::Small => Duration::from_secs(30),
+            Size::Large => Duration::from_secs(120),
+        }
+    }
+
+    /// The PostgreSQL parameters of all systems.
+    pub fn parameters(self) -> Vec<(&'static str, &'static str)> {
+        let mut parameters = vec![
+            // PostgreSQL's default, which the harness changes.
+            ("dynamic_shared_memory_type", "posix"),
+            // The default would use huge pages on a machine that has reserved some.
+            ("huge_pages", "off"),
+            ("log_timezone", "UTC"),
+        ];
+        if self == Size::Large {
+            parameters.extend([("shared_buffers", "2GB"), ("max_wal_size", "8GB")]);
+        }
+        parameters
+    }
+}
