@@ -10,6 +10,7 @@ use tokio::time::sleep;
 use super::BackgroundTasks;
 
 /// A starting postmaster listens within milliseconds, and soon afterwards begins to authenticate.
+/// The interval doubles, because without a postmaster each attempt makes the guard scan `/proc`.
 const STARTUP_INTERVAL: Duration = Duration::from_millis(5);
 /// Every reload makes the server accept connections again, so the request is repeated.
 const REPEAT_INTERVAL: Duration = Duration::from_millis(100);
@@ -21,17 +22,22 @@ impl BackgroundTasks {
         // An earlier daemon process may have left the server so.
         let mut may_refuse = true;
         let mut has_logged = false;
+        let mut startup_interval = STARTUP_INTERVAL;
         loop {
             let state = std::sync::Arc::clone(&self.state.borrow_and_update().state);
-            let is_running = is_standby_running(&self.postgres_status.borrow_and_update());
-            let should_refuse = is_running
+            let is_rejoining = is_rejoining(&self.postgres_status.borrow_and_update());
+            let should_refuse = is_rejoining
                 && has_other_primary(&self.me, &state)
                 && self.postgres.is_closed_to_clients();
+            let interval = std::mem::replace(&mut startup_interval, STARTUP_INTERVAL);
             let delay = if should_refuse {
                 may_refuse = true;
                 Some(match self.postgres.refuse_connections().await {
                     Ok(true) => REPEAT_INTERVAL,
-                    Ok(false) => STARTUP_INTERVAL,
+                    Ok(false) => {
+                        startup_interval = (interval * 2).min(REPEAT_INTERVAL);
+                        interval
+                    }
                     Err(error) => {
                         if !std::mem::replace(&mut has_logged, true) {
                             log_unsupported(&error);
@@ -65,13 +71,14 @@ fn log_unsupported(error: &crate::postgres::Error) {
     );
 }
 
-fn is_standby_running(status: &PostgresStatus) -> bool {
-    matches!(
-        status,
-        PostgresStatus::Starting { .. }
-            | PostgresStatus::Standby(_)
-            | PostgresStatus::Unresponsive { .. }
-    )
+/// Whether a server runs that is not known to follow an upstream. One that does may be chosen as
+/// the source of a clone or of a cascading standby, even while it is closed to clients.
+fn is_rejoining(status: &PostgresStatus) -> bool {
+    match status {
+        PostgresStatus::Standby(standby) => standby.follows.is_none(),
+        PostgresStatus::Starting { .. } | PostgresStatus::Unresponsive { .. } => true,
+        _ => false,
+    }
 }
 
 /// Without another primary, clients have no host to continue to, and a candidate may need to fetch
