@@ -443,7 +443,7 @@ fn clients_of_a_paused_pgbouncer_notice_no_restart_of_the_primary() -> Result<()
     // A scheduled restart times out while PAUSE waits, and the shutdown follows nevertheless.
     restart_under_load(&cluster, 0, host, || {
         let transaction = OpenTransaction::begin(&cluster)?;
-        let at = (Timestamp::now() + Duration::from_secs(3)).to_string();
+        let at = (Timestamp::now() + Duration::from_secs(5)).to_string();
         let restart = ["restart", &name, "--yes", "--limit", "2s"];
         cluster.ctl(&[&restart[..], &["--scheduled", at.as_str()]].concat())?;
         wait_until("the request times out", WAIT_TIMEOUT, || {
