@@ -129,7 +129,7 @@ impl Report {
                 let trials = self.trials_of(system, event);
                 let restarts = trials.iter().filter(|trial| trial.is_restart).count();
                 let missing: usize = trials.iter().map(|trial| trial.missing).sum();
-                let mut cells = vec![
+                let mut cells = [
                     millis(self.median(system, event, OUTAGE), NOT_MEASURED),
                     millis(trials.iter().map(|trial| trial.outage).max(), NOT_MEASURED),
                     millis(self.median(system, event, RECOVERY), NOT_REACHED),
