@@ -73,6 +73,21 @@ fn tables_without_counts_are_analyzed_once() {
         wait_number(&server, analyzed, 5).await?;
         let pass = analyze(&server, InheritedCounts::Stale).await?;
         assert_eq!(pass, AnalyzePass::default());
+
+        // A name is stored in the encoding of the database from which it was created.
+        let create = "CREATE DATABASE latin TEMPLATE template0 ENCODING 'LATIN1' LOCALE 'C'";
+        server.run(create).await?;
+        let (latin, connection) = tokio_postgres::Config::new()
+            .host_path(&server.postgres.options().socket_dir)
+            .port(server.port)
+            .user("postgres")
+            .dbname("latin")
+            .connect(tokio_postgres::NoTls)
+            .await?;
+        tokio::spawn(connection);
+        latin.batch_execute("CREATE DATABASE \"büro\"").await?;
+        let pass = analyze(&server, InheritedCounts::Stale).await?;
+        assert_eq!((pass.failed, pass.skipped.len()), (0, 1), "{pass:?}");
         Ok(())
     });
 }

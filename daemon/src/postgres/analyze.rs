@@ -66,6 +66,8 @@ pub struct AnalyzePass {
     pub failed: u64,
     /// The first of these failures.
     pub first_error: Option<String>,
+    /// The databases that were left out because their names are not valid UTF-8.
+    pub skipped: Vec<String>,
 }
 
 impl AnalyzePass {
@@ -100,7 +102,13 @@ impl Postgres {
             return Ok(None);
         }
         let mut pass = AnalyzePass::default();
-        for database in self.connectable_databases().await? {
+        for name in self.connectable_databases().await? {
+            let database = String::from_utf8_lossy(&name).into_owned();
+            // Not a failure: no later pass could connect, or see that the operator has run ANALYZE.
+            if database.as_bytes() != name.as_slice() {
+                pass.skipped.push(database);
+                continue;
+            }
             let result = Box::pin(self.analyze_database(&database, counts, &mut pass)).await;
             if let Err(error) = result {
                 pass.fail(&format!("database {database}"), &error);

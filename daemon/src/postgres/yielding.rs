@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout};
 use tokio_postgres::Row;
 
-use super::session::{Session, Text};
+use super::session::Session;
 use super::sql::OWN_PID;
 use super::{Error, Postgres};
 
@@ -18,8 +18,11 @@ const SESSION_LIFETIME: Duration = Duration::from_secs(1);
 /// How often a running statement looks for sessions that wait for it.
 const YIELD_CHECK_EVERY: Duration = Duration::from_millis(250);
 
-const DATABASES: &str =
-    "SELECT datname::text FROM pg_database WHERE datallowconn AND datconnlimit <> -2 ORDER BY oid";
+/// `datname` as bytes, without conversion to the client's encoding: a login must send these bytes.
+/// Our client library can send only UTF-8.
+pub(super) const RAW_DATABASE_NAME: &str = "\
+CASE WHEN getdatabaseencoding() = 'UTF8' THEN textsend(datname::text) \
+  ELSE replace(datname::text, chr(92), repeat(chr(92), 2))::bytea END";
 
 /// Terminates backend `$1` if a session or WAL replay waits for its locks or for its database.
 const YIELD: &str = "\
@@ -28,11 +31,15 @@ SELECT pg_terminate_backend(own.pid) FROM pg_stat_get_activity($1) own WHERE EXI
   OR l.classid = 'pg_database'::regclass AND l.objid = own.datid AND l.mode IN ('ShareLock', 'AccessExclusiveLock'))";
 
 impl Postgres {
-    /// The databases that allow connections.
-    pub(super) async fn connectable_databases(&self) -> Result<Vec<String>, Error> {
+    /// The names of the databases that allow connections. They need not be UTF-8.
+    pub(super) async fn connectable_databases(&self) -> Result<Vec<Vec<u8>>, Error> {
+        let query = format!(
+            "SELECT {RAW_DATABASE_NAME} FROM pg_database \
+             WHERE datallowconn AND datconnlimit <> -2 ORDER BY oid"
+        );
         let session = self.session().await?;
-        let rows = session.query(QUERY_LIMIT, DATABASES, &[]).await?;
-        Ok(rows.iter().map(|row| row.get::<_, Text>(0).0).collect())
+        let rows = session.query(QUERY_LIMIT, &query, &[]).await?;
+        Ok(rows.iter().map(|row| row.get(0)).collect())
     }
 }
 

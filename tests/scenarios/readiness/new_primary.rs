@@ -1,5 +1,5 @@
-//! A new primary is ready for work: its replay backlog is reported in advance, and autovacuum gets
-//! its counts back.
+//! A new primary is ready for work: its replay backlog is reported in advance, autovacuum gets its
+//! counts back, and its standbys load its hot blocks.
 
 use anyhow::{Result, ensure};
 use cluster_tests::{ClusterBuilder, WAIT_TIMEOUT};
@@ -13,7 +13,7 @@ fn a_replay_backlog_is_reported_and_a_new_primary_analyzes_its_tables() -> Resul
         cluster.edit_config(
             member,
             "[postgres]\n",
-            "[postgres]\nanalyze_delay = \"1s\"\n",
+            "[postgres]\nanalyze_delay = \"1s\"\nprewarm = true\nprewarm_interval = \"3s\"\n",
         )?;
     }
     cluster.start_all()?;
@@ -55,5 +55,19 @@ fn a_replay_backlog_is_reported_and_a_new_primary_analyzes_its_tables() -> Resul
         ensure!(dead == ["100"], "{dead:?}");
         Ok(())
     })?;
+
+    let old = &cluster.members[old];
+    eventually("the former primary loads its successor's blocks", || {
+        let log = std::fs::read_to_string(old.log())?;
+        let source = format!("primary={name} ");
+        let mut passes = log.lines().filter(|line| line.contains(&source));
+        let has_loaded = |line: &str| {
+            line.split_once("loaded_blocks=")
+                .is_some_and(|(_, count)| !count.starts_with('0'))
+        };
+        ensure!(passes.any(has_loaded), "no pass has loaded a block");
+        Ok(())
+    })?;
+    wait_check(&cluster, &old.name, "prewarm", "passed", "")?;
     cluster.finish()
 }

@@ -41,6 +41,7 @@ impl ScrubRun<'_> {
         let names = self.postgres.connectable_databases().await?;
         let mut result = Ok(());
         for name in names {
+            let name = String::from_utf8_lossy(&name).into_owned();
             let mut database = Database {
                 session: YieldingSession::new(self.postgres, &name, None),
             };

@@ -126,6 +126,12 @@ fn summarize(pass: AnalyzePass) -> Option<String> {
     if pass.analyzed > 0 {
         tracing::info!(tables = pass.analyzed, "analyzed tables for autovacuum");
     }
+    if !pass.skipped.is_empty() {
+        tracing::warn!(
+            databases = pass.skipped.join(", "),
+            "cannot analyze databases whose names are not valid UTF-8; run ANALYZE in them yourself"
+        );
+    }
     let error = pass.first_error?;
     Some(format!(
         "ANALYZE after the promotion failed for {} of the tables or databases; first: {error}",
