@@ -51,11 +51,13 @@ impl Function {
 
     /// A query for [`Function::require_ready`]. Any user who may create schemas can take the name
     /// first, and a function in that schema would run with the caller's privileges.
+    ///
+    /// Role 10 is the bootstrap superuser. `pg_roles` may be revoked from the rewind role.
     pub(super) fn state_query(&self) -> String {
         let (name, caller) = (self.name, quote_literal(&self.caller));
         format!(
-            "SELECT CASE WHEN bool_or(nspowner NOT IN (SELECT oid FROM pg_roles WHERE rolsuper) \
-                 OR proowner NOT IN (SELECT oid FROM pg_roles WHERE rolsuper)) THEN 'foreign' \
+            "SELECT CASE WHEN bool_or(NOT pg_has_role(nspowner, 10::oid, 'USAGE') \
+                 OR NOT pg_has_role(proowner, 10::oid, 'USAGE')) THEN 'foreign' \
                WHEN bool_or(has_schema_privilege({caller}::name, n.oid, 'USAGE') \
                  AND has_function_privilege({caller}::name, p.oid, 'EXECUTE')) THEN 'ready' \
                ELSE 'missing' END \

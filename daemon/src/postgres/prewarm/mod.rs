@@ -11,7 +11,8 @@ mod load;
 
 use std::time::Duration;
 
-use super::session::{Session, Text};
+use super::session::Session;
+use super::yielding::RAW_DATABASE_NAME;
 use super::{Error, Postgres};
 
 /// The limit for one scan of the primary's shared buffers, which may be very large.
@@ -20,11 +21,6 @@ const SCAN_LIMIT: Duration = Duration::from_secs(120);
 const FIRST_USER_OID: u32 = 16384;
 /// The delay before a failed step is repeated, so that concurrent DDL can finish.
 const RETRY_AFTER: Duration = Duration::from_millis(500);
-
-/// The name of database `$1`, unless it is closed, a template, or being dropped (-2).
-const DATABASE_NAME: &str = "\
-SELECT datname::text FROM pg_database \
-WHERE oid = $1::oid AND datallowconn AND NOT datistemplate AND datconnlimit <> -2";
 
 /// Why prewarming failed, as a whole or in one database.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -66,17 +62,23 @@ pub struct PrewarmOutcome {
 }
 
 impl Postgres {
-    /// Opens a session in a database; `None` if the database no longer exists or must be left alone.
+    /// Opens a session in a database. `None` if it is gone, closed, a template or being dropped
+    /// (-2), or if its name is not UTF-8.
     async fn open_for_prewarm(
         &self,
         database: u32,
         statement_limit: Duration,
     ) -> Result<Option<Session>, PrewarmError> {
+        let query = format!(
+            "SELECT {RAW_DATABASE_NAME} FROM pg_database \
+             WHERE oid = $1::oid AND datallowconn AND NOT datistemplate AND datconnlimit <> -2"
+        );
         let shared = self.session().await?;
         let rows = shared
-            .query(self.limits().statement, DATABASE_NAME, &[&database])
+            .query(self.limits().statement, &query, &[&database])
             .await?;
-        let Some(Text(name)) = rows.first().map(|row| row.get::<_, Text>(0)) else {
+        let name = rows.first().map(|row| row.get::<_, Vec<u8>>(0));
+        let Some(Ok(name)) = name.map(String::from_utf8) else {
             return Ok(None);
         };
         match self.connect_to(&name, statement_limit).await {
