@@ -23,7 +23,8 @@ impl Guard {
         }
         let changed = listeners::set_reachable(postmaster.pid, false);
         // Without this permission, no socket can have been changed.
-        let is_denied = |error: &std::io::Error| error.kind() == std::io::ErrorKind::PermissionDenied;
+        let is_denied =
+            |error: &std::io::Error| error.kind() == std::io::ErrorKind::PermissionDenied;
         set.may_refuse_connections |= !changed.as_ref().is_err_and(is_denied);
         match changed {
             Ok(0) => refuse(RefusalCode::NoPostmaster, "the postmaster is not listening"),
