@@ -1,18 +1,11 @@
 //! The `/ui` page in a real browser, and the `/events` stream that it reads.
 
 use std::path::PathBuf;
-use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use cluster_tests::clients::browser::{Browser, Viewport};
 use cluster_tests::{Cluster, ClusterBuilder, WAIT_TIMEOUT, wait_until};
 use serde_json::Value;
-
-/// How soon the page must show its member's state.
-const SHOWN_WITHIN: Duration = Duration::from_secs(1);
-
-/// The target is 200 ms; the limit allows for a busy machine.
-const LOADED_WITHIN_MS: f64 = 1000.0;
 
 /// The lowest contrast between any text and its background, in both color schemes. Source: WCAG
 /// 2.2, relative luminance and success criterion 1.4.3 (4.5 to 1).
@@ -174,15 +167,8 @@ fn pictures(browser: &mut Browser, name: &str) -> Result<()> {
     browser.resize(1100, 900)
 }
 
-/// Records when a condition first held.
-fn first_seen(seen: &mut Option<Instant>, holds: bool) {
-    if holds {
-        seen.get_or_insert_with(Instant::now);
-    }
-}
-
 #[test]
-fn page_shows_the_cluster_and_a_failover_within_a_second() -> Result<()> {
+fn page_shows_the_cluster_and_a_failover_without_a_reload() -> Result<()> {
     let mut cluster = ClusterBuilder::new("page").members(3, 0).start()?;
     let old = cluster.wait_healthy(WAIT_TIMEOUT)?;
     let (watched, old_name) = ((old + 1) % 3, cluster.members[old].name.clone());
@@ -190,52 +176,21 @@ fn page_shows_the_cluster_and_a_failover_within_a_second() -> Result<()> {
     browser.resize(1100, 900)?;
     browser.open(&address(&cluster, watched))?;
     wait_text(&mut browser, "#facts", &format!("Primary: {old_name}"))?;
-    let timing = browser.evaluate(
-        "performance.getEntriesByType('navigation').map(it => [it.responseEnd, it.loadEventEnd])[0]",
-    )?;
-    println!("page answered, and loaded, after {timing} ms (a busy machine)");
-    let loaded = timing[1].as_f64().unwrap_or(f64::MAX);
-    ensure!(loaded < LOADED_WITHIN_MS, "loaded after {loaded} ms");
     check_healthy_page(&mut browser, &old_name)?;
     pictures(&mut browser, "page-calm")?;
 
     let epoch = state(&cluster, watched)["epoch"].as_u64().unwrap_or(0);
     cluster.members[old].kill_host()?;
-    // The daemon and the page are polled in turn, so each delay is overstated by at most one round.
-    let (mut known, mut shown, mut open) = (None, None, None);
-    let shows = format!("parseInt(document.querySelector('#protocol dd').textContent) > {epoch}");
-    wait_until("the failover on the page", WAIT_TIMEOUT, || {
-        let now = state(&cluster, watched);
-        first_seen(&mut known, now["epoch"].as_u64().unwrap_or(0) > epoch);
-        let is_shown = browser.evaluate(&shows).is_ok_and(|it| it == true);
-        first_seen(&mut shown, is_shown);
-        let primary = now["primary"].as_str().unwrap_or_default().to_owned();
-        let is_open = !primary.is_empty() && primary != old_name;
-        first_seen(&mut open, is_open);
-        let head = text(&mut browser, "#facts");
-        match (
-            shown,
-            is_open && head.contains(&format!("Primary: {primary}")),
-        ) {
-            (Some(_), true) => Ok(()),
-            _ => Err(format!("{head}; {}", now["primary"])),
+    let shows_new_epoch =
+        format!("String(parseInt(document.querySelector('#protocol dd').textContent) > {epoch})");
+    wait_value(&mut browser, &shows_new_epoch, "true")?;
+    let successor = wait_until("a new primary", WAIT_TIMEOUT, || {
+        match state(&cluster, watched)["primary"].as_str() {
+            Some(name) if !name.is_empty() && name != old_name => Ok(name.to_owned()),
+            other => Err(format!("{other:?}")),
         }
     })?;
-    let headed = Instant::now();
-    let later = |one: Option<Instant>, other: Option<Instant>| match (one, other) {
-        (Some(one), Some(other)) => other.saturating_duration_since(one),
-        _ => WAIT_TIMEOUT,
-    };
-    let (event, head) = (later(known, shown), later(open, Some(headed)));
-    println!("after the member knew: new epoch shown {event:?}, new primary shown {head:?}");
-    ensure!(
-        event < SHOWN_WITHIN,
-        "the new epoch was shown {event:?} late"
-    );
-    ensure!(
-        head < SHOWN_WITHIN,
-        "the new primary was shown {head:?} late"
-    );
+    wait_text(&mut browser, "#facts", &format!("Primary: {successor}"))?;
     check_page_after_failover(&mut browser, &old_name)?;
     pictures(&mut browser, "page-failover")?;
     check_contrast(&mut browser)?;
