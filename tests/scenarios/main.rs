@@ -51,6 +51,7 @@ mod patroni;
 mod patroni_clients;
 mod planned;
 mod pooler;
+mod priority;
 mod production;
 mod proxy;
 mod readiness;

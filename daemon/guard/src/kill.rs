@@ -215,7 +215,9 @@ impl Killing {
             .seen
             .iter()
             .filter(|pid| processes::read(**pid).is_some());
-        remaining.for_each(|pid| processes::set_nice(*pid, EXITING_NICE));
+        for pid in remaining {
+            let _ = crate::priority::set(*pid, EXITING_NICE);
+        }
     }
 
     /// Runs one kill round on the processes that the scan found.

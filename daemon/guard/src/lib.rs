@@ -20,6 +20,7 @@ pub mod listeners;
 pub mod locks;
 pub mod log;
 pub mod mutants;
+pub mod priority;
 pub mod privileges;
 pub mod process_scan;
 pub mod process_set;

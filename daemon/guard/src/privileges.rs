@@ -8,9 +8,9 @@ use std::ffi::CString;
 
 use nix::unistd::{Gid, Group, Uid, User, getgrouplist, setgroups, setresgid, setresuid};
 
-/// The nice value of the daemon and of the processes that it waits for. Lease renewals must not
-/// queue behind a busy database or a backup. Real-time priority is unsuitable, because the daemon
-/// contains an async runtime and a storage engine.
+/// The nice value of the daemon. Lease renewals must not queue behind a busy database or a backup.
+/// Real-time priority is unsuitable, because the daemon contains an async runtime and a storage
+/// engine.
 pub const NICE: i32 = -10;
 
 /// A system user with all its groups, looked up once.

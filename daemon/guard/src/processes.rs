@@ -112,13 +112,9 @@ pub fn kill_pid(pid: i32) {
 /// Gives a killed process the highest priority, so that its exit can be verified promptly on a busy
 /// machine. Best effort.
 pub fn boost_priority(pid: i32) {
-    set_nice(pid, -20);
-}
-
-/// Sets a process's nice value. Best effort.
-pub fn set_nice(pid: i32, niceness: i32) {
+    // Not `priority::set`: changing an autogroup takes a global lock, which must not delay a kill.
     if let Some(pid) = Pid::from_raw(pid) {
-        let _ = setpriority_process(Some(pid), niceness);
+        let _ = setpriority_process(Some(pid), -20);
     }
 }
 

@@ -287,6 +287,22 @@ pub fn set_real_time_priority(priority: i32) -> io::Result<()> {
     }
 }
 
+/// Makes the future children of a process start without a negative nice value.
+///
+/// # Errors
+///
+/// The process has exited, or the kernel does not permit it.
+pub fn reset_priority_on_fork(pid: i32) -> io::Result<()> {
+    // SAFETY: the structure is valid for the call.
+    let result = unsafe {
+        let param: libc::sched_param = std::mem::zeroed();
+        let policy = libc::SCHED_OTHER | libc::SCHED_RESET_ON_FORK;
+        libc::sched_setscheduler(pid, policy, &raw const param)
+    };
+    nix::Error::result(result)?;
+    Ok(())
+}
+
 /// Closes all inherited descriptors from 3 up.
 ///
 /// # Errors

@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use clusterd_guard::clock;
 use clusterd_guard::connection::{Error, GuardConnection};
+use clusterd_guard::priority::RAISED_NICE;
 use clusterd_guard::protocol::{
     Answer, Exit, Granted, GuardLine, LINE_LIMIT, Outcome, RefusalCode, Request, ToolStop,
 };
@@ -749,31 +750,34 @@ fn a_standby_refuses_tcp_connections_until_it_is_reloaded_or_promoted() {
 }
 
 #[test]
-fn only_postmaster_children_get_higher_priority_on_request() {
+fn only_the_server_gets_higher_priority_and_backends_do_not_inherit_it() {
     let scratch = Scratch::new();
     let data = scratch.data("data");
     let guard = TestGuard::start(&scratch, &data, "auto");
     let mut connection = guard.connect();
     let started = start_standby(&mut connection, &data, &scratch);
     let (set_id, postmaster) = (started.set_id, started.postmaster.pid);
-    let found_by = "select pid from pg_stat_activity where query = 'select pg_sleep(60)'";
-    let (mut session, pid) = start_session(&scratch.0, "select pg_sleep(60)", found_by);
-    let before = niceness(pid);
     let mut hasten = |pid| connection.call(Request::Hasten { set_id, pid });
-    for other_pid in [
-        i32::try_from(std::process::id()).expect("a pid"),
-        postmaster,
-    ] {
-        assert_eq!(refused(hasten(other_pid)), RefusalCode::NotOurs);
-    }
-    assert_eq!(niceness(pid), before);
-    assert!(matches!(hasten(pid), Ok(Answer::Acknowledged)));
-    assert_eq!(niceness(pid), clusterd_guard::privileges::NICE);
-    assert_eq!(
-        niceness(postmaster),
-        before,
-        "other processes must keep their priority"
-    );
+    let test_pid = i32::try_from(std::process::id()).expect("a pid");
+    assert_eq!(refused(hasten(test_pid)), RefusalCode::NotOurs);
+
+    assert_priority(postmaster, 0);
+    assert!(matches!(hasten(postmaster), Ok(Answer::Acknowledged)));
+    assert_priority(postmaster, RAISED_NICE);
+
+    let found_by = "select pid from pg_stat_activity where query = 'select pg_sleep(60)'";
+    let (mut session, backend) = start_session(&scratch.0, "select pg_sleep(60)", found_by);
+    assert_priority(backend, 0);
+    assert!(matches!(hasten(backend), Ok(Answer::Acknowledged)));
+    assert_priority(backend, RAISED_NICE);
     let _ = session.kill();
     let _ = session.wait();
+}
+
+/// Checks the nice value of a process, and that of its autogroup if the kernel has autogroups.
+fn assert_priority(pid: i32, expected: i32) {
+    assert_eq!(niceness(pid), expected);
+    if let Ok(group) = fs::read_to_string(format!("/proc/{pid}/autogroup")) {
+        assert!(group.ends_with(&format!("nice {expected}\n")), "{group}");
+    }
 }

@@ -60,6 +60,7 @@ pub use replication::drill::{CommitProbe, ProbeCommit};
 pub use replication::sync_quorum::{CommitOverrides, LoadedSyncQuorum};
 pub use scrub::{ScrubControl, ScrubError};
 pub use server::guard::{GuardSupervisor, server_process};
+pub use server::priority::Examined;
 pub use server::probe::ProbeLatencies;
 pub use server::promote::Promotion;
 pub use slots::WantedSlot;

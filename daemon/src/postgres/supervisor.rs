@@ -86,7 +86,7 @@ pub trait Supervisor: Send + Sync + 'static {
     /// Sends SIGUSR1, which makes the server check for the `promote` file. Requires an armed lease
     /// for `epoch`.
     async fn promote(&self, epoch: u64) -> Result<(), SupervisorError>;
-    /// Raises the CPU priority of a child of the postmaster to that of the daemon. Best effort.
+    /// Raises the CPU priority of the postmaster or one of its children. Best effort.
     async fn raise_priority(&self, pid: i32);
     /// Makes a standby refuse TCP connections until the next reload or promotion. Returns false if
     /// no postmaster is listening.

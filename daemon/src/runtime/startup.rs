@@ -238,12 +238,7 @@ pub fn denied_resources(hello: &Hello) -> Vec<String> {
 /// Raises this process's scheduling priority, including under the kernel's per-session autogroups.
 fn raise_priority() -> std::io::Result<()> {
     rustix::process::setpriority_process(None, NICE)?;
-    // Only a session leader changes the autogroup, which would otherwise include the terminal's
-    // other processes. In a PID namespace the session id is 0 if the session began outside. Not
-    // every kernel has the file.
-    if nix::unistd::getsid(None)? == nix::unistd::getpid() {
-        let _ = std::fs::write("/proc/self/autogroup", NICE.to_string());
-    }
+    let _ = clusterd_guard::priority::set_autogroup(nix::unistd::getpid().as_raw(), NICE);
     Ok(())
 }
 

@@ -78,8 +78,8 @@ impl Guard {
         if killing.is_group_dying(self.groups.as_ref()) {
             killing.kill_new_processes(self.groups.as_ref());
             if !killing.is_reported && killing.is_harmless(self.groups.as_ref()) {
-                killing.lower_priority();
                 self.report_kill(&mut killing);
+                killing.lower_priority();
             }
             self.killing = Some(killing);
             return;

@@ -77,12 +77,12 @@ pub enum Request {
         /// The epoch of the promotion, which must be the armed epoch.
         epoch: u64,
     },
-    /// Give a child of the postmaster the daemon's priority, such as the daemon's monitoring
-    /// session or a process that others wait for. Best effort.
+    /// Raise the CPU priority of the postmaster or one of its children, such as the daemon's
+    /// monitoring session or a process that others wait for. Best effort.
     Hasten {
         /// The target process set.
         set_id: u64,
-        /// The child's pid.
+        /// The process id.
         pid: i32,
     },
     /// Kill all processes of this PostgreSQL server. The reply is sent once it is verified that

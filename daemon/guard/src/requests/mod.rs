@@ -12,7 +12,7 @@ use crate::clock;
 use crate::guard::Guard;
 use crate::kill::{Cause, Scope};
 use crate::log_line;
-use crate::privileges::NICE;
+use crate::priority;
 use crate::process_set::{self, ProcessSet};
 use crate::processes;
 use crate::protocol::{Answer, Arm, Hello, Refusal, RefusalCode, Request, StopMode, VERSION};
@@ -61,7 +61,7 @@ impl Guard {
             Request::Stop { set_id, mode } => self.stop(set_id, mode),
             Request::Reload { set_id } => self.reload(set_id),
             Request::Promote { set_id, epoch } => self.promote(set_id, epoch),
-            Request::Hasten { set_id, pid } => self.raise_child_priority(set_id, pid),
+            Request::Hasten { set_id, pid } => self.raise_priority(set_id, pid),
             Request::Kill { reason } => {
                 let waiting = Some((client, id));
                 self.begin_kill_for(Cause::Requested(reason), Scope::Everything, waiting);
@@ -192,17 +192,17 @@ impl Guard {
         self.signal_postmaster(set_id, Signal::USR1)
     }
 
-    fn raise_child_priority(&mut self, set_id: u64, pid: i32) -> Result<Answer, Refusal> {
+    fn raise_priority(&mut self, set_id: u64, pid: i32) -> Result<Answer, Refusal> {
         let postmaster = self
             .current_set(set_id)?
             .postmaster
             .map(|process| process.pid);
         let parent = processes::read(pid).map(|process| process.parent);
-        if parent.is_none() || parent != postmaster {
-            let message = format!("process {pid} is not a child of the postmaster");
+        if postmaster.is_none_or(|postmaster| postmaster != pid && parent != Some(postmaster)) {
+            let message = format!("process {pid} is not the postmaster or one of its children");
             return refuse(RefusalCode::NotOurs, message);
         }
-        processes::set_nice(pid, NICE);
+        let _ = priority::raise(pid);
         Ok(Answer::Acknowledged)
     }
 

@@ -87,19 +87,6 @@ impl Postgres {
         }
     }
 
-    /// Raises the CPU priority of the WAL receiver and the startup process before a switchover to
-    /// this standby. They keep it until they exit, even if the switchover is cancelled.
-    pub async fn prioritize_replay(&self) -> Result<(), Error> {
-        let ServerProcess::Running { pid, .. } = self.process().await? else {
-            return Ok(());
-        };
-        let startup = processes::startup_sleep_count(pid).map(|(startup, _)| startup);
-        for child in [processes::receiver(pid), startup].into_iter().flatten() {
-            self.supervisor().raise_priority(child).await;
-        }
-        Ok(())
-    }
-
     /// Whether the startup process has run out of WAL and is waiting to retry.
     async fn startup_retries(&self) -> Result<bool, Error> {
         let session = self.session().await?;

@@ -2,6 +2,7 @@
 
 pub(super) mod guard;
 pub(super) mod lifecycle;
+pub(super) mod priority;
 pub(super) mod probe;
 pub(super) mod processes;
 pub(super) mod promote;

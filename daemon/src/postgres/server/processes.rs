@@ -26,7 +26,7 @@ fn status(pid: i32) -> Option<Status> {
 }
 
 /// The process ids of the postmaster's children.
-fn children(postmaster: i32) -> Vec<i32> {
+pub(crate) fn children(postmaster: i32) -> Vec<i32> {
     let listed =
         Process::new(postmaster).and_then(|process| process.task_main_thread()?.children());
     match listed {
@@ -76,6 +76,19 @@ fn is_auxiliary(title: &str, kind: &str) -> bool {
 
 fn auxiliary(postmaster: i32, kind: &str) -> Option<(i32, String)> {
     titles(postmaster).find(|(_, title)| is_auxiliary(title, kind))
+}
+
+/// Whether a child of the postmaster sends, receives or replays WAL. `None` while it has no title
+/// yet.
+pub(crate) fn is_replication(pid: i32) -> Option<bool> {
+    let title = title(pid)?;
+    let is_kind = |kind| is_auxiliary(&title, kind);
+    Some(title.starts_with("walsender ") || is_kind("walreceiver") || is_kind("startup"))
+}
+
+/// The checkpointer of this postmaster.
+pub(crate) fn checkpointer(postmaster: i32) -> Option<i32> {
+    auxiliary(postmaster, "checkpointer").map(|(pid, _)| pid)
 }
 
 /// The scheduler state, as in `ps`.

@@ -17,14 +17,13 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 use tokio_postgres::error::SqlState;
 
-use super::processes;
+use super::{priority, processes};
 use crate::postgres::datadir::state::{is_placeholder, placeholder, segment_suffix};
 use crate::postgres::options::{ConfigInputs, Gate};
 use crate::postgres::supervisor::ServerProcess;
 use crate::postgres::{Error, Postgres, durable_file, sql};
 
-/// How often the end of recovery is polled. The cost is negligible, and the published promotion
-/// latency was measured with this value.
+/// How often the end of recovery is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// On a busy host, a receiver requested before the reload may start after it. It then exits at
@@ -335,9 +334,7 @@ impl Postgres {
             let why = self.describe_exit("it exited before the promotion");
             return Err(Error::NotRunning { why });
         };
-        if let Some((startup, _)) = processes::startup_sleep_count(pid) {
-            self.supervisor().raise_priority(startup).await;
-        }
+        let startup = processes::startup_sleep_count(pid);
         durable_file::replace(&self.data_path("promote"), b"", 0o600, self.owner())?;
         if let Err(error) = self.supervisor().promote(epoch.0).await {
             durable_file::remove(&self.data_path("promote"))?;
@@ -348,6 +345,9 @@ impl Postgres {
             let row = self.query_row(pid, sql::PROMOTED_ONTO).await;
             match row.map(|row| row.get::<_, Option<String>>(0)) {
                 Ok(Some(hex)) => {
+                    if let Some((startup, _)) = startup {
+                        priority::restore_after_recovery(pid, startup);
+                    }
                     let timeline = u32::from_str_radix(&hex, 16).map(TimelineId);
                     return timeline.map_err(|_| Error::ControlData {
                         label: format!("timeline `{hex}`"),

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_core::change::Command;
+use cluster_core::decide::Reason;
 use cluster_core::decide::sync::standby_names::first_value;
 use cluster_core::model::cluster::view::DurableState;
 use cluster_core::model::{ClusterState, Epoch, Lsn, MemberName, TimelineId};
@@ -19,12 +20,8 @@ use super::{ActionContext, ActionExecutor, ActionOutcome, Error, POLL_INTERVAL, 
 use crate::reconcile::observe::process_set;
 use crate::reconcile::other_members::wanted_slots;
 
-/// The longest that a former primary delays its restart while another member is promoted. Most
-/// switchovers finish within it, and a standby is not missed for so short a time.
-const START_DELAY_LIMIT: Duration = Duration::from_millis(250);
-
 /// Time left to reconnecting clients before other work starts; enough for a few attempts each.
-const RECONNECT_GRACE: Duration = Duration::from_millis(100);
+pub(super) const RECONNECT_GRACE: Duration = Duration::from_millis(100);
 
 /// The leader activates a new primary within this time if no synchronous standby is needed or one
 /// is already connected.
@@ -196,26 +193,10 @@ impl ActionExecutor {
         if !matches!(self.postgres.has_pending_bootstrap_steps().await, Ok(false)) {
             return;
         }
+        let reason = Reason::OpenGate(epoch);
+        tracing::info!(reason = reason.code(), "{reason}");
         if let Err(error) = self.postgres.open_gate().await {
             tracing::debug!(%error, "could not admit clients; will retry");
-        }
-    }
-
-    /// Delays a server start while another member is being promoted. The hosts may share CPUs and
-    /// disks, and a start would compete with the whole switchover.
-    pub(crate) async fn yield_to_promotion(&self) {
-        let mut applied = self.applied.clone();
-        let is_activated = |applied: &Arc<AppliedState>| {
-            applied
-                .state
-                .granted()
-                .is_some_and(|epoch_state| epoch_state.is_activated)
-        };
-        let was_activated = is_activated(&applied.borrow());
-        let passed = timeout(START_DELAY_LIMIT, applied.wait_for(is_activated)).await;
-        let has_passed = passed.is_ok_and(|passed| passed.is_ok());
-        if has_passed && !was_activated {
-            sleep(RECONNECT_GRACE).await;
         }
     }
 
