@@ -147,6 +147,64 @@ fn consumers_go_on(major: u32) -> Result<()> {
 }
 
 #[test]
+fn a_lost_logical_slot_is_not_recreated_by_a_member_that_never_saw_it() -> Result<()> {
+    const DEFINITION: &str = "slots.cdc=logical postgres test_decoding";
+    const EXISTS: &str = "SELECT 1 FROM pg_replication_slots \
+        WHERE slot_name = 'cdc' AND confirmed_flush_lsn IS NOT NULL";
+    let wait_created = |cluster: &Cluster, member| {
+        wait_until("the slot exists", WAIT_TIMEOUT, || {
+            match cluster.sql(member, EXISTS) {
+                Ok(rows) if !rows.is_empty() => Ok(()),
+                other => Err(format!("{other:?}")),
+            }
+        })
+    };
+    let mut cluster = ClusterBuilder::new("slots-unseen")
+        .major(15)
+        .setting("parameters = { wal_level = \"logical\" }")
+        .start()?;
+    let old = cluster.wait_healthy(WAIT_TIMEOUT)?;
+    let absent = (old + 1) % 3;
+    let name = cluster.members[absent].name.clone();
+    cluster.members[absent].kill_host()?;
+    // Only a cluster that has a Raft leader again accepts the change.
+    wait_until("the slot is in the settings", WAIT_TIMEOUT, || {
+        let set = cluster.ctl(&["settings", "set", DEFINITION]);
+        set.map_err(|error| format!("{error:#}"))
+    })?;
+    wait_created(&cluster, old)?;
+    cluster.members[old].kill_host()?;
+    cluster.members[absent].start()?;
+    cluster.wait_other_primary(old, WAIT_TIMEOUT)?;
+    wait_until("the absent member is the primary", WAIT_TIMEOUT, || {
+        if cluster.primaries() == [absent] {
+            return Ok(());
+        }
+        let moved = cluster.ctl(&["switchover", "--candidate", &name, "--yes"]);
+        moved.map(drop).map_err(|error| format!("{error:#}"))
+    })?;
+
+    wait_until("the primary reports the loss", WAIT_TIMEOUT, || {
+        let status = cluster.ctl(&["status", "-o", "json"]);
+        let status = status.map_err(|error| format!("{error:#}"))?;
+        let status: Value = serde_json::from_str(&status).map_err(|error| error.to_string())?;
+        let mut members = status["members"].as_array().into_iter().flatten();
+        let member = members.find(|member| member["name"] == name.as_str());
+        let slots = member.map(|member| member["slots"].to_string());
+        match slots {
+            Some(slots) if slots.contains("must resynchronize") => Ok(()),
+            other => Err(format!("{other:?}")),
+        }
+    })?;
+    ensure!(cluster.sql(absent, EXISTS)?.is_empty(), "it was recreated");
+
+    cluster.ctl(&["settings", "set", "slots.cdc="])?;
+    cluster.ctl(&["settings", "set", DEFINITION])?;
+    wait_created(&cluster, absent)?;
+    cluster.finish()
+}
+
+#[test]
 fn a_logical_slot_is_refused_where_a_failover_would_lose_it() -> Result<()> {
     let cluster = ClusterBuilder::new("slots-refused").start()?;
     let ask = [

@@ -12,7 +12,7 @@ use cluster_core::decide::member::slots::{
 };
 use cluster_core::model::replication::slots::{ObservedSlot, SlotRecords, SlotReport};
 use cluster_core::model::settings::Role;
-use cluster_core::model::{Assignment, ClusterState, Lsn, SettingsChange};
+use cluster_core::model::{Assignment, ClusterState, Epoch, Lsn, SettingsChange};
 
 use crate::clone::without_b;
 use crate::cluster::{name, serving};
@@ -37,7 +37,7 @@ fn set(state: &mut ClusterState, key: &str, value: &str) {
         },
     };
     // Each change gets its own revision.
-    let index = state.settings_revision() + 1;
+    let index = state.history.last().map_or(0, |entry| entry.index) + 1;
     assert_eq!(apply(state, index, &stamp), Ok(Applied::Changed));
 }
 
@@ -74,11 +74,21 @@ fn plan_slots(
         role,
         found,
         primary,
+        members: &BTreeMap::new(),
         known,
         cannot_decode: None,
     });
     known.clone_from(&plan.known);
     plan
+}
+
+/// Makes b the primary of epoch 2.
+fn promote_b(state: &mut ClusterState) {
+    let mut entry = state.ledger.entries[0].clone();
+    (entry.epoch, entry.member) = (Epoch(2), name("b"));
+    state.ledger.entries.push(entry);
+    let current = state.reign.as_mut().expect("an epoch");
+    (current.epoch, current.holder) = (Epoch(2), name("b"));
 }
 
 fn problem(plan: &SlotPlan) -> &str {
@@ -155,10 +165,48 @@ fn logical_slot_is_never_silently_recreated() {
     // Removing the slot from the settings and adding it again, however quickly, is consent to
     // recreate it.
     let mut again = state.clone();
+    promote_b(&mut again);
     set(&mut again, "slots.cdc", "");
     set(&mut again, "slots.cdc", "logical app pgoutput");
     let plan = plan_slots(&again, Role::Primary, &[], &[], &mut known);
     assert!(matches!(&plan.steps[..], [SlotStep::Create(name, _)] if name == "cdc"));
+}
+
+#[test]
+fn logical_slot_is_created_only_if_no_earlier_primary_can_have_created_it() {
+    let before = with("slots.cdc", "logical app pgoutput");
+    let mut after = before.clone();
+    promote_b(&mut after);
+    let report = |state, role, found: &[ObservedSlot], known: &mut SlotRecords| {
+        plan_slots(state, role, found, &[], known).reports
+    };
+    let steps_of_b = |reports_of_a: Vec<SlotReport>| {
+        let plan = permanent_slots(&SlotsView {
+            me: &name("b"),
+            has_native_sync: true,
+            state: &after,
+            role: Role::Primary,
+            found: &[],
+            primary: &[],
+            members: &BTreeMap::from([(name("a"), reports_of_a)]),
+            known: &SlotRecords::new(),
+            cannot_decode: None,
+        });
+        let is_reported = problem(&plan).contains("while a was the primary");
+        assert_eq!(is_reported, plan.steps.is_empty(), "{plan:?}");
+        plan.steps
+    };
+    assert_eq!(steps_of_b(Vec::new()), [], "a is unreachable");
+    let stale = report(&before, Role::Standby, &[], &mut SlotRecords::new());
+    assert_eq!(steps_of_b(stale), [], "a could still create the slot");
+
+    let mut known = SlotRecords::new();
+    report(&before, Role::Primary, &[cdc(false)], &mut known);
+    let rewound = report(&after, Role::Standby, &[], &mut known);
+    assert_eq!(steps_of_b(rewound), [], "a had the slot");
+
+    let never = report(&after, Role::Standby, &[], &mut SlotRecords::new());
+    assert!(matches!(&steps_of_b(never)[..], [SlotStep::Create(..)]));
 }
 
 #[test]
@@ -291,6 +339,7 @@ impl Copying {
             role: Role::Standby,
             found,
             primary: &self.primary,
+            members: &BTreeMap::new(),
             known: &self.known,
             cannot_decode: None,
         });

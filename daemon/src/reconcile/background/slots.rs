@@ -11,7 +11,9 @@ use std::time::Duration;
 use cluster_core::decide::member::slots::{
     SlotPlan, SlotStep, SlotsView, permanent_slots, slot_to_drop,
 };
-use cluster_core::model::replication::slots::{ObservedSlot, SlotRecord, SlotRecords, SlotReport};
+use cluster_core::model::replication::slots::{
+    ObservedSlot, PermanentSlot, SlotRecord, SlotRecords, SlotReport,
+};
 use cluster_core::model::settings::Role;
 use cluster_core::model::{ClusterState, Lsn, MemberName, PostgresStatus};
 use tokio::time::{Instant, timeout};
@@ -115,7 +117,7 @@ impl BackgroundTasks {
 
     /// Maintains the permanent slots, and frees disk space if slots retain too much WAL.
     pub(crate) async fn maintain_permanent_slots(self) {
-        let file = self.postgres.options().state_dir.join(FILE);
+        let file = self.records_file();
         let mut stored = read(&file)
             .inspect_err(|error| {
                 tracing::warn!(
@@ -139,7 +141,9 @@ impl BackgroundTasks {
             let known = stored.clone().unwrap_or_else(|| assume_created(&state));
             match self.reconcile_permanent_slots(role, &state, &known).await {
                 Ok(plan) if stored.as_ref() != Some(&plan.known) => {
-                    write(&file, &plan.known).await;
+                    if let Err(error) = write(&file, &plan.known).await {
+                        tracing::warn!(%error, "could not store the state of the permanent slots");
+                    }
                     stored = Some(plan.known);
                 }
                 Ok(_) => {}
@@ -168,6 +172,7 @@ impl BackgroundTasks {
             role,
             found: &found,
             primary: &primary,
+            members: &self.slots_of_members(),
             known,
             cannot_decode: self.postgres.logical_slot_problem(&wanted),
         });
@@ -183,10 +188,15 @@ impl BackgroundTasks {
                 }
                 SlotStep::Advance(..) | SlotStep::Decode(..) => {}
             }
-            let Err(error) = self.postgres.apply_slot_step(step).await else {
+            let result = if let SlotStep::Create(name, PermanentSlot::Logical { .. }) = step {
+                self.create_logical_slot(step, name, &mut plan.known).await
+            } else {
+                let result = self.postgres.apply_slot_step(step).await;
+                result.map_err(|error| error.short_message())
+            };
+            let Err(error) = result else {
                 continue;
             };
-            let error = error.short_message();
             if let SlotStep::Decode(name, ..) = step
                 && error.contains(WAL_IS_GONE)
             {
@@ -210,6 +220,39 @@ impl BackgroundTasks {
         }
         self.findings.set_slots(plan.reports.clone());
         Ok(plan)
+    }
+
+    /// Records the slot before creating it, so that after a crash this member never reports that a
+    /// slot which a consumer has used was not created.
+    async fn create_logical_slot(
+        &self,
+        step: &SlotStep,
+        name: &str,
+        known: &mut SlotRecords,
+    ) -> Result<(), String> {
+        let file = self.records_file();
+        let describe = |error| format!("could not write {}: {error}", file.display());
+        let mut created = known.clone();
+        created.entry(name.to_owned()).or_default().was_made = true;
+        write(&file, &created).await.map_err(describe)?;
+        if let Err(error) = self.postgres.apply_slot_step(step).await {
+            write(&file, known).await.map_err(describe)?;
+            return Err(error.short_message());
+        }
+        *known = created;
+        Ok(())
+    }
+
+    fn records_file(&self) -> PathBuf {
+        self.postgres.options().state_dir.join(FILE)
+    }
+
+    fn slots_of_members(&self) -> BTreeMap<MemberName, Vec<SlotReport>> {
+        let merged = self.merged.borrow();
+        merged
+            .iter()
+            .map(|(name, seen)| (name.clone(), seen.report.health.slots.clone()))
+            .collect()
     }
 
     fn slots_of_primary(&self, state: &ClusterState) -> Vec<SlotReport> {
@@ -276,20 +319,16 @@ fn assume_created(state: &ClusterState) -> SlotRecords {
 }
 
 /// Stores the state of the permanent slots, which changes when the settings do.
-async fn write(file: &Path, known: &SlotRecords) {
+async fn write(file: &Path, known: &SlotRecords) -> io::Result<()> {
     let (file, text): (PathBuf, _) = (file.to_owned(), serde_json::to_vec(known));
     let written = tokio::task::spawn_blocking(move || {
         atomic_file::replace(&file, &text?, Options::default())
     });
-    if let Err(error) = written.await.unwrap_or_else(|error| Err(error.into())) {
-        tracing::warn!(%error, "could not store the state of the permanent slots");
-    }
+    written.await?
 }
 
 #[cfg(test)]
 mod tests {
-    use cluster_core::model::replication::slots::PermanentSlot;
-
     use super::*;
 
     #[tokio::test]
@@ -298,7 +337,7 @@ mod tests {
         let file = directory.path().join(FILE);
         assert_eq!(read(&file).unwrap(), SlotRecords::new());
         let known = SlotRecords::from([("cdc".to_owned(), SlotRecord::default())]);
-        write(&file, &known).await;
+        write(&file, &known).await.unwrap();
         assert_eq!(read(&file).unwrap(), known);
         std::fs::write(&file, "").unwrap();
         assert!(read(&file).is_err());

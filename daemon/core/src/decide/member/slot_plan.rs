@@ -19,6 +19,8 @@ pub struct SlotsView<'a> {
     pub found: &'a [ObservedSlot],
     /// The primary's slots as last reported; empty on the primary or if unknown.
     pub primary: &'a [SlotReport],
+    /// The slots that each member last reported, however long ago.
+    pub members: &'a BTreeMap<MemberName, Vec<SlotReport>>,
     /// The state remembered from earlier checks.
     pub known: &'a SlotRecords,
     /// Why this server cannot create logical slots that survive a failover, if it cannot.
@@ -30,7 +32,9 @@ pub struct SlotsView<'a> {
 /// A change to one slot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SlotStep {
-    /// Create the slot.
+    /// Create the slot. For a logical slot, first store [`SlotRecord::was_made`].
+    ///
+    /// [`SlotRecord::was_made`]: crate::model::replication::slots::SlotRecord::was_made
     Create(String, PermanentSlot),
     /// Advance a physical slot to the position of the primary's slot.
     Advance(String, Lsn),

@@ -13,6 +13,7 @@ use crate::model::settings::Role;
 use crate::model::{ClusterState, Lsn, MemberName};
 
 use super::slot_copies;
+use super::slot_origin::possible_creators;
 pub use super::slot_plan::{SlotPlan, SlotStep, SlotsView};
 
 /// The remedy for a logical slot whose consumer has missed changes.
@@ -57,7 +58,8 @@ pub fn permanent_slots(view: &SlotsView) -> SlotPlan {
             name,
             found.is_some_and(|existing| existing.matches_definition(wanted)),
         );
-        let is_ours = !view.has_native_sync && *wanted != PermanentSlot::Physical;
+        let is_logical = *wanted != PermanentSlot::Physical;
+        let is_ours = !view.has_native_sync && is_logical;
         let (step, trouble) = match (view.role, &view.cannot_decode) {
             (Role::Primary, _) => on_primary(view, (name, wanted), found, known),
             (Role::Standby, None) if is_ours => {
@@ -69,8 +71,11 @@ pub fn permanent_slots(view: &SlotsView) -> SlotPlan {
         };
         plan.steps.extend(step);
         plan.known.insert(name.clone(), known);
+        let is_unknown = is_logical && !known.was_made && found.is_none();
         plan.reports.push(SlotReport {
             is_permanent: true,
+            not_created_before: (is_unknown && view.role == Role::Standby)
+                .then(|| view.state.epoch()),
             trouble,
             ..slot_report(name, found)
         });
@@ -152,9 +157,13 @@ fn on_primary(
     let trouble = match found {
         None if !is_logical => return (create(), None),
         None if known.was_made => format!("no longer exists, and {RESYNCHRONIZE}"),
-        None => match &view.cannot_decode {
-            None => return (create(), None),
-            Some(cause) => cause.clone(),
+        None => match (&view.cannot_decode, possible_creators(view, name).first()) {
+            (Some(cause), _) => cause.clone(),
+            (None, Some(member)) => format!(
+                "may have been created while {member} was the primary; unless {member} rejoins \
+                 without a record of it, {RESYNCHRONIZE}"
+            ),
+            (None, None) => return (create(), None),
         },
         Some(found) if !found.matches_definition(wanted) => describe_mismatch(found),
         Some(found) if found.is_lost && is_logical => {

@@ -183,6 +183,10 @@ pub struct SlotReport {
     /// The state file from which a standby creates its copy. See `ObservedSlot::state`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub state: Option<String>,
+    /// For a logical slot that this standby has no record of: the latest epoch that it knows. It
+    /// did not create the slot in any earlier epoch.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub not_created_before: Option<Epoch>,
 }
 
 /// A member's own records about permanent slots, which survive daemon restarts.
