@@ -254,6 +254,7 @@ fn outlive_rollback() -> std::io::Result<()> {
 }
 
 fn serve(config: Config, path: &Path, takeover_request: TakeoverRequest) -> anyhow::Result<()> {
+    clusterd_guard::sys::release_large_allocations();
     let style = match config.log.format {
         LogFormat::Text => Style::Text,
         LogFormat::Json => Style::Json,

@@ -422,3 +422,41 @@ unsafe fn regain_root() {
         );
     }
 }
+
+/// Makes the allocator return large buffers to the kernel when they are freed.
+///
+/// By default, glibc raises its `mmap` threshold to the size of the largest freed buffer. Each
+/// thread's arena then keeps a whole WAL segment for the life of the process.
+pub fn release_large_allocations() {
+    #[cfg(target_env = "gnu")]
+    // SAFETY: sets an allocator parameter, under the allocator's own lock.
+    unsafe {
+        libc::mallopt(libc::M_MMAP_THRESHOLD, 1 << 20);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    const SEGMENT_KIB: usize = 16 << 10;
+
+    fn anonymous_kib() -> usize {
+        let status = std::fs::read_to_string("/proc/self/status").unwrap();
+        let line = status.lines().find(|line| line.starts_with("RssAnon:"));
+        let size = line.unwrap().split_whitespace().nth(1);
+        size.unwrap().parse().unwrap()
+    }
+
+    #[test]
+    fn freed_wal_segments_do_not_stay_resident() {
+        super::release_large_allocations();
+        let before = anonymous_kib();
+        for _ in 0..3 {
+            std::hint::black_box(vec![1_u8; SEGMENT_KIB << 10]);
+        }
+        let after = anonymous_kib();
+        assert!(
+            after < before + SEGMENT_KIB / 2,
+            "{before} KiB, then {after}"
+        );
+    }
+}

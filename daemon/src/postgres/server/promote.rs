@@ -168,12 +168,13 @@ impl Postgres {
         let Some(partial) = partial.map(|name| wal.join(name)) else {
             return Ok(());
         };
-        let bytes = std::fs::read(&partial).map_err(Error::file("read", &partial))?;
-        let segment = (bytes.len() as u64).max(1);
+        let metadata = partial.metadata().map_err(Error::file("read", &partial))?;
+        let segment = metadata.len().max(1);
         let path = wal.join(format!("{parent}{}", segment_suffix(end.end, segment)));
         if begin.end.0 / segment != end.end.0 / segment || path.exists() {
             return Ok(());
         }
+        let bytes = std::fs::read(&partial).map_err(Error::file("read", &partial))?;
         // A copy rather than a hard link, because PostgreSQL recycles segments and the `.partial`
         // file is still to be archived. The copy is first marked as done, so that it is never
         // archived.
