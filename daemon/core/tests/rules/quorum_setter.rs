@@ -195,6 +195,17 @@ fn duplicate_or_foreign_standby_name_blocks_verification() {
 }
 
 #[test]
+fn member_between_two_timelines_is_not_foreign() {
+    let mut server = Server::new();
+    let verified = server.step();
+    server.primary.senders[0].slot = Some(String::new());
+    server.primary.senders[0].state = "startup".to_owned();
+    assert_eq!(server.step(), verified);
+    server.primary.senders[0].state = "catchup".to_owned();
+    assert!(matches!(server.step(), SetterStep::Foreign { .. }));
+}
+
+#[test]
 fn member_name_without_its_slot_is_treated_as_foreign() {
     let mut server = Server::new();
     let mut rogue = sender("b", 1, 200);

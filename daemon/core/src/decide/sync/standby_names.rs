@@ -215,7 +215,10 @@ fn foreign(senders: &[(&Sender, Option<SyncName>)], newest: &SyncQuorum) -> Opti
         let holds_own_slot = |ours: &&SyncName| sender.holds_slot_of(&ours.member);
         let ours = name.as_ref().filter(holds_own_slot);
         let is_duplicate = ours.is_some_and(|ours| lists_name(newest, ours) && !seen.insert(ours));
-        if sender.sync_priority > 0 && ours.is_none() || is_duplicate {
+        // At the end of a timeline, a walsender releases its slot and keeps its priority until the
+        // standby has replayed that far. PostgreSQL does not count it in this state.
+        let is_between_timelines = name.is_some() && sender.state == "startup";
+        if sender.sync_priority > 0 && ours.is_none() && !is_between_timelines || is_duplicate {
             unknown.push(sender);
         }
     }
