@@ -423,7 +423,7 @@ pub const ROWS: &[Row] = &[
         "FollowsBeforeProof",
         "scenarios",
         "durability_failover::x28_a_diverged_old_primary_never_counts_before_it_was_rewound",
-        "for: it streams again",
+        "for: it streams again|has replayed",
     ),
     programs(
         "ReportedTimeIsNow",

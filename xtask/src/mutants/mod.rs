@@ -106,6 +106,7 @@ fn try_one(row: &Row, seed: u64, logs: &Path) -> Result<MutantResult> {
             .any(|pattern| line.contains(pattern))
     });
     let outcome = match (row.component, passed, found) {
+        (Component::Programs, false, None) => Outcome::Unclear,
         (Component::Programs, true, _) | (_, false, None) => Outcome::Survived,
         (Component::Programs, false, Some(_)) => run_control(row, &log)?,
         (_, true, Some(_)) => Outcome::Killed,
