@@ -45,13 +45,14 @@ async fn is_held_up_and_ends_within_its_budget(server: &Server) -> Result<()> {
 }
 
 /// A walsender waits until its standby has flushed everything, indefinitely if `wal_sender_timeout`
-/// is 0.
+/// and `tcp_user_timeout` are 0.
 #[test]
 fn x13_a_frozen_standby_does_not_hold_up_a_stop_beyond_its_budget() {
     on_every_major(|bin| async move {
         let no_timeout = |options: &mut clusterd::postgres::PostgresOptions| {
             let conninfo = &mut options.replication_tls.extra;
-            conninfo.insert("options".into(), "-c wal_sender_timeout=0".into());
+            let unlimited = "-c wal_sender_timeout=0 -c tcp_user_timeout=0";
+            conninfo.insert("options".into(), unlimited.into());
         };
         let a = Server::new(&bin, "a").await?;
         let b = Server::with(&bin, "b", no_timeout).await?;

@@ -82,6 +82,42 @@ fn standby_missing_removed_wal_is_recloned_automatically() -> Result<()> {
     cluster.finish()
 }
 
+/// A checkpoint that invalidates a slot terminates its WAL sender and waits for it to exit.
+#[test]
+fn terminated_walsender_of_an_unreachable_standby_releases_its_slot() -> Result<()> {
+    let cluster = ClusterBuilder::new("blocked-sender")
+        .mode("async")
+        .start()?;
+    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
+    let standby = (primary + 1) % 3;
+    let name = &cluster.members[standby].name;
+    let sender = format!("FROM pg_stat_replication WHERE application_name LIKE '{name}~%'");
+    let wait_for_none = |what, query: String| {
+        wait_until(what, WAIT_TIMEOUT, || match cluster.sql(primary, &query) {
+            Ok(rows) if rows.is_empty() => Ok(()),
+            other => Err(format!("{other:?}")),
+        })
+    };
+    cluster.isolate(standby)?;
+    let fill = "SELECT pg_logical_emit_message(true, 'filler', repeat('x', 8000000))";
+    cluster.sql(primary, fill)?;
+    wait_for_none(
+        "the send buffer is full",
+        format!(
+            "SELECT pid {sender} AND pid NOT IN \
+             (SELECT pid FROM pg_stat_activity WHERE wait_event = 'WalSenderMain')"
+        ),
+    )?;
+    cluster.sql(
+        primary,
+        &format!("SELECT pg_terminate_backend(pid) {sender}"),
+    )?;
+    wait_for_none("the WAL sender exits", format!("SELECT pid {sender}"))?;
+    cluster.members[standby].heal()?;
+    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.finish()
+}
+
 #[test]
 fn standby_fetches_removed_wal_from_the_archive() -> Result<()> {
     let cluster = ClusterBuilder::new("archived-wal").repository().start()?;

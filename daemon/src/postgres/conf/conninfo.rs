@@ -19,7 +19,10 @@ pub const PASSFILE: &str = "passfile";
 pub const TRUSTED_FILE: &str = "builtin-ca.crt";
 
 /// Makes the upstream drop a dead standby within seconds. Other consumers keep the server's value.
-const STREAMING_OPTIONS: &str = "-c wal_sender_timeout=5s";
+///
+/// A terminated WAL sender ignores `wal_sender_timeout` while it sends its error message. With a
+/// full send buffer it would hold its slot, and block checkpoints, until TCP gives up.
+const STREAMING_OPTIONS: &str = "-c tcp_user_timeout=5s -c wal_sender_timeout=5s";
 
 /// Makes the server drop an idle probe whose link is lost, which would keep a WAL sender for hours.
 const PROBE_OPTIONS: &str = "-c tcp_keepalives_idle=5 -c tcp_keepalives_interval=1 -c tcp_keepalives_count=5 \
