@@ -248,6 +248,14 @@ impl ClusterState {
         is_undone && self.live_rules.iter().any(|rule| rule.epoch <= after)
     }
 
+    /// The latest epoch before a restore that was undone. `None` once another epoch is granted.
+    pub fn epoch_before_undone_restore(&self) -> Option<Epoch> {
+        match self.trunk.as_ref()?.root {
+            LineageRoot::Undone { epoch, .. } if self.is_new_generation() => Some(epoch),
+            _ => None,
+        }
+    }
+
     /// Whether a new generation has started and no epoch has been granted in it yet.
     pub fn is_new_generation(&self) -> bool {
         let trunk = self.trunk.as_ref();

@@ -261,9 +261,21 @@ pub fn known_lag(view: &ClusterView, seal: &SealReport, best: Position) -> u64 {
     behind_best.max(behind_reported)
 }
 
-/// The timeline and flush LSN that the former primary last reported.
+/// The timeline and flush LSN that the former primary last reported. Undoing a restore discards the
+/// WAL written since, so the former primary is then the last one before the restore.
 fn last_reported_flush(view: &ClusterView) -> Option<(TimelineId, Lsn)> {
     let epoch_state = view.state.own_epoch_state()?;
+    if let Some(epoch) = view.state.epoch_before_undone_restore() {
+        let mut entries = view.state.ledger.entries.iter().rev();
+        let entry = entries.find(|entry| entry.epoch <= epoch)?;
+        let end_of_wal = (
+            entry.timeline,
+            rollback::flush_mark(view, entry.incarnation)?,
+        );
+        let directory = (&entry.member, entry.incarnation);
+        let is_current = view.state.is_current_generation(directory, end_of_wal);
+        return is_current.then_some(end_of_wal);
+    }
     let seen = view.reports.get(&epoch_state.holder);
     let flushed = match seen.map(|seen| &seen.report.postgres) {
         Some(PostgresStatus::Primary(primary)) if primary.timeline == epoch_state.timeline => {
