@@ -41,14 +41,19 @@ const CHECKS: &[&[&str]] = &[
 
 /// Runs the selected tests and prints `N passed, N failed`.
 pub fn test(options: &Options) -> ExitCode {
-    if let Err(error) = setup::install_for_tests() {
+    if let Err(error) = root::require() {
         return report(Err(error), Vec::new());
     }
-    let mut errors = if options.only.is_empty() {
-        run_checks()
-    } else {
-        Vec::new()
-    };
+    // Installation mostly waits for the network and the disk, and the checks need none of it.
+    let (installed, mut errors) = std::thread::scope(|scope| {
+        let checks = options.only.is_empty().then(|| scope.spawn(run_checks));
+        let installed = setup::install_for_tests();
+        let errors = checks.map(|checks| checks.join().expect("the checks do not panic"));
+        (installed, errors.unwrap_or_default())
+    });
+    if let Err(error) = installed {
+        return report(Err(error), errors);
+    }
     if options.only.is_empty() {
         errors.extend(dist::check_scripts().err());
         errors.extend(check_ansible().err());
