@@ -17,6 +17,9 @@ use crate::method::{Event, Size, System, TIMEOUT};
 use crate::session::Session;
 use crate::{clients, floor};
 
+/// `probe_limit` while the large database is loaded.
+const LOAD_PROBE_LIMIT: &str = "60s";
+
 /// The only parameter that the harness sets for Matriarch.
 const HARNESS_PARAMETER: &str = "dynamic_shared_memory_type = \"mmap\"\n";
 
@@ -58,8 +61,39 @@ impl Deployment {
             cluster,
             template: template.clone(),
         };
-        clients::create_tables(&deployment.cluster, deployment.wait_ready()?, size)?;
+        deployment.load()?;
         Ok(deployment)
+    }
+
+    /// Creates the tables. Three servers loading them at once can stall the shared disk for longer
+    /// than the default `probe_limit`, which is therefore raised until the data is on disk.
+    fn load(&self) -> Result<()> {
+        let primary = self.wait_ready()?;
+        let create = || {
+            clients::create_tables(&self.cluster, primary, self.size)?;
+            self.flush(primary)
+        };
+        if self.system != System::Matriarch || self.size != Size::Large {
+            return create();
+        }
+        let set_probe_limit = |limit: &str| {
+            let assignment = format!("probe_limit={limit}");
+            self.cluster.ctl(&["settings", "set", &assignment, "--yes"])
+        };
+        let config = self.cluster.get(primary, "/config")?.json();
+        let default = config["probe_limit"].as_str();
+        let default = default.with_context(|| format!("no probe_limit in {config}"))?;
+        set_probe_limit(LOAD_PROBE_LIMIT)?;
+        create()?;
+        set_probe_limit(default).map(drop)
+    }
+
+    /// Runs a checkpoint on every member, and writes the kernel's dirty pages.
+    fn flush(&self, primary: usize) -> Result<()> {
+        checkpoint_all(&self.cluster, primary)?;
+        let mut sync = Command::new("sync");
+        sync.arg("--file-system").arg(&self.cluster.folder);
+        Host::run(sync).map(drop)
     }
 
     /// Waits for the system's steady state, and returns the primary.
@@ -79,13 +113,10 @@ impl Deployment {
         if self.system == System::Floor {
             floor::release_wal(cluster)?;
         }
-        checkpoint_all(cluster, primary)?;
+        self.flush(primary)?;
         if self.system == System::Floor {
             floor::retain_wal(cluster)?;
         }
-        let mut sync = Command::new("sync");
-        sync.arg("--file-system").arg(&cluster.folder);
-        Host::run(sync)?;
         self.wait_ready()
     }
 
