@@ -1354,6 +1354,24 @@ async fn member_without_data_reports_it() {
     assert_eq!(body.get("xlog"), None);
 }
 
+#[tokio::test]
+async fn member_being_rewound_is_stopped_and_has_not_failed() {
+    let unusable = PostgresStatus::Unusable {
+        why: "a rewind has not finished".to_owned(),
+        clone_would_cure: true,
+    };
+    let mut rewinding = board("b", unusable);
+    rewinding.own.busy = Some(cluster_core::model::cluster::member::LongOperation {
+        with: "rewind".to_owned(),
+        for_ms: 1000,
+        bytes: None,
+    });
+    let world = World::new(rewinding);
+    let running = serve(&world, None, None).await;
+    let body = get(running.http, "/patroni").await.json();
+    assert_eq!(body["state"], "stopped");
+}
+
 /// `/readiness` measures lag by replayed WAL, or by received WAL with `mode=write`.
 #[tokio::test]
 async fn readiness_uses_replayed_or_received_lag() {

@@ -251,6 +251,8 @@ pub fn postgres_state(report: &MemberReport) -> &'static str {
         (PostgresStatus::Standby(_) | PostgresStatus::Primary(_), _) => "running",
         (_, Some("initdb")) => "initializing new cluster",
         (_, Some("clone" | "basebackup")) => "creating replica",
+        // The data directory is unusable until the rewind has finished.
+        (PostgresStatus::Unusable { .. }, Some("rewind")) => "stopped",
         (PostgresStatus::Unknown { .. } | PostgresStatus::Unresponsive { .. }, _) => "unknown",
         (PostgresStatus::Unusable { .. }, _) => "start failed",
         (PostgresStatus::Stopped(stopped), _) if !stopped.clean => "crashed",
