@@ -7,9 +7,9 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use cluster_tests::Cluster;
 use cluster_tests::measure::commits::{self, WINDOW};
 use cluster_tests::measure::timeline::Timeline;
+use cluster_tests::{Cluster, wait_until};
 
 use crate::clients::{self, Clients, Commit, now};
 use crate::deployment::Deployment;
@@ -183,7 +183,11 @@ fn rejoin(
     let new = primary(clients)?;
     deployment.repair(event, old, new)?;
     let cluster = &deployment.cluster;
-    Session::open(cluster, new)?.wait_for_row(cluster, BOTH_STREAM, POLL_INTERVAL)?;
+    // A session that was starting during the promotion can commit before new ones are admitted.
+    let session = wait_until("a session on the new primary", TIMEOUT, || {
+        Session::open(cluster, new).map_err(|error| format!("{error:#}"))
+    })?;
+    session.wait_for_row(cluster, BOTH_STREAM, POLL_INTERVAL)?;
     Ok(now())
 }
 
