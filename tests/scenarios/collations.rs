@@ -2,12 +2,11 @@
 //! library makes PostgreSQL see another ICU version.
 
 use std::fs;
-use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
-use cluster_tests::{ClusterBuilder, WAIT_TIMEOUT, wait_until};
+use cluster_tests::{ClusterBuilder, WAIT_TIMEOUT, native, wait_until};
 
 /// The ICU function that returns a collation's version. The symbol name ends with the library
 /// version.
@@ -16,10 +15,6 @@ const VERSION_SYMBOL: &[u8] = b"ucol_getVersion_";
 /// Creates a copy of `bin` whose server sees another ICU version.
 fn other_icu(bin: &Path, folder: &Path) -> Result<PathBuf> {
     fs::create_dir_all(folder)?;
-    for program in fs::read_dir(bin)? {
-        let program = program?;
-        std::os::unix::fs::symlink(program.path(), folder.join(program.file_name()))?;
-    }
     let server = bin.join("postgres").canonicalize()?;
     let bytes = fs::read(&server)?;
     let at = bytes
@@ -37,12 +32,7 @@ fn other_icu(bin: &Path, folder: &Path) -> Result<PathBuf> {
         .args([&library, &source])
         .status()?;
     ensure!(compiled.success(), "no compiler");
-    let wrapper = folder.join("postgres");
-    fs::remove_file(&wrapper)?;
-    let (library, server) = (library.display(), server.display());
-    let script = format!("#!/bin/sh\nLD_PRELOAD={library} exec {server} \"$@\"\n");
-    fs::write(&wrapper, script)?;
-    fs::set_permissions(&wrapper, fs::Permissions::from_mode(0o755))?;
+    native::wrap_server(bin, folder, &[format!("LD_PRELOAD={}", library.display())])?;
     Ok(folder.to_owned())
 }
 

@@ -4,6 +4,7 @@ mod addresses;
 mod configuration;
 mod logging;
 mod mounts;
+mod slow_disk;
 mod takeover;
 
 use std::path::Path;

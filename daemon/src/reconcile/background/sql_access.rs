@@ -8,7 +8,7 @@ use cluster_core::model::cluster::check::CheckResult;
 use crate::fencing::lease::now;
 use crate::sys::timers::interval;
 
-use super::{BackgroundTasks, PROBE_INTERVAL, PROBE_TIMEOUT, ProbeHistory};
+use super::{BackgroundTasks, PROBE_INTERVAL, ProbeHistory};
 
 const SQL_ACCESS: &str = "sql-access";
 const ON_PRIMARY: &str =
@@ -64,7 +64,8 @@ impl BackgroundTasks {
             self.reset_commit_probe();
             return refusal;
         }
-        match self.postgres.probe_commit(PROBE_TIMEOUT).await {
+        let began = now();
+        match self.postgres.probe_commit(self.probe_timeout()).await {
             Err(error) if error.is_refusal() => {
                 self.reset_commit_probe();
                 Some(error.server_message())
@@ -72,7 +73,7 @@ impl BackgroundTasks {
             outcome => {
                 let commit = &mut self.findings.lock().commit;
                 // The limit counts from the first attempt, not from an earlier epoch.
-                commit.last_ok.get_or_insert((now(), Duration::ZERO));
+                commit.last_ok.get_or_insert((began, Duration::ZERO));
                 commit.record("local commit", outcome);
                 None
             }

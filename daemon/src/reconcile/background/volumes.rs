@@ -4,7 +4,7 @@ use tokio::time::timeout;
 
 use crate::sys::timers::interval;
 
-use super::{BackgroundTasks, PROBE_INTERVAL, PROBE_TIMEOUT, disk_space};
+use super::{BackgroundTasks, PROBE_INTERVAL, PROBE_STUCK_AFTER, disk_space};
 
 /// A volume with fewer free bytes counts as full: two WAL segments of a new cluster.
 const FULL_VOLUME_BYTES: u64 = 8 << 20;
@@ -14,7 +14,7 @@ impl BackgroundTasks {
         let mut tick = interval(PROBE_INTERVAL);
         loop {
             tick.tick().await;
-            let outcome = self.postgres.probe_volumes(PROBE_TIMEOUT).await;
+            let outcome = self.postgres.probe_volumes(self.probe_timeout()).await;
             let free = self.free_bytes().await;
             let mut found = self.findings.lock();
             found.free_bytes = free;
@@ -45,7 +45,7 @@ impl BackgroundTasks {
     async fn free_bytes(&self) -> Option<u64> {
         let data_dir = self.postgres.options().data_dir.clone();
         let task = tokio::task::spawn_blocking(move || free_bytes(&data_dir));
-        timeout(PROBE_TIMEOUT, task).await.ok()?.ok()?
+        timeout(PROBE_STUCK_AFTER, task).await.ok()?.ok()?
     }
 }
 
