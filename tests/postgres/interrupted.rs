@@ -22,27 +22,57 @@ use crate::place::LIMIT;
 /// A `HeldTool` waits while this file exists.
 const HOLD: &str = "hold";
 
-/// Kills `pid` at the first system call before or after which `is_time` says so.
-pub fn kill_when(pid: i32, mut is_time: impl FnMut() -> bool) -> Result<()> {
-    let stopped = stop_when(pid, |_| Ok(is_time()))?;
-    // The process is killed while stopped, so it executes nothing more.
-    nix::sys::signal::kill(stopped, Signal::SIGKILL).context("kill the process")
+/// A thread that traces a process. Its result must be awaited.
+type Tracer = JoinHandle<Result<()>>;
+
+/// Kills `pid` at the first system call at which `is_time` returns true. Returns once attached.
+pub async fn kill_when(pid: i32, mut is_time: impl FnMut() -> bool + Send + 'static) -> Tracer {
+    trace(pid, move |_| Ok(is_time()), kill).await
 }
 
 /// Stops `pid` just before it sends SIGHUP to `to`, reports that on `held`, and resumes it on `go`.
+/// Returns once attached.
 #[cfg(target_arch = "x86_64")]
-pub fn hold_before_signal(pid: i32, to: i32, held: &Sender<()>, go: &Receiver<()>) -> Result<()> {
+pub async fn hold_before_signal(pid: i32, to: i32, held: Sender<()>, go: Receiver<()>) -> Tracer {
     const KILL: u64 = 62;
-    let stopped = stop_when(pid, |pid| {
+    let is_time = move |pid| {
         let registers = ptrace::getregs(pid).context("read the registers")?;
         let is_to = i32::try_from(registers.rdi).is_ok_and(|target| target == to);
         Ok(registers.orig_rax == KILL && is_to && registers.rsi == Signal::SIGHUP as u64)
-    })?;
-    held.send(())
-        .context("report that the process is stopped")?;
-    go.recv_timeout(LIMIT)
-        .context("wait for the signal to resume")?;
-    ptrace::detach(stopped, None).context("detach from the process")
+    };
+    let hold = move |stopped| {
+        held.send(())
+            .context("report that the process is stopped")?;
+        go.recv_timeout(LIMIT)
+            .context("wait for the signal to resume")?;
+        ptrace::detach(stopped, None).context("detach from the process")
+    };
+    trace(pid, is_time, hold).await
+}
+
+/// Stops `pid` when `is_time` returns true, and then calls `action`. Returns only after attaching,
+/// so that what the caller does next cannot overtake the tracer.
+async fn trace(
+    pid: i32,
+    mut is_time: impl FnMut(Pid) -> Result<bool> + Send + 'static,
+    action: impl FnOnce(Pid) -> Result<()> + Send + 'static,
+) -> Tracer {
+    let (attaching, attached) = tokio::sync::oneshot::channel::<()>();
+    let tracer = tokio::task::spawn_blocking(move || {
+        let mut attaching = Some(attaching);
+        action(stop_when(pid, |pid| {
+            attaching.take();
+            is_time(pid)
+        })?)
+    });
+    // The channel closes at the first stop, or on an error, which the tracer's result reports.
+    let _ = attached.await;
+    tracer
+}
+
+/// Kills a stopped process, which therefore executes nothing more.
+fn kill(stopped: Pid) -> Result<()> {
+    nix::sys::signal::kill(stopped, Signal::SIGKILL).context("kill the process")
 }
 
 /// Steps a process through its system calls until `is_time` returns true, and leaves it stopped.
@@ -112,15 +142,15 @@ impl HeldTool {
     pub fn kill_next_run(
         &self,
         mut is_time: impl FnMut() -> bool + Send + 'static,
-    ) -> Result<JoinHandle<Result<()>>> {
+    ) -> Result<Tracer> {
         let (bin, hold) = (self.bin().to_owned(), self.bin().join(HOLD));
         fs::write(&hold, "")?;
         Ok(tokio::task::spawn_blocking(move || {
-            kill_when(wait_for_wrapper(&bin)?, || {
+            kill(stop_when(wait_for_wrapper(&bin)?, |_| {
                 // The first call comes after attaching.
                 let _ = fs::remove_file(&hold);
-                is_time()
-            })
+                Ok(is_time())
+            })?)
         }))
     }
 }

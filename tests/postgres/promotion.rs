@@ -137,7 +137,7 @@ fn x17_a_promotion_killed_after_it_removed_the_signal_leaves_a_standby() {
         let startup = i32::try_from(b.number(query).await?)?;
         b.arm(2).await?;
         let signal = b.data_dir().join("standby.signal");
-        let killer = tokio::task::spawn_blocking(move || kill_when(startup, || !signal.exists()));
+        let killer = kill_when(startup, move || !signal.exists()).await;
         let limit = Duration::from_secs(30);
         let promoted = b.promote_armed(2, 3, limit).await;
         killer.await??;

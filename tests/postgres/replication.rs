@@ -114,9 +114,7 @@ fn detach_does_not_wait_for_postmaster_to_signal_startup() {
         let postmaster: i32 = file.lines().next().unwrap_or_default().parse()?;
         let (held, is_held) = std::sync::mpsc::channel();
         let (go, may_go) = std::sync::mpsc::channel();
-        let holder = tokio::task::spawn_blocking(move || {
-            hold_before_signal(postmaster, startup, &held, &may_go)
-        });
+        let holder = hold_before_signal(postmaster, startup, held, may_go).await;
         let postgres = b.postgres.clone();
         let detaching = tokio::spawn(async move { postgres.detach(LIMIT).await });
         tokio::task::spawn_blocking(move || is_held.recv_timeout(LIMIT)).await??;
