@@ -304,6 +304,9 @@ fn stopping_the_daemon_unit_or_host_triggers_a_switchover() -> Result<()> {
     ensure!(outage < LONGEST_OUTAGE, "{outage:?}");
     let missing = cluster.missing(primary, &history)?;
     ensure!(missing.is_empty(), "a hand-over lost rows: {missing:?}");
+    // The unit's hardening must allow the guard to refuse connections during a rejoin.
+    let journal = systemd(&cluster, BOOTED).journal()?;
+    ensure!(!journal.contains("could not refuse TCP"), "{journal}");
     cluster.finish()
 }
 

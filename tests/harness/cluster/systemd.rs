@@ -223,8 +223,9 @@ pub(crate) fn boot_command(host: &Host, root: &Path, machine: &str) -> Command {
     command.args(["--quiet", "--boot", "--register=no", "--keep-unit"]);
     command.args(["--settings=no", "--console=passive", "--link-journal=no"]);
     command.args(["--resolv-conf=off", "--timezone=off"]);
-    // Unlike a real host, a container does not allow locked memory by default.
+    // Unlike a real host, a container allows neither locked memory nor `pidfd_getfd` by default.
     command.arg("--capability=CAP_IPC_LOCK");
+    command.arg("--system-call-filter=pidfd_getfd");
     command.arg(format!("--directory={}", root.display()));
     command.arg(format!("--machine={machine}"));
     command
