@@ -10,7 +10,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tokio::time::Instant;
 
-use crate::place::{Server, on_every_major};
+use crate::place::{LIMIT, Server, on_every_major};
 
 /// An unblocked fast stop finishes within this time.
 const FAST_STOP_TIMEOUT: Duration = Duration::from_secs(3);
@@ -116,6 +116,26 @@ fn x14_an_archive_command_that_hangs_does_not_hold_up_a_stop_beyond_its_budget()
         }
         is_held_up_and_ends_within_its_budget(&a).await?;
         ensure!(hanging() == 0, "archive_command is still running");
+        Ok(())
+    });
+}
+
+/// A member that leaves right after a switchover may already be preparing its start as a standby.
+#[test]
+fn a_permanent_stop_prevents_a_start_that_is_under_way() {
+    on_every_major(|bin| async move {
+        let a = Server::new(&bin, "a").await?;
+        a.bootstrap().await?;
+        a.stop().await?;
+        let inputs = a.inputs();
+        let (started, stopped) = tokio::join!(
+            a.postgres.start_standby(&inputs),
+            a.postgres.stop_permanently(LIMIT)
+        );
+        stopped?;
+        ensure!(matches!(started, Err(Error::StaysStopped)), "{started:?}");
+        let status = a.postgres.observe().await;
+        ensure!(matches!(status, PostgresStatus::Stopped(_)), "{status:?}");
         Ok(())
     });
 }

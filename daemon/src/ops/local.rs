@@ -156,7 +156,7 @@ impl LocalControl for LocalOperations {
         // Otherwise commits would wait until the leader notices that this standby is gone.
         let _ = tokio::time::timeout(LEAVE_QUORUM_TIMEOUT, left_quorum).await;
         self.callbacks.before_stop().await;
-        let stopping = async move { postgres.stop_budgeted(STOP_BUDGET).await };
+        let stopping = async move { postgres.stop_permanently(STOP_BUDGET).await };
         let stopped = self.io_runtime.spawn(stopping).await;
         match stopped.map_err(|error| OpError::Refused(error.to_string()))? {
             Ok(_) => Ok(format!(

@@ -99,6 +99,9 @@ pub enum Error {
     /// The operation requires a stopped server.
     #[error("the server is running")]
     IsRunning,
+    /// A start was attempted after [`super::Postgres::stop_permanently`].
+    #[error("the server stays stopped until clusterd starts again")]
+    StaysStopped,
     /// The operation requires a running server.
     #[error("the server is not running: {why}")]
     NotRunning {

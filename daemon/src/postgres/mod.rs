@@ -109,6 +109,8 @@ struct Inner {
     roles: tokio::sync::Mutex<()>,
     /// Serializes the reconciliation of slots.
     slots: tokio::sync::Mutex<()>,
+    /// Whether the server must stay stopped. Held while the postmaster is spawned.
+    stays_stopped: tokio::sync::Mutex<bool>,
     /// The postmaster that was asked to stop.
     stopping: Mutex<Option<i32>>,
     /// `pg_hba.conf` admits clients, but the server may not have reloaded it yet.
@@ -157,6 +159,7 @@ impl Postgres {
             swaps: std::sync::atomic::AtomicU64::default(),
             roles: tokio::sync::Mutex::default(),
             slots: tokio::sync::Mutex::default(),
+            stays_stopped: tokio::sync::Mutex::default(),
             stopping: Mutex::default(),
             is_opening: std::sync::atomic::AtomicBool::default(),
             is_rewound: std::sync::atomic::AtomicBool::default(),

@@ -95,6 +95,10 @@ impl Postgres {
             output,
         };
         self.drop_session().await;
+        let stays_stopped = self.inner.stays_stopped.lock().await;
+        if *stays_stopped {
+            return Err(Error::StaysStopped);
+        }
         *lock(&self.inner.stopping) = None;
         let data_dir = self.options().data_dir.clone();
         let pid = self
@@ -195,6 +199,13 @@ impl Postgres {
             self.kill("shutdown timed out").await?;
         }
         Ok(StopMode::Immediate)
+    }
+
+    /// Stops the server like [`Postgres::stop_budgeted`], and refuses every later start, including
+    /// one that is already being prepared.
+    pub async fn stop_permanently(&self, budget: Duration) -> Result<StopMode, Error> {
+        *self.inner.stays_stopped.lock().await = true;
+        self.stop_budgeted(budget).await
     }
 
     /// Kills every process of this server, and returns once that is verified.
