@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
 use clusterd::postgres::WantedSlot;
 
 use crate::place::{Server, on_every_major};
@@ -107,6 +109,48 @@ fn member_slot_invalidated_by_the_wal_limit_is_recreated() {
         // `max_slot_wal_keep_size` has invalidated the slot, so it is recreated.
         server.postgres.apply_slots(&slots).await?;
         assert_eq!(server.text(status).await?, "reserved");
+        Ok(())
+    });
+}
+
+/// PostgreSQL does not start if one slot has an invalid state file.
+#[test]
+fn only_complete_slot_copies_are_installed() {
+    on_every_major(|bin| async move {
+        let logical = |options: &mut clusterd::postgres::PostgresOptions| {
+            options
+                .parameters
+                .insert("wal_level".into(), "logical".into());
+        };
+        let server = Server::with(&bin, "a", logical).await?;
+        server.bootstrap().await?;
+        server
+            .run("SELECT pg_create_logical_replication_slot('cdc', 'pgoutput')")
+            .await?;
+        let slots = server.data_dir().join("pg_replslot");
+        let state = std::fs::read(slots.join("cdc/state"))?;
+        server.run("SELECT pg_drop_replication_slot('cdc')").await?;
+        server.stop().await?;
+
+        let mut flipped = state.clone();
+        flipped[state.len() / 2] ^= 1;
+        let copies = [
+            ("cdc", &state[..]),
+            ("empty", &[]),
+            ("truncated", &state[..state.len() / 2]),
+            ("flipped", &flipped),
+            // The temporary files that a crash leaves while a copy or its marker is written.
+            ("cdc.new", &state),
+            ("lost.new", &[]),
+            ("cdc.unfinished.new", &[]),
+        ];
+        let copies = copies.map(|(name, bytes)| (name.to_owned(), BASE64_STANDARD.encode(bytes)));
+        server.postgres.stage_logical_slots(&copies.into(), &[])?;
+        server.start().await?;
+
+        let names = "SELECT string_agg(slot_name, ',') FROM pg_replication_slots";
+        assert_eq!(server.text(names).await?, "cdc");
+        assert_eq!(std::fs::read_dir(slots)?.count(), 1);
         Ok(())
     });
 }

@@ -11,6 +11,7 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use cluster_core::model::cluster::member::PendingRestart;
+use cluster_core::model::replication::slots::name_problem;
 use tokio::time::{Instant, sleep};
 
 use super::super::{Error, Postgres, durable_file, sql};
@@ -19,6 +20,8 @@ use super::super::{Error, Postgres, durable_file, sql};
 const STAGING_DIR: &str = "logical-slots";
 /// The suffix of an empty marker file: the slot exists here, but its consumer would miss changes.
 const UNFINISHED: &str = ".unfinished";
+/// The first field of a slot's state file.
+const SLOT_MAGIC: u32 = 0x0105_1CA1;
 /// How long to wait for a terminated session to release a slot. Short, because it delays a
 /// promotion.
 const RELEASE_TIMEOUT: Duration = Duration::from_millis(500);
@@ -80,12 +83,18 @@ impl Postgres {
         names.collect()
     }
 
+    /// The sorted names of the slots to install. Markers, and temporary files left by a crash, do not
+    /// have a valid slot name.
+    fn staged_slots(&self) -> Vec<String> {
+        let mut names = self.staged_slot_files();
+        names.retain(|name| name_problem(name).is_none());
+        names.sort();
+        names
+    }
+
     /// The staged slots, as changes that wait for a restart.
     pub(in crate::postgres) fn slots_pending_restart(&self) -> Vec<PendingRestart> {
-        let mut waiting = self.staged_slot_files();
-        waiting.retain(|name| !name.ends_with(UNFINISHED));
-        waiting.sort();
-        let waiting = waiting.into_iter().map(|name| PendingRestart {
+        let waiting = self.staged_slots().into_iter().map(|name| PendingRestart {
             name: format!("slots.{name}"),
             from: "missing".to_owned(),
             to: "copied from the primary".to_owned(),
@@ -97,9 +106,9 @@ impl Postgres {
     /// Installs the staged slots in `pg_replslot` before a start. Existing slots are kept.
     pub(in crate::postgres) fn install_logical_slots(&self) -> Result<(), Error> {
         let parameters = self.user_parameters(&self.inputs());
-        for name in self.staged_slot_files() {
+        for name in self.staged_slots() {
             let directory = self.slot_directory(&name);
-            if name.ends_with(UNFINISHED) || directory.exists() {
+            if directory.exists() {
                 continue;
             }
             // With a lower `wal_level`, the slot would prevent the server from starting.
@@ -107,8 +116,10 @@ impl Postgres {
                 return Ok(());
             }
             let staged_file = self.state_path(STAGING_DIR).join(&name);
-            let text = durable_file::read(&staged_file)?.unwrap_or_default();
-            let Ok(state) = BASE64_STANDARD.decode(text) else {
+            let text = durable_file::read_lossy(&staged_file)?.unwrap_or_default();
+            let Some(state) = decode_state(&text) else {
+                tracing::warn!(slot = name, "discarding a damaged copy of a logical slot");
+                durable_file::remove(&staged_file)?;
                 continue;
             };
             let marker = self
@@ -172,4 +183,13 @@ impl Postgres {
             }
         }
     }
+}
+
+/// Decodes a slot's state file and verifies its header (`ReplicationSlotOnDisk`): the magic number,
+/// then the CRC-32C of the rest. PostgreSQL does not start if either is wrong.
+fn decode_state(text: &str) -> Option<Vec<u8>> {
+    let state = BASE64_STANDARD.decode(text).ok()?;
+    let after_magic = state.strip_prefix(&SLOT_MAGIC.to_ne_bytes())?;
+    let (checksum, rest) = after_magic.split_first_chunk()?;
+    (!rest.is_empty() && u32::from_ne_bytes(*checksum) == crc32c::crc32c(rest)).then_some(state)
 }
