@@ -137,18 +137,24 @@ impl World {
         if is_open || waits != "no-candidate" && !(is_undone && waits == "missing-members") {
             return;
         }
-        let best = self.nodes[leader]
-            .leader_state
-            .reports
-            .values()
-            .filter_map(|seen| {
-                let seal = seen.report.seal.as_ref()?;
-                Some((
-                    state.ledger.position(seal.timeline, seal.end)?,
-                    seal.member.clone(),
-                ))
-            });
-        let Some((_, to)) = best.max() else { return };
+        let reports = self.nodes[leader].leader_state.reports.values();
+        let best = reports.filter_map(|seen| {
+            let seal = seen.report.seal.as_ref()?;
+            let position = state.ledger.position(seal.timeline, seal.end)?;
+            let directory = (&seal.member, seal.incarnation);
+            let is_current = state.is_current_generation(directory, (seal.timeline, seal.end));
+            Some((is_current, position, seal.member.clone()))
+        });
+        let Some((_, _, to)) = best.max() else { return };
+        // Only a member tagged `nofailover` may have the pre-restore data.
+        if is_undone
+            && state.tags_of(&to).nofailover
+            && let Some(node) = self.index_of(&to)
+            && self.nodes[node].tags.nofailover
+        {
+            self.nodes[node].tags.nofailover = false;
+            return;
+        }
         self.coverage.count("world", "operator accepted a loss");
         let id = self.new_request();
         let kind = RequestKind::Failover { to };

@@ -540,7 +540,8 @@ impl World {
             return Some(self.random.between(MS, 10 * MS));
         }
         host.postgres.tool_runs = false;
-        if !host.postgres.runs() {
+        // A server that was started by hand after the kill is a new process; `KillForeign` ends it.
+        if !host.postgres.runs() || step > 1 && host.postgres.is_foreign {
             return None;
         }
         if step == 1 {
