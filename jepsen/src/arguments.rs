@@ -15,6 +15,13 @@ use crate::workload::{WorkloadKind, WorkloadOptions};
 
 /// Size of each host's disk, in megabytes.
 const DISK_SIZE_MB: u32 = 1500;
+/// The time for electing a leader, sealing, promoting and reconnecting.
+const GRACE_SECONDS: u64 = 5;
+
+/// A default value for the menus that run under bulk work.
+fn for_bulk_menus(value: &'static str) -> [(&'static str, &'static str, &'static str); 4] {
+    ["impairments", "sequences", "host-losses", "extended"].map(|menu| ("menu", menu, value))
+}
 
 /// Inject random faults into a cluster under load and check the results.
 #[derive(Debug, Parser)]
@@ -62,15 +69,18 @@ pub struct Arguments {
     pub witnesses: u8,
     /// Select the workload. The `set` writers always run, and there are more of them when they run
     /// alone.
-    #[arg(long, value_enum, default_value = "set")]
+    #[arg(long, value_enum, default_value = "set", default_value_ifs = for_bulk_menus("bulk"))]
     pub workload: WorkloadKind,
     /// Limit how long a standby may lack an acknowledged write while no fault is active.
     #[arg(long, default_value_t = 5000)]
     pub stale_bound_ms: u64,
     /// Pause this long between a writer's rows, and at least this long between other operations, to
     /// reduce CPU load.
-    #[arg(long, default_value_t = 5)]
+    #[arg(long, default_value_t = 5, default_value_ifs = for_bulk_menus("25"))]
     pub pause_ms: u64,
+    /// Allow an outage this many seconds in addition to the lease and the candidate's replay.
+    #[arg(long, default_value_t = GRACE_SECONDS)]
+    pub grace_seconds: u64,
     /// Connect some clients through HAProxy.
     #[arg(long)]
     pub router: bool,
@@ -104,6 +114,36 @@ pub enum Campaign {
 }
 
 impl Arguments {
+    /// Rejects faults that the cluster's hosts do not support.
+    pub fn validate(&self) -> anyhow::Result<()> {
+        let needs_volumes = self
+            .menu()
+            .iter()
+            .any(|fault| fault.class().needs_volumes());
+        anyhow::ensure!(
+            !needs_volumes || self.has_volumes(),
+            "these faults need separate volumes, which rule out --production, --control and old-data"
+        );
+        Ok(())
+    }
+
+    /// Whether the hosts have separate volumes. `old-data` copies only the data directory.
+    fn has_volumes(&self) -> bool {
+        let menu = self.menu();
+        let is_wanted = self.workload == WorkloadKind::Bulk
+            || menu.iter().any(|fault| fault.class().needs_volumes());
+        is_wanted && !self.production && self.instead.is_none() && !menu.contains(&Fault::OldData)
+    }
+
+    /// The documented lease duration of the preset.
+    pub fn lease(&self) -> Duration {
+        Duration::from_millis(match self.preset.as_str() {
+            "fast" => 1250,
+            "wan" => 12_000,
+            _ => 3000,
+        })
+    }
+
     /// The maximum staleness allowed on a standby.
     pub fn stale_bound(&self) -> Duration {
         Duration::from_millis(self.stale_bound_ms)
@@ -150,8 +190,12 @@ impl Arguments {
          --members {members} --witnesses {witnesses}",
             mode.as_str()
         );
-        if *pause_ms != 5 {
-            text.push_str(&format!(" --pause-ms {pause_ms}"));
+        text.push_str(&format!(
+            " --pause-ms {pause_ms} --workload {}",
+            cli_name(&self.workload)
+        ));
+        if self.grace_seconds != GRACE_SECONDS {
+            text.push_str(&format!(" --grace-seconds {}", self.grace_seconds));
         }
         if self.production {
             text.push_str(" --production");
@@ -161,9 +205,6 @@ impl Arguments {
         }
         if self.router {
             text.push_str(" --router");
-        }
-        if self.workload != WorkloadKind::Set {
-            text.push_str(&format!(" --workload {}", cli_name(&self.workload)));
         }
         if let Some(instead) = &self.instead {
             text.push_str(&format!(" --control {}", cli_name(instead)));
@@ -198,6 +239,16 @@ impl Arguments {
                 Class::Clock => spec.fake_clocks(),
                 _ => spec,
             };
+        }
+        if self
+            .menu()
+            .iter()
+            .any(|fault| matches!(fault, Fault::DuringBackup | Fault::DuringRebuild))
+        {
+            spec = spec.repository();
+        }
+        if self.has_volumes() {
+            spec = spec.volumes();
         }
         if self.production {
             spec = spec.production(Profile::from_seed(self.seed));
@@ -238,6 +289,10 @@ impl Arguments {
         }
         match self.workload {
             WorkloadKind::Set if !self.production => minimums,
+            WorkloadKind::Bulk => Minimums {
+                operations: minimums.faults,
+                ..minimums.with_other_workloads()
+            },
             _ => minimums.with_other_workloads(),
         }
     }

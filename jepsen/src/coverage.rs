@@ -64,8 +64,8 @@ impl Minimums {
 }
 
 impl Requested {
-    /// Lists the requested faults or classes that did not occur. If the run had fewer faults than
-    /// the menu has classes, it is enough that each fault was of a different class.
+    /// Lists the requested faults or classes that did not occur. If the run had fewer rounds than
+    /// the menu has classes, it is enough that each round was of a different class.
     pub fn missing(&self, injections: &[Injection]) -> Vec<String> {
         let hit = || {
             injections
@@ -82,7 +82,11 @@ impl Requested {
             Requested::Menu(faults) => {
                 let classes: BTreeSet<_> = faults.iter().map(|fault| fault.class()).collect();
                 let seen: BTreeSet<_> = hit().map(|injection| injection.fault.class()).collect();
-                if seen.len() >= classes.len().min(injections.len()) {
+                let rounds = injections
+                    .iter()
+                    .filter(|injection| !injection.was_second)
+                    .count();
+                if seen.intersection(&classes).count() >= classes.len().min(rounds) {
                     return Vec::new();
                 }
                 let missing = classes.difference(&seen);
@@ -103,6 +107,7 @@ mod tests {
             at: Duration::ZERO,
             fault,
             member: "m1".to_owned(),
+            detail: None,
             was_primary: true,
             was_leader: false,
             was_held: false,

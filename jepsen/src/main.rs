@@ -13,6 +13,7 @@ mod client;
 mod coverage;
 mod history;
 mod nemesis;
+mod observer;
 mod page;
 mod report;
 mod resource_usage;
@@ -28,12 +29,10 @@ use clap::Parser;
 use cluster_tests::clients::writer::clock;
 use cluster_tests::production::Application;
 use cluster_tests::{Baseline, Cluster, wait_until};
-use rand::SeedableRng;
-use rand::rngs::StdRng;
 
 use crate::arguments::{Arguments, Campaign};
 use crate::checker::{Mode, Staleness};
-use crate::nemesis::{FaultQueue, Injection, Round};
+use crate::nemesis::{Injection, Nemesis};
 use crate::page::Page;
 use crate::report::Report;
 use crate::resource_usage::ResourceUsage;
@@ -70,8 +69,6 @@ fn main() -> ExitCode {
 /// The results of the fault injection phase.
 struct FaultPhase {
     injections: Vec<Injection>,
-    /// Violations observed during the rounds.
-    violations: Vec<String>,
     usage: ResourceUsage,
 }
 
@@ -81,24 +78,16 @@ fn inject_faults(
     cluster: &mut Cluster,
     workload: &Workloads,
     application: Option<&Application>,
+    nemesis: &mut Nemesis,
 ) -> Result<FaultPhase> {
-    let mut rng = StdRng::seed_from_u64(arguments.seed);
-    let mut queue = FaultQueue::new(arguments.menu());
-    let round = Round {
-        mode: arguments.mode,
-        k: arguments.k,
-        workload,
-        control: arguments.control(),
-    };
     let mut usage = ResourceUsage::begin(cluster);
-    let (began, mut injections, mut violations) = (clock(), Vec::new(), Vec::new());
+    let (began, mut injections) = (clock(), Vec::new());
     let is_over = |injections: usize| match arguments.rounds {
         Some(rounds) => injections >= rounds as usize,
         None => clock() - began >= Duration::from_secs(arguments.seconds),
     };
-    while !is_over(injections.len()) {
-        let (done, found) = nemesis::run_round(cluster, &round, &mut queue, &mut rng)?;
-        for injection in done {
+    while !is_over(injections.len()) && !nemesis.has_failed() {
+        for injection in nemesis.run_round(cluster)? {
             let (at, number) = ((injection.at - began).as_secs_f64(), injections.len() + 1);
             eprintln!(
                 "{at:7.2} s  {number}: {injection}; {} rows",
@@ -106,24 +95,17 @@ fn inject_faults(
             );
             injections.push(injection);
         }
-        for text in &found {
-            eprintln!("           {text}");
-        }
-        violations.extend(found);
         usage.sample(cluster);
         if let Some(Err(error)) = application.map(|running| running.replace_lost_slot(cluster)) {
             // The next round retries, and the final check requires a working consumer.
             eprintln!("           could not check the logical slot: {error:#}");
         }
     }
-    Ok(FaultPhase {
-        injections,
-        violations,
-        usage,
-    })
+    Ok(FaultPhase { injections, usage })
 }
 
 fn run(arguments: &Arguments) -> Result<Report> {
+    arguments.validate()?;
     let mut cluster = arguments
         .cluster_spec()
         .start()
@@ -135,7 +117,11 @@ fn run(arguments: &Arguments) -> Result<Report> {
         "the workloads to warm up",
         Duration::from_secs(60),
         || match (workload.count(), workload.min_ok()) {
-            (rows, least) if rows > 500 && least.is_none_or(|count| count > 20) => Ok(()),
+            (rows, least)
+                if rows > 500 && least.is_none_or(|count| count > 20 || workload.has_bulk()) =>
+            {
+                Ok(())
+            }
             (rows, least) => Err(format!("{rows} rows, {least:?} operations")),
         },
     )?;
@@ -143,17 +129,24 @@ fn run(arguments: &Arguments) -> Result<Report> {
     if has_archive {
         cluster.ctl(&["backup", "create"])?;
     }
+    let folder = results::folder(arguments)?;
+    let mut rounds = Nemesis::new(arguments, &cluster, &workload, &folder);
     let warmed_up = clock();
-    let FaultPhase {
-        injections,
-        violations,
-        usage,
-    } = inject_faults(arguments, &mut cluster, &workload, application.as_ref())?;
+    let FaultPhase { injections, usage } = inject_faults(
+        arguments,
+        &mut cluster,
+        &workload,
+        application.as_ref(),
+        &mut rounds,
+    )?;
     let broken_for = clock() - warmed_up;
     nemesis::heal_all(&mut cluster)?;
     let healed = clock();
-    let primary = cluster.wait_healthy(Duration::from_secs(90));
+    // A cluster that failed to recover has had its time.
+    let timeout = Duration::from_secs(if rounds.has_failed() { 5 } else { 90 });
+    let primary = cluster.wait_healthy(timeout);
     let recovery = clock() - healed;
+    let verdicts = rounds.finish(&cluster)?;
     let mode = arguments.judge_as.unwrap_or(arguments.mode);
     let audited = application.map(|running| application::check(running, &cluster, mode));
     let least_ok = workload.min_ok();
@@ -162,7 +155,6 @@ fn run(arguments: &Arguments) -> Result<Report> {
         .iter()
         .flat_map(|injection| injection.events())
         .collect();
-    let folder = results::folder(arguments)?;
     folder.write_histories(&recorded.histories, &nemesis)?;
     let (set, least) = (&recorded.set, arguments.minimums());
     let mut report = Report::new(arguments.repeat_command(), injections, set, recovery, least);
@@ -175,14 +167,13 @@ fn run(arguments: &Arguments) -> Result<Report> {
         report.usage = summary;
         excess.into_iter().for_each(|text| report.violation(text));
     }
-    violations
-        .into_iter()
-        .for_each(|text| report.violation(text));
+    verdicts.into_iter().for_each(|verdict| report.add(verdict));
     if let Some((verdict, profile)) = audited.zip(cluster.profile()) {
         report.add(verdict);
         report.note(format!("{profile:?}"));
     }
     checker::check_single_primary(&cluster, set, &mut report);
+    let has_recovered = primary.is_ok();
     match primary {
         Err(error) => {
             report.violation(format!(
@@ -196,7 +187,7 @@ fn run(arguments: &Arguments) -> Result<Report> {
         }
         Ok(primary) => checker::check_members(mode, &cluster, primary, set, &mut report)?,
     }
-    if has_archive && mode != Mode::Async {
+    if has_archive && has_recovered && mode != Mode::Async {
         report.add(archive::check(&cluster, set)?);
     }
     let staleness = Staleness::outside(arguments.stale_bound(), warmed_up, healed + recovery);

@@ -94,6 +94,21 @@ impl Report {
         self.injections.iter().zip(self.outages.iter().copied())
     }
 
+    /// The number of faults on a primary, and the median and the worst of their outages.
+    fn primary_outages(&self) -> Option<(usize, Duration, Duration)> {
+        let on_primary = self
+            .outages()
+            .filter(|(fault, _)| fault.was_primary && fault.took_effect());
+        let mut outages: Vec<Duration> = on_primary.map(|(_, outage)| outage).collect();
+        outages.sort();
+        let (count, worst) = (outages.len(), *outages.last()?);
+        Some((
+            count,
+            (outages[(count - 1) / 2] + outages[count / 2]) / 2,
+            worst,
+        ))
+    }
+
     /// Violations and notes that belong to no single property.
     pub fn remarks(&self) -> Vec<(&'static str, String)> {
         let violations = self
@@ -310,6 +325,13 @@ impl fmt::Display for Report {
             "recovery time after the last fault: {:.2} s",
             self.recovery.as_secs_f64()
         )?;
+        if let Some((count, median, worst)) = self.primary_outages() {
+            let (median, worst) = (median.as_secs_f64(), worst.as_secs_f64());
+            writeln!(
+                f,
+                "outage after {count} faults on a primary: median {median:.2} s, worst {worst:.2} s"
+            )?;
+        }
         for line in self.coverage() {
             writeln!(f, "  {line}")?;
         }

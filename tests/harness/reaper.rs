@@ -13,6 +13,10 @@ use anyhow::{Context, Result, bail};
 /// `$1` is the cgroup, `$2` the namespace prefix and `$3` the cluster's directory.
 const SCRIPT: &str = r#"
 cat >/dev/null
+# Under cgroup v1, a write limit would apply to the next user of the loop device.
+grep "^/dev/loop[0-9]* $3/" /proc/mounts | cut -d' ' -f1 | while read -r device; do
+  echo "$(mountpoint -x "$device") 0" >/sys/fs/cgroup/blkio/blkio.throttle.write_bps_device
+done
 # Thaw first: a process that writes to a frozen disk cannot be killed.
 grep " $3/" /proc/mounts | cut -d' ' -f2 | while read -r mount; do fsfreeze -u "$mount"; done
 if [ -d "$1" ]; then

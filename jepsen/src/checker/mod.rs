@@ -2,11 +2,14 @@
 //! function from operations to a [`Verdict`].
 
 mod append;
+pub mod availability;
 mod bank;
+mod bulk;
 mod convergence;
 mod ddl;
 mod estimate;
 mod monotonic;
+pub mod no_harm;
 mod no_lost_write;
 mod one_primary;
 #[cfg(test)]
@@ -26,7 +29,7 @@ use cluster_tests::{Cluster, History};
 use crate::history::{Event, operations};
 use crate::nemesis::{Fault, Injection};
 use crate::report::Report;
-use crate::workload::{ACCOUNTS, BALANCE, Isolation};
+use crate::workload::{ACCOUNTS, BALANCE, BULK_ROWS, Isolation};
 
 use one_primary::ClientCut;
 use set_full::Vanishing;
@@ -131,6 +134,7 @@ pub fn check_history(name: &str, events: &[Event], staleness: &Staleness) -> Opt
         (_, "set-full") => Some(set_full::check(&operations, name, Vanishing::Never)),
         (_, "cancel") => Some(set_full::check(&operations, name, Vanishing::IfUnknown)),
         (_, "sequential") => Some(sequential::check(&operations)),
+        (_, "bulk") => Some(bulk::check(&operations, BULK_ROWS)),
         (_, "ddl") => Some(ddl::check(&operations)),
         _ => None,
     }
@@ -139,7 +143,14 @@ pub fn check_history(name: &str, events: &[Event], staleness: &Staleness) -> Opt
 /// Whether violations in workload `name` are allowed, because a failover in `async` mode may lose
 /// recent commits. The bank total and monotonic reads must hold in every mode.
 pub fn is_loss_allowed(mode: Mode, name: &str, epochs: usize) -> bool {
-    let lossy = ["register", "set-full", "cancel", "sequential", "ddl"];
+    let lossy = [
+        "register",
+        "set-full",
+        "cancel",
+        "sequential",
+        "ddl",
+        "bulk",
+    ];
     let is_about_loss = name.starts_with("append") || lossy.contains(&name);
     mode == Mode::Async && epochs > 1 && is_about_loss
 }

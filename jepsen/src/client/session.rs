@@ -73,6 +73,7 @@ impl Servers {
                 notices,
                 node: name.clone(),
                 cancel_after: None,
+                timeout: STATEMENT_TIMEOUT,
             }),
             Err(_) => {
                 *turn += 1;
@@ -90,12 +91,19 @@ pub struct Session {
     notices: Notices,
     node: String,
     cancel_after: Option<Duration>,
+    timeout: Duration,
 }
 
 impl Session {
     /// Cancels each subsequent statement that runs longer than `after`.
     pub fn cancelling(mut self, after: Option<Duration>) -> Self {
         self.cancel_after = after;
+        self
+    }
+
+    /// Sets how long a statement may take before the session is abandoned.
+    pub fn with_timeout(mut self, timeout: Duration) -> Self {
+        self.timeout = timeout;
         self
     }
 
@@ -131,7 +139,7 @@ impl Session {
 
     async fn observe(&self, sql: &str) -> (Vec<Vec<String>>, Observed) {
         self.notices.take();
-        let result = tokio::time::timeout(STATEMENT_TIMEOUT, self.execute(sql)).await;
+        let result = tokio::time::timeout(self.timeout, self.execute(sql)).await;
         let warnings = self.notices.take();
         match result {
             Ok(Ok(messages)) => {

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use anyhow::Result;
-use cluster_tests::Member;
 use cluster_tests::clients::writer::clock;
+use cluster_tests::{Cluster, Member};
 
-use super::Fault;
+use super::{Fault, operator};
 
 /// How long a slow disk stays frozen in each cycle.
 const FROZEN_FOR: Duration = Duration::from_millis(150);
@@ -25,6 +25,25 @@ pub fn begin(fault: Fault, member: &mut Member) -> Result<()> {
         // A slow disk starts out frozen.
         _ => member.freeze_disk(),
     }
+}
+
+/// Injects a fault of the class `Loss`.
+///
+/// # Errors
+/// The host has no disk of its own.
+pub fn lose_host(fault: Fault, cluster: &mut Cluster, target: usize) -> Result<()> {
+    // Freezing is immediate, so the host is lost at the chosen moment.
+    cluster.members[target].host.freeze()?;
+    cluster.lose_host(target)?;
+    let member = &mut cluster.members[target];
+    member.fail_disk()?;
+    if fault == Fault::RebootByHand {
+        member.remount_disk()?;
+        member.host.thaw()?;
+        member.heal()?;
+        operator::pg_ctl(member, "start");
+    }
+    Ok(())
 }
 
 /// Simulates a slow disk by thawing and freezing it repeatedly.
@@ -52,5 +71,6 @@ pub fn end(member: &mut Member) -> Result<()> {
     if member.has_failed_disk() {
         member.remount_disk()?;
     }
+    member.repair_volumes()?;
     member.free_disk()
 }

@@ -1,9 +1,6 @@
-//! The faults, their classes, and the menus that group them.
+//! The faults and their classes.
 
 use clap::ValueEnum;
-
-/// Whole-cluster power losses in one pass through a menu; other faults occur once.
-const POWER_LOSSES: usize = 4;
 
 /// A fault to inject.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -133,6 +130,56 @@ pub enum Fault {
     SlowClock,
     /// Stop the daemon's clocks.
     HaltClock,
+    /// Block other members' connections to the member's gRPC port; its own connections work.
+    CloseInbound,
+    /// Block the member's connections to other members' gRPC ports; theirs work.
+    CloseOutbound,
+    /// Block other members' connections to the member's PostgreSQL port.
+    CloseInboundPostgres,
+    /// Block the member's connections to other members' PostgreSQL ports.
+    CloseOutboundPostgres,
+    /// Cut the power of the primary's host. The other members get no reply, not even a reset.
+    LoseHost,
+    /// Cut the power of the primary's host, and run `pg_ctl start` on it without the daemon.
+    RebootByHand,
+    /// Limit the write rate of the data, WAL and tablespace volumes.
+    SlowVolumes,
+    /// Fill the data, WAL or tablespace volume.
+    FillVolume,
+    /// Fill the data or tablespace volume of every member.
+    FillAllVolumes,
+    /// Reboot the host without its WAL or tablespace volume.
+    UnmountVolume,
+    /// Slow down a standby's replay.
+    SlowReplay,
+    /// Inject a fault during a switchover.
+    DuringSwitchover,
+    /// Inject a fault during `clusterctl restart`.
+    DuringRestart,
+    /// Inject a fault during a slow `clusterctl reinit`.
+    DuringReinit,
+    /// Inject a fault during a slow `clusterctl reinit --from-backup`.
+    DuringRebuild,
+    /// Inject a fault during a slow backup.
+    DuringBackup,
+    /// Cut the power of all hosts in a series of large settings changes.
+    DuringSettings,
+    /// Crash the primary, and inject a fault while its successor is promoted.
+    DuringPromotion,
+    /// Crash the primary, and inject a fault while it rejoins.
+    DuringRejoin,
+    /// Isolate the primary until it is replaced, and inject a fault while it is rewound.
+    DuringRewind,
+    /// Fail the primary while a standby replays slowly.
+    WithSlowReplay,
+    /// Fail the primary while a standby's volumes are slow.
+    WithSlowVolumes,
+    /// Fail the primary while a standby lacks a volume.
+    WithoutVolume,
+    /// Switch over or crash the primary while a standby's daemon is down.
+    WithoutDaemon,
+    /// Switch over or crash the primary while a standby's host is down.
+    WithoutHost,
 }
 
 /// A class of faults. Every class in the selected menu must occur in a run.
@@ -164,6 +211,18 @@ pub enum Class {
     Store,
     /// Clock faults.
     Clock,
+    /// Connections blocked in one direction.
+    OneWay,
+    /// Loss of the primary's host and its unflushed writes.
+    Loss,
+    /// Slow, full or unmounted volumes, and slow replay.
+    Volume,
+    /// An operation that a fault interrupts.
+    Operation,
+    /// A failure of the primary, with a second fault during the recovery.
+    Recovery,
+    /// An impaired standby, followed by a change of primary.
+    Impaired,
 }
 
 /// The members that a fault can target.
@@ -185,6 +244,14 @@ impl Class {
         matches!(
             self,
             Class::Disk | Class::Power | Class::Archive | Class::Store | Class::Clock
+        ) || self.needs_volumes()
+    }
+
+    /// Whether faults of this class run on hosts with separate volumes.
+    pub fn needs_volumes(self) -> bool {
+        matches!(
+            self,
+            Class::Loss | Class::Volume | Class::Operation | Class::Recovery | Class::Impaired
         )
     }
 }
@@ -248,6 +315,28 @@ impl Fault {
             | Fault::FastClock
             | Fault::SlowClock
             | Fault::HaltClock => Class::Clock,
+            Fault::CloseInbound
+            | Fault::CloseOutbound
+            | Fault::CloseInboundPostgres
+            | Fault::CloseOutboundPostgres => Class::OneWay,
+            Fault::LoseHost | Fault::RebootByHand => Class::Loss,
+            Fault::SlowVolumes
+            | Fault::FillVolume
+            | Fault::FillAllVolumes
+            | Fault::UnmountVolume
+            | Fault::SlowReplay => Class::Volume,
+            Fault::DuringSwitchover
+            | Fault::DuringRestart
+            | Fault::DuringReinit
+            | Fault::DuringRebuild
+            | Fault::DuringBackup
+            | Fault::DuringSettings => Class::Operation,
+            Fault::DuringPromotion | Fault::DuringRejoin | Fault::DuringRewind => Class::Recovery,
+            Fault::WithSlowReplay
+            | Fault::WithSlowVolumes
+            | Fault::WithoutVolume
+            | Fault::WithoutDaemon
+            | Fault::WithoutHost => Class::Impaired,
         }
     }
 
@@ -266,11 +355,23 @@ impl Fault {
             | Fault::OverrideSource
             | Fault::Reinit => Target::Standby,
             Fault::OldData | Fault::OldRaft | Fault::WipeDisk => Target::Database,
-            _ => Target::Any,
+            Fault::SlowReplay
+            | Fault::DuringSwitchover
+            | Fault::DuringReinit
+            | Fault::DuringRebuild
+            | Fault::DuringBackup => Target::Standby,
+            Fault::CloseInboundPostgres => Target::Primary,
+            Fault::CloseOutboundPostgres => Target::Standby,
+            _ => match self.class() {
+                Class::Loss | Class::Recovery => Target::Primary,
+                Class::Impaired => Target::Standby,
+                Class::Volume | Class::Operation => Target::Database,
+                _ => Target::Any,
+            },
         }
     }
 
-    /// Whether this is a single failure, during which writes must resume without operator action.
+    /// Whether this is a single failure, which another fault may overlap.
     pub fn is_single_failure(self) -> bool {
         !matches!(self.class(), Class::Split | Class::Degrade | Class::Power) && self != Fault::Flap
     }
@@ -283,114 +384,6 @@ impl Fault {
 
     /// Whether the fault drops network packets.
     pub fn is_cut(self) -> bool {
-        matches!(self.class(), Class::Cut | Class::Split)
-    }
-}
-
-/// A set of faults to choose from.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum Menu {
-    /// Kill, freeze or partition any one member.
-    Members,
-    /// Cut the primary off from its standbys or all hosts, or fail it while its synchronous quorum
-    /// degrades.
-    Cuts,
-    /// Partition groups of members, or make the network flap.
-    Splits,
-    /// Run planned operations and make manual changes that bypass the daemon.
-    People,
-    /// Roll back or wipe a member's data directory or Raft log.
-    Copies,
-    /// Fill, slow down, freeze or fail disks, and cut power. Each host gets its own disk.
-    Disks,
-    /// Block repository writes and fail primaries, then verify a restore.
-    Archive,
-    /// Like `archive`, with an object store that is unreachable, overloaded, unresponsive or loses
-    /// uploads.
-    Store,
-    /// Skew daemon clocks and fail primaries.
-    Clocks,
-    /// Inject kills, freezes, partitions, planned operations and power loss, none of which may need
-    /// an operator.
-    Production,
-    /// Combine the menus that need no special setup: members, cuts, splits, people and copies.
-    All,
-}
-
-impl Menu {
-    /// The menu's faults for a cluster of `members` members.
-    pub fn faults(self, members: usize) -> Vec<Fault> {
-        let all = Fault::value_variants().iter().copied();
-        let is_possible = |fault: &Fault| *fault != Fault::Ring || members >= 5;
-        let is_loss = |fault: &Fault| {
-            let losses = [
-                Fault::KillHost,
-                Fault::Isolate,
-                Fault::PauseDaemon,
-                Fault::Switchover,
-            ];
-            losses.contains(fault)
-        };
-        let is_included = |fault: &Fault| match self {
-            Menu::Members => matches!(fault.class(), Class::Kill | Class::Stop | Class::Cut),
-            Menu::Cuts => {
-                fault.class() == Class::Degrade
-                    || matches!(
-                        fault,
-                        Fault::CutReplication | Fault::Isolate | Fault::CutAll
-                    )
-            }
-            Menu::Splits => {
-                fault.class() == Class::Split
-                    || matches!(fault, Fault::Flap | Fault::CutPair | Fault::DeafenOne)
-            }
-            Menu::People => matches!(fault.class(), Class::ByHand | Class::Operator),
-            Menu::Copies => fault.class() == Class::Copy,
-            Menu::Disks => fault.class() == Class::Disk,
-            Menu::Archive => fault.class() == Class::Archive || is_loss(fault),
-            Menu::Store => fault.class() == Class::Store || is_loss(fault),
-            Menu::Clocks => fault.class() == Class::Clock || is_loss(fault),
-            Menu::Production => {
-                *fault == Fault::CutPower
-                    || matches!(
-                        fault.class(),
-                        Class::Kill
-                            | Class::Stop
-                            | Class::Cut
-                            | Class::Split
-                            | Class::Degrade
-                            | Class::Operator
-                            | Class::Power
-                    )
-            }
-            Menu::All => !fault.class().needs_setup(),
-        };
-        let copies = |fault| match fault {
-            Fault::ClusterPowerLoss => vec![fault; POWER_LOSSES],
-            _ => vec![fault],
-        };
-        all.filter(|item| is_possible(item) && is_included(item))
-            .flat_map(copies)
-            .collect()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn every_fault_is_on_a_menu_and_ring_needs_five_members() {
-        let every = Menu::value_variants().iter();
-        let some: Vec<Fault> = every.flat_map(|menu| menu.faults(5)).collect();
-        let all = Fault::value_variants();
-        assert!(all.iter().all(|fault| some.contains(fault)), "{some:?}");
-        assert!(Menu::All.faults(5).contains(&Fault::Ring));
-        assert!(!Menu::All.faults(3).contains(&Fault::Ring));
-        let is_degrade = |fault: &Fault| fault.class() == Class::Degrade;
-        assert!(!Menu::Members.faults(5).iter().any(is_degrade));
-        assert!(Menu::Cuts.faults(3).iter().any(is_degrade));
-        let is_prepared = |fault: &Fault| fault.class().needs_setup();
-        assert!(!Menu::All.faults(5).iter().any(is_prepared));
+        matches!(self.class(), Class::Cut | Class::OneWay | Class::Split)
     }
 }

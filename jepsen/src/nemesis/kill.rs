@@ -7,7 +7,7 @@ use cluster_tests::cluster::member::signal;
 use cluster_tests::{Cluster, Member};
 use nix::sys::signal::Signal;
 
-use super::{Fault, round};
+use super::{Fault, plan};
 
 /// Injects a kill fault.
 ///
@@ -22,7 +22,7 @@ pub fn begin(fault: Fault, cluster: &mut Cluster, target: usize, delay: Duration
 
 /// Kills the leader at a random step of a failover. A fifth of `delay` spans a typical failover.
 fn leader_in_failover(cluster: &mut Cluster, primary: usize, delay: Duration) -> Result<()> {
-    let leader = round::leader(cluster).context("there is no Raft leader")?;
+    let leader = plan::leader(cluster).context("there is no Raft leader")?;
     cluster.members[primary].kill_postmaster()?;
     std::thread::sleep(delay / 5);
     let leader = &mut cluster.members[leader];

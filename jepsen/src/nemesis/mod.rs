@@ -4,14 +4,19 @@ mod archive;
 mod clocks;
 mod degrade;
 mod disks;
+mod effect;
 mod fault;
 mod kill;
+mod menu;
 mod operator;
 mod partition;
 mod pause;
+mod plan;
 mod queue;
 mod rollback;
 mod round;
+mod sequence;
+mod volumes;
 
 use std::fmt;
 use std::time::Duration;
@@ -19,12 +24,16 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use clap::ValueEnum;
 use cluster_tests::Cluster;
+use cluster_tests::faults::slowdown::Slowdown;
+use rand::SeedableRng as _;
+use rand::rngs::StdRng;
 
 use crate::history::{Edn, Event, Kind, Process};
 
-pub use fault::{Class, Fault, Menu};
-pub use queue::FaultQueue;
-pub use round::{Round, run_round};
+pub use fault::{Class, Fault};
+pub use menu::Menu;
+use queue::FaultQueue;
+pub use round::Nemesis;
 
 /// The record of one injected and healed fault.
 #[derive(Clone, Debug)]
@@ -35,6 +44,8 @@ pub struct Injection {
     pub fault: Fault,
     /// The name of the target member.
     pub member: String,
+    /// The variant of the fault, such as the volume.
+    pub detail: Option<String>,
     /// Whether the target was the primary.
     pub was_primary: bool,
     /// Whether the target was the Raft leader.
@@ -59,9 +70,13 @@ impl fmt::Display for Injection {
         };
         let held = if self.was_held { ", held" } else { "" };
         let second = if self.was_second { "and " } else { "" };
+        let detail = self
+            .detail
+            .as_ref()
+            .map_or(String::new(), |detail| format!(", {detail}"));
         write!(
             f,
-            "{second}{:?} {} ({role}{held}) for {:?}",
+            "{second}{:?} {} ({role}{held}{detail}) for {:.1?}",
             self.fault, self.member, self.lasted
         )?;
         match &self.missed {
@@ -100,6 +115,30 @@ impl Injection {
     }
 }
 
+/// What an injected fault leaves for the rest of its round. Dropping it ends its background work.
+#[derive(Default)]
+struct Active {
+    /// The variant that was chosen.
+    detail: Option<String>,
+    /// The member that is replacing the primary.
+    successor: Option<usize>,
+    /// A word of an acknowledged settings change, which must survive the round.
+    setting: Option<String>,
+    slowdown: Option<Slowdown>,
+    /// A `clusterctl` that waits for its operation.
+    command: Option<std::process::Child>,
+}
+
+impl Drop for Active {
+    fn drop(&mut self) {
+        if let Some(command) = &mut self.command {
+            // It may have exited already.
+            let _ = command.kill();
+            let _ = command.wait();
+        }
+    }
+}
+
 /// Heals every fault. Disks are healed before processes, because a process blocked on a frozen disk
 /// cannot be killed.
 pub fn heal_all(cluster: &mut Cluster) -> Result<()> {
@@ -114,11 +153,13 @@ pub fn heal_all(cluster: &mut Cluster) -> Result<()> {
     rollback::replace_lost(cluster)
 }
 
-fn begin(fault: Fault, cluster: &mut Cluster, target: usize, delay: Duration) -> Result<()> {
+/// Injects a fault. The random `delay` also seeds the choice of its variant.
+fn begin(fault: Fault, cluster: &mut Cluster, target: usize, delay: Duration) -> Result<Active> {
+    let rng = &mut StdRng::seed_from_u64(delay.as_millis().try_into()?);
     match fault.class() {
         Class::Kill => kill::begin(fault, cluster, target, delay),
         Class::Stop => pause::begin(fault, &cluster.members[target]),
-        Class::Cut | Class::Split => partition::begin(fault, cluster, target),
+        Class::Cut | Class::OneWay | Class::Split => partition::begin(fault, cluster, target),
         Class::Degrade => degrade::begin(fault, cluster, target, delay),
         Class::ByHand => operator::by_hand(fault, cluster, target),
         Class::Operator => operator::run_ctl(fault, cluster, target, delay),
@@ -127,7 +168,13 @@ fn begin(fault: Fault, cluster: &mut Cluster, target: usize, delay: Duration) ->
         Class::Power => cluster.cut_power(),
         Class::Archive | Class::Store => archive::begin(fault, cluster),
         Class::Clock => clocks::begin(fault, &cluster.members[target], delay),
-    }
+        Class::Loss => disks::lose_host(fault, cluster, target),
+        Class::Volume => return volumes::begin(fault, cluster, target, rng),
+        Class::Operation => return sequence::operation(fault, cluster, target, rng),
+        Class::Recovery => return sequence::recovery(fault, cluster, target, rng),
+        Class::Impaired => return sequence::impair(fault, cluster, target, rng),
+    }?;
+    Ok(Active::default())
 }
 
 /// Checks afterwards that a fault took effect: a partition must have dropped packets.

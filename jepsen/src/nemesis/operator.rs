@@ -1,19 +1,23 @@
 //! Operator actions, either through `clusterctl` or with PostgreSQL's own tools, bypassing the
 //! daemon.
 
+use std::process::Child;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use cluster_tests::cluster::host::Host;
 use cluster_tests::storm::{self, ExpectedOutcome};
 use cluster_tests::{Cluster, Member, orphans, wait_until};
-use rand::SeedableRng as _;
 use rand::rngs::StdRng;
+use rand::{RngExt as _, SeedableRng as _};
 
 use super::Fault;
 
 /// How long to wait for `clusterctl`. The operation may still complete afterwards.
 const CTL_TIMEOUT: Duration = Duration::from_secs(25);
+
+/// The file in the cluster's directory with the output of `clusterctl`.
+const LOG: &str = "operator.log";
 
 /// Number of settings changes per fault.
 const CHANGES: usize = 8;
@@ -35,11 +39,8 @@ pub fn run_ctl(fault: Fault, cluster: &Cluster, target: usize, delay: Duration) 
         Fault::Restart => vec!["restart", name, "--yes"],
         _ => vec!["reinit", name, "--yes"],
     };
-    let mut command = cluster.ctl_command(&arguments)?;
-    let log = cluster.folder.join("operator.log");
-    let output = cluster_tests::cluster::host::log_file(&log)?;
-    command.stdout(output.try_clone()?).stderr(output);
-    let mut child = orphans::spawn(&mut command).context("could not start clusterctl")?;
+    let log = cluster.folder.join(LOG);
+    let mut child = spawn_ctl(cluster, &arguments)?;
     let ended = wait_until("clusterctl to exit", CTL_TIMEOUT, || {
         match child.try_wait() {
             Ok(Some(status)) => Ok(status),
@@ -55,6 +56,43 @@ pub fn run_ctl(fault: Fault, cluster: &Cluster, target: usize, delay: Duration) 
             Err(error)
         }
     }
+}
+
+/// Starts `clusterctl` without waiting for it.
+///
+/// # Errors
+/// It could not be started.
+pub fn spawn_ctl(cluster: &Cluster, arguments: &[&str]) -> Result<Child> {
+    let mut command = cluster.ctl_command(arguments)?;
+    let output = cluster_tests::cluster::host::log_file(&cluster.folder.join(LOG))?;
+    command.stdout(output.try_clone()?).stderr(output);
+    orphans::spawn(&mut command).context("could not start clusterctl")
+}
+
+/// Replaces up to 450 lines of `pg_hba.conf` repeatedly, which makes Raft entries of many sizes.
+/// Returns a word that only the last change contains.
+///
+/// # Errors
+/// A change was rejected.
+pub fn change_access_rules(cluster: &Cluster, rng: &mut StdRng) -> Result<String> {
+    let mut role = String::new();
+    for _ in 0..2 * CHANGES {
+        role = format!("role_{:032x}", rng.random::<u128>());
+        let line = |number| {
+            format!("hba.{number}=host database_{number} {role} 192.0.2.0/24 scram-sha-256")
+        };
+        let lines: Vec<String> = (5000..=rng.random_range(5000..5450)).map(line).collect();
+        let mut arguments = vec!["settings", "set", "--yes"];
+        arguments.extend(lines.iter().map(String::as_str));
+        let status = spawn_ctl(cluster, &arguments)?.wait()?;
+        if !status.success() {
+            bail!(
+                "{status}: {}",
+                cluster_tests::cluster::logs::tail(&cluster.folder.join(LOG), 3)
+            );
+        }
+    }
+    Ok(role)
 }
 
 /// Applies valid and invalid settings changes, and resets the valid ones.
@@ -126,6 +164,12 @@ fn with_pg_ctl(fault: Fault, member: &Member) -> Result<()> {
             "promote"
         }
     };
+    pg_ctl(member, verb);
+    Ok(())
+}
+
+/// Runs `pg_ctl` on a member, whatever its result.
+pub fn pg_ctl(member: &Member, verb: &str) {
     let mut tool = member.host.command_as_postgres(std::path::Path::new("sh"));
     // Redirect the output, which a started server would otherwise keep open.
     tool.args(["-c", "exec \"$0\" \"$@\" >/dev/null 2>&1"]);
@@ -134,5 +178,4 @@ fn with_pg_ctl(fault: Fault, member: &Member) -> Result<()> {
         .arg(member.data_dir());
     // pg_ctl may fail: the guard can kill the server before or after the command takes effect.
     let _ = Host::run(tool);
-    Ok(())
 }

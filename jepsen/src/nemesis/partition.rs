@@ -31,6 +31,10 @@ pub fn begin(fault: Fault, cluster: &Cluster, target: usize) -> Result<()> {
         Fault::CutPair => Cut::Peers(next),
         Fault::CutPeerPort => Cut::Port(GRPC_PORT),
         Fault::CutReplication => Cut::PeersPort(peers, POSTGRES_PORT),
+        Fault::CloseInbound => Cut::Inbound(peers, GRPC_PORT),
+        Fault::CloseOutbound => Cut::Calls(peers, GRPC_PORT),
+        Fault::CloseInboundPostgres => Cut::Inbound(peers, POSTGRES_PORT),
+        Fault::CloseOutboundPostgres => Cut::Calls(peers, POSTGRES_PORT),
         Fault::HalfOpen => Cut::Open(peers),
         Fault::CutAll => Cut::All,
         Fault::SplitMinority | Fault::SplitMajority | Fault::Bridge | Fault::Ring => {
@@ -75,6 +79,19 @@ fn can_reach(fault: Fault, count: usize, target: usize, one: usize, other: usize
         }
         _ => matches!((one + count - other) % count, 1) || (other + count - one) % count == 1,
     }
+}
+
+/// The members that a split leaves outside a majority whose members all reach each other.
+pub fn outside_majority(fault: Fault, count: usize, target: usize) -> Vec<usize> {
+    let positions = match fault {
+        Fault::SplitMinority => 0..(count - 1) / 2,
+        Fault::SplitMajority => count / 2 + 1..count,
+        Fault::Bridge => 0..count / 2,
+        _ => 0..count,
+    };
+    positions
+        .map(|position| (target + position) % count)
+        .collect()
 }
 
 /// Reconnects and isolates the target repeatedly.

@@ -41,7 +41,7 @@ impl FaultQueue {
     pub fn draw_concurrent(&mut self, first: Fault, rng: &mut StdRng) -> Option<Fault> {
         let next = self.draw(rng);
         let is_same = first.class() == next.class() && next.class().needs_setup();
-        if next.is_exclusive() || is_same {
+        if next.is_exclusive() || next.class().needs_volumes() || is_same {
             self.remaining.push(next);
             return None;
         }

@@ -1,222 +1,478 @@
-//! One round: chooses a fault, injects it, heals it and waits for writes to resume.
+//! One round: injects faults, observes the cluster while they persist, heals them and waits for
+//! writes to resume.
 
 use std::time::Duration;
 
 use anyhow::Result;
 use cluster_tests::clients::writer::clock;
+use cluster_tests::cluster::members_of;
 use cluster_tests::{Baseline, Cluster, wait_until};
+use rand::SeedableRng as _;
 use rand::rngs::StdRng;
-use rand::{Rng, RngExt as _};
-use serde_json::Value;
 
-use super::fault::Target;
-use super::{Fault, FaultQueue, Injection, begin, disks, heal_all, partition, verify};
-use crate::checker::Mode;
+use super::effect::{Effects, discards_copy};
+use super::plan::{Plan, Role, Roles};
+use super::{
+    Active, Class, Fault, FaultQueue, Injection, begin, disks, heal_all, partition, verify,
+};
+use crate::arguments::Arguments;
+use crate::checker::availability::{self, Condition, Exception, Observation, Situation};
+use crate::checker::no_harm::{self, Reaction};
+use crate::checker::{Finding, Mode, Verdict};
+use crate::history::Folder;
+use crate::observer::{Copies, Incidents, Quorums, WriteWatch};
 use crate::workload::Workloads;
 
-/// Writes must resume within this time during a single failure, without operator action.
-const FAILOVER_TIMEOUT: Duration = Duration::from_secs(40);
-/// Writes must resume within this time after all faults are healed.
+/// How long a fault is held after writes are overdue, to tell a slow recovery from none.
+const OVERTIME: Duration = Duration::from_secs(15);
+/// Writes must resume, and the cluster must be healthy, within this time after all faults are healed.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
+/// The default of the setting `probe_limit`.
+const PROBE_LIMIT: Duration = Duration::from_secs(5);
 
-/// The parameters shared by all rounds.
-pub struct Round<'a> {
-    /// The cluster's durability mode.
-    pub mode: Mode,
-    /// The number of standbys that must acknowledge a commit.
-    pub k: u32,
-    /// The running workloads.
-    pub workload: &'a Workloads,
-    /// The control system that replaces Matriarch, if any.
-    pub control: Option<Baseline>,
+/// Runs the rounds and collects what the checkers need.
+pub struct Nemesis<'a> {
+    arguments: &'a Arguments,
+    workload: &'a Workloads,
+    queue: FaultQueue,
+    rng: StdRng,
+    quorums: Quorums,
+    copies: Copies,
+    incidents: Incidents<'a>,
+    /// When the cluster was last known to be healthy.
+    healthy_at: Duration,
+    /// Whether no fault was injected since then.
+    is_healthy: bool,
+    observations: Vec<Observation>,
+    reactions: Vec<Reaction>,
+    /// The faults of the latest round.
+    evidence: Vec<String>,
+    /// Why the cluster did not recover from a round. That ends the run.
+    failure: Option<Finding>,
 }
 
-/// The random choices of one round.
-struct Plan {
-    fault: Fault,
-    /// A fault that overlaps with the first.
-    second: Option<Fault>,
-    role: Role,
-    other: usize,
-    is_held: bool,
-    delay: Duration,
-    duration: Duration,
-    cooldown: Duration,
+/// The faults of the current round.
+struct Round {
+    plan: Plan,
+    roles: Roles,
+    effects: Effects,
+    /// Each fault's target, record and background work.
+    faults: Vec<(usize, Injection, Active)>,
 }
 
-/// The role to target, if the fault applies to it.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Role {
-    Primary,
-    /// The Raft leader.
-    Leader,
-    Any,
-}
-
-/// The members' roles at the start of the round.
-struct Roles {
-    primary: Option<usize>,
-    leader: Option<usize>,
-}
-
-impl Plan {
-    /// Always draws the values in the same order, so that a seed reproduces the run.
-    fn new(queue: &mut FaultQueue, members: usize, rng: &mut StdRng) -> Self {
-        let fault = queue.draw(rng);
-        let role = match pick(rng, 10) {
-            0..5 => Role::Primary,
-            5..7 => Role::Leader,
-            _ => Role::Any,
-        };
-        let other = pick(rng, members);
-        let is_held = rng.random_bool(0.5);
-        let is_double = rng.random_bool(0.4);
-        let is_single = is_held || !is_double || !fault.is_single_failure() || fault.is_exclusive();
+impl<'a> Nemesis<'a> {
+    /// Prepares the rounds on a healthy cluster.
+    pub fn new(
+        arguments: &'a Arguments,
+        cluster: &Cluster,
+        workload: &'a Workloads,
+        folder: &'a Folder,
+    ) -> Self {
         Self {
-            fault,
-            role,
-            other,
-            is_held: is_held && fault.is_single_failure(),
-            delay: Duration::from_millis(rng.random_range(0..3000)),
-            duration: Duration::from_millis(rng.random_range(200..9000)),
-            cooldown: Duration::from_millis(rng.random_range(500..4000)),
-            second: if is_single {
-                None
+            arguments,
+            workload,
+            queue: FaultQueue::new(arguments.menu()),
+            rng: StdRng::seed_from_u64(arguments.seed),
+            quorums: Quorums::watch(cluster),
+            copies: Copies::of(cluster),
+            incidents: Incidents::new(folder),
+            healthy_at: clock(),
+            is_healthy: false,
+            observations: Vec::new(),
+            reactions: Vec::new(),
+            evidence: Vec::new(),
+            failure: None,
+        }
+    }
+
+    /// Whether the cluster failed to recover, so that further rounds would show nothing.
+    pub fn has_failed(&self) -> bool {
+        self.failure.is_some()
+    }
+
+    /// Returns the verdicts on all rounds. Call this after the final recovery.
+    pub fn finish(mut self, cluster: &Cluster) -> Result<Vec<Verdict>> {
+        self.record_reaction(cluster, Reaction::default())?;
+        let mut verdicts = vec![Verdict::new(
+            "recovery",
+            "after faults were healed".to_owned(),
+        )];
+        verdicts[0].violations.extend(self.failure);
+        if self.arguments.control().is_none() {
+            verdicts.extend([
+                availability::check(&self.observations),
+                no_harm::check(&self.reactions),
+            ]);
+        }
+        Ok(verdicts)
+    }
+
+    /// Runs one round and returns its faults.
+    pub fn run_round(&mut self, cluster: &mut Cluster) -> Result<Vec<Injection>> {
+        let Some(mut round) = self.prepare(cluster)? else {
+            return Ok(Vec::new());
+        };
+        let situation = self.situation(cluster, round.roles.primary);
+        let primary = round.roles.primary;
+        let postmaster = |cluster: &Cluster| cluster.members[primary?].postmaster_pid().ok();
+        let first_postmaster = postmaster(cluster);
+        self.inject_all(cluster, &mut round)?;
+        let observation = self.hold(cluster, &round, situation)?;
+        let has_majority = observation
+            .as_ref()
+            .is_some_and(|seen| seen.exception != Some(Exception::NoMajority));
+        let is_harmless = has_majority && !round.effects.disturbs_primary;
+        let (setting, cooldown) = (round.faults[0].2.setting.take(), round.plan.cooldown);
+        let injections = self.heal(cluster, round)?;
+        if let Some(mut observation) = observation {
+            observation.evidence.splice(..0, self.evidence.clone());
+            observation.violation().iter().for_each(announce);
+            self.observations.push(observation);
+        }
+        let recovered = self.recover(cluster, cooldown, setting);
+        self.require(cluster, recovered)?;
+        let has_lost_primary = postmaster(cluster) != first_postmaster;
+        self.record_reaction(
+            cluster,
+            Reaction {
+                is_harmless,
+                has_lost_primary,
+                ..Reaction::default()
+            },
+        )?;
+        Ok(injections)
+    }
+
+    /// Plans a round and waits for the state that it starts from.
+    fn prepare(&mut self, cluster: &mut Cluster) -> Result<Option<Round>> {
+        let control = self.arguments.control();
+        let mut plan = Plan::new(
+            &mut self.queue,
+            cluster.members.len(),
+            self.workload.has_bulk(),
+            &mut self.rng,
+        );
+        // A daemon exits when its guard dies. Restart it, as a service manager would.
+        cluster.start_all()?;
+        if control.is_some() {
+            // Control systems do not guarantee availability, and their known weaknesses involve the primary.
+            (plan.is_held, plan.role) = (false, Role::Primary);
+        } else if plan.is_held || plan.fault.is_exclusive() {
+            let stable = self.wait_stable(cluster);
+            self.require(cluster, stable)?;
+            self.record_reaction(cluster, Reaction::default())?;
+            (self.copies, self.healthy_at) = (Copies::of(cluster), clock());
+        } else {
+            // The fault may interrupt a rewind that an earlier round made necessary.
+            let is_rejoining = |member: &usize| {
+                !cluster
+                    .get(*member, "/replica")
+                    .is_ok_and(|reply| reply.status == 200)
+            };
+            (0..cluster.members.len())
+                .filter(is_rejoining)
+                .for_each(|member| self.copies.may_diverge(member));
+        }
+        self.is_healthy = false;
+        Ok((!self.has_failed()).then(|| Round {
+            plan,
+            roles: Roles::of(cluster, control),
+            effects: Effects::none(cluster),
+            faults: Vec::new(),
+        }))
+    }
+
+    /// The part of the situation that the operator configured.
+    fn situation(&self, cluster: &Cluster, primary: Option<usize>) -> Situation {
+        let reply = primary.and_then(|primary| cluster.get(primary, "/cluster").ok());
+        let status = reply.map(|reply| reply.json()).unwrap_or_default();
+        let (members, mode) = (members_of(&status), self.arguments.mode);
+        // Bulk work makes any standby lag by more than `maximum_lag_on_failover`.
+        let may_lag = mode == Mode::Async && self.workload.has_bulk();
+        let is_excluded = |index: &usize| {
+            let name = cluster.members[*index].name.as_str();
+            may_lag
+                || members
+                    .iter()
+                    .any(|member| member["name"] == name && member["tags"]["nofailover"] == true)
+        };
+        Situation {
+            excluded: (0..cluster.members.len()).filter(is_excluded).collect(),
+            is_async: mode == Mode::Async,
+            min_standbys: if mode == Mode::Strict {
+                self.arguments.k_min as usize
             } else {
-                queue.draw_concurrent(fault, rng)
+                0
             },
-        }
-    }
-}
-
-impl Roles {
-    fn of(cluster: &Cluster, control: Option<Baseline>) -> Self {
-        Self {
-            primary: cluster.primaries().first().copied(),
-            leader: match control {
-                None => leader(cluster),
-                Some(_) => None,
-            },
+            is_paused: status["pause"] == true,
+            ..Situation::default()
         }
     }
 
-    /// Returns the member with `role`, or the next member that the fault applies to.
-    fn target(&self, cluster: &Cluster, fault: Fault, role: Role, other: usize) -> usize {
-        let count = cluster.members.len();
-        let preferred = match role {
-            Role::Primary => self.primary,
-            Role::Leader => self.leader,
-            Role::Any => None,
-        };
-        let is_possible = |index: &usize| match fault.target() {
-            Target::Any => true,
-            Target::Database => !cluster.members[*index].is_witness,
-            Target::Primary => Some(*index) == self.primary,
-            Target::Standby => Some(*index) != self.primary && !cluster.members[*index].is_witness,
-        };
-        let first = preferred.unwrap_or(other);
-        let mut all = (0..count).map(|step| (first + step) % count);
-        all.find(is_possible).unwrap_or(first)
+    fn inject_all(&mut self, cluster: &mut Cluster, round: &mut Round) -> Result<()> {
+        let Plan {
+            fault, role, other, ..
+        } = round.plan;
+        if self.workload.has_bulk() {
+            self.workload.set_burst(true);
+            std::thread::sleep(round.plan.cooldown / 3);
+        }
+        // A burst lasts until the first fault has struck. It would write gigabytes during an operation.
+        let is_lengthy = matches!(
+            fault.class(),
+            Class::Operator | Class::Operation | Class::Recovery | Class::Copy
+        );
+        self.workload.set_burst(!is_lengthy);
+        let first = round.roles.target(cluster, fault, role, other);
+        let took_effect = self.inject(cluster, round, fault, first);
+        self.workload
+            .set_burst(fault == Fault::SlowVolumes && round.effects.is_storage_bound);
+        if let Some(second) = round.plan.second {
+            let target = round.roles.target(cluster, second, Role::Any, other);
+            self.inject(cluster, round, second, target);
+        }
+        if let Some((second, hits_primary)) = round.plan.follower.filter(|_| took_effect) {
+            let target = round
+                .roles
+                .primary
+                .filter(|_| hits_primary)
+                .unwrap_or(first);
+            self.inject(cluster, round, second, target);
+        }
+        let is_dark = round
+            .faults
+            .iter()
+            .any(|(_, injection, _)| injection.fault.class() == Class::Power);
+        if is_dark && round.plan.is_held {
+            cluster.start_all()?;
+        }
+        Ok(())
     }
-}
 
-/// Returns the Raft leader according to `clusterctl status`.
-pub fn leader(cluster: &Cluster) -> Option<usize> {
-    let status = cluster.ctl(&["status", "-o", "json"]).unwrap_or_default();
-    let status: Value = serde_json::from_str(&status).unwrap_or_default();
-    let name = status["raft_leader"].as_str();
-    let is_leader = |member: &cluster_tests::Member| Some(member.name.as_str()) == name;
-    cluster.members.iter().position(is_leader)
-}
-
-/// Runs one round. Returns the injected faults and any violations observed.
-pub fn run_round(
-    cluster: &mut Cluster,
-    round: &Round,
-    queue: &mut FaultQueue,
-    rng: &mut StdRng,
-) -> Result<(Vec<Injection>, Vec<String>)> {
-    let plan = Plan::new(queue, cluster.members.len(), rng);
-    let mut violations = Vec::new();
-    // A daemon exits when its guard dies. Restart it, as a service manager would.
-    cluster.start_all()?;
-    // Control systems do not guarantee availability during a single failure.
-    let is_held = plan.is_held && round.control.is_none();
-    let must_be_stable = is_held || plan.fault.is_exclusive() && round.control.is_none();
-    if must_be_stable && let Err(error) = wait_stable(cluster, round) {
-        violations.push(format!(
-            "the cluster did not become healthy before the fault: {error:#}"
-        ));
-    }
-    let roles = Roles::of(cluster, round.control);
-    // The known weaknesses of the control systems involve their primary.
-    let role = match round.control {
-        Some(_) => Role::Primary,
-        None => plan.role,
-    };
-    let mut injections = Vec::new();
-    for (fault, role) in [(Some(plan.fault), role), (plan.second, Role::Any)] {
-        let Some(fault) = fault else { continue };
-        let target = roles.target(cluster, fault, role, plan.other);
+    /// Injects one fault, and returns whether that succeeded.
+    fn inject(
+        &mut self,
+        cluster: &mut Cluster,
+        round: &mut Round,
+        fault: Fault,
+        target: usize,
+    ) -> bool {
         let at = clock();
-        let begun = begin(fault, cluster, target, plan.delay);
+        let begun = begin(fault, cluster, target, round.plan.delay);
+        let missed = begun.as_ref().err().map(|error| format!("{error:#}"));
+        let mut active = begun.unwrap_or_default();
         let injection = Injection {
             at,
             fault,
             member: cluster.members[target].name.clone(),
-            was_primary: roles.primary == Some(target),
-            was_leader: roles.leader == Some(target),
-            was_held: is_held,
-            was_second: !injections.is_empty(),
-            missed: begun.err().map(|error| format!("{error:#}")),
+            detail: active.detail.take(),
+            was_primary: round.roles.primary == Some(target),
+            was_leader: round.roles.leader == Some(target),
+            was_held: round.plan.is_held,
+            was_second: !round.faults.is_empty(),
+            missed,
             lasted: Duration::ZERO,
         };
-        injections.push((target, injection));
-    }
-    let duration = plan.duration + round.control.map_or(Duration::ZERO, Baseline::lease);
-    match injections.first() {
-        Some((target, injection)) if injection.fault == Fault::Flap => {
-            partition::flap(cluster, *target, duration)?;
-        }
-        Some((target, injection))
-            if injection.fault == Fault::SlowDisk && injection.took_effect() =>
+        round.effects.add(fault, target, round.roles.primary);
+        round.roles.primary = active.successor.or(round.roles.primary);
+        // A member can be promoted without ever accepting a client.
+        if let Some(promoted) = active
+            .successor
+            .or((fault == Fault::DuringSwitchover).then_some(target))
         {
-            disks::slow_down(&cluster.members[*target], duration)?;
+            self.copies.may_diverge(promoted);
         }
-        _ => std::thread::sleep(duration),
+        if discards_copy(fault) {
+            self.copies.discard(target);
+        }
+        let took_effect = injection.took_effect();
+        round.faults.push((target, injection, active));
+        took_effect
     }
-    if is_held && let Err(error) = wait_rows(round.workload, clock(), FAILOVER_TIMEOUT) {
-        violations.push(format!(
-            "writes did not resume during a single failure: {error:#}"
-        ));
-        violations.push(cluster.status().unwrap_or_default());
+
+    /// Lets the faults persist. In a held round, also waits for writes and returns what was seen.
+    fn hold(
+        &mut self,
+        cluster: &Cluster,
+        round: &Round,
+        situation: Situation,
+    ) -> Result<Option<Observation>> {
+        let (target, first, _) = &round.faults[0];
+        let (since, lease) = (clock(), self.arguments.lease());
+        let duration = round.plan.duration
+            + self
+                .arguments
+                .control()
+                .map_or(Duration::ZERO, Baseline::lease);
+        match first.fault {
+            Fault::Flap => partition::flap(cluster, *target, duration)?,
+            Fault::SlowDisk if first.took_effect() => {
+                disks::slow_down(&cluster.members[*target], duration)?
+            }
+            _ if !round.plan.is_held => std::thread::sleep(duration),
+            _ => {}
+        }
+        // A fault must outlast the timeout that could turn it into an outage.
+        let until = since
+            + match first.fault.class() {
+                Class::Loss => lease,
+                Class::Volume => 3 * PROBE_LIMIT,
+                _ => duration.max(lease * 3 / 2),
+            };
+        round
+            .plan
+            .is_held
+            .then(|| self.observe(cluster, round, situation, since..until))
+            .transpose()
     }
-    for (target, injection) in &mut injections {
-        if injection.took_effect()
-            && let Err(error) = verify(injection.fault, cluster, *target)
-        {
-            injection.missed = Some(format!("{error:#}"));
+
+    /// Watches the writers throughout `period`, and then until they succeed or are long overdue.
+    fn observe(
+        &mut self,
+        cluster: &Cluster,
+        round: &Round,
+        mut situation: Situation,
+        period: std::ops::Range<Duration>,
+    ) -> Result<Observation> {
+        let (effects, lease) = (&round.effects, self.arguments.lease());
+        situation.members.clone_from(&effects.members);
+        situation.is_storage_bound = effects.is_storage_bound;
+        // A replaced quorum still applies until its commits have reached the new one.
+        let last_fault = round
+            .faults
+            .last()
+            .map_or(period.start, |(_, injection, _)| injection.at);
+        let quorums_since = last_fault.saturating_sub(lease / 2);
+        let members = cluster.members.iter().zip(&effects.members);
+        let candidates = members.filter(|(_, condition)| **condition == Condition::Working);
+        let mut watch = WriteWatch::new(
+            period.start,
+            candidates.map(|(member, _)| member.host.clone()),
+        );
+        let detection = if effects.needs_probe {
+            PROBE_LIMIT
+        } else {
+            Duration::ZERO
+        };
+        let limit = lease + detection + Duration::from_secs(self.arguments.grace_seconds);
+        let mut seen = Observation {
+            limit,
+            ..Observation::default()
+        };
+        loop {
+            watch.sample(self.workload);
+            situation.quorums = self.quorums.since(quorums_since);
+            (seen.outage, seen.exception) = (watch.worst, situation.exception());
+            seen.has_resumed = watch.last_write > period.end;
+            if seen.evidence.is_empty() && seen.violation().is_some() {
+                seen.evidence.push(self.incidents.save(cluster)?);
+            }
+            let is_exempt = seen.exception.is_some() && clock() > period.end;
+            if seen.has_resumed || is_exempt || seen.outage.unexplained() > limit + OVERTIME {
+                return Ok(seen);
+            }
         }
     }
-    heal_all(cluster)?;
-    let healed = clock();
-    let mut injections: Vec<Injection> = injections
-        .into_iter()
-        .map(|(_, injection)| injection)
-        .collect();
-    for injection in &mut injections {
-        injection.lasted = healed - injection.at;
-        if !injection.took_effect() {
-            queue.requeue(injection.fault);
+
+    fn heal(&mut self, cluster: &mut Cluster, round: Round) -> Result<Vec<Injection>> {
+        self.workload.set_burst(false);
+        let mut injections = Vec::new();
+        for (target, mut injection, _) in round.faults {
+            if injection.took_effect()
+                && let Err(error) = verify(injection.fault, cluster, target)
+            {
+                injection.missed = Some(format!("{error:#}"));
+            }
+            if !injection.took_effect() {
+                self.queue.requeue(
+                    round
+                        .plan
+                        .follower
+                        .map_or(injection.fault, |_| round.plan.fault),
+                );
+            }
+            injections.push(injection);
         }
+        heal_all(cluster)?;
+        for injection in &mut injections {
+            injection.lasted = clock() - injection.at;
+        }
+        self.evidence = injections.iter().map(Injection::to_string).collect();
+        Ok(injections)
     }
-    std::thread::sleep(plan.cooldown);
-    if let Err(error) = wait_repaired(cluster, round.workload, healed) {
-        let faults: Vec<String> = injections.iter().map(Injection::to_string).collect();
-        violations.push(format!("{}: {error:#}", faults.join(", ")));
-        violations.push(cluster.status().unwrap_or_default());
+
+    fn recover(
+        &mut self,
+        cluster: &mut Cluster,
+        cooldown: Duration,
+        setting: Option<String>,
+    ) -> Result<()> {
+        wait_repaired(cluster, self.workload, clock())?;
+        if self.workload.has_bulk() && self.arguments.control().is_none() {
+            // The next round is held too, and a rejoin belongs to the round that caused it.
+            self.wait_stable(cluster)?;
+        } else {
+            std::thread::sleep(cooldown);
+        }
+        if let Some(word) = setting {
+            let settings = cluster.ctl(&["settings", "show", "-o", "json"])?;
+            anyhow::ensure!(
+                settings.contains(&word),
+                "an acknowledged settings change was lost"
+            );
+        }
+        Ok(())
     }
-    Ok((injections, violations))
+
+    /// Waits until all members are streaming and, unless the mode is `async`, the synchronous quorum is
+    /// stable and satisfied. A backlog from bulk work must have been replayed.
+    fn wait_stable(&mut self, cluster: &Cluster) -> Result<()> {
+        if self.is_healthy {
+            return Ok(());
+        }
+        let primary = match self.arguments.mode {
+            Mode::Async => cluster.wait_healthy(RECOVERY_TIMEOUT)?,
+            Mode::Sync | Mode::Strict => {
+                cluster.wait_stable_quorum(self.arguments.k, 1, RECOVERY_TIMEOUT)?
+            }
+        };
+        if self.workload.has_bulk() {
+            cluster.wait_replayed(primary, RECOVERY_TIMEOUT)?;
+        }
+        self.is_healthy = true;
+        Ok(())
+    }
+
+    /// Records a failed recovery.
+    fn require(&mut self, cluster: &Cluster, recovered: Result<()>) -> Result<()> {
+        if let Err(error) = recovered {
+            let evidence = [self.evidence.clone(), vec![self.incidents.save(cluster)?]].concat();
+            announce(
+                self.failure
+                    .insert(Finding::new(&format!("{error:#}"), evidence)),
+            );
+        }
+        Ok(())
+    }
+
+    /// Completes `reaction` with the clones since the previous one, and records it.
+    fn record_reaction(&mut self, cluster: &Cluster, mut reaction: Reaction) -> Result<()> {
+        for quorum in self.quorums.since(self.healthy_at) {
+            self.copies.may_diverge(quorum.primary);
+        }
+        reaction.clones = self.copies.take_clones(cluster);
+        reaction.evidence.clone_from(&self.evidence);
+        if self.arguments.control().is_none() && !reaction.violations().is_empty() {
+            reaction.evidence.push(self.incidents.save(cluster)?);
+            reaction.violations().iter().for_each(announce);
+        }
+        self.reactions.push(reaction);
+        Ok(())
+    }
+}
+
+fn announce(violation: &Finding) {
+    eprintln!("VIOLATION {violation}");
 }
 
 fn wait_repaired(cluster: &mut Cluster, workload: &Workloads, healed: Duration) -> Result<()> {
@@ -228,30 +484,4 @@ fn wait_repaired(cluster: &mut Cluster, workload: &Workloads, healed: Duration) 
             None => Err(cluster.describe()),
         }
     })
-}
-
-/// Waits until all members are streaming and, unless the mode is `async`, the synchronous quorum is
-/// stable and satisfied.
-fn wait_stable(cluster: &Cluster, round: &Round) -> Result<()> {
-    if round.mode == Mode::Async {
-        return cluster.wait_healthy(RECOVERY_TIMEOUT).map(drop);
-    }
-    cluster
-        .wait_stable_quorum(round.k, 1, RECOVERY_TIMEOUT)
-        .map(drop)
-}
-
-fn wait_rows(workload: &Workloads, since: Duration, limit: Duration) -> Result<()> {
-    wait_until(
-        "writes to resume during the fault",
-        limit,
-        || match workload.newest_after(since) {
-            Some(_) => Ok(()),
-            None => Err(format!("{} rows, none of them new", workload.count())),
-        },
-    )
-}
-
-fn pick(rng: &mut impl Rng, count: usize) -> usize {
-    rng.random_range(0..count)
 }

@@ -204,6 +204,7 @@ mod tests {
             ..History::default()
         };
         let injection = Injection {
+            detail: None,
             at: seconds(2),
             fault: Fault::KillHost,
             member: "m1".to_owned(),

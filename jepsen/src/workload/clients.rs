@@ -224,6 +224,7 @@ impl ClientGroup {
             let (recorder, reads) = (self.recorder.clone(), (self.final_reads)());
             let done = cluster.run(async move {
                 let session = servers.any(&mut 0).await.context("could not connect")?;
+                let session = session.with_timeout(cluster_tests::WAIT_TIMEOUT);
                 let process = recorder.process();
                 for read in reads {
                     let pending = recorder.invoke(process, read.f, read.value.clone());

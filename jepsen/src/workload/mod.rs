@@ -3,6 +3,7 @@
 
 mod append;
 mod bank;
+mod bulk;
 mod clients;
 mod ddl;
 mod monotonic;
@@ -21,10 +22,12 @@ use cluster_tests::{Cluster, History};
 
 pub use append::Isolation;
 pub use bank::{ACCOUNTS, BALANCE};
+pub use bulk::BULK_ROWS;
 
 use crate::history::Event;
 use append::Append;
 use bank::Bank;
+use bulk::Bulk;
 use clients::ClientGroup;
 use ddl::Ddl;
 use monotonic::{CounterReader, CounterWriter};
@@ -54,7 +57,9 @@ pub enum WorkloadKind {
     Cancel,
     /// Create, alter and drop tables.
     Ddl,
-    /// Run all workloads.
+    /// Run COPY, CREATE INDEX and VACUUM FULL, and write WAL records of many megabytes.
+    Bulk,
+    /// Run all workloads except `bulk`.
     All,
 }
 
@@ -73,6 +78,7 @@ pub struct WorkloadOptions {
 pub struct Workloads {
     set: Set,
     groups: Vec<ClientGroup>,
+    bulk: Option<Arc<Bulk>>,
 }
 
 /// The histories of all workloads.
@@ -146,9 +152,23 @@ impl Workloads {
                 options,
             )?);
         }
+        let bulk = (choice == WorkloadKind::Bulk).then(|| Arc::new(Bulk::new(cluster)));
+        if let Some(bulk) = &bulk {
+            all.push(ClientGroup::start(
+                cluster,
+                "bulk",
+                bulk.clone(),
+                1,
+                options,
+            )?);
+        }
         let is_alone = all.is_empty() && cluster.profile().is_none();
         let set = Set::start(cluster, if is_alone { 8 } else { 3 }, options)?;
-        Ok(Self { set, groups: all })
+        Ok(Self {
+            set,
+            groups: all,
+            bulk,
+        })
     }
 
     /// The lowest number of successful operations among the workloads other than `set`.
@@ -164,6 +184,23 @@ impl Workloads {
     /// The newest row acknowledged to such a writer after `since`.
     pub fn newest_after(&self, since: Duration) -> Option<Row> {
         self.set.newest_after(since)
+    }
+
+    /// The times of all such acknowledgements, in order.
+    pub fn acknowledged_after(&self, since: Duration) -> Vec<Duration> {
+        self.set.acknowledged_after(since)
+    }
+
+    /// Whether the bulk workload is running.
+    pub fn has_bulk(&self) -> bool {
+        self.bulk.is_some()
+    }
+
+    /// Starts or ends a burst of the bulk workload, if that is running.
+    pub fn set_burst(&self, is_burst: bool) {
+        if let Some(bulk) = &self.bulk {
+            bulk.set_burst(is_burst);
+        }
     }
 
     /// Stops all clients. If the cluster has a healthy primary, runs the final reads on every

@@ -60,6 +60,11 @@ impl Set {
         self.following.newest_after(since)
     }
 
+    /// The times of all such acknowledgements, in order.
+    pub fn acknowledged_after(&self, since: Duration) -> Vec<Duration> {
+        self.following.acknowledged_after(since)
+    }
+
     /// Stops the writers and merges their histories.
     pub fn stop(self) -> History {
         let mut history = self.following.stop();

@@ -147,6 +147,15 @@ impl Writers {
             .cloned()
     }
 
+    /// The times of the acknowledgements later than `since`, in order.
+    pub fn acknowledged_after(&self, since: Duration) -> Vec<Duration> {
+        let history = self.shared.history.lock().expect("history lock poisoned");
+        let newest_first = history.rows.iter().rev().map(|row| row.acknowledged);
+        let mut times: Vec<Duration> = newest_first.take_while(|at| *at > since).collect();
+        times.sort();
+        times
+    }
+
     /// Stops the writers and returns their history.
     pub fn stop(self) -> History {
         self.shared.is_stopped.store(true, Ordering::SeqCst);

@@ -409,7 +409,11 @@ impl Member {
     pub fn wipe_disk(&mut self) -> Result<()> {
         self.host.kill_all()?;
         self.reap_daemon()?;
-        for folder in [self.state_dir(), self.volume()] {
+        let volumes = self
+            .mounted_volumes()
+            .into_iter()
+            .map(|volume| self.mount_point(volume));
+        for folder in volumes.chain([self.state_dir(), self.volume()]) {
             let mut empty = std::process::Command::new("find");
             empty.arg(folder).args(["-mindepth", "1", "-delete"]);
             Host::run(empty)?;

@@ -16,7 +16,7 @@ use crate::native::{Program, compile};
 use crate::wait::wait_until;
 
 /// The file that fills a volume.
-const BALLAST: &str = "ballast";
+pub(super) const BALLAST: &str = "ballast";
 
 /// The error that a file system returns after it was shut down.
 const EIO: i32 = 5;
@@ -32,6 +32,8 @@ pub enum Disk {
     Block(u32),
     /// A file system on a loop device that also holds the daemon's state directory.
     Host(u32),
+    /// A loop device for each [`crate::faults::volumes::Volume`].
+    Volumes,
 }
 
 impl Cluster {
@@ -101,30 +103,55 @@ impl Member {
             compile(Program::CutPower, &program)?;
         }
         self.mounted_volume()?;
-        let mut cut = Command::new(program);
-        cut.arg(self.host_disk());
-        Host::run(cut).map(drop)
+        let mount_points = if self.has_volumes() {
+            let volumes = self.mounted_volumes().into_iter();
+            volumes.map(|volume| self.mount_point(volume)).collect()
+        } else {
+            vec![self.host_disk()]
+        };
+        for mount_point in mount_points {
+            let mut cut = Command::new(&program);
+            cut.arg(mount_point);
+            Host::run(cut)?;
+        }
+        Ok(())
     }
 
     /// Whether the disk has failed.
     pub fn has_failed_disk(&self) -> bool {
+        let disk = if self.has_volumes() {
+            self.volume()
+        } else {
+            self.host_disk()
+        };
         // Probe with a write, because cached data can still be read.
-        let written = fs::write(self.host_disk().join("probe"), "");
+        let written = fs::write(disk.join("probe"), "");
         written.is_err_and(|error| error.raw_os_error() == Some(EIO))
     }
 
     /// Kills the host's processes and remounts its disk, which keeps only the flushed data.
     pub fn remount_disk(&mut self) -> Result<()> {
         self.kill_host()?;
-        for mount_point in [self.state_dir(), self.volume(), self.host_disk()] {
-            wait_until("the disk to be unmounted", UNMOUNT_TIMEOUT, || {
-                let mut unmount = Command::new("umount");
-                unmount.arg(&mount_point);
-                Host::run(unmount).map_err(|error| format!("{error:#}"))
-            })?;
+        if self.has_volumes() {
+            return self.remount_volumes();
         }
-        mount_file(&self.folder.join("disk"), &self.host_disk())?;
+        for mount_point in [self.state_dir(), self.volume(), self.host_disk()] {
+            unmount(&mount_point)?;
+        }
+        mount_file(&self.images().join("disk"), &self.host_disk())?;
         self.bind_folders()
+    }
+
+    /// The directory of the host's disk images.
+    pub(super) fn images(&self) -> PathBuf {
+        self.folder.join("images")
+    }
+
+    /// Keeps the images in memory. On the machine's disk, one host's writes would stall the others.
+    fn mount_images(&self) -> Result<()> {
+        fs::create_dir(self.images()).context("create the directory of the disk images")?;
+        // No limit other than the sizes of the images.
+        mount_tmpfs(&self.images(), 0)
     }
 
     /// The mount point of the host's disk.
@@ -146,8 +173,8 @@ impl Member {
     fn mount_host_disk(&self, megabytes: u32) -> Result<()> {
         let disk = self.host_disk();
         fs::create_dir(&disk).context("create the mount point of the host's disk")?;
-        make_disk(&self.folder.join("disk"), megabytes)?;
-        mount_file(&self.folder.join("disk"), &disk)?;
+        make_disk(&self.images().join("disk"), megabytes)?;
+        mount_file(&self.images().join("disk"), &disk)?;
         for name in ["state", "volume"] {
             let folder = disk.join(name);
             let mut install = Command::new("install");
@@ -191,9 +218,27 @@ impl Member {
                 mount_file(&disk, &self.volume())?;
                 chown_to_postgres(&self.volume())
             }
-            Disk::Host(megabytes) => self.mount_host_disk(megabytes),
+            Disk::Host(megabytes) => {
+                self.mount_images()?;
+                self.mount_host_disk(megabytes)
+            }
+            Disk::Volumes => {
+                self.mount_images()?;
+                self.create_volumes()
+            }
         }
     }
+}
+
+/// Unmounts a file system as soon as it is no longer in use.
+pub(super) fn unmount(mount_point: &Path) -> Result<()> {
+    wait_until("the disk to be unmounted", UNMOUNT_TIMEOUT, || {
+        let mut unmount = Command::new("umount");
+        unmount.arg(mount_point);
+        Host::run(unmount)
+            .map(drop)
+            .map_err(|error| format!("{error:#}"))
+    })
 }
 
 /// Mounts a tmpfs owned by `postgres`.

@@ -53,6 +53,8 @@ pub enum Cut {
     PeersPort(Vec<String>, u16),
     /// Outgoing connections to this port at these addresses. They can still connect to this host.
     Calls(Vec<String>, u16),
+    /// Incoming connections to this port from these addresses. This host can still connect to them.
+    Inbound(Vec<String>, u16),
     /// Established connections with these addresses, silently; new connections work. Simulates a
     /// firewall that lost its connection table.
     Open(Vec<String>),
@@ -210,6 +212,10 @@ pub fn cut(namespace: &str, what: &Cut) -> Result<()> {
         Cut::Calls(peers, port) => {
             let to = set(peers);
             vec![format!("outgoing ip daddr {to} tcp dport {port} drop")]
+        }
+        Cut::Inbound(peers, port) => {
+            let from = set(peers);
+            vec![format!("incoming ip saddr {from} tcp dport {port} drop")]
         }
         Cut::Open(peers) => {
             // Only new connections are marked.
