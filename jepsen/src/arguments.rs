@@ -284,7 +284,8 @@ impl Arguments {
         } else {
             Requested::Named(self.fault.clone())
         };
-        if self.instead.is_some() {
+        // Most impairments must not change the primary.
+        if self.instead.is_some() || matches!(self.menu, Menu::Impairments | Menu::Extended) {
             minimums.changes = 0;
         }
         match self.workload {

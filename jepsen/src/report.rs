@@ -273,7 +273,8 @@ fn outages(injections: &[Injection], history: &History) -> Vec<Duration> {
         let later = injections.iter().map(|entry| entry.at);
         let next = later.filter(|at| *at > injection.at).min();
         let last = history.rows.last().map(|row| row.acknowledged);
-        let end = next.or(last).unwrap_or(injection.at + injection.lasted);
+        let healed = injection.at + injection.lasted;
+        let end = next.unwrap_or(last.unwrap_or_default().max(healed));
         history.outage(injection.at, end.max(injection.at))
     };
     injections.iter().map(outage_after).collect()

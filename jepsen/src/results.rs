@@ -14,6 +14,7 @@ use crate::arguments::{Arguments, cli_name};
 use crate::checker::{Staleness, Verdict, check_history};
 use crate::history::{Event, Folder};
 use crate::page::Page;
+use crate::workload::WorkloadKind;
 
 /// Creates the run's output directory.
 ///
@@ -29,6 +30,9 @@ pub fn folder(arguments: &Arguments) -> Result<Folder> {
         cli_name(&arguments.workload),
         arguments.seed
     );
+    if arguments.workload == WorkloadKind::Bulk {
+        name.push_str(&format!("-{}", cli_name(&arguments.menu)));
+    }
     if arguments.production {
         name.push_str("-production");
     }

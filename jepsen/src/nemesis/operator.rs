@@ -15,6 +15,8 @@ use super::Fault;
 
 /// How long to wait for `clusterctl`. The operation may still complete afterwards.
 const CTL_TIMEOUT: Duration = Duration::from_secs(25);
+/// How long a switchover is retried. It is refused while the standbys replay bulk work.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The file in the cluster's directory with the output of `clusterctl`.
 const LOG: &str = "operator.log";
@@ -35,12 +37,21 @@ pub fn run_ctl(fault: Fault, cluster: &Cluster, target: usize, delay: Duration) 
     }
     let name = cluster.members[target].name.as_str();
     let arguments = match fault {
-        Fault::Switchover => vec!["switchover", "--yes"],
+        Fault::Switchover => {
+            let attempt = || {
+                complete(cluster, &["switchover", "--yes"]).map_err(|error| format!("{error:#}"))
+            };
+            return wait_until("a switchover", CATCH_UP_TIMEOUT, attempt);
+        }
         Fault::Restart => vec!["restart", name, "--yes"],
         _ => vec!["reinit", name, "--yes"],
     };
+    complete(cluster, &arguments)
+}
+
+fn complete(cluster: &Cluster, arguments: &[&str]) -> Result<()> {
     let log = cluster.folder.join(LOG);
-    let mut child = spawn_ctl(cluster, &arguments)?;
+    let mut child = spawn_ctl(cluster, arguments)?;
     let ended = wait_until("clusterctl to exit", CTL_TIMEOUT, || {
         match child.try_wait() {
             Ok(Some(status)) => Ok(status),
@@ -84,13 +95,7 @@ pub fn change_access_rules(cluster: &Cluster, rng: &mut StdRng) -> Result<String
         let lines: Vec<String> = (5000..=rng.random_range(5000..5450)).map(line).collect();
         let mut arguments = vec!["settings", "set", "--yes"];
         arguments.extend(lines.iter().map(String::as_str));
-        let status = spawn_ctl(cluster, &arguments)?.wait()?;
-        if !status.success() {
-            bail!(
-                "{status}: {}",
-                cluster_tests::cluster::logs::tail(&cluster.folder.join(LOG), 3)
-            );
-        }
+        complete(cluster, &arguments)?;
     }
     Ok(role)
 }

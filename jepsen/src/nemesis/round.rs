@@ -6,7 +6,8 @@ use std::time::Duration;
 use anyhow::Result;
 use cluster_tests::clients::writer::clock;
 use cluster_tests::cluster::members_of;
-use cluster_tests::{Baseline, Cluster, wait_until};
+use cluster_tests::faults::slowdown::Work;
+use cluster_tests::{Baseline, Cluster, Member, wait_until};
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
 
@@ -161,7 +162,8 @@ impl<'a> Nemesis<'a> {
             let stable = self.wait_stable(cluster);
             self.require(cluster, stable)?;
             self.record_reaction(cluster, Reaction::default())?;
-            (self.copies, self.healthy_at) = (Copies::of(cluster), clock());
+            self.copies.mark_healthy();
+            self.healthy_at = clock();
         } else {
             // The fault may interrupt a rewind that an earlier round made necessary.
             let is_rejoining = |member: &usize| {
@@ -213,7 +215,8 @@ impl<'a> Nemesis<'a> {
         let Plan {
             fault, role, other, ..
         } = round.plan;
-        if self.workload.has_bulk() {
+        // A switchover to a lagging standby is refused.
+        if self.workload.has_bulk() && fault != Fault::DuringSwitchover {
             self.workload.set_burst(true);
             std::thread::sleep(round.plan.cooldown / 3);
         }
@@ -430,6 +433,15 @@ impl<'a> Nemesis<'a> {
         if self.is_healthy {
             return Ok(());
         }
+        // A standby may keep streaming while its replacement is copied.
+        wait_until("clones and backups to end", RECOVERY_TIMEOUT, || {
+            let is_copying = |member: &&Member| !Work::Copy.processes(&member.host).is_empty();
+            cluster
+                .members
+                .iter()
+                .find(is_copying)
+                .map_or(Ok(()), |member| Err(member.name.clone()))
+        })?;
         let primary = match self.arguments.mode {
             Mode::Async => cluster.wait_healthy(RECOVERY_TIMEOUT)?,
             Mode::Sync | Mode::Strict => {
@@ -481,7 +493,7 @@ fn wait_repaired(cluster: &mut Cluster, workload: &Workloads, healed: Duration) 
         cluster.start_all().map_err(|error| format!("{error:#}"))?;
         match workload.newest_after(healed) {
             Some(_) => Ok(()),
-            None => Err(cluster.describe()),
+            None => Err(format!("{} rows, none of them new", workload.count())),
         }
     })
 }

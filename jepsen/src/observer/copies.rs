@@ -38,6 +38,15 @@ impl Copies {
         )
     }
 
+    /// Notes that all members are streaming. A requested clone may still follow.
+    pub fn mark_healthy(&mut self) {
+        for (_, state) in &mut self.0 {
+            if *state == State::MayHaveDiverged {
+                *state = State::Intact;
+            }
+        }
+    }
+
     /// Notes that a member may need a rewind, whose failure leads to a clone.
     pub fn may_diverge(&mut self, member: usize) {
         self.0[member].1 = self.0[member].1.max(State::MayHaveDiverged);
@@ -54,8 +63,11 @@ impl Copies {
         for (member, (known, state)) in cluster.members.iter().zip(&mut self.0) {
             if let Some(now) = identity(member)
                 && known.replace(now) != Some(now)
-                && *state != State::Discarded
             {
+                if *state == State::Discarded {
+                    *state = State::MayHaveDiverged;
+                    continue;
+                }
                 clones.push(Cloned {
                     member: member.name.clone(),
                     was_intact: *state == State::Intact,

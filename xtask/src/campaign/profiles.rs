@@ -52,6 +52,13 @@ pub const PROFILES: &[Profile] = &[
     ),
     three("production", &["--production"]),
     three("production-18", &["--production", "--major", "18"]),
+    three("extended", &["--menu", "extended"]),
+    three("extended-18", &["--menu", "extended", "--major", "18"]),
+    three("host-losses", &["--menu", "host-losses"]),
+    three(
+        "strict-sequences",
+        &["--mode", "strict", "--menu", "sequences"],
+    ),
     three("fast", &["--preset", "fast", "--menu", "members"]),
     three("wan", &["--preset", "wan", "--menu", "members"]),
     three(
