@@ -637,7 +637,7 @@ groups:
   - name: matriarch-disk
     rules:
       # The probe runs every second and counts as stuck after 3 s. A primary steps down after
-      # probe_limit (default 5 s). A standby takes no action, so an operator must investigate.
+      # probe_limit (default 5 s) without progress. A standby takes no action.
       - alert: MatriarchDiskStuck
         expr: clusterd_probe_stuck == 1
         for: 30s

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use clusterd::postgres::Probed;
 use clusterd::postgres::{ConfigInputs, Error};
 
 use crate::place::{LIMIT, Server, on_every_major};
@@ -126,11 +127,13 @@ fn bad_parameters_are_all_found_before_anything_is_applied() {
 fn volume_and_commit_probes_perform_writes() {
     on_every_major(|bin| async move {
         let a = Server::new(&bin, "a").await?;
-        a.postgres.probe_volumes(LIMIT).await?;
+        a.postgres.probe_volumes(Probed::Data, || ()).await?;
         a.bootstrap().await?;
         let before = a.flushed().await?;
-        let latencies = a.postgres.probe_volumes(LIMIT).await?;
-        assert!(latencies.data < LIMIT && latencies.wal < LIMIT);
+        let took = a.postgres.probe_volumes(Probed::Data, || ()).await?;
+        assert!(took.is_some());
+        let wal = a.postgres.probe_volumes(Probed::Wal, || ()).await?;
+        assert_eq!(wal, None, "WAL is on the data volume");
         a.postgres.probe_commit(LIMIT).await?;
         assert!(
             a.flushed().await? > before,

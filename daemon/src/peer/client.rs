@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use cluster_core::change::{Command, Rejected};
 use cluster_core::model::cluster::state::Identity;
+use cluster_core::model::wal::tail::WalTail;
 use cluster_core::model::{MemberName, MemberReport, Settings};
 use cluster_proto::v1;
 use cluster_proto::v1::peer_client::PeerClient;
@@ -218,6 +219,28 @@ impl Peers {
             .call(to, "Peer/TryParameters", body, limit, send)
             .await?;
         Ok(reply.problems)
+    }
+
+    /// Returns the first bytes of `tail` from the member's files.
+    ///
+    /// # Errors
+    /// No usable answer within `limit`.
+    pub async fn read_wal(
+        &self,
+        to: Target<'_>,
+        tail: WalTail,
+        limit: Duration,
+    ) -> Result<Vec<u8>, Error> {
+        let body = v1::ReadWalRequest {
+            header: Some(self.header(to)),
+            timeline: tail.timeline.0,
+            from: tail.from.0,
+            until: tail.until.0,
+        };
+        let send = |mut client: Client, request: Request<v1::ReadWalRequest>| async move {
+            client.read_wal(request).await
+        };
+        Ok(self.call(to, "Peer/ReadWal", body, limit, send).await?.data)
     }
 
     fn header(&self, to: Target<'_>) -> v1::PeerHeader {

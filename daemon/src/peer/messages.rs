@@ -8,6 +8,7 @@ use async_trait::async_trait;
 use cluster_core::change::{Command, Rejected};
 use cluster_core::model::cluster::lease::BootTime;
 use cluster_core::model::cluster::view::ReceivedReport;
+use cluster_core::model::wal::tail::WalTail;
 use cluster_core::model::{Epoch, Incarnation, MemberName, MemberReport, Settings, SyncQuorumId};
 
 /// The leader's view of all members, returned in answer to each report.
@@ -151,4 +152,6 @@ pub trait PeerBackend: Send + Sync {
     async fn renew(&self, request: RenewRequest) -> RenewAnswer;
     /// Returns the problems that this member's PostgreSQL finds in `settings`; changes nothing.
     async fn try_parameters(&self, settings: Settings) -> Vec<String>;
+    /// Returns the first bytes of `tail`, if the leader has directed `from` to fetch it from this member.
+    async fn read_wal(&self, from: MemberName, tail: WalTail) -> Result<Vec<u8>, String>;
 }

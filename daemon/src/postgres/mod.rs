@@ -61,7 +61,7 @@ pub use replication::sync_quorum::{CommitOverrides, LoadedSyncQuorum};
 pub use scrub::{ScrubControl, ScrubError};
 pub use server::guard::{GuardSupervisor, server_process};
 pub use server::priority::Examined;
-pub use server::probe::ProbeLatencies;
+pub use server::probe::Probed;
 pub use server::promote::Promotion;
 pub use slots::WantedSlot;
 pub use supervisor::{Program, ServerProcess, Supervisor, SupervisorError, ToolExit};

@@ -33,9 +33,10 @@ FROM (SELECT pg_is_in_recovery() AS recovering) r LEFT JOIN pg_stat_wal_receiver
        AS oldest_start \
    FROM pg_stat_get_activity(NULL)) a";
 
-/// What the startup process waits for.
+/// What the startup process waits for, and its position.
 pub(super) const STARTUP_WAIT: &str = "\
-SELECT min(wait_event) AS startup_wait, min(wait_event_type) AS startup_wait_type \
+SELECT min(wait_event) AS startup_wait, min(wait_event_type) AS startup_wait_type, \
+    (pg_last_wal_replay_lsn() - '0/0')::int8 AS replayed \
 FROM pg_stat_get_activity(NULL) WHERE backend_type = 'startup'";
 
 /// Ends the sessions that can hold a lock, a snapshot or a buffer pin. Cancelling would not be
@@ -86,10 +87,12 @@ SELECT application_name, usename::text AS usename, coalesce(host(client_addr), '
   (extract(epoch FROM backend_start) * 1000)::int8 AS started, pid, slot_name::text AS slot \
 FROM pg_stat_replication LEFT JOIN pg_replication_slots ON active_pid = pid";
 
-/// The permanent physical slots and whether they are active.
+/// The permanent physical slots. If one holds back rows on a standby without being used,
+/// `recreated_at` is the position from which a new slot would retain WAL.
 pub(super) const SLOTS: &str = "\
 SELECT slot_name::text AS slot_name, active, (restart_lsn - '0/0')::int8 AS restart, wal_status, \
-  pg_is_in_recovery() AND NOT active AND coalesce(xmin, catalog_xmin) IS NOT NULL AS holds_rows FROM pg_replication_slots WHERE slot_type = 'physical' AND NOT temporary";
+  CASE WHEN pg_is_in_recovery() AND NOT active AND coalesce(xmin, catalog_xmin) IS NOT NULL \
+    THEN (SELECT (redo_lsn - '0/0')::int8 FROM pg_control_checkpoint()) END AS recreated_at FROM pg_replication_slots WHERE slot_type = 'physical' AND NOT temporary";
 
 /// All slots, with the fields of `ObservedSlot`. Columns that older versions lack are read through
 /// `to_jsonb`.

@@ -8,6 +8,7 @@ use async_trait::async_trait;
 use cluster_core::change::Command;
 use cluster_core::model::replication::standby_cluster::RemotePrimary;
 use cluster_core::model::site::RemoteProbe;
+use cluster_core::model::wal::tail::WalTail;
 use cluster_core::model::{MemberName, MemberReport, Settings};
 
 use crate::peer::messages::{MergedView, NotLeader, PeerBackend, RenewAnswer, RenewRequest};
@@ -71,6 +72,14 @@ impl PeerBackend for DeferredBackend {
             Some(backend) => PeerBackend::propose(backend.as_ref(), from, command).await,
             None => Err(ProposeError::NoLeader(NOT_JOINED.to_owned())),
         }
+    }
+
+    async fn read_wal(&self, from: MemberName, tail: WalTail) -> Result<Vec<u8>, String> {
+        self.inner
+            .get()
+            .ok_or(NOT_JOINED)?
+            .read_wal(from, tail)
+            .await
     }
 
     async fn try_parameters(&self, settings: Settings) -> Vec<String> {

@@ -117,6 +117,7 @@ impl Subsystems<'_> {
         if let Some((postgres, _, _)) = &self.server {
             let has_archive_command = self.has_archive_command();
             let tasks = BackgroundTasks {
+                durable: self.durable.clone(),
                 me: self.config.name.clone(),
                 postgres: postgres.clone(),
                 postgres_status: self.seen.subscribe(),
@@ -433,6 +434,7 @@ impl Subsystems<'_> {
                 guard: Arc::clone(guard),
                 durable: self.durable.clone(),
                 lease: self.lease.clone(),
+                wal_source: Arc::clone(&self.backend),
                 proposer: self.proposer(),
                 merged: self.merged.subscribe(),
                 applied: self.store.watch(),

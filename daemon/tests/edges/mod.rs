@@ -20,6 +20,7 @@ use cluster_core::model::replication::sync_standbys::{
     ObservedStandby, SyncReport, VerifiedQuorum,
 };
 use cluster_core::model::settings::Mode;
+use cluster_core::model::wal::tail::WalTail;
 use cluster_core::model::*;
 use clusterd::api::{Dependencies, Listeners, Options};
 use clusterd::ops::OpError;
@@ -256,6 +257,7 @@ pub fn standby(is_streaming: bool, replayed: u64) -> PostgresStatus {
         replayed_at_unix_ms: Some(1_795_304_110_500),
         replay_paused: false,
         replay_is_held: false,
+        replay_is_slow: false,
         has_too_little: false,
         is_out_of_wal: false,
         has_frozen_receiver: false,
@@ -592,6 +594,10 @@ impl ValidateSettings for World {
 
 #[async_trait]
 impl PeerBackend for World {
+    async fn read_wal(&self, _: MemberName, _: WalTail) -> Result<Vec<u8>, String> {
+        Err("this member has no WAL".to_owned())
+    }
+
     /// Simulates a PostgreSQL server that accepts only `work_mem`.
     async fn try_parameters(&self, settings: Settings) -> Vec<String> {
         let unknown = settings

@@ -1,14 +1,12 @@
 //! Damaged pages, scrubs and repairs.
 
-use std::collections::BTreeMap;
-
 use cluster_core::change::Command;
 use cluster_core::decide::leader::schedules::started;
-use cluster_core::model::cluster::view::ReceivedReport;
+
 use cluster_core::model::operations::integrity::{CorruptionPolicy, IntegrityReport, Scrub};
 use cluster_core::model::settings::Mode;
 use cluster_core::model::{
-    MemberName, PostgresStatus, RecoverySetting, Recurrence, RequestId, RequestKind, SettingsChange,
+    PostgresStatus, RecoverySetting, Recurrence, RequestId, RequestKind, SettingsChange,
 };
 
 use crate::faults::settings::Setting;
@@ -23,8 +21,6 @@ pub struct Scrubber {
     report: IntegrityReport,
     /// When the running scrub ends, and the log index at which it began.
     running: Option<(Micros, u64)>,
-    /// The members' reports, as last received from the leader.
-    pub peers: BTreeMap<MemberName, ReceivedReport>,
 }
 
 impl World {
@@ -42,14 +38,8 @@ impl World {
         let Scrubber {
             mut report,
             mut running,
-            mut peers,
         } = self.nodes[node].scrubber.take()?;
-        if let Some(leader) = self.nodes[node].raft.leader
-            && self.is_responsive(leader)
-            && self.network.both_ways(node, leader)
-        {
-            peers.clone_from(&self.nodes[leader].leader_state.reports);
-        }
+
         report.set_incarnation(self.nodes[node].durable.incarnation);
         let state = &self.state_of(node).integrity;
         if started(postgres).is_none() {
@@ -74,7 +64,6 @@ impl World {
         self.nodes[node].scrubber = Some(Scrubber {
             report: report.clone(),
             running,
-            peers,
         });
         Some(Box::new(report))
     }

@@ -14,7 +14,7 @@ const SEEDS: u64 = 25;
 const PRESET: Preset = Preset::Lan;
 
 /// The length of a lease. Losing the primary's host costs at least this.
-fn lease() -> Micros {
+pub fn lease() -> Micros {
     PRESET.times().lease.as_micros() as Micros
 }
 
@@ -77,7 +77,7 @@ impl World {
         });
     }
 
-    fn write_unsent_wal(&mut self, primary: usize) {
+    pub fn write_unsent_wal(&mut self, primary: usize) {
         let data = self.nodes[primary].postgres.data.as_mut();
         data.expect("data").end.0 += 4000;
     }

@@ -183,6 +183,7 @@ fn standby(end: WalEnd, follows: Option<Follows>, is_streaming: bool) -> Postgre
         replayed_at_unix_ms: None,
         replay_paused: false,
         replay_is_held: false,
+        replay_is_slow: false,
         has_too_little: false,
         is_out_of_wal: false,
         receiver: is_streaming.then_some(Receiver {

@@ -2,13 +2,14 @@
 //! any two.
 
 use cluster_core::change::Command;
-use cluster_core::decide::Action;
+use cluster_core::decide::{Action, cancellation};
 use cluster_core::model::cluster::member::SealReport;
 use cluster_core::model::cluster::view::Marker;
-use cluster_core::model::{Epoch, Incarnation, Lsn, RequestId, TimelineId};
+use cluster_core::model::{ClusterState, Epoch, Incarnation, Lsn, RequestId, TimelineId};
 
 use crate::faults::mutant::Mutant;
 use crate::world::World;
+use crate::world::member::Observation;
 use crate::world::network::{MS, Message, Micros};
 use crate::world::postgres::{Data, Process, Upstream, Writable, initial_data};
 
@@ -30,6 +31,8 @@ pub struct BackgroundWork {
     pub is_swapping: bool,
     /// The source's timeline at the start. The copy fails if the source server restarts.
     pub source: Option<TimelineId>,
+    /// The action that began it, and the cluster state at that time.
+    pub began: (Action, std::rc::Rc<ClusterState>),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -131,7 +134,7 @@ impl World {
         *step = step.saturating_add(1);
         match action {
             Action::Idle => None,
-            Action::Initdb => self.begin_work(node, WorkKind::Initdb, 400, 1200),
+            Action::Initdb => self.begin_work(node, action, WorkKind::Initdb, 400, 1200),
             Action::Adopt => {
                 let new_incarnation = self.new_incarnation();
                 self.nodes[node].durable.incarnation = Some(new_incarnation);
@@ -186,6 +189,7 @@ impl World {
                 durable.line = durable.line.max(Some(*epoch));
                 self.begin_work(
                     node,
+                    action,
                     WorkKind::Rewind {
                         from,
                         epoch: *epoch,
@@ -205,6 +209,7 @@ impl World {
                 let request = request.clone();
                 self.begin_work(
                     node,
+                    action,
                     WorkKind::Clone {
                         from,
                         epoch: *epoch,
@@ -301,6 +306,7 @@ impl World {
     fn begin_work(
         &mut self,
         node: usize,
+        action: &Action,
         kind: WorkKind,
         min_ms: u64,
         max_ms: u64,
@@ -308,7 +314,9 @@ impl World {
         if kind == WorkKind::Initdb {
             self.nodes[node].durable.marker = Some(Marker::Initdb);
         }
-        let due = self.now + self.random.between(min_ms * MS, max_ms * MS);
+        let due = self.now
+            + self.random.between(min_ms * MS, max_ms * MS)
+            + self.nodes[node].postgres.impairments.copy_takes;
         self.nodes[node].postgres.tool_runs = !self.nodes[node].postgres.runs();
         let from = match &kind {
             WorkKind::Initdb => node,
@@ -325,6 +333,7 @@ impl World {
             due,
             is_swapping: false,
             source,
+            began: (action.clone(), self.state_of(node).clone()),
         });
         None
     }
@@ -351,7 +360,12 @@ impl World {
             return Some(self.random.between(5 * MS, 150 * MS));
         }
         let host = &mut self.nodes[node];
-        if host.postgres.runs() || host.durable.min_epoch != target {
+        let (may_grow, is_running) = match &host.postgres.process {
+            Process::None | Process::Starting { .. } => (false, false),
+            Process::Recovery(recovery) => (recovery.follows.or(recovery.receiver).is_some(), true),
+            Process::Writable(_) => (true, true),
+        };
+        if may_grow || host.durable.min_epoch != target {
             return None;
         }
         let (Some(data), Some(incarnation)) = (&host.postgres.data, host.durable.incarnation)
@@ -364,7 +378,7 @@ impl World {
             target,
             timeline: data.timeline(),
             end: data.end,
-            is_running: false,
+            is_running,
         });
         None
     }
@@ -569,6 +583,18 @@ impl World {
     pub fn new_incarnation(&mut self) -> Incarnation {
         self.next_number += 1;
         Incarnation(self.next_number)
+    }
+
+    /// Ends the background operation if its reason has ended.
+    pub fn cancel_work(&mut self, node: usize, observation: &Observation) {
+        let Some(work) = &self.nodes[node].daemon.work else {
+            return;
+        };
+        let (action, began) = &work.began;
+        if !work.is_swapping && cancellation(&self.view(node, observation), began, action).is_some()
+        {
+            self.abort_work(node, true);
+        }
     }
 
     /// Advances the background operation, if due.

@@ -1,18 +1,18 @@
 //! A member's daemon and guard. The daemon applies the log, renews its lease and reports, and
 //! leaves all decisions to `decide_member`.
 
-use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
 use cluster_core::change::Command;
+use cluster_core::decide::member::storage::promotion_obstacle;
 use cluster_core::decide::pacing::member_may_idle;
 use cluster_core::decide::{Action, MemberVerdict, decide_member, wants_renewal};
 use cluster_core::model::backup::drill::DrillFault;
 use cluster_core::model::cluster::member::{Health, LongOperation, Probe, SealReport};
-use cluster_core::model::cluster::view::{MemberView, ProcessSet, ReceivedReport};
+use cluster_core::model::cluster::view::{MemberView, ProcessSet};
 use cluster_core::model::{
-    Addresses, ClusterState, Epoch, MemberKind, MemberName, MemberReport, Phase, PostgresStatus,
+    Addresses, ClusterState, Epoch, MemberKind, MemberReport, Phase, PostgresStatus,
 };
 
 use crate::faults::mutant::Mutant;
@@ -36,9 +36,6 @@ pub struct Observation {
 const IDLE_INTERVAL: (Micros, Micros) = (170 * MS, 430 * MS);
 /// The interval while an operation is in progress. Changes of the server also wake the loop.
 const BUSY_INTERVAL: (Micros, Micros) = (40 * MS, 90 * MS);
-
-/// Simulated disks have space for two copies, so the other members' reports are not needed.
-static NO_REPORTS: BTreeMap<MemberName, ReceivedReport> = BTreeMap::new();
 
 impl World {
     /// Runs one iteration of each of the daemon's loops.
@@ -183,6 +180,7 @@ impl World {
             took_ms: 1,
             is_stuck: true,
             has_failed: false,
+            progress_age_ms: host.postgres.impairments.storage_progresses.then_some(200),
         });
         let pending_restart = crate::world::lowering::pending(&host.postgres);
         let health = (probe.is_some() || pending_restart.is_some()).then(|| {
@@ -245,15 +243,13 @@ impl World {
                 .incarnation
                 .and_then(|incarnation| host.flush_marks.of(incarnation)),
             insufficient_space: None,
+            managed_fork: None,
             failed_clone_source: None,
             failed_upstream: None,
             source_conflict: None,
             configured_upstream: None,
             clones_in_place: false,
-            reports: host
-                .scrubber
-                .as_ref()
-                .map_or(&NO_REPORTS, |scrubber| &scrubber.peers),
+            reports: &host.daemon.peers,
             cannot_read_wal: false,
         }
     }
@@ -268,6 +264,10 @@ impl World {
         };
         if let PostgresStatus::Standby(standby) = &observation.postgres {
             let is_detached = standby.follows.is_none() && standby.receiver.is_none();
+            // A seal that was read from the files stays valid.
+            if is_detached && standby.replay_is_slow {
+                return;
+            }
             host.daemon.seal = (is_detached && standby.at_end_of_wal).then(|| SealReport {
                 member: host.name.clone(),
                 incarnation,
@@ -288,6 +288,7 @@ impl World {
         let seen = labels::postgres(&observation.postgres);
         self.note_status(node, seen);
         self.nodes[node].daemon.renews = wants_renewal(&self.view(node, &observation));
+        self.cancel_work(node, &observation);
         // While an action is in progress, decide only if the action could be preempted.
         let is_primary = matches!(observation.postgres, PostgresStatus::Primary(_));
         let running = self.nodes[node]
@@ -589,7 +590,15 @@ impl World {
         let Some(upstream) = recovery.receiver.or(recovery.follows) else {
             return;
         };
-        let is_connected = self.can_stream(node, upstream);
+        // A WAL receiver starts only after the local WAL is replayed.
+        let is_replaying = host
+            .postgres
+            .data
+            .as_ref()
+            .is_some_and(|data| recovery.is_slow(data, &host.postgres.impairments));
+        let is_connected = !is_replaying
+            && !host.postgres.impairments.is_rejected
+            && self.can_stream(node, upstream);
         if !is_connected {
             if let Process::Recovery(recovery) = &mut self.nodes[node].postgres.process {
                 recovery.is_streaming = false;
@@ -655,12 +664,14 @@ impl World {
         };
         let mut observation = self.observe(node);
         self.observe_seal(node, &observation);
+        let obstacle = promotion_obstacle(&self.view(node, &observation));
         let mut health = observation
             .health
             .take()
             .map(|boxed| *boxed)
             .unwrap_or_default();
         self.add_health(node, &observation.postgres, &mut health);
+        self.receive_reports(node, leader);
         health.integrity = self.scrub(node, &observation.postgres);
         health.feature_version = Some(cluster_core::change::feature::FEATURE_VERSION);
         let aside = self.nodes[node].durable.aside.as_ref();
@@ -697,7 +708,7 @@ impl World {
             set_is_empty: observation.set.is_empty,
             lease_left_ms: None,
             applied_index: host.raft.applied as u64,
-            not_promotable: Vec::from_iter(failure.map(str::to_owned)),
+            not_promotable: Vec::from_iter(failure.or(obstacle).map(str::to_owned)),
             health,
             busy: observation.busy,
             hears: Vec::new(),
@@ -715,6 +726,19 @@ impl World {
             self.exchange_flush_marks(node, leader, &mut report);
         }
         self.send(node, leader, Message::Report { from: node, report });
+    }
+
+    /// Copying the reports is slow, so it is done only while a decision reads them.
+    fn receive_reports(&mut self, node: usize, leader: usize) {
+        let host = &self.nodes[node];
+        if host.scrubber.is_none()
+            && host.storage_stuck.is_none()
+            && self.state_of(node).fast_forward.is_none()
+        {
+            self.nodes[node].daemon.peers.clear();
+        } else if self.is_responsive(leader) && self.network.both_ways(node, leader) {
+            self.nodes[node].daemon.peers = self.nodes[leader].leader_state.reports.clone();
+        }
     }
 
     fn exchange_flush_marks(&mut self, node: usize, leader: usize, report: &mut MemberReport) {

@@ -91,6 +91,26 @@ pub struct Recovery {
     pub promoting: Option<(Micros, TimelineId)>,
 }
 
+impl Recovery {
+    /// Whether it is slowly replaying its local WAL.
+    pub fn is_slow(&self, data: &Data, impairments: &Impairments) -> bool {
+        impairments.replays_slowly && self.receiver.is_none() && self.replayed < data.end
+    }
+}
+
+/// Conditions under which a member works, but badly.
+#[derive(Clone, Debug, Default)]
+pub struct Impairments {
+    /// Replay advances by one byte per tick.
+    pub replays_slowly: bool,
+    /// Every upstream rejects its WAL receiver, which nevertheless shows as streaming.
+    pub is_rejected: bool,
+    /// While its write probe is stuck, other writes complete.
+    pub storage_progresses: bool,
+    /// Additional duration of a rewind or clone.
+    pub copy_takes: Micros,
+}
+
 /// A server out of recovery.
 #[derive(Clone, Debug)]
 pub struct Writable {
@@ -124,6 +144,7 @@ pub struct Postgres {
     pub cannot_start: bool,
     /// Additional time until recovery is consistent.
     pub startup_takes: Micros,
+    pub impairments: Impairments,
     /// Number of starts.
     pub starts: u32,
     /// The server was not started by the daemon.
@@ -150,6 +171,7 @@ impl Postgres {
             cannot_start: false,
             startup_takes: 0,
             starts: 0,
+            impairments: Impairments::default(),
             is_foreign: false,
             unusable: None,
             commits: None,
@@ -235,6 +257,11 @@ impl Postgres {
                 None
             }
             Process::Recovery(recovery) => {
+                let replay_step = if self.impairments.replays_slowly {
+                    1
+                } else {
+                    replay_step
+                };
                 recovery.replayed = Lsn(recovery.replayed.0 + replay_step).min(data.end);
                 let (at, timeline) = recovery.promoting?;
                 if at > now {
@@ -280,11 +307,11 @@ impl Postgres {
         }
         match &self.process {
             Process::None => PostgresStatus::Stopped(stopped(data)),
-            Process::Starting { .. } => PostgresStatus::Starting {
-                for_ms: 0,
+            Process::Starting { until } => PostgresStatus::Starting {
+                for_ms: (now + self.startup_takes).saturating_sub(*until) / 1000,
                 rewound_for: None,
             },
-            Process::Recovery(recovery) => standby(data, recovery, names),
+            Process::Recovery(recovery) => standby(data, recovery, &self.impairments, names),
             Process::Writable(writable) => PostgresStatus::Primary(Primary {
                 timeline: data.timeline(),
                 flushed: data.end,
@@ -320,10 +347,16 @@ fn stopped(data: &Data) -> Stopped {
     }
 }
 
-fn standby(data: &Data, recovery: &Recovery, names: &[MemberName]) -> PostgresStatus {
-    let receiver = recovery.receiver.map(|_| Receiver {
+fn standby(
+    data: &Data,
+    recovery: &Recovery,
+    impairments: &Impairments,
+    names: &[MemberName],
+) -> PostgresStatus {
+    let rejected = recovery.follows.filter(|_| impairments.is_rejected);
+    let receiver = recovery.receiver.or(rejected).map(|_| Receiver {
         pid: 1,
-        is_streaming: recovery.is_streaming,
+        is_streaming: recovery.is_streaming || rejected.is_some(),
         timeline: data.timeline(),
         flushed: data.end,
         latest_end: data.end,
@@ -336,6 +369,7 @@ fn standby(data: &Data, recovery: &Recovery, names: &[MemberName]) -> PostgresSt
         replayed_at_unix_ms: None,
         replay_paused: false,
         replay_is_held: false,
+        replay_is_slow: recovery.is_slow(data, impairments),
         has_too_little: false,
         is_out_of_wal: false,
         has_frozen_receiver: false,

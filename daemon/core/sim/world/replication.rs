@@ -10,6 +10,7 @@ use cluster_core::model::replication::sync_standbys::{
     FENCE, ObservedStandby, SyncName, SyncReport, VerifiedQuorum,
 };
 use cluster_core::model::settings::Mode;
+use cluster_core::model::wal::tail::WalTail;
 use cluster_core::model::{Epoch, Lsn, PostgresStatus, SyncQuorum, SyncQuorumId, TimelineId};
 
 use crate::faults::mutant::Mutant;
@@ -493,7 +494,25 @@ impl World {
                     crate::world::postgres::Process::Recovery(_)
                 )
         };
-        let can = works(&self.nodes[from])
+        let end = |node: usize| {
+            self.nodes[node]
+                .postgres
+                .data
+                .as_ref()
+                .map(|data| (data.timeline(), data.end))
+        };
+        // A daemon serves the files only for the fast-forward in its own cluster state.
+        let wanted = self
+            .state_of(from)
+            .fast_forward
+            .as_ref()
+            .map(|wanted| (wanted.timeline, wanted.until));
+        let can_copy = self.is_responsive(from)
+            && wanted == end(from)
+            && end(node)
+                .zip(wanted)
+                .is_some_and(|(own, source)| WalTail::between(own, source).is_some());
+        let can = (can_copy || works(&self.nodes[from]))
             && works(&self.nodes[node])
             && self.network.both_ways(node, from);
         let (source, host) = crate::world::raft::pair(&mut self.nodes, from, node);

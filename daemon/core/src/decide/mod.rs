@@ -19,7 +19,7 @@ pub use explain::fault_tolerance::{BlockedFailover, FaultTolerance, blocked};
 pub use explain::sync_status::{StandbySyncStatus, SyncStatus, sync_status};
 pub use leader::restore::cannot_undo;
 pub use leader::{DecisionRule, RULES, RuleVerdict, Verdict, VoterChange, decide_cluster};
-pub use member::cloning::clone_abort_reason;
+pub use member::cancel::cancellation;
 pub use member::fencing::wants_renewal;
 pub use member::{Action, MemberVerdict, WalFrom, decide_member};
 pub use reason::Reason;

@@ -194,6 +194,8 @@ pub enum Reason {
     BackingOff(Duration),
     /// This standby has WAL that the primary sent and later lost.
     RewindNeedsConsent(MemberName, Lsn),
+    /// This standby leaves the live sync quorums before its data is replaced.
+    LeavingQuorum,
     /// This member runs initdb to bootstrap the cluster.
     MakeFirstData,
     /// The existing data directory bootstraps the cluster.
@@ -658,6 +660,10 @@ pub const ALL: &[(&str, &str)] = &[
         "This standby has WAL that the primary sent and later lost. It may contain acknowledged commits, so it is not rewound automatically.",
     ),
     (
+        "leaving-quorum",
+        "The data of this standby is replaced once it is no longer a synchronous standby.",
+    ),
+    (
         "make-first-data",
         "Running initdb to bootstrap the cluster.",
     ),
@@ -702,7 +708,7 @@ pub const ALL: &[(&str, &str)] = &[
     (
         "read-end-of-wal",
         "Reading the end of WAL from pg_wal, because PostgreSQL is stopped or replay is \
-         blocked by a pause, an apply delay or a query.",
+         slow or blocked.",
     ),
     (
         "replay-everything",
@@ -1025,6 +1031,7 @@ impl Reason {
             | Reason::NotCurrent
             | Reason::NoPrimaryYet
             | Reason::ForeignProcess
+            | Reason::LeavingQuorum
             | Reason::MakeFirstData
             | Reason::AdoptData
             | Reason::TooLittle

@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use cluster_core::change::Command;
 use cluster_core::change::command::MaintenanceSpec;
-use cluster_core::decide::{Action, MemberVerdict, clone_abort_reason, decide_member};
+use cluster_core::decide::member::cancel::{Cancellation, cancellation};
+use cluster_core::decide::{Action, MemberVerdict, decide_member};
 use cluster_core::model::cluster::lease::{BootTime, Holder};
 use cluster_core::model::cluster::member::Health;
 use cluster_core::model::cluster::postgres::Follows;
@@ -154,6 +155,7 @@ pub fn with_view<T>(
         lowering: None,
         releasing: None,
         insufficient_space: space,
+        managed_fork: None,
         failed_clone_source: None,
         failed_upstream: None,
         clones_in_place: in_place,
@@ -207,9 +209,10 @@ fn the_last_good_copies_are_never_removed_first() {
         "only one copy would remain",
     );
     // Sync quorum 1 includes b, which may be the only standby that acknowledged a commit.
-    assert_waits_for_space(
-        &decide(&serving(), Some(&TOO_LITTLE_SPACE), true, true),
-        "this copy may still be needed",
+    let verdict = decide(&serving(), Some(&TOO_LITTLE_SPACE), true, true);
+    assert_eq!(
+        (verdict.action, verdict.reason.code()),
+        (Action::Idle, "leaving-quorum")
     );
     let hopeless = InsufficientSpace {
         even_in_place: true,
@@ -299,6 +302,19 @@ fn request_reinit(state: &mut ClusterState, id: &str, from_primary: bool, force:
     must_apply(state, Command::Ask { id, kind, by });
 }
 
+/// Why an action of member b, chosen in epoch 1, ends in `state`.
+pub fn cancelled(state: &ClusterState, action: &Action) -> Option<Cancellation> {
+    with_view(
+        state,
+        &standby(200),
+        None,
+        false,
+        &reports(true),
+        &Health::default(),
+        |view| cancellation(view, &serving(), action),
+    )
+}
+
 fn copy_of_b(state: &ClusterState) -> Action {
     let reports = with_donor(true, Epoch(1));
     member_b(state, &standby(200), None, true, &reports).action
@@ -321,10 +337,9 @@ fn running_clone_aborts_when_cancelled_or_superseded() {
     let mut state = without_b();
     request_reinit(&mut state, "first", false, false);
     let first = copy_of_b(&state);
-    let me = name("b");
-    assert_eq!(clone_abort_reason(&state, &me, &first), None);
+    assert_eq!(cancelled(&state, &first), None);
     request_reinit(&mut state, "second", true, true);
-    assert!(clone_abort_reason(&state, &me, &first).is_some());
+    assert!(cancelled(&state, &first).is_some());
     let open: Vec<RequestId> = state
         .open_requests()
         .iter()
@@ -336,7 +351,7 @@ fn running_clone_aborts_when_cancelled_or_superseded() {
         "only the new request is open"
     );
     let second = copy_of_b(&state);
-    assert_eq!(clone_abort_reason(&state, &me, &second), None);
+    assert_eq!(cancelled(&state, &second), None);
     // An automatic clone is cancelled too, unless it is in place.
     let automatic = |in_place| Action::Clone {
         from: name("a"),
@@ -344,15 +359,15 @@ fn running_clone_aborts_when_cancelled_or_superseded() {
         request: None,
         in_place,
     };
-    let why = clone_abort_reason(&state, &me, &automatic(None)).expect("the clone is cancelled");
-    assert_eq!(why, "superseded by a forced reinit from root@db1");
-    assert_eq!(clone_abort_reason(&state, &me, &automatic(Some(1))), None);
+    let why = cancelled(&state, &automatic(None)).expect("the clone is cancelled");
+    assert_eq!(why, Cancellation::Superseded);
+    assert_eq!(cancelled(&state, &automatic(Some(1))), None);
     let (id, why) = (
         RequestId("second".to_owned()),
         "cancelled by operator".to_owned(),
     );
     let outcome = RequestOutcome::Failed { why };
     must_apply(&mut state, Command::End { id, outcome });
-    assert_eq!(clone_abort_reason(&state, &me, &automatic(None)), None);
-    assert!(clone_abort_reason(&state, &me, &second).is_some());
+    assert_eq!(cancelled(&state, &automatic(None)), None);
+    assert!(cancelled(&state, &second).is_some());
 }

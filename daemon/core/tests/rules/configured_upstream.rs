@@ -93,8 +93,8 @@ fn rewound_member_that_lost_its_source_is_stopped_and_cloned() {
     };
     for (state, current, lost) in [
         // The site was promoted.
-        (serving(), member("a"), remote(SOURCE)),
-        (serving(), member("a"), member("c")),
+        (crate::clone::without_b(), member("a"), remote(SOURCE)),
+        (crate::clone::without_b(), member("a"), member("c")),
         // The standby leader or the source has changed.
         (passive("a"), member("a"), remote(SOURCE)),
         (passive("a"), member("a"), member("c")),

@@ -110,6 +110,7 @@ pub fn standby(flushed: u64) -> PostgresStatus {
         replayed_at_unix_ms: None,
         replay_paused: false,
         replay_is_held: false,
+        replay_is_slow: false,
         has_too_little: false,
         is_out_of_wal: false,
         has_frozen_receiver: false,
@@ -381,6 +382,7 @@ fn a_stalled_disk_of_the_last_standby_is_not_the_primarys_fault() {
         last_ok_age_ms,
         took_ms: 3,
         is_stuck: false,
+        progress_age_ms: None,
         has_failed: false,
     };
     let mut fixture = Fixture::new();

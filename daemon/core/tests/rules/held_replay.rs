@@ -89,6 +89,7 @@ pub fn action_after_promise(
         configured_upstream: None,
         high_water: None,
         insufficient_space: None,
+        managed_fork: None,
         failed_clone_source: None,
         failed_upstream: None,
         clones_in_place: false,

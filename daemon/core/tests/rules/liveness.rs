@@ -134,7 +134,7 @@ fn notifications_back_off_once_an_election_would_have_finished() {
 
 #[test]
 fn failed_clones_back_off_until_the_standby_streams() {
-    let (fixture, health) = (Fixture::new(), Health::default());
+    let (fixture, health) = (Fixture::at(crate::clone::without_b()), Health::default());
     let review = |retries: &mut Retries, postgres: &PostgresStatus| {
         with_view(
             &fixture.state,

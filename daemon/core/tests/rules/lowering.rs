@@ -58,6 +58,7 @@ fn asked_to_restart() -> Member {
     let mut state = serving();
     restart(&mut state);
     let durable = DurableState {
+        replaced_at: None,
         incarnation: Some(Incarnation(1)),
         min_epoch: Epoch(1),
         used: Epoch(1),
@@ -170,6 +171,7 @@ impl Member {
             configured_upstream: None,
             high_water: None,
             insufficient_space: None,
+            managed_fork: None,
             failed_clone_source: None,
             failed_upstream: None,
             clones_in_place: false,

@@ -12,6 +12,7 @@ mod decisions;
 mod drills;
 mod failover;
 mod held_replay;
+mod impaired;
 mod liveness;
 mod lowering;
 mod maintenance;

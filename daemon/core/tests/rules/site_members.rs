@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use cluster_core::change::Command;
 use cluster_core::decide::member::diverged::{CHECK_INTERVAL, check};
-use cluster_core::decide::{Action, WalFrom, clone_abort_reason, decide_member};
+use cluster_core::decide::{Action, WalFrom, cancellation, decide_member};
 use cluster_core::model::cluster::lease::{BootTime, Holder};
 use cluster_core::model::cluster::member::{Health, LongOperation};
 use cluster_core::model::cluster::postgres::{Follows, Standby, Stopped};
@@ -116,7 +116,12 @@ impl Member {
         });
     }
 
-    fn ask<T>(&self, now: BootTime, postgres: &PostgresStatus, ask: fn(&MemberView) -> T) -> T {
+    fn ask<T>(
+        &self,
+        now: BootTime,
+        postgres: &PostgresStatus,
+        ask: impl FnOnce(&MemberView) -> T,
+    ) -> T {
         let set = ProcessSet {
             is_empty: !postgres.is_running(),
             guard_responds: true,
@@ -320,7 +325,15 @@ fn confirmed_handoff_overwrites_nothing_and_replays_the_archive() {
     });
     assert_eq!(a.acts(&cut_off), attach(REMOTE, EPOCH, WalFrom::Archive));
     assert_eq!(a.acts(&PostgresStatus::Empty), Action::Idle);
-    assert!(clone_abort_reason(&a.state, &a.me, &clone(REMOTE)).is_some());
+    let began = Member::passive("a", "a").state;
+    assert!(
+        a.ask(BootTime::default(), &cut_off, |view| cancellation(
+            view,
+            &began,
+            &clone(REMOTE)
+        ))
+        .is_some()
+    );
     a.finds(diverged(Some(150), CopyState::Kept));
     assert_eq!(a.acts(&detached()), Action::Idle);
     assert_eq!(a.acts(&stopped(true)), Action::StartSealed);

@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use cluster_core::model::MemberName;
+use cluster_core::model::wal::tail::WalTail;
+use cluster_core::model::{Lsn, MemberName, TimelineId};
 use cluster_proto::v1;
 use tonic::{Request, Response, Status};
 
@@ -147,6 +148,25 @@ impl v1::peer_server::Peer for PeerService {
         let attempt = renewal.attempt.clone();
         let answer = self.backend.renew(renewal).await;
         Ok(Response::new(wire::encode_renewal(attempt, &answer)))
+    }
+
+    async fn read_wal(
+        &self,
+        request: Request<v1::ReadWalRequest>,
+    ) -> Result<Response<v1::ReadWalReply>, Status> {
+        let body = request.get_ref();
+        let from = self.authenticate(&request, body.header.as_ref(), "Peer/ReadWal")?;
+        let tail = WalTail {
+            timeline: TimelineId(body.timeline),
+            from: Lsn(body.from),
+            until: Lsn(body.until),
+        };
+        let data = self
+            .backend
+            .read_wal(from, tail)
+            .await
+            .map_err(Status::failed_precondition)?;
+        Ok(Response::new(v1::ReadWalReply { data }))
     }
 
     async fn try_parameters(

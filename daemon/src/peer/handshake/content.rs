@@ -81,6 +81,14 @@ impl Content for v1::TryParametersRequest {
     }
 }
 
+impl Content for v1::ReadWalRequest {
+    fn content(&self, add: &mut dyn FnMut(&[u8])) {
+        add(&self.timeline.to_be_bytes());
+        add(&self.from.to_be_bytes());
+        add(&self.until.to_be_bytes());
+    }
+}
+
 impl Content for v1::InspectSurvivorRequest {
     fn content(&self, add: &mut dyn FnMut(&[u8])) {
         for name in &self.lost {

@@ -50,6 +50,7 @@ fn report(name: &str) -> MemberReport {
             replayed_at_unix_ms: Some(1_795_304_110_000),
             replay_paused: false,
             replay_is_held: false,
+            replay_is_slow: false,
             has_too_little: false,
             is_out_of_wal: false,
             has_frozen_receiver: false,

@@ -106,6 +106,20 @@ impl Postgres {
         Ok(any)
     }
 
+    /// The directories that clones replaced and that still exist.
+    pub async fn replaced_paths(&self) -> Result<Vec<PathBuf>, Error> {
+        let postgres = self.clone();
+        durable_file::blocking(move || {
+            let dirs = postgres.replaced_dirs()?;
+            Ok(dirs
+                .iter()
+                .flat_map(SwapDir::old_paths)
+                .filter(|path| path.try_exists().unwrap_or(true))
+                .collect())
+        })
+        .await?
+    }
+
     fn replaced_dirs(&self) -> Result<Vec<SwapDir>, Error> {
         let mut dirs = self.tablespace_dirs();
         dirs.push(self.swap_dir_for(&self.options().data_dir)?);

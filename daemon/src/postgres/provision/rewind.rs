@@ -8,7 +8,7 @@
 //! timeline ledger or the history files that this directory diverged.
 
 use std::fs;
-use std::os::unix::fs::FileExt;
+
 use std::path::{Path, PathBuf};
 
 use cluster_core::model::{Lsn, TimelineId};
@@ -98,6 +98,8 @@ impl Postgres {
             }
             Ok(_) => {
                 self.remove_placeholders()?;
+                // pg_rewind keeps the divergent records in the segment of the fork. Without the new
+                // timeline's copy of it, recovery would replay them over the source's pages.
                 for timeline in abandoned {
                     self.truncate_wal_at(*timeline, fork, control.wal_segment_bytes)?;
                 }
@@ -132,46 +134,9 @@ impl Postgres {
         })
     }
 
-    /// Erases the WAL of one of our timelines after the fork.
-    ///
-    /// pg_rewind keeps the segment that contains the fork, including the divergent records.
-    /// Recovery prefers the new timeline's copy of that segment. If there is none, it would replay
-    /// the divergent records over pages copied from the source and consider the result consistent.
-    fn truncate_wal_at(
-        &self,
-        timeline: TimelineId,
-        fork: Lsn,
-        segment_bytes: u64,
-    ) -> Result<(), Error> {
-        let wal = self.data_path("pg_wal");
-        let first = format!("{:08X}{}", timeline.0, segment_suffix(fork, segment_bytes));
-        for name in self.segments_from(&first)? {
-            let path = wal.join(&name);
-            let begin = if name == first {
-                fork.0 % segment_bytes
-            } else {
-                0
-            };
-            if begin == 0 {
-                fs::remove_file(&path).map_err(Error::file("remove", &path))?;
-                continue;
-            }
-            // Zero the rest, as in a segment that PostgreSQL has not filled yet.
-            let rewritten = fs::OpenOptions::new().write(true).open(&path);
-            rewritten
-                .and_then(|segment| {
-                    let rest = vec![0; usize::try_from(segment_bytes - begin).unwrap_or(0)];
-                    segment.write_all_at(&rest, begin)?;
-                    segment.sync_all()
-                })
-                .map_err(Error::file("write", &path))?;
-        }
-        durable_file::sync_directory(&wal).map_err(Error::file("sync", &wal))
-    }
-
     /// The sorted names of the segments in `pg_wal` on the timeline of `first`, starting at
     /// `first`.
-    fn segments_from(&self, first: &str) -> Result<Vec<String>, Error> {
+    pub(crate) fn segments_from(&self, first: &str) -> Result<Vec<String>, Error> {
         let wal = self.data_path("pg_wal");
         let mut names: Vec<String> = fs::read_dir(&wal)
             .map_err(Error::file("list", &wal))?

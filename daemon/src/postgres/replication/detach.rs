@@ -22,6 +22,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(4);
 /// backlog.
 const RECEIVER_GRACE: Duration = Duration::from_millis(50);
 
+/// A suspended startup process or WAL receiver handles no signal. After this time the server is killed,
+/// because a failover may be waiting for its seal.
+const FROZEN_GRACE: Duration = Duration::from_secs(2);
+
 impl Postgres {
     /// Clears `primary_conninfo` and `restore_command`, then waits until no WAL receiver exists and
     /// the startup process has looped once under the new configuration.
@@ -44,6 +48,7 @@ impl Postgres {
         let before = processes::startup_sleep_count(pid);
         let begin = Instant::now();
         let mut has_sql = true;
+        let mut positions = Vec::new();
         loop {
             // The postmaster may not have signalled it yet, and a blocked startup process wakes
             // only for signals.
@@ -53,7 +58,7 @@ impl Postgres {
             // A startup process that is in its retry wait after the reload reads the new
             // configuration before it can request a receiver. If it waits for something else (apply
             // delay, conflict), two further sleeps prove the same.
-            let has_looped = match (before, processes::startup_sleep_count(pid)) {
+            let mut has_looped = match (before, processes::startup_sleep_count(pid)) {
                 (Some((old_pid, before)), Some((new_pid, now))) => {
                     old_pid != new_pid || now >= before + 2
                 }
@@ -61,9 +66,15 @@ impl Postgres {
             };
             let mut has_reloaded = has_looped;
             if !has_looped && has_sql {
-                let retries = self.startup_retries().await;
-                has_sql = !retries.as_ref().is_err_and(Error::is_refusal);
-                has_reloaded = retries.unwrap_or(false);
+                let progress = self.startup_progress().await;
+                has_sql = !progress.as_ref().is_err_and(Error::is_refusal);
+                if let Ok((retries, replayed)) = progress {
+                    // A busy one need not sleep, but handles signals before each record.
+                    positions.push(replayed);
+                    positions.dedup();
+                    has_looped = positions.len() > 2;
+                    has_reloaded = retries || has_looped;
+                }
             }
             match processes::receiver(pid) {
                 None if has_reloaded => {
@@ -77,6 +88,15 @@ impl Postgres {
                 }
                 None | Some(_) => {}
             }
+            let is_frozen = |(startup, _)| processes::is_frozen(startup);
+            if begin.elapsed() > FROZEN_GRACE
+                && (!has_looped && before.is_some_and(is_frozen)
+                    || processes::receiver(pid).is_some_and(processes::is_frozen))
+            {
+                return self
+                    .kill("a suspended process keeps it from detaching")
+                    .await;
+            }
             if begin.elapsed() > limit {
                 return Err(Error::TimedOut {
                     what: "waiting for the WAL receiver to exit",
@@ -87,13 +107,15 @@ impl Postgres {
         }
     }
 
-    /// Whether the startup process has run out of WAL and is waiting to retry.
-    async fn startup_retries(&self) -> Result<bool, Error> {
+    /// Whether the startup process has run out of WAL and is waiting to retry, and its position.
+    async fn startup_progress(&self) -> Result<(bool, Option<i64>), Error> {
         let session = self.session().await?;
         let row = session
             .query_one(self.limits().observe, sql::STARTUP_WAIT, &[])
             .await?;
         let wait: Option<String> = row.get("startup_wait");
-        Ok(wait.is_some_and(|event| self.major().retry_wait_events().contains(&event.as_str())))
+        let retries =
+            wait.is_some_and(|event| self.major().retry_wait_events().contains(&event.as_str()));
+        Ok((retries, row.get("replayed")))
     }
 }

@@ -102,7 +102,10 @@ impl Postgres {
     /// Commits an empty transaction without waiting. The standbys' replies to it release any
     /// backend that is still waiting for an acknowledgement.
     pub async fn emit_empty_commit(&self) -> Result<(), Error> {
-        let session = self.session().await?;
+        let session = match self.commit_session() {
+            Some(session) => session,
+            None => self.session().await?,
+        };
         session
             .query_one(self.limits().observe, sql::COMMIT_PROBE, &[])
             .await?;

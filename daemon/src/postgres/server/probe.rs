@@ -1,37 +1,35 @@
-//! Health probes: checks that the data volume and the WAL volume accept durable writes, and that a
-//! commit succeeds.
-//!
-//! Each volume has at most one worker, so a hung disk blocks one thread and further probes fail
-//! immediately. No user data is written.
+//! Health probes: checks that the volumes accept durable writes, and that a commit succeeds. No user
+//! data is written.
 
-use std::fs::OpenOptions;
-use std::io::Write;
+use std::fs::{self, OpenOptions};
+use std::io::{self, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
-use std::path::PathBuf;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio::time::{Instant, timeout};
 
-use crate::postgres::{Error, Postgres, sql};
+use crate::postgres::session::Session;
+use crate::postgres::{Error, Postgres, durable_file, lock, sql};
 
-/// The duration of the latest probe write on each volume.
+/// The volumes that one probe writes to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ProbeLatencies {
-    /// Write and fdatasync on the data volume.
-    pub data: Duration,
-    /// The same on the WAL volume; equal to `data` when it is the same volume.
-    pub wal: Duration,
+pub enum Probed {
+    /// Those of the data directory and the tablespaces.
+    Data,
+    /// That of `pg_wal`.
+    Wal,
 }
 
-/// Which probes have a worker thread that has not returned yet.
+/// What the probes keep between calls.
 #[derive(Default)]
 pub(crate) struct Workers {
-    data: Arc<AtomicBool>,
-    wal: Arc<AtomicBool>,
-    /// File access by `observe`.
+    /// Whether a file access by `observe` has not returned yet.
     pub(crate) files: Arc<AtomicBool>,
+    /// Commits have their own session, so that a slow disk does not keep the server from being observed.
+    commits: Mutex<Option<Arc<Session>>>,
 }
 
 /// The prefix excludes it from base backups, and PostgreSQL ignores it.
@@ -39,98 +37,121 @@ const DATA_FILE: &str = "pgsql_tmp_clusterd_probe";
 /// Base backups skip `pg_wal`, and PostgreSQL ignores files in it that are not segments.
 const WAL_FILE: &str = "clusterd_probe";
 
+/// How often the device is checked for progress while a probe waits for it.
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(250);
+
 impl Postgres {
-    /// Writes and syncs one block on the data volume and the WAL volume, concurrently.
-    pub async fn probe_volumes(&self, limit: Duration) -> Result<ProbeLatencies, Error> {
-        let wal_dir = self.data_path("pg_wal");
-        let data_dir = &self.options().data_dir;
-        let device = |path: &std::path::Path| path.metadata().map(|meta| meta.dev()).ok();
-        let is_same_volume = device(data_dir) == device(&wal_dir);
-        // Before initdb, a probe file must not make the data directory look non-empty.
-        let data_file = if self.data_path("PG_VERSION").exists() {
-            self.data_path(DATA_FILE)
-        } else {
-            self.state_path(WAL_FILE)
+    /// Writes and syncs one block on each volume, and returns the duration; `None` if WAL has no volume
+    /// of its own. There is no timeout, because a write cannot be cancelled. `progress` is called
+    /// whenever the storage turns out to be slow but working.
+    pub async fn probe_volumes(
+        &self,
+        probed: Probed,
+        progress: impl Fn(),
+    ) -> Result<Option<Duration>, Error> {
+        let begin = Instant::now();
+        let device = Arc::new(AtomicU64::new(0));
+        let (postgres, current) = (self.clone(), Arc::clone(&device));
+        let mut writing = std::pin::pin!(durable_file::blocking(move || {
+            let files = postgres.probe_files(probed);
+            for file in &files {
+                current.store(
+                    file.parent().and_then(device_of).unwrap_or(0),
+                    Ordering::Relaxed,
+                );
+                postgres
+                    .write_block(file)
+                    .map_err(Error::file("write", file))?;
+            }
+            Ok::<_, Error>(!files.is_empty())
+        }));
+        let mut completed = None;
+        let has_written = loop {
+            if let Ok(written) = timeout(SAMPLE_INTERVAL, &mut writing).await {
+                break written??;
+            }
+            let before = std::mem::replace(
+                &mut completed,
+                completed_writes(device.load(Ordering::Relaxed)),
+            );
+            if before.is_some() && completed > before {
+                progress();
+            }
         };
-        let is_same_volume = is_same_volume || !wal_dir.exists();
-        let data = self.write_block("data volume", &self.inner.probes.data, data_file, limit);
-        if is_same_volume {
-            let data = data.await?;
-            return Ok(ProbeLatencies { data, wal: data });
+        if begin.elapsed() >= SAMPLE_INTERVAL * 2 {
+            progress();
         }
-        let wal = self.write_block(
-            "WAL volume",
-            &self.inner.probes.wal,
-            wal_dir.join(WAL_FILE),
-            limit,
-        );
-        let (data, wal) = tokio::join!(data, wal);
-        Ok(ProbeLatencies {
-            data: data?,
-            wal: wal?,
-        })
+        Ok(has_written.then(|| begin.elapsed()))
     }
 
-    async fn write_block(
-        &self,
-        volume: &'static str,
-        busy: &Arc<AtomicBool>,
-        path: PathBuf,
-        limit: Duration,
-    ) -> Result<Duration, Error> {
-        let failed = |why: String| Error::Probe { what: volume, why };
-        if busy.swap(true, Ordering::AcqRel) {
-            return Err(failed("an earlier write has not completed".to_owned()));
+    fn probe_files(&self, probed: Probed) -> Vec<PathBuf> {
+        let wal = self.data_path("pg_wal");
+        match probed {
+            // Before initdb, a probe file must not make the data directory look non-empty.
+            Probed::Data if !self.data_path("PG_VERSION").exists() => {
+                vec![self.state_path(WAL_FILE)]
+            }
+            Probed::Data => vec![self.data_path(DATA_FILE)],
+            Probed::Wal
+                if !wal.exists() || device_of(&wal) == device_of(&self.options().data_dir) =>
+            {
+                Vec::new()
+            }
+            Probed::Wal => vec![wal.join(WAL_FILE)],
         }
-        let begin = Instant::now();
-        let busy = Arc::clone(busy);
-        let owner = self.owner();
-        let worker = tokio::task::spawn_blocking(move || {
-            let write = || -> std::io::Result<()> {
-                // Created and removed every time, so that the probe fails on a full volume.
-                let mut file = OpenOptions::new()
-                    .write(true)
-                    .create(true)
-                    .truncate(true)
-                    .mode(0o600)
-                    .open(&path)?;
-                owner.chown(&path)?;
-                file.write_all(&[0_u8; 8192])?;
-                file.sync_data()?;
-                std::fs::remove_file(&path)
-            };
-            let written = write();
-            busy.store(false, Ordering::Release);
-            written
-        });
-        match timeout(limit, worker).await {
-            Err(_) => Err(failed(format!(
-                "the write did not complete within {limit:?}"
-            ))),
-            Ok(Err(error)) => Err(failed(error.to_string())),
-            Ok(Ok(Err(error))) => Err(failed(error.to_string())),
-            Ok(Ok(Ok(()))) => Ok(begin.elapsed()),
-        }
+    }
+
+    /// The file is created and removed every time, so that the probe fails on a full volume.
+    fn write_block(&self, path: &Path) -> io::Result<()> {
+        let mut file = OpenOptions::new()
+            .write(true)
+            .create(true)
+            .truncate(true)
+            .mode(0o600)
+            .open(path)?;
+        self.owner().chown(path)?;
+        file.write_all(&[0_u8; 8192])?;
+        file.sync_data()?;
+        fs::remove_file(path)
     }
 
     /// On a primary, makes one commit that is flushed locally and waits for no standby.
     pub async fn probe_commit(&self, limit: Duration) -> Result<Duration, Error> {
         let begin = Instant::now();
-        let commit = async {
-            let session = self.session().await?;
-            session.query(limit, sql::COMMIT_PROBE, &[]).await
+        let session = match self.commit_session() {
+            Some(session) => session,
+            None => match self.connect_with(Duration::ZERO).await {
+                Err(error) if error.is_refusal() || matches!(error, Error::SqlTimedOut { .. }) => {
+                    self.session().await?
+                }
+                connected => {
+                    Arc::clone(lock(&self.inner.probes.commits).insert(Arc::new(connected?)))
+                }
+            },
         };
-        match timeout(limit, commit).await {
-            Ok(Ok(_)) => Ok(begin.elapsed()),
-            Ok(Err(error)) if error.is_refusal() => Err(error),
-            Ok(Err(error)) => Err(Error::Probe {
-                what: "commit",
-                why: error.server_message(),
-            }),
-            Err(_) => Err(Error::Probe {
-                what: "commit",
-                why: format!("the commit did not complete within {limit:?}"),
-            }),
+        let committed = session.query(limit, sql::COMMIT_PROBE, &[]).await;
+        if committed.is_err() {
+            *lock(&self.inner.probes.commits) = None;
         }
+        committed.map(|_| begin.elapsed())
     }
+
+    /// The session of the commit probe, if it is open and in a suitable database.
+    pub(in crate::postgres) fn commit_session(&self) -> Option<Arc<Session>> {
+        let mut session = lock(&self.inner.probes.commits);
+        session.take_if(|session| session.is_closed() || self.should_move(session));
+        session.clone()
+    }
+}
+
+fn device_of(path: &Path) -> Option<u64> {
+    Some(path.metadata().ok()?.dev())
+}
+
+/// The number of writes that a block device has completed. Source: the kernel's
+/// `Documentation/block/stat.rst`. `None` for a file system without a single device, such as NFS.
+fn completed_writes(device: u64) -> Option<u64> {
+    let (major, minor) = (rustix::fs::major(device), rustix::fs::minor(device));
+    let fields = fs::read_to_string(format!("/sys/dev/block/{major}:{minor}/stat")).ok()?;
+    fields.split_whitespace().nth(4)?.parse().ok()
 }

@@ -49,8 +49,15 @@ impl Postgres {
             let status: Option<String> = row.get("wal_status");
             // Two kinds of slots are recreated. A lost slot can never be used again. An idle slot
             // on a standby that still has an xmin from its time as primary would hold back vacuum
-            // on the primary forever.
-            let is_lost = status.as_deref() == Some("lost") || row.get("holds_rows");
+            // on the primary forever. It stays while its member needs WAL that a new slot would release.
+            let reached = wanted
+                .iter()
+                .find(|slot| slot.name == name)
+                .and_then(|slot| slot.reached);
+            let needed_from = restart.max(reached.map(|reached| reached.0));
+            let recreated_at: Option<i64> = row.get("recreated_at");
+            let is_lost = status.as_deref() == Some("lost")
+                || recreated_at.is_some_and(|at| needed_from >= Some(at.unsigned_abs()));
             found.push((
                 name,
                 row.get::<_, bool>("active"),

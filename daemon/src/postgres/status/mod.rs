@@ -24,6 +24,9 @@ use super::{Error, Postgres, lock, sql};
 /// The timeout for reading files, including the control file.
 const FILES_LIMIT: Duration = Duration::from_secs(1);
 
+/// A standby that keeps up with its primary replays the rest of its WAL within this time.
+const SLOW_REPLAY: Duration = Duration::from_millis(500);
+
 /// State carried from one observation to the next.
 #[derive(Default)]
 pub(super) struct Observer {
@@ -53,11 +56,21 @@ pub(super) struct Observer {
     /// The postmaster PID and position at which a detached standby is stuck before its end of WAL,
     /// and since when.
     stalled: Option<((i32, Lsn), Instant)>,
+    /// The postmaster that replays without a WAL receiver, and since when.
+    replaying: Option<(i32, Instant)>,
+    /// The postmaster PID and replay position after which the files contain no record.
+    last_record: Option<(i32, Lsn)>,
     /// For observations without SQL.
     evidence: Evidence,
 }
 
 impl Observer {
+    /// Forgets where WAL ended, after it was extended without a WAL receiver.
+    pub(super) fn forget_end_of_wal(&mut self) {
+        (self.last_record, self.retry_seen) = (None, None);
+        self.evidence.forget_scan();
+    }
+
     /// How long the standby has been configured with `conninfo` without streaming.
     fn unattached_for_ms(&mut self, conninfo: &str, receiver: Option<&Receiver>) -> Option<u64> {
         // A receiver reports `streaming` before it has connected, and a rejected one is replaced by
@@ -75,6 +88,11 @@ impl Observer {
         self.unattached
             .as_ref()
             .map(|(_, since)| milliseconds(since.elapsed()))
+    }
+
+    /// Whether this postmaster has been replaying its local WAL for longer than a failover should wait.
+    fn is_replay_slow(&mut self, postmaster: i32, is_replaying: bool) -> bool {
+        unchanged_for(&mut self.replaying, is_replaying.then_some(postmaster)) >= Some(SLOW_REPLAY)
     }
 
     /// How long the archive has supplied nothing new.

@@ -2,9 +2,11 @@
 
 use std::time::Duration;
 
+use cluster_backup::wal::wal_reader::Next;
 use cluster_core::model::cluster::postgres::{Follows, Primary, Receiver, Sender, Standby};
 use cluster_core::model::{Lsn, PostgresStatus, TimelineId};
 use clusterd_guard::mutants::{self, Mutant};
+use tokio::time::timeout;
 use tokio_postgres::Row;
 
 use super::{Observer, unchanged_for};
@@ -16,6 +18,9 @@ use crate::postgres::{Error, Postgres};
 
 /// A detached standby whose replay makes no progress for this long is blocked, whatever the cause.
 const STALLED_AFTER: Duration = Duration::from_secs(1);
+
+/// An appended record is cached and at most 64 MB long, so a slower read is that of a torn record.
+const NEXT_RECORD_LIMIT: Duration = Duration::from_millis(300);
 
 impl Postgres {
     pub(super) async fn standby(
@@ -41,8 +46,15 @@ impl Postgres {
         let timeline = self
             .recovery_timeline(observer, receiver.as_ref(), end)
             .await?;
-        let at_end_of_wal =
-            caught_up || (sealed && (seen_twice || mutants::is_on(Mutant::EndNotProven)));
+        let at_end_of_wal = sealed && mutants::is_on(Mutant::EndNotProven)
+            || match sealed {
+                true if caught_up || seen_twice => {
+                    self.is_last_record(observer, pid, timeline, replayed).await
+                }
+                _ => caught_up,
+            };
+        let is_replaying =
+            receiver.is_none() && !at_end_of_wal && !retries && !row.get::<_, bool>("asks_archive");
         let replay_paused = row.get::<_, Option<bool>>("paused").unwrap_or(false);
         let stuck_at = (sealed && !at_end_of_wal && !retries).then_some((pid, replayed));
         let is_stalled = unchanged_for(&mut observer.stalled, stuck_at) >= Some(STALLED_AFTER)
@@ -70,6 +82,7 @@ impl Postgres {
             replayed_at_unix_ms: row.get::<_, Option<i64>>("replayed_at").map(unsigned),
             replay_paused,
             replay_is_held: is_held && !at_end_of_wal,
+            replay_is_slow: observer.is_replay_slow(pid, is_replaying),
             has_too_little: replay_paused
                 && self
                     .is_paused_for_parameters(observer, (pid, replayed))
@@ -87,6 +100,23 @@ impl Postgres {
             lives_on_archive: !archive_upstream.is_empty(),
             started_unix_ms: unsigned(row.get("started")),
         }))
+    }
+
+    /// Whether the files agree that WAL ends at `replayed`. The server does not know of WAL that was
+    /// appended to them until it has read it. What cannot be decoded, it does not replay either.
+    async fn is_last_record(
+        &self,
+        observer: &mut Observer,
+        pid: i32,
+        timeline: TimelineId,
+        replayed: Lsn,
+    ) -> bool {
+        if observer.last_record != Some((pid, replayed)) {
+            let next = timeout(NEXT_RECORD_LIMIT, self.wal_after(timeline, replayed)).await;
+            observer.last_record =
+                (!matches!(next, Ok(Ok(Next::Record)))).then_some((pid, replayed));
+        }
+        observer.last_record.is_some()
     }
 
     /// Whether too low a parameter paused replay. Checked once per pause position.

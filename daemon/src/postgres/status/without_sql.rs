@@ -80,6 +80,11 @@ impl Evidence {
         }
     }
 
+    /// Has the end of WAL searched again.
+    pub fn forget_scan(&mut self) {
+        self.scan = Scan::default();
+    }
+
     /// How long one commit has been waiting for a synchronous standby.
     fn commit_wait(&mut self) -> Duration {
         let waiting = processes::waiting_commits(self.postmaster);
@@ -258,6 +263,10 @@ impl Postgres {
             replay_is_held: receiver.is_none()
                 && replayed_end.is_none()
                 && startup.replay == Replay::Blocked,
+            replay_is_slow: observer.is_replay_slow(
+                postmaster,
+                is_sealed && replayed_end.is_none() && startup.replay == Replay::Busy,
+            ),
             has_too_little: false,
             is_out_of_wal: replayed_end.is_some(),
             at_end_of_wal: is_sealed && replayed_end.is_some(),

@@ -6,7 +6,7 @@ use cluster_backup::wal::wal_reader;
 use cluster_backup::wal::wal_reader::Segments;
 use cluster_core::model::{Lsn, TimelineId};
 
-use crate::postgres::{Error, Postgres};
+use crate::postgres::{Error, Postgres, ServerProcess};
 
 /// Long enough to read all WAL since the last checkpoint.
 const LIMIT: Duration = Duration::from_secs(300);
@@ -22,6 +22,29 @@ impl Postgres {
             from,
             why: "there is no valid record at this position".to_owned(),
         })
+    }
+
+    /// Where recovery will end on a standby that is stopped, or was started without an upstream and is
+    /// not consistent yet.
+    pub async fn end_of_recovery(&self) -> Result<(TimelineId, Lsn), Error> {
+        if let ServerProcess::Running { pid, .. } = self.process().await?
+            && (self.inputs().upstream.is_some() || self.upstream_loaded_at(pid).is_none())
+        {
+            return Err(Error::NotSealed {
+                why: "it may still receive WAL".to_owned(),
+            });
+        }
+        let is_copy = self.data_path("backup_label").exists();
+        let control = self.control_data().await?;
+        let from = control.checkpoint;
+        let (timeline, end) = self
+            .end_of_wal_after(control.checkpoint_timeline, from, None)
+            .await?;
+        if is_copy || control.backup_end_required || end <= from || end < control.min_recovery_end {
+            let why = "the WAL is not known to reach a consistent state".to_owned();
+            return Err(Error::EndOfWal { from, why });
+        }
+        Ok((timeline, end))
     }
 
     /// The end of the last valid record of `timeline`, if that is after `from`, which may be inside a
@@ -43,7 +66,7 @@ impl Postgres {
         path.try_exists().unwrap_or(true)
     }
 
-    fn wal_segments(&self, timeline: TimelineId, size: u64) -> Segments {
+    pub(super) fn wal_segments(&self, timeline: TimelineId, size: u64) -> Segments {
         Segments {
             directory: self.data_path("pg_wal"),
             timeline,

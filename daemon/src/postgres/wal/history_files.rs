@@ -12,10 +12,10 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::PathBuf;
 
 use cluster_backup::local::history_file::remove_pending_comment;
-use cluster_core::model::TimelineId;
 use cluster_core::model::wal::timeline::{
     PLACEHOLDER, TimelineSwitch, parse_history, parse_switches, promotion_comment,
 };
+use cluster_core::model::{Lsn, TimelineId};
 
 use crate::postgres::datadir::state::is_placeholder;
 use crate::postgres::{Error, Postgres, durable_file};
@@ -37,6 +37,17 @@ impl Postgres {
             return Ok(Vec::new());
         };
         parse_switches(&text).ok_or_else(|| invalid_history(timeline))
+    }
+
+    /// The switch point of a timeline, if its history file shows that clusterd made the promotion.
+    pub async fn managed_fork(&self, timeline: TimelineId) -> Result<Option<Lsn>, Error> {
+        let mut switches = self
+            .on_disk(move |postgres| postgres.switches_of(timeline))
+            .await??;
+        Ok(switches
+            .pop()
+            .filter(|switch| switch.promotion.is_some())
+            .map(|switch| switch.line.end))
     }
 
     /// Appends a new identifier to the history file of each timeline that recovery may be on, and

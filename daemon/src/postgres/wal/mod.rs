@@ -8,3 +8,4 @@ mod last_commit;
 pub(super) mod lineage;
 pub(super) mod oldest_wal;
 pub(super) mod remote;
+mod tail;

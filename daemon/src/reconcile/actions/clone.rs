@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use cluster_core::change::Command;
-use cluster_core::decide::{Action, clone_abort_reason};
 use cluster_core::model::cluster::view::{InsufficientSpace, Marker};
 use cluster_core::model::replication::standby_cluster;
+use cluster_core::model::site::WalEnd;
+use cluster_core::model::wal::ledger::Relation;
 use cluster_core::model::{
     ClusterState, Epoch, MemberName, RequestId, RequestKind, RequestOutcome,
 };
@@ -38,35 +39,38 @@ impl ActionExecutor {
         }
     }
 
-    /// Runs a clone unless it is cancelled first, in which case its tools are stopped and the old
-    /// data stays in use.
-    pub(crate) async fn clone_unless_cancelled(
+    /// Records that a copy has become the data directory.
+    pub(super) async fn record_clone(
         &self,
-        action: &Action,
-        cloning: impl Future<Output = Result<ActionOutcome, Error>>,
-    ) -> Result<ActionOutcome, Error> {
-        let mut applied = self.applied.clone();
-        let given_up = async {
-            loop {
-                if let Some(why) =
-                    clone_abort_reason(&applied.borrow_and_update().state, &self.me, action)
-                {
-                    return why;
-                }
-                if applied.changed().await.is_err() {
-                    return std::future::pending().await;
-                }
-            }
-        };
-        let why = tokio::select! {
-            biased;
-            cloned = cloning => return cloned,
-            why = given_up => why,
-        };
-        tracing::warn!(why, "cancelling the clone in progress");
-        let ended = self.postgres.cancel_tools().await;
-        ended.map_err(failed_to("stop the clone"))?;
-        Ok(ActionOutcome::Plain)
+        epoch: Epoch,
+        state: &ClusterState,
+    ) -> Result<(), Error> {
+        let replaced_at = state.followable().and_then(|source| {
+            let reports = self.merged.borrow();
+            let marks = reports
+                .values()
+                .filter_map(|seen| seen.report.health.flush_marks.of(source.incarnation));
+            Some(WalEnd {
+                timeline: source.timeline,
+                lsn: marks.max().max(source.fork)?,
+            })
+        });
+        // A directory that an earlier clone replaced may be the last copy of its WAL.
+        let earlier = self.durable.get().replaced_at.filter(|earlier| {
+            replaced_at.is_some_and(|now| {
+                state
+                    .ledger
+                    .relation(earlier.timeline, earlier.lsn, now.timeline)
+                    != Relation::InHistory
+            })
+        });
+        self.durable
+            .change(move |record| {
+                record.line = record.line.max(Some(epoch));
+                record.replaced_at = earlier.or(replaced_at);
+            })
+            .await?;
+        self.new_incarnation().await.map(drop)
     }
 
     pub(crate) async fn clone_from(
@@ -76,7 +80,7 @@ impl ActionExecutor {
         in_place: Option<u64>,
         context: ActionContext,
     ) -> Result<ActionOutcome, Error> {
-        Box::pin(self.wait_for_authority()).await;
+        context.cancellable(self.wait_for_authority()).await?;
         let source = source_of(&context.state, request.as_ref());
         let is_remote = from.as_str() == standby_cluster::REMOTE;
         let repository = if is_remote {
@@ -108,7 +112,10 @@ impl ActionExecutor {
         // An unreachable source is reported only after the repository has been tried.
         let mut checked = Ok(None);
         if let Some(database) = database.filter(|_| is_standby_cluster) {
-            checked = match Box::pin(self.check_clone_source(&upstream, database)).await {
+            checked = match context
+                .cancellable(self.check_clone_source(&upstream, database))
+                .await?
+            {
                 Ok(Ok(timeline)) => Ok(Some(timeline)),
                 Ok(Err(conflict)) => return Ok(ActionOutcome::Conflict(conflict)),
                 Err(error) => Err(error),
@@ -155,10 +162,10 @@ impl ActionExecutor {
         let wanted = wanted.map(|(database, timeline)| ExpectedSource { database, timeline });
         let cloned = match in_place {
             None => {
-                let postgres = &self.postgres;
-                postgres
-                    .clone_from(&upstream, wanted, context.progress.clone())
-                    .await
+                let cloning = self
+                    .postgres
+                    .clone_from(&upstream, wanted, context.progress.clone());
+                context.cancellable(cloning).await?
             }
             Some(needs_bytes) => {
                 self.postgres
@@ -172,10 +179,10 @@ impl ActionExecutor {
                 self.durable
                     .change(|record| record.marker = Some(Marker::Clone))
                     .await?;
-                let postgres = &self.postgres;
-                postgres
-                    .clone_in_place(&upstream, wanted, context.progress.clone())
-                    .await
+                let cloning =
+                    self.postgres
+                        .clone_in_place(&upstream, wanted, context.progress.clone());
+                context.cancellable(cloning).await?
             }
         };
         if let Err(postgres::Error::SourceUnreachable { why }) = &cloned
@@ -197,8 +204,7 @@ impl ActionExecutor {
         cloned.map_err(failed_to("clone"))?;
         // Only now: until the copy is in place, the old data directory still follows its previous
         // upstream.
-        self.record_wal_epoch(epoch).await?;
-        self.new_incarnation().await?;
+        self.record_clone(epoch, &context.state).await?;
         Ok(ActionOutcome::Rejoined { request })
     }
 }

@@ -33,7 +33,9 @@ impl ActionExecutor {
         let copied = match method {
             CopyMethod::Command(upstream) => {
                 let database = context.state.system_identifier;
-                let copied = self.postgres.copy_by_command(upstream, database).await;
+                let copied = context
+                    .cancellable(self.postgres.copy_by_command(upstream, database))
+                    .await?;
                 copied.map_err(|error| crate::sys::telemetry::chain(&error))
             }
             CopyMethod::Repository(Some(repository)) => {
@@ -41,7 +43,9 @@ impl ActionExecutor {
                     Some(request) => format!("reinit {request}"),
                     None => format!("clone of {} in epoch {epoch}", self.me),
                 };
-                repository.copy(&context.state, &target, &purpose).await
+                context
+                    .cancellable(repository.copy(&context.state, &target, &purpose))
+                    .await?
             }
             CopyMethod::Repository(None) => Err("this member has no backup repository".to_owned()),
         };
@@ -61,10 +65,11 @@ impl ActionExecutor {
         }
         let stopped = self.postgres.stop_budgeted(STOP_BUDGET).await;
         stopped.map_err(failed_to("stop PostgreSQL"))?;
+        // The shutdown can take long, and a failover that began meanwhile may need the old data.
+        context.cancellable(async {}).await?;
         let swapped = self.postgres.activate_rebuilt().await;
         swapped.map_err(failed_to("move the copy into place"))?;
-        self.record_wal_epoch(epoch).await?;
-        self.new_incarnation().await?;
+        self.record_clone(epoch, &context.state).await?;
         Ok(Ok(ActionOutcome::Rejoined {
             request: request.cloned(),
         }))

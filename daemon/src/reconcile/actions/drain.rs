@@ -6,7 +6,7 @@ use std::time::Duration;
 use cluster_core::model::{Lsn, MemberName, RequestId};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{ActionExecutor, ActionOutcome, Error, failed_to};
+use super::{ActionContext, ActionExecutor, ActionOutcome, Error, failed_to};
 use crate::sys::timers::millis;
 
 /// Timeout for the checkpoint before a switchover.
@@ -23,11 +23,12 @@ impl ActionExecutor {
         &self,
         request: RequestId,
         to: &MemberName,
+        context: &ActionContext,
     ) -> Result<ActionOutcome, Error> {
         self.callbacks.before_stop().await;
-        self.postgres
-            .checkpoint(CHECKPOINT_LIMIT)
-            .await
+        context
+            .cancellable(self.postgres.checkpoint(CHECKPOINT_LIMIT))
+            .await?
             .map_err(failed_to("run a checkpoint"))?;
         // The control data does not change until this server restarts, so read it before the
         // outage.
@@ -63,7 +64,7 @@ impl ActionExecutor {
                 }
             }
         };
-        match timeout(DRAIN_TIMEOUT, drained).await {
+        match context.cancellable(timeout(DRAIN_TIMEOUT, drained)).await? {
             Ok(drained) => drained.map(|at| ActionOutcome::Drained(request, at)),
             Err(_elapsed) => Err(Error::TimedOut {
                 what: "draining the primary",

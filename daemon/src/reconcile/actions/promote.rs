@@ -47,7 +47,7 @@ impl ActionExecutor {
         context: &ActionContext,
     ) -> Result<ActionOutcome, Error> {
         if replaces_other_member(&self.me, &context.state, epoch)
-            && !self.callbacks.pre_promote().await
+            && !context.cancellable(self.callbacks.pre_promote()).await?
         {
             return self.refuse(epoch).await;
         }

@@ -4,6 +4,7 @@
 
 use std::time::Duration;
 
+use cluster_backup::wal::wal_reader::Next;
 use cluster_core::decide::WalFrom;
 use cluster_core::model::cluster::address::Address;
 use cluster_core::model::cluster::view::ConflictKind;
@@ -75,8 +76,8 @@ impl ActionExecutor {
             // A handoff needs the archived WAL, and does not wait for the lost site to answer.
             upstream.only_named = true;
         } else if context.state.settings.standby_cluster.is_some() {
-            let comparing = Box::pin(self.compare_before_attach(&upstream, followed.is_some()));
-            let conflict = self.while_following(&context.state, comparing).await?;
+            let comparing = self.compare_before_attach(&upstream, followed.is_some());
+            let conflict = context.cancellable(comparing).await??;
             match conflict {
                 None => {}
                 Some(kind @ ConflictKind::Diverged(_)) => return Ok(ActionOutcome::Conflict(kind)),
@@ -128,6 +129,38 @@ impl ActionExecutor {
             started.map_err(failed_to("start the standby"))?;
         }
         Ok(outcome)
+    }
+
+    /// Stops the server and erases an incomplete last record that its upstream will not continue. Returns
+    /// whether there was one; the member loop then starts the server and attaches it.
+    ///
+    /// Recovery would request the next segment of that record from the new timeline, wait until the
+    /// primary has written that far, and then acknowledge WAL after a gap.
+    pub(super) async fn erase_torn_record(&self, context: &ActionContext) -> Result<bool, Error> {
+        let Some((timeline, end)) = context.end_of_wal else {
+            return Ok(false);
+        };
+        let state = &context.state;
+        // A standby cluster has no ledger to tell. It receives the record again if it does continue.
+        let may_be_abandoned = state.followable().is_none_or(|primary| {
+            state
+                .ledger
+                .ancestry(primary.timeline)
+                .contains(&(timeline, Some(end)))
+        });
+        if !may_be_abandoned
+            || !matches!(
+                self.postgres.wal_after(timeline, end).await,
+                Ok(Next::TornRecord)
+            )
+        {
+            return Ok(false);
+        }
+        tracing::info!(%end, "restarting PostgreSQL to erase an incomplete WAL record");
+        self.stop_receiving().await?;
+        let erased = self.postgres.erase_torn_record(timeline, end).await;
+        erased.map_err(failed_to("erase an incomplete WAL record"))?;
+        Ok(true)
     }
 
     /// Why the upstream cannot be followed, if it cannot. A standby cluster has no ledger, so the
@@ -217,7 +250,9 @@ impl ActionExecutor {
             return Box::pin(self.rewind_from_upstream(from, epoch, context)).await;
         }
         let upstream = self.upstream(from, epoch, &context.state)?;
-        self.wait_for_checkpoint(from, epoch).await?;
+        context
+            .cancellable(self.wait_for_checkpoint(from, epoch))
+            .await??;
         self.record_wal_epoch(epoch).await?;
         let control = self
             .postgres
@@ -258,7 +293,10 @@ impl ActionExecutor {
         fork: Lsn,
         context: &ActionContext,
     ) -> Result<ActionOutcome, Error> {
-        match self.postgres.rewind(source, abandoned, fork).await {
+        match context
+            .cancellable(self.postgres.rewind(source, abandoned, fork))
+            .await?
+        {
             Ok(outcome) => {
                 let saved_in = outcome.divergent_wal.as_ref();
                 tracing::info!(
@@ -299,26 +337,10 @@ impl ActionExecutor {
             .start_standby(&inputs)
             .await
             .map_err(failed_to("start PostgreSQL"))?;
-        let mut applied = self.applied.clone();
-        let epoch_ended = applied.wait_for(|applied| {
-            let (before, now) = (&context.state, &applied.state);
-            match before.current_standby_leader() {
-                Some(leader) => {
-                    let has_moved = now.settings.standby_cluster != before.settings.standby_cluster;
-                    now.current_standby_leader() != Some(leader)
-                        || has_moved && from.as_str() == standby_cluster::REMOTE
-                }
-                None => now.granted().is_none_or(|granted| granted.epoch != epoch),
-            }
-        });
-        tokio::select! {
-            answers = self.postgres.wait_until_responding(REWOUND_START_LIMIT) => {
-                answers.map_err(failed_to("wait for the rewound server"))?;
-            }
-            _ = epoch_ended => {
-                return Err(Error::Other(format!("{from} is no longer the upstream in epoch {epoch}")));
-            }
-        }
+        let answers = context
+            .cancellable(self.postgres.wait_until_responding(REWOUND_START_LIMIT))
+            .await?;
+        answers.map_err(failed_to("wait for the rewound server"))?;
         self.attach(from, epoch, WalFrom::Primary, context)
             .await
             .map(drop)

@@ -3,10 +3,13 @@
 //!
 //! `cluster_core::decide::seal` chooses the step.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use cluster_core::change::feature::WAL_COPY;
 use cluster_core::model::cluster::member::SealReport;
-use cluster_core::model::{Epoch, Incarnation, Lsn, MemberName, PostgresStatus, TimelineId};
+use cluster_core::model::wal::tail::WalTail;
+use cluster_core::model::{Epoch, Lsn, MemberName, PostgresStatus, TimelineId};
 use tokio::time::{sleep, timeout};
 
 use crate::postgres::Upstream;
@@ -23,21 +26,43 @@ const FETCH_TIMEOUT: Duration = Duration::from_secs(60);
 const REPLAY_RESUME_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl ActionExecutor {
-    /// Reads the end of WAL from the files. On a former primary the scan starts at the last known
-    /// flush position if a record begins there, otherwise at the last checkpoint.
+    /// Seals this member by reading the end of WAL from its files.
     pub(crate) async fn read_end_of_wal(
         &self,
         target: Epoch,
         context: &ActionContext,
     ) -> Result<ActionOutcome, Error> {
-        let record = self.durable.get();
-        let incarnation = record
+        let incarnation = self
+            .durable
+            .get()
             .incarnation
             .ok_or_else(|| Error::Other("this member has no data directory".to_owned()))?;
-        let observation = observe(&self.postgres, &self.guard).await;
-        if let PostgresStatus::Standby(_) = observation.postgres {
-            return self.read_held_end(target, incarnation).await;
+        let postgres = observe(&self.postgres, &self.guard).await.postgres;
+        let (timeline, end) = match &postgres {
+            PostgresStatus::Standby(_) => self.postgres.end_of_unreplayed_wal().await,
+            PostgresStatus::Stopped(stopped) if !stopped.was_in_recovery => {
+                Ok(self.end_of_former_primary(context).await?)
+            }
+            _ => self.postgres.end_of_recovery().await,
         }
+        .map_err(failed_to("read the end of WAL"))?;
+        Ok(ActionOutcome::Sealed(SealReport {
+            member: self.me.clone(),
+            incarnation,
+            target,
+            timeline,
+            end,
+            is_running: matches!(postgres, PostgresStatus::Standby(_)),
+        }))
+    }
+
+    /// The scan starts at the last known flush position if a record begins there, otherwise at the last
+    /// checkpoint.
+    async fn end_of_former_primary(
+        &self,
+        context: &ActionContext,
+    ) -> Result<(TimelineId, Lsn), Error> {
+        let record = self.durable.get();
         let promoted = context
             .state
             .ledger
@@ -61,19 +86,10 @@ impl ActionExecutor {
             Some((timeline, flushed)) => self.end_from(flushed, timeline).await.ok(),
             None => None,
         };
-        let (timeline, end) = match known.zip(end) {
-            Some(((timeline, _), end)) => (timeline, end),
-            None => self.end_from_checkpoint(own, context).await?,
-        };
-        let member = self.me.clone();
-        Ok(ActionOutcome::Sealed(SealReport {
-            member,
-            incarnation,
-            target,
-            timeline,
-            end,
-            is_running: false,
-        }))
+        match known.zip(end) {
+            Some(((timeline, _), end)) => Ok((timeline, end)),
+            None => self.end_from_checkpoint(own, context).await,
+        }
     }
 
     async fn end_from(&self, from: Lsn, timeline: TimelineId) -> Result<Lsn, Error> {
@@ -102,24 +118,6 @@ impl ActionExecutor {
             return Ok((timeline, end));
         }
         Ok((timeline, self.end_from(checkpoint, timeline).await?))
-    }
-
-    /// A standby whose replay is held reports the end of its received WAL as if it had replayed it.
-    async fn read_held_end(
-        &self,
-        target: Epoch,
-        incarnation: Incarnation,
-    ) -> Result<ActionOutcome, Error> {
-        let held = self.postgres.end_of_unreplayed_wal().await;
-        let (timeline, end) = held.map_err(failed_to("read the end of WAL"))?;
-        Ok(ActionOutcome::Sealed(SealReport {
-            member: self.me.clone(),
-            incarnation,
-            target,
-            timeline,
-            end,
-            is_running: true,
-        }))
     }
 
     /// Removes whatever holds back replay: a pause, an apply delay, or sessions with conflicting
@@ -171,6 +169,19 @@ impl ActionExecutor {
             Error::Other(format!("timeline {timeline} is not in the timeline ledger"))
         })?;
         self.record_wal_epoch(timeline_epoch).await?;
+        let tail = context
+            .end_of_wal
+            .and_then(|own| WalTail::between(own, (timeline, until)));
+        if let Some(tail) = tail.filter(|_| !self.can_stream_from(from, until)) {
+            let bytes = context
+                .cancellable(self.wal_source.fetch_wal(from, tail))
+                .await?
+                .map_err(Error::WalCopy)?;
+            context.appends_wal.store(true, Ordering::Relaxed);
+            let appended = self.postgres.append_wal(tail, bytes).await;
+            appended.map_err(failed_to("append the missing WAL"))?;
+            return self.read_end_of_wal(target, context).await;
+        }
         let upstream = Upstream {
             slot: None,
             is_forward: true,
@@ -181,19 +192,33 @@ impl ActionExecutor {
             .attach(upstream)
             .await
             .map_err(failed_to("fetch the missing WAL from another member"))?;
-        let fetched = timeout(FETCH_TIMEOUT, self.wait_until_replayed(until)).await;
+        let fetched = context
+            .cancellable(timeout(FETCH_TIMEOUT, self.wait_until_replayed(until)))
+            .await;
         // Detach in any case, so that no receiver is left and the end of WAL is verified again.
         self.postgres
             .detach(DETACH_TIMEOUT)
             .await
             .map_err(failed_to("stop receiving WAL"))?;
-        match fetched {
+        match fetched? {
             Ok(fetched) => fetched.map(|()| ActionOutcome::Plain),
             Err(_elapsed) => Err(Error::TimedOut {
                 what: "fetching the missing WAL from another member",
                 limit: FETCH_TIMEOUT,
             }),
         }
+    }
+
+    /// Whether the source's server can send its WAL up to `until`. Otherwise it is read from its files.
+    fn can_stream_from(&self, source: &MemberName, until: Lsn) -> bool {
+        self.merged.borrow().get(source).is_some_and(|seen| {
+            let PostgresStatus::Standby(standby) = &seen.report.postgres else {
+                return false;
+            };
+            let health = &seen.report.health;
+            health.feature_version < Some(WAL_COPY)
+                || standby.end_of_wal() >= until && !health.fails("sql-access")
+        })
     }
 
     async fn wait_until_replayed(&self, until: Lsn) -> Result<(), Error> {

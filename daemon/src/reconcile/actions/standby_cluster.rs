@@ -3,17 +3,15 @@
 //!
 //! `cluster_core::decide::member::diverged` decides what follows from a comparison.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_core::model::cluster::view::{ConflictKind, CopyState, Divergence, InsufficientSpace};
 use cluster_core::model::replication::standby_cluster::REMOTE;
 use cluster_core::model::site::WalEnd;
-use cluster_core::model::{ClusterState, Epoch, MemberName, PostgresStatus, TimelineId};
+use cluster_core::model::{Epoch, MemberName, PostgresStatus, TimelineId};
 use tokio::time::{Instant, sleep};
 
 use crate::postgres::{self, LineageRelation, Upstream};
-use crate::raft::AppliedState;
 
 use super::{ActionContext, ActionExecutor, ActionOutcome, Error, STOP_BUDGET, failed_to};
 
@@ -27,29 +25,6 @@ const RESTARTPOINT_LIMIT: Duration = Duration::from_secs(120);
 const REWINDS_FROM_STANDBY: u32 = 14;
 
 impl ActionExecutor {
-    /// Runs `work` unless the role of the site or the upstream changes first. A promotion must not
-    /// wait for a connection to a lost site.
-    pub(crate) async fn while_following<T>(
-        &self,
-        state: &ClusterState,
-        work: impl Future<Output = Result<T, Error>>,
-    ) -> Result<T, Error> {
-        let mut applied = self.applied.clone();
-        let has_changed = |applied: &Arc<AppliedState>| {
-            let now = &applied.state;
-            now.settings.standby_cluster != state.settings.standby_cluster
-                || now.standby_leader != state.standby_leader
-                || now.site.confirmation() != state.site.confirmation()
-                || now.site.is_frozen()
-        };
-        let changed = async { applied.wait_for(has_changed).await.is_ok() };
-        tokio::select! {
-            biased;
-            true = changed => Err(Error::Other("the upstream or the role of this site has changed".to_owned())),
-            done = work => done,
-        }
-    }
-
     /// Why this running standby cannot follow `upstream`; `None` if it can.
     pub(crate) async fn conflict_with(
         &self,
@@ -200,14 +175,15 @@ impl ActionExecutor {
         let plan = self
             .postgres
             .plan_rewind(&upstream, divergence.end.timeline);
-        let plan = plan
-            .await
+        let plan = context
+            .cancellable(plan)
+            .await?
             .map_err(failed_to("find where the timelines diverged"))?;
         let Some(plan) = plan.filter(|plan| Some(plan.fork) == divergence.fork) else {
             return Ok(ActionOutcome::ConflictOutdated);
         };
-        let waiting = Box::pin(self.wait_for_source_checkpoint(&upstream, plan.target));
-        self.while_following(&context.state, waiting).await?;
+        let waiting = self.wait_for_source_checkpoint(&upstream, plan.target);
+        context.cancellable(waiting).await??;
         self.record_wal_epoch(epoch).await?;
         Box::pin(self.run_rewind(&upstream, &plan.abandoned, plan.fork, context)).await
     }

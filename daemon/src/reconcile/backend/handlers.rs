@@ -4,6 +4,7 @@ use async_trait::async_trait;
 use cluster_core::change::{Command, Rejected};
 use cluster_core::model::replication::slots::PermanentSlot;
 use cluster_core::model::settings::Role;
+use cluster_core::model::wal::tail::WalTail;
 use cluster_core::model::{MemberName, MemberReport, Settings};
 
 use crate::peer::messages::{MergedView, NotLeader, PeerBackend, RenewAnswer, RenewRequest};
@@ -25,6 +26,10 @@ impl PeerBackend for Backend {
             io_runtime.spawn(async move { validate_locally(&postgres, &me, &settings).await });
         task.await
             .unwrap_or_else(|error| vec![format!("the validation was aborted: {error}")])
+    }
+
+    async fn read_wal(&self, from: MemberName, tail: WalTail) -> Result<Vec<u8>, String> {
+        self.serve_wal(&from, tail).await
     }
 
     async fn report(&self, report: MemberReport) -> Result<MergedView, NotLeader> {

@@ -8,6 +8,7 @@ mod renewals;
 mod reporter;
 mod reports;
 mod validation;
+mod wal_copy;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use cluster_core::model::PostgresStatus;
-use cluster_core::model::cluster::postgres::Standby;
+use cluster_core::decide::member::overwrite::{ReplacedData, replaced_data};
+use cluster_core::model::cluster::check::CheckResult;
 use tokio::time::Instant;
 
 use crate::sys::timers::interval;
@@ -14,8 +14,6 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// How long the clone must stream without interruption. One that merely connects does not last this
 /// long.
 const MIN_STREAMING_TIME: Duration = Duration::from_secs(10);
-/// A standby is in sync if it lags its upstream by fewer bytes than this: one WAL segment.
-const MAX_LAG_BYTES: u64 = 16 << 20;
 
 impl BackgroundTasks {
     pub(crate) async fn discard_replaced(self) {
@@ -27,7 +25,7 @@ impl BackgroundTasks {
         loop {
             tick.tick().await;
             let copy = self.postgres.swaps();
-            if !self.is_in_sync() || in_sync_since.is_some_and(|(_, of)| of != copy) {
+            if !self.is_redundant().await || in_sync_since.is_some_and(|(_, of)| of != copy) {
                 (in_sync_since, is_clean) = (None, false);
                 continue;
             }
@@ -41,7 +39,11 @@ impl BackgroundTasks {
             }
             match self.postgres.discard_old(copy).await {
                 Ok(has_removed) => {
-                    is_clean = true;
+                    let postgres = self.postgres.clone();
+                    let forgotten = self.durable.change(move |record| {
+                        record.replaced_at.take_if(|_| postgres.swaps() == copy);
+                    });
+                    is_clean = forgotten.await.is_ok();
                     if has_removed {
                         tracing::info!(
                             "the clone is in sync; removed the data directory that it replaced"
@@ -56,29 +58,33 @@ impl BackgroundTasks {
         }
     }
 
-    /// Always false while a restore can be undone, so that nothing is removed.
-    fn is_in_sync(&self) -> bool {
-        let state = &self.state.borrow().state;
-        if state
-            .restore
-            .as_ref()
-            .is_some_and(|restore| restore.is_open())
-        {
-            return false;
-        }
-        match &*self.postgres_status.borrow() {
-            PostgresStatus::Standby(standby) => streams(standby),
-            PostgresStatus::Primary(_) => self.serving_epoch().is_some(),
-            _ => false,
-        }
+    /// Asks the core, and reports a replaced directory that only an operator may delete.
+    async fn is_redundant(&self) -> bool {
+        let replaced_at = self.durable.get().replaced_at;
+        let verdict = replaced_data(
+            &self.state.borrow().state,
+            &self.postgres_status.borrow(),
+            replaced_at,
+        );
+        let kept = match verdict {
+            ReplacedData::Needed => return false,
+            ReplacedData::Redundant => Vec::new(),
+            ReplacedData::LastCopy => match self.postgres.replaced_paths().await {
+                Ok(paths) => paths,
+                Err(_) => return false,
+            },
+        };
+        let check = (!kept.is_empty()).then(|| {
+            let paths: Vec<_> = kept.iter().map(|path| path.display().to_string()).collect();
+            CheckResult::failed(
+                "the data that a clone replaced may have commits that the primary lacks",
+                format!(
+                    "copy any missing rows from it, then delete {}",
+                    paths.join(", ")
+                ),
+            )
+        });
+        self.findings.set_check("replaced-data", check);
+        kept.is_empty()
     }
-}
-
-fn streams(standby: &Standby) -> bool {
-    let receiver = standby
-        .receiver
-        .as_ref()
-        .filter(|receiver| receiver.is_streaming);
-    receiver
-        .is_some_and(|receiver| receiver.flushed.bytes_behind(receiver.latest_end) < MAX_LAG_BYTES)
 }

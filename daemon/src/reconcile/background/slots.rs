@@ -103,12 +103,15 @@ impl BackgroundTasks {
         }
     }
 
-    /// The replay position last reported by each standby.
+    /// The replay position last reported by each standby, or the end of WAL if replay is held.
     fn standby_positions(&self) -> Vec<(MemberName, Lsn)> {
         let merged = self.merged.borrow();
         merged
             .iter()
             .filter_map(|(name, seen)| match &seen.report.postgres {
+                PostgresStatus::Standby(standby) if standby.replay_is_held => {
+                    Some((name.clone(), standby.end_of_wal()))
+                }
                 PostgresStatus::Standby(standby) => Some((name.clone(), standby.replayed)),
                 _ => None,
             })

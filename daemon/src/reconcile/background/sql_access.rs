@@ -5,10 +5,14 @@ use std::time::Duration;
 use cluster_core::model::PostgresStatus;
 use cluster_core::model::cluster::check::CheckResult;
 
-use crate::fencing::lease::now;
-use crate::sys::timers::interval;
+use crate::postgres::Error;
+use crate::sys::timers::{interval, millis};
 
-use super::{BackgroundTasks, PROBE_INTERVAL, ProbeHistory};
+use super::probes::ProbeHistory;
+use super::{BackgroundTasks, PROBE_INTERVAL, PROBE_STUCK_AFTER};
+
+/// How long a commit is waited for after the previous one timed out.
+const SLOW_COMMIT_LIMIT: Duration = Duration::from_secs(60);
 
 const SQL_ACCESS: &str = "sql-access";
 const ON_PRIMARY: &str =
@@ -64,24 +68,40 @@ impl BackgroundTasks {
             self.reset_commit_probe();
             return refusal;
         }
-        let began = now();
-        match self.postgres.probe_commit(self.probe_timeout()).await {
+        let is_stuck = {
+            let commit = &mut self.findings.lock().probes.commit;
+            commit.begin();
+            commit
+                .probe()
+                .is_some_and(|probe| probe.last_ok_age_ms > millis(PROBE_STUCK_AFTER))
+        };
+        // A second session shows whether only the first one hangs. Further ones would use up the
+        // connection slots.
+        let limit = if is_stuck {
+            SLOW_COMMIT_LIMIT
+        } else {
+            PROBE_STUCK_AFTER
+        };
+        match self.postgres.probe_commit(limit).await {
+            Err(Error::SqlTimedOut { .. }) => None,
             Err(error) if error.is_refusal() => {
                 self.reset_commit_probe();
                 Some(error.server_message())
             }
             outcome => {
-                let commit = &mut self.findings.lock().commit;
-                // The limit counts from the first attempt, not from an earlier epoch.
-                commit.last_ok.get_or_insert((began, Duration::ZERO));
-                commit.record("local commit", outcome);
+                let outcome = outcome.map_err(|error| error.server_message());
+                self.findings
+                    .lock()
+                    .probes
+                    .commit
+                    .record("local commit", outcome);
                 None
             }
         }
     }
 
     fn reset_commit_probe(&self) {
-        self.findings.lock().commit = ProbeHistory::default();
+        self.findings.lock().probes.commit = ProbeHistory::default();
     }
 
     /// Keeps the daemon's session in a suitable database, and finishes work that had to wait for SQL.

@@ -2,6 +2,8 @@
 
 use tokio::time::timeout;
 
+use crate::postgres::Probed;
+use crate::sys::telemetry::chain;
 use crate::sys::timers::interval;
 
 use super::{BackgroundTasks, PROBE_INTERVAL, PROBE_STUCK_AFTER, disk_space};
@@ -10,31 +12,33 @@ use super::{BackgroundTasks, PROBE_INTERVAL, PROBE_STUCK_AFTER, disk_space};
 const FULL_VOLUME_BYTES: u64 = 8 << 20;
 
 impl BackgroundTasks {
-    pub(super) async fn probe_volumes(self) {
+    pub(super) async fn probe_volumes(self, probed: Probed) {
         let mut tick = interval(PROBE_INTERVAL);
         loop {
             tick.tick().await;
-            let outcome = self.postgres.probe_volumes(self.probe_timeout()).await;
-            let free = self.free_bytes().await;
-            let mut found = self.findings.lock();
-            found.free_bytes = free;
-            match outcome {
-                Ok(took) => {
-                    // The probe overwrites an existing block, which succeeds on a full volume where
-                    // PostgreSQL could not extend a file.
-                    let data = match free {
+            let progress = || self.findings.lock().probes.note_progress(probed);
+            let outcome = self.postgres.probe_volumes(probed, progress).await;
+            match (probed, outcome.map_err(|error| chain(&error)).transpose()) {
+                (_, None) => self.findings.lock().probes.separate_wal = None,
+                (Probed::Wal, Some(outcome)) => {
+                    let probes = &mut self.findings.lock().probes;
+                    probes
+                        .separate_wal
+                        .get_or_insert_default()
+                        .record("WAL volume", outcome);
+                }
+                (Probed::Data, Some(outcome)) => {
+                    let free = self.free_bytes().await;
+                    // The probe's block can fit on a volume where PostgreSQL could not extend a file.
+                    let outcome = match free {
                         Some(free) if free < FULL_VOLUME_BYTES => {
                             Err(format!("only {free} bytes are free"))
                         }
-                        Some(_) | None => Ok(took.data),
+                        Some(_) | None => outcome,
                     };
-                    found.data.record("data volume", data);
-                    found.wal.record("WAL volume", Ok::<_, String>(took.wal));
-                }
-                Err(error) => {
-                    let text = error.to_string();
-                    found.data.record("data volume", Err(text.clone()));
-                    found.wal.record("WAL volume", Err(text));
+                    let mut found = self.findings.lock();
+                    found.free_bytes = free;
+                    found.probes.data.record("data volume", outcome);
                 }
             }
         }

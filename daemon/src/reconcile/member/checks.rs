@@ -5,7 +5,7 @@ use std::time::Duration;
 use cluster_core::decide::Reason;
 use cluster_core::decide::member::rejoin::REJOIN_CHECK;
 use cluster_core::model::PostgresStatus;
-use cluster_core::model::cluster::check::CheckResult;
+use cluster_core::model::cluster::check::{CheckResult, LAST_ACTION};
 
 use crate::fencing::lease::now;
 
@@ -48,7 +48,7 @@ impl MemberLoop {
         let rejoin = memory.source_check.clone().or(rejoin);
         self.findings.set_check(REJOIN_CHECK, rejoin);
         self.findings
-            .set_check("last-action", Some(memory.retries.check()));
+            .set_check(LAST_ACTION, Some(memory.retries.check()));
         let is_disconnected = matches!(postgres, PostgresStatus::Standby(standby)
             if !standby.replay_is_held
                 && !standby.lives_on_archive

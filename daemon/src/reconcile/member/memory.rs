@@ -68,6 +68,8 @@ pub(crate) struct MemberMemory {
     pub(crate) source_conflict: Option<SourceConflict>,
     /// The failed check that results from it, if any.
     pub(crate) source_check: Option<CheckResult>,
+    /// Why this member's storage rules out its promotion.
+    pub(crate) storage_obstacle: Option<&'static str>,
     /// What the conflict is valid for: the source, the standby leader, and whether a handoff is
     /// confirmed.
     conflict_scope: (Option<RemotePrimary>, Option<MemberName>, bool),

@@ -48,12 +48,18 @@ impl MemberLoop {
                 memory.record_outcome(done);
                 Instant::now()
             }
+            Err(Error::Cancelled(cause)) => {
+                tracing::info!(action = describe(action), %cause, "action cancelled");
+                Instant::now()
+            }
             Err(error) => {
                 let text = telemetry::chain(&error);
                 if memory.failure.as_ref() != Some(&text) {
                     tracing::warn!(action = describe(action), error = text, "action failed");
                 }
-                memory.retries.failed(action, now(), text.clone());
+                if !matches!(error, Error::WalCopy(_)) {
+                    memory.retries.failed(action, now(), text.clone());
+                }
                 memory.failure = Some(text);
                 if matches!(action, Action::Attach { .. } | Action::Clone { .. }) {
                     memory.forget_refusal();
@@ -63,7 +69,7 @@ impl MemberLoop {
                         memory.wal_read_failed_at = Some(Instant::now());
                         return Instant::now();
                     }
-                    Action::Tell(_) | Action::Promote { .. } => {
+                    Action::Tell(_) | Action::Promote { .. } | Action::FastForward { .. } => {
                         return Instant::now() + PROPOSE_RETRY_DELAY;
                     }
                     Action::Clone { from, .. } => memory.spent_donor = Some(from.clone()),

@@ -21,9 +21,6 @@ use super::{LoopStatus, MemberLoop};
 use crate::reconcile::actions::promote::PRE_PROMOTE_REFUSED;
 use crate::reconcile::observe::Observation;
 
-/// A member with fewer free bytes cannot be promoted: a few WAL segments.
-const MIN_FREE_BYTES: u64 = 64 << 20;
-
 impl MemberLoop {
     /// Passes the observed state to the callbacks before any action is taken on it. Never blocks.
     pub(crate) fn notify_callbacks(&self, view: &MemberView<'_>) {
@@ -74,6 +71,9 @@ impl MemberLoop {
             .and_then(|aside| aside.intact_restore_id().cloned());
         health.is_leaving = *self.leaving.borrow();
         health.diverged_copies = memory.diverged_copies.get();
+        if let Some(standbys) = &memory.standbys {
+            health.standby_progress_ms = standbys.progress_ms(now());
+        }
         // A standby cluster follows its source even in a promised epoch, so a seal that is not
         // required now could be outdated when the leader uses it.
         let may_receive = busy.as_ref().is_some_and(|busy| busy.with == ATTACHING)
@@ -212,16 +212,10 @@ fn not_promotable(
                 .into(),
         );
     }
-    for (volume, probe) in [("data", health.data_volume), ("WAL", health.wal_volume)] {
-        if probe.is_some_and(|probe| probe.has_failed || probe.is_stuck) {
-            reasons.push(format!("its {volume} volume is not writable"));
-        }
-    }
+    reasons.extend(memory.storage_obstacle.map(str::to_owned));
     if health.is_leaving {
         reasons.push("it was asked to leave".to_owned());
     }
-    if health.free_bytes.is_some_and(|free| free < MIN_FREE_BYTES) {
-        reasons.push("its data volume is full".to_owned());
-    }
+
     reasons
 }

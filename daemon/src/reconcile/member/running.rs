@@ -1,9 +1,14 @@
 //! The running action, and the classification of actions.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use cluster_core::change::Command;
 use cluster_core::decide::Action;
-use cluster_core::model::Epoch;
+use cluster_core::decide::member::cancel::{Cancellation, cancellation};
 use cluster_core::model::cluster::member::LongOperation;
+use cluster_core::model::cluster::view::MemberView;
+use cluster_core::model::{ClusterState, Epoch};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
@@ -26,9 +31,25 @@ pub(crate) struct RunningAction {
     pub(crate) since: Instant,
     pub(crate) progress: watch::Receiver<Progress>,
     pub(crate) task: JoinHandle<()>,
+    /// The cluster state in which the action was chosen.
+    pub(crate) began: Arc<ClusterState>,
+    pub(crate) cancelled: watch::Sender<Option<Cancellation>>,
+    pub(crate) appends_wal: Arc<AtomicBool>,
 }
 
 impl RunningAction {
+    /// Cancels the action if its reason has ended.
+    pub(crate) fn review(&self, view: &MemberView) {
+        if let Some(cause) = cancellation(view, &self.began, &self.action) {
+            self.cancelled.send_replace(Some(cause));
+        }
+    }
+
+    /// Whether the end of WAL is changing, so that the member has no seal.
+    pub(crate) fn voids_seal(&self) -> bool {
+        self.appends_wal.load(Ordering::Relaxed)
+    }
+
     pub(crate) fn busy(&self) -> LongOperation {
         let progress = *self.progress.borrow();
         LongOperation {

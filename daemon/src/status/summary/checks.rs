@@ -68,6 +68,7 @@ fn title(status: &v1::Status, check: &v1::Check) -> String {
         "daemon" => format!("{member} is unreachable"),
         "postgres" => format!("PostgreSQL on {member} is not ready"),
         "data-volume" => format!("The data or WAL volume of {member} is not writable"),
+        "replaced-data" => format!("{member} keeps a replaced data directory"),
         "last-action" => format!("An operation on {member} keeps failing"),
         STATE_VOLUME => format!("The state volume of {member} has a problem"),
         DATA_INTEGRITY => format!("{member} shows signs of data corruption"),

@@ -55,6 +55,43 @@ pub fn end_of_wal(segments: &Segments, from: Lsn) -> io::Result<Option<Lsn>> {
     Ok(end.filter(|end| *end >= from))
 }
 
+/// What the files contain after a record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Next {
+    /// Another valid record.
+    Record,
+    /// An incomplete record that is written at least to the end of its first segment.
+    TornRecord,
+    /// Nothing that recovery would replay or wait for.
+    End,
+}
+
+/// What follows the record that ends at `end`.
+pub fn after(segments: &Segments, end: Lsn) -> io::Result<Next> {
+    let pages = match Pages::open(segments, end, &|_| Ok(())) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+        pages => pages?,
+    };
+    let Some(pages) = pages else {
+        return Ok(Next::End);
+    };
+    let mut reader = Reader {
+        position: end.0,
+        previous: None,
+        keeps_body: |_, _| false,
+        pages,
+    };
+    // The rest of a page in a recycled segment can hold a valid record that is a segment or more older.
+    let is_current = |record: &Record| {
+        record.start - u64::from_ne_bytes(field(&record.header, XL_PREV)) <= segments.size
+    };
+    Ok(match reader.read_record()? {
+        Some(record) if is_current(&record) => Next::Record,
+        None if reader.position / segments.size > end.0 / segments.size => Next::TornRecord,
+        Some(_) | None => Next::End,
+    })
+}
+
 /// Visits the records that start in segment `number`, which must be in the directory. `fetch` is
 /// called when the last one continues in later segments. Returns whether WAL is valid to the end of
 /// the segment.

@@ -4,7 +4,7 @@ use std::fs;
 
 use cluster_core::model::{Lsn, TimelineId};
 
-use super::{Segments, end_of_wal};
+use super::{Next, Segments, after, end_of_wal};
 
 const PAGE: usize = 1024;
 const SEGMENT: usize = 4 * PAGE;
@@ -119,6 +119,26 @@ fn a_torn_or_incomplete_last_record_does_not_count() {
     assert_eq!(wal.end(START), Some(end));
     wal.bytes.truncate(2 * SEGMENT);
     assert_eq!(wal.end(START), Some(end));
+}
+
+#[test]
+fn a_record_is_torn_only_if_it_reaches_the_end_of_a_segment() {
+    let expect = |wal: &Wal, end, next| {
+        let check = |segments: &Segments| assert_eq!(after(segments, end).ok(), Some(next));
+        wal.read(START, check).expect("readable WAL");
+    };
+    let mut wal = Wal::new();
+    let (first, second) = (wal.record(0, 100), wal.record(0, 9000));
+    expect(&wal, first, Next::Record);
+    expect(&wal, second, Next::End);
+    for (written, next) in [
+        (2 * SEGMENT + PAGE, Next::TornRecord),
+        (2 * SEGMENT, Next::TornRecord),
+        (2 * SEGMENT - PAGE, Next::End),
+    ] {
+        wal.bytes.truncate(written);
+        expect(&wal, first, next);
+    }
 }
 
 #[test]

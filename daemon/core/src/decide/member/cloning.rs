@@ -6,10 +6,9 @@
 use std::time::Duration;
 
 use crate::model::cluster::view::{InsufficientSpace, MemberView, ReceivedReport};
-use crate::model::replication::standby_cluster::REMOTE;
+
 use crate::model::{
-    ClusterState, EpochState, MemberName, MemberReport, PostgresStatus, Request, RequestId,
-    RequestKind,
+    EpochState, MemberName, MemberReport, PostgresStatus, Request, RequestId, RequestKind,
 };
 
 use super::{Action, MemberVerdict, act, idle};
@@ -106,45 +105,6 @@ fn requests_primary(view: &MemberView, request: Option<&RequestId>) -> bool {
             }
         )
     })
-}
-
-/// Why a clone in progress should be aborted: its request was cancelled, a forced reinit supersedes
-/// it, or its source is a site that this one is replacing. A clone in place always continues, because
-/// the old data is already gone.
-pub fn clone_abort_reason(
-    state: &ClusterState,
-    me: &MemberName,
-    running: &Action,
-) -> Option<String> {
-    let Action::Clone {
-        from,
-        request,
-        in_place: None,
-        ..
-    } = running
-    else {
-        return None;
-    };
-    let is_promoting =
-        state.settings.standby_cluster.is_none() || state.site.confirmation().is_some();
-    if from.as_str() == REMOTE && is_promoting {
-        return Some("this site is being promoted".to_owned());
-    }
-    let is_open = |id: &RequestId| {
-        state
-            .requests
-            .get(id)
-            .is_some_and(|candidate| candidate.is_open())
-    };
-    if request.as_ref().is_some_and(|id| !is_open(id)) {
-        return Some("its request was cancelled".to_owned());
-    }
-    let is_forced_reinit = |kind: &RequestKind| matches!(kind, RequestKind::Reinit { member, force: true, .. } if member == me);
-    let open = state.open_requests();
-    let newer = open.iter().find(|candidate| {
-        Some(&candidate.id) != request.as_ref() && is_forced_reinit(&candidate.kind)
-    });
-    newer.map(|candidate| format!("superseded by a forced reinit from {}", candidate.by))
 }
 
 /// An eligible standby that streams in this epoch, to take load off the primary. It may lag,

@@ -1,8 +1,9 @@
-//! The primary's side of fencing: whether to keep renewing the lease, and when storage failures
-//! force it to stop.
+//! The primary's side of fencing: whether to keep renewing the lease.
 
 use crate::model::cluster::view::MemberView;
 use crate::model::{Epoch, EpochState, PostgresStatus};
+
+use super::storage::cannot_write;
 
 /// The epoch granted to this member's current incarnation, according to the local cluster state.
 pub fn held_epoch<'a>(view: &MemberView<'a>) -> Option<&'a EpochState> {
@@ -51,51 +52,4 @@ pub fn wants_renewal(view: &MemberView) -> Option<Epoch> {
         }
     };
     is_alive.then_some(epoch_state.epoch)
-}
-
-/// The write probe that disqualifies this member as primary, if any.
-pub fn cannot_write(view: &MemberView) -> Option<WriteFailure> {
-    if !matches!(
-        view.postgres,
-        PostgresStatus::Primary(_) | PostgresStatus::Unresponsive { .. }
-    ) {
-        return None;
-    }
-    let limit = view.state.settings.probe_limit_ms;
-    let probes = [
-        ("the data volume", view.health.data_volume),
-        ("the WAL volume", view.health.wal_volume),
-        ("a local commit", view.health.commit),
-    ];
-    probes.into_iter().find_map(|(what, probe)| {
-        let probe = probe?;
-        let is_late = probe.last_ok_age_ms > limit;
-        (is_late && (probe.is_stuck || probe.has_failed)).then_some(WriteFailure {
-            probe_name: what,
-            for_ms: probe.last_ok_age_ms,
-        })
-    })
-}
-
-/// A write probe that has not succeeded within `probe_limit`.
-#[derive(Clone, Copy, Debug)]
-pub struct WriteFailure {
-    probe_name: &'static str,
-    for_ms: u64,
-}
-
-impl WriteFailure {
-    /// The recorded cause for ending the epoch. It contains no duration, because metrics count
-    /// epochs by this text.
-    pub fn cause(self) -> String {
-        format!("{} does not work", self.probe_name)
-    }
-
-    /// The failure and its duration.
-    pub fn details(self) -> String {
-        format!(
-            "{} has been failing for {} ms",
-            self.probe_name, self.for_ms
-        )
-    }
 }

@@ -9,8 +9,8 @@ use crate::model::operations::request::Step;
 use crate::model::replication::standby_cluster::{DEMOTED, RemotePrimary};
 use crate::model::{Epoch, EpochState, PostgresStatus, RequestId, RequestKind};
 
-use super::fencing::cannot_write;
 use super::pause::LEASE_EXPIRED;
+use super::storage::{cannot_write, excuses_silence};
 use super::{Action, MemberVerdict, UNRESPONSIVE_LIMIT, act, idle, kill_leftovers};
 use super::{lower_parameters, seal};
 use crate::decide::reason::Reason;
@@ -53,7 +53,9 @@ pub(super) fn as_holder(view: &MemberView, epoch_state: &EpochState) -> MemberVe
             match cannot_write(view) {
                 // Release immediately, so that the leader need not wait for missed renewals.
                 Some(failure) => release_grant(view, epoch, &failure.cause()),
-                None if age < UNRESPONSIVE_LIMIT => idle(Reason::Unresponsive(age)),
+                None if age < UNRESPONSIVE_LIMIT || excuses_silence(view) => {
+                    idle(Reason::Unresponsive(age))
+                }
                 None => release_grant(view, epoch, "postgres-wedged"),
             }
         }

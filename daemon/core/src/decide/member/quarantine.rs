@@ -4,7 +4,8 @@
 //! A timeline id alone proves nothing. A manually promoted server takes the next free id, and so
 //! does the next grant, so the ledger cannot tell them apart.
 
-use crate::model::cluster::view::MemberView;
+use crate::model::cluster::view::{DurableState, MemberView};
+use crate::model::wal::ledger::{Ledger, LedgerEntry};
 use crate::model::{Epoch, EpochState, Lsn, Phase, PostgresStatus, TimelineId};
 
 /// Why the data directory is foreign, if it is: it has another system identifier, or is a copy that
@@ -38,18 +39,13 @@ pub fn unauthorized_promotion(view: &MemberView) -> Option<&'static str> {
             Some("out of recovery without a grant")
         }
         PostgresStatus::Stopped(stopped) => {
-            let newest = stopped
-                .min_recovery_timeline
-                .map_or(stopped.checkpoint_timeline, |timeline| {
-                    timeline.max(stopped.checkpoint_timeline)
-                });
             let is_known = view.durable.line.is_some();
             if is_known && !stopped.was_in_recovery && view.durable.promoted == Epoch::NONE {
                 return Some("it was run read-write outside clusterd");
             }
-            unexplained_timeline(view, newest)
+            unexplained_timeline(view)
         }
-        PostgresStatus::Standby(standby) => unexplained_timeline(view, standby.timeline),
+        PostgresStatus::Standby(_) => unexplained_timeline(view),
         PostgresStatus::Primary(_)
         | PostgresStatus::Unknown { .. }
         | PostgresStatus::Empty
@@ -94,17 +90,37 @@ fn was_granted(view: &MemberView, timeline: TimelineId) -> bool {
     })
 }
 
-/// Detects WAL on the timeline of an epoch later than any that this member followed, held or was
-/// cloned from.
+/// The ledger entry of the server's timeline, if its epoch is later than any that this member followed,
+/// held or was cloned from.
+pub fn unexpected_timeline<'a>(
+    ledger: &'a Ledger,
+    durable: &DurableState,
+    postgres: &PostgresStatus,
+) -> Option<&'a LedgerEntry> {
+    let timeline = match postgres {
+        PostgresStatus::Standby(standby) => standby.timeline,
+        PostgresStatus::Stopped(stopped) => stopped
+            .min_recovery_timeline
+            .max(Some(stopped.checkpoint_timeline))?,
+        _ => return None,
+    };
+    let line = durable.line?;
+    ledger.entry(timeline).filter(|entry| entry.epoch > line)
+}
+
+/// Detects an unexpected timeline that the server did not receive from another member.
 ///
-/// This is legitimate if its last primary was granted that epoch or a later one: a standby whose
-/// daemon is frozen reconnects to the same address and follows the timeline switches by itself.
-fn unexplained_timeline(view: &MemberView, timeline: TimelineId) -> Option<&'static str> {
-    let line = view.durable.line?;
+/// A standby without its daemon reconnects to the same address and follows the timeline switches by
+/// itself, also if that server has become a standby. The history file then identifies the granted
+/// promotion. Release 0.1.0 wrote no identifier, so a later grant to the same upstream also counts.
+fn unexplained_timeline(view: &MemberView) -> Option<&'static str> {
     let ledger = &view.state.ledger;
-    let newest = ledger.entry(timeline)?.epoch;
-    let followed = ledger.of_epoch(line).map(|entry| &entry.member);
-    let is_explained = newest <= line
+    let granted = unexpected_timeline(ledger, view.durable, view.postgres)?;
+    let newest = granted.epoch;
+    let followed = ledger
+        .of_epoch(view.durable.line?)
+        .map(|entry| &entry.member);
+    let is_explained = view.managed_fork == Some(granted.fork())
         || ledger
             .entries
             .iter()
@@ -219,6 +235,7 @@ mod tests {
             configured_upstream: None,
             high_water: None,
             insufficient_space: None,
+            managed_fork: None,
             failed_clone_source: None,
             failed_upstream: None,
             clones_in_place: false,

@@ -10,9 +10,8 @@ use crate::model::settings::Mode;
 use crate::model::wal::ledger::{Relation, primary_that_lost};
 use crate::model::{EpochState, Lsn, MemberName, PostgresStatus, RequestKind, TimelineId};
 
-use super::overwrite::may_overwrite_data;
 use super::{Action, MemberVerdict, WalFrom, act, idle};
-use super::{archive_only, cascade, cloning, restore, seal};
+use super::{archive_only, cascade, cloning, overwrite, restore, seal};
 use crate::decide::reason::Reason;
 
 /// How long a standby tries to stream before a WAL gap is assumed. It first has to replay local
@@ -119,13 +118,13 @@ fn on_request(view: &MemberView, epoch_state: &EpochState) -> Option<MemberVerdi
         RequestKind::Reload { .. } => {
             Some(act(Action::Reload { request: id }, Reason::OnRequest(text)))
         }
-        RequestKind::Reinit { .. } if may_overwrite_data(view, epoch_state) => {
-            // Without a source the old copy keeps following the primary.
-            Some(cloning::clone(view, epoch_state, Some(id), text))
-                .filter(|verdict| !matches!(verdict.reason, Reason::CorruptSource(_)))
-        }
+        RequestKind::Reinit { .. } => match overwrite::obstacle(view, epoch_state) {
+            // Until it can be replaced, the old copy keeps following the primary.
+            None => Some(cloning::clone(view, epoch_state, Some(id), text))
+                .filter(|verdict| !matches!(verdict.reason, Reason::CorruptSource(_))),
+            Some(reason) => streams_in_epoch(view, epoch_state).then(|| idle(reason)),
+        },
         RequestKind::Restart { .. }
-        | RequestKind::Reinit { .. }
         | RequestKind::Switchover { .. }
         | RequestKind::Failover { .. }
         | RequestKind::RestartPending => None,
@@ -138,11 +137,7 @@ fn streams_in_epoch(view: &MemberView, epoch_state: &EpochState) -> bool {
         return false;
     };
     let follows = standby.follows.as_ref();
-    follows.is_some_and(|upstream| upstream.epoch == epoch_state.epoch)
-        && standby
-            .receiver
-            .as_ref()
-            .is_some_and(|receiver| receiver.is_streaming)
+    follows.is_some_and(|upstream| upstream.epoch == epoch_state.epoch) && standby.is_streaming()
 }
 
 fn has_server(view: &MemberView) -> bool {
@@ -153,8 +148,8 @@ fn has_server(view: &MemberView) -> bool {
 }
 
 fn clone(view: &MemberView, epoch_state: &EpochState, why: &str) -> MemberVerdict {
-    if !may_overwrite_data(view, epoch_state) {
-        return idle(Reason::WaitingForActivation(epoch_state.epoch));
+    if let Some(reason) = overwrite::obstacle(view, epoch_state) {
+        return idle(reason);
     }
     cloning::clone(view, epoch_state, None, why.to_owned())
 }
@@ -238,10 +233,8 @@ fn running(view: &MemberView, epoch_state: &EpochState, standby: &Standby) -> Me
 /// starts no WAL receiver while its replay is blocked.
 fn is_needed_for_commits(view: &MemberView, epoch_state: &EpochState) -> bool {
     let can_stream = |name: &&MemberName| {
-        let seen = view.reports.get(*name);
-        let seen = seen.filter(|seen| *name != view.me && seen.age <= view.times.lease);
         matches!(
-            seen.map(|seen| &seen.report.postgres),
+            view.recent(name).map(|report| &report.postgres),
             Some(PostgresStatus::Standby(other)) if !other.replay_is_held || other.receiver.is_some()
         )
     };
@@ -316,10 +309,7 @@ fn following(view: &MemberView, epoch_state: &EpochState, standby: &Standby) -> 
             ),
         };
     }
-    let is_streaming = standby
-        .receiver
-        .as_ref()
-        .is_some_and(|receiver| receiver.is_streaming);
+    let is_streaming = standby.is_streaming();
     let archive = standby.archive_silent_for_ms.map(Duration::from_millis);
     if is_streaming && archive.is_some() {
         // Clear `restore_command`, which could hang the next time the WAL receiver exits.
@@ -351,11 +341,7 @@ fn following(view: &MemberView, epoch_state: &EpochState, standby: &Standby) -> 
         }
         Some(_) | None => {}
     }
-    // A synchronous standby may hold the only other copy of an acknowledged commit.
-    let mut rules = view.state.live_rules.iter();
-    if rules.any(|rule| rule.set.contains_key(view.me)) {
-        return follows();
-    }
+
     clone(view, epoch_state, &why)
 }
 
@@ -411,7 +397,8 @@ fn find_end_of_wal(
     if standby.replay_is_held && view.durable.min_epoch < epoch {
         return act(Action::Promise { epoch }, Reason::Promise(epoch));
     }
-    seal::read_end_if_blocked(view, epoch, standby).unwrap_or_else(|| idle(Reason::ReadingWal))
+    seal::read_end_if(standby.replay_is_held, view, epoch)
+        .unwrap_or_else(|| idle(Reason::ReadingWal))
 }
 
 /// A stopped server is first started without an upstream, because only recovery can determine its
@@ -425,8 +412,8 @@ fn stopped_server(view: &MemberView, epoch_state: &EpochState, stopped: &Stopped
     if view.rewind_impossible {
         return clone(view, epoch_state, "pg_rewind is not possible");
     }
-    if !may_overwrite_data(view, epoch_state) {
-        return idle(Reason::WaitingForActivation(epoch_state.epoch));
+    if let Some(reason) = overwrite::obstacle(view, epoch_state) {
+        return idle(reason);
     }
     let timeline = stopped
         .min_recovery_timeline

@@ -7,9 +7,8 @@ use crate::model::backup::restore::{Restore, RestoreStage};
 use crate::model::cluster::view::MemberView;
 use crate::model::{Epoch, EpochState};
 
-use super::overwrite::may_overwrite_data;
-use super::quarantine;
 use super::{Action, MemberVerdict, act, idle};
+use super::{overwrite, quarantine};
 use crate::decide::reason::Reason;
 
 /// The member's data directory swap for a restore or undo. It precedes any other use of the
@@ -75,11 +74,7 @@ pub fn preserve_old_data(view: &MemberView, epoch_state: &EpochState) -> Option<
     if !is_unconfirmed || has_followed || view.durable.incarnation.is_none() {
         return None;
     }
-    Some(if may_overwrite_data(view, epoch_state) {
-        set_aside(view, restore)
-    } else {
-        idle(Reason::WaitingForActivation(epoch_state.epoch))
-    })
+    Some(overwrite::obstacle(view, epoch_state).map_or_else(|| set_aside(view, restore), idle))
 }
 
 /// Removes the pre-restore data directory once it is no longer needed and the member is healthy.

@@ -3,6 +3,7 @@
 
 use crate::model::Epoch;
 use crate::model::PostgresStatus;
+use crate::model::cluster::check::LAST_ACTION;
 use crate::model::cluster::member::SealReport;
 use crate::model::cluster::postgres::Standby;
 use crate::model::cluster::view::MemberView;
@@ -10,6 +11,9 @@ use crate::model::replication::sync_quorum::is_wal_prefix;
 
 use super::{Action, MemberVerdict, act, idle};
 use crate::decide::reason::Reason;
+
+/// A server that is not consistent after this many milliseconds is sealed from its files.
+const SLOW_START_MS: u64 = 2000;
 
 /// The next action towards being sealed for `target`. The member must no longer be primary.
 pub fn seal(view: &MemberView, target: Epoch) -> MemberVerdict {
@@ -34,15 +38,17 @@ pub fn seal(view: &MemberView, target: Epoch) -> MemberVerdict {
                 Some(seal) => unblock_source(view, target, seal, standby)
                     .or_else(|| fast_forward(view, target, seal, standby))
                     .unwrap_or_else(|| idle(Reason::Sealed(target, seal.end))),
-                None => read_end_if_blocked(view, target, standby)
+                None => read_end_if(standby.replay_lags(), view, target)
                     .unwrap_or_else(|| idle(Reason::ReadingWal)),
             }
         }
         PostgresStatus::Stopped(_) if !view.set.is_empty => super::kill_leftovers(),
         PostgresStatus::Stopped(stopped) => match view.seal.filter(|seal| seal.target == target) {
-            // A standby's end of WAL comes from its own recovery. A former primary's is read from
-            // the files first, so that the leader has it while recovery starts.
-            None if stopped.was_in_recovery || view.cannot_read_wal => {
+            // A standby's end of WAL comes from its own recovery, unless it cannot start. A former
+            // primary's is read from the files first, so that the leader has it while recovery starts.
+            None if stopped.was_in_recovery && !view.health.fails(LAST_ACTION)
+                || view.cannot_read_wal =>
+            {
                 act(Action::StartSealed, Reason::StartSealed)
             }
             None => act(
@@ -54,7 +60,16 @@ pub fn seal(view: &MemberView, target: Epoch) -> MemberVerdict {
             }
             Some(_) => act(Action::StartSealed, Reason::StartSealed),
         },
-        PostgresStatus::Starting { .. } => idle(Reason::Starting),
+        PostgresStatus::Starting {
+            for_ms,
+            rewound_for,
+        } => {
+            let is_due = *for_ms >= SLOW_START_MS
+                && rewound_for.is_none()
+                && view.configured_upstream.is_none()
+                && view.seal.is_none_or(|seal| seal.target != target);
+            read_end_if(is_due, view, target).unwrap_or_else(|| idle(Reason::Starting))
+        }
         PostgresStatus::Stopping => idle(Reason::Stopping),
         PostgresStatus::Unresponsive { for_ms, .. } => super::unresponsive(*for_ms),
         PostgresStatus::Unknown { why } => idle(Reason::CannotTell(why.clone())),
@@ -71,14 +86,10 @@ pub fn seal(view: &MemberView, target: Epoch) -> MemberVerdict {
     }
 }
 
-/// Reads the end of WAL from the files if replay is blocked, which can last hours. The standby is
-/// detached, so no more WAL can arrive.
-pub(crate) fn read_end_if_blocked(
-    view: &MemberView,
-    target: Epoch,
-    standby: &Standby,
-) -> Option<MemberVerdict> {
-    (standby.replay_is_held && !view.cannot_read_wal).then(|| {
+/// Reads the end of WAL from the files instead of waiting for replay, which can take hours. The
+/// server has no upstream, so no more WAL can arrive.
+pub(crate) fn read_end_if(is_due: bool, view: &MemberView, target: Epoch) -> Option<MemberVerdict> {
+    (is_due && !view.cannot_read_wal).then(|| {
         act(
             Action::ReadEndOfWal { target },
             Reason::ReadEndOfWal(target),
@@ -127,7 +138,7 @@ fn fast_forward(
         (seal.timeline, seal.end),
         (wanted.timeline, wanted.until),
     );
-    if is_done || !is_on_line {
+    if is_done || !is_on_line || super::cancel::is_lost(view, &wanted.from) {
         return None;
     }
     // A standby requests more WAL only after replaying what it has.

@@ -18,6 +18,7 @@ use crate::model::cluster::member::Probe;
 use crate::model::cluster::postgres::Primary;
 use crate::model::cluster::view::{ClusterView, FLAPPING_THRESHOLD};
 use crate::model::replication::sync_standbys::{SyncReport, confirmed_by};
+use crate::model::settings::Mode;
 use crate::model::{
     EpochState, MemberName, MemberReport, PostgresStatus, RequestKind, SyncQuorum, SyncQuorumId,
 };
@@ -192,9 +193,12 @@ pub(crate) fn standby_facts(
             let late_for = found
                 .and_then(|standby| standby.late_for_ms)
                 .map(Duration::from_millis);
-            let is_leaving = is_leaving(view, name, report);
+            let is_leaving = is_leaving(view, name, report) || is_reinitialized(view, name);
             let is_connected = found.is_some_and(|standby| standby.is_connected);
-            let facts = StandbyFacts {
+            let progress =
+                holder.and_then(|holder| view.fresh(holder)?.health.standby_progress_ms.get(name));
+            let mut facts = StandbyFacts {
+                progress_age: progress.copied().map(Duration::from_millis),
                 incarnation: member.incarnation,
                 priority: if is_leaving {
                     0
@@ -216,6 +220,13 @@ pub(crate) fn standby_facts(
                 has_failed: found.is_some_and(|standby| standby.has_failed),
                 late_for,
             };
+            if is_reinitialized(view, name) {
+                facts.cannot_acknowledge = Some("its data is about to be replaced".to_owned());
+            } else if misses_activation(view, &facts) {
+                facts.cannot_acknowledge.get_or_insert_with(|| {
+                    "it did not catch up with the new primary in time".to_owned()
+                });
+            }
             (name.clone(), facts)
         })
         .collect()
@@ -233,6 +244,32 @@ fn is_leaving(view: &ClusterView, name: &MemberName, report: Option<&MemberRepor
         || report.is_some_and(|report| report.health.is_leaving)
 }
 
+/// A standby leaves the sync quorum before its data is replaced, even if it is the last one.
+fn is_reinitialized(view: &ClusterView, name: &MemberName) -> bool {
+    let next = view.state.next_request_of(name);
+    view.state.activated_quorum().is_some()
+        && next.is_some_and(|request| matches!(request.kind, RequestKind::Reinit { .. }))
+}
+
+/// The deadline of an activation: in `sync` mode, a new primary opens without a standby that has not
+/// caught up, whatever that standby reports.
+///
+/// The longer deadline leaves time to try another primary. That is pointless if the standby receives WAL,
+/// or if this primary is already the second attempt.
+fn misses_activation(view: &ClusterView, standby: &StandbyFacts) -> bool {
+    let Some(epoch_state) = view.state.followable() else {
+        return false;
+    };
+    let is_pointless = standby.progress_age.is_some() || epoch_state.reason == REPLICATION_LOST;
+    let deadline = view.times.lease * if is_pointless { 1 } else { 3 };
+    view.state.settings.mode == Mode::Sync
+        && !epoch_state.is_activated
+        && view.grant_age.unwrap_or(view.leading_for) >= deadline.max(ATTACH_TIMEOUT)
+        && standby
+            .late_for
+            .map_or(!standby.is_connected, |late| late >= STALLED_AFTER)
+}
+
 /// How long a standby has been configured for this epoch's primary without streaming. Zero while it
 /// is configured for another epoch; `None` if it is streaming and the primary reports its walsender.
 fn connecting_for(
@@ -243,13 +280,11 @@ fn connecting_for(
     let PostgresStatus::Standby(standby) = &report.postgres else {
         return None;
     };
-    let is_streaming = standby
-        .receiver
-        .as_ref()
-        .is_some_and(|receiver| receiver.is_streaming);
-    if is_streaming {
-        // The primary's report can be older than the connection.
-        return (!has_walsender).then_some(Duration::ZERO);
+    if standby.is_streaming() {
+        // The primary's report can be older than the connection. A WAL receiver that is rejected again
+        // and again also shows as streaming, but stays unattached.
+        let unattached = Duration::from_millis(standby.unattached_for_ms.unwrap_or(0));
+        return (!has_walsender).then_some(unattached);
     }
     let epoch = view.state.epoch();
     let is_pointed = standby
@@ -280,6 +315,9 @@ fn cannot_confirm(report: &MemberReport, late_for: Option<Duration>) -> Option<S
                 "its replay is blocked, which keeps the WAL receiver from starting".to_owned(),
             );
         }
+        PostgresStatus::Standby(standby) if standby.replay_is_slow => {
+            return Some("it is still replaying its local WAL".to_owned());
+        }
         PostgresStatus::Standby(_) | PostgresStatus::Unknown { .. } => {}
         PostgresStatus::Empty
         | PostgresStatus::Unusable { .. }
@@ -305,12 +343,16 @@ fn cannot_confirm(report: &MemberReport, late_for: Option<Duration>) -> Option<S
     })
 }
 
-/// Whether no write probe has completed since the standby became late, although several were due.
-/// This detects a hung volume before the probe is marked stuck and before the primary's network is
-/// blamed.
+/// Whether the volume explains why the standby is late: its last write probe was slow, or none has
+/// completed since. This is known before the probe is marked stuck and before the primary's network
+/// is blamed.
 fn is_volume_hung(probe: &Probe, late_for: Option<Duration>) -> bool {
     let idle = Duration::from_millis(probe.last_ok_age_ms);
-    late_for.is_some_and(|late| late >= STALLED_AFTER && idle >= late && idle >= VOLUME_HUNG_AFTER)
+    // A new WAL segment costs the receiver four flushes.
+    let is_slow = Duration::from_millis(probe.took_ms) * 4 >= STALLED_AFTER;
+    late_for.is_some_and(|late| {
+        late >= STALLED_AFTER && (is_slow || idle >= late && idle >= VOLUME_HUNG_AFTER)
+    })
 }
 
 /// Whether this leader confirmed a lease renewal within the last renewal interval. `base_age` is

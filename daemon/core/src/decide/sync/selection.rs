@@ -60,6 +60,8 @@ pub struct StandbyFacts {
     pub verified_for: Option<Duration>,
     /// How long it has not acknowledged WAL, as seen by the primary.
     pub late_for: Option<Duration>,
+    /// While it is late, how long ago its flush position last advanced.
+    pub progress_age: Option<Duration>,
     /// How long it has been trying to connect to this primary, by its own report.
     pub connecting_for: Option<Duration>,
     /// It was stalled or disconnected in this epoch and has not completed its probation since.
@@ -244,11 +246,12 @@ fn classify(current: &SyncQuorum, facts: &BTreeMap<MemberName, StandbyFacts>) ->
                 classified.kept.insert(name.clone());
                 is_unclear |= standby.reachability != Reachability::Reachable;
                 // Time during which the standby was down or not configured for this primary does
-                // not count against the primary.
+                // not count against the primary, and neither does a backlog that it is working off.
                 let late_for = standby.late_for.unwrap_or_default();
-                let lasted = standby
-                    .connecting_for
-                    .map_or(late_for, |tries| tries.min(late_for));
+                let lasted = [standby.connecting_for, standby.progress_age]
+                    .into_iter()
+                    .flatten()
+                    .fold(late_for, Duration::min);
                 let shortest = classified
                     .isolated_for
                     .map_or(lasted, |shortest| shortest.min(lasted));

@@ -11,7 +11,7 @@ use std::time::Duration;
 use crate::model::cluster::lease::BootTime;
 use crate::model::cluster::postgres::{Primary, Sender};
 use crate::model::replication::sync_standbys::{ObservedStandby, SyncName};
-use crate::model::{Epoch, Lsn, SyncQuorum};
+use crate::model::{Epoch, Lsn, MemberName, SyncQuorum};
 
 use super::selection::{PROBATION, STALLED_AFTER};
 
@@ -30,6 +30,8 @@ struct Track {
     disconnected_at: Option<BootTime>,
     /// What it has flushed while it catches up after an absence.
     catching_up: Option<Lsn>,
+    /// Its flush position, and when that last advanced on this connection.
+    flushed: (Lsn, Option<BootTime>),
     /// An LSN generated after the standby connected.
     verify_lsn: Lsn,
     verified_since: Option<BootTime>,
@@ -69,7 +71,9 @@ impl StandbyWatch {
             let Ok(name) = sender.application_name.parse::<SyncName>() else {
                 continue;
             };
-            if name.epoch == self.epoch && sender.holds_slot_of(&name.member) {
+            // A walsender that rejects the requested position never gets a reply.
+            let has_reply = sender.flushed > Lsn::ZERO;
+            if name.epoch == self.epoch && sender.holds_slot_of(&name.member) && has_reply {
                 self.connected(&name, sender, primary.flushed, now);
                 connected.insert(name);
             }
@@ -93,6 +97,7 @@ impl StandbyWatch {
             late_since: None,
             disconnected_at: None,
             catching_up: None,
+            flushed: (sender.flushed, None),
             verify_lsn: Lsn(flushed.0 + 1),
             verified_since: None,
             has_failed: false,
@@ -110,6 +115,9 @@ impl StandbyWatch {
                 has_failed: true,
                 ..fresh
             };
+        }
+        if sender.flushed > track.flushed.0 {
+            track.flushed = (sender.flushed, Some(now));
         }
         if sender.flushed >= track.target {
             track.late_since = None;
@@ -137,6 +145,19 @@ impl StandbyWatch {
         } else if lasts(track.verified_since, PROBATION) {
             track.has_failed = false;
         }
+    }
+
+    /// For each late standby whose flush position has advanced, how many milliseconds ago it last did.
+    pub fn progress_ms(&self, now: BootTime) -> BTreeMap<MemberName, u64> {
+        let late = self
+            .tracks
+            .iter()
+            .filter(|(_, track)| track.is_connected && track.late_since.is_some());
+        late.filter_map(|(name, track)| {
+            let age = now.since(track.flushed.1?).as_millis();
+            Some((name.member.clone(), u64::try_from(age).ok()?))
+        })
+        .collect()
     }
 
     /// The status of every standby seen, and of those in `newest` that have never connected.

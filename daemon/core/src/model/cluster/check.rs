@@ -12,6 +12,9 @@ pub const STATE_VOLUME: &str = "state-volume";
 /// Name of the check that fails while a member's data is corrupt.
 pub const DATA_INTEGRITY: &str = "data-integrity";
 
+/// Name of the check that fails while an action of the member loop keeps failing.
+pub const LAST_ACTION: &str = "last-action";
+
 /// Name of the check that finds `pg_hba.conf` lines that can never match.
 pub const HBA_ORDER: &str = "hba-order";
 

@@ -139,6 +139,9 @@ pub struct Probe {
     pub is_stuck: bool,
     /// Whether the last attempt failed with an error (EIO, no space).
     pub has_failed: bool,
+    /// Milliseconds since other writes were seen to complete, if that was after the last success.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub progress_age_ms: Option<u64>,
 }
 
 /// A member's health, apart from the state of PostgreSQL.
@@ -240,6 +243,9 @@ pub struct Health {
     /// The copies of diverged data that the member keeps.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub diverged_copies: Vec<DivergedCopy>,
+    /// On a primary: for each late standby, the milliseconds since its flush position advanced.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub standby_progress_ms: BTreeMap<MemberName, u64>,
 }
 
 /// A backup repository and the identifier in its marker.

@@ -94,6 +94,10 @@ pub struct Standby {
     /// Replay may then never reach the end of WAL by itself.
     #[serde(default)]
     pub replay_is_held: bool,
+    /// Whether it has been replaying its local WAL for a while without a WAL receiver. None starts
+    /// until replay has finished.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub replay_is_slow: bool,
     /// Whether replay is paused because a parameter is lower here than on the primary. A promotion
     /// would shut the server down; a restart fixes it.
     #[serde(default)]
@@ -252,6 +256,18 @@ impl PostgresStatus {
 }
 
 impl Standby {
+    /// Whether its WAL receiver is streaming.
+    pub fn is_streaming(&self) -> bool {
+        self.receiver
+            .as_ref()
+            .is_some_and(|receiver| receiver.is_streaming)
+    }
+
+    /// Whether replay cannot be expected to reach the end of the local WAL soon.
+    pub fn replay_lags(&self) -> bool {
+        self.replay_is_held || self.replay_is_slow
+    }
+
     /// The end of WAL, valid once `at_end_of_wal` is set: the end of the last complete record,
     /// where a promotion forks. Anything received beyond it is a partial record and contains no
     /// acknowledged commit.

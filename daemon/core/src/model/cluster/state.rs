@@ -104,7 +104,7 @@ pub struct FastForward {
     pub member: MemberName,
     /// The incarnation of the candidate's data directory.
     pub incarnation: Incarnation,
-    /// The source member, which is running and sealed for the same epoch.
+    /// The source member, which is sealed for the same epoch.
     pub from: MemberName,
     /// The last timeline in the source's WAL.
     pub timeline: TimelineId,

@@ -157,6 +157,10 @@ pub struct DurableState {
     /// The data directory kept from before a cluster restore.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub aside: Option<PreRestoreData>,
+    /// The primary's position when a clone replaced the data directory. The replaced directory is kept
+    /// until the new one contains this position.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replaced_at: Option<WalEnd>,
 }
 
 /// A pre-restore data directory, kept unchanged next to the one in use.
@@ -356,6 +360,9 @@ pub struct MemberView<'a> {
     pub configured_upstream: Option<&'a ConfiguredUpstream>,
     /// The flush mark of this incarnation, as known to this or any other member.
     pub high_water: Option<crate::model::wal::lsn::Lsn>,
+    /// The switch point of the server's timeline, if its history file shows that clusterd made the
+    /// promotion. Read only for a timeline that the member was not configured to follow.
+    pub managed_fork: Option<crate::model::wal::lsn::Lsn>,
     /// Set if a recent clone failed for lack of disk space.
     pub insufficient_space: Option<&'a InsufficientSpace>,
     /// The standby from which the last clone failed. The next clone uses the primary.
@@ -367,6 +374,14 @@ pub struct MemberView<'a> {
     pub clones_in_place: bool,
     /// All members' reports, as last relayed by the leader.
     pub reports: &'a BTreeMap<MemberName, ReceivedReport>,
+}
+
+impl MemberView<'_> {
+    /// Another member's report, unless it is older than a lease.
+    pub fn recent(&self, member: &MemberName) -> Option<&MemberReport> {
+        let seen = self.reports.get(member).filter(|_| member != self.me)?;
+        (seen.age <= self.times.lease).then_some(&seen.report)
+    }
 }
 
 /// This many failovers within ten minutes ([`ClusterView::recent_grants`]) delay the next one.

@@ -75,7 +75,7 @@ pub static SETTINGS: &[Descriptor] = &[
         .with_alias("seal_timeout").required()
         .rejecting(60_001, u64::MAX, "must be at most 1min"),
     setting!("probe_limit", probe_limit_ms, DURATION,
-        "The primary loses its lease if its disk write probe has not succeeded for this long.")
+        "The primary steps down if its storage has completed no write for this long, and a standby is better off.")
         .required()
         .rejecting(0, 999, "must be at least 1s, because a busy disk can take that long"),
     setting!("keep_standby_sessions", keep_standby_sessions, BOOLEAN,

@@ -3,6 +3,7 @@
 //! Positions are ordered by (epoch of the timeline, LSN) over *all* sealed members, eligible or
 //! not. A candidate's WAL must be a prefix of the most advanced member's.
 
+use crate::change::feature::WAL_COPY;
 use crate::model::cluster::member::SealReport;
 use crate::model::cluster::view::ClusterView;
 use crate::model::epoch::PROMOTION_STALLED;
@@ -10,8 +11,10 @@ use crate::model::replication::standby_cluster::DEMOTED;
 use crate::model::replication::sync_quorum::missing_seals;
 use crate::model::settings::Mode;
 use crate::model::wal::ledger::{Position, Relation};
-use crate::model::{Epoch, Lsn, MemberName, PostgresStatus, RequestKind, TimelineId};
+use crate::model::wal::tail::WalTail;
+use crate::model::{Epoch, MemberName, PostgresStatus, RequestKind, TimelineId};
 
+pub use super::lag::known_lag;
 use super::rollback;
 use crate::decide::sync::quorum_change::REPLICATION_LOST;
 
@@ -30,8 +33,8 @@ pub struct Candidate {
     pub priority: u32,
     /// The member held the latest epoch with the same incarnation.
     pub was_primary: bool,
-    /// Replay is blocked by a pause, an apply delay or a query. Such a member is a last resort and
-    /// must replay all its WAL before promotion.
+    /// Replay is slow, or blocked by a pause, an apply delay or a query. Such a member is a last resort
+    /// and must replay all its WAL before promotion.
     pub is_replay_blocked: bool,
 }
 
@@ -85,9 +88,20 @@ pub(crate) fn rank_candidates(view: &ClusterView, mut assessment: Assessment) ->
             Err(cause) => assessment.excluded.push((seal.member.clone(), cause)),
         }
     }
-    // Blocked replay lowers the rank only if another candidate can fetch this member's WAL. That is
-    // not done in `async` mode, and is impossible if the server refuses connections.
+    // Blocked replay or an unfinished start lowers the rank only if another candidate can fetch this
+    // member's WAL. That is not done in `async` mode, nor from a server that refuses connections.
+    let ready = assessment
+        .candidates
+        .iter()
+        .filter(|ready| !ready.is_replay_blocked);
+    let ready: Vec<SealReport> = ready.map(|ready| ready.seal.clone()).collect();
     let is_delayed = |candidate: &Candidate| {
+        if !candidate.seal.is_running {
+            return prefers_running(view)
+                && ready
+                    .iter()
+                    .any(|seal| can_copy(view, seal, &candidate.seal));
+        }
         let report = view.fresh(&candidate.seal.member);
         candidate.is_replay_blocked
             && view.state.settings.mode != Mode::Async
@@ -101,9 +115,17 @@ pub(crate) fn rank_candidates(view: &ClusterView, mut assessment: Assessment) ->
             && report.is_none_or(|report| !report.health.fails("sql-access"));
         is_corrupt(candidate) && (serves_wal || view.state.settings.mode == Mode::Async)
     };
+    // Among those, the one with the least WAL left to replay opens first.
+    let replayed = |candidate: &Candidate| match &view.fresh(&candidate.seal.member)?.postgres {
+        PostgresStatus::Standby(standby) if is_delayed(candidate) && !standby.replay_is_held => {
+            Some(standby.replayed)
+        }
+        _ => None,
+    };
     assessment.candidates.sort_by(|left, right| {
         (ranks_last(left), is_delayed(left))
             .cmp(&(ranks_last(right), is_delayed(right)))
+            .then_with(|| replayed(right).cmp(&replayed(left)))
             .then(right.position.cmp(&left.position))
             .then(is_corrupt(left).cmp(&is_corrupt(right)))
             .then(left.is_replay_blocked.cmp(&right.is_replay_blocked))
@@ -229,7 +251,7 @@ fn evaluate(
         epoch_state.holder == seal.member && epoch_state.incarnation == seal.incarnation
     });
     let is_held = view.fresh(&seal.member).is_some_and(|report| {
-        matches!(&report.postgres, PostgresStatus::Standby(standby) if standby.replay_is_held)
+        matches!(&report.postgres, PostgresStatus::Standby(standby) if standby.replay_lags())
     });
     Ok(Candidate {
         seal: seal.clone(),
@@ -238,52 +260,6 @@ fn evaluate(
         was_primary,
         is_replay_blocked: is_held,
     })
-}
-
-/// How many bytes of WAL a sealed member is known to lack, compared with the most advanced sealed
-/// member and with the former primary's last report, however stale. This includes epochs from which
-/// the member received nothing.
-pub fn known_lag(view: &ClusterView, seal: &SealReport, best: Position) -> u64 {
-    let behind_best = seal.end.bytes_behind(best.end);
-    let Some((timeline, flushed)) = last_reported_flush(view) else {
-        return behind_best;
-    };
-    let behind_reported = match view
-        .state
-        .ledger
-        .relation(seal.timeline, seal.end, timeline)
-    {
-        Relation::InHistory => seal.end.bytes_behind(flushed),
-        // The member has none of the WAL written after the fork.
-        Relation::Diverged { fork } => fork.bytes_behind(flushed),
-        Relation::Unknown => 0,
-    };
-    behind_best.max(behind_reported)
-}
-
-/// The timeline and flush LSN that the former primary last reported. Undoing a restore discards the
-/// WAL written since, so the former primary is then the last one before the restore.
-fn last_reported_flush(view: &ClusterView) -> Option<(TimelineId, Lsn)> {
-    let epoch_state = view.state.own_epoch_state()?;
-    if let Some(epoch) = view.state.epoch_before_undone_restore() {
-        let mut entries = view.state.ledger.entries.iter().rev();
-        let entry = entries.find(|entry| entry.epoch <= epoch)?;
-        let end_of_wal = (
-            entry.timeline,
-            rollback::flush_mark(view, entry.incarnation)?,
-        );
-        let directory = (&entry.member, entry.incarnation);
-        let is_current = view.state.is_current_generation(directory, end_of_wal);
-        return is_current.then_some(end_of_wal);
-    }
-    let seen = view.reports.get(&epoch_state.holder);
-    let flushed = match seen.map(|seen| &seen.report.postgres) {
-        Some(PostgresStatus::Primary(primary)) if primary.timeline == epoch_state.timeline => {
-            primary.flushed
-        }
-        _ => rollback::flush_mark(view, epoch_state.incarnation)?,
-    };
-    Some((epoch_state.timeline, flushed))
 }
 
 pub(super) const NOT_IN_TIME: &str = "was not promoted in time";
@@ -372,6 +348,18 @@ pub(super) fn without(
         }
     }
     (!assessment.candidates.is_empty()).then_some(assessment)
+}
+
+/// Whether one sealed member can copy the WAL that it lacks from the files of another.
+pub(super) fn can_copy(view: &ClusterView, to: &SealReport, from: &SealReport) -> bool {
+    let is_supported = |seal: &SealReport| {
+        view.fresh(&seal.member)
+            .is_some_and(|report| report.health.feature_version >= Some(WAL_COPY))
+    };
+    to.is_running
+        && is_supported(to)
+        && is_supported(from)
+        && WalTail::between((to.timeline, to.end), (from.timeline, from.end)).is_some()
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@ use crate::model::settings::Mode;
 use crate::model::{MemberName, PostgresStatus};
 
 use super::candidate::{Assessment, holder_is_unfit, prefers_running};
+use super::fast_forward::source_at;
 use super::grant::is_released;
 use super::rollback;
 use crate::decide::leader::requests::requested_target;
@@ -114,9 +115,7 @@ fn starting_source(view: &ClusterView, assessment: &Assessment) -> Option<Reason
     let (wanted, end) = (requested_target(view)?, assessment.former_end?);
     let mut candidates = assessment.candidates.iter();
     let target = candidates.find(|candidate| candidate.seal.member == wanted)?;
-    let has_source = assessment.sealed.iter().any(|seal| {
-        seal.is_running && view.state.ledger.position(seal.timeline, seal.end) == Some(end)
-    });
+    let has_source = source_at(view, assessment, target, end).is_some();
     (target.position < end && assessment.best == Some(end) && !has_source)
         .then(|| Reason::Sealing(vec![epoch.holder.clone()]))
 }

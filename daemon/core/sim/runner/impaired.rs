@@ -1,0 +1,138 @@
+//! Availability while members are impaired or in the middle of an operation. No fault is repaired.
+
+use cluster_core::model::RequestKind;
+
+use crate::faults::FaultKind;
+use crate::runner::deadlines::{for_each_seed, lease};
+use crate::world::World;
+use crate::world::network::SECOND;
+
+impl World {
+    fn keeps_primary(&mut self, primary: usize) {
+        let epoch = self.log.newest().epoch();
+        self.throughout(30 * SECOND, "the primary keeps serving", |world| {
+            world.open_primary() == Some(primary) && world.log.newest().epoch() == epoch
+        });
+    }
+
+    /// Starts a reinit that takes an hour.
+    fn begin_reinit(&mut self, node: usize) {
+        self.nodes[node].postgres.impairments.copy_takes = 3600 * SECOND;
+        self.inject(FaultKind::Asked(RequestKind::Reinit {
+            member: self.names[node].clone(),
+            from_backup: false,
+            from_primary: false,
+            force: false,
+        }));
+        self.within(10 * SECOND, "the copy begins", |world| {
+            world.nodes[node].daemon.work.is_some()
+        });
+    }
+}
+
+#[test]
+fn primary_opens_without_a_standby_that_only_appears_to_stream() {
+    for_each_seed(3, |world, primary, _| {
+        world.inject(FaultKind::HostLost(primary));
+        for node in &mut world.nodes {
+            node.postgres.impairments.is_rejected = true;
+        }
+        world.fails_over_within(6 * lease(), primary);
+        if let Some(new) = world.open_primary() {
+            world.keeps_primary(new);
+        }
+    });
+}
+
+#[test]
+fn slow_replay_on_one_standby_does_not_delay_the_failover() {
+    for_each_seed(3, |world, primary, slow| {
+        world.nodes[slow].postgres.impairments.replays_slowly = true;
+        world.write_unsent_wal(primary);
+        world.run_until(world.now + 5 * SECOND);
+        world.inject(FaultKind::HostLost(primary));
+        world.fails_over_within(3 * lease(), primary);
+    });
+}
+
+#[test]
+fn standby_in_a_long_startup_does_not_delay_the_failover() {
+    for_each_seed(3, |world, primary, slow| {
+        world.nodes[slow].postgres.startup_takes = 600 * SECOND;
+        world.inject(FaultKind::PostgresKilled(slow));
+        world.inject(FaultKind::HostLost(primary));
+        world.fails_over_within(4 * lease(), primary);
+    });
+}
+
+#[test]
+fn slow_storage_keeps_the_primary_and_hung_storage_does_not() {
+    for_each_seed(3, |world, primary, _| {
+        world.nodes[primary].postgres.impairments.storage_progresses = true;
+        world.nodes[primary].storage_stuck = Some(world.now);
+        world.keeps_primary(primary);
+        world.nodes[primary].postgres.impairments.storage_progresses = false;
+        world.fails_over_within(3 * lease(), primary);
+    });
+}
+
+#[test]
+fn primary_with_failed_storage_waits_for_a_healthier_successor() {
+    for_each_seed(3, |world, primary, standby| {
+        for node in &mut world.nodes {
+            node.storage_stuck = Some(world.now);
+        }
+        world.keeps_primary(primary);
+        world.nodes[standby].storage_stuck = None;
+        world.within(3 * lease(), "the repaired member takes over", |world| {
+            world.open_primary() == Some(standby)
+        });
+    });
+}
+
+#[test]
+fn standby_leaves_every_live_quorum_before_its_reinit() {
+    for databases in [2, 3] {
+        for_each_seed(databases, |world, _, standby| {
+            world.begin_reinit(standby);
+            world.throughout(40 * SECOND, "it is not synchronous", |world| {
+                world
+                    .log
+                    .newest()
+                    .live_rules
+                    .iter()
+                    .all(|quorum| !quorum.set.contains_key(&world.names[standby]))
+            });
+        });
+    }
+}
+
+#[test]
+fn copy_from_a_lost_primary_ends_with_its_epoch() {
+    for_each_seed(3, |world, primary, standby| {
+        world.begin_reinit(standby);
+        world.nodes[standby].postgres.impairments.copy_takes = 0;
+        world.inject(FaultKind::HostLost(primary));
+        world.fails_over_within(3 * lease(), primary);
+        world.within(15 * SECOND, "the reinit ends", |world| {
+            world.log.newest().open_requests().is_empty()
+        });
+    });
+}
+
+#[test]
+fn crashed_primary_hands_over_its_wal_and_rejoins_without_a_rewind() {
+    for databases in [2, 3] {
+        for_each_seed(databases, |world, primary, _| {
+            let incarnation = world.nodes[primary].durable.incarnation;
+            world.nodes[primary].postgres.startup_takes = 10 * SECOND;
+            world.nodes[primary].postgres.terminate();
+            world.write_unsent_wal(primary);
+            world.fails_over_within(lease(), primary);
+            world.must_heal();
+            world.throughout(SECOND, "it keeps its data", |world| {
+                world.nodes[primary].durable.incarnation == incarnation
+            });
+        });
+    }
+}

@@ -1,0 +1,84 @@
+//! Brings a candidate up to the WAL of another sealed member before its grant.
+
+use std::time::Duration;
+
+use crate::change::Command;
+
+use crate::model::cluster::member::SealReport;
+use crate::model::cluster::state::FastForward;
+use crate::model::cluster::view::ClusterView;
+use crate::model::settings::Mode;
+use crate::model::wal::ledger::Position;
+
+use super::candidate::{Assessment, Candidate, can_copy, collect_seals};
+use crate::decide::reason::Reason;
+use crate::decide::verdict::{Verdict, propose};
+
+/// How long after the end of an epoch a hand-over may begin, and how long it is waited for. It
+/// usually takes tens of milliseconds, and must not make a crash cost more than a lost host.
+const HAND_OVER_WITHIN: (Duration, Duration) =
+    (Duration::from_millis(1500), Duration::from_secs(2));
+
+/// A sealed member at `position` from which `candidate` can get WAL, by streaming or from its files.
+pub(super) fn source_at<'a>(
+    view: &ClusterView,
+    assessment: &'a Assessment,
+    candidate: &Candidate,
+    position: Position,
+) -> Option<&'a SealReport> {
+    assessment
+        .sealed
+        .iter()
+        .filter(|seal| view.state.ledger.position(seal.timeline, seal.end) == Some(position))
+        .filter(|seal| seal.is_running || can_copy(view, &candidate.seal, seal))
+        .min_by_key(|seal| !seal.is_running)
+}
+
+/// Makes the candidate fetch missing WAL from the most advanced member, which may itself be
+/// ineligible.
+pub(super) fn fast_forward(
+    view: &ClusterView,
+    assessment: &Assessment,
+    candidate: &Candidate,
+    best: Position,
+) -> Verdict {
+    match source_at(view, assessment, candidate, best) {
+        Some(source) => fetch(view, candidate, source),
+        None => Verdict::Wait(Reason::NoCandidate(assessment.excluded.clone())),
+    }
+}
+
+/// Gives the candidate the WAL that the former primary had not sent, so that the latter rejoins without a
+/// rewind. No acknowledged commit depends on it, so the failover continues if it takes too long.
+pub(super) fn hand_over(view: &ClusterView, candidate: &Candidate) -> Option<Verdict> {
+    let former = view.state.own_epoch_state()?;
+    let has_begun = view
+        .state
+        .fast_forward
+        .as_ref()
+        .is_some_and(|begun| begun.from == former.holder);
+    let (begin_within, end_within) = HAND_OVER_WITHIN;
+    let is_late = view.ended_age >= if has_begun { end_within } else { begin_within };
+    if is_late || view.state.settings.mode == Mode::Async || view.is_corrupt(&former.holder) {
+        return None;
+    }
+    let sealed = collect_seals(view, former.epoch.next()).sealed;
+    let source = sealed.iter().find(|seal| seal.member == former.holder)?;
+    can_copy(view, &candidate.seal, source).then(|| fetch(view, candidate, source))
+}
+
+fn fetch(view: &ClusterView, candidate: &Candidate, source: &SealReport) -> Verdict {
+    let wanted = FastForward {
+        target: view.state.epoch().next(),
+        member: candidate.seal.member.clone(),
+        incarnation: candidate.seal.incarnation,
+        from: source.member.clone(),
+        timeline: source.timeline,
+        until: source.end,
+    };
+    let reason = Reason::FastForward(wanted.member.clone(), wanted.from.clone());
+    if view.state.fast_forward.as_ref() == Some(&wanted) {
+        return Verdict::Wait(reason);
+    }
+    propose(Command::FastForward(Box::new(wanted)), reason)
+}

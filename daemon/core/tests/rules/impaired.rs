@@ -1,0 +1,101 @@
+//! Slow standbys, full volumes, cancelled actions and replaced data.
+
+use cluster_core::decide::Action;
+use cluster_core::decide::member::cancel::Cancellation;
+use cluster_core::decide::member::overwrite::{ReplacedData, replaced_data};
+use cluster_core::decide::member::storage::promotion_obstacle;
+use cluster_core::model::cluster::member::Health;
+use cluster_core::model::site::WalEnd;
+use cluster_core::model::{Epoch, Lsn, TimelineId};
+
+use crate::clone::{cancelled, with_view};
+use crate::cluster::{name, revoke, serving};
+use crate::decisions::{Fixture, standby};
+
+#[test]
+fn standbys_that_work_off_a_backlog_cause_no_failover() {
+    let mut fixture = Fixture::new();
+    fixture.late("b", 9000).late("c", 9000);
+    fixture
+        .report("a")
+        .health
+        .standby_progress_ms
+        .insert(name("c"), 300);
+    assert!(fixture.passes(), "{:?}", fixture.verdict());
+    fixture
+        .report("a")
+        .health
+        .standby_progress_ms
+        .insert(name("c"), 2000);
+    assert_eq!(fixture.verdict().1, "replication-lost");
+}
+
+#[test]
+fn full_member_is_promoted_only_as_a_last_resort() {
+    let full = Health {
+        free_bytes: Some(1 << 20),
+        ..Health::default()
+    };
+    let is_excluded = |fixture: &Fixture| {
+        with_view(
+            &fixture.state,
+            &standby(200),
+            None,
+            false,
+            &fixture.reports,
+            &full,
+            promotion_obstacle,
+        )
+        .is_some()
+    };
+    let mut fixture = Fixture::new();
+    fixture.silent("a").report("c").health = full.clone();
+    assert!(is_excluded(&fixture), "it is no switchover target");
+    revoke(&mut fixture.state);
+    assert!(!is_excluded(&fixture));
+    fixture.report("c").health.free_bytes = Some(1 << 30);
+    assert!(is_excluded(&fixture), "c is better off");
+}
+
+#[test]
+fn actions_that_need_the_primary_end_with_its_epoch() {
+    let epoch = Epoch(1);
+    let clone = |in_place| Action::Clone {
+        from: name("a"),
+        epoch,
+        request: None,
+        in_place,
+    };
+    for action in [
+        Action::Rewind {
+            from: name("a"),
+            epoch,
+        },
+        clone(None),
+        clone(Some(1)),
+    ] {
+        let mut state = serving();
+        assert_eq!(cancelled(&state, &action), None);
+        revoke(&mut state);
+        assert_eq!(cancelled(&state, &action), Some(Cancellation::EpochEnded));
+    }
+}
+
+#[test]
+fn replaced_data_is_kept_until_the_clone_has_all_its_wal() {
+    let judge = |timeline, lsn| {
+        replaced_data(
+            &serving(),
+            &standby(200),
+            Some(WalEnd {
+                timeline: TimelineId(timeline),
+                lsn: Lsn(lsn),
+            }),
+        )
+    };
+    assert_eq!(judge(2, 200), ReplacedData::Redundant);
+    assert_eq!(judge(2, 208), ReplacedData::Needed);
+    // Timeline 2 forked at 100.
+    assert_eq!(judge(1, 100), ReplacedData::Redundant);
+    assert_eq!(judge(1, 108), ReplacedData::LastCopy);
+}
