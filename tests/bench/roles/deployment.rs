@@ -17,9 +17,6 @@ use crate::method::{Event, Size, System, TIMEOUT};
 use crate::session::Session;
 use crate::{clients, floor};
 
-/// `probe_limit` while the large database is loaded.
-const LOAD_PROBE_LIMIT: &str = "60s";
-
 /// The only parameter that the harness sets for Matriarch.
 const HARNESS_PARAMETER: &str = "dynamic_shared_memory_type = \"mmap\"\n";
 
@@ -65,27 +62,11 @@ impl Deployment {
         Ok(deployment)
     }
 
-    /// Creates the tables. Three servers loading them at once can stall the shared disk for longer
-    /// than the default `probe_limit`, which is therefore raised until the data is on disk.
+    /// Creates the tables.
     fn load(&self) -> Result<()> {
         let primary = self.wait_ready()?;
-        let create = || {
-            clients::create_tables(&self.cluster, primary, self.size)?;
-            self.flush(primary)
-        };
-        if self.system != System::Matriarch || self.size != Size::Large {
-            return create();
-        }
-        let set_probe_limit = |limit: &str| {
-            let assignment = format!("probe_limit={limit}");
-            self.cluster.ctl(&["settings", "set", &assignment, "--yes"])
-        };
-        let config = self.cluster.get(primary, "/config")?.json();
-        let default = config["probe_limit"].as_str();
-        let default = default.with_context(|| format!("no probe_limit in {config}"))?;
-        set_probe_limit(LOAD_PROBE_LIMIT)?;
-        create()?;
-        set_probe_limit(default).map(drop)
+        clients::create_tables(&self.cluster, primary, self.size)?;
+        self.flush(primary)
     }
 
     /// Runs a checkpoint on every member, and writes the kernel's dirty pages.
