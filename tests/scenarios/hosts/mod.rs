@@ -14,13 +14,13 @@ use cluster_tests::cluster::host::Host;
 use cluster_tests::{Cluster, Member, WAIT_TIMEOUT, wait_until};
 
 /// Retries until `attempt` succeeds.
-fn eventually<T>(what: &str, mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
+pub fn eventually<T>(what: &str, mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
     wait_until(what, WAIT_TIMEOUT, || {
         attempt().map_err(|error| format!("{error:#}"))
     })
 }
 
-fn wait_sql(cluster: &Cluster, member: usize, sql: &str, expected: &str) -> Result<()> {
+pub fn wait_sql(cluster: &Cluster, member: usize, sql: &str, expected: &str) -> Result<()> {
     eventually(sql, || {
         let found = cluster.sql(member, sql)?;
         ensure!(found == [expected], "{found:?}, expected {expected}");
@@ -37,7 +37,7 @@ fn wait_status(cluster: &Cluster, text: &str, is_shown: bool) -> Result<()> {
     })
 }
 
-fn set(cluster: &Cluster, assignments: &[&str]) -> Result<String> {
+pub fn set(cluster: &Cluster, assignments: &[&str]) -> Result<String> {
     cluster.ctl(&[&["settings", "set", "--yes"], assignments].concat())
 }
 

@@ -7,13 +7,11 @@ use anyhow::{Result, ensure};
 use cluster_tests::native::{self, Program};
 use cluster_tests::{ClusterBuilder, WAIT_TIMEOUT};
 
-use super::set;
-
 /// Each commit takes at least 2.3 s, so together they last longer than `probe_limit`.
 const COMMITS: usize = 7;
 
 #[test]
-fn primary_keeps_its_role_while_writes_complete_within_the_probe_limit() -> Result<()> {
+fn primary_keeps_its_role_while_its_writes_complete() -> Result<()> {
     let mut cluster = ClusterBuilder::new("slow-disk").make()?;
     let library = cluster.folder.join("slow_sync.so");
     native::compile(Program::SlowSync, &library)?;
@@ -32,7 +30,7 @@ fn primary_keeps_its_role_while_writes_complete_within_the_probe_limit() -> Resu
     }
     cluster.start_all()?;
     let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
-    set(&cluster, &["probe_limit=12s"])?;
+
     cluster.sql(primary, "CREATE TABLE loaded (at timestamptz)")?;
 
     fs::write(flag(primary), "")?;
