@@ -249,9 +249,14 @@ fn in_place_clone_needs_disk_space_for_only_one_copy() {
         let Err(Error::NoSpace { needs_bytes, .. }) = &result else {
             panic!("{result:?}");
         };
-        let too_much = b.postgres.require_space_in_place(10 * needs_bytes);
+        let too_much = b
+            .postgres
+            .require_space_in_place(&upstream, 10 * needs_bytes)
+            .await;
         assert!(matches!(too_much, Err(Error::NoSpace { .. })));
-        b.postgres.require_space_in_place(*needs_bytes)?;
+        b.postgres
+            .require_space_in_place(&upstream, *needs_bytes)
+            .await?;
         // An unreachable source must not destroy the existing data.
         let unreachable = Upstream {
             port: 1,

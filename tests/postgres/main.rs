@@ -11,6 +11,7 @@ mod config_files;
 mod confirmations;
 mod held_replay;
 mod interrupted;
+mod layout;
 mod lowering;
 mod place;
 mod prewarm;

@@ -12,6 +12,8 @@ pub enum BackupError {
     Repository(#[from] cluster_backup::Error),
     #[error(transparent)]
     Task(#[from] tokio::task::JoinError),
+    #[error(transparent)]
+    Postgres(#[from] crate::postgres::Error),
     /// Copying the data directory failed.
     #[error(transparent)]
     Capture(anyhow::Error),
@@ -52,6 +54,8 @@ pub enum BackupError {
 pub enum RestoreError {
     #[error(transparent)]
     Backup(#[from] BackupError),
+    #[error("cannot replace the data of {0}: {1}")]
+    Layout(MemberName, String),
     #[error("recovery target {0} is in the future")]
     FutureTime(Timestamp),
     #[error("recovery target {target} is not written yet: the cluster is at {newest}")]

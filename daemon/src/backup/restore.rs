@@ -12,6 +12,7 @@ use async_trait::async_trait;
 use cluster_backup::format::restore_messages::{Planned, Rebuilt, RestoreMessage, RunningSandbox};
 use cluster_core::change::Command;
 use cluster_core::model::backup::restore::{Restore, RestoreStage, RestoreTarget, RestoredCopy};
+use cluster_core::model::cluster::check::{CheckResult, DATA_LAYOUT};
 use cluster_core::model::{
     ClusterState, Incarnation, Lsn, MemberName, MemberReport, PostgresStatus, TimelineId,
 };
@@ -75,6 +76,22 @@ impl RestorePlanner {
         state.system_identifier.ok_or(BackupError::NotBootstrapped)
     }
 
+    /// Fails if this member cannot swap its directories, or another reports that it cannot.
+    async fn require_replaceable(&self) -> Result<(), RestoreError> {
+        let status = Arc::clone(&self.status.borrow());
+        for (name, seen) in status
+            .reports
+            .iter()
+            .filter(|(name, _)| **name != status.me)
+        {
+            if let Some(CheckResult::Failed(problem)) = seen.report.health.checks.get(DATA_LAYOUT) {
+                return Err(RestoreError::Layout(name.clone(), problem.message.clone()));
+            }
+        }
+        let checked = self.postgres.require_replaceable().await;
+        checked.map_err(|error| RestoreError::Layout(status.me.clone(), telemetry::chain(&error)))
+    }
+
     fn command(
         &self,
         database: u64,
@@ -114,6 +131,7 @@ impl RestoreControl for RestorePlanner {
         let status = Arc::clone(&self.status.borrow());
         let database = self.database(&status.state)?;
         reject_future_target(&status, target)?;
+        self.require_replaceable().await?;
         let into = self.postgres.restored_path();
         let mut command = self.command(database, target, backup, &into);
         command.arg("--dry-run").kill_on_drop(true);
@@ -290,6 +308,9 @@ impl RestoreRunner {
             Ok(database) => database,
             Err(error) => return Some(Err(error.into())),
         };
+        if let Err(error) = self.planner.require_replaceable().await {
+            return Some(Err(error));
+        }
         let request = &restore.wish;
         tracing::info!(target = %request.target, by = request.by, "building the data directory for a cluster restore");
         let backup = request.backup.as_deref();

@@ -207,6 +207,12 @@ pub enum Error {
         /// The verification error.
         why: String,
     },
+    /// A volume is missing, or the operation cannot preserve the layout. Nothing was changed.
+    #[error("{why}")]
+    Layout {
+        /// The location and its problem.
+        why: String,
+    },
     /// The volume is too small.
     #[error("not enough disk space: {needs_bytes} bytes needed, {has_bytes} available")]
     NoSpace {

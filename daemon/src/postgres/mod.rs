@@ -105,6 +105,7 @@ struct Inner {
     /// Serializes changes, so that, for example, a start cannot overlap a rewind.
     change_lock: tokio::sync::Mutex<()>,
     swaps: std::sync::atomic::AtomicU64,
+    volumes: datadir::volumes::VolumeWatch,
     /// Serializes role changes: PostgreSQL rejects concurrent updates of a catalog row.
     roles: tokio::sync::Mutex<()>,
     /// Serializes the reconciliation of slots.
@@ -157,6 +158,7 @@ impl Postgres {
             control: Mutex::default(),
             change_lock: tokio::sync::Mutex::default(),
             swaps: std::sync::atomic::AtomicU64::default(),
+            volumes: datadir::volumes::VolumeWatch::default(),
             roles: tokio::sync::Mutex::default(),
             slots: tokio::sync::Mutex::default(),
             stays_stopped: tokio::sync::Mutex::default(),

@@ -2,10 +2,12 @@
 
 mod addresses;
 mod configuration;
+mod links;
 mod logging;
 mod mounts;
 mod slow_disk;
 mod takeover;
+mod volumes;
 
 use std::path::Path;
 
@@ -35,6 +37,16 @@ fn wait_status(cluster: &Cluster, text: &str, is_shown: bool) -> Result<()> {
         ensure!(status.contains(text) == is_shown, "{status}");
         Ok(())
     })
+}
+
+/// Runs a `clusterctl` command that must fail with this text.
+fn refused(cluster: &Cluster, arguments: &[&str], text: &str) -> Result<()> {
+    let result = cluster.ctl(arguments).map_err(|error| format!("{error:#}"));
+    ensure!(
+        result.as_ref().is_err_and(|error| error.contains(text)),
+        "{arguments:?}: {result:?}"
+    );
+    Ok(())
 }
 
 pub fn set(cluster: &Cluster, assignments: &[&str]) -> Result<String> {

@@ -226,9 +226,13 @@ fn unpack_and_verify(
         std::fs::write(&path, text).map_err(Error::file("write", &path))
     };
     write(RESTORED_NOTE, &text)?;
-    let of_tablespaces = tablespace_dirs
-        .iter()
-        .map(|(number, dir)| (format!("{number}.tar"), dir.clone()));
+    let of_tablespaces = document.pieces.iter().filter_map(|piece| {
+        let oid = manifest::tablespace(&piece.name)?;
+        Some((
+            piece.name.clone(),
+            tablespaces::destination(tablespace_dirs, into, oid),
+        ))
+    });
     let own = [
         ("base.tar", into.to_owned()),
         ("pg_wal.tar", into.join("pg_wal")),

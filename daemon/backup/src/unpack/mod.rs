@@ -30,8 +30,12 @@ pub(crate) async fn unpack(
             let path = into.join(&file.name);
             return manifest::fetch(repository, backup, &file.name, &path).await;
         }
-        other => match tablespace(other).and_then(|oid| tablespaces.get(oid)) {
-            Some(dir) => dir.clone(),
+        other => match tablespace(other) {
+            Some(oid) => {
+                let dir = tablespaces::destination(tablespaces, into, oid);
+                crate::local::dirs::make_private(&dir)?;
+                dir
+            }
             None => {
                 let reason = format!("backup {} has an unexpected file {other}", backup.id);
                 return Err(Error::Refused(reason));

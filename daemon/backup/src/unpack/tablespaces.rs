@@ -11,6 +11,7 @@ use rustix::fs::{Access, access};
 
 use crate::format::tablespaces::{TABLESPACES, TablespaceDirs};
 use crate::local::dirs::{make_private, removed};
+use crate::local::layout::{self, Obstacle, nested_path};
 use crate::storage::pipeline;
 use crate::{Error, Manifest, Repository};
 
@@ -57,8 +58,24 @@ pub(crate) async fn destinations(
     };
     match layout {
         TablespaceLayout::Standalone => Ok(inside(into, originals.into_keys())),
-        TablespaceLayout::MemberLayout(member) => member.destinations(originals),
+        TablespaceLayout::MemberLayout(member) => {
+            for original in originals.values().filter(|_| member.replaces != into) {
+                let local = mapped_location(original, &member.map);
+                if nested_path(&local, &member.replaces).is_some() {
+                    return Err(Error::Refused(
+                        Obstacle::NestedTablespace(local).to_string(),
+                    ));
+                }
+            }
+            member.destinations(originals)
+        }
     }
+}
+
+/// Where one tablespace is unpacked. An in-place tablespace is not in `tablespace_map`.
+pub(crate) fn destination(dirs: &TablespaceDirs, into: &Path, oid: &str) -> PathBuf {
+    let in_place = || into.join("pg_tblspc").join(oid);
+    dirs.get(oid).cloned().unwrap_or_else(in_place)
 }
 
 /// The destinations for a standalone restore.
@@ -131,7 +148,7 @@ pub(crate) fn parse(text: &str) -> TablespaceDirs {
 
 impl MemberLayout {
     fn destinations(&self, originals: TablespaceDirs) -> Result<TablespaceDirs, Error> {
-        let replaced = linked(&self.replaces);
+        let replaced = linked(&self.replaces)?;
         let (mut found, mut problems) = (TablespaceDirs::new(), Vec::new());
         for (number, original) in originals {
             let local = mapped_location(&original, &self.map);
@@ -182,13 +199,8 @@ fn permission_problem(location: &Path) -> Option<String> {
 }
 
 /// The targets of the links in a data directory's `pg_tblspc`.
-pub fn linked(data: &Path) -> TablespaceDirs {
-    let entries = std::fs::read_dir(data.join("pg_tblspc")).into_iter();
-    let target = |entry: std::fs::DirEntry| {
-        let target = std::fs::read_link(entry.path()).ok()?;
-        Some((entry.file_name().to_string_lossy().into_owned(), target))
-    };
-    entries.flatten().flatten().filter_map(target).collect()
+pub fn linked(data: &Path) -> Result<TablespaceDirs, Error> {
+    layout::tablespaces(data).map_err(Error::file("list the tablespaces of", data))
 }
 
 /// Creates the links in `pg_tblspc`, and removes `tablespace_map`, which names the original
@@ -219,7 +231,7 @@ pub(crate) fn create_dirs(dirs: &TablespaceDirs) -> Result<(), Error> {
 /// # Errors
 /// Fails on a file error.
 pub fn remove_staged(copy: &Path) -> Result<(), Error> {
-    let dirs = linked(copy).into_values();
+    let dirs = linked(copy)?.into_values();
     dirs.filter(|dir| is_staging_dir(dir))
         .try_for_each(|dir| remove(&dir))
 }
@@ -230,7 +242,7 @@ pub fn remove_staged(copy: &Path) -> Result<(), Error> {
 /// # Errors
 /// Fails on a file error.
 pub fn remove_unlinked(before: &TablespaceDirs, copy: &Path) -> Result<(), Error> {
-    let now = linked(copy);
+    let now = linked(copy)?;
     let unlinked = before
         .iter()
         .filter(|(number, dir)| now.get(*number) != Some(*dir));

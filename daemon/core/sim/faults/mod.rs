@@ -8,6 +8,7 @@ pub(super) mod mutant;
 pub(super) mod operations;
 pub(super) mod restores;
 pub(super) mod settings;
+pub(super) mod volumes;
 
 use cluster_core::change::Command;
 use cluster_core::model::cluster::lease::Preset;

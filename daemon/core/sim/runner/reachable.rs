@@ -227,6 +227,10 @@ pub const UNREACHABLE: &[(Key, &str)] = &[
     (("reason", "repair-corruption", ""), NEVER_CORRUPT),
     (("reason", "corruption-cleared", ""), NEVER_CORRUPT),
     (("reason", "corrupt-source", ""), NEVER_CORRUPT),
+    (
+        ("reason", "volume-missing", ""),
+        "volumes vanish only in the schedules of `volumes.rs`",
+    ),
     (("accepted", "RequestScrub", ""), NEVER_CORRUPT),
     (("accepted", "RecordCorruption", ""), NEVER_CORRUPT),
     (("accepted", "ClearCorruption", ""), NEVER_CORRUPT),

@@ -183,10 +183,14 @@ impl World {
             progress_age_ms: host.postgres.impairments.storage_progresses.then_some(200),
         });
         let pending_restart = crate::world::lowering::pending(&host.postgres);
-        let health = (probe.is_some() || pending_restart.is_some()).then(|| {
+        let health = (probe.is_some()
+            || pending_restart.is_some()
+            || host.missing_volume.is_some())
+        .then(|| {
             Box::new(Health {
                 data_volume: probe,
                 pending_restart,
+                missing_volume: host.missing_volume.clone(),
                 ..Health::default()
             })
         });
@@ -318,6 +322,7 @@ impl World {
             },
         );
         self.note_verdict(node, &verdict);
+        self.check_volumes(node, &verdict.action);
         self.begin_action(node, verdict.action, is_primary);
     }
 
@@ -683,6 +688,7 @@ impl World {
             .clone()
             .filter(|seal| seal.target == host.durable.min_epoch);
         let failure = host.daemon.retries.not_promotable(self.local(node));
+        let failure = failure.or(host.missing_volume.as_ref().map(|_| "lacks a volume"));
         let mut report = Box::new(MemberReport {
             member: host.name.clone(),
             node: host.id,
@@ -732,6 +738,7 @@ impl World {
     fn receive_reports(&mut self, node: usize, leader: usize) {
         let host = &self.nodes[node];
         if host.scrubber.is_none()
+            && self.nodes.iter().all(|node| node.missing_volume.is_none())
             && host.storage_stuck.is_none()
             && self.state_of(node).fast_forward.is_none()
         {

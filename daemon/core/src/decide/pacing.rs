@@ -120,6 +120,7 @@ pub fn member_may_idle(state: &ClusterState, verdict: Option<&str>) -> bool {
                 | "backing-off"
                 | "rewind-needs-consent"
                 | "source-refused"
+                | "volume-missing"
                 | "diverged-waits"
         )
     );

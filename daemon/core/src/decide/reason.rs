@@ -83,6 +83,8 @@ pub enum Reason {
     CorruptionCleared(MemberName),
     /// A clone is needed, and this member, the only source, is corrupt.
     CorruptSource(MemberName),
+    /// This member, or the source of its clone or rewind, lacks a volume.
+    VolumeMissing(String),
     /// Commits on this primary bypassed synchronous replication.
     CommitsBypassed(MemberName),
     /// Failover has been blocked by these members for a full lease duration.
@@ -441,6 +443,10 @@ pub const ALL: &[(&str, &str)] = &[
     (
         "corrupt-source",
         "This member needs a clone, but the primary is corrupt and no intact standby is available.",
+    ),
+    (
+        "volume-missing",
+        "The data is incomplete, so it is not started, copied or replaced.",
     ),
     (
         "commits-bypassed",
@@ -994,6 +1000,7 @@ impl Reason {
             | Reason::DrillSkipped(text)
             | Reason::DrillAborted(text)
             | Reason::DataCorrupt(text)
+            | Reason::VolumeMissing(text)
             | Reason::RestoreTurns(text)
             | Reason::Unusable(text) => text.clone(),
             Reason::Revoked(epoch)

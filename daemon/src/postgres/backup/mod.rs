@@ -61,6 +61,7 @@ impl Postgres {
         label: &str,
         progress: watch::Sender<Progress>,
     ) -> Result<BaseBackup, Error> {
+        self.require_copyable().await?;
         remove_tree(path)?;
         durable_file::make_directory(path, self.owner())?;
         self.require_backup_space(path).await?;
@@ -87,7 +88,9 @@ impl Postgres {
             "--progress".to_owned(),
             "--verbose".to_owned(),
         ];
-        self.run_basebackup(arguments, path, progress).await?;
+        self.run_basebackup(arguments, &[path], progress).await?;
+        // The server silently omits a tablespace that has vanished meanwhile.
+        self.require_volumes().await?;
         read_manifest(path)
     }
 

@@ -19,7 +19,7 @@ use walkdir::WalkDir;
 use super::control_data::ControlData;
 use super::slot::DataDirSlot;
 use super::state::{AUTO_CONF, STANDBY_SIGNAL};
-use super::tree::{is_mount_point, remove_tree, with_suffix};
+use super::tree::{is_fixed, remove_tree, with_suffix};
 use crate::postgres::durable_file::{self, Owner};
 use crate::postgres::options::Progress;
 use crate::postgres::{Error, Postgres, free_bytes};
@@ -105,7 +105,7 @@ impl Postgres {
 
     /// Whether a copy lies inside the data directory, where pg_rewind would delete it.
     pub(crate) fn contains_diverged_copy(&self) -> Result<bool, Error> {
-        Ok(is_mount_point(&self.options().data_dir) && !self.diverged_copies()?.is_empty())
+        Ok(is_fixed(&self.options().data_dir) && !self.diverged_copies()?.is_empty())
     }
 
     /// Whether this data was already copied.

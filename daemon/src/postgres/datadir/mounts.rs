@@ -9,8 +9,9 @@ use std::os::fd::AsRawFd;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
 
-use super::tablespaces;
-use super::tree::{has_no_data, is_mount_point};
+use cluster_backup::local::mounts::is_mount_point;
+
+use super::tree::has_no_data;
 use crate::postgres::durable_file::Owner;
 use crate::postgres::{Error, Postgres};
 
@@ -22,15 +23,13 @@ impl Postgres {
     /// # Errors
     /// One of them holds recovered files, which only an operator may discard.
     pub fn remove_lost_and_found(&self) -> Result<(), Error> {
-        let options = self.options();
-        let mut directories = tablespaces::linked(&options.data_dir);
-        directories.extend([options.data_dir.clone(), self.data_path("pg_wal")]);
-        directories.extend(options.wal_dir.clone());
+        let layout = self.layout()?;
+        let directories = layout.locations().iter().map(|location| &location.path);
         let mut outcome = Ok(());
-        for directory in directories {
+        for directory in directories.chain(&self.options().wal_dir) {
             let listed = fs::read_dir(directory.join(LOST_AND_FOUND));
             if listed.is_err_and(|error| error.kind() == io::ErrorKind::PermissionDenied) {
-                outcome = outcome.and(remove_if_empty(&directory));
+                outcome = outcome.and(remove_if_empty(directory));
             }
         }
         outcome

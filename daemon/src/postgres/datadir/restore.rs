@@ -15,7 +15,7 @@ use super::control_data::RecoveryParameters;
 use super::slot::{DataDirSlot, PRE_RESTORE_SUFFIX};
 use super::state::AUTO_CONF;
 use super::tablespaces;
-use super::tree::{copy_tree, has_no_data, move_directory, remove_tree};
+use super::tree::{copy_tree, has_no_data, move_directory, relink, remove_tree};
 use crate::postgres::marker::Marker;
 use crate::postgres::{Error, Postgres, durable_file};
 
@@ -39,11 +39,10 @@ impl Postgres {
     }
 
     /// Whether pre-restore data lies inside a directory in use, where pg_rewind would delete it.
-    pub(crate) fn contains_pre_restore_data(&self) -> bool {
-        let options = self.options();
-        let own = options.wal_dir.iter().chain([&options.data_dir]).cloned();
-        let mut all = own.chain(tablespaces::linked(&options.data_dir));
-        all.any(|directory| work_dir(&directory, PRE_RESTORE_SUFFIX).exists())
+    pub(crate) fn contains_pre_restore_data(&self) -> Result<bool, Error> {
+        let layout = self.layout()?;
+        let mut all = layout.locations().iter();
+        Ok(all.any(|location| work_dir(&location.path, PRE_RESTORE_SUFFIX).exists()))
     }
 
     /// Deletes a restored copy that is no longer needed.
@@ -65,12 +64,13 @@ impl Postgres {
         let _lock = self.inner.change_lock.lock().await;
         self.require_stopped().await?;
         self.cancel_tools().await?;
+        self.require_replaceable().await?;
         let unfinished = self.any_marker();
         let data = &self.options().data_dir;
-        if let Some(wal) = &self.options().wal_dir {
+        if let Some(wal) = &self.separate_wal_dir()? {
             let pre_restore = DataDirSlot::PreRestore.path_for(wal);
             move_directory(wal, &pre_restore)?;
-            self.link_wal(data, &pre_restore)?;
+            relink(data, &[(wal.clone(), pre_restore)])?;
         }
         tablespaces::move_all(data, None, Some(DataDirSlot::PreRestore))?;
         move_directory(data, &DataDirSlot::PreRestore.path_for(data))?;
@@ -104,9 +104,10 @@ impl Postgres {
                 why: why.to_owned(),
             });
         }
+        self.require_mounts().await?;
         move_directory(&restored, data)?;
         tablespaces::move_all(data, Some(DataDirSlot::Restored), None)?;
-        if let Some(wal) = &self.options().wal_dir {
+        if let Some(wal) = &self.separate_wal_dir()? {
             self.move_wal_out(data, wal)?;
         }
         for name in RESTORE_ARTIFACTS {
@@ -118,7 +119,7 @@ impl Postgres {
         self.store_recovery_parameters(&RecoveryParameters::new())?;
         self.write_standby_signal()?;
         self.remove_placeholders()?;
-        Ok(())
+        self.note_volumes_replaced()
     }
 
     /// First step of undoing a restore: moves the restored directories away for deletion.
@@ -129,9 +130,10 @@ impl Postgres {
         let _lock = self.inner.change_lock.lock().await;
         self.require_stopped().await?;
         self.cancel_tools().await?;
+        self.require_mounts().await?;
         let data = &self.options().data_dir;
         tablespaces::move_all(data, None, Some(DataDirSlot::Trash))?;
-        for directory in self.options().wal_dir.iter().chain([data]) {
+        for directory in self.separate_wal_dir()?.iter().chain([data]) {
             let trash = DataDirSlot::Trash.path_for(directory);
             remove_tree(&trash)?;
             move_directory(directory, &trash)?;
@@ -149,9 +151,10 @@ impl Postgres {
         let data = &self.options().data_dir;
         move_directory(&DataDirSlot::PreRestore.path_for(data), data)?;
         tablespaces::move_all(data, Some(DataDirSlot::PreRestore), None)?;
-        if let Some(wal) = &self.options().wal_dir {
-            move_directory(&DataDirSlot::PreRestore.path_for(wal), wal)?;
-            self.link_wal(data, wal)?;
+        if let Some(wal) = &self.separate_wal_dir()? {
+            let pre_restore = DataDirSlot::PreRestore.path_for(wal);
+            move_directory(&pre_restore, wal)?;
+            relink(data, &[(pre_restore, wal.clone())])?;
         }
         self.clear_markers()?;
         if was_unfinished {
@@ -174,7 +177,7 @@ impl Postgres {
             Some(DataDirSlot::PreRestore),
             Some(DataDirSlot::Trash),
         )?;
-        for directory in self.options().wal_dir.iter().chain([data]) {
+        for directory in self.separate_wal_dir()?.iter().chain([data]) {
             let (old, trash) = (
                 DataDirSlot::PreRestore.path_for(directory),
                 DataDirSlot::Trash.path_for(directory),
@@ -196,23 +199,14 @@ impl Postgres {
             let data = &postgres.options().data_dir;
             let tablespace_result =
                 tablespaces::remove_all(&DataDirSlot::Trash.path_for(data), DataDirSlot::Trash);
-            let directories = postgres.options().wal_dir.iter().chain([data]);
+            let wal = postgres.separate_wal_dir();
+            let directories = wal.iter().flatten().chain([data]);
             let results =
                 directories.map(|directory| remove_tree(&DataDirSlot::Trash.path_for(directory)));
             for error in results.chain([tablespace_result]).filter_map(Result::err) {
                 tracing::warn!(%error, "could not remove obsolete data directory");
             }
         }));
-    }
-
-    /// Points `pg_wal` of a data directory at `wal`, if it is a symbolic link.
-    fn link_wal(&self, data: &Path, wal: &Path) -> Result<(), Error> {
-        let link = data.join("pg_wal");
-        if fs::read_link(&link).is_err() {
-            return Ok(());
-        }
-        let linked = fs::remove_file(&link).and_then(|()| symlink(wal, &link));
-        linked.map_err(Error::file("link", &link))
     }
 
     /// Moves the WAL of a restored copy to this member's separate WAL directory, and links to it.

@@ -2,9 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
-use cluster_core::model::backup::tablespace::work_dir;
+use cluster_core::model::backup::tablespace::{tablespace_of, work_dir};
 
-use super::tree::{is_mount_point, with_suffix};
+use super::tree::{is_fixed, with_suffix};
 
 /// Name suffix of the pre-restore directories, which are kept until the restore is confirmed.
 pub(crate) const PRE_RESTORE_SUFFIX: &str = "aside";
@@ -32,9 +32,17 @@ impl DataDirSlot {
         }
     }
 
+    /// The directory for which [`DataDirSlot::path_for`] returns `path`.
+    pub(super) fn origin_of(self, path: &Path) -> Option<PathBuf> {
+        match tablespace_of(path, self.as_str()) {
+            Some(parent) => Some(parent.to_owned()),
+            None => (path.extension()? == self.as_str()).then(|| path.with_extension("")),
+        }
+    }
+
     pub(super) fn path_for(self, current: &Path) -> PathBuf {
         let suffix = self.as_str();
-        if is_mount_point(current) {
+        if is_fixed(current) {
             return work_dir(current, suffix);
         }
         with_suffix(current, &format!(".{suffix}"))

@@ -1,7 +1,7 @@
 //! Swaps a finished copy in for the current directories, and keeps the old ones.
 //!
 //! The old directories are renamed, with their symbolic links corrected, and kept until
-//! [`Postgres::discard_old`]. A mount point cannot be renamed, so its contents are moved within it
+//! [`Postgres::discard_old`]. A mount point or a link stays, and its contents are moved within it
 //! instead.
 
 use std::fs;
@@ -9,10 +9,11 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 
+use cluster_backup::local::layout::nested_path;
 use cluster_core::model::backup::tablespace::work_dir;
 
 use super::slot::{DataDirSlot, PRE_RESTORE_SUFFIX};
-use super::tree::{has_no_data, is_mount_point, move_contents, relink, remove_tree, with_suffix};
+use super::tree::{has_no_data, is_fixed, move_contents, relink, remove_tree, with_suffix};
 use crate::postgres::{Error, Postgres, durable_file};
 
 /// The name suffix of a staged clone.
@@ -73,6 +74,39 @@ impl SwapDirs {
         let own = std::iter::once(&self.data).chain(&self.wal);
         own.chain(&self.tablespaces)
     }
+
+    /// Stages each tablespace that lies inside the data directory next to the staged data directory.
+    /// Its location moves away in the swap, and pg_basebackup cannot write it into the copy.
+    pub(crate) fn stage_nested_separately(&mut self) {
+        for (number, dir) in (1..).zip(&mut self.tablespaces) {
+            if nested_path(&dir.current, &self.data.current).is_some() {
+                dir.staging = numbered(&self.data.staging, number);
+            }
+        }
+    }
+
+    /// Moves those tablespaces into the staged data directory, with which they are then swapped in.
+    pub(crate) fn merge_nested(&mut self) -> Result<(), Error> {
+        for dir in std::mem::take(&mut self.tablespaces) {
+            let Some(relative) = nested_path(&dir.current, &self.data.current) else {
+                self.tablespaces.push(dir);
+                continue;
+            };
+            let home = self.data.staging.join(relative);
+            fs::create_dir_all(&home).map_err(Error::file("create", &home))?;
+            // A source that reaches it through a link also sends it as a plain directory.
+            for entry in fs::read_dir(&dir.staging)
+                .map_err(Error::file("list", &dir.staging))?
+                .flatten()
+            {
+                remove_tree(&home.join(entry.file_name()))?;
+            }
+            move_contents(&dir.staging, &home).map_err(Error::file("move", &dir.staging))?;
+            remove_tree(&dir.staging)?;
+            relink(&self.data.staging, &[(dir.staging, dir.current)])?;
+        }
+        Ok(())
+    }
 }
 
 impl Postgres {
@@ -121,9 +155,9 @@ impl Postgres {
     }
 
     fn replaced_dirs(&self) -> Result<Vec<SwapDir>, Error> {
-        let mut dirs = self.tablespace_dirs();
+        let mut dirs = self.tablespace_dirs()?;
         dirs.push(self.swap_dir_for(&self.options().data_dir)?);
-        if let Some(dir) = &self.options().wal_dir {
+        if let Some(dir) = &self.separate_wal_dir()? {
             dirs.push(self.swap_dir_for(dir)?);
         }
         Ok(dirs)
@@ -137,7 +171,7 @@ impl Postgres {
 
     /// The staging and old paths for `current`: next to it, or inside it if it cannot be renamed.
     pub(crate) fn swap_dir_for(&self, current: &Path) -> Result<SwapDir, Error> {
-        if is_mount_point(current) {
+        if is_fixed(current) {
             return Ok(SwapDir::inside(current.to_owned()));
         }
         Ok(SwapDir {

@@ -3,20 +3,17 @@
 //! The contents move within each tablespace directory, because that may be a mount point or have a
 //! parent that only root can write.
 
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use cluster_backup::local::layout;
 use cluster_core::model::backup::tablespace::{mapping, tablespace_of, work_dir};
 use tokio::time::Instant;
 
 use super::slot::DataDirSlot;
 use super::swap::SwapDir;
 use super::tree::{has_no_data, move_directory, relink, remove_tree};
-use crate::postgres::options::Upstream;
 use crate::postgres::{Error, Postgres};
-
-const LOCATIONS: &str = "SELECT pg_tablespace_location(oid) FROM pg_tablespace";
 
 /// Whether every tablespace already existed at the checkpoint where a backup would start, judging
 /// by the transactions that created them.
@@ -30,12 +27,9 @@ const CHECKPOINT_LIMIT: Duration = Duration::from_secs(600);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The tablespace directories that a data directory links to.
-pub(crate) fn linked(data: &Path) -> Vec<PathBuf> {
-    let links = fs::read_dir(data.join("pg_tblspc")).into_iter().flatten();
-    let targets = links
-        .flatten()
-        .filter_map(|link| fs::read_link(link.path()).ok());
-    targets.filter(|target| target.is_absolute()).collect()
+pub(crate) fn linked(data: &Path) -> Result<Vec<PathBuf>, Error> {
+    let found = layout::tablespaces(data).map_err(Error::file("list the tablespaces of", data))?;
+    Ok(found.into_values().collect())
 }
 
 /// Moves the contents of every tablespace of `data` from one slot to another and updates the links.
@@ -49,7 +43,7 @@ pub(crate) fn move_all(
         slot.is_some_and(|slot| tablespace_of(path, slot.as_str()).is_some())
     };
     let mut moved = Vec::new();
-    for path in linked(data)
+    for path in linked(data)?
         .into_iter()
         .filter(|path| !is_in_slot(path, to))
     {
@@ -61,6 +55,13 @@ pub(crate) fn move_all(
         let next = to.map_or(home.to_owned(), |slot| work_dir(home, slot.as_str()));
         if to == Some(DataDirSlot::Trash) {
             remove_tree(&next)?;
+        } else if has_no_data(&path) && has_no_data(&next) {
+            // The link must keep pointing to where the files are once their volume is back.
+            if from.is_none() {
+                continue;
+            }
+            let why = format!("{} is missing or empty; mount its volume", path.display());
+            return Err(Error::Layout { why });
         }
         move_directory(&path, &next)?;
         moved.push((path.clone(), next));
@@ -70,7 +71,7 @@ pub(crate) fn move_all(
 
 /// Deletes the tablespaces of a data directory that are in this slot.
 pub(crate) fn remove_all(data: &Path, slot: DataDirSlot) -> Result<(), Error> {
-    let paths = linked(data).into_iter();
+    let paths = linked(data)?.into_iter();
     let is_in_slot = |path: &PathBuf| tablespace_of(path, slot.as_str()).is_some();
     paths
         .filter(is_in_slot)
@@ -79,56 +80,12 @@ pub(crate) fn remove_all(data: &Path, slot: DataDirSlot) -> Result<(), Error> {
 
 impl Postgres {
     /// The tablespace directories of the current data directory.
-    pub(crate) fn tablespace_dirs(&self) -> Vec<SwapDir> {
-        let homes = linked(&self.options().data_dir).into_iter();
-        homes
+    pub(crate) fn tablespace_dirs(&self) -> Result<Vec<SwapDir>, Error> {
+        let homes = linked(&self.options().data_dir)?.into_iter();
+        Ok(homes
             .filter(|home| home.is_dir())
             .map(SwapDir::inside)
-            .collect()
-    }
-
-    /// The source's tablespaces that the current data directory does not have. Empty if the source
-    /// rejects the rewind role, as the source of a standby cluster may. pg_basebackup then creates
-    /// them at their original paths, or reports why it cannot.
-    pub(crate) async fn missing_tablespaces(
-        &self,
-        upstream: &Upstream,
-        known: &[SwapDir],
-    ) -> Vec<SwapDir> {
-        let query = async {
-            let to = self.check_rewind_login(upstream).await?;
-            let arguments = ["-XAtqw0", "-d", &to, "-c", LOCATIONS].map(str::to_owned);
-            self.read_tool("psql", &arguments).await
-        };
-        let output = match query.await {
-            Ok(output) if output.success => output.stdout,
-            Ok(output) => {
-                tracing::info!(
-                    why = output.stderr,
-                    "could not list the source server's tablespaces"
-                );
-                return Vec::new();
-            }
-            Err(error) => {
-                tracing::info!(%error, "could not query the source server for its tablespaces");
-                return Vec::new();
-            }
-        };
-        let remote = output
-            .split('\0')
-            .map(|path| Path::new(path.trim_end_matches('\n')));
-        let map = &self.options().tablespace_map;
-        let local = remote
-            .filter(|location| location.is_absolute())
-            .map(|remote| {
-                let mapped = map.iter().find(|(source, _)| source == remote);
-                mapped.map_or(remote, |(_, local)| local).to_owned()
-            });
-        // Never move foreign data away: pg_basebackup rejects a non-empty directory instead.
-        local
-            .filter(|home| !known.iter().any(|path| path.current == *home) && has_no_data(home))
-            .map(SwapDir::inside)
-            .collect()
+            .collect())
     }
 
     /// Waits for a checkpoint that is newer than every tablespace.
@@ -177,6 +134,8 @@ impl Postgres {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
     /// Runs the steps of a restore, each twice, as after an interruption.

@@ -2,46 +2,25 @@
 
 use std::fs;
 use std::io;
-use std::os::unix::fs::{MetadataExt, symlink};
+use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
-use cluster_core::model::backup::tablespace::is_ignorable;
-use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx};
+use cluster_backup::local::layout::Layout;
+use cluster_backup::local::mounts::{is_mount_point, resolve};
+use cluster_core::model::backup::tablespace::{is_ignorable, work_dir};
+use rustix::fs::{Access, access};
+use rustix::io::Errno;
 
 use crate::postgres::Error;
 use crate::postgres::durable_file::{self, Owner};
 
-/// A mount point cannot be renamed. A bind mount may be on the same device as its parent.
-pub(crate) fn is_mount_point(path: &Path) -> bool {
-    let device = |path: &Path| path.metadata().map(|meta| meta.dev()).ok();
-    let devices = device(path).zip(path.parent().and_then(device));
-    devices.is_some_and(|(own, parent)| own != parent)
-        || mount_attribute(path).unwrap_or_else(|| is_in_mount_table(path))
-}
-
-/// Whether `statx` reports a mount point. Before Linux 5.8 it cannot tell.
-fn mount_attribute(path: &Path) -> Option<bool> {
-    let found = statx(CWD, path, AtFlags::empty(), StatxFlags::empty()).ok()?;
-    let attribute = StatxAttributes::MOUNT_ROOT;
-    let is_known = found.stx_attributes_mask.contains(attribute);
-    is_known.then(|| found.stx_attributes.contains(attribute))
-}
-
-fn is_in_mount_table(path: &Path) -> bool {
-    let (Ok(path), Ok(table)) = (path.canonicalize(), fs::read("/proc/self/mountinfo")) else {
-        return false;
-    };
-    lists_mount_point(&String::from_utf8_lossy(&table), &path)
-}
-
-/// The fifth field of `mountinfo` is the mount point, with four characters escaped in octal.
-fn lists_mount_point(table: &str, path: &Path) -> bool {
-    let mut escaped = path.to_string_lossy().into_owned();
-    for character in ['\\', ' ', '\t', '\n'] {
-        escaped = escaped.replace(character, &format!("\\{:03o}", u32::from(character)));
-    }
-    let mut points = table.lines().filter_map(|line| line.split(' ').nth(4));
-    points.any(|point| point == escaped)
+/// Whether a directory must stay where it is while its contents are replaced. A mount point cannot be
+/// renamed, nor a directory in another user's, and renaming a link would leave its target behind.
+pub(crate) fn is_fixed(path: &Path) -> bool {
+    let is_protected = |parent| access(parent, Access::WRITE_OK) == Err(Errno::ACCESS);
+    is_mount_point(path)
+        || path.components().as_path().is_symlink()
+        || path.parent().is_some_and(is_protected)
 }
 
 /// Whether a directory is missing, or contains only `lost+found` and our staging directories.
@@ -115,21 +94,20 @@ pub(super) fn copy_tree(from: &Path, to: &Path, owner: Owner) -> Result<(), Erro
     Ok(())
 }
 
-/// Updates the symbolic links `pg_wal` and `pg_tblspc/*` of a data directory, which hold absolute
-/// paths.
+/// Updates the links of a data directory to WAL and tablespace directories that were moved.
 pub(crate) fn relink(data_dir: &Path, renamed: &[(PathBuf, PathBuf)]) -> Result<(), Error> {
-    let mut links = vec![data_dir.join("pg_wal")];
-    if let Ok(entries) = fs::read_dir(data_dir.join("pg_tblspc")) {
-        links.extend(entries.flatten().map(|entry| entry.path()));
-    }
-    for link in links {
-        let Ok(target) = fs::read_link(&link) else {
-            continue;
-        };
-        if let Some((_, now)) = renamed.iter().find(|(was, _)| *was == target) {
-            fs::remove_file(&link)
-                .and_then(|()| symlink(now, &link))
-                .map_err(Error::file("link", &link))?;
+    let layout = Layout::read(data_dir).map_err(Error::file("read the layout of", data_dir))?;
+    for location in layout.locations() {
+        let (link, target) = (&location.entry, resolve(&location.path));
+        let found = renamed.iter().find(|(was, _)| resolve(was) == target);
+        if let Some((_, now)) = found.filter(|_| *link != location.path) {
+            // The link is the only record of the location, so it must survive a crash.
+            let new = work_dir(data_dir, "link");
+            remove_tree(&new)?;
+            symlink(now, &new)
+                .and_then(|()| fs::rename(&new, link))
+                .and_then(|()| durable_file::sync_directory(link.parent().unwrap_or(data_dir)))
+                .map_err(Error::file("link", link))?;
         }
     }
     Ok(())
@@ -140,19 +118,4 @@ pub(super) fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
     name.push(suffix);
     PathBuf::from(name)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn mount_points_are_found_without_statx() {
-        assert!(is_in_mount_table(Path::new("/proc/sys/..")));
-        let directory = tempfile::tempdir().expect("temporary directory");
-        assert!(!is_in_mount_table(directory.path()));
-        let table = "41 31 8:1 /source /srv/my\\040data rw - ext4 /dev/sda1 rw\n";
-        assert!(lists_mount_point(table, Path::new("/srv/my data")));
-        assert!(!lists_mount_point(table, Path::new("/source")));
-    }
 }

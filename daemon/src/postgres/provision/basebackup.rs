@@ -7,12 +7,15 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use cluster_backup::local::disk_space;
+use cluster_backup::local::layout::{Layout, Obstacle, is_essential};
 use cluster_core::model::TimelineId;
 use cluster_core::model::backup::tablespace::mapping;
 use tokio::sync::watch;
 
 use crate::postgres::conf::conninfo;
 use crate::postgres::datadir::control_data::RecoveryParameters;
+use crate::postgres::datadir::state::bytes_under;
 use crate::postgres::datadir::swap::{SwapDir, SwapDirs};
 use crate::postgres::datadir::tree::remove_tree;
 use crate::postgres::marker::Marker;
@@ -21,6 +24,8 @@ use crate::postgres::{Error, Lineage, Postgres, durable_file};
 
 /// The C library's message for `ENOSPC`. Tools run in the C locale.
 const NO_SPACE: &str = "No space left on device";
+
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
 
 /// What a clone must match.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,8 +50,10 @@ impl Postgres {
     ) -> Result<(), Error> {
         let _lock = self.inner.change_lock.lock().await;
         self.prepare_clone(upstream, wanted).await?;
-        let dirs = self.clone_dirs()?;
-        self.copy_and_swap(upstream, wanted, dirs, progress).await
+        let plan = self.plan_clone(upstream).await?;
+        plan.require_space(|dir| bytes_under(&dir.staging))?;
+        self.copy_and_swap(upstream, wanted, plan.dirs, progress)
+            .await
     }
 
     /// Ensures that no local process writes to the staging directories, and that the source has the
@@ -81,11 +88,11 @@ impl Postgres {
 
     /// The directories that a clone replaces, according to the current symbolic links.
     pub(crate) fn clone_dirs(&self) -> Result<SwapDirs, Error> {
-        let wal = self.options().wal_dir.as_deref();
+        let wal = self.separate_wal_dir()?;
         Ok(SwapDirs {
-            tablespaces: self.tablespace_dirs(),
+            tablespaces: self.tablespace_dirs()?,
             data: self.data_swap_dir()?,
-            wal: wal.map(|dir| self.swap_dir_for(dir)).transpose()?,
+            wal: wal.map(|dir| self.swap_dir_for(&dir)).transpose()?,
         })
     }
 
@@ -96,8 +103,6 @@ impl Postgres {
         mut dirs: SwapDirs,
         progress: watch::Sender<Progress>,
     ) -> Result<(), Error> {
-        let more = self.missing_tablespaces(upstream, &dirs.tablespaces).await;
-        dirs.tablespaces.extend(more);
         for dir in dirs.all() {
             remove_tree(&dir.staging)?;
             durable_file::make_directory(&dir.staging, self.owner())?;
@@ -108,12 +113,14 @@ impl Postgres {
             tablespaces,
         } = &dirs;
         let arguments = self.basebackup_arguments(upstream, data, wal.as_ref(), tablespaces);
-        self.run_basebackup(arguments, &data.staging, progress)
-            .await?;
+        let staged: Vec<&Path> = dirs.all().map(|dir| dir.staging.as_path()).collect();
+        self.run_basebackup(arguments, &staged, progress).await?;
         self.verify_clone(&data.staging).await?;
         if let Some(wanted) = wanted {
             self.require_copy_of(&data.staging, wanted).await?;
         }
+        self.require_mounts().await?;
+        dirs.merge_nested()?;
         self.activate_staged(&dirs)
     }
 
@@ -130,6 +137,7 @@ impl Postgres {
         self.store_recovery_parameters(&RecoveryParameters::new())?;
         self.write_standby_signal()?;
         self.remove_placeholders()?;
+        self.note_volumes_replaced()?;
         self.clear_marker(Marker::Swap)?;
         self.clear_marker(Marker::Rewind)?;
         self.clear_marker(Marker::Initdb)
@@ -230,57 +238,62 @@ impl Postgres {
         args
     }
 
-    /// Runs pg_basebackup and reports its progress. Aborts it if the volume is too small for the
-    /// copy.
+    /// Runs pg_basebackup, which writes to `paths`, and reports its progress. Aborts it and removes
+    /// the copy if that cannot fit or would be incomplete.
     pub(crate) async fn run_basebackup(
         &self,
         arguments: Vec<String>,
-        path: &Path,
+        paths: &[&Path],
         progress: watch::Sender<Progress>,
     ) -> Result<(), Error> {
         let output = self.state_path("pg_basebackup.log");
+        let has_bytes = disk_space::available(paths.iter().copied());
         let run = self.run_tool("pg_basebackup", arguments, None);
         tokio::pin!(run);
-        let mut tick = tokio::time::interval(Duration::from_millis(250));
-        let mut space_checked = false;
         loop {
-            tokio::select! {
-                ended = &mut run => {
-                    let log = durable_file::read_lossy(&output).ok().flatten().unwrap_or_default();
-                    let current = last_progress(&log).unwrap_or(*progress.borrow());
-                    if ended.is_err() && log.contains(NO_SPACE) {
-                        remove_tree(path)?;
-                        let needed = current.total_bytes.unwrap_or(current.done_bytes);
-                        let available = free_bytes(path.parent().unwrap_or(path));
-                        return Err(Error::NoSpace { needs_bytes: needed, has_bytes: available });
-                    }
-                    ended.map_err(unreachable_source)?;
-                    let done = current.total_bytes.unwrap_or(current.done_bytes).max(current.done_bytes);
-                    progress.send_replace(Progress { done_bytes: done, total_bytes: current.total_bytes });
-                    return Ok(());
+            let ended = tokio::time::timeout(PROGRESS_INTERVAL, &mut run).await.ok();
+            let log = match &ended {
+                Some(Ok(log)) => log.clone(),
+                Some(Err(_)) | None => durable_file::read_lossy(&output)
+                    .ok()
+                    .flatten()
+                    .unwrap_or_default(),
+            };
+            let current = last_progress(&log).unwrap_or(*progress.borrow());
+            progress.send_replace(current);
+            let needs_bytes = current.total_bytes.unwrap_or(0).max(current.done_bytes);
+            let is_full = match &ended {
+                Some(ended) => ended.is_err() && log.contains(NO_SPACE),
+                None => needs_bytes > has_bytes,
+            };
+            let refusal = omitted_link(&log).or(is_full.then_some(Error::NoSpace {
+                needs_bytes,
+                has_bytes,
+            }));
+            if let Some(error) = refusal {
+                if ended.is_none() {
+                    self.cancel_tools().await?;
+                    // The tool must have exited before its files are removed.
+                    let _ = run.await;
                 }
-                _ = tick.tick() => {
-                    let log = durable_file::read_lossy(&output).ok().flatten().unwrap_or_default();
-                    let Some(current) = last_progress(&log) else { continue };
-                    progress.send_replace(current);
-                    let needed = current.total_bytes.unwrap_or(0).saturating_sub(current.done_bytes);
-                    if !space_checked && current.total_bytes.is_some() {
-                        space_checked = true;
-                        let available = free_bytes(path);
-                        if needed > available {
-                            self.cancel_tools().await?;
-                            // The tool must have exited before its files are removed.
-                            let _ = (&mut run).await;
-                            remove_tree(path)?;
-                            return Err(Error::NoSpace { needs_bytes: needed, has_bytes: available });
-                        }
-                    }
-                }
+                paths.iter().try_for_each(|path| remove_tree(path))?;
+                return Err(error);
+            }
+            if let Some(ended) = ended {
+                ended.map_err(unreachable_source)?;
+                progress.send_modify(|progress| progress.done_bytes = needs_bytes);
+                return Ok(());
             }
         }
     }
 
     async fn verify_clone(&self, clone: &Path) -> Result<(), Error> {
+        // The manifest lists only what the source had.
+        let missing = Layout::read(clone).and_then(|layout| Ok(layout.missing()?.cloned()));
+        if let Some(location) = missing.map_err(Error::file("read the layout of", clone))? {
+            let why = format!("the source sent nothing for {}", location.entry.display());
+            return Err(Error::InvalidCopy { why });
+        }
         let arguments = vec!["--exit-on-error".to_owned(), clone.display().to_string()];
         match self.run_tool("pg_verifybackup", arguments, None).await {
             Ok(_) => Ok(()),
@@ -288,6 +301,16 @@ impl Postgres {
             Err(error) => Err(error),
         }
     }
+}
+
+/// The server only warns when it leaves a symbolic link out of a base backup.
+fn omitted_link(output: &str) -> Option<Error> {
+    let skipped = output.split("skipping special file \"").skip(1);
+    let mut paths = skipped.filter_map(|rest| Some(Path::new(rest.split_once('"')?.0)));
+    let link = Obstacle::Link(paths.find(|path| is_essential(path))?.to_owned());
+    Some(Error::Layout {
+        why: format!("on the source server, {link}"),
+    })
 }
 
 /// Classifies a connection failure, after which nothing has been modified.
@@ -315,7 +338,7 @@ fn last_progress(output: &str) -> Option<Progress> {
 
 /// What an ordinary user may still write on the volume of `path`.
 pub fn free_bytes(path: &Path) -> u64 {
-    rustix::fs::statvfs(path).map_or(u64::MAX, |volume| volume.f_bavail * volume.f_frsize)
+    disk_space::available([path])
 }
 
 #[cfg(test)]

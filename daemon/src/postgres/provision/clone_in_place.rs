@@ -6,9 +6,10 @@
 
 use std::path::Path;
 
+use cluster_backup::local::disk_space;
 use tokio::sync::watch;
 
-use super::basebackup::{ExpectedSource, free_bytes};
+use super::basebackup::ExpectedSource;
 use crate::postgres::datadir::state::bytes_under;
 use crate::postgres::datadir::swap::{SwapDir, empty_directory};
 use crate::postgres::marker::Marker;
@@ -16,14 +17,20 @@ use crate::postgres::options::{Progress, Upstream};
 use crate::postgres::{Error, Postgres};
 
 impl Postgres {
-    /// Checks that a copy of this size fits once the old data is deleted.
+    /// Checks that a copy of `upstream`, of at least this size, fits once the old data is deleted.
     ///
     /// # Errors
     /// [`Error::NoSpace`], with the space that would be free then.
-    pub fn require_space_in_place(&self, needs_bytes: u64) -> Result<(), Error> {
-        let dirs = self.clone_dirs()?;
-        let reclaimable: u64 = dirs.all().map(reclaimable_bytes).sum();
-        let has_bytes = free_bytes(&self.options().data_dir).saturating_add(reclaimable);
+    pub async fn require_space_in_place(
+        &self,
+        upstream: &Upstream,
+        needs_bytes: u64,
+    ) -> Result<(), Error> {
+        let plan = self.plan_clone(upstream).await?;
+        plan.require_space(reclaimable_bytes)?;
+        let dirs = || plan.dirs.tablespaces.iter().chain([&plan.dirs.data]);
+        let free = disk_space::available(dirs().map(|dir| dir.current.as_path()));
+        let has_bytes = free.saturating_add(dirs().map(reclaimable_bytes).sum());
         if needs_bytes > has_bytes {
             return Err(Error::NoSpace {
                 needs_bytes,
@@ -46,7 +53,7 @@ impl Postgres {
     ) -> Result<(), Error> {
         let _lock = self.inner.change_lock.lock().await;
         self.prepare_clone(upstream, wanted).await?;
-        let dirs = self.clone_dirs()?;
+        let dirs = self.plan_clone(upstream).await?.dirs;
         self.set_marker(Marker::Swap, "")?;
         for dir in dirs.all() {
             for old in dir.old_paths() {

@@ -8,3 +8,4 @@ pub(super) mod rebuild;
 pub(super) mod rewind;
 pub(super) mod rewind_plan;
 pub(super) mod rewind_state;
+mod source;

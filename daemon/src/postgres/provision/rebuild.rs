@@ -99,9 +99,10 @@ impl Postgres {
         let _lock = self.inner.change_lock.lock().await;
         self.require_stopped().await?;
         self.cancel_tools().await?;
+        self.require_mounts().await?;
         let mut dirs = self.clone_dirs()?;
         // A copy made by `clone_command` may link to tablespace directories of its own.
-        let linked = tablespaces::linked(&dirs.data.staging);
+        let linked = tablespaces::linked(&dirs.data.staging)?;
         dirs.tablespaces
             .retain(|dir| !linked.contains(&dir.current));
         for home in linked

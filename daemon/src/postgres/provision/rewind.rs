@@ -52,7 +52,7 @@ impl Postgres {
         };
         // Save it before any check can demand a clone, which would discard it.
         let outcome = self.save_divergent_wal(abandoned, fork, control.wal_segment_bytes)?;
-        if self.contains_pre_restore_data() {
+        if self.contains_pre_restore_data()? {
             return Err(needs_clone(
                 "it contains the pre-restore data, which pg_rewind would delete",
             ));
@@ -76,6 +76,8 @@ impl Postgres {
         self.write_config(&self.inputs())?; // creates the passfile
         // A missing privilege that pg_rewind discovers midway would force a clone.
         let conninfo = self.check_rewind_login(source).await?;
+        self.require_copyable().await?;
+        self.source_tablespaces(&conninfo).await?;
         if !mutants::is_on(Mutant::RewindWithoutMarker) {
             self.set_marker(Marker::Rewind, &source.member.to_string())?;
         }

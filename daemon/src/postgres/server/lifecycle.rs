@@ -63,6 +63,7 @@ impl Postgres {
 
     /// Starts the postmaster. The caller has checked the preconditions.
     pub(crate) async fn launch(&self, inputs: &ConfigInputs) -> Result<i32, Error> {
+        self.require_volumes().await?;
         self.repair_before_start();
         let control = self.control_data().await?;
         self.remove_leftover_comments()?;

@@ -81,6 +81,13 @@ impl ActionExecutor {
         context: ActionContext,
     ) -> Result<ActionOutcome, Error> {
         context.cancellable(self.wait_for_authority()).await?;
+        match (self.postgres.require_replaceable().await, request.clone()) {
+            (Err(postgres::Error::Layout { why }), Some(id)) => {
+                let outcome = RequestOutcome::Failed { why };
+                return self.propose_command(Command::End { id, outcome }).await;
+            }
+            (checked, _) => checked.map_err(failed_to("clone"))?,
+        }
         let source = source_of(&context.state, request.as_ref());
         let is_remote = from.as_str() == standby_cluster::REMOTE;
         let repository = if is_remote {
@@ -169,7 +176,8 @@ impl ActionExecutor {
             }
             Some(needs_bytes) => {
                 self.postgres
-                    .require_space_in_place(needs_bytes)
+                    .require_space_in_place(&upstream, needs_bytes)
+                    .await
                     .map_err(failed_to("clone in place"))?;
                 tracing::warn!(
                     needs_bytes,

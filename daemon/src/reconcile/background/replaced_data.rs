@@ -34,7 +34,8 @@ impl BackgroundTasks {
                 continue;
             }
             // The replacement of a corrupt copy must also pass a scrub.
-            if self.findings.health().is_corrupt() {
+            let health = self.findings.health();
+            if health.is_corrupt() || health.missing_volume.is_some() {
                 continue;
             }
             match self.postgres.discard_old(copy).await {

@@ -272,9 +272,7 @@ impl BackgroundTasks {
     /// Drops an unused slot if the WAL volume is nearly full, because PostgreSQL stops when it
     /// fills up.
     async fn free_wal_space(&self, state: &ClusterState, found: &[ObservedSlot]) {
-        let options = self.postgres.options();
-        let volume = options.wal_dir.clone();
-        let volume = volume.unwrap_or_else(|| options.data_dir.clone());
+        let volume = self.postgres.wal_directory();
         let task = tokio::task::spawn_blocking(move || disk_space(&volume));
         let Ok(Ok(Some(room))) = timeout(DISK_SPACE_TIMEOUT, task).await else {
             return;

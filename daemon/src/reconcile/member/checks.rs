@@ -8,6 +8,7 @@ use cluster_core::model::PostgresStatus;
 use cluster_core::model::cluster::check::{CheckResult, LAST_ACTION};
 
 use crate::fencing::lease::now;
+use crate::postgres::Postgres;
 
 use super::MemberLoop;
 use super::memory::MemberMemory;
@@ -72,6 +73,38 @@ impl MemberLoop {
             );
             self.findings.set_check("streaming", Some(failed));
         }
+    }
+
+    /// Adds the state of the volumes to an observation. A directory without its WAL is unusable, so
+    /// that a failover does not wait for its seal.
+    pub(super) async fn check_volumes(&self, postgres: &Postgres, status: &mut PostgresStatus) {
+        let missing = postgres.missing_volume(status.is_running()).await;
+        let mut result = CheckResult::Passed;
+        if let Some(missing) = &missing {
+            let remedy = if missing.is_unmounted {
+                let record = postgres.volume_record_path();
+                format!(
+                    "mount it, and the member recovers by itself; if it was removed on purpose, delete {}",
+                    record.display()
+                )
+            } else {
+                let me = &self.identity.me;
+                format!(
+                    "mount its volume or repair the link; if its data is lost or outdated, run `clusterctl reinit {me}`"
+                )
+            };
+            result = CheckResult::failed(&missing.message, remedy);
+            if !missing.has_wal
+                && matches!(status, PostgresStatus::Empty | PostgresStatus::Stopped(_))
+            {
+                *status = PostgresStatus::Unusable {
+                    why: missing.message.clone(),
+                    clone_would_cure: false,
+                };
+            }
+        }
+        self.findings.set_check("volumes", Some(result));
+        self.findings.set_missing_volume(missing);
     }
 
     /// `what`, followed by the last error in the server log.

@@ -199,6 +199,12 @@ fn not_promotable(
     health: &Health,
 ) -> Vec<String> {
     let mut reasons = Vec::new();
+    reasons.extend(
+        health
+            .missing_volume
+            .iter()
+            .map(|missing| format!("has incomplete data: {}", missing.message)),
+    );
     reasons.extend(memory.retries.not_promotable(now()).map(str::to_owned));
     if memory.was_refused() {
         reasons.push(format!("{PRE_PROMOTE_REFUSED} recently"));

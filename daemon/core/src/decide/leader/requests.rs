@@ -334,6 +334,15 @@ fn failover(view: &ClusterView, request: &Request, to: &MemberName) -> Verdict {
                     fail(request, format!("{to} is unreachable"))
                 };
             }
+            if let Some(missing) = view
+                .fresh(to)
+                .and_then(|report| report.health.missing_volume.as_ref())
+            {
+                return fail(
+                    request,
+                    format!("{to} has incomplete data: {}", missing.message),
+                );
+            }
             propose(
                 Command::Step {
                     id: request.id.clone(),

@@ -100,6 +100,7 @@ fn cannot_lead(view: &ClusterView, leader: &MemberName) -> Option<String> {
     match &report.postgres {
         // After a change of role, the others have diverged too and wait for this member.
         _ if busy.is_some_and(|busy| has_copy || busy.with == "rewind") => None,
+        _ if report.health.missing_volume.is_some() => Some("lacks a volume".to_owned()),
         PostgresStatus::Empty | PostgresStatus::Unusable { .. } => {
             Some("has no usable data directory".to_owned())
         }

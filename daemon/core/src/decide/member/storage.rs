@@ -105,7 +105,7 @@ fn impairment(health: &Health) -> Option<&'static str> {
 }
 
 /// The reports of the other members that may be promoted and whose storage works.
-fn better_off<'a>(view: &'a MemberView) -> impl Iterator<Item = &'a MemberReport> {
+pub(super) fn better_off<'a>(view: &'a MemberView) -> impl Iterator<Item = &'a MemberReport> {
     view.state
         .databases()
         .filter(|(name, _)| view.state.never_promoted(name).is_none())

@@ -15,6 +15,9 @@ pub const DATA_INTEGRITY: &str = "data-integrity";
 /// Name of the check that fails while an action of the member loop keeps failing.
 pub const LAST_ACTION: &str = "last-action";
 
+/// Name of the check that finds links and mounts that some operations cannot preserve.
+pub const DATA_LAYOUT: &str = "data-layout";
+
 /// Name of the check that finds `pg_hba.conf` lines that can never match.
 pub const HBA_ORDER: &str = "hba-order";
 
@@ -34,6 +37,7 @@ pub const TABLE_STATISTICS: &str = "table-statistics";
 /// affect neither its health nor its readiness.
 pub fn is_advisory(name: &str) -> bool {
     [
+        DATA_LAYOUT,
         HBA_ORDER,
         PAIRED_ADDRESSES,
         PREWARM,

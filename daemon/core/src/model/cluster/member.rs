@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::check::CheckResult;
 use super::collations::Collations;
 use super::postgres::PostgresStatus;
+use super::volumes::MissingVolume;
 use crate::model::backup::archive_audit::ArchiveAudit;
 use crate::model::epoch::Epoch;
 use crate::model::ids::{Incarnation, MemberName, NodeId, RequestId};
@@ -231,6 +232,9 @@ pub struct Health {
     /// Its config file has a `restore_command`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_restore_command: bool,
+    /// Set while its data is incomplete.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub missing_volume: Option<Box<MissingVolume>>,
     /// What is known about corruption in its data directory.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub integrity: Option<Box<IntegrityReport>>,

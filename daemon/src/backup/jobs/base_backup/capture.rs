@@ -93,6 +93,7 @@ impl Backups {
             segment_blocks: mode.segment_blocks,
         };
         let scanned = spawn_blocking(move || scan.run()).await??;
+        self.postgres.require_volumes().await?;
         let ended = mode.stop().await?;
         let stopped = Stopped {
             label: ended.label,

@@ -87,6 +87,7 @@ impl Backups {
         if self.status.borrow().own.health.is_corrupt() {
             return Err(BackupError::Corrupt(self.me.clone()));
         }
+        self.postgres.require_volumes().await?;
         let repository = self.verifier.repository().await?;
         let stored = match repository.stanza() {
             Some(stanza) => {

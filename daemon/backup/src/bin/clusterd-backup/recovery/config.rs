@@ -116,6 +116,10 @@ impl Recovery {
         for (name, value) in FIXED {
             set(name, value);
         }
+        if self.major >= 15 {
+            // Otherwise recovery panics if the backup has one.
+            set("allow_in_place_tablespaces", &true);
+        }
         if self.major >= 18 {
             set("max_active_replication_origins", &1024);
         }

@@ -49,6 +49,9 @@ pub(super) fn force(
         .sealed
         .iter()
         .find(|seal| seal.member == *request.to)?;
+    // Such a member would only release the grant.
+    view.fresh(request.to)
+        .filter(|report| report.health.missing_volume.is_none())?;
     let position = view.state.ledger.position(seal.timeline, seal.end)?;
     let best = assessment.best?;
     let missing = match view.state.settings.mode {

@@ -39,7 +39,7 @@ impl MemberFlags {
     /// into.
     pub fn has_live_tablespaces(&self, into: &Path) -> bool {
         let replaced = self.replaces.as_deref().filter(|dir| *dir != into);
-        replaced.is_some_and(|dir| !tablespaces::linked(dir).is_empty())
+        replaced.is_some_and(|dir| !tablespaces::linked(dir).is_ok_and(|found| found.is_empty()))
     }
 
     /// Creates the directory of a tablespace that is newer than the backup, after recovery failed

@@ -81,7 +81,7 @@ async fn promote_and_remove(flags: &PromoteFlags) -> Result<PromotedCopy> {
     std::fs::create_dir_all(directory)
         .with_context(|| format!("could not create {}", directory.display()))?;
     scratch::clear_leftovers(bin_dir, directory).await?;
-    require_space(directory, flags.standby.bytes())?;
+    require_space(directory, flags.standby.bytes()?)?;
     let copy = scratch::copy_in(directory);
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;

@@ -41,10 +41,10 @@ impl Standby {
     }
 
     /// The size of its data directory and tablespaces.
-    pub fn bytes(&self) -> u64 {
-        let directories = tablespaces::linked(&self.data_dir).into_values();
+    pub fn bytes(&self) -> Result<u64> {
+        let directories = tablespaces::linked(&self.data_dir)?.into_values();
         let all = directories.chain([self.data_dir.clone()]);
-        all.map(|directory| bytes_below(&directory)).sum()
+        Ok(all.map(|directory| bytes_below(&directory)).sum())
     }
 
     /// Makes the copy, and returns the last timeline in its WAL.
@@ -64,7 +64,7 @@ impl Standby {
         command.args(["--wal-method=stream", "--checkpoint=fast", "--no-manifest"]);
         command.args(["--label=drill", "--no-password"]);
         // A tablespace that is created meanwhile fails the backup, because its location is in use.
-        for (oid, location) in tablespaces::linked(&self.data_dir) {
+        for (oid, location) in tablespaces::linked(&self.data_dir)? {
             let relocated = copy.join(TABLESPACES).join(oid);
             command.arg("--tablespace-mapping");
             command.arg(mapping(&location, &relocated));

@@ -1,0 +1,30 @@
+//! The `data-layout` check, which warns of a layout before an operation has to refuse it.
+
+use std::time::Duration;
+
+use cluster_core::model::cluster::check::{CheckResult, DATA_LAYOUT};
+use tokio::time::{Instant, sleep};
+
+use super::BackgroundTasks;
+
+const REMEDY: &str =
+    "correct the layout; until then, operations that cannot preserve it are refused";
+const MIN_INTERVAL: Duration = Duration::from_secs(10);
+/// The check lists every relation file, so it rests this many times as long as it ran.
+const REST_FACTOR: u32 = 100;
+
+impl BackgroundTasks {
+    pub(super) async fn check_layout(self) {
+        loop {
+            let began = Instant::now();
+            // The write probe and the `volumes` check report a volume that cannot be read.
+            let obstacles = self.postgres.layout_obstacles().await.ok();
+            let result = obstacles.map(|obstacles| match obstacles.first() {
+                Some(obstacle) => CheckResult::failed(obstacle.to_string(), REMEDY),
+                None => CheckResult::Passed,
+            });
+            self.findings.set_check(DATA_LAYOUT, result);
+            sleep((began.elapsed() * REST_FACTOR).clamp(MIN_INTERVAL, MIN_INTERVAL * 30)).await;
+        }
+    }
+}
