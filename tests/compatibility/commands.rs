@@ -7,9 +7,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use crate::{fixtures, formats, samples};
-
-const RELEASED_FEATURE_VERSION: u32 = 1;
+use crate::fixtures::{self, RELEASES};
+use crate::{formats, samples};
 
 /// A log in which a cluster forms, fails over and handles requests.
 pub fn log() -> Result<Vec<StampedCommand>> {
@@ -17,8 +16,8 @@ pub fn log() -> Result<Vec<StampedCommand>> {
     lines.map(|line| Ok(serde_json::from_str(line)?)).collect()
 }
 
-fn released<T: Serialize + DeserializeOwned>(name: &str) -> Result<Vec<T>> {
-    let lines = formats::released::<T>(name)?;
+fn released<T: Serialize + DeserializeOwned>(release: &str, name: &str) -> Result<Vec<T>> {
+    let lines = formats::released::<T>(&format!("{release}/{name}"))?;
     lines
         .iter()
         .map(|line| Ok(serde_json::from_str(line)?))
@@ -35,7 +34,13 @@ fn variant(stamp: &StampedCommand) -> Result<String> {
 /// Applies every released command to every released state, and to each state along `log`.
 #[test]
 fn commands_are_accepted_and_rejected_as_released() -> Result<()> {
-    let mut states: Vec<ClusterState> = released("cluster_state")?;
+    RELEASES
+        .iter()
+        .try_for_each(|(release, _)| check_outcomes(release))
+}
+
+fn check_outcomes(release: &str) -> Result<()> {
+    let mut states: Vec<ClusterState> = released(release, "cluster_state")?;
     let mut state = ClusterState::default();
     for (index, stamp) in (1..).zip(log()?) {
         if apply(&mut state, index, &stamp) == Ok(Applied::Changed) {
@@ -43,7 +48,10 @@ fn commands_are_accepted_and_rejected_as_released() -> Result<()> {
         }
     }
     let mut rows = Vec::new();
-    for stamp in released::<StampedCommand>("command")?.iter().chain(&log()?) {
+    for stamp in released::<StampedCommand>(release, "command")?
+        .iter()
+        .chain(&log()?)
+    {
         let outcome = |state: &ClusterState| match apply(&mut state.clone(), 100, stamp) {
             Ok(Applied::Changed) => 'C',
             Ok(Applied::Unchanged) => 'u',
@@ -52,7 +60,8 @@ fn commands_are_accepted_and_rejected_as_released() -> Result<()> {
         let outcomes: String = states.iter().map(outcome).collect();
         rows.push(format!("{outcomes} {}", variant(stamp)?));
     }
-    let expected = fixtures::lines("command_outcomes.txt", || Ok(rows.clone()))?;
+    let name = format!("{release}/command_outcomes.txt");
+    let expected = fixtures::lines(&name, || Ok(rows.clone()))?;
     ensure!(
         rows.len() == expected.len(),
         "the number of commands changed"
@@ -60,7 +69,7 @@ fn commands_are_accepted_and_rejected_as_released() -> Result<()> {
     for (number, (now, before)) in (1..).zip(rows.iter().zip(&expected)) {
         ensure!(
             now == before,
-            "command_outcomes.txt:{number}\nreleased {before}\nnow      {now}"
+            "{name}:{number}\nreleased {before}\nnow      {now}"
         );
     }
     Ok(())
@@ -81,10 +90,14 @@ fn names(value: Value) -> Vec<String> {
 
 #[test]
 fn every_command_has_a_released_fixture_or_a_newer_feature_version() -> Result<()> {
+    RELEASES.into_iter().try_for_each(check_feature_versions)
+}
+
+fn check_feature_versions((release, feature_version): (&str, u32)) -> Result<()> {
     let mut known = fixtures::Names::new();
-    for stamp in released::<StampedCommand>("command")? {
+    for stamp in released::<StampedCommand>(release, "command")? {
         ensure!(
-            stamp.command.feature_version() <= RELEASED_FEATURE_VERSION,
+            stamp.command.feature_version() <= feature_version,
             "a mixed cluster would refuse {stamp:?}"
         );
         known.extend(names(serde_json::to_value(stamp)?));
@@ -93,8 +106,8 @@ fn every_command_has_a_released_fixture_or_a_newer_feature_version() -> Result<(
         let mut unknown = names(serde_json::to_value(&stamp)?);
         unknown.retain(|name| !known.contains(name));
         ensure!(
-            unknown.is_empty() || stamp.command.feature_version() > RELEASED_FEATURE_VERSION,
-            "{} needs a higher feature version: the previous release does not know {unknown:?}",
+            unknown.is_empty() || stamp.command.feature_version() > feature_version,
+            "{} needs a higher feature version: release {release} does not know {unknown:?}",
             variant(&stamp)?
         );
     }

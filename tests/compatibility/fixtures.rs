@@ -1,4 +1,4 @@
-//! Reads the fixtures of the previous release, and records them when a release is made.
+//! Reads the fixtures of the releases, and records them when a release is made.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -6,21 +6,22 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
 
-const RELEASE: &str = "0.1.0";
+/// Each release and its cluster feature version, oldest first.
+pub const RELEASES: [(&str, u32); 2] = [("0.1.0", 1), ("0.2.0", 6)];
 
 /// Names in the public interface, one per line of a fixture.
 pub type Names = BTreeSet<String>;
 
-/// The path of a fixture. A name without a directory belongs to the previous release.
+/// The path of the fixture `DIRECTORY/NAME`.
 ///
-/// With `RECORD_RELEASE` set, `record` creates a missing one; none is ever overwritten.
+/// If `RECORD_RELEASE` names the directory, `record` creates a missing one; none is ever overwritten.
 pub fn path(name: &str, record: impl FnOnce(&Path) -> Result<()>) -> Result<PathBuf> {
-    let (version, name) = name.split_once('/').unwrap_or((RELEASE, name));
+    let (version, name) = name.split_once('/').context("no directory")?;
     let folder = Path::new(env!("CARGO_MANIFEST_DIR"))
         .join("compatibility")
         .join(version);
     let path = folder.join(name);
-    if !path.exists() && std::env::var_os("RECORD_RELEASE").is_some() {
+    if !path.exists() && std::env::var_os("RECORD_RELEASE").is_some_and(|named| named == version) {
         fs::create_dir_all(folder)?;
         record(&path)?;
     }
@@ -37,14 +38,17 @@ pub fn lines(name: &str, record: impl FnOnce() -> Result<Vec<String>>) -> Result
     Ok(text.lines().map(str::to_owned).collect())
 }
 
-/// Fails if a name in the fixture is not in `current`. Additional names are allowed.
+/// Fails if a name in any release's fixture is not in `current`. Additional names are allowed.
 pub fn require_no_removals(name: &str, current: &Names) -> Result<()> {
-    let mut removed = lines(name, || Ok(current.iter().cloned().collect()))?;
-    removed.retain(|line| !current.contains(line));
-    ensure!(
-        removed.is_empty(),
-        "removed or changed since {RELEASE} ({name}):\n{}",
-        removed.join("\n")
-    );
+    for (release, _) in RELEASES {
+        let record = || Ok(current.iter().cloned().collect());
+        let mut removed = lines(&format!("{release}/{name}"), record)?;
+        removed.retain(|line| !current.contains(line));
+        ensure!(
+            removed.is_empty(),
+            "removed or changed since {release} ({name}):\n{}",
+            removed.join("\n")
+        );
+    }
     Ok(())
 }

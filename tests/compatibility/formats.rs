@@ -1,4 +1,4 @@
-//! Every serialized document of the previous release decodes, and encodes again without loss.
+//! Every serialized document of a release decodes, and encodes again without loss.
 
 use anyhow::{Context, Result, ensure};
 use cluster_backup as backup;
@@ -75,10 +75,14 @@ fn missing(expected: &Value, actual: &Value, path: &str) -> Vec<String> {
 }
 
 macro_rules! formats {
-    ($($name:ident: $type:ty, $policy:ident;)*) => {$(
+    ($($name:ident: $type:ty, $policy:ident $(, since $since:literal)?;)*) => {$(
         #[test]
         fn $name() -> Result<()> {
-            check::<$type>(stringify!($name), Policy::$policy)
+            let releases = fixtures::RELEASES.map(|(release, _)| release).into_iter();
+            $(let releases = releases.skip_while(|release| *release != $since);)?
+            releases
+                .map(|release| format!("{release}/{}", stringify!($name)))
+                .try_for_each(|name| check::<$type>(&name, Policy::$policy))
         }
     )*};
 }
@@ -112,6 +116,11 @@ formats! {
     backup_copy_report: backup::mirror::Copied, Extensible;
     backup_rebuild_progress: backup::format::restore_messages::RestoreMessage, Extensible;
     snapshot_document: backup::snapshot::Document, Extensible;
+
+    audit_entry: model::security::audit::AuditEntry, Exact, since "0.2.0";
+    backup_prune_reply: backup::retention::reply::PruneReply, Extensible, since "0.2.0";
+    integrity: model::operations::integrity::IntegrityReport, Extensible, since "0.2.0";
+    site_report: model::site::SiteReport, Extensible, since "0.2.0";
 }
 
 #[test]

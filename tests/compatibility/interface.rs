@@ -183,7 +183,13 @@ const CLUSTER_SETTINGS: &str = "mode=async; mode=sync; mode=strict; k=2; k_min=1
     standby_cluster=db1,db2:5432 slot=site; backup_schedule=every 6h; backup_schedule=30 2 * * mon-fri; \
     incrementals=6; verify_schedule=daily 02:00; verify_level=files; verify_timeout=1h; \
     prune_schedule=weekly sun 02:00; keep_window=168h; keep_at_least=2; rto=1h; rpo=5min; backup_age=24h; \
-    verification_age=48h";
+    verification_age=48h; sync_standbys=2; min_sync_standbys=1; seal_timeout=1h30m; \
+    full_backup_schedule=weekly sun 02:00; differential_backup_schedule=daily 02:00; \
+    scrub_schedule=every 7d; scrub_rate=8MB; corruption_policy=alert; corruption_policy=repair; \
+    failover_drill_schedule=every 7d; restore_drill_schedule=every 7d; site_drill_schedule=every 7d; \
+    failover_drill_fault=kill-postgres; failover_drill_fault=stop-renewals; \
+    failover_drill_fault=drop-replication; drill_accepts_data_loss=true; drill_window=daily 02:00; \
+    drill_window_length=2h";
 
 /// The same for `settings set --member`.
 const MEMBER_SETTINGS: &str = "parameters.work_mem=8MB; nofailover=true; failover_priority=2; \

@@ -1,4 +1,4 @@
-//! Checks the formats and the public interface against fixtures written by the previous release.
+//! Checks the formats and the public interface against fixtures written by each release.
 //!
 //! Nothing here needs PostgreSQL; the checks on running clusters are in `tests/upgrade`.
 

@@ -1,4 +1,4 @@
-//! A Raft store written by the previous release opens, with its vote, log and snapshot.
+//! A Raft store written by each release opens, with its vote, log and snapshot.
 
 use std::path::Path;
 use std::process::Command;
@@ -83,8 +83,14 @@ async fn record(archive: &Path) -> Result<()> {
 
 #[test]
 fn released_raft_store_opens_with_its_vote_log_and_snapshot() -> Result<()> {
+    fixtures::RELEASES
+        .iter()
+        .try_for_each(|(release, _)| check(&format!("{release}/raft_store.tar.gz")))
+}
+
+fn check(fixture: &str) -> Result<()> {
     let runtime = Runtime::new()?;
-    let archive = fixtures::path("raft_store.tar.gz", |path| runtime.block_on(record(path)))?;
+    let archive = fixtures::path(fixture, |path| runtime.block_on(record(path)))?;
     let folder = tempfile::tempdir()?;
     tar("-xzf", &archive, folder.path())?;
     runtime.block_on(async {

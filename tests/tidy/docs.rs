@@ -100,6 +100,8 @@ fn names_of_tests() -> BTreeSet<String> {
             if let (true, Some(name)) = (is_test, name) {
                 tests.insert(name.to_owned());
             }
+            let upgrade = line.strip_prefix("from_each_release!(");
+            tests.extend(upgrade.map(|rest| rest.trim_end_matches(");").to_owned()));
         }
     }
     tests

@@ -1,7 +1,24 @@
-//! Upgrades from the previous release, on real clusters.
+//! Upgrades from each release, on real clusters.
 //!
-//! `cargo xtask test` builds that release and passes its directory in `MATRIARCH_EARLIER_PROGRAMS`.
-//! Without it the upgrade tests fail; they are never skipped.
+//! `cargo xtask test` builds the releases that the selected tests need, and passes their directories
+//! in the environment. Without them the upgrade tests fail; they are never skipped.
+
+/// Defines a module with one test per release, which calls the function of the same name.
+macro_rules! from_each_release {
+    ($test:ident) => {
+        mod $test {
+            #[test]
+            fn from_0_1_0() -> anyhow::Result<()> {
+                super::$test(&crate::release::Release::find("0_1_0")?)
+            }
+
+            #[test]
+            fn from_0_2_0() -> anyhow::Result<()> {
+                super::$test(&crate::release::Release::find("0_2_0")?)
+            }
+        }
+    };
+}
 
 #[allow(dead_code, reason = "shared with the scenarios, which use the rest")]
 #[path = "../scenarios/drill.rs"]

@@ -1,4 +1,4 @@
-//! A running cluster still has the routes, JSON keys, TSV columns, exit codes and metrics of the previous release.
+//! A running cluster still has the routes, JSON keys, TSV columns, exit codes and metrics of every release.
 
 use anyhow::{Context, Result};
 use cluster_tests::{Cluster, ClusterBuilder, WAIT_TIMEOUT, orphans, wait_until};
@@ -11,7 +11,8 @@ const HEALTH_ROUTES: &str = "/ /primary /master /leader /read-write /standby-lea
     /replica?lag=1GB /read-only /sync /synchronous /quorum /async /asynchronous /read-only-sync \
     /read-only-synchronous /read-only-quorum /health /liveness /readiness /failsafe /dsn /ui /metrics";
 
-const JSON_ROUTES: &str = "/patroni /cluster /config /history /snapshot /snapshot/UUID";
+const JSON_ROUTES: &str =
+    "/patroni /cluster /config /history /snapshot /snapshot/UUID /site /drills /handoff";
 
 /// Sent with a malformed body, which identifies the route without changing anything.
 const OTHER_ROUTES: &str = "POST /switchover, POST /failover, POST /restart, POST /reload, POST /reinitialize, \
@@ -23,12 +24,16 @@ const COMMANDS: &str = "list, topology, overview, status, explain, explain STAND
     snapshot list, snapshot status UUID, wait --streaming, switchover --dry-run, pause --dry-run, \
     failover --to STANDBY --dry-run, restart STANDBY --dry-run, reinit STANDBY --dry-run, reload --dry-run, \
     maintenance on STANDBY --dry-run, settings set probe_limit=9s --dry-run, \
+    doctor, token list, tls status, audit list, audit verify, dr drill list, site status, \
     switchover --to absent --yes, settings set absent=1, --absent";
 
 /// Names that contain one of these depend on timing or on the machine, and are not recorded.
 const VOLATILE: &[&str] = &[
     "not_granted[]",
     "notes[]",
+    "summary.problems[]",
+    "summary.warnings[]",
+    "doctor: exit status",
     "_ms is ",
     "first_backup is ",
     "_lag_seconds",

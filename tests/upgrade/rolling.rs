@@ -5,17 +5,17 @@ use cluster_tests::clients::writer::clock;
 use cluster_tests::{Cluster, ClusterBuilder, WAIT_TIMEOUT, wait_until};
 
 use crate::drill::Drill;
-use crate::release;
+use crate::release::Release;
 
 /// Restarts a member's daemon on the current binary, and checks the cluster with both versions of `clusterctl`.
-fn upgrade(cluster: &mut Cluster, member: usize, drill: &Drill) -> Result<()> {
+fn upgrade(release: &Release, cluster: &mut Cluster, member: usize, drill: &Drill) -> Result<()> {
     cluster.members[member].upgrade()?;
     cluster.wait_healthy(WAIT_TIMEOUT)?;
     let wait = ["wait", "--healthy", "--timeout", "90s"];
     cluster.ctl(&wait)?;
-    release::ctl(cluster, &wait)?;
+    release.ctl(cluster, &wait)?;
     drill.wait_writing(clock())?;
-    release::require_running(&cluster.members[member], &["guard"])
+    release.require_running(&cluster.members[member], &["guard"])
 }
 
 fn wait_work_mem(cluster: &Cluster, expected: &str) -> Result<()> {
@@ -29,52 +29,54 @@ fn wait_work_mem(cluster: &Cluster, expected: &str) -> Result<()> {
     })
 }
 
-#[test]
-fn rolling_upgrade_under_load_loses_nothing_and_causes_no_failover() -> Result<()> {
+from_each_release!(rolling_upgrade_under_load_loses_nothing_and_causes_no_failover);
+fn rolling_upgrade_under_load_loses_nothing_and_causes_no_failover(
+    release: &Release,
+) -> Result<()> {
     // The long lease of `wan` keeps a slow daemon restart on a busy machine from causing a failover.
     let wanted = ClusterBuilder::new("upgrade").preset("wan").mode("sync");
-    let mut cluster = wanted.programs(release::folder()?).start()?;
+    let mut cluster = wanted.programs(release.folder()).start()?;
     let drill = Drill::begin(&cluster)?;
     let [primary, first, second] = [0, 1, 2].map(|offset| (drill.primary + offset) % 3);
     for member in &cluster.members {
-        release::require_running(member, &["daemon", "guard"])?;
+        release.require_running(member, &["daemon", "guard"])?;
     }
 
-    upgrade(&mut cluster, first, &drill)?;
+    upgrade(release, &mut cluster, first, &drill)?;
     cluster.ctl(&["settings", "set", "parameters.work_mem=5MB"])?;
     wait_work_mem(&cluster, "5MB")?;
-    upgrade(&mut cluster, second, &drill)?;
-    release::ctl(&cluster, &["settings", "set", "parameters.work_mem=6MB"])?;
+    upgrade(release, &mut cluster, second, &drill)?;
+    release.ctl(&cluster, &["settings", "set", "parameters.work_mem=6MB"])?;
     wait_work_mem(&cluster, "6MB")?;
 
     let name = cluster.members[first].name.clone();
-    release::ctl(&cluster, &["switchover", "--to", &name, "--yes"])?;
+    release.ctl(&cluster, &["switchover", "--to", &name, "--yes"])?;
     ensure!(
         cluster.wait_healthy(WAIT_TIMEOUT)? == first,
         "{name} is not the primary"
     );
-    upgrade(&mut cluster, primary, &drill)?;
+    upgrade(release, &mut cluster, primary, &drill)?;
 
     // The guard is replaced only when it restarts.
     cluster.members[primary].kill_host()?;
     cluster.members[primary].start()?;
     cluster.wait_healthy(WAIT_TIMEOUT)?;
-    release::require_running(&cluster.members[primary], &[])?;
+    release.require_running(&cluster.members[primary], &[])?;
 
     let (history, _) = drill.end_complete(&cluster)?;
     ensure!(history.timelines().len() == 2, "{:?}", history.timelines());
     cluster.finish()
 }
 
-#[test]
-fn mixed_cluster_fails_over_in_both_directions_without_loss() -> Result<()> {
+from_each_release!(mixed_cluster_fails_over_in_both_directions_without_loss);
+fn mixed_cluster_fails_over_in_both_directions_without_loss(release: &Release) -> Result<()> {
     let wanted = ClusterBuilder::new("upgrade-mixed")
         .members(2, 1)
         .mode("sync");
-    let mut cluster = wanted.programs(release::folder()?).start()?;
+    let mut cluster = wanted.programs(release.folder()).start()?;
     let drill = Drill::begin(&cluster)?;
     let (old, new) = (drill.primary, 1 - drill.primary);
-    upgrade(&mut cluster, new, &drill)?;
+    upgrade(release, &mut cluster, new, &drill)?;
     for lost in [old, new] {
         ensure!(
             cluster.wait_stable_quorum(1, 1, WAIT_TIMEOUT)? == lost,
@@ -86,8 +88,8 @@ fn mixed_cluster_fails_over_in_both_directions_without_loss() -> Result<()> {
         cluster.members[lost].start()?;
         cluster.wait_healthy(WAIT_TIMEOUT)?;
     }
-    release::require_running(&cluster.members[old], &["daemon", "guard"])?;
-    release::require_running(&cluster.members[new], &[])?;
+    release.require_running(&cluster.members[old], &["daemon", "guard"])?;
+    release.require_running(&cluster.members[new], &[])?;
     drill.end_complete(&cluster)?;
     cluster.finish()
 }

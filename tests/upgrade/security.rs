@@ -9,7 +9,7 @@ use nix::sys::signal::Signal;
 use serde_json::Value;
 
 use crate::operator::{self, ctl};
-use crate::release;
+use crate::release::Release;
 
 const NEW_SECRET: &str = "the-rotated-secret-0123456789";
 const NEW_TOKEN: &str = "the-rotated-admin-token-0123456789";
@@ -76,19 +76,21 @@ fn rotate_secret(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-#[test]
-fn upgraded_cluster_moves_to_mutual_tls_and_rotates_every_credential() -> Result<()> {
+from_each_release!(upgraded_cluster_moves_to_mutual_tls_and_rotates_every_credential);
+fn upgraded_cluster_moves_to_mutual_tls_and_rotates_every_credential(
+    release: &Release,
+) -> Result<()> {
     // The long lease of `wan` keeps a slow daemon restart on a busy machine from causing a failover.
     let wanted = ClusterBuilder::new("upgrade-tls")
         .preset("wan")
         .mode("sync");
-    let mut cluster = wanted.programs(release::folder()?).start()?;
+    let mut cluster = wanted.programs(release.folder()).start()?;
     let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
     let postmaster = cluster.members[primary].postmaster_pid()?;
     let writers = operator::start_load(&cluster, primary)?;
 
     for member in [1, 2, 0].map(|offset| (primary + offset) % 3) {
-        release::require_running(&cluster.members[member], &["daemon", "guard"])?;
+        release.require_running(&cluster.members[member], &["daemon", "guard"])?;
         cluster.members[member].upgrade()?;
         cluster.wait_healthy(WAIT_TIMEOUT)?;
         cluster.ctl(&["wait", "--healthy", "--timeout", "90s"])?;

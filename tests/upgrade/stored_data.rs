@@ -1,4 +1,4 @@
-//! State directories, repositories and snapshots written by the previous release remain usable.
+//! State directories, repositories and snapshots written by a release remain usable.
 //!
 //! They contain whole databases, so the release's binaries write them during the test.
 
@@ -10,7 +10,7 @@ use cluster_tests::cluster::host::Host;
 use cluster_tests::cluster::member::chown_to_postgres;
 use cluster_tests::{Cluster, ClusterBuilder, WAIT_TIMEOUT, programs, wait_until};
 
-use crate::release;
+use crate::release::Release;
 
 const ROWS: &str = "SELECT n FROM kept ORDER BY n";
 
@@ -99,12 +99,14 @@ fn wait_settings(cluster: &Cluster, member: usize) -> Result<()> {
     })
 }
 
-#[test]
-fn released_state_directories_and_encrypted_repository_survive_an_upgrade() -> Result<()> {
+from_each_release!(released_state_directories_and_encrypted_repository_survive_an_upgrade);
+fn released_state_directories_and_encrypted_repository_survive_an_upgrade(
+    release: &Release,
+) -> Result<()> {
     let wanted = ClusterBuilder::new("upgrade-stored")
         .preset("wan")
         .repository();
-    let mut cluster = wanted.programs(release::folder()?).make()?;
+    let mut cluster = wanted.programs(release.folder()).make()?;
     let key = encrypt_repository(&cluster)?;
     cluster.start_all()?;
     let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
@@ -113,11 +115,11 @@ fn released_state_directories_and_encrypted_repository_survive_an_upgrade() -> R
         "slots.feed=physical",
         "hba.10=host all guest ::1/128 reject",
     ];
-    release::ctl(&cluster, &[&["settings", "set"], &settings[..]].concat())?;
+    release.ctl(&cluster, &[&["settings", "set"], &settings[..]].concat())?;
     wait_settings(&cluster, primary)?;
     cluster.sql(primary, "CREATE TABLE kept AS SELECT 1 AS n")?;
     create_objects(&cluster, primary)?;
-    release::ctl(&cluster, &["backup", "create"])?;
+    release.ctl(&cluster, &["backup", "create"])?;
     cluster.sql(primary, "INSERT INTO kept VALUES (2)")?;
     cluster.wait_archived()?;
 
@@ -151,39 +153,43 @@ fn released_state_directories_and_encrypted_repository_survive_an_upgrade() -> R
     cluster.finish()
 }
 
+/// Changes some rows and takes a backup, whose description must contain `kind`. Returns its ID.
+fn back_up(cluster: &Cluster, primary: usize, flags: &[&str], kind: &str) -> Result<String> {
+    cluster.sql(primary, "UPDATE wide SET body = md5(body) WHERE n % 7 = 0")?;
+    let name = &cluster.members[primary].name;
+    let output = cluster.ctl(&[&["backup", "create", "--member", name], flags].concat())?;
+    ensure!(output.contains(kind), "{output}");
+    Ok(output.split(' ').nth(1).context("no backup ID")?.to_owned())
+}
+
 #[test]
-fn released_incremental_backups_restore_and_the_release_leaves_new_ones_alone() -> Result<()> {
+fn incremental_backups_from_0_1_0_restore_and_that_release_leaves_new_ones_alone() -> Result<()> {
+    let release = Release::find("0_1_0")?;
     let wanted = ClusterBuilder::new("upgrade-chain")
         .preset("wan")
         .major(17)
         .members(2, 1);
-    let mut cluster = wanted.repository().programs(release::folder()?).start()?;
+    let mut cluster = wanted.repository().programs(release.folder()).start()?;
     let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
-    let name = cluster.members[primary].name.clone();
-    let back_up = |cluster: &Cluster, flags: &[&str], kind: &str| {
-        cluster.sql(primary, "UPDATE wide SET body = md5(body) WHERE n % 7 = 0")?;
-        let output = cluster.ctl(&[&["backup", "create", "--member", &name], flags].concat())?;
-        ensure!(output.contains(kind), "{output}");
-        Ok(output.split(' ').nth(1).context("no backup ID")?.to_owned())
-    };
-    release::ctl(&cluster, &["settings", "set", "incrementals=9"])?;
+    release.ctl(&cluster, &["settings", "set", "incrementals=9"])?;
     create_objects(&cluster, primary)?;
-    back_up(&cluster, &[], "(full)")?;
-    let released = back_up(&cluster, &[], "(since ")?;
+    back_up(&cluster, primary, &[], "(full)")?;
+    let released = back_up(&cluster, primary, &[], "(since ")?;
 
     let old_tool = cluster.folder.join("clusterd-backup.old");
     fs::copy(cluster.backup_program(), &old_tool)?;
     upgrade_backup_tool(&cluster)?;
     cluster.members[primary].upgrade()?;
     cluster.wait_healthy(WAIT_TIMEOUT)?;
-    back_up(&cluster, &[], "must be upgraded")?;
+    back_up(&cluster, primary, &[], "must be upgraded")?;
     for member in [2, 1 - primary] {
         cluster.members[member].upgrade()?;
         cluster.wait_healthy(WAIT_TIMEOUT)?;
     }
     // The new versions take a moment to be reported.
     let blocks = wait_until("a block-level backup", 2 * WAIT_TIMEOUT, || {
-        back_up(&cluster, &["--differential"], "(since ").map_err(|error| error.to_string())
+        back_up(&cluster, primary, &["--differential"], "(since ")
+            .map_err(|error| error.to_string())
     })?;
     cluster.wait_archived()?;
 
@@ -200,10 +206,10 @@ fn released_incremental_backups_restore_and_the_release_leaves_new_ones_alone() 
     cluster.finish()
 }
 
-#[test]
-fn released_snapshot_starts_a_current_cluster() -> Result<()> {
+from_each_release!(released_snapshot_starts_a_current_cluster);
+fn released_snapshot_starts_a_current_cluster(release: &Release) -> Result<()> {
     let wanted = ClusterBuilder::new("upgrade-snapshot").members(2, 1);
-    let old = wanted.programs(release::folder()?).start()?;
+    let old = wanted.programs(release.folder()).start()?;
     let primary = old.wait_primary(WAIT_TIMEOUT)?;
     old.sql(primary, "CREATE TABLE kept AS SELECT 1 AS n")?;
     create_objects(&old, primary)?;
@@ -244,4 +250,30 @@ fn released_snapshot_starts_a_current_cluster() -> Result<()> {
     assert_eq!(new.sql(primary, ROWS)?, ["1"]);
     assert_eq!(new.sql(primary, DIGEST)?, expected);
     new.finish()
+}
+
+#[test]
+fn block_level_backups_from_0_2_0_restore_and_are_extended() -> Result<()> {
+    let release = Release::find("0_2_0")?;
+    let wanted = ClusterBuilder::new("upgrade-blocks")
+        .preset("wan")
+        .members(2, 1);
+    let mut cluster = wanted.repository().programs(release.folder()).start()?;
+    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
+    release.ctl(&cluster, &["settings", "set", "incrementals=9"])?;
+    create_objects(&cluster, primary)?;
+    back_up(&cluster, primary, &[], "")?;
+    let released = back_up(&cluster, primary, &[], "(since ")?;
+
+    upgrade_backup_tool(&cluster)?;
+    cluster.members[primary].upgrade()?;
+    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    let extended = back_up(&cluster, primary, &[], &format!("(since {released}"))?;
+    cluster.wait_archived()?;
+    for id in [released, extended] {
+        let restored = cluster.restore("copy", &["--backup", &id])?;
+        assert_eq!(restored.sql(DIGEST)?, cluster.sql(primary, DIGEST)?);
+        restored.remove()?;
+    }
+    cluster.finish()
 }

@@ -1,4 +1,4 @@
-//! Builds the binaries of the previous release for the upgrade tests.
+//! Builds the binaries of earlier releases for the upgrade tests.
 //!
 //! The build uses its own target directory, seeded with the dependencies that are already compiled.
 
@@ -11,34 +11,35 @@ use anyhow::{Context, Result, ensure};
 use crate::run::{cargo, repository, run, target_folder};
 use crate::tools::PROGRAMS;
 
-/// The commit of release 0.1.0.
-const RELEASE: &str = "ebb1f85429b3e8861f3ef96ce6eb6c65a2b4fd9c";
+/// The version of each release, as it appears in the names of tests, and its commit.
+pub const RELEASES: [(&str, &str); 2] = [
+    ("0_1_0", "ebb1f85429b3e8861f3ef96ce6eb6c65a2b4fd9c"),
+    ("0_2_0", "2552ef177da3c1296b366f2d23fc88aad6797667"),
+];
 
-/// Names the directory that holds the release's binaries.
-pub const VARIABLE: &str = "MATRIARCH_EARLIER_PROGRAMS";
-
-/// Returns the directory with the release's binaries, building them if necessary.
+/// Returns the directory with a release's binaries, building them unless the environment `variable`
+/// names one.
 ///
 /// # Errors
 /// The commit is not in this checkout, or does not build.
-pub fn binaries() -> Result<PathBuf> {
-    if let Some(folder) = std::env::var_os(VARIABLE) {
+pub fn binaries(commit: &str, variable: &str) -> Result<PathBuf> {
+    if let Some(folder) = std::env::var_os(variable) {
         return Ok(std::path::absolute(folder)?);
     }
     let previous = target_folder().join("previous");
-    let (programs, work) = (previous.join(RELEASE), previous.join("work"));
+    let (programs, work) = (previous.join(commit), previous.join("work"));
     if PROGRAMS.iter().all(|name| programs.join(name).exists()) {
         return Ok(programs);
     }
-    let found = git(&["cat-file", "-e", RELEASE])
+    let found = git(&["cat-file", "-e", commit])
         .status()
         .context("could not start git")?;
     ensure!(
         found.success(),
-        "the upgrade tests need commit {RELEASE}: run `git fetch --unshallow`, \
-         or set {VARIABLE} to a directory with that release's binaries"
+        "the upgrade tests need commit {commit}: run `git fetch --unshallow`, \
+         or set {variable} to a directory with that release's binaries"
     );
-    export_source(RELEASE, &work)?;
+    export_source(commit, &work)?;
     seed(&work.join("build"));
     compile(&work)?;
     fs::create_dir_all(&programs)
@@ -91,7 +92,7 @@ fn compile(folder: &Path) -> Result<()> {
         .current_dir(folder.join("source"))
         .env("CARGO_TARGET_DIR", folder.join("build"))
         .env("CARGO_INCREMENTAL", "0");
-    run(build).context("could not build the previous release")
+    run(build).context("could not build the earlier release")
 }
 
 /// Seeds the target directory with the compiled dependencies. Errors are ignored, because cargo

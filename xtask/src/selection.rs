@@ -12,9 +12,10 @@ pub const UNPRIVILEGED: &str = "not kind(test) | package(cluster-core) | package
     | binary(tidy) | binary(compatibility) \
     | (package(clusterd) - binary(raft_store) - binary(guard_client) - binary(member_record))";
 
-/// The tests that run by default without being listed: all but the scenarios and the long campaigns.
+/// The tests that run by default without being listed: all but the scenarios, the long campaigns and
+/// the upgrades from older releases than the latest, each of which would have to be built.
 const UNLISTED: &str = "not (binary(scenarios) | package(cluster-jepsen) & test(/^long::/) \
-    | binary(upgrade) & test(/^security::/))";
+    | binary(upgrade) & test(/^security::|from_0_1_0/))";
 
 /// The default set: the scenarios in `list`, and the [`UNLISTED`] tests.
 ///

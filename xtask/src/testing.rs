@@ -14,7 +14,7 @@ use crate::{dist, image, majors, previous, root, setup};
 /// Options of `cargo xtask test`.
 #[derive(Args)]
 pub struct Options {
-    /// Run every scenario, the long site campaigns, and the PostgreSQL tests on every major version.
+    /// Run every scenario, the long site campaigns, the upgrades from every release, and the PostgreSQL tests on every major version.
     #[arg(long)]
     all: bool,
     /// Run only this test target, or the tests whose name contains this text, without lints. Repeatable.
@@ -122,11 +122,16 @@ fn run_tests(options: &Options, errors: &mut Vec<anyhow::Error>) -> Result<Count
     }
     // A version that cannot be fetched fails the run, and the other tests still run.
     errors.extend(majors::fetch_extra(options.all, &tests).err());
-    if tests.iter().any(|test| test.binary == "upgrade") {
+    for (version, commit) in previous::RELEASES {
+        let mut upgrades = tests.iter().filter(|test| test.binary == "upgrade");
+        if !upgrades.any(|test| test.name.contains(&format!("from_{version}"))) {
+            continue;
+        }
+        let variable = format!("MATRIARCH_PROGRAMS_{version}");
         // Without the binaries the upgrade tests fail, and the others still run.
-        match previous::binaries() {
+        match previous::binaries(commit, &variable) {
             Ok(folder) => {
-                command.env(previous::VARIABLE, folder);
+                command.env(variable, folder);
             }
             Err(error) => errors.push(error),
         }
