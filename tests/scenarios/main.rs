@@ -58,6 +58,7 @@ mod proxy;
 mod readiness;
 mod recovery;
 mod rejoin;
+mod released_input;
 mod reload;
 mod requests;
 mod restore;

@@ -44,6 +44,8 @@ pub struct SettingsPlan {
     pub durability_reductions: Vec<String>,
     /// Warnings and hints for the operator.
     pub notes: Vec<String>,
+    /// How each ambiguous value was read. These are also among the notes.
+    pub ambiguities: Vec<String>,
 }
 
 /// How a planned change is carried out.
@@ -135,9 +137,12 @@ pub async fn plan(
         notes.extend(validation.unchecked);
         notes.extend(validation.warnings);
     }
+    let ambiguities = ambiguities(update);
     if !problems.is_empty() {
-        return Err(problems);
+        // A stray quote is the likely reason why a value is invalid.
+        return Err([problems, ambiguities].concat());
     }
+    notes.extend(ambiguities.iter().map(|text| format!("warning: {text}")));
     let mut durability_reductions = before.durability_warnings(&next);
     if is_promotion {
         durability_reductions.extend(local_status.with_view(now, site_role::promotion_warning));
@@ -147,6 +152,7 @@ pub async fn plan(
         changes: before.differences(&next),
         durability_reductions,
         notes,
+        ambiguities,
         next,
     })
 }
@@ -271,6 +277,7 @@ fn plan_role_change(
         changes: before.differences(&next),
         durability_reductions: role.warnings.clone(),
         notes: role.notes.clone(),
+        ambiguities: Vec::new(),
         proposal: Proposal::Role(Box::new(role)),
         next,
     })
@@ -301,6 +308,13 @@ fn check_raft_timers(local_status: &LocalStatus, now: BootTime, preset: Preset) 
              then repeat this change"
         )
     })
+}
+
+fn ambiguities(update: &SettingsUpdate) -> Vec<String> {
+    let (SettingsUpdate::Assign(all) | SettingsUpdate::Replace(all)) = update else {
+        return Vec::new();
+    };
+    all.iter().filter_map(Assignment::warning).collect()
 }
 
 fn parse_update(state: &ClusterState, update: &SettingsUpdate) -> (SettingsChange, Vec<String>) {

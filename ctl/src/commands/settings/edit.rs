@@ -84,10 +84,10 @@ fn request(change: &ChangeArgs, text: &str) -> Result<v1::ChangeSettingsRequest,
     let input = input::read(text)
         .map_err(|problems| CliError::new(ExitKind::Refused, problems.join("\n")))?;
     Ok(v1::ChangeSettingsRequest {
-        assignments: input.assignments,
         by: requester(change.reason.as_deref()),
         dry_run: change.dry_run,
         replaces: !input.is_for_postgres,
+        assignments: input.accept(),
         expected_revision: None,
         restore_revision: None,
     })

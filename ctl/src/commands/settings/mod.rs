@@ -6,6 +6,7 @@ pub mod revisions;
 
 use std::fmt::Write as _;
 
+use cluster_core::model::settings::literal;
 use cluster_proto::v1;
 
 use super::Context;
@@ -87,7 +88,7 @@ pub fn assignments(args: &SetSettings) -> Result<Vec<v1::Assignment>, CliError> 
     let mut errors = Vec::new();
     for text in &args.assignments {
         match input::read_argument(text) {
-            Ok(assignments) => found.extend(assignments),
+            Ok(input) => found.extend(input.accept()),
             Err(problems) => errors.extend(problems),
         }
     }
@@ -126,7 +127,7 @@ async fn set(context: &Context, args: &SetSettings) -> Result<(), CliError> {
 /// The operator declines, or the request is refused, fails, reaches no member or times out.
 pub async fn change(
     context: &Context,
-    message: v1::ChangeSettingsRequest,
+    mut message: v1::ChangeSettingsRequest,
     verb: &str,
 ) -> Result<(), CliError> {
     let asks = !message.dry_run && !context.global.yes;
@@ -136,7 +137,7 @@ pub async fn change(
             ..message.clone()
         };
         let preview = send(context, dry_run_request).await?;
-        check_quotes_are_removed(&message.assignments, &preview.changes)?;
+        avoid_stored_quotes(&mut message.assignments, &preview.changes)?;
         if asks && !preview.lowers.is_empty() {
             let verb = format!("{verb} reduces safety and");
             confirm::require_terminal(false, &verb)?;
@@ -152,19 +153,26 @@ fn is_quoted(assignment: &v1::Assignment) -> bool {
     assignment.value.starts_with('\'')
 }
 
-/// Refuses the change if its preview shows that the member would store our quotes, as release 0.1.0
-/// does.
-fn check_quotes_are_removed(
-    assignments: &[v1::Assignment],
+/// If the preview shows that the member would store our quotes, as release 0.1.0 does, removes them
+/// from a value that no release would read as another one, and otherwise refuses the change.
+fn avoid_stored_quotes(
+    assignments: &mut [v1::Assignment],
     changes: &[String],
 ) -> Result<(), CliError> {
-    for assignment in assignments.iter().filter(|one| is_quoted(one)) {
+    for assignment in assignments.iter_mut().filter(|one| is_quoted(one)) {
         let (key, ending) = (&assignment.key, format!(" -> {}", assignment.value));
         let is_stored = |change: &String| {
             let changed = change.split(' ').next().unwrap_or_default();
             changed.ends_with(key.as_str()) && change.ends_with(&ending)
         };
         if changes.iter().any(is_stored) {
+            if let Ok(Some(value)) = literal::read(key, &assignment.value)
+                && literal::accept(key, &value)
+                    .is_ok_and(|again| again.value.as_ref() == Some(&value))
+            {
+                assignment.value = value;
+                continue;
+            }
             let text = format!(
                 "{key}: this value needs quotes, which the member's version would store as part \
                  of it (upgrade the member first)"
@@ -222,9 +230,19 @@ mod tests {
 
     #[test]
     fn a_member_that_would_store_the_quotes_is_detected() {
-        let assignments = input::read_argument("search_path=''").expect("valid");
-        let check = |change: &str| check_quotes_are_removed(&assignments, &[change.to_owned()]);
+        let assignments = input::read_argument("search_path=''")
+            .expect("valid")
+            .accept();
+        let check =
+            |change: &str| avoid_stored_quotes(&mut assignments.clone(), &[change.to_owned()]);
         assert!(check("parameters.search_path not set -> ").is_ok());
         assert!(check("parameters.search_path not set -> ''").is_err());
+
+        let mut list = input::read_argument("search_path=\"a,b\"")
+            .expect("valid")
+            .accept();
+        let change = format!("parameters.search_path not set -> {}", list[0].value);
+        assert!(avoid_stored_quotes(&mut list, &[change]).is_ok());
+        assert_eq!(list[0].value, "\"a,b\"");
     }
 }

@@ -60,12 +60,22 @@ pub fn duration(text: &str) -> Result<Duration, InvalidQuantity> {
     if let Some(time) = postgres_duration(text) {
         return Ok(time);
     }
-    let refused = |cause| InvalidQuantity::DurationBecause(text.to_owned(), cause);
-    let trimmed = text.trim();
-    if let Some(cause) = ambiguity(trimmed) {
-        return Err(refused(cause));
+    match ambiguity(text.trim()) {
+        Some(cause) => Err(InvalidQuantity::DurationBecause(text.to_owned(), cause)),
+        None => general_duration(text),
     }
-    let lower = trimmed.to_ascii_lowercase();
+}
+
+/// The meaning that `clusterd-backup` 0.1.0 gave to text such as `1,500s`, which [`duration`]
+/// refuses: the comma is a decimal separator. `None` for any other text.
+pub fn duration_with_ambiguous_comma(text: &str) -> Option<Duration> {
+    let is_released_form = ambiguity(text) == Some(COMMA) && text.parse::<Span>().is_ok();
+    general_duration(text).ok().filter(|_| is_released_form)
+}
+
+fn general_duration(text: &str) -> Result<Duration, InvalidQuantity> {
+    let refused = |cause| InvalidQuantity::DurationBecause(text.to_owned(), cause);
+    let lower = text.trim().to_ascii_lowercase();
     let time = match lower.parse::<Span>() {
         Ok(span) if span.is_negative() => return Err(refused(NEGATIVE)),
         Ok(span) if span.get_years() != 0 || span.get_months() != 0 => {

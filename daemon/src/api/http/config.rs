@@ -105,6 +105,7 @@ impl HttpState {
         .map_err(|problems| bad_request(&problems.join("\n")))?;
         plan.warnings
             .extend_from_slice(&planned.durability_reductions);
+        plan.warnings.extend_from_slice(&planned.ambiguities);
         plan.settings = Some(planned);
         Ok(plan)
     }

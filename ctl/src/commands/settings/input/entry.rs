@@ -14,6 +14,8 @@ pub(super) struct Entry {
     pub value: Option<String>,
     /// Whether it names a parameter as PostgreSQL does, without `parameters.`.
     pub is_postgres: bool,
+    /// How an ambiguous value was read.
+    pub warning: Option<String>,
 }
 
 impl Entry {
@@ -30,6 +32,7 @@ impl Entry {
             key: key::canonical(key),
             value: None,
             is_postgres: false,
+            warning: None,
         }
     }
 
@@ -45,8 +48,9 @@ impl Entry {
         if key::is_bare_parameter(&self.key) && !text.trim().is_empty() {
             self.make_parameter();
         }
-        let read = literal::read(&self.key, text);
-        self.value = read.map_err(|error| format!("{}: {error}", self.key))?;
+        let read = literal::accept(&self.key, text);
+        let accepted = read.map_err(|error| format!("{}: {error}", self.key))?;
+        (self.value, self.warning) = (accepted.value, accepted.warning);
         Ok(())
     }
 

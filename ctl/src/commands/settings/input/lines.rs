@@ -54,7 +54,8 @@ pub(super) fn is_blank(line: &str) -> bool {
 /// The line that [`read`] turns into exactly this key and value.
 pub(super) fn write(key: &str, value: &str) -> String {
     let plain = format!("{key} = {value}");
-    if entry(&plain, false).is_ok_and(|entry| entry.value.as_deref() == Some(value)) {
+    let is_same = |entry: Entry| entry.warning.is_none() && entry.value.as_deref() == Some(value);
+    if entry(&plain, false).is_ok_and(is_same) {
         plain
     } else {
         format!("{key} = {}", literal::quote(value))

@@ -16,13 +16,25 @@ use cluster_proto::v1;
 
 use entry::Entry;
 
-/// The content of a file.
-#[derive(Debug)]
+/// The content of a file or an argument.
+#[derive(Debug, Default)]
 pub struct Input {
     /// The assignments, without repetitions.
     pub assignments: Vec<v1::Assignment>,
     /// Whether the file was written for PostgreSQL, and so describes no other setting.
     pub is_for_postgres: bool,
+    /// How each ambiguous value was read.
+    pub warnings: Vec<String>,
+}
+
+impl Input {
+    /// Prints the warnings, and returns the assignments.
+    pub fn accept(self) -> Vec<v1::Assignment> {
+        for warning in &self.warnings {
+            eprintln!("warning: {warning}");
+        }
+        self.assignments
+    }
 }
 
 /// Decodes UTF-8, or UTF-16 with a byte order mark, which PowerShell's `>` writes.
@@ -71,6 +83,10 @@ pub fn read(text: &str) -> Result<Input, Vec<String>> {
     Ok(Input {
         assignments: distinct(&entries)?,
         is_for_postgres,
+        warnings: entries
+            .into_iter()
+            .filter_map(|entry| entry.warning)
+            .collect(),
     })
 }
 
@@ -79,20 +95,21 @@ pub fn read(text: &str) -> Result<Input, Vec<String>> {
 ///
 /// # Errors
 /// The argument is malformed or ambiguous.
-pub fn read_argument(text: &str) -> Result<Vec<v1::Assignment>, Vec<String>> {
+pub fn read_argument(text: &str) -> Result<Input, Vec<String>> {
     let is_key = |key: &str| !key.is_empty() && !key.contains(char::is_whitespace);
-    let mut assignments = Vec::new();
+    let mut input = Input::default();
     if let Some((key, value)) = text.split_once('=').filter(|(key, _)| is_key(key)) {
         let mut entry = Entry::new(key);
         entry.read_value(value).map_err(|problem| vec![problem])?;
-        assignments.push(entry.assignment());
+        input.assignments.push(entry.assignment());
+        input.warnings.extend(entry.warning);
     } else if text.contains(char::is_whitespace) {
-        assignments = read(text)?.assignments;
+        input = read(text)?;
     }
-    if assignments.is_empty() {
+    if input.assignments.is_empty() {
         return Err(vec![format!("`{text}` is not KEY=VALUE")]);
     }
-    Ok(assignments)
+    Ok(input)
 }
 
 /// The `KEY = VALUE` line of a setting, quoted if it would otherwise be read differently.
@@ -215,7 +232,10 @@ mod tests {
             ("parameters.jit = on # y", "p.jit=on"),
             ("Search_Path='a, b'", "p.search_path=a, b"),
         ] {
-            assert_eq!(sent(&read_argument(text).expect(text)), expected);
+            assert_eq!(
+                sent(&read_argument(text).expect(text).assignments),
+                expected
+            );
         }
     }
 
@@ -231,8 +251,8 @@ mod tests {
                 "parameters.jit: given twice",
             ),
             (
-                "\nwork_mem = '8MB",
-                "line 2: parameters.work_mem: unbalanced",
+                "\nwork_mem = 1,5MB",
+                "line 2: parameters.work_mem: a number",
             ),
             ("random_page_cost = 1,1", "use a decimal point"),
             ("work_mem # none", "is not KEY = VALUE"),

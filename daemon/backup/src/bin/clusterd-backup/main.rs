@@ -13,6 +13,7 @@ macro_rules! eprintln {
 }
 
 mod commands;
+mod duration;
 #[path = "../../../../../ctl/src/cli/manual.rs"]
 mod manual;
 mod operator;

@@ -1,12 +1,22 @@
 //! Quoting of values in assignments, which follows `postgresql.conf`.
 //!
 //! A value in single quotes loses them once. Any other value is literal, including a `#`, except
-//! for the few forms that [`read`] corrects or refuses. [`write()`] is the inverse of [`read`].
+//! for the few forms that [`read`] corrects or finds ambiguous. [`write()`] is the inverse of
+//! [`read`]. An operator's input goes through [`accept`], which takes ambiguous quotes literally.
 
 use super::key;
 
 /// Parameters whose value is a list of SQL identifiers, in which double quotes have a meaning.
 pub const IDENTIFIER_LISTS: [&str; 2] = ["search_path", "temp_tablespaces"];
+
+/// PostgreSQL's parameters whose value may be any name, even one that looks like a number.
+const NAME_PARAMETERS: [&str; 5] = [
+    "bonjour_name",
+    "default_tablespace",
+    "event_source",
+    "log_filename",
+    "syslog_ident",
+];
 
 /// The characters that begin a quoted value: a single quote, or what a word processor makes of it.
 pub const OPENING_QUOTES: [char; 3] = ['\'', '\u{2018}', '\u{2019}'];
@@ -66,11 +76,44 @@ pub fn read(key: &str, text: &str) -> Result<Option<String>, InvalidLiteral> {
         // Here, double quotes preserve the letter case of an identifier.
         Some("default_text_search_config") if !trimmed.contains('.') => trimmed.to_owned(),
         _ if key::is_free_text(key) => in_double_quotes(trimmed).unwrap_or(trimmed).to_owned(),
-        Some(_) if is_number_with_comma(trimmed) => return Err(InvalidLiteral::Comma),
+        Some(name) if is_number_with_comma(trimmed) && !NAME_PARAMETERS.contains(&name) => {
+            return Err(InvalidLiteral::Comma);
+        }
         None if key::is_access_line(key) => trimmed.to_owned(),
         Some(_) | None => scalar(trimmed)?.to_owned(),
     };
     Ok(Some(value))
+}
+
+/// The value of an assignment.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Accepted {
+    /// As from [`read`].
+    pub value: Option<String>,
+    /// How ambiguous text was read. It omits the value, which may be a secret.
+    pub warning: Option<String>,
+}
+
+/// Like [`read`], but text with ambiguous quotes is the value itself, as in release 0.1.0.
+///
+/// # Errors
+///
+/// A number contains a comma, which no release has accepted.
+pub fn accept(key: &str, text: &str) -> Result<Accepted, InvalidLiteral> {
+    use InvalidLiteral::{Comma, Escape, QuotedList, Trailing, Unbalanced};
+    match read(key, text) {
+        Ok(value) => Ok(Accepted {
+            value,
+            warning: None,
+        }),
+        Err(Comma) => Err(Comma),
+        Err(cause @ (Unbalanced | Trailing | Escape | QuotedList)) => Ok(Accepted {
+            value: Some(text.trim().to_owned()),
+            warning: Some(format!(
+                "{key}: the value was read literally, including its quotes: {cause}"
+            )),
+        }),
+    }
 }
 
 /// The text that [`read`] turns into exactly this value. It is quoted only if necessary, because
@@ -201,6 +244,7 @@ mod tests {
             (SEARCH, r#""Mine""#, r#""Mine""#),
             (SEARCH, r#""pg_catalog.simple""#, "pg_catalog.simple"),
             ("parameters.application_name", "users'", "users'"),
+            ("parameters.syslog_ident", "1,2", "1,2"),
             ("tags.rack", "19\"", "19\""),
             ("tags.rack", r#""r1""#, "r1"),
         ] {
@@ -228,6 +272,11 @@ mod tests {
             (MEMORY, "1,5 GB", InvalidLiteral::Comma),
         ] {
             assert_eq!(read(key, text), Err(expected), "{text}");
+            if expected != InvalidLiteral::Comma {
+                let accepted = accept(key, text).unwrap();
+                assert_eq!(accepted.value.as_deref(), Some(text));
+                assert!(accepted.warning.unwrap().ends_with(&expected.to_string()));
+            }
         }
     }
 }

@@ -57,6 +57,13 @@ const DURATION_ENDINGS: [&str; 10] = [
 ];
 
 impl Assignment {
+    /// Says how the value is read, if its quotes are ambiguous.
+    pub fn warning(&self) -> Option<String> {
+        literal::accept(&key::canonical(&self.key), &self.value)
+            .ok()?
+            .warning
+    }
+
     /// The key as [`Settings::rows`] lists it, with the member and without an alias.
     pub fn row_key(&self) -> String {
         let key = key::canonical(&self.key);
@@ -90,7 +97,7 @@ impl SettingsChange {
         let mut given = BTreeMap::new();
         for assignment in assignments {
             let (key, row_key) = (key::canonical(&assignment.key), assignment.row_key());
-            let read = literal::read(&key, &assignment.value);
+            let read = literal::accept(&key, &assignment.value).map(|accepted| accepted.value);
             let Some(value) = reader.value_or_report(&key, read) else {
                 continue;
             };

@@ -11,7 +11,6 @@ use cluster_backup::retention::reply::{Deletion, PruneReply};
 use cluster_backup::retention::{self, Inventory, Plan, Policy};
 use cluster_backup::storage::holds::{Pin, now_unix_ms};
 use cluster_backup::storage::pgbackrest::Stanza;
-use cluster_core::model::units;
 
 use crate::{IdentityArgs, RepositoryArgs, operator};
 
@@ -22,7 +21,7 @@ pub struct Flags {
     #[command(flatten)]
     unlock: IdentityArgs,
     /// Keep point-in-time recovery possible this far back ("7d", "36h").
-    #[arg(long, value_parser = units::duration)]
+    #[arg(long, value_parser = crate::duration::parse)]
     keep_window: Duration,
     /// Prune only the database with this system identifier.
     #[arg(long)]

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use cluster_backup::format::restore_messages::{RestoreMessage, RunningSandbox};
-use cluster_core::model::units;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::Instant;
 
@@ -25,7 +24,7 @@ pub struct Flags {
     #[command(flatten)]
     copy: rebuild::Flags,
     /// Remove the server this long after it starts accepting connections ("30m", "2h").
-    #[arg(long, default_value = "2h", value_parser = units::duration)]
+    #[arg(long, default_value = "2h", value_parser = crate::duration::parse)]
     keep_for: Duration,
 }
 

@@ -10,7 +10,7 @@ use anyhow::{Context, Result, anyhow, ensure};
 use clap::{Args, Subcommand};
 use cluster_backup::verify::promotion::PromotedCopy;
 use cluster_backup::verify::report::{Findings, Level, millis};
-use cluster_core::model::units::{self, show_bytes};
+use cluster_core::model::units::show_bytes;
 use cluster_core::model::wal::timeline::parse_history;
 use cluster_core::model::{Lsn, TimelineId};
 use tokio::signal::unix::{SignalKind, signal};
@@ -52,7 +52,7 @@ pub struct PromoteFlags {
     #[command(flatten)]
     standby: Standby,
     /// Abort after this time ("90s", "30m", "6h").
-    #[arg(long, value_parser = units::duration)]
+    #[arg(long, value_parser = crate::duration::parse)]
     timeout: Duration,
 }
 
