@@ -38,6 +38,10 @@ const SIGKILL_ROUNDS: u32 = 200;
 const POWER_CUTS: u32 = 50;
 const CREATION_ROUNDS: u32 = 60;
 const FOLDER: &str = "RAFT_TORTURE_FOLDER";
+/// If a file of this name is beside the store, the worker also appends large entries.
+const LARGE_ENTRIES: &str = "large-entries";
+/// The size of the largest command that is proposed.
+const MAX_COMMAND_BYTES: usize = 512 * 1024;
 
 fn failure() -> Failure {
     Failure::new(Arc::new(|_| {}))
@@ -343,6 +347,7 @@ fn corrupt_snapshot_is_refused() {
 #[ignore = "the child process of the torture tests"]
 fn torture_worker() {
     let folder = PathBuf::from(std::env::var_os(FOLDER).expect("started by a torture test"));
+    let has_large_entries = folder.with_file_name(LARGE_ENTRIES).exists();
     runtime().block_on(async {
         let mut store = reopen(&folder);
         let mut out = std::io::stdout().lock();
@@ -391,7 +396,11 @@ fn torture_worker() {
                 purged = upto + 1;
             } else {
                 let count = u64::from(dice % 4) + 1;
-                let text = "y".repeat((dice % 900) as usize);
+                let text = "y".repeat(if has_large_entries && rand::random_ratio(1, 3) {
+                    MAX_COMMAND_BYTES >> rand::random_range(0..7)
+                } else {
+                    (dice % 900) as usize
+                });
                 let batch: Vec<Entry> = (next..next + count)
                     .map(|index| entry(term, index, &text))
                     .collect();
@@ -633,14 +642,79 @@ fn wait_until_read(worker: &Worker) {
 
 #[test]
 fn power_loss_at_any_time_loses_no_acknowledged_write() {
+    cut_power_during_writes(false);
+}
+
+/// sled stores a large entry, or a node of several medium ones, in a file of its own.
+#[test]
+fn power_loss_during_large_writes_loses_no_acknowledged_write() {
+    cut_power_during_writes(true);
+}
+
+/// Enough entries of each size for sled to consolidate, split and, after the purge, merge its nodes.
+#[test]
+fn entries_of_every_size_survive_a_power_loss() {
+    need_root("the power-cut test");
+    for (bytes, count) in [
+        (9_000, 300),
+        (40_000, 80),
+        (131_072, 20),
+        (MAX_COMMAND_BYTES, 20),
+    ] {
+        let folder = tempfile::tempdir().unwrap();
+        let (disk, copied) = (folder.path().join("disk"), folder.path().join("copy"));
+        make_image(&disk, 256 * 1024 * 1024);
+        let mounted = Mounted::image(&disk, &folder.path().join("live"));
+        let survivors = async || {
+            cut_power(&disk, &copied);
+            let after = Mounted::image(&copied, &folder.path().join("after"));
+            let mut store = reopen(&after.0.join("raft"));
+            let found = entries(&mut store).await;
+            store.close().await;
+            fs::remove_file(&copied).unwrap();
+            found
+        };
+        runtime().block_on(async {
+            let mut store = open(&mounted.0.join("raft")).unwrap();
+            store.save_vote(&Vote::new(1, 1)).await.unwrap();
+            for index in 0..count {
+                let entry = entry(1, index, &"x".repeat(bytes));
+                store.blocking_append([entry]).await.unwrap();
+            }
+            assert!(
+                survivors().await == entries(&mut store).await,
+                "{bytes} bytes"
+            );
+            store.purge(log_id(1, count - 6)).await.unwrap();
+            store.truncate(log_id(1, count - 1)).await.unwrap();
+            assert!(
+                survivors().await == entries(&mut store).await,
+                "{bytes} bytes, purged"
+            );
+            store.close().await;
+        });
+    }
+}
+
+fn cut_power_during_writes(has_large_entries: bool) {
     need_root("the power-cut test");
     let folder = tempfile::tempdir().unwrap();
     let (disk, copied) = (folder.path().join("disk"), folder.path().join("copy"));
     let mut cuts = 0;
     while cuts < POWER_CUTS {
-        make_image(&disk, 64 * 1024 * 1024);
+        make_image(
+            &disk,
+            if has_large_entries {
+                512 << 20
+            } else {
+                64 << 20
+            },
+        );
         let mounted = Mounted::image(&disk, &folder.path().join("live"));
         let store = mounted.0.join("raft");
+        if has_large_entries {
+            fs::write(store.with_file_name(LARGE_ENTRIES), "").unwrap();
+        }
         let worker = Worker::start(&store, Acknowledged::default());
         for _ in 0..10 {
             worker.wait_for_output();
@@ -658,9 +732,9 @@ fn power_loss_at_any_time_loses_no_acknowledged_write() {
                 }
             };
             cut_power(&disk, &copied);
-            kill(pid, Signal::SIGCONT).unwrap();
             let after = Mounted::image(&copied, &folder.path().join("after"));
             acknowledged.check(&after.0.join("raft"), &format!("cut {cuts}"));
+            kill(pid, Signal::SIGCONT).unwrap();
             cuts += 1;
         }
         worker.kill();

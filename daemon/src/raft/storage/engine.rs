@@ -1,12 +1,13 @@
 //! The storage engine interface of the Raft log, and its sled implementation: atomic durable
 //! batches and a full scan.
 //!
-//! The implementation works around four properties of sled:
+//! The implementation works around five properties of sled:
 //!
 //! - On a full disk it blocks forever. Free space is therefore checked before every batch, and the
 //!   log store has a watchdog.
 //! - `flush()` alone loses acknowledged data on power failure, because it neither commits the file
 //!   size nor flushes the drive. It must be followed by `fdatasync`.
+//! - It syncs neither its blob files (see `blobs`) nor any directory.
 //! - If it is killed while writing a page table snapshot, it reads the partial file at the next
 //!   start and reports corruption. Such files are removed first.
 //! - Its threads may hold the file lock briefly after it is closed.
@@ -20,8 +21,8 @@ use std::time::Duration;
 
 use clusterd_guard::mutants::{self, Mutant};
 
-use super::durable;
 use super::reserve::{FreeSpace, MIN_FREE_BYTES, Reserve};
+use super::{blobs, durable};
 
 /// One change in a batch. The last change to a key wins.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -48,9 +49,6 @@ pub trait StorageEngine: Send + 'static {
 
     /// Writes a batch atomically and durably.
     fn write(&mut self, changes: Vec<Change>) -> io::Result<()>;
-
-    /// Deletes obsolete keys, without waiting for durability.
-    fn delete_unsynced(&mut self, keys: Vec<Vec<u8>>) -> io::Result<()>;
 }
 
 /// A storage engine backed by a dedicated sled database.
@@ -117,6 +115,19 @@ impl SledEngine {
             Ok(Err(panic)) | Err(panic) => Err(io::Error::other(panic_text(&panic))),
         }
     }
+
+    /// Applies `changes` and calls `read`. All that sled writes for either is durable on return.
+    fn commit<T>(
+        &self,
+        changes: Vec<Change>,
+        read: impl FnOnce(&sled::Db) -> sled::Result<T>,
+    ) -> io::Result<T> {
+        let result = catch_panic(|| {
+            blobs::apply_and_flush(&self.database, &self.directory, batch(changes), read)
+        })?;
+        self.file.0.sync_data()?;
+        Ok(result)
+    }
 }
 
 fn open_database(directory: &Path, is_new: bool) -> io::Result<SledEngine> {
@@ -125,8 +136,16 @@ fn open_database(directory: &Path, is_new: bool) -> io::Result<SledEngine> {
     }
     let path: PathBuf = directory.join("db");
     let file = DataFile::open(&path)?;
-    remove_partial_snapshots(directory, &file)?;
+    // Otherwise another process is changing the files, and sled refuses to open them.
+    if file.is_free()? {
+        remove_partial_snapshots(directory)?;
+        // Recovery writes a durable snapshot of whatever a killed process left in the page cache.
+        durable::sync_tree(directory)?;
+    }
     let database = sled_at(directory)?;
+    // It has renamed that snapshot, and removed the blobs of an incomplete batch.
+    File::open(directory)?.sync_all()?;
+    File::open(directory.join("blobs"))?.sync_all()?;
     Ok(SledEngine {
         database,
         file,
@@ -136,11 +155,7 @@ fn open_database(directory: &Path, is_new: bool) -> io::Result<SledEngine> {
 
 /// Removes the `snap.N.generating` files of a killed process. This is safe: sled deletes the
 /// previous snapshot only after renaming the new one, and its log is authoritative.
-fn remove_partial_snapshots(directory: &Path, file: &DataFile) -> io::Result<()> {
-    if !file.is_free()? {
-        // Another process has the database open and may be writing one.
-        return Ok(());
-    }
+fn remove_partial_snapshots(directory: &Path) -> io::Result<()> {
     for item in fs::read_dir(directory)? {
         let path = item?.path();
         if path
@@ -206,37 +221,21 @@ fn ensure_free_space(path: &Path, bytes: usize) -> io::Result<()> {
 
 impl StorageEngine for SledEngine {
     fn load(&self) -> io::Result<Vec<(Vec<u8>, Vec<u8>)>> {
-        catch_panic(|| {
-            self.database
+        self.commit(Vec::new(), |database| {
+            database
                 .iter()
                 .map(|pair| pair.map(|(key, value)| (key.to_vec(), value.to_vec())))
-                .collect::<Result<_, _>>()
-                .map_err(io::Error::from)
+                .collect()
         })
     }
 
     fn write(&mut self, changes: Vec<Change>) -> io::Result<()> {
         let bytes = changes.iter().map(Change::size).sum();
         ensure_free_space(&self.directory, bytes)?;
-        catch_panic(|| {
-            self.database
-                .apply_batch(batch(changes))
-                .map_err(io::Error::from)?;
-            if mutants::is_on(Mutant::VotesWithoutSync) {
-                return Ok(());
-            }
-            self.database.flush().map_err(io::Error::from)?;
-            self.file.0.sync_data()
-        })
-    }
-
-    fn delete_unsynced(&mut self, keys: Vec<Vec<u8>>) -> io::Result<()> {
-        catch_panic(|| {
-            let changes = keys.into_iter().map(Change::Delete).collect();
-            self.database
-                .apply_batch(batch(changes))
-                .map_err(io::Error::from)
-        })
+        if mutants::is_on(Mutant::VotesWithoutSync) {
+            return Ok(self.database.apply_batch(batch(changes))?);
+        }
+        self.commit(changes, |_| Ok(()))
     }
 }
 

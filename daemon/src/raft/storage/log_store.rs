@@ -54,8 +54,6 @@ struct Shared {
 /// A write and its completion callback.
 struct Job {
     changes: Vec<Change>,
-    /// Keys to delete after the changes are durable; the deletion is not synced.
-    delete_after: Vec<Vec<u8>>,
     done: Completion,
 }
 
@@ -184,11 +182,8 @@ impl LogStore {
             None => {}
         }
         let record = codec::encode(&identity).map_err(io::Error::other)?;
-        self.write(
-            vec![Change::Put(key::IDENTITY.to_vec(), record)],
-            Vec::new(),
-        )
-        .await?;
+        self.write(vec![Change::Put(key::IDENTITY.to_vec(), record)])
+            .await?;
         self.change(|contents| contents.identity = Some(identity));
         Ok(())
     }
@@ -248,11 +243,10 @@ impl LogStore {
             .map_err(|_| closed())
     }
 
-    async fn write(&self, changes: Vec<Change>, forget: Vec<Vec<u8>>) -> io::Result<()> {
+    async fn write(&self, changes: Vec<Change>) -> io::Result<()> {
         let (sender, receiver) = oneshot::channel();
         self.submit(Job {
             changes,
-            delete_after: forget,
             done: Completion::Reply(sender),
         })
         .await?;
@@ -303,10 +297,8 @@ impl Writer {
 
     fn write(&mut self, jobs: &mut [Job]) -> io::Result<()> {
         let mut changes = Vec::new();
-        let mut forget = Vec::new();
         for job in jobs {
             changes.append(&mut job.changes);
-            forget.append(&mut job.delete_after);
         }
         let next = StoreMark {
             sequence: self.mark.sequence + 1,
@@ -329,11 +321,7 @@ impl Writer {
         }
         self.mark = next;
         self.mark_sender.send_replace(next);
-        if forget.is_empty() {
-            Ok(())
-        } else {
-            self.records.delete_unsynced(forget)
-        }
+        Ok(())
     }
 }
 
@@ -403,7 +391,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), StorageError> {
         let failed = |error: &io::Error| storage_error(ErrorSubject::Vote, ErrorVerb::Write, error);
         let record = codec::encode(vote).map_err(|error| failed(&io::Error::other(error)))?;
-        self.write(vec![Change::Put(key::VOTE.to_vec(), record)], Vec::new())
+        self.write(vec![Change::Put(key::VOTE.to_vec(), record)])
             .await
             .map_err(|error| failed(&error))?;
         self.change(|contents| contents.vote = Some(*vote));
@@ -453,7 +441,6 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         }
         let job = Job {
             changes,
-            delete_after: Vec::new(),
             done: Completion::Appended(callback),
         };
         self.submit(job).await.map_err(|error| failed(&error))
@@ -466,7 +453,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             .keys()
             .map(|index| Change::Delete(key::entry(*index)))
             .collect();
-        self.write(changes, Vec::new())
+        self.write(changes)
             .await
             .map_err(|error| storage_error(ErrorSubject::Log(log_id), ErrorVerb::Delete, &error))
     }
@@ -475,21 +462,12 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let failed =
             |error: &io::Error| storage_error(ErrorSubject::Log(log_id), ErrorVerb::Delete, error);
         let record = codec::encode(&log_id).map_err(|error| failed(&io::Error::other(error)))?;
-        let purged: Vec<u64> = self.read(|contents| {
-            contents
-                .entries
-                .range(..=log_id.index)
-                .map(|(i, _)| *i)
-                .collect()
+        let mut changes = vec![Change::Put(key::PURGED.to_vec(), record)];
+        self.read(|contents| {
+            let purged = contents.entries.range(..=log_id.index);
+            changes.extend(purged.map(|(index, _)| Change::Delete(key::entry(*index))));
         });
-        // Persist the purge point before deleting the entries. In the opposite order, a crash would
-        // leave a gap at the start of the log.
-        self.write(
-            vec![Change::Put(key::PURGED.to_vec(), record)],
-            purged.iter().map(|index| key::entry(*index)).collect(),
-        )
-        .await
-        .map_err(|error| failed(&error))?;
+        self.write(changes).await.map_err(|error| failed(&error))?;
         self.change(|contents| {
             contents.purged = contents.purged.max(Some(log_id));
             contents.entries = contents.entries.split_off(&(log_id.index + 1));

@@ -317,8 +317,7 @@ impl OpenContext<'_> {
     /// Checks that the log starts at the purge point, has no gap, and has a vote.
     fn check(&self, log: &Path, mut contents: Contents) -> Result<Contents, StoreError> {
         if let Some(purged) = contents.purged {
-            // A purge may have been interrupted between recording its position and deleting the
-            // entries.
+            // Releases up to 0.2.0 recorded the position of a purge before they deleted the entries.
             contents.entries = contents.entries.split_off(&(purged.index + 1));
         }
         let mut expected = contents.purged.map(|purged| purged.index + 1);
