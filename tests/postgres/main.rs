@@ -13,6 +13,7 @@ mod held_replay;
 mod interrupted;
 mod layout;
 mod lowering;
+mod manual_start;
 mod place;
 mod prewarm;
 mod promotion;

@@ -12,7 +12,7 @@ use crate::interrupted::HeldTool;
 use crate::place::{LIMIT, Server, on_every_major};
 
 /// A has crashed with rows that B never received. B is the primary on timeline 3.
-async fn diverged(bin: &std::path::Path) -> Result<(Server, Server, Promotion)> {
+pub async fn diverged(bin: &std::path::Path) -> Result<(Server, Server, Promotion)> {
     diverged_after(bin, "SELECT").await
 }
 

@@ -30,7 +30,7 @@ pub fn primary_steps(
         "# 2. On this host, remove standby.signal and the files that clusterd added.".to_owned(),
     );
     steps.push(format!(
-        "rm -f {data}/standby.signal {data}/clusterd-foreign-start.conf {data}/clusterd-imported.json"
+        "rm -f {data}/standby.signal {data}/clusterd-foreign-start.conf {data}/clusterd-imported.json {data}/postmaster.opts*"
     ));
     steps.push(restore_auto_conf_command(&backup_dir, &data));
     steps.push("# 3. Start the server as before.".to_owned());
@@ -79,7 +79,9 @@ pub fn standby_steps(
             .to_owned(),
         restore_auto_conf_command(&backup_dir, &data),
         format!("cat {data}/clusterd-foreign-start.conf >> {data}/postgresql.auto.conf"),
-        format!("rm -f {data}/clusterd-foreign-start.conf {data}/clusterd-imported.json"),
+        format!(
+            "rm -f {data}/clusterd-foreign-start.conf {data}/clusterd-imported.json {data}/postmaster.opts*"
+        ),
         "# 3. Once its primary has been rolled back (see the steps there), start the standby \
          as before."
             .to_owned(),

@@ -73,6 +73,7 @@ impl Postgres {
             self.kill("the takeover failed").await?;
         }
         self.discard_staged_import()?;
+        self.unblock_starts()?;
         let path = backup_dir.join(AUTO_CONF);
         match std::fs::read(&path) {
             Ok(content) => {

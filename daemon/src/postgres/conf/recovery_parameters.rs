@@ -54,6 +54,7 @@ impl Postgres {
             ..inputs.clone()
         };
         self.write_config(&closed)?;
+        self.block_starts();
         durable_file::remove(&self.data_path(STANDBY_SIGNAL))?;
         let result = self.run_single_user_with_config().await;
         self.write_standby_signal()?;

@@ -236,12 +236,13 @@ impl Postgres {
     }
 
     /// Durably creates `standby.signal`. A running primary ignores the file, and comes up read-only
-    /// at its next start.
+    /// at its next start. Starts that were blocked are then allowed again.
     pub fn write_standby_signal(&self) -> Result<(), Error> {
         if mutants::is_on(Mutant::SignalNotPutBack) && self.data_path("postmaster.pid").exists() {
-            return Ok(());
+            return self.unblock_starts();
         }
-        durable_file::write(&self.data_path(STANDBY_SIGNAL), b"", 0o600, self.owner())
+        durable_file::write(&self.data_path(STANDBY_SIGNAL), b"", 0o600, self.owner())?;
+        self.unblock_starts()
     }
 
     /// The history files in `pg_wal`, by timeline.

@@ -50,6 +50,7 @@ impl Postgres {
             self.run_initdb().await?;
             self.import_initdb_choices(|_| true)?;
         }
+        self.block_starts();
         self.include_manual_start_conf()?;
         // A restore records the recovery parameters itself, at the end of the restored WAL.
         if bootstrap.restore.is_empty() {

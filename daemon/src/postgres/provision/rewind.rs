@@ -78,6 +78,7 @@ impl Postgres {
         let conninfo = self.check_rewind_login(source).await?;
         self.require_copyable().await?;
         self.source_tablespaces(&conninfo).await?;
+        self.block_starts();
         if !mutants::is_on(Mutant::RewindWithoutMarker) {
             self.set_marker(Marker::Rewind, &source.member.to_string())?;
         }

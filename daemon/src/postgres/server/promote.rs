@@ -335,6 +335,7 @@ impl Postgres {
             let why = self.describe_exit("it exited before the promotion");
             return Err(Error::NotRunning { why });
         };
+        self.block_starts();
         let startup = processes::startup_sleep_count(pid);
         durable_file::replace(&self.data_path("promote"), b"", 0o600, self.owner())?;
         if let Err(error) = self.supervisor().promote(epoch.0).await {

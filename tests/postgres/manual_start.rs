@@ -1,0 +1,128 @@
+//! A data directory that an interrupted operation left without `standby.signal` does not start.
+
+use std::path::Path;
+use std::process::Command;
+
+use anyhow::{Result, ensure};
+use cluster_core::model::TimelineId;
+
+use crate::interrupted::{HeldTool, kill_when};
+use crate::place::{LIMIT, Server, on_every_major, os_user};
+
+/// Whether `pg_ctl start` succeeds, with a configuration file that knows nothing of clusterd.
+fn starts_by_hand(bin: &Path, server: &Server, data: &Path) -> Result<bool> {
+    let (config, log) = (server.path().join("manual.conf"), data.join("manual.log"));
+    let directory = data.display();
+    let text = format!(
+        "listen_addresses = ''\nunix_socket_directories = '{directory}'\nhot_standby = off\n"
+    );
+    std::fs::write(&config, text)?;
+    let pg_ctl = |arguments: &[&str]| {
+        let mut command = Command::new("runuser");
+        command
+            .args(["-u", &os_user(), "--"])
+            .arg(bin.join("pg_ctl"));
+        command.arg("-D").arg(data).arg("-l").arg(&log);
+        command.args(arguments).current_dir("/").output()
+    };
+    let options = format!("--config-file={}", config.display());
+    let has_started = pg_ctl(&["-w", "-o", &options, "start"])?.status.success();
+    if has_started {
+        pg_ctl(&["-w", "-m", "fast", "stop"])?;
+    } else {
+        let log = std::fs::read_to_string(&log)?;
+        ensure!(
+            log.contains("postmaster.opts"),
+            "failed for another reason: {log}"
+        );
+    }
+    Ok(has_started)
+}
+
+#[test]
+fn interrupted_promotion_blocks_a_manual_start_and_a_complete_one_does_not() {
+    on_every_major(|bin| async move {
+        let a = Server::new(&bin, "a").await?;
+        a.bootstrap().await?;
+        a.stop().await?;
+        a.start().await?;
+        a.wait_end_of_wal().await?;
+        let query = "SELECT pid::int8 FROM pg_stat_activity WHERE backend_type = 'startup'";
+        let startup = i32::try_from(a.number(query).await?)?;
+        a.arm(2).await?;
+        let signal = a.data_dir().join("standby.signal");
+        let killer = kill_when(startup, move || !signal.exists()).await;
+        ensure!(a.promote_armed(2, 3, LIMIT).await.is_err());
+        killer.await??;
+        a.crash().await?;
+        ensure!(!starts_by_hand(&bin, &a, &a.data_dir())?);
+
+        a.start().await?;
+        a.wait_end_of_wal().await?;
+        a.promote(3, 4).await?;
+        ensure!(a.data_dir().join("postmaster.opts").is_file());
+        a.stop().await?;
+        // The way back to an unmanaged server, and to pg_upgrade.
+        std::fs::remove_file(a.data_dir().join("standby.signal"))?;
+        ensure!(starts_by_hand(&bin, &a, &a.data_dir())?);
+        Ok(())
+    });
+}
+
+#[test]
+fn interrupted_single_user_run_blocks_a_manual_start() {
+    on_every_major(|bin| async move {
+        let tool = HeldTool::new(&bin, "postgres", "--single")?;
+        let a = Server::new(tool.bin(), "a").await?;
+        a.bootstrap().await?;
+        a.stop().await?;
+        let checkpoint = a.postgres.control_data().await?.checkpoint;
+        let end = a
+            .postgres
+            .end_of_wal_on_disk(checkpoint, TimelineId(2))
+            .await?;
+        // The copy is what a power failure at that moment would leave.
+        let copy = a.path().join("copy");
+        let mut cp = Command::new("cp");
+        cp.arg("-a").arg(a.data_dir()).arg(&copy);
+        let killer = tool.kill_next_run(move || cp.status().is_ok())?;
+        let inputs = a.inputs();
+        ensure!(
+            a.postgres
+                .lower_parameters(&inputs, TimelineId(2), end)
+                .await
+                .is_err()
+        );
+        killer.await??;
+        ensure!(!copy.join("standby.signal").exists());
+        ensure!(!starts_by_hand(&bin, &a, &copy)?);
+        Ok(())
+    });
+}
+
+/// The source of a standby cluster may be an unmanaged server, which has no `standby.signal`.
+#[test]
+fn interrupted_rewind_from_an_unmanaged_source_blocks_a_manual_start() {
+    on_every_major(|bin| async move {
+        let tool = HeldTool::new(&bin, "pg_rewind", "--target-pgdata")?;
+        let (a, b, promotion) = crate::rewind::diverged(tool.bin()).await?;
+        a.start().await?;
+        a.wait_end_of_wal().await?;
+        a.stop().await?;
+        std::fs::remove_file(b.data_dir().join("standby.signal"))?;
+        let label = a.data_dir().join("backup_label");
+        let killer =
+            tool.kill_next_run(move || label.metadata().is_ok_and(|file| file.len() > 0))?;
+        let upstream = b.upstream(&a, 2);
+        ensure!(
+            a.postgres
+                .rewind(&upstream, &[TimelineId(2)], promotion.fork)
+                .await
+                .is_err()
+        );
+        killer.await??;
+        ensure!(!a.data_dir().join("standby.signal").exists());
+        ensure!(!starts_by_hand(&bin, &a, &a.data_dir())?);
+        Ok(())
+    });
+}
