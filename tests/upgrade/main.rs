@@ -23,6 +23,8 @@ macro_rules! from_each_release {
 #[allow(dead_code, reason = "shared with the scenarios, which use the rest")]
 #[path = "../scenarios/drill.rs"]
 mod drill;
+#[path = "../scenarios/firewall.rs"]
+mod firewall;
 #[path = "../compatibility/fixtures.rs"]
 mod fixtures;
 #[path = "../scenarios/security/operator.rs"]

@@ -5,6 +5,7 @@ use cluster_tests::clients::writer::clock;
 use cluster_tests::{Cluster, ClusterBuilder, WAIT_TIMEOUT, wait_until};
 
 use crate::drill::Drill;
+use crate::firewall::{close_port, require_no_effect, wait_leader};
 use crate::release::Release;
 
 /// Restarts a member's daemon on the current binary, and checks the cluster with both versions of `clusterctl`.
@@ -90,6 +91,30 @@ fn mixed_cluster_fails_over_in_both_directions_without_loss(release: &Release) -
     }
     release.require_running(&cluster.members[old], &["daemon", "guard"])?;
     release.require_running(&cluster.members[new], &[])?;
+    drill.end_complete(&cluster)?;
+    cluster.finish()
+}
+
+from_each_release!(unreachable_leader_yields_to_members_that_are_not_upgraded);
+fn unreachable_leader_yields_to_members_that_are_not_upgraded(release: &Release) -> Result<()> {
+    const WITNESS: usize = 2;
+    let wanted = ClusterBuilder::new("upgrade-yield").members(2, 1);
+    let mut cluster = wanted.programs(release.folder()).start()?;
+    let drill = Drill::begin(&cluster)?;
+    upgrade(release, &mut cluster, WITNESS, &drill)?;
+    let primary = drill.primary;
+    drill.end(&cluster)?;
+    let leader = wait_leader(&cluster, primary, primary)?;
+    if leader != WITNESS {
+        // Leadership moves from a primary to the witness.
+        let name = &cluster.members[leader].name;
+        cluster.ctl(&["switchover", "--to", name, "--yes"])?;
+    }
+    let drill = Drill::begin(&cluster)?;
+    ensure!(wait_leader(&cluster, drill.primary, drill.primary)? == WITNESS);
+    require_no_effect(&cluster, &drill, WITNESS, || {
+        close_port(&cluster, WITNESS, "drop")
+    })?;
     drill.end_complete(&cluster)?;
     cluster.finish()
 }

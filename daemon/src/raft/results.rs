@@ -27,7 +27,7 @@ pub struct Role {
     /// On a leader, the time since a quorum last responded. A change of this value alone does not
     /// notify watchers.
     pub quorum_ack_age: Option<Duration>,
-    /// The leader has suspended heartbeats because it has lost its quorum.
+    /// The leader has suspended heartbeats because it has lost its quorum or is yielding.
     pub is_silent: bool,
 }
 

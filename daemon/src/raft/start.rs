@@ -252,6 +252,7 @@ async fn run(
         ticker: Mutex::default(),
         wake: Notify::new(),
         heartbeats: HeartbeatSchedule::default(),
+        is_reporting: false.into(),
         last_elect: Mutex::default(),
         generation_checked_at: Mutex::default(),
         join_handler,

@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use cluster_core::change::{Applied, Command, limits};
@@ -169,6 +170,26 @@ impl ClusterStore {
         read(&inner.granter, &inner.state)
     }
 
+    /// Records that `member` has called this one.
+    pub fn record_call(&self, member: &MemberName) {
+        if let Some(member) = self.state().state.members.get(member) {
+            let node = member.joining.unwrap_or(member.node);
+            self.shared.quorum_monitor.called(node.0);
+        }
+    }
+
+    /// Tells Raft whether this member is sending reports. If not, Raft calls the leader itself.
+    pub fn set_reporting(&self, is_reporting: bool) {
+        self.shared
+            .is_reporting
+            .store(is_reporting, Ordering::Relaxed);
+    }
+
+    /// Whether this member and those that have called it recently are a quorum.
+    pub fn is_called_by_quorum(&self) -> bool {
+        self.shared.is_called_by_quorum(self.shared.call_timeout())
+    }
+
     /// Starts an election for this member, at most every 30 s, and returns whether it did.
     ///
     /// The caller must ensure that the primary's lease outlasts two elections.
@@ -187,7 +208,9 @@ impl ClusterStore {
             *last = Some(now);
         }
         let role = self.shared.role.borrow().clone();
-        if role.is_leader || !role.is_voter || role.leader.is_none() {
+        let contact = *self.shared.last_leader_contact.borrow();
+        let is_called = contact.is_some_and(|at| at.elapsed() < self.shared.times.election_max);
+        if role.is_leader || !role.is_voter || role.leader.is_none() || !is_called {
             return false;
         }
         self.shared.raft.trigger().elect().await.is_ok()

@@ -58,11 +58,28 @@ pub enum Message {
     Elect,
 }
 
+impl Message {
+    /// Whether it needs a connection that its sender opens.
+    pub fn is_call(&self) -> bool {
+        match self {
+            // `Elect` is part of a reply, but is sent only after a successful call.
+            Message::Renew { .. }
+            | Message::Round { .. }
+            | Message::Report { .. }
+            | Message::Submit { .. }
+            | Message::Elect => true,
+            Message::RoundAck { .. } | Message::Renewed { .. } | Message::Refused { .. } => false,
+        }
+    }
+}
+
 /// The state of every link.
 #[derive(Clone, Debug)]
 pub struct Network {
     count: usize,
     cut: Vec<bool>,
+    /// Pairs of a caller and a daemon that it cannot connect to. Replies and replication still pass.
+    pub blocked_calls: Vec<(usize, usize)>,
     /// Maximum one-way delay.
     pub slowest: Micros,
     /// Messages lost, per mille.
@@ -77,6 +94,7 @@ impl Network {
         Network {
             count,
             cut: vec![false; count * count],
+            blocked_calls: Vec::new(),
             slowest: HEALTHY_DELAY,
             loss: 0,
         }
@@ -84,6 +102,14 @@ impl Network {
 
     pub fn is_up(&self, from: usize, to: usize) -> bool {
         !self.cut[from * self.count + to]
+    }
+
+    pub fn blocks_calls(&self, from: usize, to: usize) -> bool {
+        self.blocked_calls.contains(&(from, to))
+    }
+
+    pub fn can_call(&self, from: usize, to: usize) -> bool {
+        self.is_up(from, to) && !self.blocks_calls(from, to)
     }
 
     pub fn both_ways(&self, left: usize, right: usize) -> bool {
@@ -112,6 +138,7 @@ impl Network {
         self.cut.iter_mut().for_each(|cut| *cut = false);
         self.slowest = HEALTHY_DELAY;
         self.loss = 0;
+        self.blocked_calls.clear();
     }
 
     /// Returns the delay of a message, or `None` if it is lost.

@@ -9,6 +9,7 @@ use std::rc::Rc;
 
 use cluster_core::change::command::COMMAND_VERSION;
 use cluster_core::change::{Applied, Command, Rejected, StampedCommand, invariants};
+use cluster_core::model::cluster::callers::{Callers, call_timeout};
 use cluster_core::model::cluster::lease::{LeaderVote, LeaseTimes};
 use cluster_core::model::cluster::state::HistoryEntry;
 use cluster_core::model::{ClusterState, NodeId, Request, RequestKind};
@@ -51,6 +52,9 @@ pub struct RaftNode {
     /// Arena index of the entry that makes this leader ready.
     pub noop: Option<u32>,
     pub highest_term: u64,
+    pub callers: Callers,
+    /// Until then, a leader that has yielded neither sends heartbeats nor starts an election.
+    pub yields_until: Micros,
 }
 
 /// The committed log, and the cluster state after each entry.
@@ -166,7 +170,10 @@ impl World {
         }
         if self.real_raft.is_some() {
             self.allow_elections(node);
-        } else if self.now.saturating_sub(raft.last_leader_contact) > raft.election_timeout {
+        } else if self.now.saturating_sub(raft.last_leader_contact) > raft.election_timeout
+            && self.now >= raft.yields_until
+            && self.is_called_by_majority(node)
+        {
             self.campaign(node);
         }
     }
@@ -205,7 +212,7 @@ impl World {
         for other in 0..self.nodes.len() {
             let is_reached = other != node
                 && self.is_voter(other)
-                && self.network.is_up(node, other)
+                && self.network.can_call(node, other)
                 && self.is_responsive(other);
             if !is_reached {
                 continue;
@@ -257,6 +264,7 @@ impl World {
         raft.leading = Some(vote);
         raft.leader = Some(node);
         raft.noop = Some(entry_id);
+        raft.callers = Callers::default();
         raft.quorum_at = self.now;
         raft.next_beat = self.now;
         let leader_state = &mut self.nodes[node].leader_state;
@@ -295,7 +303,8 @@ impl World {
     /// heartbeats.
     pub fn is_silent(&self, node: usize) -> bool {
         let quiet = self.now.saturating_sub(self.nodes[node].raft.quorum_at);
-        quiet > 2 * self.times_of(node).election_max.as_micros() as u64
+        self.now < self.nodes[node].raft.yields_until
+            || quiet > 2 * self.times_of(node).election_max.as_micros() as u64
     }
 
     /// Whether a silent leader's next heartbeat, which probes for the quorum, is due.
@@ -321,6 +330,9 @@ impl World {
             self.update_silence(node, every);
             return;
         }
+        if self.now < self.nodes[node].raft.yields_until {
+            return;
+        }
         if self.is_silent(node) && !self.is_probe_due(node, every) {
             self.coverage
                 .count("world", "a leader without a quorum went silent");
@@ -328,7 +340,7 @@ impl World {
         }
         let mut acknowledged = 1 << node;
         for other in 0..self.nodes.len() {
-            if other == node || !self.network.is_up(node, other) || !self.is_responsive(other) {
+            if other == node || !self.network.can_call(node, other) || !self.is_responsive(other) {
                 continue;
             }
             if self.nodes[other].raft.is_wiped && !self.is_known_learner(other) {
@@ -353,6 +365,74 @@ impl World {
         if self.is_majority(acknowledged) {
             self.nodes[node].raft.quorum_at = self.now;
             self.commit_all(node);
+        }
+        if !self.network.blocked_calls.is_empty() {
+            self.yield_if_unreachable(node, acknowledged);
+        }
+    }
+
+    /// Whether a majority calls the node. A voter calls its leader, or everyone if it has none. The
+    /// model applies this pre-vote only while calls are blocked, and otherwise allows more elections.
+    pub fn is_called_by_majority(&self, node: usize) -> bool {
+        if self.network.blocked_calls.is_empty() {
+            return true;
+        }
+        let timeout = self.times_of(node).election_min.as_micros() as Micros;
+        let calls = |other: &usize| {
+            let raft = &self.nodes[*other].raft;
+            let is_probing =
+                raft.leading.is_none() && self.now > raft.last_leader_contact + timeout;
+            let has_reason = *other == node || is_probing || raft.leader == Some(node);
+            has_reason && self.network.can_call(*other, node)
+        };
+        self.is_majority(
+            (0..self.nodes.len())
+                .filter(calls)
+                .map(|other| 1 << other)
+                .sum(),
+        )
+    }
+
+    /// Blocks one daemon's calls to another, which have worked until now.
+    pub fn block_calls(&mut self, from: usize, to: usize) {
+        self.record_contact(to, from);
+        self.network.blocked_calls.push((from, to));
+    }
+
+    /// A follower that acknowledges its leader also calls it, unless that is blocked.
+    fn record_contact(&mut self, leader: usize, follower: usize) {
+        let (id, times, now) = (
+            self.nodes[follower].id.0,
+            self.times_of(leader),
+            self.local(leader),
+        );
+        let callers = &mut self.nodes[leader].raft.callers;
+        callers.acknowledged(id, &times, now);
+        if !self.network.blocks_calls(follower, leader) {
+            callers.called(id, now);
+        }
+    }
+
+    fn yield_if_unreachable(&mut self, node: usize, acknowledged: u32) {
+        for other in (0..self.nodes.len()).filter(|other| acknowledged & (1 << other) != 0) {
+            self.record_contact(node, other);
+        }
+        let (state, times, now) = (self.state_of(node), self.times_of(node), self.local(node));
+        let holder = state
+            .granted()
+            .and_then(|epoch| state.members.get(&epoch.holder));
+        let (own, holder) = (self.nodes[node].id.0, holder.map(|member| member.node.0));
+        let voters = [self.log.voters.iter().map(|voter| voter.0).collect()];
+        let raft = &mut self.nodes[node].raft;
+        if let Some(reason) =
+            raft.callers
+                .reason_to_yield(own, &voters, holder, call_timeout(&times), now)
+        {
+            raft.callers.forget_followers();
+            raft.yields_until = self.now + 2 * times.election().as_micros() as Micros;
+            // The first heartbeat afterwards is sent at once.
+            raft.next_window = raft.yields_until;
+            self.trace_member(node, || format!("yields leadership [{reason:?}]"));
         }
     }
 

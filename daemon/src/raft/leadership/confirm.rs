@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use cluster_core::model::cluster::callers::is_quorum;
 use cluster_core::model::cluster::lease::LeaderVote;
 use clusterd_guard::mutants::{self, Mutant};
 use futures_util::StreamExt;
@@ -14,7 +15,7 @@ use futures_util::stream::FuturesUnordered;
 use openraft::raft::AppendEntriesResponse;
 use tokio::time::Instant;
 
-use super::node::{Shared, is_quorum, leader_vote};
+use super::node::{Shared, leader_vote};
 use crate::raft::results::RenewRefused;
 use crate::raft::transport::network::PeerClient;
 use crate::raft::types::{PeerNode, Vote, empty_append};

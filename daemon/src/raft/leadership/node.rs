@@ -1,7 +1,7 @@
 //! The running Raft node, shared by the cluster store and the leadership tasks.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use cluster_core::change::command::COMMAND_VERSION;
@@ -43,6 +43,8 @@ pub(in crate::raft) struct Shared {
     /// Wakes the ticker immediately.
     pub wake: Notify,
     pub heartbeats: HeartbeatSchedule,
+    /// Whether this member is sending reports, which show the leader that it can be called.
+    pub is_reporting: AtomicBool,
     pub last_elect: std::sync::Mutex<Option<Instant>>,
     /// The start of the last check that found no later Raft generation.
     pub generation_checked_at: std::sync::Mutex<Option<Instant>>,
@@ -185,11 +187,4 @@ pub(super) fn leader_vote(vote: &Vote) -> Option<LeaderVote> {
         term: vote.leader_id().term,
         node: vote.leader_id().node_id,
     })
-}
-
-/// Whether `answered` includes a majority of every configuration.
-pub(super) fn is_quorum(answered: &BTreeSet<u64>, configurations: &[BTreeSet<u64>]) -> bool {
-    configurations
-        .iter()
-        .all(|voters| voters.intersection(answered).count() * 2 > voters.len())
 }

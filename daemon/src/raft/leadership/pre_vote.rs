@@ -7,6 +7,9 @@
 //! only if a quorum responds. The probe is a vote request for term 0, which every node rejects
 //! without changing state.
 //!
+//! A quorum must also be calling this member, or it would become a leader that nobody can call.
+//! Voters without a leader do so with their own probes, in every release.
+//!
 //! A process that resumes after being suspended finds all its timeouts expired. It waits one
 //! election timeout first, to read what the leader sent in the meantime.
 
@@ -14,11 +17,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use cluster_core::model::cluster::callers::is_quorum;
 use cluster_core::model::cluster::lease::{BACKOFF_AFTER_TIMEOUTS, MAX_BACKOFF_TIMEOUTS};
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::Instant;
 
-use super::node::{Shared, is_quorum};
+use super::node::Shared;
 use crate::raft::transport::network::{PeerClient, TransportContext};
 use crate::raft::types::PeerNode;
 
@@ -35,6 +39,10 @@ pub(crate) struct PreVote {
     reached_since: Option<Instant>,
     /// The end of the current backoff period, and whether this member abstains during it.
     backoff: Option<(Instant, bool)>,
+    /// Whether a quorum answered the latest probe; `None` before the first result.
+    is_answered: Option<bool>,
+    /// This member has yielded leadership, and lets the others win until this time.
+    abstains_until: Option<Instant>,
 }
 
 /// Whether elections are enabled, and why.
@@ -48,6 +56,8 @@ enum Elections {
     BackingOff,
     /// Disabled: no quorum responds.
     NoQuorum,
+    /// Disabled: a quorum responds, but has a leader or cannot call this member.
+    NotCalled,
 }
 
 /// A probe of all voters in progress.
@@ -86,19 +96,14 @@ impl PreVote {
         match self.round.take() {
             Some(round) if round.task.is_finished() => {
                 // An aborted probe counts as failed.
-                let wanted = if round.task.await.unwrap_or(false) {
-                    self.reached(times.election_max, now)
-                } else {
-                    Elections::NoQuorum
-                };
-                self.set(shared, wanted);
+                self.is_answered = Some(round.task.await.unwrap_or(false));
                 self.next_round = Some(now + times.election_min);
             }
             Some(round) => {
                 // Treat a slow probe as failed, because the election timeout may fire at any time
                 // now.
                 if now.saturating_duration_since(round.begun) >= times.election_min / 2 {
-                    self.set(shared, Elections::NoQuorum);
+                    self.is_answered = Some(false);
                 }
                 self.round = Some(round);
             }
@@ -107,7 +112,30 @@ impl PreVote {
             }
             None => {}
         }
+        // The last message of the lost leader is no evidence, so the period begins after it.
+        let period = silent_for
+            .saturating_sub(times.heartbeat)
+            .min(times.election());
+        let wanted = match self.is_answered {
+            None => return silent_for,
+            Some(false) => Elections::NoQuorum,
+            Some(true) if self.abstains_until.is_some_and(|until| now < until) => {
+                Elections::BackingOff
+            }
+            Some(true) if shared.is_called_by_quorum(period) => {
+                self.reached(times.election_max, now)
+            }
+            // The others may not have noticed yet that there is no leader.
+            Some(true) if silent_for < times.election() => Elections::BackingOff,
+            Some(true) => Elections::NotCalled,
+        };
+        self.set(shared, wanted);
         silent_for
+    }
+
+    /// Starts no election before `until`.
+    pub fn abstain_until(&mut self, until: Instant) {
+        self.abstains_until = Some(until);
     }
 
     /// The election state while a quorum responds.
@@ -136,6 +164,7 @@ impl PreVote {
             round.task.abort();
         }
         self.next_round = None;
+        self.is_answered = None;
         self.reached_since = None;
         self.backoff = None;
         self.last_tick = Some(now);
@@ -152,6 +181,12 @@ impl PreVote {
             tracing::warn!(
                 reason = "no-quorum",
                 "cannot reach a quorum of Raft voters; not starting an election"
+            );
+        } else if wanted == Elections::NotCalled {
+            tracing::warn!(
+                reason = "member-unreachable",
+                "no Raft leader and no quorum calls this member; not starting an election (check \
+                 that the others can connect to its gRPC port)"
             );
         } else if before == Some(Elections::NoQuorum) {
             tracing::info!("a quorum of Raft voters is reachable again; elections are enabled");
@@ -210,6 +245,8 @@ async fn probe_voters(
             None => return false,
         }
     }
+    // The remaining probes tell those voters that this member can call them.
+    probes.detach_all();
     true
 }
 

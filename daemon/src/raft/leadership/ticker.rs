@@ -111,6 +111,7 @@ impl Ticker {
         }
         self.check_quorum(leading.is_some(), role.quorum_ack_age, now)
             .await;
+        self.yield_if_unreachable(leading.is_some(), now);
         role.is_silent = self.shared.quorum_monitor.is_suspended();
         let is_voter = role.is_voter;
         let interval = match leading {
@@ -137,6 +138,7 @@ impl Ticker {
                 self.shared.raft.runtime_config().tick(true);
             }
         }
+        self.shared.probe_leader_unless_reporting();
         if leading.is_some() || self.elect_from.is_some() {
             return now + interval;
         }
@@ -215,6 +217,23 @@ impl Ticker {
         }
         self.shared.send_due_heartbeat(now).await;
         interval
+    }
+
+    fn yield_if_unreachable(&mut self, is_leading: bool, now: Instant) {
+        let monitor = &self.shared.quorum_monitor;
+        if !is_leading || monitor.is_suspended() {
+            monitor.callers().forget_followers();
+        } else if let Some(unreachable_for) = self.shared.reason_to_yield() {
+            tracing::warn!(
+                reason = "leader-unreachable",
+                ?unreachable_for,
+                "members answer this Raft leader but do not call it; yielding leadership (check \
+                 that they can connect to this member's gRPC port)"
+            );
+            monitor.suspend(now);
+            self.pre_vote
+                .abstain_until(now + self.shared.times.election() * 2);
+        }
     }
 
     async fn check_quorum(&self, is_leading: bool, age: Option<Duration>, now: Instant) {

@@ -6,15 +6,18 @@
 //!
 //! A leader without a quorum for `2 × election_max` therefore sends no heartbeats or entries. After
 //! every two election periods it sends for a short window to see whether the quorum is back. The
-//! gap is longer than any follower's election timeout.
+//! gap is longer than any follower's election timeout. A leader that others cannot call yields in
+//! the same way.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use cluster_core::model::cluster::callers::Callers;
 use cluster_core::model::cluster::lease::LeaseTimes;
 use tokio::time::Instant;
 
+use crate::raft::boottime;
 use crate::raft::types::Vote;
 
 /// Tracks follower acknowledgements and decides whether the leader may send.
@@ -22,6 +25,7 @@ use crate::raft::types::Vote;
 pub struct QuorumMonitor {
     times: LeaseTimes,
     inner: Mutex<MonitorState>,
+    callers: Mutex<Callers>,
 }
 
 #[derive(Debug, Default)]
@@ -34,6 +38,7 @@ struct MonitorState {
 
 #[derive(Clone, Copy, Debug)]
 struct Suspension {
+    /// Acknowledgements of messages sent after this time end the suspension.
     since: Instant,
     window_until: Instant,
     next_window: Instant,
@@ -58,11 +63,36 @@ impl QuorumMonitor {
         QuorumMonitor {
             times,
             inner: Mutex::default(),
+            callers: Mutex::default(),
         }
     }
 
     fn lock(&self) -> std::sync::MutexGuard<'_, MonitorState> {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The calls that this process has received.
+    pub fn callers(&self) -> std::sync::MutexGuard<'_, Callers> {
+        self.callers.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Records an authenticated call from `node`.
+    pub fn called(&self, node: u64) {
+        self.callers().called(node, boottime());
+    }
+
+    /// Suspends heartbeats although a quorum acknowledges them, so that another leader is elected.
+    pub fn suspend(&self, now: Instant) {
+        self.lock().suspension = Some(self.suspension_from(now));
+    }
+
+    fn suspension_from(&self, now: Instant) -> Suspension {
+        Suspension {
+            // Another task may be just about to send a message.
+            since: now + self.times.heartbeat,
+            window_until: now,
+            next_window: now + self.times.election() * 2,
+        }
     }
 
     /// Whether entries and heartbeats may be sent at `now`.
@@ -79,6 +109,7 @@ impl QuorumMonitor {
 
     /// Records that `node` acknowledged a message sent under `vote` at time `sent`.
     pub fn acknowledged(&self, vote: Vote, node: u64, sent: Instant) {
+        self.callers().acknowledged(node, &self.times, boottime());
         let mut state = self.lock();
         match state.vote {
             Some(known) if known == vote => {}
@@ -145,11 +176,7 @@ impl QuorumMonitor {
         let election = self.times.election();
         match state.suspension {
             None if age > self.times.election_max * 2 => {
-                state.suspension = Some(Suspension {
-                    since: now,
-                    window_until: now,
-                    next_window: now + election * 2,
-                });
+                state.suspension = Some(self.suspension_from(now));
                 QuorumAction::Suspend
             }
             None => QuorumAction::Keep,

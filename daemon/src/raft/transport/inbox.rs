@@ -252,6 +252,7 @@ impl Attached {
             .check_own_mark(incoming.from, incoming.seen)
             .map_err(|error| Refusal::Failed(error.to_string()))?;
         self.links.seen.record(incoming.from, incoming.mark);
+        self.links.quorum_monitor.called(incoming.from);
         if incoming.method == Method::Vote {
             self.check_vote(incoming.from)?;
         }

@@ -369,6 +369,13 @@ impl PeerClient {
         let probe = VoteRequest::new(Vote::new(0, own), None);
         let answer: Result<VoteResponse<u64>, CallError<openraft::error::Infallible>> =
             self.call(Method::Vote, &probe, limit).await;
+        // A founder that voted before it got the first entry knows no members, so it calls none.
+        if answer
+            .as_ref()
+            .is_ok_and(|answer| answer.last_log_id.is_none())
+        {
+            self.links.quorum_monitor.called(self.target);
+        }
         answer.is_ok()
     }
 

@@ -33,6 +33,7 @@ impl PeerBackend for Backend {
     }
 
     async fn report(&self, report: MemberReport) -> Result<MergedView, NotLeader> {
+        self.store.record_call(&report.member);
         self.reports.insert(report);
         self.merged_view().ok_or_else(|| NotLeader {
             leader: self.name_of(self.store.role().borrow().leader),
@@ -50,6 +51,7 @@ impl PeerBackend for Backend {
     }
 
     async fn renew(&self, request: RenewRequest) -> RenewAnswer {
+        self.store.record_call(&request.member);
         let answer = self
             .store
             .renew(&request.member, request.epoch, request.incarnation)

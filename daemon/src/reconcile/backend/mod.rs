@@ -24,7 +24,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
 use crate::fencing::lease::now;
-use crate::peer::client::{Peers, Target};
+use crate::peer::client::{Error as PeerError, Peers, Target};
 use crate::peer::messages::{AgedVerdict, MergedView};
 use crate::postgres::Postgres;
 use crate::raft::{ClusterStore, ProposeError as RaftProposeError};
@@ -156,7 +156,9 @@ impl Backend {
         if let Some(view) = self.merged_view() {
             return Some(view);
         }
-        let leader = self.leader().filter(|leader| leader.name != self.me)?;
+        let leader = self.leader().filter(|leader| leader.name != self.me);
+        self.store.set_reporting(leader.is_some());
+        let leader = leader?;
         let target = Target {
             identity: &leader.identity,
             name: &leader.name,
@@ -169,6 +171,27 @@ impl Backend {
                 None
             }
         }
+    }
+
+    /// Whether a follower answers on the connection that lease renewals would use if it led.
+    pub(super) async fn can_call(&self, name: &MemberName) -> bool {
+        let (applied, reports) = (self.store.state(), self.reports.with_ages());
+        let (Some(identity), Some(member), Some(own)) = (
+            &applied.state.identity,
+            applied.state.members.get(name),
+            reports.get(&self.me),
+        ) else {
+            return false;
+        };
+        let target = Target {
+            identity,
+            name,
+            address: &member.addresses.peer,
+        };
+        let answer = self
+            .peers
+            .report(target, &own.report, self.store.timers().renew * 2);
+        matches!(answer.await, Err(PeerError::NotLeader(_)))
     }
 
     /// Proposes a command if this member is the leader and every member can apply it.

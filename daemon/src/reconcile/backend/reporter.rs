@@ -68,6 +68,7 @@ impl Reporter {
             }
             (due, repeat_at) = (now + REPORT_INTERVAL, now + self.limit);
             if self.is_loop_stalled() {
+                self.backend.store.set_reporting(false);
                 continue;
             }
             let answer = self.backend.submit_report(report.clone(), self.limit).await;

@@ -1,0 +1,60 @@
+//! Applies the rules of [`cluster_core::model::cluster::callers`] to the running Raft node.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use cluster_core::model::cluster::callers::{UnreachableFor, call_timeout};
+
+use super::node::Shared;
+use crate::raft::boottime;
+use crate::raft::transport::network::PeerClient;
+
+impl Shared {
+    /// Whether this member and those that have called it within `period` are a quorum.
+    pub fn is_called_by_quorum(&self, period: Duration) -> bool {
+        let (configurations, since) = (self.configurations(), boottime().before(period));
+        let callers = self.quorum_monitor.callers();
+        callers.include_quorum(self.identity.node_id, &configurations, since)
+    }
+
+    /// After a change of preset, members may run with either the old or the new timers.
+    pub fn call_timeout(&self) -> Duration {
+        let of_cluster = self.machine.watch().borrow().state.settings.times();
+        call_timeout(&of_cluster).max(call_timeout(&self.times))
+    }
+
+    /// Why this leader must yield, if it must.
+    pub fn reason_to_yield(&self) -> Option<UnreachableFor> {
+        let state = Arc::clone(&self.machine.watch().borrow().state);
+        let holder = state
+            .granted()
+            .and_then(|epoch| state.members.get(&epoch.holder));
+        let (own, holder) = (self.identity.node_id, holder.map(|member| member.node.0));
+        let (configurations, timeout) = (self.configurations(), self.call_timeout());
+        let callers = self.quorum_monitor.callers();
+        callers.reason_to_yield(own, &configurations, holder, timeout, boottime())
+    }
+
+    /// A member that is starting, or whose loop is stalled, sends no reports. It probes the leader
+    /// instead, which would otherwise conclude that it cannot be called.
+    pub fn probe_leader_unless_reporting(&self) {
+        if self.is_reporting.load(Ordering::Relaxed) {
+            return;
+        }
+        let membership = Arc::clone(&self.raft.metrics().borrow().membership_config);
+        if let (Some(leader), _) = self.leader()
+            && let Some(node) = membership.membership().get_node(&leader.0)
+        {
+            let peer = PeerClient::new(Arc::clone(&self.links), leader.0, node);
+            let limit = self.times.election_max;
+            tokio::spawn(async move { peer.is_reachable(limit).await });
+        }
+    }
+
+    fn configurations(&self) -> Vec<BTreeSet<u64>> {
+        let membership = Arc::clone(&self.raft.metrics().borrow().membership_config);
+        membership.membership().get_joint_config().clone()
+    }
+}
