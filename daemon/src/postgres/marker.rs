@@ -31,3 +31,6 @@ impl Marker {
         }
     }
 }
+
+/// The file that makes the server start as a standby.
+pub const STANDBY_SIGNAL: &str = "standby.signal";

@@ -17,6 +17,7 @@ use clusterd_guard::mutants::{self, Mutant};
 use super::control_data::ControlData;
 use super::tree::has_no_data;
 use crate::postgres::marker::Marker;
+pub use crate::postgres::marker::STANDBY_SIGNAL;
 use crate::postgres::version::Major;
 use crate::postgres::{Error, Postgres, durable_file, lock};
 
@@ -69,9 +70,6 @@ const TICK: Duration = Duration::from_millis(20);
 
 /// Written by `ALTER SYSTEM`. Its settings belong to the member, so a restore preserves them.
 pub(crate) const AUTO_CONF: &str = "postgresql.auto.conf";
-
-/// The file that makes the server start as a standby.
-pub const STANDBY_SIGNAL: &str = "standby.signal";
 
 impl Postgres {
     /// A path in the data directory.

@@ -248,7 +248,7 @@ pub(crate) fn empty_directory(path: &Path) -> Result<(), Error> {
     };
     let diverged = work_dir(path, DataDirSlot::Diverged.as_str());
     let diverged = diverged.as_os_str().as_encoded_bytes();
-    for entry in entries.flatten() {
+    for entry in super::tree::with_signal_last(entries) {
         let is_kept = entry.file_name() == "lost+found"
             || entry.path() == work_dir(path, PRE_RESTORE_SUFFIX)
             || entry

@@ -13,6 +13,7 @@ use rustix::io::Errno;
 
 use crate::postgres::Error;
 use crate::postgres::durable_file::{self, Owner};
+use crate::postgres::marker::STANDBY_SIGNAL;
 
 /// Whether a directory must stay where it is while its contents are replaced. A mount point cannot be
 /// renamed, nor a directory in another user's, and renaming a link would leave its target behind.
@@ -63,9 +64,14 @@ pub(crate) fn move_directory(from: &Path, to: &Path) -> Result<(), Error> {
     durable_file::sync_directory(parent).map_err(Error::file("fsync", parent))
 }
 
-/// Moves all entries except `lost+found` and our staging directories.
+/// Moves all entries except `lost+found` and our staging directories. If this is interrupted, either
+/// part may be startable, so both have `standby.signal`.
 pub(crate) fn move_contents(from: &Path, to: &Path) -> io::Result<()> {
-    for entry in fs::read_dir(from)?.flatten() {
+    if from.join(STANDBY_SIGNAL).exists() {
+        fs::File::create(to.join(STANDBY_SIGNAL))?;
+        durable_file::sync_directory(to)?;
+    }
+    for entry in with_signal_last(fs::read_dir(from)?) {
         let name = entry.file_name();
         if is_ignorable(&name.to_string_lossy()) {
             continue;
@@ -73,6 +79,13 @@ pub(crate) fn move_contents(from: &Path, to: &Path) -> io::Result<()> {
         fs::rename(entry.path(), to.join(&name))?;
     }
     durable_file::sync_directory(to)
+}
+
+/// The order in which to take entries out of a directory, so that the rest never starts as a primary.
+pub(super) fn with_signal_last(entries: fs::ReadDir) -> Vec<fs::DirEntry> {
+    let mut entries: Vec<_> = entries.flatten().collect();
+    entries.sort_by_key(|entry| entry.file_name() == STANDBY_SIGNAL);
+    entries
 }
 
 /// Copies a directory tree and fsyncs each file.
@@ -118,4 +131,22 @@ pub(super) fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
     name.push(suffix);
     PathBuf::from(name)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn both_parts_of_an_interrupted_move_have_standby_signal() -> io::Result<()> {
+        let (from, to) = (tempfile::tempdir()?, tempfile::tempdir()?);
+        let parts = [from.path(), to.path()];
+        fs::write(from.path().join(STANDBY_SIGNAL), "")?;
+        for part in parts {
+            fs::create_dir_all(part.join("base/1"))?;
+        }
+        assert!(move_contents(from.path(), to.path()).is_err());
+        assert!(parts.iter().all(|part| part.join(STANDBY_SIGNAL).exists()));
+        Ok(())
+    }
 }

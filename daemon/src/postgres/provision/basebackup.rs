@@ -18,7 +18,7 @@ use crate::postgres::datadir::control_data::RecoveryParameters;
 use crate::postgres::datadir::state::bytes_under;
 use crate::postgres::datadir::swap::{SwapDir, SwapDirs};
 use crate::postgres::datadir::tree::remove_tree;
-use crate::postgres::marker::Marker;
+use crate::postgres::marker::{Marker, STANDBY_SIGNAL};
 use crate::postgres::options::{Progress, Upstream};
 use crate::postgres::{Error, Lineage, Postgres, durable_file};
 
@@ -131,6 +131,8 @@ impl Postgres {
             wal,
             tablespaces,
         } = dirs;
+        // A copy of an unmanaged server lacks the file, and must not be put in place without it.
+        durable_file::write(&data.staging.join(STANDBY_SIGNAL), b"", 0o600, self.owner())?;
         self.set_marker(Marker::Swap, "")?;
         self.swap_in(data, wal.as_ref(), tablespaces)?;
         // The old directory's parameter minimums do not apply to the new one.
