@@ -100,10 +100,8 @@ fn unreachable_leader_yields_to_members_that_are_not_upgraded(release: &Release)
     const WITNESS: usize = 2;
     let wanted = ClusterBuilder::new("upgrade-yield").members(2, 1);
     let mut cluster = wanted.programs(release.folder()).start()?;
-    let drill = Drill::begin(&cluster)?;
-    upgrade(release, &mut cluster, WITNESS, &drill)?;
-    let primary = drill.primary;
-    drill.end(&cluster)?;
+    cluster.members[WITNESS].upgrade()?;
+    let primary = cluster.wait_stable_quorum(1, 1, WAIT_TIMEOUT)?;
     let leader = wait_leader(&cluster, primary, primary)?;
     if leader != WITNESS {
         // Leadership moves from a primary to the witness.
