@@ -215,6 +215,9 @@ impl<'a> Nemesis<'a> {
         let Plan {
             fault, role, other, ..
         } = round.plan;
+        // Replay would stop at the first write to a missing tablespace. `UnmountVolume` covers that.
+        self.workload
+            .set_tablespace_idle(fault == Fault::WithoutVolume);
         // A switchover to a lagging standby is refused.
         if self.workload.has_bulk() && fault != Fault::DuringSwitchover {
             self.workload.set_burst(true);

@@ -145,7 +145,14 @@ pub fn impair(
     let active = match fault {
         Fault::WithSlowReplay => volumes::begin(Fault::SlowReplay, cluster, standby, rng),
         Fault::WithSlowVolumes => volumes::begin(Fault::SlowVolumes, cluster, standby, rng),
-        Fault::WithoutVolume => volumes::begin(Fault::UnmountVolume, cluster, standby, rng),
+        Fault::WithoutVolume => {
+            // After a restartpoint, the standby starts without touching an idle volume.
+            let primary = cluster.wait_primary(TIMEOUT)?;
+            cluster.sql(primary, "CHECKPOINT")?;
+            cluster.wait_replayed(primary, TIMEOUT)?;
+            cluster.sql(standby, "CHECKPOINT")?;
+            volumes::begin(Fault::UnmountVolume, cluster, standby, rng)
+        }
         Fault::WithoutDaemon => cluster.members[standby]
             .kill_daemon()
             .map(|()| Active::default()),

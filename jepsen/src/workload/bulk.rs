@@ -33,6 +33,7 @@ pub struct Bulk {
     tablespace: &'static str,
     generation: AtomicI64,
     is_burst: AtomicBool,
+    is_tablespace_idle: AtomicBool,
 }
 
 impl Bulk {
@@ -47,6 +48,20 @@ impl Bulk {
             },
             generation: AtomicI64::new(1),
             is_burst: AtomicBool::new(false),
+            is_tablespace_idle: AtomicBool::new(false),
+        }
+    }
+
+    /// While the tablespace is idle, it gets all reads and no writes.
+    pub fn set_tablespace_idle(&self, is_idle: bool) {
+        self.is_tablespace_idle.store(is_idle, Ordering::SeqCst);
+    }
+
+    fn choose_table(&self, client: &mut Client, tables: i64, if_idle: i64) -> i64 {
+        if self.is_tablespace_idle.load(Ordering::SeqCst) {
+            if_idle
+        } else {
+            client.rng.random_range(0..tables)
         }
     }
 
@@ -107,7 +122,7 @@ impl Workload for Bulk {
     async fn run_one(&self, session: Session, client: &mut Client) -> (Option<Session>, Kind) {
         let mut session = session.with_timeout(STATEMENT_TIMEOUT);
         if !self.is_burst.load(Ordering::SeqCst) {
-            let table = client.rng.random_range(0..TABLES);
+            let table = self.choose_table(client, TABLES, TABLES - 1);
             let (request, sql) = (("read", Edn::Integer(table)), read_sql(table));
             let read = client.statement(session, Stage::BeforeCommit, request, &sql, |rows| {
                 parse_read(rows).ok()
@@ -121,7 +136,7 @@ impl Workload for Bulk {
         while began.elapsed() < REST && !self.is_burst.load(Ordering::SeqCst) {
             tokio::time::sleep(client.pause).await;
         }
-        let table = client.rng.random_range(0..TABLES - 1);
+        let table = self.choose_table(client, TABLES - 1, 0);
         let step = match client.rng.random_range(0..4) {
             0 => {
                 let generation = self.generation.fetch_add(1, Ordering::SeqCst);

@@ -203,6 +203,13 @@ impl Workloads {
         }
     }
 
+    /// Stops or resumes the bulk workload's writes to the tablespace.
+    pub fn set_tablespace_idle(&self, is_idle: bool) {
+        if let Some(bulk) = &self.bulk {
+            bulk.set_tablespace_idle(is_idle);
+        }
+    }
+
     /// Stops all clients. If the cluster has a healthy primary, runs the final reads on every
     /// member.
     ///
