@@ -323,6 +323,7 @@ impl<'a> Nemesis<'a> {
             + match first.fault.class() {
                 Class::Loss => lease,
                 Class::Volume => 3 * PROBE_LIMIT,
+                _ if round.effects.needs_probe => duration.max(PROBE_LIMIT + lease),
                 _ => duration.max(lease * 3 / 2),
             };
         round
@@ -436,21 +437,20 @@ impl<'a> Nemesis<'a> {
         if self.is_healthy {
             return Ok(());
         }
-        // A standby may keep streaming while its replacement is copied.
-        wait_until("clones and backups to end", RECOVERY_TIMEOUT, || {
+        let primary = wait_until("a healthy cluster", RECOVERY_TIMEOUT, || {
+            let primary = match self.arguments.mode {
+                Mode::Async => cluster.wait_healthy(RECOVERY_TIMEOUT),
+                Mode::Sync | Mode::Strict => {
+                    cluster.wait_stable_quorum(self.arguments.k, 1, RECOVERY_TIMEOUT)
+                }
+            };
+            // A standby may keep streaming while its replacement is copied.
             let is_copying = |member: &&Member| !Work::Copy.processes(&member.host).is_empty();
-            cluster
-                .members
-                .iter()
-                .find(is_copying)
-                .map_or(Ok(()), |member| Err(member.name.clone()))
-        })?;
-        let primary = match self.arguments.mode {
-            Mode::Async => cluster.wait_healthy(RECOVERY_TIMEOUT)?,
-            Mode::Sync | Mode::Strict => {
-                cluster.wait_stable_quorum(self.arguments.k, 1, RECOVERY_TIMEOUT)?
+            match cluster.members.iter().find(is_copying) {
+                Some(member) => Err(format!("{} is running a clone or a backup", member.name)),
+                None => Ok(primary),
             }
-        };
+        })??;
         if self.workload.has_bulk() {
             cluster.wait_replayed(primary, RECOVERY_TIMEOUT)?;
         }
