@@ -368,6 +368,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
+    use crate::model::Lsn;
     use crate::model::cluster::member::{Health, Member};
     use crate::model::cluster::view::ReceivedReport;
     use crate::model::wal::ledger::LedgerEntry;
