@@ -65,7 +65,7 @@ fn x2_sync_quorum_delayed_by_checkpointer_is_not_relied_on() -> Result<()> {
 }
 
 /// The WAL receiver outlives the removal of its upstream, because the startup process that would
-/// stop it hangs. Its position cannot be used as a seal.
+/// stop it hangs. The standby seals only after a restart.
 #[test]
 fn x10_stalled_standby_startup_processes_lose_nothing() -> Result<()> {
     let cluster = ClusterBuilder::new("startup").mode("sync").start()?;
@@ -79,20 +79,13 @@ fn x10_stalled_standby_startup_processes_lose_nothing() -> Result<()> {
     }
     // Replication continues while the other members revoke the primary.
     cluster.members[old].cut(&Cut::Port(GRPC_PORT))?;
-    holds_for(
-        "no standby is promoted while its position may advance",
-        2 * LEASE,
-        || match cluster.primaries()[..] {
-            [] => Ok(()),
-            [one] if one == old => Ok(()),
-            ref some => Err(format!("{some:?}")),
-        },
-    )?;
-    for startup in stopped {
-        // It may have been killed by its own daemon as unresponsive.
-        let _ = signal(startup, Signal::SIGCONT);
-    }
     drill.wait_takeover(&cluster)?;
+    ensure!(
+        !stopped
+            .into_iter()
+            .all(cluster_tests::cluster::member::is_stopped),
+        "a standby was promoted while its position could advance"
+    );
     cluster.members[old].heal()?;
     cluster.wait_healthy(WAIT_TIMEOUT)?;
     drill.end_complete(&cluster)?;

@@ -93,9 +93,9 @@ impl Postgres {
                 && (!has_looped && before.is_some_and(is_frozen)
                     || processes::receiver(pid).is_some_and(processes::is_frozen))
             {
-                return self
-                    .kill("a suspended process keeps it from detaching")
-                    .await;
+                let why = "a suspended process keeps it from detaching";
+                tracing::warn!(why, "restarting PostgreSQL");
+                return self.kill(why).await;
             }
             if begin.elapsed() > limit {
                 return Err(Error::TimedOut {
