@@ -37,7 +37,7 @@ fn primary_opens_without_a_standby_that_only_appears_to_stream() {
         for node in &mut world.nodes {
             node.postgres.impairments.is_rejected = true;
         }
-        world.fails_over_within(6 * lease(), primary);
+        world.fails_over_within(4 * lease(), primary);
         if let Some(new) = world.open_primary() {
             world.keeps_primary(new);
         }

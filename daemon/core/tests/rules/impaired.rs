@@ -1,15 +1,16 @@
 //! Slow standbys, full volumes, cancelled actions and replaced data.
 
-use cluster_core::decide::Action;
+use cluster_core::change::Command;
 use cluster_core::decide::member::cancel::Cancellation;
 use cluster_core::decide::member::overwrite::{ReplacedData, replaced_data};
 use cluster_core::decide::member::storage::promotion_obstacle;
+use cluster_core::decide::{Action, Verdict};
 use cluster_core::model::cluster::member::Health;
 use cluster_core::model::site::WalEnd;
 use cluster_core::model::{Epoch, Lsn, TimelineId};
 
-use crate::clone::{cancelled, with_view};
-use crate::cluster::{name, revoke, serving};
+use crate::clone::{cancelled, with_view, without_b};
+use crate::cluster::{name, revoke, rule, serving};
 use crate::decisions::{Fixture, standby};
 
 #[test]
@@ -98,4 +99,19 @@ fn replaced_data_is_kept_until_the_clone_has_all_its_wal() {
     // Timeline 2 forked at 100.
     assert_eq!(judge(1, 100), ReplacedData::Redundant);
     assert_eq!(judge(1, 108), ReplacedData::LastCopy);
+}
+
+#[test]
+fn standby_on_probation_replaces_the_last_one_instead_of_a_failover() {
+    let mut fixture = Fixture::at(without_b());
+    let spare = fixture.late("c", 2000).standby_mut("b");
+    (spare.has_failed, spare.proven_for_ms) = (true, Some(3000));
+    let (verdict, _) = fixture.verdict();
+    let wanted = Command::Propose {
+        rule: rule(3, 1, 1, &["b"]),
+    };
+    assert!(
+        matches!(&verdict, Verdict::Propose(command, _) if **command == wanted),
+        "{verdict:?}"
+    );
 }

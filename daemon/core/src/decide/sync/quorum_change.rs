@@ -254,13 +254,15 @@ fn is_reinitialized(view: &ClusterView, name: &MemberName) -> bool {
 /// The deadline of an activation: in `sync` mode, a new primary opens without a standby that has not
 /// caught up, whatever that standby reports.
 ///
-/// The longer deadline leaves time to try another primary. That is pointless if the standby receives WAL,
-/// or if this primary is already the second attempt.
+/// The longer deadline leaves time to try another primary. That is pointless if the standby receives WAL
+/// or is not trying to connect, or if this primary is already the second attempt.
 fn misses_activation(view: &ClusterView, standby: &StandbyFacts) -> bool {
     let Some(epoch_state) = view.state.followable() else {
         return false;
     };
-    let is_pointless = standby.progress_age.is_some() || epoch_state.reason == REPLICATION_LOST;
+    let is_pointless = standby.progress_age.is_some()
+        || standby.connecting_for == Some(Duration::ZERO)
+        || epoch_state.reason == REPLICATION_LOST;
     let deadline = view.times.lease * if is_pointless { 1 } else { 3 };
     view.state.settings.mode == Mode::Sync
         && !epoch_state.is_activated

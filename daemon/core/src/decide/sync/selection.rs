@@ -234,7 +234,17 @@ fn classify(current: &SyncQuorum, facts: &BTreeMap<MemberName, StandbyFacts>) ->
     // A standby that acknowledges shows that the primary's network works, and is kept until it has
     // a replacement.
     let has_eligible = !classified.acknowledging.is_empty();
-    let has_any = has_eligible || !ineligible.is_empty();
+    // So does one that is ready to join, such as a standby on probation.
+    let mut spares = facts
+        .iter()
+        .filter(|(name, _)| !is_member(current, name))
+        .map(|(_, standby)| standby)
+        .filter(|standby| {
+            standby.priority > 0 && standby.verified_for.is_some() && standby.acknowledges()
+        });
+    is_unclear |= spares.clone().next().is_some();
+    let has_any =
+        has_eligible || !ineligible.is_empty() || spares.any(|standby| standby.late_for.is_none());
     let late = late.into_iter().map(|entry| (entry, has_any));
     let ineligible = ineligible.into_iter().map(|entry| (entry, has_eligible));
     for ((name, standby), others_suffice) in late.chain(ineligible) {
