@@ -93,3 +93,31 @@ fn slot_with_feedback_retains_the_wal_of_an_absent_standby_across_switchovers() 
     wait_sql(&cluster, second, holding_rows, "0")?;
     rejoins_intact(cluster, absent, &before)
 }
+
+/// A promotion writes its history file before the first record of its timeline.
+#[test]
+fn history_file_of_an_interrupted_promotion_does_not_strand_a_standby() -> Result<()> {
+    let mut cluster = ClusterBuilder::new("dead-timeline").mode("sync").start()?;
+    let [primary, standby, _] = with_rows(&cluster)?;
+    let before = incarnation(&cluster, standby)?;
+    suspend(&cluster, standby, "walreceiver")?;
+    wait_sql(
+        &cluster,
+        standby,
+        "SELECT pg_last_wal_replay_lsn() = pg_last_wal_receive_lsn()",
+        "t",
+    )?;
+    let end = cluster
+        .sql(standby, "SELECT pg_last_wal_replay_lsn()")?
+        .concat();
+    cluster.members[standby].kill_host()?;
+    let wal = cluster.members[standby].data_dir().join("pg_wal");
+    let parent = std::fs::read_to_string(wal.join("00000002.history"))?;
+    std::fs::write(
+        wal.join("00000003.history"),
+        format!("{parent}\n2\t{end}\tno recovery target specified\n"),
+    )?;
+    cluster.sql(primary, "INSERT INTO t VALUES (101)")?;
+    cluster.members[standby].start()?;
+    rejoins_intact(cluster, standby, &before)
+}

@@ -39,6 +39,17 @@ impl Postgres {
         parse_switches(&text).ok_or_else(|| invalid_history(timeline))
     }
 
+    /// The timelines after `own` that have a real history file.
+    pub async fn timelines_after(&self, own: TimelineId) -> Result<Vec<TimelineId>, Error> {
+        let postgres = self.clone();
+        let known = durable_file::blocking(move || postgres.histories()).await??;
+        Ok(known
+            .into_iter()
+            .filter(|(timeline, text)| *timeline > own && !is_placeholder(text))
+            .map(|(timeline, _)| timeline)
+            .collect())
+    }
+
     /// The switch point of a timeline, if its history file shows that clusterd made the promotion.
     pub async fn managed_fork(&self, timeline: TimelineId) -> Result<Option<Lsn>, Error> {
         let mut switches = self

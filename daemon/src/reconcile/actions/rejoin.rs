@@ -131,35 +131,52 @@ impl ActionExecutor {
         Ok(outcome)
     }
 
-    /// Stops the server and erases an incomplete last record that its upstream will not continue. Returns
-    /// whether there was one; the member loop then starts the server and attaches it.
+    /// Stops the server and erases what it has beyond its last record that the upstream will not continue.
+    /// Returns whether there was anything; the member loop then starts the server and attaches it.
     ///
-    /// Recovery would request the next segment of that record from the new timeline, wait until the
-    /// primary has written that far, and then acknowledge WAL after a gap.
-    pub(super) async fn erase_torn_record(&self, context: &ActionContext) -> Result<bool, Error> {
+    /// After an incomplete record, recovery would request the next segment from the new timeline, wait until
+    /// the primary has written that far, and then acknowledge WAL after a gap. With the history file of an
+    /// interrupted promotion, it would request that timeline forever.
+    pub(super) async fn erase_dead_ends(&self, context: &ActionContext) -> Result<bool, Error> {
         let Some((timeline, end)) = context.end_of_wal else {
             return Ok(false);
         };
         let state = &context.state;
+        let history = state
+            .followable()
+            .map(|primary| state.ledger.ancestry(primary.timeline));
         // A standby cluster has no ledger to tell. It receives the record again if it does continue.
-        let may_be_abandoned = state.followable().is_none_or(|primary| {
-            state
-                .ledger
-                .ancestry(primary.timeline)
-                .contains(&(timeline, Some(end)))
-        });
-        if !may_be_abandoned
-            || !matches!(
+        let is_torn = history
+            .as_ref()
+            .is_none_or(|history| history.contains(&(timeline, Some(end))))
+            && matches!(
                 self.postgres.wal_after(timeline, end).await,
                 Ok(Next::TornRecord)
-            )
-        {
+            );
+        let later = self
+            .postgres
+            .timelines_after(timeline)
+            .await
+            .map_err(failed_to("read the timeline history"))?;
+        let is_abandoned = |later: &TimelineId| {
+            history
+                .as_ref()
+                .is_some_and(|history| history.iter().all(|(id, _)| id != later))
+        };
+        let has_abandoned = later.iter().any(is_abandoned);
+        if !is_torn && !has_abandoned {
             return Ok(false);
         }
-        tracing::info!(%end, "restarting PostgreSQL to erase an incomplete WAL record");
+        tracing::info!(%end, "restarting PostgreSQL to erase an incomplete WAL record or timeline");
         self.stop_receiving().await?;
-        let erased = self.postgres.erase_torn_record(timeline, end).await;
-        erased.map_err(failed_to("erase an incomplete WAL record"))?;
+        if is_torn {
+            let erased = self.postgres.erase_torn_record(timeline, end).await;
+            erased.map_err(failed_to("erase an incomplete WAL record"))?;
+        }
+        if has_abandoned {
+            let removed = self.postgres.remove_histories_after(timeline);
+            removed.map_err(failed_to("remove an abandoned timeline"))?;
+        }
         Ok(true)
     }
 
