@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use cluster_backup::local::layout::Part;
 use tokio::time::{Instant, timeout};
 
 use crate::postgres::session::Session;
@@ -54,14 +55,21 @@ impl Postgres {
         let (postgres, current) = (self.clone(), Arc::clone(&device));
         let mut writing = std::pin::pin!(durable_file::blocking(move || {
             let files = postgres.probe_files(probed);
-            for file in &files {
+            for (index, file) in files.iter().enumerate() {
                 current.store(
                     file.parent().and_then(device_of).unwrap_or(0),
                     Ordering::Relaxed,
                 );
-                postgres
-                    .write_block(file)
-                    .map_err(Error::file("write", file))?;
+                match postgres.write_block(file) {
+                    // A full or dropped tablespace concerns only its tables, and replicates.
+                    Err(error)
+                        if index > 0
+                            && matches!(
+                                error.kind(),
+                                io::ErrorKind::StorageFull | io::ErrorKind::NotFound
+                            ) => {}
+                    written => written.map_err(Error::file("write", file))?,
+                }
             }
             Ok::<_, Error>(!files.is_empty())
         }));
@@ -84,6 +92,7 @@ impl Postgres {
         Ok(has_written.then(|| begin.elapsed()))
     }
 
+    /// One file on each volume, with those in tablespaces last.
     fn probe_files(&self, probed: Probed) -> Vec<PathBuf> {
         let wal = self.data_path("pg_wal");
         match probed {
@@ -91,7 +100,19 @@ impl Postgres {
             Probed::Data if !self.data_path("PG_VERSION").exists() => {
                 vec![self.state_path(WAL_FILE)]
             }
-            Probed::Data => vec![self.data_path(DATA_FILE)],
+            Probed::Data => {
+                // The check `volumes` reports an unreadable layout or a missing volume.
+                let layout = self.layout();
+                let tablespaces = layout.iter().flat_map(|layout| {
+                    layout.volumes().into_iter().filter(|volume| {
+                        matches!(volume.part, Part::Tablespace(_))
+                            && layout.has_contents(volume).unwrap_or(false)
+                    })
+                });
+                std::iter::once(self.data_path(DATA_FILE))
+                    .chain(tablespaces.map(|volume| volume.path.join(DATA_FILE)))
+                    .collect()
+            }
             Probed::Wal
                 if !wal.exists() || device_of(&wal) == device_of(&self.options().data_dir) =>
             {
