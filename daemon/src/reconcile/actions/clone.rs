@@ -45,19 +45,27 @@ impl ActionExecutor {
         epoch: Epoch,
         state: &ClusterState,
     ) -> Result<(), Error> {
-        let replaced_at = state.followable().and_then(|source| {
-            let reports = self.merged.borrow();
-            let marks = reports
-                .values()
-                .filter_map(|seen| seen.report.health.flush_marks.of(source.incarnation));
-            Some(WalEnd {
-                timeline: source.timeline,
-                lsn: marks.max().max(source.fork)?,
-            })
-        });
+        // During a restore, the operator's confirmation or undo decides which history is kept.
+        let is_restoring = state
+            .restore
+            .as_ref()
+            .is_some_and(|restore| restore.is_open());
+        let replaced_at = state
+            .followable()
+            .filter(|_| !is_restoring)
+            .and_then(|source| {
+                let reports = self.merged.borrow();
+                let marks = reports
+                    .values()
+                    .filter_map(|seen| seen.report.health.flush_marks.of(source.incarnation));
+                Some(WalEnd {
+                    timeline: source.timeline,
+                    lsn: marks.max().max(source.fork)?,
+                })
+            });
         // A directory that an earlier clone replaced may be the last copy of its WAL.
         let earlier = self.durable.get().replaced_at.filter(|earlier| {
-            replaced_at.is_some_and(|now| {
+            replaced_at.is_none_or(|now| {
                 state
                     .ledger
                     .relation(earlier.timeline, earlier.lsn, now.timeline)
