@@ -20,6 +20,7 @@ pub mod backend;
 pub mod background;
 pub mod durable;
 pub mod leader;
+mod loop_status;
 pub mod member;
 pub mod observe;
 pub(crate) mod other_members;

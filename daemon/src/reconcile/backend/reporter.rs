@@ -11,7 +11,7 @@ use tokio::sync::watch;
 
 use crate::fencing::lease::now;
 use crate::peer::messages::MergedView;
-use crate::reconcile::member::LoopStatus;
+use crate::reconcile::loop_status::LoopStatus;
 
 use super::Backend;
 

@@ -1,0 +1,16 @@
+//! What the member loop tells other tasks about itself.
+
+use cluster_core::model::cluster::lease::BootTime;
+
+use crate::status::model::VerdictLine;
+
+/// The result of the member loop's latest iteration.
+#[derive(Clone, Debug, Default)]
+pub struct LoopStatus {
+    /// The verdict.
+    pub line: Option<VerdictLine>,
+    /// When the iteration ran.
+    pub ran_at: Option<BootTime>,
+    /// When PostgreSQL last answered.
+    pub answered_at: Option<BootTime>,
+}
