@@ -81,9 +81,9 @@ fn x10_stalled_standby_startup_processes_lose_nothing() -> Result<()> {
     cluster.members[old].cut(&Cut::Port(GRPC_PORT))?;
     drill.wait_takeover(&cluster)?;
     ensure!(
-        !stopped
-            .into_iter()
-            .all(cluster_tests::cluster::member::is_stopped),
+        stopped
+            .iter()
+            .any(|pid| !std::path::Path::new(&format!("/proc/{pid}")).exists()),
         "a standby was promoted while its position could advance"
     );
     cluster.members[old].heal()?;
