@@ -159,6 +159,12 @@ fn feature_version_6() -> Result<()> {
     check::<model::security::audit::AuditEntry>("feature-6/audit_entry", Policy::Exact)
 }
 
+#[test]
+fn feature_version_7() -> Result<()> {
+    check::<model::MemberReport>("feature-7/member_report", Policy::Extensible)?;
+    check::<model::cluster::view::DurableState>("feature-7/member_record", Policy::Extensible)
+}
+
 /// Requests that the daemon sends only if the guard's `Hello` announces them.
 const ANNOUNCED_GUARD_REQUESTS: [&str; 2] = ["accept_connections", "refuse_connections"];
 
