@@ -9,7 +9,7 @@ use cluster_core::model::TimelineId;
 use crate::interrupted::{HeldTool, kill_when};
 use crate::place::{LIMIT, Server, on_every_major, os_user};
 
-/// Whether `pg_ctl start` succeeds, with a configuration file that knows nothing of clusterd.
+/// Whether `pg_ctl start` leaves a running server, with a configuration file that knows nothing of clusterd.
 fn starts_by_hand(bin: &Path, server: &Server, data: &Path) -> Result<bool> {
     let (config, log) = (server.path().join("manual.conf"), data.join("manual.log"));
     let directory = data.display();
@@ -26,7 +26,9 @@ fn starts_by_hand(bin: &Path, server: &Server, data: &Path) -> Result<bool> {
         command.args(arguments).current_dir("/").output()
     };
     let options = format!("--config-file={}", config.display());
-    let has_started = pg_ctl(&["-w", "-o", &options, "start"])?.status.success();
+    // In PostgreSQL 18, `start` also succeeds if a server that was shut down in recovery exits at once.
+    pg_ctl(&["-w", "-o", &options, "start"])?;
+    let has_started = pg_ctl(&["status"])?.status.success();
     if has_started {
         pg_ctl(&["-w", "-m", "fast", "stop"])?;
     } else {

@@ -154,7 +154,8 @@ fn x10_cleared_conninfo_is_not_a_seal_while_walreceiver_runs() {
         let query = "SELECT pid::int8 FROM pg_stat_activity WHERE backend_type = 'startup'";
         let startup = Pid::from_raw(i32::try_from(b.number(query).await?)?);
         kill(startup, Signal::SIGSTOP)?;
-        let frozen = b.postgres.detach(Duration::from_secs(2)).await;
+        // The limit ends before a frozen server is restarted.
+        let frozen = b.postgres.detach(Duration::from_secs(1)).await;
         let seen = b.standby().await;
         kill(startup, Signal::SIGCONT)?;
         assert!(matches!(frozen, Err(Error::TimedOut { .. })), "{frozen:?}");
