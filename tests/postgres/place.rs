@@ -373,6 +373,7 @@ impl Server {
             .await?;
         let upstream = primary.upstream(self, epoch);
         let wanted = clusterd::postgres::WantedSlot {
+            is_for_primary: false,
             name: upstream.slot.clone().expect("tests use slots"),
             reached: None,
         };

@@ -81,6 +81,7 @@ fn crashed_primary_with_standby_signal_is_recovered_and_rewound() {
         let slot = upstream.slot.clone().expect("tests use slots");
         b.postgres
             .apply_slots(&[WantedSlot {
+                is_for_primary: false,
                 name: slot,
                 reached: None,
             }])
@@ -118,6 +119,7 @@ fn x28_diverged_old_primary_under_a_sync_name_is_detected() {
         let slot = upstream.slot.clone().expect("tests use slots");
         b.postgres
             .apply_slots(&[WantedSlot {
+                is_for_primary: false,
                 name: slot,
                 reached: None,
             }])
@@ -219,6 +221,7 @@ fn inconsistent_rewind_is_distinguished_from_start_or_stop() {
         let slot = upstream.slot.clone().expect("tests use slots");
         b.postgres
             .apply_slots(&[WantedSlot {
+                is_for_primary: false,
                 name: slot,
                 reached: None,
             }])
@@ -354,6 +357,7 @@ fn x19_a_rewound_directory_has_its_signal_and_starts_read_only() {
         let slot = upstream.slot.clone().expect("tests use slots");
         b.postgres
             .apply_slots(&[WantedSlot {
+                is_for_primary: false,
                 name: slot,
                 reached: None,
             }])

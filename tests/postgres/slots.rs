@@ -10,6 +10,7 @@ use crate::place::{Server, on_every_major};
 
 fn wanted(name: &str) -> WantedSlot {
     WantedSlot {
+        is_for_primary: false,
         name: name.to_owned(),
         reached: None,
     }

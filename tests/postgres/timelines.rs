@@ -171,6 +171,7 @@ fn x15_x16_successive_promotions_get_distinct_timelines() {
         a.stop().await?;
         a.postgres.rewind(&upstream, &[TimelineId(3)], fork).await?;
         let wanted = clusterd::postgres::WantedSlot {
+            is_for_primary: false,
             name: upstream.slot.clone().expect("tests use slots"),
             reached: None,
         };

@@ -86,6 +86,8 @@ fn slot_with_feedback_retains_the_wal_of_an_absent_standby_across_switchovers() 
             "UPDATE t SET i = i; SELECT pg_switch_wal(); CHECKPOINT",
         )?;
         cluster.wait_streaming(1, WAIT_TIMEOUT)?;
+        let has_feedback = "SELECT count(xmin) FROM pg_replication_slots WHERE active";
+        wait_sql(&cluster, from, has_feedback, "1")?;
         switch_to(&cluster, to)?;
         cluster.wait_other_primary(from, WAIT_TIMEOUT)?;
     }

@@ -40,6 +40,7 @@ pub fn wanted_slots(
     let members = members_with_slots(me, state, silent).into_iter();
     let wanted = members.map(|name| WantedSlot {
         name: name.slot_name(),
+        is_for_primary: state.granted().is_some_and(|epoch| epoch.holder == *name),
         reached: reached
             .iter()
             .find(|(known, _)| known == name)

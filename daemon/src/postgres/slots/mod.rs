@@ -30,6 +30,8 @@ pub struct WantedSlot {
     /// The position that its member has reached, if known. An active slot is advanced only by its
     /// consumer.
     pub reached: Option<Lsn>,
+    /// Its member is the primary, which lacks no WAL.
+    pub is_for_primary: bool,
 }
 
 impl Postgres {
@@ -50,14 +52,14 @@ impl Postgres {
             // Two kinds of slots are recreated. A lost slot can never be used again. An idle slot
             // on a standby that still has an xmin from its time as primary would hold back vacuum
             // on the primary forever. It stays while its member needs WAL that a new slot would release.
-            let reached = wanted
-                .iter()
-                .find(|slot| slot.name == name)
-                .and_then(|slot| slot.reached);
+            let slot = wanted.iter().find(|slot| slot.name == name);
+            let reached = slot.and_then(|slot| slot.reached);
+            let is_for_primary = slot.is_some_and(|slot| slot.is_for_primary);
             let needed_from = restart.max(reached.map(|reached| reached.0));
             let recreated_at: Option<i64> = row.get("recreated_at");
             let is_lost = status.as_deref() == Some("lost")
-                || recreated_at.is_some_and(|at| needed_from >= Some(at.unsigned_abs()));
+                || recreated_at
+                    .is_some_and(|at| is_for_primary || needed_from >= Some(at.unsigned_abs()));
             found.push((
                 name,
                 row.get::<_, bool>("active"),
