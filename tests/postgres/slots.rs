@@ -51,6 +51,32 @@ fn member_slots_are_created_advanced_and_dropped() {
 }
 
 #[test]
+fn slot_for_the_primary_stops_at_the_last_restartpoint() {
+    on_every_major(|bin| async move {
+        let (a, b) = (Server::new(&bin, "a").await?, Server::new(&bin, "b").await?);
+        a.bootstrap().await?;
+        b.follow_by_clone(&a, 1).await?;
+        b.run("SELECT 1").await?;
+        let mut slots = [WantedSlot {
+            is_for_primary: true,
+            ..wanted("clusterd_a")
+        }];
+        b.postgres.apply_slots(&slots).await?;
+        a.run("CREATE TABLE before_checkpoint ()").await?;
+        a.run("CHECKPOINT").await?;
+        a.run("CREATE TABLE after_checkpoint ()").await?;
+        b.wait_replayed(a.flushed().await?).await?;
+        b.run("CHECKPOINT").await?;
+        slots[0].reached = Some(a.flushed().await?);
+        b.postgres.apply_slots(&slots).await?;
+        let retained = "SELECT restart_lsn::text FROM pg_replication_slots";
+        let redo = "SELECT redo_lsn::text FROM pg_control_checkpoint()";
+        assert_eq!(b.text(retained).await?, a.text(redo).await?);
+        Ok(())
+    });
+}
+
+#[test]
 fn active_slot_is_dropped_if_its_consumer_would_miss_changes() {
     on_every_major(|bin| async move {
         let server = Server::new(&bin, "a").await?;

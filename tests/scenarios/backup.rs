@@ -269,6 +269,42 @@ fn new_primary_archives_segments_the_failed_one_missed() -> Result<()> {
     fixture.cluster.finish()
 }
 
+/// A successor must be able to archive a backlog larger than `wal_keep_size`.
+#[test]
+fn standby_retains_wal_until_the_primary_has_archived_it() -> Result<()> {
+    let fixture = Fixture::new("backlog")?;
+    let primary = fixture.cluster.wait_primary(WAIT_TIMEOUT)?;
+    let standby = (primary + 1) % fixture.cluster.members.len();
+    let aside = fixture.cluster.folder.join("aside");
+    let program = fixture.cluster.backup_program();
+    std::fs::rename(&program, &aside)?;
+    fixture.fill(1, 1)?;
+    let first = fixture.one("SELECT pg_walfile_name(pg_current_wal_insert_lsn())")?;
+    let first = fixture.cluster.members[standby]
+        .data_dir()
+        .join("pg_wal")
+        .join(first);
+    let checkpoint = || {
+        fixture.run("CHECKPOINT")?;
+        fixture.cluster.sql(standby, "CHECKPOINT")
+    };
+    for row in 2..=100 {
+        fixture.fill(row, row)?;
+        fixture.run("SELECT pg_switch_wal()")?;
+        checkpoint()?;
+    }
+    ensure!(first.exists(), "the standby removed unarchived WAL");
+    std::fs::rename(&aside, &program)?;
+    fixture.cluster.wait_archived()?;
+    wait_until("the standby removes archived WAL", WAIT_TIMEOUT, || {
+        checkpoint().map_err(|error| error.to_string())?;
+        (!first.exists())
+            .then_some(())
+            .ok_or_else(|| format!("{} exists", first.display()))
+    })?;
+    fixture.cluster.finish()
+}
+
 /// The repository is unavailable when a daemon starts. The cluster keeps running and archives once
 /// it is back.
 #[test]

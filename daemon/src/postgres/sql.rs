@@ -87,12 +87,13 @@ SELECT application_name, usename::text AS usename, coalesce(host(client_addr), '
   (extract(epoch FROM backend_start) * 1000)::int8 AS started, pid, slot_name::text AS slot \
 FROM pg_stat_replication LEFT JOIN pg_replication_slots ON active_pid = pid";
 
-/// The permanent physical slots. If one holds back rows on a standby without being used,
-/// `recreated_at` is the position from which a new slot would retain WAL.
+/// The permanent physical slots. `redo` is the start of the last checkpoint or restartpoint, from
+/// which a new slot retains WAL.
 pub(super) const SLOTS: &str = "\
 SELECT slot_name::text AS slot_name, active, (restart_lsn - '0/0')::int8 AS restart, wal_status, \
-  CASE WHEN pg_is_in_recovery() AND NOT active AND coalesce(xmin, catalog_xmin) IS NOT NULL \
-    THEN (SELECT (redo_lsn - '0/0')::int8 FROM pg_control_checkpoint()) END AS recreated_at FROM pg_replication_slots WHERE slot_type = 'physical' AND NOT temporary";
+  pg_is_in_recovery() AND NOT active AND coalesce(xmin, catalog_xmin) IS NOT NULL AS has_stale_xmin, \
+  (SELECT (redo_lsn - '0/0')::int8 FROM pg_control_checkpoint()) AS redo \
+FROM pg_replication_slots WHERE slot_type = 'physical' AND NOT temporary";
 
 /// All slots, with the fields of `ObservedSlot`. Columns that older versions lack are read through
 /// `to_jsonb`.

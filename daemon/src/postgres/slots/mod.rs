@@ -27,11 +27,24 @@ const LOGICAL_LIMIT: Duration = Duration::from_secs(60);
 pub struct WantedSlot {
     /// Its name; see `MemberName::slot_name`.
     pub name: String,
-    /// The position that its member has reached, if known. An active slot is advanced only by its
-    /// consumer.
+    /// The position before which its member needs no WAL, if known. An active slot is advanced only
+    /// by its consumer.
     pub reached: Option<Lsn>,
-    /// Its member is the primary, which lacks no WAL.
+    /// Its member is the primary.
     pub is_for_primary: bool,
+}
+
+impl WantedSlot {
+    /// The oldest WAL that the member may need from a server whose last restartpoint began at
+    /// `redo`. A rewound primary replays from the last common checkpoint, which is no older.
+    fn needs_wal_from(&self, redo: Lsn) -> Option<Lsn> {
+        let reached = self.reached?;
+        Some(if self.is_for_primary {
+            reached.min(redo)
+        } else {
+            reached
+        })
+    }
 }
 
 impl Postgres {
@@ -42,56 +55,42 @@ impl Postgres {
         let _lock = self.inner.slots.lock().await;
         let limit = self.limits().statement;
         let session = self.session().await?;
-        let mut found = Vec::new();
+        let mut missing: Vec<_> = wanted.iter().map(|slot| &slot.name).collect();
+        let mut behind = Vec::new();
         for row in session.query(limit, sql::SLOTS, &[]).await? {
             let name: String = row.get("slot_name");
-            let restart = row
-                .get::<_, Option<i64>>("restart")
-                .and_then(|v| u64::try_from(v).ok());
-            let status: Option<String> = row.get("wal_status");
+            let lsn = |value: i64| Lsn(value.unsigned_abs());
+            let restart = row.get::<_, Option<i64>>("restart").map(lsn);
+            let redo = lsn(row.get("redo"));
+            let slot = wanted.iter().find(|slot| slot.name == name);
+            let needed = slot.and_then(|slot| slot.needs_wal_from(redo));
             // Two kinds of slots are recreated. A lost slot can never be used again. An idle slot
             // on a standby that still has an xmin from its time as primary would hold back vacuum
             // on the primary forever. It stays while its member needs WAL that a new slot would release.
-            let slot = wanted.iter().find(|slot| slot.name == name);
-            let reached = slot.and_then(|slot| slot.reached);
-            let is_for_primary = slot.is_some_and(|slot| slot.is_for_primary);
-            let needed_from = restart.max(reached.map(|reached| reached.0));
-            let recreated_at: Option<i64> = row.get("recreated_at");
-            let is_lost = status.as_deref() == Some("lost")
-                || recreated_at
-                    .is_some_and(|at| is_for_primary || needed_from >= Some(at.unsigned_abs()));
-            found.push((
-                name,
-                row.get::<_, bool>("active"),
-                restart.map(Lsn),
-                is_lost,
-            ));
-        }
-        for (name, active, _, is_lost) in &found {
-            let is_wanted = wanted.iter().any(|slot| slot.name == *name);
-            if name.starts_with(MEMBER_SLOT_PREFIX) && !active && (!is_wanted || *is_lost) {
-                session.query(limit, sql::DROP_SLOT, &[name]).await?;
+            let loses_nothing =
+                slot.is_some_and(|slot| slot.is_for_primary) || restart.max(needed) >= Some(redo);
+            let is_unusable = row.get::<_, Option<&str>>("wal_status") == Some("lost")
+                || (row.get("has_stale_xmin") && loses_nothing);
+            let is_idle = !row.get::<_, bool>("active");
+            if is_idle && name.starts_with(MEMBER_SLOT_PREFIX) && (slot.is_none() || is_unusable) {
+                session.query(limit, sql::DROP_SLOT, &[&name]).await?;
+                continue;
             }
-        }
-        for slot in wanted {
-            match found
-                .iter()
-                .find(|(name, _, _, is_lost)| *name == slot.name && !is_lost)
+            missing.retain(|other| **other != name);
+            if let Some((needed, restart)) = needed.zip(restart)
+                && is_idle
+                && needed > restart
             {
-                None => {
-                    let create = sql::CREATE_PHYSICAL_SLOT;
-                    session.query(limit, create, &[&slot.name]).await?;
-                }
-                Some((_, false, Some(restart), _)) => {
-                    if let Some(reached) = slot.reached.filter(|reached| reached > restart) {
-                        let reached = reached.to_string();
-                        session
-                            .query(limit, sql::ADVANCE_SLOT, &[&slot.name, &reached])
-                            .await?;
-                    }
-                }
-                Some(_) => {}
+                behind.push((name, needed.to_string()));
             }
+        }
+        for name in missing {
+            session
+                .query(limit, sql::CREATE_PHYSICAL_SLOT, &[name])
+                .await?;
+        }
+        for (name, to) in &behind {
+            session.query(limit, sql::ADVANCE_SLOT, &[name, to]).await?;
         }
         Ok(())
     }

@@ -93,7 +93,7 @@ impl BackgroundTasks {
                 continue;
             };
             let silent = unreachable.durations(&self, &state);
-            let wanted = wanted_slots(&self.me, &state, &self.standby_positions(), &silent);
+            let wanted = wanted_slots(&self.me, &state, &self.member_positions(), &silent);
             if let Err(error) = self.postgres.apply_slots(&wanted).await {
                 tracing::debug!(%error, "could not maintain the members' replication slots");
             }
@@ -104,7 +104,8 @@ impl BackgroundTasks {
     }
 
     /// The replay position last reported by each standby, or the end of WAL if replay is held.
-    fn standby_positions(&self) -> Vec<(MemberName, Lsn)> {
+    /// For the primary, its oldest WAL, which includes all that a successor may have to archive.
+    fn member_positions(&self) -> Vec<(MemberName, Lsn)> {
         let merged = self.merged.borrow();
         merged
             .iter()
@@ -113,6 +114,7 @@ impl BackgroundTasks {
                     Some((name.clone(), standby.end_of_wal()))
                 }
                 PostgresStatus::Standby(standby) => Some((name.clone(), standby.replayed)),
+                PostgresStatus::Primary(primary) => Some((name.clone(), primary.oldest_wal?)),
                 _ => None,
             })
             .collect()
