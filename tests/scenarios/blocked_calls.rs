@@ -6,6 +6,7 @@ use cluster_tests::{Cluster, ClusterBuilder, Cut, WAIT_TIMEOUT};
 
 use crate::drill::{Drill, LONGEST_OUTAGE};
 use crate::firewall::{close_port, require_no_effect, wait_leader};
+use crate::hosts::{eventually, wait_status};
 
 /// `inject` gets the Raft leader and the primary. The leader must change, and the primary must not.
 fn leader_yields(
@@ -99,6 +100,45 @@ fn follower_or_primary_with_a_closed_port_does_not_take_leadership() -> Result<(
         .with_context(|| format!("member {member}"))?;
     }
     drill.end_complete(&cluster)?;
+    cluster.finish()
+}
+
+#[test]
+fn member_with_a_closed_port_is_reported_and_not_relied_on() -> Result<()> {
+    let cluster = ClusterBuilder::new("calls-check").mode("sync").start()?;
+    let primary = cluster.wait_stable_quorum(1, 2, WAIT_TIMEOUT)?;
+    let leader = wait_leader(&cluster, primary, primary)?;
+    let follower = 3 - primary - leader;
+    let switchover = [
+        "switchover",
+        "--yes",
+        "--to",
+        &cluster.members[follower].name,
+    ];
+    for member in [follower, primary] {
+        close_port(&cluster, member, "drop")?;
+        wait_status(&cluster, "inbound-calls check failed", true)?;
+        if member == follower {
+            eventually("it is no longer synchronous", || {
+                ensure!(
+                    cluster
+                        .sync_standby_names(primary)?
+                        .is(1, &[&cluster.members[leader].name])
+                );
+                Ok(())
+            })?;
+        }
+        let output = cluster
+            .ctl_command(&switchover)?
+            .env("CLUSTERCTL_ENDPOINTS", cluster.members[leader].grpc())
+            .output()?;
+        ensure!(
+            !output.status.success() && format!("{output:?}").contains("the Raft leader"),
+            "{output:?}"
+        );
+        cluster.members[member].heal()?;
+        wait_status(&cluster, "HEALTHY", true)?;
+    }
     cluster.finish()
 }
 

@@ -29,6 +29,8 @@ pub struct Role {
     pub quorum_ack_age: Option<Duration>,
     /// The leader has suspended heartbeats because it has lost its quorum or is yielding.
     pub is_silent: bool,
+    /// This member reaches a quorum, but neither a leader nor a quorum has called it for a lease.
+    pub is_unreachable: bool,
 }
 
 /// Why a proposal did not succeed.

@@ -84,11 +84,15 @@ impl Subsystems<'_> {
         }
     }
 
-    /// Starts the checks of the state volume and the Raft timers.
+    /// Starts the checks of the state volume and of Raft.
     pub(super) fn start_readiness_checks(&self, reserve: Reserve) {
         self.io_runtime.spawn(readiness::watch_state_volume(
             self.config.state_dir.clone(),
             reserve,
+            Arc::clone(&self.findings),
+        ));
+        tokio::spawn(readiness::watch_inbound_calls(
+            self.store.clone(),
             Arc::clone(&self.findings),
         ));
         tokio::spawn(readiness::watch_raft_timers(

@@ -31,7 +31,7 @@ pub fn wait_sql(cluster: &Cluster, member: usize, sql: &str, expected: &str) -> 
 }
 
 /// Waits until `clusterctl status` does or does not contain a text.
-fn wait_status(cluster: &Cluster, text: &str, is_shown: bool) -> Result<()> {
+pub fn wait_status(cluster: &Cluster, text: &str, is_shown: bool) -> Result<()> {
     eventually(&format!("status shows {text:?}: {is_shown}"), || {
         let status = cluster.status()?;
         ensure!(status.contains(text) == is_shown, "{status}");

@@ -133,6 +133,7 @@ impl Shared {
             term: metrics.current_term,
             quorum_ack_age: age,
             is_silent: self.quorum_monitor.is_suspended(),
+            is_unreachable: false,
         };
         (role, vote.filter(|_| is_leader))
     }

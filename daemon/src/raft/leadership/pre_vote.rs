@@ -43,6 +43,8 @@ pub(crate) struct PreVote {
     is_answered: Option<bool>,
     /// This member has yielded leadership, and lets the others win until this time.
     abstains_until: Option<Instant>,
+    /// A quorum has responded but not called for a lease.
+    is_unreachable: bool,
 }
 
 /// Whether elections are enabled, and why.
@@ -129,8 +131,14 @@ impl PreVote {
             Some(true) if silent_for < times.election() => Elections::BackingOff,
             Some(true) => Elections::NotCalled,
         };
+        self.is_unreachable = wanted == Elections::NotCalled && silent_for > times.lease;
         self.set(shared, wanted);
         silent_for
+    }
+
+    /// Whether the others are running but cannot connect to this member.
+    pub fn is_unreachable(&self) -> bool {
+        self.is_unreachable
     }
 
     /// Starts no election before `until`.
@@ -165,6 +173,7 @@ impl PreVote {
         }
         self.next_round = None;
         self.is_answered = None;
+        self.is_unreachable = false;
         self.reached_since = None;
         self.backoff = None;
         self.last_tick = Some(now);

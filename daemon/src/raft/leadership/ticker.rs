@@ -113,6 +113,7 @@ impl Ticker {
             .await;
         self.yield_if_unreachable(leading.is_some(), now);
         role.is_silent = self.shared.quorum_monitor.is_suspended();
+        role.is_unreachable = self.pre_vote.is_unreachable();
         let is_voter = role.is_voter;
         let interval = match leading {
             Some(_) if !role.is_silent => {

@@ -6,7 +6,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_core::model::cluster::check::{CheckResult, STATE_VOLUME, lease_survives};
+use cluster_core::model::cluster::check::{
+    CheckResult, INBOUND_CALLS, STATE_VOLUME, lease_survives,
+};
 use cluster_core::model::cluster::lease::Preset;
 
 use crate::raft::{ClusterStore, Reserve};
@@ -73,6 +75,18 @@ fn failure(state_dir: &Path, error: &io::Error) -> CheckResult {
         format!("state_dir {}: {error}", state_dir.display()),
         format!("{action}; a member that cannot write there cannot vote or seal"),
     )
+}
+
+/// Maintains the check `inbound-calls`. It exists only while it fails. Such a member still sends reports,
+/// so it would otherwise look healthy.
+pub async fn watch_inbound_calls(store: ClusterStore, findings: Arc<Findings>) {
+    let mut role = store.role();
+    while role.changed().await.is_ok() {
+        let result = role.borrow_and_update().is_unreachable.then(|| CheckResult::failed(
+"it reaches the other members, but the Raft leader does not reach it, so it cannot vote or take part in a failover",
+"allow connections from the other members to its gRPC port, and check its advertised address"));
+        findings.set_check(INBOUND_CALLS, result);
+    }
 }
 
 /// Compares this daemon's Raft timers with the cluster's lease whenever the cluster state changes.

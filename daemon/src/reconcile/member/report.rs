@@ -3,6 +3,7 @@
 
 use cluster_core::change::feature::FEATURE_VERSION;
 use cluster_core::decide::MemberVerdict;
+use cluster_core::model::cluster::check::INBOUND_CALLS;
 use cluster_core::model::cluster::lease::LeaseTimes;
 use cluster_core::model::cluster::member::{Health, LongOperation};
 use cluster_core::model::cluster::view::{DurableState, MemberView};
@@ -219,6 +220,9 @@ fn not_promotable(
         );
     }
     reasons.extend(memory.storage_obstacle.map(str::to_owned));
+    if health.fails(INBOUND_CALLS) {
+        reasons.push("accepts no connections from the Raft leader".to_owned());
+    }
     if health.is_leaving {
         reasons.push("it was asked to leave".to_owned());
     }

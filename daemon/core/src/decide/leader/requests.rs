@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use crate::change::Command;
+use crate::model::cluster::check::INBOUND_CALLS;
 use crate::model::cluster::view::ClusterView;
 use crate::model::operations::request::{RequestKind, RequestOutcome, Step};
 use crate::model::{EpochState, MemberName, PostgresStatus, Request};
@@ -155,6 +156,13 @@ pub(crate) fn best_target(
     else {
         return Err("there is no active primary to switch over from".to_owned());
     };
+    let primary = &epoch_state.holder;
+    if view
+        .fresh(primary)
+        .is_some_and(|report| report.health.fails(INBOUND_CALLS))
+    {
+        return Err(format!("the Raft leader cannot connect to {primary}"));
+    }
     let mut ready = Vec::new();
     let mut refused = Vec::new();
     for (name, _) in view

@@ -14,6 +14,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::change::Command;
+use crate::model::cluster::check::INBOUND_CALLS;
 use crate::model::cluster::member::Probe;
 use crate::model::cluster::postgres::Primary;
 use crate::model::cluster::view::{ClusterView, FLAPPING_THRESHOLD};
@@ -209,7 +210,8 @@ pub(crate) fn standby_facts(
                 in_maintenance: view.state.maintenance.contains_key(name),
                 is_in_zone_of_primary: primary_zone.is_some() && zones.get(name) == primary_zone,
                 reachability: reachability(name),
-                cannot_seal: silent_for(view, name) > view.times.lease * DAEMON_ABSENCE_LEASES,
+                cannot_seal: silent_for(view, name) > view.times.lease * DAEMON_ABSENCE_LEASES
+                    || report.is_some_and(|report| report.health.fails(INBOUND_CALLS)),
                 cannot_acknowledge: report.and_then(|report| cannot_confirm(report, late_for)),
                 is_connected,
                 verified_for: found

@@ -9,6 +9,9 @@ use super::lease::Preset;
 /// Name of the check of the volume that holds `state_dir`.
 pub const STATE_VOLUME: &str = "state-volume";
 
+/// Name of the check that fails while the other members cannot connect to this one.
+pub const INBOUND_CALLS: &str = "inbound-calls";
+
 /// Name of the check that fails while a member's data is corrupt.
 pub const DATA_INTEGRITY: &str = "data-integrity";
 
