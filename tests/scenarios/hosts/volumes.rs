@@ -189,12 +189,38 @@ fn standby_without_a_tablespace_seals_but_is_not_promoted() -> Result<()> {
     let name = hosts.name(standby);
     refused(&hosts.cluster, &["switchover", "--to", name, "--yes"], name)?;
     refused(&hosts.cluster, &["doctor"], "mount it")?;
+    refused(&hosts.cluster, &["restart", name, "--yes"], "not mounted")?;
     hosts.mount(standby, "space")?;
     hosts.wait_rows("2000")?;
     ensure!(
         hosts.incarnation(standby)? == incarnation,
         "its data was replaced"
     );
+    hosts.cluster.finish()
+}
+
+#[test]
+fn primary_keeps_serving_when_every_member_loses_a_tablespace() -> Result<()> {
+    let hosts = Hosts::start(ClusterBuilder::new("volume-shared"))?;
+    let started = || {
+        hosts
+            .cluster
+            .sql(hosts.primary, "SELECT pg_postmaster_start_time()::text")
+    };
+    let before = started()?;
+    let standbys = [hosts.standby, 3 - hosts.primary - hosts.standby];
+    hosts.unmount(hosts.primary, "space")?;
+    wait_status(&hosts.cluster, "mount it", true)?;
+    standbys
+        .iter()
+        .try_for_each(|standby| hosts.unmount(*standby, "space"))?;
+    standbys
+        .iter()
+        .try_for_each(|standby| hosts.wait_stopped(*standby))?;
+    hosts.run("CREATE TABLE elsewhere AS SELECT 1")?;
+    ensure!(started()? == before);
+    (0..3).try_for_each(|member| hosts.mount(member, "space"))?;
+    hosts.wait_rows("1000")?;
     hosts.cluster.finish()
 }
 

@@ -2,7 +2,7 @@
 
 use cluster_core::decide::Action;
 use cluster_core::model::RequestKind;
-use cluster_core::model::cluster::volumes::MissingVolume;
+use cluster_core::model::cluster::volumes::{MissingVolume, REPORTED_WITHIN};
 
 use crate::faults::{Fault, FaultKind};
 use crate::runner::deadlines::for_each_seed;
@@ -29,6 +29,14 @@ impl World {
         }
     }
 
+    /// The missing volume as the member sees it now.
+    pub fn missing_volume(&self, node: usize) -> Option<Box<MissingVolume>> {
+        let mut missing = self.nodes[node].missing_volume.clone()?;
+        missing.is_recent =
+            self.now - self.nodes[node].unmounted_at < REPORTED_WITHIN.as_secs() * SECOND;
+        Some(missing)
+    }
+
     /// Unmounts a tablespace, or else the WAL.
     fn unmount(&mut self, node: usize, has_wal: bool) {
         self.trace_member(node, || "loses a volume".to_owned());
@@ -37,7 +45,9 @@ impl World {
             message,
             has_wal,
             is_unmounted: true,
+            is_recent: true,
         }));
+        self.nodes[node].unmounted_at = self.now;
     }
 
     fn mount_and_heal(&mut self, node: usize) {
@@ -101,6 +111,19 @@ fn a_primary_without_a_tablespace_serves_until_there_is_a_successor() {
 }
 
 #[test]
+fn a_tablespace_that_all_members_lose_together_causes_no_failover() {
+    for_each_seed(3, |world, primary, _| {
+        for offset in 0..3 {
+            world.unmount((primary + offset) % 3, true);
+            world.run_until(world.now + 400 * MS);
+        }
+        world.throughout(10 * SECOND, "the primary serves", |world| {
+            world.open_primary() == Some(primary)
+        });
+    });
+}
+
+#[test]
 fn requests_for_an_incomplete_standby_fail_and_keep_the_primary() {
     for_each_seed(3, |world, primary, standby| {
         let (member, epoch) = (world.names[standby].clone(), world.log.newest().epoch());
@@ -111,6 +134,9 @@ fn requests_for_an_incomplete_standby_fail_and_keep_the_primary() {
                 to: Some(member.clone()),
             },
             RequestKind::Failover { to: member.clone() },
+            RequestKind::Restart {
+                member: member.clone(),
+            },
             RequestKind::Reinit {
                 member: member.clone(),
                 from_backup: false,

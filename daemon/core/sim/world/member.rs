@@ -190,7 +190,7 @@ impl World {
             Box::new(Health {
                 data_volume: probe,
                 pending_restart,
-                missing_volume: host.missing_volume.clone(),
+                missing_volume: self.missing_volume(node),
                 ..Health::default()
             })
         });

@@ -497,8 +497,8 @@ pub const ALL: &[(&str, &str)] = &[
     ),
     (
         "no-candidate",
-        "Failover is not possible: no member can be promoted. `clusterctl failover` forces \
-         one and records the possible data loss.",
+        "Failover is not possible: no member can be promoted. `clusterctl failover` can promote \
+         a member with complete data, and records the possible data loss.",
     ),
     ("chosen", "Promoting the best candidate to primary."),
     (

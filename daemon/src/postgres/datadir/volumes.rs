@@ -13,7 +13,7 @@ use std::time::{Duration, SystemTime};
 
 use cluster_backup::local::layout::{Layout, Location, Obstacle, Part};
 use cluster_backup::local::mounts::{is_mount_point, mount_point_of};
-use cluster_core::model::cluster::volumes::MissingVolume;
+use cluster_core::model::cluster::volumes::{MissingVolume, REPORTED_WITHIN};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, timeout};
 
@@ -43,6 +43,7 @@ pub(crate) struct VolumeWatch {
 #[derive(Default)]
 struct History {
     was_running: bool,
+    missing_since: Option<Instant>,
     /// The link of a tablespace that may be being dropped, and since when.
     emptied: Option<(PathBuf, Instant)>,
 }
@@ -189,6 +190,7 @@ impl Postgres {
                     message: format!("{} is missing or empty", describe(location)),
                     has_wal: leaves_wal(&location.entry, data),
                     is_unmounted: false,
+                    is_recent: false,
                 });
             missing.extend(empty);
         }
@@ -196,11 +198,18 @@ impl Postgres {
         if let Some(checkpoint) = checkpoint.filter(|_| is_running && is_complete) {
             record = Record { mounts, checkpoint };
         }
-        let missing = missing.into_iter().reduce(|first, next| MissingVolume {
+        let mut missing = missing.into_iter().reduce(|first, next| MissingVolume {
             has_wal: first.has_wal && next.has_wal,
             is_unmounted: first.is_unmounted || next.is_unmounted,
             ..first
         });
+        match &mut missing {
+            Some(missing) => {
+                let since = history.missing_since.get_or_insert_with(Instant::now);
+                missing.is_recent = since.elapsed() < REPORTED_WITHIN;
+            }
+            None => history.missing_since = None,
+        }
         lock(&self.inner.volumes.latest).clone_from(&missing);
         // A full state volume has its own check, and must not prevent a start.
         if record != stored
@@ -280,6 +289,7 @@ impl Record {
                 message,
                 has_wal: leaves_wal(&mount.entry, data),
                 is_unmounted,
+                is_recent: false,
             });
         }
         Ok(found)

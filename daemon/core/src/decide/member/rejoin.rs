@@ -12,7 +12,11 @@ use crate::model::{EpochState, Lsn, MemberName, PostgresStatus, RequestKind, Tim
 
 use super::{Action, MemberVerdict, WalFrom, act, idle};
 use super::{archive_only, cascade, cloning, overwrite, restore, seal};
+use crate::change::Command;
 use crate::decide::reason::Reason;
+use crate::model::RequestOutcome;
+use crate::model::cluster::check::LAST_ACTION;
+use crate::model::operations::request::Step;
 
 /// How long a standby tries to stream before a WAL gap is assumed. It first has to replay local
 /// WAL, and its report and the primary's are taken at different times. In a standby cluster, the
@@ -129,6 +133,48 @@ fn on_request(view: &MemberView, epoch_state: &EpochState) -> Option<MemberVerdi
         | RequestKind::Failover { .. }
         | RequestKind::RestartPending => None,
     }
+}
+
+/// Fails the restart of a standby that cannot start, because it would block the `reinit` that repairs it.
+pub(super) fn fail_restart(view: &MemberView, verdict: &MemberVerdict) -> Option<MemberVerdict> {
+    let request = view.state.next_request_of(view.me)?;
+    let is_waiting = matches!(request.kind, RequestKind::Restart { .. })
+        && request.step == Step::Accepted
+        && view.done_request != Some(&request.id);
+    if !is_waiting || !view.set.is_empty || view.state.followable()?.holder == *view.me {
+        return None;
+    }
+    // A start that keeps failing may still succeed, so it gives way only to a request to replace the data.
+    let has_reinit = || {
+        view.state.open_requests().iter().any(
+            |open| matches!(&open.kind, RequestKind::Reinit { member, .. } if member == view.me),
+        )
+    };
+    let why = match (&verdict.action, &verdict.reason) {
+        (
+            Action::Idle,
+            Reason::VolumeMissing(_)
+            | Reason::Unusable(_)
+            | Reason::NoRoom(_)
+            | Reason::RewindNeedsConsent(..),
+        ) => verdict.reason.to_string(),
+        (Action::StartSealed | Action::Attach { .. }, _) if has_reinit() => view
+            .health
+            .checks
+            .get(LAST_ACTION)?
+            .problem()?
+            .message
+            .clone(),
+        _ => return None,
+    };
+    let (id, outcome) = (
+        request.id.clone(),
+        RequestOutcome::Failed { why: why.clone() },
+    );
+    Some(act(
+        Action::Tell(Box::new(Command::End { id, outcome })),
+        Reason::RequestFailed(why),
+    ))
 }
 
 /// Whether the standby streams in this epoch, so that the leader can replace it in the sync quorum.

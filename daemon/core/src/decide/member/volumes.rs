@@ -42,8 +42,8 @@ pub(super) fn review(view: &MemberView, mut verdict: MemberVerdict) -> MemberVer
         return verdict;
     }
     if let Some(epoch_state) = held_epoch(view) {
-        let can_serve = missing.has_wal && epoch_state.is_activated && !view.set.is_empty;
-        if can_serve && !has_successor(view, epoch_state) {
+        let can_serve = missing.has_wal && epoch_state.fork.is_some() && !view.set.is_empty;
+        if can_serve && (missing.is_recent || !has_successor(view, epoch_state)) {
             return verdict;
         }
         verdict = release_grant(view, epoch_state.epoch, VOLUME_MISSING);

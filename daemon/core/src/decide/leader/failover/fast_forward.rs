@@ -44,7 +44,12 @@ pub(super) fn fast_forward(
 ) -> Verdict {
     match source_at(view, assessment, candidate, best) {
         Some(source) => fetch(view, candidate, source),
-        None => Verdict::Wait(Reason::NoCandidate(assessment.excluded.clone())),
+        None => {
+            let mut excluded = assessment.excluded.clone();
+            let cause = "lacks WAL that only a stopped member has".to_owned();
+            excluded.push((candidate.seal.member.clone(), cause));
+            Verdict::Wait(Reason::NoCandidate(excluded))
+        }
     }
 }
 
