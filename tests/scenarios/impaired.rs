@@ -113,6 +113,26 @@ fn primary_keeps_serving_when_every_volume_is_full() -> Result<()> {
     cluster.finish()
 }
 
+/// libpq would give up at `could not write init file` instead of trying the next host.
+#[test]
+fn full_standby_refuses_connections_until_it_has_space() -> Result<()> {
+    let cluster = ClusterBuilder::new("standby-full")
+        .small_disks(200)
+        .start()?;
+    let [_, full, _] = with_rows(&cluster)?;
+    cluster.members[full].fill_disk()?;
+    eventually("a running standby that refuses connections", || {
+        let outcome = format!("{:?}", cluster.sql(full, "SELECT 1"));
+        ensure!(outcome.contains("Connection refused"), "{outcome}");
+        ensure!(cluster.get(full, "/health")?.status == 200);
+        ensure!(cluster.get(full, "/replica")?.status == 503);
+        Ok(())
+    })?;
+    cluster.members[full].free_disk()?;
+    wait_sql(&cluster, full, "SELECT count(*) FROM t", "100")?;
+    cluster.finish()
+}
+
 #[test]
 fn reinit_leaves_the_quorum_first_and_ends_with_its_source() -> Result<()> {
     let mut cluster = ClusterBuilder::new("reinit-fault").mode("sync").make()?;

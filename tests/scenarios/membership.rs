@@ -91,6 +91,8 @@ fn new_host_joins_and_lost_host_is_removed() -> Result<()> {
     );
     change(&cluster, &["add", "m4"])?;
     let drill = Drill::begin(&cluster)?;
+    let status = cluster.status()?;
+    ensure!(!status.contains("waiting to join"), "{status}");
 
     let (lost, name) = (drill.primary, cluster.members[drill.primary].name.clone());
     let alive = cluster.ctl(&["members", "remove", &name, "--yes"]);

@@ -174,6 +174,16 @@ impl StatusPublisher {
         let copies = self.copies.borrow().clone();
         verdicts.extend(copies.iter().filter_map(copy_line));
         verdicts.extend(line);
+        // A host with an empty store sends no reports, so one that has reported since it asked has joined.
+        let is_waiting = |joiner: &membership::Joiner| {
+            let seen = view
+                .as_ref()
+                .and_then(|view| view.reports.get(&joiner.name));
+            seen.is_none_or(|seen| {
+                seen.report.addresses.peer != joiner.address
+                    || seen.age + now().since(merged_at) > joiner.last_request.elapsed()
+            })
+        };
         LocalStatus {
             me: before.me.clone(),
             state: Arc::clone(&applied.state),
@@ -219,7 +229,13 @@ impl StatusPublisher {
             other_site: Arc::clone(&self.backend.other_site.borrow()),
             copies,
             webhooks: self.webhooks.borrow().clone(),
-            joiners: self.store.joiners().into_iter().map(joiner).collect(),
+            joiners: self
+                .store
+                .joiners()
+                .into_iter()
+                .filter(is_waiting)
+                .map(joiner)
+                .collect(),
         }
     }
 }

@@ -28,7 +28,7 @@ pub struct Health {
     pub is_running_replica: bool,
     /// PostgreSQL is running and responds.
     pub is_running: bool,
-    /// The operator has excluded this member from read traffic.
+    /// The operator has excluded this member from read traffic, or its data volume is full.
     pub noloadbalance: bool,
     /// Every commit waits for this standby.
     pub is_sync: bool,
@@ -84,7 +84,7 @@ impl Health {
                 && local_status.state.current_standby_leader() == Some(&local_status.me),
             is_running_replica: is_standby && is_responsive,
             is_running: is_responsive && topology::postgres_state(own) == "running",
-            noloadbalance: tags.noloadbalance,
+            noloadbalance: tags.noloadbalance || own.health.is_too_full_for_logins(),
             is_sync: is_standby && sync == Role::SyncStandby,
             is_quorum: is_standby && sync == Role::QuorumStandby,
             replayed,

@@ -4,8 +4,8 @@ use cluster_core::change::Command;
 use cluster_core::decide::member::cancel::Cancellation;
 use cluster_core::decide::member::overwrite::{ReplacedData, replaced_data};
 use cluster_core::decide::member::storage::promotion_obstacle;
-use cluster_core::decide::{Action, Verdict};
-use cluster_core::model::cluster::member::Health;
+use cluster_core::decide::{Action, Verdict, sync_status};
+use cluster_core::model::cluster::member::{Health, Probe};
 use cluster_core::model::site::WalEnd;
 use cluster_core::model::{Epoch, Lsn, TimelineId};
 
@@ -29,6 +29,23 @@ fn standbys_that_work_off_a_backlog_cause_no_failover() {
         .standby_progress_ms
         .insert(name("c"), 2000);
     assert_eq!(fixture.verdict().1, "replication-lost");
+}
+
+#[test]
+fn standbys_with_full_data_volumes_block_writes_only_once_they_are_late() {
+    let mut fixture = Fixture::new();
+    for member in ["b", "c"] {
+        fixture.report(member).health.data_volume = Some(Probe {
+            last_ok_age_ms: 9000,
+            took_ms: 1,
+            is_stuck: false,
+            has_failed: true,
+            progress_age_ms: None,
+        });
+    }
+    assert!(!fixture.with_view(&[], sync_status).writes_wait);
+    fixture.late("b", 2000).late("c", 2000);
+    assert!(fixture.with_view(&[], sync_status).writes_wait);
 }
 
 #[test]

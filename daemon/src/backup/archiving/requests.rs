@@ -45,7 +45,8 @@ impl Request {
             let read =
                 tokio::time::timeout(READ_LIMIT, BufReader::new(&mut stream).read_line(&mut line))
                     .await;
-            if matches!(read, Ok(Ok(_))) {
+            // A command that was killed with its server sends no complete line.
+            if matches!(read, Ok(Ok(_))) && line.ends_with('\n') {
                 return Request { stream, line };
             }
         }

@@ -26,6 +26,9 @@ const RECEIVER_ERRORS: &[&str] = &[
     "WAL stream",
     "walreceiver due to timeout",
     "timeline",
+    "pg_wal/",
+    "log segment",
+    "WAL segment",
 ];
 
 pub(super) fn of_receiver(entries: &[Entry]) -> Option<String> {
@@ -115,6 +118,8 @@ mod tests {
         let find = |after| of_receiver(&Format::Stderr.entries(&format!("{error}\n{after}")));
         assert_eq!(find("FATAL:  too many clients").as_deref(), Some(error));
         assert_eq!(find("LOG:  started streaming WAL from primary"), None);
+        let full = "FATAL:  could not write to file \"pg_wal/xlogtemp.9\": No space left on device";
+        assert_eq!(find(full).as_deref(), Some(full));
     }
 
     #[test]

@@ -10,15 +10,15 @@ impl Postgres {
     }
 
     /// Refuses new TCP connections until the next reload or promotion, or until
-    /// [`Postgres::accept_connections`]. Returns false, and does nothing, if the server admits
-    /// clients or does not listen yet.
+    /// [`Postgres::accept_connections`]. Returns false, and does nothing, if `is_wanted` no
+    /// longer holds or the server does not listen yet.
     ///
     /// # Errors
     /// The guard or this host cannot do it.
-    pub async fn refuse_connections(&self) -> Result<bool, Error> {
+    pub async fn refuse_connections(&self, is_wanted: impl Fn() -> bool) -> Result<bool, Error> {
         // Otherwise this could follow the reload that admits clients.
         let _lock = self.inner.change_lock.lock().await;
-        Ok(self.is_closed_to_clients() && self.supervisor().refuse_connections().await?)
+        Ok(is_wanted() && self.supervisor().refuse_connections().await?)
     }
 
     /// Undoes [`Postgres::refuse_connections`].

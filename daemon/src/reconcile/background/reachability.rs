@@ -1,6 +1,6 @@
-//! Makes a standby that is closed to clients refuse their TCP connections while another member is
-//! the primary. libpq tries the next host after a refused connection, but gives up after a
-//! rejection by `pg_hba.conf`.
+//! Makes a standby that is closed to clients, or too full to log them in, refuse their TCP connections
+//! while another member is the primary. libpq tries the next host after a refused connection, but
+//! gives up after an error from the server.
 
 use std::time::Duration;
 
@@ -26,25 +26,28 @@ impl BackgroundTasks {
         loop {
             let state = std::sync::Arc::clone(&self.state.borrow_and_update().state);
             let is_rejoining = is_rejoining(&self.postgres_status.borrow_and_update());
-            let should_refuse = is_rejoining
-                && has_other_primary(&self.me, &state)
-                && self.postgres.is_closed_to_clients();
+            let is_standby = matches!(*self.postgres_status.borrow(), PostgresStatus::Standby(_));
+            let is_full = is_standby && self.findings.health().is_too_full_for_logins();
+            let rejects_logins = || is_full || is_rejoining && self.postgres.is_closed_to_clients();
+            let should_refuse = has_other_primary(&self.me, &state) && rejects_logins();
             let interval = std::mem::replace(&mut startup_interval, STARTUP_INTERVAL);
             let delay = if should_refuse {
                 may_refuse = true;
-                Some(match self.postgres.refuse_connections().await {
-                    Ok(true) => REPEAT_INTERVAL,
-                    Ok(false) => {
-                        startup_interval = (interval * 2).min(REPEAT_INTERVAL);
-                        interval
-                    }
-                    Err(error) => {
-                        if !std::mem::replace(&mut has_logged, true) {
-                            log_unsupported(&error);
+                Some(
+                    match self.postgres.refuse_connections(rejects_logins).await {
+                        Ok(true) => REPEAT_INTERVAL,
+                        Ok(false) => {
+                            startup_interval = (interval * 2).min(REPEAT_INTERVAL);
+                            interval
                         }
-                        RETRY_DELAY
-                    }
-                })
+                        Err(error) => {
+                            if !std::mem::replace(&mut has_logged, true) {
+                                log_unsupported(&error);
+                            }
+                            RETRY_DELAY
+                        }
+                    },
+                )
             } else if may_refuse {
                 may_refuse = self.postgres.accept_connections().await.is_err();
                 may_refuse.then_some(REPEAT_INTERVAL)

@@ -253,6 +253,13 @@ fn postgres(view: &ClusterView, report: &MemberReport) -> Outcome {
             {
                 return Outcome::Passed;
             }
+            if standby.replay_is_held {
+                let held = problem(
+                    "PostgreSQL receives no WAL until it has replayed what it has, and replay is held",
+                    "run `SELECT pg_wal_replay_resume()`, end the conflicting queries, or wait for the apply delay",
+                );
+                return fault(view, &report.member, held);
+            }
             "is not receiving WAL".to_owned()
         }
         PostgresStatus::Empty => "has no data directory".to_owned(),
@@ -291,8 +298,16 @@ fn data_integrity(view: &ClusterView, report: &MemberReport) -> Option<Outcome> 
     )))
 }
 
-/// `None` until the volumes have been probed.
+/// `None` until the volumes have been probed, and while the `volumes` check reports one as missing.
 fn data_volume(report: &MemberReport) -> Option<Outcome> {
+    if report
+        .health
+        .missing_volume
+        .as_ref()
+        .is_some_and(|missing| !missing.has_wal)
+    {
+        return None;
+    }
     let probes = [report.health.data_volume?, report.health.wal_volume?];
     if probes
         .iter()

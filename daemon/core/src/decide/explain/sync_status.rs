@@ -225,7 +225,10 @@ impl StatusContext<'_> {
         if !is_named && standby.priority == 0 {
             return Some(standby.exclusion_reason().to_owned());
         }
-        if let Some(cause) = &standby.cannot_acknowledge {
+        // A fault, such as a full data volume, need not stop the WAL receiver.
+        if let Some(cause) = &standby.cannot_acknowledge
+            && !(is_named && standby.acknowledges())
+        {
             return Some(cause.clone());
         }
         let unreachable_suffix = if is_reachable {

@@ -273,6 +273,12 @@ impl Health {
         self.reads_repository || self.has_restore_command
     }
 
+    /// Whether the data volume is so full that logins can fail, because a new session may have to write
+    /// the relation cache files.
+    pub fn is_too_full_for_logins(&self) -> bool {
+        self.free_bytes.is_some_and(|free| free < 512 << 10)
+    }
+
     /// Whether the named check ran and found a problem.
     pub fn fails(&self, check: &str) -> bool {
         matches!(self.checks.get(check), Some(CheckResult::Failed(_)))
