@@ -16,18 +16,41 @@ pub fn remove_pending_comment(path: &Path) -> io::Result<()> {
     if path.extension().is_none_or(|suffix| suffix != "history") {
         return Ok(());
     }
-    let removed = fs::read(path).and_then(|content| match without_pending_comment(&content) {
-        original if original.len() == content.len() => Ok(()),
-        // The file was created for the comment.
-        [] => fs::remove_file(path),
-        original => {
-            let file = fs::OpenOptions::new().write(true).open(path)?;
-            file.set_len(original.len() as u64)
+    let removed = fs::read(path).and_then(|content| {
+        match without_pending_comment(without_torn_append(path, &content)) {
+            original if original.len() == content.len() => Ok(()),
+            // The file was created for the comment.
+            [] => fs::remove_file(path),
+            original => {
+                let file = fs::OpenOptions::new().write(true).open(path)?;
+                file.set_len(original.len() as u64)
+            }
         }
     });
     match removed {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         other => other,
+    }
+}
+
+/// After a power failure, a file can have its new size, with zeros in place of some or all of the appended
+/// comment. Zeros anywhere else are corruption, which is left for the parser to report.
+fn without_torn_append<'a>(path: &Path, content: &'a [u8]) -> &'a [u8] {
+    let last_line = content
+        .iter()
+        .rposition(|byte| *byte == b'\n')
+        .map_or(0, |at| at + 1);
+    let (mut original, torn) = content.split_at(last_line);
+    // The comment begins with a line break.
+    if matches!(original, [b'\n'] | [.., b'\n', b'\n']) {
+        original = &original[..last_line - 1];
+    }
+    let is_torn = matches!(torn, [0 | b'#', ..]) && torn.contains(&0);
+    let is_whole = !original.is_empty() || path.ends_with(TimelineId::FIRST.history_file());
+    if is_torn && is_whole {
+        original
+    } else {
+        content
     }
 }
 
@@ -94,6 +117,26 @@ mod tests {
         remove_pending_comment(&path)?;
         assert!(!path.exists());
         remove_pending_comment(&path)
+    }
+
+    #[test]
+    fn a_comment_torn_by_a_power_failure_is_removed() -> io::Result<()> {
+        let dir = tempfile::tempdir()?;
+        let path = dir.path().join("00000002.history");
+        let (original, comment) = (b"1\t0/100\tno\n", promotion_comment(2, Some("c")));
+        for zeros in (0..comment.len()).flat_map(|at| [0..at, at..comment.len()]) {
+            let mut torn = comment.clone().into_bytes();
+            torn[zeros].fill(0);
+            fs::write(&path, [original, &torn[..]].concat())?;
+            remove_pending_comment(&path)?;
+            assert_eq!(fs::read(&path)?, original, "{torn:?}");
+        }
+        for corrupt in ["\0\0\0", "1\t0/100\tno\n2\t0/2\0\0"] {
+            fs::write(&path, corrupt)?;
+            remove_pending_comment(&path)?;
+            assert_eq!(fs::read_to_string(&path)?, corrupt);
+        }
+        Ok(())
     }
 
     #[test]

@@ -76,8 +76,8 @@ impl Postgres {
         }
         for parent in &parents {
             let path = self.history_path(*parent);
-            // No fsync is needed: PostgreSQL makes its copy durable, and a crash cannot damage the
-            // existing content.
+            // No fsync is needed: PostgreSQL makes its copy durable, and the next start removes
+            // what a crash leaves of the comment.
             let append = || -> io::Result<()> {
                 let mut options = OpenOptions::new();
                 let mut file = options.append(true).create(true).mode(0o600).open(&path)?;
