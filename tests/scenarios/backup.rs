@@ -269,6 +269,41 @@ fn new_primary_archives_segments_the_failed_one_missed() -> Result<()> {
     fixture.cluster.finish()
 }
 
+/// PostgreSQL creates the first segment of a timeline before its history file.
+#[test]
+fn segment_left_by_an_interrupted_promotion_is_not_archived() -> Result<()> {
+    let mut fixture = Fixture::new("orphan")?;
+    let current = fixture.one("SELECT pg_walfile_name(pg_current_wal_insert_lsn())")?;
+    let orphan = format!("00000063{}", &current[8..]);
+    let primary = fixture.cluster.wait_primary(WAIT_TIMEOUT)?;
+    fixture.cluster.wait_replayed(primary, WAIT_TIMEOUT)?;
+    for offset in [1, 2] {
+        let members = &fixture.cluster.members;
+        let wal = members[(primary + offset) % members.len()]
+            .data_dir()
+            .join("pg_wal");
+        std::fs::copy(wal.join(&current), wal.join(&orphan))?;
+        cluster_tests::cluster::member::chown_to_postgres(&wal.join(&orphan))?;
+    }
+    fixture.kill_primary()?;
+    let count = format!("SELECT count(*)::text FROM pg_ls_waldir() WHERE name = '{orphan}'");
+    ensure!(fixture.one(&count)? == "1");
+    crate::hosts::eventually("a checkpoint removes the segment", || {
+        fixture.run("SELECT pg_logical_emit_message(false, '', ''), pg_switch_wal() FROM generate_series(1, 10)")?;
+        fixture.run("CHECKPOINT")?;
+        ensure!(fixture.one(&count)? == "0");
+        Ok(())
+    })?;
+    let mut find = std::process::Command::new("find");
+    let listed = find.arg(fixture.cluster.repository()).output()?.stdout;
+    let listed = String::from_utf8(listed)?;
+    ensure!(
+        listed.contains(&current[8..]) && !listed.contains(&orphan),
+        "{listed}"
+    );
+    fixture.cluster.finish()
+}
+
 /// A successor must be able to archive a backlog larger than `wal_keep_size`.
 #[test]
 fn standby_retains_wal_until_the_primary_has_archived_it() -> Result<()> {

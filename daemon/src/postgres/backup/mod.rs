@@ -8,6 +8,8 @@ mod throttle;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use cluster_backup::format::names::WalName;
+use cluster_backup::wal::archive::timeline_of;
 use cluster_core::model::backup::snapshot::RESTORED_NOTE;
 use cluster_core::model::wal::timeline::{PLACEHOLDER, parse_history};
 use cluster_core::model::{Lsn, TimelineId};
@@ -159,16 +161,36 @@ impl Postgres {
         let status = wal.join("archive_status");
         // With `recovery_target_timeline = latest`, other tools stop at the first id without a
         // history file, so the archive needs one for each id that this promotion skips.
-        for (timeline, text) in self.histories()? {
-            if timeline > newest && text == PLACEHOLDER {
+        let histories = self.histories()?;
+        for (timeline, text) in &histories {
+            if *timeline > newest && text == PLACEHOLDER {
                 let ready = status.join(format!("{}.ready", timeline.history_file()));
                 let marked = std::fs::write(&ready, "").and_then(|()| self.owner().chown(&ready));
                 marked.map_err(Error::file("write", &ready))?;
             }
         }
+        // An interrupted promotion can leave a segment without a history file. A checkpoint would submit
+        // it, and an archive with a timeline of unknown ancestry cannot be pruned.
+        let is_orphan = |name: &str| {
+            let segment = WalName::parse(name).ok().filter(WalName::is_segment);
+            segment
+                .as_ref()
+                .and_then(timeline_of)
+                .is_some_and(|timeline| {
+                    timeline > TimelineId::FIRST
+                        && !ends.contains_key(&timeline)
+                        && !histories
+                            .iter()
+                            .any(|(id, text)| *id == timeline && !is_placeholder(text))
+                })
+        };
         for name in names_in(&wal)? {
             let done = status.join(format!("{name}.done"));
             let ready = status.join(format!("{name}.ready"));
+            if is_orphan(&name) && !done.exists() {
+                durable_file::write(&done, b"", 0o600, self.owner())?;
+                durable_file::remove(&ready)?;
+            }
             let is_complete = is_whole(&name, &ends, segment);
             let is_history = name.ends_with(".history") && done.exists();
             // An earlier placeholder was submitted by the promotion that skipped its id.
