@@ -13,7 +13,7 @@ use crate::model::replication::standby_cluster::REMOTE;
 use crate::model::{EpochState, PostgresStatus, TimelineId};
 
 use super::{Action, MemberVerdict, act, idle};
-use super::{cloning, rejoin};
+use super::{cloning, rejoin, requests};
 use crate::decide::reason::Reason;
 
 /// How long a conflict is relied on before the histories or the free space are checked again.
@@ -36,7 +36,7 @@ pub(super) fn replace(view: &MemberView, epoch_state: &EpochState) -> Option<Mem
     if view.state.site.confirmation().is_some() {
         return None;
     }
-    let reinit = || rejoin::reinit(view, epoch_state);
+    let reinit = || requests::reinit(view, epoch_state);
     if let Some(reason) = obstacle(view) {
         return (!is_running).then(|| reinit().unwrap_or_else(|| idle(reason)));
     }

@@ -8,15 +8,11 @@ use crate::model::cluster::view::{ConfiguredUpstream, Marker, MemberView};
 use crate::model::replication::standby_cluster::REMOTE;
 use crate::model::settings::Mode;
 use crate::model::wal::ledger::{Relation, primary_that_lost};
-use crate::model::{EpochState, Lsn, MemberName, PostgresStatus, RequestKind, TimelineId};
+use crate::model::{EpochState, Lsn, MemberName, PostgresStatus, TimelineId};
 
 use super::{Action, MemberVerdict, WalFrom, act, idle};
-use super::{archive_only, cascade, cloning, overwrite, restore, seal};
-use crate::change::Command;
+use super::{archive_only, cascade, cloning, overwrite, requests, restore, seal};
 use crate::decide::reason::Reason;
-use crate::model::RequestOutcome;
-use crate::model::cluster::check::LAST_ACTION;
-use crate::model::operations::request::Step;
 
 /// How long a standby tries to stream before a WAL gap is assumed. It first has to replay local
 /// WAL, and its report and the primary's are taken at different times. In a standby cluster, the
@@ -38,7 +34,7 @@ pub fn follow(view: &MemberView, epoch_state: &EpochState) -> MemberVerdict {
     if let Some(verdict) = restore::preserve_old_data(view, epoch_state) {
         return verdict;
     }
-    if let Some(verdict) = on_request(view, epoch_state) {
+    if let Some(verdict) = requests::on_request(view, epoch_state) {
         return verdict;
     }
     match view.postgres {
@@ -87,110 +83,6 @@ fn has_other_upstream(view: &MemberView, epoch_state: &EpochState) -> bool {
                 || view.state.settings.standby_cluster.as_ref() != Some(source)
         }
     }
-}
-
-/// Carries out a pending reinit request and ignores other kinds.
-pub(crate) fn reinit(view: &MemberView, epoch_state: &EpochState) -> Option<MemberVerdict> {
-    on_request(view, epoch_state).filter(|verdict| matches!(verdict.action, Action::Clone { .. }))
-}
-
-/// Carries out the oldest open request for this standby. Once it is done, the next one waits until
-/// the leader has recorded the result.
-///
-/// A member reports only its last completed request. Two open requests would otherwise alternate
-/// indefinitely, and a standby that keeps restarting acknowledges no commits.
-fn on_request(view: &MemberView, epoch_state: &EpochState) -> Option<MemberVerdict> {
-    let request = view.state.next_request_of(view.me)?;
-    if view.done_request == Some(&request.id) {
-        return None;
-    }
-    let id = request.id.clone();
-    let text = format!("{} by {}", request.kind.verb(), request.by);
-    match &request.kind {
-        // Without a running server there is nothing to restart. The normal rules first clean up
-        // after a previous daemon process and start one.
-        RequestKind::Restart { .. } if has_server(view) => {
-            if streams_in_epoch(view, epoch_state) && !view.state.can_stop_standby(view.me) {
-                let text = format!("{text}, once this member is no longer a synchronous standby");
-                return Some(idle(Reason::OnRequest(text)));
-            }
-            Some(act(
-                Action::RestartStandby { request: Some(id) },
-                Reason::OnRequest(text),
-            ))
-        }
-        RequestKind::Reload { .. } => {
-            Some(act(Action::Reload { request: id }, Reason::OnRequest(text)))
-        }
-        RequestKind::Reinit { .. } => match overwrite::obstacle(view, epoch_state) {
-            // Until it can be replaced, the old copy keeps following the primary.
-            None => Some(cloning::clone(view, epoch_state, Some(id), text))
-                .filter(|verdict| !matches!(verdict.reason, Reason::CorruptSource(_))),
-            Some(reason) => streams_in_epoch(view, epoch_state).then(|| idle(reason)),
-        },
-        RequestKind::Restart { .. }
-        | RequestKind::Switchover { .. }
-        | RequestKind::Failover { .. }
-        | RequestKind::RestartPending => None,
-    }
-}
-
-/// Fails the restart of a standby that cannot start, because it would block the `reinit` that repairs it.
-pub(super) fn fail_restart(view: &MemberView, verdict: &MemberVerdict) -> Option<MemberVerdict> {
-    let request = view.state.next_request_of(view.me)?;
-    let is_waiting = matches!(request.kind, RequestKind::Restart { .. })
-        && request.step == Step::Accepted
-        && view.done_request != Some(&request.id);
-    if !is_waiting || !view.set.is_empty || view.state.followable()?.holder == *view.me {
-        return None;
-    }
-    // A start that keeps failing may still succeed, so it gives way only to a request to replace the data.
-    let has_reinit = || {
-        view.state.open_requests().iter().any(
-            |open| matches!(&open.kind, RequestKind::Reinit { member, .. } if member == view.me),
-        )
-    };
-    let why = match (&verdict.action, &verdict.reason) {
-        (
-            Action::Idle,
-            Reason::VolumeMissing(_)
-            | Reason::Unusable(_)
-            | Reason::NoRoom(_)
-            | Reason::RewindNeedsConsent(..),
-        ) => verdict.reason.to_string(),
-        (Action::StartSealed | Action::Attach { .. }, _) if has_reinit() => view
-            .health
-            .checks
-            .get(LAST_ACTION)?
-            .problem()?
-            .message
-            .clone(),
-        _ => return None,
-    };
-    let (id, outcome) = (
-        request.id.clone(),
-        RequestOutcome::Failed { why: why.clone() },
-    );
-    Some(act(
-        Action::Tell(Box::new(Command::End { id, outcome })),
-        Reason::RequestFailed(why),
-    ))
-}
-
-/// Whether the standby streams in this epoch, so that the leader can replace it in the sync quorum.
-fn streams_in_epoch(view: &MemberView, epoch_state: &EpochState) -> bool {
-    let PostgresStatus::Standby(standby) = view.postgres else {
-        return false;
-    };
-    let follows = standby.follows.as_ref();
-    follows.is_some_and(|upstream| upstream.epoch == epoch_state.epoch) && standby.is_streaming()
-}
-
-fn has_server(view: &MemberView) -> bool {
-    matches!(
-        view.postgres,
-        PostgresStatus::Standby(_) | PostgresStatus::Unresponsive { .. }
-    )
 }
 
 fn clone(view: &MemberView, epoch_state: &EpochState, why: &str) -> MemberVerdict {
