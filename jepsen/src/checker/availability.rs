@@ -13,7 +13,7 @@ use crate::arguments::cli_name;
 /// The situations in which writes need not resume. `docs/concepts/failover.md` has the same list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Exception {
-    /// No majority of the voters can reach each other.
+    /// No majority of the voters can connect to each other in both directions.
     NoMajority,
     /// The primary fails while the cluster is paused.
     Paused,
