@@ -294,9 +294,9 @@ fn segment_left_by_an_interrupted_promotion_is_not_archived() -> Result<()> {
         ensure!(fixture.one(&count)? == "0");
         Ok(())
     })?;
-    let mut find = std::process::Command::new("find");
-    let listed = find.arg(fixture.cluster.repository()).output()?.stdout;
-    let listed = String::from_utf8(listed)?;
+    let mut find = Command::new("find");
+    find.arg(fixture.cluster.repository());
+    let listed = Host::run(find)?;
     ensure!(
         listed.contains(&current[8..]) && !listed.contains(&orphan),
         "{listed}"
