@@ -24,7 +24,7 @@ paths:
     summary: "The standby leader of a standby cluster"
   /replica:
     $ref: "#/components/pathItems/HealthCheck"
-    summary: "A running standby that is not the standby leader and has no `noloadbalance` tag"
+    summary: "A running standby that is not the standby leader and has no `noloadbalance` tag or full data volume"
   /read-only:
     $ref: "#/components/pathItems/HealthCheck"
     summary: "Leader or replica"
