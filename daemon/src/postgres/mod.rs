@@ -57,6 +57,7 @@ pub use provision::basebackup::{ExpectedSource, free_bytes};
 pub use provision::rebuild::RebuildTarget;
 pub use provision::rewind::RewindOutcome;
 pub use replication::drill::{CommitProbe, ProbeCommit};
+pub use replication::links::intact_links;
 pub use replication::sync_quorum::{CommitOverrides, LoadedSyncQuorum};
 pub use scrub::{ScrubControl, ScrubError};
 pub use server::guard::{GuardSupervisor, server_process};

@@ -32,6 +32,16 @@ fn standbys_that_work_off_a_backlog_cause_no_failover() {
 }
 
 #[test]
+fn stall_on_an_intact_connection_causes_a_failover_only_if_it_is_a_hang() {
+    let mut fixture = Fixture::new();
+    fixture.report("a").health.intact_links.insert(name("c"));
+    fixture.late("b", 9000).late("c", 9000);
+    assert!(fixture.passes(), "{:?}", fixture.verdict());
+    fixture.late("b", 12_000).late("c", 12_000);
+    assert_eq!(fixture.verdict().1, "replication-lost");
+}
+
+#[test]
 fn standbys_with_full_data_volumes_block_writes_only_once_they_are_late() {
     let mut fixture = Fixture::new();
     for member in ["b", "c"] {

@@ -12,6 +12,7 @@ use cluster_core::model::{MemberReport, PostgresStatus};
 
 use crate::fencing::lease::now;
 use crate::notify::callbacks::{ServerObservation, ServerState};
+use crate::postgres::intact_links;
 use crate::raft::AppliedState;
 use crate::status::model::LeaseView;
 use crate::sys::timers::millis;
@@ -74,6 +75,9 @@ impl MemberLoop {
         health.diverged_copies = memory.diverged_copies.get();
         if let Some(standbys) = &memory.standbys {
             health.standby_progress_ms = standbys.progress_ms(now());
+            if let PostgresStatus::Primary(primary) = &observation.postgres {
+                health.intact_links = intact_links(primary, standbys.stalling(now()));
+            }
         }
         // A standby cluster follows its source even in a promised epoch, so a seal that is not
         // required now could be outdated when the leader uses it.

@@ -449,12 +449,17 @@ fn reason(newest: &SyncQuorum, change: Change) -> Reason {
 
 /// Fails over after half a lease if the primary's network is at fault. A primary that is not
 /// activated gets longer, because its standbys have yet to connect and an early failover would only
-/// prolong the outage.
+/// prolong the outage. An intact connection points to a busy disk at either end, which a failover
+/// does not help, so then only a hang ends the epoch.
 fn primary_isolated(view: &ClusterView, seen: &PrimaryView, lasted: Duration) -> Verdict {
-    let limit = if seen.reign.is_activated {
-        view.times.lease / 2
-    } else {
-        view.times.lease * 2
+    let has_intact_link = view.fresh(&seen.reign.holder).is_some_and(|report| {
+        let mut intact = report.health.intact_links.iter();
+        intact.any(|name| seen.newest.set.contains_key(name))
+    });
+    let limit = match (seen.reign.is_activated, has_intact_link) {
+        (true, false) => view.times.lease / 2,
+        (true, true) => view.times.lease * 4,
+        (false, _) => view.times.lease * 2,
     };
     if lasted < limit {
         return Verdict::Pass;

@@ -160,6 +160,15 @@ impl StandbyWatch {
         .collect()
     }
 
+    /// The connected standbys that are stalled or about to be.
+    pub fn stalling(&self, now: BootTime) -> impl Iterator<Item = &MemberName> {
+        let is_long = move |since| now.since(since) >= STALLED_AFTER / 2;
+        self.tracks
+            .iter()
+            .filter(move |(_, track)| track.is_connected && track.late_since.is_some_and(is_long))
+            .map(|(name, _)| &name.member)
+    }
+
     /// The status of every standby seen, and of those in `newest` that have never connected.
     pub fn standbys(&self, newest: Option<&SyncQuorum>, now: BootTime) -> Vec<ObservedStandby> {
         let milliseconds = |since: BootTime| {

@@ -1,6 +1,6 @@
 //! A member's replicated record, and the status report that it sends to the leader.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -250,6 +250,9 @@ pub struct Health {
     /// On a primary: for each late standby, the milliseconds since its flush position advanced.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub standby_progress_ms: BTreeMap<MemberName, u64>,
+    /// On a primary: the stalled standbys whose replication connection shows no network fault.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub intact_links: BTreeSet<MemberName>,
 }
 
 /// A backup repository and the identifier in its marker.
