@@ -1,0 +1,24 @@
+//! PostgreSQL's files and the local host, for `clusterd`, `clusterctl` and `clusterd-backup`.
+//!
+//! Every function is synchronous, and those that touch a file can block with its disk. The guard
+//! does not use this crate.
+
+pub mod atomic_file;
+pub mod clock;
+pub mod config_files;
+pub mod disk_space;
+mod error;
+pub mod executable;
+pub mod files;
+pub mod installation;
+pub mod manual;
+pub mod pid_file;
+pub mod process;
+mod secret;
+pub mod shell;
+pub mod system;
+pub mod user;
+pub mod wal;
+
+pub use error::error_chain;
+pub use secret::Secret;

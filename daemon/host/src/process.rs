@@ -1,0 +1,32 @@
+//! What `/proc` says about another process.
+
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+
+use crate::files::{self, if_exists};
+
+/// Whether `directory` is the working directory of a process, as the data directory is of a server.
+///
+/// # Errors
+/// The process or the directory does not exist, or may not be inspected.
+pub fn runs_in(pid: i32, directory: &Path) -> io::Result<bool> {
+    let found = fs::metadata(format!("/proc/{pid}/cwd"))?;
+    let expected = directory.metadata()?;
+    Ok((found.dev(), found.ino()) == (expected.dev(), expected.ino()))
+}
+
+/// The directory of a process's binary, if it may be inspected.
+pub fn bin_dir(pid: i32) -> Option<PathBuf> {
+    let program = fs::read_link(format!("/proc/{pid}/exe")).ok()?;
+    program.parent().map(Path::to_owned)
+}
+
+/// The systemd service whose control group directly contains a process.
+pub fn service(pid: i32) -> io::Result<Option<String>> {
+    let groups = files::read_lossy(Path::new(&format!("/proc/{pid}/cgroup")));
+    let groups = if_exists(groups)?.unwrap_or_default();
+    let mut leaves = groups.lines().filter_map(|line| line.rsplit('/').next());
+    let service = leaves.find(|leaf| leaf.ends_with(".service"));
+    Ok(service.map(str::to_owned))
+}
