@@ -3,7 +3,8 @@
 use std::process::ExitCode;
 
 use clap::{CommandFactory as _, Parser as _};
-use clusterctl::cli::{Arguments, manual};
+use cluster_host::manual;
+use clusterctl::cli::Arguments;
 use clusterctl::{commands, exit};
 
 fn main() -> ExitCode {

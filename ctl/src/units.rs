@@ -1,7 +1,7 @@
 //! Parses and formats durations, timestamps and sizes. Timestamps are always in UTC, so that
 //! operators in different time zones see the same text.
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use cluster_core::model::units;
 use jiff::Timestamp;
@@ -37,15 +37,6 @@ pub fn format_timestamp(unix_ms: u64) -> String {
         Ok(time) => time.strftime("%Y-%m-%d %H:%M:%S UTC").to_string(),
         Err(_) => format!("{unix_ms} ms after 1970"),
     }
-}
-
-/// Returns this host's wall clock, in Unix milliseconds.
-pub fn now_unix_ms() -> u64 {
-    SystemTime::now()
-        .duration_since(UNIX_EPOCH)
-        .map_or(0, |since| {
-            u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
-        })
 }
 
 /// Formats a size in powers of 1024, as PostgreSQL does: `17 kB`, `4 MB`, `1.5 GB`.

@@ -1,13 +1,11 @@
 //! Entry point of `clusterd`: parses flags, loads the configuration and starts the runtime.
 
-#[path = "../../ctl/src/cli/manual.rs"]
-mod manual;
-
 use std::convert::Infallible;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::{CommandFactory as _, Parser};
+use cluster_host::{error_chain, manual};
 use clusterd::config::{self, Config, LogFormat};
 use clusterd::postgres::datadir::mounts;
 use clusterd::runtime;
@@ -115,7 +113,7 @@ fn main() -> ExitCode {
     let config = match Config::load(&flags.config, &environment) {
         Ok(config) => config,
         Err(error) => {
-            telemetry::print_error(telemetry::chain(&error));
+            telemetry::print_error(error_chain(&error));
             return ExitCode::from(2);
         }
     };
@@ -230,7 +228,7 @@ fn claim_fresh_mounts(config: &Config) {
         // The member can still vote, and reports the failure of initdb or the clone.
         if let Err(error) = mounts::claim_if_fresh(path, &postgres.os_user) {
             tracing::warn!(
-                error = telemetry::chain(&error),
+                error = error_chain(&error),
                 "could not prepare a new file system"
             );
         }

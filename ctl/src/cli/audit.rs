@@ -4,8 +4,9 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use cluster_core::model::units::InvalidQuantity;
+use cluster_host::clock::{millis, now_unix_ms};
 
-use crate::units::{now_unix_ms, parse_duration};
+use crate::units::parse_duration;
 
 /// Arguments of `audit`.
 #[derive(Clone, Debug, Args)]
@@ -63,6 +64,6 @@ fn parse_since(text: &str) -> Result<u64, String> {
                 .to_owned()
         }
     })?;
-    let age_ms = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
+    let age_ms = millis(age);
     Ok(now_unix_ms().saturating_sub(age_ms))
 }

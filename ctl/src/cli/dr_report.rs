@@ -3,11 +3,10 @@
 use std::path::PathBuf;
 
 use clap::Args;
+use cluster_host::clock::now_unix_ms;
 use jiff::Timestamp;
 use jiff::civil::Date;
 use jiff::tz::TimeZone;
-
-use crate::units::now_unix_ms;
 
 const DAY_MS: u64 = 86_400_000;
 

@@ -9,7 +9,6 @@ pub mod drill;
 pub mod install;
 pub mod join;
 pub mod logs;
-pub mod manual;
 pub mod recover;
 pub mod site;
 pub mod site_role;

@@ -1,6 +1,7 @@
 //! `token` and `access`: named tokens and the roles of client certificates.
 
 use cluster_core::model::security::access::{Role, check_common_name, check_token_name};
+use cluster_host::clock::millis;
 use cluster_proto::v1::{self, access_client::AccessClient};
 use serde_json::json;
 
@@ -107,7 +108,7 @@ fn done(context: &Context, change: &ChangeArgs, action: &str) -> Result<(), CliE
 
 async fn create(context: &Context, args: &CreateToken) -> Result<(), CliError> {
     check_name(context, &args.name, check_token_name)?;
-    let lifetime_ms = u64::try_from(args.expires_in.as_millis()).unwrap_or(u64::MAX);
+    let lifetime_ms = millis(args.expires_in);
     let message = v1::CreateTokenRequest {
         name: args.name.clone(),
         role: args.role.to_string(),

@@ -1,10 +1,10 @@
 //! `completions`: prints a shell's completion script.
 
 use clap::CommandFactory as _;
+use cluster_host::manual::completion_script;
 
 use crate::cli::Arguments;
 use crate::cli::completions::Completions;
-use crate::cli::manual::completion_script;
 use crate::exit::CliError;
 use crate::output::write_chunk;
 

@@ -21,6 +21,8 @@ pub mod tls;
 use std::io::IsTerminal as _;
 use std::time::Duration;
 
+use cluster_host::clock::now_unix_ms;
+
 use crate::cli::audit::AuditCommand;
 use crate::cli::{
     Arguments, Command, DrCommand, Format, Global, MaintenanceCommand, MembersCommand, Snapshot,
@@ -31,7 +33,7 @@ use crate::client::config::ClientConfig;
 use crate::exit::CliError;
 use crate::output::view::StatusView;
 use crate::output::{Paint, Report};
-use crate::units::{format_timestamp, now_unix_ms};
+use crate::units::format_timestamp;
 
 /// State shared by all commands.
 pub struct Context {

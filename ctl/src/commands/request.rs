@@ -6,6 +6,7 @@
 use std::io::IsTerminal as _;
 use std::time::Duration;
 
+use cluster_host::{system, user};
 use cluster_proto::v1::{AskProgress, AskRequest, RequestKind, RequestStep, request_kind};
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use tokio::time::Instant;
@@ -23,14 +24,11 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(300);
 
 /// Returns `user@host`, followed by the reason if there is one, for the history.
 pub fn requester(reason: Option<&str>) -> String {
-    let user = nix::unistd::User::from_uid(nix::unistd::Uid::effective())
-        .ok()
-        .flatten();
-    let user = user.map_or_else(|| "unknown".to_owned(), |user| user.name);
-    let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
+    let user = user::current_name().unwrap_or_else(|| "unknown".to_owned());
+    let host = system::host_name();
     match reason {
-        Some(reason) => format!("{user}@{}: {reason}", host.trim()),
-        None => format!("{user}@{}", host.trim()),
+        Some(reason) => format!("{user}@{host}: {reason}"),
+        None => format!("{user}@{host}"),
     }
 }
 

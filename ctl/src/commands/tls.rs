@@ -1,10 +1,11 @@
 //! `tls`: manages the built-in certificate authority.
 
 use std::fmt::Write as _;
-use std::io::{self, Write as _};
+use std::io;
 use std::path::Path;
 use std::time::Duration;
 
+use cluster_host::atomic_file::{self, Options};
 use cluster_proto::v1::{self, certificates_client::CertificatesClient};
 use clusterd_guard::links;
 use serde_json::json;
@@ -238,13 +239,11 @@ async fn issue(context: &Context, args: &TlsIssue) -> Result<(), CliError> {
 
 /// Replaces a file with one that only its owner can read. A link at `path` is not followed.
 fn write_private(path: &Path, text: &str) -> io::Result<()> {
-    let pinned = links::pin(path)?;
-    let directory = pinned.path().parent().unwrap_or(Path::new("."));
-    let mut file = NamedTempFile::new_in(directory)?;
-    file.write_all(text.as_bytes())?;
-    file.as_file().sync_all()?;
-    file.persist(pinned.path()).map_err(|failed| failed.error)?;
-    Ok(())
+    let options = Options {
+        mode: 0o600,
+        ..Options::among_other_files()
+    };
+    atomic_file::replace(links::pin(path)?.path(), text.as_bytes(), options)
 }
 
 fn render(status: &v1::TlsStatus, paint: Paint) -> Report {

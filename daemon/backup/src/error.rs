@@ -240,16 +240,3 @@ impl Error {
         }
     }
 }
-
-/// Formats an error and its causes on one line.
-pub fn error_chain(error: &(dyn std::error::Error + 'static)) -> String {
-    let causes = anyhow::Chain::new(error).skip(1).map(ToString::to_string);
-    causes.fold(error.to_string(), |text, cause| {
-        // Object store errors already include their causes.
-        if text.contains(&cause) {
-            text
-        } else {
-            format!("{text}: {cause}")
-        }
-    })
-}

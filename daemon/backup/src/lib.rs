@@ -24,7 +24,7 @@ pub mod verify;
 pub mod wal;
 
 pub use codec::keys::Recipient;
-pub use error::{Error, error_chain};
+pub use error::Error;
 pub use format::manifest::{Extent, Manifest, StoredFile};
 pub use storage::put::Put;
 pub use storage::repository::{Options, Repository};

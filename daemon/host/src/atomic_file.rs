@@ -50,6 +50,14 @@ impl Options {
         }
     }
 
+    /// Durable, and safe in a directory where the temporary file's usual name may be in use.
+    pub fn among_other_files() -> Options {
+        Options {
+            has_random_name: true,
+            ..Options::default()
+        }
+    }
+
     /// Atomic for readers, but possibly lost or empty after a power failure.
     pub fn unsynced() -> Options {
         Options {
@@ -99,7 +107,6 @@ fn create(path: &Path, mode: u32) -> io::Result<File> {
         .open(path)
 }
 
-
 #[cfg(test)]
 mod tests {
     use std::os::unix::fs::MetadataExt;
@@ -132,7 +139,11 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("a");
         fs::write(directory.path().join("a.new"), "the operator's").unwrap();
-        let options = Options { has_random_name: true, ignores_umask: true, ..Options::default() };
+        let options = Options {
+            has_random_name: true,
+            ignores_umask: true,
+            ..Options::default()
+        };
         replace(&path, b"new", options).unwrap();
         assert_eq!(files::names(directory.path()).unwrap(), ["a", "a.new"]);
         assert_eq!(path.metadata().unwrap().mode() & 0o777, 0o666);

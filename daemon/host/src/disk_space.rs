@@ -59,7 +59,11 @@ pub struct Demand<'a> {
 impl<'a> Demand<'a> {
     /// Writes `needs` bytes and deletes nothing.
     pub fn writing(path: &'a Path, needs: u64) -> Demand<'a> {
-        Demand { path, needs, frees: 0 }
+        Demand {
+            path,
+            needs,
+            frees: 0,
+        }
     }
 }
 

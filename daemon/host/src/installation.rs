@@ -54,7 +54,12 @@ pub fn major_in(bin_dir: &Path) -> Option<u32> {
 
 /// Parses `postgres (PostgreSQL) 15.18 (Debian …)`, or a bare version.
 pub fn parse_major(text: &str) -> Option<u32> {
-    let leading = |word: &str| word.split(|c: char| !c.is_ascii_digit()).next()?.parse().ok();
+    let leading = |word: &str| {
+        word.split(|c: char| !c.is_ascii_digit())
+            .next()?
+            .parse()
+            .ok()
+    };
     text.split_whitespace().find_map(leading)
 }
 

@@ -101,10 +101,16 @@ mod tests {
     #[test]
     fn complete_and_partial_files_are_parsed() {
         let file = parse("41\n/x\n17\n5433\n/run\n*\n 1 2\nready   \n").unwrap();
-        assert_eq!((file.pid, file.started_unix_ms, file.port), (41, 17_000, 5433));
+        assert_eq!(
+            (file.pid, file.started_unix_ms, file.port),
+            (41, 17_000, 5433)
+        );
         assert!(file.is_ready() && !file.is_single_user);
         let file = parse("-41\n/x\n17\n").unwrap();
-        assert_eq!((file.pid, file.is_single_user, file.status), (41, true, None));
+        assert_eq!(
+            (file.pid, file.is_single_user, file.status),
+            (41, true, None)
+        );
         for text in ["", "\0\0\0", "0\n", "-2147483648\n", "pid\n"] {
             assert_eq!(parse(text), None, "{text:?}");
         }

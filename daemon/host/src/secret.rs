@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use serde::{Deserialize,  Serialize, Serializer};
+use serde::{Deserialize, Serialize, Serializer};
 
 /// The placeholder shown instead of a secret.
 const MASK: &str = "***";
@@ -36,4 +36,3 @@ impl Serialize for Secret {
         serializer.serialize_str(MASK)
     }
 }
-

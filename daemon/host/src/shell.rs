@@ -25,9 +25,13 @@ mod tests {
 
     #[test]
     fn a_shell_reads_each_word_back() {
-        for word in ["", "a=b,c", "a b", "it's", "$HOME", "~", "*", "a\nb", "\\\""] {
+        for word in [
+            "", "a=b,c", "a b", "it's", "$HOME", "~", "*", "a\nb", "\\\"",
+        ] {
             let script = format!("printf '[%s]' {} end", quote(word));
-            let output = std::process::Command::new("sh").args(["-c", &script]).output();
+            let output = std::process::Command::new("sh")
+                .args(["-c", &script])
+                .output();
             assert_eq!(output.unwrap().stdout, format!("[{word}][end]").as_bytes());
         }
         assert_eq!(quote("/srv/a"), "/srv/a");

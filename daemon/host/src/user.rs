@@ -52,7 +52,11 @@ impl Owner {
         if is_other_user && !geteuid().is_root() {
             return Err(Error::WrongUser(name.to_owned()));
         }
-        Ok(Owner { uid: user.uid.as_raw(), gid: user.gid.as_raw(), is_other_user })
+        Ok(Owner {
+            uid: user.uid.as_raw(),
+            gid: user.gid.as_raw(),
+            is_other_user,
+        })
     }
 
     /// Changes the owner of `path` to this user, if the process runs as another one.

@@ -13,6 +13,8 @@ use std::path::{Path, PathBuf};
 use cluster_core::model::ClusterState;
 use cluster_core::model::security::audit::check::AuditRange;
 use cluster_core::model::security::audit::{AuditChain, AuditEntry};
+use cluster_host::disk_space::FreeSpace;
+use cluster_host::files::{self, if_exists};
 
 const SEGMENT_ENTRIES: u64 = 1000;
 /// The last free space of the volume is left to the Raft log.
@@ -51,12 +53,11 @@ pub fn retained(state: &ClusterState, chain: AuditChain) -> Option<AuditRange> {
 pub(super) fn prepare(directory: &Path) -> io::Result<()> {
     let mut builder = DirBuilder::new();
     match builder.mode(0o700).create(directory) {
-        Ok(()) => File::open(directory.parent().unwrap_or(directory))?.sync_all()?,
+        Ok(()) => files::sync_parent(directory)?,
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
         Err(error) => return Err(error),
     }
-    let volume = rustix::fs::statvfs(directory)?;
-    if volume.f_bavail.saturating_mul(volume.f_frsize) < MIN_FREE_BYTES {
+    if FreeSpace::of(directory)?.bytes < MIN_FREE_BYTES {
         return Err(io::ErrorKind::StorageFull.into());
     }
     Ok(())
@@ -113,10 +114,7 @@ impl Files {
         chain: AuditChain,
         number: u64,
     ) -> io::Result<Segment> {
-        let content = match fs::read(self.path(state, chain, number)) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
-            other => other?,
-        };
+        let content = if_exists(fs::read(self.path(state, chain, number)))?.unwrap_or_default();
         let mut segment = Segment::default();
         let lines = content.split_inclusive(|byte| *byte == b'\n');
         for line in lines.filter(|line| line.ends_with(b"\n")) {

@@ -1,10 +1,10 @@
 //! The records that this member has not appended through Raft yet.
 
 use std::collections::VecDeque;
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use cluster_core::change::command::security::audit::MAX_BATCH_BYTES;
 use cluster_core::model::security::audit::{AuditOutcome, AuditRecord};
+use cluster_host::clock::now_unix_ms;
 use serde::{Deserialize, Serialize};
 
 const MAX_RUNNING: usize = 256;
@@ -17,10 +17,9 @@ const VARIOUS: &str = "various";
 
 /// Returns a record of one request that arrives now.
 pub fn new_record() -> AuditRecord {
-    let wall = SystemTime::now().duration_since(UNIX_EPOCH);
     AuditRecord {
         id: format!("{:016x}", rand::random::<u64>()),
-        at_unix_ms: u64::try_from(wall.unwrap_or_default().as_millis()).unwrap_or(u64::MAX),
+        at_unix_ms: now_unix_ms(),
         count: 1,
         ..AuditRecord::default()
     }

@@ -9,6 +9,8 @@ use cluster_core::change::command::SecurityCommand;
 use cluster_core::change::command::security::audit::AuditCommand;
 use cluster_core::change::feature;
 use cluster_core::model::security::audit::{AuditChain, AuditRecord};
+use cluster_host::atomic_file;
+use cluster_host::files::if_exists;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
@@ -19,7 +21,6 @@ use super::spool::{Spool, loss};
 use crate::fencing::lease::now;
 use crate::status::model::{LocalStatus, Propose};
 use crate::status::topology;
-use crate::sys::atomic_file;
 
 const SPOOL_FILE: &str = "spool.json";
 const DISK_RETRY: Duration = Duration::from_secs(5);
@@ -84,9 +85,8 @@ async fn save_spool(log: AuditLog, directory: PathBuf) {
 }
 
 fn load(log: &AuditLog, directory: &Path) -> io::Result<()> {
-    let content = match std::fs::read(directory.join(SPOOL_FILE)) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-        other => other?,
+    let Some(content) = if_exists(std::fs::read(directory.join(SPOOL_FILE)))? else {
+        return Ok(());
     };
     match serde_json::from_slice::<Spool>(&content) {
         Ok(saved) => log.update(|spool| spool.restore(saved)),
@@ -102,10 +102,7 @@ fn load(log: &AuditLog, directory: &Path) -> io::Result<()> {
 
 fn save(log: &AuditLog, directory: &Path) -> io::Result<()> {
     let spool = log.spool().clone();
-    let options = atomic_file::Options {
-        mode: 0o600,
-        ..atomic_file::Options::default()
-    };
+    let options = atomic_file::Options::private();
     prepare(directory)?;
     let content = serde_json::to_vec(&spool)?;
     atomic_file::replace(&directory.join(SPOOL_FILE), &content, options)

@@ -14,10 +14,9 @@ use cluster_core::model::backup::restore::RestoreTarget;
 use cluster_core::model::backup::run::{BackupOutcome, Verdict, Verification};
 use cluster_core::model::settings::recovery::{RecoverySettings, VerifyLevel};
 use cluster_core::model::{AuditFindings, CataloguedBackup, ClusterState};
+use cluster_host::clock::now_unix_ms;
 use serde::de::DeserializeOwned;
 use tokio::process::Command;
-
-use super::clock::now_unix_ms;
 
 /// Maximum number of problems kept in the replicated state; the log has all of them.
 const PROBLEMS_KEPT: usize = 5;
@@ -276,7 +275,7 @@ pub(super) async fn run<T: DeserializeOwned>(
 fn findings(report: AuditReport) -> AuditFindings {
     let unix_ms = |at: i64| u64::try_from(at).unwrap_or(0);
     AuditFindings {
-        at_unix_ms: unix_ms(now_unix_ms()),
+        at_unix_ms: now_unix_ms(),
         backups: report.backups as u64,
         segments: report.segments as u64,
         first: report

@@ -16,6 +16,8 @@ use cluster_core::model::cluster::lease::BootTime;
 use cluster_core::model::settings::recovery::{RecoverySettings, VerifyLevel};
 use cluster_core::model::units::show_duration;
 use cluster_core::model::{ClusterState, Lsn, PostgresStatus};
+use cluster_host::clock::{millis, now_unix_ms};
+use cluster_host::error_chain;
 use tokio::process::Command;
 use tokio::sync::watch;
 
@@ -23,11 +25,8 @@ use crate::postgres::Postgres;
 use crate::reconcile::background::SOURCE_LOSS_DETECTION;
 use crate::status::model::LocalStatus;
 use crate::status::site;
-use crate::sys::telemetry;
-use crate::sys::timers::millis;
 
 use super::cli::{self, BackupCli, CLEANUP_GRACE, CliError};
-use super::clock::now_unix_ms;
 use super::error::BackupError;
 use super::require_own_repository;
 
@@ -82,7 +81,7 @@ impl CopyDrills {
             DrillKind::Failover => Err(DrillError::WrongKind),
         };
         self.remove_leftovers().await;
-        result.unwrap_or_else(|error| DrillResult::failed(telemetry::chain(&error)))
+        result.unwrap_or_else(|error| DrillResult::failed(error_chain(&error)))
     }
 
     /// Removes the copies of drills whose process was killed. Must not run during a drill.
@@ -219,7 +218,7 @@ fn recoverable_unix_ms(status: &LocalStatus) -> Option<u64> {
 
 /// `None` for a time in the future, which only shows that the clocks differ.
 fn age_ms(unix_ms: u64) -> Option<u64> {
-    u64::try_from(now_unix_ms()).ok()?.checked_sub(unix_ms)
+    now_unix_ms().checked_sub(unix_ms)
 }
 
 /// The RPO of a passive site, and what it is based on.

@@ -7,7 +7,6 @@
 pub mod archiving;
 mod audit_log;
 mod cli;
-mod clock;
 pub mod control;
 mod drills;
 mod error;

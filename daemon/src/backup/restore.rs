@@ -16,6 +16,7 @@ use cluster_core::model::cluster::check::{CheckResult, DATA_LAYOUT};
 use cluster_core::model::{
     ClusterState, Incarnation, Lsn, MemberName, MemberReport, PostgresStatus, TimelineId,
 };
+use cluster_host::{error_chain, files};
 use jiff::Timestamp;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
 use tokio::process::Child;
@@ -25,7 +26,6 @@ use crate::backup::control::RestoreControl;
 use crate::postgres::{Postgres, RebuildTarget};
 use crate::reconcile::actions::Repository;
 use crate::status::model::{LocalStatus, Propose};
-use crate::sys::telemetry;
 
 use super::cli::BackupCli;
 use super::error::{BackupError, RestoreError};
@@ -89,7 +89,7 @@ impl RestorePlanner {
             }
         }
         let checked = self.postgres.require_replaceable().await;
-        checked.map_err(|error| RestoreError::Layout(status.me.clone(), telemetry::chain(&error)))
+        checked.map_err(|error| RestoreError::Layout(status.me.clone(), error_chain(&error)))
     }
 
     fn command(
@@ -185,14 +185,10 @@ impl RestoreControl for RestorePlanner {
 
 /// Removes standalone restores left by an earlier daemon. Most remove themselves when it exits.
 async fn remove_leftover_sandboxes(dir: PathBuf) {
-    let leftovers: Vec<_> = std::fs::read_dir(dir)
-        .into_iter()
-        .flatten()
-        .flatten()
-        .collect();
+    let leftovers = files::list(&dir).unwrap_or_default();
     tokio::time::sleep(STOP_LIMIT).await;
     for copy in leftovers {
-        let _ = tokio::fs::remove_dir_all(copy.path()).await;
+        let _ = tokio::fs::remove_dir_all(copy).await;
     }
 }
 
@@ -367,7 +363,7 @@ impl RestoreRunner {
                 return;
             }
             if let Err(error) = result {
-                let why = telemetry::chain(&error);
+                let why = error_chain(&error);
                 tracing::warn!(
                     why,
                     "could not report the outcome of the restore; will retry"

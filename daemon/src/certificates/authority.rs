@@ -1,7 +1,7 @@
 //! Creates CAs, encrypts their private keys under the cluster secret, and signs certificates.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use cluster_core::model::security::tls::Authority;
 use rcgen::{
@@ -54,16 +54,6 @@ pub struct Issued {
     pub serial: String,
     /// When it expires.
     pub expires_unix_ms: u64,
-}
-
-/// The wall clock, against which certificates are valid.
-pub fn now_unix_ms() -> u64 {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH);
-    since.map_or(0, milliseconds)
-}
-
-pub(super) fn milliseconds(duration: Duration) -> u64 {
-    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
 /// Creates a CA whose private key is encrypted under each of this member's cluster secrets.
@@ -275,6 +265,8 @@ fn private_key(authority: &Authority, secret: &ClusterSecret) -> Option<Vec<u8>>
 
 #[cfg(test)]
 mod tests {
+    use cluster_host::clock::now_unix_ms;
+
     use std::sync::Arc;
 
     use rustls::RootCertStore;

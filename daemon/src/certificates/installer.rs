@@ -12,10 +12,11 @@ use cluster_core::change::command::security::tls::TlsCommand;
 use cluster_core::model::cluster::address::Address;
 use cluster_core::model::security::tls::{Installed, TlsMode, TlsState};
 use cluster_core::model::{Addresses, ClusterState, MemberName, NodeId};
+use cluster_host::clock::now_unix_ms;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-use super::authority::{create_authority, missing_copies, now_unix_ms, secret_ids};
+use super::authority::{create_authority, missing_copies, secret_ids};
 use super::saved::{Saved, ServerCertificate};
 use crate::postgres::{BuiltInCertificates, Postgres};
 use crate::raft::AppliedState;

@@ -4,6 +4,6 @@ mod authority;
 mod installer;
 mod saved;
 
-pub use authority::{Error, Issued, Signer, create_authority, now_unix_ms};
+pub use authority::{Error, Issued, Signer, create_authority};
 pub use installer::CertificateInstaller;
 pub use saved::load_saved;

@@ -5,10 +5,12 @@ use std::path::Path;
 use std::time::Duration;
 
 use cluster_core::model::security::tls::{Authority, TlsMode};
+use cluster_host::atomic_file::{self, Options};
+use cluster_host::clock::millis;
+use cluster_host::files::if_exists;
 use serde::{Deserialize, Serialize};
 
-use super::authority::{DAY, Error, Signer, milliseconds};
-use crate::sys::atomic_file::{self, Options};
+use super::authority::{DAY, Error, Signer};
 use crate::sys::secret::ClusterSecret;
 use crate::sys::tls::{BuiltInMode, BuiltInTls, Tls};
 
@@ -58,7 +60,7 @@ impl ServerCertificate {
     /// Whether it needs no renewal. One that was issued while the clock was far ahead does.
     pub(super) fn is_fresh(&self, issuer: &str, hosts: &[String], now_unix_ms: u64) -> bool {
         let left = self.expires_unix_ms.saturating_sub(now_unix_ms);
-        let fresh = milliseconds(RENEW_BEFORE_EXPIRY)..milliseconds(LIFETIME + DAY / 2);
+        let fresh = millis(RENEW_BEFORE_EXPIRY)..millis(LIFETIME + DAY / 2);
         self.issuer == issuer && self.hosts == hosts && fresh.contains(&left)
     }
 }
@@ -66,21 +68,15 @@ impl ServerCertificate {
 impl Saved {
     /// A missing file means that built-in TLS is off.
     pub(super) fn read(state_dir: &Path) -> io::Result<Saved> {
-        match std::fs::read(state_dir.join(FILE)) {
-            // The parser's message could quote the key.
-            Ok(json) => {
-                serde_json::from_slice(&json).map_err(|_| io::Error::other("the file is damaged"))
-            }
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Saved::default()),
-            Err(error) => Err(error),
-        }
+        let Some(json) = if_exists(std::fs::read(state_dir.join(FILE)))? else {
+            return Ok(Saved::default());
+        };
+        // The parser's message could quote the key.
+        serde_json::from_slice(&json).map_err(|_| io::Error::other("the file is damaged"))
     }
 
     pub(super) fn write(&self, state_dir: &Path) -> io::Result<()> {
-        let options = Options {
-            mode: 0o600,
-            ..Options::default()
-        };
+        let options = Options::private();
         atomic_file::replace(&state_dir.join(FILE), &serde_json::to_vec(self)?, options)
     }
 
@@ -124,10 +120,12 @@ pub fn load_saved(state_dir: &Path, tls: &Tls) {
 
 #[cfg(test)]
 mod tests {
+    use cluster_host::clock::now_unix_ms;
+
     use std::os::unix::fs::MetadataExt as _;
 
     use super::*;
-    use crate::certificates::authority::{create_authority, now_unix_ms};
+    use crate::certificates::authority::create_authority;
 
     #[test]
     fn server_certificate_is_saved_privately_and_renewed_when_due() {
@@ -135,7 +133,7 @@ mod tests {
         let authority = create_authority(&secret, now).unwrap();
         let hosts = ["db1".to_owned(), "::1".to_owned()];
         let server = ServerCertificate::issue(&authority, &secret, "db1", &hosts, now).unwrap();
-        let day = milliseconds(DAY);
+        let day = millis(DAY);
         assert!(server.is_fresh(&authority.id, &hosts, now + 59 * day));
         assert!(!server.is_fresh(&authority.id, &hosts, now + 61 * day));
         assert!(!server.is_fresh(&authority.id, &hosts, now - day));

@@ -8,10 +8,10 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use cluster_core::model::settings::Mode;
+use cluster_host::Secret;
 use serde::{Deserialize, Serialize};
 
 pub use super::file_tables::*;
-use super::secret::Secret;
 
 /// The whole configuration file.
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -6,9 +6,8 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
+use cluster_host::Secret;
 use serde::{Deserialize, Serialize};
-
-use super::secret::Secret;
 
 /// `[security]`.
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -4,7 +4,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use super::secret::Secret;
+use cluster_host::Secret;
 
 /// The severity of an event.
 #[derive(

@@ -14,7 +14,6 @@ pub mod file;
 mod file_tables;
 mod integrations;
 mod read;
-pub mod secret;
 pub mod units;
 mod validate;
 
@@ -32,12 +31,12 @@ use cluster_core::model::cluster::lease::Preset;
 use cluster_core::model::{Addresses, ClusterName, MemberKind, MemberName, Settings, Tags};
 use ipnet::IpNet;
 
+pub use cluster_host::Secret;
 use file::ConfigFile;
 pub use integrations::{
     BackupConfig, CallbackConfig, ExternalArchiver, LocalPgbouncer, MirrorConfig, PgbouncerConfig,
     ReadRepository, Severity, WebhookConfig, WebhookFormat,
 };
-pub use secret::Secret;
 
 use crate::sys::tls::Tls;
 

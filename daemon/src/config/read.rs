@@ -4,6 +4,7 @@
 use std::path::{Path, PathBuf};
 
 use cluster_core::model::settings::table;
+use cluster_host::config_files::{self, merge};
 use toml::{Table, Value};
 
 use super::file::ConfigFile;
@@ -21,7 +22,13 @@ pub(super) struct Permissions {
 /// # Errors
 /// A file could not be read, is not valid TOML or has an unknown key.
 pub(super) fn file(path: &Path) -> Result<(ConfigFile, Permissions), Error> {
-    let files = config_files(path)?;
+    let files = config_files::list(path).map_err(read_error(&config_files::directory(path)))?;
+    if files.is_empty() {
+        return Err(Error::Invalid {
+            path: path.to_owned(),
+            problems: vec!["the directory contains no .toml file".to_owned()],
+        });
+    }
     let (mut merged, mut permissions) = (Table::new(), Permissions::default());
     for file_path in &files {
         let text = std::fs::read_to_string(file_path).map_err(read_error(file_path))?;
@@ -51,61 +58,11 @@ pub(super) fn file(path: &Path) -> Result<(ConfigFile, Permissions), Error> {
     Ok((file, permissions))
 }
 
-/// The files to merge, in order. `clusterctl` finds the local daemon by the same rules.
-fn config_files(path: &Path) -> Result<Vec<PathBuf>, Error> {
-    if !path.is_dir() {
-        let mut files = vec![path.to_owned()];
-        files.extend(drop_ins(path)?);
-        return Ok(files);
-    }
-    let files = toml_files(path)?;
-    if files.is_empty() {
-        return Err(Error::Invalid {
-            path: path.to_owned(),
-            problems: vec!["the directory contains no .toml file".to_owned()],
-        });
-    }
-    Ok(files)
-}
-
-fn drop_in_directory(file: &Path) -> PathBuf {
-    let mut name = file.as_os_str().to_owned();
-    name.push(".d");
-    name.into()
-}
-
-/// The drop-ins of a configuration file. A directory that exists but cannot be read is an error.
-fn drop_ins(file: &Path) -> Result<Vec<PathBuf>, Error> {
-    let directory = drop_in_directory(file);
-    if directory.symlink_metadata().is_err() {
-        return Ok(Vec::new());
-    }
-    let mut files = toml_files(&directory)?;
-    // Editors and configuration management tools create hidden files with the same extension.
-    files.retain(|path| {
-        let name = path.file_name().unwrap_or_default();
-        !name.as_encoded_bytes().starts_with(b".")
-    });
-    Ok(files)
-}
-
 /// The last line of a list of problems, whose keys may come from a drop-in.
 pub(super) fn drop_in_note(path: &Path) -> Option<String> {
-    let has_drop_ins = !path.is_dir() && drop_ins(path).is_ok_and(|files| !files.is_empty());
-    let directory = drop_in_directory(path);
+    let has_drop_ins = !path.is_dir() && config_files::list(path).is_ok_and(|all| all.len() > 1);
+    let directory = config_files::directory(path);
     has_drop_ins.then(|| format!("(merged with the drop-ins in {})", directory.display()))
-}
-
-fn toml_files(directory: &Path) -> Result<Vec<PathBuf>, Error> {
-    let mut files = Vec::new();
-    for entry in std::fs::read_dir(directory).map_err(read_error(directory))? {
-        let path = entry.map_err(read_error(directory))?.path();
-        if path.extension() == Some("toml".as_ref()) {
-            files.push(path);
-        }
-    }
-    files.sort();
-    Ok(files)
 }
 
 fn read_error(path: &Path) -> impl FnOnce(std::io::Error) -> Error {
@@ -132,16 +89,6 @@ fn resolve_aliases(mut file: Table) -> Table {
         }
     }
     file
-}
-
-/// Merges tables key by key. Any other value, including an array, replaces the earlier one.
-fn merge(into: &mut Table, more: Table) {
-    for (key, value) in more {
-        match (into.get_mut(&key), value) {
-            (Some(Value::Table(existing)), Value::Table(more)) => merge(existing, more),
-            (_, value) => drop(into.insert(key, value)),
-        }
-    }
 }
 
 impl Config {
@@ -171,13 +118,8 @@ impl Config {
         named.extend(file.pgbouncer.iter().map(|table| &table.password_file));
         named.extend(file.webhooks.iter().map(|hook| &hook.key_file));
         // A directory changes when a file is added to it or removed from it.
-        let mut sources = vec![path.to_owned()];
-        if path.is_dir() {
-            sources.extend(toml_files(path).unwrap_or_default());
-        } else {
-            sources.push(drop_in_directory(path));
-            sources.extend(drop_ins(path).unwrap_or_default());
-        }
+        let mut sources = config_files::list(path).unwrap_or_else(|_| vec![path.to_owned()]);
+        sources.push(config_files::directory(path));
         sources.extend(named.into_iter().flatten().cloned());
         sources
     }

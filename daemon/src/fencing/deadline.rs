@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use cluster_core::model::Epoch;
 use cluster_core::model::cluster::lease::BootTime;
+use cluster_host::error_chain;
 use clusterd_guard::clock::nanoseconds;
 use clusterd_guard::protocol::{Arm, RefusalCode, Request, Status, StopMode};
 
 use crate::fencing::guard_client::{ConnectionError, GuardConnection};
-use crate::sys::telemetry::chain;
 
 /// Timeout for a guard call; short, so that renewals continue while the guard is slow.
 const CALL_TIMEOUT: Duration = Duration::from_millis(100);
@@ -20,10 +20,10 @@ const CALL_TIMEOUT: Duration = Duration::from_millis(100);
 #[derive(Debug, thiserror::Error)]
 pub enum DeadlineError {
     /// The running process set could not be determined, so the request was not sent.
-    #[error("{}", chain(.0))]
+    #[error("{}", error_chain(.0))]
     Status(ConnectionError),
     /// The request failed.
-    #[error("{}", chain(.0))]
+    #[error("{}", error_chain(.0))]
     Request(ConnectionError),
 }
 

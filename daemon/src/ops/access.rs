@@ -7,6 +7,7 @@ use cluster_core::change::command::security::access::AccessCommand;
 use cluster_core::model::security::access::{
     Binding, NamedToken, Role, TOKEN_PREFIX, check_common_name, check_token_name,
 };
+use cluster_host::clock::now_unix_ms;
 use cluster_proto::v1;
 use ring::digest;
 
@@ -15,11 +16,6 @@ use super::handle::ClusterHandle;
 
 /// How long to wait for this member to apply a committed change.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// Returns this host's wall clock, against which credentials expire.
-pub(crate) fn now_unix_ms() -> u64 {
-    u64::try_from(jiff::Timestamp::now().as_millisecond()).unwrap_or(0)
-}
 
 /// Returns the stored form of a named token.
 pub(crate) fn token_hash(token: &str) -> String {

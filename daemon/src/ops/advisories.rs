@@ -5,6 +5,7 @@
 
 use cluster_core::model::security::access::{AccessState, Binding, is_join_token};
 use cluster_core::model::{ClusterState, EventKind};
+use cluster_host::clock::now_unix_ms;
 use cluster_proto::v1;
 
 use crate::config::Config;
@@ -52,7 +53,7 @@ impl Advisor {
 
     /// The current findings.
     pub fn advice(&self, state: &ClusterState) -> v1::SecurityAdvice {
-        let now_ms = u64::try_from(jiff::Timestamp::now().as_millisecond()).unwrap_or(0);
+        let now_ms = now_unix_ms();
         let mut advisories = Vec::new();
         advisories.extend(transport(&self.tls));
         advisories.extend(settings(self.configured, state));

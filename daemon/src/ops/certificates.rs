@@ -9,10 +9,11 @@ use cluster_core::change::command::security::tls::TlsCommand;
 use cluster_core::model::security::access::{Binding, IssuedCertificate, Role, check_common_name};
 use cluster_core::model::security::tls::TlsMode;
 use cluster_core::model::{ClusterState, MemberName};
+use cluster_host::clock::now_unix_ms;
 
 use super::OpError;
 use super::handle::ClusterHandle;
-use crate::certificates::{self, Issued, Signer, create_authority, now_unix_ms};
+use crate::certificates::{self, Issued, Signer, create_authority};
 use crate::status::model::ProposeError;
 use crate::sys::secret::ClusterSecret;
 

@@ -8,6 +8,7 @@ use async_trait::async_trait;
 use cluster_core::change::Command;
 use cluster_core::model::operations::request::Step;
 use cluster_core::model::{ClusterState, MemberName, RequestId, RequestKind, RequestOutcome};
+use cluster_host::error_chain;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
@@ -17,7 +18,7 @@ use crate::notify::callbacks::Callbacks;
 use crate::postgres::Postgres;
 use crate::status::model::{LocalStatus, Propose, ProposeError};
 use crate::sys::secret::Redactor;
-use crate::sys::telemetry::{self, Telemetry};
+use crate::sys::telemetry::Telemetry;
 
 /// Time allowed for stopping a standby, or a former primary after its switchover.
 const STOP_BUDGET: Duration = Duration::from_secs(30);
@@ -183,7 +184,7 @@ impl LocalControl for LocalOperations {
             Ok(text) => collected.files.push((name.to_owned(), text)),
             Err(error) => collected
                 .problems
-                .push(format!("{name}: {}", telemetry::chain(&error))),
+                .push(format!("{name}: {}", error_chain(&error))),
         };
         add("config.toml", Ok(self.config.clone()));
         add(

@@ -3,7 +3,7 @@
 //! The wall clock is used here only to reject a time in the past. The leader decides when a
 //! schedule is due.
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use cluster_core::change::Command;
 use cluster_core::change::command::ScheduleSpec;
@@ -68,13 +68,6 @@ pub fn parse_due(text: &str, now: Duration) -> Result<DueTime, InvalidTime> {
 
 fn format_with_offset(at: Timestamp, offset: Offset) -> String {
     at.display_with_offset(offset).to_string()
-}
-
-/// Returns this host's time since the Unix epoch.
-pub(crate) fn wall_clock() -> Duration {
-    SystemTime::now()
-        .duration_since(UNIX_EPOCH)
-        .unwrap_or_default()
 }
 
 /// Returns the latest report of a member.

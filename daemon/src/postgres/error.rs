@@ -12,18 +12,12 @@ use super::supervisor::{SupervisorError, ToolExit};
 /// A failed operation on the server. The variant tells the caller how it can recover.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The configured operating system user does not exist.
-    #[error("operating system user `{name}` does not exist")]
-    NoSuchUser {
-        /// The configured user.
-        name: String,
-    },
-    /// The daemon runs neither as root nor as the configured user.
-    #[error("cannot run PostgreSQL as `{name}`: clusterd must run as that user or as root")]
-    WrongUser {
-        /// The configured user.
-        name: String,
-    },
+    /// The daemon cannot act as the configured operating system user.
+    #[error(transparent)]
+    User(#[from] cluster_host::user::Error),
+    /// A volume could not be measured.
+    #[error(transparent)]
+    UnknownSpace(std::io::Error),
     /// The binaries are too old, or are not PostgreSQL's.
     #[error("unsupported PostgreSQL version `{found}` (13 or newer is required)")]
     UnsupportedVersion {

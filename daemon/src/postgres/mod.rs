@@ -38,9 +38,11 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use cluster_core::model::cluster::view::ConfiguredUpstream;
+use cluster_host::user::Owner;
 
 pub use analyze::{AnalyzePass, InheritedCounts};
 pub use backup::BaseBackup;
+pub use cluster_host::Secret;
 pub use conf::builtin_tls::BuiltInCertificates;
 pub use conf::hba_order::ShadowedLine;
 pub use conf::import::Imported;
@@ -50,10 +52,10 @@ pub use error::Error;
 pub use marker::Marker;
 pub use options::{
     AccessLines, AppDatabase, BootstrapOptions, BuiltInUse, ConfigInputs, FENCE, Gate, Limits,
-    MemberAddress, PostgresOptions, Progress, ReplicationTls, Role, Secret, StopMode, Upstream,
+    MemberAddress, PostgresOptions, Progress, ReplicationTls, Role, StopMode, Upstream,
 };
 pub use prewarm::{PrewarmError, PrewarmOutcome};
-pub use provision::basebackup::{ExpectedSource, free_bytes};
+pub use provision::basebackup::ExpectedSource;
 pub use provision::rebuild::RebuildTarget;
 pub use provision::rewind::RewindOutcome;
 pub use replication::drill::{CommitProbe, ProbeCommit};
@@ -75,7 +77,6 @@ pub use wal::flush_position::{FlushPosition, FlushWatch};
 pub use wal::lineage::{Lineage, LineageRelation};
 pub use wal::remote::{RemoteSession, RemoteStatus};
 
-use durable_file::Owner;
 use session::Session;
 use status::Observer;
 

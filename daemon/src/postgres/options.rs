@@ -4,7 +4,6 @@
 //! they cannot appear in logs or errors.
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -16,29 +15,8 @@ use cluster_core::model::replication::standby_cluster;
 pub use cluster_core::model::replication::sync_standbys::FENCE;
 use cluster_core::model::replication::sync_standbys::SyncName;
 use cluster_core::model::{Epoch, Incarnation, MemberName, SyncQuorumId};
+use cluster_host::Secret;
 use serde::{Deserialize, Serialize};
-
-/// A string that is redacted in debug output.
-#[derive(Clone, PartialEq, Eq)]
-pub struct Secret(String);
-
-impl Secret {
-    /// Wraps a password.
-    pub fn new(text: impl Into<String>) -> Self {
-        Self(text.into())
-    }
-
-    /// The plain text, for code that must write it out.
-    pub fn expose(&self) -> &str {
-        &self.0
-    }
-}
-
-impl fmt::Debug for Secret {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Secret(…)")
-    }
-}
 
 /// A role with a password.
 #[derive(Clone, Debug)]

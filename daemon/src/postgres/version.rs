@@ -2,21 +2,19 @@
 
 use std::fmt;
 
+use cluster_host::installation;
+
 /// A major version of PostgreSQL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Major(pub u32);
 
 /// The oldest supported major version.
-pub const OLDEST: Major = Major(13);
+pub const OLDEST: Major = Major(installation::OLDEST_MAJOR);
 
 impl Major {
     /// Parses `postgres (PostgreSQL) 15.18 (Debian …)` or the content of `PG_VERSION`.
     pub fn parse(text: &str) -> Option<Major> {
-        let word = text
-            .split_whitespace()
-            .find(|word| word.starts_with(|c: char| c.is_ascii_digit()))?;
-        let digits: String = word.chars().take_while(char::is_ascii_digit).collect();
-        digits.parse().ok().map(Major)
+        installation::parse_major(text).map(Major)
     }
 
     /// Settings of newer versions that could end or prevent a session, with their neutral values.
@@ -100,23 +98,5 @@ pub fn from_version_output(output: &str) -> Option<String> {
 impl fmt::Display for Major {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}", self.0)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn major_version_is_parsed_from_every_format() {
-        for (text, major) in [
-            ("postgres (PostgreSQL) 15.18 (Debian 15.18-0+deb12u1)", 15),
-            ("postgres (PostgreSQL) 18.6", 18),
-            ("postgres (PostgreSQL) 19devel", 19),
-            ("13\n", 13),
-        ] {
-            assert_eq!(Major::parse(text), Some(Major(major)), "{text}");
-        }
-        assert_eq!(Major::parse("nonsense"), None);
     }
 }

@@ -8,6 +8,7 @@ use std::time::Duration;
 use cluster_core::change::Command;
 use cluster_core::model::cluster::lease::{LeaseTimes, Preset};
 use cluster_core::model::{MemberName, NodeId};
+use cluster_host::clock::millis;
 use openraft::error::{InitializeError, RaftError};
 use openraft::{Config, SnapshotPolicy};
 use tokio::sync::{Notify, watch};
@@ -32,7 +33,6 @@ use super::transport::handshake::SeenMarks;
 use super::transport::inbox::{Attached, Inbox};
 use super::transport::network::{LinkFaults, Network, TransportContext};
 use super::types::{Identity, PeerNode, Raft};
-use crate::sys::timers::millis;
 
 /// The number of entries between snapshots. The state is small, and frequent snapshots keep startup
 /// short.

@@ -9,9 +9,8 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use cluster_core::model::cluster::view::DurableState;
+use cluster_host::atomic_file;
 use clusterd_guard::mutants::{self, Mutant};
-
-use crate::sys::atomic_file;
 
 /// File name in the state directory. The guard also reads it.
 pub const FILE: &str = "member.json";

@@ -6,10 +6,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_core::model::{ClusterState, MemberName};
+use cluster_host::atomic_file::{self, Options};
 use tokio::sync::watch;
 
 use crate::raft::AppliedState;
-use crate::sys::atomic_file::{self, Options};
 
 /// `clusterctl` reads the file by this name.
 const FILE: &str = "client.json";

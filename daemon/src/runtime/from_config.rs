@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
-use cluster_backup::format::shell;
+use cluster_host::shell;
 use tokio::sync::watch;
 
 use crate::backup;
@@ -16,7 +16,7 @@ use crate::notify::callbacks;
 use crate::notify::callbacks::Callbacks;
 use crate::postgres::{
     AppDatabase, BootstrapOptions, DataDirKind, GuardSupervisor, Postgres, PostgresOptions,
-    ReplicationTls, Role, Secret,
+    ReplicationTls, Role,
 };
 use crate::raft::{self, DataDir, ListedMember, RaftOptions};
 use crate::reconcile::durable::DurableRecord;
@@ -53,10 +53,9 @@ pub(super) async fn open_postgres(
         .postgres
         .as_ref()
         .context("a witness has no PostgreSQL")?;
-    let secret = |secret: &crate::config::Secret| Secret::new(secret.expose());
     let role = |role: &crate::config::RoleConfig| Role {
         name: role.name.clone(),
-        password: secret(&role.password),
+        password: role.password.clone(),
     };
     let options = PostgresOptions {
         wal_dir: postgres.wal_dir.clone(),
@@ -65,7 +64,7 @@ pub(super) async fn open_postgres(
         port: postgres.port,
         os_user: postgres.os_user.clone(),
         superuser: postgres.superuser.clone(),
-        superuser_password: postgres.superuser_password.as_ref().map(secret),
+        superuser_password: postgres.superuser_password.clone(),
         app: postgres.app.as_ref().map(|app| AppDatabase {
             database: app.database.clone(),
             owner: role(&app.owner),
@@ -284,9 +283,9 @@ fn read_from(backup: &BackupConfig) -> ReadRepository {
 }
 
 fn fetch_command_for(from: &ReadRepository) -> String {
-    let quoted = |path: &PathBuf| shell::quote(&path.display().to_string());
+    let quoted = |path: &PathBuf| shell::quote_for_postgres(&path.display().to_string());
     let mut args = vec![quoted(&from.binary), "fetch --repository".to_owned()];
-    args.push(shell::quote(&from.repository));
+    args.push(shell::quote_for_postgres(&from.repository));
     for (flag, file) in [
         ("--credentials", &from.credentials),
         ("--identity", &from.identity),

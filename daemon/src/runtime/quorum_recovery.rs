@@ -11,6 +11,7 @@ use anyhow::Context;
 use cluster_core::model::cluster::view::DurableState;
 use cluster_core::model::operations::quorum_recovery::RaftGeneration;
 use cluster_core::model::{ClusterState, MemberName};
+use cluster_host::atomic_file;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
@@ -26,7 +27,7 @@ use crate::raft::recovery::RaftDirectory;
 use crate::reconcile::durable::DurableRecord;
 use crate::status::model::LocalStatus;
 use crate::sys::reexec::Reexec;
-use crate::sys::{atomic_file, timers};
+use crate::sys::timers;
 
 /// How often the members that are not reporting are asked for their generation.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);

@@ -1,11 +1,10 @@
 //! Builds the `GetStatus` reply and the notes of a dry run from the local status.
 
-use std::time::{SystemTime, UNIX_EPOCH};
-
 use cluster_core::decide::explain::{self, Check, Outcome};
 use cluster_core::decide::{self, Reason, StandbySyncStatus, SyncStatus};
 use cluster_core::model::cluster::lease::BootTime;
 use cluster_core::model::{MemberKind, MemberName, PostgresStatus, RequestKind, RunKind};
+use cluster_host::clock::{millis, wall_clock};
 use cluster_proto::v1;
 
 use super::topology::{self, MemberFacts, Role};
@@ -30,8 +29,7 @@ pub fn build(
     let checks = local_status.with_view(now, explain::checks);
     let confirming = local_status.with_view(now, decide::sync_status);
     let lease_left = lease_left(local_status, lease, &all);
-    let wall = SystemTime::now().duration_since(UNIX_EPOCH);
-    let evaluated = objectives::evaluate(local_status, now, wall.unwrap_or_default());
+    let evaluated = objectives::evaluate(local_status, now, wall_clock());
     let mut status = v1::Status {
         cluster: identity
             .map(|identity| identity.name.to_string())
@@ -53,7 +51,7 @@ pub fn build(
             .collect(),
         rules: state.live_rules.iter().map(wire::rule).collect(),
         lease_left_ms: lease_left,
-        lease_ms: wire::millis(local_status.times.lease),
+        lease_ms: millis(local_status.times.lease),
         preset: state.settings.preset.as_str().to_owned(),
         mode: state.settings.mode.as_str().to_owned(),
         verdicts: verdicts(local_status, now, &checks),
@@ -85,7 +83,7 @@ pub fn build(
             .as_ref()
             .map(ToString::to_string)
             .unwrap_or_default(),
-        last_failover_ms: local_status.last_failover.map(wire::millis),
+        last_failover_ms: local_status.last_failover.map(millis),
         blocked: local_status
             .with_view(now, decide::blocked)
             .as_ref()
@@ -107,7 +105,7 @@ pub fn build(
             .map(|applicant| joiner(local_status, applicant))
             .collect(),
         fence_in_ms: lease_left
-            .map(|left| left.saturating_sub(wire::millis(local_status.times.stop_soft))),
+            .map(|left| left.saturating_sub(millis(local_status.times.stop_soft))),
         site: Some(site::build(local_status, now)),
         security_advice: None,
         summary: None,
@@ -242,13 +240,13 @@ fn lease_left(
     if epoch_state.holder == local_status.me {
         let holder = lease.holder();
         let left = holder.valid_until.since(lease.now());
-        return (holder.epoch == epoch_state.epoch).then(|| wire::millis(left));
+        return (holder.epoch == epoch_state.epoch).then(|| millis(left));
     }
     let facts = members
         .iter()
         .find(|facts| *facts.name == epoch_state.holder)?;
     let left = facts.report?.lease_left_ms?;
-    Some(left.saturating_sub(wire::millis(facts.age?)))
+    Some(left.saturating_sub(millis(facts.age?)))
 }
 
 fn count(number: usize) -> u32 {
@@ -373,7 +371,7 @@ fn member(
         busy: report
             .and_then(|report| report.busy.as_ref())
             .map(wire::busy),
-        report_age_ms: facts.age.map(wire::millis),
+        report_age_ms: facts.age.map(millis),
         version: report
             .map(|report| report.version.clone())
             .unwrap_or_default(),

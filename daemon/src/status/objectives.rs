@@ -5,22 +5,22 @@ use std::time::Duration;
 use cluster_core::model::backup::objectives;
 use cluster_core::model::backup::objectives::{Objective, ObjectiveStatus};
 use cluster_core::model::cluster::lease::BootTime;
+use cluster_host::clock::millis;
 use cluster_proto::v1;
 
 use super::{site, topology};
-use crate::peer::wire;
 use crate::status::model::LocalStatus;
 
 /// Evaluates all objectives. `wall` is this host's time since the Unix epoch.
 pub fn evaluate(local_status: &LocalStatus, now: BootTime, wall: Duration) -> Vec<Objective> {
     if local_status.state.settings.standby_cluster.is_some() {
-        return of_passive_site(local_status, now, wire::millis(wall));
+        return of_passive_site(local_status, now, millis(wall));
     }
     let members = topology::members(local_status, now);
     let primary = topology::writable_primary(local_status, &members);
     let archive = primary.and_then(|facts| facts.report?.health.archive.as_ref());
     let recoverable = archive.and_then(|archive| archive.recoverable_unix_ms);
-    objectives::objectives(&local_status.state, recoverable, wire::millis(wall))
+    objectives::objectives(&local_status.state, recoverable, millis(wall))
 }
 
 /// A passive site has no primary, so it neither archives nor runs scheduled jobs. What it would

@@ -1,19 +1,17 @@
 //! The status of this cluster as one of two sites, for gRPC, HTTP and the metrics.
 
-use std::time::{SystemTime, UNIX_EPOCH};
-
 use cluster_core::decide::leader::site::remote_probe;
 use cluster_core::model::PostgresStatus;
 use cluster_core::model::cluster::lease::BootTime;
 use cluster_core::model::cluster::view::ClusterView;
 use cluster_core::model::site::{Contact, Lag, Pairing, RemoteProbe, SiteState};
+use cluster_host::clock::now_unix_ms;
 use cluster_proto::v1;
 use serde_json::{Value, json};
 
 use super::model::LocalStatus;
 use super::other_site::OtherSite;
 use super::timestamp::timestamp_iso;
-use crate::peer::wire;
 
 /// The role of a standby cluster.
 pub const PASSIVE: &str = "passive";
@@ -120,9 +118,8 @@ fn archive_lag(view: &ClusterView, probe: &RemoteProbe) -> Option<v1::SiteLag> {
             "no commit has been replayed from the archive",
         ));
     };
-    let wall = SystemTime::now().duration_since(UNIX_EPOCH).ok()?;
     Some(v1::SiteLag {
-        at_most_ms: Some(wire::millis(wall).saturating_sub(commit)),
+        at_most_ms: Some(now_unix_ms().saturating_sub(commit)),
         ..v1::SiteLag::default()
     })
 }

@@ -71,7 +71,7 @@ impl Reexec {
     /// The path of the running executable is unknown.
     pub fn capture(sources: Vec<PathBuf>) -> anyhow::Result<Reexec> {
         Ok(Reexec {
-            executable: cluster_backup::local::executable::path()
+            executable: cluster_host::executable::path()
                 .context("could not determine the path of the clusterd executable")?,
             arguments: std::env::args_os().skip(1).collect(),
             fingerprints: fingerprints(&sources),

@@ -12,6 +12,7 @@ use std::sync::{Arc, Mutex, OnceLock, TryLockError};
 
 use cluster_core::model::settings::secrets::mask_message;
 use cluster_core::model::terminal::escape;
+use cluster_host::error_chain;
 use clusterd_guard::journal::{self, Priority};
 use tracing::field::{Field, Visit};
 use tracing::{Event, Subscriber};
@@ -242,20 +243,6 @@ pub fn print_error(error: impl fmt::Display) {
     let _ = journal::write(Priority::Error, line.as_bytes());
 }
 
-/// Formats an error with all its causes, as in `could not start: read control file: No such file`.
-pub fn chain(error: &(dyn std::error::Error + 'static)) -> String {
-    let mut text = error.to_string();
-    for cause in anyhow::Chain::new(error).skip(1) {
-        let cause_text = cause.to_string();
-        // Some libraries repeat the cause in their own text.
-        if !text.contains(&cause_text) {
-            text.push_str(": ");
-            text.push_str(&cause_text);
-        }
-    }
-    text
-}
-
 /// Formats one event.
 struct LineFormatter {
     style: Style,
@@ -316,7 +303,7 @@ impl Visit for Fields {
     }
 
     fn record_error(&mut self, field: &Field, value: &(dyn std::error::Error + 'static)) {
-        self.others.push((field.name(), chain(value).into()));
+        self.others.push((field.name(), error_chain(value).into()));
     }
 }
 

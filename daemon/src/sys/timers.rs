@@ -74,11 +74,6 @@ fn rounded(period: Duration) -> Duration {
     Duration::from_millis(((ms + SLOT_MS / 2) / SLOT_MS).max(1) * SLOT_MS)
 }
 
-/// Converts to whole milliseconds, saturating at `u64::MAX`.
-pub fn millis(duration: Duration) -> u64 {
-    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -4,6 +4,8 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use cluster_host::files;
+
 /// A mechanism that starts the old server automatically.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Autostart {
@@ -62,14 +64,9 @@ pub fn find_autostarts(root: &Path, unit: Option<&str>, config_file: &Path) -> V
 
 /// The symbolic link by which the unit is enabled.
 fn enabled_in(root: &Path, unit: &str) -> Option<PathBuf> {
-    let entries = fs::read_dir(root.join("etc/systemd/system")).ok()?;
-    entries
-        .flatten()
-        .map(|entry| entry.path())
-        .filter(|path| {
-            path.extension()
-                .is_some_and(|end| end == "wants" || end == "requires")
-        })
+    files::with_extension(&root.join("etc/systemd/system"), &["wants", "requires"])
+        .ok()?
+        .iter()
         .map(|path| path.join(unit))
         .find(|link| link.symlink_metadata().is_ok())
 }
@@ -101,14 +98,7 @@ fn restart_policy(root: &Path, unit: &str) -> Option<String> {
 }
 
 fn drop_ins(directory: &Path) -> Vec<String> {
-    let mut paths: Vec<PathBuf> = fs::read_dir(directory)
-        .into_iter()
-        .flatten()
-        .flatten()
-        .map(|entry| entry.path())
-        .filter(|path| path.extension().is_some_and(|end| end == "conf"))
-        .collect();
-    paths.sort();
+    let paths = files::with_extension(directory, &["conf"]).unwrap_or_default();
     paths
         .iter()
         .filter_map(|path| fs::read_to_string(path).ok())

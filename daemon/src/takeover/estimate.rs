@@ -3,6 +3,8 @@
 
 use std::time::Duration;
 
+use cluster_host::clock::millis;
+
 use crate::postgres::ServerActivity;
 
 /// The time to shut down a server that has nothing to write.
@@ -38,7 +40,7 @@ pub struct Estimate {
 pub fn estimate(activity: &ServerActivity) -> Estimate {
     let bytes = activity
         .wal_bytes_per_second
-        .saturating_mul(milliseconds(CHECKPOINT_TO_STOP))
+        .saturating_mul(millis(CHECKPOINT_TO_STOP))
         / 1000;
     let write = Duration::from_millis(bytes.saturating_mul(1000) / SLOW_DISK);
     let last_checkpoint = activity.mean_sync + write;
@@ -67,9 +69,9 @@ pub fn describe(activity: &ServerActivity, since_checkpoint_bytes: u64) -> Vec<S
              to {} ms (mean sync time {} ms, current WAL rate {} kB/s); startup, election \
              and promotion, {:.1} to {:.1} s (measured on other servers, independent of size)",
             activity.sessions,
-            milliseconds(STOP),
-            milliseconds(last_checkpoint),
-            milliseconds(activity.mean_sync),
+            millis(STOP),
+            millis(last_checkpoint),
+            millis(activity.mean_sync),
             activity.wal_bytes_per_second >> 10,
             START.0.as_secs_f64(),
             START.1.as_secs_f64(),
@@ -86,10 +88,6 @@ pub fn describe(activity: &ServerActivity, since_checkpoint_bytes: u64) -> Vec<S
         ));
     }
     lines
-}
-
-fn milliseconds(time: Duration) -> u64 {
-    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
 #[cfg(test)]

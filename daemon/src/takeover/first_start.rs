@@ -8,13 +8,14 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
+use cluster_host::files::if_exists;
+use cluster_host::{atomic_file, error_chain};
 use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 
 use crate::config::Config;
 use crate::postgres::{Error, Postgres};
 use crate::reconcile::background::parameters::start_inputs;
-use crate::sys::{atomic_file, telemetry};
 
 use super::Inspection;
 use super::context::TakeoverContext;
@@ -59,7 +60,7 @@ pub(super) fn save_rollback_files(
         .context("could not write report.txt")?;
     postgres
         .stage_import(&inspection.findings.imported)
-        .map_err(|error| anyhow::anyhow!("{}", telemetry::chain(&error)))
+        .map_err(|error| anyhow::anyhow!("{}", error_chain(&error)))
 }
 
 fn rollback_note(config: &Config) -> std::path::PathBuf {
@@ -78,18 +79,13 @@ fn note_rollback(config: &Config, error: anyhow::Error) -> anyhow::Error {
 
 /// Removes the note about a rollback by an earlier daemon process.
 pub fn remove_rollback_note(config: &Config) {
-    if let Err(error) = std::fs::remove_file(rollback_note(config))
-        && error.kind() != std::io::ErrorKind::NotFound
-    {
+    if let Err(error) = if_exists(std::fs::remove_file(rollback_note(config))) {
         tracing::warn!(%error, "could not remove rolled-back.txt");
     }
 }
 
 fn copy_if_exists(from: &Path, to: &Path) -> std::io::Result<()> {
-    match std::fs::copy(from, to) {
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
-        copied => copied.map(drop),
-    }
+    if_exists(std::fs::copy(from, to)).map(drop)
 }
 
 /// Returns how long the old server took to stop.

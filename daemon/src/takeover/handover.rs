@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use cluster_core::model::{Incarnation, MemberReport, NodeId, PostgresStatus};
+use cluster_host::clock::millis;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
@@ -169,7 +170,7 @@ impl TakeOver {
         tracing::info!(
             reason = "take-over",
             pid = old.pid,
-            checkpoint_ms = milliseconds(checkpoint),
+            checkpoint_ms = millis(checkpoint),
             "stopping the old server"
         );
         let began = Instant::now();
@@ -208,9 +209,9 @@ impl TakeOver {
                 let total = downtime.began.elapsed();
                 tracing::info!(
                     reason = "taken-over",
-                    gap_ms = milliseconds(total),
-                    stop_ms = milliseconds(downtime.stop),
-                    checkpoint_ms = milliseconds(downtime.checkpoint),
+                    gap_ms = millis(total),
+                    stop_ms = millis(downtime.stop),
+                    checkpoint_ms = millis(downtime.checkpoint),
                     "takeover completed with one restart; downtime was {:.3} s",
                     total.as_secs_f64()
                 );
@@ -248,8 +249,4 @@ async fn adopt(context: &TakeoverContext<'_>) -> anyhow::Result<()> {
         .await
         .context("could not record the data directory as this member's")?;
     Ok(())
-}
-
-fn milliseconds(time: Duration) -> u64 {
-    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }

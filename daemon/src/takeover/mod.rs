@@ -22,11 +22,11 @@ use std::io::{BufRead as _, IsTerminal as _, Write as _};
 use std::path::Path;
 
 use anyhow::{Context, bail};
+use cluster_host::error_chain;
 
 use crate::config::{Config, PostgresConfig};
 use crate::postgres::{self, ServerFacts, UnmanagedServer};
 use crate::reconcile::durable::DurableRecord;
-use crate::sys::telemetry;
 
 use checks::{AssessmentInput, Blocker, Findings};
 pub use context::{RuntimeHold, TakeoverContext};
@@ -265,7 +265,7 @@ fn unreadable_blocker(
             own.os_user,
             own.superuser,
             old.port,
-            telemetry::chain(error)
+            error_chain(error)
         ),
         fix: format!(
             "add `local all {} peer` as the first line of its pg_hba.conf and reload, or set \

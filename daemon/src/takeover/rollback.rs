@@ -3,6 +3,8 @@
 
 use std::path::Path;
 
+use cluster_host::shell::quote;
+
 use crate::config::{Config, GuardStarter, PostgresConfig};
 use crate::postgres::UnmanagedServer;
 
@@ -148,26 +150,4 @@ fn start_command(postgres: &PostgresConfig, old: &UnmanagedServer, config_file: 
         quote(&data),
         quote(&format!("{data}/after-way-back.log")),
     )
-}
-
-/// Quotes a word for the shell.
-fn quote(word: &str) -> String {
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || "/._-=:,+@%".contains(c);
-    if !word.is_empty() && word.chars().all(is_plain) {
-        return word.to_owned();
-    }
-    format!("'{}'", word.replace('\'', "'\\''"))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::quote;
-
-    #[test]
-    fn words_are_quoted_as_a_shell_reads_them() {
-        assert_eq!(quote("/var/lib/pg"), "/var/lib/pg");
-        assert_eq!(quote("a b"), "'a b'");
-        assert_eq!(quote("it's"), "'it'\\''s'");
-        assert_eq!(quote(""), "''");
-    }
 }

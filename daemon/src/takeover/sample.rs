@@ -2,19 +2,16 @@
 
 use std::fmt::Display;
 use std::os::unix::fs::MetadataExt as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use anyhow::Context as _;
 use cluster_core::model::MemberName;
-use nix::unistd::{Uid, User};
+use cluster_host::{installation, process, system, user};
 
 use crate::postgres::UnmanagedServer;
 
 /// Every key, with its meaning and its default.
 const SAMPLE: &str = include_str!("../../../config/clusterd.toml");
-
-/// Where Debian-style packages install the binaries of each major version.
-const DEBIAN_BIN_ROOT: &str = "/usr/lib/postgresql";
 
 /// The sample config with this host's name, and the directories, port and user of the server in
 /// `data_dir`. The server need not be running.
@@ -23,24 +20,18 @@ const DEBIAN_BIN_ROOT: &str = "/usr/lib/postgresql";
 /// `data_dir` is not a PostgreSQL data directory.
 pub fn sample(data_dir: &Path) -> anyhow::Result<String> {
     let path = data_dir.display();
-    let major = std::fs::read_to_string(data_dir.join("PG_VERSION"))
+    let major = installation::data_major(data_dir)
         .with_context(|| format!("{path} is not a PostgreSQL data directory"))?;
     let owner = std::fs::metadata(data_dir).with_context(|| format!("could not stat {path}"))?;
-    let owner = User::from_uid(Uid::from_raw(owner.uid()))?
+    let owner = user::name_of(owner.uid())
         .context("the owner of the data directory is not a known user")?;
     let server = UnmanagedServer::find(data_dir)?;
     let bin_dir = server
         .as_ref()
-        .and_then(|server| std::fs::read_link(format!("/proc/{}/exe", server.pid)).ok())
-        .and_then(|program| program.parent().map(Path::to_path_buf))
-        .unwrap_or_else(|| {
-            PathBuf::from(DEBIAN_BIN_ROOT)
-                .join(major.trim())
-                .join("bin")
-        });
-    let system = rustix::system::uname();
-    let host = system.nodename().to_string_lossy().to_ascii_lowercase();
-    let name = host.split('.').next().unwrap_or_default();
+        .and_then(|server| process::bin_dir(server.pid))
+        .unwrap_or_else(|| installation::debian_bin_dir(major));
+    let host = system::host_name().to_ascii_lowercase();
+    let name = system::short_host_name();
     let mut text = SAMPLE.to_owned();
     if name.parse::<MemberName>().is_ok() {
         text = text.replace("\"db1\"", &format!("\"{name}\""));
@@ -48,7 +39,7 @@ pub fn sample(data_dir: &Path) -> anyhow::Result<String> {
     }
     set(&mut text, "bin_dir", bin_dir.display());
     set(&mut text, "data_dir", path);
-    set(&mut text, "os_user", owner.name);
+    set(&mut text, "os_user", owner);
     if let Some(server) = server {
         set(&mut text, "port", server.port);
     }

@@ -3,9 +3,10 @@
 use std::sync::Arc;
 
 use cluster_core::model::security::tls::TlsMode;
+use cluster_host::clock::now_unix_ms;
 use cluster_proto::v1;
 use cluster_proto::v1::enrollment_client::EnrollmentClient;
-use clusterd::certificates::{create_authority, now_unix_ms};
+use clusterd::certificates::create_authority;
 use clusterd::config::Secret;
 use clusterd::ops::enrollment::Enrollment;
 use clusterd::sys::secret::{AdminToken, ClusterSecret};

@@ -4,6 +4,7 @@
 use std::fmt::Write as _;
 
 use cluster_core::model::backup::drill::DrillKind;
+use cluster_host::clock::now_unix_ms;
 use cluster_proto::v1;
 use serde_json::json;
 
@@ -12,7 +13,7 @@ use crate::commands::Context;
 use crate::exit::CliError;
 use crate::output::view::{AuditView, BackupRunView, ObjectiveView, ScheduledJobView, StatusView};
 use crate::output::{Align, Paint, Report, table};
-use crate::units::{format_bytes, format_duration, format_timestamp, now_unix_ms};
+use crate::units::{format_bytes, format_duration, format_timestamp};
 
 const COLUMNS: [(&str, Align); 6] = [
     ("Objective", Align::Left),

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use cluster_host::clock::now_unix_ms;
 use cluster_proto::v1;
 use cluster_proto::v1::restore_target::Target;
 use cluster_proto::v1::restores_client::RestoresClient;
@@ -18,7 +19,7 @@ use crate::exit::{CliError, ExitKind};
 use crate::output::Report;
 use crate::output::confirm;
 use crate::output::view::StatusView;
-use crate::units::{format_bytes, format_duration, format_timestamp, now_unix_ms};
+use crate::units::{format_bytes, format_duration, format_timestamp};
 
 /// Long, because the member may have to search the WAL archive for a transaction.
 const PLAN_TIMEOUT: Duration = Duration::from_secs(660);

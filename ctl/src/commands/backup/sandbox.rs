@@ -1,6 +1,7 @@
 //! `restore --sandbox`: starts a temporary read-only copy of the cluster at an earlier point, for
 //! example to recover one table.
 
+use cluster_host::clock::millis;
 use cluster_proto::v1;
 use cluster_proto::v1::restores_client::RestoresClient;
 
@@ -22,7 +23,7 @@ pub async fn start(context: &Context, args: &Restore) -> Result<(), CliError> {
     let message = v1::StartSandboxRequest {
         target: Some(target(&args.target)),
         backup: args.backup.clone().unwrap_or_default(),
-        keep_ms: u64::try_from(args.keep_for.as_millis()).unwrap_or(u64::MAX),
+        keep_ms: millis(args.keep_for),
         by: requester(args.change.reason.as_deref()),
     };
     eprintln!("Creating the sandbox; this takes as long as a restore …");

@@ -1,5 +1,6 @@
 //! Schedules and cancels switchovers and restarts, and selects the members to restart.
 
+use cluster_host::clock::millis;
 use cluster_proto::v1;
 use cluster_proto::v1::planned_client::PlannedClient;
 use cluster_proto::v1::schedule_request::Work;
@@ -47,7 +48,7 @@ pub async fn restart(
             role: args.conditions.role.clone().unwrap_or_default(),
             older_than: args.conditions.pg_version.clone().unwrap_or_default(),
             pending: args.conditions.if_pending,
-            limit_ms: u64::try_from(limit.as_millis()).unwrap_or(u64::MAX),
+            limit_ms: millis(limit),
         });
         let reason = args.change.reason.as_deref();
         schedule(context, work, at, reason, args.change.dry_run).await?;

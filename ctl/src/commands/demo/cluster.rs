@@ -6,6 +6,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
+use cluster_host::pid_file::PidFile;
 use clusterd_guard::processes::{DirectoryId, has_ended};
 use tokio::time::Instant;
 
@@ -100,9 +101,8 @@ impl Cluster {
 
     /// The process ID of a member's postmaster, if it has one.
     pub fn postmaster(&self, member: usize) -> Option<i32> {
-        let text = fs::read_to_string(self.layout.data_dir(member).join("postmaster.pid")).ok()?;
-        let pid: i32 = text.lines().next()?.parse().ok()?;
-        (pid > 0 && !has_ended(pid)).then_some(pid)
+        let file = PidFile::read(&self.layout.data_dir(member)).ok()??;
+        (!file.is_single_user && !has_ended(file.pid)).then_some(file.pid)
     }
 
     pub async fn status(&self) -> Result<StatusView> {

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
+use cluster_host::clock::millis;
 use tokio::time::Instant;
 
 use super::cluster::Cluster;
@@ -134,7 +135,7 @@ impl Outcome {
             "new_primary": self.new_primary,
             "acknowledged_rows": self.acknowledged,
             "missing_rows": self.missing,
-            "outage_ms": u64::try_from(self.outage.as_millis()).unwrap_or(u64::MAX),
+            "outage_ms": millis(self.outage),
             "two_primaries_ms": u64::try_from(overlap_ms).unwrap_or(u64::MAX),
         });
         report

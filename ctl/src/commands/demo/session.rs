@@ -4,6 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Result;
+use cluster_host::shell::quote;
 use nix::unistd::Uid;
 
 use super::cluster::Cluster;
@@ -133,25 +134,4 @@ fn prefix(family: &str, assignments: &str) -> String {
 
 fn quote_path(path: &Path) -> String {
     quote(&path.to_string_lossy())
-}
-
-/// Quotes a word for the shell, if necessary.
-fn quote(word: &str) -> String {
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || "/._-".contains(c);
-    if word.chars().all(is_plain) {
-        word.to_owned()
-    } else {
-        format!("'{}'", word.replace('\'', r"'\''"))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::quote;
-
-    #[test]
-    fn paths_are_quoted_for_the_shell() {
-        assert_eq!(quote("/usr/bin/clusterctl"), "/usr/bin/clusterctl");
-        assert_eq!(quote("/it's $HOME"), r"'/it'\''s $HOME'");
-    }
 }

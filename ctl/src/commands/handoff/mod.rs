@@ -9,6 +9,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use cluster_core::model::site::{Confirmation, HandoffStep};
+use cluster_host::clock::millis;
 use cluster_proto::v1::{self, handoffs_client::HandoffsClient};
 
 use crate::cli::handoff::{
@@ -97,7 +98,7 @@ fn ask(context: &Context, effects: &[String]) -> Result<(), CliError> {
 fn report_request(members: &[String], limit: Duration) -> v1::HandoffReportRequest {
     v1::HandoffReportRequest {
         members: members.to_vec(),
-        archive_timeout_ms: u64::try_from(limit.as_millis()).unwrap_or(u64::MAX),
+        archive_timeout_ms: millis(limit),
     }
 }
 

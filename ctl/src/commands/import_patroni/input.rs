@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use cluster_host::files;
+
 use super::yaml::{self, Entries, Node};
 
 /// The sections whose variables are read: the prefix after `PATRONI_`, the section, and its keys.
@@ -54,18 +56,11 @@ pub fn read(path: &Path) -> Result<Entries, ReadError> {
         return read_file(path);
     }
     let unreadable = |error| ReadError::File(path.to_owned(), error);
-    let mut files = Vec::new();
-    for entry in fs::read_dir(path).map_err(unreadable)? {
-        let file = entry.map_err(unreadable)?.path();
-        let extension = file.extension().unwrap_or_default();
-        if (extension == "yml" || extension == "yaml") && !file.is_dir() {
-            files.push(file);
-        }
-    }
+    let mut files = files::with_extension(path, &["yml", "yaml"]).map_err(unreadable)?;
+    files.retain(|file| !file.is_dir());
     if files.is_empty() {
         return Err(ReadError::NoFiles(path.to_owned()));
     }
-    files.sort();
     let mut merged = Entries::new();
     for file in files {
         yaml::patch(&mut merged, read_file(&file)?);

@@ -10,6 +10,7 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use cluster_host::clock::now_unix_ms;
 use cluster_proto::v1;
 use serde::Serialize;
 
@@ -19,7 +20,7 @@ use crate::commands::Context;
 use crate::exit::{CliError, ExitKind};
 use crate::output::Report;
 use crate::output::view::{HistoryView, SettingsView, StatusView};
-use crate::units::{format_timestamp, now_unix_ms};
+use crate::units::format_timestamp;
 
 /// Timeout for one call to one member.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);

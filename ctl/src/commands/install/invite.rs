@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use cluster_core::model::security::access::{JOIN_TOKEN_PREFIX, Role, is_join_token};
+use cluster_host::clock::millis;
 use cluster_proto::v1;
 use cluster_proto::v1::access_client::AccessClient;
 use cluster_proto::v1::enrollment_client::EnrollmentClient;
@@ -34,7 +35,7 @@ pub async fn run(context: &Context, args: &Invite) -> Result<(), CliError> {
     eprintln!(
         "Run `clusterctl join STRING` on each new host within {}. Keep the string secret: it \
          gives full access to the cluster.",
-        format_duration(milliseconds(args.expires_in))
+        format_duration(millis(args.expires_in))
     );
     context.write(&Report::single("join_string", &join_string))
 }
@@ -44,7 +45,7 @@ pub async fn run(context: &Context, args: &Invite) -> Result<(), CliError> {
 /// # Errors
 /// The lifetime is out of range, no member lets hosts join, or the token cannot be created.
 pub async fn create(client: &Client, lifetime: Duration) -> Result<String, CliError> {
-    if milliseconds(lifetime) == 0 || lifetime > MAX_LIFETIME {
+    if millis(lifetime) == 0 || lifetime > MAX_LIFETIME {
         let text = "--expires-in must be greater than zero and at most 7d";
         return Err(CliError::new(ExitKind::Usage, text));
     }
@@ -56,7 +57,7 @@ pub async fn create(client: &Client, lifetime: Duration) -> Result<String, CliEr
     let message = v1::CreateTokenRequest {
         name: format!("{JOIN_TOKEN_PREFIX}{:08x}", rand::random::<u32>()),
         role: Role::Admin.to_string(),
-        lifetime_ms: Some(milliseconds(lifetime)),
+        lifetime_ms: Some(millis(lifetime)),
         by: requester(Some("join string")),
         dry_run: false,
     };
@@ -85,10 +86,6 @@ pub fn redundancy_warning(members: usize) -> Option<String> {
         _ => return None,
     };
     Some(text.to_owned())
-}
-
-fn milliseconds(duration: Duration) -> u64 {
-    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
 /// Returns the database members that let hosts join, and their CA. A witness lacks the passwords.

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use cluster_core::model::wal::timeline::HistoryLine;
 use cluster_core::model::{Lsn, TimelineId};
+use cluster_host::wal::{self, SegmentName};
 
 use crate::format::names::WalName;
 
@@ -51,25 +52,16 @@ impl SegmentSize {
 
     /// The file name of a segment.
     pub fn name(self, segment: Segment) -> String {
-        let per_log = (1 << 32) / self.0;
-        format!(
-            "{:08X}{:08X}{:08X}",
-            segment.timeline.0,
-            segment.number / per_log,
-            segment.number % per_log
-        )
+        SegmentName::at(segment.timeline, self.begin(segment.number), self.0).to_string()
     }
 
     /// Parses the name of a segment, or of its `.partial` or `.backup` file. Returns `None` for a
     /// history file, or a number that is invalid at this size.
     pub fn segment(self, name: &WalName) -> Option<Segment> {
-        let digits = name.as_str().get(..24)?;
-        let part = |from: usize| u64::from_str_radix(digits.get(from..from + 8)?, 16).ok();
-        let per_log = (1 << 32) / self.0;
-        let (timeline, log, low) = (part(0)?, part(8)?, part(16)?);
-        (low < per_log).then_some(Segment {
-            timeline: TimelineId(u32::try_from(timeline).ok()?),
-            number: log * per_log + low,
+        let name = wal::segment_of(name.as_str())?;
+        Some(Segment {
+            timeline: name.timeline,
+            number: self.number(name.start(self.0)?),
         })
     }
 }

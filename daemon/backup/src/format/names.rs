@@ -8,7 +8,8 @@
 //! public key. The private key is stored as `<database>/keys/<data key>/<reader>.age`, once for
 //! each recipient, so a reader finds an object's key without a listing.
 
-use cluster_core::model::Epoch;
+use cluster_core::model::{Epoch, TimelineId};
+use cluster_host::wal::{self, SegmentName};
 
 use crate::Error;
 
@@ -18,7 +19,7 @@ const DIGITS: usize = 16;
 
 /// The name of a file that PostgreSQL archives or restores.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct WalName(String);
+pub struct WalName(String, TimelineId);
 
 impl WalName {
     /// Accepts a segment (also `.partial`), a timeline history file or a backup history file.
@@ -26,26 +27,8 @@ impl WalName {
     /// # Errors
     /// Rejects any other name, so that a name cannot escape its directory.
     pub fn parse(text: &str) -> Result<WalName, Error> {
-        let is_hex = |part: &str, length: usize| {
-            part.len() == length
-                && part
-                    .bytes()
-                    .all(|byte| matches!(byte, b'0'..=b'9' | b'A'..=b'F'))
-        };
-        let mut parts = text.split('.');
-        let is_valid = match (parts.next(), parts.next(), parts.next(), parts.next()) {
-            (Some(timeline), Some("history"), None, None) => is_hex(timeline, 8),
-            (Some(segment), None | Some("partial"), None, None) => is_hex(segment, 24),
-            (Some(segment), Some(offset), Some("backup"), None) => {
-                is_hex(segment, 24) && is_hex(offset, 8)
-            }
-            _ => false,
-        };
-        if is_valid {
-            Ok(WalName(text.to_owned()))
-        } else {
-            Err(Error::BadName(text.to_owned()))
-        }
+        let timeline = wal::timeline_of(text).ok_or_else(|| Error::BadName(text.to_owned()))?;
+        Ok(WalName(text.to_owned(), timeline))
     }
 
     /// The file name.
@@ -55,17 +38,31 @@ impl WalName {
 
     /// Whether this names a complete segment.
     pub fn is_segment(&self) -> bool {
-        self.0.len() == 24
+        SegmentName::parse(&self.0).is_some()
+    }
+
+    /// The timeline in the name.
+    pub fn timeline(&self) -> TimelineId {
+        self.1
+    }
+
+    /// The timeline of a history file, or `None` for another kind of file.
+    pub fn history(&self) -> Option<TimelineId> {
+        wal::history_timeline(&self.0)
+    }
+
+    fn timeline_folder(&self) -> String {
+        format!("{:08X}", self.1.0)
     }
 
     /// The prefix of every object stored for this file.
     pub fn folder(&self, database: u64) -> String {
-        format!("{database}/wal/{}/{}", &self.0[..8], self.0)
+        format!("{database}/wal/{}/{}", self.timeline_folder(), self.0)
     }
 
     /// The prefix of the chunks that are uploaded before the segment is complete.
     pub fn partial_folder(&self, database: u64) -> String {
-        format!("{}/{}/{}", stream(database), &self.0[..8], self.0)
+        format!("{}/{}/{}", stream(database), self.timeline_folder(), self.0)
     }
 
     /// The object name for the given epoch and content hash.
@@ -185,7 +182,8 @@ pub fn is_stray(object: &str) -> bool {
     match parts[..] {
         _ if parts.iter().any(|part| part.starts_with(['.', '@'])) => true,
         [_, "wal" | "stream", timeline, name, file] => {
-            WalName::parse(name).is_err() || name[..8] != *timeline || !is_content(file)
+            !WalName::parse(name).is_ok_and(|name| name.timeline_folder() == timeline)
+                || !is_content(file)
         }
         [_, "wal" | "stream", ..] => true,
         [_, "keys", .., file] => !file.ends_with(".age"),

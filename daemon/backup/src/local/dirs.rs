@@ -3,7 +3,7 @@
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::Path;
 
-use walkdir::WalkDir;
+use cluster_host::files::{self, if_exists};
 
 use crate::Error;
 
@@ -28,27 +28,15 @@ pub fn remove_lost_and_found(dir: &Path) -> Result<(), Error> {
 
 /// The result of removing `path`, where a path that did not exist counts as removed.
 pub(crate) fn removed(path: &Path, result: std::io::Result<()>) -> Result<(), Error> {
-    match result {
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
-        other => other.map_err(Error::file("remove", path)),
-    }
+    if_exists(result).map_err(Error::file("remove", path))?;
+    Ok(())
 }
 
 /// Empties a directory without removing it, because it may be a mount point.
 pub fn clear(dir: &Path) -> std::io::Result<()> {
-    let entries = match std::fs::read_dir(dir) {
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(()),
-        entries => entries?,
-    };
-    for entry in entries.filter(is_content) {
-        let entry = entry?;
-        if entry.file_type()?.is_dir() {
-            std::fs::remove_dir_all(entry.path())?
-        } else {
-            std::fs::remove_file(entry.path())?
-        }
-    }
-    Ok(())
+    let entries = if_exists(std::fs::read_dir(dir))?.into_iter().flatten();
+    let mut content = entries.filter(is_content);
+    content.try_for_each(|entry| files::remove_tree(&entry?.path()))
 }
 
 /// Creates a directory and its parents, and gives it mode 0700.
@@ -61,34 +49,4 @@ pub(crate) fn make_private(path: &Path) -> Result<(), Error> {
         std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o700))
     };
     attempt().map_err(Error::file("create", path))
-}
-
-/// Estimates the size of the files below a directory, for progress reports. Skips unreadable
-/// entries, and does not follow links below `dir`.
-pub fn bytes_below(dir: &Path) -> u64 {
-    let entries = WalkDir::new(dir).min_depth(1).into_iter().flatten();
-    entries
-        .filter(|entry| !entry.file_type().is_dir())
-        .filter_map(|entry| entry.metadata().ok())
-        .map(|metadata| metadata.len())
-        .sum()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_the_root_link_is_followed_when_measuring() {
-        let dir = tempfile::tempdir().expect("a directory");
-        let path = |name: &str| dir.path().join(name);
-        std::fs::create_dir_all(path("data/base")).expect("created");
-        std::fs::write(path("data/base/1"), [0; 100]).expect("written");
-        std::os::unix::fs::symlink("base", path("data/link")).expect("linked");
-        std::os::unix::fs::symlink("data", path("root")).expect("linked");
-        // The size of a link is the length of its target's name.
-        assert_eq!(bytes_below(&path("data")), 104);
-        assert_eq!(bytes_below(&path("root")), 104);
-        assert_eq!(bytes_below(&path("missing")), 0);
-    }
 }

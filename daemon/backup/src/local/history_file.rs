@@ -6,6 +6,7 @@ use std::path::Path;
 
 use cluster_core::model::TimelineId;
 use cluster_core::model::wal::timeline::{PLACEHOLDER, parse_history, without_pending_comment};
+use cluster_host::files::if_exists;
 
 /// Removes the comment that was appended to a history file for a promotion. Does nothing to any
 /// other file, or to a missing one. Several processes may call this at once.
@@ -27,10 +28,7 @@ pub fn remove_pending_comment(path: &Path) -> io::Result<()> {
             }
         }
     });
-    match removed {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        other => other,
-    }
+    if_exists(removed).map(drop)
 }
 
 /// After a power failure, a file can have its new size, with zeros in place of some or all of the appended

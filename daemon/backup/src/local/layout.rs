@@ -8,6 +8,9 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use cluster_host::files::if_resolves;
+use cluster_host::installation;
+
 use crate::format::tablespaces::TablespaceDirs;
 use crate::local::mounts::{is_mount_point, resolve};
 
@@ -96,11 +99,10 @@ impl Layout {
         for (oid, path) in links_by_oid(&data.join("base"))? {
             add(Part::Relocated, data.join("base").join(oid), path);
         }
-        let version = if_exists(fs::read(data.join("PG_VERSION")))?;
-        let prefix = |text: Vec<u8>| format!("PG_{}_", String::from_utf8_lossy(&text).trim());
+        let version = installation::data_version(data)?;
         Ok(Layout {
             data: data.to_owned(),
-            version_prefix: version.map(prefix),
+            version_prefix: version.map(|version| format!("PG_{version}_")),
             locations,
         })
     }
@@ -222,7 +224,7 @@ pub fn tablespaces(data: &Path) -> io::Result<TablespaceDirs> {
 /// The absolute target of `path`, if it is a symbolic link.
 pub fn link_target(path: &Path) -> io::Result<Option<PathBuf>> {
     // A trailing slash would follow the link.
-    match if_exists(fs::read_link(path.components().as_path())) {
+    match if_resolves(fs::read_link(path.components().as_path())) {
         Ok(Some(target)) if target.is_relative() => Ok(Some(resolve(&path.with_file_name(target)))),
         Err(error) if error.kind() == ErrorKind::InvalidInput => Ok(None),
         target => target,
@@ -275,9 +277,9 @@ fn links_by_oid(directory: &Path) -> io::Result<TablespaceDirs> {
 /// A running server may remove the directory or its entries at any time.
 fn entries(directory: &Path) -> io::Result<Vec<(PathBuf, fs::FileType)>> {
     let mut found = Vec::new();
-    for entry in if_exists(fs::read_dir(directory))?.into_iter().flatten() {
+    for entry in if_resolves(fs::read_dir(directory))?.into_iter().flatten() {
         let entry = entry?;
-        found.extend(if_exists(entry.file_type())?.map(|kind| (entry.path(), kind)));
+        found.extend(if_resolves(entry.file_type())?.map(|kind| (entry.path(), kind)));
     }
     Ok(found)
 }
@@ -285,13 +287,4 @@ fn entries(directory: &Path) -> io::Result<Vec<(PathBuf, fs::FileType)>> {
 fn has_prefix(path: &Path, prefix: &str) -> bool {
     let name = path.file_name().unwrap_or_default();
     name.as_encoded_bytes().starts_with(prefix.as_bytes())
-}
-
-fn if_exists<T>(result: io::Result<T>) -> io::Result<Option<T>> {
-    match result {
-        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
-            Ok(None)
-        }
-        result => result.map(Some),
-    }
 }

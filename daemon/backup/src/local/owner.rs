@@ -45,7 +45,7 @@ pub(super) fn link_target(link: &File) -> io::Result<PathBuf> {
 
 /// A user other than root who controls where a path leads.
 #[derive(Debug)]
-pub struct Owner {
+pub struct PathOwner {
     uid: Uid,
     gid: Gid,
     groups: Vec<Gid>,
@@ -53,21 +53,21 @@ pub struct Owner {
     pub(crate) has_link: bool,
 }
 
-impl Owner {
+impl PathOwner {
     /// The owner of the first link in `path` that is not root's, or else of the last such
     /// directory. `None` if there is neither, or if this process is not root.
     ///
     /// # Errors
     /// The existing part of the path cannot be inspected.
-    pub fn of(path: &Path) -> io::Result<Option<Owner>> {
+    pub fn of(path: &Path) -> io::Result<Option<PathOwner>> {
         if !Uid::effective().is_root() {
             return Ok(None);
         }
-        Owner::below(top()?, &std::path::absolute(path)?)
+        PathOwner::below(top()?, &std::path::absolute(path)?)
     }
 
-    /// Like [`Owner::of`], for a path that starts at `directory`.
-    pub(super) fn below(mut directory: File, path: &Path) -> io::Result<Option<Owner>> {
+    /// Like [`PathOwner::of`], for a path that starts at `directory`.
+    pub(super) fn below(mut directory: File, path: &Path) -> io::Result<Option<PathOwner>> {
         let mut remaining = reversed(path);
         let (mut found, mut links) = (None, 0);
         while let Some(name) = remaining.pop() {
@@ -91,10 +91,10 @@ impl Owner {
                 remaining.extend(reversed(&link_target(&next)?));
             }
         }
-        found.as_ref().map(Owner::look_up).transpose()
+        found.as_ref().map(PathOwner::look_up).transpose()
     }
 
-    fn look_up(file: &Metadata) -> io::Result<Owner> {
+    fn look_up(file: &Metadata) -> io::Result<PathOwner> {
         let (uid, gid) = (Uid::from_raw(file.uid()), Gid::from_raw(file.gid()));
         let (gid, groups) = match User::from_uid(uid)? {
             Some(user) => {
@@ -104,7 +104,7 @@ impl Owner {
             // A volume from another host may belong to a user id without an account.
             None => (gid, vec![gid]),
         };
-        Ok(Owner {
+        Ok(PathOwner {
             uid,
             gid,
             groups,
@@ -126,7 +126,7 @@ impl Owner {
     }
 }
 
-/// Runs `work` as the [`Owner`] of `path` if it has one, on a thread of its own.
+/// Runs `work` as the [`PathOwner`] of `path` if it has one, on a thread of its own.
 ///
 /// # Errors
 /// The error of `work`, or the user could not be switched.
@@ -134,7 +134,7 @@ pub fn as_owner_of<T: Send>(
     path: &Path,
     work: impl FnOnce() -> io::Result<T> + Send,
 ) -> io::Result<T> {
-    let Some(owner) = Owner::of(path)? else {
+    let Some(owner) = PathOwner::of(path)? else {
         return work();
     };
     let outcome = std::thread::scope(|scope| {

@@ -14,7 +14,7 @@ use rustix::fs::{Mode, mkdirat};
 use rustix::io::Errno;
 
 use super::dirs::is_content;
-use super::owner::{MAX_LINKS, Owner, link_target, open_entry, reversed, top};
+use super::owner::{MAX_LINKS, PathOwner, link_target, open_entry, reversed, top};
 
 /// An open directory.
 #[derive(Debug)]
@@ -99,7 +99,7 @@ impl Pinned {
     /// # Errors
     /// The directory cannot be opened, or another user's link leads out of that user's directories.
     pub fn open(path: &Path, creates: bool) -> io::Result<Option<Pinned>> {
-        if Owner::of(path)?.is_none() {
+        if PathOwner::of(path)?.is_none() {
             return Ok(None);
         }
         let directory = walk(path, creates)?;
@@ -120,7 +120,7 @@ impl Pinned {
     /// Whether root owns the existing part of the path `below` this directory.
     pub(crate) fn belongs_to_root(&self, below: &Path) -> io::Result<bool> {
         let is_own = self.directory.metadata()?.uid() == 0;
-        Ok(is_own && Owner::below(self.directory.try_clone()?, below)?.is_none())
+        Ok(is_own && PathOwner::below(self.directory.try_clone()?, below)?.is_none())
     }
 
     /// Closes an empty directory to other users until this value is dropped, so that they cannot

@@ -4,13 +4,14 @@ use std::fs::File;
 use std::io;
 use std::path::Path;
 
+use cluster_host::system;
 use walkdir::WalkDir;
 
 /// Syncs the file system that contains `dir`, and reports failed writes below `dir`.
 pub(crate) fn sync(dir: &Path) -> io::Result<()> {
     // One `syncfs` is faster than syncing file by file, even if that has to follow.
     rustix::fs::syncfs(File::open(dir)?)?;
-    if syncfs_reports_errors(&rustix::system::uname().release().to_string_lossy()) {
+    if system::syncfs_reports_errors() {
         return Ok(());
     }
     sync_each_file(dir)
@@ -27,32 +28,9 @@ fn sync_each_file(dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Whether the `syncfs` of this kernel release reports failed writes, as 5.8 and later do. Source:
-/// PostgreSQL's manual on `recovery_init_sync_method`.
-pub fn syncfs_reports_errors(release: &str) -> bool {
-    let mut numbers = release.split(|c: char| !c.is_ascii_digit());
-    let mut next = || numbers.next().and_then(|word| word.parse::<u32>().ok());
-    let version = next().zip(next());
-    version.is_some_and(|version| version >= (5, 8))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn only_new_kernels_are_trusted_with_syncfs() {
-        for (release, is_trusted) in [
-            ("6.18.44", true),
-            ("5.8.0-rc1", true),
-            ("5.7.19-generic", false),
-            ("4.18.0-553.el8", false),
-            ("10.0", true),
-            ("unknown", false),
-        ] {
-            assert_eq!(syncfs_reports_errors(release), is_trusted, "{release}");
-        }
-    }
 
     #[test]
     fn syncing_each_file_skips_links_and_reports_a_missing_directory() -> io::Result<()> {

@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 
 use cluster_core::model::wal::timeline::{HistoryLine, ancestor_history, parse_history};
 use cluster_core::model::{Lsn, TimelineId};
+use cluster_host::files;
 
 use crate::Error;
 use crate::format::lineage::{Histories, Segment, SegmentSize, TimelineSpan, path, timeline_of};
@@ -50,7 +51,7 @@ pub fn end_at(data: &Path, along: TimelineId, end: Lsn) -> Result<TimelineId, Er
     }
     wal.write_history(timeline, along)?;
     wal.drop_later(timeline, number, kept.as_deref())?;
-    sync(&wal.dir)?;
+    files::sync(&wal.dir).map_err(Error::file("sync", &wal.dir))?;
     Ok(timeline)
 }
 
@@ -73,17 +74,8 @@ fn zero_tail(segment: &Path, from: u64) -> Result<(), Error> {
     attempt().map_err(Error::file("write", segment))
 }
 
-fn sync(dir: &Path) -> Result<(), Error> {
-    let synced = fs::File::open(dir).and_then(|dir| dir.sync_all());
-    synced.map_err(Error::file("sync", dir))
-}
-
 fn names_in(dir: &Path) -> Result<Vec<String>, Error> {
-    let entries = fs::read_dir(dir).map_err(Error::file("list", dir))?;
-    let names = entries.flatten();
-    Ok(names
-        .filter_map(|entry| entry.file_name().into_string().ok())
-        .collect())
+    files::names(dir).map_err(Error::file("list", dir))
 }
 
 fn segment_size(dir: &Path) -> Result<SegmentSize, Error> {

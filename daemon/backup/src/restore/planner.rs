@@ -4,11 +4,10 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use cluster_core::model::TimelineId;
+use cluster_host::{disk_space, error_chain};
 
-use crate::error_chain;
 use crate::format::manifest::{Manifest, tablespace};
 use crate::format::tablespaces::TablespaceDirs;
-use crate::local::disk_space;
 use crate::restore::target;
 use crate::restore::target::{Route, Target};
 use crate::storage::chain;

@@ -20,7 +20,6 @@ use crate::format::names;
 use crate::format::names::WalName;
 use crate::storage::chain;
 use crate::storage::holds::{Lease, Pin};
-use crate::wal::archive;
 use crate::wal::archive::Archive;
 use crate::wal::partial;
 
@@ -205,7 +204,7 @@ impl Timelines {
             .objects
             .keys()
             .filter(|name| name.is_segment());
-        let mut all: BTreeSet<TimelineId> = archived.filter_map(archive::timeline_of).collect();
+        let mut all: BTreeSet<TimelineId> = archived.map(WalName::timeline).collect();
         all.extend(real);
         all.extend(inventory.backups.iter().map(|backup| backup.timeline));
         let main = inventory.archive.newest_timeline(&inventory.backups);

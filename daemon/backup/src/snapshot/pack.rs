@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 
 use cluster_core::model::backup::snapshot::{Origin, SnapshotId};
 use cluster_core::model::{ClusterName, ClusterState, Lsn, MemberName, TimelineId};
+use cluster_host::files;
 
 use super::document::{Document, FORMAT, MemberEntry, SnapshotEntry, WITH_TABLESPACES};
 use super::framing::{HashingWriter, footer, header, padding};
@@ -264,10 +265,7 @@ fn write(document: &Document, text: &[u8], dir: &Path, into: &Path) -> Result<Pa
     file.flush().map_err(&write_error)?;
     file.get_ref().sync_all().map_err(&write_error)?;
     std::fs::rename(&part, into).map_err(Error::file("move the snapshot to", into))?;
-    if let Some(dir) = into.parent() {
-        let synced = File::open(dir).and_then(|dir| dir.sync_all());
-        synced.map_err(Error::file("sync", dir))?;
-    }
+    files::sync_parent(into).map_err(Error::file("sync the directory of", into))?;
     Ok(Packed {
         bytes: digest.bytes,
         sha256: digest.hash,

@@ -12,6 +12,8 @@ use std::process::Command;
 
 use cluster_core::model::Settings;
 use cluster_core::model::backup::snapshot::{RESTORED_NOTE, RestoredNote};
+use cluster_host::installation::parse_major;
+use cluster_host::{disk_space, files};
 
 use super::SETTINGS;
 use super::check::{check, damaged};
@@ -23,7 +25,6 @@ use crate::codec::{compress, encrypt};
 use crate::format::digest::HashingReader;
 use crate::format::manifest;
 use crate::format::tablespaces::TablespaceDirs;
-use crate::local::disk_space;
 use crate::unpack::tablespaces;
 
 /// The parameters of a snapshot restore.
@@ -145,9 +146,7 @@ fn major_mismatch(bin_dir: &Path, major: u32) -> Option<String> {
         Ok(output) => String::from_utf8_lossy(&output.stdout).trim().to_owned(),
         Err(error) => return Some(format!("{}: {error}", binary.display())),
     };
-    let mut words = output.split_whitespace();
-    let is_same_major = words.any(|word| word.split('.').next() == Some(&major.to_string()));
-    (!is_same_major).then(|| {
+    (parse_major(&output) != Some(major)).then(|| {
         format!(
             "{} is `{output}`, but the snapshot needs PostgreSQL {major}",
             binary.display()
@@ -307,12 +306,7 @@ fn clear(into: &Path, existed: bool) {
         let _ = std::fs::remove_dir_all(into);
         return;
     }
-    for entry in std::fs::read_dir(into).into_iter().flatten().flatten() {
-        let path = entry.path();
-        let _ = if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
-            std::fs::remove_dir_all(path)
-        } else {
-            std::fs::remove_file(path)
-        };
+    for path in files::list(into).unwrap_or_default() {
+        let _ = files::remove_tree(&path);
     }
 }

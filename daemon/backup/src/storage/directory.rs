@@ -8,6 +8,7 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
 use std::path::Path;
 
+use cluster_host::files::if_exists;
 use rustix::fs::{Mode, OFlags};
 
 use crate::Put;
@@ -44,10 +45,8 @@ pub(crate) fn create(
 
 /// Deletes the object `name` below `root`, if it exists.
 pub(crate) fn delete(root: &Path, name: &str) -> io::Result<()> {
-    match in_repository(root, name, |root| fs::remove_file(root.join(name))) {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
-        removed => removed,
-    }
+    let removed = in_repository(root, name, |root| fs::remove_file(root.join(name)));
+    if_exists(removed).map(drop)
 }
 
 fn store(

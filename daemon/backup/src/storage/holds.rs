@@ -4,7 +4,6 @@
 //! A restore writes its lease and then rereads the manifest. Pruning deletes the manifests and then
 //! rereads the leases. At least one of them therefore sees the other.
 
-use jiff::Timestamp;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -47,11 +46,6 @@ fn pin_name(database: u64, backup: &str) -> String {
 
 fn lease_name(database: u64, id: &str) -> String {
     format!("{database}/lease/{id}.json")
-}
-
-/// The current time in Unix milliseconds.
-pub fn now_unix_ms() -> i64 {
-    Timestamp::now().as_millisecond()
 }
 
 /// Pins a backup.

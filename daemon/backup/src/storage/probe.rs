@@ -3,8 +3,8 @@
 use std::io::Write as _;
 
 use bytes::Bytes;
+use cluster_host::error_chain;
 
-use crate::error_chain;
 use crate::storage::upload;
 use crate::{Error, Put, Repository};
 

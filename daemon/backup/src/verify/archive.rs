@@ -2,12 +2,12 @@
 //! and reads all of it.
 
 use cluster_core::model::Lsn;
+use cluster_host::error_chain;
 use futures_util::StreamExt;
 use std::io::Read;
 use tokio::time::Instant;
 
 use super::report::{Findings, Level, Measurements};
-use crate::error_chain;
 use crate::format::lineage::SegmentSize;
 use crate::format::manifest::Manifest;
 use crate::format::names;

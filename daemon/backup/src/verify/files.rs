@@ -4,11 +4,11 @@
 use std::collections::BTreeMap;
 use std::io::Read;
 
+use cluster_host::error_chain;
 use tokio::time::Instant;
 
 use super::postgres_manifest::{self, PostgresManifest};
 use super::report::{Findings, Level};
-use crate::error_chain;
 use crate::format::digest::HashingReader;
 use crate::format::manifest::{Manifest, StoredFile};
 use crate::storage::chain::missing_ancestor;

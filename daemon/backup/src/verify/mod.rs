@@ -10,9 +10,10 @@ pub mod promotion;
 pub mod report;
 pub mod stored_reports;
 
+use cluster_host::error_chain;
+
 pub use report::{Findings, Level, Measurements, Outcome, Report, Verdict};
 
-use crate::error_chain;
 use crate::format::manifest::Manifest;
 use crate::format::names;
 use crate::restore::Target;

@@ -3,6 +3,7 @@
 use std::fmt::Write as _;
 
 use cluster_core::model::{Lsn, TimelineId};
+use cluster_host::clock::millis;
 use serde::{Deserialize, Serialize};
 
 use crate::format::time::format_time;
@@ -113,11 +114,6 @@ impl Findings {
         self.took_ms = millis(took);
         self
     }
-}
-
-/// A duration in whole milliseconds.
-pub fn millis(took: std::time::Duration) -> u64 {
-    u64::try_from(took.as_millis()).unwrap_or(u64::MAX)
 }
 
 /// The measurements of a verification. Each is set once it is known.

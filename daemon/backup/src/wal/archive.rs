@@ -6,6 +6,8 @@ use std::time::Duration;
 
 use cluster_core::model::TimelineId;
 use cluster_core::model::wal::timeline::{parse_history, parse_switches};
+use cluster_host::clock::now_signed_ms;
+use cluster_host::error_chain;
 
 use crate::format::lineage;
 use crate::format::lineage::{Histories, SegmentSize};
@@ -13,7 +15,7 @@ use crate::format::manifest::Manifest;
 use crate::format::names;
 use crate::format::names::WalName;
 use crate::storage::pipeline;
-use crate::{Error, Repository, error_chain};
+use crate::{Error, Repository};
 
 /// The archiver uploads up to this many segments at once, so they may appear in any order.
 pub(crate) const IN_FLIGHT: u64 = 9;
@@ -78,7 +80,7 @@ impl Archive {
         }
         let histories = archive.objects.iter();
         let histories: Vec<_> = histories
-            .filter_map(|(name, objects)| Some((history_of(name)?, objects.clone())))
+            .filter_map(|(name, objects)| Some((name.history()?, objects.clone())))
             .collect();
         for (timeline, objects) in histories {
             archive.read_history(repository, timeline, &objects).await;
@@ -146,8 +148,7 @@ impl Archive {
             return Ok(());
         };
         let stored = repository.stored_unix_ms(newest).await?.unwrap_or(0);
-        let now = || jiff::Timestamp::now().as_millisecond();
-        let deadline = stored.min(now()) + UPLOAD_GRACE_MS;
+        let deadline = stored.min(now_signed_ms()) + UPLOAD_GRACE_MS;
         for name in missing {
             loop {
                 let objects = repository.list(&name.folder(database)).await?;
@@ -155,7 +156,7 @@ impl Archive {
                     self.objects.insert(name.clone(), objects);
                     break;
                 }
-                if now() >= deadline {
+                if now_signed_ms() >= deadline {
                     break;
                 }
                 tokio::time::sleep(Duration::from_millis(250)).await;
@@ -170,7 +171,7 @@ impl Archive {
         let real = self.histories.iter();
         let real = real.filter(|(_, lines)| lineage::was_used(lines));
         archived
-            .filter_map(timeline_of)
+            .map(WalName::timeline)
             .chain(real.map(|(timeline, _)| *timeline))
             .chain(backups.iter().map(|backup| backup.timeline))
             .max()
@@ -182,7 +183,7 @@ impl Archive {
     pub fn is_from_other_site(&self, segment: &WalName, own: &[TimelineId]) -> bool {
         let origin = |timeline: &TimelineId| self.origins.get(timeline);
         let owners: Vec<&String> = own.iter().filter_map(origin).collect();
-        let writer = timeline_of(segment).and_then(|timeline| origin(&timeline));
+        let writer = origin(&segment.timeline());
         writer.is_some_and(|writer| !owners.is_empty() && !owners.contains(&writer))
     }
 
@@ -190,7 +191,7 @@ impl Archive {
     pub fn without_history(&self) -> BTreeSet<TimelineId> {
         let with_segments = self.objects.keys().filter(|name| name.is_segment());
         with_segments
-            .filter_map(timeline_of)
+            .map(WalName::timeline)
             .filter(|timeline| {
                 *timeline > TimelineId::FIRST && !self.histories.contains_key(timeline)
             })
@@ -265,18 +266,6 @@ pub(crate) async fn pruned_since(
         }
     }
     Ok(pruned)
-}
-
-/// The timeline of a history file, or `None` for another kind of file.
-pub fn history_of(name: &WalName) -> Option<TimelineId> {
-    let digits = name.as_str().strip_suffix(".history")?;
-    u32::from_str_radix(digits, 16).ok().map(TimelineId)
-}
-
-/// The timeline in the name of a WAL file.
-pub fn timeline_of(name: &WalName) -> Option<TimelineId> {
-    let digits = name.as_str().get(..8)?;
-    u32::from_str_radix(digits, 16).ok().map(TimelineId)
 }
 
 pub(crate) async fn read_text(repository: &Repository, object: &str) -> Result<String, Error> {

@@ -229,9 +229,8 @@ pub(super) async fn fork_offset(
     size: SegmentSize,
     target_timeline: Option<TimelineId>,
 ) -> Result<u64, Error> {
-    let segment_timeline = archive::timeline_of(name);
     let (Some(target_timeline), Some(segment)) = (
-        target_timeline.filter(|timeline| Some(*timeline) != segment_timeline),
+        target_timeline.filter(|timeline| *timeline != name.timeline()),
         size.segment(name),
     ) else {
         return Ok(size.bytes());

@@ -65,14 +65,14 @@ pub async fn fetch_for_standby(
     target_timeline: TimelineId,
     destination: &Path,
 ) -> Result<bool, Error> {
-    if archive::timeline_of(name).is_none_or(|timeline| timeline > target_timeline) {
+    if name.timeline() > target_timeline {
         return Ok(false);
     }
     if !wal::fetch(repository, system_id, name, destination).await?
         || history_file::discard_placeholder(destination)
             .map_err(Error::file("remove", destination))?
     {
-        if let Some(skipped) = archive::history_of(name).filter(|id| *id < target_timeline)
+        if let Some(skipped) = name.history().filter(|id| *id < target_timeline)
             && let Some(text) = read_history(repository, system_id, target_timeline).await?
         {
             let written = history_file::write_placeholder(skipped, &text, destination);

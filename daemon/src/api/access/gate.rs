@@ -8,6 +8,7 @@ use axum::http::{Extensions, HeaderMap, header};
 use axum::middleware::Next;
 use axum::response::Response;
 use cluster_core::model::security::access::Role;
+use cluster_host::clock::now_unix_ms;
 use ipnet::IpNet;
 
 use super::credentials::{self, PresentedToken, TokenProblem};
@@ -17,7 +18,6 @@ use super::{Caller, Protocol, Refusal};
 use crate::api::Options;
 use crate::api::headers::{EPOCH_HEADER, common_headers};
 use crate::api::listener::Connection;
-use crate::ops::access::now_unix_ms;
 use crate::ops::handle::ClusterHandle;
 use crate::sys::secret::AdminToken;
 use crate::sys::tls::{HttpClientAuth, Issuer, Tls};

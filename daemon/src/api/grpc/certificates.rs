@@ -6,12 +6,13 @@ use std::time::Duration;
 use cluster_core::model::security::access::Role;
 use cluster_core::model::security::tls::{Authority, TlsMode};
 use cluster_core::model::{ClusterState, MemberName};
+use cluster_host::clock::now_unix_ms;
 use cluster_proto::v1;
 use cluster_proto::v1::certificates_server::{Certificates, CertificatesServer};
 use tonic::{Request, Response, Status};
 
 use crate::api::access::attribute;
-use crate::certificates::{Error, now_unix_ms};
+use crate::certificates::Error;
 use crate::ops::certificates::{CertificateRequest, RotationStage, TlsOperation};
 use crate::ops::handle::ClusterHandle;
 use crate::sys::secret::ClusterSecret;

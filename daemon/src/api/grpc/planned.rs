@@ -9,13 +9,14 @@ use cluster_core::model::operations::request::RequestKind;
 use cluster_core::model::operations::schedule::{
     Conditions, Role, ScheduleSlot, ScheduledAction, version_number,
 };
+use cluster_host::clock::wall_clock;
 use cluster_proto::v1;
 use tonic::{Request, Response, Status};
 
 use super::admin::invalid;
 use crate::api::access::attributed;
 use crate::ops::handle::{ClusterHandle, request_id};
-use crate::ops::schedule::{latest_report, parse_due, wall_clock};
+use crate::ops::schedule::{latest_report, parse_due};
 use crate::ops::{maintenance, schedule};
 use crate::peer::wire;
 use crate::status::cluster;

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use cluster_core::decide::quorum_recovery::{RecoveryPlan, RecoveryRequest};
 use cluster_core::model::operations::quorum_recovery::RaftGeneration;
 use cluster_core::model::{MemberName, NodeId};
+use cluster_host::clock::now_unix_ms;
 use cluster_proto::v1;
 use cluster_proto::v1::quorum_recovery_server::{QuorumRecovery, QuorumRecoveryServer};
 use cluster_proto::v1::survivors_server::{Survivors, SurvivorsServer};
@@ -112,7 +113,7 @@ impl QuorumRecovery for RecoveryService {
             lost: member_names(&message.lost)?,
             accept_archive_loss: message.accept_archive_loss,
             by: message.by,
-            unix_ms: u64::try_from(jiff::Timestamp::now().as_millisecond()).unwrap_or(0),
+            unix_ms: now_unix_ms(),
             random: rand::random(),
         };
         let recoverer = Arc::clone(&self.recoverer);

@@ -26,9 +26,9 @@ use std::sync::Arc;
 use axum::extract::{Query as AxumQuery, Request};
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, header};
 use axum::response::{IntoResponse as _, Response};
+use cluster_host::clock::wall_clock;
 
 use crate::ops::handle::ClusterHandle;
-use crate::ops::schedule::wall_clock;
 
 use super::http::events::server_sent;
 use super::ui;

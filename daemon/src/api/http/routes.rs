@@ -10,12 +10,13 @@ use axum::middleware::map_response_with_state;
 use axum::response::Response;
 use axum::routing::{MethodRouter, any};
 use cluster_core::model::operations::schedule::ScheduleSlot;
+use cluster_host::clock::wall_clock;
 
 use super::config::settings_reply;
 use super::writes::{self, Endpoint};
 use super::{
     HttpReply, HttpState, actor, documents, dsn, is_https, query_of, read_body, schedule,
-    unsupported, wall_clock,
+    unsupported,
 };
 use crate::api::metrics;
 use crate::status::health::{Health, is_alive};

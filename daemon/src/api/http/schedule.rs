@@ -11,12 +11,13 @@ use cluster_core::model::operations::schedule::{
     Conditions, DueTime, Role, ScheduleSlot, ScheduledAction, version_number,
 };
 use cluster_core::model::{MemberKind, MemberName, units};
+use cluster_host::clock::{millis, wall_clock};
 use serde_json::{Map, Value};
 
 use super::fields::is_true;
 use super::reply::{TextReply, error_reply, text_reply};
 use crate::ops::handle::{ClusterHandle, new_request_id};
-use crate::ops::schedule::{InvalidTime, parse_due, wall_clock};
+use crate::ops::schedule::{InvalidTime, parse_due};
 use crate::ops::{OpError, schedule};
 use crate::status::model::{LocalStatus, ProposeError};
 
@@ -203,7 +204,7 @@ pub(in crate::api) fn conditions(
             key => bad(format!("Unknown filter for the scheduled restart: {key}")),
         }
     }
-    conditions.limit_ms = limit.map(crate::peer::wire::millis);
+    conditions.limit_ms = limit.map(millis);
     (conditions, limit)
 }
 

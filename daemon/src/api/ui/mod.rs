@@ -9,6 +9,7 @@ mod failovers;
 
 use std::time::Duration;
 
+use cluster_host::clock::millis;
 use cluster_proto::v1;
 use serde_json::{Value, json};
 
@@ -142,10 +143,6 @@ pub fn state(
         })).collect::<Vec<_>>(),
         "events": events.iter().map(events::json).collect::<Vec<_>>(),
     })
-}
-
-fn millis(length: Duration) -> u64 {
-    u64::try_from(length.as_millis()).unwrap_or(u64::MAX)
 }
 
 fn non_empty(text: &str) -> Option<&str> {

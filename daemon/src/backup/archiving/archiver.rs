@@ -7,16 +7,15 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use cluster_backup::format::shell::quote;
 use cluster_backup::storage::pgbackrest;
 use cluster_core::model::Epoch;
+use cluster_host::error_chain;
 use clusterd_guard::mutants::{self, Mutant};
 use tokio::sync::watch;
 
 use crate::backup::error::BackupError;
 use crate::reconcile::durable::DurableRecord;
 use crate::status::model::LocalStatus;
-use crate::sys::telemetry;
 
 use super::backlog::{Backlog, Uploader};
 use super::progress::ArchiveProgress;
@@ -71,7 +70,7 @@ impl Archiver {
                 request = Request::accept(&listener) => request,
             };
             let outcome = self.push(&request, &mut backlog).await;
-            let outcome = outcome.map_err(|error| telemetry::chain(&error));
+            let outcome = outcome.map_err(|error| error_chain(&error));
             request.reply(&outcome).await;
             match outcome {
                 Ok(()) => failure.clear(),

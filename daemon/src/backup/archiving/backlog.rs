@@ -7,10 +7,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 use cluster_backup::format::names::WalName;
 use cluster_backup::{Error, Put, Repository, wal};
 use cluster_core::model::Epoch;
+use cluster_host::{error_chain, files};
 use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
-
-use crate::sys::telemetry;
 
 /// Maximum number of files queued ahead of the requested one.
 const MAX_AHEAD: usize = 8;
@@ -97,7 +96,7 @@ impl Backlog {
                     // PostgreSQL requests the file later, and the error is reported then.
                     Err(error) => tracing::debug!(
                         name = file_name.as_str(),
-                        why = telemetry::chain(&error),
+                        why = error_chain(&error),
                         "could not archive a WAL file in advance"
                     ),
                 }
@@ -127,25 +126,19 @@ impl Backlog {
 /// The history file of a segment's timeline. It is uploaded again by each daemon process, because
 /// the repository may have changed since PostgreSQL archived it.
 fn history_of(name: &WalName, directory: &Path) -> Option<WalName> {
-    let timeline = name.as_str().get(..8).filter(|_| name.is_segment())?;
-    let history = WalName::parse(&format!("{timeline}.history")).ok()?;
+    let history = WalName::parse(&name.timeline().history_file()).ok()?;
     let exists = directory.join(history.as_str()).is_file();
-    exists.then_some(history)
+    (name.is_segment() && exists).then_some(history)
 }
 
 /// The segments ready for archiving after `name`, oldest first.
 fn waiting(name: &WalName, directory: &Path) -> Vec<WalName> {
-    let entries = std::fs::read_dir(directory.join("archive_status"));
-    let mut names: Vec<WalName> = entries
-        .into_iter()
-        .flatten()
-        .flatten()
-        .filter_map(|entry| entry.file_name().into_string().ok())
+    files::names(&directory.join("archive_status"))
+        .unwrap_or_default()
+        .iter()
         .filter_map(|file| WalName::parse(file.strip_suffix(".ready")?).ok())
         .filter(|other| other > name && other.is_segment())
-        .collect();
-    names.sort();
-    // Keep extra names, because some are already in progress.
-    names.truncate(2 * MAX_AHEAD);
-    names
+        // Keep extra names, because some are already in progress.
+        .take(2 * MAX_AHEAD)
+        .collect()
 }

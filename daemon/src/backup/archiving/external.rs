@@ -4,8 +4,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use cluster_backup::format::names::WalName;
-use cluster_backup::format::shell::quote;
-use cluster_backup::wal::archive::timeline_of;
 use tokio::sync::watch;
 
 use super::requests::{self, Request};
@@ -60,7 +58,7 @@ pub async fn check_epochs(
             .as_ref()
             .filter(|epoch| epoch.holder == status.me);
         match newest.filter(|epoch| epoch.epoch == durable.get().promoted) {
-            Some(epoch) if timeline_of(name) <= Some(epoch.timeline) => Ok(()),
+            Some(epoch) if name.timeline() <= epoch.timeline => Ok(()),
             _ => Err("this server was not granted the current epoch".to_owned()),
         }
     };

@@ -13,7 +13,7 @@ use anyhow::{Context, Result};
 use cluster_backup::format::lineage::SegmentSize;
 use cluster_backup::format::names::WalName;
 use cluster_backup::wal;
-use cluster_backup::wal::archive::{SegmentHeader, timeline_of};
+use cluster_backup::wal::archive::SegmentHeader;
 use cluster_backup::wal::partial;
 use cluster_backup::wal::wal_reader::{Segments, end_of_wal};
 use cluster_core::model::backup::restore::RestoreStage;
@@ -127,7 +127,7 @@ impl Pending {
         if names
             .iter()
             .rfind(|name| name.is_segment())
-            .and_then(timeline_of)
+            .map(WalName::timeline)
             != Some(timeline)
         {
             // This member has followed a later primary.
@@ -142,7 +142,7 @@ impl Pending {
             if has_status("ready")? {
                 pending.complete.push(name);
             } else if name.is_segment()
-                && timeline_of(&name) == Some(timeline)
+                && name.timeline() == timeline
                 && !has_status("done")?
                 && let Some(content) = written_part(directory, &name, timeline)?
             {

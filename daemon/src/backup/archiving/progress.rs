@@ -9,12 +9,12 @@ use cluster_backup::format::names::WalName;
 use cluster_core::model::cluster::lease::BootTime;
 use cluster_core::model::cluster::member::{ArchiveFailure, ArchiveReport};
 use cluster_core::model::{Lsn, PostgresStatus};
+use cluster_host::clock::now_unix_ms;
 use tokio::sync::watch;
 
 use crate::status::model::LocalStatus;
 
 use super::coverage::Coverage;
-use crate::backup::clock::now_unix_ms;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -47,7 +47,7 @@ impl ArchiveProgress {
 
     fn wall_ms(&self, at: BootTime) -> u64 {
         let ago = (self.clock)().since(at).as_millis();
-        let wall = u64::try_from(now_unix_ms()).unwrap_or(0);
+        let wall = now_unix_ms();
         wall.saturating_sub(u64::try_from(ago).unwrap_or(u64::MAX))
     }
 
@@ -96,10 +96,7 @@ impl ArchiveProgress {
     pub fn failed(&self, why: &str) {
         let mut state = self.state();
         let before = state.failure.take();
-        let since_unix_ms = before.map_or_else(
-            || u64::try_from(now_unix_ms()).unwrap_or(0),
-            |before| before.since_unix_ms,
-        );
+        let since_unix_ms = before.map_or_else(now_unix_ms, |before| before.since_unix_ms);
         state.failure = Some(ArchiveFailure {
             why: why.to_owned(),
             since_unix_ms,

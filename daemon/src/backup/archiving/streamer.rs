@@ -13,13 +13,13 @@ use cluster_backup::format::names::WalName;
 use cluster_backup::wal::partial;
 use cluster_core::model::cluster::lease::BootTime;
 use cluster_core::model::{Epoch, PostgresStatus};
+use cluster_host::error_chain;
 use tokio::sync::watch;
 
 use crate::backup::error::BackupError;
 use crate::postgres::{FlushPosition, FlushWatch};
 use crate::reconcile::durable::DurableRecord;
 use crate::status::model::LocalStatus;
-use crate::sys::telemetry;
 
 use super::progress::ArchiveProgress;
 use crate::backup::identity::RepositoryVerifier;
@@ -73,10 +73,10 @@ impl Streamer {
             let done = match flushed.poll().await {
                 Ok(Some(position)) => {
                     let result = self.send(&mut sent, &mut chunks, position, at).await;
-                    result.map_err(|error| telemetry::chain(&error))
+                    result.map_err(|error| error_chain(&error))
                 }
                 Ok(None) => Ok(()),
-                Err(error) => Err(telemetry::chain(&error)),
+                Err(error) => Err(error_chain(&error)),
             };
             let why = done.err().unwrap_or_default();
             if !why.is_empty() && failure != why {
@@ -158,7 +158,7 @@ impl Streamer {
         let superseded = known.extract_if(.., |(segment, _)| *segment <= archived);
         for (_, object) in superseded.collect::<Vec<_>>() {
             if let Err(error) = repository.delete(&object).await {
-                let why = telemetry::chain(&error);
+                let why = error_chain(&error);
                 tracing::info!(
                     why,
                     "could not delete partial WAL of archived segments; leaving it to the \

@@ -10,6 +10,7 @@ use cluster_backup::format::names::WalName;
 use cluster_core::decide::leader::backups;
 use cluster_core::model::cluster::lease::BootTime;
 use cluster_core::model::{ArchiveAudit, AuditFindings, MemberName};
+use cluster_host::clock::{millis, now_unix_ms};
 use tokio::sync::watch;
 
 use crate::backup::cli::CliError;
@@ -17,7 +18,6 @@ use crate::status::model::LocalStatus;
 
 use super::catalog::CatalogUpdates;
 use crate::backup::cli::BackupCli;
-use crate::backup::clock::now_unix_ms;
 use crate::backup::require_own_repository;
 
 /// Interval for checking whether an audit is due.
@@ -72,8 +72,8 @@ impl Auditor {
     /// The system identifier to audit, if an audit is due and this member is responsible.
     fn due(&self, status: &LocalStatus) -> Option<u64> {
         let database = status.state.system_identifier?;
-        let now = unix_ms();
-        let interval = u64::try_from(self.interval.as_millis()).unwrap_or(u64::MAX);
+        let now = now_unix_ms();
+        let interval = millis(self.interval);
         let last_audit = [self.last_result(), status.audit().map(|(_, audit)| audit)];
         let last_audit = last_audit
             .iter()
@@ -100,7 +100,7 @@ impl Auditor {
     fn publish(&self, found: Result<AuditFindings, CliError>) {
         let before = self.last_result().unwrap_or_default();
         let mut audit = ArchiveAudit {
-            looked_unix_ms: unix_ms(),
+            looked_unix_ms: now_unix_ms(),
             failure: None,
             found: before.found.clone(),
         };
@@ -129,8 +129,4 @@ impl Auditor {
 
 fn is_segment(name: &str) -> bool {
     WalName::parse(name).is_ok_and(|name| name.is_segment())
-}
-
-fn unix_ms() -> u64 {
-    u64::try_from(now_unix_ms()).unwrap_or(0)
 }

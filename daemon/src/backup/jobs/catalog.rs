@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use cluster_core::change::Command;
 use cluster_core::model::backup::catalog::{BACKUPS_KEPT, CataloguedBackup};
+use cluster_host::error_chain;
 use tokio::sync::{Notify, watch};
 
 use crate::status::model::{LocalStatus, Propose};
-use crate::sys::telemetry;
 
 /// Delay before retrying a failed update.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
@@ -121,7 +121,7 @@ impl CatalogUpdater {
             .propose(Command::TellBackups { stored, gone })
             .await;
         if let Err(error) = &result {
-            let why = telemetry::chain(error);
+            let why = error_chain(error);
             tracing::debug!(why, "could not update the backup catalog; will retry");
         }
         result.is_ok()

@@ -8,13 +8,13 @@ use std::sync::Arc;
 use cluster_core::decide::leader::backups;
 use cluster_core::model::MemberName;
 use cluster_core::model::cluster::lease::BootTime;
+use cluster_host::clock::now_unix_ms;
 use futures_util::future::join_all;
 use tokio::sync::watch;
 
 use crate::status::model::{LocalStatus, RepositoryCopy};
 
 use crate::backup::cli::{BackupCli, MirrorTarget};
-use crate::backup::clock::now_unix_ms;
 use crate::backup::require_own_repository;
 
 /// The task that maintains the mirrors.
@@ -75,7 +75,7 @@ impl MirrorTask {
     }
 
     fn publish(&self, to: &MirrorTarget, failure: Option<String>) {
-        let now = u64::try_from(now_unix_ms()).unwrap_or(0);
+        let now = now_unix_ms();
         self.results.send_modify(|all| {
             let before = all
                 .iter()

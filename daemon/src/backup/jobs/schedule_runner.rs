@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use cluster_core::change::Command;
 use cluster_core::model::{BackupOutcome, BackupRun, ClusterState, MemberName, RunKind};
+use cluster_host::error_chain;
 use tokio::sync::watch;
 
 use crate::backup::control::{BackupControl, RequestedBackupType};
 use crate::status::model::{LocalStatus, Propose, ProposeError};
-use crate::sys::telemetry;
 
 use super::base_backup::Backups;
 use crate::backup::cli::BackupCli;
@@ -88,7 +88,7 @@ impl ScheduleRunner {
                     let job = kind.as_str();
                     tracing::warn!(
                         job,
-                        error = telemetry::chain(&error),
+                        error = error_chain(&error),
                         "could not report the outcome of a scheduled job; will retry"
                     );
                     tokio::time::sleep(RETRY_DELAY).await;
@@ -124,7 +124,7 @@ impl ScheduleRunner {
                 id: stored.id,
             },
             Err(error) => BackupOutcome::Failed {
-                why: telemetry::chain(&error),
+                why: error_chain(&error),
             },
         }
     }

@@ -8,7 +8,6 @@ use anyhow::{Context, Result, ensure};
 use cluster_backup::Repository;
 use cluster_backup::format::lineage::{Segment, SegmentSize};
 use cluster_backup::format::names::{self, WalName};
-use cluster_backup::wal::archive::timeline_of;
 use cluster_backup::wal::partial;
 use cluster_backup::wal::wal_reader::{Segments, end_of_wal};
 use cluster_core::decide::quorum_recovery::{
@@ -59,7 +58,7 @@ impl Inspection<'_> {
                 continue;
             };
             contents.epoch = contents.epoch.max(epoch_of(object).unwrap_or_default());
-            let timeline = timeline_of(&name).context("a WAL file name has no timeline")?;
+            let timeline = name.timeline();
             let segments = listed.entry(timeline).or_default();
             if name.is_segment() {
                 let known = segments.get(&name).copied().flatten();

@@ -7,8 +7,6 @@ use std::process::Stdio;
 use anyhow::{Context, Result};
 use cluster_backup::Repository;
 use cluster_backup::format::names::{self, WalName};
-use cluster_backup::format::shell::quote;
-use cluster_backup::wal::archive::timeline_of;
 use cluster_backup::wal::{self, partial};
 use tokio::process::Command;
 
@@ -75,7 +73,7 @@ async fn from_command(
     name: &WalName,
     to: &Path,
 ) -> Result<Fetched> {
-    let timeline = timeline_of(name).context("the WAL file name has no timeline")?;
+    let timeline = name.timeline();
     // Some commands refuse to overwrite a file.
     if to.try_exists()? {
         fs::remove_file(to)?;

@@ -10,12 +10,12 @@ use cluster_backup::snapshot::{self, SnapshotMetadata};
 use cluster_core::change::Command;
 use cluster_core::model::backup::snapshot::{Snapshot, SnapshotFile};
 use cluster_core::model::{ClusterState, SnapshotId};
+use cluster_host::clock::now_signed_ms;
+use cluster_host::{disk_space, error_chain};
 use tokio::sync::watch;
 
-use crate::backup::clock::now_unix_ms;
-use crate::postgres::{Postgres, Progress, free_bytes};
+use crate::postgres::{Postgres, Progress};
 use crate::status::model::ProposeError;
-use crate::sys::telemetry;
 
 use super::error::SnapshotError;
 use super::{SnapshotContext, steps};
@@ -57,7 +57,7 @@ impl SnapshotJob {
                 }
             }
             Err(error) => {
-                let why = telemetry::chain(&error);
+                let why = error_chain(&error);
                 tracing::warn!(id = %self.id, why, "snapshot failed");
                 Command::FailSnapshot {
                     id: self.id.clone(),
@@ -122,7 +122,7 @@ impl SnapshotJob {
         let postgres = context.postgres.as_ref().ok_or(SnapshotError::NoPostgres)?;
         let state = || Arc::clone(&context.status.borrow().state);
         let recipients = self.recipients(&state())?;
-        let began_unix_ms = now_unix_ms();
+        let began_unix_ms = now_signed_ms();
         let _guard = context
             .backup_lock
             .try_lock()
@@ -130,7 +130,8 @@ impl SnapshotJob {
         self.require_disk_space(postgres).await?;
         let spool = context.directory.join(steps::spool(&self.id));
         let copied = self.copy(postgres, &spool).await?;
-        let ended_unix_ms = now_unix_ms();
+        // Rounded up, so that the completion time is never too early.
+        let ended_unix_ms = now_signed_ms() + 1;
         self.wait_for_parts().await?;
         let state = state();
         self.record(&state)?;
@@ -182,9 +183,11 @@ impl SnapshotJob {
         let (postgres, directory) = (postgres.clone(), self.context.directory.clone());
         let sizes = tokio::task::spawn_blocking(move || {
             let size = postgres.data_bytes();
-            (size, free_bytes(&directory))
+            (size, disk_space::available([directory.as_path()]))
         });
         let (size, available) = sizes.await?;
+        let available =
+            available.map_err(|error| SnapshotError::io("use", &self.context.directory, error))?;
         let needed = size * 2 + RESERVE;
         if available < needed {
             Err(SnapshotError::DiskSpace {
@@ -221,7 +224,7 @@ impl SnapshotJob {
         // also stop a rewind.
         let fail = Command::FailSnapshot {
             id: self.id.clone(),
-            why: telemetry::chain(&error),
+            why: error_chain(&error),
         };
         let _ = self.context.propose.propose(fail).await;
         let _ = copying.await;

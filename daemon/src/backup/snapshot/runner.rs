@@ -7,12 +7,13 @@ use std::time::Duration;
 use cluster_core::change::Command;
 use cluster_core::model::backup::snapshot::MemberPart;
 use cluster_core::model::{MemberKind, PostgresStatus, SnapshotId};
+use cluster_host::error_chain;
+use cluster_host::files::if_exists;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use crate::status::model::LocalStatus;
-use crate::sys::telemetry;
 
 use super::SnapshotContext;
 use super::error::SnapshotError;
@@ -61,7 +62,7 @@ impl SnapshotRunner {
                 Ok(true) => None,
                 Ok(false) => Some(POLL_INTERVAL),
                 Err(error) => {
-                    let error = telemetry::chain(&error);
+                    let error = error_chain(&error);
                     if self.last_error != error {
                         tracing::warn!(error, "snapshot step failed; will retry");
                         self.last_error = error;
@@ -153,15 +154,9 @@ impl SnapshotRunner {
     fn files(&self) -> Result<BTreeMap<String, u64>, SnapshotError> {
         let dir = &self.context.directory;
         let failed = |error| SnapshotError::io("list", dir, error);
-        let entries = match std::fs::read_dir(dir) {
-            Ok(entries) => entries,
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
-                return Ok(BTreeMap::new());
-            }
-            Err(error) => return Err(failed(error)),
-        };
+        let entries = if_exists(std::fs::read_dir(dir)).map_err(failed)?;
         let mut files = BTreeMap::new();
-        for entry in entries {
+        for entry in entries.into_iter().flatten() {
             let entry = entry.map_err(failed)?;
             let metadata = entry.metadata().map_err(failed)?;
             let name = entry.file_name().to_string_lossy().into_owned();

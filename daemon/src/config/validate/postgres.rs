@@ -244,7 +244,7 @@ impl Validator<'_> {
 
     fn os_user(&mut self, given: Option<&str>) -> String {
         let me = Uid::effective();
-        let current = User::from_uid(me).ok().flatten().map(|user| user.name);
+        let current = cluster_host::user::current_name();
         let wanted = match given {
             Some(name) => name.to_owned(),
             None if me.is_root() => "postgres".to_owned(),
@@ -461,21 +461,8 @@ impl Validator<'_> {
 
 /// Returns a hint that lists the PostgreSQL installations found on this host.
 fn installed_hint() -> String {
-    let mut found: Vec<String> = Vec::new();
-    for root in ["/usr/lib/postgresql", "/usr"] {
-        let Ok(entries) = std::fs::read_dir(root) else {
-            continue;
-        };
-        for entry in entries.flatten() {
-            let is_candidate =
-                root != "/usr" || entry.file_name().to_string_lossy().starts_with("pgsql-");
-            let bin = entry.path().join("bin");
-            if is_candidate && bin.join("postgres").is_file() {
-                found.push(bin.display().to_string());
-            }
-        }
-    }
-    found.sort();
+    let found = cluster_host::installation::packaged();
+    let found: Vec<_> = found.iter().map(|path| path.to_string_lossy()).collect();
     if found.is_empty() {
         "install PostgreSQL and set the directory of its binaries".to_owned()
     } else {

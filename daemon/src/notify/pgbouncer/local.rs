@@ -3,7 +3,6 @@
 //! PgBouncer's configuration includes a file with the primary's address, which is rewritten
 //! whenever a new primary starts accepting clients.
 
-use std::fs;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -11,6 +10,7 @@ use std::time::Duration;
 
 use cluster_core::model::cluster::address::Address;
 use cluster_core::model::cluster::lease::BootTime;
+use cluster_host::atomic_file::{self, Options};
 use tokio::sync::watch;
 use tokio::time::sleep;
 
@@ -85,7 +85,8 @@ impl LocalRouter {
         let file = self.file.clone();
         let text = render_include_file(primary)
             .ok_or_else(|| RouteError::InvalidAddress(primary.to_owned()))?;
-        let written = tokio::task::spawn_blocking(move || replace(&file, &text)).await;
+        let write = move || atomic_file::replace(&file, text.as_bytes(), Options::unsynced());
+        let written = tokio::task::spawn_blocking(write).await;
         let written = written.unwrap_or_else(|error| Err(io::Error::other(error)));
         written.map_err(|cause| RouteError::Write {
             file: self.file.clone(),
@@ -114,13 +115,6 @@ fn render_include_file(primary: &str) -> Option<String> {
     Some(format!(
         "; Written by clusterd: where the primary is. Edits are lost.\n[databases]\n* = host={host} port={port}\n"
     ))
-}
-
-/// Replaces the file atomically, with default permissions so that PgBouncer's user can read it.
-fn replace(file: &PathBuf, text: &str) -> io::Result<()> {
-    let temporary = file.with_extension("new");
-    fs::write(&temporary, text)?;
-    fs::rename(&temporary, file)
 }
 
 #[cfg(test)]

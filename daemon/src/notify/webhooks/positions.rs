@@ -7,18 +7,19 @@ use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use cluster_core::change::command::SecurityCommand;
 use cluster_core::change::command::security::webhooks::WebhooksCommand;
 use cluster_core::model::ClusterState;
+use cluster_host::atomic_file;
+use cluster_host::clock::{millis, wall_clock};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::time::sleep;
 
 use crate::config::WebhookConfig;
 use crate::status::model::{LocalStatus, Propose};
-use crate::sys::atomic_file;
 
 const FILE_NAME: &str = "webhooks.json";
 const FILE_VERSION: u32 = 1;
@@ -151,10 +152,9 @@ pub(super) fn start(
     proposer: Arc<dyn Propose>,
 ) -> watch::Sender<Positions> {
     let path = state_dir.join(FILE_NAME);
-    let now = SystemTime::now().duration_since(UNIX_EPOCH);
-    let since = now.unwrap_or_default().saturating_sub(LOOKBACK);
+    let since = wall_clock().saturating_sub(LOOKBACK);
     let (stored, since_unix_ms) = match Positions::read(&path) {
-        Ok(stored) => (stored, u64::try_from(since.as_millis()).unwrap_or(0)),
+        Ok(stored) => (stored, millis(since)),
         Err(error) => {
             tracing::warn!(
                 path = %path.display(),

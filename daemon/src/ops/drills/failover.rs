@@ -14,14 +14,14 @@ use cluster_core::model::cluster::address::Address;
 use cluster_core::model::replication::sync_standbys::SyncName;
 use cluster_core::model::units::show_duration;
 use cluster_core::model::{Epoch, Incarnation, MemberName, PostgresStatus};
+use cluster_host::clock::millis;
+use cluster_host::error_chain;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::fencing::lease::{LeaseKeeper, now};
 use crate::ops::handle::ClusterHandle;
 use crate::postgres::{self, CommitProbe, Postgres, ProbeCommit, Upstream};
 use crate::status::model::LocalStatus;
-use crate::sys::telemetry;
-use crate::sys::timers::millis;
 
 /// The pause between two probe commits, and so the resolution of the measurements.
 const PROBE_INTERVAL: Duration = Duration::from_millis(20);
@@ -88,9 +88,9 @@ impl FailoverDrill<'_> {
         let (outcome, detail) = match ended {
             Ok(Ok(detail)) => (DrillOutcome::Passed, detail),
             Ok(Err(failure @ (Failure::NoBaseline(_) | Failure::Changed))) => {
-                (DrillOutcome::Skipped, telemetry::chain(&failure))
+                (DrillOutcome::Skipped, error_chain(&failure))
             }
-            Ok(Err(failure)) => (DrillOutcome::Failed, telemetry::chain(&failure)),
+            Ok(Err(failure)) => (DrillOutcome::Failed, error_chain(&failure)),
             Err(_) => {
                 let detail = format!("after {}, {}", show_duration(limit), progress.obstacle);
                 (DrillOutcome::Failed, detail)
@@ -225,7 +225,7 @@ impl FailoverDrill<'_> {
                 let commit = match committed {
                     Ok(commit) => commit,
                     Err(error) => {
-                        let error = telemetry::chain(&error);
+                        let error = error_chain(&error);
                         progress.obstacle = format!("{} accepts no writes: {error}", target.member);
                         sleep(PROBE_INTERVAL).await;
                         break;
@@ -302,7 +302,7 @@ impl FailoverDrill<'_> {
                     Ok(true) => return Some(last - candidate.at),
                     Ok(false) => break,
                     Err(error) => {
-                        let error = telemetry::chain(&error);
+                        let error = error_chain(&error);
                         progress.obstacle = format!("the commits cannot be verified: {error}");
                     }
                 }

@@ -10,6 +10,7 @@ use cluster_core::change::Command;
 use cluster_core::change::command::DrillCommand;
 use cluster_core::model::backup::drill::{Drill, DrillResult};
 use cluster_core::model::units::show_duration;
+use cluster_host::error_chain;
 use tokio::sync::watch;
 
 use super::failover::FailoverDrill;
@@ -18,7 +19,6 @@ use crate::fencing::lease::LeaseKeeper;
 use crate::ops::handle::ClusterHandle;
 use crate::postgres::Postgres;
 use crate::status::model::LocalStatus;
-use crate::sys::telemetry;
 
 /// The delay before a result is proposed again.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -98,7 +98,7 @@ impl DrillTask {
         }));
         loop {
             if let Err(error) = self.cluster.propose(end.clone()).await {
-                let error = telemetry::chain(&error);
+                let error = error_chain(&error);
                 tracing::warn!(error, "could not report the result of a drill; will retry");
             }
             tokio::time::sleep(RETRY_DELAY).await;

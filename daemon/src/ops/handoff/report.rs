@@ -10,6 +10,7 @@ use cluster_core::decide::leader::site::{
 use cluster_core::model::cluster::view::ClusterView;
 use cluster_core::model::site::{Confirmation, SurvivingWal, WalEnd};
 use cluster_core::model::{MemberName, PostgresStatus};
+use cluster_host::clock::now_unix_ms;
 use clusterd_guard::mutants::{self, Mutant};
 use tokio::time::{Instant, sleep};
 
@@ -182,8 +183,7 @@ impl HandoffContext {
         if mutants::is_on(Mutant::ReportedTimeIsNow)
             && let Ok(found) = &mut found
         {
-            let now = u64::try_from(jiff::Timestamp::now().as_millisecond());
-            found.confirmation.last_commit_unix_ms = now.ok();
+            found.confirmation.last_commit_unix_ms = Some(now_unix_ms());
         }
         found.map_err(|problems| {
             let mut lines: Vec<String> = problems.iter().map(UnusableMember::to_string).collect();

@@ -11,6 +11,7 @@ use cluster_core::change::command::SiteCommand;
 use cluster_core::model::backup::restore_time;
 use cluster_core::model::site::HandoffStep;
 use cluster_core::model::{Assignment, ClusterState, Epoch, Settings, SettingsChange, TimelineId};
+use cluster_host::error_chain;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
@@ -18,7 +19,6 @@ use crate::backup::{ProtectionError, Protector};
 use crate::notify::callbacks::Callbacks;
 use crate::ops::handle::ClusterHandle;
 use crate::status::model::{LeaseView, LocalStatus, ProposeError};
-use crate::sys::telemetry;
 
 /// The delay before an outcome is proposed again.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -116,7 +116,7 @@ impl StepRunner {
             _ => self.protect(&state.settings).await,
         };
         let is_success = result.is_ok();
-        let detail = result.unwrap_or_else(|error| telemetry::chain(&error));
+        let detail = result.unwrap_or_else(|error| error_chain(&error));
         if !is_success {
             tracing::warn!(%step, cause = detail, "a step of the handoff failed");
         }

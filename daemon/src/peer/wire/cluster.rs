@@ -7,9 +7,10 @@ use cluster_core::model::cluster::member::{Health, LongOperation, Probe};
 use cluster_core::model::cluster::state::HistoryEntry;
 use cluster_core::model::settings::Mode;
 use cluster_core::model::{Addresses, EpochState, Phase, SyncQuorum, Tags};
+use cluster_host::clock::millis;
 use cluster_proto::v1;
 
-use super::{millis, name_or_empty};
+use super::name_or_empty;
 
 /// The name of an epoch phase.
 pub fn phase(phase: Phase) -> &'static str {

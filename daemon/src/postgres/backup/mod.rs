@@ -8,17 +8,16 @@ mod throttle;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use cluster_backup::format::names::WalName;
-use cluster_backup::wal::archive::timeline_of;
 use cluster_core::model::backup::snapshot::RESTORED_NOTE;
 use cluster_core::model::wal::timeline::{PLACEHOLDER, parse_history};
 use cluster_core::model::{Lsn, TimelineId};
+use cluster_host::wal::SegmentName;
+use cluster_host::{disk_space, files};
 use tokio::sync::watch;
 
 use super::datadir::state::is_placeholder;
 use super::datadir::tree::remove_tree;
 use super::options::Progress;
-use super::provision::basebackup::free_bytes;
 use super::{Error, Postgres, durable_file};
 
 /// Depth limit when measuring a data directory, because symbolic links may form a cycle.
@@ -100,7 +99,8 @@ impl Postgres {
         let postgres = self.clone();
         let needed = tokio::task::spawn_blocking(move || postgres.data_bytes()).await;
         // An unknown size is not an error: pg_basebackup reports a full disk itself.
-        let (needed, available) = (needed.unwrap_or(0), free_bytes(path));
+        let needed = needed.unwrap_or(0);
+        let available = disk_space::available([path]).map_err(Error::UnknownSpace)?;
         if needed <= available {
             Ok(())
         } else {
@@ -172,19 +172,15 @@ impl Postgres {
         // An interrupted promotion can leave a segment without a history file. A checkpoint would submit
         // it, and an archive with a timeline of unknown ancestry cannot be pruned.
         let is_orphan = |name: &str| {
-            let segment = WalName::parse(name).ok().filter(WalName::is_segment);
-            segment
-                .as_ref()
-                .and_then(timeline_of)
-                .is_some_and(|timeline| {
-                    timeline > TimelineId::FIRST
-                        && !ends.contains_key(&timeline)
-                        && !histories
-                            .iter()
-                            .any(|(id, text)| *id == timeline && !is_placeholder(text))
-                })
+            SegmentName::parse(name).is_some_and(|SegmentName { timeline, .. }| {
+                timeline > TimelineId::FIRST
+                    && !ends.contains_key(&timeline)
+                    && !histories
+                        .iter()
+                        .any(|(id, text)| *id == timeline && !is_placeholder(text))
+            })
         };
-        for name in names_in(&wal)? {
+        for name in files::names(&wal).map_err(Error::file("list", &wal))? {
             let done = status.join(format!("{name}.done"));
             let ready = status.join(format!("{name}.ready"));
             if is_orphan(&name) && !done.exists() {
@@ -226,28 +222,9 @@ fn bytes_below(directory: &Path, depth: u32) -> u64 {
 
 /// Whether `name` is a segment that its timeline filled completely.
 fn is_whole(name: &str, ends: &BTreeMap<TimelineId, Lsn>, segment: u64) -> bool {
-    let number = |from: usize| {
-        let digits = name.get(from..from + 8)?;
-        u64::from_str_radix(digits, 16).ok()
-    };
-    let (24, Some(timeline), Some(high), Some(low)) =
-        (name.len(), number(0), number(8), number(16))
-    else {
-        return false;
-    };
-    let after = (high * (0x1_0000_0000 / segment) + low + 1) * segment;
-    let timeline = u32::try_from(timeline).map(TimelineId);
-    timeline.is_ok_and(|timeline| ends.get(&timeline).is_some_and(|end| after <= end.0))
-}
-
-fn names_in(path: &Path) -> Result<Vec<String>, Error> {
-    let entries = std::fs::read_dir(path).map_err(Error::file("list", path))?;
-    let mut names: Vec<String> = entries
-        .flatten()
-        .filter_map(|entry| entry.file_name().into_string().ok())
-        .collect();
-    names.sort();
-    Ok(names)
+    let bounds = |name: SegmentName| name.start(segment).zip(ends.get(&name.timeline));
+    let bounds = SegmentName::parse(name).and_then(bounds);
+    bounds.is_some_and(|(start, end)| start.0.saturating_add(segment) <= end.0)
 }
 
 fn read_manifest(path: &Path) -> Result<BaseBackup, Error> {
@@ -274,7 +251,7 @@ fn read_manifest(path: &Path) -> Result<BaseBackup, Error> {
     let timeline = last["Timeline"]
         .as_u64()
         .and_then(|number| u32::try_from(number).ok());
-    let files = names_in(path)?;
+    let files = files::names(path).map_err(Error::file("list", path))?;
     Ok(BaseBackup {
         timeline: TimelineId(timeline.ok_or_else(|| invalid("has no timeline"))?),
         start: position(first, "Start-LSN")?,

@@ -12,6 +12,8 @@ use std::path::Path;
 use cluster_core::model::MemberName;
 use cluster_core::model::replication::sync_standbys::members_named;
 use cluster_core::model::settings::parameters;
+use cluster_host::files::if_exists;
+use cluster_host::system;
 use clusterd_guard::mutants::{self, Mutant};
 
 use super::conf_file::{name_of, quote_setting};
@@ -234,12 +236,7 @@ impl Postgres {
         }
         // After a crash the server fsyncs the data directory before it replays WAL. One `syncfs`
         // call avoids syncing file by file, which takes seconds with thousands of files.
-        let release = rustix::system::uname();
-        if self.major().has_recovery_init_sync_method()
-            && cluster_backup::local::volume::syncfs_reports_errors(
-                &release.release().to_string_lossy(),
-            )
-        {
+        if self.major().has_recovery_init_sync_method() && system::syncfs_reports_errors() {
             all.insert("recovery_init_sync_method".to_owned(), "syncfs".to_owned());
         }
         let imported = self.imported().parameters;
@@ -432,10 +429,8 @@ fn synchronized_standby_slots(inputs: &ConfigInputs) -> String {
 /// Bytes, because ALTER SYSTEM writes values in the encoding of the session's database.
 fn read_auto_conf(data_dir: &Path) -> Result<Vec<u8>, Error> {
     let path = data_dir.join(AUTO_CONF);
-    match std::fs::read(&path) {
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(Vec::new()),
-        read => read.map_err(Error::file("read", &path)),
-    }
+    let content = if_exists(std::fs::read(&path)).map_err(Error::file("read", &path))?;
+    Ok(content.unwrap_or_default())
 }
 
 /// `postgresql.auto.conf` as the next start would see it, with its line numbers preserved.

@@ -209,7 +209,7 @@ pub fn passfile(options: &PostgresOptions) -> String {
 mod tests {
     use super::*;
     use crate::postgres::conf::conf_file::quote_setting;
-    use crate::postgres::options::{Role, Secret};
+    use crate::postgres::{Role, Secret};
     use cluster_core::model::Incarnation;
 
     fn options() -> PostgresOptions {

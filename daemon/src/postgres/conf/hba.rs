@@ -76,11 +76,9 @@ impl Postgres {
     pub(crate) fn ident(&self, inputs: &ConfigInputs) -> String {
         let superuser = conninfo::quote_identifier(&self.options().superuser);
         let mut users = vec![self.options().os_user.clone()];
-        if let Ok(Some(current_user)) = nix::unistd::User::from_uid(nix::unistd::geteuid())
-            && !users.contains(&current_user.name)
-        {
-            users.push(current_user.name);
-        }
+        users.extend(
+            cluster_host::user::current_name().filter(|name| *name != self.options().os_user),
+        );
         let lines = match inputs.gate {
             Gate::Open => self.access_lines(inputs).ident,
             Gate::Closed => Vec::new(),

@@ -13,6 +13,10 @@ use std::path::{Path, PathBuf};
 use cluster_core::model::backup::tablespace::is_ignorable;
 use cluster_core::model::site::{DivergedCopy, WalEnd};
 use cluster_core::model::{Incarnation, TimelineId};
+use cluster_host::disk_space::FreeSpace;
+use cluster_host::files::{self, if_exists};
+use cluster_host::pid_file::PID_FILE;
+use cluster_host::user::Owner;
 use tokio::sync::watch;
 use walkdir::WalkDir;
 
@@ -20,9 +24,9 @@ use super::control_data::ControlData;
 use super::slot::DataDirSlot;
 use super::state::{AUTO_CONF, STANDBY_SIGNAL};
 use super::tree::{is_fixed, remove_tree, with_suffix};
-use crate::postgres::durable_file::{self, Owner};
+use crate::postgres::durable_file::{self, sync};
 use crate::postgres::options::Progress;
-use crate::postgres::{Error, Postgres, free_bytes};
+use crate::postgres::{Error, Postgres};
 
 /// The file in a copy that identifies the data it was made from.
 const ORIGIN_FILE: &str = "clusterd-diverged-copy";
@@ -72,13 +76,6 @@ impl Item {
             }
         }
     }
-
-    fn sync(&self, root: &Path) -> Result<(), Error> {
-        match self {
-            Item::Directory(path) | Item::File { path, .. } => sync(&root.join(path)),
-            Item::Link { .. } => Ok(()),
-        }
-    }
 }
 
 impl Postgres {
@@ -89,14 +86,10 @@ impl Postgres {
     pub fn diverged_copies(&self) -> Result<Vec<DivergedCopy>, Error> {
         let prefix = self.diverged_path("-");
         let parent = prefix.parent().unwrap_or(Path::new("/"));
-        let entries = match fs::read_dir(parent) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-            entries => entries.map_err(Error::file("list", parent))?,
-        };
+        let entries = if_exists(files::list(parent)).map_err(Error::file("list", parent))?;
         let prefix = prefix.display().to_string();
         let mut copies = Vec::new();
-        for entry in entries {
-            let path = entry.map_err(Error::file("list", parent))?.path();
+        for path in entries.unwrap_or_default() {
             copies.extend(parse_copy(&prefix, path.display().to_string()));
         }
         copies.sort_by_key(|copy| copy.index);
@@ -135,7 +128,7 @@ impl Postgres {
         let check = move || -> Result<(), Error> {
             remove_tree(&staging)?;
             let needs_bytes = list(&data)?.iter().map(Item::bytes).sum::<u64>() + RESERVE_BYTES;
-            let has_bytes = free_bytes(&data);
+            let has_bytes = FreeSpace::of(&data).map_err(Error::UnknownSpace)?.bytes;
             if needs_bytes > has_bytes {
                 return Err(Error::NoSpace {
                     needs_bytes,
@@ -173,10 +166,11 @@ impl Postgres {
         if !is_full {
             return Err(error);
         }
+        let free = FreeSpace::of(&self.options().data_dir).map_err(|_| error)?;
         let total_bytes = progress.borrow().total_bytes.unwrap_or(0);
         Err(Error::NoSpace {
             needs_bytes: total_bytes + RESERVE_BYTES,
-            has_bytes: free_bytes(&self.options().data_dir),
+            has_bytes: free.bytes,
         })
     }
 
@@ -279,7 +273,7 @@ fn list_into(items: &mut Vec<Item>, from: &Path, to: &Path) -> Result<(), Error>
     items.push(Item::Directory(to.to_owned()));
     let is_wanted = |entry: &walkdir::DirEntry| {
         let name = entry.file_name().to_string_lossy();
-        !is_ignorable(&name) && name != "postmaster.pid"
+        !is_ignorable(&name) && name != PID_FILE
     };
     for entry in WalkDir::new(from)
         .min_depth(1)

@@ -10,9 +10,10 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
 
 use cluster_backup::local::mounts::is_mount_point;
+use cluster_host::files::if_exists;
+use cluster_host::user::Owner;
 
 use super::tree::has_no_data;
-use crate::postgres::durable_file::Owner;
 use crate::postgres::{Error, Postgres};
 
 const LOST_AND_FOUND: &str = "lost+found";
@@ -39,14 +40,8 @@ impl Postgres {
 /// Removes `lost+found` from a directory. This needs no permission on `lost+found` itself.
 pub(crate) fn remove_if_empty(directory: &Path) -> Result<(), Error> {
     let path = directory.join(LOST_AND_FOUND);
-    match fs::remove_dir(&path) {
-        Err(source) if source.kind() != io::ErrorKind::NotFound => Err(Error::File {
-            verb: "remove",
-            path,
-            source,
-        }),
-        _ => Ok(()),
-    }
+    if_exists(fs::remove_dir(&path)).map_err(Error::file("remove", &path))?;
+    Ok(())
 }
 
 /// Gives an empty file system to PostgreSQL's user, with mode 0700. Leaves any other path alone.

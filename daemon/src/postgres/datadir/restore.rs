@@ -217,7 +217,7 @@ impl Postgres {
         }
         durable_file::make_directory(wal, self.owner())?;
         copy_tree(&inside, wal, self.owner())?;
-        durable_file::sync_directory(wal).map_err(Error::file("fsync", wal))?;
+        durable_file::sync(wal)?;
         remove_tree(&inside)?;
         symlink(wal, &inside).map_err(Error::file("link", &inside))
     }

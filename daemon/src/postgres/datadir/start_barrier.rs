@@ -11,9 +11,10 @@ use std::fs;
 use std::io;
 use std::os::unix::fs::FileTypeExt;
 
+use cluster_host::files;
 use rustix::fs::{CWD, FileType, Mode, mknodat};
 
-use crate::postgres::{Error, Postgres, durable_file};
+use crate::postgres::{Error, Postgres};
 
 const OPTIONS: &str = "postmaster.opts";
 /// Holds the real file meanwhile, which `pg_ctl status` and `pg_ctl restart` read.
@@ -31,7 +32,7 @@ impl Postgres {
             if !self.are_starts_blocked() {
                 mknodat(CWD, &path, FileType::Socket, Mode::RUSR, 0)?;
             }
-            durable_file::sync_directory(&self.options().data_dir)
+            files::sync(&self.options().data_dir)
         };
         if let Err(error) = block() {
             tracing::warn!(%error, path = %path.display(), "could not protect the data directory from a manual start");

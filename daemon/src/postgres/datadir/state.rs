@@ -12,6 +12,9 @@ use std::time::{Duration, SystemTime};
 
 use cluster_core::model::wal::timeline::{HistoryLine, parse_history};
 use cluster_core::model::{Lsn, TimelineId};
+use cluster_host::pid_file::PID_FILE;
+use cluster_host::wal::{SegmentName, history_timeline, segments_in};
+use cluster_host::{files, installation};
 use clusterd_guard::mutants::{self, Mutant};
 
 use super::control_data::ControlData;
@@ -111,14 +114,15 @@ impl Postgres {
 
     /// Why the directory's version does not match the configured binaries, if it does not.
     pub(crate) fn version_mismatch(&self) -> Result<Option<String>, Error> {
-        let Some(text) = durable_file::read(&self.data_path("PG_VERSION"))? else {
+        let found = installation::data_version(&self.options().data_dir);
+        let path = self.data_path(installation::VERSION_FILE);
+        let Some(found) = found.map_err(Error::file("read", &path))? else {
             return Ok(Some(
                 "the directory is not empty but has no PG_VERSION file".to_owned(),
             ));
         };
         let own = self.major();
-        let found = text.trim();
-        let is_wrong = Major::parse(&text) != Some(own);
+        let is_wrong = Major::parse(&found) != Some(own);
         Ok(is_wrong.then(|| {
             format!("the data has major version {found}, but the binaries have version {own}")
         }))
@@ -236,7 +240,7 @@ impl Postgres {
     /// Durably creates `standby.signal`. A running primary ignores the file, and comes up read-only
     /// at its next start. Starts that were blocked are then allowed again.
     pub fn write_standby_signal(&self) -> Result<(), Error> {
-        if mutants::is_on(Mutant::SignalNotPutBack) && self.data_path("postmaster.pid").exists() {
+        if mutants::is_on(Mutant::SignalNotPutBack) && self.data_path(PID_FILE).exists() {
             return self.unblock_starts();
         }
         durable_file::write(&self.data_path(STANDBY_SIGNAL), b"", 0o600, self.owner())?;
@@ -246,19 +250,14 @@ impl Postgres {
     /// The history files in `pg_wal`, by timeline.
     pub(crate) fn histories(&self) -> Result<Vec<(TimelineId, String)>, Error> {
         let wal = self.data_path("pg_wal");
-        let entries = fs::read_dir(&wal).map_err(Error::file("list", &wal))?;
         let mut found = Vec::new();
-        for name in entries
-            .flatten()
-            .filter_map(|entry| entry.file_name().into_string().ok())
-        {
-            if let Some(timeline) = timeline_of_history(&name)
+        for name in files::names(&wal).map_err(Error::file("list", &wal))? {
+            if let Some(timeline) = history_timeline(&name)
                 && let Some(text) = durable_file::read_lossy(&wal.join(&name))?
             {
                 found.push((timeline, text));
             }
         }
-        found.sort();
         Ok(found)
     }
 
@@ -336,20 +335,12 @@ impl Postgres {
     /// A later timeline counts only if it has a segment at that position *and* forked before `end`:
     /// a diverged server may have history files of timelines that it never followed.
     pub(crate) fn timeline_on_disk(&self, end: Lsn, segment_bytes: u64) -> Option<TimelineId> {
-        let names: Vec<String> = fs::read_dir(self.data_path("pg_wal"))
-            .ok()?
-            .flatten()
-            .filter_map(|entry| entry.file_name().into_string().ok())
-            .collect();
+        let mut segments = segments_in(&self.data_path("pg_wal")).ok()?;
         let histories = self.histories().ok()?;
-        let suffix = segment_suffix(Lsn(end.0.saturating_sub(1)), segment_bytes);
-        let mut timelines: Vec<TimelineId> = names
-            .iter()
-            .filter(|name| name.len() == 24 && name.ends_with(&suffix))
-            .filter_map(|name| u32::from_str_radix(&name[..8], 16).ok().map(TimelineId))
-            .collect();
-        timelines.sort();
-        timelines.into_iter().rev().find(|timeline| {
+        let last = Lsn(end.0.saturating_sub(1));
+        segments.retain(|name| *name == SegmentName::at(name.timeline, last, segment_bytes));
+        let timelines = segments.iter().map(|name| name.timeline);
+        timelines.rev().find(|timeline| {
             *timeline == TimelineId::FIRST
                 || histories.iter().any(|(known, text)| {
                     known == timeline
@@ -362,17 +353,6 @@ impl Postgres {
     }
 }
 
-/// The last 16 digits of the name of the segment that holds `lsn`.
-pub(crate) fn segment_suffix(lsn: Lsn, segment_bytes: u64) -> String {
-    let number = lsn.0 / segment_bytes;
-    let segments_per_log_id = 0x1_0000_0000 / segment_bytes;
-    format!(
-        "{:08X}{:08X}",
-        number / segments_per_log_id,
-        number % segments_per_log_id
-    )
-}
-
 /// Whether a history file is one of our placeholders: a fork at `0/0`, which PostgreSQL never writes.
 pub(crate) fn is_placeholder(text: &str) -> bool {
     parse_history(text).is_some_and(|lines| lines.iter().any(|line| line.end == Lsn::ZERO))
@@ -383,11 +363,6 @@ pub(crate) fn placeholder() -> String {
     cluster_core::model::wal::timeline::PLACEHOLDER.to_owned()
 }
 
-fn timeline_of_history(name: &str) -> Option<TimelineId> {
-    let digits = name.strip_suffix(".history")?;
-    (digits.len() == 8).then(|| u32::from_str_radix(digits, 16).ok().map(TimelineId))?
-}
-
 fn unusable(why: String, clone_would_cure: bool) -> DataDirKind {
     DataDirKind::Unusable {
         why,
@@ -395,33 +370,9 @@ fn unusable(why: String, clone_would_cure: bool) -> DataDirKind {
     }
 }
 
-/// The total size of the files under a directory. Does not follow symbolic links, and ignores files
-/// that disappear.
-pub(crate) fn bytes_under(path: &Path) -> u64 {
-    let entries = walkdir::WalkDir::new(path).min_depth(1).into_iter();
-    entries
-        .filter_map(|entry| entry.ok()?.metadata().ok())
-        .filter(|meta| !meta.is_dir())
-        .map(|meta| meta.len())
-        .sum()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_segment_is_named_as_postgres_names_it() {
-        assert_eq!(
-            segment_suffix(Lsn(0x300_0060), 16 << 20),
-            "0000000000000003"
-        );
-        assert_eq!(segment_suffix(Lsn(0x300_0060), 4 << 20), "000000000000000C");
-        assert_eq!(
-            segment_suffix(Lsn(0x1_0040_0000), 4 << 20),
-            "0000000100000001"
-        );
-    }
 
     #[test]
     fn placeholder_is_distinguished_from_real_timeline_history() {

@@ -224,7 +224,7 @@ impl Postgres {
             fs::rename(&dir.staging, &dir.current).map_err(Error::file("rename", &dir.staging))?;
         }
         let parent = dir.current.parent().unwrap_or(Path::new("/"));
-        durable_file::sync_directory(parent).map_err(Error::file("fsync", parent))?;
+        durable_file::sync(parent)?;
         Ok(old)
     }
 

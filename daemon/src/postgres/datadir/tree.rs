@@ -8,11 +8,13 @@ use std::path::{Path, PathBuf};
 use cluster_backup::local::layout::Layout;
 use cluster_backup::local::mounts::{is_mount_point, resolve};
 use cluster_core::model::backup::tablespace::{is_ignorable, work_dir};
+use cluster_host::files;
+use cluster_host::user::Owner;
 use rustix::fs::{Access, access};
 use rustix::io::Errno;
 
 use crate::postgres::Error;
-use crate::postgres::durable_file::{self, Owner};
+use crate::postgres::durable_file;
 use crate::postgres::marker::STANDBY_SIGNAL;
 
 /// Whether a directory must stay where it is while its contents are replaced. A mount point cannot be
@@ -36,13 +38,7 @@ pub(crate) fn has_no_data(path: &Path) -> bool {
 }
 
 pub(crate) fn remove_tree(path: &Path) -> Result<(), Error> {
-    let removed = match path.symlink_metadata() {
-        Ok(meta) if meta.is_dir() => fs::remove_dir_all(path),
-        Ok(_) => fs::remove_file(path),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        Err(error) => Err(error),
-    };
-    removed.map_err(Error::file("remove", path))
+    files::remove_tree(path).map_err(Error::file("remove", path))
 }
 
 /// Renames a directory, or moves its contents if one path is inside the other. A missing or empty
@@ -61,7 +57,7 @@ pub(crate) fn move_directory(from: &Path, to: &Path) -> Result<(), Error> {
     }
     fs::rename(from, to).map_err(Error::file("rename", from))?;
     let parent = to.parent().unwrap_or(Path::new("/"));
-    durable_file::sync_directory(parent).map_err(Error::file("fsync", parent))
+    durable_file::sync(parent)
 }
 
 /// Moves all entries except `lost+found` and our staging directories. If this is interrupted, either
@@ -69,7 +65,7 @@ pub(crate) fn move_directory(from: &Path, to: &Path) -> Result<(), Error> {
 pub(crate) fn move_contents(from: &Path, to: &Path) -> io::Result<()> {
     if from.join(STANDBY_SIGNAL).exists() {
         fs::File::create(to.join(STANDBY_SIGNAL))?;
-        durable_file::sync_directory(to)?;
+        files::sync(to)?;
     }
     for entry in with_signal_last(fs::read_dir(from)?) {
         let name = entry.file_name();
@@ -78,7 +74,7 @@ pub(crate) fn move_contents(from: &Path, to: &Path) -> io::Result<()> {
         }
         fs::rename(entry.path(), to.join(&name))?;
     }
-    durable_file::sync_directory(to)
+    files::sync(to)
 }
 
 /// The order in which to take entries out of a directory, so that the rest never starts as a primary.
@@ -90,11 +86,8 @@ pub(super) fn with_signal_last(entries: fs::ReadDir) -> Vec<fs::DirEntry> {
 
 /// Copies a directory tree and fsyncs each file.
 pub(super) fn copy_tree(from: &Path, to: &Path, owner: Owner) -> Result<(), Error> {
-    for entry in fs::read_dir(from)
-        .map_err(Error::file("list", from))?
-        .flatten()
-    {
-        let (source, target) = (entry.path(), to.join(entry.file_name()));
+    for source in files::list(from).map_err(Error::file("list", from))? {
+        let target = to.join(source.file_name().unwrap_or_default());
         if source.is_dir() {
             durable_file::make_directory(&target, owner)?;
             copy_tree(&source, &target, owner)?;
@@ -119,7 +112,7 @@ pub(crate) fn relink(data_dir: &Path, renamed: &[(PathBuf, PathBuf)]) -> Result<
             remove_tree(&new)?;
             symlink(now, &new)
                 .and_then(|()| fs::rename(&new, link))
-                .and_then(|()| durable_file::sync_directory(link.parent().unwrap_or(data_dir)))
+                .and_then(|()| files::sync(link.parent().unwrap_or(data_dir)))
                 .map_err(Error::file("link", link))?;
         }
     }

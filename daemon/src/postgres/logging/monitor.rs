@@ -5,6 +5,8 @@ use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use cluster_host::files;
+
 use super::entry::Format;
 use super::{Postgres, collector_file, open_regular, rotation};
 
@@ -143,10 +145,7 @@ impl LogMonitor {
 
 /// `current` and the files beside it that have its extension.
 fn same_format(current: &Path) -> io::Result<Vec<PathBuf>> {
-    let entries = current.parent().unwrap_or(current).read_dir()?;
-    let mut paths = entries
-        .map(|entry| Ok(entry?.path()))
-        .collect::<io::Result<Vec<_>>>()?;
+    let mut paths = files::list(current.parent().unwrap_or(current))?;
     paths.retain(|path| path.extension() == current.extension());
     Ok(paths)
 }

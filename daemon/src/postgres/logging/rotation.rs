@@ -8,6 +8,7 @@ use std::io::{self, Read, Seek, SeekFrom};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
+use cluster_host::files::if_exists;
 use rustix::fs::{FallocateFlags, fallocate};
 
 /// Size of an archive: a multiple of any file system's block size, as `COLLAPSE_RANGE` requires.
@@ -55,10 +56,7 @@ pub(super) fn rotate(
 
 fn save(file: &mut File, log: &Path, start: u64, size: u64) -> io::Result<()> {
     for number in (1..ARCHIVES).rev() {
-        match fs::rename(archive(log, number), archive(log, number + 1)) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-            _ => {}
-        }
+        if_exists(fs::rename(archive(log, number), archive(log, number + 1)))?;
     }
     file.seek(SeekFrom::Start(start))?;
     io::copy(&mut file.take(size), &mut open_newest(log)?).map(drop)

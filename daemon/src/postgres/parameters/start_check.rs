@@ -6,8 +6,12 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use cluster_host::installation::VERSION_FILE;
+use cluster_host::pid_file::PID_FILE;
+use cluster_host::user::Owner;
+
 use crate::postgres::conf::conf_file;
-use crate::postgres::durable_file::{self, Owner, blocking};
+use crate::postgres::durable_file::{self, blocking};
 use crate::postgres::logging::cause_in_stderr;
 use crate::postgres::server::tool;
 use crate::postgres::{Error, Major};
@@ -186,11 +190,11 @@ impl StartCheck {
                 "pg_hba.conf",
                 format!("local all all reject\n{hba}\n").as_bytes(),
             )?;
-            for name in ["PG_VERSION", CONTROL_FILE] {
+            for name in [VERSION_FILE, CONTROL_FILE] {
                 write(name, &read(&self.data_dir.join(name))?)?;
             }
             // Left behind if an earlier run was killed.
-            durable_file::remove(&self.scratch.join("postmaster.pid"))?;
+            durable_file::remove(&self.scratch.join(PID_FILE))?;
         }
         Ok(owner)
     }

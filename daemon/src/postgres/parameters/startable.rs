@@ -4,6 +4,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use cluster_host::error_chain;
 use tokio::time::Instant;
 
 use crate::postgres::conf::config_files::unmanaged_auto_conf;
@@ -36,7 +37,7 @@ impl Postgres {
             }
             let check = postgres
                 .start_check(&postgres.inputs())
-                .map_err(|error| crate::sys::telemetry::chain(&error))?;
+                .map_err(|error| error_chain(&error))?;
             Ok((
                 fingerprint(&check) + &postgres.hba(&postgres.inputs()),
                 check,

@@ -7,15 +7,14 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use cluster_backup::local::disk_space;
 use cluster_backup::local::layout::{Layout, Obstacle, is_essential};
 use cluster_core::model::TimelineId;
 use cluster_core::model::backup::tablespace::mapping;
+use cluster_host::{disk_space, files};
 use tokio::sync::watch;
 
 use crate::postgres::conf::conninfo;
 use crate::postgres::datadir::control_data::RecoveryParameters;
-use crate::postgres::datadir::state::bytes_under;
 use crate::postgres::datadir::swap::{SwapDir, SwapDirs};
 use crate::postgres::datadir::tree::remove_tree;
 use crate::postgres::marker::{Marker, STANDBY_SIGNAL};
@@ -51,7 +50,7 @@ impl Postgres {
         let _lock = self.inner.change_lock.lock().await;
         self.prepare_clone(upstream, wanted).await?;
         let plan = self.plan_clone(upstream).await?;
-        plan.require_space(|dir| bytes_under(&dir.staging))?;
+        plan.require_space(|dir| files::bytes_below(&dir.staging))?;
         self.copy_and_swap(upstream, wanted, plan.dirs, progress)
             .await
     }
@@ -249,7 +248,8 @@ impl Postgres {
         progress: watch::Sender<Progress>,
     ) -> Result<(), Error> {
         let output = self.state_path("pg_basebackup.log");
-        let has_bytes = disk_space::available(paths.iter().copied());
+        let has_bytes =
+            disk_space::available(paths.iter().copied()).map_err(Error::UnknownSpace)?;
         let run = self.run_tool("pg_basebackup", arguments, None);
         tokio::pin!(run);
         loop {
@@ -336,11 +336,6 @@ fn last_progress(output: &str) -> Option<Progress> {
         done_bytes: done.parse::<u64>().ok()? * 1024,
         total_bytes: total.parse::<u64>().ok().map(|kilobytes| kilobytes * 1024),
     })
-}
-
-/// What an ordinary user may still write on the volume of `path`.
-pub fn free_bytes(path: &Path) -> u64 {
-    disk_space::available([path])
 }
 
 #[cfg(test)]

@@ -6,11 +6,10 @@
 
 use std::path::Path;
 
-use cluster_backup::local::disk_space;
+use cluster_host::{disk_space, files};
 use tokio::sync::watch;
 
 use super::basebackup::ExpectedSource;
-use crate::postgres::datadir::state::bytes_under;
 use crate::postgres::datadir::swap::{SwapDir, empty_directory};
 use crate::postgres::marker::Marker;
 use crate::postgres::options::{Progress, Upstream};
@@ -29,7 +28,8 @@ impl Postgres {
         let plan = self.plan_clone(upstream).await?;
         plan.require_space(reclaimable_bytes)?;
         let dirs = || plan.dirs.tablespaces.iter().chain([&plan.dirs.data]);
-        let free = disk_space::available(dirs().map(|dir| dir.current.as_path()));
+        let free = disk_space::available(dirs().map(|dir| dir.current.as_path()))
+            .map_err(Error::UnknownSpace)?;
         let has_bytes = free.saturating_add(dirs().map(reclaimable_bytes).sum());
         if needs_bytes > has_bytes {
             return Err(Error::NoSpace {
@@ -69,6 +69,6 @@ impl Postgres {
 fn reclaimable_bytes(dir: &SwapDir) -> u64 {
     let siblings = dir.old_paths().into_iter();
     let siblings = siblings.filter(|old| !old.starts_with(&dir.current));
-    let siblings: u64 = siblings.map(|old| bytes_under(&old)).sum();
-    bytes_under(Path::new(&dir.current)) + siblings
+    let siblings: u64 = siblings.map(|old| files::bytes_below(&old)).sum();
+    files::bytes_below(Path::new(&dir.current)) + siblings
 }

@@ -57,8 +57,7 @@ impl Postgres {
             self.record_parameters().await?;
         }
         self.write_standby_signal()?;
-        durable_file::sync_directory(&self.options().data_dir)
-            .map_err(Error::file("fsync", &self.options().data_dir))?;
+        durable_file::sync(&self.options().data_dir)?;
         let control = self.control_data().await?;
         self.mark_bootstrapped()?;
         self.clear_marker(Marker::Initdb)?;

@@ -9,12 +9,14 @@
 
 use std::fs;
 
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use cluster_core::model::{Lsn, TimelineId};
+use cluster_host::files;
+use cluster_host::wal::{SegmentName, segments_in};
 use clusterd_guard::mutants::{self, Mutant};
 
-use crate::postgres::datadir::state::segment_suffix;
 use crate::postgres::marker::Marker;
 use crate::postgres::options::Upstream;
 use crate::postgres::{Error, Postgres, ToolExit, durable_file};
@@ -139,20 +141,10 @@ impl Postgres {
 
     /// The sorted names of the segments in `pg_wal` on the timeline of `first`, starting at
     /// `first`.
-    pub(crate) fn segments_from(&self, first: &str) -> Result<Vec<String>, Error> {
+    pub(crate) fn segments_from(&self, first: SegmentName) -> Result<Vec<SegmentName>, Error> {
         let wal = self.data_path("pg_wal");
-        let mut names: Vec<String> = fs::read_dir(&wal)
-            .map_err(Error::file("list", &wal))?
-            .flatten()
-            .filter_map(|entry| entry.file_name().into_string().ok())
-            .filter(|name| {
-                name.len() == 24
-                    && name.is_ascii()
-                    && name[..8] == first[..8]
-                    && name.as_str() >= first
-            })
-            .collect();
-        names.sort();
+        let mut names = segments_in(&wal).map_err(Error::file("list", &wal))?;
+        names.retain(|name| name.timeline == first.timeline && *name >= first);
         Ok(names)
     }
 
@@ -164,18 +156,17 @@ impl Postgres {
         segment_bytes: u64,
     ) -> Result<RewindOutcome, Error> {
         let wal = self.data_path("pg_wal");
-        let fork_segment = segment_suffix(fork, segment_bytes);
+        let at_fork = |timeline: &TimelineId| SegmentName::at(*timeline, fork, segment_bytes);
         let mut names = Vec::new();
         for timeline in abandoned {
-            let first = format!("{:08X}{fork_segment}", timeline.0);
-            names.append(&mut self.segments_from(&first)?);
+            names.append(&mut self.segments_from(at_fork(timeline))?);
         }
         // Recycled segments contain no WAL of this timeline yet.
-        names.retain(|name| has_matching_page_address(&wal.join(name), name, segment_bytes));
+        names.retain(|name| has_matching_page_address(&wal, *name, segment_bytes));
         let root = self.state_path("divergent-wal");
         durable_file::make_directory(&root, self.owner())?;
         let needed = names.len() as u64 * segment_bytes;
-        let kept = crate::postgres::datadir::state::bytes_under(&root);
+        let kept = files::bytes_below(&root);
         if kept + needed > self.options().divergent_wal_cap_bytes {
             tracing::warn!(
                 needed,
@@ -188,21 +179,19 @@ impl Postgres {
             });
         }
         let directory = root.join(match abandoned.first() {
-            Some(newest) => format!("timeline-{newest}-from-{:08X}{fork_segment}", newest.0),
-            None => format!("from-{fork_segment}"),
+            Some(newest) => format!("timeline-{newest}-from-{}", at_fork(newest)),
+            None => format!("from-{:016X}", fork.0),
         });
         durable_file::make_directory(&directory, self.owner())?;
         for name in &names {
-            let target = directory.join(name);
-            fs::copy(wal.join(name), &target).map_err(Error::file("copy", &target))?;
+            let target = name.path_in(&directory);
+            fs::copy(name.path_in(&wal), &target).map_err(Error::file("copy", &target))?;
             self.owner()
                 .chown(&target)
                 .map_err(Error::file("change the owner of", &target))?;
-            fs::File::open(&target)
-                .and_then(|f| f.sync_all())
-                .map_err(Error::file("sync", &target))?;
+            durable_file::sync(&target)?;
         }
-        durable_file::sync_directory(&directory).map_err(Error::file("sync", &directory))?;
+        durable_file::sync(&directory)?;
         Ok(RewindOutcome {
             divergent_wal: Some(directory),
             saved_bytes: needed,
@@ -212,18 +201,9 @@ impl Postgres {
 
 /// Whether the address in a segment's first page matches its file name. A recycled segment has an
 /// older one.
-fn has_matching_page_address(path: &Path, name: &str, segment_bytes: u64) -> bool {
-    use std::io::Read;
-    let mut header = [0_u8; 16];
-    let read = fs::File::open(path).and_then(|mut file| file.read_exact(&mut header));
-    let digits = |range: std::ops::Range<usize>| u64::from_str_radix(&name[range], 16).ok();
-    let (Ok(()), Some(high), Some(low)) = (read, digits(8..16), digits(16..24)) else {
-        return false;
-    };
+fn has_matching_page_address(wal: &Path, name: SegmentName, segment_bytes: u64) -> bool {
+    let mut page = [0; 8];
     // xlp_magic u16, xlp_info u16, xlp_tli u32, xlp_pageaddr u64 (xlog_internal.h).
-    let page = u64::from_ne_bytes([
-        header[8], header[9], header[10], header[11], header[12], header[13], header[14],
-        header[15],
-    ]);
-    page == (high << 32) + low * segment_bytes
+    let read = fs::File::open(name.path_in(wal)).and_then(|file| file.read_exact_at(&mut page, 8));
+    read.is_ok() && name.start(segment_bytes) == Some(Lsn(u64::from_ne_bytes(page)))
 }

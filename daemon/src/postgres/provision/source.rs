@@ -4,7 +4,7 @@
 
 use std::path::{Path, PathBuf};
 
-use cluster_backup::local::disk_space::{self, Demand};
+use cluster_host::disk_space::{self, Demand};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
@@ -54,18 +54,20 @@ pub(crate) struct ClonePlan {
 impl ClonePlan {
     /// Checks each volume, given the bytes that will be deleted from each directory first.
     pub(crate) fn require_space(&self, reclaimable: impl Fn(&SwapDir) -> u64) -> Result<(), Error> {
-        let needs = self.sizes.iter().map(|(path, bytes)| Demand {
-            path,
-            needs: *bytes,
-            frees: 0,
-        });
+        let needs = self
+            .sizes
+            .iter()
+            .map(|(path, bytes)| Demand::writing(path, *bytes));
         let frees = self.dirs.all().map(|dir| Demand {
             path: &dir.current,
             needs: 0,
             frees: reclaimable(dir),
         });
-        let mut volumes = disk_space::by_volume(needs.chain(frees)).into_iter();
-        let Some(short) = volumes.find(|volume| volume.needs > volume.available) else {
+        let volumes = disk_space::by_volume(needs.chain(frees)).map_err(Error::UnknownSpace)?;
+        let Some(short) = volumes
+            .iter()
+            .find(|volume| volume.needs > volume.available)
+        else {
             return Ok(());
         };
         tracing::warn!(path = %short.path.display(), "the clone does not fit on this volume");

@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use cluster_core::model::operations::page::PageFormat;
+use cluster_host::files::{self, if_exists};
 use nix::errno::Errno;
 use nix::fcntl::OFlag;
 use tokio::time::{sleep, timeout};
@@ -153,31 +154,11 @@ async fn blocking<T: Send + 'static>(
         .map_err(Error::file("read", path))
 }
 
-/// Relations, databases and tablespaces can be dropped at any time.
-fn unless_dropped<T>(result: io::Result<T>) -> io::Result<Option<T>> {
-    match result {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-        other => other.map(Some),
-    }
-}
-
 /// The entries of a directory whose name `parse` accepts.
 fn entries(directory: &Path, parse: fn(&str) -> Option<u32>) -> io::Result<Vec<(PathBuf, u32)>> {
-    let mut found = Vec::new();
-    for entry in unless_dropped(fs::read_dir(directory))?
-        .into_iter()
-        .flatten()
-    {
-        let entry = entry?;
-        found.extend(
-            entry
-                .file_name()
-                .to_str()
-                .and_then(parse)
-                .map(|number| (entry.path(), number)),
-        );
-    }
-    Ok(found)
+    let names = if_exists(files::names(directory))?.unwrap_or_default();
+    let numbered = |name: &String| Some((directory.join(name), parse(name)?));
+    Ok(names.iter().filter_map(numbered).collect())
 }
 
 fn database_directories(data_dir: &Path, version: &str) -> io::Result<Vec<PathBuf>> {
@@ -196,7 +177,7 @@ fn database_directories(data_dir: &Path, version: &str) -> io::Result<Vec<PathBu
 fn segments(directory: &Path) -> io::Result<Vec<Segment>> {
     let mut found = Vec::new();
     for (path, number) in entries(directory, segment_number)? {
-        if let Some(metadata) = unless_dropped(fs::metadata(&path))? {
+        if let Some(metadata) = if_exists(fs::metadata(&path))? {
             found.push(Segment {
                 path,
                 number,
@@ -226,7 +207,7 @@ fn bad_pages(
     let mut buffer = vec![0; length + ALIGNMENT];
     let start = buffer.as_ptr().align_offset(ALIGNMENT);
     let buffer = &mut buffer[start..start + length];
-    let read = match unless_dropped(read_uncached(path, buffer, offset)) {
+    let read = match if_exists(read_uncached(path, buffer, offset)) {
         Err(error) if is_media_error(&error) => {
             return Ok(vec![BadPage {
                 offset,

@@ -10,6 +10,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use cluster_backup::local::layout::Part;
+use cluster_host::installation::VERSION_FILE;
 use tokio::time::{Instant, timeout};
 
 use crate::postgres::session::Session;
@@ -97,7 +98,7 @@ impl Postgres {
         let wal = self.data_path("pg_wal");
         match probed {
             // Before initdb, a probe file must not make the data directory look non-empty.
-            Probed::Data if !self.data_path("PG_VERSION").exists() => {
+            Probed::Data if !self.data_path(VERSION_FILE).exists() => {
                 vec![self.state_path(WAL_FILE)]
             }
             Probed::Data => {

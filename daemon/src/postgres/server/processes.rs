@@ -6,6 +6,7 @@
 use std::fs;
 
 use cluster_core::model::Lsn;
+use cluster_host::wal::SegmentName;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use procfs::process::{Process, Stat, Status, all_processes};
@@ -184,25 +185,22 @@ pub(crate) enum Replay {
 /// The startup process, once it has begun to read WAL.
 pub(crate) struct Startup {
     pub replay: Replay,
-    /// The number of the segment it reads. It tries several timelines, so that part is left out.
-    pub segment: String,
+    /// The [`SegmentName::position`] of the segment that it replays or waits for.
+    pub segment: (u32, u32),
 }
 
 /// Inspects the startup process of this postmaster.
 pub(crate) fn startup(postmaster: i32) -> Option<Startup> {
     let (pid, title) = auxiliary(postmaster, "startup")?;
-    let segment = title.split(' ').find(|word| is_segment(word))?[8..].to_owned();
+    let segment = title.split(' ').find_map(SegmentName::parse)?.position;
     let was_asleep = state(pid) == Some('S');
     let descriptors = fs::read_dir(format!("/proc/{pid}/fd"))
         .into_iter()
         .flatten();
     let has_segment_open = descriptors
         .filter_map(|entry| fs::read_link(entry.ok()?.path()).ok())
-        .any(|path| {
-            path.file_name()
-                .and_then(|name| name.to_str())
-                .is_some_and(is_segment)
-        });
+        .find_map(|path| SegmentName::parse(path.file_name()?.to_str()?))
+        .is_some();
     let replay = if !was_asleep || state(pid) != Some('S') {
         Replay::Busy
     } else if has_segment_open || title.ends_with(" waiting") {
@@ -211,10 +209,6 @@ pub(crate) fn startup(postmaster: i32) -> Option<Startup> {
         Replay::WaitsForWal
     };
     Some(Startup { replay, segment })
-}
-
-fn is_segment(name: &str) -> bool {
-    name.len() == 24 && name.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
 /// The startup process's PID, and how often it has slept (voluntary context switches).

@@ -12,13 +12,15 @@ use std::time::Duration;
 
 use cluster_core::model::wal::timeline::parse_history;
 use cluster_core::model::{Epoch, Lsn, PostgresStatus, TimelineId};
+use cluster_host::files;
+use cluster_host::wal::{SegmentName, timeline_of};
 use clusterd_guard::mutants::{self, Mutant};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 use tokio_postgres::error::SqlState;
 
 use super::{priority, processes};
-use crate::postgres::datadir::state::{is_placeholder, placeholder, segment_suffix};
+use crate::postgres::datadir::state::{is_placeholder, placeholder};
 use crate::postgres::options::{ConfigInputs, Gate};
 use crate::postgres::supervisor::ServerProcess;
 use crate::postgres::{Error, Postgres, durable_file, sql};
@@ -161,16 +163,16 @@ impl Postgres {
         let [.., begin, end] = lines[..] else {
             return Ok(());
         };
-        let parent = format!("{:08X}", end.parent.0);
-        let entries = std::fs::read_dir(&wal).into_iter().flatten().flatten();
-        let mut names = entries.filter_map(|entry| entry.file_name().into_string().ok());
-        let partial = names.find(|name| name.starts_with(&parent) && name.ends_with(PARTIAL));
+        let mut names = files::names(&wal).into_iter().flatten();
+        let partial =
+            names.find(|name| timeline_of(name) == Some(end.parent) && name.ends_with(PARTIAL));
         let Some(partial) = partial.map(|name| wal.join(name)) else {
             return Ok(());
         };
         let metadata = partial.metadata().map_err(Error::file("read", &partial))?;
         let segment = metadata.len().max(1);
-        let path = wal.join(format!("{parent}{}", segment_suffix(end.end, segment)));
+        let name = SegmentName::at(end.parent, end.end, segment);
+        let path = name.path_in(&wal);
         if begin.end.0 / segment != end.end.0 / segment || path.exists() {
             return Ok(());
         }
@@ -179,11 +181,6 @@ impl Postgres {
         // file is still to be archived. The copy is first marked as done, so that it is never
         // archived.
         let status = wal.join("archive_status");
-        let name = path
-            .file_name()
-            .unwrap_or_default()
-            .to_string_lossy()
-            .into_owned();
         durable_file::replace(
             &status.join(format!("{name}.done")),
             b"",

@@ -6,6 +6,10 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::Path;
 use std::time::Duration;
 
+use cluster_host::files::{self, if_exists};
+use cluster_host::pid_file::{PID_FILE, PidFile};
+use cluster_host::process;
+
 use crate::postgres::Postgres;
 
 /// A starting server creates its lock file before it writes its PID; this is how long that may take.
@@ -23,10 +27,8 @@ impl Postgres {
         let socket_lock = options
             .socket_dir
             .join(format!(".s.PGSQL.{}.lock", options.port));
-        for path in [self.data_path("postmaster.pid"), socket_lock] {
-            if let Err(error) = remove_if_stale(&path)
-                && error.kind() != io::ErrorKind::NotFound
-            {
+        for path in [self.data_path(PID_FILE), socket_lock] {
+            if let Err(error) = if_exists(remove_if_stale(&path)) {
                 tracing::warn!(path = %path.display(), %error, "could not check a lock file");
             }
         }
@@ -46,15 +48,9 @@ fn restrict_mode(data_dir: &Path) -> io::Result<()> {
 /// Removes a lock file that has no PID, or whose PID was reused. PostgreSQL itself handles a PID that
 /// no longer exists.
 fn remove_if_stale(path: &Path) -> io::Result<()> {
-    let bytes = fs::read(path)?;
-    let text = String::from_utf8_lossy(&bytes);
-    let mut lines = text.lines();
-    let is_stale = match lines.next().and_then(|line| line.parse::<i32>().ok()) {
-        // The PID is negative in single-user mode. The second line is the server's data directory.
-        Some(pid) => is_reused(
-            pid.unsigned_abs(),
-            Path::new(lines.next().unwrap_or_default()),
-        )?,
+    let directory = path.parent().unwrap_or(path);
+    let is_stale = match PidFile::parse(&files::read_lossy(path)?, directory) {
+        Some(file) => is_reused(file.pid, &file.data_dir)?,
         None => !fs::metadata(path)?
             .modified()?
             .elapsed()
@@ -68,12 +64,9 @@ fn remove_if_stale(path: &Path) -> io::Result<()> {
 }
 
 /// Whether a process is known not to be the server of `data_dir`.
-fn is_reused(pid: u32, data_dir: &Path) -> io::Result<bool> {
-    if let (Ok(cwd), Ok(data)) = (
-        fs::metadata(format!("/proc/{pid}/cwd")),
-        fs::metadata(data_dir),
-    ) {
-        return Ok((cwd.dev(), cwd.ino()) != (data.dev(), data.ino()));
+fn is_reused(pid: i32, data_dir: &Path) -> io::Result<bool> {
+    if let Ok(is_there) = process::runs_in(pid, data_dir) {
+        return Ok(!is_there);
     }
     // The working directory of a process that dropped privileges is not readable; its name is.
     let name = fs::read_to_string(format!("/proc/{pid}/comm"))?;

@@ -8,9 +8,9 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
+use cluster_host::user::Owner;
 use tokio::process::Command;
 
-use crate::postgres::durable_file::Owner;
 use crate::postgres::supervisor::{Program, ToolExit};
 use crate::postgres::{Error, Postgres};
 

@@ -12,6 +12,7 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use cluster_core::model::cluster::member::PendingRestart;
 use cluster_core::model::replication::slots::name_problem;
+use cluster_host::files;
 use tokio::time::{Instant, sleep};
 
 use super::super::{Error, Postgres, durable_file, sql};
@@ -76,11 +77,7 @@ impl Postgres {
     }
 
     fn staged_slot_files(&self) -> Vec<String> {
-        let entries = std::fs::read_dir(self.state_path(STAGING_DIR))
-            .into_iter()
-            .flatten();
-        let names = entries.filter_map(|entry| entry.ok()?.file_name().into_string().ok());
-        names.collect()
+        files::names(&self.state_path(STAGING_DIR)).unwrap_or_default()
     }
 
     /// The sorted names of the slots to install. Markers, and temporary files left by a crash, do not
@@ -132,7 +129,7 @@ impl Postgres {
             durable_file::make_directory(&temporary, self.owner())?;
             durable_file::write(&temporary.join("state"), &state, 0o600, self.owner())?;
             let renamed = std::fs::rename(&temporary, &directory)
-                .and_then(|()| durable_file::sync_directory(&self.data_path("pg_replslot")));
+                .and_then(|()| files::sync(&self.data_path("pg_replslot")));
             renamed.map_err(Error::file("install", &directory))?;
             durable_file::remove(&staged_file)?;
             tracing::info!(

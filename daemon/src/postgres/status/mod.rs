@@ -13,9 +13,11 @@ use std::time::Duration;
 
 use cluster_core::model::cluster::postgres::{Primary, Receiver};
 use cluster_core::model::{Lsn, PostgresStatus, TimelineId};
+use cluster_host::clock::millis;
+use cluster_host::pid_file::{PidFile, ServerStatus};
 use tokio::time::{Instant, timeout};
 
-use self::without_sql::{Evidence, PidFile};
+use self::without_sql::Evidence;
 use super::datadir::control_data::ControlData;
 use super::datadir::state::DataDirKind;
 use super::supervisor::ServerProcess;
@@ -87,7 +89,7 @@ impl Observer {
         };
         self.unattached
             .as_ref()
-            .map(|(_, since)| milliseconds(since.elapsed()))
+            .map(|(_, since)| millis(since.elapsed()))
     }
 
     /// Whether this postmaster has been replaying its local WAL for longer than a failover should wait.
@@ -97,7 +99,7 @@ impl Observer {
 
     /// How long the archive has supplied nothing new.
     fn archive_silent_for_ms(&mut self, asks_archive: bool, replayed: Lsn) -> Option<u64> {
-        unchanged_for(&mut self.archive, asks_archive.then_some(replayed)).map(milliseconds)
+        unchanged_for(&mut self.archive, asks_archive.then_some(replayed)).map(millis)
     }
 }
 
@@ -396,7 +398,7 @@ impl Postgres {
         if (error.is_refusal() || !has_answered)
             && let Some(file) = self.pid_file(pid).await
         {
-            if file.is_stopping {
+            if file.status == Some(ServerStatus::Stopping) {
                 return PostgresStatus::Stopping;
             }
             if error.is_refusal()
@@ -421,7 +423,7 @@ impl Postgres {
                 {
                     observer.reconnect_after = Some(now + Duration::from_millis(500));
                 }
-                let for_ms = milliseconds(when.elapsed());
+                let for_ms = millis(when.elapsed());
                 PostgresStatus::Unresponsive {
                     for_ms,
                     was_primary,
@@ -433,8 +435,4 @@ impl Postgres {
             },
         }
     }
-}
-
-fn milliseconds(time: Duration) -> u64 {
-    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }

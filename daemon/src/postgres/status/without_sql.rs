@@ -12,42 +12,20 @@ use std::time::Duration;
 use cluster_core::decide::member::UNRESPONSIVE_LIMIT;
 use cluster_core::model::cluster::postgres::{Follows, Primary, Receiver, Standby};
 use cluster_core::model::{Epoch, Lsn, PostgresStatus, TimelineId};
+use cluster_host::clock::millis;
+use cluster_host::pid_file::PidFile;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use super::{Observer, milliseconds};
+use super::Observer;
 use crate::postgres::datadir::control_data::ControlData;
 use crate::postgres::datadir::state::is_placeholder;
 use crate::postgres::server::processes;
 use crate::postgres::server::processes::Replay;
-use crate::postgres::{Error, Postgres, durable_file};
+use crate::postgres::{Error, Postgres};
 
 /// An ordinary start opens hot standby within this time after replay has caught up.
 const HOT_STANDBY_GRACE: Duration = Duration::from_secs(1);
-
-/// The parts of `postmaster.pid` that are used here. Source: `pidfile.h`.
-pub(super) struct PidFile {
-    started_unix_ms: u64,
-    /// The postmaster accepts connections.
-    is_ready: bool,
-    /// The postmaster is shutting down.
-    pub is_stopping: bool,
-}
-
-impl PidFile {
-    /// `None` if the file is incomplete or belongs to another postmaster.
-    fn parse(text: &str, postmaster: i32) -> Option<PidFile> {
-        let lines: Vec<&str> = text.lines().map(str::trim).collect();
-        let [pid, _, started, _, _, _, _, status, ..] = lines[..] else {
-            return None;
-        };
-        (pid.parse() == Ok(postmaster)).then_some(PidFile {
-            started_unix_ms: started.parse::<u64>().ok()?.checked_mul(1000)?,
-            is_ready: status == "ready",
-            is_stopping: status == "stopping",
-        })
-    }
-}
 
 /// What is known about one postmaster since it last answered a query.
 #[derive(Default)]
@@ -103,7 +81,7 @@ impl Evidence {
 #[derive(Default)]
 struct Scan {
     /// The result holds for this [`Postgres::upstream_loaded_at`] and this segment under replay.
-    valid_for: (Option<Instant>, String),
+    valid_for: (Option<Instant>, (u32, u32)),
     task: JoinSet<Result<(TimelineId, Lsn), Error>>,
     end: Option<(TimelineId, Lsn)>,
     is_replayed: bool,
@@ -135,16 +113,16 @@ impl Scan {
 }
 
 impl Postgres {
+    /// `None` if the file is incomplete or belongs to another postmaster.
     pub(super) async fn pid_file(&self, postmaster: i32) -> Option<PidFile> {
-        let read =
-            |postgres: &Postgres| durable_file::read_lossy(&postgres.data_path("postmaster.pid"));
-        let text = self.on_disk(read).await.ok()?.ok()??;
-        PidFile::parse(&text, postmaster)
+        let read = |postgres: &Postgres| PidFile::read(&postgres.options().data_dir);
+        let file = self.on_disk(read).await.ok()?.ok()?;
+        file.filter(|file| file.pid == postmaster && file.status.is_some())
     }
 
     /// Whether the server has left recovery. After a crash the control file alone would mislead.
     pub(super) async fn is_in_production(&self, file: &PidFile) -> Result<bool, Error> {
-        Ok(file.is_ready && self.control_data().await?.state == "in production")
+        Ok(file.is_ready() && self.control_data().await?.state == "in production")
     }
 
     /// The status of a server that refuses SQL; `None` until recovery is consistent.
@@ -161,7 +139,7 @@ impl Postgres {
             };
         }
         let evidence = &mut observer.evidence;
-        evidence.is_consistent |= file.is_ready;
+        evidence.is_consistent |= file.is_ready();
         if !evidence.is_consistent {
             let startup = processes::startup(postmaster);
             if startup.is_some_and(|startup| startup.replay != Replay::Busy) {
@@ -310,7 +288,7 @@ impl Postgres {
         let commit_wait = observer.evidence.commit_wait();
         if commit_wait >= UNRESPONSIVE_LIMIT {
             return Ok(PostgresStatus::Unresponsive {
-                for_ms: milliseconds(commit_wait),
+                for_ms: millis(commit_wait),
                 was_primary: true,
             });
         }
@@ -353,18 +331,5 @@ impl Postgres {
             oldest_wal: self.oldest_wal(observer).await?,
             started_unix_ms,
         }))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_stale_or_incomplete_pid_file_is_ignored() {
-        let text = "41\n/data\n1700000000\n5432\n/run\n\n  1  2\nready   \n";
-        assert!(PidFile::parse(text, 41).is_some_and(|file| file.is_ready));
-        assert!(PidFile::parse(text, 42).is_none());
-        assert!(PidFile::parse("41\n/data\n1700000000\n", 41).is_none());
     }
 }

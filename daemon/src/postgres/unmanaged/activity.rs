@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use cluster_host::clock::millis;
 use tokio::time::{Instant, sleep};
 
 use super::server::QUERY_LIMIT;
@@ -48,7 +49,7 @@ pub(crate) async fn read(session: &Session, major: Major) -> Result<ServerActivi
     sleep(SAMPLE_INTERVAL).await;
     let after: i64 = session.query_one(QUERY_LIMIT, POSITION, &[]).await?.get(0);
     let bytes = u64::try_from(after - before).unwrap_or(0);
-    let millis = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
+    let millis = millis(began.elapsed());
     Ok(ServerActivity {
         sessions: u32::try_from(sessions).unwrap_or(u32::MAX),
         mean_sync: Duration::try_from_secs_f64(mean_ms / 1000.0).unwrap_or_default(),

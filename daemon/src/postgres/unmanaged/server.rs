@@ -4,11 +4,13 @@
 //! start, so a takeover must stop this server before the guard starts.
 
 use std::fs;
-use std::io;
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use cluster_host::pid_file::{PID_FILE, PidFile, ServerStatus};
+use cluster_host::user::Owner;
+use cluster_host::{installation, process};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tokio::time::{Instant, sleep};
@@ -53,34 +55,18 @@ impl UnmanagedServer {
     /// # Errors
     /// `postmaster.pid` exists but cannot be read.
     pub fn find(data_dir: &Path) -> Result<Option<UnmanagedServer>, Error> {
-        let path = data_dir.join("postmaster.pid");
-        let text = match durable_file::read(&path) {
-            Ok(Some(text)) => text,
-            Ok(None) => return Ok(None),
-            // The path is not a directory, so no server runs there.
-            Err(Error::File { source, .. }) if source.kind() == io::ErrorKind::NotADirectory => {
-                return Ok(None);
-            }
-            Err(error) => return Err(error),
-        };
-        let lines: Vec<&str> = text.lines().map(str::trim).collect();
-        let line = |number: usize| lines.get(number).copied().unwrap_or_default();
-        // A negative PID means single-user mode, which has no postmaster.
-        let Some(pid) = line(0).parse::<i32>().ok().filter(|pid| *pid > 1) else {
+        let file = PidFile::of_running(data_dir);
+        let file = file.map_err(Error::file("read", &data_dir.join(PID_FILE)))?;
+        let Some(file) = file.filter(|file| !file.is_single_user && file.pid > 1) else {
             return Ok(None);
         };
-        let Some(start_time) = start_time(pid) else {
-            return Ok(None);
-        };
-        if !has_working_directory(pid, data_dir) {
-            return Ok(None);
-        }
-        Ok(Some(UnmanagedServer {
-            pid,
-            port: line(3).parse().unwrap_or(5432),
-            socket_dir: socket_dir(data_dir, line(4)),
+        let unit = process::service(file.pid).ok().flatten();
+        Ok(start_time(file.pid).map(|start_time| UnmanagedServer {
+            pid: file.pid,
+            port: file.port,
+            socket_dir: file.socket_dir,
             command_line: read_command_line(data_dir),
-            unit: unit_of(pid),
+            unit: unit.map(|unit| unit.replace("\\x2d", "-")),
             data_dir: data_dir.to_owned(),
             start_time,
         }))
@@ -115,8 +101,8 @@ impl UnmanagedServer {
         superuser: &str,
         database: &str,
     ) -> Result<Session, Error> {
-        let text = durable_file::read(&self.data_dir.join("PG_VERSION"))?.unwrap_or_default();
-        let major = Major::parse(&text).unwrap_or(version::OLDEST);
+        // The session options of the oldest version are valid in all.
+        let major = installation::data_major(&self.data_dir).map_or(version::OLDEST, Major);
         let mut config = Config::new();
         match &self.socket_dir {
             Some(directory) => config.host_path(directory),
@@ -155,7 +141,7 @@ impl UnmanagedServer {
         limit: Duration,
     ) -> Result<(), Error> {
         let program = self.command_line.first().map_or("", String::as_str);
-        let mut command = tool::command(Path::new(program), durable_file::Owner::look_up(os_user)?);
+        let mut command = tool::command(Path::new(program), Owner::look_up(os_user)?);
         // These may have come from its environment, or have been relative to its working directory.
         command
             .args(self.command_line.iter().skip(1))
@@ -183,10 +169,10 @@ impl UnmanagedServer {
         );
         let begin = Instant::now();
         while let Ok(None) = child.try_wait() {
-            let text =
-                durable_file::read(&self.data_dir.join("postmaster.pid"))?.unwrap_or_default();
-            let status = text.lines().nth(7).map(str::trim);
-            if text.starts_with(&format!("{pid}\n")) && matches!(status, Some("ready" | "standby"))
+            let file = PidFile::read(&self.data_dir);
+            if let Some(file) = file.map_err(Error::file("read", &self.data_dir.join(PID_FILE)))?
+                && file.pid == pid.cast_signed()
+                && (file.is_ready() || file.status == Some(ServerStatus::Standby))
             {
                 return Ok(());
             }
@@ -214,7 +200,7 @@ impl UnmanagedServer {
         if self.is_alive() {
             kill(Pid::from_raw(self.pid), Signal::SIGINT).map_err(|error| Error::File {
                 verb: "send SIGINT to the process in",
-                path: self.data_dir.join("postmaster.pid"),
+                path: self.data_dir.join(PID_FILE),
                 source: error.into(),
             })?;
         }
@@ -250,36 +236,8 @@ fn start_time(pid: i32) -> Option<u64> {
     (!matches!(stat.state, 'Z' | 'X')).then_some(stat.starttime)
 }
 
-/// Whether `directory` is the process's working directory. True if we are not permitted to check.
-fn has_working_directory(pid: i32, directory: &Path) -> bool {
-    let file_id = |path: &Path| path.metadata().map(|meta| (meta.dev(), meta.ino()));
-    match (
-        file_id(Path::new(&format!("/proc/{pid}/cwd"))),
-        file_id(directory),
-    ) {
-        (Ok(cwd), Ok(expected)) => cwd == expected,
-        (Err(error), _) if error.kind() == io::ErrorKind::NotFound => false,
-        (Err(_), _) | (_, Err(_)) => true,
-    }
-}
-
 fn any_process_in(directory: &Path) -> Option<i32> {
-    let expected = directory.metadata().ok()?;
-    processes::all().find(|pid| {
-        fs::metadata(format!("/proc/{pid}/cwd"))
-            .is_ok_and(|cwd| (cwd.dev(), cwd.ino()) == (expected.dev(), expected.ino()))
-    })
-}
-
-/// Interprets line five of `postmaster.pid`, the first socket directory. A relative path (Patroni's
-/// samples use `..`) is relative to the data directory, the postmaster's working directory. A
-/// leading `@` names an abstract socket.
-fn socket_dir(data_dir: &Path, line: &str) -> Option<PathBuf> {
-    match line {
-        "" => None,
-        name if name.starts_with('@') => Some(PathBuf::from(name)),
-        path => Some(data_dir.join(path)),
-    }
+    processes::all().find(|pid| process::runs_in(*pid, directory).unwrap_or(false))
 }
 
 /// Parses `postmaster.opts`: the binary, followed by its arguments in double quotes.
@@ -294,16 +252,6 @@ fn read_command_line(data_dir: &Path) -> Vec<String> {
     std::iter::once(program)
         .chain(words.map(|word| word.strip_suffix('"').unwrap_or(word).to_owned()))
         .collect()
-}
-
-/// The systemd service whose control group directly contains the process.
-fn unit_of(pid: i32) -> Option<String> {
-    let groups = procfs::process::Process::new(pid).ok()?.cgroups().ok()?.0;
-    groups
-        .iter()
-        .filter_map(|group| group.pathname.rsplit('/').next())
-        .find(|leaf| leaf.ends_with(".service"))
-        .map(|unit| unit.replace("\\x2d", "-"))
 }
 
 #[cfg(test)]
@@ -356,14 +304,5 @@ mod tests {
             ["/usr/bin/postgres", "-D", "/a b", "-c", "port=5433"]
         );
         assert!(!found.is_alive());
-    }
-
-    #[test]
-    fn relative_socket_directory_resolves_against_data_directory() {
-        let data = Path::new("/data/pg");
-        assert_eq!(socket_dir(data, ".."), Some("/data/pg/..".into()));
-        assert_eq!(socket_dir(data, "/run/x"), Some("/run/x".into()));
-        assert_eq!(socket_dir(data, "@x"), Some("@x".into()));
-        assert_eq!(socket_dir(data, ""), None);
     }
 }

@@ -8,9 +8,9 @@ use std::os::unix::fs::FileExt;
 use cluster_backup::wal::wal_reader::{self, Next};
 use cluster_core::model::wal::tail::WalTail;
 use cluster_core::model::{Lsn, TimelineId};
+use cluster_host::wal::SegmentName;
 use nix::sys::signal::Signal;
 
-use crate::postgres::datadir::state::segment_suffix;
 use crate::postgres::server::processes;
 use crate::postgres::supervisor::ServerProcess;
 use crate::postgres::{Error, Postgres, durable_file, lock};
@@ -102,10 +102,10 @@ impl Postgres {
         segment_bytes: u64,
     ) -> Result<(), Error> {
         let wal = self.data_path("pg_wal");
-        let first = format!("{:08X}{}", timeline.0, segment_suffix(end, segment_bytes));
+        let first = SegmentName::at(timeline, end, segment_bytes);
         let kept = end.0 % segment_bytes;
-        for name in self.segments_from(&first)?.iter().rev() {
-            let path = wal.join(name);
+        for name in self.segments_from(first)?.iter().rev() {
+            let path = name.path_in(&wal);
             if *name != first || kept == 0 {
                 fs::remove_file(&path).map_err(Error::file("remove", &path))?;
                 continue;
@@ -118,7 +118,7 @@ impl Postgres {
             };
             zero().map_err(Error::file("write", &path))?;
         }
-        durable_file::sync_directory(&wal).map_err(Error::file("sync", &wal))
+        durable_file::sync(&wal)
     }
 
     /// `wal_segment_size`. It is the same in every copy of the database, so outdated control data will do.

@@ -2,12 +2,13 @@
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use cluster_core::change::command::COMMAND_VERSION;
 use cluster_core::change::{Applied, Command, Rejected, StampedCommand};
 use cluster_core::model::NodeId;
 use cluster_core::model::cluster::lease::{LeaderVote, LeaseTimes};
+use cluster_host::clock::now_unix_ms;
 use openraft::ServerState;
 use openraft::error::{ClientWriteError, RaftError};
 use tokio::sync::{Notify, watch};
@@ -25,7 +26,6 @@ use crate::raft::transport::check_quorum::QuorumMonitor;
 use crate::raft::transport::inbox::Inbox;
 use crate::raft::transport::network::{PeerClient, TransportContext};
 use crate::raft::types::{Identity, LogId, Raft, Vote};
-use crate::sys::timers::millis;
 
 pub(in crate::raft) struct Shared {
     pub raft: Raft,
@@ -59,9 +59,7 @@ impl Shared {
         command: Command,
         limit: Duration,
     ) -> Result<(LogId, Option<Result<Applied, Rejected>>), ProposeError> {
-        let at_unix_ms = SystemTime::now()
-            .duration_since(UNIX_EPOCH)
-            .map_or(0, millis);
+        let at_unix_ms = now_unix_ms();
         let stamp = StampedCommand {
             version: COMMAND_VERSION,
             at_unix_ms,

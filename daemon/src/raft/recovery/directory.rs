@@ -10,6 +10,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use cluster_core::decide::quorum_recovery::RecoveryPlan;
+use cluster_host::files::{self, if_exists};
 use openraft::{CommittedLeaderId, Membership};
 
 use crate::raft::storage::engine::{Change, StorageEngine};
@@ -57,10 +58,7 @@ impl RaftDirectory {
     /// A write failed. The current store is not touched.
     pub fn stage(&self, plan: &RecoveryPlan, identity: &Identity, member: &str) -> io::Result<()> {
         let building = self.path.with_extension("building");
-        match fs::remove_dir_all(&building) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-            Ok(()) | Err(_) => {}
-        }
+        if_exists(fs::remove_dir_all(&building))?;
         // Terms of different generations are never compared, and no member has node id 0.
         let last = LogId::new(CommittedLeaderId::new(1, 0), plan.index);
         let (mut records, _, _) = open::open(&building, member).map_err(io::Error::other)?;
@@ -90,7 +88,7 @@ impl RaftDirectory {
         fs::write(building.join(PLAN_FILE), encoded)?;
         durable::sync_tree(&building)?;
         fs::rename(&building, self.next())?;
-        durable::sync_parent(&self.path)
+        files::sync_parent(&self.path)
     }
 
     /// Moves a staged store into place, and keeps the old one. Call it before the store is opened.
@@ -105,12 +103,12 @@ impl RaftDirectory {
         let kept = self.path.with_extension(format!("before-{generation}"));
         if self.path.try_exists()? {
             fs::rename(&self.path, &kept)?;
-            durable::sync_parent(&kept)?;
+            files::sync_parent(&kept)?;
             // The new store allocates its own reserve.
             let _ = fs::remove_dir_all(kept.join("reserve"));
         }
         fs::rename(self.next(), &self.path)?;
-        durable::sync_parent(&self.path)?;
+        files::sync_parent(&self.path)?;
         tracing::info!(
             %generation,
             previous_store = %kept.display(),

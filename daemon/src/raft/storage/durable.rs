@@ -4,15 +4,8 @@ use std::fs::{self, File};
 use std::io;
 use std::path::Path;
 
+use cluster_host::files;
 use walkdir::WalkDir;
-
-/// Fsyncs the directory that contains `path`.
-pub fn sync_parent(path: &Path) -> io::Result<()> {
-    match path.parent() {
-        Some(parent) if !parent.as_os_str().is_empty() => File::open(parent)?.sync_all(),
-        _ => Ok(()),
-    }
-}
 
 /// Creates a directory and its parents durably, unless it exists.
 pub fn create_dir(path: &Path) -> io::Result<()> {
@@ -28,8 +21,8 @@ pub fn create_dir(path: &Path) -> io::Result<()> {
         Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
         _ => {}
     }
-    File::open(path)?.sync_all()?;
-    sync_parent(path)
+    files::sync(path)?;
+    files::sync_parent(path)
 }
 
 /// Fsyncs a directory and everything in it.

@@ -19,9 +19,11 @@ use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::Duration;
 
+use cluster_host::disk_space::FreeSpace;
+use cluster_host::files::{self, if_exists};
 use clusterd_guard::mutants::{self, Mutant};
 
-use super::reserve::{FreeSpace, MIN_FREE_BYTES, Reserve};
+use super::reserve::{MIN_FREE_BYTES, Reserve};
 use super::{blobs, durable};
 
 /// One change in a batch. The last change to a key wins.
@@ -156,15 +158,9 @@ fn open_database(directory: &Path, is_new: bool) -> io::Result<SledEngine> {
 /// Removes the `snap.N.generating` files of a killed process. This is safe: sled deletes the
 /// previous snapshot only after renaming the new one, and its log is authoritative.
 fn remove_partial_snapshots(directory: &Path) -> io::Result<()> {
-    for item in fs::read_dir(directory)? {
-        let path = item?.path();
-        if path
-            .extension()
-            .is_some_and(|extension| extension == "generating")
-        {
-            fs::remove_file(&path)?;
-            tracing::info!(path = %path.display(), "removed incomplete sled snapshot from the Raft store");
-        }
+    for path in files::with_extension(directory, &["generating"])? {
+        fs::remove_file(&path)?;
+        tracing::info!(path = %path.display(), "removed incomplete sled snapshot from the Raft store");
     }
     Ok(())
 }
@@ -185,10 +181,7 @@ fn sled_at(directory: &Path) -> io::Result<sled::Db> {
 /// first start would otherwise have to be replaced.
 fn create_database(directory: &Path) -> io::Result<()> {
     let temporary = directory.with_extension("new");
-    match fs::remove_dir_all(&temporary) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        _ => {}
-    }
+    if_exists(fs::remove_dir_all(&temporary))?;
     durable::create_dir(&temporary)?;
     let database = sled_at(&temporary)?;
     let file = DataFile::open(&temporary.join("db"))?;
@@ -197,7 +190,7 @@ fn create_database(directory: &Path) -> io::Result<()> {
     drop(file);
     durable::sync_tree(&temporary)?;
     fs::rename(&temporary, directory)?;
-    durable::sync_parent(directory)
+    files::sync_parent(directory)
 }
 
 /// Fails if the database in the directory `path` has no space for a batch of `bytes`, even with the reserve.

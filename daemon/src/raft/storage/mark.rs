@@ -14,7 +14,7 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-use super::durable;
+use cluster_host::files;
 
 /// The number of batches between fsyncs of the mark file.
 pub const SYNC_EVERY_BATCHES: u64 = 64;
@@ -83,7 +83,7 @@ impl MarkFile {
         made.write(StoreMark::default())?;
         made.file.sync_all()?;
         fs::rename(&temporary, path)?;
-        durable::sync_parent(path)?;
+        files::sync_parent(path)?;
         Ok(made)
     }
 

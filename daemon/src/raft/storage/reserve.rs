@@ -7,6 +7,8 @@ use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
+use cluster_host::disk_space::FreeSpace;
+use cluster_host::files;
 use rustix::fs::FallocateFlags;
 use rustix::io::Errno;
 
@@ -19,30 +21,6 @@ const FILE_BYTES: usize = 1 << 20;
 const KEPT_FOR_RAFT: usize = 10;
 /// Sealing and promoting replace a few small files.
 const MIN_INODES: u64 = 4;
-
-/// Free space of a volume, for an unprivileged user.
-#[derive(Clone, Copy, Debug)]
-pub struct FreeSpace {
-    /// Bytes.
-    pub bytes: u64,
-    /// Inodes; the maximum value if the file system has no limit.
-    pub inodes: u64,
-}
-
-impl FreeSpace {
-    /// Measures the volume that holds `path`.
-    pub fn of(path: &Path) -> io::Result<FreeSpace> {
-        let volume = rustix::fs::statvfs(path)?;
-        Ok(FreeSpace {
-            bytes: volume.f_bavail.saturating_mul(volume.f_frsize),
-            inodes: if volume.f_files == 0 {
-                u64::MAX
-            } else {
-                volume.f_favail
-            },
-        })
-    }
-}
 
 /// The reserve of one Raft directory.
 #[derive(Clone, Debug)]
@@ -82,7 +60,7 @@ impl Reserve {
             if fs::remove_file(&file).is_ok() {
                 tracing::warn!(path = %file.display(), "state volume is full; released reserved space");
                 // Journaling file systems reuse the blocks only after the removal is committed.
-                let _ = super::durable::sync_parent(&file);
+                let _ = files::sync_parent(&file);
             }
         }
     }

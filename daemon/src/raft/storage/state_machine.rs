@@ -12,6 +12,7 @@ use std::time::Duration;
 use cluster_core::change::{self, Command, command::COMMAND_VERSION};
 use cluster_core::model::ClusterState;
 use cluster_core::model::cluster::lease::Granter;
+use cluster_host::atomic_file;
 use openraft::storage::RaftStateMachine;
 use openraft::{
     EntryPayload, ErrorSubject, ErrorVerb, OptionalSend, RaftSnapshotBuilder, StorageIOError,
@@ -26,7 +27,6 @@ use crate::raft::failure::Failure;
 use crate::raft::types::{
     ApplyResult, Entry, LogId, Snapshot, SnapshotMeta, StorageError, StoredMembership, TypeConfig,
 };
-use crate::sys::atomic_file;
 
 const SNAPSHOT_FILE: &str = "snapshot";
 

@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use cluster_host::clock::millis;
 use cluster_proto::v1;
 use cluster_proto::v1::raft_client::RaftClient;
 use tokio::sync::{mpsc, oneshot};
@@ -21,7 +22,6 @@ use tonic::{Code, Request, Streaming};
 use crate::peer::handshake;
 use crate::raft::boottime;
 use crate::sys::secret::{Call, ClusterSecret};
-use crate::sys::timers::millis;
 
 /// The maximum number of messages queued for one peer. A leader normally has two in flight;
 /// messages to a slow peer must fail instead of piling up.

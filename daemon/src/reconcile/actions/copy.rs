@@ -2,6 +2,7 @@
 //! keeps running.
 
 use cluster_core::model::{Epoch, RequestId};
+use cluster_host::error_chain;
 
 use crate::postgres::{self, Upstream};
 
@@ -36,7 +37,7 @@ impl ActionExecutor {
                 let copied = context
                     .cancellable(self.postgres.copy_by_command(upstream, database))
                     .await?;
-                copied.map_err(|error| crate::sys::telemetry::chain(&error))
+                copied.map_err(|error| error_chain(&error))
             }
             CopyMethod::Repository(Some(repository)) => {
                 let purpose = match request {

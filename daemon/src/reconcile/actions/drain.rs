@@ -4,10 +4,10 @@
 use std::time::Duration;
 
 use cluster_core::model::{Lsn, MemberName, RequestId};
+use cluster_host::clock::millis;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{ActionContext, ActionExecutor, ActionOutcome, Error, failed_to};
-use crate::sys::timers::millis;
 
 /// Timeout for the checkpoint before a switchover.
 pub(crate) const CHECKPOINT_LIMIT: Duration = Duration::from_secs(25);

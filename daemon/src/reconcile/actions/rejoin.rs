@@ -10,6 +10,7 @@ use cluster_core::model::cluster::address::Address;
 use cluster_core::model::cluster::view::ConflictKind;
 use cluster_core::model::replication::standby_cluster::{self, RemotePrimary};
 use cluster_core::model::{ClusterState, Epoch, Incarnation, Lsn, MemberName, TimelineId};
+use cluster_host::error_chain;
 use tokio::time::timeout;
 
 use crate::postgres::{self, ConfigInputs, Gate, Upstream};
@@ -191,7 +192,7 @@ impl ActionExecutor {
         let is_attached = self.postgres.inputs().upstream.as_ref() == Some(upstream);
         match self.conflict_with(upstream).await {
             Err(error) if has_archive && !is_attached => {
-                let why = crate::sys::telemetry::chain(&error);
+                let why = error_chain(&error);
                 tracing::warn!(
                     why,
                     "could not compare timelines with the upstream; continuing from its WAL archive"

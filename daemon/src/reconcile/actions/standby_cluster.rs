@@ -9,6 +9,7 @@ use cluster_core::model::cluster::view::{ConflictKind, CopyState, Divergence, In
 use cluster_core::model::replication::standby_cluster::REMOTE;
 use cluster_core::model::site::WalEnd;
 use cluster_core::model::{Epoch, MemberName, PostgresStatus, TimelineId};
+use cluster_host::clock::now_unix_ms;
 use tokio::time::{Instant, sleep};
 
 use crate::postgres::{self, LineageRelation, Upstream};
@@ -144,7 +145,7 @@ impl ActionExecutor {
         let fits = self.postgres.require_space_for_diverged_copy().await;
         fits.map_err(failed_to(operation))?;
         self.stop_diverged(context).await?;
-        let at_unix_ms = u64::try_from(jiff::Timestamp::now().as_millisecond()).unwrap_or(0);
+        let at_unix_ms = now_unix_ms();
         let made = (divergence.found_at_index, at_unix_ms);
         let path = self
             .postgres

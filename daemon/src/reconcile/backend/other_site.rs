@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use cluster_core::model::Lsn;
 use cluster_core::model::site::{Pairing, SiteReport};
+use cluster_host::clock::now_unix_ms;
 use clusterd_guard::mutants::{self, Mutant};
 use tokio::sync::watch;
 
@@ -73,8 +74,7 @@ impl Backend {
                     if mutants::is_on(Mutant::FinalPositionNotChecked) {
                         falsify_positions(&mut report);
                     }
-                    let at_unix_ms = u64::try_from(jiff::Timestamp::now().as_millisecond());
-                    let at_unix_ms = at_unix_ms.unwrap_or_default();
+                    let at_unix_ms = now_unix_ms();
                     if report.lag.is_some() {
                         other.lag_known_unix_ms = Some(at_unix_ms);
                     }

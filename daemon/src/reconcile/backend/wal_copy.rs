@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use cluster_core::model::wal::tail::WalTail;
 use cluster_core::model::{Lsn, MemberName};
+use cluster_host::error_chain;
 use tokio::time::timeout;
 
 use crate::peer::client::Target;
 use crate::raft::AppliedState;
-use crate::sys::telemetry::chain;
 
 use super::Backend;
 
@@ -40,7 +40,7 @@ impl Backend {
                 .peers
                 .read_wal(target, rest, READ_TIMEOUT)
                 .await
-                .map_err(|error| chain(&error))?;
+                .map_err(|error| error_chain(&error))?;
             rest.from = Lsn(rest.from.0 + part.len() as u64);
             if part.is_empty() || rest.from > rest.until {
                 return Err(format!("{source} sent WAL of the wrong length"));
@@ -76,7 +76,7 @@ impl Backend {
         let read = io_runtime
             .spawn(async move { postgres.read_wal(tail).await })
             .await;
-        read.map_err(|error| chain(&error))?
-            .map_err(|error| chain(&error))
+        read.map_err(|error| error_chain(&error))?
+            .map_err(|error| error_chain(&error))
     }
 }

@@ -9,6 +9,7 @@ use std::time::Duration;
 use cluster_core::model::cluster::check::CheckResult;
 use cluster_core::model::cluster::postgres::{Primary, Sender};
 use cluster_core::model::{Epoch, PostgresStatus};
+use cluster_host::error_chain;
 use tokio::time::Instant;
 
 use crate::postgres::{Error, Upstream};
@@ -102,7 +103,7 @@ impl BackgroundTasks {
                 // One failure may be a restart or a reload in progress.
                 Err(_) if !logins.has_failed => continue,
                 Err(Error::SourceUnreachable { why }) => why,
-                Err(error) => crate::sys::telemetry::chain(&error),
+                Err(error) => error_chain(&error),
             };
             let message = format!(
                 "cannot log in to {} for {purpose}: {cause}",

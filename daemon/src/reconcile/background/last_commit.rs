@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use cluster_core::model::site::{SurvivingWal, WalEnd};
 use cluster_core::model::{Lsn, PostgresStatus};
+use cluster_host::error_chain;
 
 use crate::postgres::Error;
-use crate::sys::telemetry;
 use crate::sys::timers::interval;
 
 use super::BackgroundTasks;
@@ -36,7 +36,7 @@ impl BackgroundTasks {
             if let Some(end) = end.filter(|end| known.is_none_or(|known| known.wal.end != *end)) {
                 let result = self.search_last_commit(known, end).await;
                 if let Some(error) = result.as_ref().err().filter(|_| !has_failed) {
-                    let error = telemetry::chain(error);
+                    let error = error_chain(error);
                     tracing::warn!(error, "could not find the last replayed commit");
                 }
                 has_failed = result.is_err();

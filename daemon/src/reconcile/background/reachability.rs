@@ -5,6 +5,7 @@
 use std::time::Duration;
 
 use cluster_core::model::{ClusterState, MemberName, PostgresStatus};
+use cluster_host::error_chain;
 use tokio::time::sleep;
 
 use super::BackgroundTasks;
@@ -68,7 +69,7 @@ impl BackgroundTasks {
 
 fn log_unsupported(error: &crate::postgres::Error) {
     tracing::info!(
-        error = crate::sys::telemetry::chain(error),
+        error = error_chain(error),
         "could not refuse TCP connections while closed to clients; libpq will not try the next \
          host after this one"
     );

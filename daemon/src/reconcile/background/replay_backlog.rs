@@ -5,9 +5,10 @@ use std::time::Duration;
 use cluster_core::model::PostgresStatus;
 use cluster_core::model::cluster::check::REPLAY_BACKLOG;
 use cluster_core::model::replication::replay_backlog::{ReplayBacklog, ReplaySample};
+use cluster_host::clock::millis;
 use tokio::time::Instant;
 
-use crate::sys::timers::{interval, millis};
+use crate::sys::timers::interval;
 
 use super::BackgroundTasks;
 

@@ -7,10 +7,11 @@ use cluster_core::decide::leader::schedules::started;
 use cluster_core::model::PostgresStatus;
 use cluster_core::model::cluster::check::CheckResult;
 use cluster_core::model::operations::integrity::{IntegrityReport, Scrub};
+use cluster_host::clock::now_unix_ms;
+use cluster_host::error_chain;
 use tokio::sync::watch;
 
 use crate::postgres::{ScrubControl, ScrubError};
-use crate::sys::telemetry::chain;
 use crate::sys::timers::interval;
 
 use super::BackgroundTasks;
@@ -234,7 +235,10 @@ impl Scrubber {
         loop {
             let report = changes.borrow_and_update().clone();
             if let Err(error) = self.tasks.postgres.store_integrity(&report).await {
-                tracing::warn!(error = chain(&error), "could not store the scrub result");
+                tracing::warn!(
+                    error = error_chain(&error),
+                    "could not store the scrub result"
+                );
                 tokio::time::sleep(STATISTICS_INTERVAL).await;
             } else if changes.changed().await.is_err() {
                 return;
@@ -251,8 +255,4 @@ impl ScrubControl for Scrubber {
     fn request_checkpoint(&self) {
         self.update(|report| report.checkpoint_request = Some(now_unix_ms()));
     }
-}
-
-fn now_unix_ms() -> u64 {
-    jiff::Timestamp::now().as_millisecond().unsigned_abs()
 }

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use cluster_core::decide::member::slots::WalVolumeSpace;
 use cluster_core::decide::member::slots::{
     SlotPlan, SlotStep, SlotsView, permanent_slots, slot_to_drop,
 };
@@ -16,14 +17,15 @@ use cluster_core::model::replication::slots::{
 };
 use cluster_core::model::settings::Role;
 use cluster_core::model::{ClusterState, Lsn, MemberName, PostgresStatus};
+use cluster_host::atomic_file::{self, Options};
+use cluster_host::disk_space::FreeSpace;
 use tokio::time::{Instant, timeout};
 
 use crate::postgres::{self, ConfigInputs};
-use crate::sys::atomic_file::{self, Options};
 use crate::sys::timers::interval;
 
+use super::BackgroundTasks;
 use super::parameters;
-use super::{BackgroundTasks, disk_space};
 use crate::reconcile::other_members::wanted_slots;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
@@ -275,9 +277,13 @@ impl BackgroundTasks {
     /// fills up.
     async fn free_wal_space(&self, state: &ClusterState, found: &[ObservedSlot]) {
         let volume = self.postgres.wal_directory();
-        let task = tokio::task::spawn_blocking(move || disk_space(&volume));
-        let Ok(Ok(Some(room))) = timeout(DISK_SPACE_TIMEOUT, task).await else {
+        let task = tokio::task::spawn_blocking(move || FreeSpace::of(&volume));
+        let Ok(Ok(Ok(space))) = timeout(DISK_SPACE_TIMEOUT, task).await else {
             return;
+        };
+        let room = WalVolumeSpace {
+            free: space.bytes,
+            total: space.total_bytes,
         };
         let Some(slot) = slot_to_drop(state, found, room) else {
             return;

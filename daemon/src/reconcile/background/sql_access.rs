@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use cluster_core::model::PostgresStatus;
 use cluster_core::model::cluster::check::CheckResult;
+use cluster_host::clock::millis;
 
 use crate::postgres::Error;
-use crate::sys::timers::{interval, millis};
+use crate::sys::timers::interval;
 
 use super::probes::ProbeHistory;
 use super::{BackgroundTasks, PROBE_INTERVAL, PROBE_STUCK_AFTER};

@@ -1,12 +1,13 @@
 //! Write probes and free space of the data and WAL volumes.
 
+use cluster_host::disk_space::FreeSpace;
+use cluster_host::error_chain;
 use tokio::time::timeout;
 
 use crate::postgres::Probed;
-use crate::sys::telemetry::chain;
 use crate::sys::timers::interval;
 
-use super::{BackgroundTasks, PROBE_INTERVAL, PROBE_STUCK_AFTER, disk_space};
+use super::{BackgroundTasks, PROBE_INTERVAL, PROBE_STUCK_AFTER};
 
 /// A volume with fewer free bytes counts as full: two WAL segments of a new cluster.
 const FULL_VOLUME_BYTES: u64 = 8 << 20;
@@ -18,7 +19,10 @@ impl BackgroundTasks {
             tick.tick().await;
             let progress = || self.findings.lock().probes.note_progress(probed);
             let outcome = self.postgres.probe_volumes(probed, progress).await;
-            match (probed, outcome.map_err(|error| chain(&error)).transpose()) {
+            match (
+                probed,
+                outcome.map_err(|error| error_chain(&error)).transpose(),
+            ) {
                 (_, None) => self.findings.lock().probes.separate_wal = None,
                 (Probed::Wal, Some(outcome)) => {
                     let probes = &mut self.findings.lock().probes;
@@ -48,12 +52,8 @@ impl BackgroundTasks {
     /// loop.
     async fn free_bytes(&self) -> Option<u64> {
         let data_dir = self.postgres.options().data_dir.clone();
-        let task = tokio::task::spawn_blocking(move || free_bytes(&data_dir));
-        timeout(PROBE_STUCK_AFTER, task).await.ok()?.ok()?
+        let task = tokio::task::spawn_blocking(move || FreeSpace::of(&data_dir));
+        let measured = timeout(PROBE_STUCK_AFTER, task).await.ok()?.ok()?;
+        Some(measured.ok()?.bytes)
     }
-}
-
-/// Bytes available to an unprivileged user on the volume of `path`.
-fn free_bytes(path: &std::path::Path) -> Option<u64> {
-    disk_space(path).map(|space| space.free)
 }

@@ -9,9 +9,9 @@ use cluster_core::model::cluster::history::is_requested;
 use cluster_core::model::cluster::lease::BootTime;
 use cluster_core::model::replication::standby_cluster::DEMOTED;
 use cluster_core::model::{ClusterState, Epoch};
+use cluster_host::clock::millis;
 
 use crate::reconcile::backend::Backend;
-use crate::sys::timers::millis;
 
 /// The outage in progress, and the latest one until it is recorded.
 #[derive(Debug, Default)]

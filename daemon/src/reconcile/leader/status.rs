@@ -5,10 +5,10 @@ use std::time::Duration;
 use cluster_core::decide::RuleVerdict;
 use cluster_core::model::backup::restore::Restore;
 use cluster_core::model::{ClusterState, Epoch, RequestKind};
+use cluster_host::clock::millis;
 
 use crate::fencing::lease::now;
 use crate::status::model::VerdictLine;
-use crate::sys::timers::millis;
 
 use super::LeaderLoop;
 use super::memory::LeaderMemory;

@@ -2,13 +2,14 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use cluster_core::decide::leader::summarize;
 use cluster_core::decide::{RuleVerdict, decide_cluster};
 use cluster_core::model::cluster::view::{ClusterView, ReceivedReport};
 use cluster_core::model::site::SiteView;
 use cluster_core::model::{ClusterState, MemberName, NodeId};
+use cluster_host::clock::now_unix_ms;
 use clusterd_guard::mutants::{self, Mutant};
 
 use crate::fencing::lease::now;
@@ -81,7 +82,7 @@ impl LeaderLoop {
             previous_lease_settled: facts.settled,
             recent_grants: &recent,
             request_ages: &request_ages,
-            wall_unix_ms: wall_unix_ms(),
+            wall_unix_ms: Some(now_unix_ms()).filter(|ms| *ms > 0),
             site: SiteView {
                 contact: other_site.contact(state, at),
                 unchanged_for: at.since(memory.site_changed.1),
@@ -102,10 +103,4 @@ struct LeaseFacts {
     lease_waited_out: bool,
     wait_left: Duration,
     settled: bool,
-}
-
-/// This host's wall clock; `None` if it is before 1970, in which case no schedule runs.
-fn wall_unix_ms() -> Option<u64> {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).ok()?;
-    u64::try_from(since.as_millis()).ok()
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use cluster_core::model::site::DivergedCopy;
 use cluster_core::model::{MemberName, PostgresStatus};
+use cluster_host::error_chain;
 use tokio::sync::{Notify, watch};
 use tokio::time::sleep;
 
@@ -51,9 +52,7 @@ impl DivergedCopies {
             let (copies, postgres) = (Arc::clone(&self), postgres.clone());
             let updated = tokio::task::spawn_blocking(move || copies.update(&postgres, before));
             let Ok(updated) = updated.await else { return };
-            let error = updated
-                .err()
-                .map(|error| crate::sys::telemetry::chain(&error));
+            let error = updated.err().map(|error| error_chain(&error));
             if error.is_some() && error != failure {
                 tracing::warn!(
                     error,

@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use cluster_core::model::wal::flush_marks::FlushMarks;
 use cluster_core::model::{Incarnation, Lsn};
+use cluster_host::atomic_file::{self, Options};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
-use crate::sys::atomic_file::{self, Options};
 use crate::sys::timers::interval;
 
 const FILE: &str = "flush-marks.json";

@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use cluster_core::decide::Action;
 use cluster_core::model::cluster::view::LoweringRun;
+use cluster_host::error_chain;
 use tokio::time::Instant;
 
 use crate::fencing::lease::now;
 use crate::reconcile::actions::{ActionOutcome, Error};
-use crate::sys::telemetry;
 
 use super::MemberLoop;
 use super::memory::MemberMemory;
@@ -53,7 +53,7 @@ impl MemberLoop {
                 Instant::now()
             }
             Err(error) => {
-                let text = telemetry::chain(&error);
+                let text = error_chain(&error);
                 if memory.failure.as_ref() != Some(&text) {
                     tracing::warn!(action = describe(action), error = text, "action failed");
                 }

@@ -9,13 +9,13 @@ use cluster_core::model::cluster::member::{Health, LongOperation};
 use cluster_core::model::cluster::view::{DurableState, MemberView};
 use cluster_core::model::wal::flush_marks::FlushMarks;
 use cluster_core::model::{MemberReport, PostgresStatus};
+use cluster_host::clock::millis;
 
 use crate::fencing::lease::now;
 use crate::notify::callbacks::{ServerObservation, ServerState};
 use crate::postgres::intact_links;
 use crate::raft::AppliedState;
 use crate::status::model::LeaseView;
-use crate::sys::timers::millis;
 
 use super::memory::MemberMemory;
 use super::running::{ATTACHING, RESTARTING, is_long};

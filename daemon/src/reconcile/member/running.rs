@@ -9,12 +9,12 @@ use cluster_core::decide::member::cancel::{Cancellation, cancellation};
 use cluster_core::model::cluster::member::LongOperation;
 use cluster_core::model::cluster::view::MemberView;
 use cluster_core::model::{ClusterState, Epoch};
+use cluster_host::clock::millis;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 use crate::postgres::Progress;
-use crate::sys::timers::millis;
 
 /// The action name of a requested restart.
 pub(crate) const RESTARTING: &str = "restart";

@@ -11,9 +11,7 @@ mod model;
 mod tests;
 
 use std::fmt::Write as _;
-use std::fs::{File, Permissions};
-use std::io::{self, Write as _};
-use std::os::unix::fs::PermissionsExt as _;
+use std::io;
 use std::path::{Path, PathBuf};
 
 use super::dr_records;
@@ -22,8 +20,10 @@ use crate::cli::dr_report::DrReport;
 use crate::commands::Context;
 use crate::exit::{CliError, ExitKind};
 use crate::output::{Align, Paint, Report, table};
-use crate::units::{format_timestamp, now_unix_ms};
+use crate::units::format_timestamp;
 use build::Period;
+use cluster_host::atomic_file::{self, Options};
+use cluster_host::clock::now_unix_ms;
 use model::{RecoveryReport, TOTALS};
 
 const TSV_COLUMNS: [&str; 10] = [
@@ -95,15 +95,7 @@ fn write_atomically(path: &Path, text: &str) -> io::Result<()> {
     if path.symlink_metadata().is_ok_and(|found| !found.is_file()) {
         return Err(io::Error::other("it is not a regular file"));
     }
-    let parent = path.parent().filter(|it| !it.as_os_str().is_empty());
-    let parent = parent.unwrap_or(Path::new("."));
-    let mut file = tempfile::Builder::new()
-        .permissions(Permissions::from_mode(0o666))
-        .tempfile_in(parent)?;
-    file.write_all(text.as_bytes())?;
-    file.as_file().sync_all()?;
-    file.persist(path).map_err(|failure| failure.error)?;
-    File::open(parent)?.sync_all()
+    atomic_file::replace(path, text.as_bytes(), Options::among_other_files())
 }
 
 /// The totals for a terminal, the whole model for JSON and YAML, and every entry for TSV.

@@ -3,8 +3,9 @@
 use std::path::Path;
 
 use cluster_core::model::units;
+use cluster_host::installation;
 
-use crate::commands::import_patroni::host::{self, Host};
+use crate::commands::import_patroni::host::Host;
 use crate::commands::import_patroni::source::Source;
 
 use super::translated::{Translated, path};
@@ -32,7 +33,7 @@ impl Translated {
         let mut major = None;
         match path(local, "data_dir", host) {
             Some(data_dir) => {
-                major = host::major_of(Path::new(&data_dir));
+                major = installation::data_major(Path::new(&data_dir)).ok();
                 self.put("postgres", "data_dir", data_dir);
             }
             None => local.problem("data_dir", "missing"),
@@ -51,7 +52,7 @@ impl Translated {
             );
             return major;
         };
-        let major = major.or_else(|| host::major_in(Path::new(&bin_dir)));
+        let major = major.or_else(|| installation::major_in(Path::new(&bin_dir)));
         if let Some(major) = major.filter(|major| *major < OLDEST_MAJOR) {
             let advice = format!(
                 "PostgreSQL {major} is not supported; upgrade to {OLDEST_MAJOR} or later first"

@@ -6,6 +6,7 @@ use std::path::Path;
 use cluster_core::model::MemberName;
 use cluster_core::model::cluster::address::Address;
 use cluster_core::model::settings::literal;
+use cluster_host::shell;
 use toml::{Table, Value};
 
 use crate::commands::import_patroni::host::Host;
@@ -73,7 +74,7 @@ impl Translated {
 
     /// Adds a command that changes a cluster setting.
     pub(super) fn set(&mut self, key: &str, value: &str) {
-        let assignment = quoted(&format!("{key}={}", literal::write(key, value)));
+        let assignment = shell::quote(&format!("{key}={}", literal::write(key, value)));
         self.commands
             .push(format!("clusterctl settings set {assignment}"));
     }
@@ -91,16 +92,4 @@ pub(super) fn path(source: &mut Source, key: &str, host: &Host) -> Option<String
         source.note(key, advice);
     }
     Some(absolute)
-}
-
-/// Quotes `text` for a shell if necessary.
-fn quoted(text: &str) -> String {
-    let is_plain = text
-        .chars()
-        .all(|c| c.is_ascii_alphanumeric() || "._=-,/:".contains(c));
-    if is_plain {
-        text.to_owned()
-    } else {
-        format!("'{}'", text.replace('\'', "'\\''"))
-    }
 }

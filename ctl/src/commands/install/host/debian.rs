@@ -3,6 +3,8 @@
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
+use cluster_host::installation::{DEBIAN_ROOT, debian_bin_dir};
+
 use super::config::PostgresTable;
 use super::server::Server;
 use super::{files, process, systemd};
@@ -74,7 +76,7 @@ fn has_no_user_oid(control_data: &str) -> bool {
 }
 
 fn bin_dir(server: &Server) -> PathBuf {
-    PathBuf::from(format!("/usr/lib/postgresql/{}/bin", server.major))
+    debian_bin_dir(server.major)
 }
 
 /// Stops an unused cluster and renames its data directory. Its `postgresql.conf` is renamed too:
@@ -109,7 +111,7 @@ pub fn settings(postgres: &PostgresTable) -> Result<Vec<(PathBuf, String)>, CliE
         [only] => only.data_dir == postgres.data_dir,
         _ => false,
     };
-    let version = postgres.bin_dir.strip_prefix("/usr/lib/postgresql").ok();
+    let version = postgres.bin_dir.strip_prefix(DEBIAN_ROOT).ok();
     let version = version.and_then(|path| path.iter().next());
     if !is_found && let (Some(version), Some(socket_dir)) = (version, &postgres.socket_dir) {
         let path = common.join("user_clusters");

@@ -1,12 +1,12 @@
 //! Durable file operations as root, some of them in directories of PostgreSQL's user.
 
-use std::fs::{self, File, Permissions};
-use std::io::{self, Write as _};
-use std::os::unix::fs::PermissionsExt as _;
+use std::fs;
+use std::io;
 use std::path::{Path, PathBuf};
 
+use cluster_host::atomic_file::{self, Options};
+use cluster_host::files::{self, if_exists, if_resolves};
 use clusterd_guard::links;
-use tempfile::NamedTempFile;
 
 use crate::exit::CliError;
 
@@ -17,25 +17,13 @@ pub fn error(verb: &str, path: &Path, cause: impl std::fmt::Display) -> CliError
 
 /// The text of a file, or `None` if it does not exist.
 pub fn read(path: &Path) -> Result<Option<String>, CliError> {
-    match fs::read(path) {
-        Ok(bytes) => Ok(Some(String::from_utf8_lossy(&bytes).into_owned())),
-        Err(cause) if cause.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(cause) => Err(error("read", path, cause)),
-    }
+    if_exists(files::read_lossy(path)).map_err(|cause| error("read", path, cause))
 }
 
 /// The entries of a directory in name order. A missing directory has none.
 pub fn list(directory: &Path) -> Result<Vec<PathBuf>, CliError> {
-    let absent = [io::ErrorKind::NotFound, io::ErrorKind::NotADirectory];
-    let entries = match fs::read_dir(directory) {
-        Ok(entries) => entries,
-        Err(cause) if absent.contains(&cause.kind()) => return Ok(Vec::new()),
-        Err(cause) => return Err(error("read", directory, cause)),
-    };
-    let paths: io::Result<Vec<PathBuf>> = entries.map(|entry| Ok(entry?.path())).collect();
-    let mut paths = paths.map_err(|cause| error("read", directory, cause))?;
-    paths.sort();
-    Ok(paths)
+    let paths = if_resolves(files::list(directory)).map(Option::unwrap_or_default);
+    paths.map_err(|cause| error("read", directory, cause))
 }
 
 /// Whether a directory is missing, empty or a new file system.
@@ -50,49 +38,44 @@ pub fn write(path: &Path, text: &str, mode: u32) -> Result<(), CliError> {
         if let Some(parent) = path.parent().filter(|parent| !parent.is_dir()) {
             links::create_directory(parent, 0o755, None)?;
         }
-        let pinned = links::pin(path)?;
-        let directory = pinned.path().parent().unwrap_or(Path::new("."));
-        let mut file = NamedTempFile::new_in(directory)?;
-        file.write_all(text.as_bytes())?;
-        file.as_file()
-            .set_permissions(Permissions::from_mode(mode))?;
-        file.as_file().sync_all()?;
-        file.persist(pinned.path()).map_err(|failed| failed.error)?;
-        File::open(directory)?.sync_all()
+        let options = Options {
+            mode,
+            ignores_umask: true,
+            ..Options::among_other_files()
+        };
+        atomic_file::replace(links::pin(path)?.path(), text.as_bytes(), options)
     };
     attempt().map_err(|cause| error("write", path, cause))
 }
 
 /// Removes a file if it exists.
 pub fn remove(path: &Path) -> Result<(), CliError> {
-    match fs::remove_file(path) {
-        Err(cause) if cause.kind() != io::ErrorKind::NotFound => Err(error("remove", path, cause)),
-        Ok(()) | Err(_) => Ok(()),
-    }
+    if_exists(fs::remove_file(path)).map_err(|cause| error("remove", path, cause))?;
+    Ok(())
 }
 
 /// Renames `path` to `PATH.unused`, or to `PATH.unused.2` and so on if that name is taken.
 pub fn move_aside(path: &Path) -> Result<(), CliError> {
     let attempt = || -> io::Result<()> {
         let pinned = links::pin(path)?;
-        let named = |number: u32| {
-            let mut name = pinned.path().as_os_str().to_owned();
-            name.push(".unused");
-            if number > 1 {
-                name.push(format!(".{number}"));
-            }
-            PathBuf::from(name)
+        let named = |number: u32| match number {
+            1 => pinned.path().with_added_extension("unused"),
+            _ => pinned
+                .path()
+                .with_added_extension(format!("unused.{number}")),
         };
         let mut names = (1..1000).map(named);
         let free = names.find(|name| name.symlink_metadata().is_err());
         fs::rename(pinned.path(), free.ok_or(io::ErrorKind::AlreadyExists)?)?;
-        File::open(pinned.path().parent().unwrap_or(Path::new(".")))?.sync_all()
+        files::sync_parent(pinned.path())
     };
     attempt().map_err(|cause| error("rename", path, cause))
 }
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::PermissionsExt as _;
+
     use super::*;
 
     #[test]

@@ -4,6 +4,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs as _, UdpSo
 
 use cluster_core::model::MemberName;
 use cluster_core::model::cluster::address::Address;
+use cluster_host::system;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
@@ -39,14 +40,7 @@ struct Route {
 
 /// The name of this member: `--name`, or the short host name.
 pub fn member_name(args: &HostArgs) -> Result<String, CliError> {
-    let name = match &args.name {
-        Some(name) => name.clone(),
-        None => {
-            let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
-            let short = host.trim().split('.').next().unwrap_or_default();
-            short.to_ascii_lowercase()
-        }
-    };
+    let name = args.name.clone().unwrap_or_else(system::short_host_name);
     match name.parse::<MemberName>() {
         Ok(_) => Ok(name),
         Err(error) => Err(usage(format!("{error}; choose another with --name"))),

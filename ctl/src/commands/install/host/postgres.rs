@@ -2,11 +2,11 @@
 
 use std::path::{Path, PathBuf};
 
+use cluster_host::installation::{self, OLDEST_MAJOR, parse_major};
+
 use super::{files, process, refused, usage};
 use crate::cli::install::HostArgs;
 use crate::exit::CliError;
-
-const OLDEST_MAJOR: u32 = 13;
 
 /// The PostgreSQL installation and data directory of a member.
 #[derive(Clone, Debug)]
@@ -25,7 +25,7 @@ impl Postgres {
         let (found, bin_dir) = match &args.bin_dir {
             Some(given) => given_binaries(&absolute(given)?, major)?,
             None => {
-                let installed = candidates()?.into_iter();
+                let installed = candidates().into_iter();
                 let installed = installed.filter_map(|path| Some((major_of(&path).ok()?, path)));
                 choose(installed.collect(), major)?
             }
@@ -78,16 +78,11 @@ fn given_binaries(bin_dir: &Path, wanted: Option<u32>) -> Result<(u32, PathBuf),
 }
 
 /// Debian's and PGDG's directories, then those of `PATH` and of its `pg_config`.
-fn candidates() -> Result<Vec<PathBuf>, CliError> {
-    let mut prefixes = files::list(Path::new("/usr/lib/postgresql"))?;
-    let mut rpm = files::list(Path::new("/usr"))?;
-    rpm.retain(|path| path.to_string_lossy().starts_with("/usr/pgsql-"));
-    prefixes.extend(rpm);
-    let mut found: Vec<PathBuf> = prefixes.iter().map(|path| path.join("bin")).collect();
+fn candidates() -> Vec<PathBuf> {
+    let mut found = installation::packaged();
     let search = std::env::var_os("PATH").unwrap_or_default();
     for directory in std::env::split_paths(&search).filter(|path| path.is_absolute()) {
-        let server = directory.join("postgres").canonicalize().ok();
-        found.extend(server.and_then(|path| path.parent().map(Path::to_owned)));
+        found.extend(installation::on_path(directory.as_os_str()));
         let pg_config = directory.join("pg_config");
         if pg_config.is_file() {
             let printed = process::run(process::command(pg_config).arg("--bindir"));
@@ -95,8 +90,8 @@ fn candidates() -> Result<Vec<PathBuf>, CliError> {
         }
     }
     found.push(PathBuf::from("/usr/local/pgsql/bin"));
-    found.retain(|path| path.join("postgres").is_file());
-    Ok(found)
+    found.retain(|path| installation::has_server(path));
+    found
 }
 
 /// Among equal versions, the first one wins.
@@ -122,12 +117,6 @@ fn major_of(bin_dir: &Path) -> Result<u32, CliError> {
         .ok_or_else(|| CliError::unexpected(format!("unknown version `{printed}`")))
 }
 
-fn parse_major(printed: &str) -> Option<u32> {
-    let version = printed.split_whitespace().nth(2)?;
-    let mut numbers = version.split(|c: char| !c.is_ascii_digit());
-    numbers.next()?.parse().ok()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -144,9 +133,5 @@ mod tests {
         let error = choose(installed(), Some(16)).unwrap_err();
         assert!(error.message.contains("postgresql-16"), "{error}");
         assert!(choose(Vec::new(), None).is_err());
-        let debian = "postgres (PostgreSQL) 15.14 (Debian 15.14-0+deb12u1)";
-        assert_eq!(parse_major(debian), Some(15));
-        assert_eq!(parse_major("postgres (PostgreSQL) 18beta1"), Some(18));
-        assert_eq!(parse_major("usage"), None);
     }
 }

@@ -4,7 +4,9 @@
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use nix::unistd::{Uid, User};
+use cluster_host::installation::{self, VERSION_FILE, parse_major};
+use cluster_host::pid_file::{PID_FILE, PidFile};
+use cluster_host::user;
 
 use super::postgres::is_same;
 use super::{files, process, refused, systemd};
@@ -30,19 +32,6 @@ pub struct DebianCluster {
     pub config_dir: PathBuf,
     /// Its configured port.
     pub port: u16,
-}
-
-/// What `postmaster.pid` says about a running server.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Postmaster {
-    /// Its process ID.
-    pub pid: u32,
-    /// Its port.
-    pub port: u16,
-    /// Its first socket directory, if it has one.
-    pub socket_dir: Option<PathBuf>,
-    /// Whether it accepts connections as a primary.
-    pub is_ready: bool,
 }
 
 impl Server {
@@ -91,7 +80,8 @@ impl Server {
         if !data_dir.is_dir() {
             return Ok(None);
         }
-        let version = files::read(&data_dir.join("PG_VERSION"))?;
+        let version = installation::data_version(data_dir)
+            .map_err(|cause| files::error("read", &data_dir.join(VERSION_FILE), cause))?;
         let Some(major) = version.as_deref().and_then(parse_major) else {
             return Ok(None);
         };
@@ -107,7 +97,7 @@ impl Server {
     /// The clusters in the places where packages put them.
     pub fn all() -> Result<Vec<Server>, CliError> {
         let mut found = Server::debian_clusters()?;
-        found.retain(|server| server.data_dir.join("PG_VERSION").is_file());
+        found.retain(|server| server.data_dir.join(VERSION_FILE).is_file());
         let mut paths = vec![PathBuf::from("/var/lib/pgsql/data")];
         for (root, name) in [("/var/lib/pgsql", "data"), ("/var/lib/postgresql", "main")] {
             let versions = files::list(Path::new(root))?;
@@ -126,9 +116,9 @@ impl Server {
         let path = &self.data_dir;
         let metadata =
             std::fs::metadata(path).map_err(|cause| files::error("read", path, cause))?;
-        match User::from_uid(Uid::from_raw(metadata.uid())) {
-            Ok(Some(user)) if !user.uid.is_root() => Ok(user.name),
-            Ok(_) | Err(_) => Err(refused(format!(
+        match user::name_of(metadata.uid()) {
+            Some(name) if metadata.uid() != 0 => Ok(name),
+            Some(_) | None => Err(refused(format!(
                 "{} must belong to the user who runs PostgreSQL",
                 path.display()
             ))),
@@ -136,16 +126,9 @@ impl Server {
     }
 
     /// The running server, if there is one.
-    pub fn postmaster(&self) -> Result<Option<Postmaster>, CliError> {
-        let text = files::read(&self.data_dir.join("postmaster.pid"))?.unwrap_or_default();
-        // The file survives a crash, and another process may have its PID by now.
-        Ok(parse_pid_file(&text, &self.data_dir).filter(|postmaster| {
-            let directory = PathBuf::from(format!("/proc/{}/cwd", postmaster.pid));
-            match directory.canonicalize() {
-                Ok(directory) => is_same(&directory, &self.data_dir),
-                Err(error) => error.kind() != std::io::ErrorKind::NotFound,
-            }
-        }))
+    pub fn postmaster(&self) -> Result<Option<PidFile>, CliError> {
+        PidFile::of_running(&self.data_dir)
+            .map_err(|cause| files::error("read", &self.data_dir.join(PID_FILE), cause))
     }
 
     /// Runs SQL as the role that has the name of the data directory's owner.
@@ -165,14 +148,12 @@ impl Server {
     /// The systemd unit that runs, or would run, this server.
     pub fn unit(&self) -> Result<Option<String>, CliError> {
         if let Some(postmaster) = self.postmaster()? {
-            let groups = format!("/proc/{}/cgroup", postmaster.pid);
-            let groups = files::read(Path::new(&groups))?.unwrap_or_default();
-            let mut leaves = groups.lines().filter_map(|line| line.rsplit('/').next());
+            let service = cluster_host::process::service(postmaster.pid);
             // A server that was started by hand is in the unit of sshd or cron.
-            if let Some(unit) = leaves.find(|leaf| leaf.ends_with(".service"))
-                && systemd::property(unit, "MainPID")? == postmaster.pid.to_string()
+            if let Some(unit) = service.map_err(CliError::unexpected)?
+                && systemd::property(&unit, "MainPID")? == postmaster.pid.to_string()
             {
-                return Ok(Some(unit.to_owned()));
+                return Ok(Some(unit));
             }
         }
         if let Some(debian) = &self.debian {
@@ -255,50 +236,9 @@ fn file_name(path: &Path) -> String {
     name.to_string_lossy().into_owned()
 }
 
-fn parse_major(version: &str) -> Option<u32> {
-    version.trim().split('.').next()?.parse().ok()
-}
-
-fn parse_pid_file(text: &str, data_dir: &Path) -> Option<Postmaster> {
-    let lines: Vec<&str> = text.lines().map(str::trim).collect();
-    let line = |index: usize| lines.get(index).copied().unwrap_or_default();
-    Some(Postmaster {
-        // It is negative in single-user mode.
-        pid: line(0).trim_start_matches('-').parse().ok()?,
-        port: line(3).parse().unwrap_or(5432),
-        socket_dir: match line(4) {
-            "" => None,
-            name if name.starts_with('@') => Some(name.into()),
-            path => Some(data_dir.join(path)),
-        },
-        is_ready: line(7) == "ready",
-    })
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn pid_file_of_another_process_is_stale() {
-        let directory = tempfile::tempdir().unwrap();
-        let pid = std::process::id();
-        let text = format!("{pid}\n/data\n1\n5433\n/run/postgresql\n*\n 1 2\nready   \n");
-        let expected = Postmaster {
-            pid,
-            port: 5433,
-            socket_dir: Some("/run/postgresql".into()),
-            is_ready: true,
-        };
-        assert_eq!(parse_pid_file(&text, directory.path()), Some(expected));
-        std::fs::write(directory.path().join("postmaster.pid"), text).unwrap();
-        let server = Server {
-            data_dir: directory.path().to_owned(),
-            major: 15,
-            debian: None,
-        };
-        assert_eq!(server.postmaster().unwrap(), None);
-    }
 
     #[test]
     fn debian_cluster_starts_at_boot_unless_start_conf_prevents_it() {

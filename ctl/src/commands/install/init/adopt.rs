@@ -2,10 +2,12 @@
 
 use std::path::Path;
 
+use cluster_host::pid_file::PidFile;
+
 use crate::cli::install::{HostArgs, Init};
 use crate::commands::install::host::config::{Candidate, Effective};
 use crate::commands::install::host::postgres::{absolute, is_same};
-use crate::commands::install::host::server::{Postmaster, Server};
+use crate::commands::install::host::server::Server;
 use crate::commands::install::host::{
     Database, Host, Member, Postgres, Secrets, debian, files, process, refused, systemd, usage,
 };
@@ -120,10 +122,8 @@ pub async fn describe(
 
 /// Prefers the binaries that the server is running.
 fn binaries(server: &Server, args: &HostArgs) -> Result<Postgres, CliError> {
-    let running = server.postmaster()?.and_then(|postmaster| {
-        let program = std::fs::read_link(format!("/proc/{}/exe", postmaster.pid)).ok()?;
-        program.parent().map(Path::to_owned)
-    });
+    let postmaster = server.postmaster()?;
+    let running = postmaster.and_then(|file| cluster_host::process::bin_dir(file.pid));
     let args = HostArgs {
         bin_dir: args.bin_dir.clone().or(running),
         data_dir: Some(server.data_dir.clone()),
@@ -133,12 +133,12 @@ fn binaries(server: &Server, args: &HostArgs) -> Result<Postgres, CliError> {
 }
 
 /// Debian's unit reports success even if the server fails or is still in recovery.
-async fn wait_until_ready(server: &Server, args: &HostArgs) -> Result<Postmaster, CliError> {
+async fn wait_until_ready(server: &Server, args: &HostArgs) -> Result<PidFile, CliError> {
     let path = server.data_dir.display();
     let ready = async {
         loop {
             match server.postmaster() {
-                Ok(Some(postmaster)) if postmaster.is_ready => return Ok(postmaster),
+                Ok(Some(postmaster)) if postmaster.is_ready() => return Ok(postmaster),
                 Ok(Some(_)) => tokio::time::sleep(std::time::Duration::from_millis(250)).await,
                 Ok(None) => {
                     let text = format!("the server in {path} did not start; see its log");

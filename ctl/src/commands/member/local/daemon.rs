@@ -11,6 +11,7 @@ use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 
 use cluster_core::model::cluster::address::Address;
+use cluster_host::config_files;
 use toml::{Table, Value};
 
 use crate::cli::Global;
@@ -73,61 +74,32 @@ fn config_of_unit() -> Option<PathBuf> {
     Some(OsStr::from_bytes(path).into())
 }
 
-fn toml_files(directory: &Path) -> io::Result<Vec<PathBuf>> {
-    let entries = std::fs::read_dir(directory)?.map(|entry| Ok(entry?.path()));
-    let mut files: Vec<PathBuf> = entries.collect::<io::Result<_>>()?;
-    files.retain(|file| file.extension().is_some_and(|end| end == "toml"));
-    files.sort();
-    Ok(files)
-}
-
-/// The files in `FILE.d` that clusterd merges after `file`.
-fn drop_ins(file: &Path) -> io::Result<Vec<PathBuf>> {
-    let mut name = file.as_os_str().to_owned();
-    name.push(".d");
-    let directory = PathBuf::from(name);
-    if directory.symlink_metadata().is_err() {
-        return Ok(Vec::new());
-    }
-    let mut files = toml_files(&directory).map_err(|error| naming(&directory, &error))?;
-    files.retain(|path| {
-        let name = path.file_name().unwrap_or_default();
-        !name.as_bytes().starts_with(b".")
-    });
-    Ok(files)
-}
-
-fn naming(path: &Path, error: &io::Error) -> io::Error {
-    io::Error::new(error.kind(), format!("{}: {error}", path.display()))
-}
-
-/// The daemon's config files, in order. A later file overrides an earlier one.
-pub(super) struct DaemonConfig(Vec<Value>);
+/// The daemon's merged configuration files.
+pub(super) struct DaemonConfig(Value);
 
 impl DaemonConfig {
     pub(super) fn read(path: &Path) -> io::Result<Self> {
-        let files = if path.is_dir() {
-            toml_files(path)?
-        } else {
-            [vec![path.to_owned()], drop_ins(path)?].concat()
+        // The caller's message already names `path`.
+        let naming = |file: &Path, error: io::Error| {
+            if file == path {
+                return error;
+            }
+            io::Error::new(error.kind(), format!("{}: {error}", file.display()))
         };
+        let directory = config_files::directory(path);
+        let files = config_files::list(path).map_err(|error| naming(&directory, error))?;
         if files.is_empty() {
             return Err(io::Error::other("the directory contains no .toml file"));
         }
-        let tables = files.iter().map(|file| {
+        let mut merged = Table::new();
+        for file in &files {
             let text = std::fs::read_to_string(file);
             // The full error quotes the line, which may contain a secret.
             let parse_error = |error: toml::de::Error| io::Error::other(error.message().to_owned());
-            let table = text.and_then(|text| toml::from_str::<Table>(&text).map_err(parse_error));
-            table.map(Value::Table).map_err(|error| {
-                if file == path {
-                    error
-                } else {
-                    naming(file, &error)
-                }
-            })
-        });
-        tables.collect::<io::Result<_>>().map(Self)
+            let table = text.and_then(|text| toml::from_str(&text).map_err(parse_error));
+            config_files::merge(&mut merged, table.map_err(|error| naming(file, error))?);
+        }
+        Ok(Self(Value::Table(merged)))
     }
 
     /// The directory of the daemon's own state.
@@ -136,8 +108,7 @@ impl DaemonConfig {
     }
 
     fn get(&self, keys: &[&str]) -> Option<&Value> {
-        let mut files = self.0.iter().rev();
-        files.find_map(|file| keys.iter().try_fold(file, |table, key| table.get(*key)))
+        keys.iter().try_fold(&self.0, |table, key| table.get(*key))
     }
 
     pub(super) fn text(&self, keys: &[&str]) -> Option<&str> {

@@ -14,8 +14,6 @@ macro_rules! eprintln {
 
 mod commands;
 mod duration;
-#[path = "../../../../../ctl/src/cli/manual.rs"]
-mod manual;
 mod operator;
 mod recovery;
 mod tool;
@@ -31,6 +29,7 @@ use cluster_backup::restore::Target;
 use cluster_backup::storage::identity;
 use cluster_backup::{Options, Repository};
 use cluster_core::model::{Lsn, TimelineId};
+use cluster_host::manual;
 
 /// Recovery treats an ordinary failure of `restore_command` as a missing file and ends normally. An
 /// exit code above 125 aborts it (see `restore_command` in the PostgreSQL manual).

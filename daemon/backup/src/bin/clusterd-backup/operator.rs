@@ -1,27 +1,13 @@
-//! The user and host that run the command, and the restore lease taken in their name.
+//! Takes a restore lease in the name of the user and host that run the command.
 
 use cluster_backup::storage::holds;
-use cluster_backup::storage::holds::{Lease, now_unix_ms};
-use cluster_backup::{Error, Manifest, Repository, error_chain};
-use nix::unistd::{Uid, User};
+use cluster_backup::storage::holds::Lease;
+use cluster_backup::{Error, Manifest, Repository};
+use cluster_host::clock::now_signed_ms;
+use cluster_host::{error_chain, system, user};
 
 /// How long a lease protects a restore from pruning, in milliseconds.
 const RESTORE_MS: i64 = 24 * 3600 * 1000;
-
-/// The name of the current user.
-pub fn user() -> String {
-    let uid = Uid::effective();
-    match User::from_uid(uid) {
-        Ok(Some(user)) => user.name,
-        Ok(None) | Err(_) => format!("uid {uid}"),
-    }
-}
-
-/// The name of this host.
-pub fn host() -> String {
-    let system = rustix::system::uname();
-    system.nodename().to_string_lossy().into_owned()
-}
 
 /// Takes a lease for a restore. If it cannot be written, as with read-only credentials, prints a
 /// warning and returns `None`.
@@ -32,12 +18,12 @@ pub async fn lease_of_restore(
     repository: &Repository,
     backup: &Manifest,
 ) -> Result<Option<Lease>, Error> {
-    let now = now_unix_ms();
+    let now = now_signed_ms();
     let lease = Lease {
         id: format!("restore-{now}-{:08x}", std::process::id()),
         backup: backup.id.clone(),
         what: "restore".to_owned(),
-        by: format!("{} on {}", user(), host()),
+        by: format!("{} on {}", user::describe_current(), system::host_name()),
         expires_unix_ms: now + RESTORE_MS,
     };
     match holds::take(repository, backup, &lease).await {

@@ -7,6 +7,7 @@ use std::{fs, io};
 
 use cluster_core::model::site::{SurvivingWal, WalEnd};
 use cluster_core::model::{Lsn, TimelineId};
+use cluster_host::error_chain;
 use tokio::runtime::Handle;
 
 use super::events;
@@ -16,7 +17,7 @@ use crate::format::names::WalName;
 use crate::wal::archive::Archive;
 use crate::wal::wal_reader::{Record, Segments};
 use crate::wal::{standby, wal_reader};
-use crate::{Error, Repository, error_chain};
+use crate::{Error, Repository};
 
 /// The archived WAL that continues from a standby's replay position.
 struct Continuation {

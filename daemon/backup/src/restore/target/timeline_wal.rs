@@ -6,10 +6,10 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use cluster_core::model::{Lsn, TimelineId};
+use cluster_host::error_chain;
 use tokio::runtime::Handle;
 
 use super::events::{self, Event};
-use crate::error_chain;
 use crate::format::lineage;
 use crate::format::lineage::{Segment, SegmentSize, TimelineSpan};
 use crate::format::names::WalName;

@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use cluster_core::model::{Epoch, Lsn};
+use cluster_host::clock::now_signed_ms;
 
 use super::*;
 use crate::storage::chunks;
@@ -58,7 +59,7 @@ async fn fill(dir: &Path, repository: Repository) -> Repository {
 }
 
 fn now() -> i64 {
-    holds::now_unix_ms()
+    now_signed_ms()
 }
 
 const POLICY: Policy = Policy {

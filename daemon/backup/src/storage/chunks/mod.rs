@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use cluster_host::atomic_file;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use rustix::fs::FallocateFlags;
@@ -364,9 +365,9 @@ impl BackupUpload {
 
     /// Replaces the progress file atomically, so a killed process leaves the previous one.
     fn save_progress(&self, spool: &Path) -> Result<(), Error> {
-        let (new, path) = (spool.join(format!("{NOTE}.new")), spool.join(NOTE));
+        let path = spool.join(NOTE);
         let text = serde_json::to_vec(self).map_err(|error| Error::Refused(error.to_string()))?;
-        let written = std::fs::write(&new, text).and_then(|()| std::fs::rename(&new, &path));
+        let written = atomic_file::replace(&path, &text, atomic_file::Options::unsynced());
         written.map_err(Error::file("write", &path))
     }
 }

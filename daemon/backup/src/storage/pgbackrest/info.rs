@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use cluster_core::model::{Epoch, Lsn, MemberName, TimelineId};
+use cluster_core::model::{Epoch, Lsn, MemberName};
 use serde::Deserialize;
 
 use crate::format::manifest::{FORMAT, Manifest, StoredFile};
@@ -145,7 +145,7 @@ impl Backup {
         let lsn = self.lsn.as_ref()?;
         let annotation = |key: &str| self.annotation.get(key);
         let member = annotation("member").and_then(|value| value.parse::<MemberName>().ok());
-        let timeline = u32::from_str_radix(self.archive.stop.get(..8)?, 16).ok()?;
+        let timeline = cluster_host::wal::timeline_of(&self.archive.stop)?;
         Some(Manifest {
             format: FORMAT,
             id: self.label.clone(),
@@ -157,7 +157,7 @@ impl Backup {
                     .and_then(|value| value.parse().ok())
                     .unwrap_or(0),
             ),
-            timeline: TimelineId(timeline),
+            timeline,
             start: lsn.start.parse::<Lsn>().ok()?,
             end: lsn.stop.parse().ok()?,
             began_unix_ms: self.timestamp.start * 1000,
@@ -180,6 +180,8 @@ impl Backup {
 
 #[cfg(test)]
 mod tests {
+    use cluster_core::model::TimelineId;
+
     use super::*;
 
     #[test]

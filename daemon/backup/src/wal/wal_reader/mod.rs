@@ -12,6 +12,7 @@ use std::io;
 use std::ops::Range;
 
 use cluster_core::model::Lsn;
+use cluster_host::files::if_exists;
 
 pub use pages::Segments;
 use pages::{Fetch, Pages, field};
@@ -68,11 +69,7 @@ pub enum Next {
 
 /// What follows the record that ends at `end`.
 pub fn after(segments: &Segments, end: Lsn) -> io::Result<Next> {
-    let pages = match Pages::open(segments, end, &|_| Ok(())) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => None,
-        pages => pages?,
-    };
-    let Some(pages) = pages else {
+    let Some(Some(pages)) = if_exists(Pages::open(segments, end, &|_| Ok(())))? else {
         return Ok(Next::End);
     };
     let mut reader = Reader {

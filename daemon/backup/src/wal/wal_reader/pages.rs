@@ -1,11 +1,12 @@
 //! WAL segment files and their pages, as laid out in `xlog_internal.h`.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 
 use cluster_core::model::{Lsn, TimelineId};
+use cluster_host::wal::{SegmentName, segments_in};
 
 /// Sizes of a page header. The first page of a segment has the long one.
 const SHORT_HEADER: usize = 24;
@@ -34,12 +35,11 @@ pub struct Segments {
 impl Segments {
     /// The file that contains `position`.
     pub fn path(&self, position: Lsn) -> PathBuf {
-        self.directory.join(self.name(position))
+        self.name(position).path_in(&self.directory)
     }
 
-    fn name(&self, position: Lsn) -> String {
-        let (high, low) = (position.0 >> 32, (position.0 & 0xFFFF_FFFF) / self.size);
-        format!("{:08X}{high:08X}{low:08X}", self.timeline.0)
+    fn name(&self, position: Lsn) -> SegmentName {
+        SegmentName::at(self.timeline, position, self.size)
     }
 
     fn error(&self, position: Lsn, error: &io::Error) -> io::Error {
@@ -51,18 +51,12 @@ impl Segments {
     /// segment before it writes the next one, so a crash cannot explain an end at `position`.
     pub(super) fn require_none_written_after(&self, position: Lsn) -> io::Result<()> {
         let own = self.name(position);
-        let mut later = Vec::new();
-        for entry in fs::read_dir(&self.directory)? {
-            let name = entry?.file_name().to_string_lossy().into_owned();
-            if name.len() == own.len() && name.starts_with(&own[..8]) && name > own {
-                later.push(name);
-            }
-        }
-        let Some(next) = later.into_iter().min() else {
+        let mut all = segments_in(&self.directory)?.into_iter();
+        let Some(next) = all.find(|name| name.timeline == own.timeline && *name > own) else {
             return Ok(());
         };
         let mut header = [0; SHORT_HEADER];
-        File::open(self.directory.join(&next))?.read_exact_at(&mut header, 0)?;
+        File::open(next.path_in(&self.directory))?.read_exact_at(&mut header, 0)?;
         if self.name(Lsn(page_address(&header))) != next {
             return Ok(());
         }

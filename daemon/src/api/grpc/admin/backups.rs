@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use cluster_host::error_chain;
 use cluster_proto::v1;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -10,7 +11,6 @@ use tonic::Status;
 
 use super::replies::backup;
 use crate::backup::control::{BackupControl, BackupProgress, RequestedBackupType};
-use crate::sys::telemetry;
 
 /// Error metadata key naming the only member that can take the backup. `clusterctl` reads the same
 /// key.
@@ -42,7 +42,7 @@ pub(super) fn create(
             }
         };
         let last = result.map(|manifest| backup(&manifest.entry()));
-        let last = last.map_err(|error| error_status(telemetry::chain(&error), backups.as_ref()));
+        let last = last.map_err(|error| error_status(error_chain(&error), backups.as_ref()));
         let _ = sender.send(last).await;
     });
     ReceiverStream::new(receiver)

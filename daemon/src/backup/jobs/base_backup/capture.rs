@@ -10,13 +10,13 @@ use cluster_backup::format::lineage::SegmentSize;
 use cluster_backup::storage::chunks::BackupUpload;
 use cluster_backup::{Error, Extent, Manifest, Repository};
 use cluster_core::model::ClusterState;
+use cluster_host::clock::now_signed_ms;
+use cluster_host::error_chain;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 
-use crate::backup::clock::now_unix_ms;
 use crate::backup::control::RequestedBackupType;
 use crate::postgres::Progress;
-use crate::sys::telemetry;
 
 use super::parent::Parent;
 use super::{Backups, SPOOL, policy};
@@ -53,7 +53,7 @@ impl Backups {
                 return Err(error);
             }
             Err(error) => {
-                let why = telemetry::chain(&*error).replace('\n', " ");
+                let why = error_chain(&*error).replace('\n', " ");
                 tracing::warn!(why, "falling back to a full backup");
                 Extent::FullBecause(why)
             }
@@ -160,7 +160,7 @@ impl Backups {
         let pacing = self.postgres.pace_copy(SPOOL, is_held);
         let (copied, stored, index, ()) = tokio::join!(copying, storing, indexing, pacing);
         if let Err(error) = stored {
-            let why = telemetry::chain(&error);
+            let why = error_chain(&error);
             tracing::warn!(
                 why,
                 "could not upload the backup while it is being copied; uploading it afterwards"
@@ -168,7 +168,7 @@ impl Backups {
         }
         let copied = copied?;
         if let Err(error) = index {
-            let why = telemetry::chain(&*error);
+            let why = error_chain(&*error);
             tracing::warn!(why, "could not write the block index of a full backup");
         }
         let manifest = Manifest {
@@ -189,6 +189,6 @@ impl Backups {
 
     async fn stamps(&self) -> Result<Stamps> {
         let source = self.source();
-        Ok(spawn_blocking(move || source.stamps(now_unix_ms())).await??)
+        Ok(spawn_blocking(move || source.stamps(now_signed_ms())).await??)
     }
 }

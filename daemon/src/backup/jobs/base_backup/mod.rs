@@ -17,17 +17,17 @@ use cluster_backup::storage::pgbackrest;
 use cluster_backup::storage::pgbackrest::{Server, Stanza};
 use cluster_backup::{Extent, Manifest, Repository};
 use cluster_core::model::{ClusterState, Lsn, MemberName, TimelineId};
+use cluster_host::clock::now_signed_ms;
+use cluster_host::error_chain;
 use tokio::runtime::Handle;
 use tokio::sync::{Mutex, watch};
 
-use crate::backup::clock::now_unix_ms;
 use crate::backup::control::{
     BackupControl, BackupProgress, ListedBackups as Listed, RequestedBackupType,
 };
 use crate::backup::error::BackupError;
 use crate::postgres::Postgres;
 use crate::status::model::LocalStatus;
-use crate::sys::telemetry;
 
 use super::catalog::CatalogUpdates;
 use crate::backup::identity::RepositoryVerifier;
@@ -101,8 +101,8 @@ impl Backups {
                 taken
             }
         };
-        let stored = stored
-            .inspect_err(|error| self.postgres.report_backup_error(&telemetry::chain(error)))?;
+        let stored =
+            stored.inspect_err(|error| self.postgres.report_backup_error(&error_chain(error)))?;
         self.catalog_updates.stored(stored.entry());
         let kind = stored.kind();
         tracing::info!(id = stored.id, by, end = %stored.end, kind, "base backup stored");
@@ -140,7 +140,12 @@ impl Backups {
             _ => (BackupType::Incremental, backup.began_unix_ms),
         };
         let earlier: Vec<_> = known.iter().map(describe).collect();
-        let kind = policy::choose(&state.settings.recovery, requested, &earlier, now_unix_ms());
+        let kind = policy::choose(
+            &state.settings.recovery,
+            requested,
+            &earlier,
+            now_signed_ms(),
+        );
         stanza.back_up(&server, kind).await?;
         let mut backups = self.backups_of(repository, state).await?;
         backups.retain(|backup| known.iter().all(|known| known.id != backup.id));
@@ -162,7 +167,7 @@ impl Backups {
                 self.store(repository, upload).await
             }
             None => {
-                let began_unix_ms = now_unix_ms();
+                let began_unix_ms = now_signed_ms();
                 let id = manifest::id_of(began_unix_ms, &self.me, rand::random());
                 tracing::info!(id, by, "base backup started");
                 let id_and_start = (id, began_unix_ms);
@@ -173,7 +178,7 @@ impl Backups {
         match &stored {
             Err(error) if chunks::abandoned_for(&self.postgres.spool(SPOOL)).is_some() => {
                 tracing::warn!(
-                    why = telemetry::chain(error),
+                    why = error_chain(error),
                     "could not upload the backup; keeping the copy for an hour so that the \
                      next backup can resume it"
                 );
@@ -219,7 +224,8 @@ impl Backups {
             parent::remove_index(self.index_dir(repository, &manifest.id)).await;
         }
         let (mut manifest, files) = captured.map_err(BackupError::Capture)?;
-        manifest.ended_unix_ms = now_unix_ms();
+        // Rounded up, so that the completion time is never too early.
+        manifest.ended_unix_ms = now_signed_ms() + 1;
         upload.describe(manifest, &files, &spool);
         self.store(repository, upload).await
     }
@@ -334,7 +340,7 @@ impl BackupControl for Backups {
             let listed = manifest::read_all(&repository).await?;
             for error in &listed.damaged {
                 tracing::warn!(
-                    error = telemetry::chain(error),
+                    error = error_chain(error),
                     "a backup in the repository is damaged"
                 );
             }
@@ -352,7 +358,7 @@ impl BackupControl for Backups {
             Err(error) => Listed {
                 repository,
                 backups: self.status.borrow().state.catalogue.clone(),
-                read_error: Some(telemetry::chain(&error)),
+                read_error: Some(error_chain(&error)),
             },
         }
     }

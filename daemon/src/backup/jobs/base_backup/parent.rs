@@ -13,8 +13,9 @@ use cluster_backup::storage::manifest;
 use cluster_backup::{Error, Manifest, Repository};
 use cluster_core::change::feature::BLOCK_BACKUPS;
 use cluster_core::model::ClusterState;
+use cluster_host::clock::now_signed_ms;
+use cluster_host::files::{self, if_exists};
 
-use crate::backup::clock::now_unix_ms;
 use crate::backup::control::RequestedBackupType;
 use crate::backup::error::BackupError;
 
@@ -60,7 +61,7 @@ impl Backups {
                 )
             })
             .collect();
-        let parent = match policy::choose(settings, requested, &earlier, now_unix_ms()) {
+        let parent = match policy::choose(settings, requested, &earlier, now_signed_ms()) {
             BackupType::Full => None,
             BackupType::Differential => known.iter().rfind(|backup| backup.builds_on.is_empty()),
             BackupType::Incremental => known.last(),
@@ -145,17 +146,8 @@ impl Backups {
     pub(crate) async fn prune_indexes(&self, writer: &Repository, newest: &Manifest) {
         let full = newest.builds_on().first().unwrap_or(&newest.id);
         let kept = [full, &newest.id].map(|id| self.index_dir(writer, id));
-        let entries = self
-            .postgres
-            .spool(INDEXES)
-            .read_dir()
-            .into_iter()
-            .flatten()
-            .flatten();
-        let obsolete: Vec<PathBuf> = entries
-            .map(|entry| entry.path())
-            .filter(|path| !kept.contains(path))
-            .collect();
+        let mut obsolete = files::list(&self.postgres.spool(INDEXES)).unwrap_or_default();
+        obsolete.retain(|path| !kept.contains(path));
         for path in obsolete {
             remove_index(path).await;
         }
@@ -169,9 +161,7 @@ pub(crate) async fn remove_index(path: PathBuf) {
     } else {
         tokio::fs::remove_dir_all(&path).await
     };
-    if let Err(error) = removed
-        && error.kind() != std::io::ErrorKind::NotFound
-    {
+    if let Err(error) = if_exists(removed) {
         tracing::warn!(%error, path = %path.display(), "could not remove an obsolete block index");
     }
 }

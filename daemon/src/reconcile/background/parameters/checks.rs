@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use cluster_core::model::cluster::check::CheckResult;
+use cluster_host::error_chain;
 
 use crate::postgres::parameters::LastPassed;
 use crate::reconcile::background::BackgroundTasks;
-use crate::sys::telemetry;
 use crate::sys::timers::interval;
 
 use super::role;
@@ -59,7 +59,7 @@ impl BackgroundTasks {
             let result = removed.await.ok().map(|removed| match removed {
                 Ok(()) => CheckResult::Passed,
                 Err(error) => CheckResult::failed(
-                    telemetry::chain(&error),
+                    error_chain(&error),
                     "move the contents of lost+found elsewhere: backups, clones and rewinds fail on a directory that they cannot read",
                 ),
             });

@@ -9,6 +9,8 @@ use std::time::Duration;
 use cluster_core::model::replication::standby_cluster::RemotePrimary;
 use cluster_core::model::site::RemoteProbe;
 use cluster_core::model::{ClusterState, Lsn, MemberName, PostgresStatus};
+use cluster_host::clock::now_unix_ms;
+use cluster_host::error_chain;
 use futures_util::future::join_all;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
@@ -16,7 +18,6 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::postgres::{Error, Lineage, Postgres, RemoteSession, RemoteStatus};
 use crate::raft::AppliedState;
-use crate::sys::telemetry;
 
 use super::BackgroundTasks;
 use tracker::{Answer, Tracker};
@@ -69,10 +70,10 @@ fn answer(host: &str, result: Result<RemoteStatus, Error>) -> Answer {
     Answer {
         host: host.to_owned(),
         at: Instant::now(),
-        at_unix_ms: u64::try_from(jiff::Timestamp::now().as_millisecond()).unwrap_or(0),
+        at_unix_ms: now_unix_ms(),
         result: result.map_err(|error| match error {
             Error::SourceUnreachable { why } => why,
-            error => telemetry::chain(&error),
+            error => error_chain(&error),
         }),
     }
 }

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use cluster_core::model::Lsn;
 use cluster_core::model::site::{Lag, RemoteProbe, RemoteServer, WalEnd};
+use cluster_host::clock::millis;
 use tokio::time::Instant;
 
 use crate::postgres::{Lineage, RemoteStatus};
-use crate::sys::timers::millis;
 
 /// An older answer says nothing about the server's current state.
 pub(super) const MAX_AGE: Duration = Duration::from_secs(3);

@@ -8,6 +8,8 @@ use std::io;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 
+use cluster_host::files::if_exists;
+
 /// Bytes read at a time.
 const CHUNK: u64 = 256 << 10;
 /// Bytes that identify a position. A few log lines, so that they include a timestamp.
@@ -131,10 +133,7 @@ impl LogFile {
     fn archive(&self, number: u32) -> io::Result<Option<File>> {
         let mut name = self.path.as_os_str().to_owned();
         name.push(format!(".{number}"));
-        match open_regular(Path::new(&name)) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            opened => opened.map(Some),
-        }
+        if_exists(open_regular(Path::new(&name)))
     }
 }
 

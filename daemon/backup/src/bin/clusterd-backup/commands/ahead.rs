@@ -15,9 +15,11 @@ use anyhow::{Context, Result};
 use clap::Args;
 use cluster_backup::format::lineage::{Segment, SegmentSize};
 use cluster_backup::format::names::WalName;
-use cluster_backup::local::executable;
 use cluster_backup::restore::PREFETCH_DIR;
 use cluster_backup::{Repository, wal};
+use cluster_host::atomic_file::{self, Options};
+use cluster_host::disk_space::FreeSpace;
+use cluster_host::executable;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use rustix::fs::{FlockOperation, flock};
@@ -85,9 +87,9 @@ impl PrefetchDir {
             .len();
         let size = SegmentSize::new(bytes).context("invalid WAL segment size")?;
         fs::create_dir_all(&self.0).context("could not create the prefetch directory")?;
-        let temporary = self.0.join(format!("{ASKED}.new"));
-        fs::write(&temporary, name.as_str()).context("could not record recovery progress")?;
-        fs::rename(&temporary, self.0.join(ASKED)).context("could not record recovery progress")?;
+        let asked = name.as_str().as_bytes();
+        atomic_file::replace(&self.0.join(ASKED), asked, Options::unsynced())
+            .context("could not record recovery progress")?;
         let ready = self.count_ready(name)?;
         if ready > depth(size) / 2 || self.lock().is_none() {
             return Ok(());
@@ -211,9 +213,7 @@ pub async fn run(flags: &Flags) -> Result<()> {
     let Some(_lock) = ahead.lock() else {
         return Ok(());
     };
-    let volume = rustix::fs::statvfs(&ahead.0).context("could not determine free disk space")?;
-    let free = volume.f_bavail.saturating_mul(volume.f_frsize);
-    if free < FREE_SPACE_FACTOR * depth(size) * size.bytes() {
+    if FreeSpace::of(&ahead.0)?.bytes < FREE_SPACE_FACTOR * depth(size) * size.bytes() {
         return Ok(());
     }
     let archive = &flags.archive;

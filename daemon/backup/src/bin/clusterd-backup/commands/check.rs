@@ -3,15 +3,15 @@
 use std::process::ExitCode;
 
 use anyhow::Result;
-use cluster_backup::storage::holds::now_unix_ms;
 use cluster_backup::storage::probe;
+use cluster_host::clock::now_signed_ms;
 
 use crate::{IdentityArgs, RepositoryArgs};
 
 /// Exits with 0 only if a member can archive WAL and take backups in this store.
 pub async fn run(args: &RepositoryArgs) -> Result<ExitCode> {
     let repository = args.open_unchecked(&IdentityArgs { identity: None })?;
-    let run_id = format!("{}-{}", now_unix_ms(), std::process::id());
+    let run_id = format!("{}-{}", now_signed_ms(), std::process::id());
     let report = probe::check(&repository, &run_id).await?;
     for step in &report.steps {
         match &step.problem {

@@ -12,7 +12,6 @@ use clap::Subcommand;
 use cluster_backup::format::lineage::SegmentSize;
 use cluster_backup::format::names::WalName;
 use cluster_backup::local::history_file;
-use cluster_backup::wal::archive::{history_of, timeline_of};
 use cluster_core::model::TimelineId;
 use cluster_core::model::wal::timeline::parse_history;
 
@@ -123,13 +122,13 @@ fn is_archived(restore_command: &str, name: &str, path: &str) -> Result<bool> {
 /// Hides later timelines, and segments that an earlier timeline continued after it was abandoned.
 /// Supplies a history file for each timeline id that was skipped.
 fn restore(command: &str, timeline: TimelineId, name: &WalName, path: &str) -> Result<bool> {
-    let file_timeline = timeline_of(name).context("the WAL file name has no timeline")?;
+    let file_timeline = name.timeline();
     if file_timeline > timeline {
         return Ok(false);
     }
     if !shell(command, name.as_str(), path)? || history_file::discard_placeholder(Path::new(path))?
     {
-        let may_be_skipped = history_of(name).is_some_and(|id| id < timeline);
+        let may_be_skipped = name.history().is_some_and(|id| id < timeline);
         if !may_be_skipped || !shell(command, &timeline.history_file(), path)? {
             return Ok(false);
         }

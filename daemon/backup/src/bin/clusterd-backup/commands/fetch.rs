@@ -8,12 +8,12 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use clap::Args;
 use cluster_backup::format::names::WalName;
-use cluster_backup::format::shell;
-use cluster_backup::local::executable;
 use cluster_backup::local::pinned::Pinned;
 use cluster_backup::storage::identity;
 use cluster_backup::wal::{partial, standby};
 use cluster_core::model::TimelineId;
+use cluster_host::wal::SegmentName;
+use cluster_host::{executable, shell};
 
 use crate::commands::ahead::PrefetchDir;
 use crate::{IdentityArgs, RepositoryArgs};
@@ -93,14 +93,12 @@ async fn fetch_to(flags: &Flags, path: &Path, prefetches: bool) -> Result<bool> 
         .as_ref()
         .is_some_and(|prefetched| prefetched.take(&name, path));
     if !was_prefetched {
-        // PostgreSQL reads ahead of its target. The first eight digits are the timeline.
-        let is_after = |last: &String| {
-            last.get(8..)
-                .is_some_and(|last| Some(last) < flags.name.get(8..))
-        };
+        // PostgreSQL reads ahead of its target.
+        let position = |name: &str| Some(SegmentName::parse(name)?.position);
+        let last = flags.until.as_deref().and_then(position);
         match fetch_now(flags, &name, path).await {
             Ok(true) => {}
-            Err(error) if name.is_segment() && flags.until.as_ref().is_some_and(is_after) => {
+            Err(error) if last.is_some() && position(&flags.name) > last => {
                 eprintln!(
                     "clusterd-backup: ignoring {}, which is after the target: {error:#}",
                     flags.name
@@ -171,11 +169,11 @@ pub fn command_line(
 ) -> Result<String> {
     let binary = executable::path()?;
     let mut arguments = vec![
-        shell::quote(&binary.display().to_string()),
+        shell::quote_for_postgres(&binary.display().to_string()),
         "fetch".to_owned(),
     ];
     for argument in crate::repository_arguments(repository, unlock)? {
-        arguments.push(shell::quote(&argument));
+        arguments.push(shell::quote_for_postgres(&argument));
     }
     arguments.push(format!(
         "--database {database} --timeline {} --ahead",

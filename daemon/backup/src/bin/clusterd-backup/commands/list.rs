@@ -1,9 +1,9 @@
 //! `clusterd-backup list`: prints the backups in a repository.
 
-use cluster_backup::error_chain;
 use cluster_backup::format::manifest::Manifest;
 use cluster_backup::format::time::format_time;
 use cluster_backup::storage::manifest::{self, BackupListing};
+use cluster_host::error_chain;
 
 use crate::{IdentityArgs, RepositoryArgs};
 

@@ -4,10 +4,12 @@ use anyhow::{Context, Result, bail};
 use clap::Args;
 use cluster_backup::format::generation::ClusterGeneration;
 use cluster_backup::storage::holds;
-use cluster_backup::storage::holds::{Pin, now_unix_ms};
+use cluster_backup::storage::holds::Pin;
 use cluster_backup::storage::{identity, manifest};
+use cluster_host::clock::now_signed_ms;
+use cluster_host::user;
 
-use crate::{IdentityArgs, RepositoryArgs, operator};
+use crate::{IdentityArgs, RepositoryArgs};
 
 #[derive(Args)]
 pub struct PinFlags {
@@ -34,8 +36,8 @@ pub async fn pin(flags: &PinFlags) -> Result<()> {
     let pin = Pin {
         backup: flags.id.clone(),
         why: flags.why.clone(),
-        by: flags.by.clone().unwrap_or_else(operator::user),
-        at_unix_ms: now_unix_ms(),
+        by: flags.by.clone().unwrap_or_else(user::describe_current),
+        at_unix_ms: now_signed_ms(),
     };
     holds::pin(&repository, backup.database, &pin).await?;
     println!("Backup {} is pinned.", flags.id);

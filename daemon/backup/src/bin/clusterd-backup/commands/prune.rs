@@ -9,10 +9,12 @@ use cluster_backup::format::generation::ClusterGeneration;
 use cluster_backup::retention::prune;
 use cluster_backup::retention::reply::{Deletion, PruneReply};
 use cluster_backup::retention::{self, Inventory, Plan, Policy};
-use cluster_backup::storage::holds::{Pin, now_unix_ms};
+use cluster_backup::storage::holds::Pin;
 use cluster_backup::storage::pgbackrest::Stanza;
+use cluster_host::clock::now_signed_ms;
+use cluster_host::{system, user};
 
-use crate::{IdentityArgs, RepositoryArgs, operator};
+use crate::{IdentityArgs, RepositoryArgs};
 
 #[derive(Args)]
 pub struct Flags {
@@ -83,14 +85,14 @@ async fn apply_policy(
         window_ms: i64::try_from(flags.keep_window.as_millis())?,
         at_least: flags.keep_at_least,
     };
-    let by = flags.by.clone().unwrap_or_else(operator::user);
+    let by = flags.by.clone().unwrap_or_else(user::describe_current);
     // Plan every database before deleting anything.
     let mut plans = Vec::new();
     let mut databases = databases(repository).await?;
     databases.retain(|database| flags.database.is_none_or(|selected| selected == *database));
     for database in databases {
         let mut inventory = prune::read_inventory(repository, database).await?;
-        let now = now_unix_ms();
+        let now = now_signed_ms();
         inventory.pins.extend(flags.pin.iter().map(|id| Pin {
             backup: id.clone(),
             why: "--pin".to_owned(),
@@ -120,7 +122,7 @@ async fn apply_policy(
         if plan.is_empty() {
             continue;
         }
-        let by = format!("{by} on {}", operator::host());
+        let by = format!("{by} on {}", system::host_name());
         let record = prune::record(&inventory, &plan, policy, by, now);
         let count = prune::perform(repository, database, &inventory, &plan, record).await?;
         report(Deletion::Objects { database, count });

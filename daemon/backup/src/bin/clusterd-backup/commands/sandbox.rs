@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use cluster_backup::format::restore_messages::{RestoreMessage, RunningSandbox};
+use cluster_host::pid_file::PID_FILE;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::Instant;
 
@@ -77,7 +78,7 @@ async fn restore_and_serve(flags: &Flags) -> Result<()> {
     }))?;
     let until = Instant::now() + flags.keep_for;
     while Instant::now() < until {
-        if !copy.into.join("postmaster.pid").exists() {
+        if !copy.into.join(PID_FILE).exists() {
             tokio::time::sleep(REMOVAL_DELAY).await;
             break;
         }

@@ -4,13 +4,13 @@
 //! workers that connect to other systems.
 
 use std::fs;
-use std::io::ErrorKind;
 use std::path::Path;
 
 use anyhow::{Context, Result};
 use cluster_backup::format::limits::RecordedSettings;
 use cluster_backup::format::lineage::{Segment, SegmentSize};
 use cluster_backup::restore::PREFETCH_DIR;
+use cluster_host::files::if_exists;
 
 use super::{AtTarget, Recovery};
 
@@ -180,8 +180,6 @@ fn remove(data: &Path, name: &str) -> Result<()> {
 }
 
 fn if_present(outcome: std::io::Result<()>, path: &Path) -> Result<()> {
-    match outcome {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
-        other => other.with_context(|| format!("could not replace {}", path.display())),
-    }
+    if_exists(outcome).with_context(|| format!("could not replace {}", path.display()))?;
+    Ok(())
 }

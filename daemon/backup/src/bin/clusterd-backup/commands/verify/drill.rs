@@ -9,10 +9,12 @@ use std::time::Duration;
 use anyhow::{Context, Result, anyhow, ensure};
 use clap::{Args, Subcommand};
 use cluster_backup::verify::promotion::PromotedCopy;
-use cluster_backup::verify::report::{Findings, Level, millis};
+use cluster_backup::verify::report::{Findings, Level};
 use cluster_core::model::units::show_bytes;
 use cluster_core::model::wal::timeline::parse_history;
 use cluster_core::model::{Lsn, TimelineId};
+use cluster_host::clock::millis;
+use cluster_host::disk_space::FreeSpace;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::Instant;
 
@@ -131,7 +133,7 @@ fn switch_point(copy: &Path, timeline: TimelineId) -> Result<Lsn> {
 }
 
 fn require_space(directory: &Path, bytes: u64) -> Result<()> {
-    let free = scratch::free_bytes(directory)?;
+    let free = FreeSpace::of(directory)?.bytes;
     let needed = bytes.saturating_add(RESERVE_BYTES);
     ensure!(
         free >= needed,

@@ -5,7 +5,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use cluster_backup::verify::report::{Findings, millis};
+use cluster_backup::verify::report::Findings;
+use cluster_host::clock::millis;
 use tokio::process::Command;
 use tokio::time::Instant;
 

@@ -5,6 +5,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use cluster_host::files;
+use cluster_host::pid_file::PidFile;
+use cluster_host::process::runs_in;
 
 use crate::recovery;
 
@@ -15,17 +18,6 @@ pub fn copy_in(scratch: &Path) -> PathBuf {
     scratch.join(format!("{PREFIX}{:08x}", std::process::id()))
 }
 
-/// The bytes that an ordinary user may still write there.
-pub fn free_bytes(scratch: &Path) -> Result<u64> {
-    let volume = rustix::fs::statvfs(scratch).with_context(|| {
-        format!(
-            "could not determine the free disk space in {}",
-            scratch.display()
-        )
-    })?;
-    Ok(volume.f_bavail.saturating_mul(volume.f_frsize))
-}
-
 /// Stops the server of a copy and removes the copy.
 pub async fn clear(bin_dir: &Path, copy: &Path) -> Result<()> {
     recovery::stop(bin_dir, copy, "immediate").await?;
@@ -34,10 +26,9 @@ pub async fn clear(bin_dir: &Path, copy: &Path) -> Result<()> {
 
 /// Stops and removes the copies of processes that were killed.
 pub async fn clear_leftovers(bin_dir: &Path, scratch: &Path) -> Result<()> {
-    for entry in std::fs::read_dir(scratch)
-        .with_context(|| format!("could not read {}", scratch.display()))?
+    for copy in
+        files::list(scratch).with_context(|| format!("could not read {}", scratch.display()))?
     {
-        let copy = entry?.path();
         let name = copy.file_name().unwrap_or_default().to_string_lossy();
         if !name.starts_with(PREFIX) {
             continue;
@@ -53,12 +44,8 @@ pub async fn clear_leftovers(bin_dir: &Path, scratch: &Path) -> Result<()> {
 /// After a reboot, the PID in `postmaster.pid` may belong to another server. A postmaster's working
 /// directory is its data directory.
 fn has_server(copy: &Path) -> bool {
-    let text = std::fs::read_to_string(copy.join("postmaster.pid")).unwrap_or_default();
-    let Some(pid) = text.lines().next().and_then(|pid| pid.parse::<u32>().ok()) else {
-        return false;
-    };
-    let directory = std::fs::read_link(format!("/proc/{pid}/cwd"));
-    directory.is_ok_and(|directory| copy.canonicalize().is_ok_and(|copy| copy == directory))
+    let file = PidFile::read(copy).ok().flatten();
+    file.is_some_and(|file| runs_in(file.pid, copy).unwrap_or(false))
 }
 
 async fn remove(copy: &Path) -> Result<()> {

@@ -9,11 +9,11 @@ use cluster_backup::format::limits::RecordedSettings;
 use cluster_backup::format::lineage::{Segment, SegmentSize};
 use cluster_backup::format::names::WalName;
 use cluster_backup::format::tablespaces::TABLESPACES;
-use cluster_backup::local::dirs::bytes_below;
 use cluster_backup::unpack::tablespaces;
 use cluster_backup::wal::archive::SegmentHeader;
 use cluster_core::model::TimelineId;
 use cluster_core::model::backup::tablespace::mapping;
+use cluster_host::{files, installation};
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::io::AsyncReadExt as _;
 use tokio::process::Command;
@@ -34,17 +34,14 @@ pub struct Standby {
 impl Standby {
     /// Its major version.
     pub fn major(&self) -> Result<u32> {
-        let path = self.data_dir.join("PG_VERSION");
-        let unreadable = || format!("could not read {}", path.display());
-        let text = std::fs::read_to_string(&path).with_context(unreadable)?;
-        text.trim().parse().with_context(unreadable)
+        Ok(installation::data_major(&self.data_dir)?)
     }
 
     /// The size of its data directory and tablespaces.
     pub fn bytes(&self) -> Result<u64> {
         let directories = tablespaces::linked(&self.data_dir)?.into_values();
         let all = directories.chain([self.data_dir.clone()]);
-        Ok(all.map(|directory| bytes_below(&directory)).sum())
+        Ok(all.map(|directory| files::bytes_below(&directory)).sum())
     }
 
     /// Makes the copy, and returns the last timeline in its WAL.

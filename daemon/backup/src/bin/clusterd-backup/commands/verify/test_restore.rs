@@ -8,14 +8,15 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
 use cluster_backup::format::tablespaces::TABLESPACES;
-use cluster_backup::local::executable;
 use cluster_backup::restore::target::Route;
 use cluster_backup::restore::{self, RestoreRequest, Target};
 use cluster_backup::unpack::tablespaces;
 use cluster_backup::unpack::tablespaces::TablespaceLayout;
-use cluster_backup::verify::report::{Findings, Level, Measurements, millis};
+use cluster_backup::verify::report::{Findings, Level, Measurements};
 use cluster_backup::{Manifest, Repository};
 use cluster_core::model::TimelineId;
+use cluster_host::clock::millis;
+use cluster_host::executable;
 use tokio::process::Command;
 use tokio::time::Instant;
 
