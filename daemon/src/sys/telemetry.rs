@@ -580,6 +580,6 @@ mod tests {
         #[error("could not start")]
         struct Outer(#[source] std::io::Error);
         let error = Outer(std::io::Error::other("disk on fire"));
-        assert_eq!(chain(&error), "could not start: disk on fire");
+        assert_eq!(error_chain(&error), "could not start: disk on fire");
     }
 }

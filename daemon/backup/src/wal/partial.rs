@@ -242,9 +242,7 @@ pub(super) async fn fork_offset(
     let text = archive::read_text(repository, &object).await?;
     let lines = parse_history(&text)
         .ok_or_else(|| Error::Refused(format!("{object} is not a valid timeline history file")))?;
-    let fork = lines
-        .iter()
-        .find(|line| line.parent == name.timeline());
+    let fork = lines.iter().find(|line| line.parent == name.timeline());
     let Lsn(begin) = size.begin(segment.number);
     Ok(fork.map_or(size.bytes(), |line| line.end.0.saturating_sub(begin)))
 }

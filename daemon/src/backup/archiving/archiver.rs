@@ -10,6 +10,7 @@ use std::sync::Arc;
 use cluster_backup::storage::pgbackrest;
 use cluster_core::model::Epoch;
 use cluster_host::error_chain;
+use cluster_host::shell::quote_for_postgres as quote;
 use clusterd_guard::mutants::{self, Mutant};
 use tokio::sync::watch;
 

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use cluster_backup::format::names::WalName;
+use cluster_host::shell::quote_for_postgres as quote;
 use tokio::sync::watch;
 
 use super::requests::{self, Request};

@@ -8,6 +8,7 @@ use anyhow::{Context, Result};
 use cluster_backup::Repository;
 use cluster_backup::format::names::{self, WalName};
 use cluster_backup::wal::{self, partial};
+use cluster_host::shell::quote_for_postgres as quote;
 use tokio::process::Command;
 
 /// An open WAL archive.

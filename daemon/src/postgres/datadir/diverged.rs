@@ -76,6 +76,13 @@ impl Item {
             }
         }
     }
+
+    fn sync(&self, root: &Path) -> Result<(), Error> {
+        match self {
+            Item::Directory(path) | Item::File { path, .. } => sync(&root.join(path)),
+            Item::Link { .. } => Ok(()),
+        }
+    }
 }
 
 impl Postgres {
@@ -255,11 +262,6 @@ fn parse_copy(prefix: &str, path: String) -> Option<DivergedCopy> {
 
 fn origin((incarnation, end): (Incarnation, WalEnd)) -> String {
     format!("incarnation {incarnation}, end of WAL {end}\n")
-}
-
-fn sync(path: &Path) -> Result<(), Error> {
-    let synced = File::open(path).and_then(|file| file.sync_all());
-    synced.map_err(Error::file("fsync", path))
 }
 
 /// Everything that a copy of `data` consists of, each directory before its contents.
