@@ -12,6 +12,7 @@ const CRATES: &[&str] = &[
     "daemon/backup/src",
     "daemon/core/src",
     "daemon/guard/src",
+    "daemon/host/src",
     "daemon/src",
 ];
 

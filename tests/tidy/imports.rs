@@ -26,7 +26,11 @@ const FORBIDDEN: &[(&str, &str)] = &[
         "daemon/core/src",
         "clusterd clusterd_guard cluster_proto tokio tracing rustix nix",
     ),
-    ("daemon/guard/src", "cluster_core cluster_proto tokio"),
+    (
+        "daemon/guard/src",
+        "cluster_core cluster_host cluster_proto tokio",
+    ),
+    ("daemon/host/src", "clusterd_guard cluster_proto tokio"),
     (
         "daemon/backup/src",
         "clusterd clusterd_guard cluster_proto openraft",

@@ -2,6 +2,7 @@
 
 mod cycles;
 mod docs;
+mod host;
 mod imports;
 mod mutants;
 mod reference;

@@ -25,8 +25,16 @@ const LONGER: &[(&str, &str)] = &[
     ("daemon/core/src/decide/reason.rs", "a table: every reason"),
 ];
 
+pub fn is_product(file: &Path) -> bool {
+    let of_tests = |part: &str| part == "tests" || part == "sim" || part.ends_with("tests.rs");
+    ["daemon", "ctl", "proto", "xtask"]
+        .iter()
+        .any(|top| file.starts_with(top))
+        && !file.iter().any(|part| of_tests(&part.to_string_lossy()))
+}
+
 /// Counts the lines before the test module.
-fn lines_outside_tests(source: &str) -> usize {
+pub fn lines_outside_tests(source: &str) -> usize {
     let lines: Vec<&str> = source.lines().collect();
     let begins_tests = |pair: &[&str]| pair[0] == "#[cfg(test)]" && pair[1].starts_with("mod ");
     let tests = lines.windows(2).position(begins_tests);
@@ -35,17 +43,10 @@ fn lines_outside_tests(source: &str) -> usize {
 
 #[test]
 fn product_files_are_short() {
-    let is_product = |file: &&PathBuf| {
-        let of_tests = |part: &str| part == "tests" || part == "sim" || part.ends_with("tests.rs");
-        ["daemon", "ctl", "proto", "xtask"]
-            .iter()
-            .any(|top| file.starts_with(top))
-            && !file.iter().any(|part| of_tests(&part.to_string_lossy()))
-    };
     let files = rust_files();
     let long: BTreeSet<String> = files
         .iter()
-        .filter(is_product)
+        .filter(|file| is_product(file))
         .filter(|file| lines_outside_tests(&read(file)) > LONGEST_FILE)
         .map(|file| file.display().to_string())
         .collect();
