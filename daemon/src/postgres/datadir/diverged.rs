@@ -5,7 +5,7 @@
 //! final name only once it is durable, and starts only as a standby without upstream or TCP port.
 
 use std::fmt::Write as _;
-use std::fs::{self, File};
+use std::fs;
 use std::io;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};

@@ -11,7 +11,6 @@ use cluster_core::model::cluster::postgres::{Primary, Sender};
 use cluster_core::model::replication::sync_standbys::VerifiedQuorum;
 use cluster_core::model::settings::Mode;
 use cluster_core::model::{Epoch, MemberReport, PostgresStatus, SyncQuorumId};
-use cluster_host::error_chain;
 use clusterd_guard::mutants::{self, Mutant};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -118,7 +117,7 @@ impl QuorumApplier {
                 }
                 Err(error) => {
                     // Commits may be waiting for this step, so log the failure, but only once.
-                    let text = error_chain(&error);
+                    let text = cluster_host::error_chain(&error);
                     if failure != text {
                         tracing::warn!(
                             error = text,
