@@ -28,3 +28,13 @@ int fdatasync(int file) {
             continue;
     return (int)syscall(SYS_fdatasync, file);
 }
+
+/* Stalls one process before its next message, while the file "$SLOW_SYNC.PID" exists. */
+ssize_t send(int socket, const void *data, size_t length, int flags) {
+    const char *flag = getenv("SLOW_SYNC");
+    char path[PATH_MAX];
+    snprintf(path, sizeof path, "%s.%d", flag ? flag : "", (int)getpid());
+    while (flag && access(path, F_OK) == 0)
+        usleep(10000);
+    return syscall(SYS_sendto, socket, data, length, flags, NULL, 0);
+}

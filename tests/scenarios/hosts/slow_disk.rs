@@ -1,27 +1,31 @@
 //! A disk that completes every write, but slowly, as during a bulk load.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use cluster_tests::native::{self, Program};
-use cluster_tests::{ClusterBuilder, WAIT_TIMEOUT, holds_for};
+use cluster_tests::{Cluster, ClusterBuilder, WAIT_TIMEOUT, holds_for};
 
 /// Each commit takes at least 2.3 s, so together they last longer than `probe_limit`.
 const COMMITS: usize = 7;
 
-#[test]
-fn primary_keeps_its_role_while_its_writes_complete() -> Result<()> {
-    let mut cluster = ClusterBuilder::new("slow-disk").make()?;
+/// The file that slows down a member while it exists.
+fn flag(cluster: &Cluster, member: usize) -> PathBuf {
+    cluster.folder.join(format!("slow-{member}"))
+}
+
+fn start(name: &str) -> Result<Cluster> {
+    let mut cluster = ClusterBuilder::new(name).make()?;
     let library = cluster.folder.join("slow_sync.so");
     native::compile(Program::SlowSync, &library)?;
-    let flag = |member: usize| library.with_file_name(format!("slow-{member}"));
+
     let setting = |path: &Path| format!("bin_dir = \"{}\"", path.display());
     for index in 0..cluster.members.len() {
         let environment = [
             format!("LD_PRELOAD={}", library.display()),
-            format!("SLOW_SYNC={}", flag(index).display()),
+            format!("SLOW_SYNC={}", flag(&cluster, index).display()),
         ];
         let bin = cluster.members[index].bin.clone();
         let slow_bin = cluster.folder.join(format!("slow-bin-{index}"));
@@ -30,15 +34,21 @@ fn primary_keeps_its_role_while_its_writes_complete() -> Result<()> {
         cluster.members[index].wrapper = [&["env".to_owned()], &environment[..]].concat();
     }
     cluster.start_all()?;
+    Ok(cluster)
+}
+
+#[test]
+fn primary_keeps_its_role_while_its_writes_complete() -> Result<()> {
+    let cluster = start("slow-disk")?;
     let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
 
     cluster.sql(primary, "CREATE TABLE loaded (at timestamptz)")?;
 
-    fs::write(flag(primary), "")?;
+    fs::write(flag(&cluster, primary), "")?;
     for _ in 0..COMMITS {
         cluster.sql(primary, "INSERT INTO loaded VALUES (now())")?;
     }
-    fs::remove_file(flag(primary))?;
+    fs::remove_file(flag(&cluster, primary))?;
 
     let was_slow = "SELECT max(at) - min(at) > '12 s' FROM loaded";
     ensure!(cluster.sql(primary, was_slow)? == ["t"], "no delay");
@@ -51,26 +61,22 @@ fn primary_keeps_its_role_while_its_writes_complete() -> Result<()> {
     cluster.finish()
 }
 
-/// A frozen cgroup stands in for a disk that delays only these processes: the write probes succeed.
+/// A busy disk can delay just these processes, while the write probes succeed.
 #[test]
 fn stalled_wal_receivers_or_senders_cause_no_failover() -> Result<()> {
-    let mut cluster = ClusterBuilder::new("stalled-wal").make()?;
-    cluster.start_all()?;
+    let cluster = start("stalled-wal")?;
     let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
     for kind in ["walreceiver", "walsender"] {
         let mut switches = Vec::new();
-        for member in &cluster.members {
-            let group = member.host.cgroup.join(kind);
-            fs::create_dir(&group)?;
+        for (index, member) in cluster.members.iter().enumerate() {
             for (pid, title) in member.postgres_processes() {
                 if title.contains(kind) {
-                    fs::write(group.join("cgroup.procs"), pid.to_string())?;
-                    switches.push(group.join("cgroup.freeze"));
+                    switches.push(flag(&cluster, index).with_extension(pid.to_string()));
                 }
             }
         }
         ensure!(switches.len() == 2, "{kind}: {switches:?}");
-        switches.iter().try_for_each(|file| fs::write(file, "1"))?;
+        switches.iter().try_for_each(|file| fs::write(file, ""))?;
         let load = format!(
             "SET synchronous_commit = local; CREATE TABLE {kind} AS SELECT generate_series(1, 200000)"
         );
@@ -83,7 +89,7 @@ fn stalled_wal_receivers_or_senders_cause_no_failover() -> Result<()> {
                 other => Err(format!("{other:?}")),
             },
         )?;
-        switches.iter().try_for_each(|file| fs::write(file, "0"))?;
+        switches.iter().try_for_each(fs::remove_file)?;
         cluster.sql(primary, &format!("DROP TABLE {kind}"))?;
         ensure!(cluster.wait_healthy(WAIT_TIMEOUT)? == primary, "{kind}");
     }
