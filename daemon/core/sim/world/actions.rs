@@ -64,14 +64,12 @@ impl World {
     pub fn begin_action(&mut self, node: usize, action: Action, is_primary: bool) {
         let name = name(&action);
         self.coverage.count("action", name);
-        let kills = |candidate: &Action| {
-            matches!(candidate, Action::Fence { .. } | Action::Quarantine { .. })
-        };
-        let is_fence = is_primary && kills(&action);
+
+        let is_fence = is_primary && action.kills();
         if let Some(running) = &self.nodes[node].daemon.action {
             let same_drain =
                 running.action == action || !matches!(running.action, Action::Drain { .. });
-            let is_overridden = is_fence && !kills(&running.action);
+            let is_overridden = is_fence && !running.action.kills();
             if !is_overridden && same_drain {
                 return;
             }

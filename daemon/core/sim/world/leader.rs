@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use cluster_core::change::Command;
 use cluster_core::decide::pacing::{LEADER_INTERVAL, is_significant_change, leader_may_idle};
-use cluster_core::decide::{Reason, RuleVerdict, Verdict, VoterChange, decide_cluster};
+use cluster_core::decide::{RuleVerdict, Verdict, VoterChange, decide_cluster};
 use cluster_core::model::cluster::lease::{BootTime, LeaderVote};
 use cluster_core::model::cluster::view::{ClusterView, FLAPPING_WINDOW, ReceivedReport};
 use cluster_core::model::operations::request::Step;
@@ -298,6 +298,7 @@ impl World {
             .map(|(id, (_, since))| (id.clone(), now.since(*since)))
             .collect();
         let view = ClusterView {
+            is_called_by_quorum: self.is_called_by_majority(node),
             me: self.nodes[node].id,
             state: &state,
             times: state.settings.times(),
@@ -359,13 +360,6 @@ impl World {
     }
 
     fn execute_verdict(&mut self, node: usize, decided: RuleVerdict, now: BootTime) {
-        if matches!(
-            decided.verdict,
-            Verdict::Propose(_, Reason::PrimarySilent(_))
-        ) && !self.is_called_by_majority(node)
-        {
-            return;
-        }
         let code = decided.reason().code();
         self.coverage.count("rule", decided.rule);
         self.coverage.count("reason", code);

@@ -5,11 +5,12 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use cluster_core::change::Command;
-use cluster_core::decide::member::storage::promotion_obstacle;
+use cluster_core::decide::member::eligibility::promotion_blockers;
+use cluster_core::decide::member::seal::seal_of_standby;
 use cluster_core::decide::pacing::member_may_idle;
 use cluster_core::decide::{Action, MemberVerdict, decide_member, wants_renewal};
 use cluster_core::model::backup::drill::DrillFault;
-use cluster_core::model::cluster::member::{Health, LongOperation, Probe, SealReport};
+use cluster_core::model::cluster::member::{Health, LongOperation, Probe};
 use cluster_core::model::cluster::view::{MemberView, ProcessSet};
 use cluster_core::model::{
     Addresses, ClusterState, Epoch, MemberKind, MemberReport, Phase, PostgresStatus,
@@ -262,24 +263,17 @@ impl World {
     fn observe_seal(&mut self, node: usize, observation: &Observation) {
         let host = &mut self.nodes[node];
         let is_used_up = host.durable.used >= host.durable.min_epoch;
-        let Some(incarnation) = host.durable.incarnation.filter(|_| !is_used_up) else {
+        if is_used_up || host.durable.incarnation.is_none() {
             host.daemon.seal = None;
             return;
-        };
+        }
         if let PostgresStatus::Standby(standby) = &observation.postgres {
             let is_detached = standby.follows.is_none() && standby.receiver.is_none();
             // A seal that was read from the files stays valid.
             if is_detached && standby.replay_is_slow {
                 return;
             }
-            host.daemon.seal = (is_detached && standby.at_end_of_wal).then(|| SealReport {
-                member: host.name.clone(),
-                incarnation,
-                target: host.durable.min_epoch,
-                timeline: standby.timeline,
-                end: standby.verified_end(),
-                is_running: true,
-            });
+            host.daemon.seal = seal_of_standby(&host.name, &host.durable, standby);
         } else if let (PostgresStatus::Stopped(_), Some(seal)) =
             (&observation.postgres, &mut host.daemon.seal)
         {
@@ -669,7 +663,9 @@ impl World {
         };
         let mut observation = self.observe(node);
         self.observe_seal(node, &observation);
-        let obstacle = promotion_obstacle(&self.view(node, &observation));
+        let retries = &self.nodes[node].daemon.retries;
+        let not_promotable =
+            promotion_blockers(&self.view(node, &observation), retries, None, None);
         let mut health = observation
             .health
             .take()
@@ -687,8 +683,7 @@ impl World {
             .seal
             .clone()
             .filter(|seal| seal.target == host.durable.min_epoch);
-        let failure = host.daemon.retries.not_promotable(self.local(node));
-        let failure = failure.or(host.missing_volume.as_ref().map(|_| "lacks a volume"));
+
         let mut report = Box::new(MemberReport {
             member: host.name.clone(),
             node: host.id,
@@ -714,7 +709,7 @@ impl World {
             set_is_empty: observation.set.is_empty,
             lease_left_ms: None,
             applied_index: host.raft.applied as u64,
-            not_promotable: Vec::from_iter(failure.or(obstacle).map(str::to_owned)),
+            not_promotable,
             health,
             busy: observation.busy,
             hears: Vec::new(),

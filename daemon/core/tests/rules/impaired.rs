@@ -4,10 +4,10 @@ use cluster_core::change::Command;
 use cluster_core::decide::member::cancel::Cancellation;
 use cluster_core::decide::member::overwrite::{ReplacedData, replaced_data};
 use cluster_core::decide::member::storage::promotion_obstacle;
-use cluster_core::decide::{Action, Verdict, sync_status};
+use cluster_core::decide::{Action, Verdict, decide_cluster, decide_member, sync_status};
 use cluster_core::model::cluster::member::{Health, Probe};
 use cluster_core::model::site::WalEnd;
-use cluster_core::model::{Epoch, Lsn, TimelineId};
+use cluster_core::model::{Epoch, Lsn, PostgresStatus, TimelineId};
 
 use crate::clone::{cancelled, with_view, without_b};
 use crate::cluster::{name, revoke, rule, serving};
@@ -141,4 +141,41 @@ fn standby_on_probation_replaces_the_last_one_instead_of_a_failover() {
         matches!(&verdict, Verdict::Propose(command, _) if **command == wanted),
         "{verdict:?}"
     );
+}
+
+#[test]
+fn leader_that_a_majority_cannot_call_does_not_revoke() {
+    for is_called in [true, false] {
+        let decided = Fixture::new().silent("a").with_view(&[], |view| {
+            let mut view = view.clone();
+            (view.base_age, view.is_called_by_quorum) = (view.times.lease, is_called);
+            decide_cluster(&view)
+        });
+        assert_eq!(
+            matches!(decided.verdict, Verdict::Propose(..)),
+            is_called,
+            "{decided:?}"
+        );
+    }
+}
+
+#[test]
+fn leaving_member_starts_no_clone() {
+    let Fixture { state, reports, .. } = Fixture::new();
+    for is_leaving in [true, false] {
+        let health = Health {
+            is_leaving,
+            ..Health::default()
+        };
+        let verdict = with_view(
+            &state,
+            &PostgresStatus::Empty,
+            None,
+            false,
+            &reports,
+            &health,
+            decide_member,
+        );
+        assert_eq!(verdict.action == Action::Idle, is_leaving, "{verdict:?}");
+    }
 }

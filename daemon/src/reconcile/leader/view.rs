@@ -68,6 +68,7 @@ impl LeaderLoop {
             times: state.settings.times(),
             reports,
             leading_for: at.since(memory.leading_since),
+            is_called_by_quorum: self.store.is_called_by_quorum(),
             base_age: facts.base_age,
             grant_age: facts.grant_age,
             lease_waited_out: facts.lease_waited_out,

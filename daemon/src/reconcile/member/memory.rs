@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use cluster_core::decide::member::pause::PauseGuard;
 use cluster_core::decide::member::retry::Retries;
+use cluster_core::decide::member::seal::seal_of_standby;
 use cluster_core::decide::pacing::member_may_idle;
 use cluster_core::decide::sync::standby_watch::StandbyWatch;
 use cluster_core::decide::{Action, MemberVerdict};
@@ -51,10 +52,6 @@ pub(crate) const RETRY_WITH_SPACE: Duration = Duration::from_secs(5);
 /// volume.
 pub(crate) const RETRY_WITHOUT_SPACE: Duration = Duration::from_secs(60);
 
-/// After `pre_promote` refuses, this member is not a candidate for this long. That is enough to try
-/// all the others; if none succeeds, it is tried again.
-const PRE_PROMOTE_RETRY_DELAY: Duration = Duration::from_secs(10);
-
 /// A standby whose replay is held can seal only by reading its WAL, so a failed read is repeated.
 const WAL_READ_RETRY: Duration = Duration::from_secs(2);
 
@@ -68,8 +65,8 @@ pub(crate) struct MemberMemory {
     pub(crate) source_conflict: Option<SourceConflict>,
     /// The failed check that results from it, if any.
     pub(crate) source_check: Option<CheckResult>,
-    /// Why this member's storage rules out its promotion.
-    pub(crate) storage_obstacle: Option<&'static str>,
+    /// Why this member cannot be promoted.
+    pub(crate) promotion_blockers: Vec<String>,
     /// What the conflict is valid for: the source, the standby leader, and whether a handoff is
     /// confirmed.
     conflict_scope: (Option<RemotePrimary>, Option<MemberName>, bool),
@@ -94,7 +91,7 @@ pub(crate) struct MemberMemory {
     /// The epoch that this member relinquished, and the reason.
     pub(crate) relinquished: Option<(Epoch, String)>,
     /// When `pre_promote` last refused a promotion.
-    pub(crate) refused_at: Option<Instant>,
+    pub(crate) refused_at: Option<BootTime>,
     /// The primary was stopped so that lower values can be recorded.
     pub(crate) lowering: Option<ParameterLowering>,
     /// The last clone that ran out of disk space, and when.
@@ -162,17 +159,8 @@ impl MemberMemory {
                     self.seal = None;
                     self.needs_rewind = false;
                     self.rewind_impossible = false;
-                } else if standby.at_end_of_wal
-                    && let Some(incarnation) = durable.incarnation
-                {
-                    self.seal = Some(SealReport {
-                        member: me.clone(),
-                        incarnation,
-                        target: durable.min_epoch,
-                        timeline: standby.timeline,
-                        end: standby.verified_end(),
-                        is_running: true,
-                    });
+                } else if let Some(seal) = seal_of_standby(me, durable, standby) {
+                    self.seal = Some(seal);
                 }
             }
             PostgresStatus::Stopped(_)
@@ -219,12 +207,6 @@ impl MemberMemory {
             unusable: None,
             standbys: standbys.standbys(newest, now()),
         })
-    }
-
-    /// Whether `pre_promote` refused recently, so that other members are tried first.
-    pub(crate) fn was_refused(&self) -> bool {
-        self.refused_at
-            .is_some_and(|at| at.elapsed() < PRE_PROMOTE_RETRY_DELAY)
     }
 
     /// The cascading source that is currently avoided.
@@ -321,7 +303,7 @@ impl MemberMemory {
             ActionOutcome::Prepared(epoch) => self.prepared = Some(epoch),
             ActionOutcome::Refused(epoch) => {
                 self.relinquished = Some((epoch, PRE_PROMOTE_REFUSED.to_owned()));
-                self.refused_at = Some(Instant::now());
+                self.refused_at = Some(now());
             }
             ActionOutcome::Drained(request, at) => self.drained = Some((request, at)),
             ActionOutcome::Undrained => self.drained = None,

@@ -3,9 +3,9 @@
 
 use cluster_core::change::feature::FEATURE_VERSION;
 use cluster_core::decide::MemberVerdict;
-use cluster_core::model::cluster::check::INBOUND_CALLS;
+
 use cluster_core::model::cluster::lease::LeaseTimes;
-use cluster_core::model::cluster::member::{Health, LongOperation};
+use cluster_core::model::cluster::member::LongOperation;
 use cluster_core::model::cluster::view::{DurableState, MemberView};
 use cluster_core::model::wal::flush_marks::FlushMarks;
 use cluster_core::model::{MemberReport, PostgresStatus};
@@ -20,7 +20,7 @@ use crate::sys::timers::millis;
 use super::memory::MemberMemory;
 use super::running::{ATTACHING, RESTARTING, is_long};
 use super::{LoopStatus, MemberLoop};
-use crate::reconcile::actions::promote::PRE_PROMOTE_REFUSED;
+
 use crate::reconcile::observe::Observation;
 
 impl MemberLoop {
@@ -83,10 +83,7 @@ impl MemberLoop {
         // required now could be outdated when the leader uses it.
         let may_receive = busy.as_ref().is_some_and(|busy| busy.with == ATTACHING)
             || applied.state.settings.standby_cluster.is_some() && !applied.state.site.is_frozen();
-        let mut reasons = not_promotable(memory, &observation.postgres, &health);
-        if !applied.state.settings.accept_other_collations {
-            reasons.extend(self.collation_mismatch(&health));
-        }
+
         let mut report = MemberReport {
             member: self.identity.me.clone(),
             node: self.identity.node,
@@ -104,7 +101,7 @@ impl MemberLoop {
             set_is_empty: observation.set.is_empty,
             lease_left_ms: (!left.is_zero()).then(|| millis(left)),
             applied_index: applied.index,
-            not_promotable: reasons,
+            not_promotable: memory.promotion_blockers.clone(),
             health,
             busy: busy.filter(|busy| is_long(&busy.with)),
             hears: self.merged.borrow().keys().cloned().collect(),
@@ -158,12 +155,6 @@ impl MemberLoop {
         }
         marks.clone()
     }
-
-    fn collation_mismatch(&self, health: &Health) -> Option<String> {
-        let own = health.collations.as_ref()?;
-        let primary = self.findings.collations_of_primary()?;
-        primary.promotion_blocker(&self.identity.me, own)
-    }
 }
 
 /// The server's state for the callbacks. A server out of recovery counts as a primary only while it
@@ -195,41 +186,4 @@ fn server_state(view: &MemberView<'_>) -> ServerState {
         | PostgresStatus::Unresponsive { .. }
         | PostgresStatus::Stopping => ServerState::Unknown,
     }
-}
-
-/// The reasons why this member cannot be promoted now.
-fn not_promotable(
-    memory: &MemberMemory,
-    postgres: &PostgresStatus,
-    health: &Health,
-) -> Vec<String> {
-    let mut reasons = Vec::new();
-    reasons.extend(
-        health
-            .missing_volume
-            .iter()
-            .map(|missing| format!("has incomplete data: {}", missing.message)),
-    );
-    reasons.extend(memory.retries.not_promotable(now()).map(str::to_owned));
-    if memory.was_refused() {
-        reasons.push(format!("{PRE_PROMOTE_REFUSED} recently"));
-    }
-    if let PostgresStatus::Standby(standby) = postgres
-        && standby.has_too_little
-    {
-        reasons.push(
-            "its WAL replay is paused because a parameter is lower than on the primary; \
-             restart it"
-                .into(),
-        );
-    }
-    reasons.extend(memory.storage_obstacle.map(str::to_owned));
-    if health.fails(INBOUND_CALLS) {
-        reasons.push("accepts no connections from the Raft leader".to_owned());
-    }
-    if health.is_leaving {
-        reasons.push("it was asked to leave".to_owned());
-    }
-
-    reasons
 }

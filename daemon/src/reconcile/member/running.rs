@@ -3,12 +3,11 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use cluster_core::change::Command;
 use cluster_core::decide::Action;
 use cluster_core::decide::member::cancel::{Cancellation, cancellation};
+use cluster_core::model::ClusterState;
 use cluster_core::model::cluster::member::LongOperation;
 use cluster_core::model::cluster::view::MemberView;
-use cluster_core::model::{ClusterState, Epoch};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
@@ -60,48 +59,6 @@ impl RunningAction {
                 .map(|total| (progress.done_bytes, total)),
         }
     }
-}
-
-/// Whether the action leaves the server and its files unchanged, so that the last observation stays
-/// valid.
-pub(crate) fn leaves_server_unchanged(action: &Action) -> bool {
-    matches!(
-        action,
-        Action::Idle | Action::Promise { .. } | Action::MarkUsed { .. } | Action::Tell(_)
-    )
-}
-
-/// The epoch that the action releases, if it is a `Release`.
-pub(crate) fn released_epoch(action: &Action) -> Option<Epoch> {
-    match action {
-        Action::Tell(command) => match **command {
-            Command::Release { epoch, .. } => Some(epoch),
-            _ => None,
-        },
-        _ => None,
-    }
-}
-
-/// The actions that a leaving member skips; it still fences, releases and promises.
-pub(crate) fn starts_something(action: &Action) -> bool {
-    matches!(
-        action,
-        Action::Initdb
-            | Action::StartSealed
-            | Action::KeepDiverged
-            | Action::Rewind { .. }
-            | Action::Clone { .. }
-            | Action::RestartStandby { .. }
-            | Action::LowerParameters { .. }
-            | Action::SetAside { .. }
-            | Action::TakeRestored { .. }
-            | Action::TakeBack
-    )
-}
-
-/// Whether the action kills PostgreSQL and therefore interrupts a running one.
-pub(crate) fn kills(action: &Action) -> bool {
-    matches!(action, Action::Fence { .. } | Action::Quarantine { .. })
 }
 
 /// Whether the named action writes or copies the data directory; all others finish quickly.
@@ -173,7 +130,7 @@ mod tests {
     fn a_clone_is_described_with_its_source() {
         let clone = Action::Clone {
             from: "m1".parse().unwrap(),
-            epoch: Epoch(3),
+            epoch: cluster_core::model::Epoch(3),
             request: None,
             in_place: None,
         };

@@ -201,6 +201,49 @@ pub enum Action {
     DropAside,
 }
 
+impl Action {
+    /// Whether the action leaves the server and its files unchanged, so that the last observation stays
+    /// valid.
+    pub fn leaves_server_unchanged(&self) -> bool {
+        matches!(
+            self,
+            Action::Idle | Action::Promise { .. } | Action::MarkUsed { .. } | Action::Tell(_)
+        )
+    }
+
+    /// The epoch that the action releases, if it is a `Release`.
+    pub fn released_epoch(&self) -> Option<Epoch> {
+        if let Action::Tell(command) = self
+            && let Command::Release { epoch, .. } = **command
+        {
+            return Some(epoch);
+        }
+        None
+    }
+
+    /// The actions that a leaving member skips; it still fences, releases and promises.
+    pub(super) fn starts_work(&self) -> bool {
+        matches!(
+            self,
+            Action::Initdb
+                | Action::StartSealed
+                | Action::KeepDiverged
+                | Action::Rewind { .. }
+                | Action::Clone { .. }
+                | Action::RestartStandby { .. }
+                | Action::LowerParameters { .. }
+                | Action::SetAside { .. }
+                | Action::TakeRestored { .. }
+                | Action::TakeBack
+        )
+    }
+
+    /// Whether the action kills PostgreSQL and therefore interrupts a running one.
+    pub fn kills(&self) -> bool {
+        matches!(self, Action::Fence { .. } | Action::Quarantine { .. })
+    }
+}
+
 /// An action and its reason.
 #[derive(Clone, Debug, PartialEq)]
 pub struct MemberVerdict {

@@ -1,13 +1,13 @@
 //! Sealing a member for a failover: persist `min_epoch`, stop the WAL receiver and determine the
 //! end of WAL.
 
-use crate::model::Epoch;
 use crate::model::PostgresStatus;
 use crate::model::cluster::check::LAST_ACTION;
 use crate::model::cluster::member::SealReport;
 use crate::model::cluster::postgres::Standby;
-use crate::model::cluster::view::MemberView;
+use crate::model::cluster::view::{DurableState, MemberView};
 use crate::model::replication::sync_quorum::is_wal_prefix;
+use crate::model::{Epoch, MemberName};
 
 use super::{Action, MemberVerdict, act, idle};
 use crate::decide::reason::Reason;
@@ -154,4 +154,22 @@ fn fast_forward(
         },
         Reason::FastForward(wanted.member.clone(), wanted.from.clone()),
     ))
+}
+
+/// The seal of a running standby, once it is detached and has replayed all its WAL.
+pub fn seal_of_standby(
+    me: &MemberName,
+    durable: &DurableState,
+    standby: &Standby,
+) -> Option<SealReport> {
+    let incarnation = durable.incarnation?;
+    let is_detached = standby.follows.is_none() && standby.receiver.is_none();
+    (is_detached && standby.at_end_of_wal).then(|| SealReport {
+        member: me.clone(),
+        incarnation,
+        target: durable.min_epoch,
+        timeline: standby.timeline,
+        end: standby.verified_end(),
+        is_running: true,
+    })
 }

@@ -34,6 +34,8 @@ pub struct ClusterView<'a> {
     pub reports: &'a BTreeMap<MemberName, ReceivedReport>,
     /// How long this process has been leader.
     pub leading_for: Duration,
+    /// Whether a majority of the voters has recently been able to call this leader.
+    pub is_called_by_quorum: bool,
     /// The time since the latest of: process start, becoming leader, and the last confirmed
     /// renewal.
     pub base_age: Duration,
@@ -82,6 +84,7 @@ impl<'a> ClusterView<'a> {
             times: state.settings.times(),
             reports,
             leading_for: Duration::ZERO,
+            is_called_by_quorum: true,
             base_age: Duration::ZERO,
             grant_age: None,
             lease_waited_out: true,

@@ -1,0 +1,51 @@
+//! Decides whether a member offers itself for promotion.
+
+use std::time::Duration;
+
+use crate::model::PostgresStatus;
+use crate::model::cluster::check::INBOUND_CALLS;
+use crate::model::cluster::collations::PrimaryCollations;
+use crate::model::cluster::lease::BootTime;
+use crate::model::cluster::view::MemberView;
+
+use super::retry::Retries;
+use super::storage::promotion_obstacle;
+
+/// After `pre_promote` refuses, this member is not a candidate for this long. That is enough to try
+/// all the others; if none succeeds, it is tried again.
+const PRE_PROMOTE_RETRY_DELAY: Duration = Duration::from_secs(10);
+
+/// The reasons why this member cannot be promoted now. `refused_at` is when its `pre_promote` hook
+/// last failed.
+pub fn promotion_blockers(
+    view: &MemberView,
+    retries: &Retries,
+    refused_at: Option<BootTime>,
+    collations: Option<&PrimaryCollations>,
+) -> Vec<String> {
+    let health = view.health;
+    let was_refused = refused_at.is_some_and(|at| view.now.since(at) < PRE_PROMOTE_RETRY_DELAY);
+    let is_paused =
+        matches!(view.postgres, PostgresStatus::Standby(standby) if standby.has_too_little);
+    let missing = health.missing_volume.iter();
+    let conditions = [
+        retries.not_promotable(view.now),
+        was_refused.then_some("pre_promote refused it recently"),
+        is_paused.then_some(
+            "its WAL replay is paused because a parameter is lower than on the primary; restart it",
+        ),
+        promotion_obstacle(view),
+        health
+            .fails(INBOUND_CALLS)
+            .then_some("accepts no connections from the Raft leader"),
+        health.is_leaving.then_some("it was asked to leave"),
+    ];
+    let mismatch = collations
+        .filter(|_| !view.state.settings.accept_other_collations)
+        .and_then(|primary| primary.promotion_blocker(view.me, health.collations.as_ref()?));
+    missing
+        .map(|missing| format!("has incomplete data: {}", missing.message))
+        .chain(conditions.into_iter().flatten().map(str::to_owned))
+        .chain(mismatch)
+        .collect()
+}
