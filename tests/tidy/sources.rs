@@ -20,10 +20,7 @@ fn every_file_has_a_module_comment() {
 const LONGEST_FILE: usize = 500;
 
 /// Exceptions to that limit, with the reason.
-const LONGER: &[(&str, &str)] = &[
-    ("ctl/src/cli/mod.rs", "a table: every verb and flag"),
-    ("daemon/core/src/decide/reason.rs", "a table: every reason"),
-];
+const LONGER: &[(&str, &str)] = &[("ctl/src/cli/mod.rs", "a table: every verb and flag")];
 
 /// Counts the lines before the test module.
 fn lines_outside_tests(source: &str) -> usize {

@@ -41,7 +41,7 @@ fn page() -> String {
     page.push('\n');
     page.push_str(REASONS_HEAD);
     page.push_str("| code | meaning |\n|---|---|\n");
-    for (code, meaning) in ALL {
+    for (code, meaning) in ALL.iter() {
         let _ = writeln!(page, "| `{code}` | {} |", meaning.replace('|', "\\|"));
     }
     page

@@ -33,6 +33,8 @@ pub struct Descriptor {
     pub is_required: bool,
     /// Whether it is stored in [`Settings::recovery`].
     pub is_recovery: bool,
+    /// Whether `[settings]` in the config file can give its initial value.
+    pub is_in_config_file: bool,
     /// The first and last of a range of invalid numbers, and the error message for them.
     pub invalid: Option<(u64, u64, &'static str)>,
     pub(super) listed: Listed,
@@ -53,6 +55,11 @@ impl Descriptor {
         self.with_listing(Listed::Always)
     }
 
+    pub(super) const fn in_config_file(mut self) -> Self {
+        self.is_in_config_file = true;
+        self
+    }
+
     pub(super) const fn with_listing(mut self, listed: Listed) -> Self {
         self.listed = listed;
         self
@@ -63,6 +70,14 @@ impl Descriptor {
     pub(super) const fn rejecting(mut self, first: u64, last: u64, message: &'static str) -> Self {
         self.invalid = Some((first, last, message));
         self
+    }
+
+    /// The name for people, followed by the key in output if that differs.
+    pub fn names(&self) -> String {
+        match self.alias {
+            Some(alias) => format!("{alias} ({})", self.key),
+            None => self.key.to_owned(),
+        }
     }
 
     /// The key in the JSON and YAML output of `clusterctl`, which includes the unit.
@@ -92,11 +107,11 @@ impl Descriptor {
     }
 
     /// Parses a value and adds it to `change`.
-    pub(super) fn add_to(
-        &self,
-        change: &mut SettingsChange,
-        text: &str,
-    ) -> Result<(), InvalidValue> {
+    ///
+    /// # Errors
+    ///
+    /// The text is not of this setting's type.
+    pub fn add_to(&self, change: &mut SettingsChange, text: &str) -> Result<(), InvalidValue> {
         let is_default = text.is_empty() && !self.is_required;
         (self.assign)(change, (!is_default).then_some(text))
     }

@@ -29,18 +29,13 @@ pub struct Assignment {
     pub member: Option<String>,
 }
 
-/// Per-member keys without a prefix, used to detect a missing `--member`.
-const TAGS: [&str; 9] = [
-    "nofailover",
-    "failover_priority",
-    "noloadbalance",
-    "clonefrom",
-    "nosync",
-    "sync_priority",
-    delayed::KEY,
-    cascade::KEY,
-    archive_only::KEY,
-];
+/// Whether `key` is a per-member key without a prefix.
+fn is_member_key(key: &str) -> bool {
+    !key.contains('.')
+        && table::MEMBER_SETTINGS
+            .iter()
+            .any(|(known, _)| *known == key)
+}
 
 /// The endings of the names of PostgreSQL's own parameters that take a duration.
 const DURATION_ENDINGS: [&str; 10] = [
@@ -141,7 +136,7 @@ impl Reader {
             if let Err(error) = add_in_any_case(setting, value, &mut self.change) {
                 self.problem(key, error);
             }
-        } else if TAGS.contains(&key) {
+        } else if is_member_key(key) {
             self.problem(key, "is a per-member setting (add --member NAME)");
         } else {
             self.prefixed_cluster_setting(key, given);
@@ -236,7 +231,7 @@ impl Reader {
             _ => key.strip_prefix("tags."),
         };
         if let Some(tag) = tag {
-            if tag.is_empty() || TAGS.contains(&tag) && tag != cascade::KEY {
+            if tag.is_empty() || is_member_key(tag) && tag != cascade::KEY {
                 return self.problem(
                     key,
                     format!(
@@ -261,7 +256,7 @@ impl Reader {
             into.insert(name, number);
             return;
         }
-        if !TAGS.contains(&key) {
+        if !is_member_key(key) {
             return self.problem(
                 key,
                 format!(

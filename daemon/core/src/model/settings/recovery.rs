@@ -68,105 +68,24 @@ impl FromStr for VerifyLevel {
     }
 }
 
-/// The recovery settings. Durations are in milliseconds, and an objective of `None` is not checked.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields, default)]
-pub struct RecoverySettings {
-    /// Number of incremental backups after each full backup. Default: 0, so every backup is full.
-    #[serde(skip_serializing_if = "is_default")]
-    pub incrementals: u32,
-    /// The first backup after each of these times is full, and the others are not. Overrides `incrementals`.
-    #[serde(skip_serializing_if = "Recurrence::is_off")]
-    pub full_backup_schedule: Recurrence,
-    /// The first backup after each of these times is differential, unless a full backup is due.
-    #[serde(skip_serializing_if = "Recurrence::is_off")]
-    pub differential_backup_schedule: Recurrence,
-    /// When the latest backup is verified. Default: never.
-    pub verify_schedule: Recurrence,
-    /// The depth of a scheduled verification.
-    pub verify_level: VerifyLevel,
-    /// A verification that takes longer is aborted as `TIMED_OUT`. Default: 6 h.
-    pub verify_timeout_ms: u64,
-    /// When expired backups and WAL are deleted. Default: never.
-    pub prune_schedule: Recurrence,
-    /// The point-in-time recovery window to retain. Default: 168 h.
-    pub keep_window_ms: u64,
-    /// Minimum number of backups to retain, regardless of age. Default: 2.
-    pub keep_at_least: u32,
-    /// Recovery time objective: the maximum time until queries are answered again, both after a
-    /// failover and in a restore from the repository.
-    pub rto_ms: Option<u64>,
-    /// Recovery point objective: the maximum period of commits lost if all members are lost.
-    pub rpo_ms: Option<u64>,
-    /// Maximum age of the latest backup.
-    pub backup_age_ms: Option<u64>,
-    /// Maximum age of the latest successful verification.
-    pub verification_age_ms: Option<u64>,
-    /// When each member checks its data for corruption. Default: never.
-    #[serde(skip_serializing_if = "Recurrence::is_off")]
-    pub scrub_schedule: Recurrence,
-    /// The maximum read rate of a scrub, in bytes per second.
-    #[serde(skip_serializing_if = "is_default_scrub_rate")]
-    pub scrub_rate: u64,
-    /// What happens to a corrupt member.
-    #[serde(skip_serializing_if = "is_default")]
-    pub corruption_policy: CorruptionPolicy,
-    /// When a failover drill is due. Default: never.
-    #[serde(skip_serializing_if = "Recurrence::is_off")]
-    pub failover_drill_schedule: Recurrence,
-    /// When a restore drill is due. Default: never.
-    #[serde(skip_serializing_if = "Recurrence::is_off")]
-    pub restore_drill_schedule: Recurrence,
-    /// When a site drill is due. Default: never.
-    #[serde(skip_serializing_if = "Recurrence::is_off")]
-    pub site_drill_schedule: Recurrence,
-    /// The fault of a failover drill that names none.
-    #[serde(skip_serializing_if = "is_default")]
-    pub failover_drill_fault: DrillFault,
-    /// Whether a scheduled failover drill runs although it can lose commits.
-    #[serde(skip_serializing_if = "is_default")]
-    pub drill_accepts_data_loss: bool,
-    /// When the window for scheduled drills opens. Default: whenever a drill is due.
-    #[serde(skip_serializing_if = "Recurrence::is_off")]
-    pub drill_window: Recurrence,
-    /// How long the window stays open. Default: 1 h.
-    #[serde(skip_serializing_if = "is_default_window_length")]
-    pub drill_window_length_ms: u64,
-}
-
-impl Default for RecoverySettings {
-    fn default() -> Self {
-        RecoverySettings {
-            incrementals: 0,
-            full_backup_schedule: Recurrence::Off,
-            differential_backup_schedule: Recurrence::Off,
-            verify_schedule: Recurrence::Off,
-            verify_level: VerifyLevel::default(),
-            verify_timeout_ms: 6 * 3_600_000,
-            prune_schedule: Recurrence::Off,
-            keep_window_ms: 168 * 3_600_000,
-            keep_at_least: 2,
-            rto_ms: None,
-            rpo_ms: None,
-            backup_age_ms: None,
-            verification_age_ms: None,
-            scrub_schedule: Recurrence::Off,
-            scrub_rate: SCRUB_RATE,
-            corruption_policy: CorruptionPolicy::default(),
-            failover_drill_schedule: Recurrence::Off,
-            restore_drill_schedule: Recurrence::Off,
-            site_drill_schedule: Recurrence::Off,
-            failover_drill_fault: DrillFault::default(),
-            drill_accepts_data_loss: false,
-            drill_window: Recurrence::Off,
-            drill_window_length_ms: DRILL_WINDOW_LENGTH_MS,
+/// Defines the stored form of each setting: its field in [`RecoverySettings`], its variant of
+/// [`RecoverySetting`] and its default. The table of settings describes them.
+macro_rules! recovery_settings {
+    ($($(#[$attribute:meta])* $field:ident: $variant:ident($kind:ty) = $default:expr,)+) => {
+        /// The recovery settings. An objective of `None` is not checked.
+        #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+        #[serde(deny_unknown_fields, default)]
+        #[allow(missing_docs)]
+        pub struct RecoverySettings {
+            $($(#[$attribute])* pub $field: $kind,)+
         }
-    }
-}
 
-/// Defines [`RecoverySetting`] with one variant for each field of [`RecoverySettings`].
-macro_rules! recovery_setting {
-    ($($field:ident: $variant:ident($kind:ty),)+) => {
+        impl Default for RecoverySettings {
+            fn default() -> Self {
+                RecoverySettings { $($field: $default,)+ }
+            }
+        }
+
         /// One recovery setting with its value. This is stored in the Raft log.
         #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
         #[serde(rename_all = "snake_case")]
@@ -192,30 +111,43 @@ macro_rules! recovery_setting {
     };
 }
 
-recovery_setting! {
-    incrementals: Incrementals(u32),
-    full_backup_schedule: FullBackupSchedule(Recurrence),
-    differential_backup_schedule: DifferentialBackupSchedule(Recurrence),
-    verify_schedule: VerifySchedule(Recurrence),
-    verify_level: VerifyLevel(VerifyLevel),
-    verify_timeout_ms: VerifyTimeoutMs(u64),
-    prune_schedule: PruneSchedule(Recurrence),
-    keep_window_ms: KeepWindowMs(u64),
-    keep_at_least: KeepAtLeast(u32),
-    rto_ms: RtoMs(Option<u64>),
-    rpo_ms: RpoMs(Option<u64>),
-    backup_age_ms: BackupAgeMs(Option<u64>),
-    verification_age_ms: VerificationAgeMs(Option<u64>),
-    scrub_schedule: ScrubSchedule(Recurrence),
-    scrub_rate: ScrubRate(u64),
-    corruption_policy: CorruptionPolicy(CorruptionPolicy),
-    failover_drill_schedule: FailoverDrillSchedule(Recurrence),
-    restore_drill_schedule: RestoreDrillSchedule(Recurrence),
-    site_drill_schedule: SiteDrillSchedule(Recurrence),
-    failover_drill_fault: FailoverDrillFault(DrillFault),
-    drill_accepts_data_loss: DrillAcceptsDataLoss(bool),
-    drill_window: DrillWindow(Recurrence),
-    drill_window_length_ms: DrillWindowLengthMs(u64),
+recovery_settings! {
+    #[serde(skip_serializing_if = "is_default")]
+    incrementals: Incrementals(u32) = 0,
+    #[serde(skip_serializing_if = "Recurrence::is_off")]
+    full_backup_schedule: FullBackupSchedule(Recurrence) = Recurrence::Off,
+    #[serde(skip_serializing_if = "Recurrence::is_off")]
+    differential_backup_schedule: DifferentialBackupSchedule(Recurrence) = Recurrence::Off,
+    verify_schedule: VerifySchedule(Recurrence) = Recurrence::Off,
+    verify_level: VerifyLevel(VerifyLevel) = VerifyLevel::default(),
+    verify_timeout_ms: VerifyTimeoutMs(u64) = 6 * 3_600_000,
+    prune_schedule: PruneSchedule(Recurrence) = Recurrence::Off,
+    keep_window_ms: KeepWindowMs(u64) = 168 * 3_600_000,
+    keep_at_least: KeepAtLeast(u32) = 2,
+    rto_ms: RtoMs(Option<u64>) = None,
+    rpo_ms: RpoMs(Option<u64>) = None,
+    backup_age_ms: BackupAgeMs(Option<u64>) = None,
+    verification_age_ms: VerificationAgeMs(Option<u64>) = None,
+    #[serde(skip_serializing_if = "Recurrence::is_off")]
+    scrub_schedule: ScrubSchedule(Recurrence) = Recurrence::Off,
+    #[serde(skip_serializing_if = "is_default_scrub_rate")]
+    scrub_rate: ScrubRate(u64) = SCRUB_RATE,
+    #[serde(skip_serializing_if = "is_default")]
+    corruption_policy: CorruptionPolicy(CorruptionPolicy) = CorruptionPolicy::default(),
+    #[serde(skip_serializing_if = "Recurrence::is_off")]
+    failover_drill_schedule: FailoverDrillSchedule(Recurrence) = Recurrence::Off,
+    #[serde(skip_serializing_if = "Recurrence::is_off")]
+    restore_drill_schedule: RestoreDrillSchedule(Recurrence) = Recurrence::Off,
+    #[serde(skip_serializing_if = "Recurrence::is_off")]
+    site_drill_schedule: SiteDrillSchedule(Recurrence) = Recurrence::Off,
+    #[serde(skip_serializing_if = "is_default")]
+    failover_drill_fault: FailoverDrillFault(DrillFault) = DrillFault::default(),
+    #[serde(skip_serializing_if = "is_default")]
+    drill_accepts_data_loss: DrillAcceptsDataLoss(bool) = false,
+    #[serde(skip_serializing_if = "Recurrence::is_off")]
+    drill_window: DrillWindow(Recurrence) = Recurrence::Off,
+    #[serde(skip_serializing_if = "is_default_window_length")]
+    drill_window_length_ms: DrillWindowLengthMs(u64) = DRILL_WINDOW_LENGTH_MS,
 }
 
 impl RecoverySettings {

@@ -1,4 +1,4 @@
-//! The table of settings, which drives parsing, range checks, diffs, output and
+//! The table of settings, which drives parsing, range checks, diffs, output, help, `[settings]` and
 //! `docs/reference/settings.md`.
 //!
 //! To add a setting, add its stored field and default (`mod.rs` and `change.rs`, or `recovery.rs`),
@@ -33,6 +33,7 @@ macro_rules! setting {
             help: $help,
             is_required: false,
             is_recovery: $is_recovery,
+            is_in_config_file: false,
             invalid: None,
             listed: Listed::IfChanged,
             suffix: $kind.suffix,
@@ -58,31 +59,31 @@ pub static SETTINGS: &[Descriptor] = &[
     setting!("mode", mode, MODE,
         "Which standbys must acknowledge a commit. `sync`: `sync_standbys` of them, or as many as are \
          available. `strict`: at least `min_sync_standbys`, or writes block. `async`: none.")
-        .required(),
+        .required().in_config_file(),
     setting!("k", k, COUNT,
         "The number of synchronous standbys, from 1 to 8. Ignored in `async` mode.")
-        .with_alias("sync_standbys").required(),
+        .with_alias("sync_standbys").required().in_config_file(),
     setting!("k_min", k_min, COUNT,
         "The minimum number of synchronous standbys in `strict` mode, from 1 to `sync_standbys`.")
-        .with_alias("min_sync_standbys").required(),
+        .with_alias("min_sync_standbys").required().in_config_file(),
     setting!("preset", preset, PRESET, "The lease duration and Raft timers.").required(),
     setting!("maximum_lag_on_failover", maximum_lag_on_failover_bytes, SIZE,
         "In `async` mode, a standby that lags by more than this is not promoted automatically.")
-        .required(),
+        .required().in_config_file(),
     setting!("seal_patience", seal_patience_ms, DURATION,
         "How long a failover waits for a reachable member to seal (stop receiving WAL and report its \
          position). A switchover target, or a candidate that is catching up, gets three times as long.")
-        .with_alias("seal_timeout").required()
+        .with_alias("seal_timeout").required().in_config_file()
         .rejecting(60_001, u64::MAX, "must be at most 1min"),
     setting!("probe_limit", probe_limit_ms, DURATION,
         "The primary steps down if its storage has completed no write for this long, and a standby is better off.")
-        .required()
+        .required().in_config_file()
         .rejecting(0, 999, "must be at least 1s, because a busy disk can take that long"),
     setting!("keep_standby_sessions", keep_standby_sessions, BOOLEAN,
         "Whether sessions on a standby survive its promotion.")
-        .required(),
+        .required().in_config_file(),
     setting!("backup_schedule", backup_schedule, SCHEDULE, "When base backups are taken.")
-        .with_listing(Listed::Always),
+        .with_listing(Listed::Always).in_config_file(),
     setting!("incrementals", recovery.incrementals as Incrementals, COUNT,
         "The number of incremental backups after each full backup.")
         .rejecting(MAX_INCREMENTALS as u64 + 1, u64::MAX,
@@ -148,7 +149,8 @@ pub static SETTINGS: &[Descriptor] = &[
         "How long the window stays open. A drill that could not start by then is skipped.")
         .rejecting(0, 59_999, "must be at least 1min"),
     setting!("standby_cluster", standby_cluster, REMOTE_PRIMARY,
-        "The remote primary that this cluster follows as a standby cluster."),
+        "The remote primary that this cluster follows as a standby cluster.")
+        .in_config_file(),
     setting!("member_slots_ttl", member_slots_ttl_ms, DURATION,
         "A member's replication slots are dropped after it has been unreachable for this long.")
         .with_listing(Listed::LastIfChanged)
@@ -201,10 +203,7 @@ pub fn find(name: &str) -> Option<&'static Descriptor> {
 
 /// The cluster-wide keys, for error messages.
 pub(super) fn cluster_keys() -> String {
-    let keys = SETTINGS.iter().map(|setting| match setting.alias {
-        Some(alias) => format!("{alias} ({})", setting.key),
-        None => setting.key.to_owned(),
-    });
+    let keys = SETTINGS.iter().map(Descriptor::names);
     let patterns = KEY_PATTERNS.iter().map(|(key, _)| (*key).to_owned());
     keys.chain(patterns).collect::<Vec<_>>().join(", ")
 }
